@@ -107,7 +107,7 @@ pub fn run(config: Config, remake: Remake) -> ExitCode {
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            tracing::error!("{error}");
+            tracing::error!(event = "fatal", "{error}");
             ExitCode::FAILURE
         }
     }
@@ -128,7 +128,7 @@ async fn daemon(config: Config, remake: Remake) -> Result<(), Error> {
             build(config, Source { remake, reported, hang_ups, vips }, &mut tasks).await
         } => begun?,
         signal = signals.next() => {
-            tracing::info!(signal, "leaving: nothing was announced or bound yet");
+            tracing::info!(signal, event = "shutdown_before_start", "leaving: nothing was announced or bound yet");
             supervisor::take_leave();
             tasks.end().await;
             return Ok(());
@@ -136,11 +136,11 @@ async fn daemon(config: Config, remake: Remake) -> Result<(), Error> {
     };
     let ended = tokio::select! {
         signal = signals.next() => {
-            tracing::info!(signal, "leaving in good order; a second signal exits at once");
+            tracing::info!(signal, event = "shutdown_started", "leaving in good order; a second signal exits at once");
             Ok(())
         }
         error = tasks.ended() => {
-            tracing::error!("{error}");
+            tracing::error!(event = "task_failed", "{error}");
             Err(error)
         }
         () = crate::shutdown::hang_on_demand() => Ok(()),
@@ -150,7 +150,7 @@ async fn daemon(config: Config, remake: Remake) -> Result<(), Error> {
     tokio::spawn(signals.exit_at_next());
     node.drain(&mut tasks).await;
     tasks.end().await;
-    tracing::info!("left");
+    tracing::info!(event = "shutdown_complete", "left");
     ended
 }
 
@@ -214,6 +214,7 @@ fn log_start(config: &Config, interface: &str, router_id: Ipv4Addr) {
         election = (!config.vips.is_empty()).then_some(election),
         services,
         health_check = config.health.as_ref().map_or_else(|| "off".to_owned(), |check| check.target.url()),
+        event = "starting",
         "starting"
     );
 }

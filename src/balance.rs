@@ -78,7 +78,7 @@ pub fn serve(listeners: Vec<TcpListener>, servers: &Arc<Servers>, are_brought: b
             let (connected, pairs) = mpsc::channel(WAITING);
             runtime.spawn(accept((listener, are_brought), servers, connected));
             if let Err(error) = runtime.block_on(relay::run(pairs)) {
-                tracing::error!(reason = %error, "a thread of the load balancer ended; this is a defect of vipcast");
+                tracing::error!(reason = %error, event = "balancer_thread_failed", "a thread of the load balancer ended; this is a defect of vipcast");
             }
         })?;
     }
@@ -89,7 +89,7 @@ async fn accept((listener, are_brought): (TcpListener, bool), servers: Arc<Serve
     let listener = match tokio::net::TcpListener::from_std(listener) {
         Ok(listener) => listener,
         Err(error) => {
-            return tracing::error!(reason = %error, "a listener of the load balancer is lost; this is a defect of vipcast");
+            return tracing::error!(reason = %error, event = "balancer_listener_lost", "a listener of the load balancer is lost; this is a defect of vipcast");
         }
     };
     loop {

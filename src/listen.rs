@@ -38,7 +38,7 @@ pub async fn at<T>(address: SocketAddr, whom: &str, bind: impl AsyncFn(SocketAdd
                         ErrorKind::AddrNotAvailable => "give an address that this node has",
                         _ => "free this port, or give another one",
                     };
-                    tracing::error!(%address, reason, "failed to listen for {whom}; trying again each second: {remedy}");
+                    tracing::error!(%address, reason, event = "listen_failed", "failed to listen for {whom}; trying again each second: {remedy}");
                 }
             }
         }

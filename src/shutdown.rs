@@ -35,7 +35,11 @@ impl Signals {
     /// routes; addresses and the lease stay behind.
     pub async fn exit_at_next(mut self) {
         let name = self.next().await;
-        tracing::warn!(signal = name, "second signal: exiting at once; addresses and the lease stay behind");
+        tracing::warn!(
+            signal = name,
+            event = "shutdown_forced",
+            "second signal: exiting at once; addresses and the lease stay behind"
+        );
         std::process::exit(IMPATIENT);
     }
 }
@@ -83,7 +87,7 @@ async fn demand(kind: SignalKind) {
 /// Never returns. Test builds hang the whole runtime at SIGUSR2, as a defect might: no thread of it does anything more.
 pub async fn hang_on_demand() {
     demand(SignalKind::user_defined2()).await;
-    tracing::warn!("hanging on demand");
+    tracing::warn!(event = "fault_hang", "hanging on demand");
     let hang = || loop {
         std::thread::park();
     };
@@ -96,7 +100,7 @@ pub async fn hang_on_demand() {
 /// Never returns. Test builds: at SIGALRM this process is to die when it next becomes the holder.
 pub async fn death_on_demand() {
     demand(SignalKind::alarm()).await;
-    tracing::warn!("dying at the next term, on demand");
+    tracing::warn!(event = "fault_exit", "dying at the next term, on demand");
 }
 
 /// Ends the process as SIGKILL would: nothing is withdrawn, unbound or released.

@@ -48,7 +48,7 @@ pub fn log_from(name: &str) -> Result<(), String> {
         "error" => LogLevel::Error,
         _ => return Err(format!("log from {name:?} on: expected debug, info, warn or error")),
     });
-    tracing::info!("logging from {name} on, as asked by hand");
+    tracing::info!(event = "log_level_changed", "logging from {name} on, as asked by hand");
     Ok(())
 }
 

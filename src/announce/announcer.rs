@@ -412,10 +412,14 @@ const fn is_ending(wish: &Wish) -> bool {
 fn complain(work: Work, before: &BTreeMap<Vip, Failure>, failures: &BTreeMap<Vip, Failure>) {
     let news: Vec<_> = failures.iter().filter(|(vip, error)| before.get(vip) != Some(error)).collect();
     for (vip, failure) in news.iter().take(Listed::LINES) {
-        tracing::error!(%vip, reason = failure.text, "failed to {work} the address; trying again");
+        tracing::error!(%vip, reason = failure.text, event = "address_change_failed", "failed to {work} the address; trying again");
     }
     if news.len() > Listed::LINES {
-        tracing::error!(count = news.len() - Listed::LINES, "failed to {work} addresses; trying again");
+        tracing::error!(
+            count = news.len() - Listed::LINES,
+            event = "address_change_failed",
+            "failed to {work} addresses; trying again"
+        );
     }
 }
 
@@ -441,13 +445,13 @@ impl Listed {
     fn tell_if(&mut self, is_news: bool, vip: Vip) {
         self.count += usize::from(is_news);
         if is_news && self.count <= Self::LINES {
-            tracing::info!(%vip, "{}", self.what);
+            tracing::info!(%vip, event = "address_changed", "{}", self.what);
         }
     }
 
     fn finish(self) {
         if self.count > Self::LINES {
-            tracing::info!(count = self.count - Self::LINES, "{}", self.what);
+            tracing::info!(count = self.count - Self::LINES, event = "address_changed", "{}", self.what);
         }
     }
 }

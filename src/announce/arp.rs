@@ -182,7 +182,12 @@ impl Arp {
         };
         let why = format!("{error}{hint}");
         if self.lan.as_ref().err() != Some(&why) {
-            tracing::warn!(interface = self.interface, reason = why, "failed to speak to the LAN; trying again");
+            tracing::warn!(
+                interface = self.interface,
+                reason = why,
+                event = "lan_socket_failed",
+                "failed to speak to the LAN; trying again"
+            );
         }
         (self.lan, self.again_at) = (Err(why), Some(now() + AGAIN));
     }
@@ -192,7 +197,7 @@ impl Arp {
         if let Ok(lan) = &self.lan
             && let Err(error) = lan.listen_for(&addresses)
         {
-            tracing::warn!(reason = %error, "other machines that have a virtual IP are not heard");
+            tracing::warn!(reason = %error, event = "conflict_detection_failed", "other machines that have a virtual IP are not heard");
         }
     }
 
@@ -214,7 +219,7 @@ impl Arp {
             if let Err(error) = lan.announce(vip.address()) {
                 let reason = error.to_string();
                 if known.insert(reason.clone()) {
-                    tracing::warn!(interface = self.interface, %vip, reason, "failed to tell neighbours of a virtual IP; trying again");
+                    tracing::warn!(interface = self.interface, %vip, reason, event = "garp_failed", "failed to tell neighbours of a virtual IP; trying again");
                 }
                 said.next = now + AGAIN;
                 is_news |= said.failure.replace(reason).is_none();
@@ -229,10 +234,14 @@ impl Arp {
             (said.count, said.is_heard) = (said.count.saturating_add(1), false);
         }
         if new > 0 {
-            tracing::info!(interface = self.interface, vips = new, "neighbours told");
+            tracing::info!(interface = self.interface, vips = new, event = "garp_sent", "neighbours told");
         }
         if was_mute && !self.is_mute() {
-            tracing::info!(interface = self.interface, "neighbours can be told of all virtual IPs again");
+            tracing::info!(
+                interface = self.interface,
+                event = "garp_recovered",
+                "neighbours can be told of all virtual IPs again"
+            );
         }
         is_news
     }
@@ -252,7 +261,7 @@ impl Arp {
             let Heard { address, mac, claim } = other;
             let Some(said) = self.said.get_mut(&Vip::new(*address)) else { continue };
             is_news |= !said.is_heard;
-            tracing::debug!(vip = %address, %mac, ?claim, "another machine has this virtual IP");
+            tracing::debug!(vip = %address, %mac, ?claim, event = "address_seen", "another machine has this virtual IP");
             said.is_heard = true;
             let rested = said.contradicted.map_or(now, |last| last + CONTRADICTED_EVERY);
             let at = rested.max(now + CONTRADICTED);
@@ -271,7 +280,7 @@ impl Arp {
             }
             let text = rival(other, is_expected);
             if !is_expected {
-                tracing::warn!(vip = %address, "another machine has this virtual IP too: {text}");
+                tracing::warn!(vip = %address, event = "address_conflict", "another machine has this virtual IP too: {text}");
             }
             said.rival = Some(Rival { mac: *mac, claim: *claim, is_expected, heard: now, text });
         }

@@ -56,7 +56,7 @@ impl Medium for Lans {
             match Arp::new(&name, false, self.every, self.lease, self.links.clone()) {
                 Ok(arp) => drop(self.all.insert(name, arp)),
                 Err(error) => {
-                    tracing::warn!(interface = %name, reason = %error, "failed to speak to the LAN; trying again")
+                    tracing::warn!(interface = %name, reason = %error, event = "lan_socket_failed", "failed to speak to the LAN; trying again")
                 }
             }
         }

@@ -249,7 +249,7 @@ impl<C: Cloud> Mover<C> {
         if text.is_empty() {
             self.said = Said::default();
         } else if self.said.is_news(now(), &text) {
-            tracing::error!("failed to {text}");
+            tracing::error!(event = "elastic_ip_failed", "failed to {text}");
         }
     }
 
@@ -317,7 +317,7 @@ impl<C: Cloud> Mover<C> {
                 Step::Wait => {
                     if self.state.borrow().get(&vip).is_some_and(|moved| moved.here == Some(true)) {
                         let to = device(&seen);
-                        tracing::warn!(%vip, to, "the Elastic IP is not assigned to this device any more, and not by this node");
+                        tracing::warn!(%vip, to, event = "elastic_ip_lost", "the Elastic IP is not assigned to this device any more, and not by this node");
                     }
                     self.publish(|state| state.entry(vip).or_default().here = Some(false));
                     return Ok(Some(WAIT));
@@ -326,7 +326,7 @@ impl<C: Cloud> Mover<C> {
                     guard.call(&this, self.cloud.detach(&id)).await?;
                     from = device(&seen).map(str::to_owned);
                     if from.is_none() {
-                        tracing::info!(%vip, "the Elastic IP is given up");
+                        tracing::info!(%vip, event = "elastic_ip_released", "the Elastic IP is given up");
                     }
                     seen = Assigned::Nobody;
                 }
@@ -335,7 +335,7 @@ impl<C: Cloud> Mover<C> {
                     self.publish(|state| state.entry(vip).or_default().here = None);
                     guard.call(&this, self.cloud.attach(vip.address())).await?;
                     let from = from.take();
-                    tracing::info!(%vip, from, "the Elastic IP is assigned to this device");
+                    tracing::info!(%vip, from, event = "elastic_ip_assigned", "the Elastic IP is assigned to this device");
                     self.keepers.entry(vip).or_default().attached(stand);
                     self.publish(|state| *state.entry(vip).or_default() = Moved::new(true, stand.term()));
                     return Ok(None);

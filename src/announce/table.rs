@@ -130,7 +130,12 @@ impl Installer {
             let made = in_time(LIMIT, self.make_true(&wanted)).await;
             let failure = made.and_then(|made| made.map_err(|error| error.to_string())).err();
             if let Some(reason) = failure.as_ref().filter(|reason| self.said.is_news(now(), reason)) {
-                tracing::warn!(table = self.table.id, reason, "failed to keep the routes to virtual IPs; trying again");
+                tracing::warn!(
+                    table = self.table.id,
+                    reason,
+                    event = "kernel_route_failed",
+                    "failed to keep the routes to virtual IPs; trying again"
+                );
             }
             let next = now() + if failure.is_some() { RETRY } else { VERIFY_EVERY };
             publish::change(&self.routes, |routes| (routes.wanted, routes.failure) = (wanted, failure));
@@ -158,7 +163,7 @@ impl Installer {
         let there = if outcome.is_ok() { wanted.clone() } else { &self.there().await? & wanted };
         new.retain(|address| there.contains(&Vip::new(*address)));
         for (what, all) in [("route removed", &gone), ("route added", &new)] {
-            all.iter().for_each(|address| tracing::info!(vip = %address, table = self.table.id, "{what}"));
+            all.iter().for_each(|address| tracing::info!(vip = %address, table = self.table.id, event = "kernel_route_changed", "{what}"));
         }
         let now = now();
         publish::change(&self.routes, |routes| {

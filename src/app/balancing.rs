@@ -109,7 +109,7 @@ async fn open(port: u16, servers: Arc<Servers>, vips: Option<Vips>, served: watc
         })
         .await;
     serve(listeners, &servers, vips.is_some())?;
-    tracing::info!(port, "the load balancer takes connections");
+    tracing::info!(port, event = "balancer_listening", "the load balancer takes connections");
     if let Some(vips) = vips {
         bring(port, own, vips, served).await;
     }
@@ -135,6 +135,7 @@ async fn bring(from: u16, to: u16, mut vips: Vips, mut served: watch::Receiver<S
                     if said.is_news(now(), &error.to_string()) {
                         tracing::error!(
                             reason = %error,
+                            event = "balancer_redirect_failed",
                             "failed to bring connections at the virtual IPs to the load balancer; it takes CAP_NET_ADMIN and Linux \
                              5.12; trying again"
                         );

@@ -40,7 +40,11 @@ async fn follow(route: Route, name: String, drains: watch::Sender<Drains>) {
         match nodes.next(QUIET).await.only() {
             Some(node) => set_cordoned(&drains, is_cordoned(&node)),
             None if said.is_news(now(), &reason) => {
-                tracing::warn!(reason, "failed to see whether this node is cordoned; what was seen last holds");
+                tracing::warn!(
+                    reason,
+                    event = "cordon_watch_failed",
+                    "failed to see whether this node is cordoned; what was seen last holds"
+                );
             }
             None => {}
         }

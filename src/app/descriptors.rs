@@ -10,7 +10,7 @@ pub(super) fn raise() {
         return;
     }
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }) {
-        tracing::warn!(reason = %error, count = ?current, "failed to raise the limit of open files; 250 peers and more may need it");
+        tracing::warn!(reason = %error, count = ?current, event = "rlimit_failed", "failed to raise the limit of open files; 250 peers and more may need it");
     }
 }
 

@@ -119,11 +119,11 @@ fn is_kept(file: &Path) -> bool {
     let path = file.display();
     match &is_there {
         Ok(true) => {
-            tracing::warn!(%path, "this node is drained, as it was when vipcast ended; vipcast undrain ends it")
+            tracing::warn!(%path, event = "drain_restored", "this node is drained, as it was when vipcast ended; vipcast undrain ends it")
         }
         Ok(false) => {}
         Err(error) => {
-            tracing::warn!(%path, reason = %error, "failed to see whether this node was drained before: it takes part again; vipcast drain --persistent empties it");
+            tracing::warn!(%path, reason = %error, event = "drain_restore_failed", "failed to see whether this node was drained before: it takes part again; vipcast drain --persistent empties it");
         }
     }
     is_there.unwrap_or_default()

@@ -232,8 +232,14 @@ impl Join {
         }
         match (before.fitness, condition.fitness) {
             _ if !self.scope.is_told => {}
-            (_, Fitness::Unheard) => tracing::warn!(reason = condition.reason, "this node cannot serve as it should"),
-            (Fitness::Unheard, Fitness::Fit) => tracing::info!("this node can serve again"),
+            (_, Fitness::Unheard) => tracing::warn!(
+                reason = condition.reason,
+                event = "serving_degraded",
+                "this node cannot serve as it should"
+            ),
+            (Fitness::Unheard, Fitness::Fit) => {
+                tracing::info!(event = "serving_recovered", "this node can serve again")
+            }
             _ => {}
         }
         self.condition.send_replace(condition);

@@ -80,7 +80,7 @@ async fn keep(
         if let Err(error) = &outcome
             && said.is_news(now(), &error.to_string())
         {
-            tracing::warn!(node, reason = %error, "failed to label this node; trying again (may this account get and patch nodes?)");
+            tracing::warn!(node, reason = %error, event = "node_label_failed", "failed to label this node; trying again (may this account get and patch nodes?)");
         }
         publish::set(&clean, outcome.is_ok() && wanted.is_empty());
         let again = now() + if outcome.is_ok() { LOOK } else { AGAIN };
@@ -109,7 +109,7 @@ fn wanted(bound: &BTreeSet<Vip>, vips: &[IpAddr], services: &[Verdict]) -> Label
 fn tell_nameless(services: &[Verdict], said: &mut BTreeSet<ObjectName>) {
     let names = services.iter().map(|verdict| &verdict.name).filter(|name| label(name).is_none());
     for name in names.filter(|name| said.insert((*name).clone())) {
-        tracing::warn!(service = %name, "no label of a node tells of this Service: NAME.NAMESPACE has more than {LONGEST} letters");
+        tracing::warn!(service = %name, event = "node_label_too_long", "no label of a node tells of this Service: NAME.NAMESPACE has more than {LONGEST} letters");
     }
 }
 

@@ -256,14 +256,22 @@ impl Live {
             if loaded.refused.as_ref().is_some_and(|(_, known)| *known == mistakes) {
                 if cause == Cause::HangUp {
                     let mistake = mistakes.first();
-                    tracing::error!(mistake, "the configuration is as wrong as before: the former one stays in use");
+                    tracing::error!(
+                        mistake,
+                        event = "reload_still_invalid",
+                        "the configuration is as wrong as before: the former one stays in use"
+                    );
                 }
                 return false;
             }
             for mistake in &mistakes {
-                tracing::error!(%cause, mistake, "the new configuration is not taken up");
+                tracing::error!(%cause, mistake, event = "reload_invalid", "the new configuration is not taken up");
             }
-            tracing::error!(count = mistakes.len(), "nothing was changed: the former configuration stays in use");
+            tracing::error!(
+                count = mistakes.len(),
+                event = "reload_failed",
+                "nothing was changed: the former configuration stays in use"
+            );
             let more = match mistakes.len() {
                 0 | 1 => String::new(),
                 count => format!(" (and {} more)", count - 1),
@@ -336,7 +344,7 @@ impl Live {
         }
         let settings = self.ends.speaker.with_passwords_of_now(self.settings(&self.running));
         if let Err(error) = self.ends.speaker.set_peers(settings).await {
-            tracing::debug!(reason = %error, "the speaker did not hear that former VIPs are gone");
+            tracing::debug!(reason = %error, event = "reload_speaker_failed", "the speaker did not hear that former VIPs are gone");
         }
         // A password that changed in this very moment is seen again.
         self.ends.current.send_replace(self.running.clone());
@@ -346,7 +354,7 @@ impl Live {
     fn warn(&mut self, cause: Cause, warnings: Vec<Finding>) {
         if cause != Cause::Start {
             for Finding { subject, text } in warnings.iter().filter(|warning| !self.odd.contains(warning)) {
-                tracing::warn!(option = subject, "{text}");
+                tracing::warn!(option = subject, event = "reload_warning", "{text}");
             }
         }
         self.odd = warnings;
@@ -359,19 +367,19 @@ impl Live {
             let mut events = Vec::new();
             if !news.is_empty() {
                 let text = format!("the configuration was changed: {}", news.join("; "));
-                tracing::info!(%cause, "{text}");
+                tracing::info!(%cause, event = "reload_change", "{text}");
                 loaded.since = now();
                 events.push(text);
             } else if was_refused {
                 let text = "the configuration is good again, and the one in use";
-                tracing::info!(%cause, "{text}");
+                tracing::info!(%cause, event = "reload_applied", "{text}");
                 events.push(text.to_owned());
             } else if cause == Cause::HangUp && waits.is_empty() {
-                tracing::info!(%cause, "the configuration was read again: nothing in it changed");
+                tracing::info!(%cause, event = "reload_unchanged", "the configuration was read again: nothing in it changed");
             }
             if !waits.is_empty() && waits != loaded.waits {
                 let text = format!("a restart is needed for {}", waits.join(", "));
-                tracing::warn!(%cause, "the rest of the new configuration is in force; {text}");
+                tracing::warn!(%cause, event = "reload_needs_restart", "the rest of the new configuration is in force; {text}");
                 events.push(text);
             }
             if !events.is_empty() {

@@ -73,7 +73,9 @@ pub(super) fn page_at(address: SocketAddr) -> String {
 async fn print_on_demand<N: Node>(node: Arc<N>) {
     let mut wishes = match Wishes::to_print() {
         Ok(wishes) => wishes,
-        Err(error) => return tracing::warn!(reason = %error, "SIGUSR1 ends this process, as it cannot be caught"),
+        Err(error) => {
+            return tracing::warn!(reason = %error, event = "signal_handler_failed", "SIGUSR1 ends this process, as it cannot be caught");
+        }
     };
     loop {
         wishes.next().await;

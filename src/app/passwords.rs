@@ -122,10 +122,12 @@ impl Watched {
         self.seen = found;
         let path = self.path.display();
         match &self.seen {
-            Ok(_) if trimmed => tracing::info!(%path, "the password file was changed; {}", FilePassword::TRIMMED),
-            Ok(_) => tracing::info!(%path, "the password file was changed"),
+            Ok(_) if trimmed => {
+                tracing::info!(%path, event = "password_file_changed", "the password file was changed; {}", FilePassword::TRIMMED)
+            }
+            Ok(_) => tracing::info!(%path, event = "password_file_changed", "the password file was changed"),
             Err(error) => {
-                tracing::error!(%path, reason = %error, "the password file cannot be used, so the former password stays in use; correct the file")
+                tracing::error!(%path, reason = %error, event = "password_file_invalid", "the password file cannot be used, so the former password stays in use; correct the file")
             }
         }
         self.seen.clone().ok()

@@ -32,6 +32,7 @@ pub(super) async fn guard(mut asked: watch::Receiver<Arc<Asked>>, mut served: wa
                     if !is_said {
                         tracing::error!(
                             reason = %error,
+                            event = "service_firewall_failed",
                             "failed to close the other ports of Services' addresses (onlyAllowTrafficServicePorts); it takes \
                              CAP_NET_ADMIN and Linux 5.12; trying again"
                         );

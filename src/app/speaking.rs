@@ -41,7 +41,7 @@ pub(super) async fn watch_links(tasks: &mut Tasks) -> (watch::Receiver<Links>, w
         match LinkWatch::new().await {
             Ok(begun) => break begun,
             Err(error) if said.is_news(now(), &error.to_string()) => {
-                tracing::warn!(reason = %error, "failed to see how the links of this host are; trying again each second");
+                tracing::warn!(reason = %error, event = "link_watch_failed", "failed to see how the links of this host are; trying again each second");
             }
             Err(_) => {}
         }
@@ -82,7 +82,7 @@ async fn warn_of_holds(
             let Some(negotiated) = status.negotiated.as_ref().filter(|_| status.established()) else { continue };
             let Some(text) = wrong(negotiated.hold_time) else { continue };
             if warned.insert(peer.clone()) {
-                tracing::warn!(%peer, "{text}");
+                tracing::warn!(%peer, event = "hold_time_long", "{text}");
             }
         }
         if status.changed().await.is_err() {

@@ -59,12 +59,12 @@ impl Node for StatusSource {
     }
 
     fn drain(&self, persistent: bool) -> Result<(), String> {
-        tracing::info!(persistent, "this node is drained by hand");
+        tracing::info!(persistent, event = "drained", "this node is drained by hand");
         self.switch.drain(persistent)
     }
 
     fn undrain(&self) -> Result<(), String> {
-        tracing::info!("this node is undrained");
+        tracing::info!(event = "undrained", "this node is undrained");
         self.switch.undrain()
     }
 

@@ -31,6 +31,6 @@ pub(super) fn take_leave() {
 
 fn say(state: NotifyState<'_>) {
     if let Err(error) = notify(&[state]) {
-        tracing::warn!(reason = %error, "systemd does not hear this process");
+        tracing::warn!(reason = %error, event = "sd_notify_failed", "systemd does not hear this process");
     }
 }

@@ -121,14 +121,14 @@ impl Node {
         self.live.abort();
         tokio::select! {
             () = self.standing.hand_over() => {}
-            () = sleep_until(now() + HANDOVER) => tracing::warn!("leaving without a successor: the handover takes too long"),
+            () = sleep_until(now() + HANDOVER) => tracing::warn!(event = "shutdown_handover_timeout", "leaving without a successor: the handover takes too long"),
         }
         let deadline = now() + GOODBYE;
         self.speaker.stop(LEAVING, deadline);
         tokio::select! {
             () = tasks.end_of(SPEAKER) => {}
             // It cuts what is left at its deadline by itself; should it not, the end of this process does.
-            () = sleep_until(deadline + self.speaker.graceful_shutdown() + UNBIND) => tracing::warn!("leaving sessions behind: they did not end in time"),
+            () = sleep_until(deadline + self.speaker.graceful_shutdown() + UNBIND) => tracing::warn!(event = "shutdown_sessions_timeout", "leaving sessions behind: they did not end in time"),
         }
         self.facts.send_modify(|facts| facts.is_leaving = true);
         self.unbound().await;
@@ -137,13 +137,13 @@ impl Node {
         if let Some(moves) = &mut self.moves {
             tokio::select! {
                 _ = moves.wait_for(|moves| moves.values().all(|moved| moved.here == Some(false))) => {}
-                () = sleep_until(now() + GIVE_UP) => tracing::warn!("leaving an Elastic IP behind: giving it up took too long"),
+                () = sleep_until(now() + GIVE_UP) => tracing::warn!(event = "shutdown_elastic_ip_timeout", "leaving an Elastic IP behind: giving it up took too long"),
             }
         }
         if let Some(unlabelled) = &mut self.unlabelled {
             tokio::select! {
                 _ = unlabelled.wait_for(|unlabelled| *unlabelled) => {}
-                () = sleep_until(now() + UNLABEL) => tracing::warn!("leaving labels on this node behind: removing them took too long"),
+                () = sleep_until(now() + UNLABEL) => tracing::warn!(event = "shutdown_labels_timeout", "leaving labels on this node behind: removing them took too long"),
             }
         }
     }
@@ -161,7 +161,7 @@ impl Node {
             _ = self.served.wait_for(|served| served.bound.is_subset(&foreign)) => {}
             () = sleep_until(now() + UNBIND + UNBIND_EACH * count) => {
                 let left = served.borrow().bound.difference(&foreign).map(ToString::to_string).collect::<Vec<_>>();
-                tracing::warn!(addresses = left.join(","), "leaving addresses behind: unbinding them took too long; remove them by ip address del");
+                tracing::warn!(addresses = left.join(","), event = "shutdown_unbind_timeout", "leaving addresses behind: unbinding them took too long; remove them by ip address del");
             }
         }
     }

@@ -33,13 +33,13 @@ pub(super) async fn complete(
         match tokio::task::block_in_place(|| attempt(remake, &now_told)) {
             Ok(Checked { config, warnings, .. }) => {
                 for Finding { subject, text } in warnings {
-                    tracing::warn!(option = subject, "{text}");
+                    tracing::warn!(option = subject, event = "config_warning", "{text}");
                 }
                 return config;
             }
             Err(lacking) => {
                 if said.is_due(now(), &lacking) {
-                    tracing::warn!("waiting to start: {lacking}");
+                    tracing::warn!(event = "startup_waiting", "waiting to start: {lacking}");
                 }
                 lacks.send_replace(lacking);
             }

@@ -193,7 +193,7 @@ fn begin(address: String, dialect: Dialect, vips: Vips, answers: Arc<AtomicBool>
     let asking = tokio::spawn(async move {
         let subject = format!("{}, a server of the load balancer", asker.server.address);
         if let Err(error) = probe(RULES, LIMIT, asker, health, Some(subject)).await {
-            tracing::error!(reason = %error, "a server of the load balancer is not asked any more how it is");
+            tracing::error!(reason = %error, event = "backend_check_stopped", "a server of the load balancer is not asked any more how it is");
         }
     });
     (server, asking.abort_handle())

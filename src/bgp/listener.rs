@@ -209,7 +209,7 @@ impl Listener {
             Err(_) => {
                 self.close(&new).await;
                 if let Err(error) = self.set_keys(&former, &keyed(after)) {
-                    tracing::error!(reason = %error, "failed to set the former passwords again where peers dial us");
+                    tracing::error!(reason = %error, event = "bgp_listener_keys_failed", "failed to set the former passwords again where peers dial us");
                 }
                 self.listen_again(&in_the_way, &former);
             }
@@ -266,12 +266,12 @@ impl Listener {
                     lock(&self.sockets).insert(*at, socket);
                 }
                 Err(error) => {
-                    tracing::error!(address = %at, reason = %error, "failed to listen again where it was given up for a moment")
+                    tracing::error!(address = %at, reason = %error, event = "bgp_listen_failed", "failed to listen again where it was given up for a moment")
                 }
             }
         }
         if let Err(error) = self.accept() {
-            tracing::error!(reason = %error, "failed to accept connections again");
+            tracing::error!(reason = %error, event = "bgp_listen_failed", "failed to accept connections again");
         }
     }
 }
@@ -412,14 +412,14 @@ async fn accept(listener: TcpListener, doors: watch::Receiver<Doors>) {
                 failing = false;
                 if let Err(why) = show_in(stream, remote, &doors.borrow()) {
                     strangers += 1;
-                    tracing::debug!(address = %remote, reason = why, total = strangers, "connection refused");
+                    tracing::debug!(address = %remote, reason = why, total = strangers, event = "bgp_connection_rejected", "connection refused");
                 }
             }
             Err(error) if is_the_connections(&error) => {}
             Err(error) => {
                 // What is missing (descriptors, memory) comes back; the port does not, if we gave it up.
                 if !std::mem::replace(&mut failing, true) {
-                    tracing::warn!(reason = %error, "no connection can be accepted at the moment");
+                    tracing::warn!(reason = %error, event = "bgp_accept_failed", "no connection can be accepted at the moment");
                 }
                 sleep_until(now() + PAUSE).await;
             }

@@ -96,10 +96,10 @@ fn run(command: Command, flags: Vec<(&'static Spec, String)>) -> ExitCode {
         Ok((words, Checked { config, warnings, notes })) => {
             crate::telemetry::init(config.log);
             for Finding { subject, text } in warnings {
-                tracing::warn!(option = subject, "{text}");
+                tracing::warn!(option = subject, event = "config_warning", "{text}");
             }
             for Finding { subject, text } in notes {
-                tracing::debug!(option = subject, "{text}");
+                tracing::debug!(option = subject, event = "config_note", "{text}");
             }
             let file = words.raw.file_path().map(Path::to_path_buf);
             crate::app::run(config, Remake::new(move |learned| words.read(learned)).with_file(file))

@@ -71,7 +71,7 @@ impl Page {
 /// Names are ours, so it cannot fail but by a defect.
 fn complain(name: &str, made: Result<()>) {
     if let Err(error) = made {
-        tracing::error!(purpose = name, reason = %error, "failed to make a metric; this is a defect of vipcast");
+        tracing::error!(purpose = name, reason = %error, event = "metric_failed", "failed to make a metric; this is a defect of vipcast");
     }
 }
 

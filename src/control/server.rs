@@ -86,13 +86,13 @@ impl<N: Node> Server<N> {
             match Bound::new(&self.path).and_then(|bound| bound.listen().map(|listener| (bound, listener))) {
                 Ok((bound, listener)) => {
                     said = None;
-                    tracing::info!(path = %self.path.display(), "the control socket is open");
+                    tracing::info!(path = %self.path.display(), event = "control_socket_open", "the control socket is open");
                     self.serve(&bound, &listener).await;
-                    tracing::warn!(path = %self.path.display(), "the control socket was removed; making it anew");
+                    tracing::warn!(path = %self.path.display(), event = "control_socket_removed", "the control socket was removed; making it anew");
                 }
                 Err(error) => {
                     if said.as_ref() != Some(&error) {
-                        tracing::warn!(reason = %error, "there is no control socket; `vipcast status` and `drain` have nobody to ask; trying again");
+                        tracing::warn!(reason = %error, event = "control_socket_failed", "there is no control socket; `vipcast status` and `drain` have nobody to ask; trying again");
                     }
                     said = Some(error);
                     tokio::time::sleep(AGAIN).await;

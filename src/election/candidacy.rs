@@ -175,7 +175,11 @@ impl Heard {
         let others = table.others(now);
         if self.others.borrow().fit != others.fit {
             let nodes: Vec<&str> = others.fit.iter().map(|candidate| candidate.node.as_str()).collect();
-            tracing::info!(nodes = nodes.join(","), "other nodes fit to hold the lease, the best first");
+            tracing::info!(
+                nodes = nodes.join(","),
+                event = "candidates_changed",
+                "other nodes fit to hold the lease, the best first"
+            );
         }
         publish::set(&self.others, others);
         publish::set(&self.all, table.neighbours(now));
@@ -244,6 +248,7 @@ impl Writer {
             tracing::warn!(
                 lease,
                 reason = %refusal,
+                event = "candidate_lease_denied",
                 "the API refuses this candidate's own lease; trying again: without it nobody hands over to this node"
             );
             self.failed = Some(refusal);

@@ -239,7 +239,11 @@ impl LeaseElection {
         {
             let is_renewal = matches!(input, Input::Wrote { .. }) && record.spec.holder() == Some(&self.identity);
             if is_renewal {
-                tracing::debug!(lease = self.config.name, "the lease is written: this node holds it");
+                tracing::debug!(
+                    lease = self.config.name,
+                    event = "lease_renewed",
+                    "the lease is written: this node holds it"
+                );
             }
             publish::change(&self.history, |history| history.see(clock::now(), record));
             match record.spec.holder() {
@@ -260,6 +264,7 @@ impl LeaseElection {
             tracing::warn!(
                 lease,
                 reason,
+                event = "lease_denied",
                 "the API refuses access to the lease; trying again (may this account get, list, watch, create and update \
                  leases here, and is there such a namespace?)"
             );
@@ -293,36 +298,50 @@ impl LeaseElection {
         let lease = format!("{}/{}", self.config.namespace, self.config.name);
         match event {
             Event::BecameHolder { term } => {
-                tracing::info!(lease, term, "became the holder of the lease");
+                tracing::info!(lease, term, event = "lease_acquired", "became the holder of the lease");
                 if let Some((holder, false)) = self.other.take() {
                     tracing::warn!(
                         lease,
                         holder,
+                        event = "foreign_predecessor",
                         "the last holder writes no term, so it is kube-vip or another stranger: its routes carry no MED, \
                          which routers read as the best; should it still stand, only the router's timers clear its route"
                     );
                 }
             }
             Event::TookOver { from } => {
-                tracing::info!(lease, from, "the last holder offered it to us, and speaks until our routes are out");
+                tracing::info!(
+                    lease,
+                    from,
+                    event = "handover_accepted",
+                    "the last holder offered it to us, and speaks until our routes are out"
+                );
             }
-            Event::Offered { to } => tracing::info!(lease, to, "offering the lease"),
+            Event::Offered { to } => tracing::info!(lease, to, event = "handover_offered", "offering the lease"),
             Event::HandingOver { to } => {
-                tracing::info!(lease, to, "the lease is taken; speaking until its routes are out")
+                tracing::info!(
+                    lease,
+                    to,
+                    event = "handover_taken",
+                    "the lease is taken; speaking until its routes are out"
+                )
             }
             Event::HandedOver { to: Some(_) } => {}
-            Event::HandedOver { to: None } => tracing::info!(lease, "there is nobody to hand the lease to"),
+            Event::HandedOver { to: None } => {
+                tracing::info!(lease, event = "handover_no_successor", "there is nobody to hand the lease to")
+            }
             Event::Lost(loss @ Loss::HandedOver { .. }) => {
-                tracing::info!(lease, reason = %loss, "the lease is handed over")
+                tracing::info!(lease, reason = %loss, event = "handover_complete", "the lease is handed over")
             }
             Event::Fence(notice) => tell_of_fence(&lease, *notice),
             Event::Lost(loss @ (Loss::Released | Loss::GivesWay)) => {
-                tracing::info!(lease, reason = %loss, "leaving the lease")
+                tracing::info!(lease, reason = %loss, event = "lease_leaving", "leaving the lease")
             }
-            Event::Lost(loss) => tracing::warn!(lease, reason = %loss, "lost the lease"),
+            Event::Lost(loss) => tracing::warn!(lease, reason = %loss, event = "lease_lost", "lost the lease"),
             Event::Twin { instance } => tracing::error!(
                 lease,
                 instance,
+                event = "duplicate_identity",
                 "another process on this node (a second vipcast, or kube-vip) stands for election under this node's \
                  name; standing down: stop one of them"
             ),
@@ -330,16 +349,24 @@ impl LeaseElection {
                 lease,
                 theirs,
                 ours,
+                event = "lease_duration_mismatch",
                 "the holder's lease duration (seconds) is not ours; everybody waits for the longer: make them equal"
             ),
-            Event::NewHolder { holder: Some(holder) } => tracing::info!(lease, holder, "the lease has a new holder"),
-            Event::NewHolder { holder: None } => tracing::info!(lease, "the lease is free"),
+            Event::NewHolder { holder: Some(holder) } => {
+                tracing::info!(lease, holder, event = "leader_changed", "the lease has a new holder")
+            }
+            Event::NewHolder { holder: None } => tracing::info!(lease, event = "lease_vacant", "the lease is free"),
             Event::GaveWay => tracing::info!(
                 lease,
+                event = "lease_yielded",
                 "gave the lease back; standing again when this node is fit, or when nobody takes it"
             ),
-            Event::Released { given_back: true } => tracing::info!(lease, "gave the lease back"),
-            Event::Released { given_back: false } => tracing::info!(lease, "the lease is not ours to give back"),
+            Event::Released { given_back: true } => {
+                tracing::info!(lease, event = "lease_released", "gave the lease back")
+            }
+            Event::Released { given_back: false } => {
+                tracing::info!(lease, event = "lease_not_held", "the lease is not ours to give back")
+            }
         }
     }
 }
@@ -349,6 +376,7 @@ fn tell_of_fence(lease: &str, notice: Notice) {
         Notice::Spent { clear_in } => tracing::error!(
             lease,
             seconds = clear_in.as_secs(),
+            event = "path_fence_exhausted",
             "the fence by AS path is spent: a route as short as ours may still stand from holders before us, so routers may \
              stay with it for that long; then the margin is restored"
         ),
@@ -356,10 +384,13 @@ fn tell_of_fence(lease: &str, notice: Notice) {
             lease,
             theirs,
             ours,
+            event = "predecessor_other_as",
             "the last holder is in another AS, and routers do not compare MED between ASes: the fence by AS path is on; \
              set --bgpASPathFence (bgp_as_path_fence) on every node, so that it holds from the first take-over on"
         ),
-        Notice::Restored => tracing::info!(lease, "the margin of the fence by AS path is restored"),
+        Notice::Restored => {
+            tracing::info!(lease, event = "path_fence_restored", "the margin of the fence by AS path is restored")
+        }
     }
 }
 

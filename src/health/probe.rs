@@ -41,7 +41,11 @@ pub async fn probe(
             () = limit.until(Some(began + timeout)) => Outcome::Failed(format!("no answer within {timeout:?}")),
         };
         let who = history.subject.as_deref().unwrap_or("this node's API server");
-        tracing::debug!(seconds = (now() - began).as_secs_f64(), "health check of {who}: {outcome:?}");
+        tracing::debug!(
+            seconds = (now() - began).as_secs_f64(),
+            event = "health_probe",
+            "health check of {who}: {outcome:?}"
+        );
         let is_fault = matches!(outcome, Outcome::Fault(_));
         let before = gate.health().state;
         gate.take(began, now(), outcome, rand::random());
@@ -74,18 +78,25 @@ impl History {
         let line = self.line(now, before, after.state, is_fault, reason);
         if let Some(subject) = &self.subject {
             match line {
-                Some(Line::Good) => tracing::info!("{subject}, is ready"),
-                Some(Line::Failed | Line::Fault) => tracing::warn!(reason, "{subject}, is not ready"),
+                Some(Line::Good) => tracing::info!(event = "backend_ready", "{subject}, is ready"),
+                Some(Line::Failed | Line::Fault) => {
+                    tracing::warn!(reason, event = "backend_not_ready", "{subject}, is not ready")
+                }
                 None => {}
             }
             return;
         }
         match line {
-            Some(Line::Good) => tracing::info!("the health check is good: this node is fit to serve"),
-            Some(Line::Failed) => tracing::warn!(reason, "the health check failed: this node is unfit to serve"),
+            Some(Line::Good) => {
+                tracing::info!(event = "healthy", "the health check is good: this node is fit to serve")
+            }
+            Some(Line::Failed) => {
+                tracing::warn!(reason, event = "unhealthy", "the health check failed: this node is unfit to serve")
+            }
             Some(Line::Fault) => {
                 tracing::error!(
                     reason,
+                    event = "health_check_invalid",
                     "the health check cannot be made as it is configured: this node is unfit to serve"
                 );
             }

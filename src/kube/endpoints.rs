@@ -232,7 +232,7 @@ impl Keeper {
 
     fn complain(&mut self, fault: String) {
         if self.last_fault.as_ref() != Some(&fault) {
-            tracing::error!(reason = %fault, "no way to the Kubernetes API; trying again every second");
+            tracing::error!(reason = %fault, event = "api_unavailable", "no way to the Kubernetes API; trying again every second");
             self.last_fault = Some(fault);
         }
     }
@@ -260,9 +260,13 @@ impl Keeper {
         }
         match (was_super, self.is_super) {
             (false, true) => tracing::warn!(
+                event = "super_admin_used",
                 "the kubeconfig may not write leases yet: using super-admin.conf beside it, until it may"
             ),
-            (true, false) => tracing::info!("the kubeconfig may write leases: super-admin.conf is not used any more"),
+            (true, false) => tracing::info!(
+                event = "super_admin_dropped",
+                "the kubeconfig may write leases: super-admin.conf is not used any more"
+            ),
             (true, true) | (false, false) => {}
         }
         if self.is_super { Ok(more) } else { own }
@@ -283,7 +287,7 @@ impl Keeper {
         let host = credentials.config.cluster_url.host().unwrap_or_default().to_owned();
         let resolved = resolve(&host).await;
         if let Some(hint) = other_port(&credentials.config, &self.settings, &resolved).filter(|_| !self.hinted) {
-            tracing::warn!("{hint}");
+            tracing::warn!(event = "api_endpoint_warning", "{hint}");
             self.hinted = true;
         }
         let targets = targets(&credentials.config, &self.settings, &resolved, &self.learned, is_own);
@@ -293,7 +297,7 @@ impl Keeper {
         let (config, wanted, vips) = (credentials.config, targets.clone(), self.settings.vips.clone());
         let built = tokio::task::spawn_blocking(move || endpoints(&config, &wanted, &vips)).await;
         let list = built.map_err(|error| error.to_string())??;
-        tracing::info!(endpoints = ?list, "API endpoints in order");
+        tracing::info!(endpoints = ?list, event = "api_endpoints", "API endpoints in order");
         self.made_of = (targets, credentials.fingerprint);
         self.tx.send_replace(Arc::from(list));
         Ok(())

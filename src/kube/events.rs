@@ -167,7 +167,7 @@ async fn write(api: Endpoints, node: String, mut waiting: mpsc::Receiver<Notice>
         match tell(&mut route, &mut permissions, &namespace, &event).await {
             Ok(()) => again_at = now(),
             Err(error) => {
-                tracing::debug!(reason = %error, "an Event is not written yet");
+                tracing::debug!(reason = %error, event = "event_write_failed", "an Event is not written yet");
                 late.push_back((namespace, event));
                 again_at = now() + AGAIN;
             }
@@ -226,6 +226,7 @@ impl Permissions {
         if !may && self.0.is_empty() {
             tracing::info!(
                 namespace,
+                event = "events_denied",
                 "this account cannot create resource \"events\", so `kubectl describe` shows nothing of what is told here; \
                  `vipcast manifest rbac` grants it"
             );

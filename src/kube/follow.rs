@@ -187,7 +187,7 @@ where
                     && self.refused.as_ref() != Some(&refusal)
                 {
                     let kind = K::plural(&K::DynamicType::default()).into_owned();
-                    tracing::warn!(kind, namespace = self.scope.namespace, reason = %refusal, "the API refuses to list these; trying again");
+                    tracing::warn!(kind, namespace = self.scope.namespace, reason = %refusal, event = "list_denied", "the API refuses to list these; trying again");
                     self.refused = Some(refusal);
                 }
                 (State::List { pause: true }, None)
@@ -249,7 +249,7 @@ where
             WatchEvent::Deleted(object) => (version(&object), Some(Seen::Gone(object))),
             WatchEvent::Bookmark(bookmark) => (bookmark.metadata.resource_version, None),
             WatchEvent::Error(status) => {
-                tracing::debug!(reason = %status.message, "a watch ended with an error");
+                tracing::debug!(reason = %status.message, event = "watch_failed", "a watch ended with an error");
                 return (State::List { pause: status.code != 410 }, None);
             }
         };

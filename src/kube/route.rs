@@ -77,7 +77,7 @@ impl Route {
     fn leave_for(&mut self, reason: &str, better: Option<Endpoint>) {
         let Some((left, next)) = self.rotate(better) else { return };
         if self.faults.entry(left.name.clone()).or_default().is_news(clock::now(), reason) {
-            tracing::warn!(purpose = self.purpose, endpoint = %left.name, next = %next.name, reason, "API call failed");
+            tracing::warn!(purpose = self.purpose, endpoint = %left.name, next = %next.name, reason, event = "api_call_failed", "API call failed");
         }
     }
 
@@ -85,7 +85,7 @@ impl Route {
     pub fn doubt(&mut self, reason: &str) {
         let Some((left, next)) = self.rotate(None).filter(|(left, next)| left.name != next.name) else { return };
         tracing::info!(
-            purpose = self.purpose, endpoint = %left.name, next = %next.name, reason, "asking another API server"
+            purpose = self.purpose, endpoint = %left.name, next = %next.name, reason, event = "api_failover", "asking another API server"
         );
     }
 
@@ -104,7 +104,12 @@ impl Route {
 
     fn works(&mut self, name: &str) {
         if self.faults.remove(name).is_some() {
-            tracing::info!(purpose = self.purpose, endpoint = name, "API endpoint answers again");
+            tracing::info!(
+                purpose = self.purpose,
+                endpoint = name,
+                event = "api_recovered",
+                "API endpoint answers again"
+            );
         }
     }
 
@@ -130,7 +135,7 @@ impl Route {
         };
         if let Some(probe) = self.probe.take_if(|probe| probe.is_finished()) {
             if probe.await.unwrap_or(false) {
-                tracing::info!(purpose = self.purpose, endpoint = %first.name, "API endpoint is ready again");
+                tracing::info!(purpose = self.purpose, endpoint = %first.name, event = "api_ready", "API endpoint is ready again");
                 self.faults.remove(&first.name);
                 self.current = None;
             }

@@ -345,7 +345,7 @@ impl Addresses {
             if index.and_then(|index| entry(after.get(address), *index)).is_none() {
                 *outcome = Err(Error::NotThere(*address));
             } else if !self.is_reached(*address, end).await {
-                tracing::warn!(vip = %address, "the address is bound, but this host's routes send its packets elsewhere; see ip route get ADDRESS");
+                tracing::warn!(vip = %address, event = "address_not_local", "the address is bound, but this host's routes send its packets elsewhere; see ip route get ADDRESS");
             }
         };
         stream::iter(new).for_each_concurrent(AT_ONCE, look).await;

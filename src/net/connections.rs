@@ -56,13 +56,18 @@ pub(super) async fn end(addresses: BTreeSet<IpAddr>) -> bool {
     let reset = tokio::task::spawn_blocking(move || reset(&addresses)).await;
     let Ok(outcome) = reset else { return false };
     if outcome.count > 0 {
-        tracing::info!(count = outcome.count, "reset the connections of addresses that go");
+        tracing::info!(
+            count = outcome.count,
+            event = "connections_reset",
+            "reset the connections of addresses that go"
+        );
     }
     if let Some(error) = &outcome.error {
         let hint = if outcome.is_unsupported() { " (the kernel needs CONFIG_INET_DIAG_DESTROY)" } else { "" };
         tracing::warn!(
             count = outcome.failed,
             reason = format!("{error}{hint}"),
+            event = "connection_reset_failed",
             "failed to reset the connections of addresses that go: idle ones hang until their clients' keepalive"
         );
     }

@@ -184,6 +184,7 @@ impl LinkWatch {
                     if said.is_news(now(), &reason) {
                         tracing::warn!(
                             reason,
+                            event = "link_watch_failed",
                             "failed to see how the links of this host are; trying again each second"
                         );
                     }

@@ -138,7 +138,7 @@ impl Link {
             && let Err(wrong) = compare_clocks(*time)
             && self.clock.lock().is_ok_and(|mut said| said.is_news(now(), &wrong.to_string()))
         {
-            tracing::warn!(member = %self.member, reason = %wrong, "another member of the election has another time");
+            tracing::warn!(member = %self.member, reason = %wrong, event = "clock_skew", "another member of the election has another time");
         }
         answer
     }
@@ -161,14 +161,14 @@ impl Link {
         let was_said = wrong.take().is_some_and(|(_, was_said)| was_said);
         let Some(reason) = error.map(ToString::to_string) else {
             if was_said {
-                tracing::info!(%member, "a member of the election answers again");
+                tracing::info!(%member, event = "member_reachable", "a member of the election answers again");
                 said.settle();
             }
             return;
         };
         let is_news = said.is_news(now(), &reason);
         if is_news {
-            tracing::warn!(%member, reason, "a member of the election does not answer");
+            tracing::warn!(%member, reason, event = "member_unreachable", "a member of the election does not answer");
         }
         *wrong = Some((reason, is_news || was_said));
     }
@@ -268,7 +268,7 @@ pub(super) async fn serve<A>(
             // One whose name has not been looked up yet comes again.
             let are_known = others.iter().all(|(member, _)| !directory.of(&member.host).is_empty());
             if are_known && strangers.is_news(now(), &address.to_string()) {
-                tracing::warn!(%address, "refused a connection to this member of the election: no member in --remotePeers (vip_peers) has this address, or too many are open; if it is a member, correct the list");
+                tracing::warn!(%address, event = "member_unknown", "refused a connection to this member of the election: no member in --remotePeers (vip_peers) has this address, or too many are open; if it is a member, correct the list");
             }
             continue;
         };
@@ -280,7 +280,7 @@ pub(super) async fn serve<A>(
                 ended.err().filter(|error| error.kind() == ErrorKind::InvalidData).map(|error| error.to_string());
             let is_news = |reason: &String| refused.lock().is_ok_and(|mut said| said.is_news(now(), reason));
             if let Some(reason) = wrong.filter(is_news) {
-                tracing::warn!(%address, reason, "refused what a member of the election says; give all members the same --memberKeyFile (member_key_file), or none of them one");
+                tracing::warn!(%address, reason, event = "member_message_rejected", "refused what a member of the election says; give all members the same --memberKeyFile (member_key_file), or none of them one");
             }
         });
     }

@@ -270,7 +270,11 @@ impl Member {
             all.iter_mut().for_each(|all| all.sort_unstable());
             // Seen twice: one of them may have been restarted while another one answered.
             if let Some(founders) = all.clone().filter(|_| all == last) {
-                tracing::info!(count = self.members(), "all members of the election are new: they begin at once");
+                tracing::info!(
+                    count = self.members(),
+                    event = "members_bootstrapped",
+                    "all members of the election are new: they begin at once"
+                );
                 if !own.leads && others.iter().any(|other| other.leads) {
                     let _ = self.0.begins.set(now() + HEAD_START);
                 }
@@ -280,6 +284,7 @@ impl Member {
             if now() >= until {
                 tracing::info!(
                     seconds = lease.as_secs(),
+                    event = "member_voting",
                     "this member of the election votes: no lease of before its start can hold any more"
                 );
                 self.0.state.send_replace(State::Open(Vec::new()));
@@ -310,6 +315,7 @@ impl Member {
         let is_ahead = round.load(Ordering::Relaxed) > last || acceptors.values().any(|one| one.promised.round > last);
         if is_ahead {
             tracing::warn!(
+                event = "clock_stepped_back",
                 "this node's clock was set back by more than a day: this member of the election begins anew"
             );
             process.store(rand::random(), Ordering::Relaxed);

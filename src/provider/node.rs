@@ -108,7 +108,12 @@ async fn find(route: &mut Route, name: &str, publisher: &Publisher) -> String {
         let pause = match look(route, name).await {
             Ok(Ok(found)) => {
                 if found != name {
-                    tracing::info!(node = found, host = name, "found this node by its hostname label");
+                    tracing::info!(
+                        node = found,
+                        host = name,
+                        event = "node_found_by_hostname",
+                        "found this node by its hostname label"
+                    );
                 }
                 return found;
             }

@@ -84,6 +84,7 @@ fn tell_bootstrap(before: Mandate, mandate: Mandate) {
     let is_bootstrap = |mandate| matches!(mandate, Mandate::Bind { .. });
     if is_bootstrap(mandate) && !is_bootstrap(before) {
         tracing::warn!(
+            event = "bootstrap_bind",
             "the API server of this node is ready but denies this account the lease, which it never could read: binding the \
              virtual IPs for this node alone, so that kubeadm gets through; they are announced once the lease is held \
              (bootstrap: for ten minutes at most)"

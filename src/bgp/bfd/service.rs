@@ -143,9 +143,10 @@ impl Service {
             thread.run();
         })?;
         match outcome.recv() {
-            Ok(Ok(())) => tracing::info!("BFD runs with real-time scheduling (SCHED_RR)"),
+            Ok(Ok(())) => tracing::info!(event = "bfd_realtime", "BFD runs with real-time scheduling (SCHED_RR)"),
             Ok(Err(error)) => tracing::info!(
                 reason = %error,
+                event = "bfd_not_realtime",
                 "BFD runs without real-time scheduling: on a busy node its packets may be late, and a router may take \
                  the path for dead; give this program CAP_SYS_NICE"
             ),

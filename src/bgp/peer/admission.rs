@@ -105,7 +105,7 @@ impl Peer {
 
     fn turn_away(&self, stream: &TcpStream, why: &Notification, reason: &str) {
         let (peer, description) = (self.settings.key(), self.settings.description());
-        tracing::info!(%peer, description, reason, told = %why, "connection of the peer's refused");
+        tracing::info!(%peer, description, reason, told = %why, event = "bgp_peer_rejected", "connection of the peer's refused");
         refuse(stream, why);
     }
 }

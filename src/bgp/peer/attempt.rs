@@ -142,13 +142,13 @@ impl Peer {
         if let (Some(listener), PeerHost::Address(address)) = (&self.wiring.listener, &self.settings.host) {
             // The session keeps the key it was made with.
             if let Err(error) = listener.set(*address, password) {
-                tracing::error!(peer = %self.settings.key(), reason = %error, "the kernel refuses the new password where we listen");
+                tracing::error!(peer = %self.settings.key(), reason = %error, event = "password_install_failed", "the kernel refuses the new password where we listen");
             }
         }
         drop(passwords);
         self.turn_out();
         let (peer, description) = (self.settings.key(), self.settings.description());
-        tracing::info!(%peer, description, "the password changed");
+        tracing::info!(%peer, description, event = "password_changed", "the password changed");
         self.trial = None;
         // Whom we only wait for comes with the new password when it has it.
         if self.stopping.is_some() || self.settings.connect == Connect::Passive {
@@ -176,13 +176,14 @@ impl Peer {
         }
         let (peer, description) = (self.settings.key(), self.settings.description());
         if answer == Answer::Accepted {
-            tracing::info!(%peer, description, "the peer takes the new password: the session is made anew with it");
+            tracing::info!(%peer, description, event = "password_accepted", "the peer takes the new password: the session is made anew with it");
             return self.start_anew(now);
         }
         if !is_told {
             tracing::warn!(
                 %peer,
                 description,
+                event = "password_pending",
                 "the peer does not take the new password yet: the session goes on under the former one until it does"
             );
         }

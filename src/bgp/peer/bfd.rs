@@ -118,7 +118,7 @@ impl Peer {
             bfd.aim_at = why.as_ref().map(|_| now + AIM_AGAIN);
             if let Some(reason) = why.as_ref().filter(|_| bfd.said != why) {
                 let (peer, description) = (self.settings.key(), self.settings.description());
-                tracing::warn!(%peer, description, reason, "no connection of the peer's is taken");
+                tracing::warn!(%peer, description, reason, event = "bfd_blocks_session", "no connection of the peer's is taken");
                 self.wiring.report.update(|status| status.last_error = Some(reason.clone()));
             }
             bfd.said.clone_from(&why);
@@ -160,22 +160,22 @@ impl Peer {
         // A router that ends BFD with the session, when we leave, says Down: that is no failure of anything.
         if has_failed && self.stopping.is_none() {
             let reason = status.last_failure.map(|cause| cause.to_string());
-            tracing::warn!(%peer, description, %state, reason, "BFD: the path to the peer failed");
+            tracing::warn!(%peer, description, %state, reason, event = "bfd_down", "BFD: the path to the peer failed");
         } else if state != before.view.state {
             let reason = status.last_cause.map(|cause| cause.to_string());
-            tracing::info!(%peer, description, from = %before.view.state, to = %state, reason, "BFD state changed");
+            tracing::info!(%peer, description, from = %before.view.state, to = %state, reason, event = "bfd_state", "BFD state changed");
         }
         let figures = (interval, detection_time);
         if state == bfd::State::Up && figures != (before.view.interval, before.view.detection_time) {
             let milliseconds = |d: Option<Duration>| d.map(|d| d.as_secs_f64() * 1000.0);
             let (interval, detection) = (milliseconds(interval), milliseconds(detection_time));
-            tracing::info!(%peer, description, interval, detection, "BFD: negotiated intervals, in milliseconds");
+            tracing::info!(%peer, description, interval, detection, event = "bfd_timers", "BFD: negotiated intervals, in milliseconds");
         }
         if let (Some(trouble), true) = (&status.trouble, status.trouble != before.trouble) {
-            tracing::warn!(%peer, description, reason = trouble, "BFD has no use of its sockets");
+            tracing::warn!(%peer, description, reason = trouble, event = "bfd_socket_failed", "BFD has no use of its sockets");
         }
         if let (Some(why), true) = (&status.ignored, status.ignored != before.ignored) {
-            tracing::warn!(%peer, description, reason = why, "BFD ignores packets from the peer's address");
+            tracing::warn!(%peer, description, reason = why, event = "bfd_packet_ignored", "BFD ignores packets from the peer's address");
         }
     }
 

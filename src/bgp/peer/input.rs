@@ -43,7 +43,7 @@ impl Peer {
     pub(super) fn found_at(&mut self, address: Ipv6Addr) {
         if self.target.peer.ip() != IpAddr::V6(address) {
             let (peer, description) = (self.settings.key(), self.settings.description());
-            tracing::info!(%peer, description, %address, "router found");
+            tracing::info!(%peer, description, %address, event = "router_discovered", "router found");
             self.target.peer.set_ip(IpAddr::V6(address));
         }
         self.wiring.report.update(|status| status.found = Some(address));
@@ -132,7 +132,7 @@ impl Peer {
     fn note(&self, now: Instant, input: &Input) {
         if let Input::Received(message) = input {
             self.traffic.received(now, message.kind());
-            tracing::debug!(peer = %self.settings.key(), "received {}", message.kind().name());
+            tracing::debug!(peer = %self.settings.key(), event = "bgp_received", "received {}", message.kind().name());
         }
         match input {
             Input::Received(Message::Update(update)) => self.note_update(&update.outcome),
@@ -152,6 +152,6 @@ impl Peer {
             Outcome::AttributeDiscard(what) => ("attribute discard", what),
             Outcome::TreatAsWithdraw(what) => ("treat as withdraw", what),
         };
-        tracing::debug!(peer = %self.settings.key(), outcome, reason = %what, "received UPDATE is malformed");
+        tracing::debug!(peer = %self.settings.key(), outcome, reason = %what, event = "bgp_update_malformed", "received UPDATE is malformed");
     }
 }

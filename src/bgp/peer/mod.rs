@@ -290,7 +290,7 @@ impl Peer {
         if !says_nothing {
             live.connection.queue(message, &session);
             self.traffic.sent(message.kind(), 1);
-            tracing::debug!(peer = %self.settings.key(), "sent {}", message.kind().name());
+            tracing::debug!(peer = %self.settings.key(), event = "bgp_sent", "sent {}", message.kind().name());
         }
     }
 
@@ -388,9 +388,9 @@ impl Peer {
         // One that gives way to the peer's other connection is no failure.
         let failed = to == StateName::Idle && !on_purpose && self.fsm.state().name() < StateName::OpenConfirm;
         if failed {
-            tracing::warn!(%peer, description, connection, %from, %to, reason = %text, "session state changed");
+            tracing::warn!(%peer, description, connection, %from, %to, reason = %text, event = "session_state", "session state changed");
         } else {
-            tracing::info!(%peer, description, connection, %from, %to, reason = %text, "session state changed");
+            tracing::info!(%peer, description, connection, %from, %to, reason = %text, event = "session_state", "session state changed");
         }
         self.report_state(now, (from, to), text, failed);
     }
@@ -449,7 +449,7 @@ impl Peer {
         if let Link::Live(live) = &self.links[side]
             && live.closing.is_some()
         {
-            tracing::debug!(peer = %self.settings.key(), reason = why, "connection ended while it was being closed");
+            tracing::debug!(peer = %self.settings.key(), reason = why, event = "bgp_close_interrupted", "connection ended while it was being closed");
             return self.closed(now, side);
         }
         self.fsm.handle(now, side, Input::Down(why.to_owned()));

@@ -43,7 +43,7 @@ impl Peer {
         }
         if more > 0 {
             let (peer, description) = (self.settings.key(), self.settings.description());
-            tracing::info!(%peer, description, count = more, "more was told than is listed");
+            tracing::info!(%peer, description, count = more, event = "route_log_truncated", "more was told than is listed");
         }
         let told = count > 0;
         self.traffic.sent(MessageType::Update, messages.messages());
@@ -76,7 +76,7 @@ impl Peer {
         let news = adj.unsendable().iter().filter(|(prefix, _)| !unsendable.contains_key(prefix));
         for (prefix, why) in news.filter(|(_, why)| **why != Unsendable::OtherPeers) {
             let (peer, description) = (self.settings.key(), self.settings.description());
-            tracing::warn!(%peer, description, %prefix, reason = %why, "route not announced");
+            tracing::warn!(%peer, description, %prefix, reason = %why, event = "route_not_advertised", "route not announced");
         }
         report_routes(now, &self.wiring.report, &self.links);
     }
@@ -151,14 +151,18 @@ fn log(peer: &PeerSettings, told: &Told) {
     let (peer, description) = (peer.key(), peer.description());
     match &told.update {
         Update::Announce(Route { prefix, .. }) if told.is_repeated => {
-            tracing::debug!(%peer, description, %prefix, "route announced again");
+            tracing::debug!(%peer, description, %prefix, event = "route_readvertised", "route announced again");
         }
         Update::Announce(Route { prefix, next_hop, med, communities, .. }) => {
             let communities = (!communities.is_empty()).then(|| tracing::field::display(communities));
-            tracing::info!(%peer, description, %prefix, %next_hop, med, communities, "route announced");
+            tracing::info!(%peer, description, %prefix, %next_hop, med, communities, event = "route_advertised", "route announced");
         }
-        Update::Withdraw(prefix) => tracing::info!(%peer, description, %prefix, "route withdrawn"),
-        Update::EndOfRib(family) => tracing::debug!(%peer, description, ?family, "all routes told"),
+        Update::Withdraw(prefix) => {
+            tracing::info!(%peer, description, %prefix, event = "route_withdrawn", "route withdrawn")
+        }
+        Update::EndOfRib(family) => {
+            tracing::debug!(%peer, description, ?family, event = "end_of_rib", "all routes told")
+        }
     }
 }
 

@@ -185,6 +185,7 @@ impl Peer {
                 %peer,
                 description,
                 seconds,
+                event = "graceful_shutdown",
                 "routes are marked as about to go (RFC 8326) before they are withdrawn"
             );
         }

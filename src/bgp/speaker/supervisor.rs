@@ -151,7 +151,7 @@ impl Supervisor {
         let settings = member.begun.1.clone();
         let denied = self.listener.denied().filter(|_| settings.is_awaited());
         if let Some(why) = denied {
-            tracing::error!(peer = %settings.key(), "this peer cannot dial us: {why}");
+            tracing::error!(peer = %settings.key(), event = "bgp_passive_failed", "this peer cannot dial us: {why}");
         }
         self.statuses.send_modify(|statuses| {
             let status = statuses.entry(settings.key()).or_insert_with(|| unknown(&settings));
@@ -206,7 +206,7 @@ impl Supervisor {
 
     /// Nothing runs for this peer until the configuration changes.
     fn fail(&self, key: &PeerKey, error: &str) {
-        tracing::error!(peer = %key, reason = error, "a peer's task failed: it has no session until the configuration changes");
+        tracing::error!(peer = %key, reason = error, event = "peer_task_failed", "a peer's task failed: it has no session until the configuration changes");
         self.statuses.send_modify(|statuses| {
             if let Some(status) = statuses.get_mut(key) {
                 status.last_error = Some(format!("its task failed: {error}"));

@@ -83,7 +83,7 @@ impl Assigner {
                     self.assign(&mut route, (&pool, &asked), (term, since), &mut known, &mut given).await
             {
                 if error != CallError::Answer(Refusal::Conflict) && said.is_news(now(), &error.to_string()) {
-                    tracing::warn!(reason = %error, "failed to give Services addresses; trying again");
+                    tracing::warn!(reason = %error, event = "ip_allocation_failed", "failed to give Services addresses; trying again");
                 }
                 again = Some(now() + AGAIN);
             }
@@ -140,7 +140,7 @@ impl Assigner {
             let is_written = matches!(written, Ok(true));
             if is_written {
                 let names = grant.addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
-                tracing::info!(service = %verdict.name, addresses = names, "gave a Service addresses of the pool");
+                tracing::info!(service = %verdict.name, addresses = names, event = "ip_allocated", "gave a Service addresses of the pool");
                 self.writer.notice(Notice::normal(
                     verdict.subject(),
                     "AddressAssigned",

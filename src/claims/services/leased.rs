@@ -120,14 +120,14 @@ async fn keep(
                 Ok(is_news) => {
                     refused = None;
                     if is_news {
-                        tracing::info!(service = %wish.service, vip = %address, "a Service got its address by DHCP");
+                        tracing::info!(service = %wish.service, vip = %address, event = "dhcp_assigned", "a Service got its address by DHCP");
                         let text = format!("{address} by DHCP");
                         writer.notice(Notice::normal(subject.clone(), "AddressAssigned", text));
                     }
                 }
                 Err(CallError::Answer(Refusal::Conflict)) => rest = Some(CONFLICT),
                 Err(error) => {
-                    tracing::warn!(service = %wish.service, vip = %address, reason = %error, "failed to write the address that a Service got by DHCP; trying again");
+                    tracing::warn!(service = %wish.service, vip = %address, reason = %error, event = "dhcp_write_failed", "failed to write the address that a Service got by DHCP; trying again");
                     rest = Some(AGAIN);
                 }
             },

@@ -85,7 +85,7 @@ impl Writer {
                         }
                         let (is_late, why) = (matches!(error, CallError::Answer(Refusal::Conflict)), error.to_string());
                         if !is_late && said.is_news(now(), &why) {
-                            tracing::warn!(service = %name, reason = why, "failed to write the status of a Service; trying again");
+                            tracing::warn!(service = %name, reason = why, event = "service_status_failed", "failed to write the status of a Service; trying again");
                         }
                         // What the watch shows is as wrong as before.
                         is_news = true;

@@ -50,7 +50,7 @@ impl Writer {
     /// Has something said, in the log too where it is a warning.
     pub(super) fn notice(&self, notice: Notice) {
         if notice.is_warning {
-            tracing::warn!("{notice}");
+            tracing::warn!(event = "service_warning", "{notice}");
         }
         // Where too much waits the log has to do.
         let _ = self.notices.try_send(notice);

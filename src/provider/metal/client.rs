@@ -78,7 +78,13 @@ impl Metal {
                     .map_err(|why| Fault::lasting("find this node's device", &why))?
             }
         };
-        tracing::info!(device = device.id, host = device.hostname, project, "this node is known to Equinix Metal");
+        tracing::info!(
+            device = device.id,
+            host = device.hostname,
+            project,
+            event = "metal_device_found",
+            "this node is known to Equinix Metal"
+        );
         self.device = Some(device.clone());
         Ok(device)
     }
