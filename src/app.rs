@@ -1,64 +1,56 @@
 //! The composition root: builds the parts, hands them each other's `watch` ends, waits, and drains.
 
-mod balancing;
-mod cordon;
-mod descriptors;
-mod draining;
-mod elastic;
-mod elections;
-mod events;
-mod fitness;
-mod inspect;
-mod kubernetes;
-mod labels;
-mod live;
-mod media;
-mod monitor;
-mod notices;
-mod passwords;
-mod ports;
-mod scene;
-mod served;
-mod services;
-mod speaking;
-mod status;
-mod supervisor;
-mod tasks;
-mod waiting;
+mod rlimit;
+mod shutdown;
+mod systemd;
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 use std::process::ExitCode;
 use std::sync::Arc;
 
+use futures::TryFutureExt as _;
 use tokio::sync::watch;
 
+use crate::announce::backends::{self, Media};
+use crate::announce::speaker;
 use crate::announce::{Announcer, Moves, State};
-pub use crate::bgp::local_addresses;
+use crate::balance;
 use crate::bgp::{Speaker, SpeakerHandle};
 use crate::claims;
 use crate::clock::now;
 use crate::config::{Config, Election, PeerSettings, Register};
+use crate::control::endpoints::answer;
+use crate::control::running::StatusSource;
+use crate::control::starting::WaitingNode;
+use crate::drain::{self, Switch, cordon};
+use crate::election::groups::Standing;
+use crate::election::store;
+use crate::health;
 use crate::http::{self, Alive};
+use crate::kube::context::Kubernetes;
 use crate::listen::everywhere;
 use crate::net::{Addresses, Identity, Links, removals, router_id};
+use crate::node_state::NodeState;
 use crate::provider::{self, Reported};
-use crate::shutdown::{Signals, Wishes};
+use crate::reload::{self, Loaded, Reloader, passwords, startup};
+use crate::services;
+use crate::shutdown::{SignalStream, Signals};
+use crate::status::kube_events::EventRecorder;
+use crate::status::snapshot::Sources;
+use crate::status::{history, node_labels};
+use crate::tasks::Tasks;
 use crate::vip::{Facts, Mandate, Vip};
-use draining::Switch;
-use elections::Standing;
-pub use inspect::{Check, Inspection, Verdict};
-use kubernetes::Kubernetes;
-pub use live::Remake;
-use live::{Live, Loaded};
-use media::Media;
-use monitor::answer;
-use notices::Teller;
-pub use passwords::read_password_file;
-use scene::{Sources, Surroundings};
-use status::StatusSource;
-use tasks::{Node, SPEAKER, Tasks};
-use waiting::WaitingNode;
+use shutdown::{Node, SPEAKER};
+
+// Deprecated paths of items that moved.
+#[doc(hidden)]
+pub use {
+    crate::preflight::{Check, Inspection, Verdict},
+    crate::reload::Remake,
+    crate::reload::passwords::read_password_file,
+    crate::sockopt::local_addresses,
+};
 
 /// Why the daemon could not start, or had to stop.
 #[derive(Debug, thiserror::Error)]
@@ -85,10 +77,8 @@ enum Error {
     NoLan,
     #[error("failed to {0}")]
     Register(String),
-    #[error("failed to go on: {0} ended: {1}")]
-    TaskFailed(&'static str, std::io::Error),
-    #[error("failed to go on: {0} ended by itself; this is a defect of vipcast")]
-    TaskEnded(&'static str),
+    #[error(transparent)]
+    Task(#[from] crate::tasks::Error),
 }
 
 /// Runs the daemon until a signal ends it. `remake`: how the configuration is made anew while it runs.
@@ -96,7 +86,7 @@ enum Error {
 pub fn run(config: Config, remake: Remake) -> ExitCode {
     // The image starts it as /kube-vip: by this name `ps` and `vipcast check` know it.
     let _ = rustix::thread::set_name(c"vipcast");
-    descriptors::raise();
+    rlimit::raise();
     // Two workers: one task that hangs leaves the other to withdraw; should both hang, the watchdog thread cuts.
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
     let result = runtime.map_err(Error::Io).and_then(|runtime| {
@@ -115,12 +105,12 @@ pub fn run(config: Config, remake: Remake) -> ExitCode {
 
 async fn daemon(config: Config, remake: Remake) -> Result<(), Error> {
     let mut signals = Signals::new()?;
-    let hang_ups = Wishes::to_reload()?;
+    let hang_ups = SignalStream::to_reload()?;
     let mut tasks = Tasks::default();
     if let Some(port) = config.health_port {
         tasks.spawn("/healthz", http::serve(everywhere(port), "--healthCheckPort", Arc::new(Alive)));
     }
-    supervisor::greet(&mut tasks);
+    systemd::greet(&mut tasks);
     let vips = watch::Sender::new(config.vip_addresses());
     let node = tokio::select! {
         begun = async {
@@ -129,7 +119,7 @@ async fn daemon(config: Config, remake: Remake) -> Result<(), Error> {
         } => begun?,
         signal = signals.next() => {
             tracing::info!(signal, event = "shutdown_before_start", "leaving: nothing was announced or bound yet");
-            supervisor::take_leave();
+            systemd::take_leave();
             tasks.end().await;
             return Ok(());
         }
@@ -141,12 +131,12 @@ async fn daemon(config: Config, remake: Remake) -> Result<(), Error> {
         }
         error = tasks.ended() => {
             tracing::error!(event = "task_failed", "{error}");
-            Err(error)
+            Err(error.into())
         }
         () = crate::shutdown::hang_on_demand() => Ok(()),
         () = die_as_holder(node.facts.subscribe()) => Ok(()),
     };
-    supervisor::take_leave();
+    systemd::take_leave();
     tokio::spawn(signals.exit_at_next());
     node.drain(&mut tasks).await;
     tasks.end().await;
@@ -170,7 +160,7 @@ async fn learn(
     let (lacks, lacks_rx) = watch::channel(String::new());
     let answers = answer(&config, Arc::new(WaitingNode::new(&config, lacks_rx)));
     let config = tokio::select! {
-        config = waiting::complete(remake, &mut reported, &lacks) => config,
+        config = startup::complete(remake, &mut reported, &lacks) => config,
         never = answers => match never {},
     };
     (config, reported)
@@ -223,7 +213,7 @@ fn log_start(config: &Config, interface: &str, router_id: Ipv4Addr) {
 struct Source {
     remake: Remake,
     reported: watch::Receiver<Reported>,
-    hang_ups: Wishes,
+    hang_ups: SignalStream,
     /// The VIPs, for those that must not call through them.
     vips: watch::Sender<Vec<IpAddr>>,
 }
@@ -255,7 +245,7 @@ async fn announce(
     vips: &[IpAddr],
     facts: watch::Receiver<Facts>,
 ) -> Result<Outlet, Error> {
-    let addresses = media::addresses(config).await?;
+    let addresses = backends::addresses(config).await?;
     if config.arp.is_some() && addresses.interface() == "lo" {
         return Err(Error::NoLan);
     }
@@ -265,15 +255,16 @@ async fn announce(
     let id = identify(config, &addresses, vips).await?;
     let interface = addresses.interface().to_owned();
     log_start(config, &interface, id);
-    let (speaker, handle) = Speaker::new(speaking::settings(config, id))?;
-    let (links, own) = speaking::watch_links(tasks).await;
-    let Media { medium, routes, moves } = media::all(tasks, config, &addresses, &handle, links.clone(), facts.clone())?;
+    let (speaker, handle) = Speaker::new(speaker::settings(config, id))?;
+    let (links, own) = speaker::watch_links(tasks).await;
+    let Media { medium, routes, moves } =
+        backends::all(tasks, config, &addresses, &handle, links.clone(), facts.clone())?;
     let gives_way = config.arp.as_ref().is_some_and(|arp| !arp.take_address);
     let (announcer, served) = Announcer::new(addresses, (leftover, gives_way), facts, medium, removals()?);
     tasks.spawn("the announcer", announcer.run());
-    tasks.spawn(SPEAKER, speaker.run(routes, own));
+    tasks.spawn(SPEAKER, speaker.run(routes, own).map_err(std::io::Error::other));
     if let Some(lease) = config.election.clone() {
-        tasks.spawn("the watch over hold times", speaking::warn_of_long_holds(handle.status(), lease, config));
+        tasks.spawn("the watch over hold times", speaker::warn_of_long_holds(handle.status(), lease, config));
     }
     Ok(Outlet { id, interface, speaker: handle, links, served, moves, is_clean })
 }
@@ -298,7 +289,7 @@ async fn build(config: Config, source: Source, tasks: &mut Tasks) -> Result<Node
     let switch = Switch::new(config.control_socket.as_deref());
     let drained = watch::Sender::new(switch.drains().borrow().is_carried_out);
     let kubernetes = Kubernetes::connect(tasks, &config, vips_tx.subscribe());
-    let surroundings = Surroundings {
+    let node_state = NodeState {
         facts: facts.subscribe(),
         served: served.clone(),
         links,
@@ -306,19 +297,20 @@ async fn build(config: Config, source: Source, tasks: &mut Tasks) -> Result<Node
         vips: vips_tx.subscribe(),
         drained: drained.subscribe(),
     };
-    let services = services::start(tasks, &config, kubernetes.as_ref(), &facts, &surroundings, &interface);
-    let conditions = fitness::watch(tasks, &config, services.asked.clone(), &surroundings, &interface);
-    tasks.spawn("draining", draining::carry_out(switch.drains(), handle.clone(), drained.clone()));
-    let (register, member) = kubernetes::register(tasks, &config, kubernetes.as_ref(), &surroundings.vips, is_clean)?;
+    let services = services::controller::start(tasks, &config, kubernetes.as_ref(), &facts, &node_state, &interface);
+    let conditions = health::monitor::watch(tasks, &config, services.asked.clone(), &node_state, &interface);
+    tasks.spawn("draining", drain::carry_out(switch.drains(), handle.clone(), drained.clone()));
+    let (register, member) =
+        store::register(tasks, &config, kubernetes.as_ref(), &node_state.vips, is_clean).map_err(Error::Register)?;
     cordon::watch(tasks, &config, kubernetes.as_ref(), switch.drains());
-    let unlabelled = labels::watch(tasks, &config, kubernetes.as_ref(), &surroundings, services.asked.clone());
-    let standing = Standing::begin(tasks, &config, &facts, register, services.leases, &conditions, &surroundings);
+    let unlabelled = node_labels::watch(tasks, &config, kubernetes.as_ref(), &node_state, services.asked.clone());
+    let standing = Standing::begin(tasks, &config, &facts, register, services.leases, &conditions, &node_state);
     let loaded = watch::Sender::new(Loaded::first(now()));
     let sources = Sources {
         elections: standing.elections.clone(),
         neighbours: services.neighbours.unwrap_or_else(|| standing.neighbours.clone()),
         member,
-        balancers: balancing::start(tasks, &config, kubernetes.as_ref(), &surroundings),
+        balancers: balance::setup::start(tasks, &config, kubernetes.as_ref(), &node_state),
         services: services.asked,
         condition: conditions.shown,
         for_services: conditions.for_services,
@@ -326,12 +318,12 @@ async fn build(config: Config, source: Source, tasks: &mut Tasks) -> Result<Node
         moves: moves.clone(),
         drains: switch.drains().subscribe(),
         loaded: loaded.subscribe(),
-        surroundings,
+        node_state,
     };
     tell(tasks, &config, sources, kubernetes, (handle.clone(), switch));
     let (speaker, facts_tx) = (handle.clone(), facts.clone());
-    let ends = live::Ends { speaker, facts: facts_tx, vips: vips_tx, served: served.clone(), current, loaded };
-    let live = Live::new(remake, reported, hang_ups, (config, id), ends).run();
+    let ends = reload::Ends { speaker, facts: facts_tx, vips: vips_tx, served: served.clone(), current, loaded };
+    let live = Reloader::new(remake, reported, hang_ups, (config, id), ends).run();
     let live = tasks.spawn("the watch over the configuration", live);
     Ok(Node { facts, served, speaker: handle, live, standing, moves, unlabelled })
 }
@@ -344,9 +336,9 @@ fn tell(
     kubernetes: Option<Kubernetes>,
     (speaker, switch): (SpeakerHandle, Switch),
 ) {
-    let teller = kubernetes.map(|kubernetes| Teller::new(config.node_name.clone(), kubernetes.notices));
-    let (write, log) = events::begin();
-    tasks.spawn("the events", events::keep(sources.clone(), write, teller));
+    let recorder = kubernetes.map(|kubernetes| EventRecorder::new(config.node_name.clone(), kubernetes.notices));
+    let (write, log) = history::begin();
+    tasks.spawn("the events", history::keep(sources.clone(), write, recorder));
     let node = config.node_name.clone();
     let source = Arc::new(StatusSource { node, started: now(), sources, log, speaker, switch });
     let answers = answer(config, source);

@@ -6,6 +6,7 @@
 
 mod relay;
 mod servers;
+pub(crate) mod setup;
 
 pub use servers::{Dialect, Server, Servers, follow};
 

@@ -1,7 +1,5 @@
 //! Who asks for which virtual IP: the configuration, for the control plane, and Services of type LoadBalancer.
 
-pub mod services;
-
 use crate::config::{Config, LeaseConfig};
 use crate::vip::{Claim, Nodes, ObjectName};
 
@@ -29,4 +27,11 @@ pub fn leases(config: &Config) -> Vec<LeaseConfig> {
     names.dedup();
     let others = names.into_iter().map(|name| LeaseConfig { name: name.clone(), ..main.clone() });
     std::iter::once(main.clone()).chain(others).collect()
+}
+
+#[doc(hidden)]
+#[deprecated(note = "moved to `vipcast::services`")]
+pub mod services {
+    pub use crate::services::ipam::pool;
+    pub use crate::services::*;
 }

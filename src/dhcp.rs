@@ -21,7 +21,7 @@ const PATIENCE: [Duration; 3] = [Duration::from_secs(1), Duration::from_secs(2),
 /// And how much longer for those of other servers, where one refuses or offers something.
 const OTHERS: Duration = Duration::from_millis(300);
 /// When servers are asked again that gave nothing. After a new address it is the latest.
-const AGAIN: Duration = Duration::from_secs(10);
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// Nodes that ask at the same time may be offered different addresses, and only the last one stays: after so long it is known
 /// which. At most so many addresses are tried.
 const SETTLED: Duration = Duration::from_secs(1);
@@ -91,7 +91,7 @@ impl Keeper {
         // A virtual IP is bound on `lo` where routers are told of it; nobody answers there.
         let interface = interface.filter(|name| *name != "lo").map(str::to_owned);
         let client = Client { name: label, mac: Mac(mac) };
-        Self { interface, client, is_v6, known, lease: None, rest: AGAIN }
+        Self { interface, client, is_v6, known, lease: None, rest: RETRY_INTERVAL }
     }
 
     /// The same under another Ethernet address, for which a server may have an address set aside.
@@ -106,7 +106,7 @@ impl Keeper {
     /// # Errors
     /// Why there is none now. What there was may be used on, but where that [takes it away](Error::takes_away).
     pub async fn ask(&mut self) -> Result<IpAddr, Error> {
-        self.rest = AGAIN;
+        self.rest = RETRY_INTERVAL;
         let kept = match self.known {
             Some(address) => Some(Way::open(self).await?.ask(&Question::Keep(address)).await),
             None => None,
@@ -122,7 +122,8 @@ impl Keeper {
             })?,
             Some(Err(_)) | None => self.settle().await?,
         };
-        self.rest = lease.again.clamp(RESTS.0, if self.known == Some(lease.address) { RESTS.1 } else { AGAIN });
+        self.rest =
+            lease.again.clamp(RESTS.0, if self.known == Some(lease.address) { RESTS.1 } else { RETRY_INTERVAL });
         let (address, end) = (lease.address, now() + lease.lasts);
         (self.known, self.lease) = (Some(address), Some((lease, end)));
         Ok(address)

@@ -25,7 +25,7 @@ const CONNECTIONS: usize = 32;
 /// How long one may last.
 const LASTS: Duration = Duration::from_secs(10);
 /// How long none is accepted where that fails.
-const AGAIN: Duration = Duration::from_secs(1);
+const ACCEPT_BACKOFF: Duration = Duration::from_secs(1);
 
 /// Text for people and programs.
 pub const TEXT: &str = "text/plain; charset=utf-8";
@@ -89,7 +89,7 @@ async fn accept(listener: TcpListener, pages: Arc<impl Pages>) {
                 yield_now().await;
             }
             // Out of descriptors, mostly.
-            Err(_) => sleep(AGAIN).await,
+            Err(_) => sleep(ACCEPT_BACKOFF).await,
         }
     }
 }

@@ -13,48 +13,59 @@
 //! Whoever reads this page, `app.rs` and `vip/` knows how it works. Without the feature `daemon` only the
 //! pure part compiles: no clock, no socket, no async.
 
+pub mod backoff;
+pub mod bfd;
+pub mod bgp;
+pub mod claims;
+pub mod config;
+pub mod control;
+pub mod election;
+pub mod health;
+pub mod paxos;
+pub mod provider;
+pub mod services;
+pub mod status;
 pub mod time;
 pub mod vip;
+pub mod wire;
 
-pub mod config;
-
+#[cfg(feature = "daemon")]
+pub mod announce;
+#[cfg(feature = "daemon")]
+pub mod app;
+#[cfg(feature = "daemon")]
+pub mod balance;
 #[cfg(feature = "daemon")]
 pub mod cli;
 #[cfg(feature = "daemon")]
 pub mod clock;
 #[cfg(feature = "daemon")]
+pub mod dhcp;
+#[cfg(feature = "daemon")]
+mod drain;
+#[cfg(feature = "daemon")]
+pub mod http;
+#[cfg(feature = "daemon")]
+pub mod kube;
+#[cfg(feature = "daemon")]
 pub mod listen;
 #[cfg(feature = "daemon")]
 pub mod names;
 #[cfg(feature = "daemon")]
-pub mod publish;
-
-pub mod claims;
-pub mod election;
-pub mod health;
-#[cfg(feature = "daemon")]
-pub mod kube;
-pub mod paxos;
-pub mod provider;
-
-#[cfg(feature = "daemon")]
-pub mod announce;
-#[cfg(feature = "daemon")]
-pub mod balance;
-pub mod bgp;
-#[cfg(feature = "daemon")]
-pub mod dhcp;
-#[cfg(feature = "daemon")]
 pub mod net;
-pub mod wire;
-
-pub mod control;
-
 #[cfg(feature = "daemon")]
-pub mod app;
+mod node_state;
 #[cfg(feature = "daemon")]
-pub mod http;
+pub mod preflight;
+#[cfg(feature = "daemon")]
+pub mod publish;
+#[cfg(feature = "daemon")]
+pub mod reload;
 #[cfg(feature = "daemon")]
 pub mod shutdown;
+#[cfg(feature = "daemon")]
+mod sockopt;
+#[cfg(feature = "daemon")]
+mod tasks;
 #[cfg(feature = "daemon")]
 pub mod telemetry;

@@ -10,7 +10,7 @@ use crate::clock::now;
 use crate::time::Said;
 
 /// How soon it is tried again.
-const AGAIN: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// All addresses of this host; those of IPv4 alone where it has no IPv6.
 #[must_use]
@@ -42,6 +42,6 @@ pub async fn at<T>(address: SocketAddr, whom: &str, bind: impl AsyncFn(SocketAdd
                 }
             }
         }
-        sleep(AGAIN).await;
+        sleep(RETRY_INTERVAL).await;
     }
 }

@@ -46,9 +46,13 @@ impl Signals {
 
 /// A signal that asks for something and leaves the process running.
 #[derive(Debug)]
-pub struct Wishes(Signal);
+pub struct SignalStream(Signal);
 
-impl Wishes {
+#[doc(hidden)]
+#[deprecated(note = "renamed to `SignalStream`")]
+pub type Wishes = SignalStream;
+
+impl SignalStream {
     /// SIGHUP: the configuration is to be read again. Must be called inside a tokio runtime.
     ///
     /// # Errors

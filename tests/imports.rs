@@ -7,56 +7,49 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
-/// What each module may import, besides `time`, which everybody may, and `clock`, which every shell module may.
-const TABLE: &[(&str, &[&str])] = &[
-    ("time", &[]),
-    ("clock", &[]),
-    ("publish", &[]),
-    ("listen", &[]),
-    ("names", &[]),
-    ("wire", &[]),
-    ("vip", &["wire"]),
-    ("config", &["bgp", "vip", "wire"]),
-    ("bgp", &["wire", "vip", "publish"]),
-    ("net", &["wire", "publish"]),
-    ("dhcp", &["net", "wire"]),
-    ("kube", &[]),
-    ("paxos", &["config", "listen", "names"]),
-    ("claims", &["vip", "config", "kube", "dhcp", "publish"]),
-    ("election", &["vip", "kube", "paxos", "config", "publish"]),
-    ("health", &["publish", "vip"]),
-    ("provider", &["kube", "config", "dhcp", "publish"]),
-    ("announce", &["vip", "bgp", "net", "publish"]),
-    ("balance", &["kube", "health"]),
-    ("control", &[]),
-    ("cli", &["config", "control", "telemetry", "app"]),
-    ("telemetry", &["config"]),
-    ("shutdown", &[]),
-    ("http", &["listen"]),
+/// Utilities that every module may import.
+const UTILITIES: &[&str] = &["backoff", "clock", "files", "publish", "tasks", "text", "time"];
+
+/// The other modules that each module may import.
+const TABLE: &[(&str, &str)] = &[
+    ("announce", "bgp config net provider vip"),
     (
         "app",
-        &[
-            "config",
-            "vip",
-            "bgp",
-            "net",
-            "kube",
-            "paxos",
-            "election",
-            "health",
-            "provider",
-            "announce",
-            "balance",
-            "claims",
-            "control",
-            "http",
-            "listen",
-            "names",
-            "publish",
-            "shutdown",
-            "telemetry",
-        ],
+        "announce balance bgp claims config control drain election health http kube listen net node_state preflight provider reload services shutdown sockopt status vip",
     ),
+    ("backoff", ""),
+    ("balance", "announce config health kube listen names net node_state"),
+    ("bfd", "sockopt wire"),
+    ("bgp", "bfd sockopt vip wire"),
+    ("claims", "config services vip"),
+    ("cli", "app config control preflight reload sockopt status telemetry"),
+    ("clock", ""),
+    ("config", "bgp vip wire"),
+    ("control", "bgp config drain http net shutdown status telemetry"),
+    ("dhcp", "net wire"),
+    ("drain", "bgp config kube"),
+    ("election", "announce claims config health kube node_state paxos vip"),
+    ("health", "announce bgp config kube net node_state services vip"),
+    ("http", "listen"),
+    ("kube", "config"),
+    ("listen", ""),
+    ("names", ""),
+    ("net", "wire"),
+    ("node_state", "announce bgp config net vip"),
+    ("paxos", "config listen names"),
+    ("preflight", "announce bgp config election health kube net"),
+    ("provider", "config dhcp kube"),
+    ("publish", ""),
+    ("reload", "announce bgp claims config net provider shutdown telemetry vip"),
+    ("services", "announce bgp config dhcp election kube net node_state vip"),
+    ("shutdown", ""),
+    ("sockopt", ""),
+    ("status", "announce balance bfd bgp config drain election health kube node_state paxos reload services vip"),
+    ("tasks", ""),
+    ("telemetry", "config"),
+    ("time", ""),
+    ("vip", "wire"),
+    ("wire", ""),
 ];
 
 /// Modules that must stay free of clocks and sockets.
@@ -69,10 +62,10 @@ const PURE: &[&str] = &[
     "src/bgp/fsm",
     "src/bgp/gtsm.rs",
     "src/bgp/adj_out.rs",
-    "src/bgp/backoff.rs",
+    "src/backoff.rs",
     "src/bgp/changes.rs",
-    "src/bgp/bfd/session",
-    "src/bgp/bfd/session.rs",
+    "src/bfd/session",
+    "src/bfd/session.rs",
     "src/bgp/keys.rs",
     "src/bgp/lookup.rs",
     "src/bgp/md5.rs",
@@ -85,10 +78,10 @@ const PURE: &[&str] = &[
     "src/election/candidates.rs",
     "src/election/spread.rs",
     "src/claims.rs",
-    "src/claims/services/asked.rs",
-    "src/claims/services/pool.rs",
-    "src/claims/services/readiness.rs",
-    "src/claims/services/wanted.rs",
+    "src/services/asked.rs",
+    "src/services/ipam/pool.rs",
+    "src/services/readiness.rs",
+    "src/services/wanted.rs",
     "src/election/mandate.rs",
     "src/election/elector",
     "src/election/elector.rs",
@@ -107,11 +100,11 @@ const PURE: &[&str] = &[
     "src/health/gate.rs",
     "src/health/heard.rs",
     "src/health/serving.rs",
-    "src/control/events.rs",
+    "src/status/events.rs",
     "src/control/protocol.rs",
-    "src/control/status.rs",
-    "src/control/table.rs",
-    "src/control/timestamps.rs",
+    "src/status/document.rs",
+    "src/status/table.rs",
+    "src/status/timestamps.rs",
 ];
 
 fn sources(root: &Path) -> Vec<(String, String)> {
@@ -144,8 +137,9 @@ fn modules_import_only_what_the_table_allows() {
             table.get(module.as_str()).unwrap_or_else(|| panic!("{name}: module {module} is not in the table"));
         assert!(!text.contains("use crate::{"), "{name} groups imports, which this test does not read");
         for import in imports(&text) {
-            let fine =
-                [module.as_str(), "time", "clock"].contains(&import.as_str()) || allowed.contains(&import.as_str());
+            let fine = import == module
+                || UTILITIES.contains(&import.as_str())
+                || allowed.split_whitespace().any(|name| name == import);
             if !fine {
                 wrong.push(format!("{name} imports crate::{import}"));
             }

@@ -28,7 +28,7 @@ const CONTRADICTED: Duration = Duration::from_millis(50);
 /// And how often at most: switches close a port that says too much.
 const CONTRADICTED_EVERY: Duration = Duration::from_secs(1);
 /// When a socket that failed is opened again.
-const AGAIN: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// How long an address stays after the next holder was heard: what was sent here before that may still be on its way. Shorter
 /// than it takes the next holder to say it again, to whom this one answered meanwhile.
 const LINGERS: Duration = Duration::from_millis(30);
@@ -189,7 +189,7 @@ impl Arp {
                 "failed to speak to the LAN; trying again"
             );
         }
-        (self.lan, self.again_at) = (Err(why), Some(now() + AGAIN));
+        (self.lan, self.again_at) = (Err(why), Some(now() + RETRY_INTERVAL));
     }
 
     fn listen(&self) {
@@ -221,7 +221,7 @@ impl Arp {
                 if known.insert(reason.clone()) {
                     tracing::warn!(interface = self.interface, %vip, reason, event = "garp_failed", "failed to tell neighbours of a virtual IP; trying again");
                 }
-                said.next = now + AGAIN;
+                said.next = now + RETRY_INTERVAL;
                 is_news |= said.failure.replace(reason).is_none();
                 continue;
             }

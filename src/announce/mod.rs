@@ -2,13 +2,16 @@
 
 mod announcer;
 mod arp;
+pub(crate) mod backends;
 mod bgp;
 pub mod eip;
 mod job;
 mod lans;
 mod medium;
+mod metal;
 mod mover;
 mod schedule;
+pub(crate) mod speaker;
 mod table;
 
 pub use announcer::{Announcer, Binder, State};

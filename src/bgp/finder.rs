@@ -14,9 +14,9 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 
 use super::lookup::{Lookup, Sign, Unfound};
-use super::sockopt;
-use super::sockopt::datagram::{self, Datagram};
 use crate::clock::{Timer, now};
+use crate::sockopt;
+use crate::sockopt::datagram::{self, Datagram};
 use crate::time::Instant;
 use crate::wire::ndp::{self, Message};
 

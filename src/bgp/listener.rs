@@ -20,8 +20,9 @@ use tokio::task::JoinSet;
 use super::error::Error;
 use super::next_hops::is_link_local;
 use super::settings::{Connect, LocalEnd, PeerKey, PeerSettings, SpeakerConfig};
-use super::{socket, sockopt};
+use super::socket;
 use crate::clock::{now, sleep_until};
+use crate::sockopt;
 use crate::vip::PeerHost;
 use crate::wire::bgp::{Notification, Outgoing, Session, encode, error};
 

@@ -16,8 +16,6 @@ use ipnetwork::IpNetwork;
 use crate::vip::Announcement;
 
 pub mod adj_out;
-pub mod backoff;
-pub mod bfd;
 mod changes;
 pub mod fsm;
 pub mod gtsm;
@@ -40,19 +38,20 @@ mod reach;
 #[cfg(feature = "daemon")]
 pub mod socket;
 #[cfg(feature = "daemon")]
-mod sockopt;
-#[cfg(feature = "daemon")]
 mod speaker;
 #[cfg(feature = "daemon")]
 pub mod watchdog;
 
 pub use changes::Changes;
 pub use next_hops::HostAddresses;
-pub use settings::{BfdSettings, Connect, Hops, LocalEnd, Passwords, PeerKey, PeerSettings, SpeakerConfig};
+pub use settings::{Connect, Hops, LocalEnd, Passwords, PeerKey, PeerSettings, SpeakerConfig};
 
+pub use crate::bfd::BfdSettings;
 pub use crate::vip::{Attributes, PeerHost};
 pub use crate::wire::bgp::Family;
 
+#[cfg(feature = "daemon")]
+pub use crate::sockopt::local_addresses;
 #[cfg(feature = "daemon")]
 pub use error::Error;
 #[cfg(feature = "daemon")]
@@ -62,9 +61,19 @@ pub use reach::{Reach, reach};
 #[cfg(feature = "daemon")]
 pub use socket::is_on_our_link;
 #[cfg(feature = "daemon")]
-pub use sockopt::local_addresses;
-#[cfg(feature = "daemon")]
 pub use speaker::{Speaker, SpeakerHandle};
 
 /// Everything the speaker should announce to every peer: the whole state.
 pub type RouteSet = BTreeMap<IpNetwork, Announcement>;
+
+#[doc(hidden)]
+#[deprecated(note = "moved to `vipcast::backoff`")]
+pub mod backoff {
+    pub use crate::backoff::*;
+}
+
+#[doc(hidden)]
+#[deprecated(note = "moved to `vipcast::bfd`")]
+pub mod bfd {
+    pub use crate::bfd::*;
+}

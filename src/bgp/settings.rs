@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use secrecy::{ExposeSecret, SecretString};
 
+use crate::bfd::BfdSettings;
 use crate::vip::{Attributes, PeerHost};
 use crate::wire::bgp::Family;
 
@@ -232,25 +233,4 @@ pub enum LocalEnd {
     Address(IpAddr),
     /// This interface.
     Interface(String),
-}
-
-/// Bidirectional Forwarding Detection with a peer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct BfdSettings {
-    /// The shortest interval of packets we send, once Up: 10 ms to 1 s.
-    pub tx: Duration,
-    /// The shortest interval of packets we take: 10 ms to 1 s.
-    pub rx: Duration,
-    /// After so many of our intervals without a packet of ours the peer gives us up: 3 to 255.
-    pub multiplier: u8,
-    /// Whether there is no BGP session before BFD is Up.
-    pub strict: bool,
-}
-
-impl Default for BfdSettings {
-    /// As kube-vip documents it: 300 ms, three times.
-    fn default() -> Self {
-        let interval = Duration::from_millis(300);
-        Self { tx: interval, rx: interval, multiplier: 3, strict: false }
-    }
 }

@@ -14,7 +14,7 @@ use tokio::net::TcpStream;
 
 use super::error::Error;
 use super::settings::{LocalEnd, PeerKey};
-use super::sockopt::{self, LocalAddress};
+use crate::sockopt::{self, LocalAddress};
 
 /// Internet control, CS6: what routers give BGP.
 pub(super) const TRAFFIC_CLASS: u32 = 0xc0;

@@ -22,8 +22,8 @@ use rustix::time::{
     Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create, timerfd_settime,
 };
 
-use super::sockopt;
 use crate::clock;
+use crate::sockopt;
 use crate::time::Instant;
 
 /// How long after the end of an entitlement the watchdog strikes: the session itself acts at the end, and is given

@@ -8,8 +8,8 @@ use clap::{Arg, ArgAction, ArgMatches, Command as Clap};
 use crate::config::options::CONTROL_SOCKET;
 use crate::control::client::{self, Error};
 use crate::control::protocol::{Command, Request};
-use crate::control::status::Status;
-use crate::control::table;
+use crate::status::document::Status;
+use crate::status::table;
 
 /// The argument of `log`.
 const LEVEL: &str = "level";

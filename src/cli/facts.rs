@@ -1,7 +1,8 @@
 //! What the host says, for [`crate::config::check`].
 
-use crate::app::{local_addresses, read_password_file};
 use crate::config::{Facts, Learned, RawConfig, password_files};
+use crate::reload::passwords::read_password_file;
+use crate::sockopt::local_addresses;
 
 const SERVICE_ACCOUNT_NAMESPACE: &str = "/var/run/secrets/kubernetes.io/serviceaccount/namespace";
 

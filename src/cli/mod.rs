@@ -14,12 +14,13 @@ use std::io::{Write as _, stderr, stdout};
 use std::path::Path;
 use std::process::ExitCode;
 
-use crate::app::{Inspection, Remake};
 use crate::config::options::{OPTIONS, Spec};
 use crate::config::{
     Checked, Command, Facts, Finding, Learned, Mistakes, RawConfig, check, meant_by, outage_table, outages, schema,
 };
-use crate::control::status::BUILD;
+use crate::preflight::Inspection;
+use crate::reload::Remake;
+use crate::status::document::BUILD;
 
 pub use args::{CheckForm, Request, parse};
 pub use control::{Ask, What};

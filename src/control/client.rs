@@ -9,8 +9,8 @@ use std::time::Duration;
 use socket2::{Domain, SockAddr, Socket, Type};
 
 use super::protocol::{Answer, Command, LONGEST_ANSWER, Request};
-use super::status::{Role, Status, VERSION};
 use crate::clock::now;
+use crate::status::document::{Role, Status, VERSION};
 
 /// How long an answer may take.
 const PATIENCE: Duration = Duration::from_secs(5);

@@ -9,19 +9,53 @@
 
 #[cfg(feature = "daemon")]
 pub mod client;
-pub mod events;
 #[cfg(feature = "daemon")]
-pub mod metrics;
-#[cfg(feature = "daemon")]
-pub mod page;
-#[cfg(feature = "daemon")]
-mod process;
+pub(crate) mod endpoints;
 pub mod protocol;
 #[cfg(feature = "daemon")]
+pub(crate) mod running;
+#[cfg(feature = "daemon")]
 mod server;
-pub mod status;
-pub mod table;
-pub mod timestamps;
+#[cfg(feature = "daemon")]
+pub(crate) mod starting;
 
 #[cfg(feature = "daemon")]
 pub use server::{Node, Server};
+
+#[doc(hidden)]
+#[deprecated(note = "moved to `vipcast::status::document`")]
+pub mod status {
+    pub use crate::status::document::*;
+}
+
+#[doc(hidden)]
+#[deprecated(note = "moved to `vipcast::status::events`")]
+pub mod events {
+    pub use crate::status::events::*;
+}
+
+#[doc(hidden)]
+#[deprecated(note = "moved to `vipcast::status::table`")]
+pub mod table {
+    pub use crate::status::table::*;
+}
+
+#[doc(hidden)]
+#[deprecated(note = "moved to `vipcast::status::timestamps`")]
+pub mod timestamps {
+    pub use crate::status::timestamps::*;
+}
+
+#[cfg(feature = "daemon")]
+#[doc(hidden)]
+#[deprecated(note = "moved to `vipcast::status::metrics`")]
+pub mod metrics {
+    pub use crate::status::metrics::*;
+}
+
+#[cfg(feature = "daemon")]
+#[doc(hidden)]
+#[deprecated(note = "moved to `vipcast::status::page`")]
+pub mod page {
+    pub use crate::status::page::*;
+}

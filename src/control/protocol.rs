@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::status::{Status, VERSION};
+use crate::status::document::{Status, VERSION};
 
 /// A request line is no longer than this, in bytes, its end included.
 pub const LONGEST_REQUEST: usize = 1024;

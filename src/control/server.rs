@@ -15,7 +15,7 @@ use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 
 use super::protocol::{Answer, Command, LONGEST_REQUEST, Request};
-use super::status::{Status, VERSION};
+use crate::status::document::{Status, VERSION};
 
 /// So many are served at once. More wait in the kernel until one is done, which takes no longer than [`DEADLINE`].
 const CONNECTIONS: usize = 8;
@@ -26,7 +26,7 @@ const DEADLINE: Duration = Duration::from_secs(5);
 /// And to the end of its request: who says nothing keeps a place from others for no longer.
 const SAY_WITHIN: Duration = Duration::from_secs(1);
 /// How soon the socket is tried again where it could not be had.
-const AGAIN: Duration = Duration::from_secs(2);
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// How often it is seen to be still in its place.
 const LOOK_EVERY: Duration = Duration::from_secs(30);
 
@@ -95,7 +95,7 @@ impl<N: Node> Server<N> {
                         tracing::warn!(reason = %error, event = "control_socket_failed", "there is no control socket; `vipcast status` and `drain` have nobody to ask; trying again");
                     }
                     said = Some(error);
-                    tokio::time::sleep(AGAIN).await;
+                    tokio::time::sleep(RETRY_INTERVAL).await;
                 }
             }
         }

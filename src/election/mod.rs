@@ -6,6 +6,8 @@ mod candidacy;
 pub mod candidates;
 pub mod elector;
 pub mod fence;
+#[cfg(feature = "daemon")]
+pub(crate) mod groups;
 pub mod history;
 #[cfg(feature = "daemon")]
 mod lease;
@@ -14,6 +16,8 @@ mod mandate;
 pub mod members;
 pub mod record;
 mod spread;
+#[cfg(feature = "daemon")]
+pub(crate) mod store;
 
 #[cfg(feature = "daemon")]
 pub use candidacy::{Candidacy, Heard};

@@ -12,7 +12,11 @@
 mod gate;
 mod heard;
 #[cfg(feature = "daemon")]
+pub(crate) mod monitor;
+#[cfg(feature = "daemon")]
 mod probe;
+#[cfg(feature = "daemon")]
+mod served;
 mod serving;
 
 pub use gate::{Failure, Gate, Health, Outcome, Rules, State};

@@ -24,7 +24,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// So many wait to be written; what comes then is lost.
 const WAITING: usize = 500;
 /// When one is tried again that nobody took.
-const AGAIN: Duration = Duration::from_secs(5);
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// The longest that writing one may take.
 const LIMIT: Duration = Duration::from_secs(5);
 /// How long an account is not asked for what it may not do.
@@ -169,7 +169,7 @@ async fn write(api: Endpoints, node: String, mut waiting: mpsc::Receiver<Notice>
             Err(error) => {
                 tracing::debug!(reason = %error, event = "event_write_failed", "an Event is not written yet");
                 late.push_back((namespace, event));
-                again_at = now() + AGAIN;
+                again_at = now() + RETRY_INTERVAL;
             }
         }
         sleep_until(now() + PAUSE).await;

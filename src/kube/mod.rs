@@ -6,6 +6,7 @@
 
 mod asker;
 mod client;
+pub(crate) mod context;
 mod credentials;
 mod endpoints;
 mod etcd;

@@ -30,7 +30,7 @@ const RELIST: Duration = Duration::from_secs(300);
 /// How long the kernel may take to list it.
 const LIMIT: Duration = Duration::from_secs(5);
 /// The pause after it did not.
-const AGAIN: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// One link.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -188,7 +188,7 @@ impl LinkWatch {
                             "failed to see how the links of this host are; trying again each second"
                         );
                     }
-                    sleep(AGAIN).await;
+                    sleep(RETRY_INTERVAL).await;
                     Duration::ZERO
                 }
             };

@@ -41,7 +41,7 @@ const IDLE: Duration = Duration::from_secs(60);
 /// Clocks that are farther apart are worth a word; they do harm from [`super::member::AHEAD`] on.
 const APART: Duration = Duration::from_secs(5);
 /// How long none is accepted where that fails.
-const AGAIN: Duration = Duration::from_secs(1);
+const ACCEPT_BACKOFF: Duration = Duration::from_secs(1);
 
 /// What a member is asked.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -257,7 +257,7 @@ pub(super) async fn serve<A>(
             Ok(accepted) => accepted,
             // Out of descriptors, mostly.
             Err(_) => {
-                sleep(AGAIN).await;
+                sleep(ACCEPT_BACKOFF).await;
                 continue;
             }
         };

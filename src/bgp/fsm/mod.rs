@@ -34,7 +34,7 @@ pub use negotiation::Negotiated;
 pub use peering::{Admission, Peering};
 pub use side::{BySide, Side};
 
-use super::backoff::{Backoff, Jitter};
+use crate::backoff::{Backoff, Jitter};
 use crate::time::Instant;
 use crate::wire::bgp::{Family, Message, Notification, Outgoing, Session};
 

@@ -7,7 +7,7 @@ use super::{
     Action, CONNECT_TIMEOUT, Close, Fsm, Input, Negotiated, OPEN_TIMEOUT, Reason, Reset, STABLE_AFTER, Side, State,
     StateName, Timers,
 };
-use crate::bgp::backoff;
+use crate::backoff;
 use crate::time::Instant;
 use crate::wire::bgp::{ErrorCode, Message, Notification, Open, Outgoing, error};
 

@@ -4,8 +4,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use super::Peer;
-use crate::bgp::bfd::session::View;
-use crate::bgp::bfd::{Handle, Path, Reach, Service, Status};
+use crate::bfd::session::View;
+use crate::bfd::{Handle, Path, Reach, Service, Status};
 use crate::bgp::fsm::{Input, Reset, STABLE_AFTER, Side, State};
 use crate::bgp::next_hops::is_link_local;
 use crate::bgp::settings::{Connect, Hops, LocalEnd, PeerSettings};
@@ -217,9 +217,10 @@ mod tests {
     use tokio::sync::watch;
 
     use super::*;
+    use crate::bfd::BfdSettings;
     use crate::bgp::peer::status::Statuses;
     use crate::bgp::peer::{PeerStatus, Report, Wanted, Wiring};
-    use crate::bgp::settings::{BfdSettings, Passwords};
+    use crate::bgp::settings::Passwords;
     use crate::bgp::socket::Target;
     use crate::bgp::watchdog::Watchdog;
     use crate::bgp::{HostAddresses, RouteSet, fsm};

@@ -10,7 +10,7 @@ use tokio::io::{Interest, Ready};
 use tokio::net::TcpStream;
 
 use crate::bgp::fsm::{Input, StateName};
-use crate::bgp::sockopt;
+use crate::sockopt;
 use crate::wire::bgp::{Inbox, MessageType, Outgoing, Packer, Session, decode, encode};
 
 /// UPDATEs are put into the buffer while it is shorter than this. Beyond, they wait in the Adj-RIB-Out, where a

@@ -36,7 +36,6 @@ pub(super) use wanted::{End, Wanted};
 
 use super::RouteSet;
 use super::adj_out::{AdjOut, Profile};
-use super::bfd::Service;
 use super::finder::Finder;
 use super::fsm::{self, Action, BySide, Close, Input, Negotiated, Peering, Reason, Side, State, StateName};
 use super::keys::Keys;
@@ -46,6 +45,7 @@ use super::settings::{Connect, Hops, LocalEnd, Passwords, PeerSettings};
 use super::socket::{self, Target};
 use super::speaker::user_timeout;
 use super::watchdog::Watchdog;
+use crate::bfd::Service;
 use crate::clock::{self, Timer};
 use crate::time::Instant;
 use crate::wire::bgp::Outgoing;

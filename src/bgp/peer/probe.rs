@@ -10,8 +10,8 @@ use super::link::outcome;
 use crate::bgp::fsm::CONNECT_TIMEOUT;
 use crate::bgp::md5::Answer;
 use crate::bgp::socket::Target;
-use crate::bgp::sockopt;
 use crate::clock::{now, sleep_until};
+use crate::sockopt;
 
 /// How long an answer may take: a SYN and one more after a second.
 const LIMIT: Duration = Duration::from_millis(1500);

@@ -8,8 +8,8 @@ use ipnetwork::IpNetwork;
 use tokio::sync::watch;
 
 use super::traffic::Traffic;
+use crate::bfd;
 use crate::bgp::adj_out::Unsendable;
-use crate::bgp::bfd;
 use crate::bgp::fsm::{Negotiated, StateName};
 use crate::bgp::settings::PeerKey;
 use crate::time::Instant;

@@ -12,8 +12,8 @@ use tokio::net::TcpStream;
 use tokio::sync::{mpsc, watch};
 use tokio::task::{Id, JoinError, JoinSet};
 
+use crate::bfd;
 use crate::bgp::RouteSet;
-use crate::bgp::bfd;
 use crate::bgp::changes::{Changes, Effect, effect};
 use crate::bgp::error::Error;
 use crate::bgp::listener::Listener;

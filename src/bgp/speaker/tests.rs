@@ -8,10 +8,10 @@ use ipnetwork::IpNetwork;
 use secrecy::SecretString;
 
 use super::*;
+use crate::bfd::BfdSettings;
 use crate::bgp::fsm::StateName;
-use crate::bgp::settings::BfdSettings;
-use crate::bgp::sockopt;
 use crate::clock;
+use crate::sockopt;
 use crate::time::Until;
 use crate::vip::Announcement;
 use crate::wire::bgp::{Capability, Family, Notification, Open, Outgoing, Session, encode};

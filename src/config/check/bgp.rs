@@ -10,13 +10,11 @@ use super::provided::{self, State};
 use super::reader::Reader;
 use super::tuning::{self, VipOptions};
 use super::ways;
-use crate::config::BgpConfig;
-use crate::config::before_colon;
 use crate::config::options::{
     ARP, HOLD_TIME, KEEPALIVE, LISTEN_PORT, LOCAL_AS, ROUTER_ID, ROUTER_INTERFACE, STANDBY, Spec,
 };
-use crate::config::peer;
 use crate::config::scalar::decimal;
+use crate::config::{BgpConfig, before_colon, peer};
 use crate::vip::Vip;
 
 /// Our side of the sessions; `None` where anything is wrong with it.

@@ -4,7 +4,7 @@ use std::sync::Mutex;
 
 use super::*;
 use crate::control::client;
-use crate::control::status::tests::example;
+use crate::status::document::tests::example;
 
 /// A node that takes notes, and its disk.
 #[derive(Debug, Default)]

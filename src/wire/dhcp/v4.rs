@@ -22,7 +22,7 @@ const KIND: u8 = 53;
 const SERVER: u8 = 54;
 const WANTED: u8 = 55;
 const MESSAGE: u8 = 56;
-const AGAIN: u8 = 58;
+const RENEWAL_TIME: u8 = 58;
 const CLIENT: u8 = 61;
 const PADDING: u8 = 0;
 const END: u8 = 255;
@@ -64,7 +64,7 @@ pub(super) fn encode(client: &Client, transaction: u32, question: &Question) -> 
     // Who gives back may say nothing else (RFC 2131 §4.4.1).
     if kind != RELEASE {
         option(&mut bytes, HOST_NAME, client.name.as_bytes());
-        option(&mut bytes, WANTED, &[LASTS, AGAIN]);
+        option(&mut bytes, WANTED, &[LASTS, RENEWAL_TIME]);
     }
     bytes.push(END);
     bytes.resize(bytes.len().max(SHORTEST), PADDING);
@@ -99,7 +99,7 @@ pub(super) fn decode(client: &Client, transaction: u32, bytes: &[u8]) -> Option<
                     SERVER => server = Some(value),
                     MESSAGE => message = value,
                     LASTS => lasts = seconds(value),
-                    AGAIN => again = seconds(value),
+                    RENEWAL_TIME => again = seconds(value),
                     _ => {}
                 }
             }

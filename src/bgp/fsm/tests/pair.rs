@@ -6,7 +6,7 @@ use std::collections::HashSet;
 use proptest::prelude::*;
 
 use super::*;
-use crate::bgp::backoff::{Jitter, LONGEST};
+use crate::backoff::{Jitter, LONGEST};
 use crate::bgp::settings::Connect;
 use StateName::{Established, Idle, OpenConfirm, OpenSent};
 use net::{DELAY, Net};

@@ -1,7 +1,7 @@
 use super::super::tests::{config, listen, settings};
 use super::*;
 use crate::bgp::fsm::CONNECT_TIMEOUT;
-use crate::bgp::sockopt;
+use crate::sockopt;
 
 #[tokio::test]
 async fn a_password_that_changes_while_its_peer_is_made_is_not_missed() {

@@ -1,0 +1,65 @@
+//! The ways to announce that the configuration asks for.
+
+use std::time::Duration;
+
+use tokio::sync::watch;
+
+use crate::announce::metal;
+use crate::announce::{Bgp, Lans, Medium, Moves, Table};
+use crate::bgp::{RouteSet, SpeakerHandle};
+use crate::config::{Config, RouteKind};
+use crate::net::{self, Addresses, Form, Links};
+use crate::tasks::Tasks;
+use crate::vip::{Facts, Vip};
+
+/// Where virtual IPs are bound, and how: where neighbours learn of them the kernel must let go by itself.
+pub(crate) async fn addresses(config: &Config) -> Result<Addresses, net::Error> {
+    let lengths = config.prefix_lengths;
+    let form = Form { lengths: (lengths.v4, lengths.v6), expires: config.arp.is_some() };
+    let in_lan: Vec<_> = config.vips.iter().filter(|_| config.arp.is_some()).map(|vip| vip.address()).collect();
+    Ok(Addresses::new(config.interface.as_deref(), &in_lan).await?.in_form(form))
+}
+
+/// What the announcer tells, and what comes of it.
+pub(crate) struct Media<M> {
+    pub(crate) medium: M,
+    /// For the speaker.
+    pub(crate) routes: watch::Receiver<RouteSet>,
+    /// Where Elastic IPs take the place of peers: what is known of them.
+    pub(crate) moves: Option<watch::Receiver<Moves>>,
+}
+
+/// All that are on.
+pub(crate) fn all(
+    tasks: &mut Tasks,
+    config: &Config,
+    addresses: &Addresses,
+    speaker: &SpeakerHandle,
+    links: watch::Receiver<Links>,
+    facts: watch::Receiver<Facts>,
+) -> Result<Media<impl Medium>, net::Error> {
+    let (elastic, moves) = config.eip.clone().map(|metal| metal::start(tasks, metal, &config.vips)).unzip();
+    let (bgp, routes) = Bgp::new(speaker.status());
+    let of_services = config.services.as_ref().and_then(|services| services.lease.as_ref());
+    // Where there is no other node no former holder is heard.
+    let lease = config.election.as_ref().or(of_services).map_or(Duration::ZERO, |lease| lease.duration);
+    let arp = config.arp.as_ref().map(|arp| Lans::new(addresses.interface(), arp.every, lease, links)).transpose()?;
+    let table = table(tasks, config, addresses, facts)?;
+    let medium = ((config.bgp.is_on.then_some(bgp), elastic), (arp, table));
+    Ok(Media { medium, routes, moves })
+}
+
+fn table(
+    tasks: &mut Tasks,
+    config: &Config,
+    addresses: &Addresses,
+    facts: watch::Receiver<Facts>,
+) -> Result<Option<Table>, net::Error> {
+    let Some(wanted) = &config.table else { return Ok(None) };
+    let is_local = wanted.kind == RouteKind::Local;
+    let table = net::Table { id: wanted.id, protocol: wanted.protocol, is_local };
+    let vips: &[Vip] = &config.vips;
+    let (table, installer) = Table::new(table, wanted.clean, addresses.reopened()?, vips, facts);
+    tasks.spawn("the routes in the kernel's table", installer.run());
+    Ok(Some(table))
+}

@@ -1,0 +1,29 @@
+//! File descriptors: a peer takes up to four, and a thousand is what a process may open where nobody says otherwise.
+
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+/// Lets this process open as many as it may ask for. Nothing here compares descriptors by `select`, which is why the limit
+/// of others is low.
+pub(crate) fn raise() {
+    let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
+    if current == maximum {
+        return;
+    }
+    if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }) {
+        tracing::warn!(reason = %error, count = ?current, event = "rlimit_failed", "failed to raise the limit of open files; 250 peers and more may need it");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_limit_is_as_high_as_it_may_be() {
+        let before = getrlimit(Resource::Nofile);
+        // Enough for all that is tested meanwhile.
+        setrlimit(Resource::Nofile, Rlimit { current: Some(1000), ..before }).unwrap();
+        raise();
+        assert_eq!(getrlimit(Resource::Nofile), Rlimit { current: before.maximum, ..before });
+    }
+}

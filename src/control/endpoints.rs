@@ -1,0 +1,104 @@
+//! Answers who asks how this node is: over HTTP, on the control socket, by a signal; each answer a function of its status.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::io::Write as _;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use http::StatusCode;
+
+use crate::clock::now;
+use crate::config::Config;
+use crate::control::{Node, Server};
+use crate::http::{self as web, Alive, Page, Pages, TEXT};
+use crate::shutdown::SignalStream;
+use crate::status::document::Status;
+use crate::status::{metrics, page, table};
+use crate::time::Instant;
+
+/// A page is made anew at most so often: anybody may ask, and this node has more to do.
+const FRESH: Duration = Duration::from_millis(500);
+
+/// What makes a page.
+type Make = fn(&Status) -> Page;
+
+/// All pages, by path.
+const PAGES: [(&str, Make); 4] = [
+    ("/", |status| Page::new("text/html; charset=utf-8", page::render(status))),
+    ("/metrics", |status| Page::new("text/plain; version=0.0.4; charset=utf-8", metrics::render(status))),
+    ("/status", |status| Page::new("application/json", serde_json::to_vec_pretty(status).unwrap_or_default())),
+    ("/readyz", ready),
+];
+
+/// Answers for ever who asks how this node is, over HTTP and on the control socket.
+pub(crate) fn answer<N: Node>(config: &Config, node: Arc<N>) -> impl Future<Output = Infallible> + Send + use<N> {
+    let (address, path) = (config.http, config.control_socket.clone());
+    let (pages, dumped) = (Arc::new(Monitor::new(node.clone())), node.clone());
+    async move {
+        let pages = async {
+            if let Some(address) = address {
+                web::serve(address, "--prometheusHTTPServer", pages).await;
+            }
+        };
+        let socket = async {
+            if let Some(path) = path {
+                Server::new(path, node).run().await;
+            }
+        };
+        tokio::join!(pages, socket, print_on_demand(dumped));
+        std::future::pending().await
+    }
+}
+
+/// Prints at each SIGUSR1 what `vipcast status` would.
+async fn print_on_demand<N: Node>(node: Arc<N>) {
+    let mut wishes = match SignalStream::to_print() {
+        Ok(wishes) => wishes,
+        Err(error) => {
+            return tracing::warn!(reason = %error, event = "signal_handler_failed", "SIGUSR1 ends this process, as it cannot be caught");
+        }
+    };
+    loop {
+        wishes.next().await;
+        // Whoever closed the standard output hears nothing.
+        let _ = std::io::stdout().write_all(table::render(&node.status()).as_bytes());
+    }
+}
+
+/// Who answers over HTTP.
+#[derive(Debug)]
+struct Monitor<N> {
+    node: Arc<N>,
+    made: Mutex<BTreeMap<&'static str, (Instant, Page)>>,
+}
+
+impl<N> Monitor<N> {
+    fn new(node: Arc<N>) -> Self {
+        Self { node, made: Mutex::default() }
+    }
+}
+
+impl<N: Node> Pages for Monitor<N> {
+    fn page(&self, path: &str) -> Option<Page> {
+        let Some((path, make)) = PAGES.iter().find(|(known, _)| *known == path) else { return Alive.page(path) };
+        // Of thousands of addresses it takes a while, in which the rest of this process goes on.
+        Some(tokio::task::block_in_place(|| {
+            let (now, mut made) = (now(), self.made.lock().unwrap_or_else(PoisonError::into_inner));
+            if let Some((_, page)) = made.get(path).filter(|(at, _)| now < *at + FRESH) {
+                return page.clone();
+            }
+            let page = make(&self.node.status());
+            made.insert(path, (now, page.clone()));
+            page
+        }))
+    }
+}
+
+/// As `vipcast status --ready`.
+fn ready(status: &Status) -> Page {
+    if status.is_ready() {
+        return Page::new(TEXT, "OK\n");
+    }
+    Page { status: StatusCode::SERVICE_UNAVAILABLE, ..Page::new(TEXT, status.unready() + "\n") }
+}

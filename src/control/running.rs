@@ -1,0 +1,61 @@
+//! Serves control requests for a running node.
+
+use std::collections::BTreeMap;
+
+use tokio::sync::watch;
+
+use super::Node;
+use crate::bgp::{PeerKey, SpeakerConfig, SpeakerHandle};
+use crate::drain::Switch;
+use crate::net;
+use crate::status::document::Status;
+use crate::status::history::EventLog;
+use crate::status::report::{Report, moment};
+use crate::status::snapshot::Sources;
+use crate::telemetry;
+use crate::time::Instant;
+
+/// Whoever asks for the status is answered by this.
+#[derive(Debug)]
+pub(crate) struct StatusSource {
+    pub(crate) node: String,
+    pub(crate) started: Instant,
+    pub(crate) sources: Sources,
+    pub(crate) log: watch::Receiver<EventLog>,
+    pub(crate) speaker: SpeakerHandle,
+    pub(crate) switch: Switch,
+}
+
+impl Node for StatusSource {
+    fn status(&self) -> Status {
+        let report = Report {
+            node: &self.node,
+            started: self.started,
+            snapshot: &self.sources.snapshot(),
+            log: &self.log.borrow().clone(),
+            descriptions: &descriptions(&self.speaker.config().borrow()),
+            netlink_failures: net::failures(),
+            moment: moment(),
+        };
+        report.document()
+    }
+
+    fn drain(&self, persistent: bool) -> Result<(), String> {
+        tracing::info!(persistent, event = "drained", "this node is drained by hand");
+        self.switch.drain(persistent)
+    }
+
+    fn undrain(&self) -> Result<(), String> {
+        tracing::info!(event = "undrained", "this node is undrained");
+        self.switch.undrain()
+    }
+
+    fn log(&self, level: &str) -> Result<(), String> {
+        telemetry::log_from(level)
+    }
+}
+
+/// What their operator calls the peers.
+fn descriptions(config: &SpeakerConfig) -> BTreeMap<PeerKey, String> {
+    config.peers.iter().filter_map(|peer| Some((peer.key(), peer.description.clone()?))).collect()
+}

@@ -1,0 +1,168 @@
+//! Stands for election by every lease that claims hang on; what each allows flows into the facts.
+//!
+//! The control plane's leases are one group, those of Services another: each group has its own idea of whether this node is
+//! fit, and neither disturbs the other.
+
+mod flow;
+mod group;
+mod presence;
+mod state;
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use tokio::sync::watch;
+
+use crate::announce::speaker;
+use crate::claims;
+use crate::config::{Config, Election, LeaseConfig, ServicesConfig};
+use crate::election::fence::{Fence, standby_prepend};
+use crate::election::{Neighbour, Releaser, instance, without_election};
+use crate::health::monitor::Conditions;
+use crate::kube::Endpoints;
+use crate::node_state::{NodeState, page_of};
+use crate::tasks::{Error, Tasks};
+use crate::time::Instant;
+use crate::vip::{Condition, Facts, Fitness, Mandate, Nodes};
+pub(crate) use group::Leases;
+use group::{Group, Purpose};
+use presence::Presences;
+pub(crate) use state::{ElectionState, Elections};
+
+/// All elections, as the rest of the program sees them. Without any, this node's fitness takes their place.
+pub(crate) struct Standing {
+    pub(crate) elections: watch::Receiver<Elections>,
+    /// The other nodes.
+    pub(crate) neighbours: watch::Receiver<Vec<Neighbour>>,
+    groups: Vec<Releaser>,
+}
+
+impl Standing {
+    /// Stands for every lease; where there is none, goes by this node's fitness. `register`: where leases are kept.
+    /// `leases`: those that Services hang on.
+    pub(crate) fn begin(
+        tasks: &mut Tasks,
+        config: &Config,
+        facts: &watch::Sender<Facts>,
+        register: Option<Endpoints>,
+        leases: watch::Receiver<Leases>,
+        conditions: &Conditions,
+        node_state: &NodeState,
+    ) -> Self {
+        let of_services = config.services.as_ref().and_then(|services| services.lease.clone());
+        let for_all = config.services.as_ref().and_then(ServicesConfig::for_all);
+        let main = config.election.as_ref().or(for_all).map(LeaseConfig::lease);
+        let is_each = config.services.as_ref().is_some_and(|services| services.election == Election::Each);
+        let elections =
+            watch::Sender::new(Elections { are_on: main.is_some() || is_each, main, ..Elections::default() });
+        if config.election.is_none() {
+            let fail_open = config.health.as_ref().is_some_and(|check| check.fail_open);
+            tokio::spawn(by_fitness(conditions.for_control_plane.clone(), fail_open, facts.clone()));
+        }
+        if config.services.is_some() {
+            tokio::spawn(unless_drained(node_state.drained.clone(), facts.clone()));
+        }
+        let neighbours = watch::Sender::default();
+        let mut standing =
+            Self { elections: elections.subscribe(), neighbours: neighbours.subscribe(), groups: Vec::new() };
+        let Some(api) = register else { return standing };
+        let node = Node::new(tasks, config, api, facts, (elections, neighbours), node_state);
+        if let Some(main) = config.election.clone() {
+            let all = claims::leases(config).into_iter().map(|lease| (lease.lease(), None)).collect();
+            let leases = watch::channel(all).1;
+            let (purpose, condition) = (Purpose::ControlPlane, conditions.for_control_plane.clone());
+            let group = Group { main, leases, purpose, condition, node: node.clone() };
+            standing.groups.push(group.start(tasks));
+        }
+        if let Some(main) = of_services {
+            let (purpose, condition) = (Purpose::Services, conditions.for_services.clone());
+            standing.groups.push(Group { main, leases, purpose, condition, node }.start(tasks));
+        }
+        standing
+    }
+
+    /// Stands no more, and hands over what this node holds, where somebody is fit. What nobody takes is renewed on.
+    pub(crate) async fn hand_over(&mut self) {
+        join_all(self.groups.iter_mut().map(Releaser::hand_over)).await;
+    }
+
+    /// Gives back what is still held, until `deadline` at the latest.
+    pub(crate) async fn release(self, deadline: Instant) {
+        join_all(self.groups.into_iter().map(|group| group.release(deadline))).await;
+    }
+}
+
+/// What all elections of this node share.
+#[derive(Clone)]
+pub(crate) struct Node {
+    name: String,
+    /// This process.
+    instance: String,
+    api: Endpoints,
+    fence: Fence,
+    /// How often a standby prepends our AS; `None`: it is none.
+    standby: Option<u8>,
+    /// For how long routers may keep its routes when it falls silent.
+    stale: watch::Receiver<Duration>,
+    presences: watch::Receiver<Presences>,
+    facts: watch::Sender<Facts>,
+    elections: watch::Sender<Elections>,
+    /// The other nodes.
+    neighbours: watch::Sender<Vec<Neighbour>>,
+    page: Option<String>,
+}
+
+impl Node {
+    fn new(
+        tasks: &mut Tasks,
+        config: &Config,
+        api: Endpoints,
+        facts: &watch::Sender<Facts>,
+        (elections, neighbours): (watch::Sender<Elections>, watch::Sender<Vec<Neighbour>>),
+        node_state: &NodeState,
+    ) -> Self {
+        let (bound, stale) = watch::channel(speaker::stale_bound(Some(config.bgp.hold_time)));
+        tasks.spawn("the watch over stale routes", speaker::follow_stale_bound(node_state.peers.clone(), bound));
+        let (presences, presences_rx) = watch::channel(Presences::new());
+        tokio::spawn(presence::follow(node_state.served.clone(), facts.subscribe(), presences));
+        let bgp = &config.bgp;
+        Self {
+            name: config.node_name.clone(),
+            instance: instance(&config.node_name, &format!("{:016x}", rand::random::<u64>())),
+            api,
+            fence: Fence::new(bgp.local_as, bgp.as_path_fence),
+            standby: bgp.standby.then(|| standby_prepend(bgp.as_path_fence)),
+            stale,
+            presences: presences_rx,
+            facts: facts.clone(),
+            elections,
+            neighbours,
+            page: page_of(config),
+        }
+    }
+}
+
+/// Without election: who is fit announces what is the control plane's.
+async fn by_fitness(mut condition: watch::Receiver<Condition>, fail_open: bool, facts: watch::Sender<Facts>) {
+    loop {
+        set(&facts, Nodes::Fit, without_election(condition.borrow_and_update().fitness, fail_open));
+        if condition.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// And what is a Service's who is not drained.
+async fn unless_drained(mut drained: watch::Receiver<bool>, facts: watch::Sender<Facts>) {
+    loop {
+        let fitness = if *drained.borrow_and_update() { Fitness::Drained } else { Fitness::Fit };
+        set(&facts, Nodes::All, without_election(fitness, false));
+        if drained.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+fn set(facts: &watch::Sender<Facts>, nodes: Nodes, mandate: Mandate) {
+    facts.send_if_modified(|facts| facts.mandates.insert(nodes, mandate) != Some(mandate));
+}

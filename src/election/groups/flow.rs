@@ -1,0 +1,114 @@
+//! How one election goes, and what follows from it for this node.
+
+use std::time::Duration;
+
+use tokio::sync::watch;
+
+use super::set;
+use crate::clock::now;
+use crate::election::access::Access;
+use crate::election::groups::{ElectionState, Elections};
+use crate::election::history::History;
+use crate::election::{Leadership, Others, Rule};
+use crate::time::Instant;
+use crate::vip::{Condition, Facts, Mandate, Nodes, ObjectName, Tenure};
+
+/// Where that is read.
+pub(super) struct Flow {
+    pub(super) leadership: watch::Receiver<Leadership>,
+    pub(super) history: watch::Receiver<History>,
+    pub(super) access: watch::Receiver<Access>,
+    pub(super) condition: watch::Receiver<Condition>,
+    pub(super) others: watch::Receiver<Others>,
+}
+
+impl Flow {
+    /// Ends with the election.
+    pub(super) async fn follow(
+        mut self,
+        lease: ObjectName,
+        mut rule: Rule,
+        facts: watch::Sender<Facts>,
+        elections: watch::Sender<Elections>,
+    ) {
+        let nodes = Nodes::Holder(lease.clone());
+        loop {
+            let leadership = self.leadership.borrow_and_update().clone();
+            let (fitness, access) = (self.condition.borrow_and_update().fitness, *self.access.borrow_and_update());
+            let history = self.history.borrow_and_update().clone();
+            let mandate = rule.mandate(now(), &leadership, fitness, access).at(tenure(&history));
+            tell_bootstrap(facts.borrow().mandate(&nodes), mandate);
+            set(&facts, nodes.clone(), mandate);
+            let candidates = self.others.borrow_and_update().fit.clone();
+            let election = ElectionState { leadership, history, candidates };
+            elections.send_if_modified(|elections| {
+                let before = elections.all.insert(lease.clone(), election.clone());
+                before.map(timeless) != Some(timeless(election))
+            });
+            let more = tokio::select! {
+                more = self.leadership.changed() => more,
+                more = self.history.changed() => more,
+                more = self.access.changed() => more,
+                more = self.condition.changed() => more,
+                more = self.others.changed() => more,
+            };
+            if more.is_err() {
+                return;
+            }
+        }
+    }
+}
+
+/// What of it wakes who watches. Each renewal has other times: who asks is told them, and no event is about them.
+fn timeless(ElectionState { leadership, history, candidates }: ElectionState) -> ElectionState {
+    let leadership = match leadership {
+        Leadership::Held { until: _, term, prepend, successor } => {
+            Leadership::Held { until: Instant::from_boot(Duration::ZERO), term, prepend, successor }
+        }
+        Leadership::Follower { holder, standby_until: _ } => Leadership::Follower { holder, standby_until: None },
+    };
+    ElectionState { leadership, history: History { renewed: None, ..history }, candidates }
+}
+
+/// How far this node is in its time where it holds the lease.
+const fn tenure(history: &History) -> Tenure {
+    match (history.is_ending, history.is_first) {
+        (true, _) => Tenure::Ending,
+        (false, true) => Tenure::First,
+        (false, false) => Tenure::Settled,
+    }
+}
+
+/// Says when the bootstrap rule begins to apply.
+fn tell_bootstrap(before: Mandate, mandate: Mandate) {
+    let is_bootstrap = |mandate| matches!(mandate, Mandate::Bind { .. });
+    if is_bootstrap(mandate) && !is_bootstrap(before) {
+        tracing::warn!(
+            event = "bootstrap_bind",
+            "the API server of this node is ready but denies this account the lease, which it never could read: binding the \
+             virtual IPs for this node alone, so that kubeadm gets through; they are announced once the lease is held \
+             (bootstrap: for ten minutes at most)"
+        );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::election::record::{Record, Spec};
+
+    #[test]
+    fn a_renewal_wakes_nobody_and_another_term_does() {
+        let held = |term, seconds| {
+            let now = Instant::from_boot(Duration::from_secs(seconds));
+            let until = now + Duration::from_secs(4);
+            let mut history = History::default();
+            let spec = Spec { holder: Some("n1".to_owned()), ..Spec::default() };
+            history.see(now, &Record { spec, ..Record::default() });
+            let leadership = Leadership::Held { until, term, prepend: 0, successor: None };
+            timeless(ElectionState { leadership, history, candidates: Vec::new() })
+        };
+        assert_eq!(held(7, 1), held(7, 2));
+        assert_ne!(held(7, 1), held(8, 1));
+    }
+}

@@ -1,0 +1,250 @@
+//! Elections that come and go with the leases that claims hang on.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::future::join_all;
+use futures::stream::FuturesUnordered;
+use tokio::sync::{mpsc, watch};
+use tokio::task::JoinSet;
+
+use super::flow::Flow;
+use super::{Error, Node, Tasks, presence};
+use crate::clock::{now, sleep_until};
+use crate::config::LeaseConfig;
+use crate::election::{
+    Candidacy, Circumstances, Heard, Leadership, LeaseElection, Order, Others, Releaser, Rule, Share,
+};
+use crate::publish;
+use crate::vip::{Condition, Fitness, Nodes, ObjectName};
+
+/// How long giving back a lease may take that nobody needs any more, once its addresses are gone.
+const RELEASE: Duration = Duration::from_secs(5);
+
+/// Leases, and on which nodes there is something to serve by each; `None`: on all.
+pub(crate) type Leases = BTreeMap<ObjectName, Option<BTreeSet<String>>>;
+
+/// The leases of one kind of claims.
+pub(crate) struct Group {
+    /// They are like it but for their names.
+    pub(super) main: LeaseConfig,
+    pub(super) leases: watch::Receiver<Leases>,
+    /// Whose they are.
+    pub(super) purpose: Purpose,
+    /// Whether this node is fit for what hangs on them.
+    pub(super) condition: watch::Receiver<Condition>,
+    pub(super) node: Node,
+}
+
+/// What leases are for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Purpose {
+    ControlPlane,
+    /// Services: one node serves all that hang on the main lease, the others are spread over the nodes.
+    Services,
+}
+
+/// One election.
+struct Running {
+    releaser: Releaser,
+    /// Nothing of it is bound here.
+    silent: watch::Receiver<bool>,
+    /// On which nodes there is something to serve.
+    able: watch::Sender<Option<BTreeSet<String>>>,
+    /// All its tasks end with it.
+    tasks: JoinSet<()>,
+}
+
+impl Group {
+    /// Stands for election by its leases, as they come and go.
+    pub(super) fn start(self, tasks: &mut Tasks) -> Releaser {
+        let (releaser, order, handed_over) = Releaser::new();
+        let (others, others_rx) = watch::channel(Others::default());
+        let (said, said_rx) = watch::channel(Condition::default());
+        tokio::spawn(say(self.condition.clone(), order.clone(), said));
+        let node = &self.node;
+        let candidacy = Candidacy::new(self.main.clone(), &node.name, node.instance.clone(), node.api.clone());
+        let candidacy = candidacy.with_page(node.page.clone());
+        // Each of them hears the same of the other nodes. Without a main lease there is one group.
+        let is_main = node.elections.borrow().main.as_ref().is_none_or(|main| *main == self.main.lease());
+        let all = if is_main { node.neighbours.clone() } else { watch::Sender::default() };
+        let heard = Heard { others, all };
+        tasks.spawn("the candidates", candidacy.run(said_rx, heard));
+        tasks.spawn("elections", self.run(others_rx, order, handed_over));
+        releaser
+    }
+
+    async fn run(
+        mut self,
+        others: watch::Receiver<Others>,
+        mut order: watch::Receiver<Order>,
+        handed_over: watch::Sender<bool>,
+    ) -> Result<(), Error> {
+        let (mut running, mut ending) = (BTreeMap::<ObjectName, Running>::new(), FuturesUnordered::new());
+        let mut being_released: BTreeSet<ObjectName> = BTreeSet::new();
+        let (failed, mut failures) = mpsc::channel(1);
+        loop {
+            let ordered = *order.borrow_and_update();
+            match ordered {
+                Order::Stand => {
+                    let leases = self.leases.borrow_and_update().clone();
+                    for name in running.keys().filter(|name| !leases.contains_key(name)).cloned().collect::<Vec<_>>() {
+                        being_released.insert(name.clone());
+                        ending.extend(running.remove(&name).map(|unneeded| end(name, unneeded)));
+                    }
+                    for (name, able) in leases.into_iter().filter(|(name, _)| !being_released.contains(name)) {
+                        let one = running.entry(name).or_insert_with_key(|name| self.stand(name, &others, &failed));
+                        publish::set(&one.able, able);
+                    }
+                }
+                Order::HandOver => tokio::select! {
+                    _ = join_all(running.values_mut().map(|one| one.releaser.hand_over())) => {
+                        handed_over.send_replace(true);
+                    }
+                    Ok(()) = order.changed() => continue,
+                },
+                Order::Release(deadline) => {
+                    // Its tasks must live for as long.
+                    let release = async |Running { releaser, tasks: _tasks, .. }| releaser.release(deadline).await;
+                    join_all(running.into_values().map(release)).await;
+                    return Ok(());
+                }
+            }
+            tokio::select! {
+                Ok(()) = order.changed() => {}
+                Ok(()) = self.leases.changed(), if matches!(ordered, Order::Stand) => {}
+                Some(name) = ending.next() => {
+                    being_released.remove(&name);
+                    self.forget(&name);
+                }
+                Some(error) = failures.recv() => return Err(Error::Io(error)),
+            }
+        }
+    }
+
+    /// Stands for a lease of this name.
+    fn stand(&self, name: &ObjectName, others: &watch::Receiver<Others>, failed: &mpsc::Sender<io::Error>) -> Running {
+        let (namespace, own) = name.parts();
+        let config = LeaseConfig { name: own.to_owned(), namespace: namespace.to_owned(), ..self.main.clone() };
+        let node = &self.node;
+        let (leadership, leadership_rx) = watch::channel(Leadership::UNKNOWN);
+        let ((silent, silent_rx), (announced, announced_rx)) = (watch::channel(true), watch::channel(None));
+        let (able, able_rx) = watch::channel(None);
+        let mut tasks = JoinSet::new();
+        let (condition, others) = if self.purpose == Purpose::Services && *name != self.main.lease() {
+            let (condition, able_others) = (watch::Sender::default(), watch::Sender::default());
+            let ends = (condition.subscribe(), able_others.subscribe());
+            let view = View {
+                lease: name.clone(),
+                node: node.name.clone(),
+                able: able_rx,
+                leadership: leadership_rx.clone(),
+                condition: self.condition.clone(),
+                others: others.clone(),
+            };
+            tasks.spawn(view.follow(condition, able_others));
+            ends
+        } else {
+            (self.condition.clone(), others.clone())
+        };
+        let circumstances = Circumstances {
+            condition: condition.clone(),
+            others: others.clone(),
+            silent: silent_rx.clone(),
+            announced: announced_rx,
+            stale: node.stale.clone(),
+            fence: node.fence.clone(),
+        };
+        let rule = Rule::new(node.name.clone(), node.standby, config.renew_deadline);
+        let rule = if self.purpose == Purpose::ControlPlane { rule } else { rule.without_bootstrap() };
+        let (election, releaser) =
+            LeaseElection::new(config, &node.name, node.instance.clone(), node.api.clone(), circumstances);
+        let (history, access) = (election.history(), election.access());
+        let flow = Flow { leadership: leadership_rx, history, access, condition, others };
+        let failed = failed.clone();
+        tasks.spawn(async move {
+            if let Err(error) = election.run(leadership).await {
+                let _ = failed.send(error).await;
+            }
+        });
+        tasks.spawn(presence::tell(name.clone(), node.presences.clone(), silent, announced));
+        tasks.spawn(flow.follow(name.clone(), rule, node.facts.clone(), node.elections.clone()));
+        Running { releaser, silent: silent_rx, able, tasks }
+    }
+
+    /// There is no such election any more.
+    fn forget(&self, name: &ObjectName) {
+        self.node.facts.send_if_modified(|facts| facts.mandates.remove(&Nodes::Holder(name.clone())).is_some());
+        self.node.elections.send_if_modified(|elections| elections.all.remove(name).is_some());
+    }
+}
+
+/// Ends an election that nobody needs: when nothing of it is bound here any more, the lease is given back.
+async fn end(name: ObjectName, Running { releaser, mut silent, able: _, mut tasks }: Running) -> ObjectName {
+    tokio::select! {
+        _ = silent.wait_for(|silent| *silent) => {}
+        () = sleep_until(now() + RELEASE) => {}
+    }
+    releaser.release(now() + RELEASE).await;
+    // None of them is to speak of it any more.
+    tasks.shutdown().await;
+    name
+}
+
+/// All that decides how this node stands for one of several leases.
+struct View {
+    lease: ObjectName,
+    node: String,
+    able: watch::Receiver<Option<BTreeSet<String>>>,
+    leadership: watch::Receiver<Leadership>,
+    condition: watch::Receiver<Condition>,
+    others: watch::Receiver<Others>,
+}
+
+impl View {
+    async fn follow(mut self, condition: watch::Sender<Condition>, able_others: watch::Sender<Others>) {
+        loop {
+            let (stands, others) = {
+                let able = self.able.borrow_and_update();
+                let is_held = matches!(*self.leadership.borrow_and_update(), Leadership::Held { .. });
+                let share = Share { lease: &self.lease, able: able.as_ref(), node: &self.node, is_held };
+                share.stand(&self.condition.borrow_and_update(), &self.others.borrow_and_update())
+            };
+            publish::set(&able_others, others);
+            publish::set(&condition, stands);
+            tokio::select! {
+                Ok(()) = self.able.changed() => {}
+                Ok(()) = self.leadership.changed() => {}
+                Ok(()) = self.condition.changed() => {}
+                Ok(()) = self.others.changed() => {}
+                else => return,
+            }
+        }
+    }
+}
+
+/// What other nodes hear of this one: how it is, and at the end that it leaves. Ends with what it hears itself.
+async fn say(
+    mut condition: watch::Receiver<Condition>,
+    mut order: watch::Receiver<Order>,
+    said: watch::Sender<Condition>,
+) {
+    loop {
+        let now = match *order.borrow_and_update() {
+            Order::Stand => condition.borrow_and_update().clone(),
+            Order::HandOver | Order::Release(_) => Condition {
+                fitness: Fitness::Drained,
+                reason: "vipcast is shutting down here".to_owned(),
+                ..Condition::default()
+            },
+        };
+        publish::set(&said, now);
+        tokio::select! {
+            Ok(()) = condition.changed() => {}
+            Ok(()) = order.changed() => {}
+            else => return,
+        }
+    }
+}

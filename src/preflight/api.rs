@@ -1,0 +1,316 @@
+//! The Kubernetes API: credentials, their certificate, their rights, this node's own API server, the lease.
+
+use std::io::{self, ErrorKind};
+use std::time::Duration;
+
+use k8s_openapi::api::coordination::v1::Lease;
+use k8s_openapi::api::core::v1::ConfigMap;
+use kube::api::{Api, ListParams};
+use tokio::sync::watch;
+
+use super::host::is_root;
+use super::{Check, Verdict};
+use crate::config::{
+    Config, Election, EtcdConfig, LeaseConfig, MembersConfig, PoolName, ProviderConfig, Register, ServicesConfig,
+};
+use crate::election::store;
+use crate::health::monitor;
+use crate::kube::rights::{self, Right};
+use crate::kube::{Asker, Endpoint, Settings, Trouble, Validity, Vips, endpoints_now, validity};
+
+/// How long an API server may take to answer.
+const LIMIT: Duration = Duration::from_secs(2);
+/// A certificate that runs out sooner is spoken of.
+const SOON: Duration = Duration::from_secs(30 * 24 * 3600);
+
+/// Also whether another node holds the control plane's lease; `None`: nobody says.
+pub(super) async fn look(config: &Config) -> (Vec<Check>, Option<bool>) {
+    let mut checks: Vec<Check> = health(config).await.into_iter().collect();
+    match &config.register {
+        Register::Kubernetes => {}
+        Register::Etcd(members) => checks.extend(etcd(config, members).await),
+        Register::Members(members) => checks.push(others(members).await),
+    }
+    let election = config.lease_in_kubernetes();
+    let namespace = election.map(|lease| lease.namespace.clone());
+    if !config.needs_kubernetes() && config.provider.is_none() && !config.depends_on_labels {
+        return (checks, None);
+    }
+    let settings = Settings {
+        kubeconfig: config.kubeconfig.clone(),
+        api_port: config.api_port,
+        vips: vips(config),
+        call_limit: LIMIT,
+        leases_in: namespace,
+    };
+    checks.push(credentials(config));
+    let endpoints = match endpoints_now(settings).await {
+        Ok(endpoints) => endpoints,
+        // The credentials' own fault stands above.
+        Err(_) => return (checks, None),
+    };
+    let Some(endpoint) = ready(&endpoints).await else {
+        let names: Vec<&str> = endpoints.iter().map(|endpoint| endpoint.name.as_str()).collect();
+        let text = format!("none of {} answers", names.join(", "));
+        checks.push(
+            Check::warning("API servers", text)
+                .remedy("vipcast waits for one; the rights of its account could not be looked at"),
+        );
+        return (checks, None);
+    };
+    checks.push(Check::good("API servers", format!("{} answers", endpoint.name)));
+    checks.push(account(config, endpoint).await);
+    let of_services = config.services.as_ref().filter(|services| services.election != Election::Each);
+    let of_services =
+        of_services.and_then(|services| services.lease.as_ref()).filter(|_| config.register == Register::Kubernetes);
+    let mut is_held = None;
+    for lease in election.into_iter().chain(of_services) {
+        let (check, is_this) = holder(lease, endpoint).await;
+        checks.push(check);
+        is_held = is_held.or(is_this.filter(|_| Some(lease) == election));
+    }
+    if let Some(name) = config.services.as_ref().and_then(|services| services.pool.as_ref()) {
+        checks.push(pool(config, name, endpoint).await);
+    }
+    (checks, is_held)
+}
+
+/// Whether the other members of an election among the nodes answer this one.
+async fn others(members: &MembersConfig) -> Check {
+    let (name, count) = ("members", members.others.len() + 1);
+    let silent = match store::member(members, LIMIT, false) {
+        Ok((member, _)) => member.silent().await,
+        Err(wrong) => return Check::wrong(name, format!("failed to {wrong}")),
+    };
+    if silent.is_empty() {
+        return Check::good(name, format!("all {count} answer"));
+    }
+    // One that does not run yet, or does not know this node yet, will be there later. `Other`: its clock is another one.
+    let may_come = |error: &io::Error| {
+        use ErrorKind as Kind;
+        let is_away = matches!(error.kind(), Kind::HostUnreachable | Kind::NetworkUnreachable | Kind::TimedOut);
+        let is_closed =
+            matches!(error.kind(), Kind::ConnectionRefused | Kind::ConnectionReset | Kind::UnexpectedEof | Kind::Other);
+        is_away || is_closed
+    };
+    let verdict = if silent.iter().all(|(_, error)| may_come(error)) { Check::warning } else { Check::wrong };
+    let silent: Vec<String> = silent.iter().map(|(member, error)| format!("{member}: {error}")).collect();
+    verdict(name, silent.join("; ")).remedy(format!(
+        "{} of {count} must run vipcast, know each other's addresses and have the same time and --memberKeyFile (member_key_file), or \
+         nobody has the virtual IPs",
+        count / 2 + 1
+    ))
+}
+
+/// etcd, where leases are kept there, and who holds the control plane's.
+async fn etcd(config: &Config, members: &EtcdConfig) -> Vec<Check> {
+    let name = "etcd";
+    let members = match store::etcd(members, &vips(config)) {
+        Ok(members) => members.list(),
+        Err(error) => return vec![Check::wrong(name, format!("failed to {error}"))],
+    };
+    let Some(member) = ready(&members).await else {
+        let names: Vec<&str> = members.iter().map(|member| member.name.as_str()).collect();
+        let text = format!("none of {} answers, or they have no majority", names.join(", "));
+        return vec![Check::warning(name, text).remedy("vipcast waits for one, and nobody holds the lease")];
+    };
+    let mut checks = vec![Check::good(name, format!("{} answers", member.name))];
+    if let Some(lease) = &config.election {
+        checks.push(holder(lease, member).await.0);
+    }
+    checks
+}
+
+fn vips(config: &Config) -> Vips {
+    watch::channel(config.vip_addresses()).1
+}
+
+/// Asks this node's API server as the health check will.
+async fn health(config: &Config) -> Option<Check> {
+    let check = config.health.as_ref()?;
+    let name = "health check";
+    let mut asker = Asker::new(monitor::question(check, config, vips(config)));
+    let url = check.target.url();
+    Some(match tokio::time::timeout(check.timeout, asker.ask()).await {
+        Ok(Ok(())) => Check::good(name, format!("{url} answers 200")),
+        Ok(Err(Trouble::Fault(why))) => {
+            // What is missing may come; what is there and does not do will not mend itself.
+            let is_awaited = config.election.is_some() && validity(&config.kubeconfig).is_err();
+            let verdict = match is_root() {
+                false => Verdict::Unknown,
+                true if is_awaited => Verdict::Warning,
+                true => Verdict::Wrong,
+            };
+            Check::new(name, verdict, format!("{url}: {why}"))
+        }
+        Ok(Err(Trouble::Failed(why) | Trouble::Refused(why))) => {
+            Check::warning(name, format!("{url}: {why}")).remedy("this node is unfit until it answers 200")
+        }
+        Err(_) => Check::warning(name, format!("{url}: no answer within {:?}", check.timeout))
+            .remedy("this node is unfit until it answers 200"),
+    })
+}
+
+/// The file, and for how long its certificate is good.
+fn credentials(config: &Config) -> Check {
+    let (name, subject) = ("credentials", format!("the client certificate of {}", config.kubeconfig.display()));
+    match validity(&config.kubeconfig) {
+        Err(error) if !is_root() => Check::unknown(name, format!("failed to {error}")),
+        Err(error) => Check::warning(name, format!("failed to {error}"))
+            .remedy("vipcast waits for them, as a static pod may be there before kubeadm is done"),
+        Ok(None) => Check::good(name, "are there, without a client certificate"),
+        Ok(Some(Validity::Over { ago })) => Check::wrong(name, format!("{subject} ran out {} ago", days(ago)))
+            .remedy("renew it")
+            .command("kubeadm certs renew admin.conf"),
+        Ok(Some(Validity::NotYet { until })) => {
+            Check::wrong(name, format!("{subject} is good only in {}", days(until))).remedy("set this host's clock")
+        }
+        Ok(Some(Validity::For { left })) if left < SOON => {
+            Check::warning(name, format!("{subject} runs out in {}", days(left)))
+                .remedy("renew it; vipcast reads it anew")
+                .command("kubeadm certs renew admin.conf")
+        }
+        Ok(Some(Validity::For { left })) => Check::good(name, format!("{subject} is good for {}", days(left))),
+    }
+}
+
+fn days(time: Duration) -> String {
+    match time.as_secs() / 86_400 {
+        0 => format!("{} hours", time.as_secs() / 3600),
+        1 => "1 day".to_owned(),
+        days => format!("{days} days"),
+    }
+}
+
+async fn ready(endpoints: &[Endpoint]) -> Option<&Endpoint> {
+    for endpoint in endpoints {
+        if endpoint.is_ready(LIMIT).await {
+            return Some(endpoint);
+        }
+    }
+    None
+}
+
+/// What the account must be able to do, and where.
+fn needed(config: &Config) -> Vec<(Right, Option<&str>)> {
+    let right = |group, resource, verb| Right { group, resource, verb };
+    let mut needed = config.services.as_ref().map(of_services).unwrap_or_default();
+    if let Some(lease) = config.lease_in_kubernetes() {
+        let verbs = ["get", "list", "watch", "create", "update"];
+        let leases = verbs.map(|verb| (right("coordination.k8s.io", "leases", verb), Some(lease.namespace.as_str())));
+        // Those of Services may be there too.
+        needed.retain(|known| !leases.contains(known));
+        needed.extend(leases);
+        needed.push((right("discovery.k8s.io", "endpointslices", "list"), Some("default")));
+    }
+    let is_followed = config.depends_on_labels || matches!(config.provider, Some(ProviderConfig::Annotations { .. }));
+    let nodes: &[&str] = match (is_followed, config.drain_on_cordon) {
+        (true, _) => &["get", "list", "watch"],
+        (false, true) => &["list", "watch"],
+        (false, false) => &[],
+    };
+    let nodes = nodes.iter().chain(if config.labels_node { &["get", "patch"][..] } else { &[] });
+    needed.extend(nodes.map(|verb| (right("", "nodes", verb), None)));
+    needed
+}
+
+/// What Services take, but for the pool: see [`pool`]. Without Events people read the same in the log.
+fn of_services(services: &ServicesConfig) -> Vec<(Right, Option<&str>)> {
+    let right = |group, resource, verb| Right { group, resource, verb };
+    let (core, place) = ("", services.namespace.as_deref());
+    let (group, endpoints) =
+        if services.reads_endpoints { (core, "endpoints") } else { ("discovery.k8s.io", "endpointslices") };
+    // Which node has the addresses is written to the Service itself, and so is what a pool or a DHCP server gives.
+    let of_services = ["get", "list", "watch", "update"].map(|verb| (right(core, "services", verb), place));
+    let of_endpoints = ["list", "watch"].map(|verb| (right(group, endpoints, verb), place));
+    let mut needed = [&of_services[..], &of_endpoints].concat();
+    if services.writes_status {
+        needed.push((right(core, "services/status", "update"), place));
+    }
+    // A lease of a Service's own is beside it.
+    let beside = |lease| if services.has_own_leases() { place } else { Some(lease) };
+    if let Some(LeaseConfig { namespace, .. }) = &services.lease {
+        let verbs = ["get", "list", "watch", "create", "update"];
+        needed.extend(verbs.map(|verb| (right("coordination.k8s.io", "leases", verb), beside(namespace.as_str()))));
+    }
+    needed
+}
+
+/// Whether there is one, and whether the account may see it.
+async fn pool(config: &Config, PoolName { namespace, name }: &PoolName, endpoint: &Endpoint) -> Check {
+    let check = format!("pool {namespace}/{name}");
+    let api = Api::<ConfigMap>::namespaced(endpoint.client.clone(), namespace);
+    // As it is followed later: a role for this ConfigMap alone is enough for it, and is none to list ConfigMaps.
+    let list = ListParams::default().fields(&format!("metadata.name={name}"));
+    match tokio::time::timeout(LIMIT, api.list(&list)).await {
+        Ok(Ok(found)) if !found.items.is_empty() => Check::good(check, "is there"),
+        Ok(Ok(_)) => Check::warning(check, "there is no such ConfigMap")
+            .remedy("create it; until then no Service gets an address")
+            .command(format!("kubectl -n {namespace} create configmap {name} --from-literal range-global=FIRST-LAST")),
+        Ok(Err(kube::Error::Api(status))) if status.code == 403 => Check::wrong(check, "the account may not read it")
+            .remedy("grant it what vipcast prints for it")
+            .command(grant(config)),
+        Ok(Err(_)) | Err(_) => Check::unknown(check, "the API does not show it"),
+    }
+}
+
+async fn account(config: &Config, endpoint: &Endpoint) -> Check {
+    let name = "permissions";
+    let mut missing = Vec::new();
+    for (right, namespace) in needed(config) {
+        match rights::may(endpoint.client.clone(), right, namespace, LIMIT).await {
+            Ok(true) => {}
+            Ok(false) => missing.push(match namespace {
+                Some(namespace) => format!("{} {} in {namespace}", right.verb, right.resource),
+                None => format!("{} {}", right.verb, right.resource),
+            }),
+            Err(error) => return Check::unknown(name, format!("the API does not say: {error}")),
+        }
+    }
+    if missing.is_empty() {
+        return Check::good(name, "the account may do all that is needed");
+    }
+    Check::wrong(name, format!("the account may not {}", missing.join(", ")))
+        .remedy("grant it kube-vip's ClusterRole, or what vipcast prints for it")
+        .command(grant(config))
+}
+
+/// The command that grants all that is needed: what it makes takes the place of an earlier role.
+fn grant(config: &Config) -> String {
+    let services = config.services.as_ref();
+    let switch = services.map_or("", |_| " --services");
+    let pool = services.and_then(|services| services.pool.as_ref());
+    let pool =
+        pool.map(|PoolName { namespace, name }| format!(" --servicesPool {namespace}/{name}")).unwrap_or_default();
+    let endpoints = if services.is_some_and(|services| services.reads_endpoints) { " --enableEndpoints" } else { "" };
+    let labels = if config.labels_node { " --enableNodeLabeling" } else { "" };
+    format!("vipcast manifest rbac{switch}{pool}{endpoints}{labels} | kubectl apply -f -")
+}
+
+/// Who holds the lease now; and whether anybody does, where the API says it.
+async fn holder(lease: &LeaseConfig, endpoint: &Endpoint) -> (Check, Option<bool>) {
+    let name = format!("lease {}/{}", lease.namespace, lease.name);
+    let api = Api::<Lease>::namespaced(endpoint.client.clone(), &lease.namespace);
+    let found = tokio::time::timeout(LIMIT, api.get_opt(&lease.name)).await;
+    let spec = match found {
+        Ok(Ok(found)) => found.and_then(|lease| lease.spec),
+        Ok(Err(_)) | Err(_) => return (Check::unknown(name, "the API does not show it"), None),
+    };
+    let holder = spec.as_ref().and_then(|spec| spec.holder_identity.as_deref()).unwrap_or_default();
+    let theirs = spec.as_ref().and_then(|spec| spec.lease_duration_seconds).unwrap_or_default();
+    let ours = lease.duration.as_secs();
+    let check = match holder {
+        "" => Check::good(name, "is free"),
+        holder if u64::try_from(theirs) == Ok(ours) => Check::good(name, format!("is held by {holder}")),
+        holder => Check::warning(
+            name,
+            format!(
+                "is held by {holder} with a duration of {theirs} s, ours is {ours} s: everybody waits for the longer"
+            ),
+        )
+        .remedy(format!(
+            "give all nodes the same times: --leaseDuration {theirs} (vip_leaseduration) here, or {ours} there"
+        )),
+    };
+    (check, Some(!holder.is_empty()))
+}

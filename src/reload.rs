@@ -1,0 +1,443 @@
+//! Changing a running vipcast: what the words of the process point at is read again, and what differs is made true.
+//!
+//! ```text
+//! another content of the file, SIGHUP, another word of a provider
+//!   ─► Remake ─► mistakes: nothing changes, and it is said
+//!             └► Config ─► speaker: peers, each by itself ─► facts: VIPs and attributes ─► password files, log level
+//! ```
+//!
+//! The speaker comes first: it may refuse, and then nothing was changed. VIPs that come must not be the end of a
+//! session, so peers hear of them before they are bound; those that go are avoided until they are unbound.
+
+mod file;
+pub(crate) mod passwords;
+pub(crate) mod startup;
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::net::{IpAddr, Ipv4Addr};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+
+use crate::announce::{State, backends, speaker};
+use crate::bgp::{Changes, PeerKey, SpeakerConfig, SpeakerHandle};
+use crate::claims;
+use crate::clock::{Timer, now};
+use crate::config::{Checked, Config, Finding, Learned, Mistakes};
+use crate::provider::Reported;
+use crate::publish;
+use crate::shutdown::SignalStream;
+use crate::tasks::Error;
+use crate::telemetry;
+use crate::time::Instant;
+use crate::vip::{Facts, Owner, Vip};
+use file::Watched;
+
+/// How often the configuration file is looked at.
+const EVERY: Duration = Duration::from_secs(1);
+/// When a configuration that was refused is tried again: what was wrong may be mended on this host, and no file changes.
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+
+/// How the configuration is made anew: the words of the process stay, what they point at is read again.
+pub struct Remake {
+    make: Box<Make>,
+    /// The file that is read with it, if there is one: another content of it is a reason to.
+    file: Option<PathBuf>,
+}
+
+type Make = dyn Fn(&Learned) -> Result<Checked, Mistakes> + Send + Sync;
+
+impl Remake {
+    /// By this function, which reads files and so may block.
+    #[must_use]
+    pub fn new(make: impl Fn(&Learned) -> Result<Checked, Mistakes> + Send + Sync + 'static) -> Self {
+        Self { make: Box::new(make), file: None }
+    }
+
+    /// With this configuration file: when its content changes, the configuration is made anew.
+    #[must_use]
+    pub fn with_file(self, file: Option<PathBuf>) -> Self {
+        Self { file, ..self }
+    }
+
+    /// The configuration as it would be now.
+    ///
+    /// # Errors
+    /// All that is wrong with it.
+    pub fn make(&self, learned: &Learned) -> Result<Checked, Mistakes> {
+        (self.make)(learned)
+    }
+}
+
+impl fmt::Debug for Remake {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Remake").field("file", &self.file).finish_non_exhaustive()
+    }
+}
+
+/// Which configuration this process runs with, for people.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Loaded {
+    /// Since when it is what it is.
+    pub(crate) since: Instant,
+    /// What was last made of a new one, and how often that was.
+    pub(crate) news: (u64, String),
+    /// A newer one that is not taken up, since when, and everything that is wrong with it.
+    pub(crate) refused: Option<(Instant, Vec<String>)>,
+    /// What of the last one counts after a restart only.
+    pub(crate) waits: Vec<String>,
+}
+
+impl Loaded {
+    /// The one the process began with.
+    pub(crate) const fn first(now: Instant) -> Self {
+        Self { since: now, news: (0, String::new()), refused: None, waits: Vec::new() }
+    }
+
+    fn tell(&mut self, news: String) {
+        self.news = (self.news.0 + 1, news);
+    }
+}
+
+/// The ends by which the rest of the program takes changes up.
+pub(crate) struct Ends {
+    pub(crate) speaker: SpeakerHandle,
+    pub(crate) facts: watch::Sender<Facts>,
+    /// The VIPs, for those that must not call through them.
+    pub(crate) vips: watch::Sender<Vec<IpAddr>>,
+    pub(crate) served: watch::Receiver<State>,
+    /// The configuration whose password files are followed.
+    pub(crate) current: watch::Sender<Config>,
+    pub(crate) loaded: watch::Sender<Loaded>,
+}
+
+/// Follows all that may change the configuration.
+pub(crate) struct Reloader {
+    remake: Arc<Remake>,
+    file: Option<Watched>,
+    reported: watch::Receiver<Reported>,
+    hang_ups: SignalStream,
+    running: Config,
+    router_id: Ipv4Addr,
+    ends: Ends,
+    /// What was last said to be odd.
+    odd: Vec<Finding>,
+    /// Former VIPs that are still bound: no end of a session until they are not.
+    former: BTreeSet<Vip>,
+}
+
+/// Why the configuration is made anew.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Cause {
+    /// What changed before anybody followed it.
+    Start,
+    File,
+    HangUp,
+    Provider,
+    Refused,
+}
+
+impl fmt::Display for Cause {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Start => "start",
+            Self::File => "the configuration file changed",
+            Self::HangUp => "SIGHUP",
+            Self::Provider => "what this node is told changed",
+            Self::Refused => "what was refused is tried again",
+        })
+    }
+}
+
+impl Reloader {
+    /// `running` is what the process was built with, and `odd` what was said of it.
+    pub(crate) fn new(
+        remake: Remake,
+        reported: watch::Receiver<Reported>,
+        hang_ups: SignalStream,
+        (running, router_id): (Config, Ipv4Addr),
+        ends: Ends,
+    ) -> Self {
+        let file = remake.file.clone().map(Watched::new);
+        let remake = Arc::new(remake);
+        Self { remake, file, reported, hang_ups, running, router_id, ends, odd: Vec::new(), former: BTreeSet::new() }
+    }
+
+    /// Follows all causes for as long as the process runs.
+    pub(crate) async fn run(mut self) -> Result<(), Error> {
+        let mut timer = Timer::new()?;
+        let mut is_gone = false;
+        let mut again_at = self.take_up(Cause::Start).await;
+        loop {
+            let look = self.file.is_some().then(|| now() + EVERY);
+            let cause = tokio::select! {
+                () = self.hang_ups.next() => Cause::HangUp,
+                more = self.reported.changed(), if !is_gone => match more {
+                    Ok(()) => Cause::Provider,
+                    Err(_) => {
+                        is_gone = true;
+                        continue;
+                    }
+                },
+                Ok(()) = self.ends.served.changed(), if !self.former.is_empty() => {
+                    self.let_go().await;
+                    continue;
+                }
+                () = timer.until([look, again_at].into_iter().flatten().min()) => match self.has_file_changed().await {
+                    true => Cause::File,
+                    false if again_at.is_some_and(|at| at <= now()) && !self.is_being_written() => Cause::Refused,
+                    false => continue,
+                },
+            };
+            again_at = self.take_up(cause).await;
+        }
+    }
+
+    fn is_being_written(&self) -> bool {
+        self.file.as_ref().is_some_and(Watched::is_being_written)
+    }
+
+    async fn has_file_changed(&mut self) -> bool {
+        let Some(mut file) = self.file.take() else { return false };
+        // A file on a share that hangs must not hold a worker of the runtime.
+        let looked = tokio::task::spawn_blocking(move || {
+            let has_changed = file.has_changed();
+            (file, has_changed)
+        });
+        let Ok((file, has_changed)) = looked.await else { return false };
+        self.file = Some(file);
+        has_changed
+    }
+
+    /// Makes the configuration anew and true; returns when to try again where that is refused.
+    async fn take_up(&mut self, cause: Cause) -> Option<Instant> {
+        self.remake(cause).await;
+        self.ends.loaded.borrow().refused.is_some().then(|| now() + RETRY_INTERVAL)
+    }
+
+    async fn remake(&mut self, cause: Cause) {
+        let reported = self.reported.borrow_and_update().clone();
+        let (learned, troubles) = (reported.learned.clone(), reported.troubles());
+        let (remake, mut file) = (self.remake.clone(), self.file.take());
+        let made = tokio::task::spawn_blocking(move || {
+            // First, so that what is written meanwhile is a change.
+            if let (Some(file), Cause::HangUp) = (&mut file, cause) {
+                file.take_up();
+            }
+            let made = remake.make(&learned);
+            (file, made.map(|checked| (checked.config.is_complete(&learned), checked)))
+        });
+        let Ok((file, made)) = made.await else {
+            return self.refuse(cause, vec!["reading it failed; this is a defect of vipcast".to_owned()]);
+        };
+        self.file = file;
+        match made {
+            Ok((true, checked)) => self.make_true(cause, checked, troubles).await,
+            Ok((false, checked)) if !checked.config.learns_as(&self.running) => {
+                self.refuse(
+                    cause,
+                    vec!["--annotations, --metal, names of virtual IPs or overrides by the labels of nodes came or changed, which needs a restart: restart vipcast; until then nothing of the new configuration counts".to_owned()],
+                );
+            }
+            // What was learned before stays.
+            Ok((false, _)) => {}
+            Err(Mistakes(mistakes)) => {
+                let mistakes = mistakes.iter().map(ToString::to_string);
+                self.refuse(cause, troubles.into_iter().chain(mistakes).collect());
+            }
+        }
+    }
+
+    /// Says once what is wrong; everything stays as it is.
+    fn refuse(&self, cause: Cause, mistakes: Vec<String>) {
+        self.ends.loaded.send_if_modified(|loaded| {
+            if loaded.refused.as_ref().is_some_and(|(_, known)| *known == mistakes) {
+                if cause == Cause::HangUp {
+                    let mistake = mistakes.first();
+                    tracing::error!(
+                        mistake,
+                        event = "reload_still_invalid",
+                        "the configuration is as wrong as before: the former one stays in use"
+                    );
+                }
+                return false;
+            }
+            for mistake in &mistakes {
+                tracing::error!(%cause, mistake, event = "reload_invalid", "the new configuration is not taken up");
+            }
+            tracing::error!(
+                count = mistakes.len(),
+                event = "reload_failed",
+                "nothing was changed: the former configuration stays in use"
+            );
+            let more = match mistakes.len() {
+                0 | 1 => String::new(),
+                count => format!(" (and {} more)", count - 1),
+            };
+            let first = mistakes.first().cloned().unwrap_or_default();
+            loaded.tell(format!("a new configuration was not taken up: {first}{more}"));
+            loaded.refused = Some((now(), mistakes));
+            true
+        });
+    }
+
+    /// `troubles`: what this node is told is wrong, and the last good word is in `config`.
+    async fn make_true(&mut self, cause: Cause, Checked { config, warnings, .. }: Checked, troubles: Vec<String>) {
+        let (next, waits) = self.running.taking_up(config);
+        if let Err(why) = self.look_at_new_vips(&next).await {
+            return self.refuse(cause, vec![why]);
+        }
+        let changes = match self.ends.speaker.set_peers(self.settings(&next)).await {
+            Ok(changes) => changes,
+            Err(crate::bgp::Error::Ending) => return,
+            Err(error) => return self.refuse(cause, vec![error.to_string()]),
+        };
+        self.warn(cause, warnings);
+        let news = difference(&self.running, &next, &changes);
+        self.former.extend(without(&self.running.vips, &next.vips));
+        let claims = claims::of_control_plane(&next);
+        self.ends.facts.send_if_modified(|facts| facts.replace(Owner::is_control_plane, claims));
+        publish::set(&self.ends.vips, next.vip_addresses());
+        // Another one may have been asked for by hand.
+        if next.log.level != self.running.log.level {
+            telemetry::set_level(next.log.level);
+        }
+        self.ends.current.send_replace(next.clone());
+        self.running = next;
+        self.tell(cause, &news, waits, troubles.is_empty());
+        if !troubles.is_empty() {
+            self.refuse(cause, troubles);
+        }
+    }
+
+    /// A VIP that is the node's own address would be taken from it.
+    async fn look_at_new_vips(&self, next: &Config) -> Result<(), String> {
+        let new: BTreeSet<IpAddr> = without(&next.vips, &self.running.vips).map(Vip::address).collect();
+        if new.is_empty() {
+            return Ok(());
+        }
+        let failed = |error: crate::net::Error| format!("failed to {error}");
+        let host = backends::addresses(&self.running).await.map_err(failed)?;
+        host.leftovers(&new).await.map(|_| ()).map_err(failed)
+    }
+
+    /// What the speaker is to do: it avoids what is bound too.
+    fn settings(&self, next: &Config) -> SpeakerConfig {
+        let mut settings = speaker::settings(next, next.bgp.router_id.unwrap_or(self.router_id));
+        let bound: Vec<Vip> = self.ends.served.borrow().bound.iter().copied().collect();
+        let more: Vec<IpAddr> = without(&bound, &next.vips).map(Vip::address).collect();
+        for peer in &mut settings.peers {
+            peer.avoid_source.extend(&more);
+        }
+        settings
+    }
+
+    /// Former VIPs that are unbound are addresses like any other. Passwords are left as they are: those of files may be
+    /// newer than the configuration.
+    async fn let_go(&mut self) {
+        let served = self.ends.served.borrow_and_update().clone();
+        self.former.retain(|vip| served.bound.contains(vip));
+        if !self.former.is_empty() {
+            return;
+        }
+        let settings = self.ends.speaker.with_passwords_of_now(self.settings(&self.running));
+        if let Err(error) = self.ends.speaker.set_peers(settings).await {
+            tracing::debug!(reason = %error, event = "reload_speaker_failed", "the speaker did not hear that former VIPs are gone");
+        }
+        // A password that changed in this very moment is seen again.
+        self.ends.current.send_replace(self.running.clone());
+    }
+
+    /// What is odd is said when it is not what was said before.
+    fn warn(&mut self, cause: Cause, warnings: Vec<Finding>) {
+        if cause != Cause::Start {
+            for Finding { subject, text } in warnings.iter().filter(|warning| !self.odd.contains(warning)) {
+                tracing::warn!(option = subject, event = "reload_warning", "{text}");
+            }
+        }
+        self.odd = warnings;
+    }
+
+    fn tell(&self, cause: Cause, news: &[String], waits: Vec<String>, is_good: bool) {
+        self.ends.loaded.send_if_modified(|loaded| {
+            let before = loaded.clone();
+            let was_refused = is_good && loaded.refused.take().is_some();
+            let mut events = Vec::new();
+            if !news.is_empty() {
+                let text = format!("the configuration was changed: {}", news.join("; "));
+                tracing::info!(%cause, event = "reload_change", "{text}");
+                loaded.since = now();
+                events.push(text);
+            } else if was_refused {
+                let text = "the configuration is good again, and the one in use";
+                tracing::info!(%cause, event = "reload_applied", "{text}");
+                events.push(text.to_owned());
+            } else if cause == Cause::HangUp && waits.is_empty() {
+                tracing::info!(%cause, event = "reload_unchanged", "the configuration was read again: nothing in it changed");
+            }
+            if !waits.is_empty() && waits != loaded.waits {
+                let text = format!("a restart is needed for {}", waits.join(", "));
+                tracing::warn!(%cause, event = "reload_needs_restart", "the rest of the new configuration is in force; {text}");
+                events.push(text);
+            }
+            if !events.is_empty() {
+                loaded.tell(events.join("; "));
+            }
+            loaded.waits = waits;
+            *loaded != before
+        });
+    }
+}
+
+/// What changed, a phrase each; empty: nothing.
+fn difference(before: &Config, after: &Config, changes: &Changes) -> Vec<String> {
+    let peers = |what: &str, keys: &[PeerKey]| phrase(what, keys.iter().map(ToString::to_string));
+    let (come, gone) = (without(&after.vips, &before.vips), without(&before.vips, &after.vips));
+    let address = |vip: Vip| vip.address().to_string();
+    let level =
+        (before.log.level != after.log.level).then(|| format!("log level {:?}", after.log.level).to_lowercase());
+    let attributes = (before.vip_attributes != after.vip_attributes).then(|| "what VIPs are announced with".to_owned());
+    let phrases = [
+        phrase("added the VIP", come.map(address)),
+        phrase("removed the VIP", gone.map(address)),
+        attributes,
+        peers("added the peer", &changes.added),
+        peers("removed the peer", &changes.removed),
+        peers("made anew the session with", &changes.restarted),
+        peers("adjusted the session with", &changes.adjusted),
+        level,
+    ];
+    phrases.into_iter().flatten().collect()
+}
+
+/// Those of `vips` that are not in `others`; there may be thousands of both.
+fn without<'a>(vips: &'a [Vip], others: &[Vip]) -> impl Iterator<Item = Vip> + use<'a> {
+    let others: BTreeSet<Vip> = others.iter().copied().collect();
+    vips.iter().copied().filter(move |vip| !others.contains(vip))
+}
+
+fn phrase(what: &str, items: impl Iterator<Item = String>) -> Option<String> {
+    let items: Vec<String> = items.collect();
+    (!items.is_empty()).then(|| format!("{what} {}", items.join(", ")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::bgp::PeerHost;
+
+    fn key(last: u8) -> PeerKey {
+        PeerKey { host: PeerHost::Address([10, 0, 0, last].into()), port: 179 }
+    }
+
+    #[test]
+    fn what_changed_is_said_in_one_phrase_each() {
+        assert_eq!(phrase("added the peer", std::iter::empty()), None);
+        let keys = [key(1), key(2)].map(|key| key.to_string());
+        let expected = "added the peer 10.0.0.1:179, 10.0.0.2:179";
+        assert_eq!(phrase("added the peer", keys.into_iter()).as_deref(), Some(expected));
+    }
+}

@@ -1,0 +1,100 @@
+//! Waiting for what is learned, before there is anything to build.
+
+use std::time::Duration;
+
+use tokio::sync::watch;
+
+use crate::clock::{now, sleep_until};
+use crate::config::{Checked, Config, Finding, Mistakes};
+use crate::provider::Reported;
+use crate::reload::Remake;
+use crate::time::Instant;
+
+/// How often it is looked: files may have changed.
+const EVERY: Duration = Duration::from_secs(1);
+/// How often it is said what is waited for.
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
+/// How soon at the earliest something else is said: a server that fails each time in another way is not news each time.
+const OTHERWISE: Duration = Duration::from_secs(5);
+
+/// Waits until what is learned makes a configuration that lacks nothing. `lacks` is told what is missing or wrong.
+pub(crate) async fn complete(
+    remake: &Remake,
+    reported: &mut watch::Receiver<Reported>,
+    lacks: &watch::Sender<String>,
+) -> Config {
+    let mut said = Line::default();
+    loop {
+        let now_told = reported.borrow_and_update().clone();
+        // Files are read.
+        match tokio::task::block_in_place(|| attempt(remake, &now_told)) {
+            Ok(Checked { config, warnings, .. }) => {
+                for Finding { subject, text } in warnings {
+                    tracing::warn!(option = subject, event = "config_warning", "{text}");
+                }
+                return config;
+            }
+            Err(lacking) => {
+                if said.is_due(now(), &lacking) {
+                    tracing::warn!(event = "startup_waiting", "waiting to start: {lacking}");
+                }
+                lacks.send_replace(lacking);
+            }
+        }
+        tokio::select! {
+            Ok(()) = reported.changed() => {}
+            () = sleep_until(now() + EVERY) => {}
+        }
+    }
+}
+
+/// The configuration, or what it lacks.
+fn attempt(remake: &Remake, reported: &Reported) -> Result<Checked, String> {
+    let mut wrong = reported.troubles();
+    match remake.make(&reported.learned) {
+        // A name may lead to nothing that can be a virtual IP.
+        Ok(Checked { config, .. }) if config.names.is_some() && config.vips.is_empty() => {}
+        Ok(checked) if checked.config.is_complete(&reported.learned) => return Ok(checked),
+        Ok(_) => {}
+        Err(Mistakes(mistakes)) => wrong.extend(mistakes.iter().map(ToString::to_string)),
+    }
+    if wrong.is_empty() {
+        wrong.push("nothing was heard yet from the API that says how this node is to speak".to_owned());
+    }
+    Err(wrong.join("; "))
+}
+
+/// A line of the log that is written again.
+#[derive(Debug, Default)]
+struct Line {
+    last: Option<(Instant, String)>,
+}
+
+impl Line {
+    /// Whether `text` is to be written at `now`; then it counts as written.
+    fn is_due(&mut self, now: Instant, text: &str) -> bool {
+        let pause = |said: &String| if said == text { LOG_INTERVAL } else { OTHERWISE };
+        let is_due = self.last.as_ref().is_none_or(|(at, said)| *at + pause(said) <= now);
+        if is_due {
+            self.last = Some((now, text.to_owned()));
+        }
+        is_due
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_line_is_written_at_once_each_minute_and_soon_when_it_is_another() {
+        let mut line = Line::default();
+        let mut is_due = |seconds, text| line.is_due(Instant::from_boot(Duration::from_secs(seconds)), text);
+        assert!(is_due(100, "a"));
+        assert!(!is_due(101, "a"));
+        assert!(!is_due(104, "b"));
+        assert!(is_due(105, "b"));
+        assert!(!is_due(164, "b"));
+        assert!(is_due(165, "b"));
+    }
+}

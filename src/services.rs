@@ -1,0 +1,40 @@
+//! Services of type LoadBalancer: which addresses they ask for, and where somebody stands behind them. Pure, but for who
+//! follows them.
+//!
+//! ```text
+//! Service ─► read ─► Wanted ─┐
+//! EndpointSlice ─► Readiness ┴─► Services::asked(&Host) ─► claims, leases, a Verdict for each
+//! ```
+
+mod asked;
+#[cfg(feature = "daemon")]
+pub(crate) mod controller;
+#[cfg(feature = "daemon")]
+mod events;
+#[cfg(feature = "daemon")]
+mod firewall;
+#[cfg(feature = "daemon")]
+mod follow;
+pub mod ipam;
+#[cfg(feature = "daemon")]
+mod metrics;
+#[cfg(feature = "daemon")]
+mod objects;
+mod readiness;
+#[cfg(feature = "daemon")]
+mod status;
+mod wanted;
+#[cfg(feature = "daemon")]
+mod writer;
+
+pub use asked::{Asked, Host, Services, Verdict, Whose};
+#[cfg(feature = "daemon")]
+use objects::{Node, Service, Slice, addresses_of, object, ready_of_endpoints, ready_of_slice};
+pub use readiness::Readiness;
+pub use wanted::{ByDhcp, Condition, Ingress, LoadBalancer, Object, Origin, Port, Spec, Status, Wanted, read};
+#[cfg(feature = "daemon")]
+pub use {
+    follow::{follow, follow_nodes, follow_pool},
+    ipam::{Assigner, Leaser},
+    writer::Writer,
+};

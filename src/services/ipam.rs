@@ -1,0 +1,10 @@
+//! IP address management for Services: allocation from pools and by DHCP.
+
+#[cfg(feature = "daemon")]
+mod allocator;
+#[cfg(feature = "daemon")]
+mod dhcp;
+pub mod pool;
+
+#[cfg(feature = "daemon")]
+pub use {allocator::Assigner, dhcp::Leaser};

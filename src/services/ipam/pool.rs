@@ -1,0 +1,301 @@
+//! Addresses for Services that have none, from the ConfigMap that kube-vip-cloud-provider reads. Pure.
+//!
+//! `cidr-NAMESPACE`, then `cidr-global`, `range-NAMESPACE` and `range-global` say which: CIDRs or ranges by commas, of both
+//! families. An IPv4 address that ends in 0 or 255 is nobody's; `skip-end-ips-in-cidr` leaves out the ends of each CIDR, too.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::sync::Arc;
+
+use crate::config::{listed, shortened, virtual_ip};
+use crate::services::wanted::Wanted;
+
+/// So many addresses are looked at before a pool counts as used up: an IPv6 one has more than anybody can try.
+const TRIED: u128 = 1 << 17;
+
+/// What a Service gets.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Grant {
+    /// The addresses.
+    pub addresses: Vec<IpAddr>,
+    /// The interface that is to have them, where the ConfigMap says one.
+    pub interface: Option<String>,
+}
+
+/// Who has which addresses; nobody shares one where that is not known.
+pub type Taken = BTreeMap<IpAddr, Vec<Arc<Wanted>>>;
+
+/// From the first to the last address, both of one family.
+type Range = (IpAddr, IpAddr);
+
+/// `0.0.0.0/32`: each gets its address by DHCP.
+const BY_DHCP: Range = (IpAddr::V4(Ipv4Addr::UNSPECIFIED), IpAddr::V4(Ipv4Addr::UNSPECIFIED));
+
+/// The ConfigMap's data.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Pool(BTreeMap<String, String>);
+
+impl Pool {
+    /// With these keys.
+    #[must_use]
+    pub const fn new(data: BTreeMap<String, String>) -> Self {
+        Self(data)
+    }
+
+    /// What a Service of this namespace gets, where `taken` is what others have.
+    ///
+    /// # Errors
+    /// Why it gets nothing, a sentence.
+    pub fn grant(&self, namespace: &str, wanted: &Wanted, taken: &Taken) -> Result<Grant, String> {
+        let interface = self.of(namespace, "interface").map(|(_, name)| name.to_owned());
+        let (key, ranges) = self.ranges(namespace)?;
+        // A server on the link has the addresses, not this pool.
+        if ranges == [BY_DHCP] && wanted.families.first() != Some(&true) {
+            return Ok(Grant { addresses: vec![BY_DHCP.0], interface });
+        }
+        let families = match &wanted.families[..] {
+            [] => vec![ranges.first().is_some_and(|(first, _)| first.is_ipv6())],
+            families => families.to_vec(),
+        };
+        let mut addresses = Vec::new();
+        for is_v6 in &families {
+            let of_family = || ranges.iter().filter(|(first, _)| first.is_ipv6() == *is_v6);
+            let shared = self.may_share(namespace).then(|| shared(wanted, taken, of_family())).flatten();
+            let free = || self.addresses(of_family()).find(|address| !taken.contains_key(address));
+            // Its words may have been replaced, and clients know the address.
+            let former = || {
+                let mut had = wanted.ingress.iter().filter(|address| is_in(address, of_family()));
+                had.find(|address| !taken.contains_key(*address)).copied()
+            };
+            match former().or(shared).or_else(free) {
+                Some(address) => addresses.push(address),
+                None if wanted.one_is_enough && families.len() > 1 => {}
+                None => return Err(used_up(key, *is_v6, of_family().next().is_some())),
+            }
+        }
+        if addresses.is_empty() {
+            return Err(format!("no address is left in {key} of the pool; add some there"));
+        }
+        Ok(Grant { addresses, interface })
+    }
+
+    /// The value for a namespace, or for all.
+    fn of<'a>(&'a self, namespace: &str, what: &str) -> Option<(&'a str, &'a str)> {
+        let key = |scope: &str| self.0.get_key_value(&format!("{what}-{scope}"));
+        key(namespace).or_else(|| key("global")).map(|(key, value)| (key.as_str(), value.trim()))
+    }
+
+    fn may_share(&self, namespace: &str) -> bool {
+        self.of(namespace, "allow-share").is_some_and(|(_, text)| text == "true")
+    }
+
+    fn is_on(&self, key: &str, value: &str) -> bool {
+        self.0.get(key).is_some_and(|text| text.trim() == value)
+    }
+
+    /// Which addresses there are for a namespace, and the key that says so.
+    fn ranges(&self, namespace: &str) -> Result<(&str, Vec<Range>), String> {
+        let of = |what| self.of(namespace, what);
+        let Some((key, text)) = of("cidr").or_else(|| of("range")) else {
+            return Err(format!(
+                "there are no addresses for it: the pool's ConfigMap has neither cidr-{namespace} nor cidr-global; add one"
+            ));
+        };
+        let edge = u128::from(self.is_on("skip-end-ips-in-cidr", "true"));
+        let read = |word: &str| if word.contains('/') { cidr(word, edge) } else { range(word) };
+        let ranges = listed(text).map(|word| {
+            read(word).ok_or_else(|| {
+                format!(
+                    "{key} of the pool: {} is no range; expected one like 10.0.0.0/24 or 10.0.0.10-10.0.0.20",
+                    shortened(word)
+                )
+            })
+        });
+        Ok((key, ranges.collect::<Result<_, _>>()?))
+    }
+
+    /// The addresses that can be given, in the order that is asked for.
+    fn addresses<'a>(&self, ranges: impl Iterator<Item = &'a Range>) -> impl Iterator<Item = IpAddr> {
+        let (is_down, ranges) = (self.is_on("search-order", "desc"), ranges.copied().collect::<Vec<_>>());
+        let all = ranges.into_iter().flat_map(move |(first, last)| {
+            let (from, count) = (number(first), (number(last) - number(first)).min(TRIED) + 1);
+            (0..count).map(move |n| address(if is_down { number(last) - n } else { from + n }, first.is_ipv6()))
+        });
+        let is_end = |address: &IpAddr| matches!(address, IpAddr::V4(v4) if matches!(v4.octets()[3], 0 | 255));
+        all.filter(move |address| !is_end(address) && virtual_ip(&address.to_string()).is_ok())
+    }
+}
+
+/// An address that others have at other ports.
+fn shared<'a>(wanted: &Wanted, taken: &Taken, ranges: impl Iterator<Item = &'a Range> + Clone) -> Option<IpAddr> {
+    let has_room = |others: &[Arc<Wanted>]| !others.is_empty() && others.iter().all(|other| wanted.goes_with(other));
+    let mut taken = taken.iter();
+    taken.find(|(address, others)| is_in(address, ranges.clone()) && has_room(others)).map(|(address, _)| *address)
+}
+
+fn is_in<'a>(address: &IpAddr, mut ranges: impl Iterator<Item = &'a Range>) -> bool {
+    ranges.any(|(first, last)| (first..=last).contains(&address))
+}
+
+fn used_up(key: &str, is_v6: bool, has_any: bool) -> String {
+    let family = if is_v6 { "IPv6" } else { "IPv4" };
+    if has_any {
+        format!("no {family} address is left in {key} of the pool; add some there")
+    } else {
+        format!("{key} of the pool has no {family} addresses; add some there")
+    }
+}
+
+/// A network; of an IPv4 one without so many addresses at its ends.
+fn cidr(text: &str, edge: u128) -> Option<Range> {
+    let (address_text, length) = text.split_once('/')?;
+    let (base, length) = (address_text.parse::<IpAddr>().ok()?, length.parse::<u32>().ok()?);
+    let bits = if base.is_ipv6() { 128 } else { 32 };
+    let hosts = bits - Some(length).filter(|length| *length <= bits)?;
+    let mask = 1_u128.checked_shl(hosts).map_or(u128::MAX, |size| size - 1);
+    let (first, last) = (number(base) & !mask, number(base) | mask);
+    // Where there are but two both are hosts' (RFC 3021).
+    let edge = if base.is_ipv6() || hosts < 2 { 0 } else { edge };
+    Some((address(first + edge, base.is_ipv6()), address(last - edge, base.is_ipv6())))
+}
+
+fn range(text: &str) -> Option<Range> {
+    let (first, last) = text.split_once('-')?;
+    let (first, last): (IpAddr, IpAddr) = (first.trim().parse().ok()?, last.trim().parse().ok()?);
+    (first.is_ipv6() == last.is_ipv6() && first <= last).then_some((first, last))
+}
+
+fn number(address: IpAddr) -> u128 {
+    match address {
+        IpAddr::V4(v4) => u32::from(v4).into(),
+        IpAddr::V6(v6) => v6.into(),
+    }
+}
+
+fn address(number: u128, is_v6: bool) -> IpAddr {
+    match u32::try_from(number) {
+        Ok(number) if !is_v6 => Ipv4Addr::from(number).into(),
+        _ => Ipv6Addr::from(number).into(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::services::wanted::Port;
+
+    fn pool(data: &[(&str, &str)]) -> Pool {
+        Pool::new(data.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect())
+    }
+
+    fn port(port: u16) -> Port {
+        Port { protocol: "TCP".to_owned(), port }
+    }
+
+    fn request<'a>(namespace: &'a str, families: &[bool], one_is_enough: bool) -> (&'a str, Wanted) {
+        let (families, ports) = (families.to_vec(), [port(80)].into());
+        (namespace, Wanted { families, one_is_enough, ports, ..Wanted::default() })
+    }
+
+    fn grant(pool: &Pool, (namespace, wanted): &(&str, Wanted), taken: &[(&str, u16)]) -> Result<Vec<String>, String> {
+        let other = |number| Arc::new(Wanted { ports: [port(number)].into(), ..Wanted::default() });
+        let taken = taken.iter().map(|(text, number)| (text.parse().unwrap(), vec![other(*number)])).collect();
+        pool.grant(namespace, wanted, &taken).map(|grant| grant.addresses.iter().map(ToString::to_string).collect())
+    }
+
+    fn ok(addresses: &[&str]) -> Result<Vec<String>, String> {
+        Ok(addresses.iter().map(|text| (*text).to_owned()).collect())
+    }
+
+    #[test]
+    fn the_namespaces_own_pool_counts_first_and_cidrs_before_ranges() {
+        let pool = pool(&[
+            ("cidr-global", "10.0.0.0/30"),
+            ("cidr-shop", "10.1.0.0/24,fd00::/120"),
+            ("range-bank", "10.2.0.7-10.2.0.8"),
+            ("interface-shop", "eth1"),
+        ]);
+        assert_eq!(grant(&pool, &request("other", &[false], true), &[]), ok(&["10.0.0.1"]));
+        assert_eq!(grant(&pool, &request("bank", &[false], true), &[]), ok(&["10.0.0.1"]));
+        assert_eq!(grant(&pool, &request("shop", &[true, false], true), &[]), ok(&["fd00::", "10.1.0.1"]));
+        let of = |namespace| pool.grant(namespace, &Wanted::default(), &Taken::new()).unwrap().interface;
+        assert_eq!([of("shop"), of("other")], [Some("eth1".to_owned()), None]);
+    }
+
+    #[test]
+    fn the_next_free_one_is_given_in_either_order_until_there_is_none() {
+        let (up, v4) = (pool(&[("range-global", "10.0.0.254 - 10.0.1.2")]), request("a", &[false], true));
+        assert_eq!(grant(&up, &v4, &[]), ok(&["10.0.0.254"]));
+        assert_eq!(grant(&up, &v4, &[("10.0.0.254", 80)]), ok(&["10.0.1.1"]));
+        let all = [("10.0.0.254", 80), ("10.0.1.1", 80), ("10.0.1.2", 80)];
+        assert_eq!(
+            grant(&up, &v4, &all),
+            Err("no IPv4 address is left in range-global of the pool; add some there".to_owned())
+        );
+        let down = pool(&[("range-global", "10.0.0.254-10.0.1.2"), ("search-order", "desc")]);
+        assert_eq!(grant(&down, &v4, &[]), ok(&["10.0.1.2"]));
+    }
+
+    #[test]
+    fn who_had_one_gets_it_again_where_it_is_free() {
+        let pool = pool(&[("cidr-global", "10.0.0.0/24")]);
+        let (namespace, mut wanted) = request("a", &[false], true);
+        wanted.ingress = vec!["10.9.0.1".parse().unwrap(), "10.0.0.7".parse().unwrap()];
+        let again = (namespace, wanted);
+        assert_eq!(grant(&pool, &again, &[]), ok(&["10.0.0.7"]));
+        assert_eq!(grant(&pool, &again, &[("10.0.0.7", 80)]), ok(&["10.0.0.1"]));
+    }
+
+    #[test]
+    fn the_ends_of_a_network_are_given_unless_they_are_left_out() {
+        let (cidr, v4) = (("cidr-global", "10.0.0.4/30"), request("a", &[false], true));
+        let taken = [("10.0.0.5", 80), ("10.0.0.6", 80)];
+        assert_eq!(grant(&pool(&[cidr]), &v4, &taken), ok(&["10.0.0.4"]));
+        let none = Err("no IPv4 address is left in cidr-global of the pool; add some there".to_owned());
+        assert_eq!(grant(&pool(&[cidr, ("skip-end-ips-in-cidr", "true")]), &v4, &taken), none);
+    }
+
+    #[test]
+    fn an_address_is_shared_where_that_is_allowed_and_the_ports_differ() {
+        let (shares, v4) =
+            (pool(&[("cidr-global", "10.0.0.0/24"), ("allow-share-global", "true")]), request("a", &[false], true));
+        assert_eq!(grant(&shares, &v4, &[("10.0.0.1", 80), ("10.0.0.2", 443), ("10.9.0.1", 22)]), ok(&["10.0.0.2"]));
+        assert_eq!(grant(&shares, &v4, &[("10.0.0.1", 80)]), ok(&["10.0.0.2"]));
+        // Other nodes serve it.
+        let local = ("a", Wanted { is_local: true, ..v4.1 });
+        assert_eq!(grant(&shares, &local, &[("10.0.0.1", 443)]), ok(&["10.0.0.2"]));
+    }
+
+    #[test]
+    fn who_must_have_both_families_gets_both_or_nothing() {
+        let v4 = pool(&[("cidr-global", "10.0.0.0/24")]);
+        assert_eq!(grant(&v4, &request("a", &[false, true], true), &[]), ok(&["10.0.0.1"]));
+        let none = Err("cidr-global of the pool has no IPv6 addresses; add some there".to_owned());
+        assert_eq!(grant(&v4, &request("a", &[false, true], false), &[]), none);
+        assert_eq!(grant(&v4, &request("a", &[true], true), &[]), none);
+    }
+
+    #[test]
+    fn where_dhcp_gives_addresses_all_ask_for_one() {
+        let dhcp = pool(&[("cidr-global", "0.0.0.0/32")]);
+        assert_eq!(grant(&dhcp, &request("a", &[false], true), &[("0.0.0.0", 80)]), ok(&["0.0.0.0"]));
+    }
+
+    #[test]
+    fn what_is_no_pool_is_said() {
+        let v4 = request("a", &[false], true);
+        let wrong = |data: &[(&str, &str)]| grant(&pool(data), &v4, &[]).unwrap_err();
+        assert_eq!(
+            wrong(&[]),
+            "there are no addresses for it: the pool's ConfigMap has neither cidr-a nor cidr-global; add one"
+        );
+        assert_eq!(
+            wrong(&[("cidr-a", "10.0.0.0/33")]),
+            "cidr-a of the pool: \"10.0.0.0/33\" is no range; expected one like 10.0.0.0/24 or 10.0.0.10-10.0.0.20"
+        );
+        assert_eq!(
+            wrong(&[("range-global", "10.0.0.9-10.0.0.1")]),
+            "range-global of the pool: \"10.0.0.9-10.0.0.1\" is no range; expected one like 10.0.0.0/24 or 10.0.0.10-10.0.0.20"
+        );
+    }
+}

@@ -1,0 +1,22 @@
+//! One snapshot of the node and its renderings: JSON, table, web page, metrics, Kubernetes Events and Node labels.
+
+pub mod document;
+pub mod events;
+#[cfg(feature = "daemon")]
+pub(crate) mod history;
+#[cfg(feature = "daemon")]
+pub(crate) mod kube_events;
+#[cfg(feature = "daemon")]
+pub mod metrics;
+#[cfg(feature = "daemon")]
+pub(crate) mod node_labels;
+#[cfg(feature = "daemon")]
+pub mod page;
+#[cfg(feature = "daemon")]
+mod process;
+#[cfg(feature = "daemon")]
+pub(crate) mod report;
+#[cfg(feature = "daemon")]
+pub(crate) mod snapshot;
+pub mod table;
+pub mod timestamps;

@@ -1,0 +1,202 @@
+//! What Kubernetes is told of this node, for `kubectl describe`: Events on its Node, and on the leases that it holds.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use k8s_openapi::jiff::Timestamp;
+use tokio::sync::mpsc;
+
+use crate::bgp::PeerKey;
+use crate::clock::now;
+use crate::election::Leadership;
+use crate::election::groups::ElectionState;
+use crate::kube::events::{Notice, Subject};
+use crate::status::history::{fitness, lead, session};
+use crate::status::snapshot::Snapshot;
+use crate::time::Instant;
+use crate::vip::{Fitness, ObjectName, Vip};
+
+/// So many of one topic are told at once within a window. Of those that follow the last one is told when nothing came after it for
+/// a while, or at the window's end: a session that flaps is no flood, and how it stands in the end is known.
+const AT_ONCE: u32 = 5;
+const WINDOW: Duration = Duration::from_secs(600);
+const QUIET: Duration = Duration::from_secs(30);
+
+/// What a notice is about.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Topic {
+    Lease(ObjectName),
+    Fitness,
+    Session(PeerKey),
+    Address(Vip),
+}
+
+/// Tells what comes about between two moments.
+#[derive(Debug)]
+pub(crate) struct EventRecorder {
+    node: String,
+    out: mpsc::Sender<Notice>,
+    windows: Windows,
+}
+
+impl EventRecorder {
+    pub(crate) fn new(node: String, out: mpsc::Sender<Notice>) -> Self {
+        Self { node, out, windows: Windows::default() }
+    }
+
+    /// Tells what is new, and what waited long enough.
+    pub(crate) fn see(&mut self, before: &Snapshot, after: &Snapshot) {
+        let at = now();
+        let mut due = self.windows.over(at);
+        let news = notices(before, after, &self.node);
+        due.extend(news.into_iter().filter_map(|(topic, notice)| self.windows.hear(at, topic, notice)));
+        let occasion = u64::try_from(Timestamp::now().as_millisecond()).unwrap_or_default();
+        for notice in due {
+            // Where too much waits there is the log.
+            let _ = self.out.try_send(Notice { occasion, ..notice });
+        }
+    }
+
+    /// When there is something to tell though nothing is new.
+    pub(crate) fn next(&self) -> Option<Instant> {
+        self.windows.0.values().filter_map(|window| Some(window.last.as_ref()?.0)).min()
+    }
+}
+
+/// What came about between two moments that concerns more than this node.
+fn notices(before: &Snapshot, after: &Snapshot, node: &str) -> Vec<(Topic, Notice)> {
+    let mut notices = Vec::new();
+    let unknown = ElectionState::default();
+    for (lease, election) in &after.elections.all {
+        let before = before.elections.all.get(lease).unwrap_or(&unknown);
+        let is_lost = match (&before.leadership, &election.leadership) {
+            (_, Leadership::Held { .. }) => false,
+            (Leadership::Held { successor: None, .. }, Leadership::Follower { .. }) => !election.history.is_given_up,
+            // What other nodes do with it they say themselves, the one that took it over too.
+            (_, Leadership::Follower { .. }) => continue,
+        };
+        let (namespace, name) = lease.parts();
+        let about = Subject::lease(namespace, name, &election.history.uid);
+        let notice = |text| Notice { is_warning: is_lost, ..Notice::normal(about, "LeaderElection", text) };
+        let text = lead(before, election).map(|text| format!("{node}: {text}"));
+        notices.extend(text.map(|text| (Topic::Lease(lease.clone()), notice(text))));
+    }
+    let about = || Subject::node(node);
+    let notice = |text| match after.condition.fitness {
+        Fitness::Fit => Notice::normal(about(), "Fit", text),
+        _ => Notice::warning(about(), "Unfit", text),
+    };
+    notices.extend(fitness(&before.condition, &after.condition).map(|text| (Topic::Fitness, notice(text))));
+    for (key, peer) in &after.peers {
+        let (down, up) = session(key, before.peers.get(key), peer);
+        let down = down.map(|text| Notice::warning(about(), "SessionDown", text));
+        let up = up.map(|text| Notice::normal(about(), "SessionUp", text));
+        notices.extend(down.into_iter().chain(up).map(|notice| (Topic::Session(key.clone()), notice)));
+    }
+    let remarks = after.served.told.remarks.iter();
+    let new = remarks.filter(|(vip, remark)| before.served.told.remarks.get(vip) != Some(remark));
+    notices.extend(new.map(|(vip, remark)| {
+        let text = format!("{}: {remark}", vip.address());
+        (Topic::Address(*vip), Notice::warning(about(), "AddressProblem", text))
+    }));
+    notices
+}
+
+/// What was told lately of each topic.
+#[derive(Debug, Default)]
+struct Windows(BTreeMap<Topic, Window>);
+
+#[derive(Debug)]
+struct Window {
+    end: Instant,
+    count: u32,
+    /// The last one that was not told, and when it is to be.
+    last: Option<(Instant, Notice)>,
+}
+
+impl Windows {
+    /// The notice, where it is to be told now.
+    fn hear(&mut self, at: Instant, topic: Topic, notice: Notice) -> Option<Notice> {
+        let window = self.0.entry(topic).or_insert(Window { end: at + WINDOW, count: 0, last: None });
+        window.count += 1;
+        if window.count <= AT_ONCE {
+            return Some(notice);
+        }
+        window.last = Some((window.end.min(at + QUIET), notice));
+        None
+    }
+
+    /// What waited long enough; windows that are over end.
+    fn over(&mut self, at: Instant) -> Vec<Notice> {
+        let mut told = Vec::new();
+        self.0.retain(|_, Window { end, count, last }| {
+            if let Some((_, notice)) = last.take_if(|(due, _)| at >= *due) {
+                let text = format!("{} ({count} such events within ten minutes)", notice.text);
+                told.push(Notice { text, ..notice });
+            }
+            at < *end
+        });
+        told
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::election::groups::Elections;
+    use crate::election::history::History;
+    use crate::vip::Condition;
+
+    fn at(seconds: u64) -> Instant {
+        Instant::from_boot(Duration::from_secs(seconds))
+    }
+
+    #[test]
+    fn what_other_nodes_do_they_say_themselves() {
+        let lease = ObjectName::new("kube-system", "lock");
+        let snapshot = |leadership| {
+            let history = History { uid: "u".to_owned(), ..History::default() };
+            let all = [(lease.clone(), ElectionState { leadership, history, ..ElectionState::default() })].into();
+            Snapshot { elections: Elections { are_on: true, main: None, all }, ..Snapshot::empty(at(0)) }
+        };
+        let follows = |holder: &str| Leadership::Follower { holder: Some(holder.to_owned()), standby_until: None };
+        let held = |successor| Leadership::Held { until: at(9), term: 7, prepend: 0, successor };
+        let told = |before, after| -> Vec<Notice> {
+            notices(&snapshot(before), &snapshot(after), "n1").into_iter().map(|(_, notice)| notice).collect()
+        };
+        assert_eq!(told(follows("n2"), follows("n3")), []);
+        let about = || Subject::lease("kube-system", "lock", "u");
+        let became = Notice::normal(about(), "LeaderElection", "n1: became the holder, term 7".to_owned());
+        assert_eq!(told(follows("n2"), held(None)), [became]);
+        let lost = Notice::warning(about(), "LeaderElection", "n1: lost the lease: n2 holds it".to_owned());
+        assert_eq!(told(held(None), follows("n2")), [lost]);
+        assert_eq!(told(held(Some("n2".to_owned())), follows("n2")), []);
+    }
+
+    #[test]
+    fn an_unfit_node_is_a_warning_on_it() {
+        let snapshot = |fitness, reason: &str| Snapshot {
+            condition: Condition { fitness, reason: reason.to_owned(), ..Condition::default() },
+            ..Snapshot::empty(at(0))
+        };
+        let notice = Notice::warning(Subject::node("n1"), "Unfit", "this node is unfit: 503".to_owned());
+        let (fit, unfit) = (snapshot(Fitness::Fit, ""), snapshot(Fitness::Unfit, "503"));
+        assert_eq!(notices(&fit, &unfit, "n1"), [(Topic::Fitness, notice)]);
+    }
+
+    #[test]
+    fn what_flaps_is_no_flood() {
+        let notice = |n: u64| Notice::normal(Subject::node("n1"), "Fit", n.to_string());
+        let mut windows = Windows::default();
+        let told = (0..9).filter_map(|n| windows.hear(at(n), Topic::Fitness, notice(n))).collect::<Vec<_>>();
+        assert_eq!(told, (0..5).map(notice).collect::<Vec<_>>());
+        assert_eq!(windows.over(at(37)), []);
+        let last = |n, count| Notice { text: format!("{n} ({count} such events within ten minutes)"), ..notice(n) };
+        assert_eq!(windows.over(at(38)), [last(8, 9)]);
+        assert_eq!(windows.hear(at(590), Topic::Fitness, notice(9)), None);
+        assert_eq!(windows.over(at(599)), []);
+        assert_eq!(windows.over(at(600)), [last(9, 10)]);
+        assert_eq!(windows.hear(at(601), Topic::Fitness, notice(10)), Some(notice(10)));
+        assert_eq!(windows.over(at(1201)), []);
+    }
+}

@@ -1,0 +1,220 @@
+//! `enable_node_labeling`: labels on this node's Node object that say which virtual IPs it has, as kube-vip writes them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::Node;
+use kube::api::{Api, Patch, PatchParams};
+use serde_json::json;
+use tokio::sync::watch;
+
+use crate::clock::{Timer, now};
+use crate::config::Config;
+use crate::kube::context::Kubernetes;
+use crate::kube::{CallError, Route};
+use crate::node_state::NodeState;
+use crate::publish;
+use crate::services::{Asked, Verdict};
+use crate::tasks::{Error, Tasks};
+use crate::time::Said;
+use crate::vip::{ObjectName, Vip};
+
+/// The control plane's.
+const HAS_IP: &str = "kube-vip.io/has-ip";
+/// A Service's, before its name and namespace.
+const SERVICE: &str = "service-provided.kube-vip.io/";
+/// The longest value of a label, and the longest name after its prefix.
+const LONGEST: usize = 63;
+/// How long one answer may take.
+const LIMIT: Duration = Duration::from_secs(5);
+/// When they are read again though nothing changed.
+const LOOK: Duration = Duration::from_secs(60);
+/// When what failed is tried again.
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+
+type Labels = BTreeMap<String, String>;
+
+/// Labels this node where that is asked for; says whether it has no such label. `services`: what becomes of Services.
+pub(crate) fn watch(
+    tasks: &mut Tasks,
+    config: &Config,
+    kubernetes: Option<&Kubernetes>,
+    node_state: &NodeState,
+    services: watch::Receiver<Arc<Asked>>,
+) -> Option<watch::Receiver<bool>> {
+    let route = kubernetes.filter(|_| config.labels_node)?.api.route("labels");
+    let (clean, clean_rx) = watch::channel(true);
+    let (has_vips, has_services) = (!config.vips.is_empty(), config.services.is_some());
+    // Another vipcast on this node may look after the rest.
+    let is_ours = move |name: &str| (has_vips && name == HAS_IP) || (has_services && name.starts_with(SERVICE));
+    let node = (route, config.node_name.clone());
+    tasks.spawn("the labels of this node", keep(node, is_ours, node_state.clone(), services, clean));
+    Some(clean_rx)
+}
+
+/// Keeps the labels of the Node of this name true for as long as the process runs; `clean`: whether there are none.
+async fn keep(
+    (mut route, node): (Route, String),
+    is_ours: impl Fn(&str) -> bool,
+    NodeState { mut served, mut vips, .. }: NodeState,
+    mut services: watch::Receiver<Arc<Asked>>,
+    clean: watch::Sender<bool>,
+) -> Result<(), Error> {
+    let (mut timer, mut said, mut written) = (Timer::new()?, Said::default(), None);
+    let mut nameless = BTreeSet::new();
+    loop {
+        let asked = services.borrow_and_update().clone();
+        tell_nameless(&asked.verdicts, &mut nameless);
+        let wanted = wanted(&served.borrow_and_update().bound, &vips.borrow_and_update(), &asked.verdicts);
+        let there = match written.take() {
+            Some(written) => Ok(written),
+            // An earlier process may have left some.
+            None => read(&mut route, &node, &is_ours).await,
+        };
+        let outcome = match there {
+            Ok(there) => write(&mut route, &node, &there, &wanted).await,
+            Err(error) => Err(error),
+        };
+        if let Err(error) = &outcome
+            && said.is_news(now(), &error.to_string())
+        {
+            tracing::warn!(node, reason = %error, event = "node_label_failed", "failed to label this node; trying again (may this account get and patch nodes?)");
+        }
+        publish::set(&clean, outcome.is_ok() && wanted.is_empty());
+        let again = now() + if outcome.is_ok() { LOOK } else { RETRY_INTERVAL };
+        written = outcome.ok().map(|()| wanted);
+        tokio::select! {
+            Ok(()) = served.changed() => {}
+            Ok(()) = vips.changed() => {}
+            Ok(()) = services.changed() => {}
+            // Somebody may have taken them away, or the Node may be another one.
+            () = timer.until(Some(again)) => written = None,
+        }
+    }
+}
+
+/// The labels that say what is bound here. What would be no legal one is left out.
+fn wanted(bound: &BTreeSet<Vip>, vips: &[IpAddr], services: &[Verdict]) -> Labels {
+    let is_bound = |address: &&IpAddr| bound.contains(&Vip::new(**address));
+    let of_services = services
+        .iter()
+        .filter_map(|verdict| Some((label(&verdict.name)?, value(verdict.served.iter().filter(is_bound)))));
+    let all = of_services.chain([(HAS_IP.to_owned(), value(vips.iter().filter(is_bound)))]);
+    all.filter(|(_, value)| !value.is_empty()).collect()
+}
+
+/// Says once of which Services no label can tell.
+fn tell_nameless(services: &[Verdict], said: &mut BTreeSet<ObjectName>) {
+    let names = services.iter().map(|verdict| &verdict.name).filter(|name| label(name).is_none());
+    for name in names.filter(|name| said.insert((*name).clone())) {
+        tracing::warn!(service = %name, event = "node_label_too_long", "no label of a node tells of this Service: NAME.NAMESPACE has more than {LONGEST} letters");
+    }
+}
+
+/// The name of a Service's label; `None`: it would be too long.
+fn label(service: &ObjectName) -> Option<String> {
+    let (namespace, name) = service.parts();
+    let name = format!("{name}.{namespace}");
+    (name.len() <= LONGEST).then(|| format!("{SERVICE}{name}"))
+}
+
+/// As many of these addresses as a label can have. Colons are not allowed in it: an IPv6 address is its 32 digits.
+fn value<'a>(addresses: impl Iterator<Item = &'a IpAddr>) -> String {
+    let mut value = String::new();
+    for address in addresses {
+        let text = match address {
+            IpAddr::V4(address) => address.to_string(),
+            IpAddr::V6(address) => format!("{:032x}", address.to_bits()),
+        };
+        if value.is_empty() {
+            value = text;
+        } else if value.len() + 1 + text.len() <= LONGEST {
+            value = format!("{value}_{text}");
+        }
+    }
+    value
+}
+
+/// Makes the labels of the Node these, where it has `there`.
+async fn write(route: &mut Route, node: &str, there: &Labels, wanted: &Labels) -> Result<(), CallError> {
+    let gone = there.keys().filter(|name| !wanted.contains_key(*name)).map(|name| (name, None));
+    let new = wanted.iter().filter(|(name, value)| there.get(*name) != Some(value));
+    let changes: BTreeMap<&String, Option<&String>> =
+        gone.chain(new.map(|(name, value)| (name, Some(value)))).collect();
+    if changes.is_empty() {
+        return Ok(());
+    }
+    let patch = json!({"metadata": {"labels": changes}});
+    let patched =
+        route.call(LIMIT, |client| {
+            let (node, patch) = (node.to_owned(), patch.clone());
+            async move {
+                Api::<Node>::all(client).patch_metadata(&node, &PatchParams::default(), &Patch::Merge(patch)).await
+            }
+        });
+    patched.await.map(drop)
+}
+
+/// Those labels of the Node that are ours to keep.
+async fn read(route: &mut Route, node: &str, is_ours: impl Fn(&str) -> bool) -> Result<Labels, CallError> {
+    let found = route.call(LIMIT, |client| {
+        let node = node.to_owned();
+        async move { Api::<Node>::all(client).get_metadata(&node).await }
+    });
+    let labels = found.await?.metadata.labels.unwrap_or_default();
+    Ok(labels.into_iter().filter(|(name, _)| is_ours(name)).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::vip::{Interface, Nodes};
+
+    fn service(name: &str, why_not: Option<&str>) -> Verdict {
+        Verdict {
+            name: ObjectName::new("default", name),
+            wanted: Arc::default(),
+            addresses: vec![[10, 0, 0, 9].into()],
+            interface: Interface::None,
+            nodes: Nodes::All,
+            served: if why_not.is_none() { vec![[10, 0, 0, 9].into()] } else { Vec::new() },
+            why_not: why_not.map(str::to_owned),
+            is_general: false,
+            awaits_cleanup: false,
+            refusals: Vec::new(),
+            is_status_wrong: false,
+            is_here: true,
+            needs_address: false,
+        }
+    }
+
+    #[test]
+    fn a_service_has_a_label_where_it_is_served_and_its_name_is_short_enough() {
+        // With ".default" it has 64 letters.
+        let long = "x".repeat(56);
+        let services =
+            [service("web", None), service("elsewhere", Some("it has no ready endpoint")), service(&long, None)];
+        let labels = |bound: BTreeSet<Vip>| wanted(&bound, &[], &services);
+        let expected = [("service-provided.kube-vip.io/web.default".to_owned(), "10.0.0.9".to_owned())];
+        assert_eq!(labels([Vip::new([10, 0, 0, 9].into())].into()), Labels::from(expected));
+        assert_eq!(labels(BTreeSet::new()), Labels::new());
+    }
+
+    #[test]
+    fn a_label_has_as_many_addresses_as_are_legal() {
+        let labels = |vips: &[&str], bound: &[&str]| -> Vec<(String, String)> {
+            let parsed = |texts: &[&str]| -> Vec<IpAddr> { texts.iter().map(|text| text.parse().unwrap()).collect() };
+            wanted(&parsed(bound).into_iter().map(Vip::new).collect(), &parsed(vips), &[]).into_iter().collect()
+        };
+        let one = |value: &str| vec![("kube-vip.io/has-ip".to_owned(), value.to_owned())];
+        assert_eq!(labels(&["10.0.0.1"], &[]), []);
+        assert_eq!(labels(&["10.0.0.1", "10.0.0.2"], &["10.0.0.2"]), one("10.0.0.2"));
+        let (v4, v6, more) = ("10.0.0.1", "fd00::1", "fd00::2");
+        let all = "10.0.0.1_fd000000000000000000000000000001";
+        assert_eq!(labels(&[v4, v6], &[v4, v6]), one(all));
+        // The third does not fit.
+        assert_eq!(labels(&[v4, v6, more], &[v4, v6, more]), one(all));
+    }
+}
