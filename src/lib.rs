@@ -44,6 +44,8 @@ pub mod dhcp;
 #[cfg(feature = "daemon")]
 mod drain;
 #[cfg(feature = "daemon")]
+mod files;
+#[cfg(feature = "daemon")]
 pub mod http;
 #[cfg(feature = "daemon")]
 pub mod kube;

@@ -29,6 +29,7 @@ const TABLE: &[(&str, &str)] = &[
     ("dhcp", "net wire"),
     ("drain", "bgp config kube"),
     ("election", "announce claims config health kube node_state paxos vip"),
+    ("files", ""),
     ("health", "announce bgp config kube net node_state services vip"),
     ("http", "listen"),
     ("kube", "config"),

@@ -1,0 +1,40 @@
+//! Size-limited file reads, so that a wrong path such as `/dev/zero` cannot exhaust memory.
+
+use std::fs::File;
+use std::io::{self, Read as _};
+use std::path::Path;
+
+/// Reads a file of at most `limit` bytes. The error for a larger file names the limit; the caller names the file.
+pub(crate) fn read(path: &Path, limit: u64) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    File::open(path)?.take(limit.saturating_add(1)).read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > limit {
+        let message = format!("the file exceeds the size limit of {limit} bytes; check the path");
+        return Err(io::Error::new(io::ErrorKind::FileTooLarge, message));
+    }
+    Ok(bytes)
+}
+
+/// Like [`read`], for UTF-8 text.
+pub(crate) fn read_to_string(path: &Path, limit: u64) -> io::Result<String> {
+    String::from_utf8(read(path, limit)?)
+        .map_err(|_| io::Error::new(io::ErrorKind::InvalidData, "the file is not valid UTF-8; save it as UTF-8"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_endless_file_is_rejected_with_the_limit() {
+        let error = read(Path::new("/dev/zero"), 4096).unwrap_err();
+        assert_eq!(error.to_string(), "the file exceeds the size limit of 4096 bytes; check the path");
+    }
+
+    #[test]
+    fn a_file_at_the_limit_is_read_whole() {
+        let (path, text) = (Path::new("LICENSE"), include_str!("../LICENSE"));
+        assert_eq!(read_to_string(path, text.len() as u64).unwrap(), text);
+        assert_eq!(read(path, text.len() as u64 - 1).unwrap_err().kind(), io::ErrorKind::FileTooLarge);
+    }
+}
