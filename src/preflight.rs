@@ -7,6 +7,7 @@ mod document;
 mod host;
 mod lan;
 mod peers;
+mod permissions;
 mod vips;
 
 use std::fmt;
