@@ -25,6 +25,7 @@ pub mod paxos;
 pub mod provider;
 pub mod services;
 pub mod status;
+mod text;
 pub mod time;
 pub mod vip;
 pub mod wire;

@@ -10,6 +10,7 @@ use crate::control::client::{self, Error};
 use crate::control::protocol::{Command, Request};
 use crate::status::document::Status;
 use crate::status::table;
+use crate::text::escape_json;
 
 /// The argument of `log`.
 const LEVEL: &str = "level";
@@ -114,7 +115,10 @@ pub(super) fn ask(ask: &Ask, variable: Option<&str>) -> Result<String, String> {
     Ok(match &ask.what {
         What::Status { ready: true, .. } if !status.is_ready() => return Err(status.unready()),
         What::Status { json: true, .. } => {
-            serde_json::to_string_pretty(&status).map_err(|error| format!("failed to print it: {error}"))? + "\n"
+            escape_json(
+                &serde_json::to_string_pretty(&status)
+                    .map_err(|error| format!("failed to encode the status: {error}"))?,
+            ) + "\n"
         }
         What::Status { json: false, .. } => table::render(&status),
         What::Drain { .. } => drained(&status),

@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use crate::text::escape;
+
 /// One sentence about one option. Never holds a password.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
@@ -13,7 +15,7 @@ pub struct Finding {
 
 impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.subject, self.text)
+        write!(f, "{}: {}", escape(&self.subject), escape(&self.text))
     }
 }
 

@@ -3,6 +3,7 @@
 use serde::Serialize;
 
 use super::{Check, Inspection, Verdict};
+use crate::text::{escape, escape_json};
 
 /// The version of the JSON document.
 const VERSION: u32 = 1;
@@ -20,11 +21,12 @@ impl Inspection {
     #[must_use]
     pub fn table(&self) -> String {
         let width = |len: fn(&Check) -> usize| self.checks.iter().map(len).max().unwrap_or_default();
-        let check_width = width(|check| check.check.chars().count()).max("CHECK".len());
+        let check_width = width(|check| escape(&check.check).chars().count()).max("CHECK".len());
         let mut text = format!("{:<8} {:<check_width$}  FINDING\n", "VERDICT", "CHECK");
         for Check { check, verdict, finding, remedy, .. } in &self.checks {
+            let (check, finding) = (escape(check), escape(finding));
             text.push_str(&format!("{verdict:<8} {check:<check_width$}  {finding}\n"));
-            if let Some(remedy) = remedy {
+            if let Some(remedy) = remedy.as_deref().map(escape) {
                 text.push_str(&format!("{:<8} {:<check_width$}  → {remedy}\n", "", ""));
             }
         }
@@ -35,7 +37,8 @@ impl Inspection {
     /// The commands that mend what is not good, a line each.
     #[must_use]
     pub fn hints(&self) -> String {
-        let commands: Vec<&str> = self.checks.iter().filter_map(|check| check.command.as_deref()).collect();
+        let commands: Vec<String> =
+            self.checks.iter().filter_map(|check| check.command.as_deref()).map(escape).collect();
         match commands.as_slice() {
             [] => "\nno command mends what is not good\n".to_owned(),
             commands => format!("\n{}\n", commands.join("\n")),
@@ -46,7 +49,7 @@ impl Inspection {
     #[must_use]
     pub fn json(&self) -> String {
         let document = Document { version: VERSION, exit_code: self.code(), checks: &self.checks };
-        serde_json::to_string_pretty(&document).map_or_else(|error| error.to_string(), |text| text + "\n")
+        serde_json::to_string_pretty(&document).map_or_else(|error| error.to_string(), |text| escape_json(&text) + "\n")
     }
 
     fn sum(&self) -> String {
@@ -87,6 +90,15 @@ it would not work: 1 wrong, 0 warnings, 0 unknown; nothing was changed or starte
         assert_eq!(inspection().table(), expected);
         assert_eq!(inspection().hints(), "\nvtysh\n");
         assert_eq!(Inspection::default().hints(), "\nno command mends what is not good\n");
+    }
+
+    #[test]
+    fn foreign_text_is_escaped_in_every_form() {
+        let foreign = "n1\x1b[2J\u{9b}\nforged";
+        let inspection = Inspection { checks: vec![Check::wrong(foreign, foreign).remedy(foreign).command(foreign)] };
+        for output in [inspection.table(), inspection.hints(), inspection.json()] {
+            assert!(!output.contains(['\x1b', '\u{9b}']) && !output.contains("\nforged"), "{output:?}");
+        }
     }
 
     #[test]

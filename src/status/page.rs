@@ -3,7 +3,7 @@
 use std::fmt::{Display, Write as _};
 
 use super::document::{Balancer, BalancerServer, Leadership, OtherNode, Peer, Service, Status, Vip};
-use super::table::{age, drain, held, shown};
+use super::table::{age, drain, held};
 
 const STYLE: &str = include_str!("page.css");
 /// How often a browser asks again, in seconds.
@@ -164,7 +164,7 @@ fn item(mark: &str, name: impl Display, lines: impl IntoIterator<Item = impl Dis
 
 /// Routers, API servers and other nodes had a say in most of it.
 fn safe(text: &str) -> String {
-    shown(text).replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
+    crate::text::escape(text).replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }
 
 #[cfg(test)]

@@ -1,0 +1,52 @@
+//! Escaping of foreign text. Routers, API servers and other nodes supply names and error messages; none of them may move
+//! a terminal's cursor, start a line or change the writing direction.
+
+use std::fmt::Write as _;
+
+fn needs_escape(c: char) -> bool {
+    c.is_control()
+        || matches!(c, '\u{61c}' | '\u{200e}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
+/// The text on one line, with control and bidirectional formatting characters as Rust escapes.
+pub(crate) fn escape(text: &str) -> String {
+    let mut escaped = String::with_capacity(text.len());
+    for c in text.chars() {
+        if needs_escape(c) { escaped.extend(c.escape_default()) } else { escaped.push(c) }
+    }
+    escaped
+}
+
+/// An equivalent JSON document in which the characters that JSON allows unescaped, such as C1 controls, are escaped too.
+#[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon prints JSON"))]
+pub(crate) fn escape_json(json: &str) -> String {
+    let mut escaped = String::with_capacity(json.len());
+    for c in json.chars() {
+        // In valid JSON, a character below the space is white space between tokens.
+        if c > ' ' && needs_escape(c) {
+            let _ = write!(escaped, "\\u{:04x}", u32::from(c));
+        } else {
+            escaped.push(c);
+        }
+    }
+    escaped
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const FOREIGN: &str = "nö\x1b[2J\n\u{9b}\u{202e}";
+
+    #[test]
+    fn control_characters_become_text() {
+        assert_eq!(escape(FOREIGN), r"nö\u{1b}[2J\n\u{9b}\u{202e}");
+    }
+
+    #[test]
+    fn escaped_json_has_the_same_value() {
+        let json = escape_json(&serde_json::to_string_pretty(&[FOREIGN]).unwrap());
+        assert_eq!(json, "[\n  \"nö\\u001b[2J\\n\\u009b\\u202e\"\n]");
+        assert_eq!(serde_json::from_str::<[String; 1]>(&json).unwrap(), [FOREIGN]);
+    }
+}
