@@ -40,6 +40,7 @@ impl Signals {
             event = "shutdown_forced",
             "second signal: exiting at once; addresses and the lease stay behind"
         );
+        crate::telemetry::flush();
         std::process::exit(IMPATIENT);
     }
 }

@@ -21,6 +21,7 @@ use crate::config::{
 use crate::preflight::Inspection;
 use crate::reload::Remake;
 use crate::status::document::BUILD;
+use crate::text::escape;
 
 pub use args::{CheckForm, Request, parse};
 pub use control::{Ask, What};
@@ -38,7 +39,7 @@ pub fn main() -> ExitCode {
         Ok(Request::Ask(ask)) => match control::ask(&ask, socket_variable().as_deref()) {
             Ok(text) => print(&text),
             Err(text) => {
-                let _ = writeln!(stderr(), "vipcast: {text}");
+                report(text);
                 ExitCode::FAILURE
             }
         },
@@ -54,6 +55,11 @@ fn socket_variable() -> Option<String> {
     #[expect(clippy::disallowed_methods, reason = "this is where the environment is read, once")]
     let socket = std::env::var("control_socket");
     socket.ok().filter(|path| !path.is_empty())
+}
+
+/// Prints one line on stderr.
+fn report(message: impl std::fmt::Display) {
+    let _ = writeln!(stderr(), "vipcast: {}", escape(&message.to_string()));
 }
 
 fn print(text: &str) -> ExitCode {
@@ -81,7 +87,7 @@ fn manifest(wanted: &Wanted, flags: Vec<(&'static Spec, String)>) -> ExitCode {
         }
         Err(Mistakes(mistakes)) => {
             for mistake in mistakes {
-                let _ = writeln!(stderr(), "vipcast: {mistake}");
+                report(mistake);
             }
             ExitCode::FAILURE
         }
@@ -96,6 +102,10 @@ fn run(command: Command, flags: Vec<(&'static Spec, String)>) -> ExitCode {
     match read {
         Ok((words, Checked { config, warnings, notes })) => {
             crate::telemetry::init(config.log);
+            if let Err(error) = crate::telemetry::write_in_background() {
+                report(format_args!("failed to start the log writer: {error}"));
+                return ExitCode::FAILURE;
+            }
             for Finding { subject, text } in warnings {
                 tracing::warn!(option = subject, event = "config_warning", "{text}");
             }
@@ -103,7 +113,9 @@ fn run(command: Command, flags: Vec<(&'static Spec, String)>) -> ExitCode {
                 tracing::debug!(option = subject, event = "config_note", "{text}");
             }
             let file = words.raw.file_path().map(Path::to_path_buf);
-            crate::app::run(config, Remake::new(move |learned| words.read(learned)).with_file(file))
+            let code = crate::app::run(config, Remake::new(move |learned| words.read(learned)).with_file(file));
+            crate::telemetry::flush();
+            code
         }
         Err(mistakes) => complain(&mistakes),
     }

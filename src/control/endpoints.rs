@@ -15,6 +15,7 @@ use crate::http::{self as web, Alive, Page, Pages, TEXT};
 use crate::shutdown::SignalStream;
 use crate::status::document::Status;
 use crate::status::{metrics, page, table};
+use crate::text::{escape, escape_json};
 use crate::time::Instant;
 
 /// A page is made anew at most so often: anybody may ask, and this node has more to do.
@@ -27,7 +28,9 @@ type Make = fn(&Status) -> Page;
 const PAGES: [(&str, Make); 4] = [
     ("/", |status| Page::new("text/html; charset=utf-8", page::render(status))),
     ("/metrics", |status| Page::new("text/plain; version=0.0.4; charset=utf-8", metrics::render(status))),
-    ("/status", |status| Page::new("application/json", serde_json::to_vec_pretty(status).unwrap_or_default())),
+    ("/status", |status| {
+        Page::new("application/json", escape_json(&serde_json::to_string_pretty(status).unwrap_or_default()))
+    }),
     ("/readyz", ready),
 ];
 
@@ -61,8 +64,9 @@ async fn print_on_demand<N: Node>(node: Arc<N>) {
     };
     loop {
         wishes.next().await;
-        // Whoever closed the standard output hears nothing.
-        let _ = std::io::stdout().write_all(table::render(&node.status()).as_bytes());
+        let text = table::render(&node.status());
+        // A full pipe must not block the runtime. Signals that arrive meanwhile are merged into one.
+        let _ = tokio::task::spawn_blocking(move || std::io::stdout().write_all(text.as_bytes())).await;
     }
 }
 
@@ -100,5 +104,5 @@ fn ready(status: &Status) -> Page {
     if status.is_ready() {
         return Page::new(TEXT, "OK\n");
     }
-    Page { status: StatusCode::SERVICE_UNAVAILABLE, ..Page::new(TEXT, status.unready() + "\n") }
+    Page { status: StatusCode::SERVICE_UNAVAILABLE, ..Page::new(TEXT, escape(&status.unready()) + "\n") }
 }

@@ -21,6 +21,8 @@ const STATES: [&str; 6] = ["IDLE", "CONNECT", "ACTIVE", "OPENSENT", "OPENCONFIRM
 pub fn render(status: &Status) -> String {
     let page = Page(Registry::new());
     process::add(&page);
+    let dropped = [(vec![], total(crate::telemetry::dropped_lines()))];
+    page.counter("vipcast_log_lines_dropped_total", "Log lines dropped because stderr was not writable.", &[], dropped);
     of_node(&page, status);
     let mut leases: Vec<&Leadership> = status.leadership.iter().chain(&status.other_leases).collect();
     // Of those that it holds no other node has the term.

@@ -1,0 +1,137 @@
+//! A bounded queue between the threads that log and the one thread that writes. If the reader of the output stalls,
+//! lines are dropped and counted; logging never blocks.
+//!
+//! tracing-appender bounds its queue by lines, not bytes, and can flush only once, by dropping a guard. vipcast also
+//! has to flush from a panic hook and before a forced exit.
+
+use std::io::{self, Write};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use std::{mem, thread};
+
+/// Lines waiting to be written.
+#[derive(Debug, Default)]
+pub(super) struct Queue {
+    /// The most bytes that may wait, besides the batch that is being written.
+    capacity: usize,
+    /// Never held during a write.
+    state: Mutex<State>,
+    changed: Condvar,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    pending: String,
+    is_writing: bool,
+    dropped: u64,
+}
+
+impl Queue {
+    /// Starts the writer thread. It calls `report` with the number of lost lines once the output accepts data again.
+    pub(super) fn start(
+        capacity: usize,
+        output: impl Write + Send + 'static,
+        report: impl Fn(u64) + Send + 'static,
+    ) -> io::Result<Arc<Self>> {
+        let queue = Arc::new(Self { capacity, ..Self::default() });
+        let writer = queue.clone();
+        thread::Builder::new().name("log".to_owned()).spawn(move || writer.write_to(output, report))?;
+        Ok(queue)
+    }
+
+    /// Queues a line and a line feed, or drops them if the queue is full.
+    pub(super) fn push(&self, line: &str) {
+        let mut state = self.lock();
+        if state.pending.len() + line.len() >= self.capacity {
+            state.dropped += 1;
+            return;
+        }
+        state.pending.push_str(line);
+        state.pending.push('\n');
+        drop(state);
+        self.changed.notify_all();
+    }
+
+    /// Waits until everything is written, or for `timeout`.
+    pub(super) fn flush(&self, timeout: Duration) {
+        let is_busy = |state: &mut State| state.is_writing || !state.pending.is_empty();
+        drop(self.changed.wait_timeout_while(self.lock(), timeout, is_busy));
+    }
+
+    /// The number of lines lost since the start.
+    pub(super) fn dropped(&self) -> u64 {
+        self.lock().dropped
+    }
+
+    fn write_to(&self, mut output: impl Write, report: impl Fn(u64)) {
+        let mut reported = 0;
+        loop {
+            let batch = self.next_batch();
+            // One write per line keeps lines whole in a pipe that has other writers.
+            let failed = batch.split_inclusive('\n').filter(|line| output.write_all(line.as_bytes()).is_err()).count();
+            self.lock().dropped += failed as u64;
+            let dropped = self.dropped();
+            // Reporting to an output that fails would loop.
+            if failed == 0 && dropped > reported {
+                // The report is a log line itself, so it waits until the queue has room.
+                if self.lock().pending.len() < self.capacity / 2 {
+                    report(dropped - reported);
+                    reported = dropped;
+                }
+            }
+        }
+    }
+
+    fn next_batch(&self) -> String {
+        let mut state = self.lock();
+        state.is_writing = false;
+        self.changed.notify_all();
+        let woken = self.changed.wait_while(state, |state| state.pending.is_empty());
+        let mut state = woken.unwrap_or_else(PoisonError::into_inner);
+        state.is_writing = true;
+        mem::take(&mut state.pending)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{BufRead as _, BufReader};
+    use std::sync::mpsc::sync_channel;
+
+    use super::*;
+
+    const TIMEOUT: Duration = Duration::from_secs(30);
+
+    #[test]
+    fn a_full_pipe_drops_whole_lines_and_reports_them() {
+        const LINES: u64 = 50_000;
+        let (reader, writer) = io::pipe().unwrap();
+        let (report, reports) = sync_channel(LINES as usize);
+        let queue = Queue::start(4096, writer, move |count| report.send(count).unwrap()).unwrap();
+        (0..LINES).for_each(|number| queue.push(&format!("{number:099}")));
+        queue.flush(Duration::from_millis(1));
+        let dropped = queue.dropped();
+        assert!(dropped > 0);
+
+        let kept = BufReader::new(reader).lines().take((LINES - dropped) as usize);
+        let numbers: Vec<u64> = kept.map(|line| line.unwrap().parse().unwrap()).collect();
+        assert!(numbers.is_sorted_by(|a, b| a < b));
+        queue.flush(TIMEOUT);
+        assert_eq!(reports.try_iter().sum::<u64>(), dropped);
+    }
+
+    #[test]
+    fn lines_for_a_closed_pipe_are_counted_but_not_reported() {
+        let (report, reports) = sync_channel(1);
+        let closed = io::Cursor::new([0; 0]);
+        let queue = Queue::start(4096, closed, move |count| report.send(count).unwrap()).unwrap();
+        queue.push("one");
+        queue.push("two");
+        queue.flush(TIMEOUT);
+        assert_eq!((queue.dropped(), reports.try_recv().ok()), (2, None));
+    }
+}
