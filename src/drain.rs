@@ -101,6 +101,8 @@ impl Switch {
     pub(crate) fn undrain(&self) -> Result<(), String> {
         if let Some(file) = &self.file {
             match fs::remove_file(file) {
+                // A read-only file system refuses the removal even if there is no file.
+                Err(error) if error.kind() == ErrorKind::ReadOnlyFilesystem && !file.exists() => {}
                 Err(error) if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
                     return Err(format!("remove {}: {error}; nothing was changed", file.display()));
                 }

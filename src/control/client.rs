@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use socket2::{Domain, SockAddr, Socket, Type};
 
+use super::location;
 use super::protocol::{Answer, Command, LONGEST_ANSWER, Request};
 use crate::clock::now;
 use crate::status::document::{Role, Status, VERSION};
@@ -109,7 +110,7 @@ fn exchange(path: &Path, request: &Request) -> io::Result<Vec<u8>> {
     socket.set_read_timeout(Some(PATIENCE))?;
     // Also for the connection: with whoever hangs others may wait already.
     socket.set_write_timeout(Some(PATIENCE))?;
-    socket.connect(&SockAddr::unix(path)?)?;
+    socket.connect(&SockAddr::unix(location::find(path))?)?;
     let mut stream = UnixStream::from(socket);
     let mut line = serde_json::to_vec(request)?;
     line.push(b'\n');

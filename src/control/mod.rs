@@ -11,6 +11,8 @@
 pub mod client;
 #[cfg(feature = "daemon")]
 pub(crate) mod endpoints;
+#[cfg(feature = "daemon")]
+pub(crate) mod location;
 pub mod protocol;
 #[cfg(feature = "daemon")]
 pub(crate) mod running;

@@ -14,6 +14,7 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 
+use super::location;
 use super::protocol::{Answer, Command, LONGEST_REQUEST, Request};
 use crate::status::document::{Status, VERSION};
 
@@ -69,6 +70,8 @@ enum Error {
     Taken(PathBuf),
     #[error("{} is there and is no socket; remove it, or give another --controlSocket (control_socket)", .0.display())]
     NoSocket(PathBuf),
+    #[error("{} is on a read-only file system; mount a writable volume there", .0.display())]
+    ReadOnly(PathBuf),
     #[error("{what} {}: {why}", .path.display())]
     Io { what: &'static str, path: PathBuf, why: String },
 }
@@ -83,12 +86,12 @@ impl<N: Node> Server<N> {
     pub async fn run(self) {
         let mut said = None;
         loop {
-            match Bound::new(&self.path).and_then(|bound| bound.listen().map(|listener| (bound, listener))) {
+            match Bound::with_fallback(&self.path).and_then(|bound| bound.listen().map(|listener| (bound, listener))) {
                 Ok((bound, listener)) => {
                     said = None;
-                    tracing::info!(path = %self.path.display(), event = "control_socket_open", "the control socket is open");
+                    tracing::info!(path = %bound.path.display(), event = "control_socket_open", "the control socket is open");
                     self.serve(&bound, &listener).await;
-                    tracing::warn!(path = %self.path.display(), event = "control_socket_removed", "the control socket was removed; making it anew");
+                    tracing::warn!(path = %bound.path.display(), event = "control_socket_removed", "the control socket was removed; making it anew");
                 }
                 Err(error) => {
                     if said.as_ref() != Some(&error) {
@@ -195,11 +198,29 @@ struct Bound {
 }
 
 impl Bound {
+    /// Binds at `path`, or at its fallback location if the file system is read-only.
+    fn with_fallback(path: &Path) -> Result<Self, Error> {
+        match Self::new(path) {
+            Err(Error::ReadOnly(path)) => match location::prepare_fallback(&path) {
+                Ok(fallback) => Self::new(&fallback),
+                Err(error) if error.kind() == ErrorKind::ReadOnlyFilesystem => Err(Error::ReadOnly(path)),
+                Err(error) => {
+                    Err(Error::Io { what: "failed to use /dev/shm instead of", path, why: error.to_string() })
+                }
+            },
+            bound => bound,
+        }
+    }
+
     /// Binds beside the place and moves it there once only its owner can open it: at no moment anybody else can, and
     /// what an earlier process left is replaced.
     fn new(path: &Path) -> Result<Self, Error> {
-        let error =
-            |what: &'static str| move |why: io::Error| Error::Io { what, path: path.to_owned(), why: why.to_string() };
+        let error = |what: &'static str| {
+            move |why: io::Error| match why.kind() {
+                ErrorKind::ReadOnlyFilesystem => Error::ReadOnly(path.to_owned()),
+                _ => Error::Io { what, path: path.to_owned(), why: why.to_string() },
+            }
+        };
         if let Some(directory) = path.parent().filter(|directory| !directory.as_os_str().is_empty()) {
             let made = DirBuilder::new().recursive(true).mode(0o700).create(directory);
             made.map_err(error("failed to make the directory of"))?;

@@ -6,6 +6,7 @@ use std::os::unix::net::UnixStream;
 
 use super::{Check, Verdict};
 use crate::config::{Capability, Config};
+use crate::control::location;
 
 /// From when the kernel keeps the mark of addresses (IFA_PROTO).
 const MARKS: (u32, u32) = (5, 18);
@@ -21,7 +22,7 @@ pub(super) fn look(config: &Config) -> Vec<Check> {
     }
     checks.extend([capabilities(config, &status, is_root), kernel()]);
     checks.extend(config.interface.as_deref().map(interface));
-    checks.extend(config.control_socket.as_deref().map(|path| match UnixStream::connect(path) {
+    checks.extend(config.control_socket.as_deref().map(|path| match UnixStream::connect(location::find(path)) {
         Ok(_) => Check::warning(
             "control socket",
             format!("a vipcast runs on this node and answers at {}; what it does shows here", path.display()),

@@ -1,0 +1,61 @@
+//! Where the control socket is if its configured directory is read-only, as with `readOnlyRootFilesystem: true`.
+//!
+//! Container runtimes mount a writable `/dev/shm` in every pod. Any user can create files there, so the server and the
+//! client use only a directory that is private to their own user.
+
+use std::fs::{self, DirBuilder};
+use std::io::{self, ErrorKind};
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
+use std::path::{Path, PathBuf};
+
+use ring::digest::{SHA256, digest};
+use rustix::process::geteuid;
+
+/// The socket that a client should connect to: the configured one, unless only its fallback exists.
+pub(crate) fn find(configured: &Path) -> PathBuf {
+    let fallback = fallback(configured);
+    if !configured.exists() && is_private(&directory()) && fallback.exists() { fallback } else { configured.to_owned() }
+}
+
+/// Creates the fallback directory and returns the path to bind.
+pub(super) fn prepare_fallback(configured: &Path) -> io::Result<PathBuf> {
+    let directory = directory();
+    DirBuilder::new().recursive(true).mode(0o700).create(&directory)?;
+    if !is_private(&directory) {
+        let message = format!("{} is not private to this user; remove it", directory.display());
+        return Err(io::Error::new(ErrorKind::PermissionDenied, message));
+    }
+    Ok(fallback(configured))
+}
+
+fn directory() -> PathBuf {
+    format!("/dev/shm/vipcast-{}", geteuid().as_raw()).into()
+}
+
+/// Named by a hash, so that different configured paths stay distinct within the length limit of socket paths.
+fn fallback(configured: &Path) -> PathBuf {
+    let hash = digest(&SHA256, configured.as_os_str().as_bytes());
+    let name: String = hash.as_ref().iter().take(8).map(|byte| format!("{byte:02x}")).collect();
+    directory().join(name + ".sock")
+}
+
+fn is_private(directory: &Path) -> bool {
+    fs::symlink_metadata(directory)
+        .is_ok_and(|found| found.is_dir() && found.uid() == geteuid().as_raw() && found.mode() & 0o077 == 0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_configured_path_has_its_own_fallback() {
+        assert_ne!(fallback(Path::new("/run/a/vipcast.sock")), fallback(Path::new("/run/b/vipcast.sock")));
+    }
+
+    #[test]
+    fn a_shared_directory_is_not_trusted() {
+        assert!(!is_private(Path::new("/tmp")));
+    }
+}
