@@ -110,7 +110,6 @@ async fn daemon(config: Config, remake: Remake) -> Result<(), Error> {
     if let Some(port) = config.health_port {
         tasks.spawn("/healthz", http::serve(everywhere(port), "--healthCheckPort", Arc::new(Alive)));
     }
-    systemd::greet(&mut tasks);
     let vips = watch::Sender::new(config.vip_addresses());
     let node = tokio::select! {
         begun = async {
@@ -119,11 +118,12 @@ async fn daemon(config: Config, remake: Remake) -> Result<(), Error> {
         } => begun?,
         signal = signals.next() => {
             tracing::info!(signal, event = "shutdown_before_start", "leaving: nothing was announced or bound yet");
-            systemd::take_leave();
+            systemd::stopping();
             tasks.end().await;
             return Ok(());
         }
     };
+    systemd::ready(&mut tasks);
     let ended = tokio::select! {
         signal = signals.next() => {
             tracing::info!(signal, event = "shutdown_started", "leaving in good order; a second signal exits at once");
@@ -136,7 +136,7 @@ async fn daemon(config: Config, remake: Remake) -> Result<(), Error> {
         () = crate::shutdown::hang_on_demand() => Ok(()),
         () = die_as_holder(node.facts.subscribe()) => Ok(()),
     };
-    systemd::take_leave();
+    systemd::stopping();
     tokio::spawn(signals.exit_at_next());
     node.drain(&mut tasks).await;
     tasks.end().await;

@@ -1,5 +1,4 @@
-//! What systemd hears of a service of `Type=notify`: that it runs, that it is alive, that it leaves. Without systemd
-//! nothing is said.
+//! sd_notify(3) messages for a systemd service of `Type=notify`. Without systemd, nothing is sent.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -9,28 +8,28 @@ use sd_notify::{NotifyState, notify, watchdog_enabled};
 use crate::clock::{now, sleep_until};
 use crate::tasks::Tasks;
 
-/// Says that this process runs, and then again and again that it is alive: one whose runtime hangs is started anew.
-pub(crate) fn greet(tasks: &mut Tasks) {
-    say(NotifyState::Ready);
-    if let Some(limit) = watchdog_enabled() {
-        tasks.spawn("the signs of life for systemd", say_again(limit / 3));
+/// Reports that start-up has succeeded, and starts feeding the watchdog so that systemd restarts a hung runtime.
+pub(super) fn ready(tasks: &mut Tasks) {
+    send(NotifyState::Ready);
+    if let Some(timeout) = watchdog_enabled() {
+        tasks.spawn("systemd watchdog", feed_watchdog(timeout / 3));
     }
 }
 
-async fn say_again(every: Duration) -> Infallible {
+async fn feed_watchdog(interval: Duration) -> Infallible {
     loop {
-        say(NotifyState::Watchdog);
-        sleep_until(now() + every).await;
+        send(NotifyState::Watchdog);
+        sleep_until(now() + interval).await;
     }
 }
 
-/// Says that it ends.
-pub(crate) fn take_leave() {
-    say(NotifyState::Stopping);
+/// Reports that shutdown has begun.
+pub(super) fn stopping() {
+    send(NotifyState::Stopping);
 }
 
-fn say(state: NotifyState<'_>) {
+fn send(state: NotifyState<'_>) {
     if let Err(error) = notify(&[state]) {
-        tracing::warn!(reason = %error, event = "sd_notify_failed", "systemd does not hear this process");
+        tracing::warn!(reason = %error, event = "sd_notify_failed", "failed to notify systemd");
     }
 }
