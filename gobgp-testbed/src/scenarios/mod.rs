@@ -54,6 +54,7 @@ mod readme;
 mod reload;
 mod restarts;
 mod rotation;
+mod runtime;
 mod services;
 mod sessions;
 mod source;
@@ -452,6 +453,7 @@ fn all() -> impl Iterator<Item = &'static Scenario> {
     ALL.iter()
         .chain(themes)
         .chain(frozen::FROZEN)
+        .chain(runtime::RUNTIME)
         .chain(readme::DOCUMENTED)
         .chain(handover::HANDOVERS)
         .chain(crashes::CRASHES)

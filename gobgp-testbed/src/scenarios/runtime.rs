@@ -1,0 +1,103 @@
+//! The process environment: a stalled log reader, a read-only file system, and systemd during a failed start.
+
+use std::fs::{self, File};
+use std::io::{ErrorKind, Write as _};
+use std::os::unix::net::UnixDatagram;
+use std::path::Path;
+
+use anyhow::{Result, ensure};
+use rustix::fs::{CWD, FileType, Mode, OFlags};
+use rustix::process::Signal;
+
+use super::expect::wait_equal;
+use super::{Run, SOON, Scenario};
+use crate::parts::router::{Conf, Kind};
+use crate::parts::vipcast::Spec;
+use crate::process::Process;
+use crate::site::Site;
+use crate::{paths, wait};
+
+pub(super) const RUNTIME: &[Scenario] = &[
+    Scenario {
+        name: "13-full-pipe",
+        shows: "stdout and stderr are a full pipe: vipcast advertises, answers and shuts down",
+        run: Run::Site(full_pipe),
+    },
+    Scenario {
+        name: "13-read-only",
+        shows: "the control socket's directory is read-only: status, drain and undrain work",
+        run: Run::Site(read_only),
+    },
+    Scenario {
+        name: "13-failed-start",
+        shows: "systemd receives no READY=1 from a start that fails",
+        run: Run::Site(failed_start),
+    },
+];
+
+/// Starts vipcast on node 1 after `prelude`, which runs in the process's own mount namespace.
+fn start_after(site: &Site, prelude: &str, spec: &Spec) -> Result<Process> {
+    let vipcast = paths::vipcast()?;
+    site.node(1)?.spawn("vipcast", Path::new("/bin/sh"), |command| {
+        command.args(["-ec", &format!("{prelude}; exec \"$0\" \"$@\"")]).arg(vipcast).args(spec.words());
+    })
+}
+
+/// Runs a control command in the daemon's mount namespace, as `kubectl exec` does.
+fn control(site: &Site, daemon: &Process, socket: &Path, command: &str) -> Result<String> {
+    let (pid, vipcast) = (daemon.pid().to_string(), paths::vipcast()?);
+    let (vipcast, socket) = (vipcast.to_string_lossy(), socket.to_string_lossy());
+    site.node(1)?.exec("nsenter", &["--mount", "--target", &pid, &vipcast, command, "--controlSocket", &socket])
+}
+
+fn full_pipe(site: &mut Site) -> Result<()> {
+    let bird = site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let (path, socket) = (site.node(1)?.file("full.fifo"), site.node(1)?.file("full.sock"));
+    rustix::fs::mknodat(CWD, &path, FileType::Fifo, Mode::RWXU, 0)?;
+    let mut pipe = File::from(rustix::fs::open(&path, OFlags::RDWR | OFlags::NONBLOCK, Mode::empty())?);
+    while pipe.write(&[b'x'; 4096]).is_ok() {}
+    let spec = site.spec(1, &[&bird]).flag("controlSocket", socket.display());
+    let vipcast = start_after(site, &format!("exec >{0} 2>&1; rm {0}", path.display()), &spec)?;
+    wait_equal(&bird, &[1])?;
+    wait::until("the control socket", SOON, || control(site, &vipcast, &socket, "status"))?;
+    // SIGUSR1 prints the status on stdout.
+    vipcast.signal(Signal::USR1)?;
+    control(site, &vipcast, &socket, "drain")?;
+    wait_equal(&bird, &[])?;
+    vipcast.leave(SOON)
+}
+
+fn read_only(site: &mut Site) -> Result<()> {
+    let bird = site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let directory = site.node(1)?.file("read-only");
+    fs::create_dir_all(&directory)?;
+    let prelude = format!("mount -t tmpfs -o ro none {}", directory.display());
+    for socket in [directory.join("missing/vipcast.sock"), directory.join("vipcast.sock")] {
+        let vipcast = start_after(site, &prelude, &site.spec(1, &[&bird]).flag("controlSocket", socket.display()))?;
+        wait_equal(&bird, &[1])?;
+        wait::until("the control socket", SOON, || control(site, &vipcast, &socket, "status"))?;
+        control(site, &vipcast, &socket, "drain")?;
+        wait_equal(&bird, &[])?;
+        control(site, &vipcast, &socket, "undrain")?;
+        wait_equal(&bird, &[1])?;
+        vipcast.leave(SOON)?;
+    }
+    Ok(())
+}
+
+fn failed_start(site: &mut Site) -> Result<()> {
+    let bird = site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let path = site.node(1)?.file("failed-start.sock");
+    let systemd = UnixDatagram::bind(&path)?;
+    systemd.set_nonblocking(true)?;
+    // The key file is read late in start-up, after the configuration has been accepted.
+    let spec = site.spec(1, &[&bird]).among_members(1).flag("memberKeyFile", "/nonexistent");
+    let vipcast = site.vipcast(1, &spec.env("NOTIFY_SOCKET", path.display()))?;
+    let status = vipcast.wait_exit(SOON)?;
+    fs::remove_file(&path)?;
+    ensure!(status.code() == Some(1), "expected exit code 1, found {status}");
+    vipcast.log().wait_line(vipcast.began(), &["event=\"fatal\"", "/nonexistent"], SOON)?;
+    let received = systemd.recv(&mut [0; 64]).map_err(|error| error.kind());
+    ensure!(received == Err(ErrorKind::WouldBlock), "systemd was notified: {received:?}");
+    Ok(())
+}
