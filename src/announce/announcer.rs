@@ -331,7 +331,7 @@ impl<B: Binder, M: Medium, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<B
     fn take(&mut self, Done { work, vips, outcomes }: Done) {
         let mut there = self.state.borrow().bound.clone();
         let mut failures = BTreeMap::new();
-        let mut changed = Listed::new(work.done());
+        let mut changed = Listed::new(work);
         for (vip, outcome) in vips.iter().zip(outcomes) {
             match outcome {
                 Ok(is_news) => {
@@ -431,27 +431,38 @@ fn first(mut vips: Vec<Vip>) -> Vec<Vip> {
 
 /// A line a VIP in the log, but not thousands.
 struct Listed {
-    what: &'static str,
+    work: Work,
     count: usize,
 }
 
 impl Listed {
     const LINES: usize = 50;
 
-    const fn new(what: &'static str) -> Self {
-        Self { what, count: 0 }
+    const fn new(work: Work) -> Self {
+        Self { work, count: 0 }
     }
 
     fn tell_if(&mut self, is_news: bool, vip: Vip) {
         self.count += usize::from(is_news);
         if is_news && self.count <= Self::LINES {
-            tracing::info!(%vip, event = "address_changed", "{}", self.what);
+            self.log(Some(vip), None);
         }
     }
 
     fn finish(self) {
         if self.count > Self::LINES {
-            tracing::info!(count = self.count - Self::LINES, event = "address_changed", "{}", self.what);
+            self.log(None, Some(self.count - Self::LINES));
+        }
+    }
+
+    fn log(&self, vip: Option<Vip>, count: Option<usize>) {
+        let vip = vip.map(tracing::field::display);
+        match self.work {
+            Work::Bind | Work::Renew => tracing::info!(vip, count, event = "address_bound", "address bound"),
+            Work::Unbind => tracing::info!(vip, count, event = "address_unbound", "address unbound"),
+            Work::Look => {
+                tracing::info!(vip, count, event = "address_leftover", "found an address from a previous run")
+            }
         }
     }
 }

@@ -28,17 +28,6 @@ pub(super) enum Work {
     Look,
 }
 
-impl Work {
-    /// What is said of an address of which it is done.
-    pub(super) const fn done(self) -> &'static str {
-        match self {
-            Self::Bind | Self::Renew => "address bound",
-            Self::Unbind => "address unbound",
-            Self::Look => "address left by an earlier program",
-        }
-    }
-}
-
 impl fmt::Display for Work {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
