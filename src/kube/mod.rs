@@ -20,6 +20,7 @@ pub(crate) mod mock;
 mod pulse;
 pub mod rights;
 mod route;
+pub(crate) mod tls;
 mod validity;
 
 pub use asker::{Asker, Question, Trouble};
