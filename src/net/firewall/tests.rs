@@ -1,0 +1,133 @@
+//! Decodes the batches and compares them with the expected bytecode. Numbers are spelled out, so a wrong constant fails.
+
+use std::net::Ipv6Addr;
+
+use netlink_packet_netfilter::NetfilterMessageInner;
+use netlink_packet_netfilter::nftables::{
+    DataAttribute, ExpressionAttribute, ListAttribute, NfTablesMessage, RuleAttribute, SetElementAttribute,
+    SetElementList,
+};
+use rtnetlink::packet_core::{Emitable, NlasIterator};
+
+use super::*;
+
+fn decode(fill: impl FnOnce(&mut Batch)) -> Vec<NfTablesMessage> {
+    let mut batch = Batch::begin("t");
+    fill(&mut batch);
+    let (bytes, mut offset, mut messages) = (batch.end(), 0, Vec::new());
+    while offset < bytes.len() {
+        let message = NetlinkMessage::<NetfilterMessage>::deserialize(&bytes[offset..]).unwrap();
+        offset += usize::try_from(message.header.length).unwrap();
+        if let NetlinkPayload::InnerMessage(message) = message.payload
+            && let NetfilterMessageInner::NfTables(message) = message.inner
+        {
+            messages.push(message);
+        }
+    }
+    messages
+}
+
+/// The values of the attributes, flattened: names as text, everything else as a number in network byte order.
+fn values(attributes: &[u8]) -> String {
+    let values = NlasIterator::new(attributes).map(Result::unwrap).map(|attribute| match attribute.value() {
+        nested if attribute.nested_flag() => values(nested),
+        [name @ .., 0] if name.len() > 4 && name.is_ascii() => String::from_utf8(name.to_vec()).unwrap(),
+        bytes => match bytes.iter().fold(0, |number, byte| (number << 8) | u128::from(*byte)) {
+            small @ 0..=0xffff => small.to_string(),
+            large => format!("{large:#x}"),
+        },
+    });
+    values.collect::<Vec<_>>().join(" ")
+}
+
+fn disassemble(expression: &ListAttribute<ExpressionAttribute>) -> Option<String> {
+    let ListAttribute::Element(parts) = expression else { return None };
+    let [ExpressionAttribute::Name(name), ExpressionAttribute::Data(data)] = &parts[..] else { return None };
+    let mut bytes = vec![0; data.buffer_len()];
+    data.emit(&mut bytes);
+    Some(format!("{name} {}", values(&bytes)))
+}
+
+/// One line per rule.
+fn bytecode(messages: &[NfTablesMessage]) -> Vec<String> {
+    let line = |message: &NfTablesMessage| {
+        let NfTablesMessage::NewRule(rule) = message else { return None };
+        let [_, RuleAttribute::Chain(chain), RuleAttribute::Expressions(all)] = &rule.attributes[..] else {
+            return None;
+        };
+        Some(format!("{chain}: {}", all.iter().map(disassemble).collect::<Option<Vec<_>>>()?.join("; ")))
+    };
+    messages.iter().filter_map(line).collect()
+}
+
+fn keys(messages: &[NfTablesMessage], set: &str) -> Vec<Vec<u8>> {
+    let mut keys = Vec::new();
+    for message in messages {
+        if let NfTablesMessage::NewSetElement(message) = message
+            && let [_, SetElementList::Set(name), SetElementList::Elements(elements)] = &message.attributes[..]
+            && name == set
+        {
+            keys.extend(elements.iter().filter_map(|element| {
+                let ListAttribute::Element(parts) = element else { return None };
+                let [SetElementAttribute::Key(DataAttribute::Value(key))] = &parts[..] else { return None };
+                Some(key.clone())
+            }));
+        }
+    }
+    keys
+}
+
+#[test]
+fn port_filter_accepts_listed_ports_and_drops_the_rest_except_icmp() {
+    let address = IpAddr::from([10, 0, 0, 1]);
+    let allowed = [(6, 443), (17, 53)].map(|(protocol, port)| Allowed { address, protocol, port }).into();
+    let messages = decode(|batch| rules::port_filter(batch, &allowed));
+    let expected = [
+        "services: meta 8 15; cmp 8 0 2; payload 8 1 16 4; meta 9 16; payload 10 2 2 2; lookup ports4 8; immediate 0 1",
+        "services: meta 8 15; cmp 8 0 2; payload 8 1 16 4; lookup addresses4 8; meta 8 16; cmp 8 1 1; immediate 0 0",
+        "services: meta 8 15; cmp 8 0 10; payload 8 1 24 16; meta 12 16; payload 13 2 2 2; lookup ports6 8; immediate 0 1",
+        "services: meta 8 15; cmp 8 0 10; payload 8 1 24 16; lookup addresses6 8; meta 8 16; cmp 8 1 58; immediate 0 0",
+    ];
+    assert_eq!(bytecode(&messages), expected);
+    let ports = [[10, 0, 0, 1, 6, 0, 0, 0, 1, 187, 0, 0], [10, 0, 0, 1, 17, 0, 0, 0, 0, 53, 0, 0]];
+    assert_eq!(keys(&messages, "ports4"), ports);
+    assert_eq!(keys(&messages, "addresses4"), [[10, 0, 0, 1]]);
+    assert_eq!(keys(&messages, "addresses6").len(), 0);
+}
+
+#[test]
+fn a_set_larger_than_one_attribute_keeps_all_elements() {
+    let allowed = (1..=2500).map(|port| Allowed { address: Ipv6Addr::LOCALHOST.into(), protocol: 6, port }).collect();
+    let keys = keys(&decode(|batch| rules::port_filter(batch, &allowed)), "ports6");
+    assert!(keys.iter().map(|key| u16::from_be_bytes([key[20], key[21]])).eq(1..=2500));
+}
+
+#[test]
+fn redirect_covers_both_families_and_local_clients() {
+    let addresses = ["10.0.0.1", "fd00::1"].map(|address| address.parse().unwrap()).into();
+    let port = "meta 8 16; cmp 8 0 6; payload 8 2 2 2; cmp 8 0 6443; immediate 8 40000";
+    let v4 = format!("meta 8 15; cmp 8 0 2; payload 8 1 16 4; cmp 8 0 0xa000001; {port}; nat 1 2 8");
+    let v6 = format!("meta 8 15; cmp 8 0 10; payload 8 1 24 16; cmp 8 0 0xfd{:030}; {port}; nat 1 10 8", 1);
+    let expected = ["prerouting", "output"].map(|chain| [format!("{chain}: {v4}"), format!("{chain}: {v6}")]).concat();
+    assert_eq!(bytecode(&decode(|batch| rules::redirect(batch, &addresses, 6443, 40000))), expected);
+}
+
+#[test]
+fn only_redirected_connections_have_their_port_swapped_and_restored() {
+    let port = "meta 8 16; cmp 8 0 6; payload 8 2 2 2; cmp 8 0";
+    let redirected = "ct 8 1; cmp 8 0 0; ct 8 12 0; cmp 8 0 6443; ct 8 11 1; cmp 8 0 40000";
+    let expected = [
+        format!("before-firewall: {port} 40000; {redirected}; immediate 8 6443; payload 8 2 2 2 1 16"),
+        format!("after-firewall: {port} 6443; {redirected}; immediate 8 40000; payload 8 2 2 2 1 16"),
+    ];
+    assert_eq!(bytecode(&decode(|batch| rules::original_port(batch, 6443, 40000))), expected);
+}
+
+#[test]
+fn an_error_reply_becomes_its_errno() {
+    let reply =
+        |code: i32| [&36_u32.to_ne_bytes()[..], &2_u16.to_ne_bytes(), &[0; 10], &code.to_ne_bytes(), &[0; 16]].concat();
+    let results = [0, -libc::EPERM].map(|code| parse_reply(&reply(code)).map_err(|error| error.raw_os_error()));
+    assert_eq!(results, [Ok(()), Err(Some(libc::EPERM))]);
+    assert!(parse_reply(&reply(0)[..20]).is_err());
+}
