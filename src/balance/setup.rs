@@ -111,9 +111,25 @@ async fn open(port: u16, servers: Arc<Servers>, vips: Option<Vips>, served: watc
     serve(listeners, &servers, vips.is_some())?;
     tracing::info!(port, event = "balancer_listening", "the load balancer takes connections");
     if let Some(vips) = vips {
+        let _table = filter_by_original_port(port, own).await;
         bring(port, own, vips, served).await;
     }
     std::future::pending().await
+}
+
+/// Makes a host firewall's rules for `port` apply to the redirected connections, until the returned table is dropped.
+async fn filter_by_original_port(port: u16, internal: u16) -> Option<Firewall> {
+    let (table, result) = Firewall::change(None, move |table| table.filter_by_original_port(port, internal)).await;
+    if let Err(error) = result {
+        tracing::warn!(
+            port,
+            reason = %error,
+            event = "balancer_firewall_rule_needed",
+            "failed to install nftables rules, so a host firewall sees load balancer connections on port {internal}; \
+             if it blocks them, add the input rule \"meta l4proto tcp ct original proto-dst {port} accept\""
+        );
+    }
+    table
 }
 
 /// Brings connections to the virtual IPs that this node has to where they are taken.

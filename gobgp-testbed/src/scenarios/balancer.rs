@@ -10,6 +10,7 @@ use anyhow::{Context, Result, ensure};
 
 use super::{Run, SOON, Scenario};
 use crate::cluster::Cluster;
+use crate::host::Host;
 use crate::lab::{VIP, node_address};
 use crate::parts::apiserver;
 use crate::parts::router::{Conf, Kind};
@@ -45,9 +46,10 @@ fn play(cluster: &mut Cluster) -> Result<()> {
     let listed = [1, 2, 3].map(|number| SocketAddr::new(node_address(number), apiserver::PORT).to_string()).join(" ");
     let spec = cluster.spec(1, &[&bird])?.switch("enableLoadBalancer").flag("controlPlaneHealthCheckAddress", "off");
     let spec = spec.flag("loadBalancers", format!("{LISTED};backends={listed}"));
+    default_deny(cluster.site.node(1)?, &[apiserver::PORT, LISTED])?;
     let vipcast = cluster.site.vipcast(1, &spec)?;
     bird.wait_best(PREFIX, node_address(1), SOON)?;
-    vipcast.log().wait_line(vipcast.began(), &["the load balancer takes connections"], SOON)?;
+    vipcast.log().wait_line(vipcast.began(), &["balancer_listening"], SOON)?;
     let all = |expected: &[u8]| {
         wait::until("these API servers to answer at the virtual IP", SOON * 2, || {
             let answers = answers(cluster)?;
@@ -89,6 +91,16 @@ fn play(cluster: &mut Cluster) -> Result<()> {
         ensure!(answers(cluster)?.contains(&2), "not yet");
         Ok(())
     })
+}
+
+/// Installs a host firewall that admits new connections only to these TCP ports, even over the loopback interface.
+fn default_deny(host: &Host, ports: &[u16]) -> Result<()> {
+    let rules: String = ports.iter().map(|port| format!("tcp dport {port} accept; ")).collect();
+    host.nft(&format!(
+        "table inet host; delete table inet host; table inet host {{ chain input {{ \
+         type filter hook input priority filter; policy drop; ct state established,related accept; \
+         meta l4proto ipv6-icmp accept; {rules} reject with tcp reset; }}; }}"
+    ))
 }
 
 /// Who answers: every connection is to.

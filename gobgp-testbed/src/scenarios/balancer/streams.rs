@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
+use super::default_deny;
 use crate::host::Host;
 use crate::lab::{Cut, Net, VIP, node_address};
 use crate::parts::healthz::{self, Answer, Healthz};
@@ -52,7 +53,7 @@ pub(super) fn play(site: &mut Site) -> Result<()> {
     let spec = site.spec(1, &[&bird]).flag("loadBalancers", balancers);
     let vipcast = site.vipcast(1, &spec)?;
     let port = format!("port={NOBODY}");
-    vipcast.log().wait_line(vipcast.began(), &["the load balancer takes connections", &port], SOON)?;
+    vipcast.log().wait_line(vipcast.began(), &["balancer_listening", &port], SOON)?;
 
     let at = |port| SocketAddr::new(node_address(1), port);
     told(&holder, at(NOBODY), TOLD).context("none of eight servers answers")?;
@@ -64,7 +65,9 @@ pub(super) fn play(site: &mut Site) -> Result<()> {
         Ok(())
     })?;
 
+    default_deny(&holder, &[PORT, healthz::PORT])?;
     all_is_well(&holder, &client, began)?;
+    closed_port_stays_closed(&holder, &client)?;
     silence(site, &vipcast, began)
 }
 
@@ -93,6 +96,18 @@ fn all_is_well(holder: &Host, client: &Host, began: Duration) -> Result<()> {
     };
     let expected = json!({"port": PORT, "servers": [server(2), server(3)]});
     Control::of(holder).wait(began, "/balancers/0", &expected).map(drop)
+}
+
+/// The redirect does not bypass a firewall that rejects the configured port.
+fn closed_port_stays_closed(holder: &Host, client: &Host) -> Result<()> {
+    default_deny(holder, &[healthz::PORT])?;
+    let result =
+        client.inside(|| Ok(TcpStream::connect_timeout(&virtual_ip(), PATIENCE).map_err(|error| error.kind())))?;
+    ensure!(
+        matches!(result, Err(ErrorKind::ConnectionRefused)),
+        "expected the firewall to reject the client: {result:?}"
+    );
+    holder.nft("delete table inet host")
 }
 
 /// One server that falls silent, then both.
