@@ -1,8 +1,7 @@
 //! Takes connections at a port and passes them on to a server that lives: what stands behind a virtual IP whose own node has no
 //! good API server.
 //!
-//! Each processor has a thread of its own with its own listener; the kernel spreads connections over them (SO_REUSEPORT), and the
-//! rest of this process never waits for them.
+//! Each CPU has a relay thread, separate from the main runtime, so traffic cannot delay BGP or leader election.
 
 mod relay;
 mod servers;
@@ -29,32 +28,36 @@ use tokio::time::{sleep, timeout};
 const CONNECT: Duration = Duration::from_millis(200);
 /// How long a client waits for one that does; then it is told that there is none.
 const PATIENCE: Duration = Duration::from_millis(800);
-/// So many connections may wait to be accepted, for each thread.
-const BACKLOG: i32 = 1024;
+/// Length of the kernel's accept queue.
+const BACKLOG: i32 = 4096;
+/// Every new connection wakes all accepting threads, so their number is limited.
+const MAX_ACCEPT_THREADS: usize = 4;
 /// So many that have a server may wait to be served.
 const WAITING: usize = 64;
 /// After so much silence an idle connection is asked whether it lives, and so often in vain before it is closed.
 const IDLE: Duration = Duration::from_secs(60);
 const QUESTIONS: u32 = 4;
 
-/// Listens there, once for each thread; says at which port. Port 0 is one that is free, the same for all.
+/// Listens on `address`, and returns the port and one handle to the socket per accepting thread. Port 0 picks a free port.
+///
+/// The threads share one socket. With `SO_REUSEPORT`, the kernel would silently split the connections between vipcast and any other
+/// process that listens on the port with that option, as HAProxy does by default.
 ///
 /// # Errors
-/// When the port is taken, or the kernel refuses it.
-pub fn listen(mut address: SocketAddr) -> io::Result<(u16, Vec<TcpListener>)> {
-    let mut all = Vec::new();
-    for _ in 0..available_parallelism().map_or(1, usize::from) {
-        let listener = bind(address)?;
-        address.set_port(listener.local_addr()?.port());
-        all.push(listener);
-    }
-    Ok((address.port(), all))
+/// If the port is in use or cannot be bound.
+pub fn listen(address: SocketAddr) -> io::Result<(u16, Vec<TcpListener>)> {
+    let listener = bind(address)?;
+    let handles = (0..cpus().min(MAX_ACCEPT_THREADS)).map(|_| listener.try_clone()).collect::<io::Result<_>>()?;
+    Ok((listener.local_addr()?.port(), handles))
+}
+
+fn cpus() -> usize {
+    available_parallelism().map_or(1, usize::from)
 }
 
 fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM.nonblocking(), Some(Protocol::TCP))?;
     socket.set_reuse_address(true)?;
-    socket.set_reuse_port(true)?;
     if address.is_ipv6() {
         socket.set_only_v6(false)?;
     }
@@ -72,12 +75,14 @@ fn bind(address: SocketAddr) -> io::Result<TcpListener> {
 /// # Errors
 /// When a thread cannot be started.
 pub fn serve(listeners: Vec<TcpListener>, servers: &Arc<Servers>, are_brought: bool) -> io::Result<()> {
-    for listener in listeners {
-        let servers = servers.clone();
+    let (relays, queues): (Vec<_>, Vec<_>) = (0..cpus().max(listeners.len())).map(|_| mpsc::channel(WAITING)).unzip();
+    let mut listeners = listeners.into_iter();
+    for pairs in queues {
         let runtime = Builder::new_current_thread().enable_all().build()?;
+        if let Some(listener) = listeners.next() {
+            runtime.spawn(accept(listener, are_brought, servers.clone(), relays.clone()));
+        }
         thread::Builder::new().name("balancer".to_owned()).spawn(move || {
-            let (connected, pairs) = mpsc::channel(WAITING);
-            runtime.spawn(accept((listener, are_brought), servers, connected));
             if let Err(error) = runtime.block_on(relay::run(pairs)) {
                 tracing::error!(reason = %error, event = "balancer_thread_failed", "a thread of the load balancer ended; this is a defect of vipcast");
             }
@@ -86,18 +91,19 @@ pub fn serve(listeners: Vec<TcpListener>, servers: &Arc<Servers>, are_brought: b
     Ok(())
 }
 
-async fn accept((listener, are_brought): (TcpListener, bool), servers: Arc<Servers>, connected: mpsc::Sender<Pair>) {
+/// Accepts clients and distributes them over the relay threads in round-robin order.
+async fn accept(listener: TcpListener, are_brought: bool, servers: Arc<Servers>, relays: Vec<mpsc::Sender<Pair>>) {
     let listener = match tokio::net::TcpListener::from_std(listener) {
         Ok(listener) => listener,
         Err(error) => {
             return tracing::error!(reason = %error, event = "balancer_listener_lost", "a listener of the load balancer is lost; this is a defect of vipcast");
         }
     };
-    loop {
+    for relay in relays.iter().cycle() {
         match listener.accept().await {
             Ok((client, _)) if are_brought && !was_brought(&client) => reset(&client),
             Ok((client, _)) => {
-                tokio::spawn(pass_on(client, servers.clone(), connected.clone()));
+                tokio::spawn(pass_on(client, servers.clone(), relay.clone()));
             }
             // Out of descriptors, mostly.
             Err(_) => sleep(CONNECT).await,

@@ -197,3 +197,19 @@ async fn what_comes_after_an_urgent_byte_arrives() {
     assert!(timeout(LIMIT, asked.read_to_end(&mut all)).await.is_ok(), "it waits after {} bytes", all.len());
     assert!(all == [[1; 200_000], [3; 200_000]].concat(), "{} bytes arrived", all.len());
 }
+
+#[test]
+fn the_port_is_never_shared_with_an_so_reuseport_listener() {
+    let other = |address: SocketAddr| -> io::Result<std::net::TcpListener> {
+        let socket = Socket::new(Domain::IPV4, Type::STREAM, None)?;
+        socket.set_reuse_address(true)?;
+        socket.set_reuse_port(true)?;
+        socket.bind(&address.into())?;
+        socket.listen(1)?;
+        Ok(socket.into())
+    };
+    let first = other(HERE).unwrap();
+    assert_eq!(listen(first.local_addr().unwrap()).unwrap_err().kind(), io::ErrorKind::AddrInUse);
+    let (port, _listeners) = listen(HERE).unwrap();
+    assert_eq!(other((HERE.ip(), port).into()).unwrap_err().kind(), io::ErrorKind::AddrInUse);
+}
