@@ -22,6 +22,8 @@ etcd-server     etcd
 etcd-client     etcdctl
 containerd      containerd
 runc            runc
+containernetworking-plugins /usr/lib/cni/bridge
+iptables        /usr/sbin/xtables-nft-multi
 frr             /usr/lib/frr/bgpd
 openbgpd        /usr/sbin/bgpd
 exabgp          /usr/sbin/exabgp
@@ -44,7 +46,7 @@ shellcheck      shellcheck
 systemd         systemd-analyze
 "
 # The services that packages of the list bring; none of them may run on this machine because of us.
-readonly SERVICES="bird2:bird frr:frr openbgpd:openbgpd exabgp:exabgp etcd-server:etcd nftables:nftables keepalived:keepalived haproxy:haproxy prometheus:prometheus kea-dhcp4-server:kea-dhcp4-server kea-dhcp6-server:kea-dhcp6-server containerd:containerd"
+readonly SERVICES="bird2:bird frr:frr openbgpd:openbgpd exabgp:exabgp etcd-server:etcd nftables:nftables keepalived:keepalived haproxy:haproxy prometheus:prometheus kea-dhcp4-server:kea-dhcp4-server kea-dhcp6-server:kea-dhcp6-server containerd:containerd containernetworking-plugins:cni-dhcp.socket containernetworking-plugins:cni-dhcp"
 # Compared with in benchmarks, and needed by nothing else.
 readonly RIVALS="
 keepalived      /usr/sbin/keepalived

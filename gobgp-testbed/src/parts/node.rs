@@ -15,6 +15,10 @@ use crate::process::Process;
 use crate::{paths, wait};
 
 const START: Duration = Duration::from_secs(30);
+/// kubeadm requires cgroup v2, which not every test machine has.
+pub const PREFLIGHT: &str = "--ignore-preflight-errors=SystemVerification";
+/// The name of [`busybox_image`].
+pub const BUSYBOX: &str = "testbed.invalid/busybox:1";
 
 /// A machine that runs; all that runs on it ends with it.
 #[derive(Debug)]
@@ -68,10 +72,64 @@ impl Node {
         capture(command.env("HOME", "/var/home").env("KUBECONFIG", "/etc/kubernetes/admin.conf"))
     }
 
+    /// Writes a text file on the node.
+    ///
+    /// # Errors
+    /// If the file cannot be written.
+    pub fn write(&self, path: &str, text: &str) -> Result<()> {
+        self.run(&format!("cat >{path} <<'EOF'\n{text}\nEOF")).map(drop)
+    }
+
     /// All of it is gone at once.
     pub fn power_off(&self) {
         self.first.kill();
     }
+}
+
+/// Builds the images in a temporary directory below `dir` and imports them on every node.
+///
+/// # Errors
+/// If an image cannot be built or imported.
+pub fn import(dir: &Path, images: &[fn(&Path) -> Result<PathBuf>], nodes: &[&Node]) -> Result<()> {
+    let dir = dir.join("images");
+    fs::create_dir_all(&dir)?;
+    for build in images {
+        let image = build(&dir)?;
+        for node in nodes {
+            node.run(&format!("ctr -n k8s.io images import --no-unpack {}", image.display()))?;
+        }
+    }
+    Ok(fs::remove_dir_all(dir)?)
+}
+
+/// [`kubernetes_images`] plus Debian's iptables, which kube-proxy needs.
+///
+/// # Errors
+/// If iptables is not installed or a file cannot be written.
+pub fn kubernetes_images_with_iptables(dir: &Path) -> Result<PathBuf> {
+    let (program, root) = (paths::debian("/usr/sbin/xtables-nft-multi", "iptables")?, dir.join("kubernetes"));
+    let package = capture(Command::new("dpkg").args(["--listfiles", "iptables"]))?;
+    let extensions = package.lines().filter(|file| file.contains("/xtables/"));
+    // The `statistic` extension, which balances over several endpoints, also needs libm.
+    let statistic = extensions.clone().find(|file| file.contains("statistic")).context("iptables has no extensions")?;
+    let libraries = [libraries(&program), libraries(Path::new(statistic))].concat();
+    for file in extensions.chain(libraries.iter().map(String::as_str)) {
+        put(&root, Path::new(file), file)?;
+    }
+    for name in ["iptables", "iptables-save", "iptables-restore", "ip6tables", "ip6tables-save", "ip6tables-restore"] {
+        put(&root, &program, &format!("/usr/local/bin/{name}"))?;
+    }
+    kubernetes_images(dir)
+}
+
+/// An image for workload pods. Its first argument selects the BusyBox applet.
+///
+/// # Errors
+/// If BusyBox is not installed or a file cannot be written.
+pub fn busybox_image(dir: &Path) -> Result<PathBuf> {
+    let root = dir.join("busybox");
+    put(&root, &paths::debian("/bin/busybox", "busybox-static")?, "/busybox")?;
+    archive(&root, "/busybox", &[BUSYBOX])
 }
 
 /// Kubernetes as images, all of them one, by all the names that kubeadm asks for.
@@ -79,7 +137,11 @@ impl Node {
 /// # Errors
 /// When a file cannot be written.
 pub fn kubernetes_images(dir: &Path) -> Result<PathBuf> {
-    let listed = capture(Command::new(paths::cached("kubeadm")?).args(["config", "images", "list"]))?;
+    let kubeadm = paths::cached("kubeadm")?;
+    // Without a version, kubeadm would look up the latest release on the internet.
+    let version = capture(Command::new(&kubeadm).args(["version", "-o", "short"]))?;
+    let listed =
+        capture(Command::new(kubeadm).args(["config", "images", "list", "--kubernetes-version", version.trim()]))?;
     let names: Vec<&str> = listed.lines().chain(["registry.k8s.io/pause:latest"]).collect();
     let root = dir.join("kubernetes");
     let programs = root.join("usr/local/bin");

@@ -3,6 +3,7 @@
 
 mod machines;
 mod members;
+mod ordinary;
 mod places;
 mod rights;
 
@@ -71,6 +72,12 @@ pub(super) const BOOTSTRAP: &[Scenario] = &[
         shows: "docs/without-kubernetes.md on three machines: they elect who has the virtual IP, then kubeadm init and join through \
                 its load balancer at port 8443",
         run: Run::Site(members::as_documented),
+    },
+    Scenario {
+        name: "56-ordinary-cluster",
+        shows: "the README's commands on a kubeadm cluster with a worker, kube-proxy, CNI and a default-deny firewall: both VIPs \
+                answer by ARP and by BGP, no Node address changes, and vipcast logs no warning",
+        run: Run::Site(ordinary::run),
     },
     Scenario {
         name: "56-packages",

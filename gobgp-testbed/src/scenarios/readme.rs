@@ -4,7 +4,7 @@
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use super::expect::PREFIX6;
@@ -14,6 +14,7 @@ use crate::cluster::Cluster;
 use crate::host::{Host, capture};
 use crate::lab::{NODE_AS, Net, VIP, VIP6, node_address, node_address6};
 use crate::parts::api::Api;
+use crate::parts::readme::repository_file;
 use crate::parts::router::{Conf, Kind, Neighbor};
 use crate::paths;
 use crate::site::{PREFIX, Site};
@@ -49,11 +50,12 @@ fn static_pod(cluster: &mut Cluster) -> Result<()> {
             said.lines().all(|line| line.starts_with("vipcast: note: where the control plane's virtual IP is a"));
         ensure!(is_fine, "it says {said}");
         let taken = accepted(&api, &yaml).with_context(|| format!("README's {words:?}"))?;
-        pods.extend(taken.into_iter().filter(|document| document.pointer("/kind").is_some_and(|kind| kind == "Pod")));
+        if words.contains(&"pod") && words.contains(&"--bgp") {
+            pods.extend(taken);
+        }
     }
     accepted(&api, &for_k3s(&cluster.site.lab.ops)?).context("docs/examples/k3s.sh")?;
-    // The first is for another LAN than this one (55-arp plays it here).
-    let [_, pod] = &pods[..] else { bail!("README.md has {} commands that print a static pod", pods.len()) };
+    let pod = pods.first().context("README.md has no command that prints a static pod for BGP")?;
 
     let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
     let _pods = (1..=3).map(|number| kubelet(cluster, number)?.start(pod)).collect::<Result<Vec<_>>>()?;
@@ -92,7 +94,7 @@ const ROUTERS_AS: u32 = 65001;
 const ELSEWHERE: [(&str, &str); 2] = [("10.99.0.1", "10.99.0.1/32"), ("fd99::1", "fd99::1/128")];
 
 fn routers(site: &mut Site) -> Result<()> {
-    let (text, mut routers) = (document("docs/routers.md")?, Vec::new());
+    let (text, mut routers) = (repository_file("docs/routers.md")?, Vec::new());
     let [(four, _), (six, _)] = ELSEWHERE;
     let mut spec = site.spec(1, &[]).flag("address", format!("{VIP},{VIP6},{four},{six}"));
     for (title, kind) in ROUTERS {
@@ -145,14 +147,9 @@ fn beside(cluster: &mut Cluster) -> Result<()> {
     node.ip(&format!("address del {OWN}/24 dev {}", Net::Data.device())).map(drop)
 }
 
-pub(super) fn document(name: &str) -> Result<String> {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(name);
-    std::fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))
-}
-
 /// What a section of a page has in this language.
 pub(super) fn blocks(page: &str, section: &str, language: &str) -> Result<Vec<String>> {
-    let (text, opening) = (document(page)?, format!("```{language}\n"));
+    let (text, opening) = (repository_file(page)?, format!("```{language}\n"));
     let section = text.split("\n## ").find(|text| text.starts_with(section)).context("no such section")?;
     let blocks = section.split(&opening).skip(1).filter_map(|rest| rest.split("```").next());
     Ok(blocks.map(str::to_owned).collect())
@@ -160,7 +157,7 @@ pub(super) fn blocks(page: &str, section: &str, language: &str) -> Result<Vec<St
 
 /// The words of README's commands, without the program's name, up to where their output goes.
 fn commands() -> Result<Vec<Vec<String>>> {
-    let text = document("README.md")?;
+    let text = repository_file("README.md")?;
     Ok(text.split("\nvipcast ").skip(1).filter(|rest| rest.starts_with("manifest ")).map(words_of).collect())
 }
 

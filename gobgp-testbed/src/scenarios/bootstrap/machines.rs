@@ -1,13 +1,12 @@
 //! Whole machines: containerd, kubelet and kubeadm, and vipcast in a pod of theirs or beside them.
 
-use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Error, Result, bail, ensure};
 
 use crate::lab::Net;
-use crate::parts::node::{self, Node};
+use crate::parts::node::{self, Node, PREFLIGHT};
 use crate::parts::probe::Probe;
 use crate::parts::router::Kind;
 use crate::scenarios::SOON;
@@ -20,8 +19,6 @@ const PAGE: &str = "docs/getting-started.md";
 /// What pages have in place of the reader's own.
 const ADDRESS: &str = "192.168.0.75";
 const INTERFACE: &str = "ens192";
-/// kubeadm wants control groups of version 2, which not every machine has.
-pub(super) const PREFLIGHT: &str = "--ignore-preflight-errors=SystemVerification";
 /// Kubernetes reads certificates so often.
 const MINUTE: Duration = Duration::from_secs(70);
 /// The page says five seconds.
@@ -143,19 +140,10 @@ pub(super) fn init_with(machine: &Node, words: &str) -> Result<String> {
 
 /// So many, with the images of Kubernetes and of vipcast.
 pub(super) fn machines(site: &Site, count: u8) -> Result<Vec<Node>> {
-    let dir = site.lab.run.dir().join("images");
-    fs::create_dir_all(&dir)?;
-    let images = [node::kubernetes_images(&dir)?, node::vipcast_image(&dir)?];
     let names: String = (1..=3).map(|number| format!("{} n{number}\n", Net::Data.v4(10 + number))).collect();
-    let machines = (1..=count).map(|number| {
-        let machine = Node::start(site.node(number)?, &names)?;
-        for image in &images {
-            machine.run(&format!("ctr -n k8s.io images import --no-unpack {}", image.display()))?;
-        }
-        Ok(machine)
-    });
-    let machines = machines.collect::<Result<Vec<_>>>()?;
-    fs::remove_dir_all(dir)?;
+    let machines = (1..=count).map(|number| Node::start(site.node(number)?, &names)).collect::<Result<Vec<_>>>()?;
+    let images = [node::kubernetes_images, node::vipcast_image];
+    node::import(site.lab.run.dir(), &images, &machines.iter().collect::<Vec<_>>())?;
     Ok(machines)
 }
 

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 
-use super::machines::{PREFLIGHT, blocks, init_with, machines};
+use super::machines::{blocks, init_with, machines};
 use crate::lab::Net;
 use crate::lan;
-use crate::parts::node::Node;
+use crate::parts::node::{Node, PREFLIGHT};
 use crate::parts::probe::Probe;
 use crate::parts::router::Kind;
 use crate::scenarios::SOON;

@@ -1,0 +1,203 @@
+//! An ordinary two-node cluster: kubeadm, kubelet, containerd, kube-proxy in iptables mode and the reference CNI plugins.
+//!
+//! `n1` is the control-plane node and `n2` the worker. Both have Debian's default hosts file, no `--node-ip`, and the default-deny
+//! firewall of docs/examples/firewall.nft. There is no cluster DNS, because the testbed has no CoreDNS image.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use serde_json::{Value, json};
+
+use super::node::{self, Node, PREFLIGHT};
+use super::readme::repository_file;
+use crate::host::Host;
+use crate::lab::node_address;
+use crate::paths;
+use crate::site::{Site, step};
+
+/// How long Kubernetes may take to start or stop a pod on a busy machine.
+pub const POD_TIMEOUT: Duration = Duration::from_secs(120);
+
+const POD_NETWORK: &str = "10.244.0.0/16";
+const BRIDGE: &str = "cni0";
+const CNI_PLUGINS: &str = "/usr/lib/cni";
+/// Prints a Node's name and addresses on one line.
+const ADDRESS_FORMAT: &str = r#"jsonpath='{.metadata.name}: {.status.addresses[*].address}{"\n"}'"#;
+
+/// A running cluster. Dropping it stops both nodes and removes the pod network.
+#[derive(Debug)]
+pub struct Kubeadm {
+    /// `n1`, where `kubectl` works.
+    pub control_plane: Node,
+    /// `n2`.
+    pub worker: Node,
+    hosts: [Host; 2],
+}
+
+impl Kubeadm {
+    /// Creates the cluster and waits until both nodes are ready. The shell commands `install` run on the control-plane node before
+    /// `kubeadm init`, and must provide the control-plane endpoint `vip`.
+    ///
+    /// # Errors
+    /// If a required program is missing or a step fails.
+    pub fn start(site: &Site, vip: IpAddr, install: &str) -> Result<Self> {
+        let cluster = step("node images", || Self::boot(site))?;
+        cluster.control_plane.run(install)?;
+        step("kubeadm init", || cluster.init(vip))?;
+        step("kubeadm join", || {
+            let join = cluster.control_plane.run("kubeadm token create --print-join-command")?;
+            cluster.worker.run(&format!("{} {PREFLIGHT}", join.trim()))
+        })?;
+        step("pod network", || cluster.install_pod_network())?;
+        Ok(cluster)
+    }
+
+    fn boot(site: &Site) -> Result<Self> {
+        paths::debian(CNI_PLUGINS, "containernetworking-plugins")?;
+        let firewall = repository_file("docs/examples/firewall.nft")?;
+        let start = |host: &Host| {
+            let ipv6 = "::1 localhost ip6-localhost ip6-loopback\nff02::1 ip6-allnodes\nff02::2 ip6-allrouters\n";
+            let node = Node::start(host, &format!("127.0.1.1 {}\n{ipv6}", host.name()))?;
+            node.run("mkdir -p /etc/kubernetes/manifests /etc/cni/net.d /opt/cni/bin")?;
+            node.run(&format!("ln -sf {CNI_PLUGINS}/* /opt/cni/bin"))?;
+            node.write("/etc/nftables.conf", &firewall)?;
+            node.run("nft -f /etc/nftables.conf")?;
+            anyhow::Ok(node)
+        };
+        let hosts = [site.node(1)?.clone(), site.node(2)?.clone()];
+        let cluster = Self { control_plane: start(&hosts[0])?, worker: start(&hosts[1])?, hosts };
+        let images = [node::kubernetes_images_with_iptables, node::vipcast_image, node::busybox_image];
+        node::import(site.lab.run.dir(), &images, &cluster.nodes())?;
+        Ok(cluster)
+    }
+
+    fn init(&self, vip: IpAddr) -> Result<()> {
+        let node = &self.control_plane;
+        let cluster = json!({
+            "apiVersion": "kubeadm.k8s.io/v1beta4", "kind": "ClusterConfiguration",
+            "kubernetesVersion": node.run("kubeadm version -o short")?.trim(),
+            "controlPlaneEndpoint": SocketAddr::new(vip, 6443).to_string(),
+            "networking": {"podSubnet": POD_NETWORK}, "dns": {"disabled": true},
+        });
+        // The size of the conntrack table is shared by all network namespaces, so kube-proxy must not change it.
+        let proxy = json!({
+            "apiVersion": "kubeproxy.config.k8s.io/v1alpha1", "kind": "KubeProxyConfiguration",
+            "conntrack": {"maxPerCore": 0},
+        });
+        node.write("kubeadm.yaml", &format!("---\n{cluster}\n---\n{proxy}"))?;
+        node.run(&format!("kubeadm init --config kubeadm.yaml {PREFLIGHT}"))?;
+        // The watch bypasses the VIP, so it continues while vipcast restarts.
+        let watch = format!("kubectl --server https://{}:6443 get nodes --watch -o {ADDRESS_FORMAT}", node_address(1));
+        node.run(&format!("({watch} || true; echo the watch ended) >node-addresses 2>&1 &")).map(drop)
+    }
+
+    /// Gives each node a bridge for its pod subnet, and the other node a route to it.
+    fn install_pod_network(&self) -> Result<()> {
+        for ((node, number), other) in self.nodes().into_iter().zip(1..).zip(self.hosts.iter().rev()) {
+            self.wait(&format!("wait node/n{number} --for=jsonpath={{.spec.podCIDR}}"))?;
+            let subnet = self.kubectl(&format!("get node n{number} -o jsonpath={{.spec.podCIDR}}"))?;
+            let network = json!({"cniVersion": "1.0.0", "name": "pods", "plugins": [
+                {"type": "bridge", "bridge": BRIDGE, "isDefaultGateway": true, "hairpinMode": true,
+                 "ipam": {"type": "host-local", "subnet": subnet}},
+                {"type": "portmap", "capabilities": {"portMappings": true}},
+            ]});
+            node.write("/etc/cni/net.d/pods.conflist", &network.to_string())?;
+            other.ip(&format!("route add {subnet} via {}", node_address(number)))?;
+        }
+        self.wait("wait nodes --all --for=condition=Ready")?;
+        self.wait("-n kube-system rollout status daemonset kube-proxy")
+    }
+
+    /// The control-plane node and the worker.
+    #[must_use]
+    pub fn nodes(&self) -> [&Node; 2] {
+        [&self.control_plane, &self.worker]
+    }
+
+    /// Runs `kubectl` through the VIP and returns its output.
+    ///
+    /// # Errors
+    /// If the command fails.
+    pub fn kubectl(&self, arguments: &str) -> Result<String> {
+        self.control_plane.run(&format!("kubectl {arguments}"))
+    }
+
+    /// Runs a blocking `kubectl` command for at most [`POD_TIMEOUT`].
+    ///
+    /// # Errors
+    /// If the command fails or times out.
+    pub fn wait(&self, arguments: &str) -> Result<()> {
+        self.kubectl(&format!("{arguments} --timeout={}s", POD_TIMEOUT.as_secs())).map(drop)
+    }
+
+    /// Creates or updates an object.
+    ///
+    /// # Errors
+    /// If the API server rejects it.
+    pub fn apply(&self, object: &Value) -> Result<()> {
+        self.kubectl(&format!("apply -f - <<'EOF'\n{object}\nEOF")).map(drop)
+    }
+
+    /// Starts a pod with the label `app=NAME` that serves its name at `/hostname` on port 8080, and waits until it is ready.
+    ///
+    /// # Errors
+    /// If the pod does not become ready.
+    pub fn start_web_pod(&self, name: &str) -> Result<()> {
+        self.wait("wait serviceaccount/default --for=create")?;
+        self.apply(&json!({
+            "apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "labels": {"app": name}},
+            "spec": {"containers": [
+                {"name": "web", "image": node::BUSYBOX, "args": ["httpd", "-f", "-p", "8080", "-h", "/etc"]},
+            ]},
+        }))?;
+        self.wait(&format!("wait pod/{name} --for=condition=Ready"))
+    }
+
+    /// Checks that each Node has only had its own address since `kubeadm init`.
+    ///
+    /// # Errors
+    /// If a Node had any other address.
+    pub fn expect_own_node_addresses(&self) -> Result<()> {
+        let history = self.control_plane.run("cat node-addresses")?;
+        let seen: BTreeSet<&str> = history.lines().collect();
+        let expected = [1, 2].map(|number| format!("n{number}: {} n{number}", node_address(number)));
+        ensure!(seen.iter().eq(&expected), "expected the Node addresses {expected:?}, saw {seen:?}");
+        Ok(())
+    }
+
+    /// Every line above the info level in the logs of the running vipcast containers.
+    ///
+    /// # Errors
+    /// If the number of running containers is not `pods`, or one of them has restarted.
+    pub fn vipcast_warnings(&self, pods: usize) -> Result<BTreeSet<String>> {
+        let list = "for id in $(ctr -n k8s.io tasks list -q); do
+            find /var/log/containers -name \"kube-vip*-$id.log\" -printf '%l\\n'
+        done";
+        let (mut found, mut warnings) = (0, BTreeSet::new());
+        for node in self.nodes() {
+            for file in node.run(list)?.lines() {
+                let log = node.run(&format!("cat {file}"))?;
+                ensure!(file.ends_with("/0.log"), "a vipcast container has restarted: {file}");
+                ensure!(!log.is_empty(), "{file} is empty");
+                warnings
+                    .extend(log.lines().filter(|line| !line.contains(" INFO ")).map(|line| format!("{file}: {line}")));
+                found += 1;
+            }
+        }
+        ensure!(found == pods, "expected {pods} vipcast containers, found {found}");
+        Ok(warnings)
+    }
+}
+
+impl Drop for Kubeadm {
+    fn drop(&mut self) {
+        // Later scenarios reuse the network namespaces. Only a node that ran a pod has the bridge.
+        for (node, host) in self.nodes().into_iter().zip(&self.hosts) {
+            node.power_off();
+            let _ = host.ip(&format!("link del {BRIDGE}"));
+            let _ = host.ip(&format!("route flush root {POD_NETWORK}"));
+        }
+    }
+}

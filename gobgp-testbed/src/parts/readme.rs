@@ -1,0 +1,46 @@
+//! The install commands of README.md, selected by their flags and adapted to the testbed's network.
+
+use std::fs;
+use std::net::IpAddr;
+use std::path::Path;
+
+use anyhow::{Context, Result};
+
+use super::router::Kind;
+use crate::lab::Net;
+
+/// The router that the adapted commands peer with. It is also the client's gateway.
+pub const ROUTER: Kind = Kind::Bird;
+
+/// Reads a file, given its path from the repository root.
+///
+/// # Errors
+/// If the file cannot be read.
+pub fn repository_file(name: &str) -> Result<String> {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(name);
+    fs::read_to_string(&path).with_context(|| format!("failed to read {}", path.display()))
+}
+
+/// The first `vipcast manifest` command that has all these arguments, with `vip` as the control-plane VIP.
+///
+/// # Errors
+/// If the README has no such command.
+pub fn manifest_command(arguments: &[&str], vip: IpAddr) -> Result<String> {
+    select(&repository_file("README.md")?, arguments, vip)
+        .with_context(|| format!("README.md has no `vipcast manifest` command with {arguments:?}"))
+}
+
+fn select(text: &str, arguments: &[&str], vip: IpAddr) -> Option<String> {
+    let text = text.replace("\\\n", " ").replace("&&\n", "&& ").replace("|\n", "| ");
+    let mut lines = text.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
+    let tokens = lines.find(|tokens| {
+        tokens.starts_with(&["vipcast", "manifest"]) && arguments.iter().all(|argument| tokens.contains(argument))
+    })?;
+    let adapted = [""].iter().chain(&tokens).zip(&tokens).map(|(&flag, &value)| match flag {
+        "--vip" | "--address" => vip.to_string(),
+        "--interface" if value != "lo" => Net::Data.device().to_owned(),
+        "--bgppeers" => format!("{}:{}", ROUTER.address(), ROUTER.asn()),
+        _ => value.to_owned(),
+    });
+    Some(adapted.collect::<Vec<_>>().join(" "))
+}

@@ -1,0 +1,105 @@
+//! The README's commands on an ordinary cluster, first with ARP and then with BGP.
+//!
+//! Both modes use the same control-plane VIP, because kubeadm writes it into certificates and kubeconfigs. In BGP mode the
+//! client's router prefers the advertised host route to its LAN route.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::io::ErrorKind;
+use std::net::{IpAddr, SocketAddr, TcpStream};
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use serde_json::json;
+
+use crate::lab::{Net, node_address};
+use crate::parts::kubeadm::{Kubeadm, POD_TIMEOUT};
+use crate::parts::readme::{ROUTER, manifest_command};
+use crate::parts::router::Conf;
+use crate::scenarios::SOON;
+use crate::site::{Site, step};
+use crate::{lan, wait};
+
+/// Longer than the 10 s after which kubelet detects the node's address again.
+const OBSERVATION: Duration = Duration::from_secs(12);
+const METRICS_PORT: u16 = 2112;
+
+pub(super) fn run(site: &mut Site) -> Result<()> {
+    let (router, vip) = (site.router(ROUTER, Conf::new(ROUTER))?, lan::vip());
+    let cluster = Kubeadm::start(site, vip, &manifest_command(&["pod", "--arp"], vip)?)?;
+    // The static pod starts before the API server, and may warn about that.
+    let bootstrap_warnings = cluster.vipcast_warnings(1)?;
+    expect_own_etcd_address(&cluster)?;
+    expect_firewall(site)?;
+    cluster.start_web_pod("web")?;
+    cluster.control_plane.run(&manifest_command(&["rbac", "--services"], vip)?)?;
+
+    step("ARP", || {
+        let service = Net::Data.v4(80).into();
+        expose(&cluster, "--arp", service)?;
+        observe(site, &cluster, service, &bootstrap_warnings)
+    })?;
+    step("BGP", || {
+        cluster.wait("delete service web")?;
+        cluster.wait("-n kube-system delete daemonset kube-vip-ds --cascade=foreground")?;
+        cluster.control_plane.run(&manifest_command(&["pod", "--bgp"], vip)?)?;
+        router.wait_best(&format!("{vip}/32"), node_address(1), POD_TIMEOUT)?;
+        site.node(1)?.expect_address(Net::Data.device(), vip, false)?;
+        let service = IpAddr::from([10, 88, 0, 80]);
+        expose(&cluster, "--bgp", service)?;
+        router.wait_best(&format!("{service}/32"), node_address(2), SOON)?;
+        observe(site, &cluster, service, &BTreeSet::new())
+    })
+}
+
+/// kubeadm signs etcd's peer certificate for the node's own address, even while the VIP is bound.
+fn expect_own_etcd_address(cluster: &Kubeadm) -> Result<()> {
+    let names = cluster.control_plane.run(
+        "for certificate in etcd-ca etcd-peer; do
+             kubeadm init phase certs $certificate --cert-dir ~/pki --kubernetes-version $(kubeadm version -o short) >&2
+         done
+         openssl x509 -noout -ext subjectAltName -in pki/etcd/peer.crt",
+    )?;
+    ensure!(names.contains(&format!("IP Address:{},", node_address(1))), "etcd's peer certificate has {names}");
+    Ok(())
+}
+
+/// Both nodes drop connections to a port that the firewall does not list.
+fn expect_firewall(site: &Site) -> Result<()> {
+    for address in [1, 2].map(|number| SocketAddr::new(node_address(number), METRICS_PORT)) {
+        let result = site.lab.client.inside(|| Ok(TcpStream::connect_timeout(&address, Duration::from_millis(300))))?;
+        ensure!(result.is_err_and(|error| error.kind() == ErrorKind::TimedOut), "{address} is not filtered");
+    }
+    Ok(())
+}
+
+/// Installs the README's DaemonSet for `mode`, and exposes the web pod at `address`.
+fn expose(cluster: &Kubeadm, mode: &str, address: IpAddr) -> Result<()> {
+    cluster.control_plane.run(&manifest_command(&["daemonset", "--services", mode], lan::vip())?)?;
+    cluster.apply(&json!({
+        "apiVersion": "v1", "kind": "Service",
+        "metadata": {"name": "web", "annotations": {"kube-vip.io/loadbalancerIPs": address.to_string()}},
+        "spec": {"type": "LoadBalancer", "selector": {"app": "web"}, "ports": [{"port": 80, "targetPort": 8080}]},
+    }))?;
+    cluster.wait(&format!("wait service/web --for=jsonpath='{{.status.loadBalancer.ingress[0].ip}}'={address}"))
+}
+
+/// Both VIPs keep answering the client, no Node address changes, and vipcast logs no warning beyond the `known` ones.
+fn observe(site: &Site, cluster: &Kubeadm, service: IpAddr, known: &BTreeSet<String>) -> Result<()> {
+    let client = &site.lab.client;
+    let ca = client.file("ca.crt").display().to_string();
+    fs::write(&ca, cluster.control_plane.run("cat /etc/kubernetes/pki/ca.crt")?)?;
+    let get = |url: String| client.exec("curl", &["-fsS", "--max-time", "5", "--cacert", &ca, &url]);
+    let request_both = || {
+        let api = get(format!("https://{}:6443/version", lan::vip()))?;
+        let web = get(format!("http://{service}/hostname"))?;
+        ensure!(api.contains("gitVersion") && web.trim() == "web", "unexpected responses: {api:?} and {web:?}");
+        Ok(())
+    };
+    wait::until("both VIPs to answer", SOON, request_both)?;
+    wait::holds("both VIPs answering", OBSERVATION, request_both)?;
+    cluster.expect_own_node_addresses()?;
+    let warnings = &cluster.vipcast_warnings(2)? - known;
+    ensure!(warnings.is_empty(), "vipcast logged warnings: {warnings:#?}");
+    Ok(())
+}
