@@ -1,5 +1,4 @@
-//! Takes connections at a port and passes them on to a server that lives: what stands behind a virtual IP whose own node has no
-//! good API server.
+//! A TCP load balancer that proxies connections to healthy backends, typically the cluster's API servers.
 //!
 //! Each CPU has a relay thread, separate from the main runtime, so traffic cannot delay BGP or leader election.
 
@@ -17,26 +16,26 @@ use std::thread::{self, available_parallelism};
 use std::time::Duration;
 
 use relay::Pair;
-use servers::Open;
+use servers::Connection;
 use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
 use tokio::net::TcpStream;
 use tokio::runtime::Builder;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
-/// How long a server may take to accept a connection: the next one is a better choice.
-const CONNECT: Duration = Duration::from_millis(200);
-/// How long a client waits for one that does; then it is told that there is none.
-const PATIENCE: Duration = Duration::from_millis(800);
+/// After this timeout, the next backend is tried.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(200);
+/// The client's connection is reset if no backend accepts within this time.
+const TOTAL_CONNECT_TIMEOUT: Duration = Duration::from_millis(800);
 /// Length of the kernel's accept queue.
 const BACKLOG: i32 = 4096;
 /// Every new connection wakes all accepting threads, so their number is limited.
 const MAX_ACCEPT_THREADS: usize = 4;
-/// So many that have a server may wait to be served.
-const WAITING: usize = 64;
-/// After so much silence an idle connection is asked whether it lives, and so often in vain before it is closed.
-const IDLE: Duration = Duration::from_secs(60);
-const QUESTIONS: u32 = 4;
+/// Connected pairs queued per relay thread. If the queue is full, the connecting task waits.
+const RELAY_QUEUE: usize = 64;
+/// TCP keepalive: the idle time before the first probe, and the number of unanswered probes that close a connection.
+const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
+const KEEPALIVE_PROBES: u32 = 4;
 
 /// Listens on `address`, and returns the port and one handle to the socket per accepting thread. Port 0 picks a free port.
 ///
@@ -61,7 +60,7 @@ fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     if address.is_ipv6() {
         socket.set_only_v6(false)?;
     }
-    // Accepted connections have it from here: what is small goes at once, and who is gone without a word is found out.
+    // Accepted sockets inherit these options.
     socket.set_tcp_nodelay(true)?;
     socket.set_tcp_keepalive(&keepalive())?;
     socket.bind(&address.into())?;
@@ -69,22 +68,23 @@ fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     Ok(socket.into())
 }
 
-/// Serves these listeners for as long as the process runs, each thread's own. `are_brought`: only clients that the kernel redirected
-/// to their port; it is closed to all others.
+/// Starts the threads that serve `listeners` until the process exits. With `redirected_only`, connections that were not
+/// redirected by DNAT are reset.
 ///
 /// # Errors
 /// When a thread cannot be started.
-pub fn serve(listeners: Vec<TcpListener>, servers: &Arc<Servers>, are_brought: bool) -> io::Result<()> {
-    let (relays, queues): (Vec<_>, Vec<_>) = (0..cpus().max(listeners.len())).map(|_| mpsc::channel(WAITING)).unzip();
+pub fn serve(listeners: Vec<TcpListener>, servers: &Arc<Servers>, redirected_only: bool) -> io::Result<()> {
+    let (relays, queues): (Vec<_>, Vec<_>) =
+        (0..cpus().max(listeners.len())).map(|_| mpsc::channel(RELAY_QUEUE)).unzip();
     let mut listeners = listeners.into_iter();
     for pairs in queues {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         if let Some(listener) = listeners.next() {
-            runtime.spawn(accept(listener, are_brought, servers.clone(), relays.clone()));
+            runtime.spawn(accept(listener, redirected_only, servers.clone(), relays.clone()));
         }
         thread::Builder::new().name("balancer".to_owned()).spawn(move || {
             if let Err(error) = runtime.block_on(relay::run(pairs)) {
-                tracing::error!(reason = %error, event = "balancer_thread_failed", "a thread of the load balancer ended; this is a defect of vipcast");
+                tracing::error!(reason = %error, event = "balancer_thread_failed", "load balancer thread exited unexpectedly; please report this bug");
             }
         })?;
     }
@@ -92,52 +92,54 @@ pub fn serve(listeners: Vec<TcpListener>, servers: &Arc<Servers>, are_brought: b
 }
 
 /// Accepts clients and distributes them over the relay threads in round-robin order.
-async fn accept(listener: TcpListener, are_brought: bool, servers: Arc<Servers>, relays: Vec<mpsc::Sender<Pair>>) {
+async fn accept(listener: TcpListener, redirected_only: bool, servers: Arc<Servers>, relays: Vec<mpsc::Sender<Pair>>) {
     let listener = match tokio::net::TcpListener::from_std(listener) {
         Ok(listener) => listener,
         Err(error) => {
-            return tracing::error!(reason = %error, event = "balancer_listener_lost", "a listener of the load balancer is lost; this is a defect of vipcast");
+            return tracing::error!(reason = %error, event = "balancer_listener_lost", "failed to register the load balancer's listening socket; please report this bug");
         }
     };
     for relay in relays.iter().cycle() {
         match listener.accept().await {
-            Ok((client, _)) if are_brought && !was_brought(&client) => reset(&client),
+            Ok((client, _)) if redirected_only && !was_redirected(&client) => reset(&client),
             Ok((client, _)) => {
-                tokio::spawn(pass_on(client, servers.clone(), relay.clone()));
+                tokio::spawn(dispatch(client, servers.clone(), relay.clone()));
             }
-            // Out of descriptors, mostly.
-            Err(_) => sleep(CONNECT).await,
+            // Usually the file descriptor limit.
+            Err(_) => sleep(CONNECT_TIMEOUT).await,
         }
     }
 }
 
-/// Whether it was for another port.
-fn was_brought(client: &TcpStream) -> bool {
+/// Whether the client originally connected to a different port.
+fn was_redirected(client: &TcpStream) -> bool {
     let socket = SockRef::from(client);
-    let wanted = socket.original_dst_v4().or_else(|_| socket.original_dst_v6());
-    let wanted = wanted.ok().and_then(|address| address.as_socket()).map(|address| address.port());
-    wanted.is_some() && wanted != client.local_addr().ok().map(|address| address.port())
+    let original = socket.original_dst_v4().or_else(|_| socket.original_dst_v6());
+    let original = original.ok().and_then(|address| address.as_socket()).map(|address| address.port());
+    original.is_some() && original != client.local_addr().ok().map(|address| address.port())
 }
 
-/// Finds a server for a client.
-async fn pass_on(client: TcpStream, servers: Arc<Servers>, connected: mpsc::Sender<Pair>) {
-    let Ok(Some((server, stream))) = timeout(PATIENCE, connect(&servers)).await else { return reset(&client) };
-    if let Ok(pair) = Pair::new(client, stream, Open::new(server)) {
+/// Connects a client to a backend and hands the pair to a relay thread.
+async fn dispatch(client: TcpStream, servers: Arc<Servers>, connected: mpsc::Sender<Pair>) {
+    let Ok(Some((server, stream))) = timeout(TOTAL_CONNECT_TIMEOUT, connect(&servers)).await else {
+        return reset(&client);
+    };
+    if let Ok(pair) = Pair::new(client, stream, Connection::new(server)) {
         let _ = connected.send(pair).await;
     }
 }
 
-/// A connection to the next server in turn that takes one.
+/// Tries the backends in round-robin order until one accepts.
 async fn connect(servers: &Servers) -> Option<(Arc<Server>, TcpStream)> {
-    for server in servers.in_turn() {
-        match timeout(CONNECT, TcpStream::connect(&*server.address)).await {
+    for server in servers.round_robin() {
+        match timeout(CONNECT_TIMEOUT, TcpStream::connect(&*server.address)).await {
             Ok(Ok(stream)) => {
                 let _ = stream.set_nodelay(true);
                 let _ = SockRef::from(&stream).set_tcp_keepalive(&keepalive());
                 return Some((server, stream));
             }
-            // Not its fault.
-            Ok(Err(error)) if is_our_own(&error) => {}
+            // A local resource shortage does not count against the backend.
+            Ok(Err(error)) if is_local_exhaustion(&error) => {}
             Ok(Err(_)) | Err(_) => server.failed(),
         }
     }
@@ -145,16 +147,16 @@ async fn connect(servers: &Servers) -> Option<(Arc<Server>, TcpStream)> {
 }
 
 fn keepalive() -> TcpKeepalive {
-    TcpKeepalive::new().with_time(IDLE).with_interval(IDLE / 6).with_retries(QUESTIONS)
+    TcpKeepalive::new().with_time(KEEPALIVE_IDLE).with_interval(KEEPALIVE_IDLE / 6).with_retries(KEEPALIVE_PROBES)
 }
 
-/// Whether this host lacks something, descriptors or ports.
-fn is_our_own(error: &io::Error) -> bool {
+/// Whether this host ran out of file descriptors, memory or ephemeral ports.
+fn is_local_exhaustion(error: &io::Error) -> bool {
     let code = error.raw_os_error().unwrap_or_default();
     [libc::EMFILE, libc::ENFILE, libc::ENOBUFS, libc::ENOMEM, libc::EADDRNOTAVAIL].contains(&code)
 }
 
-/// Ends a connection as one that breaks ends, which its other end notices at once.
+/// Makes closing the socket send a TCP reset.
 fn reset(stream: &impl AsFd) {
     let _ = SockRef::from(stream).set_linger(Some(Duration::ZERO));
 }

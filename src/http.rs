@@ -1,4 +1,4 @@
-//! HTTP for probes, monitoring and people: pages that are read, and nothing else.
+//! A read-only HTTP server for health probes, metrics and the status page.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -19,44 +19,43 @@ use tokio::time::{sleep, timeout};
 
 use crate::listen;
 
-/// How many connections are open at once. For one more the oldest is closed: a probe is answered at once, so that one is
-/// none, and whoever holds connections open must not keep a kubelet's probe out.
-const CONNECTIONS: usize = 32;
-/// How long one may last.
-const LASTS: Duration = Duration::from_secs(10);
-/// How long none is accepted where that fails.
+/// At this limit, a new connection closes the oldest one, so idle clients cannot lock out kubelet's probes.
+const MAX_CONNECTIONS: usize = 32;
+/// The maximum lifetime of a connection.
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
+/// Delay after a failed `accept`.
 const ACCEPT_BACKOFF: Duration = Duration::from_secs(1);
 
-/// Text for people and programs.
+/// The content type of plain text.
 pub const TEXT: &str = "text/plain; charset=utf-8";
 
-/// What a path leads to.
+/// An HTTP response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Page {
-    /// 200, unless it says that something is not so.
+    /// The status code.
     pub status: StatusCode,
-    /// Its media type.
+    /// The content type.
     pub kind: &'static str,
-    /// Itself.
+    /// The response body.
     pub body: Bytes,
 }
 
 impl Page {
-    /// One of this media type.
+    /// A 200 response with this content type.
     #[must_use]
     pub fn new(kind: &'static str, body: impl Into<Bytes>) -> Self {
         Self { status: StatusCode::OK, kind, body: body.into() }
     }
 }
 
-/// Who has pages.
+/// Routes request paths to responses.
 pub trait Pages: Send + Sync + 'static {
-    /// The page of this path, if there is one.
+    /// The response for `path`, or `None` for 404.
     fn page(&self, path: &str) -> Option<Page>;
 }
 
-/// `/healthz` alone, for probes that kube-vip's manifests have (`health_check_port`): 200 for as long as this process runs
-/// its tasks. Whether the node is fit `/readyz` says, and `vipcast status --ready`.
+/// The liveness endpoint of kube-vip's manifests (`health_check_port`): `/healthz` and `/livez` return 200 while the
+/// process is responsive. For node health, use `/readyz` or `vipcast status --ready`.
 #[derive(Debug)]
 pub struct Alive;
 
@@ -66,7 +65,7 @@ impl Pages for Alive {
     }
 }
 
-/// Answers at this address for ever; `option`: whose address it is.
+/// Serves `pages` on `address` and never returns. `option` names the setting in bind errors.
 pub async fn serve(address: SocketAddr, option: &str, pages: Arc<impl Pages>) {
     accept(listen::at(address, &format!("HTTP ({option})"), TcpListener::bind).await, pages).await;
 }
@@ -78,25 +77,28 @@ async fn accept(listener: TcpListener, pages: Arc<impl Pages>) {
         match listener.accept().await {
             Ok((stream, _)) => {
                 open.retain(|task| !task.is_finished());
-                if open.len() >= CONNECTIONS {
+                if open.len() >= MAX_CONNECTIONS {
                     open.pop_front().iter().for_each(AbortHandle::abort);
                 }
                 let pages = pages.clone();
-                // Whoever says nothing is closed; its errors are its own.
-                let task = tokio::spawn(async move { drop(timeout(LASTS, answer_on(stream, pages)).await) });
+                // Client errors and timeouts are not logged.
+                let task =
+                    tokio::spawn(
+                        async move { drop(timeout(CONNECTION_TIMEOUT, serve_connection(stream, pages)).await) },
+                    );
                 open.push_back(task.abort_handle());
-                // In a flood what was asked already is answered before the next one comes in.
+                // Under load, answer pending requests before accepting more connections.
                 yield_now().await;
             }
-            // Out of descriptors, mostly.
+            // Usually the file descriptor limit.
             Err(_) => sleep(ACCEPT_BACKOFF).await,
         }
     }
 }
 
-async fn answer_on(stream: TcpStream, pages: Arc<impl Pages>) -> hyper::Result<()> {
+async fn serve_connection(stream: TcpStream, pages: Arc<impl Pages>) -> hyper::Result<()> {
     let mut server = http1::Builder::new();
-    server.keep_alive(false).timer(TokioTimer::new()).header_read_timeout(LASTS).max_buf_size(8 * 1024);
+    server.keep_alive(false).timer(TokioTimer::new()).header_read_timeout(CONNECTION_TIMEOUT).max_buf_size(8 * 1024);
     let answer = |request: Request<Incoming>| {
         let answer = answer(&request, &*pages);
         async move { Ok::<_, Infallible>(answer) }
@@ -108,8 +110,11 @@ fn answer<B>(request: &Request<B>, pages: &impl Pages) -> Response<Full<Bytes>> 
     let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
     let page = match is_read.then(|| pages.page(request.uri().path())) {
         Some(Some(page)) => page,
-        Some(None) => Page { status: StatusCode::NOT_FOUND, ..Page::new(TEXT, "there is no such page\n") },
-        None => Page { status: StatusCode::METHOD_NOT_ALLOWED, ..Page::new(TEXT, "pages are read here: GET\n") },
+        Some(None) => Page { status: StatusCode::NOT_FOUND, ..Page::new(TEXT, "404 page not found\n") },
+        None => Page {
+            status: StatusCode::METHOD_NOT_ALLOWED,
+            ..Page::new(TEXT, "405 method not allowed; use GET or HEAD\n")
+        },
     };
     let mut response = Response::new(Full::new(page.body));
     *response.status_mut() = page.status;
@@ -130,36 +135,36 @@ mod tests {
 
     use super::*;
 
-    /// The first line that a probe hears, or nothing.
+    /// The status line of the response, or an empty string.
     async fn probe(listener: SocketAddr) -> String {
         let mut stream = TcpStream::connect(listener).await.unwrap();
         let mut answer = String::new();
-        // Whoever is turned away may hear a reset.
+        // A rejected client may receive a reset.
         let _ = stream.write_all(b"GET /healthz HTTP/1.1\r\nHost: node\r\n\r\n").await;
         let _ = timeout(Duration::from_secs(2), stream.read_to_string(&mut answer)).await;
         answer.lines().next().unwrap_or_default().to_owned()
     }
 
     #[tokio::test]
-    async fn connections_that_say_nothing_keep_no_probe_out() {
+    async fn idle_connections_do_not_block_a_probe() {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
         let address = listener.local_addr().unwrap();
         tokio::spawn(accept(listener, Arc::new(Alive)));
-        let mut silent = Vec::new();
-        for _ in 0..3 * CONNECTIONS {
-            silent.push(TcpStream::connect(address).await.unwrap());
+        let mut idle = Vec::new();
+        for _ in 0..3 * MAX_CONNECTIONS {
+            idle.push(TcpStream::connect(address).await.unwrap());
         }
         assert_eq!(probe(address).await, "HTTP/1.1 200 OK");
     }
 
     #[test]
-    fn pages_are_read_and_nothing_else() {
+    fn only_get_and_head_are_allowed() {
         let code = |method: Method, path: &str| {
             let request = Request::builder().method(method).uri(path).body(()).unwrap();
             answer(&request, &Alive).status().as_u16()
         };
-        let asked =
+        let requests =
             [(Method::GET, "/healthz"), (Method::HEAD, "/livez"), (Method::POST, "/healthz"), (Method::GET, "/")];
-        assert_eq!(asked.map(|(method, path)| code(method, path)), [200, 200, 405, 404]);
+        assert_eq!(requests.map(|(method, path)| code(method, path)), [200, 200, 405, 404]);
     }
 }

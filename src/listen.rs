@@ -1,4 +1,4 @@
-//! Listening at this host's ports. One that is taken is waited for: the pod before us may still have it.
+//! Binds listening sockets, and retries while a port is in use: the previous pod may still hold it.
 
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -9,18 +9,18 @@ use tokio::time::sleep;
 use crate::clock::now;
 use crate::time::Said;
 
-/// How soon it is tried again.
+/// Delay between bind attempts.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// All addresses of this host; those of IPv4 alone where it has no IPv6.
+/// The dual-stack wildcard address. [`at`] falls back to IPv4 on a host without IPv6.
 #[must_use]
 pub fn everywhere(port: u16) -> SocketAddr {
     (Ipv6Addr::UNSPECIFIED, port).into()
 }
 
-/// What `bind` makes of this address, once it does; `whom`: who is waited for there, for the log.
-pub async fn at<T>(address: SocketAddr, whom: &str, bind: impl AsyncFn(SocketAddr) -> io::Result<T>) -> T {
-    let mut said = Said::default();
+/// Calls `bind` until it succeeds. `purpose` names the listener in the log.
+pub async fn at<T>(address: SocketAddr, purpose: &str, bind: impl AsyncFn(SocketAddr) -> io::Result<T>) -> T {
+    let mut reported = Said::default();
     loop {
         let bound = match bind(address).await {
             // A host without IPv6.
@@ -33,12 +33,12 @@ pub async fn at<T>(address: SocketAddr, whom: &str, bind: impl AsyncFn(SocketAdd
             Ok(listener) => return listener,
             Err(error) => {
                 let reason = error.to_string();
-                if said.is_news(now(), &reason) {
+                if reported.is_news(now(), &reason) {
                     let remedy = match error.kind() {
-                        ErrorKind::AddrNotAvailable => "give an address that this node has",
-                        _ => "free this port, or give another one",
+                        ErrorKind::AddrNotAvailable => "configure an address that is assigned to this node",
+                        _ => "free the port or configure a different one",
                     };
-                    tracing::error!(%address, reason, event = "listen_failed", "failed to listen for {whom}; trying again each second: {remedy}");
+                    tracing::error!(%address, reason, event = "listen_failed", "failed to listen for {purpose}; {remedy}; retrying every second");
                 }
             }
         }

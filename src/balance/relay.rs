@@ -1,5 +1,5 @@
-//! Bytes from one connection to another, both ways. What is small goes through one buffer for each thread, what is large
-//! through a pipe in the kernel and is never copied. An idle connection has neither, nor a task: it is an entry in a table.
+//! Relays data between clients and backends. Small messages use one buffer per thread, and bulk data is spliced through
+//! a pipe without copying. An idle connection holds no buffer, pipe or task.
 
 use std::collections::HashMap;
 use std::io::{self, ErrorKind, Read as _, Write as _};
@@ -17,50 +17,50 @@ use tokio::task::yield_now;
 use tokio::time::{MissedTickBehavior, interval};
 
 use super::reset;
-use super::servers::Open;
+use super::servers::Connection;
 use crate::clock::now;
 use crate::time::Instant;
 
-/// The buffer's length; whoever fills it has more to say.
-const SMALL: usize = 32 * 1024;
-/// What a pipe holds, where the kernel lets it.
-const LARGE: usize = 512 * 1024;
-/// So many pipes are kept for the next connections.
-const KEPT: usize = 32;
-const FLAGS: SpliceFlags = SpliceFlags::NONBLOCK.union(SpliceFlags::MOVE);
-/// So many connections have so many turns before new ones are looked at.
-const TURN: usize = 64;
-const TURNS: usize = 4;
-/// How often dead servers are looked for, while there are connections.
-const LOOK: Duration = Duration::from_millis(250);
-/// A server that is dead to others and has let a client wait for so long is dead to it, too.
-const SILENT: Duration = Duration::from_secs(1);
-/// A client that goes on asking a server which does not listen any more has so long to read what that one said.
-const STUCK: Duration = Duration::from_secs(5);
+/// A read that fills the buffer switches the connection to splicing.
+const BUFFER_SIZE: usize = 32 * 1024;
+/// The requested pipe capacity.
+const PIPE_SIZE: usize = 512 * 1024;
+/// Empty pipes kept for reuse.
+const PIPE_POOL_SIZE: usize = 32;
+const SPLICE_FLAGS: SpliceFlags = SpliceFlags::NONBLOCK.union(SpliceFlags::MOVE);
+/// These two limits bound the work that is done before new connections are handled.
+const EVENTS_PER_POLL: usize = 64;
+const POLLS_PER_YIELD: usize = 4;
+/// How often to check for stalled connections.
+const SWEEP_INTERVAL: Duration = Duration::from_millis(250);
+/// A connection to an unresponsive backend is reset after this long without data from it.
+const STALL_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a client has to read the remaining response after a write to the backend failed.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Passes on what each of these pairs says, for as long as the process runs.
+/// Relays data for every received pair until the process exits.
 pub(super) async fn run(mut connected: Receiver<Pair>) -> io::Result<()> {
     #[expect(deprecated, reason = "an OwnedFd is the sound case; the replacement is an unsafe function")]
     let epoll = AsyncFd::new(epoll::create(CreateFlags::CLOEXEC)?)?;
-    let (mut pairs, mut look) = (Pairs::new(), interval(LOOK));
-    look.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let (mut pairs, mut sweep) = (Pairs::new(), interval(SWEEP_INTERVAL));
+    sweep.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         tokio::select! {
             Some(pair) = connected.recv() => {
                 pairs.add(pair, epoll.get_ref());
-                // Whoever waits already does not wait for those who are served.
+                // Drain the queue, so that busy connections do not delay new ones.
                 while let Ok(pair) = connected.try_recv() {
                     pairs.add(pair, epoll.get_ref());
                 }
             }
             ready = epoll.readable() => {
                 let mut ready = ready?;
-                // There may be more at once, for ever: new connections have their turn, too.
-                if (0..TURNS).all(|_| ready.try_io(|epoll| pairs.turn(epoll.get_ref())).is_ok()) {
+                // Yield under sustained load, so that the accept task is not starved.
+                if (0..POLLS_PER_YIELD).all(|_| ready.try_io(|epoll| pairs.poll(epoll.get_ref())).is_ok()) {
                     yield_now().await;
                 }
             }
-            _ = look.tick(), if !pairs.all.is_empty() => pairs.leave_the_dead(),
+            _ = sweep.tick(), if !pairs.all.is_empty() => pairs.reset_stalled(),
         }
     }
 }
@@ -69,49 +69,49 @@ pub(super) async fn run(mut connected: Receiver<Pair>) -> io::Result<()> {
 pub(super) struct Pair {
     client: Side,
     server: Side,
-    of: Open,
-    /// When the client last heard something.
-    heard: Instant,
+    backend: Connection,
+    /// When data last moved towards the client.
+    last_response: Instant,
 }
 
-/// One end, and how what it says goes to the other.
+/// One socket of a pair, and the state of the data that is read from it.
 struct Side {
     stream: TcpStream,
-    pace: Pace,
-    /// What the other end did not take yet. Nothing more is read before it has.
-    held: Left,
-    /// Whether it does not take any more: what it says may be cut short.
-    is_deaf: bool,
+    mode: ReadMode,
+    /// Data not yet written to the other socket. Reading pauses until it has been.
+    pending: Unsent,
+    /// Whether a write to this socket failed. The data read from it may then be truncated.
+    write_failed: bool,
     is_broken: bool,
-    /// What the kernel is to tell of it; `None`: nothing at all.
-    watched: Option<EventFlags>,
+    /// The registered epoll events; `None` if the socket is not registered.
+    interest: Option<EventFlags>,
 }
 
-/// How much it says.
+/// How the next read is done.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Pace {
-    Small,
-    Large,
-    /// It has said all.
-    Ended,
+enum ReadMode {
+    Buffered,
+    Spliced,
+    /// Nothing more will be read.
+    Eof,
 }
 
-impl Pace {
+impl ReadMode {
     const fn of(length: usize) -> Self {
         match length {
-            0 => Self::Ended,
-            SMALL.. => Self::Large,
-            _ => Self::Small,
+            0 => Self::Eof,
+            BUFFER_SIZE.. => Self::Spliced,
+            _ => Self::Buffered,
         }
     }
 }
 
-/// What an end did not take yet; `None`: it took all.
-type Left = Option<Box<Held>>;
+/// The remainder of a partial write; `None` if everything was written.
+type Unsent = Option<Box<Pending>>;
 
-enum Held {
+enum Pending {
     Bytes(Vec<u8>),
-    /// So many bytes in a pipe.
+    /// A pipe and the number of bytes in it.
     Piped(Pipe, usize),
 }
 
@@ -124,86 +124,90 @@ impl Side {
     fn new(stream: tokio::net::TcpStream) -> io::Result<Self> {
         Ok(Self {
             stream: stream.into_std()?,
-            pace: Pace::Small,
-            held: None,
-            is_deaf: false,
+            mode: ReadMode::Buffered,
+            pending: None,
+            write_failed: false,
             is_broken: false,
-            watched: None,
+            interest: None,
         })
     }
 
-    /// Notes what the other end did not take.
-    fn hold(&mut self, left: io::Result<Left>, other: &mut Self, is_client: bool) -> io::Result<()> {
-        match left {
-            Ok(left) => self.held = left,
-            // A server may have answered before it stopped to listen.
-            Err(_) if is_client => (self.pace, other.is_deaf) = (Pace::Ended, true),
+    /// Records the result of a write to the other socket.
+    fn hold(&mut self, unsent: io::Result<Unsent>, other: &mut Self, is_client: bool) -> io::Result<()> {
+        match unsent {
+            Ok(unsent) => self.pending = unsent,
+            // The backend may have responded before it closed the connection.
+            Err(_) if is_client => (self.mode, other.write_failed) = (ReadMode::Eof, true),
             Err(error) => return Err(error),
         }
         Ok(())
     }
 
-    /// Has the kernel tell what is of use now.
+    /// Updates the epoll registration.
     fn watch(&mut self, other: &Self, key: u64, epoll: &OwnedFd) -> io::Result<()> {
         let mut flags = EventFlags::empty();
-        flags.set(EventFlags::IN, self.held.is_none() && self.pace != Pace::Ended);
-        flags.set(EventFlags::OUT, other.held.is_some());
-        // It tells of a broken one again and again, whatever it was asked for.
+        flags.set(EventFlags::IN, self.pending.is_none() && self.mode != ReadMode::Eof);
+        flags.set(EventFlags::OUT, other.pending.is_some());
+        // epoll always reports errors and hang-ups, so a broken socket must be removed to avoid a busy loop.
         let wanted = (!flags.is_empty() || !self.is_broken).then_some(flags);
         let data = EventData::new_u64(key);
-        match (self.watched, wanted) {
+        match (self.interest, wanted) {
             (None, None) => {}
             (Some(before), Some(flags)) if before == flags => {}
             (None, Some(flags)) => epoll::add(epoll, &self.stream, data, flags)?,
             (Some(_), Some(flags)) => epoll::modify(epoll, &self.stream, data, flags)?,
             (Some(_), None) => epoll::delete(epoll, &self.stream)?,
         }
-        self.watched = wanted;
+        self.interest = wanted;
         Ok(())
     }
 }
 
 impl Pair {
-    pub(super) fn new(client: tokio::net::TcpStream, server: tokio::net::TcpStream, of: Open) -> io::Result<Self> {
-        Ok(Self { client: Side::new(client)?, server: Side::new(server)?, of, heard: now() })
+    pub(super) fn new(
+        client: tokio::net::TcpStream,
+        server: tokio::net::TcpStream,
+        backend: Connection,
+    ) -> io::Result<Self> {
+        Ok(Self { client: Side::new(client)?, server: Side::new(server)?, backend, last_response: now() })
     }
 
-    /// One end has something to say, takes more, or broke.
-    fn pass(&mut self, is_client: bool, flags: EventFlags, buffers: &mut Buffers) -> io::Result<()> {
+    /// Handles an epoll event on one of the two sockets.
+    fn handle_event(&mut self, is_client: bool, flags: EventFlags, buffers: &mut Buffers) -> io::Result<()> {
         let (one, other) =
             if is_client { (&mut self.client, &mut self.server) } else { (&mut self.server, &mut self.client) };
         if flags.contains(EventFlags::OUT)
-            && let Some(held) = other.held.take()
+            && let Some(pending) = other.pending.take()
         {
-            let left = buffers.write(*held, &one.stream);
-            other.hold(left, one, !is_client)?;
+            let unsent = buffers.write(*pending, &one.stream);
+            other.hold(unsent, one, !is_client)?;
         }
         if flags.contains(EventFlags::IN) {
             match buffers.read(one, &other.stream) {
-                Ok((0, _)) if one.is_deaf => return Err(ErrorKind::ConnectionReset.into()),
-                Ok((length, left)) => {
-                    one.pace = Pace::of(length);
-                    one.hold(left, other, is_client)?;
+                Ok((0, _)) if one.write_failed => return Err(ErrorKind::ConnectionReset.into()),
+                Ok((length, unsent)) => {
+                    one.mode = ReadMode::of(length);
+                    one.hold(unsent, other, is_client)?;
                 }
-                // A pipe takes nothing from before an urgent byte.
-                Err(error) if error.kind() == ErrorKind::WouldBlock => one.pace = Pace::Small,
+                // splice stops at TCP urgent data.
+                Err(error) if error.kind() == ErrorKind::WouldBlock => one.mode = ReadMode::Buffered,
                 Err(error) => return Err(error),
             }
-            if one.pace == Pace::Ended {
-                // Where that fails it has ended by itself.
+            if one.mode == ReadMode::Eof {
+                // This fails only if the connection is already closed.
                 let _ = other.stream.shutdown(Shutdown::Write);
             }
-        } else if flags.contains(EventFlags::ERR) && (is_client || one.pace == Pace::Ended) {
-            // What a server has said is still passed on; if it had said all, it only does not listen any more.
+        } else if flags.contains(EventFlags::ERR) && (is_client || one.mode == ReadMode::Eof) {
+            // The backend's complete response is still delivered, but the client's data is no longer read.
             if is_client {
                 return Err(ErrorKind::ConnectionReset.into());
             }
-            other.pace = Pace::Ended;
+            other.mode = ReadMode::Eof;
         }
-        // What breaks while there is something to read is told again.
+        // While data remains to be read, epoll reports the error again.
         one.is_broken = !flags.contains(EventFlags::IN) && flags.intersects(EventFlags::ERR | EventFlags::HUP);
         if flags.contains(if is_client { EventFlags::OUT } else { EventFlags::IN }) {
-            self.heard = now();
+            self.last_response = now();
         }
         Ok(())
     }
@@ -213,16 +217,16 @@ impl Pair {
         self.server.watch(&self.client, key + 1, epoll)
     }
 
-    /// Whether both have said all.
+    /// Whether both directions have reached EOF.
     fn has_ended(&self) -> bool {
-        self.client.pace == Pace::Ended && self.server.pace == Pace::Ended
+        self.client.mode == ReadMode::Eof && self.server.mode == ReadMode::Eof
     }
 
-    /// Whether its client waits for a server that is dead, or does not read what one said that takes no more.
-    fn is_dead(&self) -> bool {
-        let waits = self.server.held.is_none() && self.server.pace != Pace::Ended;
-        let waits = waits && !self.of.lives() && now() >= self.heard + SILENT;
-        waits || (self.server.is_deaf && now() >= self.heard + STUCK)
+    /// Whether the client is waiting for an unresponsive backend, or is not reading the response of a closed one.
+    fn is_stalled(&self) -> bool {
+        let waits = self.server.pending.is_none() && self.server.mode != ReadMode::Eof;
+        let waits = waits && !self.backend.is_responsive() && now() >= self.last_response + STALL_TIMEOUT;
+        waits || (self.server.write_failed && now() >= self.last_response + DRAIN_TIMEOUT)
     }
 
     fn reset(&self) {
@@ -231,26 +235,26 @@ impl Pair {
     }
 }
 
-/// All of one thread.
+/// The connections of one relay thread.
 struct Pairs {
-    /// The client's events have its key, the server's the next number.
+    /// The epoll token is the key for the client's socket, and the key plus one for the backend's.
     all: HashMap<u64, Pair>,
     next: u64,
     events: Vec<Event>,
     buffers: Buffers,
 }
 
-/// What they share.
+/// Buffers shared by the connections of one thread.
 struct Buffers {
-    small: Vec<u8>,
-    /// Empty ones.
+    buffer: Vec<u8>,
+    /// Empty pipes for reuse.
     pipes: Vec<Pipe>,
 }
 
 impl Pairs {
     fn new() -> Self {
-        let buffers = Buffers { small: vec![0; SMALL], pipes: Vec::new() };
-        Self { all: HashMap::new(), next: 0, events: Vec::with_capacity(TURN), buffers }
+        let buffers = Buffers { buffer: vec![0; BUFFER_SIZE], pipes: Vec::new() };
+        Self { all: HashMap::new(), next: 0, events: Vec::with_capacity(EVENTS_PER_POLL), buffers }
     }
 
     fn add(&mut self, mut pair: Pair, epoll: &OwnedFd) {
@@ -262,8 +266,8 @@ impl Pairs {
         }
     }
 
-    /// Each that has something to say or to hear has one turn.
-    fn turn(&mut self, epoll: &OwnedFd) -> io::Result<()> {
+    /// Handles one batch of epoll events.
+    fn poll(&mut self, epoll: &OwnedFd) -> io::Result<()> {
         epoll::wait(epoll, spare_capacity(&mut self.events), Some(&Timespec::default()))?;
         if self.events.is_empty() {
             return Err(ErrorKind::WouldBlock.into());
@@ -271,7 +275,7 @@ impl Pairs {
         for event in self.events.drain(..) {
             let (key, is_client) = (event.data.u64() & !1, event.data.u64() & 1 == 0);
             let Some(pair) = self.all.get_mut(&key) else { continue };
-            let passed = pair.pass(is_client, event.flags, &mut self.buffers);
+            let passed = pair.handle_event(is_client, event.flags, &mut self.buffers);
             let passed = passed.and_then(|()| pair.watch(key, epoll));
             if passed.is_err() {
                 pair.reset();
@@ -283,62 +287,62 @@ impl Pairs {
         Ok(())
     }
 
-    /// Who waits for a server that is frozen asks another one.
-    fn leave_the_dead(&mut self) {
-        self.all.extract_if(|_, pair| pair.is_dead()).for_each(|(_, pair)| pair.reset());
+    /// Resets stalled connections, so that their clients reconnect to another backend.
+    fn reset_stalled(&mut self) {
+        self.all.extract_if(|_, pair| pair.is_stalled()).for_each(|(_, pair)| pair.reset());
     }
 }
 
 impl Buffers {
-    /// Passes on what is there, up to the length of a buffer: how much it was, and what is left of it.
-    fn read(&mut self, from: &Side, to: &TcpStream) -> io::Result<(usize, io::Result<Left>)> {
-        // Where there is no pipe to be had the small buffer does it, too.
-        let pipe = if from.pace == Pace::Large { self.pipes.pop().or_else(|| Pipe::new().ok()) } else { None };
+    /// Relays at most one buffer or pipe of data. Returns the number of bytes read and the result of the write.
+    fn read(&mut self, from: &Side, to: &TcpStream) -> io::Result<(usize, io::Result<Unsent>)> {
+        // Fall back to the buffer if no pipe can be created.
+        let pipe = if from.mode == ReadMode::Spliced { self.pipes.pop().or_else(|| Pipe::new().ok()) } else { None };
         if let Some(pipe) = pipe {
-            let length = splice(&from.stream, None, &pipe.write, None, LARGE, FLAGS)?;
+            let length = splice(&from.stream, None, &pipe.write, None, PIPE_SIZE, SPLICE_FLAGS)?;
             if length == 0 {
-                // The end, or an urgent byte before what follows: the other way of reading tells them apart.
+                // Either EOF or urgent data; a buffered read distinguishes them.
                 self.pipes.push(pipe);
                 return Err(ErrorKind::WouldBlock.into());
             }
-            return Ok((length, self.write(Held::Piped(pipe, length), to)));
+            return Ok((length, self.write(Pending::Piped(pipe, length), to)));
         }
-        let length = (&from.stream).read(&mut self.small)?;
-        Ok((length, write_small(self.small.get(..length).unwrap_or_default(), to)))
+        let length = (&from.stream).read(&mut self.buffer)?;
+        Ok((length, write_small(self.buffer.get(..length).unwrap_or_default(), to)))
     }
 
-    /// What is left of it.
-    fn write(&mut self, held: Held, to: &TcpStream) -> io::Result<Left> {
-        let (pipe, length) = match held {
-            Held::Bytes(bytes) => return write_small(&bytes, to),
-            Held::Piped(pipe, length) => (pipe, length),
+    /// Writes pending data and returns the remainder.
+    fn write(&mut self, pending: Pending, to: &TcpStream) -> io::Result<Unsent> {
+        let (pipe, length) = match pending {
+            Pending::Bytes(bytes) => return write_small(&bytes, to),
+            Pending::Piped(pipe, length) => (pipe, length),
         };
-        let taken = taken(splice(&pipe.read, None, to, None, length, FLAGS).map_err(io::Error::from))?;
-        if taken < length {
-            return Ok(Some(Box::new(Held::Piped(pipe, length - taken))));
+        let written = written(splice(&pipe.read, None, to, None, length, SPLICE_FLAGS).map_err(io::Error::from))?;
+        if written < length {
+            return Ok(Some(Box::new(Pending::Piped(pipe, length - written))));
         }
         self.pipes.push(pipe);
-        self.pipes.truncate(KEPT);
+        self.pipes.truncate(PIPE_POOL_SIZE);
         Ok(None)
     }
 }
 
-fn write_small(bytes: &[u8], mut to: &TcpStream) -> io::Result<Left> {
-    let taken = if bytes.is_empty() { 0 } else { taken(to.write(bytes))? };
-    let rest = bytes.get(taken..).unwrap_or_default();
-    Ok((!rest.is_empty()).then(|| Box::new(Held::Bytes(rest.to_vec()))))
+fn write_small(bytes: &[u8], mut to: &TcpStream) -> io::Result<Unsent> {
+    let written = if bytes.is_empty() { 0 } else { written(to.write(bytes))? };
+    let rest = bytes.get(written..).unwrap_or_default();
+    Ok((!rest.is_empty()).then(|| Box::new(Pending::Bytes(rest.to_vec()))))
 }
 
-/// How much a connection took, which may be nothing now.
-fn taken(result: io::Result<usize>) -> io::Result<usize> {
+/// Treats a write that would block as zero bytes written.
+fn written(result: io::Result<usize>) -> io::Result<usize> {
     result.or_else(|error| if error.kind() == ErrorKind::WouldBlock { Ok(0) } else { Err(error) })
 }
 
 impl Pipe {
     fn new() -> io::Result<Self> {
         let (read, write) = pipe_with(PipeFlags::NONBLOCK | PipeFlags::CLOEXEC)?;
-        // Where this is more than it may have, it has what all have.
-        let _ = fcntl_setpipe_size(&write, LARGE);
+        // If the size exceeds the system limit, the pipe keeps its default capacity.
+        let _ = fcntl_setpipe_size(&write, PIPE_SIZE);
         Ok(Self { read, write })
     }
 }

@@ -1,4 +1,4 @@
-//! The servers that connections are passed on to, and whether they live.
+//! The backends of a load balancer, their health checks and round-robin selection.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -11,122 +11,123 @@ use tokio::sync::watch;
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
 
-use super::is_our_own;
+use super::is_local_exhaustion;
 use crate::clock::now;
 use crate::health::{Ask, Health, Outcome, Rules, State, probe};
 use crate::kube::{Pulse, Trouble, Vips};
 
-/// Each is asked once a second.
+/// Health check interval and thresholds.
 const RULES: Rules = Rules { period: Duration::from_secs(1), fall: 2, rise: 1 };
-/// One that answers nothing for so long is dead.
-const SILENCE: u64 = 1600;
-/// In place of the moment since when one does not answer.
-const ANSWERED: u64 = u64::MAX;
-/// How long an API server may take to say that it is ready.
-const READY: Duration = Duration::from_millis(500);
-/// And to answer anything: it waits for etcd before it says more.
-const ANSWER: Duration = Duration::from_millis(300);
-/// How long a server may take that nobody calls an API server, and a web server to send its first page.
-const UNKNOWN: Duration = Duration::from_millis(900);
-const PAGE: Duration = Duration::from_millis(1500);
-/// Longer than all of that.
-const LIMIT: Duration = Duration::from_secs(2);
+/// A backend is unresponsive once a probe has been pending for this long.
+const UNRESPONSIVE_AFTER_MS: u64 = 1600;
+/// The value of `pending_since_ms` when every probe has been answered.
+const NO_PENDING_PROBE: u64 = u64::MAX;
+/// Timeout for an API server's `/readyz`.
+const READYZ_TIMEOUT: Duration = Duration::from_millis(500);
+/// Timeout for `/version` or a TCP connect. Unlike `/readyz`, these do not wait for etcd.
+const FALLBACK_TIMEOUT: Duration = Duration::from_millis(300);
+/// Timeouts for backends of unknown protocol and for plain HTTP backends.
+const GENERIC_TIMEOUT: Duration = Duration::from_millis(900);
+const HTTP_TIMEOUT: Duration = Duration::from_millis(1500);
+/// Exceeds the sum of the timeouts within one check.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Since boot.
+/// Milliseconds since boot.
 fn millis() -> u64 {
     u64::try_from(now().since_boot().as_millis()).unwrap_or(u64::MAX)
 }
 
-/// What servers speak.
+/// The protocol used for health checks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Dialect {
-    /// What API servers do.
+    /// HTTPS requests for `/readyz`.
     ApiServer,
     /// HTTP without TLS.
     Http,
-    /// Nobody said: what API servers do, or anything else.
+    /// Tries `/readyz`, and falls back to a TCP connect if no backend has ever answered it.
     Unknown,
 }
 
-/// A server.
+/// A backend.
 #[derive(Debug)]
 pub struct Server {
     /// `HOST:PORT`.
     pub address: String,
     health: watch::Receiver<Health>,
-    /// In milliseconds since boot: when it was first asked of what it has not answered yet.
-    silent: AtomicU64,
-    /// Whether it did not take a connection since it last answered.
+    /// When the oldest unanswered probe was sent, in milliseconds since boot.
+    pending_since_ms: AtomicU64,
+    /// Whether a connection attempt has failed since the last answered probe.
     is_suspect: AtomicBool,
     open: AtomicU64,
     total: AtomicU64,
     failures: AtomicU64,
 }
 
-/// A connection that is passed on, for as long as it is.
-pub(super) struct Open(Arc<Server>);
+/// Counts as an open connection of its backend until dropped.
+pub(super) struct Connection(Arc<Server>);
 
-impl Open {
+impl Connection {
     pub(super) fn new(server: Arc<Server>) -> Self {
         server.open.fetch_add(1, Ordering::Relaxed);
         server.total.fetch_add(1, Ordering::Relaxed);
         Self(server)
     }
 
-    /// Whether its server does.
-    pub(super) fn lives(&self) -> bool {
-        self.0.lives()
+    /// Whether the backend answers probes.
+    pub(super) fn is_responsive(&self) -> bool {
+        self.0.is_responsive()
     }
 }
 
-impl Drop for Open {
+impl Drop for Connection {
     fn drop(&mut self) {
         self.0.open.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
 impl Server {
-    /// It did not take a connection. Until it answers again other clients are sent elsewhere.
+    /// Records a failed connection attempt. Other backends are preferred until this one answers a probe.
     pub(super) fn failed(&self) {
         self.failures.fetch_add(1, Ordering::Relaxed);
         self.is_suspect.store(true, Ordering::Relaxed);
     }
 
-    /// A question is open, if not an earlier one is.
+    /// Marks a probe as pending, unless an earlier one still is.
     fn unanswered(&self) {
-        let _ = self.silent.compare_exchange(ANSWERED, millis(), Ordering::Relaxed, Ordering::Relaxed);
+        let _ =
+            self.pending_since_ms.compare_exchange(NO_PENDING_PROBE, millis(), Ordering::Relaxed, Ordering::Relaxed);
     }
 
     fn answered(&self) {
-        self.silent.store(ANSWERED, Ordering::Relaxed);
+        self.pending_since_ms.store(NO_PENDING_PROBE, Ordering::Relaxed);
     }
 
-    /// Whether it was not silent for too long.
-    fn lives(&self) -> bool {
-        millis() < self.silent.load(Ordering::Relaxed).saturating_add(SILENCE)
+    /// Whether the backend answers probes, even if with an error.
+    fn is_responsive(&self) -> bool {
+        millis() < self.pending_since_ms.load(Ordering::Relaxed).saturating_add(UNRESPONSIVE_AFTER_MS)
     }
 
-    /// The verdict on it.
+    /// The result of the health checks.
     #[must_use]
     pub fn health(&self) -> Health {
         self.health.borrow().clone()
     }
 
-    /// Whether it is sent connections.
+    /// Whether the backend is in the rotation for new connections.
     #[must_use]
     pub fn is_ready(&self) -> bool {
         let is_suspect = self.is_suspect.load(Ordering::Relaxed);
-        !is_suspect && self.lives() && self.health.borrow().state != State::Bad
+        !is_suspect && self.is_responsive() && self.health.borrow().state != State::Bad
     }
 
-    /// How many connections it has, had in all, and did not take.
+    /// The numbers of open, total and failed connections.
     #[must_use]
     pub fn counts(&self) -> [u64; 3] {
         [&self.open, &self.total, &self.failures].map(|count| count.load(Ordering::Relaxed))
     }
 }
 
-/// All of one load balancer.
+/// The backends of one load balancer.
 #[derive(Debug, Default)]
 pub struct Servers {
     all: RwLock<Arc<[Arc<Server>]>>,
@@ -134,17 +135,17 @@ pub struct Servers {
 }
 
 impl Servers {
-    /// They.
+    /// The current backends.
     #[must_use]
     pub fn all(&self) -> Arc<[Arc<Server>]> {
         self.all.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Those that are ready, another one first each time; then the others that live, which may only wait for etcd, and
-    /// answer soon.
-    pub(super) fn in_turn(&self) -> Vec<Arc<Server>> {
-        let living = self.all().iter().filter(|one| one.lives()).cloned().collect::<Vec<_>>();
-        let (mut ready, others): (Vec<_>, Vec<_>) = living.into_iter().partition(|one| one.is_ready());
+    /// The ready backends in round-robin order, then the unready but responsive ones, which may only be waiting for
+    /// etcd.
+    pub(super) fn round_robin(&self) -> Vec<Arc<Server>> {
+        let responsive = self.all().iter().filter(|one| one.is_responsive()).cloned().collect::<Vec<_>>();
+        let (mut ready, others): (Vec<_>, Vec<_>) = responsive.into_iter().partition(|one| one.is_ready());
         let turn = self.turn.fetch_add(1, Ordering::Relaxed) % ready.len().max(1);
         ready.rotate_left(turn);
         ready.extend(others);
@@ -152,22 +153,22 @@ impl Servers {
     }
 }
 
-/// Keeps them, and asks each how it is, for ever. `wanted`: their addresses.
+/// Keeps `servers` in sync with the `wanted` addresses and runs a health check for each. Never returns.
 pub async fn follow(servers: Arc<Servers>, mut wanted: watch::Receiver<Vec<String>>, dialect: Dialect, vips: Vips) {
     let mut known: BTreeMap<String, (Arc<Server>, AbortHandle)> = BTreeMap::new();
-    let answers = Arc::new(AtomicBool::new(dialect != Dialect::Unknown));
+    let speaks_http = Arc::new(AtomicBool::new(dialect != Dialect::Unknown));
     loop {
         let addresses = wanted.borrow_and_update().clone();
-        known.retain(|address, (_, asking)| {
+        known.retain(|address, (_, task)| {
             let stays = addresses.contains(address);
             if !stays {
-                asking.abort();
+                task.abort();
             }
             stays
         });
         for address in &addresses {
-            let begin = || begin(address.clone(), dialect, vips.clone(), answers.clone());
-            known.entry(address.clone()).or_insert_with(begin);
+            let start_checks = || start_checks(address.clone(), dialect, vips.clone(), speaks_http.clone());
+            known.entry(address.clone()).or_insert_with(start_checks);
         }
         let all = addresses.iter().filter_map(|address| known.get(address)).map(|(server, _)| server.clone()).collect();
         *servers.all.write().unwrap_or_else(PoisonError::into_inner) = all;
@@ -177,77 +178,83 @@ pub async fn follow(servers: Arc<Servers>, mut wanted: watch::Receiver<Vec<Strin
     }
 }
 
-fn begin(address: String, dialect: Dialect, vips: Vips, answers: Arc<AtomicBool>) -> (Arc<Server>, AbortHandle) {
+fn start_checks(
+    address: String,
+    dialect: Dialect,
+    vips: Vips,
+    speaks_http: Arc<AtomicBool>,
+) -> (Arc<Server>, AbortHandle) {
     let (health, health_rx) = watch::channel(Health::UNKNOWN);
     let (open, total, failures) = Default::default();
     let server = Arc::new(Server {
         address,
         health: health_rx,
-        silent: AtomicU64::new(ANSWERED),
+        pending_since_ms: AtomicU64::new(NO_PENDING_PROBE),
         is_suspect: AtomicBool::new(false),
         open,
         total,
         failures,
     });
-    let asker = Asker { server: server.clone(), dialect, vips, pulse: None, answers };
-    let asking = tokio::spawn(async move {
-        let subject = format!("{}, a server of the load balancer", asker.server.address);
-        if let Err(error) = probe(RULES, LIMIT, asker, health, Some(subject)).await {
-            tracing::error!(reason = %error, event = "backend_check_stopped", "a server of the load balancer is not asked any more how it is");
+    let checker = Checker { server: server.clone(), dialect, vips, pulse: None, speaks_http };
+    let task = tokio::spawn(async move {
+        let subject = format!("load balancer backend {}", checker.server.address);
+        if let Err(error) = probe(RULES, CHECK_TIMEOUT, checker, health, Some(subject)).await {
+            tracing::error!(reason = %error, event = "backend_check_stopped", "health check of a load balancer backend stopped");
         }
     });
-    (server, asking.abort_handle())
+    (server, task.abort_handle())
 }
 
-/// Asks one of them.
-struct Asker {
+/// The health check of one backend.
+struct Checker {
     server: Arc<Server>,
     dialect: Dialect,
     vips: Vips,
     pulse: Option<Pulse>,
-    /// Whether any of these servers ever answered such a question: others may wait for their client to speak.
-    answers: Arc<AtomicBool>,
+    /// Whether the backends are known to answer HTTP probes. A backend of another protocol may ignore them and still be
+    /// healthy.
+    speaks_http: Arc<AtomicBool>,
 }
 
-/// Who is not asked any more must not count as silent.
-impl Drop for Asker {
+/// A removed backend must not become unresponsive, which would reset its remaining connections.
+impl Drop for Checker {
     fn drop(&mut self) {
         self.server.answered();
     }
 }
 
-impl Ask for Asker {
+impl Ask for Checker {
     async fn ask(&mut self) -> Outcome {
-        // Others may never answer such a question.
-        if self.answers.load(Ordering::Relaxed) {
+        // Backends of other protocols may never answer the probe.
+        if self.speaks_http.load(Ordering::Relaxed) {
             self.server.unanswered();
         }
-        let outcome = self.look().await;
+        let outcome = self.check().await;
         if matches!(outcome, Outcome::Refused(_)) {
-            // Who takes no new connections may still serve the ones it has, before it ends.
+            // A backend that refuses new connections may be draining its existing ones.
             self.server.answered();
-        } else if self.server.silent.load(Ordering::Relaxed) == ANSWERED {
+        } else if self.server.pending_since_ms.load(Ordering::Relaxed) == NO_PENDING_PROBE {
             self.server.is_suspect.store(false, Ordering::Relaxed);
         }
         outcome
     }
 }
 
-impl Asker {
-    async fn look(&mut self) -> Outcome {
+impl Checker {
+    async fn check(&mut self) -> Outcome {
         let (ready, limit) = match self.dialect {
-            Dialect::ApiServer => ("/readyz", READY),
-            Dialect::Unknown => ("/readyz", UNKNOWN),
-            Dialect::Http => ("/", PAGE),
+            Dialect::ApiServer => ("/readyz", READYZ_TIMEOUT),
+            Dialect::Unknown => ("/readyz", GENERIC_TIMEOUT),
+            Dialect::Http => ("/", HTTP_TIMEOUT),
         };
-        match self.question(ready, limit).await {
+        match self.get(ready, limit).await {
             Ok(status) if status.is_server_error() => Outcome::Failed(status.to_string()),
             Ok(_) => Outcome::Good,
             Err(Trouble::Refused(why)) => Outcome::Refused(why),
-            Err(trouble) if self.dialect != Dialect::Http && self.question("/version", ANSWER).await.is_ok() => {
+            Err(trouble) if self.dialect != Dialect::Http && self.get("/version", FALLBACK_TIMEOUT).await.is_ok() => {
                 Outcome::Failed(trouble.to_string())
             }
-            Err(_) if !self.answers.load(Ordering::Relaxed) && self.takes_connections().await => {
+            Err(_) if !self.speaks_http.load(Ordering::Relaxed) && self.accepts_connections().await => {
                 self.server.answered();
                 Outcome::Good
             }
@@ -258,15 +265,15 @@ impl Asker {
         }
     }
 
-    async fn takes_connections(&self) -> bool {
-        match timeout(ANSWER, TcpStream::connect(&*self.server.address)).await {
+    async fn accepts_connections(&self) -> bool {
+        match timeout(FALLBACK_TIMEOUT, TcpStream::connect(&*self.server.address)).await {
             Ok(Ok(_)) => true,
-            Ok(Err(error)) => is_our_own(&error),
+            Ok(Err(error)) => is_local_exhaustion(&error),
             Err(_) => false,
         }
     }
 
-    async fn question(&mut self, path: &str, limit: Duration) -> Result<StatusCode, Trouble> {
+    async fn get(&mut self, path: &str, limit: Duration) -> Result<StatusCode, Trouble> {
         let pulse = match &self.pulse {
             Some(pulse) => pulse,
             None => {
@@ -275,10 +282,10 @@ impl Asker {
                 self.pulse.insert(made)
             }
         };
-        let late = || Trouble::Failed(format!("no answer within {limit:?}"));
+        let late = || Trouble::Failed(format!("timed out after {limit:?}"));
         let status = timeout(limit, pulse.take(path)).await.map_err(|_| late())??;
         self.server.answered();
-        self.answers.store(true, Ordering::Relaxed);
+        self.speaks_http.store(true, Ordering::Relaxed);
         Ok(status)
     }
 }

@@ -1,4 +1,4 @@
-//! Load balancers: whom they pass connections on to, where they take them, and the way there where the API server has the same port.
+//! Starts the configured load balancers: backend discovery, listeners, and the nftables redirect for those on the VIPs.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -23,19 +23,19 @@ use crate::publish;
 use crate::tasks::Tasks;
 use crate::time::Said;
 
-/// How often the cluster is asked for its API servers: connections wait for each that comes.
-const LOOK: Duration = Duration::from_secs(15);
-/// How soon what failed is tried again.
+/// How often the list of API servers is refreshed.
+const DISCOVERY_INTERVAL: Duration = Duration::from_secs(15);
+/// Delay before retrying a failed nftables update.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A load balancer, as the rest of the program sees it.
+/// A running load balancer, for status and metrics.
 #[derive(Clone, Debug)]
 pub(crate) struct Balancer {
     pub(crate) port: u16,
     pub(crate) servers: Arc<Servers>,
 }
 
-/// Starts all of them.
+/// Starts every configured load balancer.
 pub(crate) fn start(
     tasks: &mut Tasks,
     config: &Config,
@@ -48,49 +48,49 @@ pub(crate) fn start(
             Some(kubernetes) => (api_servers(kubernetes.api.clone()), Dialect::ApiServer),
             None => {
                 let dialect = if balancer.is_http { Dialect::Http } else { Dialect::Unknown };
-                (listed(balancer.servers.clone()), dialect)
+                (static_backends(balancer.servers.clone()), dialect)
             }
         };
         let following = follow(servers.clone(), wanted, dialect, vips.clone());
-        tasks.spawn("the servers of a load balancer", following);
+        tasks.spawn("load balancer health checks", following);
         let (port, vips) = (balancer.port, balancer.at_vips.then(|| vips.clone()));
         let opening = open(port, servers.clone(), vips, served.clone());
-        tasks.spawn("a load balancer", opening);
+        tasks.spawn("load balancer", opening);
         Balancer { port: balancer.port, servers }
     };
     config.balancers.iter().map(start).collect()
 }
 
-/// These, by the addresses that their names led to last.
-fn listed(servers: Vec<String>) -> watch::Receiver<Vec<String>> {
+/// Resolves the configured backends and tracks DNS changes.
+fn static_backends(servers: Vec<String>) -> watch::Receiver<Vec<String>> {
     let hosts = servers.iter().filter_map(|server| Some(split_host_port(server)?.0.to_owned())).collect();
     let directory = Directory::default();
     let (wanted, wanted_rx) = watch::channel(servers.clone());
     tokio::spawn(async move {
-        let located = |server: &String| {
+        let resolve = |server: &String| {
             let (host, port) = split_host_port(server).unwrap_or_default();
             let mut found: BTreeSet<IpAddr> = directory.of(host).into_iter().collect();
-            // A server of both families is one.
+            // A dual-stack backend counts once.
             if found.iter().any(IpAddr::is_ipv4) {
                 found.retain(IpAddr::is_ipv4);
             }
-            // Who asks a name that leads nowhere says so.
+            // Keep an unresolved name, so that its health check reports the error.
             let all = found.into_iter().map(|address| SocketAddr::new(address, port).to_string()).collect::<Vec<_>>();
             if all.is_empty() { vec![server.clone()] } else { all }
         };
-        // Two names may lead to one.
-        let all = || servers.iter().flat_map(located).collect::<BTreeSet<_>>().into_iter().collect();
+        // Several names may resolve to the same address.
+        let all = || servers.iter().flat_map(resolve).collect::<BTreeSet<_>>().into_iter().collect();
         directory.follow(hosts, || publish::set(&wanted, all())).await;
     });
     wanted_rx
 }
 
-/// The cluster's, as they come and go.
+/// Tracks the addresses of the cluster's API servers.
 fn api_servers(mut api: Endpoints) -> watch::Receiver<Vec<String>> {
     let (servers, wanted) = watch::channel(api.servers());
     tokio::spawn(async move {
         loop {
-            match timeout(LOOK, api.changed()).await {
+            match timeout(DISCOVERY_INTERVAL, api.changed()).await {
                 Ok(Ok(())) => publish::set(&servers, api.servers()),
                 Ok(Err(_)) => return,
                 Err(_) => api.refresh(),
@@ -100,19 +100,20 @@ fn api_servers(mut api: Endpoints) -> watch::Receiver<Vec<String>> {
     wanted
 }
 
-/// Takes connections. `vips`: at these alone, where the API server may have the same port at all addresses.
+/// Listens on `port`. With `vips`, listens on an ephemeral port and redirects to it instead, because the local API
+/// server may have bound `port` on all addresses.
 async fn open(port: u16, servers: Arc<Servers>, vips: Option<Vips>, served: watch::Receiver<State>) -> io::Result<()> {
     let address = everywhere(if vips.is_some() { 0 } else { port });
     let (own, listeners) =
-        listen::at(address, "clients of the load balancer (--loadBalancers or --lbPort)", async |address| {
+        listen::at(address, "load balancer connections (--loadBalancers or --lbPort)", async |address| {
             balance::listen(address)
         })
         .await;
     serve(listeners, &servers, vips.is_some())?;
-    tracing::info!(port, event = "balancer_listening", "the load balancer takes connections");
+    tracing::info!(port, event = "balancer_listening", "load balancer listening");
     if let Some(vips) = vips {
         let _table = filter_by_original_port(port, own).await;
-        bring(port, own, vips, served).await;
+        redirect(port, own, vips, served).await;
     }
     std::future::pending().await
 }
@@ -132,14 +133,14 @@ async fn filter_by_original_port(port: u16, internal: u16) -> Option<Firewall> {
     table
 }
 
-/// Brings connections to the virtual IPs that this node has to where they are taken.
-async fn bring(from: u16, to: u16, mut vips: Vips, mut served: watch::Receiver<State>) {
-    let (mut firewall, mut known, mut said) = (None, BTreeSet::new(), Said::default());
+/// Keeps the redirect rules in sync with the VIPs that are bound on this node.
+async fn redirect(from: u16, to: u16, mut vips: Vips, mut served: watch::Receiver<State>) {
+    let (mut firewall, mut known, mut reported) = (None, BTreeSet::new(), Said::default());
     loop {
         let own = vips.borrow_and_update().clone();
         let bound: BTreeSet<IpAddr> =
             served.borrow_and_update().bound.iter().map(|vip| vip.address()).filter(|vip| own.contains(vip)).collect();
-        let mut is_done = true;
+        let mut succeeded = true;
         if bound != known {
             let done;
             let addresses = bound.clone();
@@ -147,13 +148,12 @@ async fn bring(from: u16, to: u16, mut vips: Vips, mut served: watch::Receiver<S
             match done {
                 Ok(()) => known = bound,
                 Err(error) => {
-                    is_done = false;
-                    if said.is_news(now(), &error.to_string()) {
+                    succeeded = false;
+                    if reported.is_news(now(), &error.to_string()) {
                         tracing::error!(
                             reason = %error,
                             event = "balancer_redirect_failed",
-                            "failed to bring connections at the virtual IPs to the load balancer; it takes CAP_NET_ADMIN and Linux \
-                             5.12; trying again"
+                            "failed to redirect VIP traffic to the load balancer (requires CAP_NET_ADMIN and Linux 5.12); retrying"
                         );
                     }
                 }
@@ -162,7 +162,7 @@ async fn bring(from: u16, to: u16, mut vips: Vips, mut served: watch::Receiver<S
         tokio::select! {
             more = served.changed() => if more.is_err() { return },
             more = vips.changed() => if more.is_err() { return },
-            () = sleep(RETRY_INTERVAL), if !is_done => {}
+            () = sleep(RETRY_INTERVAL), if !succeeded => {}
         }
     }
 }

@@ -9,30 +9,31 @@ use super::*;
 use crate::clock::now;
 use crate::health::State;
 
-const HERE: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
-const LIMIT: Duration = Duration::from_secs(10);
+const LOOPBACK: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A load balancer of one server: where it is, and what it knows of the server.
+/// Starts a load balancer with one backend, and returns its address and backend list.
 async fn balancer(server: &TcpListener, dialect: Dialect) -> (SocketAddr, Arc<Servers>) {
     let servers = Arc::new(Servers::default());
     let wanted = watch::channel(vec![server.local_addr().unwrap().to_string()]).1;
     tokio::spawn(follow(servers.clone(), wanted, dialect, watch::channel(Vec::new()).1));
     wait_until("the server is known", || !servers.all().is_empty()).await;
-    let (port, listeners) = listen(HERE).unwrap();
+    let (port, listeners) = listen(LOOPBACK).unwrap();
     serve(listeners, &servers, false).unwrap();
-    ((HERE.ip(), port).into(), servers)
+    ((LOOPBACK.ip(), port).into(), servers)
 }
 
-async fn wait_until(what: &str, is_so: impl Fn() -> bool) {
+async fn wait_until(what: &str, condition: impl Fn() -> bool) {
     let wait = async {
-        while !is_so() {
+        while !condition() {
             sleep(Duration::from_millis(20)).await;
         }
     };
-    assert!(timeout(LIMIT, wait).await.is_ok(), "{what}");
+    assert!(timeout(TIMEOUT, wait).await.is_ok(), "{what}");
 }
 
-/// A client that has asked something, its connection at the server, and those of who asks whether the server is ready.
+/// Sends a request. Returns the client's socket, the backend's socket, and the health check connections accepted
+/// meanwhile.
 async fn client(address: SocketAddr, server: &TcpListener) -> (TcpStream, TcpStream, Vec<TcpStream>) {
     let (mut client, mut others) = (TcpStream::connect(address).await.unwrap(), Vec::new());
     client.write_all(b"question").await.unwrap();
@@ -46,14 +47,14 @@ async fn client(address: SocketAddr, server: &TcpListener) -> (TcpStream, TcpStr
     }
 }
 
-/// Whether the client hears the server.
+/// Whether a response reaches the client.
 async fn is_served(client: &mut TcpStream, server: &mut TcpStream) -> bool {
     server.write_all(b"answer").await.is_ok() && client.read_exact(&mut [0; 6]).await.is_ok()
 }
 
 #[tokio::test]
-async fn a_server_that_takes_no_more_connections_keeps_those_it_has() {
-    let server = TcpListener::bind(HERE).await.unwrap();
+async fn a_draining_backend_keeps_its_connections() {
+    let server = TcpListener::bind(LOOPBACK).await.unwrap();
     let (address, servers) = balancer(&server, Dialect::Unknown).await;
     let (mut client, mut asked, _) = client(address, &server).await;
     drop(server);
@@ -62,24 +63,24 @@ async fn a_server_that_takes_no_more_connections_keeps_those_it_has() {
 }
 
 #[tokio::test]
-async fn a_server_that_is_dead_to_others_keeps_whom_it_answers() {
-    let server = TcpListener::bind(HERE).await.unwrap();
+async fn an_unresponsive_backend_keeps_only_active_connections() {
+    let server = TcpListener::bind(LOOPBACK).await.unwrap();
     let (address, servers) = balancer(&server, Dialect::Http).await;
     let (mut client, mut asked, _others) = client(address, &server).await;
     let (began, mut died) = (now(), None);
     while died.is_none_or(|died| now() < died + Duration::from_millis(1500)) {
-        assert!(now() < began + LIMIT && is_served(&mut client, &mut asked).await);
+        assert!(now() < began + TIMEOUT && is_served(&mut client, &mut asked).await);
         died = died.or((!servers.all()[0].is_ready()).then(now));
         sleep(Duration::from_millis(20)).await;
     }
-    // It falls silent here, too.
-    let told = timeout(LIMIT, client.read(&mut [0])).await.unwrap();
-    assert_eq!(told.map_err(|error| error.kind()), Err(io::ErrorKind::ConnectionReset));
+    // The backend now stops responding on this connection too.
+    let result = timeout(TIMEOUT, client.read(&mut [0])).await.unwrap();
+    assert_eq!(result.map_err(|error| error.kind()), Err(io::ErrorKind::ConnectionReset));
 }
 
 #[tokio::test]
 async fn a_web_server_may_be_slow() {
-    let server = TcpListener::bind(HERE).await.unwrap();
+    let server = TcpListener::bind(LOOPBACK).await.unwrap();
     let (_, servers) = balancer(&server, Dialect::Http).await;
     let questions = watch::Sender::new(0);
     let mut asked = questions.subscribe();
@@ -91,12 +92,12 @@ async fn a_web_server_may_be_slow() {
             questions.send_modify(|questions| *questions += 1);
         }
     });
-    assert!(timeout(LIMIT, asked.wait_for(|questions| *questions == 3)).await.is_ok());
+    assert!(timeout(TIMEOUT, asked.wait_for(|questions| *questions == 3)).await.is_ok());
     assert!(servers.all()[0].is_ready());
 }
 
 /// Reads to the end, slowly at first.
-async fn all_of(stream: &mut TcpStream) -> Vec<u8> {
+async fn read_all(stream: &mut TcpStream) -> Vec<u8> {
     let mut all = vec![0; 100_000];
     stream.read_exact(&mut all).await.unwrap();
     sleep(Duration::from_millis(100)).await;
@@ -105,33 +106,39 @@ async fn all_of(stream: &mut TcpStream) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn all_that_is_said_arrives_in_order() {
-    let server = TcpListener::bind(HERE).await.unwrap();
+async fn bulk_data_arrives_complete_and_in_order() {
+    let server = TcpListener::bind(LOOPBACK).await.unwrap();
     let (address, servers) = balancer(&server, Dialect::Unknown).await;
     let (mut client, mut asked, _others) = client(address, &server).await;
-    let said: Vec<u8> = (0..10_000_000_u32).flat_map(u32::to_le_bytes).collect();
-    let (told, heard) = tokio::join!(
+    let payload: Vec<u8> = (0..10_000_000_u32).flat_map(u32::to_le_bytes).collect();
+    let (result, received) = tokio::join!(
         async {
-            client.write_all(&said).await.unwrap();
+            client.write_all(&payload).await.unwrap();
             client.shutdown().await.unwrap();
-            all_of(&mut client).await
+            read_all(&mut client).await
         },
         async {
-            let heard = all_of(&mut asked).await;
-            asked.write_all(&said).await.unwrap();
+            let received = read_all(&mut asked).await;
+            asked.write_all(&payload).await.unwrap();
             asked.shutdown().await.unwrap();
-            heard
+            received
         }
     );
-    // Whole, the failure would fill the screen.
-    assert!(told == said && heard == said, "{} and {} bytes of {}", told.len(), heard.len(), said.len());
+    // assert_eq would print 40 MB on failure.
+    assert!(
+        result == payload && received == payload,
+        "{} and {} bytes of {}",
+        result.len(),
+        received.len(),
+        payload.len()
+    );
     wait_until("the connection is closed", || servers.all()[0].counts()[0] == 0).await;
 }
 
-/// A server that closes with something unread breaks the connection, and has answered all the same.
+/// A backend that closes with unread data resets the connection, but its response must still arrive.
 #[tokio::test]
-async fn an_answer_that_comes_before_the_end_of_the_question_arrives() {
-    let server = TcpListener::bind(HERE).await.unwrap();
+async fn an_early_response_is_delivered() {
+    let server = TcpListener::bind(LOOPBACK).await.unwrap();
     let (address, _servers) = balancer(&server, Dialect::Unknown).await;
     let mut answers = Vec::new();
     for _ in 0..30 {
@@ -148,45 +155,45 @@ async fn an_answer_that_comes_before_the_end_of_the_question_arrives() {
 }
 
 #[tokio::test]
-async fn a_client_that_breaks_after_its_last_word_is_gone_for_the_server_too() {
-    let server = TcpListener::bind(HERE).await.unwrap();
+async fn a_reset_after_a_half_close_reaches_the_backend() {
+    let server = TcpListener::bind(LOOPBACK).await.unwrap();
     let (address, _servers) = balancer(&server, Dialect::Unknown).await;
     let (mut client, mut asked, _others) = client(address, &server).await;
     client.shutdown().await.unwrap();
     assert_eq!(asked.read(&mut [0]).await.unwrap(), 0);
-    breaks(client, &asked).await;
+    reset_and_expect_backend_reset(client, &asked).await;
 }
 
 #[tokio::test]
-async fn a_client_that_breaks_is_gone_for_a_server_that_does_not_read() {
-    let server = TcpListener::bind(HERE).await.unwrap();
+async fn a_reset_reaches_a_backend_that_does_not_read() {
+    let server = TcpListener::bind(LOOPBACK).await.unwrap();
     let (address, _servers) = balancer(&server, Dialect::Unknown).await;
     let (mut client, asked, _others) = client(address, &server).await;
-    // Until nobody takes any more.
+    // Fill all socket buffers.
     assert!(timeout(Duration::from_millis(500), client.write_all(&vec![0; 100_000_000])).await.is_err());
-    breaks(client, &asked).await;
+    reset_and_expect_backend_reset(client, &asked).await;
 }
 
-/// Breaks the client's connection; so does its server's.
-async fn breaks(client: TcpStream, server: &TcpStream) {
+/// Resets the client's connection and waits for the reset to reach the backend.
+async fn reset_and_expect_backend_reset(client: TcpStream, server: &TcpStream) {
     reset(&client);
     drop(client);
     wait_until("the server's connection breaks", || SockRef::from(server).take_error().unwrap().is_some()).await;
 }
 
 #[tokio::test]
-async fn a_port_for_those_who_are_brought_there_is_closed_to_others() {
-    let (port, listeners) = listen(HERE).unwrap();
+async fn the_redirect_port_rejects_direct_connections() {
+    let (port, listeners) = listen(LOOPBACK).unwrap();
     serve(listeners, &Arc::default(), true).unwrap();
-    let mut client = TcpStream::connect((HERE.ip(), port)).await.unwrap();
-    let told = timeout(LIMIT, client.read(&mut [0])).await.unwrap();
-    assert_eq!(told.map_err(|error| error.kind()), Err(io::ErrorKind::ConnectionReset));
+    let mut client = TcpStream::connect((LOOPBACK.ip(), port)).await.unwrap();
+    let result = timeout(TIMEOUT, client.read(&mut [0])).await.unwrap();
+    assert_eq!(result.map_err(|error| error.kind()), Err(io::ErrorKind::ConnectionReset));
 }
 
-/// Nobody uses it, but whoever sends one must not stop us.
+/// TCP urgent data is rare, but must not stall the relay.
 #[tokio::test]
-async fn what_comes_after_an_urgent_byte_arrives() {
-    let server = TcpListener::bind(HERE).await.unwrap();
+async fn data_after_an_urgent_byte_is_delivered() {
+    let server = TcpListener::bind(LOOPBACK).await.unwrap();
     let (address, _servers) = balancer(&server, Dialect::Unknown).await;
     let (mut client, mut asked, _others) = client(address, &server).await;
     client.write_all(&[1; 200_000]).await.unwrap();
@@ -194,7 +201,7 @@ async fn what_comes_after_an_urgent_byte_arrives() {
     client.write_all(&[3; 200_000]).await.unwrap();
     client.shutdown().await.unwrap();
     let mut all = Vec::new();
-    assert!(timeout(LIMIT, asked.read_to_end(&mut all)).await.is_ok(), "it waits after {} bytes", all.len());
+    assert!(timeout(TIMEOUT, asked.read_to_end(&mut all)).await.is_ok(), "it waits after {} bytes", all.len());
     assert!(all == [[1; 200_000], [3; 200_000]].concat(), "{} bytes arrived", all.len());
 }
 
@@ -208,8 +215,8 @@ fn the_port_is_never_shared_with_an_so_reuseport_listener() {
         socket.listen(1)?;
         Ok(socket.into())
     };
-    let first = other(HERE).unwrap();
+    let first = other(LOOPBACK).unwrap();
     assert_eq!(listen(first.local_addr().unwrap()).unwrap_err().kind(), io::ErrorKind::AddrInUse);
-    let (port, _listeners) = listen(HERE).unwrap();
-    assert_eq!(other((HERE.ip(), port).into()).unwrap_err().kind(), io::ErrorKind::AddrInUse);
+    let (port, _listeners) = listen(LOOPBACK).unwrap();
+    assert_eq!(other((LOOPBACK.ip(), port).into()).unwrap_err().kind(), io::ErrorKind::AddrInUse);
 }

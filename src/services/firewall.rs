@@ -1,4 +1,4 @@
-//! Keeps what is not for a port of a Service away from its addresses.
+//! Restricts traffic for Service addresses to the Services' ports (`--onlyAllowTrafficServicePorts`).
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -13,46 +13,46 @@ use crate::net::{Allowed, Firewall};
 use crate::services::{Asked, Port};
 use crate::vip::Vip;
 
-/// When what failed is tried again.
+/// Delay before retrying a failed nftables update.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Follows what Services have, for as long as the process runs.
+/// Keeps the nftables port filter in sync with the Services.
 pub(crate) async fn guard(mut asked: watch::Receiver<Arc<Asked>>, mut served: watch::Receiver<State>) {
-    let (mut firewall, mut allowed, mut is_said) = (None, BTreeSet::new(), false);
+    let (mut firewall, mut allowed, mut is_reported) = (None, BTreeSet::new(), false);
     loop {
         let wanted = wanted(&asked.borrow_and_update(), &served.borrow_and_update().bound, &allowed);
-        let mut again = false;
+        let mut retry = false;
         if wanted != allowed {
             let result;
             let allowed_now = wanted.clone();
             (firewall, result) = Firewall::change(firewall, move |table| table.allow(&allowed_now)).await;
             match result {
-                Ok(()) => (allowed, is_said) = (wanted, false),
+                Ok(()) => (allowed, is_reported) = (wanted, false),
                 Err(error) => {
-                    if !is_said {
+                    if !is_reported {
                         tracing::error!(
                             reason = %error,
                             event = "service_firewall_failed",
-                            "failed to close the other ports of Services' addresses (onlyAllowTrafficServicePorts); it takes \
-                             CAP_NET_ADMIN and Linux 5.12; trying again"
+                            "failed to apply --onlyAllowTrafficServicePorts (requires CAP_NET_ADMIN and Linux 5.12); retrying"
                         );
                     }
-                    (again, is_said) = (true, true);
+                    (retry, is_reported) = (true, true);
                 }
             }
         }
         tokio::select! {
             more = asked.changed() => if more.is_err() { return },
             more = served.changed() => if more.is_err() { return },
-            () = sleep_until(now() + RETRY_INTERVAL), if again => {}
+            () = sleep_until(now() + RETRY_INTERVAL), if retry => {}
         }
     }
 }
 
-/// The ports of Services that are served here; and of an address that goes the former ones, for as long as it is bound.
+/// The ports of the Services on this node. An address that is being removed keeps its previous ports until it is
+/// unbound.
 fn wanted(asked: &Asked, bound: &BTreeSet<Vip>, before: &BTreeSet<Allowed>) -> BTreeSet<Allowed> {
     let mut wanted = BTreeSet::new();
-    // One that asks for no such thing opens the address for all that share it.
+    // A Service that opts out disables the filter for every Service that shares its address.
     let open = asked.verdicts.iter().filter(|verdict| verdict.wanted.is_open).flat_map(|verdict| &verdict.served);
     let open: BTreeSet<IpAddr> = open.copied().collect();
     for verdict in &asked.verdicts {
@@ -62,7 +62,7 @@ fn wanted(asked: &Asked, bound: &BTreeSet<Vip>, before: &BTreeSet<Allowed>) -> B
         }
     }
     let served: BTreeSet<IpAddr> = wanted.iter().map(|one| one.address).chain(open).collect();
-    let goes = |one: &&Allowed| !served.contains(&one.address) && bound.contains(&Vip::new(one.address));
-    wanted.extend(before.iter().filter(goes));
+    let is_still_bound = |one: &&Allowed| !served.contains(&one.address) && bound.contains(&Vip::new(one.address));
+    wanted.extend(before.iter().filter(is_still_bound));
     wanted
 }
