@@ -43,6 +43,8 @@ pub mod clock;
 #[cfg(feature = "daemon")]
 pub mod dhcp;
 #[cfg(feature = "daemon")]
+pub mod dns;
+#[cfg(feature = "daemon")]
 mod drain;
 #[cfg(feature = "daemon")]
 mod files;

@@ -8,7 +8,7 @@ use std::fs;
 use std::path::Path;
 
 /// Utilities that every module may import.
-const UTILITIES: &[&str] = &["backoff", "clock", "files", "publish", "tasks", "text", "time"];
+const UTILITIES: &[&str] = &["backoff", "clock", "dns", "files", "publish", "tasks", "text", "time"];
 
 /// The other modules that each module may import.
 const TABLE: &[(&str, &str)] = &[
@@ -27,6 +27,7 @@ const TABLE: &[(&str, &str)] = &[
     ("config", "bgp vip wire"),
     ("control", "bgp config drain http net shutdown status telemetry"),
     ("dhcp", "net wire"),
+    ("dns", ""),
     ("drain", "bgp config kube"),
     ("election", "announce claims config health kube node_state paxos vip"),
     ("files", ""),

@@ -1,96 +1,89 @@
-//! Follows the DNS names of virtual IPs.
+//! Resolves the DNS names of virtual IPs and tracks changes to their records.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use tokio::net::lookup_host;
-use tokio::time::timeout;
-
 use super::publisher::Publisher;
-use crate::clock::{now, sleep_until};
+use crate::clock::now;
 use crate::config::{DnsMode, NamesConfig, virtual_ip};
+use crate::dns;
 use crate::time::Instant;
 
-/// How often each is looked up. The resolver that is asked keeps answers for as long as they are good.
-const EVERY: Duration = Duration::from_secs(3);
-const LIMIT: Duration = Duration::from_secs(2);
-/// How long a former address is served beside the new one: clients remember it.
-const FORMER: Duration = Duration::from_secs(60);
+/// How long a previous address is served beside the new one, for clients that have cached it.
+const GRACE_PERIOD: Duration = Duration::from_secs(60);
 
-/// Whose troubles they are.
-const NAMES: &str = "names";
+/// The key under which this provider reports errors.
+const SOURCE: &str = "names";
 
-/// Follows them for ever. What was known stays while no resolver answers.
+/// Publishes the addresses of the names. The last known addresses stay in use while a name does not resolve.
 pub(super) async fn follow(config: NamesConfig, publisher: Publisher) {
-    let mut known: BTreeMap<String, Known> = BTreeMap::new();
-    loop {
-        let (began, mut wrong) = (now(), Vec::new());
-        for name in &config.names {
-            match look_up(name).await {
+    let mut known: BTreeMap<String, Resolved> = BTreeMap::new();
+    dns::watch(&config.names, |results| {
+        let mut errors = Vec::new();
+        for (name, result) in config.names.iter().zip(results) {
+            match result {
                 Ok(found) => {
-                    let (good, bad): (Vec<IpAddr>, _) =
+                    let (valid, invalid): (Vec<IpAddr>, _) =
                         found.into_iter().partition(|address| virtual_ip(&address.to_string()).is_ok());
-                    if let (true, Some(bad)) = (good.is_empty(), bad.first()) {
-                        wrong.push(format!("the virtual IP's name {name} leads to {bad}, which can be none"));
+                    if let (true, Some(invalid)) = (valid.is_empty(), invalid.first()) {
+                        errors.push(format!(
+                            "VIP name {name} resolves to {invalid}, which cannot be a VIP; correct it in DNS or /etc/hosts"
+                        ));
                     }
                     let known = known.entry(name.clone()).or_default();
-                    known.take(now(), config.mode, &good);
-                    if let (true, Some(other)) = (known.now.is_empty(), good.first()) {
-                        wrong.push(format!(
-                            "the virtual IP's name {name} leads to {other}, and --dnsMode (dns_mode) wants the other family"
+                    known.update(now(), config.mode, &valid);
+                    if let (true, Some(other)) = (known.current.is_empty(), valid.first()) {
+                        errors.push(format!(
+                            "VIP name {name} resolves to {other}, but --dnsMode (dns_mode) selects the other address family"
                         ));
                     }
                 }
-                Err(why) => wrong.push(format!("the virtual IP's name {name} leads nowhere: {why}")),
+                Err(error) => errors.push(format!("failed to resolve VIP name {name}: {error}")),
             }
         }
         let addresses = known.iter_mut().map(|(name, known)| (name.clone(), known.served(now()))).collect();
         publisher.change(|reported| {
             reported.learned.names = addresses;
-            reported.trouble(NAMES, wrong);
+            reported.trouble(SOURCE, errors);
         });
-        sleep_until(began + EVERY).await;
-    }
+    })
+    .await;
 }
 
-async fn look_up(name: &str) -> Result<Vec<IpAddr>, String> {
-    let found = timeout(LIMIT, lookup_host((name, 0))).await.map_err(|_| format!("no answer within {LIMIT:?}"))?;
-    Ok(found.map_err(|error| error.to_string())?.map(|address| address.ip()).collect())
-}
-
-/// Where a name leads.
+/// The addresses of one name.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Known {
-    now: Vec<IpAddr>,
-    /// Where it led, and until when that is served.
-    former: Vec<(IpAddr, Instant)>,
+struct Resolved {
+    current: Vec<IpAddr>,
+    /// Replaced addresses, each with the end of its grace period.
+    previous: Vec<(IpAddr, Instant)>,
 }
 
-impl Known {
-    fn take(&mut self, now: Instant, mode: DnsMode, found: &[IpAddr]) {
-        // Where the question for one family fails the system's resolver tells of the other: what was known stays.
+impl Resolved {
+    fn update(&mut self, now: Instant, mode: DnsMode, found: &[IpAddr]) {
+        // If only one of the A and AAAA queries fails, the lookup succeeds. Keep the addresses of the missing family.
         let is_missing = |known: &&IpAddr| found.iter().all(|address| address.is_ipv6() != known.is_ipv6());
-        let all = found.iter().chain(self.now.iter().filter(is_missing));
+        let all = found.iter().chain(self.current.iter().filter(is_missing));
         let mut new: Vec<IpAddr> = all.copied().filter(|address| mode.has(*address)).collect();
         new.sort_unstable();
         new.dedup();
         if mode == DnsMode::First {
-            // Resolvers tell several in another order each time, and all nodes are to serve the same one.
+            // Name servers rotate records, so all nodes choose the lowest address.
             new.truncate(1);
         }
-        if new.is_empty() || new == self.now {
+        if new.is_empty() || new == self.current {
             return;
         }
-        let gone = self.now.iter().filter(|address| !new.contains(address)).map(|address| (*address, now + FORMER));
-        self.former.extend(gone);
-        self.former.retain(|(address, _)| !new.contains(address));
-        self.now = new;
+        let gone =
+            self.current.iter().filter(|address| !new.contains(address)).map(|address| (*address, now + GRACE_PERIOD));
+        self.previous.extend(gone);
+        self.previous.retain(|(address, _)| !new.contains(address));
+        self.current = new;
     }
 
     fn served(&mut self, now: Instant) -> Vec<IpAddr> {
-        self.former.retain(|(_, until)| now < *until);
-        self.now.iter().chain(self.former.iter().map(|(address, _)| address)).copied().collect()
+        self.previous.retain(|(_, until)| now < *until);
+        self.current.iter().chain(self.previous.iter().map(|(address, _)| address)).copied().collect()
     }
 }
 
@@ -103,16 +96,16 @@ mod tests {
         let at = |seconds| Instant::from_boot(Duration::from_secs(seconds));
         let ip = |text: &str| text.parse::<IpAddr>().unwrap();
         let (a, b, six) = (ip("10.0.0.1"), ip("10.0.0.2"), ip("fd00::1"));
-        let mut known = Known::default();
-        known.take(at(0), DnsMode::First, &[a, b]);
-        known.take(at(3), DnsMode::First, &[b, a]);
+        let mut known = Resolved::default();
+        known.update(at(0), DnsMode::First, &[a, b]);
+        known.update(at(3), DnsMode::First, &[b, a]);
         assert_eq!(known.served(at(3)), [a]);
-        known.take(at(6), DnsMode::First, &[b]);
+        known.update(at(6), DnsMode::First, &[b]);
         assert_eq!([known.served(at(65)), known.served(at(66))], [vec![b, a], vec![b]]);
-        // It leads nowhere for a moment.
-        known.take(at(70), DnsMode::Ipv6, &[b]);
+        // No usable address for a moment.
+        known.update(at(70), DnsMode::Ipv6, &[b]);
         assert_eq!(known.served(at(70)), [b]);
-        known.take(at(73), DnsMode::Dual, &[six, a]);
+        known.update(at(73), DnsMode::Dual, &[six, a]);
         assert_eq!(known.served(at(200)), [a, six]);
     }
 
@@ -122,9 +115,9 @@ mod tests {
         let ip = |text: &str| text.parse::<IpAddr>().unwrap();
         let (a, b, six) = (ip("10.0.0.1"), ip("10.0.0.2"), ip("fd00::1"));
         for (mode, expected) in [(DnsMode::Dual, vec![b, six]), (DnsMode::First, vec![b])] {
-            let mut known = Known::default();
-            known.take(at(0), mode, &[six, a]);
-            known.take(at(3), mode, &[b]);
+            let mut known = Resolved::default();
+            known.update(at(0), mode, &[six, a]);
+            known.update(at(3), mode, &[b]);
             assert_eq!(known.served(at(200)), expected, "{mode:?}");
         }
     }

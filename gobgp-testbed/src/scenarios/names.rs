@@ -30,7 +30,7 @@ fn play(site: &mut Site) -> Result<()> {
     node.names("")?;
     let spec = site.spec(1, &[&bird]).flag("address", NAME).flag("dnsMode", "dual");
     let vipcast = site.vipcast(1, &spec)?;
-    vipcast.log().wait_line(vipcast.began(), &["waiting to start", NAME, "leads nowhere"], SOON)?;
+    vipcast.log().wait_line(vipcast.began(), &["waiting to start", NAME, "failed to resolve"], SOON)?;
     node.names(&format!("{VIP} {NAME}\n{VIP6} {NAME}\n"))?;
     bird.wait_best(PREFIX, node_address(1), SOON)?;
     bird.wait_best(PREFIX6, node_address6(1), SOON)?;
@@ -42,7 +42,7 @@ fn play(site: &mut Site) -> Result<()> {
     // A resolver that is gone changes nothing.
     let gone = vipcast.log().mark();
     node.names("")?;
-    vipcast.log().wait_line(gone, &["leads nowhere"], SOON)?;
+    vipcast.log().wait_line(gone, &["failed to resolve"], SOON)?;
     wait::holds("the new addresses", SOON / 4, || {
         bird.best(NEXT)?.context("it is not announced any more")?;
         bird.best(PREFIX6)?.context("that of IPv6 is not announced any more")?;

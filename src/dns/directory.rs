@@ -1,0 +1,54 @@
+//! The last known addresses of a set of hosts, for callers that must not wait for DNS or fail during a DNS outage.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::slice;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use futures::future::join_all;
+
+/// Addresses by host name. Clones share their contents.
+#[derive(Clone, Debug, Default)]
+pub struct Directory(Arc<Mutex<BTreeMap<String, Vec<IpAddr>>>>);
+
+impl Directory {
+    /// The last known addresses of a host name or IP literal; empty if the name has never resolved.
+    #[must_use]
+    pub fn of(&self, host: &str) -> Vec<IpAddr> {
+        match host.parse::<IpAddr>() {
+            Ok(address) => vec![address.to_canonical()],
+            Err(_) => self.0.lock().unwrap_or_else(PoisonError::into_inner).get(host).cloned().unwrap_or_default(),
+        }
+    }
+
+    /// Keeps the names among `hosts` current and calls `on_lookup` after each lookup. Returns only if there are none.
+    pub async fn follow(&self, hosts: Vec<String>, on_lookup: impl Fn()) {
+        let (names, on_lookup) = (names(&hosts), &on_lookup);
+        // One watch per name, so that a name that times out does not delay the others.
+        let watches = names.iter().map(|name| {
+            super::watch(slice::from_ref(name), move |results| {
+                self.store(name, results.into_iter().flatten().flatten().collect());
+                on_lookup();
+            })
+        });
+        join_all(watches).await;
+    }
+
+    /// Resolves the names among `hosts` once.
+    pub async fn look_up(&self, hosts: &[String]) {
+        let update = |name: String| async move { self.store(&name, super::lookup(&name).await.unwrap_or_default()) };
+        join_all(names(hosts).into_iter().map(update)).await;
+    }
+
+    fn store(&self, name: &str, found: Vec<IpAddr>) {
+        // Debian maps a host's own name to 127.0.1.1, which other hosts cannot reach.
+        let found: Vec<IpAddr> = found.iter().map(IpAddr::to_canonical).filter(|ip| !ip.is_loopback()).collect();
+        if !found.is_empty() {
+            self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(name.to_owned(), found);
+        }
+    }
+}
+
+fn names(hosts: &[String]) -> Vec<String> {
+    hosts.iter().filter(|host| host.parse::<IpAddr>().is_err()).cloned().collect()
+}

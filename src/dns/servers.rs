@@ -1,0 +1,184 @@
+//! Queries the name servers of `resolv.conf` in order, with failover.
+//!
+//! Each server gets its own hickory resolver. hickory's server pool either races the servers, which lets a public
+//! fallback server override an internal zone, or spends the whole timeout on a first server that drops packets.
+
+use std::io::{self, ErrorKind};
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use hickory_resolver::Resolver;
+use hickory_resolver::config::{LookupIpStrategy, NameServerConfig, ResolveHosts, ResolverConfig, ResolverOpts};
+use hickory_resolver::net::NetError;
+use hickory_resolver::net::runtime::TokioRuntimeProvider;
+use hickory_resolver::proto::rr::Name;
+use hickory_resolver::system_conf::parse_resolv_conf;
+use tokio::time::timeout;
+
+use super::{Answer, RESOLV_CONF};
+
+/// How long a server has to answer before the next one is queried too.
+const FAILOVER_DELAY: Duration = Duration::from_millis(400);
+/// The timeout for one record type of one name. It is shorter than [`SERVER_TIMEOUT`], so that a server that drops AAAA
+/// queries still yields its A records.
+const QUERY_TIMEOUT: Duration = Duration::from_millis(2000);
+/// The timeout for one server, including all search domains.
+const SERVER_TIMEOUT: Duration = Duration::from_millis(2200);
+/// `MAXNS` in resolv.conf(5).
+const MAX_SERVERS: usize = 3;
+
+/// The contents of `resolv.conf`.
+pub(super) struct NameServers {
+    servers: Vec<NameServerConfig>,
+    search: Vec<Name>,
+    options: ResolverOpts,
+}
+
+impl NameServers {
+    pub(super) fn parse(resolv_conf: &str) -> io::Result<Self> {
+        let (config, mut options) = parse_resolv_conf(resolv_conf)
+            .map_err(|error| io::Error::other(format!("cannot use {RESOLV_CONF}: {error}")))?;
+        let (local_domain, mut search, mut servers) = config.into_parts();
+        // resolv.conf(5): the local domain is the default search list, not an addition to it.
+        if search.is_empty() {
+            search.extend(local_domain);
+        }
+        servers.truncate(MAX_SERVERS);
+        options.timeout = QUERY_TIMEOUT;
+        options.attempts = 0;
+        options.cache_size = 0;
+        options.ip_strategy = LookupIpStrategy::Ipv4AndIpv6;
+        options.use_hosts_file = ResolveHosts::Never;
+        // hickory's own choice of source port could fall into the NodePort range or on a BFD port.
+        options.os_port_selection = true;
+        Ok(Self { servers, search, options })
+    }
+
+    /// Returns the first answer that has addresses. After a negative answer no further server is queried, but pending
+    /// queries may still succeed.
+    pub(super) async fn query(&self, name: &str) -> io::Result<Answer> {
+        let name = Name::from_ascii(name).map_err(|error| io::Error::new(ErrorKind::InvalidInput, error))?;
+        let (mut remaining, mut pending) = (self.servers.iter(), FuturesUnordered::new());
+        let (mut kind, mut failures) = (ErrorKind::Other, Vec::new());
+        loop {
+            if kind != ErrorKind::NotFound
+                && let Some(server) = remaining.next()
+            {
+                let query = timeout(SERVER_TIMEOUT, self.query_server(server, name.clone()));
+                pending.push(async move { (server.ip, query.await.unwrap_or(Err(NetError::Timeout))) });
+            }
+            let Ok(finished) = timeout(FAILOVER_DELAY, pending.next()).await else { continue };
+            match finished {
+                Some((_, Ok(answer))) => return Ok(answer),
+                Some((server, Err(error))) if error.is_no_records_found() => {
+                    kind = ErrorKind::NotFound;
+                    failures.push(format!("name server {server}: no such host"));
+                }
+                Some((server, Err(error))) => failures.push(format!("name server {server}: {error}")),
+                None => break,
+            }
+        }
+        // Callers log an error again when its text changes.
+        failures.sort_unstable();
+        Err(io::Error::new(kind, failures.join(", ")))
+    }
+
+    async fn query_server(&self, server: &NameServerConfig, name: Name) -> Result<Answer, NetError> {
+        let config = ResolverConfig::from_parts(None, self.search.clone(), vec![server.clone()]);
+        let builder = Resolver::builder_with_config(config, TokioRuntimeProvider::default());
+        let found = builder.with_options(self.options.clone()).build()?.lookup_ip(name).await?;
+        let addresses: Vec<_> = found.iter().collect();
+        match found.as_lookup().answers().iter().map(|record| record.ttl).min() {
+            Some(ttl) if !addresses.is_empty() => Ok(Answer { addresses, ttl: Duration::from_secs(ttl.into()) }),
+            _ => Err(NetError::Message("the response contains no address")),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use hickory_resolver::proto::op::{Message, OpCode, ResponseCode};
+    use hickory_resolver::proto::rr::rdata::A;
+    use hickory_resolver::proto::rr::{RData, Record, RecordType};
+    use tokio::net::UdpSocket;
+
+    use self::Mock::{Drops, Fails, Serves, Slow};
+    use super::*;
+
+    #[derive(Clone, Copy)]
+    enum Mock {
+        /// Resolves `cp_1.lab.test` to 10.0.0.N.
+        Serves(u8),
+        /// The same, after the failover delay.
+        Slow(u8),
+        Fails(ResponseCode),
+        Drops,
+    }
+
+    async fn serve(socket: UdpSocket, mock: Mock) {
+        if let Slow(_) = mock {
+            tokio::time::sleep(FAILOVER_DELAY * 2).await;
+        }
+        let mut buffer = [0; 512];
+        while let Ok((length, client)) = socket.recv_from(&mut buffer).await {
+            let request = Message::from_vec(&buffer[..length]).unwrap();
+            let query = request.queries[0].clone();
+            let mut response = Message::response(request.metadata.id, OpCode::Query);
+            match mock {
+                Drops => continue,
+                Fails(code) => response.metadata.response_code = code,
+                _ if query.name().to_ascii() != "cp_1.lab.test." => {
+                    response.metadata.response_code = ResponseCode::NXDomain;
+                }
+                Serves(host) | Slow(host) if query.query_type() == RecordType::A => {
+                    response.add_answer(Record::from_rdata(query.name().clone(), 7, RData::A(A::new(10, 0, 0, host))));
+                }
+                Serves(_) | Slow(_) => {}
+            }
+            response.add_query(query);
+            socket.send_to(&response.to_vec().unwrap(), client).await.unwrap();
+        }
+    }
+
+    async fn query(mocks: &[Mock], name: &str) -> Result<Answer, String> {
+        let text = "nameserver 127.0.0.1\n".repeat(mocks.len()) + "search other.test lab.test\noptions unknown\n";
+        let mut servers = NameServers::parse(&text).unwrap();
+        for (server, mock) in servers.servers.iter_mut().zip(mocks) {
+            let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+            *server = NameServerConfig::udp(server.ip);
+            server.connections[0].port = socket.local_addr().unwrap().port();
+            tokio::spawn(serve(socket, *mock));
+        }
+        servers.query(name).await.map_err(|error| error.to_string())
+    }
+
+    fn answer(host: u8) -> Answer {
+        Answer { addresses: vec![[10, 0, 0, host].into()], ttl: Duration::from_secs(7) }
+    }
+
+    #[tokio::test]
+    async fn search_domains_apply_to_relative_names_only() {
+        for name in ["cp_1", "cp_1.lab.test", "cp_1.lab.test."] {
+            assert_eq!(query(&[Serves(1)], name).await, Ok(answer(1)), "{name}");
+        }
+        assert_eq!(query(&[Serves(1)], "cp_1.").await.unwrap_err(), "name server 127.0.0.1: no such host");
+    }
+
+    #[tokio::test]
+    async fn failed_servers_are_skipped() {
+        for failed in [Drops, Fails(ResponseCode::ServFail), Fails(ResponseCode::Refused)] {
+            assert_eq!(query(&[failed, failed, Serves(3)], "cp_1").await, Ok(answer(3)));
+        }
+    }
+
+    #[tokio::test]
+    async fn a_fallback_server_cannot_deny_a_name_of_a_slow_first_server() {
+        assert_eq!(query(&[Slow(1), Fails(ResponseCode::NXDomain)], "cp_1").await, Ok(answer(1)));
+    }
+
+    #[tokio::test]
+    async fn a_timeout_names_the_server() {
+        assert_eq!(query(&[Drops], "cp_1").await.unwrap_err(), "name server 127.0.0.1: request timed out");
+    }
+}
