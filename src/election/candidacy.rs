@@ -2,6 +2,8 @@
 //!
 //! It has connections of its own, and neither waits for the election nor is waited for by it.
 
+mod names;
+
 use std::io;
 
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
@@ -55,7 +57,7 @@ impl Candidacy {
     }
 
     async fn observe(&self, route: Route, heard: Heard) -> io::Result<()> {
-        let select = Select::Labels(format!("{LEASE}={}", self.config.name));
+        let select = Select::Labels(format!("{LEASE}={}", names::label_value(&self.config.name)));
         let scope = Scope { namespace: self.config.namespace.clone(), select };
         let mut notes = Follow::<Lease>::new(route, scope, self.config.renew_deadline);
         let mut table = Table::new(clock::now(), &self.node);
@@ -91,16 +93,21 @@ impl Candidacy {
 
     /// The name of a node's own Lease.
     fn name_of(&self, node: &str) -> String {
-        format!("{}.{node}", self.config.name)
+        names::candidate_lease(&self.config.name, node)
     }
 
     /// What a Lease under our label says; nothing where it is not a candidate's own.
     fn note(&self, lease: Lease) -> Option<Note> {
         let spec = lease.spec?;
-        let node = lease.metadata.name?.strip_prefix(&self.name_of(""))?.to_owned();
         let mut annotations = lease.metadata.annotations?;
+        let instance = annotations.remove(INSTANCE)?;
+        // The object name may be a digest, so the node name comes from the instance ID.
+        let node = instance.rsplit_once('/')?.0.to_owned();
+        if lease.metadata.name? != self.name_of(&node) {
+            return None;
+        }
         Some(Note {
-            candidate: Candidate { node, instance: annotations.remove(INSTANCE)? },
+            candidate: Candidate { node, instance },
             fitness: candidates::of_word(annotations.get(FITNESS)?),
             reason: annotations.remove(REASON).unwrap_or_default(),
             heard_by: annotations.get(HEARD_BY).and_then(|text| text.parse().ok()).unwrap_or_default(),
@@ -131,7 +138,7 @@ impl Candidacy {
         let mut lease = stored.cloned().unwrap_or_default();
         let kept = lease.metadata;
         let mut labels = kept.labels.unwrap_or_default();
-        labels.insert(LEASE.to_owned(), self.config.name.clone());
+        labels.insert(LEASE.to_owned(), names::label_value(&self.config.name));
         let mut annotations = kept.annotations.unwrap_or_default();
         annotations.insert(INSTANCE.to_owned(), self.instance.clone());
         annotations.insert(FITNESS.to_owned(), candidates::word(condition.fitness).to_owned());
