@@ -63,6 +63,7 @@ impl File {
     /// # Errors
     /// Why it is no mapping in YAML or JSON, and where.
     pub fn parse(name: &str, text: &str) -> Result<Self, Mistakes> {
+        let text = text.trim_start_matches('\u{feff}');
         let source = Source(Arc::from(name));
         let wrong = |faults: Vec<Fault>| {
             let finding = |Fault { at, text }| Finding { subject: source.at(at, "").to_string(), text };

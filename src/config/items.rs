@@ -137,8 +137,10 @@ fn unknown(name: &str, of: Of, hidden: bool) -> String {
 
 /// Letters to change, add or leave out (Levenshtein).
 pub(crate) fn distance(a: &str, b: &str) -> usize {
+    /// Far longer than any known name; bounds the work for a huge unknown key.
+    const MAX_COMPARED: usize = 256;
     let mut row: Vec<usize> = (0..=b.chars().count()).collect();
-    for (n, letter) in (1..).zip(a.chars()) {
+    for (n, letter) in (1..=MAX_COMPARED).zip(a.chars()) {
         let mut next = vec![n];
         for ((other, left_above), above) in b.chars().zip(&row).zip(row.iter().skip(1)) {
             let left = next.last().copied().unwrap_or_default();

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use secrecy::SecretString;
+use secrecy::{ExposeSecret as _, SecretString};
 
 use super::items::{self, Of};
 use super::options::{BGP_PEER_OPTIONS, METAL_KEY_FILE, PEER_PASS_FILE, PROVIDER_CONFIG};
@@ -22,6 +22,21 @@ pub struct FilePassword {
 impl FilePassword {
     /// The notice that goes with [`Self::trimmed`].
     pub const TRIMMED: &'static str = "the line break at its end is not part of the password";
+
+    /// A warning if the password contains characters that an editor adds but does not display.
+    pub(crate) fn invisible_characters(password: &SecretString) -> Option<String> {
+        let text = password.expose_secret();
+        let line = text.trim_matches(['\u{feff}', '\r', '\n']);
+        let causes = [
+            (text.starts_with('\u{feff}'), "a byte order mark (BOM)"),
+            (line.starts_with(char::is_whitespace), "leading whitespace"),
+            (line.ends_with(char::is_whitespace), "trailing whitespace"),
+            (text.contains(['\r', '\n']), "a blank line or extra line break"),
+        ];
+        let found: Vec<&str> = causes.into_iter().filter_map(|(found, cause)| found.then_some(cause)).collect();
+        let remedy = "remove the extra characters unless the router's password includes them too";
+        (!found.is_empty()).then(|| format!("the password includes {}; {remedy}", found.join(" and ")))
+    }
 
     /// Reads the content of a file; one line break at its end is not part of the password.
     ///

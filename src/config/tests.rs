@@ -293,7 +293,17 @@ fn the_password_file() {
     let name = "--peerPassFile (bgp_peerpass_file): \"/p\"";
     let said = |text: &str| vec![format!("{name}{text}")];
     let trimmed = said(": the line break at its end is not part of the password");
-    assert_eq!(read(Ok(b"a:b,c ")), (Some("a:b,c ".to_owned()), vec![]));
+    assert_eq!(read(Ok(b"a:b, c")), (Some("a:b, c".to_owned()), vec![]));
+    for (content, password, cause) in [
+        ("\u{feff}pw", "\u{feff}pw", "a byte order mark (BOM)"),
+        ("pw \n", "pw ", "trailing whitespace"),
+        ("\tpw", "\tpw", "leading whitespace"),
+        ("pw\n\n", "pw\n", "a blank line or extra line break"),
+    ] {
+        let remedy = "remove the extra characters unless the router's password includes them too";
+        let warning = said(&format!(": the password includes {cause}; {remedy}"));
+        assert_eq!(read(Ok(content.as_bytes())), (Some(password.to_owned()), warning));
+    }
     assert_eq!(read(Ok(b"pw\n")), (Some("pw".to_owned()), trimmed.clone()));
     assert_eq!(read(Ok(b"pw\r\n")), (Some("pw".to_owned()), trimmed.clone()));
     assert_eq!(read(Ok(&[&[b'x'; 80][..], b"\n"].concat())), (Some("x".repeat(80)), trimmed));

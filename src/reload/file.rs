@@ -1,13 +1,11 @@
 //! A file that is followed by its content.
 
-use std::fs::File;
-use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
 use secrecy::{ExposeSecret, SecretSlice};
 
-/// More than any configuration has: of a longer file only so much is compared.
-const LIMIT: u64 = 4 << 20;
+/// A larger file counts as unreadable; the reload then reports the size limit of configuration files.
+const MAX_FILE_SIZE: u64 = 4 << 20;
 
 /// A file, what it had when it was last looked at, and what was last taken up. A mounted ConfigMap is a chain of links
 /// of which the kubelet changes one in the middle, and editors write files in several steps: so it is the content that
@@ -54,9 +52,7 @@ impl Watched {
 }
 
 fn read(path: &Path) -> Content {
-    let mut content = Vec::new();
-    File::open(path).and_then(|file| file.take(LIMIT).read_to_end(&mut content)).ok()?;
-    Some(content.into())
+    crate::files::read(path, MAX_FILE_SIZE).ok().map(Into::into)
 }
 
 fn is_same(one: &Content, other: &Content) -> bool {

@@ -1,8 +1,7 @@
 //! Passwords in files, and what happens when a file changes: a mounted Secret does when it is edited.
 
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::{ErrorKind, Read as _};
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -18,18 +17,16 @@ use crate::tasks::Error;
 /// so it is the content that is watched; it is a few bytes.
 const EVERY: Duration = Duration::from_secs(2);
 
-/// More than a password may have, so that a too long one is seen as such and a wrong file is not read whole.
-const LIMIT: u64 = 4096;
+/// The size limit of password, token and provider files.
+const MAX_FILE_SIZE: u64 = 64 << 10;
 
-/// Reads a password file, or the beginning of a longer one.
+/// Reads a password, token or provider file of at most 64 KiB.
 ///
 /// # Errors
 /// Why it cannot be read.
 pub fn read_password_file(path: &Path) -> Result<SecretSlice<u8>, String> {
-    let mut content = Vec::new();
-    let read = File::open(path).and_then(|file| file.take(LIMIT).read_to_end(&mut content));
-    match read {
-        Ok(_) => Ok(content.into()),
+    match crate::files::read(path, MAX_FILE_SIZE) {
+        Ok(content) => Ok(content.into()),
         Err(error) => Err(match error.kind() {
             ErrorKind::NotFound => "there is no such file; a hostPath must exist and be mounted".to_owned(),
             ErrorKind::IsADirectory => {
@@ -129,6 +126,9 @@ impl Watched {
             Err(error) => {
                 tracing::error!(%path, reason = %error, event = "password_file_invalid", "the password file cannot be used, so the former password stays in use; correct the file")
             }
+        }
+        if let Some(warning) = self.seen.as_ref().ok().and_then(FilePassword::invisible_characters) {
+            tracing::warn!(%path, event = "password_file_suspicious", "{warning}");
         }
         self.seen.clone().ok()
     }

@@ -121,7 +121,7 @@ fn provider_file(r: &mut Reader<'_>) -> Option<Option<ProviderFile>> {
 fn content(r: &mut Reader<'_>, spec: &'static Spec, path: &str) -> Option<SecretString> {
     let wrong = match r.facts.password_files.get(Path::new(path)) {
         Some(Ok(content)) => match std::str::from_utf8(content.expose_secret()) {
-            Ok(text) => return Some(text.into()),
+            Ok(text) => return Some(text.trim_start_matches('\u{feff}').into()),
             Err(_) => ": it is not UTF-8".to_owned(),
         },
         Some(Err(why)) => format!(" cannot be read: {why}"),

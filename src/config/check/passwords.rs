@@ -29,7 +29,13 @@ pub(super) fn password(r: &mut Reader<'_>) -> Option<Password> {
             password_in(r, &subject, "", Path::new(path))
         }
         (Some(password), None) => match password_rules(password.as_bytes()) {
-            Ok(()) => Some(Password { secret: Some(password.into()), file: None }),
+            Ok(()) => {
+                let secret = password.into();
+                if let Some(warning) = FilePassword::invisible_characters(&secret) {
+                    r.warn(&PEER_PASS, warning);
+                }
+                Some(Password { secret: Some(secret), file: None })
+            }
             Err(wrong) => r.refuse(&PEER_PASS, wrong),
         },
         (None, None) => Some(Password::default()),
@@ -42,7 +48,9 @@ pub(super) fn password_in(r: &mut Reader<'_>, subject: &str, label: &str, path: 
     let wrong = match r.facts.password_files.get(path) {
         Some(Ok(content)) => match FilePassword::read(content.expose_secret()) {
             Ok(FilePassword { secret, trimmed }) => {
-                if trimmed {
+                if let Some(warning) = FilePassword::invisible_characters(&secret) {
+                    r.warn_at(subject.to_owned(), format!("{label}{path:?}: {warning}"));
+                } else if trimmed {
                     r.warn_at(subject.to_owned(), format!("{label}{path:?}: {}", FilePassword::TRIMMED));
                 }
                 return Some(Password { secret: Some(secret), file: Some(path.to_owned()) });

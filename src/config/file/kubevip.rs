@@ -8,7 +8,7 @@ mod keys;
 use secrecy::SecretString;
 
 use super::place::Source;
-use super::tree::{Entry, Node, Value};
+use super::tree::{Entry, MAX_EXPANSION, Node, Value, expansion_error};
 use super::{FilePeer, FileWords, Place};
 use crate::config::bfd;
 use crate::config::items::{NEAR, distance};
@@ -193,6 +193,7 @@ fn balancers(list: &Node, file: &Source, words: &mut FileWords) {
     let text = |node, key| scalar(node, key).map_or("", |(text, _)| text);
     // Where members are the backends.
     let mut members_port = None;
+    let mut copied_bytes = 0;
     for item in list.items() {
         section(item, keys::BALANCER, file, words);
         let backends = value(item, "backends").map(Node::items).unwrap_or_default();
@@ -216,6 +217,10 @@ fn balancers(list: &Node, file: &Source, words: &mut FileWords) {
         for port in ports {
             let (kind, backends) = (text(port, "type"), backends.join(" "));
             let balancer = format!("{};type={kind}{at};backends={backends}", text(port, "port"));
+            copied_bytes += balancer.len();
+            if copied_bytes > MAX_EXPANSION {
+                return words.mistake(&file.place(item), expansion_error("the backends of all ports"));
+            }
             words.push(&LOAD_BALANCERS, &balancer, file.place(item));
         }
     }

@@ -1,7 +1,7 @@
 //! A YAML document as a tree in which everything knows where it stands.
 //!
 //! YAML is what the parser takes as YAML 1.2, of which JSON is a part. What is hostile is refused before it costs
-//! anything: by size, by depth, and by the number of nodes that aliases stand for.
+//! anything: by size, by depth, and by the number of nodes and bytes that aliases stand for.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -14,6 +14,10 @@ pub(super) const MAX_SIZE: usize = 1 << 20;
 const MAX_DEPTH: usize = 32;
 /// How many values and keys there may be, those that aliases stand for and anchors keep included.
 const MAX_NODES: usize = 20_000;
+/// The most text, in bytes, that anchors, aliases or shared defaults may copy.
+pub(super) const MAX_EXPANSION: usize = 4 << 20;
+/// The YAML merge key (<https://yaml.org/type/merge.html>).
+const MERGE_KEY: &str = "<<";
 
 /// A line and a column, both from 1.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -83,6 +87,16 @@ impl Node {
             Value::Null | Value::Scalar { .. } => 1,
             Value::List(items) => 1 + items.iter().map(Self::size).sum::<usize>(),
             Value::Map(entries) => 1 + entries.iter().map(|entry| 1 + entry.value.size()).sum::<usize>(),
+        }
+    }
+
+    /// The total length of all keys and values.
+    pub(super) fn bytes(&self) -> usize {
+        match &self.value {
+            Value::Null => 0,
+            Value::Scalar { text, .. } => text.len(),
+            Value::List(items) => items.iter().map(Self::bytes).sum(),
+            Value::Map(entries) => entries.iter().map(|entry| entry.key.len() + entry.value.bytes()).sum(),
         }
     }
 
@@ -171,6 +185,9 @@ struct Builder {
     open: Vec<Open>,
     anchors: BTreeMap<usize, Node>,
     nodes: usize,
+    copied_bytes: usize,
+    /// The start of a further document, which must be empty.
+    extra_document: Option<Position>,
     root: Option<Node>,
     faults: Vec<Fault>,
 }
@@ -193,18 +210,19 @@ impl Builder {
                 self.open(node(at, Value::Map(Vec::new())), anchor)
             }
             Event::SequenceEnd | Event::MappingEnd => match self.open.pop() {
-                Some(Open { node, anchor, .. }) => self.add(node, anchor),
+                Some(Open { node, anchor, .. }) => self.add(apply_merge_key(node)?, anchor),
                 None => Ok(()),
             },
             Event::Alias(id) => {
                 let named = self.anchors.get(&id).cloned();
                 let node = named.ok_or_else(|| fault(at, "has an alias within what it stands for"))?;
-                self.count(node.size(), at)?;
+                self.count_copy(&node, at)?;
                 self.shallow(node.depth(), at)?;
                 self.add(node, 0)
             }
             Event::DocumentStart(..) if self.root.is_some() => {
-                Err(fault(at, "begins a second document; expected one in a file"))
+                self.extra_document = Some(at);
+                Ok(())
             }
             _ => Ok(()),
         }
@@ -213,6 +231,15 @@ impl Builder {
     fn count(&mut self, more: usize, at: Position) -> Result<(), Fault> {
         self.nodes += more;
         if self.nodes > MAX_NODES { Err(fault(at, format!("has more than {MAX_NODES} values"))) } else { Ok(()) }
+    }
+
+    /// Charges the copy that an anchor or alias makes against the limits.
+    fn count_copy(&mut self, node: &Node, at: Position) -> Result<(), Fault> {
+        self.copied_bytes += node.bytes();
+        if self.copied_bytes > MAX_EXPANSION {
+            return Err(fault(at, expansion_error("YAML aliases")));
+        }
+        self.count(node.size(), at)
     }
 
     /// Refuses so many levels more.
@@ -237,11 +264,15 @@ impl Builder {
     fn add(&mut self, node: Node, anchor: usize) -> Result<(), Fault> {
         self.count(1, node.at)?;
         if anchor != 0 {
-            self.count(node.size(), node.at)?;
+            self.count_copy(&node, node.at)?;
             self.anchors.insert(anchor, node.clone());
         }
         let Some(Open { node: Node { value, .. }, key, .. }) = self.open.last_mut() else {
-            self.root = Some(node);
+            match self.extra_document {
+                None => self.root = Some(node),
+                Some(_) if matches!(node.value, Value::Null) => {}
+                Some(at) => return Err(fault(at, "begins a second document; expected one in a file")),
+            }
             return Ok(());
         };
         match (value, key.take()) {
@@ -270,6 +301,30 @@ impl Builder {
             (Value::Null | Value::Scalar { .. }, _) => Ok(()),
         }
     }
+}
+
+/// The error for values that exceed [`MAX_EXPANSION`].
+pub(super) fn expansion_error(what: &str) -> String {
+    format!("{what} expand beyond the limit of {} MiB; shorten the repeated values", MAX_EXPANSION >> 20)
+}
+
+/// Replaces `<<` with the entries it refers to. The mapping's own keys take precedence, then earlier sources.
+fn apply_merge_key(mut node: Node) -> Result<Node, Fault> {
+    let Value::Map(entries) = &mut node.value else { return Ok(node) };
+    let Some(index) = entries.iter().position(|entry| entry.key == MERGE_KEY) else { return Ok(node) };
+    let Entry { at, value, .. } = entries.remove(index);
+    let sources = if let Value::List(items) = value.value { items } else { vec![value] };
+    for source in sources {
+        let Value::Map(inherited) = source.value else {
+            return Err(fault(at, "the merge key << needs a mapping or a list of mappings, such as <<: *peer"));
+        };
+        for entry in inherited {
+            if entries.iter().all(|own| own.key != entry.key) {
+                entries.push(entry);
+            }
+        }
+    }
+    Ok(node)
 }
 
 fn no_tag(tagged: bool, at: Position) -> Result<(), Fault> {

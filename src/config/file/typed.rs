@@ -4,7 +4,7 @@ use secrecy::SecretString;
 
 use super::form::{Field, Form, Target};
 use super::place::Source;
-use super::tree::{Entry, Node, Value};
+use super::tree::{Entry, MAX_EXPANSION, Node, Value, expansion_error};
 use super::{FilePeer, FileVip, FileWords, Place};
 use crate::config::check;
 use crate::config::mpbgp::MpBgp;
@@ -378,6 +378,9 @@ fn settings(
 
 fn peers(bgp: &Node, file: &Source, words: &mut FileWords) {
     let Some(list) = bgp.get("peers") else { return };
+    if bgp.get("peerDefaults").map_or(0, Node::bytes).saturating_mul(list.items().len()) > MAX_EXPANSION {
+        return words.mistake(&file.place(list), expansion_error("peerDefaults"));
+    }
     let mut peers = Vec::new();
     for item in list.items() {
         let merged = match bgp.get("peerDefaults") {

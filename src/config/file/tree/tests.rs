@@ -100,6 +100,28 @@ fn hostile_documents_end_early() {
     assert_eq!(faults(&"a".repeat(MAX_SIZE + 1)), fault(1, 1, "is too large: 1 MiB is the most"));
 }
 
+#[test]
+fn alias_expansion_is_limited_in_bytes() {
+    let text = format!("a: &x {}\nb: [{}]\n", "y".repeat(150_000), vec!["*x"; 9000].join(", "));
+    assert_eq!(faults(&text)[0].2, "YAML aliases expand beyond the limit of 4 MiB; shorten the repeated values");
+}
+
+#[test]
+fn merge_keys_yield_to_own_keys_and_earlier_sources() {
+    let root = parse("a: &a {p: 1, q: 1}\nb: &b {<<: *a, q: 2, r: 2}\nc: {p: 3, <<: [*a, *b]}\n").unwrap();
+    assert_eq!(shown(root.get("b").unwrap()), "{q@2:16=2 r@2:22=2 p@1:8=1}");
+    assert_eq!(shown(root.get("c").unwrap()), "{p@3:5=3 q@1:14=1 r@2:22=2}");
+    assert_eq!(
+        faults("<<: x"),
+        fault(1, 1, "the merge key << needs a mapping or a list of mappings, such as <<: *peer")
+    );
+}
+
+#[test]
+fn a_trailing_document_separator_is_ignored() {
+    assert_eq!(tree("a: 1\n---\n"), "{a@1:1=1}");
+}
+
 proptest::proptest! {
     #[test]
     fn any_text_is_read_without_panic(text in "\\PC*", yaml in "([ \\n:{}\\[\\],&*!|>#'\"a-c-]|- |: |\n  ){0,60}") {
