@@ -45,7 +45,7 @@ const COMPLETED: &[(&str, &str)] = &[
     ("vipcast mana", "manager"),
     ("vipcast manager --bgppe", "--bgppeers"),
     ("vipcast manager --bgp --leaseD", "--leaseDuration"),
-    ("kube-vip completion ", "bash zsh fish --help"),
+    ("kube-vip completion ", "-h --help bash zsh fish"),
     ("vipcast status --j", "--json"),
     ("vipcast manager --servicesE", "--servicesElection"),
     ("vipcast manager --egressP", ""),
@@ -63,7 +63,8 @@ fn bash_completes_subcommands_and_flags() {
     };
     for (line, expected) in COMPLETED {
         let complete = "source \"$0\"; COMP_WORDS=($1); [[ $1 == *' ' ]] && COMP_WORDS+=(''); \
-                        COMP_CWORD=$((${#COMP_WORDS[@]} - 1)); _vipcast; echo \"${COMPREPLY[@]}\"";
+                        COMP_CWORD=$((${#COMP_WORDS[@]} - 1)); \
+                        _vipcast $COMP_WORDS \"${COMP_WORDS[-1]}\" \"${COMP_WORDS[-2]}\"; echo \"${COMPREPLY[@]}\"";
         assert_eq!((line, bash(complete, line).trim_end()), (line, *expected));
     }
     assert_eq!(bash("source \"$0\"; complete -p vipcast kube-vip", "").lines().count(), 2);

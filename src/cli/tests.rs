@@ -107,7 +107,7 @@ fn help_shows_every_option_with_its_default_and_variables() {
 
 #[test]
 fn completion_scripts_name_every_option() {
-    for (shell, before, after) in [("bash", "--", " "), ("zsh", "'--", ":"), ("fish", " -l ", " ")] {
+    for (shell, before, after) in [("bash", "--", " "), ("zsh", "'*--", "="), ("fish", " -l ", " ")] {
         let Ok(Request::Print(script)) = parse(["vipcast", "completion", shell].map(OsString::from)) else {
             panic!("no script for {shell}");
         };
