@@ -78,7 +78,7 @@ fn version() -> String {
 fn manifest(wanted: &Wanted, flags: Vec<(&'static Spec, String)>) -> ExitCode {
     #[expect(clippy::disallowed_methods, reason = "this is where the environment is read, once")]
     let environment = std::env::vars_os();
-    match variables(environment).and_then(|variables| manifest::generate(wanted, flags, variables)) {
+    match variables(environment).and_then(|variables| manifest::generate(wanted, flags, variables, &file::read)) {
         Ok(manifest::Printed { yaml, notes }) => {
             for note in notes {
                 let _ = writeln!(stderr(), "vipcast: {note}");

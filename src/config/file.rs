@@ -98,6 +98,20 @@ impl File {
     /// is left out where they are not known. What is wrong with the file is in the words too.
     #[must_use]
     pub fn words(&self, node: &str, labels: Option<&BTreeMap<String, String>>) -> FileWords {
+        self.with_overrides(|_, item| is_for(item, node, labels), labels.is_some())
+    }
+
+    /// The settings without overrides, then with each override alone, then with all of them.
+    #[cfg(feature = "daemon")]
+    pub(crate) fn variants(&self) -> Vec<FileWords> {
+        let count = self.overrides().count();
+        let mut variants = vec![self.with_overrides(|_, _| false, true)];
+        variants.extend((0..count).map(|chosen| self.with_overrides(|index, _| index == chosen, true)));
+        variants.extend((count > 1).then(|| self.with_overrides(|_, _| true, true)));
+        variants
+    }
+
+    fn with_overrides(&self, applies: impl Fn(usize, &Node) -> bool, has_labels: bool) -> FileWords {
         if !self.is_ours {
             return kubevip::words(&self.root, &self.source);
         }
@@ -106,11 +120,11 @@ impl File {
         let places: Vec<(Place, String)> = misfits.iter().map(|misfit| self.misfit(misfit)).collect();
         let good = without(&self.root, &places).unwrap_or_else(|| self.root.clone());
         let overrides = good.get("overrides").map(Node::items).unwrap_or_default();
-        let chosen = overrides.iter().filter(|item| is_for(item, node, labels));
-        let merged = chosen.fold(good.clone(), |base, item| merge(Some(base), item));
+        let chosen = overrides.iter().enumerate().filter(|(index, item)| applies(*index, item));
+        let merged = chosen.fold(good.clone(), |base, (_, item)| merge(Some(base), item));
         let mut words = typed::words(&merged, &self.source);
         words.depends_on_labels = self.wants_labels();
-        words.awaits_labels = words.depends_on_labels && labels.is_none();
+        words.awaits_labels = words.depends_on_labels && !has_labels;
         let is_new = |(place, _): &(Place, String)| !places.iter().any(|(other, _)| related(&other.key, &place.key));
         words.mistakes.retain(is_new);
         words.mistakes.splice(0..0, places);

@@ -1,9 +1,10 @@
 //! The pod: one container in the node's network, with what it needs and no more.
 
 use k8s_openapi::api::core::v1::{
-    Affinity, Capabilities, ConfigMapVolumeSource, Container, ExecAction, HostAlias, HostPathVolumeSource,
-    NodeAffinity, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, PodSpec, Probe, ResourceRequirements,
-    SecretVolumeSource, SecurityContext, Toleration, Volume, VolumeMount,
+    Affinity, Capabilities, ConfigMapProjection, ConfigMapVolumeSource, Container, ExecAction, HostAlias,
+    HostPathVolumeSource, NodeAffinity, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, PodSpec, Probe,
+    ProjectedVolumeSource, ResourceRequirements, SecretProjection, SecretVolumeSource, SecurityContext, Toleration,
+    Volume, VolumeMount, VolumeProjection,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
@@ -11,7 +12,7 @@ use super::secrets::{DIRECTORY, NAME, Secrets, own_directory};
 use super::words::Words;
 use super::{What, environment, mistake};
 use crate::config::Mistakes;
-use crate::config::options::{CONTROL_SOCKET, KUBECONFIG, NODE_NAME, named};
+use crate::config::options::{CONTROL_SOCKET, KUBECONFIG, NODE_NAME};
 
 /// The container's name is kube-vip's: `kubectl apply` merges containers by name.
 const CONTAINER: &str = "kube-vip";
@@ -21,9 +22,6 @@ const ADMIN_CONF: &str = "/etc/kubernetes/admin.conf";
 const CLOUD_SECRET: &str = "metal-cloud-config";
 /// Before everything but the node itself.
 const PRIORITY: &str = "system-node-critical";
-/// Files of the node that options name, besides passwords.
-const FILES: [&str; 6] =
-    ["controlPlaneHealthCheckCAPath", "metalCA", "etcdCACert", "etcdCert", "etcdKey", "memberKeyFile"];
 
 /// The pod's spec, and what should be said of it.
 ///
@@ -40,15 +38,19 @@ pub(super) fn pod(words: &Words<'_>) -> Result<(PodSpec, Vec<String>), Mistakes>
     let (volumes, volume_mounts): (Vec<_>, Vec<_>) = mounts.0.into_iter().unzip();
     let mut arguments = vec!["manager".to_owned()];
     arguments.extend(told.arguments);
-    let probe = has_socket(words);
+    if words.is_ours() && words.is_given(&KUBECONFIG) && words.raw.file_path().is_some() {
+        // The flag's file is mounted here, and must take precedence over a path in the configuration file.
+        arguments.push(format!("--{}={ADMIN_CONF}", KUBECONFIG.flag));
+    }
+    let probe = status_command(words);
     let container = Container {
         name: CONTAINER.to_owned(),
         image: Some(words.image.clone()),
         image_pull_policy: Some("IfNotPresent".to_owned()),
         args: Some(arguments),
         env: Some(told.variables),
-        liveness_probe: (probe && !words.may_wait()).then(liveness),
-        readiness_probe: probe.then(readiness),
+        liveness_probe: probe.as_deref().filter(|_| !words.may_wait()).map(liveness),
+        readiness_probe: probe.as_deref().map(readiness),
         resources: words.is_ours().then(resources),
         security_context: Some(security(words)),
         volume_mounts: some(volume_mounts),
@@ -71,9 +73,16 @@ pub(super) fn pod(words: &Words<'_>) -> Result<(PodSpec, Vec<String>), Mistakes>
     Ok((spec, notes))
 }
 
-/// Whether the words have it answer for itself.
-fn has_socket(words: &Words<'_>) -> bool {
-    words.is_ours() && words.raw.get(&CONTROL_SOCKET).text != "off"
+/// The command that probes run; `None` unless all nodes have the same control socket.
+fn status_command<'a>(words: &'a Words<'_>) -> Option<Vec<&'a str>> {
+    let sockets = words.values_or_default(&CONTROL_SOCKET);
+    let socket = *sockets.first().filter(|socket| words.is_ours() && sockets.len() == 1 && **socket != "off")?;
+    let mut command = vec!["/vipcast", "status"];
+    // `status` reads the environment but not the configuration file.
+    if socket != words.raw.get(&CONTROL_SOCKET).text {
+        command.extend(["--controlSocket", socket]);
+    }
+    Some(command)
 }
 
 fn some<T>(list: Vec<T>) -> Option<Vec<T>> {
@@ -85,9 +94,12 @@ fn some<T>(list: Vec<T>) -> Option<Vec<T>> {
 struct Mounts(Vec<(Volume, VolumeMount)>);
 
 impl Mounts {
-    fn add(&mut self, volume: Volume, path: &str, read_only: bool) {
+    fn add(&mut self, mut volume: Volume, path: &str, read_only: bool) {
         if self.0.iter().any(|(_, mount)| mount.mount_path == path) {
             return;
+        }
+        if self.0.iter().any(|(other, _)| other.name == volume.name) {
+            volume.name = format!("{}-{}", volume.name, self.0.len());
         }
         let read_only = read_only.then_some(true);
         let mount =
@@ -100,6 +112,26 @@ impl Mounts {
         let host_path = Some(HostPathVolumeSource { path: of_host.to_owned(), type_: Some(kind.to_owned()) });
         let read_only = kind != "DirectoryOrCreate";
         self.add(Volume { name: name.to_owned(), host_path, ..Volume::default() }, path, read_only);
+    }
+
+    /// Mounts the ConfigMap. If a Secret is mounted at the same path, one projected volume holds both.
+    fn config_map(&mut self, path: &str) {
+        let mut volume = Volume { name: "configuration".to_owned(), ..Volume::default() };
+        let shared = self.0.extract_if(.., |(other, mount)| mount.mount_path == path && other.secret.is_some()).next();
+        if let Some(SecretVolumeSource { secret_name, default_mode, .. }) = shared.and_then(|(other, _)| other.secret) {
+            let config_map = Some(ConfigMapProjection { name: NAME.to_owned(), ..ConfigMapProjection::default() });
+            // Optional, because the ConfigMap may hold these files instead.
+            let secret = secret_name.map(|name| SecretProjection { name, optional: Some(true), items: None });
+            let sources = vec![
+                VolumeProjection { config_map, ..VolumeProjection::default() },
+                VolumeProjection { secret, ..VolumeProjection::default() },
+            ];
+            volume.projected = Some(ProjectedVolumeSource { default_mode, sources: Some(sources) });
+        } else {
+            volume.config_map =
+                Some(ConfigMapVolumeSource { name: NAME.to_owned(), ..ConfigMapVolumeSource::default() });
+        }
+        self.add(volume, path, true);
     }
 
     /// The Secret of this name, readable by its owner alone.
@@ -116,10 +148,12 @@ impl Mounts {
 /// All that is mounted.
 fn mount(words: &Words<'_>, secrets: &Secrets, mounts: &mut Mounts, notes: &mut Vec<String>) -> Result<(), Mistakes> {
     if !words.wanted.in_cluster && words.needs.kubeconfig {
-        mounts.host("kubeconfig", words.raw.get(&KUBECONFIG).text, "File", ADMIN_CONF);
+        for path in words.values_or_default(&KUBECONFIG) {
+            mounts.host("kubeconfig", path, "File", if words.is_given(&KUBECONFIG) { ADMIN_CONF } else { path });
+        }
     }
-    let socket = words.raw.get(&CONTROL_SOCKET).text;
-    if has_socket(words) {
+    for socket in words.values_or_default(&CONTROL_SOCKET).into_iter().filter(|path| words.is_ours() && *path != "off")
+    {
         let directory =
             std::path::Path::new(socket).parent().and_then(|parent| parent.to_str()).filter(|dir| *dir != "/");
         let Some(directory) = directory else {
@@ -133,16 +167,16 @@ fn mount(words: &Words<'_>, secrets: &Secrets, mounts: &mut Mounts, notes: &mut 
     if !secrets.files.is_empty() {
         secret_directory(words, mounts, NAME, DIRECTORY);
     }
-    for (n, file) in words.secret_files().iter().enumerate() {
+    let secret_files = words.secret_files();
+    for (n, file) in secret_files.iter().enumerate() {
         match own_directory(file) {
             Some(directory) => secret_directory(words, mounts, &format!("passwords-{n}"), directory),
             None => mounts.host(&format!("password-{n}"), file, "File", file),
         }
     }
-    for spec in FILES.iter().filter_map(|flag| named(flag)).filter(|spec| words.is_given(spec)) {
-        let path = words.raw.get(spec).text;
-        if !path.starts_with("/var/run/secrets/") {
-            mounts.host(&format!("file-{}", spec.flag.to_lowercase()), path, "File", path);
+    for (flag, path) in words.referenced_files() {
+        if !path.starts_with("/var/run/secrets/") && !secret_files.iter().any(|file| file == path) {
+            mounts.host(&format!("file-{}", flag.to_lowercase()), path, "File", path);
         }
     }
     configuration(words, mounts, notes);
@@ -179,23 +213,21 @@ fn configuration(words: &Words<'_>, mounts: &mut Mounts, notes: &mut Vec<String>
     }
     let Some(path) = words.text("config_file") else { return };
     notes.push(
-        "note: what the file of --config-file asks for is not known here: with BFD add the capability SYS_NICE, with \
-         unnumbered peers NET_RAW, with peers that dial us NET_BIND_SERVICE"
+        "note: capabilities, mounts and probes depend on --config-file; regenerate the manifest after enabling a feature or \
+         changing a path there. Files that an override refers to must exist on every node"
             .to_owned(),
     );
-    if has_socket(words) {
+    if status_command(words).is_some() {
         notes.push(
             "note: there is no liveness probe, as the file of --config-file may name a provider that is waited for, or have \
-             no control socket; the readiness probe asks at that of --controlSocket: if the file has another one, or \
-             \"off\", say that here too"
+             no control socket"
                 .to_owned(),
         );
     }
     match own_directory(path) {
         Some(directory) if is_static => mounts.host("configuration", directory, "Directory", directory),
         Some(directory) => {
-            let config_map = Some(ConfigMapVolumeSource { name: NAME.to_owned(), ..ConfigMapVolumeSource::default() });
-            mounts.add(Volume { name: "configuration".to_owned(), config_map, ..Volume::default() }, directory, true);
+            mounts.config_map(directory);
             let namespace = words.namespace();
             notes.push(format!(
                 "note: the file is from a ConfigMap: kubectl -n {namespace} create configmap {NAME} --from-file={path}"
@@ -225,9 +257,9 @@ fn ask(words: &[&str]) -> Option<ExecAction> {
 }
 
 /// A process that does not answer on its own node for a minute. Neither the API nor a router has a part in it.
-fn liveness() -> Probe {
+fn liveness(status: &[&str]) -> Probe {
     Probe {
-        exec: ask(&["/vipcast", "status"]),
+        exec: ask(status),
         initial_delay_seconds: Some(10),
         period_seconds: Some(10),
         timeout_seconds: Some(6),
@@ -237,9 +269,9 @@ fn liveness() -> Probe {
 }
 
 /// Fit to hold the virtual IP: a rolling update waits for it before it takes the next node.
-fn readiness() -> Probe {
+fn readiness(status: &[&str]) -> Probe {
     Probe {
-        exec: ask(&["/vipcast", "status", "--ready"]),
+        exec: ask(&[status, &["--ready"]].concat()),
         period_seconds: Some(5),
         timeout_seconds: Some(6),
         ..Probe::default()

@@ -1,9 +1,9 @@
 //! `manifest`, `kubeadm`, `sample`: what a cluster is to run, as YAML, from the same words as `manager`'s.
 //!
-//! Pure: flags and variables in, text out. Nothing of the host that prints a manifest is looked at, because it runs
-//! somewhere else.
+//! Only flags, variables and the configuration file are read. The host is not inspected, because the pod runs elsewhere.
 
 mod command;
+mod config_file;
 mod container;
 mod environment;
 mod objects;
@@ -14,9 +14,10 @@ mod words;
 mod yaml;
 
 pub(super) use command::{commands, wanted};
+use config_file::ReadFile;
 use words::Words;
 
-use crate::config::options::{ADDRESS, CONTROL_PLANE, Spec};
+use crate::config::options::{ADDRESS, CONTROL_PLANE, SERVICES, Spec};
 use crate::config::{Finding, Mistakes};
 
 /// What to print.
@@ -73,6 +74,7 @@ pub fn generate(
     wanted: &Wanted,
     flags: Vec<(&'static Spec, String)>,
     variables: Vec<(String, String)>,
+    read: ReadFile<'_>,
 ) -> Result<Printed, Mistakes> {
     if wanted.what == What::SampleConfig {
         return sample::config(&Words::unchecked(wanted, flags, variables));
@@ -81,11 +83,11 @@ pub fn generate(
         return finish(yaml::document(&sample::manifest(wanted)), Vec::new());
     }
     if let What::Rbac { role, rolebinding } = wanted.what {
-        let words = Words::unchecked(wanted, flags, variables);
+        let words = Words::unchecked(wanted, flags, variables).with_file(read);
         let (documents, notes) = rbac::documents(&words, role, rolebinding);
-        return finish(documents.join("---\n"), notes);
+        return finish(documents.join("---\n"), [words.warnings, notes].concat());
     }
-    let words = Words::checked(wanted, flags, variables)?;
+    let words = Words::checked(wanted, flags, variables, read)?;
     let (spec, mut notes) = container::pod(&words)?;
     notes.extend(words.refusal());
     notes.extend(advice(&words));
@@ -103,13 +105,13 @@ fn finish(yaml: String, notes: Vec<String>) -> Result<Printed, Mistakes> {
 /// What should be said of the words of the command itself.
 fn advice(words: &Words<'_>) -> Vec<String> {
     let (wanted, mut notes) = (words.wanted, Vec::new());
-    if wanted.what == What::DaemonSet && !words.is_on(&CONTROL_PLANE) {
+    if wanted.what == What::DaemonSet && !words.is_on(&CONTROL_PLANE) && words.is_on(&SERVICES) {
         notes.push(
             "note: where the control plane's virtual IP is a DaemonSet's too (k3s, RKE2, Talos) this one would replace it: \
              print one for both, with --controlplane --services"
                 .to_owned(),
         );
-        if !words.is_given(&ADDRESS) {
+        if words.values(&ADDRESS).is_empty() {
             notes.push(
                 "note: give the control plane's virtual IP by --address, or a Service may ask for it and get it"
                     .to_owned(),

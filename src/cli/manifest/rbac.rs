@@ -118,7 +118,8 @@ fn of_services<'a>(words: &'a Words<'_>) -> Vec<(&'a str, Rule)> {
     let rules = [LEASES, EVENTS].into_iter().chain(SERVICES).chain(endpoints);
     let pool =
         words.text("svc_pool").map(|name| (name.split_once('/').map_or("kube-system", |(place, _)| place), POOL));
-    rules.map(|rule| (words.namespace(), rule)).chain(pool).collect()
+    let namespace = words.text("svc_namespace").unwrap_or(words.namespace());
+    rules.map(|rule| (namespace, rule)).chain(pool).collect()
 }
 
 /// Rules by the namespace they are needed in: the lease's, that of the `kubernetes` Service, and those of Services and of

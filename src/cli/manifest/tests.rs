@@ -1,5 +1,7 @@
 use std::path::{Path, PathBuf};
 
+use serde_json::{Value, json};
+
 use super::{Printed, generate};
 use crate::cli::{Request, parse};
 use crate::config::Mistakes;
@@ -9,7 +11,23 @@ use crate::config::options::{Kind, OPTIONS};
 fn generated(line: &[&str], variables: &[(&str, &str)]) -> Result<Printed, Mistakes> {
     let words = ["vipcast"].iter().chain(line).map(Into::into);
     let Ok(Request::Manifest(wanted, flags)) = parse(words) else { panic!("{line:?} is no manifest") };
-    generate(&wanted, flags, variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect())
+    generate(
+        &wanted,
+        flags,
+        variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect(),
+        &read,
+    )
+}
+
+/// The configuration files that exist in these tests.
+fn read(path: &Path) -> Result<String, String> {
+    let body = match path.to_str().unwrap() {
+        "/etc/vipcast/example.yaml" => return Ok(include_str!("../../../docs/examples/config.yaml").to_owned()),
+        "/etc/vipcast/arp.yaml" => "vips: [10.0.0.40]\narp: {}\nnode: {kubeconfig: /k}\nhealth: {caFile: /ca}",
+        "/etc/vipcast/services.yaml" => "services: {pool: kubevip}\narp: {}\ncontrol: {socket: /run/v/s}",
+        _ => return Err("does not exist".to_owned()),
+    };
+    Ok(format!("apiVersion: vipcast.io/v1alpha1\nkind: Config\n{body}\n"))
 }
 
 fn printed(line: &str) -> Printed {
@@ -299,6 +317,50 @@ fn with_a_file_nobody_kills_a_pod_for_its_silence() {
     assert_eq!(notes.iter().filter(|note| note.starts_with(about)).count(), 1, "{notes:?}");
 }
 
+/// The pod spec generated for one of the files of [`read`].
+fn spec_for_file(kind: &str, file: &str) -> Value {
+    let yaml = printed(&format!("manifest {kind} --config-file /etc/vipcast/{file}.yaml")).yaml;
+    let object: Value = serde_saphyr::from_str(&yaml).unwrap();
+    object.pointer("/spec/template/spec").unwrap_or(&object["spec"]).clone()
+}
+
+fn column(list: &Value, key: &str) -> Value {
+    list.as_array().unwrap().iter().map(|item| item[key].clone()).collect()
+}
+
+#[test]
+fn capabilities_follow_the_file_and_its_overrides() {
+    let added = |file| spec_for_file("pod", file)["containers"][0]["securityContext"]["capabilities"]["add"].clone();
+    assert_eq!(added("arp"), json!(["NET_ADMIN", "NET_RAW"]));
+    assert_eq!(added("example"), json!(["NET_ADMIN", "NET_RAW", "SYS_NICE"]));
+    assert_eq!(added("absent"), json!(["NET_ADMIN", "NET_BIND_SERVICE", "NET_RAW", "SYS_NICE"]));
+}
+
+#[test]
+fn mounts_follow_the_file() {
+    let mounts = column(&spec_for_file("pod", "arp")["containers"][0]["volumeMounts"], "mountPath");
+    assert_eq!(mounts, json!(["/k", "/run/vipcast", "/ca", "/etc/vipcast"]));
+    let sources = json!([{"configMap": {"name": "vipcast"}}, {"secret": {"name": "vipcast", "optional": true}}]);
+    assert_eq!(spec_for_file("daemonset", "example")["volumes"][2]["projected"]["sources"], sources);
+}
+
+#[test]
+fn a_services_only_file_decides_features_probes_and_permissions() {
+    let container = &spec_for_file("daemonset", "services")["containers"][0];
+    assert_eq!(column(&container["env"], "name"), json!(["vip_nodename", "prometheus_server", "config_file"]));
+    let probe = json!(["/vipcast", "status", "--controlSocket", "/run/v/s", "--ready"]);
+    assert_eq!(container["readinessProbe"]["exec"]["command"], probe);
+    let by_flags = printed("manifest rbac --services --servicesPool kubevip");
+    assert_eq!(printed("manifest rbac --config-file /etc/vipcast/services.yaml"), by_flags);
+}
+
+#[test]
+fn arp_on_loopback_prints_a_manifest_with_a_warning() {
+    let Printed { yaml, notes } = printed("manifest pod --arp --interface lo --address 10.0.0.40");
+    assert!(yaml.contains("value: lo\n"), "{yaml}");
+    assert!(matches!(&notes[..], [note] if note.starts_with("warning: --interface")), "{notes:?}");
+}
+
 /// Every option that is given comes out again, by its variable, or as an argument where it has none.
 #[test]
 fn no_option_is_lost() {
@@ -342,11 +404,6 @@ const PACKAGED: &[(&str, &str)] = &[
     ),
 ];
 const ALLOWED: &[(&str, &str)] = &[
-    ("        - name: cp_enable\n          value: \"true\"\n", ""),
-    (
-        "            - NET_ADMIN\n",
-        "            - NET_ADMIN\n            - NET_BIND_SERVICE\n            - NET_RAW\n            - SYS_NICE\n",
-    ),
     // For passwords, which no ConfigMap should have.
     (
         "          name: configuration\n          readOnly: true\n",
@@ -360,7 +417,7 @@ const ALLOWED: &[(&str, &str)] = &[
     ),
     // The control plane's virtual IP is wanted on its nodes; and routers may be told for a minute that this one goes.
     (
-        "      terminationGracePeriodSeconds: 30\n",
+        "      terminationGracePeriodSeconds: 80\n",
         "      terminationGracePeriodSeconds: 80\n      tolerations:\n      - effect: NoSchedule\n        operator: Exists\n      \
          - effect: NoExecute\n        operator: Exists\n",
     ),

@@ -3,9 +3,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use super::config_file::{self, ReadFile};
+use super::secrets::own_directory;
 use super::{Wanted, mistake};
 use crate::config::options::{
-    ADDRESS, ARP, BGP, CONTROL_PLANE, CONTROL_SOCKET, Class, HTTP, Kind, OPTIONS, SERVICES, Spec, TABLE, VIP, named,
+    ADDRESS, ARP, BGP, CONTROL_PLANE, CONTROL_SOCKET, Class, ETCD_CA, ETCD_CERT, ETCD_KEY, HEALTH_CA, HTTP, Kind,
+    LB_METHOD, MEMBER_KEY, METAL_CA, OPTIONS, SERVICES, SERVICES_NAMESPACE, Spec, TABLE, VIP, named,
 };
 use crate::config::{Checked, Command, Config, Facts, Mistakes, Origin, RawConfig, Register};
 use crate::config::{GRACE_PERIOD, LEAVING, check, go_bool, password_files};
@@ -15,11 +18,18 @@ const IMAGE: &str = concat!("vipcast:", env!("CARGO_PKG_VERSION"));
 /// Where a vipcast answers that looks after Services alone: the control plane's may run beside it.
 const SERVICES_SOCKET: &str = "/run/vipcast/services.sock";
 const SERVICES_HTTP: &str = ":2113";
+/// Granted if the configuration file cannot be evaluated.
+const ALL_CAPABILITIES: [&str; 4] = ["NET_ADMIN", "NET_BIND_SERVICE", "NET_RAW", "SYS_NICE"];
+/// The longest `graceful-shutdown` that a peer can have.
+const MAX_GRACEFUL_SHUTDOWN: Duration = Duration::from_secs(60);
 
 /// All words of one manifest.
 pub(super) struct Words<'a> {
     pub wanted: &'a Wanted,
+    /// Flags and variables, which the manifest passes on.
     pub raw: RawConfig,
+    /// `raw` combined with the configuration file, once per override; empty if no file was read.
+    variants: Vec<RawConfig>,
     /// The image with its tag.
     pub image: String,
     pub needs: Needs,
@@ -54,7 +64,38 @@ impl<'a> Words<'a> {
             privileged: false,
             grace: GRACE_PERIOD.as_secs(),
         };
-        Self { wanted, raw, image: image(wanted.image.as_deref()), needs, warnings: Vec::new() }
+        Self { wanted, raw, variants: Vec::new(), image: image(wanted.image.as_deref()), needs, warnings: Vec::new() }
+    }
+
+    /// Adds the settings of the configuration file. kube-vip interprets files differently, so its image gets none.
+    pub fn with_file(mut self, read: ReadFile<'_>) -> Self {
+        if let Some(path) = self.raw.file_path().filter(|_| self.is_ours()) {
+            match config_file::variants(&self.raw, path, read) {
+                Ok(variants) => self.variants = variants,
+                Err(warning) => self.warnings.push(warning),
+            }
+        }
+        self
+    }
+
+    /// Every configuration that a pod may run with.
+    fn effective(&self) -> &[RawConfig] {
+        if self.variants.is_empty() { std::slice::from_ref(&self.raw) } else { &self.variants }
+    }
+
+    fn has_unread_file(&self) -> bool {
+        self.is_ours() && self.raw.file_path().is_some() && self.variants.is_empty()
+    }
+
+    /// The explicit values of an option on all nodes, including those from the file.
+    pub fn values(&self, spec: &'static Spec) -> Vec<&str> {
+        let given = self.effective().iter().map(|raw| raw.get(spec)).filter(|given| given.origin != Origin::Default);
+        given.map(|given| given.text).collect()
+    }
+
+    /// The value or default of an option on each node.
+    pub fn values_or_default(&self, spec: &'static Spec) -> BTreeSet<&str> {
+        self.effective().iter().map(|raw| raw.get(spec).text).collect()
     }
 
     /// Words that a daemon is to run with. One that looks after nothing else is for the control plane, as in kube-vip
@@ -67,21 +108,28 @@ impl<'a> Words<'a> {
         wanted: &'a Wanted,
         mut flags: Vec<(&'static Spec, String)>,
         variables: Vec<(String, String)>,
+        read: ReadFile<'_>,
     ) -> Result<Self, Mistakes> {
-        let given = Self::unchecked(wanted, flags.clone(), variables.clone());
+        let given = Self::unchecked(wanted, flags.clone(), variables.clone()).with_file(read);
         given.well_formed()?;
         let mut words = given;
         let is_for_services = !words.is_on(&CONTROL_PLANE) && words.is_on(&SERVICES);
         // Beside the control plane's, which may run on the same node.
         let more = match is_for_services {
+            // A variable would override the file, which may enable only Services on some or all nodes.
+            false if words.is_on(&CONTROL_PLANE) => Vec::new(),
+            false if words.has_unread_file() && !words.raw.implies_control_plane() => Vec::new(),
             false => vec![(&CONTROL_PLANE, "true")],
-            true if words.is_ours() => vec![(&CONTROL_SOCKET, SERVICES_SOCKET), (&HTTP, SERVICES_HTTP)],
+            true if words.is_ours() => {
+                let defaults = [(&CONTROL_SOCKET, SERVICES_SOCKET), (&HTTP, SERVICES_HTTP)];
+                defaults.into_iter().filter(|(spec, _)| words.values(spec).is_empty()).collect()
+            }
             true => Vec::new(),
         };
         let more: Vec<_> = more.into_iter().filter(|(spec, _)| !words.is_given(spec)).collect();
         if !more.is_empty() {
             flags.extend(more.into_iter().map(|(spec, text)| (spec, text.to_owned())));
-            words = Self::unchecked(wanted, flags, variables);
+            words = Self::unchecked(wanted, flags, variables).with_file(read);
         }
         if words.is_on(&CONTROL_PLANE) && !words.has_address() {
             return Err(mistake(&ADDRESS, "no virtual IP is given; expected one like 10.0.0.40 or 2001:db8::40"));
@@ -89,20 +137,47 @@ impl<'a> Words<'a> {
         if words.is_on_by("vip_arp") || words.is_on_by("vip_ddns") || !words.is_ours() {
             words.needs.capabilities.insert("NET_RAW");
         }
-        words.needs.privileged = words.text("lb_fwdmethod") == Some("masquerade");
-        if words.is_ours() && words.is_complete() {
-            let Checked { config, warnings, .. } = check(&words.raw, Command::Manager, &Facts::elsewhere(&words.raw))?;
-            words.needs.learn(&config);
-            // The manifest gives it that time.
-            let is_done = |text: &str| text.contains("terminationGracePeriodSeconds");
-            let warnings = warnings.iter().filter(|warning| !is_done(&warning.text));
-            words.warnings = warnings.map(|warning| format!("warning: {warning}")).collect();
-        } else if words.is_ours() && !words.is_unbuilt() && !words.has_files() {
-            let wrong = check(&words.raw, Command::Manager, &Facts::elsewhere(&words.raw)).err();
-            let wrong = wrong.into_iter().flat_map(|Mistakes(mistakes)| mistakes);
-            words.warnings = wrong.map(|mistake| format!("warning: the pod would end at once: {mistake}")).collect();
+        words.needs.privileged = words.raw.get(&LB_METHOD).text == "masquerade";
+        if words.has_unread_file() {
+            words.needs.assume_everything();
+        } else if words.is_ours() && !words.is_unbuilt() {
+            words.evaluate()?;
         }
         Ok(words)
+    }
+
+    /// Validates every configuration and collects what any of them needs.
+    fn evaluate(&mut self) -> Result<(), Mistakes> {
+        let validate = |raw| check(raw, Command::Manager, &Facts::elsewhere(raw));
+        let results: Vec<_> = self.effective().iter().map(validate).collect();
+        let has_overrides = results.len() > 1;
+        self.needs.kubeconfig = results.iter().any(Result::is_err);
+        for result in results {
+            let (prefix, findings) = match result {
+                Ok(Checked { config, mut warnings, .. }) => {
+                    self.needs.learn(&config);
+                    // The manifest sets that period.
+                    warnings.retain(|warning| !warning.text.contains("terminationGracePeriodSeconds"));
+                    ("", warnings)
+                }
+                Err(errors) if self.is_complete() => return Err(errors),
+                Err(Mistakes(errors)) => {
+                    if !self.variants.is_empty() {
+                        self.needs.assume_everything();
+                    }
+                    match has_overrides {
+                        true => ("the pod would exit on a node whose overrides do not fix this: ", errors),
+                        false => ("the pod would end at once: ", errors),
+                    }
+                }
+            };
+            for warning in findings.iter().map(|finding| format!("warning: {prefix}{finding}")) {
+                if !self.warnings.contains(&warning) {
+                    self.warnings.push(warning);
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Whether every switch is one.
@@ -129,8 +204,19 @@ impl<'a> Words<'a> {
     /// The operator's own files with passwords or tokens; the file of a cloud is none of them.
     pub fn secret_files(&self) -> Vec<String> {
         let cloud = self.text("provider_config");
-        let files = password_files(&self.raw).into_iter().filter_map(|path| path.to_str().map(str::to_owned));
-        files.filter(|path| Some(path.as_str()) != cloud).collect()
+        let files =
+            self.effective().iter().flat_map(password_files).filter_map(|path| path.to_str().map(str::to_owned));
+        // A hostPath cannot be mounted inside the read-only ConfigMap volume, so files there come from the Secret.
+        let directory = self.text("config_file").and_then(own_directory);
+        let nested = self.referenced_files().into_iter().map(|(_, path)| path.to_owned());
+        let nested = nested.filter(|path| directory.is_some() && own_directory(path) == directory);
+        files.chain(nested).filter(|path| Some(path.as_str()) != cloud).collect()
+    }
+
+    /// The certificate and key files that options refer to, each with its flag.
+    pub fn referenced_files(&self) -> Vec<(&'static str, &str)> {
+        let specs = [&HEALTH_CA, &METAL_CA, &ETCD_CA, &ETCD_CERT, &ETCD_KEY, &MEMBER_KEY];
+        specs.into_iter().flat_map(|spec| self.values(spec).into_iter().map(move |path| (spec.flag, path))).collect()
     }
 
     /// Whether a mode is asked for that vipcast does not have.
@@ -172,7 +258,7 @@ impl<'a> Words<'a> {
     }
 
     pub fn is_on(&self, spec: &'static Spec) -> bool {
-        go_bool(self.raw.get(spec).text) == Some(true)
+        self.effective().iter().any(|raw| go_bool(raw.get(spec).text) == Some(true))
     }
 
     /// The same by variable, of an option that other parts of the program have.
@@ -182,7 +268,7 @@ impl<'a> Words<'a> {
 
     /// The value of an option by variable, where one was given.
     pub fn text(&self, variable: &str) -> Option<&str> {
-        named(variable).filter(|spec| self.is_given(spec)).map(|spec| self.raw.get(spec).text)
+        self.values(named(variable)?).first().copied()
     }
 
     /// Whether someone else than the words says who the peers are: then vipcast waits for that at its start.
@@ -198,7 +284,8 @@ impl<'a> Words<'a> {
 
     /// The namespace of the objects, as in kube-vip.
     pub fn namespace(&self) -> &str {
-        self.text("svc_namespace").unwrap_or("kube-system")
+        // Never from the file: moving the pod would move its Lease.
+        if self.has(&SERVICES_NAMESPACE) { self.raw.get(&SERVICES_NAMESPACE).text } else { "kube-system" }
     }
 
     /// The namespace of the lease: for who has a service account the one in `--leaseName`, else that of the pod, whatever
@@ -210,11 +297,18 @@ impl<'a> Words<'a> {
 }
 
 impl Needs {
+    fn assume_everything(&mut self) {
+        self.capabilities.extend(ALL_CAPABILITIES);
+        self.grace = (MAX_GRACEFUL_SHUTDOWN + LEAVING).as_secs();
+    }
+
     fn learn(&mut self, config: &Config) {
         let peers = &config.bgp.peers;
         self.capabilities.extend(config.capabilities().iter().map(|capability| capability.name));
-        self.kubeconfig =
-            config.register == Register::Kubernetes || config.needs_kubernetes() || config.provider.is_some();
+        self.kubeconfig |= config.depends_on_labels
+            || config.register == Register::Kubernetes
+            || config.needs_kubernetes()
+            || config.provider.is_some();
         let longest = peers.iter().filter_map(|peer| peer.graceful_shutdown).max().unwrap_or_default();
         self.grace = self.grace.max((longest + LEAVING + Duration::from_millis(999)).as_secs());
     }
