@@ -9,7 +9,7 @@ use super::completion;
 use super::control::{self, Ask};
 use super::manifest::{self, Wanted};
 use crate::config::options::{Kind, OPTIONS, Spec};
-use crate::config::{Command, compatibility, distance, reference};
+use crate::config::{Command, Finding, compatibility, distance, reference};
 
 /// How the findings of `check` are printed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,6 +45,8 @@ pub enum Request {
 const PAGE: &str = "page";
 /// The argument of `completion`.
 const SHELL: &str = "shell";
+/// Collects the positional arguments of the daemon, which kube-vip ignores.
+const POSITIONAL: &str = "positional";
 const PRECEDENCE: &str = "\
 A variable counts before a flag, and a flag before the default, as in kube-vip; a warning says where they differ.
 Booleans take their value by \"=\" only: --bgp=false. Where `default` is not given there is none.
@@ -56,6 +58,13 @@ Every other flag of kube-vip is known too; `vipcast reference compatibility` say
 /// # Errors
 /// The text to print where the words are not a command line; values are not in it.
 pub fn parse(words: impl IntoIterator<Item = OsString>) -> Result<Request, String> {
+    parse_with_warning(words).map(|(request, _)| request)
+}
+
+/// Like [`parse`], with a warning if positional arguments were ignored.
+pub(super) fn parse_with_warning(
+    words: impl IntoIterator<Item = OsString>,
+) -> Result<(Request, Option<Finding>), String> {
     let mut words: Vec<OsString> = words.into_iter().collect();
     if words.get(1).is_some_and(|word| [OsStr::new("/kube-vip"), OsStr::new("/vipcast")].contains(&word.as_os_str())) {
         words.remove(1);
@@ -64,12 +73,21 @@ pub fn parse(words: impl IntoIterator<Item = OsString>) -> Result<Request, Strin
         Ok(matches) if matches.subcommand().is_none() && flags(&matches).next().is_some() => {
             Err("error: flags without a command; did you mean `vipcast manager` with them?\n".to_owned())
         }
-        Ok(matches) => Ok(request(&matches)),
+        Ok(matches) => Ok((request(&matches), positional_warning(&matches))),
         Err(error) if matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion) => {
-            Ok(Request::Print(error.to_string()))
+            Ok((Request::Print(error.to_string()), None))
         }
         Err(error) => Err(stray(&error).unwrap_or_else(|| error.to_string() + &slip(&error).unwrap_or_default())),
     }
+}
+
+fn positional_warning(matches: &ArgMatches) -> Option<Finding> {
+    let count = matches.subcommand()?.1.try_get_many::<String>(POSITIONAL).ok()??.count();
+    let text = format!(
+        "{count} ignored (not shown, in case of a password); write booleans as --flag=false, because \"--flag false\" \
+         enables the flag, and write lists without spaces"
+    );
+    Some(Finding { subject: "positional arguments".to_owned(), text })
 }
 
 /// The text for a word that no flag takes. It is not shown: it may be the second half of a password.
@@ -142,7 +160,8 @@ fn flags(matches: &ArgMatches) -> impl Iterator<Item = (&'static Spec, String)> 
 
 fn command() -> Clap {
     let run = |name: &'static str, about: &'static str| {
-        Clap::new(name).about(about).args(options(name)).after_help(PRECEDENCE)
+        let positional = Arg::new(POSITIONAL).action(ArgAction::Append).hide(true);
+        Clap::new(name).about(about).args(options(name)).arg(positional).after_help(PRECEDENCE)
     };
     let page = Arg::new(PAGE).value_parser(["configuration", "compatibility"]).default_value("configuration");
     let shell = Arg::new(SHELL).value_parser(completion::SHELLS).required(true);

@@ -1,10 +1,18 @@
 //! What the host says, for [`crate::config::check`].
 
+use std::os::unix::net::UnixDatagram;
+use std::path::Path;
+
+use rustix::net::netdevice::name_to_index;
+
+use crate::config::options::{INTERFACE, ROUTER_INTERFACE, SERVICES_INTERFACE, SOURCE_IF};
 use crate::config::{Facts, Learned, RawConfig, password_files};
 use crate::reload::passwords::read_password_file;
 use crate::sockopt::local_addresses;
 
 const SERVICE_ACCOUNT_NAMESPACE: &str = "/var/run/secrets/kubernetes.io/serviceaccount/namespace";
+/// The size limit of the files read here; enough for a table of 100,000 interfaces.
+const MAX_FILE_SIZE: u64 = 16 << 20;
 
 /// Reads them, and adds what was `learned`. What is not there is `None`; only a password file that is configured can be
 /// a mistake.
@@ -18,7 +26,7 @@ pub(super) fn read(raw: &RawConfig, learned: &Learned) -> Facts {
         host_name: host_name(),
         service_account_namespace: line(SERVICE_ACCOUNT_NAMESPACE),
         password_files: passwords.collect(),
-        interfaces: interfaces(),
+        interfaces: interfaces().map(|names| with_altnames(names, raw)),
         addresses: local_addresses().into_iter().flatten().map(|local| local.address).collect(),
         provided: learned.provided.clone(),
         node_labels: learned.node_labels.clone(),
@@ -32,13 +40,25 @@ pub(super) fn host_name() -> Option<String> {
 
 /// Of this network namespace, which /sys/class/net need not be.
 fn interfaces() -> Option<Vec<String>> {
-    let table = std::fs::read_to_string("/proc/self/net/dev").ok()?;
+    let table = crate::files::read_to_string(Path::new("/proc/self/net/dev"), MAX_FILE_SIZE).ok()?;
     let name = |line: &str| line.split_once(':').map(|(name, _)| name.trim().to_owned());
     Some(table.lines().filter_map(name).collect())
 }
 
+/// Adds the configured names that the kernel knows as altnames, which /proc does not list.
+fn with_altnames(mut names: Vec<String>, raw: &RawConfig) -> Vec<String> {
+    let exists = |name| UnixDatagram::unbound().is_ok_and(|socket| name_to_index(&socket, name).is_ok());
+    for name in [&INTERFACE, &SERVICES_INTERFACE, &SOURCE_IF, &ROUTER_INTERFACE].map(|spec| raw.get(spec).text) {
+        // The ioctl ignores everything from a colon on.
+        if !name.is_empty() && !name.contains(':') && !names.iter().any(|known| known == name) && exists(name) {
+            names.push(name.to_owned());
+        }
+    }
+    names
+}
+
 fn line(path: &str) -> Option<String> {
-    let text = std::fs::read_to_string(path).ok()?;
+    let text = crate::files::read_to_string(Path::new(path), MAX_FILE_SIZE).ok()?;
     let text = text.trim();
     (!text.is_empty()).then(|| text.to_owned())
 }

@@ -14,7 +14,7 @@ use std::io::{Write as _, stderr, stdout};
 use std::path::Path;
 use std::process::ExitCode;
 
-use crate::config::options::{OPTIONS, Spec};
+use crate::config::options::{OPTIONS, Spec, named};
 use crate::config::{
     Checked, Command, Facts, Finding, Learned, Mistakes, RawConfig, check, meant_by, outage_table, outages, schema,
 };
@@ -29,13 +29,15 @@ pub use manifest::Wanted;
 
 /// The program: reads, complains or runs. Exit code 1 where anything is wrong with the words, 0 for help.
 pub fn main() -> ExitCode {
-    match parse(std::env::args_os()) {
+    let parsed = args::parse_with_warning(std::env::args_os());
+    let warning = parsed.as_ref().ok().and_then(|(_, warning)| warning.clone());
+    match parsed.map(|(request, _)| request) {
         Ok(Request::Print(text)) => print(&text),
         Ok(Request::Version) => print(&version()),
         Ok(Request::Schema) => print(&schema()),
-        Ok(Request::Run(command, flags)) => run(command, flags),
+        Ok(Request::Run(command, flags)) => run(words(command, flags, warning)),
         Ok(Request::Manifest(wanted, flags)) => manifest(&wanted, flags),
-        Ok(Request::Check(flags, form)) => inspect(flags, form),
+        Ok(Request::Check(flags, form)) => inspect(words(Command::Manager, flags, warning), form),
         Ok(Request::Ask(ask)) => match control::ask(&ask, socket_variable().as_deref()) {
             Ok(text) => print(&text),
             Err(text) => {
@@ -94,8 +96,8 @@ fn manifest(wanted: &Wanted, flags: Vec<(&'static Spec, String)>) -> ExitCode {
     }
 }
 
-fn run(command: Command, flags: Vec<(&'static Spec, String)>) -> ExitCode {
-    let read = words(command, flags).and_then(|words| {
+fn run(words: Result<Words, Mistakes>) -> ExitCode {
+    let read = words.and_then(|words| {
         let checked = words.read(&Learned::default())?;
         Ok((words, checked))
     });
@@ -128,10 +130,13 @@ struct Words {
 }
 
 /// Those of these flags and the environment.
-fn words(command: Command, flags: Vec<(&'static Spec, String)>) -> Result<Words, Mistakes> {
+fn words(command: Command, flags: Vec<(&'static Spec, String)>, warning: Option<Finding>) -> Result<Words, Mistakes> {
     #[expect(clippy::disallowed_methods, reason = "this is where the environment is read, once")]
     let environment = std::env::vars_os();
-    let raw = RawConfig::new(flags, variables(environment)?);
+    let mut raw = RawConfig::new(flags, variables(environment)?);
+    if let Some(warning) = warning {
+        raw.warn(warning);
+    }
     Ok(Words { command, raw: if command == Command::Start { raw.with_file_first() } else { raw } })
 }
 
@@ -150,8 +155,8 @@ impl Words {
 }
 
 /// `check`: what it finds, and where the words are a configuration, what happens when.
-fn inspect(flags: Vec<(&'static Spec, String)>, form: CheckForm) -> ExitCode {
-    let checked = words(Command::Manager, flags).and_then(|words| match form.offline {
+fn inspect(words: Result<Words, Mistakes>, form: CheckForm) -> ExitCode {
+    let checked = words.and_then(|words| match form.offline {
         true => words.read_for_elsewhere(),
         false => words.read(&Learned::default()),
     });
@@ -187,6 +192,9 @@ fn variables(all: impl Iterator<Item = (OsString, OsString)>) -> Result<Vec<(Str
         }
         match value.into_string() {
             Ok(value) => variables.push((name.to_owned(), value)),
+            Err(value) if !named(name).is_some_and(Spec::is_shown) => {
+                variables.push((name.to_owned(), value.to_string_lossy().into_owned()));
+            }
             Err(_) => mistakes.push(Finding { subject: name.to_owned(), text: "the value is not UTF-8".to_owned() }),
         }
     }

@@ -131,19 +131,22 @@ fn wrong_words_are_named_and_values_are_not() {
                  tip: where a shell variable is empty the flag before it takes the next word\n";
     assert_eq!(words("manager --peerpass=hunter2"), Err(unknown.to_owned()));
     assert_eq!(words("manager --peerpass hunter2"), Err(unknown.to_owned()));
-    assert_eq!(words("manager --peerPass hunter 2"), Err(stray.to_owned()));
-    assert_eq!(words("manager --arp false"), Err(stray.to_owned()));
-    for line in [
-        "manager -bgp",
-        "manager -- --arp",
-        "manager -s",
-        "manager -i eth0",
-        "start -i eth0",
-        "manager --inCluster",
-        "manager --Bgp",
-    ] {
+    assert_eq!(words("manifest pod --peerPass hunter 2"), Err(stray.to_owned()));
+    assert_eq!(words("manifest pod --arp false"), Err(stray.to_owned()));
+    for line in
+        ["manager -bgp", "manager -s", "manager -i eth0", "start -i eth0", "manager --inCluster", "manager --Bgp"]
+    {
         assert!(words(line).is_err(), "{line}");
     }
+}
+
+#[test]
+fn the_daemon_ignores_positional_arguments_with_a_warning() {
+    assert_eq!(words("manager --arp false"), run(Command::Manager, &[("arp", "true")]));
+    let warning = |line: &str| args::parse_with_warning(line.split(' ').map(OsString::from)).unwrap().1;
+    assert_eq!(warning("vipcast manager --arp"), None);
+    let text = warning("vipcast check --peerPass open sesame").unwrap().text;
+    assert!(text.starts_with("1 ignored") && !text.contains("sesame"), "{text}");
 }
 
 #[test]

@@ -4,6 +4,7 @@ mod balancers;
 mod bgp;
 mod control;
 mod effects;
+mod fallback;
 mod fences;
 mod health;
 mod lease;
@@ -31,7 +32,10 @@ use std::path::PathBuf;
 
 use secrecy::SecretSlice;
 
-use super::options::{DRAIN_ON_CORDON, KUBECONFIG, LOCAL_PEER, LOG, LOG_FORMAT, NODE_LABELING, NODE_NAME, PORT};
+use super::options::{
+    DRAIN_ON_CORDON, KUBECONFIG, LOCAL_PEER, LOG, LOG_FORMAT, METAL_AUTH_TOKEN, METAL_KEY, METAL_KEY_FILE,
+    METAL_PROJECT_ID, NODE_LABELING, NODE_NAME, PORT, PROVIDER_CONFIG,
+};
 use super::scalar::is_dns_subdomain;
 use super::{
     Config, Finding, LogConfig, LogFormat, LogLevel, Mistakes, Provided, ProviderConfig, RawConfig, password_files,
@@ -74,7 +78,20 @@ impl Facts {
     /// What a node says that has all that these words name, for words that are to be used on another machine.
     #[must_use]
     pub fn elsewhere(raw: &RawConfig) -> Self {
-        let file = |path| (path, Ok(b"password".to_vec().into()));
+        // The placeholders agree with the other options, so that they cause no conflict warnings.
+        let given = |spec| Some(raw.get(spec).text).filter(|text| !text.is_empty());
+        let token = given(&METAL_KEY).or(given(&METAL_AUTH_TOKEN)).unwrap_or("token");
+        let project = given(&METAL_PROJECT_ID).unwrap_or("00000000-0000-0000-0000-000000000000");
+        let file = |path: PathBuf| {
+            let content = match path.to_str() {
+                name if name == given(&PROVIDER_CONFIG) => {
+                    serde_json::json!({"apiKey": token, "projectId": project}).to_string()
+                }
+                name if name == given(&METAL_KEY_FILE) => token.to_owned(),
+                _ => "password".to_owned(),
+            };
+            (path, Ok(content.into_bytes().into()))
+        };
         let password_files = password_files(raw).into_iter().map(file).collect();
         Self { host_name: Some("node".to_owned()), password_files, ..Self::default() }
     }
@@ -96,6 +113,17 @@ pub struct Checked {
 /// # Errors
 /// Every mistake there is, each with the option's names, the value and what was expected. No password among it.
 pub fn check(raw: &RawConfig, command: Command, facts: &Facts) -> Result<Checked, Mistakes> {
+    let mut raw = raw.clone();
+    // Each further pass has at least one invalid setting less.
+    loop {
+        match check_strictly(&raw, command, facts) {
+            Ok(checked) => return Ok(checked),
+            Err(errors) => raw = fallback::without_tolerated(&Reader::new(&raw, facts), &errors).ok_or(errors)?,
+        }
+    }
+}
+
+fn check_strictly(raw: &RawConfig, command: Command, facts: &Facts) -> Result<Checked, Mistakes> {
     let mut reader = Reader::new(raw, facts);
     let config = assemble(&mut reader, command);
     // Those too that nothing else reads.
@@ -114,7 +142,7 @@ fn assemble(r: &mut Reader<'_>, command: Command) -> Option<Config> {
     let has_control_plane = ways::has_control_plane(r, command);
     let (vips, names) = if has_control_plane { vips::vips(r) } else { (Some(Vec::new()), None) };
     let prefix_lengths = local::prefix_lengths(r);
-    let interface = r.interface(&super::options::INTERFACE);
+    let interface = r.link(&super::options::INTERFACE);
     let api_port = r.number(&PORT, 1..=65535, "a port");
     let (arp, table) = (local::arp(r), local::table(r));
     let election = if has_control_plane { lease::lease(r) } else { Some(None) };
@@ -176,10 +204,18 @@ fn node_name(r: &mut Reader<'_>) -> Option<String> {
     let Some(name) = r.text(&NODE_NAME).or(id).or(r.facts.host_name.as_deref()).map(str::to_lowercase) else {
         return r.refuse(&NODE_NAME, "not given, and the host has no name; give the node's name in Kubernetes");
     };
-    if is_dns_subdomain(&name) {
+    if !name.is_empty() && !name.contains(char::is_control) {
+        let uses_node = ways::has_services(r) || ways::is_on(r, &NODE_LABELING) || ways::is_on(r, &DRAIN_ON_CORDON);
+        if uses_node && !is_dns_subdomain(&name) {
+            let text = format!(
+                "{name:?} cannot be the name of a Kubernetes Node, so node labels, cordons and externalTrafficPolicy Local \
+                 will not work; use the name that kubectl get nodes shows"
+            );
+            r.warn(&NODE_NAME, text);
+        }
         return Some(name);
     }
-    let wrong = "is not a node name; expected letters, digits, \"-\" and \".\", at most 253 bytes";
+    let wrong = "is not a node name; expected printable characters";
     let whose = if r.text(&NODE_NAME).is_some() { "" } else { "not given, and the host name " };
     r.refuse(&NODE_NAME, format!("{whose}{name:?} {wrong}"))
 }
@@ -205,12 +241,12 @@ fn level(r: &mut Reader<'_>) -> Option<LogLevel> {
         ..=-4 => (LogLevel::Debug, "-4 (debug)"),
         -3..=0 => (LogLevel::Info, "0 (info)"),
         1..=4 => (LogLevel::Warn, "4 (warn)"),
-        5.. => (LogLevel::Error, "8 (error)"),
+        // Debug and trace before kube-vip v0.8.10.
+        5 | 6 => (LogLevel::Debug, "-4 (debug), as in kube-vip before v0.8.10"),
+        7.. => (LogLevel::Error, "8 (error)"),
     };
     if !matches!(number, -4 | 0 | 4 | 8) {
-        // It was debug until v0.8.10.
-        let debug = if number == 5 { "; for debug write -4" } else { "" };
-        r.warn(&LOG, format!("{number} has no name of its own and is taken as {name}{debug}"));
+        r.warn(&LOG, format!("{number} has no name of its own and is taken as {name}"));
     }
     Some(level)
 }

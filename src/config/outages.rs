@@ -165,7 +165,7 @@ pub fn outages(config: &Config) -> Vec<OutageEstimate> {
         // It hangs on who takes up what this node says: a cloud, or another program.
         (Some(_), None) => return Vec::new(),
     };
-    if !config.vips.is_empty() {
+    if has_control_plane(config) {
         let (more, then) = match lease {
             Some(_) => (HAND_OVER, "the lease is handed to a fit node"),
             None => (TURN, "its route is withdrawn"),
@@ -178,10 +178,15 @@ pub fn outages(config: &Config) -> Vec<OutageEstimate> {
 /// By which the control plane's virtual IPs have a node; where there are none, those of Services.
 fn lease(config: &Config) -> Option<&LeaseConfig> {
     let of_services = config.services.as_ref().filter(|services| services.election != Election::None);
-    match config.vips.is_empty() {
-        true => of_services?.lease.as_ref(),
-        false => config.election.as_ref(),
+    match has_control_plane(config) {
+        true => config.election.as_ref(),
+        false => of_services?.lease.as_ref(),
     }
+}
+
+/// Whether there is a control-plane VIP, including one whose name is not resolved yet.
+fn has_control_plane(config: &Config) -> bool {
+    !config.vips.is_empty() || config.names.is_some()
 }
 
 /// How long it takes at most to find out that a server does not answer: checks come after up to 1.1 periods, the first

@@ -14,6 +14,8 @@ use super::{Hops, PeerHost, PeerSettings, bfd};
 
 /// BGP's port (RFC 4271 §8.2.1).
 pub(super) const BGP_PORT: u16 = 179;
+/// The warning for peer AS 0, which turns off the AS check in kube-vip.
+pub(super) const ANY_AS: &str = "AS 0 accepts a peer in any external AS; set the router's AS number";
 
 /// One peer of a list, as the text has it.
 #[derive(Clone, Debug)]
@@ -55,6 +57,7 @@ fn parse(piece: &str, hidden: bool) -> Result<PeerText, Vec<String>> {
     let mut keep = |result: Result<(), String>| wrong.extend(result.err());
     let asn = match field(0) {
         "" if host.address().is_none() => Ok(None),
+        "0" => Ok(None),
         "" => Err("AS number is missing; expected host:AS, AS 1 to 4294967295".to_owned()),
         text => asn(text).map(Some).map_err(|why| format!("AS number {} {why}", Quote { hidden }.of_field(text))),
     };
@@ -74,6 +77,9 @@ fn parse(piece: &str, hidden: bool) -> Result<PeerText, Vec<String>> {
     });
     if fields.len() == 2 && go_bool(field(1)).is_some() {
         notes.push("its password is a word for yes or no; for multihop write one colon more: host:AS::true".to_owned());
+    }
+    if field(0) == "0" && host.address().is_some() {
+        notes.push(ANY_AS.to_owned());
     }
     if matches!(asn, Ok(Some(179))) {
         notes.push("179 is taken as its AS number; the port is the fifth field".to_owned());
@@ -217,7 +223,7 @@ fn multihop(text: &str, quote: &Quote) -> Result<bool, String> {
 }
 
 fn port(text: &str, quote: &Quote) -> Result<u16, String> {
-    if text.is_empty() {
+    if matches!(text, "" | "0") {
         return Ok(BGP_PORT);
     }
     match decimal(text).map(u16::try_from) {

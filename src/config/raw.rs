@@ -63,6 +63,8 @@ pub struct RawConfig {
     is_file_first: bool,
     /// Variables that nobody reads, and those that were meant.
     misspelt: Vec<(String, &'static str)>,
+    /// Warnings about input that was discarded.
+    pub(super) discarded: Vec<Finding>,
 }
 
 /// The variable that is meant by one that differs from it in capitals, underscores or one letter.
@@ -118,6 +120,25 @@ impl RawConfig {
     #[must_use]
     pub fn with_file(self, file: FileWords) -> Self {
         Self { file: Some(file), ..self }
+    }
+
+    /// Records a warning about discarded input.
+    pub(crate) fn warn(&mut self, warning: Finding) {
+        self.discarded.push(warning);
+    }
+
+    /// Resets an option to its default.
+    pub(super) fn remove(&mut self, spec: &Spec) {
+        self.flags.remove(spec.flag);
+        self.variables.retain(|name, _| !spec.variables.contains(name));
+        if let Some(file) = &mut self.file {
+            file.remove(spec);
+        }
+    }
+
+    /// Turns the errors below a top-level key of the file into warnings; returns whether there were any.
+    pub(super) fn tolerate_file_section(&mut self, key: &str, outcome: &str) -> bool {
+        self.file.as_mut().is_some_and(|file| file.tolerate_section(key, outcome))
     }
 
     /// Lets the file count before the flags, as `start -c` had it since v0.1.5. Variables count before both.

@@ -32,9 +32,24 @@ pub(super) fn decimal(text: &str) -> Option<u64> {
     if text.bytes().all(|b| b.is_ascii_digit()) { text.parse().ok() } else { None }
 }
 
+/// A decimal number, or one with the `+` or `0x` prefix that Go's parsers accept.
+pub(super) fn go_integer(text: &str) -> Option<u64> {
+    text.strip_prefix("0x").map_or_else(|| text.parse(), |digits| u64::from_str_radix(digits, 16)).ok()
+}
+
+/// A name that resolvers accept: unlike a Kubernetes name, it may have capitals, underscores and a final dot.
+pub(super) fn is_host_name(text: &str) -> bool {
+    is_dns_subdomain(&text.strip_suffix('.').unwrap_or(text).to_lowercase().replace('_', "x"))
+}
+
 /// What the kernel takes as the name of an interface (`dev_valid_name`): 1 to 15 bytes, no `/`, `:` or white space.
 pub(crate) fn is_interface_name(text: &str) -> bool {
-    (1..=15).contains(&text.len())
+    text.len() <= 15 && is_link_name(text)
+}
+
+/// An interface name or altname; the kernel allows 127 bytes for the latter (`ALTIFNAMSIZ`).
+pub(crate) fn is_link_name(text: &str) -> bool {
+    (1..=127).contains(&text.len())
         && !matches!(text, "." | "..")
         && !text.chars().any(|c| matches!(c, '/' | ':') || c.is_whitespace() || c.is_control())
 }

@@ -12,6 +12,7 @@ use crate::vip::Vip;
 
 mod control;
 mod eras;
+mod fallback;
 mod fences;
 mod file;
 mod health;
@@ -250,7 +251,7 @@ fn log_levels_filter_as_slog_does() {
     let level = |number: &str| config(&[("log", number)], &[]).log.level;
     let levels = ["-8", "-4", "-3", "0", "1", "4", "5", "8", "9"].map(level);
     use LogLevel::{Debug, Error, Info, Warn};
-    assert_eq!(levels, [Debug, Debug, Info, Info, Warn, Warn, Error, Error, Error]);
+    assert_eq!(levels, [Debug, Debug, Info, Info, Warn, Warn, Debug, Error, Error]);
 }
 
 #[test]

@@ -18,7 +18,7 @@ pub(super) fn health_port(r: &mut Reader<'_>) -> Option<Option<u16>> {
     port.and_then(|port| u16::try_from(port).ok()).map(Some)
 }
 
-/// Where HTTP is answered; `Some(None)` where it is not.
+/// The address of the metrics server. As in kube-vip, an unusable address only disables that server.
 pub(super) fn http(r: &mut Reader<'_>) -> Option<Option<SocketAddr>> {
     // An empty flag is kube-vip's way to say no.
     let text = r.raw.get(&HTTP).text;
@@ -30,9 +30,12 @@ pub(super) fn http(r: &mut Reader<'_>) -> Option<Option<SocketAddr>> {
     let address = full.parse().ok().filter(|address: &SocketAddr| address.port() > 0);
     if address.is_none() {
         let expected = "expected one like :2112 or 127.0.0.1:2112, or off";
-        r.mistake(&HTTP, format!("{text:?} is not an address to listen at; {expected}"));
+        r.warn(
+            &HTTP,
+            format!("the metrics server is disabled: {text:?} is not an IP address with a fixed port; {expected}"),
+        );
     }
-    address.map(Some)
+    Some(address)
 }
 
 /// Its path; `Some(None)` where there is to be none.

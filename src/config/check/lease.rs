@@ -17,8 +17,10 @@ use crate::vip::Vip;
 /// from anybody, so there a holder has the address for nearly all of its lease.
 pub(super) fn lease(r: &mut Reader<'_>) -> Option<Option<LeaseConfig>> {
     let asked = r.switch(&LEADER_ELECTION);
-    let _ = times(r);
     let is_on = ways::is_elected(r);
+    if is_on {
+        let _ = times(r);
+    }
     if asked? != is_on && !r.is_default(&LEADER_ELECTION) {
         let text = match is_on {
             true => "there is an election all the same, as in kube-vip: in a LAN one node alone may have the address",
@@ -144,11 +146,11 @@ fn name(r: &mut Reader<'_>, spec: &'static Spec) -> Option<(String, String)> {
         Some((namespace, name)) => (namespace, name),
         None => (namespace(r)?, text),
     };
-    if name.starts_with(OF_SERVICES) {
-        let wrong = format!(
-            "{text:?} is the name of a Service's lease in kube-vip; expected one that does not begin with {OF_SERVICES:?}"
+    if let Some(service) = name.strip_prefix(OF_SERVICES) {
+        r.warn(
+            spec,
+            format!("{text:?} is also the Lease name of a Service {namespace}/{service}; do not create that Service"),
         );
-        return r.refuse(spec, wrong);
     }
     if is_dns_label(namespace) && is_dns_subdomain(name) {
         return Some((namespace.to_owned(), name.to_owned()));

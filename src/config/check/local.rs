@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::reader::Reader;
 use super::ways;
 use crate::config::options::{
-    ARP, ARP_RATE, ARP_TAKE, INTERFACE, TABLE_CLEAN, TABLE_ID, TABLE_PROTOCOL, TABLE_TYPE, VIP_SUBNET,
+    ARP_RATE, ARP_TAKE, INTERFACE, TABLE_CLEAN, TABLE_ID, TABLE_PROTOCOL, TABLE_TYPE, VIP_SUBNET,
 };
 use crate::config::scalar::{decimal, listed};
 use crate::config::{ArpConfig, PrefixLengths, RouteKind, TableConfig};
@@ -24,8 +24,7 @@ pub(super) fn arp(r: &mut Reader<'_>) -> Option<Option<ArpConfig>> {
         return Some(None);
     }
     if r.text(&INTERFACE) == Some("lo") {
-        let arp = r.name(&ARP);
-        return r.refuse(&INTERFACE, format!("\"lo\" has no neighbours to tell; {arp} needs the interface to the LAN"));
+        r.warn(&INTERFACE, "ARP cannot reach other hosts from the loopback interface \"lo\"; use the LAN interface");
     }
     let every = match every? {
         fast @ ..FASTEST => {
@@ -41,13 +40,16 @@ pub(super) fn arp(r: &mut Reader<'_>) -> Option<Option<ArpConfig>> {
 pub(super) fn table(r: &mut Reader<'_>) -> Option<Option<TableConfig>> {
     /// The kernel's own, of addresses.
     const LOCAL: u64 = 255;
-    let id = r.number(&TABLE_ID, 1..=u64::from(u32::MAX), "the number of a routing table");
-    let protocol = r.number(&TABLE_PROTOCOL, 1..=255, "the number of a routing protocol");
+    /// The table that the kernel uses for table 0.
+    const MAIN: u64 = 254;
+    let id = r.number(&TABLE_ID, 0..=u64::from(u32::MAX), "the number of a routing table");
+    let protocol = r.number(&TABLE_PROTOCOL, 0..=255, "the number of a routing protocol");
     let (kind, clean) = (r.number(&TABLE_TYPE, 0..=2, "a type of routes"), r.switch(&TABLE_CLEAN));
     if !ways::has_table(r) {
         return Some(None);
     }
-    let (id, protocol) = (id?, protocol?);
+    // kube-vip replaces protocol 0 with 1.
+    let (id, protocol) = (if id? == 0 { MAIN } else { id? }, protocol?.max(1));
     if id == LOCAL {
         return r.refuse(&TABLE_ID, "255 is the kernel's own table of addresses; expected another, 198 say");
     }

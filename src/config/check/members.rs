@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use super::reader::Reader;
 use super::ways;
 use crate::config::options::{ELECTION_TYPE, LEADER_ELECTION, LOCAL_PEER, MEMBER_KEY, REMOTE_PEERS, START_AS_LEADER};
-use crate::config::scalar::{decimal, is_dns_subdomain, listed};
+use crate::config::scalar::{decimal, is_host_name, listed};
 use crate::config::{MemberConfig, MembersConfig, Origin};
 
 /// Whether the nodes keep the lease themselves: where that is said, and as in kube-vip's first releases.
@@ -60,6 +60,10 @@ pub(super) fn members(r: &mut Reader<'_>) -> Option<MembersConfig> {
     let others = others(r, own.as_ref())?;
     match others.len() {
         0 => r.warn(&REMOTE_PEERS, "names no other member: this node has the virtual IPs, whatever other nodes do"),
+        1 => r.warn(
+            &REMOTE_PEERS,
+            "a two-member cluster loses quorum and the VIP if either member fails; add a third member",
+        ),
         more if more % 2 == 1 => {
             let text = format!(
                 "with this node there are {}: one more would cost nothing, and one fewer bears as many failures",
@@ -68,6 +72,12 @@ pub(super) fn members(r: &mut Reader<'_>) -> Option<MembersConfig> {
             r.note(&REMOTE_PEERS, text);
         }
         _ => {}
+    }
+    if !others.is_empty() && r.text(&MEMBER_KEY).is_none() {
+        r.warn(
+            &MEMBER_KEY,
+            "not set, so election traffic is unauthenticated and unencrypted; give all members the same key file",
+        );
     }
     Some(MembersConfig { own: own?, others, leads: leads?, key_file: r.text(&MEMBER_KEY).map(PathBuf::from) })
 }
@@ -113,7 +123,7 @@ fn member(text: &str) -> Option<MemberConfig> {
     let (id, place) = text.split_once(':')?;
     let (host, port) = place.rsplit_once(':')?;
     let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
-    let is_host = host.parse::<IpAddr>().is_ok() || is_dns_subdomain(&host.to_lowercase());
+    let is_host = host.parse::<IpAddr>().is_ok() || is_host_name(host);
     let port = decimal(port).and_then(|port| u16::try_from(port).ok()).filter(|port| *port != 0)?;
     (!id.is_empty() && is_host).then(|| MemberConfig { id: id.to_owned(), host: host.to_owned(), port })
 }

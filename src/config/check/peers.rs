@@ -13,7 +13,7 @@ use crate::config::mpbgp::MpBgp;
 use crate::config::options::{
     BGP_PEERS, MULTIHOP, PEER_ADDRESS, PEER_AS, PEER_PASS, PEER_PASS_FILE, SOURCE_IF, SOURCE_IP,
 };
-use crate::config::peer::{PeerText, parse_address, parse_list};
+use crate::config::peer::{ANY_AS, PeerText, parse_address, parse_list};
 use crate::config::{Facts, Hops, LocalEnd, Origin, PeerHost, PeerSettings, Place};
 use crate::vip::Vip;
 
@@ -161,7 +161,7 @@ fn listed(r: &mut Reader<'_>) -> Option<Vec<Candidate>> {
 /// The peer of `--peerAddress`, `Some(None)` where there is none.
 fn single(r: &mut Reader<'_>) -> Option<Option<Candidate>> {
     let multihop = r.switch(&MULTIHOP);
-    let asn = asn(r, &PEER_AS);
+    let asn = if r.text(&PEER_AS) == Some("0") { Some(None) } else { asn(r, &PEER_AS).map(Some) };
     let password = password(r);
     let Some(text) = r.text(&PEER_ADDRESS) else {
         let idle = [(&PEER_PASS, r.text(&PEER_PASS).is_some()), (&PEER_PASS_FILE, r.text(&PEER_PASS_FILE).is_some())];
@@ -176,12 +176,15 @@ fn single(r: &mut Reader<'_>) -> Option<Option<Candidate>> {
         let more = if shown == text { "" } else { " and more" };
         return r.refuse(&PEER_ADDRESS, format!("{shown:?}{more} is not the address of a peer; {expected}"));
     };
+    if asn == Some(None) {
+        r.warn(&PEER_AS, ANY_AS);
+    }
     let password = password?;
     let peer = PeerSettings {
         password: password.secret,
         password_file: password.file,
         hops: Hops::multihop(multihop?),
-        ..PeerSettings::new(PeerHost::Address(address), port, Some(asn?))
+        ..PeerSettings::new(PeerHost::Address(address), port, asn?)
     };
     let (subject, label) = (r.name(&PEER_ADDRESS), format!("{text:?}"));
     Some(Some(Candidate { subject, label, peer, mpbgp: MpBgp::default(), own_source: None }))

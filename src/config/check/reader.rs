@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 
 use crate::config::options::{Kind, OPTIONS, Spec};
-use crate::config::scalar::{decimal, go_bool, is_interface_name};
+use crate::config::scalar::{go_bool, go_integer, is_interface_name, is_link_name};
 use crate::config::{Facts, FileWords, Finding, Origin, RawConfig};
 
 /// The words, the host's facts, and the findings so far.
@@ -24,6 +24,7 @@ impl<'a> Reader<'a> {
         let mut odd = file.map(FileWords::warnings).unwrap_or_default();
         odd.extend(raw.conflicts());
         odd.extend(raw.misspelt());
+        odd.extend_from_slice(&raw.discarded);
         Self { raw, facts, mistakes, warnings: Vec::new(), odd, notes: Vec::new() }
     }
 
@@ -116,11 +117,19 @@ impl<'a> Reader<'a> {
     /// A number within `range`; `what` it should be fits after "is not".
     pub(super) fn number(&mut self, spec: &'static Spec, range: RangeInclusive<u64>, what: &str) -> Option<u64> {
         let text = self.raw.get(spec).text;
-        let number = decimal(text).filter(|n| range.contains(n));
+        let number = go_integer(text).filter(|n| range.contains(n));
         if number.is_none() {
             self.mistake(spec, format!("{text:?} is not {what}; expected {} to {}", range.start(), range.end()));
         }
         number
+    }
+
+    /// Like [`Self::interface`], but also accepts a long altname, which netlink resolves when the daemon starts.
+    pub(super) fn link(&mut self, spec: &'static Spec) -> Option<Option<String>> {
+        match self.text(spec) {
+            Some(name) if is_link_name(name) && !is_interface_name(name) => Some(Some(name.to_owned())),
+            _ => self.interface(spec),
+        }
     }
 
     /// The name of an interface, `Some(None)` where there is none.

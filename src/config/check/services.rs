@@ -30,17 +30,15 @@ pub(super) fn services(
     let (endpoints, silent, attach) = (r.switch(&ENDPOINTS), r.switch(&SERVICE_UPDATES), r.switch(&ATTACH_IP));
     let (election, on_demand) = (election(r), r.switch(&ON_DEMAND_ELECTION));
     let closes_ports = r.switch(&SERVICE_SECURITY);
-    let lease = lease::named(r, &SERVICES_LEASE);
-    if lease.as_ref().map(LeaseConfig::lease).is_some_and(|name| Some(name) == other.map(LeaseConfig::lease)) {
-        return r.refuse(&SERVICES_LEASE, "is the control plane's lease; give Services another one");
-    }
+    let needs_lease = election != Some(Election::None) || r.text(&SERVICES_POOL).is_some() || on_demand == Some(true);
+    let lease = if needs_lease { Some(separate_lease(r, other)?) } else { None };
     let (interface, pool, election, leases_on_demand) = (interface?, pool?, election?, on_demand?);
     // In a LAN the kernel answers for what it has; a routing table has routes to it.
     let is_bound = attach? || !ways::has_bgp(r) || ways::has_arp(r);
     Some(Some(ServicesConfig {
         namespace: namespace?,
         class: class?,
-        lease: if election != Election::None || pool.is_some() || leases_on_demand { Some(lease?) } else { None },
+        lease,
         election,
         leases_on_demand,
         interface: if is_bound { interface } else { Interface::None },
@@ -50,6 +48,21 @@ pub(super) fn services(
         pool,
         reserved: if has_control_plane { Vec::new() } else { vips::of_others(r) },
     }))
+}
+
+/// The Lease for Services. It cannot be the control plane's, whose holder depends on the health of the API server.
+fn separate_lease(r: &mut Reader<'_>, control_plane: Option<&LeaseConfig>) -> Option<LeaseConfig> {
+    let mut lease = lease::named(r, &SERVICES_LEASE)?;
+    if control_plane.is_some_and(|other| other.lease() == lease.lease()) {
+        lease.name.push_str("-services");
+        let text = format!(
+            "Services cannot share the control plane's Lease and use {:?} instead; set that name on all nodes, or a \
+             remaining kube-vip pod will announce the same Services",
+            lease.name
+        );
+        r.warn(&SERVICES_LEASE, text);
+    }
+    Some(lease)
 }
 
 /// As in kube-vip: in a LAN one node has an address, routers may have several ways to it.
@@ -82,7 +95,7 @@ fn interface(r: &mut Reader<'_>) -> Option<Interface> {
         r.warn(&SERVICES_INTERFACE, "\"auto\" is that of --interface; name it where Services are in another LAN");
         return Some(Interface::Usual);
     }
-    let name = r.interface(&SERVICES_INTERFACE)?;
+    let name = r.link(&SERVICES_INTERFACE)?;
     Some(name.map_or(Interface::Usual, |name| Interface::Named(name.into())))
 }
 

@@ -1,12 +1,12 @@
 //! The virtual IPs.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use super::reader::Reader;
 use crate::config::options::{ADDRESS, DDNS, DHCP_MODE, DNS_MODE, Spec, VIP};
 use crate::config::peer::is_ipv6_group;
-use crate::config::scalar::{is_dns_subdomain, listed};
+use crate::config::scalar::{is_host_name, listed};
 use crate::config::{DnsMode, NamesConfig, Origin, before_colon};
 use crate::vip::Vip;
 
@@ -17,7 +17,9 @@ pub(super) fn vips(r: &mut Reader<'_>) -> (Option<Vec<Vip>>, Option<NamesConfig>
     let mode = mode(r, by_dhcp);
     let Some((spec, text)) = source(r) else { return (None, None) };
     let (names, addresses): (Vec<&str>, Vec<&str>) = listed(text).partition(|entry| is_name(entry));
-    let names: Vec<String> = names.into_iter().map(str::to_lowercase).collect();
+    // The final dot turns off DNS search domains, but is not part of a DHCP host name.
+    let names = names.into_iter().map(|name| if by_dhcp { name.trim_end_matches('.') } else { name });
+    let names: Vec<String> = names.map(str::to_lowercase).collect();
     let mut all: Vec<String> = addresses.into_iter().map(str::to_owned).collect();
     for address in names.iter().filter_map(|name| r.facts.names.get(name)).flatten().map(IpAddr::to_string) {
         // Two names may lead to one, and to one that is given too.
@@ -51,7 +53,7 @@ fn mode(r: &mut Reader<'_>, by_dhcp: bool) -> Option<DnsMode> {
 }
 
 fn read_mode(r: &mut Reader<'_>, spec: &'static Spec) -> Option<DnsMode> {
-    match r.text(spec).unwrap_or_default() {
+    match r.text(spec).unwrap_or_default().to_lowercase().as_str() {
         "first" => Some(DnsMode::First),
         "ipv4" => Some(DnsMode::Ipv4),
         "ipv6" => Some(DnsMode::Ipv6),
@@ -86,18 +88,19 @@ pub(super) fn of_others(r: &mut Reader<'_>) -> Vec<IpAddr> {
 /// Whether it is to be looked up; what is nearly an address is none.
 pub(crate) fn is_name(entry: &str) -> bool {
     let is_like_an_address = entry.contains([':', '/']) || !entry.bytes().any(|b| b.is_ascii_alphabetic());
-    !is_like_an_address && is_dns_subdomain(&entry.to_lowercase())
+    !is_like_an_address && is_host_name(entry)
 }
 
 fn read(r: &mut Reader<'_>, spec: &'static Spec, entries: &[String], has_names: bool) -> Option<Vec<Vip>> {
     let (mut vips, mut seen): (Vec<Vip>, BTreeSet<Vip>) = Default::default();
     let mut good = true;
     for entry in entries {
-        match vip(entry) {
-            Ok(vip) if !seen.insert(vip) => {
-                r.mistake(spec, format!("{entry:?} is given twice; leave one out"));
-                good = false;
-            }
+        let link_local = entry.parse().ok().filter(Ipv4Addr::is_link_local);
+        if link_local.is_some() {
+            r.warn(spec, format!("{entry:?} is a link-local address; only clients on the same link can reach it"));
+        }
+        match link_local.map_or_else(|| vip(entry), |address| Ok(Vip::new(address.into()))) {
+            Ok(vip) if !seen.insert(vip) => r.warn(spec, format!("{entry:?} is given twice; leave one out")),
             Ok(vip) => vips.push(vip),
             Err(why) => {
                 r.mistake(spec, format!("{} {why}", shown(entry)));

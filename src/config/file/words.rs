@@ -36,6 +36,19 @@ impl FileWords {
         self.words.entry(spec.flag).or_insert_with(|| (text.into(), place));
     }
 
+    pub(in crate::config) fn remove(&mut self, spec: &Spec) {
+        self.words.remove(spec.flag);
+    }
+
+    /// Turns the errors below a top-level key into warnings; returns whether there were any.
+    pub(in crate::config) fn tolerate_section(&mut self, key: &str, outcome: &str) -> bool {
+        let before = self.warnings.len();
+        let is_below = |place: &Place| place.key.split_once('.').is_some_and(|(top, _)| top.eq_ignore_ascii_case(key));
+        let errors = self.mistakes.extract_if(.., |(place, _)| is_below(place));
+        self.warnings.extend(errors.map(|(place, text)| (place, format!("{text} ({outcome})"))));
+        self.warnings.len() > before
+    }
+
     /// Adds to a list.
     pub(super) fn push(&mut self, spec: &'static Spec, text: &str, place: Place) {
         let (list, _) = self.words.entry(spec.flag).or_insert_with(|| (String::new(), place));

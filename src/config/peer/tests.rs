@@ -105,7 +105,6 @@ fn each_mistake_says_what_was_expected() {
     let torn = "a password with a colon or a comma cannot stand here: use --peerPassFile";
     let cases: &[(&str, &[&str])] = &[
         ("10.0.0.1", &["AS number is missing; expected host:AS, AS 1 to 4294967295"]),
-        ("10.0.0.1:0", &["AS number \"0\" is reserved (RFC 7607); expected 1 to 4294967295"]),
         ("10.0.0.1:1.1", &["AS number \"1.1\" is not one; expected 1 to 4294967295, in plain decimal"]),
         ("10.0.0.1:4294967296", &["AS number \"4294967296\" is not one; expected 1 to 4294967295, in plain decimal"]),
         ("router:1", &["\"router\" is not an IP address; host names are not supported"]),
@@ -121,7 +120,10 @@ fn each_mistake_says_what_was_expected() {
         ("[fd00::1]x:1", &["has something between \"]\" and \":\"; expected [2001:db8::1]:65001"]),
         ("unnumbered:", &["\"\" is not the name of an interface; expected unnumbered:eth0"]),
         ("unnumbered:a b:1", &["\"a b\" is not the name of an interface; expected unnumbered:eth0"]),
-        ("10.0.0.1:1::yes:0", &["multihop \"yes\" is not true or false", "port \"0\" is not one; expected 1 to 65535"]),
+        (
+            "10.0.0.1:1::yes:65536",
+            &["multihop \"yes\" is not true or false", "port \"65536\" is not one; expected 1 to 65535"],
+        ),
         (
             "10.0.0.1:1:pa:ss:word",
             &[

@@ -16,13 +16,9 @@ fn http_is_answered_at_all_addresses_at_one_or_nowhere() {
         cases.each_ref().map(Option::as_deref),
         [Some("[::]:2112"), Some("127.0.0.1:9000"), Some("[::1]:9000"), Some("127.0.0.1:9000"), None, None]
     );
-    assert_eq!(
-        mistakes(&[("prometheusHTTPServer", "2112")], &[]),
-        [
-            "--prometheusHTTPServer (prometheus_server): \"2112\" is not an address to listen at; expected one like :2112 or \
-          127.0.0.1:2112, or off"
-        ]
-    );
+    for text in ["2112", ":0", "node-1:2112"] {
+        assert_eq!((http(text), warnings(&[("prometheusHTTPServer", text)], &[]).len()), (None, 1), "{text}");
+    }
 }
 
 #[test]

@@ -36,9 +36,8 @@ fn what_is_odd_in_a_lan_is_said() {
     let variables = [("vip_arpRate", "100")];
     let said = ["vip_arpRate: 100 is less than 500; 3000 is used, as in kube-vip"];
     assert_eq!(warnings(&with(&[]), &variables), said);
-    let lo =
-        "--interface (vip_interface): \"lo\" has no neighbours to tell; --arp (vip_arp) needs the interface to the LAN";
-    assert_eq!(mistakes(&with(&[("interface", "lo")]), &[]), [lo]);
+    let lo = "--interface (vip_interface): ARP cannot reach other hosts from the loopback interface \"lo\"; use the LAN interface";
+    assert_eq!(warnings(&with(&[("interface", "lo")]), &[]), [lo]);
     let both = with(&[("bgp", "true"), ("bgppeers", "10.0.0.1:65001"), ("bgpStandby", "true")]);
     let alone =
         "--bgpStandby (bgp_standby): has no effect with --arp (vip_arp): in a LAN one node alone may have the address";

@@ -7,8 +7,8 @@ fn all_mistakes_at_once() {
     let flags = [
         ("arp", "true"),
         ("address", "10.88.0.40/24"),
-        ("interface", "far-too-long-name"),
-        ("port", "0"),
+        ("interface", "eth/0"),
+        ("port", "65536"),
         ("leaderElection", "yes"),
         ("localAS", "0"),
         ("bgpRouterID", "0.0.0.0"),
@@ -16,16 +16,16 @@ fn all_mistakes_at_once() {
         ("sourceIP", "10.0.0.9"),
         ("sourceIF", "eth0"),
         ("bgppeers", "fd00::1:65001"),
-        ("nodeName", "a b"),
+        ("nodeName", "a\tb"),
         ("logFormat", "xml"),
     ];
     assert_eq!(
         mistakes(&flags, &[("vip_leaseduration", "x"), ("vip_loglevel", "info")]),
         [
             "--address (address): \"10.88.0.40/24\" is more than one address; expected 10.88.0.40 or 10.88.0.40/32",
-            "--interface (vip_interface): \"far-too-long-name\" is not the name of an interface; expected 1 to 15 bytes \
+            "--interface (vip_interface): \"eth/0\" is not the name of an interface; expected 1 to 15 bytes \
          without \"/\", \":\" or white space",
-            "--port (port): \"0\" is not a port; expected 1 to 65535",
+            "--port (port): \"65536\" is not a port; expected 1 to 65535",
             "--leaderElection (vip_leaderelection): \"yes\" is not a boolean; expected true or false (1, t, T, 0, f, F)",
             "vip_leaseduration (--leaseDuration): \"x\" is not a number of seconds; expected 1 to 2147483647",
             "--localAS (bgp_as): AS number \"0\" is reserved (RFC 7607); expected 1 to 4294967295",
@@ -33,8 +33,7 @@ fn all_mistakes_at_once() {
             "--bgpHoldTimer (bgp_hold_time): \"2\" is not a hold time; expected 0, or 3 to 65535 s (RFC 4271 §4.2)",
             "--sourceIP (bgp_sourceip): \"10.0.0.9\" is given together with --sourceIF (bgp_sourceif); give one of them",
             "--bgppeers (bgp_peers): peer 1: an IPv6 address stands in brackets: [2001:db8::1]:65001",
-            "--nodeName (vip_nodename): \"a b\" is not a node name; expected letters, digits, \"-\" and \".\", at most 253 \
-         bytes",
+            "--nodeName (vip_nodename): \"a\\tb\" is not a node name; expected printable characters",
             "vip_loglevel (--log): \"info\" is not a log level; expected -4 (debug), 0 (info), 4 (warn) or 8 (error)",
             "--logFormat (log_format): \"xml\" is not a form of log lines; expected text or json",
         ]
@@ -69,10 +68,6 @@ const WRONG: &[Case] = &[
         "--servicesPool (svc_pool): \"Kube Vip\" is not the name of a ConfigMap; expected one like kubevip",
     ),
     (
-        &[("dnsMode", "last")],
-        "--dnsMode (dns_mode): \"last\" is not a choice of addresses; expected first, ipv4, ipv6 or dual",
-    ),
-    (
         &[("address", "10.0.0")],
         "--address (address): \"10.0.0\" is not an IP address; expected one like 10.0.0.40 or 2001:db8::40",
     ),
@@ -98,7 +93,6 @@ const WRONG: &[Case] = &[
         "--address (address): \"2001:db8::\" and more (not shown) is not an IP address; expected one like 10.0.0.40 or 2001:db8::40",
     ),
     (&[("address", " , ")], "--address (address): holds no address; give at least one IPv4 or IPv6 address"),
-    (&[("address", "10.0.0.4,10.0.0.4/32")], "--address (address): \"10.0.0.4/32\" is given twice; leave one out"),
     (
         &[("address", "2001:db8::4/64")],
         "--address (address): \"2001:db8::4/64\" is more than one address; expected 2001:db8::4 or 2001:db8::4/128",
@@ -136,20 +130,8 @@ const WRONG: &[Case] = &[
         "--localAS (bgp_as): AS number \"23456\" is AS_TRANS, a stand-in for 4-octet numbers (RFC 6793 §9); give the real number",
     ),
     (
-        &[("peerAS", "-1")],
-        "--peerAS (bgp_peeras): AS number \"-1\" is not one; expected 1 to 4294967295, in plain decimal",
-    ),
-    (
         &[("bgpHoldTimer", "65536")],
         "--bgpHoldTimer (bgp_hold_time): \"65536\" is not a hold time; expected 0, or 3 to 65535 s (RFC 4271 §4.2)",
-    ),
-    (
-        &[("bgpHoldTimer", "9"), ("bgpKeepAliveInterval", "9")],
-        "--bgpKeepAliveInterval (bgp_keepalive_interval): 9 s is not shorter than the 9 s of --bgpHoldTimer (bgp_hold_time); a third of it is usual",
-    ),
-    (
-        &[("bgpKeepAliveInterval", "0")],
-        "--bgpKeepAliveInterval (bgp_keepalive_interval): 0 sends none, so the peer's hold time of 30 s would end every session",
     ),
     (
         &[("peerAddress", "router")],
@@ -213,10 +195,6 @@ const WRONG: &[Case] = &[
         "--leaseRetry (vip_retryperiod): \"0\" is not a number of seconds; expected 1 to 2147483647",
     ),
     (
-        &[("leaderElection", "1"), ("leaseName", "kubevip-web")],
-        "--leaseName (vip_leasename): \"kubevip-web\" is the name of a Service's lease in kube-vip; expected one that does not begin with \"kubevip-\"",
-    ),
-    (
         &[("leaderElection", "1"), ("leaseName", "a/b/c")],
         "--leaseName (vip_leasename): \"a/b/c\" is not the name of a lease; expected lower-case letters, digits and \"-\"",
     ),
@@ -274,7 +252,10 @@ const ODD: &[Case] = &[
         &[("bgppeers", "10.0.0.1:1,[fd00::1]:1"), ("sourceIP", "10.0.0.9")],
         "--sourceIP (bgp_sourceip): is not used for peer 2 (fd00::1), which is of the other family",
     ),
-    (&[("log", "5")], "--log (vip_loglevel): 5 has no name of its own and is taken as 8 (error); for debug write -4"),
+    (
+        &[("log", "5")],
+        "--log (vip_loglevel): 5 has no name of its own and is taken as -4 (debug), as in kube-vip before v0.8.10",
+    ),
     (
         &[("bgppeers", "10.0.0.1:65001:false")],
         "--bgppeers (bgp_peers): peer 1 (10.0.0.1): its password is a word for yes or no; for multihop write one colon more: host:AS::true",

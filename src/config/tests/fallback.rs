@@ -1,0 +1,96 @@
+//! Settings that kube-vip starts with, or that are unused, cause at most a warning.
+
+use super::options::{Class, Group};
+use super::*;
+
+const ARP: &[(&str, &str)] = &[("bgp", "false"), ("arp", "true")];
+
+fn warned_options(flags: &[(&str, &str)], variables: &[(&str, &str)]) -> Vec<String> {
+    warnings(flags, variables).iter().map(|line| line.split([' ', ':']).next().unwrap().to_owned()).collect()
+}
+
+#[test]
+fn no_value_of_an_unused_option_changes_the_configuration() {
+    let switches = ["bgp", "table", "services", "metal", "enableLoadBalancer", "loadBalancers"];
+    let base = [ARP, &[("enableLoadBalancer", "false")]].concat();
+    let used = |config: Config| (config.vips, config.arp, config.election, config.table, config.balancers);
+    let is_unused = |spec: &Spec| match spec.class {
+        Class::Works => {
+            matches!(spec.group, Group::Bgp | Group::Table | Group::Services | Group::Metal | Group::Balancer)
+        }
+        Class::Turns(_) => false,
+        Class::Of(_) | Class::Anyway(_) | Class::Ignored(_) => true,
+    };
+    for spec in OPTIONS.iter().filter(|spec| is_unused(spec) && !switches.contains(&spec.flag)) {
+        for value in ["0", "-1", "99999999999", "not valid!"] {
+            let flags = [&base[..], &[(spec.flag, value)]].concat();
+            assert_eq!(used(config(&flags, &[])), used(config(&base, &[])), "{} {value}", spec.flag);
+        }
+    }
+}
+
+#[test]
+fn tolerated_values_warn_and_use_the_default() {
+    for variable in [
+        ("dns_mode", "last"),
+        ("port", "0"),
+        ("bgp_peeras", "-1"),
+        ("bgp_keepalive_interval", "0"),
+        ("bgp_keepalive_interval", "30"),
+        ("bgp_sourceip", "0.0.0.0"),
+        ("control_plane_health_check_period_seconds", "0"),
+        ("control_plane_health_check_timeout_seconds", "3"),
+        ("control_plane_health_check_address", "https://10.88.0.40:6443/livez"),
+    ] {
+        assert_eq!(warned_options(&[], &[variable]), [variable.0]);
+        assert_eq!(format!("{:?}", config(&[], &[variable])), format!("{:?}", config(&[], &[])));
+    }
+}
+
+#[test]
+fn values_keep_their_kube_vip_meaning() {
+    assert_eq!(config(&[("nodeName", "CP_1")], &[]).node_name, "cp_1");
+    let names = config(&[("address", "API_1.lab.test."), ("dnsMode", "IPv4")], &[]).names.unwrap();
+    assert_eq!((names.names, names.mode), (vec!["api_1.lab.test.".to_owned()], DnsMode::Ipv4));
+    assert_eq!(config(&[("address", "10.0.0.4,10.0.0.4/32")], &[]).vips.len(), 1);
+    assert_eq!(warned_options(&[("address", "169.254.7.7")], &[]), ["--address"]);
+    assert_eq!(peers(&config(&[("bgppeers", "10.0.0.1:0:::0")], &[])), [at("10.0.0.1:179", 0)]);
+    let table = config(&[("table", "true"), ("tableID", "0"), ("routingProtocol", "0x10")], &[]).table.unwrap();
+    assert_eq!((table.id, table.protocol), (254, 16));
+    assert_eq!(config(&[("services", "true"), ("leaseDuration", "0")], &[]).election, None);
+    let shared = config(ARP, &[("svc_enable", "true"), ("svc_leasename", "plndr-cp-lock")]);
+    assert_eq!(shared.services.unwrap().lease.unwrap().name, "plndr-cp-lock-services");
+}
+
+#[test]
+fn invalid_peers_in_a_file_matter_only_with_bgp() {
+    let file = File::parse("f.yaml", "address: 10.0.0.40\nbgpConfig: {peers: [{address: router}]}").unwrap();
+    let starts = |mode| {
+        check(&raw(&[(mode, "true")], &[]).with_file(file.words("n1", None)), Command::Manager, &facts()).is_ok()
+    };
+    assert_eq!(["arp", "bgp"].map(starts), [true, false]);
+}
+
+#[test]
+fn two_members_and_a_missing_key_cause_warnings() {
+    let flags = [ARP, &[("localPeer", "n1:10.0.0.1:1")]].concat();
+    let (one, two) = (("vip_peers", "n2:10.0.0.2:1"), ("vip_peers", "n2:10.0.0.2:1,n3:10.0.0.3:1"));
+    assert_eq!(warned_options(&flags, &[one]), ["vip_peers", "--memberKeyFile"]);
+    assert_eq!(warned_options(&flags, &[two, ("member_key_file", "/key")]), [""; 0]);
+}
+
+#[test]
+fn a_dns_name_has_the_same_outages_as_an_address() {
+    for mode in [ARP, &[("leaderElection", "true")], &[]] {
+        assert_eq!(outages(&config(mode, &[("address", "api.lab.test")])), outages(&config(mode, &[])));
+    }
+}
+
+#[test]
+fn offline_checks_accept_a_provider_file() {
+    let flags = [("bgp", "true"), ("address", "10.0.0.40"), ("metal", "true"), ("provider-config", "/p.json")];
+    let more = [("PACKET_AUTH_TOKEN", "t"), ("vip_packetprojectid", "93125c2a-8b78-4d4f-a3c4-7367d6b7cca8")];
+    for raw in [raw(&flags, &[]), raw(&flags, &more)] {
+        assert_eq!(check(&raw, Command::Manager, &Facts::elsewhere(&raw)).unwrap().warnings, []);
+    }
+}
