@@ -69,3 +69,23 @@ fn bash_completes_subcommands_and_flags() {
     }
     assert_eq!(bash("source \"$0\"; complete -p vipcast kube-vip", "").lines().count(), 2);
 }
+
+#[test]
+fn the_migration_guide_replaces_every_form_of_the_image() {
+    let guide = include_str!("../docs/migrating-from-kube-vip.md");
+    let script = guide.split("sed -i '").nth(1).unwrap().split('\'').next().unwrap();
+    let file = Path::new(env!("CARGO_TARGET_TMPDIR")).join("kube-vip.yaml");
+    let manifest = |image: &str| format!("  - image: {image}\n    name: kube-vip\n  - image: busybox:1\n");
+    let expected = manifest(concat!("docker.io/library/vipcast:", env!("CARGO_PKG_VERSION")));
+    for image in [
+        "ghcr.io/kube-vip/kube-vip:v1.2.1",
+        "ghcr.io/kube-vip/kube-vip-iptables:v0.8.9",
+        "ghcr.io/kube-vip/kube-vip@sha256:0123abcd",
+        "\"registry.test:5000/mirrored-kube-vip:v1@sha256:0123abcd\"",
+        "kube-vip",
+    ] {
+        std::fs::write(&file, manifest(image)).unwrap();
+        let output = Command::new("sed").arg(script).arg(&file).output().unwrap();
+        assert_eq!(String::from_utf8(output.stdout).unwrap(), expected, "{image}");
+    }
+}
