@@ -51,7 +51,7 @@ pub(super) fn mistakes(cluster: &mut Cluster) -> Result<()> {
         Ok(state)
     })?;
     let interface = no_interface(&node)?;
-    let table = [one_by_one(&good, &interface), vec![all_at_once(&good, &interface)], mistyped(&good)].concat();
+    let table = [one_by_one(&good, &interface), vec![all_at_once(&good, &interface)], mistyped()].concat();
     for Mistake { spec, said } in &table {
         refused(&node, spec, said)?;
     }
@@ -98,18 +98,14 @@ fn peer_as(text: &str) -> String {
 /// Each mistake alone.
 fn one_by_one(good: &Spec, interface: &str) -> Vec<Mistake> {
     let with = |name: &str, value: &str, said: &str| mistake(good.clone().flag(name, value), &[said]);
+    let with_peer = || good.clone().flag("peerAddress", "10.77.0.2");
     vec![
         with("address", "10.88.0.400", BAD_ADDRESS),
         with("localAS", "0", AS_ZERO),
-        with("peerAS", "4294967296", &peer_as("4294967296")),
-        with("peerPass", &"x".repeat(81), LONG_PASSWORD),
+        mistake(with_peer().flag("peerAS", "4294967296"), &[&peer_as("4294967296")]),
+        mistake(with_peer().flag("peerPass", "x".repeat(81)), &[LONG_PASSWORD]),
         with("bgpHoldTimer", "1", &hold_time("1")),
         with("bgpHoldTimer", "2", &hold_time("2")),
-        mistake(
-            good.clone().flag("bgpHoldTimer", 9).flag("bgpKeepAliveInterval", 9),
-            &["--bgpKeepAliveInterval (bgp_keepalive_interval): 9 s is not shorter than the 9 s of --bgpHoldTimer \
-               (bgp_hold_time); a third of it is usual"],
-        ),
         mistake(good.clone().flag("leaseDuration", 5).flag("leaseRenewDuration", 5), &[RENEW]),
         with("interface", "eth9", interface),
         mistake(
@@ -150,26 +146,15 @@ fn all_at_once(good: &Spec, interface: &str) -> Mistake {
 }
 
 /// Words that are no command line.
-fn mistyped(good: &Spec) -> Vec<Mistake> {
+fn mistyped() -> Vec<Mistake> {
     let lines = |text: &str| text.lines().map(str::to_owned).collect();
-    vec![
-        Mistake {
-            spec: Spec::manager().flag("adress", VIP),
-            said: lines(
-                "error: unexpected argument '--adress' found\n\n  tip: a similar argument exists: '--address'\n\n\
+    vec![Mistake {
+        spec: Spec::manager().flag("adress", VIP),
+        said: lines(
+            "error: unexpected argument '--adress' found\n\n  tip: a similar argument exists: '--address'\n\n\
                  Usage: vipcast manager --address <IP>\n\nFor more information, try '--help'.",
-            ),
-        },
-        Mistake {
-            spec: good.clone().flag("leaderElection", "false"),
-            said: lines(
-                "error: a word belongs to no flag (not shown: it may be part of a password)\n\n  \
-                 tip: booleans take their value by \"=\": --leaderElection=false\n  \
-                 tip: a list has no space behind its commas\n  \
-                 tip: where a shell variable is empty the flag before it takes the next word",
-            ),
-        },
-    ]
+        ),
+    }]
 }
 
 /// Runs it to its end, which must come by itself.

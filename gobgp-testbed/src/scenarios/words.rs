@@ -1,5 +1,7 @@
 //! Scenario 50, kube-vip's words on a node. What they are answered without one: vipcast's own `tests/words.rs`.
 
+mod differential;
+
 use anyhow::{Context, Result, ensure};
 
 use super::expect::external;
@@ -16,6 +18,11 @@ pub(super) const WORDS: &[Scenario] = &[
         name: "50-old-start",
         shows: "`/kube-vip /kube-vip start` with a 0.3 manifest's environment: announced, and no leftover is worth a warning",
         run: Run::Site(old_start),
+    },
+    Scenario {
+        name: "50-same-settings",
+        shows: "kube-vip and vipcast both serve the VIP with the same unusual or unused settings",
+        run: Run::Cluster(differential::same_settings),
     },
     Scenario {
         name: "50-healthz",

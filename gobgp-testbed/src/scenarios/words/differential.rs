@@ -1,0 +1,98 @@
+//! Differential test: kube-vip and vipcast get the same unusual settings, and both must serve the VIP.
+
+use std::net::IpAddr;
+
+use anyhow::{Context, Result};
+
+use crate::cluster::Cluster;
+use crate::lab::{Net, VIP, node_address};
+use crate::parts::kubevip::{self, Environment};
+use crate::parts::router::{Conf, Kind};
+use crate::parts::vipcast::socket;
+use crate::process::Process;
+use crate::scenarios::SOON;
+use crate::scenarios::expect::Undo;
+use crate::site::PREFIX;
+use crate::{lan, paths, wait};
+
+/// One altname within the 15-byte limit of primary names, and one beyond it.
+const ALTNAMES: &str = "altname enp0s31f6 altname enx020000004d0b-uplink";
+
+/// Each case is a list of variables and arguments. Settings share a case to keep the scenario short.
+const ARP_CASES: [&str; 2] = [
+    "vip_nodename=cp_1 address=api.lab.test. dns_mode=IPv4 prometheus_server=:0 bgp_as=0 vip_interface=enp0s31f6 \
+     vip_loglevel=5 bgp_peeras=0 bgp_routerid=none bgp_hold_time=1 bgp_peers=router:65001 bgp_sourceif=absent0 \
+     bgp_sourceip=none zebra_enable=true",
+    "vip_interface=enx020000004d0b-uplink address=api_1.lab.test dns_mode=any dhcp_mode=none prometheus_server=2112 \
+     vip_arpRate=-1 vip_routingtableid=0 vip_routingtabletype=9 vip_routingprotocol=999 svc_election=yes lb_port=0 \
+     vip_leaseduration=+5 vip_leasename=kubevip-lock control_plane_health_check_period_seconds=0 --arp true",
+];
+const BGP_CASE: &str = "bgp_keepalive_interval=0 bgp_peeras=0 bgp_sourceif=enp0s31f6 mpbgp_ipv4=none \
+                        control_plane_health_check_timeout_seconds=9";
+
+pub(super) fn same_settings(cluster: &mut Cluster) -> Result<()> {
+    let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let (node, device) = (cluster.site.node(1)?.clone(), Net::Data.device());
+    let altnames = |verb: &str| format!("link property {verb} dev {device} {ALTNAMES}");
+    let _altnames = Undo::ip(&node, &altnames("add"), &altnames("del"))?;
+    node.names(&format!("{} api.lab.test api_1.lab.test\n", lan::vip()))?;
+    let (arp, bgp) = (kubevip::in_the_lan(cluster, 1)?, kubevip::by_bgp(cluster, 1, &bird)?);
+    let bound = |device: &str, vip: IpAddr, is_bound: bool| {
+        wait::until("the VIP to be added or removed", SOON * 3, || node.expect_address(device, vip, is_bound))
+    };
+    for case in ARP_CASES {
+        run_both(cluster, &arp, case, |is_running| bound(device, lan::vip(), is_running))?;
+    }
+    run_both(cluster, &arp, "vip_interface=lo", |is_running| bound("lo", lan::vip(), is_running))?;
+    let any_as = format!("{BGP_CASE} bgp_peers={}:0::false:0", bird.kind().address());
+    run_both(cluster, &bgp, &any_as, |is_running| {
+        bound("lo", VIP.into(), is_running)?;
+        match is_running {
+            true => bird.wait_best(PREFIX, node_address(1), SOON * 3).map(drop),
+            false => bird.wait_gone(PREFIX, None, SOON),
+        }
+    })?;
+    node.names("")?;
+    hands_over_between_underscore_names(cluster)
+}
+
+/// Runs each program on node 1, and calls `expect` while it runs and after it has stopped.
+fn run_both(cluster: &Cluster, base: &Environment, case: &str, expect: impl Fn(bool) -> Result<()>) -> Result<()> {
+    for program in ["kube-vip", "vipcast"] {
+        let process = start(cluster, 1, program, base, case)?;
+        let outcome = expect(true).and_then(|()| process.leave(SOON)).and_then(|()| expect(false));
+        outcome.with_context(|| format!("{program} with {case}:\n{}", process.log().tail(15)))?;
+    }
+    Ok(())
+}
+
+fn start(cluster: &Cluster, number: u8, program: &str, base: &Environment, case: &str) -> Result<Process> {
+    let node = cluster.site.node(number)?;
+    let path = if program == "vipcast" { paths::vipcast()? } else { paths::cached(program)? };
+    node.spawn(program, &path, |command| {
+        command.arg("manager").env_clear().env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin").envs(base.clone());
+        command.env("control_socket", socket(program, node)).env("log_format", "json");
+        for setting in case.split_whitespace() {
+            match setting.split_once('=') {
+                Some((name, value)) => command.env(name, value),
+                None => command.arg(setting),
+            };
+        }
+    })
+}
+
+/// The leader learns of a successor only through its candidate Lease, whose name the API server must accept.
+fn hands_over_between_underscore_names(cluster: &Cluster) -> Result<()> {
+    let start = |number| {
+        let case = format!("vip_nodename=cp_{number} vip_loglevel=5");
+        start(cluster, number, "vipcast", &kubevip::in_the_lan(cluster, number)?, &case)
+    };
+    let leader = start(1)?;
+    cluster.wait_holder("cp_1", SOON * 3)?;
+    let mark = leader.log().mark();
+    let successor = start(2)?;
+    leader.log().wait_line(mark, &[r#""nodes":"cp_2""#], SOON * 3)?;
+    leader.leave(SOON)?;
+    cluster.wait_holder("cp_2", SOON)?;
+    successor.leave(SOON)
+}
