@@ -453,7 +453,7 @@ const RENEW: &str = "jq -c --slurpfile ours docs/config.schema.json '.properties
 fn the_charts_values_are_checked_by_our_own_schema() {
     let [mut config, values] = ["config.schema.json", "chart/values.schema.json"].map(|file| {
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs").join(file);
-        serde_json::from_str::<serde_json::Value>(&std::fs::read_to_string(path).unwrap()).unwrap()
+        serde_json::from_str::<Value>(&std::fs::read_to_string(path).unwrap()).unwrap()
     });
     // The template writes them.
     for known in ["apiVersion", "kind"] {

@@ -9,7 +9,7 @@ use crate::config::options::{
     HEALTH_ADDRESS, HEALTH_CA, HEALTH_FAIL_OPEN, HEALTH_FAILURES, HEALTH_PERIOD, HEALTH_SERVER_NAME, HEALTH_TIMEOUT,
     Spec,
 };
-use crate::config::scalar::{decimal, is_dns_subdomain};
+use crate::config::scalar::{decimal, is_dns_subdomain, is_host_name};
 use crate::config::{HealthConfig, HealthTarget};
 use crate::vip::Vip;
 
@@ -145,7 +145,7 @@ fn url(text: &str, vips: &[Vip]) -> Result<(), String> {
             "{text:?} is the virtual IP itself: whoever holds it would answer; expected this node's own server"
         )),
         Ok(_) => Ok(()),
-        Err(_) if !authority.starts_with('[') && is_dns_subdomain(&host.to_lowercase()) => Ok(()),
+        Err(_) if !authority.starts_with('[') && is_host_name(host) => Ok(()),
         Err(_) => wrong("has no host in it"),
     }
 }

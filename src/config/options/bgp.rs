@@ -52,7 +52,7 @@ options! { BGP_ROWS:
             "hold time we offer: 0, or 3 to 65535").default("30").since("v0.7.0");
         KEEPALIVE = value("bgpKeepAliveInterval", &["bgp_keepalive_interval"], "SECONDS",
             "keepalive interval; unless given never more than a third of the hold time").default("10").since("v0.7.0")
-            .differs("must be shorter than the hold time");
+            .differs("0, or a value not below the hold time, is replaced by the default");
         STANDBY = switch("bgpStandby", &["bgp_standby"],
             "nodes that do not hold the lease announce too, worse than the holder: routers turn to them when it is gone")
             .ours();

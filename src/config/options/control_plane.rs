@@ -167,7 +167,7 @@ options! { CONTROL_PLANE_ROWS:
     Log {
         LOG = value("log", &["vip_loglevel"], "LEVEL",
             "lowest level that is logged: -4 debug, 0 info, 4 warn, 8 error").default("0")
-            .differs("until v0.8.10 kube-vip's numbers meant other levels (4 was info)");
+            .differs("until v0.8.10 kube-vip's numbers meant other levels (4 was info); 5 and 6 still mean debug");
         LOG_FORMAT = value("logFormat", &["log_format"], "FORMAT", "form of the log lines: text or json")
             .default("text").ours();
     }

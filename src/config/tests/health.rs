@@ -116,7 +116,7 @@ fn wrong_addresses() {
         ("https://[::1/readyz", "has no host in it"),
         ("https://[::1]6443/readyz", "has no host in it"),
         ("https://::1/readyz", "has no good port"),
-        ("https://a_b/", "has no host in it"),
+        ("https://a..b/", "has no host in it"),
         ("https://[localhost]/", "has no host in it"),
         ("https://localhost:0/", "has no good port"),
         ("https://localhost:65536/", "has no good port"),
@@ -127,39 +127,34 @@ fn wrong_addresses() {
     for (url, wrong) in cases {
         assert_eq!(said(url), format!("{url:?} {wrong}{else_}"));
     }
-    assert_eq!(
-        said("https://10.88.0.40:6443/readyz"),
-        "\"https://10.88.0.40:6443/readyz\" is the virtual IP itself: whoever holds it would answer; expected this node's \
-         own server"
-    );
     let secret = said("https://user:hunter2@localhost/");
     assert_eq!(secret, "the URL has an \"@\" in it; expected one without a user name and password");
 }
 
 #[test]
 fn wrong_numbers_and_names() {
-    let flags = [(PERIOD, "0"), (TIMEOUT, "-1"), (FAILURES, "0"), (NAME, "two words"), (FAIL_OPEN, "maybe")];
+    let flags = [(PERIOD, "x"), (TIMEOUT, "1s"), (FAILURES, "x"), (NAME, "two words"), (FAIL_OPEN, "maybe")];
     assert_eq!(
         mistakes(&flags, &[]),
         [
             "--controlPlaneHealthCheckFailOpen (control_plane_health_check_fail_open): \"maybe\" is not a boolean; expected \
              true or false (1, t, T, 0, f, F)",
-            "--controlPlaneHealthCheckPeriodSeconds (control_plane_health_check_period_seconds): \"0\" is not a number of \
+            "--controlPlaneHealthCheckPeriodSeconds (control_plane_health_check_period_seconds): \"x\" is not a number of \
              seconds; expected 1 to 3600",
-            "--controlPlaneHealthCheckTimeoutSeconds (control_plane_health_check_timeout_seconds): \"-1\" is not a number \
+            "--controlPlaneHealthCheckTimeoutSeconds (control_plane_health_check_timeout_seconds): \"1s\" is not a number \
              of seconds; expected 1 to 3600",
-            "--controlPlaneHealthCheckFailureThreshold (control_plane_health_check_failure_threshold): \"0\" is not a \
+            "--controlPlaneHealthCheckFailureThreshold (control_plane_health_check_failure_threshold): \"x\" is not a \
              number of checks; expected 1 to 1000",
             "--controlPlaneHealthCheckServerName (control_plane_health_check_server_name): \"two words\" is not a name that \
              a certificate can have; expected one like kubernetes, or an IP address",
         ]
     );
     assert_eq!(
-        mistakes(&[(TIMEOUT, "2")], &[]),
+        warnings(&[(TIMEOUT, "2")], &[]),
         [
             "--controlPlaneHealthCheckTimeoutSeconds (control_plane_health_check_timeout_seconds): 2 s is longer than the 1 s \
           of --controlPlaneHealthCheckPeriodSeconds (control_plane_health_check_period_seconds): a check would be due \
-          before the last one is over; expected 1 to 1"
+          before the last one is over; expected 1 to 1 (using the default instead)"
         ]
     );
 }

@@ -38,7 +38,7 @@ pub(super) fn same_settings(cluster: &mut Cluster) -> Result<()> {
     node.names(&format!("{} api.lab.test api_1.lab.test\n", lan::vip()))?;
     let (arp, bgp) = (kubevip::in_the_lan(cluster, 1)?, kubevip::by_bgp(cluster, 1, &bird)?);
     let bound = |device: &str, vip: IpAddr, is_bound: bool| {
-        wait::until("the VIP to be added or removed", SOON * 3, || node.expect_address(device, vip, is_bound))
+        wait::until("the VIP to be added or removed", SOON, || node.expect_address(device, vip, is_bound))
     };
     for case in ARP_CASES {
         run_both(cluster, &arp, case, |is_running| bound(device, lan::vip(), is_running))?;
@@ -48,7 +48,7 @@ pub(super) fn same_settings(cluster: &mut Cluster) -> Result<()> {
     run_both(cluster, &bgp, &any_as, |is_running| {
         bound("lo", VIP.into(), is_running)?;
         match is_running {
-            true => bird.wait_best(PREFIX, node_address(1), SOON * 3).map(drop),
+            true => bird.wait_best(PREFIX, node_address(1), SOON).map(drop),
             false => bird.wait_gone(PREFIX, None, SOON),
         }
     })?;
@@ -88,10 +88,10 @@ fn hands_over_between_underscore_names(cluster: &Cluster) -> Result<()> {
         start(cluster, number, "vipcast", &kubevip::in_the_lan(cluster, number)?, &case)
     };
     let leader = start(1)?;
-    cluster.wait_holder("cp_1", SOON * 3)?;
+    cluster.wait_holder("cp_1", SOON)?;
     let mark = leader.log().mark();
     let successor = start(2)?;
-    leader.log().wait_line(mark, &[r#""nodes":"cp_2""#], SOON * 3)?;
+    leader.log().wait_line(mark, &[r#""nodes":"cp_2""#], SOON)?;
     leader.leave(SOON)?;
     cluster.wait_holder("cp_2", SOON)?;
     successor.leave(SOON)
