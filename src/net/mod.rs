@@ -14,6 +14,7 @@ pub mod lan;
 mod links;
 mod listed;
 mod mark;
+mod netlink;
 mod owner;
 mod removals;
 mod routes;

@@ -1,0 +1,161 @@
+//! Blocking netlink requests and streaming dumps.
+//!
+//! Dumps bypass `rtnetlink`, which queues a whole dump in memory and hides the flag that marks it as interrupted.
+
+use std::io::{self, Read as _, Write as _};
+use std::time::Duration;
+
+use rtnetlink::packet_core::{
+    DoneBuffer, ErrorBuffer, NLM_F_ACK, NLM_F_DUMP, NLM_F_DUMP_INTR, NLM_F_REQUEST, NLMSG_DONE, NLMSG_ERROR,
+    NetlinkBuffer, NetlinkHeader, NetlinkMessage, NetlinkPayload, NetlinkSerializable,
+};
+use socket2::SockRef;
+
+/// The kernel sends dumps in datagrams of up to 32 KiB, unless a single message is larger.
+const BUFFER_SIZE: usize = 1 << 16;
+const READ_TIMEOUT: Duration = Duration::from_secs(1);
+const MAX_DUMP_ATTEMPTS: usize = 10;
+
+/// A netlink socket with one request in flight at a time.
+pub(super) struct Socket {
+    socket: rtnetlink::sys::Socket,
+    buffer: Vec<u8>,
+}
+
+/// The state of a reply that may span several datagrams.
+#[derive(Debug, Default)]
+struct Reply {
+    is_complete: bool,
+    /// The kernel's list changed during the dump, so entries may be missing or repeated.
+    is_interrupted: bool,
+}
+
+impl Socket {
+    pub(super) fn open(protocol: isize) -> io::Result<Self> {
+        let socket = rtnetlink::sys::Socket::new(protocol)?;
+        SockRef::from(&socket).set_read_timeout(Some(READ_TIMEOUT))?;
+        // Enables dump filters. Kernels before 4.20 lack the option, so callers filter the results as well.
+        let _ = socket.set_netlink_get_strict_chk(true);
+        Ok(Self { socket, buffer: vec![0; BUFFER_SIZE] })
+    }
+
+    /// Sends a request, passes each reply payload to `each`, and waits for the acknowledgement.
+    pub(super) fn request(
+        &mut self,
+        message: impl NetlinkSerializable,
+        flags: u16,
+        each: impl FnMut(&[u8]),
+    ) -> io::Result<()> {
+        self.exchange(&encode(message, NLM_F_ACK | flags), each).map(drop)
+    }
+
+    /// Runs a dump and keeps only what `select` extracts from each payload.
+    pub(super) fn dump<T>(
+        &mut self,
+        filter: impl NetlinkSerializable,
+        select: impl Fn(&[u8]) -> Option<T>,
+    ) -> io::Result<Vec<T>> {
+        let request = encode(filter, NLM_F_DUMP);
+        retry_interrupted(|items| self.exchange(&request, |payload| items.extend(select(payload))))
+    }
+
+    fn exchange(&mut self, request: &[u8], mut each: impl FnMut(&[u8])) -> io::Result<Reply> {
+        let socket = SockRef::from(&self.socket);
+        (&*socket).write_all(request)?;
+        let mut reply = Reply::default();
+        while !reply.is_complete {
+            let length = (&*socket).read(&mut self.buffer)?;
+            reply.read(self.buffer.get(..length).unwrap_or_default(), &mut each)?;
+        }
+        Ok(reply)
+    }
+}
+
+impl Reply {
+    fn read(&mut self, mut datagram: &[u8], mut each: impl FnMut(&[u8])) -> io::Result<()> {
+        loop {
+            let message = NetlinkBuffer::new_checked(datagram).map_err(io::Error::other)?;
+            self.is_interrupted |= message.flags() & NLM_F_DUMP_INTR != 0;
+            let payload = message.payload();
+            match message.message_type() {
+                NLMSG_DONE => self.finish(DoneBuffer::new_checked(payload).map_err(io::Error::other)?.code())?,
+                NLMSG_ERROR => {
+                    let code = ErrorBuffer::new_checked(payload).map_err(io::Error::other)?.code();
+                    self.finish(code.map_or(0, i32::from))?;
+                }
+                _ => each(payload),
+            }
+            datagram = datagram.get((message.length() as usize).next_multiple_of(4)..).unwrap_or_default();
+            if datagram.is_empty() {
+                return Ok(());
+            }
+        }
+    }
+
+    fn finish(&mut self, code: i32) -> io::Result<()> {
+        self.is_complete = true;
+        if code < 0 { Err(io::Error::from_raw_os_error(code.saturating_neg())) } else { Ok(()) }
+    }
+}
+
+/// Repeats a dump until it is consistent. Under constant churn the last attempt is used, because an error would let
+/// another program's address changes block a failover.
+fn retry_interrupted<T>(mut attempt: impl FnMut(&mut Vec<T>) -> io::Result<Reply>) -> io::Result<Vec<T>> {
+    let mut items = Vec::new();
+    for _ in 0..MAX_DUMP_ATTEMPTS {
+        items.clear();
+        if !attempt(&mut items)?.is_interrupted {
+            return Ok(items);
+        }
+    }
+    tracing::debug!(
+        count = MAX_DUMP_ATTEMPTS,
+        event = "netlink_dump_interrupted",
+        "netlink dump interrupted repeatedly; using the last result"
+    );
+    Ok(items)
+}
+
+fn encode(message: impl NetlinkSerializable, flags: u16) -> Vec<u8> {
+    let mut message = NetlinkMessage::new(NetlinkHeader::default(), NetlinkPayload::InnerMessage(message));
+    message.header.flags = NLM_F_REQUEST | flags;
+    message.finalize();
+    let mut bytes = vec![0; message.buffer_len()];
+    message.serialize(&mut bytes);
+    bytes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn message(kind: u16, flags: u16, payload: i32) -> Vec<u8> {
+        [&20_u32.to_ne_bytes()[..], &kind.to_ne_bytes(), &flags.to_ne_bytes(), &[0; 8], &payload.to_ne_bytes()].concat()
+    }
+
+    /// Dumps the attempt number; the first `interruptions` attempts are flagged on their final message only.
+    fn dump(interruptions: i32, code: i32) -> io::Result<Vec<i32>> {
+        let mut attempt = 0;
+        retry_interrupted(|items| {
+            attempt += 1;
+            let flags = if attempt <= interruptions { NLM_F_DUMP_INTR } else { 0 };
+            let datagram = [message(libc::RTM_NEWADDR, 0, attempt), message(NLMSG_DONE, flags, code)].concat();
+            let mut reply = Reply::default();
+            reply.read(&datagram, |payload| items.push(i32::from_ne_bytes(payload.try_into().unwrap())))?;
+            Ok(reply)
+        })
+    }
+
+    #[test]
+    fn interrupted_dumps_are_retried_a_bounded_number_of_times() {
+        assert_eq!([0, 2, 99].map(|interruptions| dump(interruptions, 0).unwrap()), [[1], [3], [10]]);
+    }
+
+    #[test]
+    fn failed_and_truncated_dumps_are_errors() {
+        assert_eq!(dump(0, -libc::ENOENT).unwrap_err().kind(), io::ErrorKind::NotFound);
+        for datagram in [&[][..], &[0; 64], &message(libc::RTM_NEWADDR, 0, 1)[..19]] {
+            assert!(Reply::default().read(datagram, |_| ()).is_err());
+        }
+    }
+}
