@@ -5,7 +5,7 @@
 //! that was handed to it, it has gone there; from anybody else it is taken back by saying so again.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr};
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use super::medium::{Audience, Medium, Order, Orders, Told};
 use crate::clock::{Timer, now};
 use crate::net::lan::{Claim, Heard, name_of};
-use crate::net::{Lan, Links, Mac, without_carrier};
+use crate::net::{Lan, Links, Mac, NdpResponder, without_carrier};
 use crate::time::{Instant, Until};
 use crate::vip::{Announcement, Tenure, Vip};
 
@@ -53,6 +53,9 @@ pub struct Arp {
     said: BTreeMap<Vip, Spoken>,
     /// What went to the next holder, and until when packets for it may still come.
     gone: BTreeMap<Vip, Instant>,
+    /// The VIPs that are bound on `lo`, for which the kernel does not answer Neighbor Solicitations.
+    relocated: BTreeSet<Ipv6Addr>,
+    responder: Option<NdpResponder>,
     timer: Timer,
 }
 
@@ -133,6 +136,8 @@ impl Arp {
             again_at: None,
             said,
             gone,
+            relocated: BTreeSet::new(),
+            responder: None,
             timer: Timer::new()?,
         };
         arp.look_at_link();
@@ -143,7 +148,7 @@ impl Arp {
     fn look_at_link(&mut self) -> bool {
         let found = {
             let links = self.links.borrow_and_update();
-            let link = links.iter().find(|(_, link)| link.name == self.interface);
+            let link = links.iter().find(|(_, link)| link.is_named(&self.interface));
             link.map(|(index, link)| (*index, without_carrier(&links, *index), link.mac))
         };
         let name = &self.interface;
@@ -165,7 +170,27 @@ impl Arp {
             }
             (Err(why), _) => (self.lan, self.again_at) = (Err(why), None),
         }
+        self.responder = None;
+        self.update_responder();
         true
+    }
+
+    /// Answers Neighbor Solicitations for those of the announced VIPs that are in `relocated`.
+    pub(super) fn set_relocated(&mut self, relocated: &BTreeSet<IpAddr>) {
+        let announced = relocated.iter().filter(|address| self.said.contains_key(&Vip::new(**address)));
+        self.relocated = announced.filter_map(|ip| if let IpAddr::V6(v6) = ip { Some(*v6) } else { None }).collect();
+        self.update_responder();
+    }
+
+    fn update_responder(&mut self) {
+        if self.responder.as_ref().is_some_and(|responder| *responder.targets() == self.relocated) {
+            return;
+        }
+        let lan = self.lan.as_ref().ok().filter(|_| !self.relocated.is_empty());
+        match lan.map(|lan| lan.responder(self.relocated.clone())).transpose() {
+            Ok(responder) => self.responder = responder,
+            Err(error) => self.fail(&error),
+        }
     }
 
     fn open(&mut self, index: u32, mac: Mac) {
@@ -180,6 +205,7 @@ impl Arp {
             std::io::ErrorKind::PermissionDenied => " (it needs the capability NET_RAW)",
             _ => "",
         };
+        self.responder = None;
         let why = format!("{error}{hint}");
         if self.lan.as_ref().err() != Some(&why) {
             tracing::warn!(
@@ -402,6 +428,10 @@ impl Medium for Arp {
                         return true;
                     }
                 },
+                error = respond(self.responder.as_ref(), &self.said) => {
+                    self.fail(&error);
+                    return true;
+                }
                 more = self.links.changed() => match more {
                     Ok(()) => if self.look_at_link() { return true },
                     Err(_) => return false,
@@ -415,6 +445,11 @@ impl Medium for Arp {
             }
         }
     }
+}
+
+async fn respond(responder: Option<&NdpResponder>, announced: &BTreeMap<Vip, Spoken>) -> std::io::Error {
+    let Some(responder) = responder else { return std::future::pending().await };
+    responder.serve(|target| announced.get(&Vip::new(target.into())).is_some_and(|vip| !vip.until.is_over(now()))).await
 }
 
 async fn heard(lan: &Result<Lan, String>) -> std::io::Result<Vec<Heard>> {

@@ -44,6 +44,7 @@ pub(crate) fn all(
     // Where there is no other node no former holder is heard.
     let lease = config.election.as_ref().or(of_services).map_or(Duration::ZERO, |lease| lease.duration);
     let arp = config.arp.as_ref().map(|arp| Lans::new(addresses.interface(), arp.every, lease, links)).transpose()?;
+    let arp = arp.map(|lans| lans.with_relocated(addresses.relocated()));
     let table = table(tasks, config, addresses, facts)?;
     let medium = ((config.bgp.is_on.then_some(bgp), elastic), (arp, table));
     Ok(Media { medium, routes, moves })

@@ -1,7 +1,8 @@
 //! The LANs that are told: that of the usual interface, and those of interfaces that Services name.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,6 +25,7 @@ pub struct Lans {
     links: watch::Receiver<Links>,
     /// The usual one's among them, for as long as the process runs.
     all: BTreeMap<Arc<str>, Arp>,
+    relocated: watch::Receiver<BTreeSet<IpAddr>>,
 }
 
 impl Lans {
@@ -34,7 +36,13 @@ impl Lans {
     pub fn new(usual: &str, every: Duration, lease: Duration, links: watch::Receiver<Links>) -> io::Result<Self> {
         let first = Arp::new(usual, true, every, lease, links.clone())?;
         let usual: Arc<str> = usual.into();
-        Ok(Self { all: [(usual.clone(), first)].into(), usual, every, lease, links })
+        let relocated = watch::channel(BTreeSet::new()).1;
+        Ok(Self { all: [(usual.clone(), first)].into(), usual, every, lease, links, relocated })
+    }
+
+    /// Answers Neighbor Solicitations for these VIPs, which are bound on `lo`.
+    pub(crate) fn with_relocated(self, relocated: watch::Receiver<BTreeSet<IpAddr>>) -> Self {
+        Self { relocated, ..self }
     }
 
     /// The interface whose neighbours are told of it.
@@ -62,6 +70,7 @@ impl Medium for Lans {
         }
         for (name, arp) in &mut self.all {
             arp.tell(&by_name.remove(name).unwrap_or_default());
+            arp.set_relocated(&self.relocated.borrow());
         }
         self.all.retain(|name, arp| *name == self.usual || !arp.is_idle());
     }

@@ -1,5 +1,7 @@
 //! Binding and unbinding VIPs.
 
+mod binding;
+mod placement;
 mod renewal;
 mod unbinding;
 
@@ -13,18 +15,21 @@ use ipnetwork::IpNetwork;
 use rtnetlink::Handle;
 use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::address::{AddressHeaderFlags, AddressMessage};
-use rtnetlink::packet_route::route::{RouteAddress, RouteAttribute, RouteMessage, RouteType};
+use rtnetlink::packet_route::route::RouteType;
+use tokio::sync::watch;
 
+use super::dump;
 use super::error::{ENODEV, Error, kernel};
-use super::interface::{links, links_near, name_of, names, usual_link};
+use super::interface::{link_lookup, links, links_near, name_of, names, primary_name, route_lookup, usual_link};
 use super::lan::Lan;
 use super::links::mac_of;
 use super::listed::{Listed, entry};
-use super::mark::{address_of, is_host, is_no_source, mark, owner_of, whole_length};
+use super::mark::{address_of, is_host, is_no_source, is_node_address, owner_of};
 use super::owner::Owner;
 use crate::clock;
-use crate::time::{FOREVER, Instant, LATE, Until, lifetime};
+use crate::time::{Instant, Until};
 use crate::wire::arp::Mac;
+use placement::Placement;
 
 /// How long the kernel may take until it takes what is for new addresses itself.
 const REACHED_WITHIN: Duration = Duration::from_secs(1);
@@ -74,8 +79,10 @@ pub struct Addresses {
     name: String,
     /// All interfaces on which this process has bound something: before Linux 5.18 addresses have no mark.
     used: Arc<Mutex<BTreeSet<String>>>,
-    /// The host addresses that this process has bound, each with its interface, and that one's index then.
-    bound: Arc<Mutex<BTreeMap<IpAddr, (String, u32)>>>,
+    /// The addresses that this process has bound, each with its configured interface.
+    bound: Arc<Mutex<BTreeMap<IpAddr, (String, Placement)>>>,
+    /// The addresses that are bound on `lo` instead of their configured interface.
+    relocated: watch::Sender<BTreeSet<IpAddr>>,
     form: Form,
     owner: Arc<Owner>,
 }
@@ -90,14 +97,6 @@ pub(super) fn open() -> Result<Handle, Error> {
     Ok(handle)
 }
 
-/// Every address of the host, as the kernel lists them.
-pub(super) async fn dump(handle: &Handle) -> Result<Vec<AddressMessage>, Error> {
-    let failed = || kernel("list the addresses of", "the host");
-    let dump: Vec<_> = handle.address().get().execute().try_collect().await.map_err(failed())?;
-    // The loopback has one: without any the socket came to its end.
-    if dump.is_empty() { Err(failed()(rtnetlink::Error::RequestFailed)) } else { Ok(dump) }
-}
-
 impl Addresses {
     /// Opens a netlink socket and finds the interface: the named one; else the one to the LAN of these virtual IPs, where
     /// neighbours are to hear of them; else the one of the default route, or `lo`. Must be called inside a tokio runtime.
@@ -106,17 +105,26 @@ impl Addresses {
     /// Without netlink, or when the interface is not there.
     pub async fn new(interface: Option<&str>, in_lan: &[IpAddr]) -> Result<Self, Error> {
         let handle = open()?;
-        let links = links(&handle).await?;
-        let wanted = match interface {
+        let links = links().await?;
+        let interface = interface.map(primary_name);
+        let wanted = match interface.as_deref() {
             Some(name) => name,
-            None => usual_link(&handle, in_lan).await?.and_then(|index| name_of(&links, index)).unwrap_or("lo"),
+            None => usual_link(in_lan).await?.and_then(|index| name_of(&links, index)).unwrap_or("lo"),
         };
         let name = wanted.to_owned();
         if !links.iter().any(|(_, name)| name == wanted) {
             return Err(Error::NoInterface(name, names(links)));
         }
         let used = Arc::new(Mutex::new(BTreeSet::from([name.clone()])));
-        Ok(Self { handle, name, used, bound: Arc::default(), form: Form::default(), owner: Arc::new(Owner::new()?) })
+        Ok(Self {
+            handle,
+            name,
+            used,
+            bound: Arc::default(),
+            relocated: watch::Sender::default(),
+            form: Form::default(),
+            owner: Arc::new(Owner::new()?),
+        })
     }
 
     /// The same, bound in this form.
@@ -137,7 +145,20 @@ impl Addresses {
     /// Without netlink.
     pub fn reopened(&self) -> Result<Self, Error> {
         let (name, used, bound) = (self.name.clone(), self.used.clone(), self.bound.clone());
-        Ok(Self { handle: open()?, name, used, bound, form: self.form, owner: self.owner.clone() })
+        Ok(Self {
+            handle: open()?,
+            name,
+            used,
+            bound,
+            relocated: self.relocated.clone(),
+            form: self.form,
+            owner: self.owner.clone(),
+        })
+    }
+
+    /// The addresses that are bound on `lo` instead of their configured interface.
+    pub(crate) fn relocated(&self) -> watch::Receiver<BTreeSet<IpAddr>> {
+        self.relocated.subscribe()
     }
 
     pub(super) fn into_handle(self) -> Handle {
@@ -155,12 +176,14 @@ impl Addresses {
         if let Some(index) = self.index_of(&self.name).await? {
             return Ok(index);
         }
-        Err(Error::NoInterface(self.name.clone(), names(links(&self.handle).await?)))
+        Err(Error::NoInterface(self.name.clone(), names(links().await?)))
     }
 
     /// The index that an interface has now; `None`: there is none of this name.
     async fn index_of(&self, interface: &str) -> Result<Option<u32>, Error> {
-        let mut answers = self.handle.link().get().match_name(interface.to_owned()).execute();
+        let mut request = self.handle.link().get().match_name(interface);
+        *request.message_mut() = link_lookup(interface);
+        let mut answers = request.execute();
         match answers.try_next().await {
             Ok(Some(link)) => Ok(Some(link.header.index)),
             // The socket's end: one that is not there is an error of its own.
@@ -176,7 +199,7 @@ impl Addresses {
     /// When the kernel refuses the dump.
     pub async fn is_near(&self, address: IpAddr) -> Result<bool, Error> {
         let index = self.index_of(&self.name).await?;
-        Ok(links_near(&self.handle, &[address]).await?.into_iter().any(|near| Some(near) == index))
+        Ok(links_near(&[address]).await?.into_iter().any(|near| Some(near) == index))
     }
 
     /// Every address of the host.
@@ -184,7 +207,7 @@ impl Addresses {
     /// # Errors
     /// When the kernel refuses the dump.
     pub async fn all(&self) -> Result<BTreeSet<IpAddr>, Error> {
-        Ok(dump(&self.handle).await?.iter().filter_map(address_of).collect())
+        Ok(dump::addresses(AddressFamily::Unspec).await?.iter().filter_map(address_of).collect())
     }
 
     /// The first IPv4 address of an interface that is none of `except`; `None` where it has none.
@@ -193,7 +216,7 @@ impl Addresses {
     /// When the kernel refuses the dump.
     pub async fn ipv4_of(&self, interface: &str, except: &[IpAddr]) -> Result<Option<Ipv4Addr>, Error> {
         let index = self.index_of(interface).await?;
-        let dump = dump(&self.handle).await?;
+        let dump = dump::addresses(AddressFamily::Inet).await?;
         let on_it = dump.iter().filter(|message| Some(message.header.index) == index).filter_map(address_of);
         let mut ipv4 = on_it.filter(|address| !except.contains(address) && !address.is_loopback());
         Ok(ipv4.find_map(|address| match address {
@@ -208,10 +231,10 @@ impl Addresses {
     /// # Errors
     /// When the kernel refuses the dump, or one of `configured` is an address of the node itself.
     pub async fn leftovers(&self, configured: &BTreeSet<IpAddr>) -> Result<BTreeSet<IpAddr>, Error> {
-        let dump = dump(&self.handle).await?;
+        let dump = dump::addresses(AddressFamily::Unspec).await?;
         let own = dump.iter().find(|m| !self.is_vip(m) && address_of(m).is_some_and(|a| configured.contains(&a)));
         if let Some((message, address)) = own.and_then(|m| Some((m, address_of(m)?))) {
-            let links = links(&self.handle).await?;
+            let links = links().await?;
             let interface = name_of(&links, message.header.index).unwrap_or_default().to_owned();
             return Err(Error::OwnAddress { address, length: message.header.prefix_len, interface });
         }
@@ -265,6 +288,7 @@ impl Addresses {
         let (mut indexes, mut strangers) = (BTreeMap::new(), BTreeMap::new());
         locked(&self.used).extend(places.iter().map(|name| (*name).to_owned()));
         let before = self.listed().await?;
+        let topology = self.topology(bindings, &before).await;
         for &name in &places {
             let Some(index) = self.index_of(name).await? else { continue };
             let is_asked = |binding: &&Binding| {
@@ -275,7 +299,7 @@ impl Addresses {
             indexes.insert(name, index);
         }
         // Once for all: this socket answers one such question at a time.
-        let known = if indexes.len() < places.len() { names(links(&self.handle).await?) } else { Vec::new() };
+        let known = if indexes.len() < places.len() { names(links().await?) } else { Vec::new() };
         let missing = |name: &str| Error::NoInterface(name.to_owned(), known.clone());
         let is_anothers = |address: &IpAddr| before.get(address).into_iter().flatten().any(|entry| entry.is_anothers);
         // Others may be heard of besides.
@@ -284,13 +308,13 @@ impl Addresses {
             Some(mac) => Err(Error::Taken(binding.address, *mac)),
             None if binding.gives_way && is_anothers(&binding.address) => Err(Error::Anothers(binding.address)),
             None => match indexes.get(self.interface_of(binding)) {
-                Some(index) => self.bind_one(binding, *index, &before).await,
+                Some(index) => self.bind_one(binding, *index, &before, &topology).await,
                 None => Err(missing(self.interface_of(binding))),
             },
         };
         let mut outcomes: Vec<_> = stream::iter(bindings.iter().map(bind)).buffered(AT_ONCE).collect().await;
         if outcomes.iter().any(|outcome| matches!(outcome, Ok(true))) {
-            self.verify(bindings, &indexes, &mut outcomes).await?;
+            self.verify(bindings, &mut outcomes).await?;
         }
         Ok(outcomes)
     }
@@ -330,19 +354,14 @@ impl Addresses {
     }
 
     /// Looks whether those that are new are there and reached.
-    async fn verify(
-        &self,
-        bindings: &[Binding],
-        indexes: &BTreeMap<&str, u32>,
-        outcomes: &mut [Result<bool, Error>],
-    ) -> Result<(), Error> {
+    async fn verify(&self, bindings: &[Binding], outcomes: &mut [Result<bool, Error>]) -> Result<(), Error> {
         let after = self.listed().await?;
         // For all together: where the host's rules lead elsewhere, each would wait for nothing.
         let end = clock::now() + REACHED_WITHIN;
         let new = bindings.iter().zip(outcomes).filter(|(_, outcome)| matches!(outcome, Ok(true)));
         let look = async |(binding, outcome): (&Binding, &mut Result<bool, Error>)| {
-            let (address, index) = (&binding.address, indexes.get(self.interface_of(binding)));
-            if index.and_then(|index| entry(after.get(address), *index)).is_none() {
+            let address = &binding.address;
+            if self.placement(*address).and_then(|placed| entry(after.get(address), placed.index)).is_none() {
                 *outcome = Err(Error::NotThere(*address));
             } else if !self.is_reached(*address, end).await {
                 tracing::warn!(vip = %address, event = "address_not_local", "the address is bound, but this host's routes send its packets elsewhere; see ip route get ADDRESS");
@@ -350,49 +369,6 @@ impl Addresses {
         };
         stream::iter(new).for_each_concurrent(AT_ONCE, look).await;
         Ok(())
-    }
-
-    async fn bind_one(
-        &self,
-        binding: &Binding,
-        index: u32,
-        all: &BTreeMap<IpAddr, Vec<Listed>>,
-    ) -> Result<bool, Error> {
-        let (address, until) = (binding.address, binding.until);
-        let (listed, length) = (all.get(&address), self.length_on(address, index, all));
-        let there = entry(listed, index);
-        match there {
-            Some(entry) if entry.is_no_source && entry.stays(self.form.expires) => return Ok(false),
-            // It only gets our mark, or another lifetime.
-            Some(entry) if entry.is_no_source && entry.length == length => {}
-            Some(_) => drop(self.unbind_one(address, &[index].into(), listed).await?),
-            None => {}
-        }
-        let until = if self.form.expires { until } else { Until::Forever };
-        loop {
-            let before = clock::now();
-            let Some(lifetime) = lifetime(until, before) else {
-                // A renewal that came late would keep it beyond its time.
-                if there.is_some_and(|entry| entry.is_mine) {
-                    self.delete(address, index, length).await?;
-                }
-                return Err(Error::TooLate(address));
-            };
-            let mut request = self.handle.address().add(index, address, length).replace();
-            mark(request.message_mut(), &self.owner, lifetime);
-            request.execute().await.map_err(kernel("bind", address))?;
-            if length == whole_length(address) {
-                locked(&self.bound).insert(address, (self.interface_of(binding).to_owned(), index));
-            }
-            // The kernel counts from when it heard of it: this process may have stood still before, or waited.
-            if lifetime == FOREVER || clock::now() < before + LATE {
-                return Ok(there.is_none_or(|entry| !entry.is_no_source));
-            }
-            if until.is_over(clock::now()) {
-                self.delete(address, index, length).await?;
-                return Err(Error::TooLate(address));
-            }
-        }
     }
 
     /// Waits, not beyond `end`, until the kernel takes what is for `address` itself. An IPv6 address that it lists it
@@ -413,15 +389,7 @@ impl Addresses {
 
     /// Whether the kernel's route to `address` ends on this host.
     async fn routes_here(&self, address: IpAddr) -> Result<bool, Error> {
-        let mut question = RouteMessage::default();
-        let (family, length, destination) = match address {
-            IpAddr::V4(v4) => (AddressFamily::Inet, 32, RouteAddress::Inet(v4)),
-            IpAddr::V6(v6) => (AddressFamily::Inet6, 128, RouteAddress::Inet6(v6)),
-        };
-        question.header.address_family = family;
-        question.header.destination_prefix_length = length;
-        question.attributes.push(RouteAttribute::Destination(destination));
-        let mut answers = self.handle.route().get(question).execute();
+        let mut answers = self.handle.route().get(route_lookup(address)).execute();
         let route = answers.try_next().await.map_err(kernel("look up the route to", address))?;
         Ok(route.is_some_and(|route| route.header.kind == RouteType::Local))
     }
@@ -430,9 +398,9 @@ impl Addresses {
     async fn listed(&self) -> Result<BTreeMap<IpAddr, Vec<Listed>>, Error> {
         let mut listed: BTreeMap<IpAddr, Vec<Listed>> = BTreeMap::new();
         let mut lives = BTreeMap::new();
-        for message in dump(&self.handle).await? {
+        for (position, message) in dump::addresses(AddressFamily::Unspec).await?.into_iter().enumerate() {
             if let Some(address) = address_of(&message) {
-                listed.entry(address).or_default().push(self.read(&message, &mut lives));
+                listed.entry(address).or_default().push(Listed { position, ..self.read(&message, &mut lives) });
             }
         }
         Ok(listed)
@@ -447,6 +415,9 @@ impl Addresses {
         Listed {
             index: message.header.index,
             length: message.header.prefix_len,
+            scope: message.header.scope,
+            position: 0,
+            is_node_address: is_node_address(message),
             is_vip: self.is_vip(message),
             is_mine,
             is_anothers,
@@ -466,7 +437,7 @@ mod tests {
         let addresses = Addresses::new(Some("lo"), &[]).await.unwrap().in_form(form);
         let entry = |index, length, is_vip| {
             let (is_mine, is_anothers, is_ours, is_no_source) = (false, false, false, is_vip);
-            vec![Listed { index, length, is_vip, is_mine, is_anothers, is_ours, is_no_source }]
+            vec![Listed { index, length, is_vip, is_mine, is_anothers, is_ours, is_no_source, ..Listed::default() }]
         };
         // The node's own, one with another mask, another interface's, another VIP, and a VIP that is there already.
         let all = [

@@ -3,18 +3,105 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::os::unix::net::UnixDatagram;
 
 use futures::TryStreamExt;
 use ipnetwork::IpNetwork;
+use rtnetlink::Handle;
+use rtnetlink::packet_core::{DefaultNla, Parseable as _};
 use rtnetlink::packet_route::address::AddressMessage;
-use rtnetlink::packet_route::link::LinkAttribute;
-use rtnetlink::packet_route::route::{RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteType};
-use rtnetlink::{Handle, RouteMessageBuilder};
+use rtnetlink::packet_route::link::{LinkAttribute, LinkMessage};
+use rtnetlink::packet_route::route::{RouteAddress, RouteAttribute, RouteFlags, RouteHeader, RouteMessage, RouteType};
+use rtnetlink::packet_route::{AddressFamily, RouteNetlinkMessage};
+use rtnetlink::sys::protocols::NETLINK_ROUTE;
+use rustix::net::netdevice::{index_to_name, name_to_index};
 
-use super::Error;
-use super::address::{dump, open};
-use super::error::kernel;
-use super::mark::address_of;
+use super::mark::{address_of, whole_length};
+use super::{Error, dump, netlink};
+
+/// Reserved destinations that normally match only a default route. They are looked up; nothing is sent to them.
+const UNROUTED_V4: [Ipv4Addr; 2] = [Ipv4Addr::new(240, 0, 0, 1), Ipv4Addr::new(203, 0, 113, 1)];
+const UNROUTED_V6: [Ipv6Addr; 2] =
+    [Ipv6Addr::new(0x4000, 0, 0, 0, 0, 0, 0, 1), Ipv6Addr::new(0x3fff, 0, 0, 0, 0, 0, 0, 1)];
+
+/// The interfaces of the default routes.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Uplinks {
+    pub(super) v4: Option<u32>,
+    pub(super) v6: Option<u32>,
+}
+
+impl Uplinks {
+    /// Uses route lookups, not a dump, so that a large routing table does not slow down a failover.
+    pub(super) async fn find(handle: &Handle) -> Self {
+        Self {
+            v4: uplink(handle, UNROUTED_V4.map(IpAddr::V4)).await,
+            v6: uplink(handle, UNROUTED_V6.map(IpAddr::V6)).await,
+        }
+    }
+}
+
+async fn uplink(handle: &Handle, destinations: [IpAddr; 2]) -> Option<u32> {
+    for destination in destinations {
+        let mut request = route_lookup(destination);
+        request.header.flags = RouteFlags::FibMatch;
+        // An error means that there is no route.
+        if let Ok(Some(route)) = handle.route().get(request).execute().try_next().await
+            && route.header.destination_prefix_length == 0
+        {
+            return route.attributes.iter().find_map(link_of);
+        }
+    }
+    None
+}
+
+/// The request behind `ip route get`.
+pub(super) fn route_lookup(address: IpAddr) -> RouteMessage {
+    let mut request = RouteMessage::default();
+    request.header.address_family = family_of(address);
+    request.header.destination_prefix_length = whole_length(address);
+    request.attributes.push(RouteAttribute::Destination(match address {
+        IpAddr::V4(v4) => RouteAddress::Inet(v4),
+        IpAddr::V6(v6) => RouteAddress::Inet6(v6),
+    }));
+    request
+}
+
+const fn family_of(address: IpAddr) -> AddressFamily {
+    if address.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 }
+}
+
+/// Resolves an interface altname to the primary name, which socket options, `/proc` and `/sys` need. Any other name is
+/// returned unchanged, so that a missing interface is reported by the operation that uses it.
+pub(crate) fn primary_name(name: &str) -> String {
+    let resolve = || {
+        if name.len() < libc::IFNAMSIZ {
+            // Unlike netlink, these ioctls do not wait for the kernel's RTNL lock.
+            let socket = UnixDatagram::unbound().ok()?;
+            return index_to_name(&socket, name_to_index(&socket, name).ok()?).ok();
+        }
+        let (request, mut link) = (RouteNetlinkMessage::GetLink(link_lookup(name)), None);
+        let mut socket = netlink::Socket::open(NETLINK_ROUTE).ok()?;
+        socket.request(request, 0, |payload| link = LinkMessage::parse(payload).ok()).ok()?;
+        link_name(&link?).cloned()
+    };
+    resolve().unwrap_or_else(|| name.to_owned())
+}
+
+/// A request for a link by name or altname. IFLA_IFNAME matches both, but only up to 15 bytes.
+pub(super) fn link_lookup(name: &str) -> LinkMessage {
+    let mut request = LinkMessage::default();
+    request.attributes.push(if name.len() < libc::IFNAMSIZ {
+        LinkAttribute::IfName(name.to_owned())
+    } else {
+        LinkAttribute::Other(DefaultNla::new(libc::IFLA_ALT_IFNAME, name.bytes().chain([0]).collect()))
+    });
+    request
+}
+
+pub(super) fn link_name(link: &LinkMessage) -> Option<&String> {
+    link.attributes.iter().find_map(|a| if let LinkAttribute::IfName(name) = a { Some(name) } else { None })
+}
 
 pub(super) fn name_of(links: &[(u32, String)], index: u32) -> Option<&str> {
     links.iter().find(|(known, _)| *known == index).map(|(_, name)| name.as_str())
@@ -24,12 +111,8 @@ pub(super) fn names(links: Vec<(u32, String)>) -> Vec<String> {
     links.into_iter().map(|(_, name)| name).collect()
 }
 
-pub(super) async fn links(handle: &Handle) -> Result<Vec<(u32, String)>, Error> {
-    let dump: Vec<_> = handle.link().get().execute().try_collect().await.map_err(kernel("list", "interfaces"))?;
-    let name = |attributes: &[LinkAttribute]| {
-        attributes.iter().find_map(|a| if let LinkAttribute::IfName(n) = a { Some(n.clone()) } else { None })
-    };
-    Ok(dump.iter().filter_map(|l| Some((l.header.index, name(&l.attributes)?))).collect())
+pub(super) async fn links() -> Result<Vec<(u32, String)>, Error> {
+    dump::links(|link| Some((link.header.index, link_name(link)?.clone()))).await
 }
 
 /// Where a route leads; several ways: the first.
@@ -41,17 +124,11 @@ fn link_of(attribute: &RouteAttribute) -> Option<u32> {
     }
 }
 
-/// The default routes of one family, in all tables.
-async fn default_routes(handle: &Handle, is_v6: bool) -> Result<Vec<RouteMessage>, Error> {
-    let family = if is_v6 {
-        RouteMessageBuilder::<Ipv6Addr>::new().build()
-    } else {
-        RouteMessageBuilder::<Ipv4Addr>::new().build()
-    };
-    let mut routes: Vec<RouteMessage> =
-        handle.route().get(family).execute().try_collect().await.map_err(kernel("list", "routes"))?;
-    routes.retain(|route| route.header.destination_prefix_length == 0);
-    Ok(routes)
+/// The unicast default routes of one family in one table, or in all with `RT_TABLE_UNSPEC`.
+async fn default_routes(family: AddressFamily, table: u8) -> Result<Vec<RouteMessage>, Error> {
+    let mut filter = RouteMessage::default();
+    (filter.header.address_family, filter.header.table, filter.header.kind) = (family, table, RouteType::Unicast);
+    dump::routes(filter, 0, Some).await
 }
 
 /// The routers of this host's default routes.
@@ -59,10 +136,9 @@ async fn default_routes(handle: &Handle, is_v6: bool) -> Result<Vec<RouteMessage
 /// # Errors
 /// When the kernel does not list its routes.
 pub async fn gateways() -> Result<BTreeSet<IpAddr>, Error> {
-    let handle = open()?;
     let mut found = BTreeSet::new();
-    for is_v6 in [false, true] {
-        let routes = default_routes(&handle, is_v6).await?;
+    for family in [AddressFamily::Inet, AddressFamily::Inet6] {
+        let routes = default_routes(family, RouteHeader::RT_TABLE_UNSPEC).await?;
         found.extend(routes.iter().flat_map(|route| &route.attributes).filter_map(|attribute| match attribute {
             RouteAttribute::Gateway(RouteAddress::Inet(v4)) => Some(IpAddr::V4(*v4)),
             RouteAttribute::Gateway(RouteAddress::Inet6(v6)) => Some(IpAddr::V6(*v6)),
@@ -73,9 +149,9 @@ pub async fn gateways() -> Result<BTreeSet<IpAddr>, Error> {
 }
 
 /// The interfaces with a network that has the first of these virtual IPs, the smallest network first.
-pub(super) async fn links_near(handle: &Handle, vips: &[IpAddr]) -> Result<Vec<u32>, Error> {
+pub(super) async fn links_near(vips: &[IpAddr]) -> Result<Vec<u32>, Error> {
     let Some(first) = vips.first() else { return Ok(Vec::new()) };
-    let mut all = dump(handle).await?;
+    let mut all = dump::addresses(family_of(*first)).await?;
     all.sort_by_key(|message| Reverse(message.header.prefix_len));
     let is_near = |message: &&AddressMessage| {
         // One that is bound already, with its network's mask, may be at the wrong place.
@@ -87,19 +163,19 @@ pub(super) async fn links_near(handle: &Handle, vips: &[IpAddr]) -> Result<Vec<u
 }
 
 /// Where neighbours are to hear of these virtual IPs, as far as this host's networks say; else the default route's interface.
-pub(super) async fn usual_link(handle: &Handle, vips: &[IpAddr]) -> Result<Option<u32>, Error> {
-    let near = links_near(handle, vips).await?;
-    let default = default_route_link(handle).await?;
+pub(super) async fn usual_link(vips: &[IpAddr]) -> Result<Option<u32>, Error> {
+    let near = links_near(vips).await?;
+    let default = default_route_link().await?;
     Ok(default.filter(|index| near.is_empty() || near.contains(index)).or(near.first().copied()))
 }
 
 /// The interface of the first default route of the main table, IPv4 before IPv6.
-async fn default_route_link(handle: &Handle) -> Result<Option<u32>, Error> {
+async fn default_route_link() -> Result<Option<u32>, Error> {
     let is_main = |route: &&RouteMessage| {
         route.header.table == RouteHeader::RT_TABLE_MAIN && route.header.kind == RouteType::Unicast
     };
-    for is_v6 in [false, true] {
-        let routes = default_routes(handle, is_v6).await?;
+    for family in [AddressFamily::Inet, AddressFamily::Inet6] {
+        let routes = default_routes(family, RouteHeader::RT_TABLE_MAIN).await?;
         let link = routes.iter().filter(is_main).find_map(|r| r.attributes.iter().find_map(link_of));
         if link.is_some() {
             return Ok(link);

@@ -1,7 +1,7 @@
 //! The neighbours on a link: what they are told of addresses by ARP and NDP, and what they say of them.
 #![expect(unsafe_code, reason = "socket2 has no address of a link; each block says why it is sound")]
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read as _};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddrV6};
 use std::time::Duration;
@@ -9,6 +9,7 @@ use std::time::Duration;
 use socket2::{Domain, Protocol, SockAddr, SockAddrStorage, SockFilter, Socket, Type};
 use tokio::io::unix::AsyncFd;
 
+use super::NdpResponder;
 use crate::wire::arp::{Mac, Operation, Packet};
 use crate::wire::ndp::{self, Message};
 
@@ -59,12 +60,17 @@ impl Lan {
     ///
     /// # Errors
     /// Without CAP_NET_RAW, or when the link has gone.
-    pub fn open(name: &str, index: u32, mac: Mac) -> io::Result<Self> {
+    pub fn open(_name: &str, index: u32, mac: Mac) -> io::Result<Self> {
         let arp = Socket::new(Domain::PACKET, Type::DGRAM.nonblocking().cloexec(), None)?;
         // Before it is bound it hears nothing.
         arp.attach_filter(&only(&[]))?;
         arp.bind(&link_address(ARP, index, Mac::UNKNOWN))?;
-        Ok(Self { index, mac, arp: watched(arp)?, ndp: neighbour_discovery(name).ok() })
+        Ok(Self { index, mac, arp: watched(arp)?, ndp: advertisement_socket(index).ok() })
+    }
+
+    /// Opens a responder for IPv6 addresses that are not bound on this link.
+    pub(crate) fn responder(&self, targets: BTreeSet<Ipv6Addr>) -> io::Result<NdpResponder> {
+        NdpResponder::open(self.index, self.mac, targets)
     }
 
     /// Whether it is still that link.
@@ -74,9 +80,9 @@ impl Lan {
     }
 
     /// Opens what could not be opened at first: this host may have got its IPv6 since.
-    pub fn complete(&mut self, name: &str) {
+    pub fn complete(&mut self, _name: &str) {
         if self.ndp.is_none() {
-            self.ndp = neighbour_discovery(name).ok();
+            self.ndp = advertisement_socket(self.index).ok();
         }
     }
 
@@ -214,14 +220,20 @@ pub(super) async fn received(socket: &AsyncFd<Socket>, length: usize) -> io::Res
     Ok(packets)
 }
 
-/// A socket that hears Neighbor Advertisements of this link, and speaks with the hop limit that is needed there.
-fn neighbour_discovery(name: &str) -> io::Result<AsyncFd<Socket>> {
+fn advertisement_socket(index: u32) -> io::Result<AsyncFd<Socket>> {
+    watched(ndp_socket(index, ndp::NEIGHBOR_ADVERTISEMENT)?)
+}
+
+/// A socket that receives one type of NDP message on a link and sends with hop limit 255.
+pub(super) fn ndp_socket(index: u32, icmp_type: u8) -> io::Result<Socket> {
     let socket = Socket::new(Domain::IPV6, Type::RAW.nonblocking().cloexec(), Some(Protocol::ICMPV6))?;
-    socket.attach_filter(&ADVERTISEMENTS)?;
+    socket.attach_filter(&ndp_filter(icmp_type))?;
+    let name = rustix::net::netdevice::index_to_name(&socket, index)?;
     socket.bind_device(Some(name.as_bytes()))?;
     socket.set_multicast_hops_v6(u8::MAX.into())?;
     socket.set_multicast_loop_v6(false)?;
-    watched(socket)
+    socket.set_unicast_hops_v6(u8::MAX.into())?;
+    Ok(socket)
 }
 
 /// Operations of the kernel's packet filter (linux/bpf_common.h): load an octet or four of them, go on if it equals, end.
@@ -233,19 +245,19 @@ const END: u16 = 0x06;
 pub(super) const TAKE: SockFilter = SockFilter::new(END, 0, 0, u32::MAX);
 pub(super) const DROP: SockFilter = SockFilter::new(END, 0, 0, 0);
 
-/// Neighbor Advertisements with a hop limit of 255, which no router has let through (RFC 4861 §7.1.2).
-const ADVERTISEMENTS: [SockFilter; 6] = {
+/// Accepts messages of one type with hop limit 255, which no router has forwarded (RFC 4861 §7.1).
+const fn ndp_filter(icmp_type: u8) -> [SockFilter; 6] {
     /// SKF_NET_OFF: counts from the IPv6 header, where the hop limit is the eighth octet.
     const HOP_LIMIT: u32 = 0xfff0_0000 + 7;
     [
         SockFilter::new(LOAD_BYTE, 0, 0, HOP_LIMIT),
         SockFilter::new(IF_EQUAL, 0, 3, 255),
         SockFilter::new(LOAD_BYTE, 0, 0, 0),
-        SockFilter::new(IF_EQUAL, 0, 1, ndp::NEIGHBOR_ADVERTISEMENT as u32),
+        SockFilter::new(IF_EQUAL, 0, 1, icmp_type as u32),
         TAKE,
         DROP,
     ]
-};
+}
 
 /// ARP packets whose sender says that it has one of these.
 fn only(addresses: &[IpAddr]) -> Vec<SockFilter> {

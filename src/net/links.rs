@@ -5,21 +5,20 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use futures::TryStreamExt;
 use futures::channel::mpsc::UnboundedReceiver;
 use ipnetwork::IpNetwork;
 use rtnetlink::packet_core::{NetlinkMessage, NetlinkPayload};
 use rtnetlink::packet_route::address::{AddressHeaderFlags, AddressMessage};
-use rtnetlink::packet_route::link::{InfoKind, LinkAttribute, LinkFlags, LinkInfo, LinkMessage};
+use rtnetlink::packet_route::link::{InfoKind, LinkAttribute, LinkFlags, LinkInfo, LinkMessage, Prop};
 use rtnetlink::packet_route::{AddressFamily, RouteNetlinkMessage};
 use rtnetlink::sys::SocketAddr;
 use rtnetlink::{Handle, MulticastGroup};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::error::kernel;
+use super::interface::link_name;
 use super::mark::{address_of, is_host, is_no_source, owner_of};
-use super::{Error, drive};
+use super::{Error, drive, dump};
 use crate::clock::now;
 use crate::publish;
 use crate::time::Said;
@@ -41,6 +40,7 @@ pub struct Link {
     pub has_carrier: bool,
     /// Its Ethernet address, where it has one.
     pub mac: Option<Mac>,
+    altnames: Vec<String>,
     /// The oldest first.
     addresses: Vec<Address>,
     /// The link that it is a port of, a bridge say, where it leads out of the host.
@@ -101,7 +101,25 @@ impl Link {
     pub fn new(name: &str, has_carrier: bool, addresses: &[IpNetwork]) -> Self {
         let primary = |network: &IpNetwork| Address { network: *network, standing: Standing::Primary, is_vip: false };
         let addresses = addresses.iter().map(primary).collect();
-        Self { name: name.to_owned(), has_carrier, mac: None, addresses, uplink_of: None, vlan_of: None }
+        Self {
+            name: name.to_owned(),
+            has_carrier,
+            mac: None,
+            altnames: Vec::new(),
+            addresses,
+            uplink_of: None,
+            vlan_of: None,
+        }
+    }
+
+    /// The primary name and all altnames.
+    pub(crate) fn names(&self) -> impl Iterator<Item = &String> {
+        std::iter::once(&self.name).chain(&self.altnames)
+    }
+
+    /// Whether `name` is the primary name or an altname.
+    pub(crate) fn is_named(&self, name: &str) -> bool {
+        self.names().any(|known| known == name)
     }
 
     /// Whether it has this address.
@@ -152,7 +170,7 @@ struct Socket {
     /// The library's own queue: without a bound, but emptied at once.
     messages: UnboundedReceiver<(NetlinkMessage<RouteNetlinkMessage>, SocketAddr)>,
     // Dropped after the messages: that wakes the thread which drives the socket, and it sees that nobody is left.
-    handle: Handle,
+    _handle: Handle,
 }
 
 impl LinkWatch {
@@ -202,8 +220,8 @@ impl Socket {
         let groups = [MulticastGroup::Link, MulticastGroup::Ipv4Ifaddr, MulticastGroup::Ipv6Ifaddr];
         let (connection, handle, messages) = rtnetlink::new_multicast_connection(&groups)?;
         drive(connection);
-        let socket = Self { messages, handle };
-        let links = timeout(LIMIT, list(&socket.handle)).await.map_err(|_| Error::Silent(LIMIT))??;
+        let socket = Self { messages, _handle: handle };
+        let links = timeout(LIMIT, list()).await.map_err(|_| Error::Silent(LIMIT))??;
         Ok((socket, links))
     }
 
@@ -219,16 +237,9 @@ impl Socket {
     }
 }
 
-async fn list(handle: &Handle) -> Result<Links, Error> {
-    let dump: Vec<LinkMessage> =
-        handle.link().get().execute().try_collect().await.map_err(kernel("list", "interfaces"))?;
-    let mut links: Links = dump.iter().filter_map(read).collect();
-    if links.is_empty() {
-        // There is always a loopback: the socket was closed meanwhile.
-        return Err(std::io::Error::from(std::io::ErrorKind::BrokenPipe).into());
-    }
-    let mut addresses: Vec<AddressMessage> =
-        handle.address().get().execute().try_collect().await.map_err(kernel("list", "addresses"))?;
+async fn list() -> Result<Links, Error> {
+    let mut links: Links = dump::links(read).await?.into_iter().collect();
+    let mut addresses = dump::addresses(AddressFamily::Unspec).await?;
     // The kernel lists the oldest IPv4 address first, and the newest IPv6 one.
     let (v4, v6): (Vec<_>, Vec<_>) = addresses.drain(..).partition(|m| m.header.family == AddressFamily::Inet);
     for message in v4.into_iter().chain(v6.into_iter().rev()) {
@@ -270,7 +281,7 @@ fn is_of_host(message: &LinkMessage) -> bool {
 }
 
 fn read(message: &LinkMessage) -> Option<(u32, Link)> {
-    let name = message.attributes.iter().find_map(|a| if let LinkAttribute::IfName(n) = a { Some(n) } else { None })?;
+    let name = link_name(message)?;
     let has_carrier = message.header.flags.contains(LinkFlags::Up | LinkFlags::LowerUp);
     let mut link = Link { mac: mac_of(message), ..Link::new(name, has_carrier, &[]) };
     let kind = kind_of(message);
@@ -278,6 +289,10 @@ fn read(message: &LinkMessage) -> Option<(u32, Link)> {
     let leads_out = !matches!(kind, Some(InfoKind::Veth | InfoKind::Tun | InfoKind::Netkit | InfoKind::Dummy));
     for attribute in &message.attributes {
         match attribute {
+            LinkAttribute::PropList(properties) => {
+                let altname = |p: &Prop| if let Prop::AltIfName(name) = p { Some(name.clone()) } else { None };
+                link.altnames = properties.iter().filter_map(altname).collect();
+            }
             LinkAttribute::Controller(index) if leads_out => link.uplink_of = Some(*index),
             LinkAttribute::Link(index) if kind == Some(&InfoKind::Vlan) => link.vlan_of = Some(*index),
             _ => {}

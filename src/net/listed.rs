@@ -2,11 +2,17 @@
 
 use std::collections::BTreeSet;
 
+use rtnetlink::packet_route::address::AddressScope;
+
 /// What matters of an address that the kernel lists; there may be thousands.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Listed {
     pub(super) index: u32,
     pub(super) length: u8,
+    pub(super) scope: AddressScope,
+    /// The position in the kernel's address list.
+    pub(super) position: usize,
+    pub(super) is_node_address: bool,
     pub(super) is_vip: bool,
     /// This process bound it.
     pub(super) is_mine: bool,
@@ -48,7 +54,8 @@ mod tests {
     fn what_has_a_lifetime_is_renewed_with_or_without_a_mark() {
         let (index, length, is_vip, is_no_source) = (1, 32, true, true);
         let stay = |is_mine, is_anothers, is_ours| {
-            let listed = Listed { index, length, is_vip, is_mine, is_anothers, is_ours, is_no_source };
+            let listed =
+                Listed { index, length, is_vip, is_mine, is_anothers, is_ours, is_no_source, ..Listed::default() };
             [false, true].map(|expires| listed.stays(expires))
         };
         // Ours, another's that runs, a dead one's, without a mark.
@@ -60,7 +67,8 @@ mod tests {
     fn what_another_vipcast_has_is_not_removed() {
         let (index, length, is_vip, is_no_source, is_mine) = (1, 32, true, true, false);
         let goes = |is_anothers, is_ours| {
-            let listed = Listed { index, length, is_vip, is_mine, is_anothers, is_ours, is_no_source };
+            let listed =
+                Listed { index, length, is_vip, is_mine, is_anothers, is_ours, is_no_source, ..Listed::default() };
             [1, 2].map(|place| listed.is_removable(&[place].into()))
         };
         // Another's that runs, a dead one's, without a mark.

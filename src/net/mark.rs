@@ -7,6 +7,7 @@ use rtnetlink::packet_route::address::{
     AddressAttribute, AddressFlags, AddressHeaderFlags, AddressMessage, AddressProtocol, AddressScope, CacheInfo,
 };
 
+use super::identity::is_global;
 use super::owner::Owner;
 
 /// How our addresses are marked (IFA_PROTO, kernel 5.18 and later: `ip -d address` shows `proto 0x76`). Older kernels
@@ -37,11 +38,26 @@ pub(super) fn is_host(message: &AddressMessage) -> bool {
     address_of(message).is_some_and(|address| message.header.prefix_len == whole_length(address))
 }
 
-/// Whether the kernel will not choose it as a source: see [`mark`].
+/// Whether this can be the node's own IP: a global unicast address that is not a VIP of vipcast or kube-vip.
+pub(super) fn is_node_address(message: &AddressMessage) -> bool {
+    let is_deprecated = message.header.flags.contains(AddressHeaderFlags::Deprecated);
+    let is_vip = owner_of(message).is_some() || (is_deprecated && (is_host(message) || has_metric(message)));
+    !is_vip && address_of(message).is_some_and(is_global)
+}
+
+/// The metric is the part of the mark that kernels before 5.18 keep.
+fn has_metric(message: &AddressMessage) -> bool {
+    message.attributes.iter().any(|attribute| matches!(attribute, AddressAttribute::RoutePriority(_)))
+}
+
+/// Whether the address is bound the way vipcast binds VIPs, to keep them from being source addresses.
 pub(super) fn is_no_source(message: &AddressMessage) -> bool {
+    let is_deprecated = message.header.flags.contains(AddressHeaderFlags::Deprecated);
     match address_of(message) {
-        Some(IpAddr::V4(_)) if is_host(message) => message.header.scope == AddressScope::Host,
-        Some(_) => message.header.flags.contains(AddressHeaderFlags::Deprecated),
+        Some(IpAddr::V4(_)) if is_host(message) => {
+            message.header.scope == AddressScope::Host || (is_deprecated && has_metric(message))
+        }
+        Some(_) => is_deprecated,
         None => false,
     }
 }
@@ -56,10 +72,8 @@ pub(super) fn owner_of(message: &AddressMessage) -> Option<u32> {
     message.attributes.iter().any(is_ours).then(|| owner.unwrap_or_default())
 }
 
-/// Our mark; scope host, so that IPv4 never chooses the VIP as a source; for IPv6, which has no such scope, a
-/// preferred lifetime of zero does that, and there is no prefix route and no duplicate address detection. Which vipcast
-/// it is stands where the metric of the prefix route would, which a host address has not, and another has as its last
-/// choice. After `lifetime` seconds the kernel removes it by itself.
+/// Marks an address as ours, with the owner's number as its metric. The preferred lifetime of zero keeps an IPv6 VIP from
+/// being a source address. The kernel removes the address after `lifetime` seconds.
 pub(super) fn mark(message: &mut AddressMessage, owner: &Owner, lifetime: u32) {
     message.attributes.push(AddressAttribute::Protocol(AddressProtocol::from(OURS)));
     message.attributes.push(AddressAttribute::RoutePriority(owner.number()));
@@ -68,8 +82,6 @@ pub(super) fn mark(message: &mut AddressMessage, owner: &Owner, lifetime: u32) {
     lifetimes.ifa_valid = lifetime;
     message.attributes.push(AddressAttribute::CacheInfo(lifetimes));
     let (is_ipv6, is_host) = (address_of(message).is_some_and(|address| address.is_ipv6()), is_host(message));
-    // Beside an address of the same network it must have the scope of that one, which is then the source.
-    message.header.scope = if is_host && !is_ipv6 { AddressScope::Host } else { AddressScope::Universe };
     if is_ipv6 {
         let no_route = if is_host { AddressFlags::Noprefixroute } else { AddressFlags::empty() };
         message.attributes.push(AddressAttribute::Flags(AddressFlags::Nodad | no_route));

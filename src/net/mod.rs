@@ -6,6 +6,7 @@
 mod address;
 mod connections;
 mod datagrams;
+mod dump;
 mod error;
 mod firewall;
 mod identity;
@@ -14,6 +15,7 @@ pub mod lan;
 mod links;
 mod listed;
 mod mark;
+mod ndp_responder;
 mod netlink;
 mod owner;
 mod removals;
@@ -28,6 +30,7 @@ pub use identity::{Identity, router_id};
 pub use interface::gateways;
 pub use lan::Lan;
 pub use links::{Link, LinkWatch, Links, without_carrier};
+pub(crate) use ndp_responder::NdpResponder;
 pub use removals::removals;
 pub use routes::Table;
 

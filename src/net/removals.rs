@@ -5,13 +5,13 @@ use std::net::IpAddr;
 use futures::{Stream, StreamExt, future};
 use rtnetlink::MulticastGroup;
 use rtnetlink::packet_core::NetlinkPayload;
-use rtnetlink::packet_route::RouteNetlinkMessage;
+use rtnetlink::packet_route::{AddressFamily, RouteNetlinkMessage};
 
-use super::mark::address_of;
+use super::mark::{address_of, is_node_address};
 use super::{Error, drive};
 
-/// Each address of the host as the kernel says that it is gone; `None`: very many came at once, and messages were lost. Must
-/// be called inside a tokio runtime.
+/// Yields each address that is removed from the host. `None` means that all VIPs need verifying: notifications were lost,
+/// or an IPv4 address of the node changed, which affects their scope and order. Must be called inside a tokio runtime.
 ///
 /// # Errors
 /// Without netlink.
@@ -21,6 +21,9 @@ pub fn removals() -> Result<impl Stream<Item = Option<IpAddr>> + Send + Unpin + 
     drive(connection);
     Ok(messages.filter_map(|(message, _)| {
         future::ready(match message.payload {
+            NetlinkPayload::InnerMessage(
+                RouteNetlinkMessage::NewAddress(message) | RouteNetlinkMessage::DelAddress(message),
+            ) if message.header.family == AddressFamily::Inet && is_node_address(&message) => Some(None),
             NetlinkPayload::InnerMessage(RouteNetlinkMessage::DelAddress(message)) => address_of(&message).map(Some),
             NetlinkPayload::Overrun(_) => Some(None),
             _ => None,

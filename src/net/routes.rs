@@ -3,16 +3,16 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use futures::TryStreamExt;
+use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::route::{
     RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteProtocol, RouteScope, RouteType,
 };
 use rtnetlink::{Handle, RouteMessageBuilder};
 
-use super::Error;
 use super::address::Addresses;
 use super::error::kernel;
 use super::mark::whole_length;
+use super::{Error, dump};
 
 /// ESRCH: there is no such route.
 const ESRCH: i32 = -3;
@@ -33,17 +33,21 @@ impl Table {
     ///
     /// # Errors
     /// When the kernel does not list them.
-    pub async fn list(&self, host: &Addresses) -> Result<BTreeSet<IpAddr>, Error> {
-        let handle = host.reopened()?.into_handle();
-        let v4 = RouteMessageBuilder::<Ipv4Addr>::new().table_id(self.id).build();
-        let v6 = RouteMessageBuilder::<Ipv6Addr>::new().table_id(self.id).build();
+    pub async fn list(&self, _host: &Addresses) -> Result<BTreeSet<IpAddr>, Error> {
         let mut found = BTreeSet::new();
-        for family in [v4, v6] {
-            let dump: Vec<RouteMessage> =
-                handle.route().get(family).execute().try_collect().await.map_err(kernel("list", "routes"))?;
-            found.extend(dump.iter().filter(|route| self.is_ours(route)).filter_map(destination));
+        for (family, length) in [(AddressFamily::Inet, 32), (AddressFamily::Inet6, 128)] {
+            let table = self.clone();
+            let select = move |route| destination(&route).filter(|_| table.is_ours(&route));
+            found.extend(dump::routes(self.filter(family), length, select).await?);
         }
         Ok(found)
+    }
+
+    fn filter(&self, family: AddressFamily) -> RouteMessage {
+        let mut filter = RouteMessage::default();
+        (filter.header.address_family, filter.header.protocol) = (family, RouteProtocol::from(self.protocol));
+        filter.attributes.push(RouteAttribute::Table(self.id));
+        filter
     }
 
     fn is_ours(&self, route: &RouteMessage) -> bool {
@@ -113,4 +117,20 @@ fn destination(route: &RouteMessage) -> Option<IpAddr> {
         _ => None,
     })?;
     (route.header.destination_prefix_length == whole_length(address)).then_some(address)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn the_kernel_filters_by_table_and_protocol() {
+        let unfiltered = async |id, protocol| {
+            let filter = Table { id, protocol, is_local: true }.filter(AddressFamily::Inet);
+            dump::routes(filter, 32, |route| destination(&route)).await.unwrap()
+        };
+        let (local, kernel) = (u32::from(libc::RT_TABLE_LOCAL), libc::RTPROT_KERNEL);
+        assert!(unfiltered(local, kernel).await.contains(&Ipv4Addr::LOCALHOST.into()));
+        assert_eq!([unfiltered(local, 248).await.len(), unfiltered(987_654, kernel).await.len()], [0, 0]);
+    }
 }

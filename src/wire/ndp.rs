@@ -123,8 +123,31 @@ pub const fn router_advertisement() -> [u8; 16] {
 /// Says to all who know `target` that it is at this machine now (RFC 4861 §7.2.6).
 #[must_use]
 pub fn neighbor_advertisement(target: Ipv6Addr, mac: Mac) -> Vec<u8> {
-    let head = [NEIGHBOR_ADVERTISEMENT, 0, 0, 0, OVERRIDE, 0, 0, 0];
+    advertisement(OVERRIDE, target, mac)
+}
+
+fn advertisement(flags: u8, target: Ipv6Addr, mac: Mac) -> Vec<u8> {
+    let head = [NEIGHBOR_ADVERTISEMENT, 0, 0, 0, flags, 0, 0, 0];
     [&head[..], &target.octets(), &[TARGET_MAC, 1], &mac.0].concat()
+}
+
+/// The target address of a valid Neighbor Solicitation (RFC 4861 §7.1.1). The caller checks the hop limit.
+#[cfg(feature = "daemon")]
+pub(crate) fn solicitation_target(bytes: &[u8]) -> Option<Ipv6Addr> {
+    let mut reader = Reader::new(bytes);
+    let [NEIGHBOR_SOLICITATION, 0, ..] = reader.array::<8>()? else { return None };
+    let target = Ipv6Addr::from(reader.array::<16>()?);
+    (!target.is_multicast() && are_options(reader.rest())).then_some(target)
+}
+
+/// The destination and content of the reply to a Neighbor Solicitation from `source` (RFC 4861 §7.2.4).
+#[cfg(feature = "daemon")]
+pub(crate) fn solicitation_reply(source: Ipv6Addr, target: Ipv6Addr, mac: Mac) -> (Ipv6Addr, Vec<u8>) {
+    if source.is_unspecified() {
+        (ALL_NODES, advertisement(OVERRIDE, target, mac))
+    } else {
+        (source, advertisement(SOLICITED | OVERRIDE, target, mac))
+    }
 }
 
 /// Asks who has `target`.
@@ -201,6 +224,17 @@ mod tests {
         // One that goes on beyond what was kept.
         assert_eq!(with(17, 9), Some(FROM_FRR));
         assert_eq!(decode(&FRR[..17], Some(255)), Some(FROM_FRR));
+    }
+
+    #[test]
+    #[cfg(feature = "daemon")]
+    fn solicitations_get_a_unicast_reply_except_for_duplicate_address_detection() {
+        let [source, target] = ["fe80::1", "2001:db8::7"].map(|text| text.parse().unwrap());
+        let mac = Mac([2, 0, 0, 0, 0, 7]);
+        let bytes = neighbor_solicitation(target, mac);
+        assert_eq!([&bytes[..], &bytes[..23], &FRR[..]].map(solicitation_target), [Some(target), None, None]);
+        let replies = [source, Ipv6Addr::UNSPECIFIED].map(|from| solicitation_reply(from, target, mac));
+        assert_eq!(replies.map(|(to, reply)| (to, reply[4])), [(source, 0x60), (ALL_NODES, 0x20)]);
     }
 
     proptest! {

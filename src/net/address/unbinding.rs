@@ -19,7 +19,8 @@ impl Addresses {
     /// # Errors
     /// When the kernel does not list its addresses; within, when it refuses one.
     pub async fn unbind(&self, addresses: &[IpAddr]) -> Result<Vec<Result<bool, Error>>, Error> {
-        let mut places = BTreeSet::new();
+        let mut places: BTreeSet<u32> =
+            addresses.iter().filter_map(|address| Some(self.placement(*address)?.index)).collect();
         let used = locked(&self.used).clone();
         for name in used {
             places.extend(self.index_of(&name).await?);
@@ -29,9 +30,17 @@ impl Addresses {
             listed.get(address).is_some_and(|entries| entries.iter().all(|entry| entry.is_removable(&places)))
         };
         let going: BTreeSet<IpAddr> = addresses.iter().filter(goes).copied().collect();
-        locked(&self.bound).retain(|address, _| !addresses.contains(address));
         let works = connections::end(going.clone()).await;
-        let unbind = |address: &IpAddr| self.unbind_one(*address, &places, listed.get(address));
+        let unbind = async |address: &IpAddr| {
+            let found = self.unbind_one(*address, &places, listed.get(address)).await?;
+            // An interrupted dump may have missed the address.
+            if let Some(placed) = self.placement(*address).filter(|_| !listed.contains_key(address)) {
+                self.delete(*address, placed.index, placed.length).await?;
+            }
+            locked(&self.bound).remove(address);
+            self.relocated.send_if_modified(|all| all.remove(address));
+            Ok(found)
+        };
         let outcomes = stream::iter(addresses.iter().map(unbind)).buffered(AT_ONCE).collect().await;
         // Clients on this very node have both ends here, and may have come back while the address was still there.
         if works {

@@ -1,0 +1,61 @@
+//! Lists the kernel's links, addresses and routes, filtered in the kernel as far as it allows.
+
+use std::io;
+use std::num::NonZeroI32;
+
+use rtnetlink::packet_core::{ErrorMessage, Parseable as _};
+use rtnetlink::packet_route::address::AddressMessage;
+use rtnetlink::packet_route::link::{LinkAttribute, LinkExtentMask, LinkMessage};
+use rtnetlink::packet_route::route::{RouteHeader, RouteMessage};
+use rtnetlink::packet_route::{AddressFamily, RouteNetlinkMessage};
+use rtnetlink::sys::protocols::NETLINK_ROUTE;
+
+use super::error::{Error, kernel};
+use super::netlink::Socket;
+
+/// Lists all links, keeping what `select` extracts.
+pub(super) async fn links<T: Send + 'static>(select: fn(&LinkMessage) -> Option<T>) -> Result<Vec<T>, Error> {
+    let mut filter = LinkMessage::default();
+    filter.attributes.push(LinkAttribute::ExtMask(vec![LinkExtentMask::SkipStats]));
+    run("interfaces", RouteNetlinkMessage::GetLink(filter), move |payload| select(&LinkMessage::parse(payload).ok()?))
+        .await
+}
+
+/// Lists the addresses of one family, or all with `Unspec`, in the kernel's order.
+pub(super) async fn addresses(family: AddressFamily) -> Result<Vec<AddressMessage>, Error> {
+    let mut filter = AddressMessage::default();
+    filter.header.family = family;
+    run("addresses", RouteNetlinkMessage::GetAddress(filter), |payload| AddressMessage::parse(payload).ok()).await
+}
+
+/// Lists the routes that match the family, table, protocol and type set in `filter`, keeping what `select` extracts.
+/// The kernel cannot filter by prefix length, so other routes are skipped before their attributes are parsed.
+pub(super) async fn routes<T: Send + 'static>(
+    filter: RouteMessage,
+    prefix_length: u8,
+    select: impl Fn(RouteMessage) -> Option<T> + Send + 'static,
+) -> Result<Vec<T>, Error> {
+    let select = move |payload: &[u8]| {
+        RouteHeader::parse(payload).ok().filter(|header| header.destination_prefix_length == prefix_length)?;
+        select(RouteMessage::parse(payload).ok()?)
+    };
+    run("routes", RouteNetlinkMessage::GetRoute(filter), select).await
+}
+
+async fn run<T: Send + 'static>(
+    what: &'static str,
+    filter: RouteNetlinkMessage,
+    select: impl Fn(&[u8]) -> Option<T> + Send + 'static,
+) -> Result<Vec<T>, Error> {
+    let mut socket = Socket::open(NETLINK_ROUTE)?;
+    match tokio::task::spawn_blocking(move || socket.dump(filter, select)).await.map_err(io::Error::other)? {
+        Ok(items) => Ok(items),
+        // A routing table does not exist until it has a route.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        Err(error) => {
+            let mut message = ErrorMessage::default();
+            message.code = NonZeroI32::new(-error.raw_os_error().unwrap_or(libc::EBADMSG));
+            Err(kernel("list", what)(rtnetlink::Error::NetlinkError(message)))
+        }
+    }
+}
