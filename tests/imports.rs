@@ -20,7 +20,7 @@ const TABLE: &[(&str, &str)] = &[
     ("backoff", ""),
     ("balance", "announce config health kube listen names net node_state"),
     ("bfd", "sockopt wire"),
-    ("bgp", "bfd sockopt vip wire"),
+    ("bgp", "bfd net sockopt vip wire"),
     ("claims", "config services vip"),
     ("cli", "app config control preflight reload sockopt status telemetry"),
     ("clock", ""),

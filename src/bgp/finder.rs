@@ -15,6 +15,7 @@ use tokio::task::JoinSet;
 
 use super::lookup::{Lookup, Sign, Unfound};
 use crate::clock::{Timer, now};
+use crate::net::primary_name;
 use crate::sockopt;
 use crate::sockopt::datagram::{self, Datagram};
 use crate::time::Instant;
@@ -166,17 +167,18 @@ impl Watch {
         let failed = |error| Error::Socket(self.interface.clone(), error);
         let socket = Socket::new(Domain::IPV6, Type::RAW.nonblocking().cloexec(), Some(Protocol::ICMPV6));
         let socket = socket.map_err(failed)?;
-        let Ok(index) = rustix::net::netdevice::name_to_index(&socket, &self.interface) else {
+        let name = primary_name(&self.interface);
+        let Ok(index) = rustix::net::netdevice::name_to_index(&socket, &name) else {
             self.socket = None;
             return Err(Error::NoInterface(self.interface.clone()));
         };
         let addresses = sockopt::local_addresses().map_err(failed)?;
         let is_link_local = |ip: IpAddr| matches!(ip, IpAddr::V6(v6) if v6.is_unicast_link_local());
-        if !addresses.iter().any(|own| own.interface == self.interface && is_link_local(own.address)) {
+        if !addresses.iter().any(|own| own.interface == name && is_link_local(own.address)) {
             return Err(Error::NoAddress(self.interface.clone()));
         }
         if self.socket.as_ref().is_none_or(|open| open.index != index) {
-            prepare(&socket, &self.interface, index).map_err(failed)?;
+            prepare(&socket, &name, index).map_err(failed)?;
             #[expect(deprecated, reason = "a Socket owns its descriptor; the replacement is an unsafe function")]
             let socket = AsyncFd::new(socket).map_err(failed)?;
             self.socket = Some(Open { socket, index });

@@ -22,6 +22,7 @@ use super::next_hops::is_link_local;
 use super::settings::{Connect, LocalEnd, PeerKey, PeerSettings, SpeakerConfig};
 use super::socket;
 use crate::clock::{now, sleep_until};
+use crate::net::primary_name;
 use crate::sockopt;
 use crate::vip::PeerHost;
 use crate::wire::bgp::{Notification, Outgoing, Session, encode, error};
@@ -73,8 +74,9 @@ impl Door {
             LocalEnd::Any => true,
             LocalEnd::Address(address) => *address == local.ip(),
             LocalEnd::Interface(name) if is_link_local(remote.ip()) => is_scope(remote, name),
-            LocalEnd::Interface(name) => sockopt::local_addresses()
-                .is_ok_and(|all| all.iter().any(|own| own.interface == *name && own.address == local.ip())),
+            LocalEnd::Interface(name) => sockopt::local_addresses().is_ok_and(|all| {
+                all.iter().any(|own| own.address == local.ip() && own.interface == primary_name(name))
+            }),
         }
     }
 }

@@ -14,6 +14,7 @@ use tokio::net::TcpStream;
 
 use super::error::Error;
 use super::settings::{LocalEnd, PeerKey};
+use crate::net::primary_name;
 use crate::sockopt::{self, LocalAddress};
 
 /// Internet control, CS6: what routers give BGP.
@@ -48,7 +49,9 @@ impl Target {
     pub fn connect(&self, is_vip: &dyn Fn(IpAddr) -> bool) -> Result<TcpStream, Error> {
         let socket = self.socket()?;
         if let LocalEnd::Interface(name) = &self.source {
-            socket.bind_device(Some(name.as_bytes())).map_err(|e| self.failed("bind to the source interface", e))?;
+            socket
+                .bind_device(Some(primary_name(name).as_bytes()))
+                .map_err(|e| self.failed("bind to the source interface", e))?;
         }
         if let Some(source) = self.source_address(is_vip)? {
             socket
@@ -189,7 +192,7 @@ impl Target {
             IpAddr::V6(v6) => !v6.is_loopback() && !v6.is_unicast_link_local(),
         };
         let on_interface = match &self.source {
-            LocalEnd::Interface(name) => *name == local.interface,
+            LocalEnd::Interface(name) => primary_name(name) == local.interface,
             LocalEnd::Any | LocalEnd::Address(_) => true,
         };
         scope && on_interface && local.address.is_ipv4() == self.peer.is_ipv4() && !is_vip(local.address)
@@ -199,7 +202,7 @@ impl Target {
     fn route_from(&self, source: Option<IpAddr>) -> io::Result<IpAddr> {
         let udp = Socket::new(Domain::for_address(self.peer), Type::DGRAM.cloexec(), Some(Protocol::UDP))?;
         if let LocalEnd::Interface(name) = &self.source {
-            udp.bind_device(Some(name.as_bytes()))?;
+            udp.bind_device(Some(primary_name(name).as_bytes()))?;
         }
         if let Some(source) = source {
             udp.bind(&SocketAddr::new(source, 0).into())?;
@@ -229,7 +232,7 @@ fn is_on_link(local: &LocalAddress, peer: IpAddr) -> bool {
 /// The index of an interface.
 pub(super) fn interface_index(name: &str) -> io::Result<u32> {
     let udp = UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0))?;
-    Ok(rustix::net::netdevice::name_to_index(&udp, name)?)
+    Ok(rustix::net::netdevice::name_to_index(&udp, &primary_name(name))?)
 }
 
 /// Sets how long the peer may leave bytes unacknowledged before the kernel gives the connection up. Only for one that

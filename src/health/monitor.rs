@@ -202,7 +202,7 @@ impl Join {
         let links = self.node_state.links.borrow_and_update();
         if self.needs_neighbours {
             let name = &self.scope.interface;
-            let lacks = match links.iter().find(|(_, link)| link.name == *name) {
+            let lacks = match links.iter().find(|(_, link)| link.is_named(name)) {
                 Some((index, _)) => without_carrier(&links, *index).map(|dark| format!("no carrier on {dark}")),
                 None => Some(format!("there is no interface {name}")),
             };

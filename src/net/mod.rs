@@ -28,6 +28,7 @@ pub use error::{Error, failures};
 pub use firewall::{Allowed, Firewall};
 pub use identity::{Identity, router_id};
 pub use interface::gateways;
+pub(crate) use interface::primary_name;
 pub use lan::Lan;
 pub use links::{Link, LinkWatch, Links, without_carrier};
 pub(crate) use ndp_responder::NdpResponder;

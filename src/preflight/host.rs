@@ -96,6 +96,7 @@ fn version(release: &str) -> Option<(u32, u32)> {
 
 fn interface(name: &str) -> Check {
     let check = format!("interface {name}");
+    let name = crate::net::primary_name(name);
     match fs::read_to_string(format!("/sys/class/net/{name}/operstate")).as_deref().map(str::trim) {
         Ok(state @ ("up" | "unknown")) => Check::good(check, format!("is there, its state is {state}")),
         Ok(state) => Check::warning(check, format!("its state is {state}"))

@@ -11,6 +11,7 @@ use crate::bgp::next_hops::is_link_local;
 use crate::bgp::settings::{Connect, Hops, LocalEnd, PeerSettings};
 use crate::bgp::socket::is_on_our_link;
 use crate::bgp::speaker::TTL_MULTIHOP;
+use crate::net::primary_name;
 use crate::time::Instant;
 use crate::wire::bfd;
 
@@ -81,7 +82,7 @@ impl Peer {
             SocketAddr::V4(_) | SocketAddr::V6(_) => 0,
         };
         let interface = match &self.settings.source {
-            LocalEnd::Interface(name) => Some(name.clone()),
+            LocalEnd::Interface(name) => Some(primary_name(name)),
             LocalEnd::Any | LocalEnd::Address(_) => None,
         };
         let reach = reach(self.settings.hops, self.ibgp, || is_neighbour(remote.ip()));

@@ -47,6 +47,7 @@ use super::speaker::user_timeout;
 use super::watchdog::Watchdog;
 use crate::bfd::Service;
 use crate::clock::{self, Timer};
+use crate::net::primary_name;
 use crate::time::Instant;
 use crate::wire::bgp::Outgoing;
 use admission::arrival;
@@ -317,11 +318,11 @@ impl Peer {
         let (is_vip, settings) = (self.is_vip(), &self.settings);
         let may_be = |hop: IpAddr| !is_vip(hop) && (settings.loopback_next_hop || !hop.is_loopback());
         let interface = match &settings.source {
-            LocalEnd::Interface(name) => Some(name.as_str()),
+            LocalEnd::Interface(name) => Some(primary_name(name)),
             LocalEnd::Any | LocalEnd::Address(_) => None,
         };
         let ends = (self.links[side].local()?.ip(), self.target.peer.ip());
-        let own = OwnAddresses::beside(ends, interface, &self.wiring.addresses.borrow(), may_be);
+        let own = OwnAddresses::beside(ends, interface.as_deref(), &self.wiring.addresses.borrow(), may_be);
         Some(NextHops::choose(&own, settings, negotiated))
     }
 
