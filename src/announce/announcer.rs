@@ -19,7 +19,9 @@ use crate::clock::{Timer, now};
 use crate::net::{Binding, Form};
 use crate::publish;
 use crate::time::{Instant, lifetime};
-use crate::vip::{Announcement, Claim, Facts, Interface, Lifetimes, Nodes, Tenure, Vip, VipSet, Wish, desired};
+use crate::vip::{
+    Announcement, Claim, Facts, Interface, Leftovers, Lifetimes, Nodes, Tenure, Vip, VipSet, Wish, desired,
+};
 
 /// How often the kernel is asked whether what should be bound still is, in case it did not say that an address went.
 const VERIFY_EVERY: Duration = Duration::from_secs(15);
@@ -109,6 +111,8 @@ pub struct Announcer<B, M, R> {
     leftover: BTreeSet<Vip>,
     /// Those that were looked for among what an earlier program left.
     looked_for: BTreeSet<Vip>,
+    /// Bound VIPs that the kernel reported as removed, and that have not been checked since.
+    missing: BTreeSet<Vip>,
     /// What was bound here once: another machine that has it since is no stranger who was first.
     had: BTreeSet<Vip>,
     /// Whether another machine that answers for an address of a new cluster keeps it.
@@ -144,8 +148,9 @@ impl<B: Binder, M: Medium, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<B
             medium,
             removals,
             state,
+            looked_for: leftover.clone(),
             leftover,
-            looked_for: BTreeSet::new(),
+            missing: BTreeSet::new(),
             had: BTreeSet::new(),
             gives_way,
             gone: BTreeSet::new(),
@@ -171,8 +176,7 @@ impl<B: Binder, M: Medium, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<B
                 more = self.medium.changed() => if !more { return Ok(()) },
                 done = Job::done(&mut self.job) => self.take(done),
                 Some(gone) = self.removals.next() => match gone.is_none_or(|gone| self.is_missed(Vip::new(gone))) {
-                    // Bound again soon: something may remove it again and again.
-                    true => self.verify_at = self.verify_at.min(self.verified_at + VERIFY_PAUSE),
+                    true => self.schedule_verification(gone),
                     // Thousands may go at once.
                     false => continue,
                 },
@@ -218,6 +222,15 @@ impl<B: Binder, M: Medium, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<B
         own.chain(next).min()
     }
 
+    /// Verifies one address, or all, soon. The pause limits the rate if another program keeps removing it.
+    fn schedule_verification(&mut self, address: Option<IpAddr>) {
+        match address {
+            Some(address) => self.missing.extend([Vip::new(address)]),
+            None => self.missing.clone_from(&self.state.borrow().bound),
+        }
+        self.verify_at = self.verify_at.min(self.verified_at + VERIFY_PAUSE);
+    }
+
     fn view(&self) -> View {
         let mut bound = self.state.borrow().bound.clone();
         if let Some(Job { work: Work::Unbind, vips, .. }) = &self.job {
@@ -253,8 +266,13 @@ impl<B: Binder, M: Medium, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<B
             (true, true) if now() < self.retry_at => return,
             (true, true) => (Work::Look, self.unseen(wanted)),
         };
+        let (work, vips) =
+            if vips.is_empty() && work == Work::Bind { (Work::Look, self.unseen(wanted)) } else { (work, vips) };
         if vips.is_empty() {
             return;
+        }
+        for vip in &vips {
+            self.missing.remove(vip);
         }
         self.job = Some(match work {
             Work::Bind | Work::Renew => {
@@ -272,11 +290,17 @@ impl<B: Binder, M: Medium, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<B
         });
     }
 
-    /// What is asked for, is not to be here, and may have been left here before anybody asked this process for it.
+    /// Unwanted VIPs whose presence is unknown: a previous run may have left them, or they were left in place for another
+    /// process and may have expired since.
     fn unseen(&self, wanted: &VipSet) -> Vec<Vip> {
-        let is_unseen =
-            |vip: &Vip| !(wanted.contains_key(vip) || self.had.contains(vip) || self.looked_for.contains(vip));
-        self.facts.borrow().claims.iter().map(|claim| claim.vip).filter(is_unseen).collect()
+        let facts = self.facts.borrow();
+        let is_unknown = |claim: &&Claim| {
+            let vip = &claim.vip;
+            let is_unmanaged = || self.leftover.contains(vip) || facts.leftovers(claim) == Leftovers::Foreign;
+            let is_new = !self.had.contains(vip) && !self.looked_for.contains(vip);
+            !wanted.contains_key(vip) && (is_new || (self.missing.contains(vip) && is_unmanaged()))
+        };
+        facts.claims.iter().filter(is_unknown).map(|claim| claim.vip).collect()
     }
 
     /// Whether the kernel would have it for a second at least.
@@ -341,6 +365,7 @@ impl<B: Binder, M: Medium, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<B
                 // It is looked for again.
                 Err(_) if work == Work::Look => {
                     self.looked_for.remove(vip);
+                    self.missing.insert(*vip);
                     self.retry_at = now() + RETRY;
                 }
                 Err(trouble) => drop(failures.insert(*vip, self.failed(work, *vip, trouble, &mut there))),
@@ -369,16 +394,16 @@ impl<B: Binder, M: Medium, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<B
                 self.had.insert(vip);
                 there.insert(vip);
             }
-            Work::Unbind => {
+            Work::Look if is_news => {
+                if there.insert(vip) {
+                    self.leftover.insert(vip);
+                }
+            }
+            Work::Unbind | Work::Look => {
                 self.leftover.remove(&vip);
                 self.lifetimes.forget(&vip);
                 there.remove(&vip);
             }
-            Work::Look if is_news => {
-                self.leftover.insert(vip);
-                there.insert(vip);
-            }
-            Work::Look => {}
         }
     }
 

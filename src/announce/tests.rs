@@ -278,3 +278,14 @@ async fn what_the_next_holder_is_heard_to_have_is_left_to_it_while_it_was_offere
     bench.announced(true).await;
     assert_eq!(bench.notes.calls(), ["bind 192.0.2.1", "unbind 192.0.2.1", "bind 192.0.2.1"]);
 }
+
+#[tokio::test]
+async fn an_address_that_expires_while_another_process_holds_the_lease_is_reported_as_unbound() {
+    let mut bench = bench(holder(Duration::from_secs(60)), BTreeSet::new(), false);
+    bench.announced(true).await;
+    bench.facts.send_replace(silent(Leftovers::Foreign));
+    bench.announced(false).await;
+    bench.removals.unbounded_send(Some(vip().address())).unwrap();
+    bench.bound(false).await;
+    assert_eq!(bench.notes.calls(), ["bind 192.0.2.1"]);
+}
