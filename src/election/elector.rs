@@ -19,6 +19,7 @@ mod fencing;
 mod handover;
 mod others;
 mod requests;
+mod sharing;
 mod standing;
 mod types;
 mod yielding;
@@ -36,6 +37,7 @@ use crate::vip::Fitness;
 use draft::{Author, Origin};
 pub use handover::DWELL;
 use handover::{Offers, Parting};
+use sharing::Relation;
 pub use types::{Action, Attempt, Event, Input, Loss, Moment, WriteError};
 use types::{Freshness, Holding, Kind, Write};
 
@@ -66,6 +68,8 @@ enum Past {
     WentBack,
     /// An earlier process of this node held it, and we go on in its place.
     Predecessor,
+    /// A sibling holds it, and this process may join: see [`sharing`].
+    Sibling,
 }
 
 /// Whether we are about to go.
@@ -98,6 +102,8 @@ pub struct Elector {
     fence: Fence,
     /// Until when a standby may speak: see [`Leadership::Follower`].
     standby_until: Option<Instant>,
+    /// Until when a sibling may be serving under the lease.
+    shared_until: Option<Instant>,
     /// Writes that were sent and are not known to have failed.
     open: Vec<Write>,
     flying: Option<(Attempt, Instant)>,
@@ -133,6 +139,7 @@ impl Elector {
             parting: None,
             fence: Fence::default(),
             standby_until: None,
+            shared_until: None,
             open: Vec::new(),
             flying: None,
             asked_with: Version::default(),
@@ -309,6 +316,9 @@ impl Elector {
         self.forget_dead_writes(version.as_ref(), record.as_ref(), freshness);
         let version = version.unwrap_or_else(|| self.known_version());
         self.follow_parting(now, record.as_ref());
+        if !late && record.as_ref().is_some_and(|record| self.adopt_sibling_renewal(now, record)) {
+            return;
+        }
         match (&mut self.view, record) {
             (View::Ours(held), Some(record)) if !late && record.spec == held.record.spec => held.record = record,
             (View::Ours(held), record) => {
@@ -450,8 +460,8 @@ impl Elector {
         }
         self.end(match record.spec.holder() {
             _ if went_back => Loss::WentBack,
-            Some(_) if named_us => Loss::Twin,
-            by => Loss::Taken { by: by.map(str::to_owned) },
+            Some(_) if named_us && self.relation(&record) != Some(Relation::OtherHost) => Loss::Twin,
+            Some(_) | None => Loss::Taken { by: self.holder_of(&record) },
         });
         self.observe(now, record, went_back);
     }

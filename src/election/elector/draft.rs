@@ -13,6 +13,8 @@ pub(super) enum Origin {
     Free,
     /// An earlier process of this node held it, and we go on within its lease.
     Resumed,
+    /// A sibling holds it, and this process joins its term.
+    Joined,
     /// Its holder offered it to us.
     Offer {
         /// The holder's term.
@@ -62,12 +64,17 @@ impl Author {
         let acquired = old.filter(|_| same_holder).and_then(|spec| spec.acquire_time).unwrap_or(wall);
         let spec = Spec { transitions: Some(transitions), acquire_time: Some(acquired), ..Spec::default() };
         let mut record = self.holding(known, term, spec, wall);
-        forget_handover(&mut record);
+        if *origin == Origin::Joined {
+            // The previous leader may still be waiting for the sibling's acknowledgement.
+            record.annotations.remove(OFFER);
+        } else {
+            forget_handover(&mut record);
+        }
         if known.is_some_and(|known| known.spec.holder().is_some() && !known.is_of_vipcast()) {
             record.annotations.remove(UNSERVED);
         }
         match origin {
-            Origin::Free => {}
+            Origin::Free | Origin::Joined => {}
             Origin::Resumed => note(&mut record, RESUMED, self.instance.clone()),
             Origin::Offer { term, instance } => note(&mut record, FROM, format!("{term} {instance}")),
         }

@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use super::sharing::is_same_holder;
 use super::types::{Event, Holding, Kind, Loss, Moment, Write};
 use super::{Elector, Leaving, Past, View};
 use crate::election::record::Record;
@@ -67,7 +68,8 @@ impl Elector {
     #[must_use]
     pub fn is_ending(&self) -> bool {
         let offers = |write: &Write| matches!(write.kind, Kind::Renewal { offer: Some(_), .. });
-        let is_offered = matches!(&self.view, View::Ours(Holding { offer: Some(_), .. }));
+        let is_offered =
+            matches!(&self.view, View::Ours(held) if held.offer.is_some() || held.record.offered_to().is_some());
         self.parting.is_some() || is_offered || self.open.iter().any(offers)
     }
 
@@ -158,7 +160,7 @@ impl Elector {
     /// Whether `record` is that of a process that took our offer: then we speak on, until its routes are out or our
     /// last entitlement ends.
     pub(super) fn part(&mut self, now: Instant, record: &Record, held: &Holding) -> bool {
-        let by_offer = self.live && record.is_from(held.term, &self.author.instance);
+        let by_offer = self.live && self.is_successor(record, held.term);
         let (Some(node), Some(instance)) = (record.spec.holder(), record.instance()) else { return false };
         if !by_offer || record.term().is_none_or(|term| term <= held.term) {
             return false;
@@ -174,7 +176,8 @@ impl Elector {
     pub(super) fn follow_parting(&mut self, now: Instant, record: Option<&Record>) {
         let Some(parting) = &mut self.parting else { return };
         let successor = |record: &&Record| {
-            record.spec.holder() == Some(&parting.to.node) && record.instance() == Some(&parting.to.instance)
+            record.spec.holder() == Some(&parting.to.node)
+                && record.instance().is_some_and(|id| is_same_holder(id, &parting.to.instance))
         };
         let Some(record) = record.filter(successor) else {
             parting.until = now;

@@ -1,6 +1,6 @@
 //! What others' records mean: whose they are, until when they are waited out, and what is said of them.
 
-use super::{BURST, Elector, Past, View};
+use super::{BURST, Elector, Past, Relation, View};
 use crate::election::elector::types::Event;
 use crate::election::record::Record;
 use crate::time::Instant;
@@ -16,14 +16,18 @@ impl Elector {
         let wait = record.spec.duration().unwrap_or_default().max(self.config.duration);
         // At the start a record under our name is that of our predecessor, killed within its lease: resume, unless that
         // one had done so itself within a minute.
+        let relation = self.relation(&record);
         let past = match went_back {
             true => Past::WentBack,
+            false if relation == Some(Relation::Sibling) => Past::Sibling,
+            false if relation == Some(Relation::OtherHost) => Past::Plain,
             false if first && ours_by_name && !record.is_resumed() => Past::Predecessor,
             false => Past::Plain,
         };
         let free_at = match holder {
             None => self.outlived(&record, went_back).map_or(now, |free_at| free_at.max(now)),
             Some(_) if past == Past::Predecessor => now,
+            Some(_) if past == Past::Sibling => self.writable_at(now, &record),
             Some(_) => now + wait,
         };
         // Who takes the lease asks for it when it is free: until that is answered somebody must speak. One that was given
@@ -35,7 +39,7 @@ impl Elector {
         };
         let holder = holder.map(str::to_owned);
         // Under our name and gone back: what we, or our predecessor, wrote before the restore.
-        if ours_by_name && !first && !went_back {
+        if ours_by_name && !first && past == Past::Plain {
             self.report_twin(record.instance().map(str::to_owned));
         } else if !ours_by_name {
             self.last_twin = None;
@@ -53,6 +57,13 @@ impl Elector {
             View::Theirs { record: known, free_at, .. } if went_back || known.uid != record.uid => Some(*free_at),
             View::Unknown | View::Theirs { .. } | View::Ours(_) => None,
         }
+    }
+
+    /// The holder to report. Another host with this node's name is qualified, so that it counts as another node and the
+    /// VIPs are unbound here.
+    pub(super) fn holder_of(&self, record: &Record) -> Option<String> {
+        let suffix = if self.relation(record) == Some(Relation::OtherHost) { " (another host)" } else { "" };
+        record.spec.holder().map(|holder| format!("{holder}{suffix}"))
     }
 
     fn report_twin(&mut self, instance: Option<String>) {

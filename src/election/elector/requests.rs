@@ -53,6 +53,7 @@ impl Elector {
         self.finish_handover(at.now);
         self.give_way(at.now);
         match self.want() {
+            Some((_, Want::Release)) if self.leaving == Leaving::Asked && self.is_shared(at.now) => self.leave(false),
             Some((when, want)) if at.now >= when.max(self.not_before) => self.send(at, want),
             Some(_) => {}
             None if self.leaving == Leaving::Asked => self.leave(false),
@@ -95,9 +96,11 @@ impl Elector {
             (Want::Claim, view) => {
                 let (known, origin) = match view {
                     View::Theirs { record, past: Past::Predecessor, .. } => (Some(record), Origin::Resumed),
+                    View::Theirs { record, past: Past::Sibling, .. } => (Some(record), Origin::Joined),
                     View::Theirs { record, .. } => (Some(record), Origin::Free),
                     View::Unknown | View::Gone { .. } | View::Ours(_) => (None, Origin::Free),
                 };
+                let term = known.filter(|_| origin == Origin::Joined).and_then(Record::term).unwrap_or(term);
                 let record = self.author.claim(known, term, at.wall, &origin);
                 Some((record, Kind::Claim { term, origin, is_last_resort: self.fitness == Fitness::Unfit }))
             }

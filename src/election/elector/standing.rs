@@ -42,7 +42,7 @@ impl Elector {
                 Leadership::Held { until: *until, term: *term, prepend: self.fence.prepend(), successor: None }
             }
             View::Theirs { record, .. } if !self.is_our_trace(record) => {
-                let holder = record.spec.holder().map(str::to_owned);
+                let holder = self.holder_of(record);
                 Leadership::Follower { holder, standby_until: self.standby_until }
             }
             View::Gone { .. } => Leadership::Follower { holder: None, standby_until: self.standby_until },

@@ -1,0 +1,79 @@
+//! Several processes under one node name.
+
+use super::*;
+use crate::election::Rule;
+use crate::election::access::Access;
+use crate::vip::{Leftovers, Mandate};
+
+const OWN: &str = "node-a/1.here.v4";
+const SIBLING: &str = "node-a/2.here.v6";
+const REMOTE: &str = "node-a/3.there.v4";
+
+fn written_by(instance: &str, version: u64, renewed: u64) -> Record {
+    marked(record(version, instance.split_once('/').unwrap().0, 15, renewed), instance, 7)
+}
+
+fn started() -> Elector {
+    let mut e = elector();
+    e.author.instance = OWN.to_owned();
+    assert_eq!(timeout(&mut e, 900), [get(1)]);
+    e
+}
+
+/// Joins a sibling at 1 s and sees it renew at 2 s.
+fn joined() -> Elector {
+    let mut e = started();
+    assert_eq!(handle(&mut e, 1000, got(1, Some(written_by(SIBLING, 9, 0)))), [update(2, written_by(OWN, 9, 1000))]);
+    assert_eq!(handle(&mut e, 1200, wrote(2, written_by(OWN, 10, 1000))), [report(Event::BecameHolder { term: 7 })]);
+    let before = e.leadership(ms(2000));
+    assert_eq!(handle(&mut e, 2000, seen(written_by(SIBLING, 11, 2000))), []);
+    assert_eq!(e.leadership(ms(2000)), before, "a sibling's write neither ends nor extends leadership");
+    e
+}
+
+#[test]
+fn siblings_both_renew_and_agree_on_the_term() {
+    let mut e = joined();
+    assert_eq!(handle(&mut e, 2500, seen(marked(written_by(SIBLING, 12, 2500), SIBLING, 8))), []);
+    assert_eq!(timeout(&mut e, 3000), [update(3, marked(written_by(OWN, 12, 3000), OWN, 8))]);
+}
+
+#[test]
+fn a_shared_lease_is_not_released() {
+    let mut e = joined();
+    e.release(at(2100));
+    assert_eq!(actions(&mut e), [report(Event::Lost(Loss::Released)), report(Event::Released { given_back: false })]);
+}
+
+#[test]
+fn a_handover_by_a_sibling_leaves_no_gap() {
+    let mut e = joined();
+    let mut offer = written_by(SIBLING, 12, 2900);
+    offer.annotations.insert(OFFER.to_owned(), format!("7 {} node-b/4.b.v4", wall(2900).0));
+    assert_eq!(handle(&mut e, 2900, seen(offer)), []);
+    assert_eq!((timeout(&mut e, 3000), e.is_ending()), (vec![], true));
+    for (version, instance) in [(13, "node-b/4.b.v4"), (14, "node-b/5.b.v6")] {
+        let mut taken = marked(written_by(instance, version, 3000 + version), instance, 8);
+        taken.annotations.insert(FROM.to_owned(), format!("7 {SIBLING}"));
+        handle(&mut e, 3100, seen(taken));
+        assert!(matches!(e.leadership(ms(3100)), Leadership::Held { successor: Some(_), .. }));
+    }
+}
+
+#[test]
+fn another_host_with_the_same_name_is_waited_out() {
+    let mut e = started();
+    assert_eq!(handle(&mut e, 1000, got(1, Some(written_by(REMOTE, 9, 0)))), []);
+    assert_eq!(e.next_deadline(), Some(ms(16_000)));
+}
+
+#[test]
+fn losing_to_another_host_with_the_same_name_unbinds_at_once() {
+    let mut e = joined();
+    let lost = Event::Lost(Loss::Taken { by: Some("node-a (another host)".to_owned()) });
+    let twin = Event::Twin { instance: Some(REMOTE.to_owned()) };
+    assert_eq!(handle(&mut e, 2500, seen(written_by(REMOTE, 12, 2500))), [lost, twin].map(report));
+    let mut rule = Rule::new("node-a".to_owned(), None, Duration::from_secs(8));
+    let mandate = rule.mandate(ms(2500), &e.leadership(ms(2500)), Fitness::Fit, Access::Granted);
+    assert_eq!(mandate, Mandate::Silent(Leftovers::Remove));
+}
