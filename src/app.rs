@@ -301,7 +301,7 @@ async fn build(config: Config, source: Source, tasks: &mut Tasks) -> Result<Node
     let conditions = health::monitor::watch(tasks, &config, services.asked.clone(), &node_state, &interface);
     tasks.spawn("draining", drain::carry_out(switch.drains(), handle.clone(), drained.clone()));
     let (register, member) =
-        store::register(tasks, &config, kubernetes.as_ref(), &node_state.vips, is_clean).map_err(Error::Register)?;
+        store::open(tasks, &config, kubernetes.as_ref(), &node_state.vips, is_clean).map_err(Error::Register)?;
     cordon::watch(tasks, &config, kubernetes.as_ref(), switch.drains());
     let unlabelled = node_labels::watch(tasks, &config, kubernetes.as_ref(), &node_state, services.asked.clone());
     let standing = Standing::begin(tasks, &config, &facts, register, services.leases, &conditions, &node_state);

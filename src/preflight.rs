@@ -8,6 +8,7 @@ mod host;
 mod lan;
 mod peers;
 mod permissions;
+mod store;
 mod vips;
 
 use std::fmt;

@@ -5,11 +5,13 @@
 mod names;
 
 use std::io;
+use std::sync::Arc;
 
+use futures::StreamExt as _;
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1 as meta;
 use k8s_openapi::jiff::Timestamp;
-use kube::api::{Api, ObjectMeta, PostParams};
+use kube::api::ObjectMeta;
 use tokio::sync::watch;
 
 use crate::clock::{self, Timer};
@@ -17,10 +19,12 @@ use crate::config::LeaseConfig;
 use crate::election::candidates::{self, FITNESS, GONE_AFTER, HEARD_BY, LEASE, Note, PAGE, PERIOD, REASON, Table};
 use crate::election::lease::moment;
 use crate::election::record::{INSTANCE, MicroTime, Version};
+use crate::election::store::kubernetes::KubernetesStore;
+use crate::election::store::{LeaseStore, SharedStore};
 use crate::election::{Candidate, Neighbour, Others};
-use crate::kube::{CallError, Endpoints, Follow, Refusal, Route, Scope, Seen, Select};
+use crate::kube::{CallError, Endpoints, Refusal, Scope, Seen, Select};
 use crate::publish;
-use crate::vip::Condition;
+use crate::vip::{Condition, ObjectName};
 
 /// This node among the candidates for one lease.
 #[derive(Debug)]
@@ -28,7 +32,7 @@ pub struct Candidacy {
     config: LeaseConfig,
     node: String,
     instance: String,
-    endpoints: Endpoints,
+    store: SharedStore,
     page: Option<String>,
 }
 
@@ -37,7 +41,12 @@ impl Candidacy {
     /// ([`super::instance`]).
     #[must_use]
     pub fn new(config: LeaseConfig, identity: &str, instance: String, endpoints: Endpoints) -> Self {
-        Self { config, instance, node: identity.to_lowercase(), endpoints, page: None }
+        Self::in_store(config, identity, instance, Arc::new(KubernetesStore::new(endpoints)))
+    }
+
+    /// Like [`Self::new`], for any lease store.
+    pub(crate) fn in_store(config: LeaseConfig, identity: &str, instance: String, store: SharedStore) -> Self {
+        Self { config, instance, node: identity.to_lowercase(), store, page: None }
     }
 
     /// Tells the others where this node's page for people is.
@@ -51,20 +60,20 @@ impl Candidacy {
     /// # Errors
     /// When the kernel gives no timer.
     pub async fn run(self, own: watch::Receiver<Condition>, heard: Heard) -> io::Result<()> {
-        let watch = self.endpoints.route("candidates' watch");
-        let write = Writer { route: self.endpoints.route("candidate"), stored: None, failed: None };
+        let watch = self.store.session("candidates' watch");
+        let write = Writer { store: self.store.session("candidate"), stored: None, failed: None };
         tokio::try_join!(self.observe(watch, heard), self.speak(write, own)).map(drop)
     }
 
-    async fn observe(&self, route: Route, heard: Heard) -> io::Result<()> {
+    async fn observe(&self, store: Box<dyn LeaseStore>, heard: Heard) -> io::Result<()> {
         let select = Select::Labels(format!("{LEASE}={}", names::label_value(&self.config.name)));
         let scope = Scope { namespace: self.config.namespace.clone(), select };
-        let mut notes = Follow::<Lease>::new(route, scope, self.config.renew_deadline);
+        let mut notes = store.watch(scope, self.config.renew_deadline, watch::channel(GONE_AFTER).1);
         let mut table = Table::new(clock::now(), &self.node);
         let mut due = Timer::new()?;
         loop {
             tokio::select! {
-                seen = notes.next(GONE_AFTER) => self.take(&mut table, seen),
+                Some(seen) = notes.next() => self.take(&mut table, seen),
                 () = due.until(table.next_deadline(clock::now())) => {}
             }
             heard.publish(&table);
@@ -195,7 +204,7 @@ impl Heard {
 
 /// Writes our note.
 struct Writer {
-    route: Route,
+    store: Box<dyn LeaseStore>,
     /// As it was stored last; `None`: not known.
     stored: Option<Lease>,
     /// What the API last refused, so that it is said once.
@@ -220,30 +229,11 @@ impl Writer {
     async fn attempt(&mut self, candidacy: &Candidacy, condition: &Condition) -> Result<Lease, CallError> {
         let limit = candidacy.config.renew_deadline;
         let name = candidacy.name_of(&candidacy.node);
-        let api = |client| (Api::<Lease>::namespaced(client, &candidacy.config.namespace), name.clone());
         let stored = match self.stored.take() {
             Some(stored) => Some(stored),
-            None => {
-                let read = self.route.call(limit, |client| {
-                    let (api, name) = api(client);
-                    async move { api.get(&name).await }
-                });
-                match read.await {
-                    Ok(stored) => Some(stored),
-                    Err(CallError::Answer(Refusal::NotFound(_))) => None,
-                    Err(error) => return Err(error),
-                }
-            }
+            None => self.store.get(ObjectName::new(&candidacy.config.namespace, &name), limit).await?,
         };
-        let lease = candidacy.lease(stored.as_ref(), condition);
-        let written = self.route.call(limit, |client| {
-            let ((api, name), lease, exists) = (api(client), lease.clone(), stored.is_some());
-            async move {
-                let params = PostParams::default();
-                if exists { api.replace(&name, &params, &lease).await } else { api.create(&params, &lease).await }
-            }
-        });
-        written.await
+        self.store.put(candidacy.lease(stored.as_ref(), condition), limit).await
     }
 
     /// Says once what the API refuses; failures to ask it are said by the route, and a conflict is none.

@@ -17,9 +17,9 @@ use crate::announce::speaker;
 use crate::claims;
 use crate::config::{Config, Election, LeaseConfig, ServicesConfig};
 use crate::election::fence::{Fence, standby_prepend};
+use crate::election::store::SharedStore;
 use crate::election::{Neighbour, Releaser, instance, without_election};
 use crate::health::monitor::Conditions;
-use crate::kube::Endpoints;
 use crate::node_state::{NodeState, page_of};
 use crate::tasks::{Error, Tasks};
 use crate::time::Instant;
@@ -38,13 +38,13 @@ pub(crate) struct Standing {
 }
 
 impl Standing {
-    /// Stands for every lease; where there is none, goes by this node's fitness. `register`: where leases are kept.
+    /// Stands for every lease; where there is none, goes by this node's fitness. `store`: where leases are kept.
     /// `leases`: those that Services hang on.
     pub(crate) fn begin(
         tasks: &mut Tasks,
         config: &Config,
         facts: &watch::Sender<Facts>,
-        register: Option<Endpoints>,
+        store: Option<SharedStore>,
         leases: watch::Receiver<Leases>,
         conditions: &Conditions,
         node_state: &NodeState,
@@ -65,8 +65,8 @@ impl Standing {
         let neighbours = watch::Sender::default();
         let mut standing =
             Self { elections: elections.subscribe(), neighbours: neighbours.subscribe(), groups: Vec::new() };
-        let Some(api) = register else { return standing };
-        let node = Node::new(tasks, config, api, facts, (elections, neighbours), node_state);
+        let Some(store) = store else { return standing };
+        let node = Node::new(tasks, config, store, facts, (elections, neighbours), node_state);
         if let Some(main) = config.election.clone() {
             let all = claims::leases(config).into_iter().map(|lease| (lease.lease(), None)).collect();
             let leases = watch::channel(all).1;
@@ -98,7 +98,7 @@ pub(crate) struct Node {
     name: String,
     /// This process.
     instance: String,
-    api: Endpoints,
+    store: SharedStore,
     fence: Fence,
     /// How often a standby prepends our AS; `None`: it is none.
     standby: Option<u8>,
@@ -116,7 +116,7 @@ impl Node {
     fn new(
         tasks: &mut Tasks,
         config: &Config,
-        api: Endpoints,
+        store: SharedStore,
         facts: &watch::Sender<Facts>,
         (elections, neighbours): (watch::Sender<Elections>, watch::Sender<Vec<Neighbour>>),
         node_state: &NodeState,
@@ -129,7 +129,7 @@ impl Node {
         Self {
             name: config.node_name.clone(),
             instance: instance(&config.node_name, &format!("{:016x}", rand::random::<u64>())),
-            api,
+            store,
             fence: Fence::new(bgp.local_as, bgp.as_path_fence),
             standby: bgp.standby.then(|| standby_prepend(bgp.as_path_fence)),
             stale,

@@ -1,29 +1,33 @@
 //! The elector's shell: the Lease through the Kubernetes API, the two clocks, the log.
 
 mod convert;
+pub(super) mod failure;
 mod observe;
+mod requests;
 
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
-use k8s_openapi::api::coordination::v1::Lease;
-use kube::api::{Api, PostParams};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
 use crate::clock::{self, Timer};
 use crate::config::LeaseConfig;
 use crate::election::access::Access;
-use crate::election::elector::{Action, Attempt, Elector, Event, Input, Loss, Moment, WriteError};
+use crate::election::elector::{Action, Elector, Event, Input, Loss, Moment};
 use crate::election::fence::{Fence, Notice};
 use crate::election::history::History;
-use crate::election::record::{MicroTime, Record, UNSERVED};
+use crate::election::record::MicroTime;
+use crate::election::store::kubernetes::KubernetesStore;
+use crate::election::store::{RENEWALS, SharedStore};
 use crate::election::{Leadership, Others};
-use crate::kube::{CallError, Endpoints, Refusal, Route};
+use crate::kube::{CallError, Endpoints};
 use crate::publish;
 use crate::time::Instant;
 use crate::vip::Condition;
+use failure::FailedCall;
+use requests::{Requests, Response};
 
 /// What the watch saw and the elector did not take yet. When it is full the watch waits: the elector takes at once.
 const SEEN: usize = 4;
@@ -50,6 +54,8 @@ pub struct Circumstances {
 pub struct LeaseElection {
     config: LeaseConfig,
     elector: Elector,
+    store: SharedStore,
+    /// The API servers behind the store.
     endpoints: Endpoints,
     circumstances: Circumstances,
     order: watch::Receiver<Order>,
@@ -65,6 +71,7 @@ pub struct LeaseElection {
     history: watch::Sender<History>,
     /// Whether this account may read the lease.
     access: watch::Sender<Access>,
+    failure: watch::Sender<Option<FailedCall>>,
 }
 
 /// What the end of this process asks of an election, or of several.
@@ -121,6 +128,17 @@ impl LeaseElection {
         endpoints: Endpoints,
         circumstances: Circumstances,
     ) -> (Self, Releaser) {
+        Self::in_store(config, identity, instance, Arc::new(KubernetesStore::new(endpoints)), circumstances)
+    }
+
+    /// Like [`Self::new`], for any lease store.
+    pub(crate) fn in_store(
+        config: LeaseConfig,
+        identity: &str,
+        instance: String,
+        store: SharedStore,
+        circumstances: Circumstances,
+    ) -> (Self, Releaser) {
         let (releaser, order, handed_over) = Releaser::new();
         let identity = identity.to_lowercase();
         let mut elector = Elector::new(config.clone(), &identity, instance);
@@ -128,7 +146,8 @@ impl LeaseElection {
         let election = Self {
             config,
             elector,
-            endpoints,
+            endpoints: store.api_servers(),
+            store,
             circumstances,
             order,
             identity,
@@ -137,6 +156,7 @@ impl LeaseElection {
             handed_over,
             history: watch::Sender::default(),
             access: watch::Sender::default(),
+            failure: watch::Sender::default(),
         };
         (election, releaser)
     }
@@ -153,6 +173,11 @@ impl LeaseElection {
         self.access.subscribe()
     }
 
+    /// The last failed request, until the election recovers from it.
+    pub(crate) fn failure(&self) -> watch::Receiver<Option<FailedCall>> {
+        self.failure.subscribe()
+    }
+
     /// Stands for election and publishes the leadership, until it was released through the [`Releaser`].
     ///
     /// # Errors
@@ -162,9 +187,8 @@ impl LeaseElection {
         let (seen_tx, mut seen) = mpsc::channel(SEEN);
         // The tasks end with the run.
         let mut tasks = JoinSet::new();
-        tasks.spawn(observe::run(self.config.clone(), self.endpoints.route("lease watch"), seen_tx));
-        let mut requests =
-            Requests { config: self.config.clone(), idle: Some(self.endpoints.route("lease")), flying: None };
+        tasks.spawn(observe::run(self.config.clone(), self.store.session("lease watch"), seen_tx));
+        let mut requests = Requests::new(self.config.clone(), self.store.session(RENEWALS));
         self.tell();
         loop {
             let released = self.drain(&mut requests);
@@ -181,13 +205,7 @@ impl LeaseElection {
             let next = self.elector.next_deadline();
             tokio::select! {
                 biased;
-                (sent, answer) = requests.answer() => {
-                    self.complain(answer.refused);
-                    if let Some(denied) = answer.denied {
-                        self.access.send_modify(|access| access.hear(sent, denied));
-                    }
-                    self.take(answer.input);
-                }
+                response = requests.response() => self.handle_response(response),
                 Some(input) = seen.recv() => self.take(input),
                 Ok(()) = self.order.changed() => self.obey(),
                 Ok(()) = self.circumstances.condition.changed() => self.tell(),
@@ -232,6 +250,16 @@ impl LeaseElection {
         }
     }
 
+    fn handle_response(&mut self, Response { sent, input, outcome }: Response) {
+        let rejection = outcome.error.as_ref().filter(|error| matches!(error, CallError::Answer(_)));
+        self.complain(rejection.map(ToString::to_string));
+        if let Some(denied) = outcome.is_read_denied() {
+            self.access.send_modify(|access| access.hear(sent, denied));
+        }
+        publish::change(&self.failure, |last| outcome.record(clock::now(), last));
+        self.take(input);
+    }
+
     fn take(&mut self, input: Input) {
         if let Input::Seen { record: Some(record), .. }
         | Input::Got { result: Ok(Some(record)), .. }
@@ -245,7 +273,12 @@ impl LeaseElection {
                     "the lease is written: this node holds it"
                 );
             }
+            let renewed = self.history.borrow().renewed.clone();
             publish::change(&self.history, |history| history.see(clock::now(), record));
+            // A follower sends no further request that could clear its failure.
+            if self.history.borrow().renewed != renewed {
+                publish::set(&self.failure, None);
+            }
             match record.spec.holder() {
                 Some(holder) if holder == self.identity => {}
                 Some(holder) => {
@@ -392,88 +425,6 @@ fn tell_of_fence(lease: &str, notice: Notice) {
             tracing::info!(lease, event = "path_fence_restored", "the margin of the fence by AS path is restored")
         }
     }
-}
-
-/// One request at a time, each for a renew deadline at most: a slow API is no dead one.
-struct Requests {
-    config: LeaseConfig,
-    idle: Option<Route>,
-    flying: Option<(Instant, BoxFuture<'static, (Route, Answer)>)>,
-}
-
-impl Requests {
-    /// Writes this record, or reads the one there is.
-    fn start(&mut self, attempt: Attempt, record: Option<Record>) {
-        // The elector has one attempt on its way at most: the route is here.
-        let Some(route) = self.idle.take() else { return };
-        self.flying = Some((clock::now(), Box::pin(perform(self.config.clone(), route, attempt, record))));
-    }
-
-    /// The answer, once there is one, and when it was asked for.
-    async fn answer(&mut self) -> (Instant, Answer) {
-        let Some((sent, flight)) = self.flying.as_mut() else {
-            return std::future::pending().await;
-        };
-        let (sent, (route, answer)) = (*sent, flight.await);
-        (self.idle, self.flying) = (Some(route), None);
-        (sent, answer)
-    }
-}
-
-/// What a request came to.
-struct Answer {
-    input: Input,
-    /// The API's words where it refused for good reason, no mere conflict.
-    refused: Option<String>,
-    /// Whether this account may not read the lease; `None`: that was not the question, or nobody answered.
-    denied: Option<bool>,
-}
-
-async fn perform(config: LeaseConfig, mut route: Route, attempt: Attempt, record: Option<Record>) -> (Route, Answer) {
-    let limit = config.renew_deadline;
-    let api = |client| Api::<Lease>::namespaced(client, &config.namespace);
-    let answer = match record {
-        None => {
-            let answer = route.call(limit, |client| {
-                let (api, name) = (api(client), config.name.clone());
-                async move { api.get(&name).await }
-            });
-            let answer = answer.await;
-            let (result, refused, denied) = match answer {
-                Ok(lease) => (Ok(Some(convert::record(lease))), None, Some(false)),
-                Err(CallError::Answer(Refusal::NotFound(_))) => (Ok(None), None, Some(false)),
-                Err(CallError::Answer(refusal)) => (Err(refusal.to_string()), Some(refusal.to_string()), None),
-                Err(CallError::Denied(reason)) => (Err(reason), None, Some(true)),
-                Err(CallError::Failed(reason)) => (Err(reason), None, None),
-            };
-            Answer { input: Input::Got { attempt, result }, refused, denied }
-        }
-        Some(mut record) => {
-            let create = record.version.0.is_empty();
-            if create {
-                record.annotations.insert(UNSERVED.to_owned(), "true".to_owned());
-            }
-            let result = route.call(limit, |client| {
-                let (api, name, lease) = (api(client), config.name.clone(), convert::lease(&record, &config));
-                async move {
-                    let params = PostParams::default();
-                    if create { api.create(&params, &lease).await } else { api.replace(&name, &params, &lease).await }
-                }
-            });
-            wrote(attempt, result.await, create)
-        }
-    };
-    (route, answer)
-}
-
-fn wrote(attempt: Attempt, result: Result<Lease, CallError>, create: bool) -> Answer {
-    let answered = matches!(result, Err(CallError::Answer(_)));
-    let result = result.map(convert::record).map_err(|error| convert::write_error(error, create));
-    let refused = match &result {
-        Err(WriteError::Failed(reason)) if answered => Some(reason.clone()),
-        Ok(_) | Err(_) => None,
-    };
-    Answer { input: Input::Wrote { attempt, result }, refused, denied: None }
 }
 
 /// Now, on both clocks.

@@ -1,64 +1,119 @@
-//! Opens the configured lease store: Kubernetes, etcd or the member election.
+//! The lease store: one trait with implementations for Kubernetes, etcd and the member election.
+//!
+//! Every store keeps Kubernetes Lease objects and offers compare-and-swap on their `resourceVersion`, so elections,
+//! handovers and fencing work the same way on all three.
 
+pub(super) mod deprecated;
+pub(crate) mod etcd;
+mod failover;
+pub(crate) mod kubernetes;
+pub(crate) mod members;
+
+use std::fmt::Debug;
+use std::sync::Arc;
 use std::time::Duration;
 
-use super::members;
-use crate::config::{Config, EtcdConfig, MembersConfig, Register};
+use futures::future::BoxFuture;
+use futures::stream::BoxStream;
+use k8s_openapi::api::coordination::v1::Lease;
+use tokio::sync::watch;
+
+use crate::config::{Config, Register};
 use crate::kube::context::Kubernetes;
-use crate::kube::{Endpoints, Etcd, Vips};
+use crate::kube::{CallError, Endpoints, Refusal, Scope, Seen, Select, Vips};
 use crate::paxos::Member;
 use crate::tasks::Tasks;
+use crate::vip::ObjectName;
+use etcd::EtcdStore;
+use kubernetes::KubernetesStore;
+use members::MemberStore;
 
-/// Where leases are kept, and this node's part where the nodes keep them themselves. `is_clean`: whether nothing of an earlier
-/// process is left on this node.
-pub(crate) fn register(
+/// The purpose of the session that acquires and renews a lease.
+pub(super) const RENEWALS: &str = "lease";
+
+/// The configured store. Each task opens its own [`LeaseStore::session`] on it.
+pub(crate) type SharedStore = Arc<dyn LeaseStore>;
+
+/// A request in flight.
+pub(crate) type Call<'a, T> = BoxFuture<'a, Result<T, CallError>>;
+
+/// Reads, writes and watches Leases. `timeout` bounds one request, including endpoint failover.
+pub(crate) trait LeaseStore: Debug + Send + Sync {
+    /// Opens a handle with its own endpoint failover state. `purpose` identifies it in the log.
+    fn session(&self, purpose: &'static str) -> Box<dyn LeaseStore>;
+
+    /// Reads a Lease linearizably. Returns `None` if it does not exist.
+    fn get(&mut self, name: ObjectName, timeout: Duration) -> Call<'_, Option<Lease>>;
+
+    /// Replaces the Lease that has the same `resourceVersion`, or creates one if `lease` has none. Returns the stored
+    /// Lease. After [`CallError::Failed`] or [`Refusal::Doubled`] the write may have been applied.
+    fn put(&mut self, lease: Lease, timeout: Duration) -> Call<'_, Lease>;
+
+    /// Lists the Leases in `scope`, then streams their changes. The stream never ends: it lists again after an error, and
+    /// after `idle` without an event.
+    fn watch(
+        self: Box<Self>,
+        scope: Scope,
+        timeout: Duration,
+        idle: watch::Receiver<Duration>,
+    ) -> BoxStream<'static, Seen<Lease>>;
+
+    /// The Kubernetes API servers behind this store, if any.
+    fn api_servers(&self) -> Endpoints {
+        Endpoints::fixed(Vec::new())
+    }
+}
+
+/// Opens the configured store, and starts the local member if the store is the member election. `is_clean` is false if a
+/// previous process left a VIP on this node. The error completes "failed to ".
+pub(crate) fn open(
     tasks: &mut Tasks,
     config: &Config,
     kubernetes: Option<&Kubernetes>,
     vips: &Vips,
     is_clean: bool,
-) -> Result<(Option<Endpoints>, Option<Member>), String> {
+) -> Result<(Option<SharedStore>, Option<Member>), String> {
     match &config.register {
-        Register::Kubernetes => Ok((kubernetes.map(|kubernetes| kubernetes.api.clone()), None)),
-        Register::Etcd(members) => Ok((Some(etcd(members, vips)?), None)),
+        Register::Kubernetes => {
+            let Some(kubernetes) = kubernetes else { return Ok((None, None)) };
+            Ok((Some(Arc::new(KubernetesStore::new(kubernetes.api.clone()))), None))
+        }
+        Register::Etcd(etcd) => Ok((Some(Arc::new(EtcdStore::new(etcd, config.election.as_ref(), vips)?)), None)),
         Register::Members(members) => {
             let of_services = || config.services.as_ref().and_then(|services| services.lease.as_ref());
             let Some(lease) = config.election.as_ref().or_else(of_services) else { return Ok((None, None)) };
-            let (member, run) = member(members, lease.duration, is_clean)?;
-            tasks.spawn("the member of the election", run);
-            Ok((Some(members::endpoints(member.clone(), lease.renew_deadline)), Some(member)))
+            let (member, run) = members::local_member(members, lease.duration, is_clean)?;
+            tasks.spawn("member election", run);
+            Ok((Some(Arc::new(MemberStore::new(member.clone()))), Some(member)))
         }
     }
 }
 
-/// etcd's members; an error stands after "failed to ".
-pub(crate) fn etcd(members: &EtcdConfig, vips: &Vips) -> Result<Endpoints, String> {
-    let EtcdConfig { endpoints, authority, certificate } = members.clone();
-    Etcd { urls: endpoints, authority, certificate }.endpoints(vips)
+fn name_of(lease: &Lease) -> ObjectName {
+    let meta = &lease.metadata;
+    ObjectName::new(meta.namespace.as_deref().unwrap_or_default(), meta.name.as_deref().unwrap_or_default())
 }
 
-/// This node as one of those that keep leases themselves; an error stands after "failed to ".
-pub(crate) fn member(
-    members: &MembersConfig,
-    lease: Duration,
-    is_clean: bool,
-) -> Result<(Member, impl Future<Output = ()> + Send + use<>), String> {
-    let secret = match &members.key_file {
-        Some(path) => {
-            let failed = |error| {
-                format!(
-                    "read the secret of the members, {}: {error}; write it there (`openssl rand -hex 32`), the same on all of \
-                     them, or correct --memberKeyFile (member_key_file)",
-                    path.display()
-                )
-            };
-            Some((path, std::fs::read(path).map_err(failed)?))
-        }
-        None => None,
-    };
-    let key = secret.as_ref().map(|(_, secret)| secret.trim_ascii_end());
-    Member::new(members.clone(), key, lease, is_clean).map_err(|wrong| {
-        let path = secret.as_ref().map(|(path, _)| path.display().to_string()).unwrap_or_default();
-        format!("use the secret of the members: {path} {wrong}")
+/// The error for a failed compare-and-swap of `lease`.
+fn conflict(lease: &Lease) -> CallError {
+    CallError::Answer(match lease.metadata.resource_version {
+        Some(_) => Refusal::Conflict,
+        None => Refusal::AlreadyExists,
     })
+}
+
+/// Evaluates a selector on the client, for the stores that cannot filter.
+fn is_selected(select: &Select, lease: &Lease) -> bool {
+    match select {
+        Select::Named(name) => lease.metadata.name.as_ref() == Some(name),
+        Select::Labels(label) => {
+            lease.metadata.labels.iter().flatten().any(|(key, value)| label.split_once('=') == Some((key, value)))
+        }
+        Select::All => true,
+    }
+}
+
+/// The JSON document that etcd and the members store.
+fn to_json(lease: &Lease) -> Result<serde_json::Value, CallError> {
+    serde_json::to_value(lease).map_err(|error| CallError::Failed(format!("failed to encode the lease: {error}")))
 }

@@ -1,5 +1,11 @@
-//! The Kubernetes API of Leases in front of another place that keeps them: a client whose API server answers the few calls that
-//! an election makes. So an election is the same wherever its lease is.
+//! Deprecated: presents a caller's [`Store`] as a Kubernetes client.
+//!
+//! The daemon does not use this module; elections call `election::store` directly. It remains because the exported
+//! [`endpoint`] returns a [`Client`], which can only speak HTTP.
+
+#![doc(hidden)]
+#![deprecated(note = "set `Config::register` instead; elections use the lease store directly")]
+#![allow(deprecated, reason = "the items of this module refer to each other")]
 
 use std::task::{Context, Poll};
 

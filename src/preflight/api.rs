@@ -1,16 +1,12 @@
 //! The Kubernetes API: credentials, their certificate, their rights, this node's own API server, the lease.
 
-use std::io::{self, ErrorKind};
 use std::time::Duration;
 
-use k8s_openapi::api::coordination::v1::Lease;
-use kube::api::Api;
 use tokio::sync::watch;
 
 use super::host::is_root;
-use super::{Check, Verdict, permissions};
-use crate::config::{Config, Election, EtcdConfig, LeaseConfig, MembersConfig, Register};
-use crate::election::store;
+use super::{Check, Verdict, permissions, store};
+use crate::config::{Config, Election, Register};
 use crate::health::monitor;
 use crate::kube::{Asker, Endpoint, Settings, Trouble, Validity, Vips, endpoints_now, validity};
 
@@ -24,8 +20,8 @@ pub(super) async fn look(config: &Config) -> (Vec<Check>, Option<bool>) {
     let mut checks: Vec<Check> = health(config).await.into_iter().collect();
     match &config.register {
         Register::Kubernetes => {}
-        Register::Etcd(members) => checks.extend(etcd(config, members).await),
-        Register::Members(members) => checks.push(others(members).await),
+        Register::Etcd(members) => checks.extend(store::etcd(config, members, &vips(config)).await),
+        Register::Members(members) => checks.push(store::members(members).await),
     }
     let election = config.lease_in_kubernetes();
     let namespace = election.map(|lease| lease.namespace.clone());
@@ -61,7 +57,7 @@ pub(super) async fn look(config: &Config) -> (Vec<Check>, Option<bool>) {
         of_services.and_then(|services| services.lease.as_ref()).filter(|_| config.register == Register::Kubernetes);
     let mut is_held = None;
     for lease in election.into_iter().chain(of_services) {
-        let (check, is_this) = holder(lease, endpoint).await;
+        let (check, is_this) = store::lease(lease, &config.node_name, endpoint).await;
         checks.push(check);
         is_held = is_held.or(is_this.filter(|_| Some(lease) == election));
     }
@@ -69,52 +65,6 @@ pub(super) async fn look(config: &Config) -> (Vec<Check>, Option<bool>) {
         checks.push(permissions::pool(config, name, endpoint).await);
     }
     (checks, is_held)
-}
-
-/// Whether the other members of an election among the nodes answer this one.
-async fn others(members: &MembersConfig) -> Check {
-    let (name, count) = ("members", members.others.len() + 1);
-    let silent = match store::member(members, LIMIT, false) {
-        Ok((member, _)) => member.silent().await,
-        Err(wrong) => return Check::wrong(name, format!("failed to {wrong}")),
-    };
-    if silent.is_empty() {
-        return Check::good(name, format!("all {count} answer"));
-    }
-    // One that does not run yet, or does not know this node yet, will be there later. `Other`: its clock is another one.
-    let may_come = |error: &io::Error| {
-        use ErrorKind as Kind;
-        let is_away = matches!(error.kind(), Kind::HostUnreachable | Kind::NetworkUnreachable | Kind::TimedOut);
-        let is_closed =
-            matches!(error.kind(), Kind::ConnectionRefused | Kind::ConnectionReset | Kind::UnexpectedEof | Kind::Other);
-        is_away || is_closed
-    };
-    let verdict = if silent.iter().all(|(_, error)| may_come(error)) { Check::warning } else { Check::wrong };
-    let silent: Vec<String> = silent.iter().map(|(member, error)| format!("{member}: {error}")).collect();
-    verdict(name, silent.join("; ")).remedy(format!(
-        "{} of {count} must run vipcast, know each other's addresses and have the same time and --memberKeyFile (member_key_file), or \
-         nobody has the virtual IPs",
-        count / 2 + 1
-    ))
-}
-
-/// etcd, where leases are kept there, and who holds the control plane's.
-async fn etcd(config: &Config, members: &EtcdConfig) -> Vec<Check> {
-    let name = "etcd";
-    let members = match store::etcd(members, &vips(config)) {
-        Ok(members) => members.list(),
-        Err(error) => return vec![Check::wrong(name, format!("failed to {error}"))],
-    };
-    let Some(member) = ready(&members).await else {
-        let names: Vec<&str> = members.iter().map(|member| member.name.as_str()).collect();
-        let text = format!("none of {} answers, or they have no majority", names.join(", "));
-        return vec![Check::warning(name, text).remedy("vipcast waits for one, and nobody holds the lease")];
-    };
-    let mut checks = vec![Check::good(name, format!("{} answers", member.name))];
-    if let Some(lease) = &config.election {
-        checks.push(holder(lease, member).await.0);
-    }
-    checks
 }
 
 fn vips(config: &Config) -> Vips {
@@ -185,32 +135,4 @@ async fn ready(endpoints: &[Endpoint]) -> Option<&Endpoint> {
         }
     }
     None
-}
-
-/// Who holds the lease now; and whether anybody does, where the API says it.
-async fn holder(lease: &LeaseConfig, endpoint: &Endpoint) -> (Check, Option<bool>) {
-    let name = format!("lease {}/{}", lease.namespace, lease.name);
-    let api = Api::<Lease>::namespaced(endpoint.client.clone(), &lease.namespace);
-    let found = tokio::time::timeout(LIMIT, api.get_opt(&lease.name)).await;
-    let spec = match found {
-        Ok(Ok(found)) => found.and_then(|lease| lease.spec),
-        Ok(Err(_)) | Err(_) => return (Check::unknown(name, "the API does not show it"), None),
-    };
-    let holder = spec.as_ref().and_then(|spec| spec.holder_identity.as_deref()).unwrap_or_default();
-    let theirs = spec.as_ref().and_then(|spec| spec.lease_duration_seconds).unwrap_or_default();
-    let ours = lease.duration.as_secs();
-    let check = match holder {
-        "" => Check::good(name, "is free"),
-        holder if u64::try_from(theirs) == Ok(ours) => Check::good(name, format!("is held by {holder}")),
-        holder => Check::warning(
-            name,
-            format!(
-                "is held by {holder} with a duration of {theirs} s, ours is {ours} s: everybody waits for the longer"
-            ),
-        )
-        .remedy(format!(
-            "give all nodes the same times: --leaseDuration {theirs} (vip_leaseduration) here, or {ours} there"
-        )),
-    };
-    (check, Some(!holder.is_empty()))
 }

@@ -231,7 +231,7 @@ impl Report<'_> {
     }
 
     fn lead(&self, lease: &ObjectName, election: &ElectionState) -> document::Leadership {
-        let ElectionState { leadership, history, candidates } = election;
+        let ElectionState { leadership, history, candidates, failure: _ } = election;
         let now = self.moment.now;
         let is_old = election.is_old(now);
         let standby = match self.snapshot.facts.mandate(&Nodes::Holder(lease.clone())) {

@@ -9,6 +9,7 @@ use crate::clock::now;
 use crate::election::access::Access;
 use crate::election::groups::{ElectionState, Elections};
 use crate::election::history::History;
+use crate::election::lease::failure::FailedCall;
 use crate::election::{Leadership, Others, Rule};
 use crate::time::Instant;
 use crate::vip::{Condition, Facts, Mandate, Nodes, ObjectName, Tenure};
@@ -18,6 +19,7 @@ pub(super) struct Flow {
     pub(super) leadership: watch::Receiver<Leadership>,
     pub(super) history: watch::Receiver<History>,
     pub(super) access: watch::Receiver<Access>,
+    pub(super) failure: watch::Receiver<Option<FailedCall>>,
     pub(super) condition: watch::Receiver<Condition>,
     pub(super) others: watch::Receiver<Others>,
 }
@@ -40,7 +42,8 @@ impl Flow {
             tell_bootstrap(facts.borrow().mandate(&nodes), mandate);
             set(&facts, nodes.clone(), mandate);
             let candidates = self.others.borrow_and_update().fit.clone();
-            let election = ElectionState { leadership, history, candidates };
+            let failure = self.failure.borrow_and_update().clone();
+            let election = ElectionState { leadership, history, candidates, failure };
             elections.send_if_modified(|elections| {
                 let before = elections.all.insert(lease.clone(), election.clone());
                 before.map(timeless) != Some(timeless(election))
@@ -49,6 +52,7 @@ impl Flow {
                 more = self.leadership.changed() => more,
                 more = self.history.changed() => more,
                 more = self.access.changed() => more,
+                more = self.failure.changed() => more,
                 more = self.condition.changed() => more,
                 more = self.others.changed() => more,
             };
@@ -60,14 +64,14 @@ impl Flow {
 }
 
 /// What of it wakes who watches. Each renewal has other times: who asks is told them, and no event is about them.
-fn timeless(ElectionState { leadership, history, candidates }: ElectionState) -> ElectionState {
+fn timeless(ElectionState { leadership, history, candidates, failure: _ }: ElectionState) -> ElectionState {
     let leadership = match leadership {
         Leadership::Held { until: _, term, prepend, successor } => {
             Leadership::Held { until: Instant::from_boot(Duration::ZERO), term, prepend, successor }
         }
         Leadership::Follower { holder, standby_until: _ } => Leadership::Follower { holder, standby_until: None },
     };
-    ElectionState { leadership, history: History { renewed: None, ..history }, candidates }
+    ElectionState { leadership, history: History { renewed: None, ..history }, candidates, failure: None }
 }
 
 /// How far this node is in its time where it holds the lease.
@@ -106,7 +110,7 @@ mod tests {
             let spec = Spec { holder: Some("n1".to_owned()), ..Spec::default() };
             history.see(now, &Record { spec, ..Record::default() });
             let leadership = Leadership::Held { until, term, prepend: 0, successor: None };
-            timeless(ElectionState { leadership, history, candidates: Vec::new() })
+            timeless(ElectionState { leadership, history, ..ElectionState::default() })
         };
         assert_eq!(held(7, 1), held(7, 2));
         assert_ne!(held(7, 1), held(8, 1));

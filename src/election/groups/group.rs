@@ -65,7 +65,7 @@ impl Group {
         let (said, said_rx) = watch::channel(Condition::default());
         tokio::spawn(say(self.condition.clone(), order.clone(), said));
         let node = &self.node;
-        let candidacy = Candidacy::new(self.main.clone(), &node.name, node.instance.clone(), node.api.clone());
+        let candidacy = Candidacy::in_store(self.main.clone(), &node.name, node.instance.clone(), node.store.clone());
         let candidacy = candidacy.with_page(node.page.clone());
         // Each of them hears the same of the other nodes. Without a main lease there is one group.
         let is_main = node.elections.borrow().main.as_ref().is_none_or(|main| *main == self.main.lease());
@@ -160,9 +160,9 @@ impl Group {
         let rule = Rule::new(node.name.clone(), node.standby, config.renew_deadline);
         let rule = if self.purpose == Purpose::ControlPlane { rule } else { rule.without_bootstrap() };
         let (election, releaser) =
-            LeaseElection::new(config, &node.name, node.instance.clone(), node.api.clone(), circumstances);
+            LeaseElection::in_store(config, &node.name, node.instance.clone(), node.store.clone(), circumstances);
         let (history, access) = (election.history(), election.access());
-        let flow = Flow { leadership: leadership_rx, history, access, condition, others };
+        let flow = Flow { leadership: leadership_rx, history, access, failure: election.failure(), condition, others };
         let failed = failed.clone();
         tasks.spawn(async move {
             if let Err(error) = election.run(leadership).await {

@@ -1,0 +1,226 @@
+//! The messages and fields of etcd's v3 API (`etcdserverpb`, `mvccpb`) that the lease store uses.
+//!
+//! They are declared in Rust so that the build needs no `protoc`. A `oneof` appears as optional fields, which have the same
+//! encoding.
+
+use prost::Message;
+
+/// `Compare.CompareResult`.
+const EQUAL: i32 = 0;
+const LESS: i32 = 2;
+/// `Compare.CompareTarget`.
+const CREATE: i32 = 1;
+const MOD: i32 = 2;
+const LEASE: i32 = 4;
+/// `Event.EventType`.
+pub(super) const DELETE: i32 = 1;
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct ResponseHeader {
+    #[prost(int64, tag = "3")]
+    pub revision: i64,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct KeyValue {
+    #[prost(bytes = "vec", tag = "1")]
+    pub key: Vec<u8>,
+    #[prost(int64, tag = "2")]
+    pub create_revision: i64,
+    #[prost(int64, tag = "3")]
+    pub mod_revision: i64,
+    #[prost(bytes = "vec", tag = "5")]
+    pub value: Vec<u8>,
+    #[prost(int64, tag = "6")]
+    pub lease: i64,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct RangeRequest {
+    #[prost(bytes = "vec", tag = "1")]
+    pub key: Vec<u8>,
+    #[prost(bytes = "vec", tag = "2")]
+    pub range_end: Vec<u8>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct RangeResponse {
+    #[prost(message, required, tag = "1")]
+    pub header: ResponseHeader,
+    #[prost(message, repeated, tag = "2")]
+    pub kvs: Vec<KeyValue>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct PutRequest {
+    #[prost(bytes = "vec", tag = "1")]
+    pub key: Vec<u8>,
+    #[prost(bytes = "vec", tag = "2")]
+    pub value: Vec<u8>,
+    #[prost(int64, tag = "3")]
+    pub lease: i64,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct DeleteRangeRequest {
+    #[prost(bytes = "vec", tag = "1")]
+    pub key: Vec<u8>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct RequestOp {
+    #[prost(message, optional, tag = "1")]
+    pub request_range: Option<RangeRequest>,
+    #[prost(message, optional, tag = "2")]
+    pub request_put: Option<PutRequest>,
+    #[prost(message, optional, tag = "3")]
+    pub request_delete_range: Option<DeleteRangeRequest>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct ResponseOp {
+    #[prost(message, optional, tag = "1")]
+    pub response_range: Option<RangeResponse>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Compare {
+    #[prost(int32, tag = "1")]
+    pub result: i32,
+    #[prost(int32, tag = "2")]
+    pub target: i32,
+    #[prost(bytes = "vec", tag = "3")]
+    pub key: Vec<u8>,
+    #[prost(int64, optional, tag = "5")]
+    pub create_revision: Option<i64>,
+    #[prost(int64, optional, tag = "6")]
+    pub mod_revision: Option<i64>,
+    #[prost(int64, optional, tag = "8")]
+    pub lease: Option<i64>,
+    #[prost(bytes = "vec", tag = "64")]
+    pub range_end: Vec<u8>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct TxnRequest {
+    #[prost(message, repeated, tag = "1")]
+    pub compare: Vec<Compare>,
+    #[prost(message, repeated, tag = "2")]
+    pub success: Vec<RequestOp>,
+    #[prost(message, repeated, tag = "3")]
+    pub failure: Vec<RequestOp>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct TxnResponse {
+    #[prost(message, required, tag = "1")]
+    pub header: ResponseHeader,
+    #[prost(bool, tag = "2")]
+    pub succeeded: bool,
+    #[prost(message, repeated, tag = "3")]
+    pub responses: Vec<ResponseOp>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct WatchRequest {
+    #[prost(message, required, tag = "1")]
+    pub create_request: WatchCreateRequest,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct WatchCreateRequest {
+    #[prost(bytes = "vec", tag = "1")]
+    pub key: Vec<u8>,
+    #[prost(bytes = "vec", tag = "2")]
+    pub range_end: Vec<u8>,
+    #[prost(int64, tag = "3")]
+    pub start_revision: i64,
+    #[prost(bool, tag = "6")]
+    pub prev_kv: bool,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct WatchResponse {
+    #[prost(bool, tag = "4")]
+    pub canceled: bool,
+    #[prost(int64, tag = "5")]
+    pub compact_revision: i64,
+    #[prost(string, tag = "6")]
+    pub cancel_reason: String,
+    #[prost(message, repeated, tag = "11")]
+    pub events: Vec<Event>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Event {
+    #[prost(int32, tag = "1")]
+    pub r#type: i32,
+    #[prost(message, required, tag = "2")]
+    pub kv: KeyValue,
+    #[prost(message, optional, tag = "3")]
+    pub prev_kv: Option<KeyValue>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct LeaseGrantRequest {
+    #[prost(int64, tag = "1")]
+    pub ttl: i64,
+    #[prost(int64, tag = "2")]
+    pub id: i64,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct LeaseKeepAliveRequest {
+    #[prost(int64, tag = "1")]
+    pub id: i64,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct LeaseKeepAliveResponse {
+    #[prost(int64, tag = "3")]
+    pub ttl: i64,
+}
+
+impl RangeRequest {
+    pub(super) fn single(key: &str) -> Self {
+        Self { key: key.into(), range_end: Vec::new() }
+    }
+
+    /// All keys that start with `directory` and a slash. `0` is the byte after `/`.
+    pub(super) fn under(directory: &str) -> Self {
+        Self { key: format!("{directory}/").into(), range_end: format!("{directory}0").into() }
+    }
+}
+
+impl RequestOp {
+    pub(super) fn range(range: RangeRequest) -> Self {
+        Self { request_range: Some(range), ..Self::default() }
+    }
+
+    /// The key expires with the etcd lease `lease`, if one is given.
+    pub(super) fn put(key: &str, value: &str, lease: Option<i64>) -> Self {
+        let put = PutRequest { key: key.into(), value: value.into(), lease: lease.unwrap_or_default() };
+        Self { request_put: Some(put), ..Self::default() }
+    }
+
+    pub(super) fn delete(key: &str) -> Self {
+        Self { request_delete_range: Some(DeleteRangeRequest { key: key.into() }), ..Self::default() }
+    }
+}
+
+impl Compare {
+    /// The key was last modified at `revision`. A missing key has revision 0.
+    pub(super) fn modified_at(key: &str, revision: i64) -> Self {
+        Self { result: EQUAL, target: MOD, key: key.into(), mod_revision: Some(revision), ..Self::default() }
+    }
+
+    /// The key exists and is attached to the etcd lease `lease`.
+    pub(super) fn attached_to(key: &str, lease: i64) -> Self {
+        Self { result: EQUAL, target: LEASE, key: key.into(), lease: Some(lease), ..Self::default() }
+    }
+
+    /// Every key in the range was created before `revision`.
+    pub(super) fn created_before(RangeRequest { key, range_end }: RangeRequest, revision: i64) -> Self {
+        Self { result: LESS, target: CREATE, key, range_end, create_revision: Some(revision), ..Self::default() }
+    }
+}
