@@ -290,11 +290,14 @@ impl Report<'_> {
             Some(lacks) if reason.is_empty() => lacks.as_str(),
             Some(_) | None => reason.as_str(),
         };
+        // Lease failures do not change the state: they usually affect all nodes, and must not fail readiness probes.
+        let reasons = (!reason.is_empty()).then(|| reason.to_owned()).into_iter();
+        let reasons = reasons.chain(self.snapshot.elections.problem(self.moment.now));
         let error = health.last_error.as_ref();
         document::Fitness {
             state: state.to_owned(),
             since: Since::new(self.log.fitness_since, &self.moment),
-            reason: (!reason.is_empty()).then(|| reason.to_owned()),
+            reason: reasons.reduce(|health, lease| format!("{health}; {lease}")),
             last_error: error
                 .map(|error| document::Said { at: Since::new(error.at, &self.moment), text: error.text.clone() }),
         }
