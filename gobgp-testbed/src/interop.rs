@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use anyhow::{Result, anyhow, ensure};
 
+use crate::events::event;
 use crate::host::Host;
 use crate::lab::{Lab, Net};
 use crate::parts::router::{Conf, Kind, Router};
@@ -132,7 +133,7 @@ fn stay(trials: &mut [Trial]) -> Result<()> {
     for trial in trials {
         trial.process.alive()?;
         let (said, fits) = (trial.process.said(), trial.cell.md5.fits());
-        let ups = said.matches("to=Established").count();
+        let ups = trial.process.logged(&event("session_state").field("to", "Established")).len();
         let stayed = if ups == usize::from(fits) { Ok(()) } else { Err(anyhow!("came up {ups} times")) };
         trial.check("stays", stayed);
         let silent = fits || said.contains(SILENCE);

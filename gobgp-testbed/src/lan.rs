@@ -322,10 +322,8 @@ impl<'a> Lan<'a> {
     fn wait_others(&self, holder: u8) -> Result<()> {
         let speaker = self.speaker(holder)?;
         wait::until("the holder to know two others that are fit", PATIENCE, || {
-            let said = speaker.said();
-            let line = said.lines().rfind(|line| line.contains("other nodes fit to hold the lease"));
-            let nodes = line.and_then(|line| line.split("nodes=").nth(1)).unwrap_or_default();
-            ensure!(nodes.contains(','), "it knows {nodes:?}");
+            let nodes = speaker.candidates();
+            ensure!(nodes.len() >= 2, "it knows {nodes:?}");
             Ok(())
         })
     }

@@ -14,6 +14,7 @@ pub mod bench;
 pub mod clock;
 pub mod cluster;
 pub mod demo;
+pub mod events;
 pub mod fabric;
 pub mod fixtures;
 pub mod host;

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 
+use crate::events::event;
 use crate::host::Host;
 use crate::lab::{Cut, Net, node_address};
 use crate::parts::bfd::Bfd;
@@ -29,8 +30,6 @@ const GRACE: Duration = Duration::from_millis(20);
 const WINDOW: Duration = Duration::from_secs(10);
 /// How long the processors are kept busy.
 const SOAK: Duration = Duration::from_secs(600);
-/// What the log says of a failed path.
-const ALARM: &str = "BFD: the path to the peer failed";
 
 /// From the cut to the alarm; and the processor time of sessions at several rates.
 ///
@@ -59,7 +58,7 @@ fn cuts(site: &mut Site) -> Result<()> {
         let start = clock::now();
         site.lab.cut(&node, Net::Data, Cut::Both)?;
         for (pair, times) in pairs.iter().zip(&mut times) {
-            let said = pair.wait_said(mark, &[ALARM])?;
+            let said = pair.wait_log(mark, event("bfd_down"))?;
             times.push(moment(&said)?.saturating_sub(start));
         }
         site.lab.heal(&node, Net::Data, Cut::Both)?;
@@ -139,7 +138,7 @@ pub fn soak() -> Result<()> {
     for ((name, process), mark) in vipcasts.iter().zip(marks) {
         process.alive()?;
         let count = false_alarms(process.log(), mark);
-        process.log().since(mark).lines().filter(|line| line.contains(ALARM)).for_each(|line| println!("    {line}"));
+        process.logged_since(mark, &event("bfd_down")).iter().for_each(|line| println!("    {line}"));
         println!("  {name} real-time scheduling: {count:?}");
         alarms.push(count);
     }
@@ -179,7 +178,8 @@ struct Alarms {
 
 fn false_alarms(log: &Log, mark: u64) -> Alarms {
     let text = log.since(mark);
-    let count = |cause: &str| text.lines().filter(|line| line.contains(ALARM) && line.contains(cause)).count();
+    let count =
+        |cause: &str| text.lines().filter(|line| event("bfd_down").field_has("reason", cause).matches(line)).count();
     Alarms { ours: count("no packet of the peer"), theirs: count("the peer says Down") }
 }
 
@@ -194,8 +194,8 @@ fn start(site: &Site, number: u8, real_time: bool) -> Result<Process> {
         }
         command.arg("--").arg(program).args(spec.words());
     })?;
-    let expected = if real_time { "BFD runs with real-time" } else { "BFD runs without real-time" };
-    process.log().wait_line(process.began(), &[expected], PATIENCE)?;
+    let expected = if real_time { event("bfd_realtime") } else { event("bfd_not_realtime") };
+    process.wait_log(&expected, PATIENCE)?;
     Ok(process)
 }
 

@@ -11,6 +11,7 @@ use super::figures::{
 };
 use super::{PATIENCE, RUNS, millis};
 use crate::cluster::Cluster;
+use crate::events::event;
 use crate::host::Host;
 use crate::lab::{NODE_AS, Net, node_address};
 use crate::parts::capture::{Capture, Seen, What};
@@ -65,7 +66,7 @@ impl Stage {
         let vipcast = spec.start(&self.node)?;
         let route = self.route(start)?;
         let announced = self.announced(start)?;
-        let line = vipcast.log().wait_line(vipcast.began(), &["became the holder of the lease"], PATIENCE)?;
+        let line = vipcast.wait_log(&event("lease_acquired"), PATIENCE)?;
         let held = line.split_whitespace().next().and_then(|text| clock::from_text(text).ok());
         let held = held.with_context(|| format!("no time stamp in {line:?}"))?;
         figures.add(&ROUTE_LEASE, Who::Vipcast, millis(start, route));

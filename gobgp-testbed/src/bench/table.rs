@@ -10,6 +10,7 @@ use super::figures::{
     BIND, Figure, Figures, GONE_FOUR, GONE_ONE, MEMORY_FOUR, MEMORY_ONE, TABLE_FOUR, TABLE_ONE, UNBIND, Who,
 };
 use super::{PATIENCE, millis};
+use crate::events::event;
 use crate::host::Host;
 use crate::lab::{NODE_AS, Net};
 use crate::parts::capture::{Capture, What};
@@ -110,7 +111,7 @@ impl Stage {
         let start = clock::now();
         let vipcast = spec.start(&self.node)?;
         // Asking the kernel again and again would slow it down.
-        vipcast.log().wait_line(vipcast.began(), &["address bound count="], PATIENCE)?;
+        vipcast.wait_log(&event("address_bound").field_has("count", ""), PATIENCE)?;
         figures.add(&BIND, Who::Vipcast, millis(start, clock::now()));
         let (routers, table) = self.start_routers()?;
         figures.add(size.table, Who::Vipcast, table);

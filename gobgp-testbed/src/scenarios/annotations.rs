@@ -11,6 +11,7 @@ use super::control::Control;
 use super::expect::{PREFIX6, Watch, external, fence, never_said, timed, wait_paths};
 use super::{Run, SOON, Scenario};
 use crate::cluster::Cluster;
+use crate::events::{event, field};
 use crate::lab::{NODE_AS, Net, VIP, node_address, node_address6};
 use crate::parts::api::NODES;
 use crate::parts::router::{Conf, Kind, Neighbor, Path, Router};
@@ -95,11 +96,10 @@ fn missing(field: &str, index: &str) -> String {
 
 /// Waits for the line that says what is waited for, to its end.
 fn wait_waiting(vipcast: &Process, expected: &str) -> Result<()> {
-    let line = format!("waiting to start: {expected}");
-    wait::until(&format!("the line {line:?}"), SOON, || {
-        let said = vipcast.log().since(vipcast.began());
-        let lines: Vec<&str> = said.lines().filter(|line| line.contains("waiting to start: ")).collect();
-        ensure!(lines.iter().any(|said| said.ends_with(&line)), "{lines:#?}");
+    wait::until(&format!("startup to wait because {expected:?}"), SOON, || {
+        let lines = vipcast.logged(&event("startup_waiting"));
+        let mut messages = lines.iter().filter_map(|line| field(line, "message"));
+        ensure!(messages.any(|message| message.ends_with(&format!(": {expected}"))), "{lines:#?}");
         Ok(())
     })
 }
@@ -154,7 +154,7 @@ fn awaited(cluster: &mut Cluster) -> Result<()> {
             Ok(())
         },
     )?;
-    vipcast.log().wait_line(vipcast.began(), &["leaving: nothing was announced or bound yet"], Duration::ZERO)?;
+    vipcast.wait_log(&event("shutdown_before_start"), Duration::ZERO)?;
     cluster.site.node(1)?.expect_address("lo", IpAddr::V4(VIP), false)?;
 
     let vipcast = cluster.site.vipcast(1, &spec)?;
@@ -172,8 +172,8 @@ fn awaited(cluster: &mut Cluster) -> Result<()> {
     )?;
     cluster.wait_holder("n1", SOON)?;
     wait_paths(&gobgpd, PREFIX, &[external(node_address(1), Some(fence(cluster)?.med))])?;
-    let over = format!("64999 is not used, but {NODE_AS} of the annotations {DOMAIN}/… of node n1");
-    vipcast.log().wait_line(vipcast.began(), &["WARN", "--localAS (bgp_as)", &over], Duration::ZERO)?;
+    let warning = event("config_warning").level("WARN").field("option", "--localAS (bgp_as)");
+    vipcast.wait_log(&warning.mentions(64999).mentions(NODE_AS).mentions(DOMAIN), Duration::ZERO)?;
     never_said(&vipcast, &[SECRET, SECRET_BASE64])
 }
 
@@ -249,7 +249,7 @@ fn followed(cluster: &mut Cluster) -> Result<()> {
     let both = format!("{DOMAIN}/node-asn is {NODE_AS} and {DOMAIN}/bgp-peers-1-node-asn is 65099");
     let wrong = format!("{both}; a node has one AS number");
     control.wait(began, "/configuration/refused/mistakes", &json!([wrong]))?;
-    vipcast.log().wait_line(vipcast.began(), &["ERROR", "is not taken up", &wrong], SOON)?;
+    vipcast.wait_log(&event("reload_invalid").level("ERROR").field("mistake", &wrong), SOON)?;
     touched.undisturbed()?;
     calm.undisturbed()?;
 
@@ -282,10 +282,8 @@ fn ipv6(cluster: &mut Cluster) -> Result<()> {
     wait_paths(&bird, PREFIX, &[external(node_address(1), None)])?;
     let session = bird.session(node_address6(1))?;
     ensure!(session.established, "{session:?}");
-    let found = ["found this node by its hostname label", "node=\"rack-7\"", "host=\"n1\""];
-    vipcast.log().wait_line(vipcast.began(), &found, Duration::ZERO)?;
-    let id = format!("router_id={}", Net::Data.v4(11));
-    vipcast.log().wait_line(vipcast.began(), &["starting", &id], Duration::ZERO).map(drop)
+    vipcast.wait_log(&event("node_found_by_hostname").field("node", "rack-7").field("host", "n1"), Duration::ZERO)?;
+    vipcast.wait_log(&event("starting").field("router_id", Net::Data.v4(11)), Duration::ZERO).map(drop)
 }
 
 fn api_late(cluster: &mut Cluster) -> Result<()> {
@@ -301,10 +299,9 @@ fn api_late(cluster: &mut Cluster) -> Result<()> {
     cluster.servers.get_mut(0).context("no API server")?.kill();
     let spec = anycast(cluster)?.flag("controlPlaneHealthCheckAddress", "off");
     let vipcast = cluster.site.vipcast(1, &spec)?;
-    let words = ["waiting to start: failed to read the Node object n1: ", "Connection refused"];
-    vipcast.log().wait_line(vipcast.began(), &words, SOON)?;
+    vipcast.wait_log(&event("startup_waiting").mentions("n1").mentions("Connection refused"), SOON)?;
     let ended = cluster.site.vipcast(2, &spec.clone().flag("nodeName", "n1"))?;
-    ended.log().wait_line(ended.began(), &["waiting to start: "], SOON)?;
+    ended.wait_log(&event("startup_waiting"), SOON)?;
     ended.leave(SOON)?;
     cluster.servers.get_mut(0).context("no API server")?.restart()?;
     wait_paths(&gobgpd, PREFIX, &[external(node_address(1), None)])

@@ -22,6 +22,7 @@ pub(super) use slow::{slow, slow_from_the_start};
 use super::SOON;
 use super::expect::external;
 use crate::cluster::Cluster;
+use crate::events::event;
 use crate::lab::{VIP, node_address};
 use crate::parts::heard::Heard;
 use crate::parts::probe::{Answer, Probe};
@@ -33,8 +34,6 @@ use crate::{clock, wait};
 
 /// Between two pings.
 const EVERY: Duration = Duration::from_millis(5);
-/// How a vipcast logs that a session changed its state.
-const SESSION_LINE: &str = "session state changed";
 
 /// gobgpd and BIRD, a vipcast on each node, a client that pings the VIP, an ear at gobgpd.
 struct Stage {
@@ -89,7 +88,13 @@ fn stage_of(cluster: &mut Cluster, leader: u8, arrange: fn(Spec) -> Spec) -> Res
     let probe = Probe::start(&cluster.site.lab.client, IpAddr::V4(VIP), EVERY)?;
     let since = probe.wait_answer(leader, clock::now(), SOON)?;
     for vipcast in &vipcasts {
-        vipcast.log().wait_line(0, &["API endpoints in order", "10.78.0.11", "10.78.0.12", "10.78.0.13"], SOON)?;
+        vipcast.wait_log(
+            &event("api_endpoints")
+                .field_has("endpoints", "10.78.0.11")
+                .field_has("endpoints", "10.78.0.12")
+                .field_has("endpoints", "10.78.0.13"),
+            SOON,
+        )?;
     }
     let marks = vipcasts.iter().map(|vipcast| vipcast.log().mark()).collect();
     Ok(Stage { gobgpd, bird, vipcasts, probe, heard, leader, marks, since })
@@ -100,9 +105,7 @@ impl Stage {
     fn expect_same_sessions(&self) -> Result<()> {
         for (vipcast, mark) in self.vipcasts.iter().zip(&self.marks) {
             vipcast.alive()?;
-            let said = vipcast.log().since(*mark);
-            let changed: Vec<&str> = said.lines().filter(|line| line.contains(SESSION_LINE)).collect();
-            ensure!(changed.is_empty(), "a session changed its state: {changed:#?}");
+            vipcast.never_logged_since(*mark, &event("session_state"))?;
         }
         for router in [&self.gobgpd, &self.bird] {
             for session in router.sessions()? {

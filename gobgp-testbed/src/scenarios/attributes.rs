@@ -9,6 +9,7 @@ use anyhow::Result;
 use super::SOON;
 use super::expect::{PREFIX6, external, fence, wait_paths};
 use crate::cluster::Cluster;
+use crate::events::event;
 use crate::lab::{NODE_AS, VIP, VIP6, node_address, node_address6};
 use crate::parts::router::{Conf, Kind, Neighbor, Path, Router};
 use crate::site::{PREFIX, Site};
@@ -128,6 +129,6 @@ pub(super) fn under_a_lease(cluster: &mut Cluster) -> Result<()> {
     cluster.wait_holder("n1", SOON)?;
     wait_paths(&gobgpd, PREFIX, &[external(node_address(1), Some(5))])?;
     wait_paths(&bird, PREFIX, &[external(node_address(1), Some(fence(cluster)?.med))])?;
-    let warning = ["WARN", "--bgpPeerOptions", "med is fixed, so a router cannot tell"];
-    vipcast.log().wait_line(vipcast.began(), &warning, SOON).map(drop)
+    let warning = event("config_warning").level("WARN").field_has("option", "--bgpPeerOptions").mentions("med");
+    vipcast.wait_log(&warning, SOON).map(drop)
 }

@@ -12,6 +12,7 @@ use anyhow::{Context, Result, ensure};
 use super::SOON;
 use super::expect::{Watch, figure};
 use crate::clock;
+use crate::events::{Pattern, event};
 use crate::host::Host;
 use crate::lab::{Net, node_address};
 use crate::parts::bfd::Bfd;
@@ -77,14 +78,9 @@ impl Pair {
         self.router.wait_best(PREFIX, self.node, SOON).map(drop)
     }
 
-    /// Waits for a line of vipcast's about BFD with this peer.
-    pub(crate) fn wait_said(&self, mark: u64, words: &[&str]) -> Result<String> {
-        self.vipcast.log().wait_line(mark, &[&[self.name().as_str()], words].concat(), SOON)
-    }
-
-    /// The peer as vipcast's log has it.
-    pub(crate) fn name(&self) -> String {
-        format!("peer={}:179 ", self.peer)
+    /// Waits for a log event about this peer.
+    pub(crate) fn wait_log(&self, mark: u64, pattern: Pattern) -> Result<String> {
+        self.vipcast.wait_log_since(mark, &pattern.field("peer", format!("{}:179", self.peer)), SOON)
     }
 }
 
@@ -108,7 +104,7 @@ fn expect_negotiated(
     let interval = in_ms("interval", ours.tx.max(theirs.rx));
     let detection = in_ms("detection", u16::from(theirs.multiplier) * ours.rx.max(theirs.tx));
     let peer = format!("peer={}", std::net::SocketAddr::new(peer, 179));
-    vipcast.log().wait_line(vipcast.began(), &["BFD: negotiated", &peer, &interval, &detection], SOON)?;
+    vipcast.wait_log(&event("bfd_timers").mentions(&peer).mentions(&interval).mentions(&detection), SOON)?;
     println!("    {} sees {session:?}; vipcast says {interval} {detection}", router.kind());
     Ok(())
 }
@@ -182,10 +178,13 @@ pub(super) fn admin_down(site: &mut Site) -> Result<()> {
     let mark = pair.vipcast.log().mark();
     let profile = |word| pair.router.tell_bfdd(&["configure terminal", "bfd", "profile n0", word]);
     profile("shutdown")?;
-    pair.wait_said(mark, &["BFD state changed", "to=Down", "the peer took it down on purpose"])?;
+    pair.wait_log(
+        mark,
+        event("bfd_state").field("to", "Down").field_has("reason", "the peer took it down on purpose"),
+    )?;
     crate::wait::holds("the session without BFD", Duration::from_secs(1), || watch.undisturbed())?;
     profile("no shutdown")?;
-    pair.wait_said(mark, &["BFD state changed", "to=Up"])?;
+    pair.wait_log(mark, event("bfd_state").field("to", "Up"))?;
     pair.wait_up()?;
     watch.undisturbed()?;
 

@@ -10,6 +10,7 @@ use super::neighbours::both_ways;
 use super::play::NOT_PLAYED;
 use super::{Run, SOON, Scenario};
 use crate::cluster::Cluster;
+use crate::events::event;
 use crate::host::Host;
 use crate::lab::{Cut, Net, VIP, VIP6, node_address, node_address6};
 use crate::parts::api::LEASE;
@@ -126,9 +127,8 @@ fn interface_gone(cluster: &mut Cluster) -> Result<()> {
     gobgpd.wait_best(PREFIX, node_address(2), SOON)?;
     figure("the leader's interface is gone; another node announces after", clock::since(start));
     // It tried more often than it said so.
-    let said = vipcasts.first().context("no vipcast")?.said();
-    let failures = said.matches("failed to bind the address").count();
-    ensure!(failures == 1, "the failed bind is in the log {failures} times: {said}");
+    let failures = vipcasts.first().context("no vipcast")?.logged(&event("address_change_failed"));
+    ensure!(failures.len() == 1, "expected one failed bind in the log: {failures:#?}");
     make(&nodes[0])?;
     wait::holds("n2 to keep the lease", Duration::from_secs(3), || {
         let lease = cluster.lease()?.context("there is no Lease")?;
@@ -144,7 +144,7 @@ type Flaw = fn(Spec) -> Spec;
 /// What keeps a node from serving an IPv6 address, and what it says then.
 const FLAWS: [(Flaw, &str); 3] = [
     (|spec| spec.flag("interface", DEVICE), "is IPv6 off on this interface?"),
-    (|spec| spec.lacks("net_admin"), "vipcast needs CAP_NET_ADMIN"),
+    (|spec| spec.lacks("net_admin"), "CAP_NET_ADMIN"),
     (|spec| spec.flag("bgpPeerOptions", "*;families=ipv4"), "the peer does not carry this address family"),
 ];
 
@@ -187,7 +187,7 @@ fn rtnl_held(cluster: &mut Cluster) -> Result<()> {
     let route = gobgpd.wait_best(PREFIX, node_address(1), SOON)?;
     probe.wait_answer(1, clock::now(), SOON)?;
     // It could hand over.
-    holder.log().wait_line(holder.began(), &["other nodes fit to hold the lease", "n2"], SOON)?;
+    holder.wait_log(&event("candidates_changed").field_has("nodes", "n2"), SOON)?;
     let before = cluster.wait_holder("n1", SOON)?;
     let (session, start) = (Watch::new(holder, gobgpd.kind().address()), clock::now());
     let Some(lock) = rtnl::hold(&cluster.site.lab.ops, HELD)? else {
@@ -288,8 +288,7 @@ fn come_and_go(site: &mut Site) -> Result<()> {
         said.matches("to=Established").count() == 1 && !said.contains("from=Established"),
         "the session did not stay"
     );
-    ensure!(!said.contains(&format!("route withdrawn peer=10.77.0.2:179 prefix={PREFIX}")), "its route did not stay");
-    Ok(())
+    vipcast.never_logged(&event("route_withdrawn").field("prefix", PREFIX))
 }
 
 fn two_leases(cluster: &mut Cluster) -> Result<()> {
@@ -302,15 +301,14 @@ fn two_leases(cluster: &mut Cluster) -> Result<()> {
     let route = bird.wait_best(&other, node_address(2), SOON)?;
     cluster.wait_holder("n1", SOON)?;
     cluster.site.node(2)?.expect_address("lo", IpAddr::V4(VIP), false)?;
-    second.log().wait_line(second.began(), &["other nodes fit to hold the lease", "n1"], SOON)?;
-    first.log().wait_line(first.began(), &["other nodes fit to hold the lease", "n2"], SOON)?;
+    second.wait_log(&event("candidates_changed").field_has("nodes", "n1"), SOON)?;
+    first.wait_log(&event("candidates_changed").field_has("nodes", "n2"), SOON)?;
     first.term()?;
     bird.wait_best(PREFIX, node_address(2), SOON)?;
     first.wait_exit(SOON)?;
     cluster.wait_holder("n2", SOON)?;
     ensure!(bird.best(&other)?.as_ref() == Some(&route), "the other lease's route is another");
-    let withdrawn = format!("route withdrawn peer=10.77.0.2:179 prefix={other}");
-    ensure!(!second.said().contains(&withdrawn), "the other lease's route did not stay");
+    second.never_logged(&event("route_withdrawn").field("prefix", &other))?;
     // Both go with their holder.
     second.term()?;
     second.wait_exit(SOON)?;
@@ -329,8 +327,7 @@ fn flushed(site: &mut Site) -> Result<()> {
     let back = || node.expect_address("lo", IpAddr::V4(VIP), true);
     wait::until("the VIP to be bound again", Duration::from_secs(1), back)?;
     figure("the VIP was removed; bound again after", clock::since(start));
-    ensure!(!vipcast.said().contains("route withdrawn"), "its route did not stay");
-    Ok(())
+    vipcast.never_logged(&event("route_withdrawn"))
 }
 
 fn two_vipcasts(site: &mut Site) -> Result<()> {

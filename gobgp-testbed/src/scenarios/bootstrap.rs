@@ -19,6 +19,7 @@ use serde_json::json;
 use super::expect::figure;
 use super::{Run, SOON, Scenario};
 use crate::cluster::Cluster;
+use crate::events::event;
 use crate::lab::{VIP, node_address};
 use crate::parts::api::Api;
 use crate::parts::apiserver::{self, ApiServer};
@@ -173,10 +174,6 @@ fn expect_silence(cluster: &Cluster, router: &Router, number: u8) -> Result<()> 
     Ok(())
 }
 
-fn wait_said(vipcast: &Process, words: &[&str]) -> Result<String> {
-    vipcast.log().wait_line(vipcast.began(), words, SOON)
-}
-
 /// Lines of a level.
 fn lines(vipcast: &Process, level: &str) -> usize {
     vipcast.log().of_last_start().lines().filter(|line| line.contains(level)).count()
@@ -193,15 +190,15 @@ fn before_the_api(cluster: &mut Cluster) -> Result<()> {
     let vipcast = cluster.site.vipcast(1, &kubeadm.spec(cluster, 1, &bird)?)?;
     bird.wait_established(node_address(1), SOON)?;
     let path = kubeadm.admin_conf();
-    wait_said(&vipcast, &["ERROR", "no way to the Kubernetes API", "there is no kubeconfig"])?;
+    vipcast.wait_log(&event("api_unavailable").level("ERROR").field_has("reason", "there is no kubeconfig"), SOON)?;
     fs::create_dir(&path)?;
-    wait_said(&vipcast, &["ERROR", "no way to the Kubernetes API", "it is a directory"])?;
+    vipcast.wait_log(&event("api_unavailable").level("ERROR").field_has("reason", "it is a directory"), SOON)?;
     fs::remove_dir(&path)?;
     fs::write(&path, "")?;
-    wait_said(&vipcast, &["ERROR", "no way to the Kubernetes API", "it is empty"])?;
+    vipcast.wait_log(&event("api_unavailable").level("ERROR").field_has("reason", "it is empty"), SOON)?;
     kubeadm.write(cluster, "admin.conf", &masters)?;
-    wait_said(&vipcast, &["API endpoints in order", "https://127.0.0.1:6443"])?;
-    wait_said(&vipcast, &["API call failed", "https://127.0.0.1:6443"])?;
+    vipcast.wait_log(&event("api_endpoints").field_has("endpoints", "https://127.0.0.1:6443"), SOON)?;
+    vipcast.wait_log(&event("api_call_failed").field_has("endpoint", "https://127.0.0.1:6443"), SOON)?;
     expect_silence(cluster, &bird, 1)?;
 
     let first = server(cluster, 1)?;
@@ -237,7 +234,7 @@ fn join(cluster: &mut Cluster) -> Result<()> {
     let leader = cluster.wait_leader(SOON)?;
     let joining = cluster.site.vipcast(3, &kubeadm.spec(cluster, 3, &bird)?)?;
     bird.wait_established(node_address(3), SOON)?;
-    wait_said(&joining, &["ERROR", "no way to the Kubernetes API", "there is no kubeconfig"])?;
+    joining.wait_log(&event("api_unavailable").level("ERROR").field_has("reason", "there is no kubeconfig"), SOON)?;
     let before: Vec<IpAddr> = bird.paths(PREFIX)?.iter().map(|path| path.next_hop).collect();
     ensure!(before == [node_address(leader)], "BIRD has paths by {before:?}");
 

@@ -12,6 +12,7 @@ use super::conformance::{AS, FIRST_PORT, NUMBER, Stage, open_with, peer, read_ro
 use super::expect::figure;
 use super::{Run, SOON, Scenario};
 use crate::cluster::{Cluster, SPEAKS};
+use crate::events::{event, field};
 use crate::host::Host;
 use crate::lab::{Cut, Net, VIP, VIP6, node_address};
 use crate::parts::capture::{Capture, What};
@@ -257,11 +258,9 @@ fn zero_window(cluster: &mut Cluster) -> Result<()> {
     gobgpd.wait_established(node_address(1), SOON)?;
     ensure!(reset < SPEAKS + SLACK, "the connection stood beyond the entitlement");
     told_in_time(&capture, cut)?;
-    let line = vipcast.log().wait_line(vipcast.began(), &["from=Established", "to=Idle"], SOON)?;
-    ensure!(
-        line.ends_with("the entitlement ran out before a withdrawal was delivered: connection reset"),
-        "the reason is {line:?}"
-    );
+    let line = vipcast.wait_log(&event("session_state").field("from", "Established").field("to", "Idle"), SOON)?;
+    let reason = field(&line, "reason").unwrap_or_default();
+    ensure!(reason.ends_with("the entitlement ran out before a withdrawal was delivered: connection reset"), "{line}");
     vipcast.alive()
 }
 

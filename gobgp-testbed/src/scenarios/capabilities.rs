@@ -6,6 +6,7 @@ use serde_json::Value;
 use super::control::Control;
 use super::expect::{Watch, wait_equal};
 use super::{Run, SOON, Scenario};
+use crate::events::event;
 use crate::lab::Net;
 use crate::parts::router::{Conf, Kind};
 use crate::site::Site;
@@ -29,11 +30,11 @@ fn lacking(site: &mut Site) -> Result<()> {
     let vipcast = site.vipcast(1, &spec)?;
     wait_equal(&bird, &[1])?;
     let unnumbered = Watch::on_interface(&vipcast, uplink).wait_failure()?;
-    let needs = "unnumbered peers need the capability NET_RAW";
+    let needs = "NET_RAW";
     ensure!(unnumbered.contains(needs), "{unnumbered:?}");
-    let denied = "cannot listen for peers at 0.0.0.0:179: permission denied; give this program CAP_NET_BIND_SERVICE";
-    let peer = format!("peer={awaited}:179");
-    vipcast.log().wait_line(vipcast.began(), &[&peer, "this peer cannot dial us", denied], SOON)?;
+    let denied = "CAP_NET_BIND_SERVICE";
+    let failure = event("bgp_passive_failed").field("peer", format!("{awaited}:179"));
+    vipcast.wait_log(&failure.mentions("0.0.0.0:179").mentions(denied), SOON)?;
     let control = Control::of(site.node(1)?);
     wait::until("the status to say both", SOON, || {
         let status = control.status(began)?;

@@ -16,6 +16,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use anyhow::{Context, Result, ensure};
 
 use super::{Run, Scenario};
+use crate::events::{event, field};
 use crate::lab::{NODE_AS, Net, VIP, VIP6};
 use crate::parts::scripted::{End, Listener, SOON, Session, wire};
 use crate::parts::vipcast::Spec;
@@ -306,7 +307,7 @@ impl Case {
             Then::Noted(outcome, text) => {
                 still_up(&mut session, &routes)?;
                 let noted = noted(&vipcast.log().since(mark), port);
-                let expected = format!("outcome=\"{}\" reason={text}", outcome.word());
+                let expected = format!("{}: {text}", outcome.word());
                 ensure!(noted == [expected.clone()], "expected {expected:?}, but the log has {noted:?}");
             }
         }
@@ -316,8 +317,9 @@ impl Case {
 
 /// What the log says became of malformed UPDATEs of the peer at this port, and why.
 fn noted(log: &str, port: u16) -> Vec<String> {
-    let about = format!("received UPDATE is malformed peer={}:{port} ", Net::Data.v4(NUMBER));
-    log.lines().filter_map(|line| Some(line.split_once(&about)?.1.to_owned())).collect()
+    let malformed = event("bgp_update_malformed").field("peer", format!("{}:{port}", Net::Data.v4(NUMBER)));
+    let summary = |line| ["outcome", "reason"].map(|key| field(line, key).unwrap_or_default()).join(": ");
+    log.lines().filter(|line| malformed.matches(line)).map(summary).collect()
 }
 
 /// Plays all cases against one vipcast, and tells all that fail.

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 
 use super::SOON;
 use crate::cluster::Cluster;
+use crate::events::event;
 use crate::lab::node_address;
 use crate::parts::api::LEASE;
 use crate::parts::contend::{Timing, Version};
@@ -122,8 +123,8 @@ pub(super) fn slower_contender(cluster: &mut Cluster) -> Result<()> {
     duel.start_contender(cluster)?.wait_said("started leading", SOON)?;
     duel.start_vipcast_with(cluster, Timing::FAST)?;
     duel.vipcast_follows()?;
-    let warning = "the holder's lease duration (seconds) is not ours; everybody waits for the longer: make them equal";
-    let line = duel.vipcast_line(warning)?;
+    let warning = event("lease_duration_mismatch");
+    let line = duel.vipcast_line(&warning)?;
     let said = (line.get("level"), line.get("theirs"), line.get("ours"));
     ensure!(said == (Some(&json!("WARN")), Some(&json!(15)), Some(&json!(5))), "the warning is {line}");
 
@@ -149,7 +150,7 @@ pub(super) fn slower_contender(cluster: &mut Cluster) -> Result<()> {
     duel.figure("contender at 15/10/2 killed -9 -> vipcast at 5/3/1 after its last renewal", silence);
     ensure!(silence >= Timing::SLOW.lease() && silence < Timing::SLOW.lease() + SLACK, "{silence:?}");
     duel.announces()?;
-    let warnings = duel.vipcast_said()?.iter().filter(|line| line.get("message") == Some(&json!(warning))).count();
+    let warnings = duel.vipcast()?.logged(&warning).len();
     ensure!(warnings == 1, "the warning came {warnings} times");
     duel.never_both()
 }
@@ -168,7 +169,7 @@ pub(super) fn release_shapes(cluster: &mut Cluster) -> Result<()> {
         put(cluster, held)?;
         let spec = cluster.spec(1, &[&gobgpd])?;
         let vipcast = cluster.site.vipcast(1, &spec)?;
-        vipcast.log().wait_line(0, &["the lease has a new holder", "other"], SOON)?;
+        vipcast.wait_log(&event("leader_changed").field("holder", "other"), SOON)?;
         gobgpd.wait_established(node_address(1), SOON)?;
         let emptied = clock::wall();
         put(cluster, shape)?;

@@ -15,6 +15,7 @@ use super::bfd::FAST;
 use super::expect::external;
 use super::monitoring::expect_metrics;
 use super::{Run, SOON, Scenario};
+use crate::events::event;
 use crate::host::Host;
 use crate::lab::node_address;
 use crate::parts::router::{Conf, Kind, Neighbor, Router};
@@ -97,12 +98,25 @@ impl Control {
         })
     }
 
-    /// Runs it and expects that it succeeds with this one line.
-    pub(super) fn order(&self, words: &[&str], line: &str) -> Result<()> {
+    /// Runs a command that must succeed and print a one-line confirmation.
+    pub(super) fn order(&self, words: &[&str]) -> Result<()> {
         let said = self.run(words)?;
-        let expected = Said { code: 0, out: format!("{line}\n"), err: String::new() };
-        ensure!(said == expected, "vipcast {words:?}: {said:?} instead of {expected:?}");
+        ensure!(said.code == 0 && said.out.lines().count() == 1 && said.err.is_empty(), "vipcast {words:?}: {said:?}");
         Ok(())
+    }
+
+    /// Runs `vipcast drain`, which must not return before the drain is complete.
+    pub(super) fn drain(&self) -> Result<()> {
+        self.order(&["drain"])?;
+        let status = self.status(Duration::ZERO)?;
+        ensure!(status.pointer("/drain/done") == Some(&json!(true)), "the drain is incomplete: {status:#}");
+        Ok(())
+    }
+
+    /// Runs `vipcast undrain` and waits for the status to confirm it.
+    pub(super) fn undrain(&self) -> Result<()> {
+        self.order(&["undrain"])?;
+        self.wait(Duration::ZERO, "/drain/drained", &json!(false)).map(drop)
     }
 
     /// The document, with all times masked after a look at them: none is longer ago than `began`.
@@ -355,10 +369,10 @@ fn last_words(site: &mut Site) -> Result<()> {
     ensure!(peer.get("last_down") == Some(&down) && peer.get("announced") == Some(&json!([])), "{peer:#}");
     ensure!(document.pointer("/vips/0/announced_to") == Some(&json!([])), "{document:#}");
     vipcast.alive()?;
-    control.order(&["log", "debug"], "n1 logs from debug on")?;
+    control.order(&["log", "debug"])?;
     crate::parts::bird::query(bird.host(), &["enable", "peer0"])?;
     super::expect::wait_paths(&bird, PREFIX, &[external(node_address(1), None)])?;
-    vipcast.log().wait_line(vipcast.began(), &["DEBUG", "all routes told"], SOON)?;
+    vipcast.wait_log(&event("end_of_rib").level("DEBUG"), SOON)?;
     let mut document = control.wait(began, "/peers/0/times_up", &json!(2))?;
     let of_peer = |text: String| format!("peer: the session with {}:179 {text}", Kind::Bird.address());
     let mut events = take_events(&mut document)?;

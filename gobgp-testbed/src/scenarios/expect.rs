@@ -8,6 +8,7 @@ use anyhow::{Context, Result, ensure};
 
 use super::SOON;
 use crate::cluster::Cluster;
+use crate::events::{event, field};
 use crate::host::Host;
 use crate::lab::{NODE_AS, node_address};
 use crate::parts::router::{Kind, Origin, Path, Router};
@@ -125,10 +126,7 @@ impl<'a> Watch<'a> {
 
     /// The lines about the session's state, one for each change: none is missed, however short it lasted.
     pub(super) fn changes(&self) -> Vec<String> {
-        let peer = format!(" peer={} ", self.peer);
-        let text = self.vipcast.log().since(self.mark);
-        let lines = text.lines().filter(|line| line.contains("session state changed") && line.contains(&peer));
-        lines.map(str::to_owned).collect()
+        self.vipcast.logged_since(self.mark, &event("session_state").field("peer", &self.peer))
     }
 
     /// Fails if the session changed at all.
@@ -159,7 +157,7 @@ impl<'a> Watch<'a> {
         wait::until(&format!("an attempt to reach {} to fail", self.peer), SOON, || {
             let failed = self.changes().into_iter().find(|line| line.contains("to=Idle"));
             let line = failed.context("none has")?;
-            Ok(line.split_once("reason=").map_or(line.clone(), |(_, reason)| reason.to_owned()))
+            field(&line, "reason").context(line)
         })
     }
 }

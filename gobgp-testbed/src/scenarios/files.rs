@@ -11,12 +11,12 @@ use super::SOON;
 use super::expect::{external, never_said, wait_equal, wait_paths};
 use super::{Run, Scenario};
 use crate::cluster::Cluster;
+use crate::events::event;
 use crate::host::Host;
 use crate::lab::{Net, VIP, node_address};
 use crate::parts::router::{Conf, Kind, Neighbor, Path, Router};
 use crate::parts::vipcast::Spec;
 use crate::site::{PREFIX, Site};
-use crate::wait;
 
 pub(super) const ALL: &[Scenario] = &[
     Scenario {
@@ -126,10 +126,9 @@ fn of_kube_vip(site: &mut Site) -> Result<()> {
     for vipcast in &vipcasts {
         never_said(vipcast, &[PLAIN])?;
     }
-    let said = vipcasts.first().map(|vipcast| vipcast.said()).unwrap_or_default();
-    for line in ["means no election, as in kube-vip", "the load balancer takes connections"] {
-        ensure!(said.contains(line), "no {line:?} in\n{said}");
-    }
+    let first = vipcasts.first().context("no vipcast")?;
+    first.wait_log(&event("config_warning").field_has("option", "singleNode"), SOON)?;
+    first.wait_log(&event("balancer_listening"), SOON)?;
     Ok(())
 }
 
@@ -159,7 +158,7 @@ fn of_our_form(site: &mut Site) -> Result<()> {
     }
     for vipcast in &vipcasts {
         never_said(vipcast, &[PASSWORD])?;
-        ensure!(vipcast.said().contains("leaf 1, rack 2; left"), "the description is not in the log");
+        vipcast.wait_log(&event("session_state").field("description", "leaf 1, rack 2; left"), SOON)?;
     }
     ensure!(
         !routers.iter().any(|router| router.paths(PREFIX).is_ok_and(|paths| paths.len() > 2)),
@@ -191,10 +190,7 @@ fn by_rack(cluster: &mut Cluster) -> Result<()> {
         vipcasts.push(cluster.site.vipcast(number, &spec)?);
     }
     for vipcast in &vipcasts {
-        wait::until("a node without a label to wait", SOON, || {
-            ensure!(vipcast.said().contains("waiting to start: "), "it said\n{}", vipcast.said());
-            Ok(())
-        })?;
+        vipcast.wait_log(&event("startup_waiting"), SOON)?;
     }
     for (name, rack) in [("n1", "r1"), ("n2", "r2")] {
         let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": name, "labels": {RACK: rack}}});

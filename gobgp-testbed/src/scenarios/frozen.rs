@@ -9,6 +9,7 @@ use rustix::process::Signal;
 use super::pair::{LO, Moved, Pair, VIP_ADDRESS};
 use super::{Run, SOON, Scenario};
 use crate::cluster::Cluster;
+use crate::events::event;
 use crate::lab::node_address;
 use crate::parts::router::{Conf, Kind};
 use crate::site::Site;
@@ -106,9 +107,9 @@ fn supervised(site: &mut Site) -> Result<()> {
     let vipcast = site.vipcast(1, &spec)?;
     let begin = [hear()?, hear()?, hear()?];
     ensure!(begin == ["READY=1", "WATCHDOG=1", "WATCHDOG=1"], "{begin:?}");
-    vipcast.log().wait_line(vipcast.began(), &["route announced"], SOON)?;
+    vipcast.wait_log(&event("route_advertised"), SOON)?;
     vipcast.signal(Signal::USR2)?;
-    vipcast.log().wait_line(vipcast.began(), &["hanging on demand"], SOON)?;
+    vipcast.wait_log(&event("fault_hang"), SOON)?;
     socket.set_read_timeout(Some(Duration::from_millis(600)))?;
     // What was said before is heard still.
     wait::until("systemd to hear nothing", SOON, || match hear() {
@@ -136,7 +137,7 @@ fn hung(cluster: &mut Cluster) -> Result<()> {
     let mark = pair.one.log().mark();
     let hang = clock::now();
     pair.one.signal(Signal::USR2)?;
-    let line = pair.one.log().wait_line(mark, &["hanging on demand"], SOON);
+    let line = pair.one.wait_log_since(mark, &event("fault_hang"), SOON);
     line.context("is VIPCAST_BIN built with the feature test-faults?")?;
     let until = Pair::entitled_until(cluster)?;
     for offset in pair.wait_withdrawn(until)? {
@@ -146,8 +147,7 @@ fn hung(cluster: &mut Cluster) -> Result<()> {
     let moved = pair.wait_moved(cluster)?;
     println!("    figure: silence {:.2?}", pair.probe.silence(hang, moved.first_answer)?);
     pair.expect_tables(&[moved.route()])?;
-    let said = pair.one.log().since(mark);
-    ensure!(!said.contains("session state changed"), "the runtime was not hung:\n{said}");
+    pair.one.never_logged_since(mark, &event("session_state")).context("the runtime was not hung")?;
     pair.expect_no_return(&moved)?;
     pair.one.alive()
 }

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 
 use super::{Run, SOON, Scenario};
 use crate::cluster::Cluster;
+use crate::events::event;
 use crate::lab::{VIP, node_address};
 use crate::parts::healthz::{Answer, Healthz};
 use crate::parts::kubelet::Kubelet;
@@ -55,10 +56,10 @@ fn life(cluster: &mut Cluster) -> Result<()> {
     cluster.wait_holder("n1", SOON)?;
     bird.wait_best(PREFIX, node_address(1), SOON)?;
     let (_second_check, second) = node(cluster, 2)?;
-    first.log().wait_line(first.began(), &["other nodes fit to hold the lease", "n2"], SOON)?;
+    first.wait_log(&event("candidates_changed").field_has("nodes", "n2"), SOON)?;
     first.leave(SOON)?;
-    let said = first.said();
-    ensure!(said.contains("the lease is handed over") && said.trim_end().ends_with("left"), "{said}");
+    first.wait_log(&event("handover_complete"), SOON)?;
+    ensure!(event("shutdown_complete").matches(&first.log().tail(1)), "{}", first.said());
     cluster.wait_holder("n2", SOON)?;
     bird.wait_best(PREFIX, node_address(2), SOON)?;
     second.alive()
@@ -68,8 +69,7 @@ fn https(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let own = format!("https://{}:6443/readyz", crate::lab::Net::Management.v4(11));
     let vipcast = start(cluster, 1, cluster.spec(1, &[&bird])?.flag(ADDRESS, own), |text, _| text.to_owned())?;
-    let line =
-        vipcast.log().wait_line(vipcast.began(), &["the health check cannot be made as it is configured"], SOON)?;
+    let line = vipcast.wait_log(&event("health_check_invalid"), SOON)?;
     ensure!(line.contains("UnknownIssuer") && line.contains("--controlPlaneHealthCheckCAPath"), "{line}");
     Ok(())
 }
@@ -83,9 +83,8 @@ fn name_of_the_vip(cluster: &mut Cluster) -> Result<()> {
     let spec = spec.flag("controlPlaneHealthCheckCAPath", cluster.pki.authority.display());
     let spec = spec.flag("controlPlaneHealthCheckServerName", "kubernetes");
     let vipcast = start(cluster, 1, spec, |text, _| text.to_owned())?;
-    let line = vipcast.log().wait_line(vipcast.began(), &["health check"], SOON)?;
-    ensure!(line.contains(&format!("{ENDPOINT} leads to the virtual IP {VIP}")), "{line}");
-    Ok(())
+    vipcast.wait_log(&event("health_check_invalid").field_has("reason", ENDPOINT).field_has("reason", VIP), SOON)?;
+    vipcast.never_logged(&event("healthy"))
 }
 
 /// Starts the container of a static pod with these words, and with the kubeconfig as `change` makes it of the text and the

@@ -6,6 +6,7 @@ use anyhow::{Context, Result, bail, ensure};
 
 use super::control::Control;
 use super::{Run, SOON, Scenario};
+use crate::events::event;
 use crate::lab::{Net, node_address};
 use crate::parts::etcd::Etcd;
 use crate::parts::healthz::{Answer, Healthz};
@@ -48,11 +49,12 @@ fn play(site: &mut Site) -> Result<()> {
         gobgpd.wait_best(PREFIX, node_address(1), SOON)?;
     }
     let [first, others @ ..] = &nodes[..] else { bail!("no vipcast") };
-    first.log().wait_line(first.began(), &["other nodes fit to hold the lease", "n2", "n3"], SOON)?;
+    first.wait_log(&event("candidates_changed").field_has("nodes", "n2").field_has("nodes", "n3"), SOON)?;
     let stopped = clock::now();
     first.term()?;
     let status = first.wait_exit(SOON)?;
-    ensure!(status.code() == Some(0) && first.said().contains("the lease is handed over"), "{}", first.said());
+    ensure!(status.code() == Some(0), "{}", first.said());
+    first.wait_log(&event("handover_complete"), Duration::ZERO)?;
     figure("handed over and gone after", clock::since(stopped));
     let number = holder(&gobgpd)?;
     let (next, _) = others.iter().zip(2..).find(|(_, other)| *other == number).context("n1 announces still")?;
@@ -93,10 +95,9 @@ fn among_members(site: &mut Site) -> Result<()> {
     let first = wait::until("a node to announce", SOON, || holder(&gobgpd))?;
     let (program, vipcast) = nodes.get(usize::from(first) - 1).context("no such node")?;
     program.set(Answer::Bad)?;
-    vipcast.log().wait_line(vipcast.began(), &["the lease is handed over"], SOON)?;
+    vipcast.wait_log(&event("handover_complete"), SOON)?;
     let second = holder(&gobgpd)?;
-    let drained = format!("n{second} is drained: nothing is announced or bound here");
-    Control::of(site.node(second)?).order(&["drain"], &drained)?;
+    Control::of(site.node(second)?).drain()?;
     // The first one is no better than before.
     gobgpd.wait_best(PREFIX, node_address(6 - first - second), SOON).map(drop)
 }

@@ -7,6 +7,7 @@ use anyhow::{Result, ensure};
 use super::SOON;
 use super::pair::{LO, Offset, Pair, VIP_ADDRESS, written};
 use crate::cluster::Cluster;
+use crate::events::{Pattern, event};
 use crate::lab::{Cut, Net};
 use crate::parts::router::Kind;
 use crate::{clock, wait};
@@ -18,6 +19,11 @@ const SLACK: Duration = Duration::from_secs(1);
 /// A renewal whose answer got lost counts in the record, not for the holder.
 const RETRY: Duration = Duration::from_secs(1);
 
+/// A session was reset because its withdrawal could not be delivered before the lease deadline.
+fn session_reset() -> Pattern {
+    event("session_state").field("to", "Idle").field_has("reason", "the entitlement ran out before")
+}
+
 /// Nothing gets through in either network: no withdrawal can, and the stale route stands until the hold time.
 pub(super) fn cut_off(cluster: &mut Cluster) -> Result<()> {
     let pair = Pair::start(cluster, &Kind::ALL, LONG_HOLD)?;
@@ -28,12 +34,12 @@ pub(super) fn cut_off(cluster: &mut Cluster) -> Result<()> {
     cluster.site.lab.cut(&node, Net::Management, Cut::Both)?;
     let until = Pair::entitled_until(cluster)?;
     for kind in Kind::ALL {
-        let words = [&format!("peer={}:", kind.address()), "to=Idle", "the entitlement ran out before"];
-        let line = pair.one.log().wait_line(mark, &words, SOON)?;
+        let line =
+            pair.one.wait_log_since(mark, &session_reset().field("peer", format!("{}:179", kind.address())), SOON)?;
         Offset::of(written(&line)?, until).expect("a connection was reset", RETRY, SLACK)?;
     }
-    for (words, what) in [("lost the lease", "lease lost"), ("address unbound", "address unbound")] {
-        let line = pair.one.log().wait_line(mark, &[words], SOON)?;
+    for (pattern, what) in [(event("lease_lost"), "lease lost"), (event("address_unbound"), "address unbound")] {
+        let line = pair.one.wait_log_since(mark, &pattern, SOON)?;
         let offset = Offset::of(written(&line)?, until);
         println!("    figure: {what} {offset} the end of the entitlement");
         offset.expect(what, RETRY, SLACK)?;
@@ -45,7 +51,7 @@ pub(super) fn cut_off(cluster: &mut Cluster) -> Result<()> {
     pair.expect_tables(&[pair.before(false), moved.route()])?;
     let mark = pair.one.log().mark();
     cluster.site.lab.heal_all()?;
-    pair.one.log().wait_line(mark, &["the lease has a new holder", "n2"], SOON)?;
+    pair.one.wait_log_since(mark, &event("leader_changed").field("holder", "n2"), SOON)?;
     pair.expect_settled(cluster, &moved)
 }
 
@@ -65,11 +71,9 @@ pub(super) fn management_cut(cluster: &mut Cluster) -> Result<()> {
     println!("    figure: silence {:.2?}", pair.probe.silence(cut, moved.first_answer)?);
     let healed = pair.one.log().mark();
     cluster.site.lab.heal_all()?;
-    pair.one.log().wait_line(healed, &["the lease has a new holder", "n2"], SOON)?;
+    pair.one.wait_log_since(healed, &event("leader_changed").field("holder", "n2"), SOON)?;
     pair.expect_settled(cluster, &moved)?;
-    let said = pair.one.log().since(mark);
-    ensure!(!said.contains("session state changed"), "a session of n1 changed its state:\n{said}");
-    Ok(())
+    pair.one.never_logged_since(mark, &event("session_state"))
 }
 
 /// The API is out of reach, and what the routers send is dropped: no acknowledgement comes, yet they hear us.
@@ -84,13 +88,13 @@ pub(super) fn deaf(cluster: &mut Cluster) -> Result<()> {
         offset.expect("a route was gone", RETRY + SLACK, SLACK)?;
     }
     // What was not acknowledged counts as held: the address stays until the connections are reset.
-    let reset = pair.one.log().wait_line(mark, &["to=Idle", "the entitlement ran out before"], SOON)?;
-    let unbound = pair.one.log().wait_line(mark, &["address unbound"], SOON)?;
+    let reset = pair.one.wait_log_since(mark, &session_reset(), SOON)?;
+    let unbound = pair.one.wait_log_since(mark, &event("address_unbound"), SOON)?;
     ensure!(written(&unbound)? >= written(&reset)?, "unbound before the end: {unbound}\n{reset}");
     let moved = pair.wait_moved(cluster)?;
     let mark = pair.one.log().mark();
     cluster.site.lab.heal_all()?;
-    pair.one.log().wait_line(mark, &["the lease has a new holder", "n2"], SOON)?;
+    pair.one.wait_log_since(mark, &event("leader_changed").field("holder", "n2"), SOON)?;
     pair.expect_settled(cluster, &moved)
 }
 
@@ -112,10 +116,10 @@ fn one_way(cluster: &mut Cluster, cut: Cut) -> Result<()> {
     let mark = pair.one.log().mark();
     let start = clock::now();
     cluster.site.lab.cut(&node, Net::Data, cut)?;
-    pair.one.log().wait_line(mark, &["this node cannot serve as it should", "no BGP session"], SOON)?;
+    pair.one.wait_log_since(mark, &event("serving_degraded").field_has("reason", "no BGP session"), SOON)?;
     let moved = pair.wait_moved(cluster)?;
     println!("    figure: {cut:?}: silence {:.2?}", pair.probe.silence(start, moved.first_answer)?);
     cluster.site.lab.heal_all()?;
-    pair.one.log().wait_line(mark, &["this node can serve again"], SOON * 2)?;
+    pair.one.wait_log_since(mark, &event("serving_recovered"), SOON * 2)?;
     pair.expect_settled(cluster, &moved)
 }

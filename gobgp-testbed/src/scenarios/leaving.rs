@@ -9,6 +9,7 @@ use anyhow::{Context, Result, ensure};
 use super::expect::{GRACEFUL_SHUTDOWN, Watch, external, fence, figure, wait_paths};
 use super::{Run, SOON, Scenario};
 use crate::cluster::Cluster;
+use crate::events::event;
 use crate::lab::{Cut, NODE_AS, Net, VIP, node_address};
 use crate::parts::probe::Probe;
 use crate::parts::router::{Conf, Kind, Neighbor, Path, Router};
@@ -98,9 +99,11 @@ fn texts(site: &mut Site) -> Result<()> {
     for (router, mark) in routers.iter().zip(marks) {
         let kind = router.kind();
         router.log()?.wait_line(mark, &[&received(kind, &text(kind))], SOON)?;
-        let (peer, name) = (format!("peer={}:179", kind.address()), format!("description=\"spine {kind}\""));
-        for event in ["from=OpenConfirm to=Established", "route announced", "route withdrawn", "to=Idle"] {
-            vipcast.log().wait_line(vipcast.began(), &[&peer, &name, event], Duration::ZERO)?;
+        let (peer, name) = (format!("{}:179", kind.address()), format!("spine {kind}"));
+        let up = event("session_state").field("from", "OpenConfirm").field("to", "Established");
+        let down = event("session_state").field("to", "Idle");
+        for pattern in [up, event("route_advertised"), event("route_withdrawn"), down] {
+            vipcast.wait_log(&pattern.field("peer", &peer).field("description", &name), Duration::ZERO)?;
         }
     }
     Ok(())

@@ -9,6 +9,7 @@ use anyhow::{Context, Result, ensure};
 use super::SOON;
 use super::expect::external;
 use crate::cluster::Cluster;
+use crate::events::event;
 use crate::lab::{VIP, node_address};
 use crate::parts::router::{Conf, Kind, Path, Router};
 use crate::process::Process;
@@ -171,10 +172,10 @@ pub(super) fn second_signal(cluster: &mut Cluster) -> Result<()> {
     let vipcast = stage.vipcasts.first().context("no vipcast")?;
     stage.gobgpd.freeze()?;
     vipcast.term()?;
-    vipcast.log().wait_line(vipcast.began(), &["leaving in good order"], SOON)?;
+    vipcast.wait_log(&event("shutdown_started"), SOON)?;
     vipcast.term()?;
     let status = vipcast.wait_exit(SOON)?;
     ensure!(status.code() == Some(143), "vipcast ended with {status}");
-    vipcast.log().wait_line(vipcast.began(), &["second signal: exiting at once"], SOON)?;
+    vipcast.wait_log(&event("shutdown_forced"), SOON)?;
     stage.gobgpd.thaw()
 }

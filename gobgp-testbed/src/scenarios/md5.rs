@@ -7,6 +7,7 @@ use anyhow::{Context, Result, ensure};
 
 use super::SOON;
 use super::expect::{Undo, Watch, never_said, wait_equal};
+use crate::events::field;
 use crate::lab::{node_address, node_address6};
 use crate::parts::router::{Conf, Kind, Neighbor, Router};
 use crate::parts::vipcast::Spec;
@@ -141,7 +142,10 @@ pub(super) fn closed_port(site: &mut Site) -> Result<()> {
         "chain input { type filter hook input priority 0; tcp dport 179 reject with tcp reset; }",
     )?;
     wait::until("the log to tell of unsigned resets", SOON, || {
-        let told = session.changes().into_iter().find_map(|line| Some(line.split_once("; MD5: ")?.1.to_owned()));
+        let told = session
+            .changes()
+            .into_iter()
+            .find_map(|line| Some(field(&line, "reason")?.split_once("; MD5: ")?.1.to_owned()));
         let told = told.context("nothing is said")?;
         let digits = told.trim_start_matches(|c: char| c.is_ascii_digit());
         ensure!(digits.len() < told.len() && digits == UNSIGNED, "it says {told:?}");

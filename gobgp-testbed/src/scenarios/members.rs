@@ -12,6 +12,7 @@ use std::time::Duration;
 use anyhow::{Context, Error, Result, bail, ensure};
 
 use super::{Run, SOON, Scenario};
+use crate::events::event;
 use crate::host::Host;
 use crate::lab::{Cut, Net};
 use crate::lan::{Kernels, vip};
@@ -330,7 +331,7 @@ fn five(site: &mut Site) -> Result<()> {
     })?;
     ensure!(read == 0, "a stranger is answered");
     let asked = members.running.get(&1).context("n1 does not run")?;
-    asked.log().wait_line(asked.began(), &["refused a connection", &Net::Data.v6(70).to_string()], SOON)?;
+    asked.wait_log(&event("member_unknown").field_has("address", Net::Data.v6(70)), SOON)?;
 
     for _ in 0..2 {
         let holder = members.wait_owner()?;
@@ -349,7 +350,7 @@ fn replaced(site: &mut Site) -> Result<()> {
     (1..=3).try_for_each(|number| members.start(number, &[1, 2, 3]))?;
     let began = probe.wait_answer(2, Duration::ZERO, SOON)?;
     members.restart(&[4, 1, 2, 3], &[1, 2, 3, 4])?;
-    Control::of(members.host(3)?).order(&["drain"], "n3 is drained: nothing is announced or bound here")?;
+    Control::of(members.host(3)?).drain()?;
     members.restart(&[1, 2, 4], &[1, 2, 4])?;
     members.stop(3)?;
     members.wait_owner()?;
@@ -421,7 +422,7 @@ fn by_kubelets(site: &mut Site) -> Result<()> {
     }
     probe.wait_answer(2, began, SOON)?;
     let second = pods.get(1).context("no second pod")?;
-    second.log().wait_line(second.began(), &["the load balancer takes connections"], SOON)?;
+    second.wait_log(&event("balancer_listening"), SOON)?;
     let killed = clock::now();
     second.kill();
     other_than(&probe, 2, killed).map(drop)
@@ -443,12 +444,8 @@ fn wait_others(site: &Site, nodes: &[Rc<Process>], holder: u8) -> Result<()> {
     site.lab.nodes.iter().try_for_each(wait_ready)?;
     let process = node(nodes, holder)?;
     wait::until("the holder to know two others that are fit", SOON * 4, || {
-        let said = process.said();
-        let line = said.lines().rfind(|line| line.contains("other nodes fit to hold the lease")).unwrap_or_default();
-        ensure!(
-            (1..=3).filter(|number| *number != holder).all(|number| line.contains(&format!("n{number}"))),
-            "{line:?}"
-        );
+        let known = process.candidates();
+        ensure!((1..=3).all(|number| number == holder || known.contains(&format!("n{number}"))), "it knows {known:?}");
         Ok(())
     })
 }

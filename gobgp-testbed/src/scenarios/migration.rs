@@ -10,6 +10,7 @@ use super::expect::figure;
 use super::neighbours::of_vip;
 use super::{Run, SOON, Scenario};
 use crate::cluster::Cluster;
+use crate::events::event;
 use crate::host::Host;
 use crate::lab::{Net, VIP, node_address};
 use crate::lan::Kernels;
@@ -161,8 +162,7 @@ fn left_elsewhere(cluster: &mut Cluster) -> Result<()> {
         ensure!(said == other, "{said}");
         Ok(())
     })?;
-    let log = vipcast.said();
-    ensure!(log.contains("another machine has this virtual IP too: 02:00:00:00:4d:0d"), "{log}");
+    vipcast.wait_log(&event("address_conflict").mentions("02:00:00:00:4d:0d"), SOON)?;
     // Both machines answer who asks only now.
     let newcomer = ask(cluster, "newcomer", 71)?;
     let turned = newcomer.wait_answer(2, Duration::ZERO, SOON)?;

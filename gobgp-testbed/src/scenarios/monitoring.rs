@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use super::control::Control;
 use super::{Run, SOON, Scenario};
 use crate::cluster::Cluster;
+use crate::events::event;
 use crate::host::Host;
 use crate::lab::node_address;
 use crate::parts::api::{EVENTS_OF_LEASES, NODES};
@@ -90,7 +91,7 @@ fn describe(cluster: &mut Cluster) -> Result<()> {
     gobgpd.restart()?;
     gobgpd.wait_best(PREFIX, node_address(1), SOON)?;
     let first = vipcasts.first().context("no vipcast")?;
-    first.log().wait_line(first.began(), &["other nodes fit to hold the lease", "n2"], SOON)?;
+    first.wait_log(&event("candidates_changed").field_has("nodes", "n2"), SOON)?;
     first.term()?;
     first.wait_exit(SOON)?;
     labelled("n1", json!({"role": "x"}))?;
@@ -269,7 +270,7 @@ fn pages(cluster: &mut Cluster) -> Result<()> {
     begins(1, "/", "<h1>n1</h1><p>serves 1 virtual IP</p>")?;
     begins(2, "/", "<h1>n2</h1><p>stands by; n1 holds the lease</p>")?;
     look(&stage)?;
-    Control::of(cluster.site.node(3)?).order(&["drain"], "n3 is drained: nothing is announced or bound here")?;
+    Control::of(cluster.site.node(3)?).drain()?;
     begins(3, "/", "<h1>n3</h1><p>drained</p>")?;
     begins(3, "/readyz", "OK\n 200")?;
     begins(1, "/status", "\"holder\": \"n1\"")?;

@@ -15,6 +15,7 @@ use super::expect::{Undo, figure};
 use super::monitoring::expect_event;
 use super::{Run, SOON, Scenario};
 use crate::cluster::Cluster;
+use crate::events::event;
 use crate::host::Host;
 use crate::lab::{Net, VIP, node_address};
 use crate::lan::{self, Failure, Lan, Speaker};
@@ -172,18 +173,14 @@ fn stranger(cluster: &mut Cluster) -> Result<()> {
     let found = found_by(command, |name| name == format!("{} in the LAN", lan::vip()))?;
     ensure!(found.get("verdict") == Some(&json!("warning")), "nobody holds the lease: {found}");
     let mut lan = start(cluster, Vec::new())?;
-    let why = "02:00:00:00:4d:48 answers for it, though no node of this cluster ever had it";
+    let refusal = event("address_change_failed").field_has("reason", "02:00:00:00:4d:48");
     // Nor is it a former holder for whoever takes the lease next.
     for next in [false, true] {
         if next {
             lan.speaker(1)?.kill();
         }
         let holder = if next { lan.cluster().wait_holder_other_than(1, SOON * 2)? } else { 1 };
-        wait::until(&format!("n{holder} to say who has the address"), SOON, || {
-            let said = lan.speaker(holder)?.said();
-            ensure!(said.contains(why), "{said}");
-            Ok(())
-        })?;
+        lan.speaker(holder)?.wait_log(&refusal, SOON)?;
         wait::holds("nobody to take it", Duration::from_secs(13), || {
             let nodes = &lan.cluster().site.lab.nodes;
             nodes.iter().try_for_each(|node| node.expect_address(Net::Data.device(), lan::vip(), false))
@@ -212,7 +209,7 @@ fn single(site: &mut Site) -> Result<()> {
     let spec = Spec::start_command().switch("arp").switch("singleNode").flag("address", format!("{four},{six}"));
     mend(&node, net.device(), &spec)?;
     let vipcast = site.vipcast(1, &spec.env("vip_arpRate", 500))?;
-    vipcast.log().wait_line(vipcast.began(), &["answers for it, though no node of this cluster ever had it"], SOON)?;
+    vipcast.wait_log(&event("address_change_failed").field("vip", four).field_has("reason", "02:00:"), SOON)?;
     node.expect_address(net.device(), four, false)?;
     wait::until("the other address", SOON, || node.expect_address(net.device(), six, true))?;
     let capture = Capture::of(&neighbour, net, &format!("arp host {four} or (icmp6 and ip6[40] == 136)"))?;
@@ -272,9 +269,7 @@ fn mute(cluster: &mut Cluster) -> Result<()> {
     cluster.site.vipcast(2, &second)?;
     cluster.wait_holder("n2", SOON)?;
     Probe::start(&neighbour, lan::vip(), Duration::from_millis(10))?.wait_answer(2, Duration::ZERO, SOON)?;
-    let said = first.said();
-    ensure!(said.contains("it needs the capability NET_RAW"), "{said}");
-    Ok(())
+    first.wait_log(&event("lan_socket_failed").field_has("reason", "NET_RAW"), SOON).map(drop)
 }
 
 fn half_mute(cluster: &mut Cluster) -> Result<()> {
@@ -287,16 +282,12 @@ fn half_mute(cluster: &mut Cluster) -> Result<()> {
     let first = spec(cluster, 1)?;
     let first = cluster.site.vipcast(1, &first)?;
     cluster.wait_holder("n1", SOON)?;
-    let complaint = "failed to tell neighbours of a virtual IP";
-    wait::until("n1 to say what it cannot", SOON, || {
-        ensure!(first.said().contains(complaint), "it does not");
-        Ok(())
-    })?;
+    first.wait_log(&event("garp_failed"), SOON)?;
     let second = spec(cluster, 2)?;
     cluster.site.vipcast(2, &second)?;
     cluster.wait_holder("n2", SOON)?;
-    let said = first.said();
-    ensure!(said.matches(complaint).count() == 1 && said.contains("neighbours told"), "{said}");
+    ensure!(first.logged(&event("garp_failed")).len() == 1, "{}", first.said());
+    first.wait_log(&event("garp_sent"), SOON)?;
     drop(firewall);
     Ok(())
 }
@@ -341,17 +332,14 @@ fn thief(cluster: &mut Cluster) -> Result<()> {
         Ok(())
     })?;
     expect_event(lan.cluster(), node.name(), &format!("Warning AddressProblem: {}: {why}", lan::vip()))?;
-    let log = lan.speaker(holder)?.said();
-    ensure!(log.contains("another machine has this virtual IP too"), "{log}");
+    lan.speaker(holder)?.wait_log(&event("address_conflict").field("vip", lan::vip()), SOON)?;
     drop(address);
     probe.wait_answer(holder, clock::now(), SOON)?;
     figure("the longest silence for a neighbour meanwhile", probe.silence(from, clock::now())?);
     let all = probe.answered_by(from)?;
     ensure!(probe.silence(from, clock::now())? < Duration::from_secs(1), "answers came from {all:?}");
     let (_host, _address) = with_vip(lan.cluster(), "thief", 73, vip6())?;
-    let (speaker, address) = (lan.speaker(holder)?, format!("vip={}", vip6()));
-    let words = ["another machine has this virtual IP too", address.as_str()];
-    speaker.log().wait_line(speaker.began(), &words, SOON).map(drop)
+    lan.speaker(holder)?.wait_log(&event("address_conflict").field("vip", vip6()), SOON).map(drop)
 }
 
 fn drained(cluster: &mut Cluster) -> Result<()> {
@@ -361,7 +349,7 @@ fn drained(cluster: &mut Cluster) -> Result<()> {
     let probe = lan.ask(lan::vip())?;
     probe.wait_answer(holder, Duration::ZERO, SOON)?;
     let from = clock::now();
-    Control::of(&node).order(&["drain"], &format!("n{holder} is drained: nothing is announced or bound here"))?;
+    Control::of(&node).drain()?;
     let next = lan.settle(Duration::ZERO)?;
     ensure!(next != holder, "n{holder} is drained, and has the address");
     probe.wait_answer(next, clock::now(), SOON)?;

@@ -8,6 +8,7 @@ use serde_json::Value;
 
 use super::expect::{PREFIX6, Undo, Watch, external, wait_paths};
 use super::{Run, SOON, Scenario};
+use crate::events::event;
 use crate::host::Host;
 use crate::lab::{Net, VIP, VIP6, node_address, node_address6};
 use crate::parts::probe::Probe;
@@ -176,9 +177,8 @@ pub(super) fn one_family(site: &mut Site) -> Result<()> {
             if carried {
                 wait_paths(router, prefix, &[by(prefix, next_hop)])?;
             } else {
-                let peer = format!("peer={}:179 ", router.kind().address());
-                let said = [&peer, prefix, "route not announced", "the peer does not carry this address family"];
-                vipcast.log().wait_line(vipcast.began(), &said, SOON)?;
+                let unsent = event("route_not_advertised").field("peer", format!("{}:179", router.kind().address()));
+                vipcast.wait_log(&unsent.field("prefix", prefix).field_has("reason", "address family"), SOON)?;
                 let paths = router.paths(prefix)?;
                 ensure!(paths.is_empty(), "{} has {paths:?}", router.kind());
             }

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 
 use super::{Run, SOON, Scenario};
 use crate::cluster::Cluster;
+use crate::events::event;
 use crate::lab::{Net, node_address};
 use crate::parts::apiserver::{ApiServer, PORT};
 use crate::parts::healthz::{Answer, Healthz};
@@ -69,13 +70,13 @@ fn cluster_of_one(cluster: &mut Cluster) -> Result<()> {
     let vipcast = cluster.site.vipcast(1, &spec)?;
     let before = cluster.wait_holder("n1", SOON)?;
     bird.wait_best(PREFIX, node_address(1), SOON)?;
-    vipcast.log().wait_line(vipcast.began(), &["API endpoints in order", &SERVICE_ADDRESS.to_string()], SOON)?;
+    vipcast.wait_log(&event("api_endpoints").field_has("endpoints", SERVICE_ADDRESS), SOON)?;
     wait::until("n1 to know that it is alone", ALONE_AFTER * 2, || {
         ensure!(clock::since(started) > ALONE_AFTER, "{:?}", clock::since(started));
         Ok(())
     })?;
     check.set(Answer::Bad)?;
-    vipcast.log().wait_line(vipcast.began(), &["this node is unfit to serve"], SOON * 2)?;
+    vipcast.wait_log(&event("unhealthy"), SOON * 2)?;
     wait::holds("n1's hold on VIP and lease", LONG, || {
         let paths = bird.paths(PREFIX)?;
         ensure!(paths.len() == 1 && paths.iter().all(|path| path.next_hop == node_address(1)), "{paths:?}");

@@ -11,6 +11,7 @@ use super::expect::PREFIX6;
 use super::manifests::{collection, documents, kubelet, make_account, run};
 use super::{Run, SOON, Scenario};
 use crate::cluster::Cluster;
+use crate::events::event;
 use crate::host::{Host, capture};
 use crate::lab::{NODE_AS, Net, VIP, VIP6, node_address, node_address6};
 use crate::parts::api::Api;
@@ -109,8 +110,8 @@ fn routers(site: &mut Site) -> Result<()> {
         router.wait_best(PREFIX, node_address(1), SOON)?;
         router.wait_best(PREFIX6, node_address6(1), SOON)?;
         for (_, route) in ELSEWHERE {
-            let (peer, prefix) = (format!("peer={}:179", router.kind().address()), format!("prefix={route}"));
-            vipcast.log().wait_line(vipcast.began(), &["route announced", &peer, &prefix], SOON)?;
+            let peer = format!("{}:179", router.kind().address());
+            vipcast.wait_log(&event("route_advertised").field("peer", peer).field("prefix", route), SOON)?;
             let taken = router.paths(route)?;
             ensure!(taken.is_empty(), "{} took {taken:?}", router.kind());
         }

@@ -17,6 +17,7 @@ use super::expect::{Undo, Watch, external, figure, timed, wait_paths};
 use super::{Run, SOON, Scenario};
 use crate::clock;
 use crate::cluster::Cluster;
+use crate::events::event;
 use crate::host::Host;
 use crate::lab::{Net, node_address};
 use crate::parts::path::Path;
@@ -255,11 +256,7 @@ fn invalid(site: &mut Site) -> Result<()> {
     // Two mistakes: both are said, with their places, and nothing is changed.
     let wrong = file(&["10.88.0.300"], &[(Kind::Bird, ", med: many")]);
     node.map.write(&wrong)?;
-    node.vipcast.log().wait_line(
-        mark,
-        &["nothing was changed: the former configuration stays in use", "count="],
-        SOON,
-    )?;
+    node.vipcast.wait_log_since(mark, &event("reload_failed").field_has("count", ""), SOON)?;
     let refused = node.part("/configuration/refused/mistakes")?;
     let refused = refused.as_array().context("no list")?.clone();
     ensure!(!refused.is_empty(), "no mistake is named");
@@ -270,7 +267,7 @@ fn invalid(site: &mut Site) -> Result<()> {
     }
     let again = node.vipcast.log().mark();
     node.hang_up()?;
-    node.vipcast.log().wait_line(again, &["the configuration is as wrong as before"], SOON)?;
+    node.vipcast.wait_log_since(again, &event("reload_still_invalid"), SOON)?;
     let said = node.control.run(&["status"])?;
     ensure!(said.out.contains("stays: since") && said.out.contains("which is wrong"), "{}", said.out);
 
@@ -278,7 +275,7 @@ fn invalid(site: &mut Site) -> Result<()> {
     node.wait_part("/configuration", &fine)?;
     let again = node.vipcast.log().mark();
     node.hang_up()?;
-    node.vipcast.log().wait_line(again, &["the configuration was read again: nothing in it changed"], SOON)?;
+    node.vipcast.wait_log_since(again, &event("reload_unchanged"), SOON)?;
 
     // The rest of it counts at once.
     let more = format!("{}interface: dummy7\n", file(&[VIP], &[(Kind::Bird, ", communities: [\"65000:9\"]")]));
@@ -295,7 +292,7 @@ fn invalid(site: &mut Site) -> Result<()> {
     let own = Undo::ip(site.node(NODE)?, &format!("address add {own}"), &format!("address del {own}"))?;
     let mark = node.vipcast.log().mark();
     node.map.write(&file(&[VIP, VIP2], &[(Kind::Bird, "")]))?;
-    node.vipcast.log().wait_line(mark, &["it is the node's own address", VIP2], SOON)?;
+    node.vipcast.wait_log_since(mark, &event("reload_invalid").field_has("mistake", VIP2), SOON)?;
     drop(own);
     router.wait_best(PREFIX2, address, SOON)?;
     node.wait_part("/configuration", &fine)?;
@@ -303,7 +300,7 @@ fn invalid(site: &mut Site) -> Result<()> {
     // Nobody follows the node's labels here.
     let by_label = "overrides: [{nodeSelector: {rack: a}, bgp: {localAS: 65001}}]\n";
     node.map.write(&format!("{good}{by_label}"))?;
-    node.vipcast.log().wait_line(mark, &["overrides by the labels of nodes", "needs a restart"], SOON)?;
+    node.vipcast.wait_log_since(mark, &event("reload_invalid").mentions("overrides").mentions("restart"), SOON)?;
     watch.undisturbed()
 }
 
@@ -325,20 +322,22 @@ fn vips(site: &mut Site) -> Result<()> {
         || node.map.write(&file(&[VIP2], &peers)),
         || routers.iter().try_for_each(|router| router.wait_gone(PREFIX, None, SOON)),
     )?;
-    node.vipcast.log().wait_line(mark, &["address unbound", VIP], SOON)?;
+    node.vipcast.wait_log_since(mark, &event("address_unbound").field("vip", VIP), SOON)?;
     let host = site.node(NODE)?;
     let bound: Vec<IpAddr> = host.addresses("lo")?.into_iter().filter(|address| !address.is_loopback()).collect();
     ensure!(bound == [VIP2.parse::<IpAddr>()?], "{bound:?} are bound");
     let text = node.vipcast.log().since(mark);
-    let at = |words: &str| text.lines().position(|line| line.contains(words)).with_context(|| format!("no {words:?}"));
-    ensure!(at("route withdrawn")? < at("address unbound")?, "unbound before it was withdrawn: {text}");
+    ensure!(
+        event("route_withdrawn").position(&text)? < event("address_unbound").position(&text)?,
+        "unbound before it was withdrawn: {text}"
+    );
     routers.iter().try_for_each(|router| router.wait_best(PREFIX2, address, SOON).map(drop))?;
     // The node's own address is no VIP: refused as a whole.
     let own = address.to_string();
     node.map.write(&file(&[VIP2, &own], &peers))?;
     wait::until("the node's own address to be refused", SOON, || {
         let refused = node.part("/configuration/refused")?;
-        ensure!(refused.to_string().contains("it is the node's own address"), "{refused}");
+        ensure!(refused.to_string().contains(&own), "{refused}");
         Ok(())
     })?;
     watches.iter().try_for_each(Watch::undisturbed)
@@ -389,7 +388,7 @@ fn often(site: &mut Site) -> Result<()> {
             let mark = node.vipcast.log().mark();
             node.map.write(content)?;
             node.hang_up()?;
-            node.vipcast.log().wait_line(mark, &["the configuration was changed: "], SOON).map(drop)
+            node.vipcast.wait_log_since(mark, &event("reload_applied"), SOON).map(drop)
         })
     };
     let is_up = || {

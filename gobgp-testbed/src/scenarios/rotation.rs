@@ -12,6 +12,7 @@ use anyhow::{Context, Result, ensure};
 
 use super::SOON;
 use super::expect::{Watch, figure, never_said};
+use crate::events::event;
 use crate::host::Host;
 use crate::lab::node_address;
 use crate::parts::router::{Conf, Kind, Neighbor, Router};
@@ -21,10 +22,6 @@ use crate::{clock, wait};
 
 /// The passwords in the order of their use.
 const WORDS: [&str; 4] = ["first-word", "second-word", "third-word", "fourth-word"];
-/// What the log says where a router keeps the former password.
-const NOT_YET: &str = "the peer does not take the new password yet";
-/// What it says of bad content.
-const NO_PASSWORD: &str = "the password file cannot be used, so the former password stays in use; correct the file";
 /// How long a node without session may take: a silent attempt, and the longest wait before the next.
 const RETRY: Duration = Duration::from_secs(40);
 
@@ -139,8 +136,8 @@ fn file_first(pairs: &[Pair]) -> Result<()> {
     // As `echo` writes it.
     pairs.iter().try_for_each(|pair| pair.secret.write(format!("{}\n", WORDS[2]).as_bytes()))?;
     for (pair, watch, mark) in before {
-        pair.vipcast.log().wait_line(mark, &["the line break at its end is not part of the password"], SOON)?;
-        pair.vipcast.log().wait_line(mark, &[NOT_YET], SOON)?;
+        pair.vipcast.wait_log_since(mark, &event("password_file_changed").mentions("line break"), SOON)?;
+        pair.vipcast.wait_log_since(mark, &event("password_pending"), SOON)?;
         watch.undisturbed()?;
         pair.has_route()?;
     }
@@ -153,7 +150,7 @@ fn router_first(pairs: &[Pair]) -> Result<()> {
     pairs.iter().try_for_each(|pair| pair.set_router(WORDS[3]))?;
     for (pair, watch) in before {
         wait::until("an attempt with the former password to fail", SOON, || {
-            let failed = watch.changes().into_iter().find(|line| line.contains("no connection within 5 s; MD5"));
+            let failed = watch.changes().into_iter().find(|line| line.contains("to=Idle") && line.contains("MD5"));
             failed.context("none has").map(drop)
         })?;
         pair.router.wait_gone(PREFIX, None, SOON)?;
@@ -166,19 +163,15 @@ fn bad_content(pairs: &[Pair]) -> Result<()> {
     let pair = pairs.first().context("no pair")?;
     let (watch, mark) = (pair.watch(), pair.vipcast.log().mark());
     let long = [b'x'; 81];
-    let cases: [(&[u8], &str); 4] = [
-        (b"\n", "the password is empty; expected 1 to 80 bytes"),
-        (b"fourth\0word", "the password has a NUL byte in it"),
-        (&long, "the password has 81 bytes; TCP-MD5 takes 80 at most"),
-        (b"\xff", "the password is not UTF-8"),
-    ];
+    let cases: [(&[u8], &str); 4] =
+        [(b"\n", "empty"), (b"fourth\0word", "NUL"), (&long, "81 bytes"), (b"\xff", "UTF-8")];
     for (content, wrong) in cases {
         pair.secret.write(content)?;
-        pair.vipcast.log().wait_line(mark, &[NO_PASSWORD, wrong], SOON)?;
+        pair.vipcast.wait_log_since(mark, &event("password_file_invalid").field_has("reason", wrong), SOON)?;
     }
     let back = pair.vipcast.log().mark();
     pair.secret.write(WORDS[3].as_bytes())?;
-    pair.vipcast.log().wait_line(back, &["the password file was changed"], SOON)?;
+    pair.vipcast.wait_log_since(back, &event("password_file_changed"), SOON)?;
     watch.undisturbed()?;
     pair.has_route()
 }
@@ -204,7 +197,11 @@ pub(super) fn one_after_the_other(site: &mut Site) -> Result<()> {
     let mark = vipcast.log().mark();
     secret.write(WORDS[1].as_bytes())?;
     for kind in KINDS {
-        vipcast.log().wait_line(mark, &[NOT_YET, &format!("peer={}:179", kind.address())], SOON)?;
+        vipcast.wait_log_since(
+            mark,
+            &event("password_pending").field("peer", format!("{}:179", kind.address())),
+            SOON,
+        )?;
     }
     watches.iter().try_for_each(Watch::undisturbed)?;
     for (router, watch) in routers.iter().zip(&watches) {

@@ -17,6 +17,7 @@ use super::expect::{Watch, figure, timed};
 use super::monitoring::expect_metrics;
 use super::{Run, SOON, Scenario};
 use crate::cluster::Cluster;
+use crate::events::event;
 use crate::lab::{NODE_AS, Net, node_address, node_address6};
 use crate::parts::api::{Api, LEASE, LEASES, NODES};
 use crate::parts::kubeproxy;
@@ -203,8 +204,7 @@ fn bgp(cluster: &mut Cluster) -> Result<()> {
 
     wait_nodes(&gobgpd, TWO, &[1, 2, 3])?;
     watches.iter().try_for_each(Watch::undisturbed)?;
-    let said = one.said();
-    ensure!(!said.contains(&format!("withdrew {}", prefix(TWO))), "the other route was touched");
+    one.never_logged(&event("route_withdrawn").field("prefix", prefix(TWO)))?;
     idle.wait_event("Warning NotServed: it has no ready IPv4 endpoint", SOON)?;
     let remedy = format!("name one in {ADDRESSES}, or give vipcast a pool by --servicesPool (svc_pool)");
     pending.wait_event(&format!("Warning NoAddress: it has no address; {remedy}"), SOON)?;

@@ -125,9 +125,9 @@ fn local(cluster: &mut Cluster) -> Result<()> {
         let there = json!([{"peer": "table 99", "since": MASKED}]);
         control.wait(began, &format!("/vips/{vip}/announced_to"), &there)?;
     }
-    control.order(&["drain"], "n1 is drained: nothing is announced or bound here")?;
+    control.drain()?;
     wait(&[])?;
-    control.order(&["undrain"], "n1 is not drained")?;
+    control.undrain()?;
     wait(&both)?;
     vipcast.term()?;
     vipcast.wait_exit(SOON)?;

@@ -7,6 +7,7 @@ use anyhow::{Context, Result, ensure};
 
 use super::SOON;
 use super::expect::{Watch, external, wait_paths};
+use crate::events::field;
 use crate::lab::{Net, node_address};
 use crate::parts::router::{Conf, Kind, Neighbor};
 use crate::parts::vipcast::Spec;
@@ -44,7 +45,7 @@ fn over_six() -> impl Iterator<Item = Kind> {
 fn reason(session: &Watch<'_>) -> Result<String> {
     let text = wait::until("an attempt to fail", SILENCE, || {
         let failed = session.changes().into_iter().find(|line| line.contains("to=Idle")).context("none has")?;
-        Ok(failed.split_once("reason=").map_or(failed.clone(), |(_, reason)| reason.to_owned()))
+        field(&failed, "reason").context(failed)
     })?;
     let word = |word: &str| if word.bytes().all(|b| b.is_ascii_digit()) { "#".to_owned() } else { word.to_owned() };
     Ok(text.split(' ').map(word).collect::<Vec<_>>().join(" "))

@@ -9,6 +9,7 @@ use anyhow::{Context, Result, ensure};
 use super::SOON;
 use super::expect::{PREFIX6, Undo, Watch, external, figure, wait_paths};
 use crate::clock;
+use crate::events::event;
 use crate::host::Host;
 use crate::lab::{NODE_AS, Net, VIP, VIP6};
 use crate::parts::probe::Probe;
@@ -68,7 +69,7 @@ fn with_router(site: &mut Site, kind: Kind) -> Result<()> {
         clock::since(plugged),
     );
     drop(silence);
-    let found = vipcast.log().since(vipcast.began()).lines().filter(|line| line.contains("router found")).count();
+    let found = vipcast.logged(&event("router_discovered")).len();
     ensure!(found == 2, "a router was found {found} times");
 
     vipcast.leave(SOON)?;

@@ -8,6 +8,7 @@ use serde_json::json;
 use super::{EVERY, Stage, figure, stage};
 use crate::clock;
 use crate::cluster::Cluster;
+use crate::events::event;
 use crate::lab::node_address;
 use crate::parts::api::{Api, LEASE, LEASES};
 use crate::parts::apiserver::ApiServer;
@@ -25,7 +26,7 @@ pub(in crate::scenarios) fn deleted(cluster: &mut Cluster) -> Result<()> {
     let stage = stage(cluster, 1)?;
     let med = stage.expect_only(1)?;
     cluster.api(2)?.delete(LEASE)?;
-    stage.vipcast(1)?.log().wait_line(0, &["lost the lease", "it was deleted"], SOON)?;
+    stage.vipcast(1)?.wait_log(&event("lease_lost").field_has("reason", "deleted"), SOON)?;
     recovered(cluster, &stage, med)?;
     stage.expect_same_sessions()
 }
@@ -47,7 +48,7 @@ pub(in crate::scenarios) fn taken_by_admin(cluster: &mut Cluster) -> Result<()> 
     let med = stage.expect_only(1)?;
     let start = clock::now();
     replace(&cluster.api(2)?, "stranger")?;
-    stage.vipcast(1)?.log().wait_line(0, &["lost the lease"], SOON)?;
+    stage.vipcast(1)?.wait_log(&event("lease_lost"), SOON)?;
     let back = recovered(cluster, &stage, med)?;
     ensure!(back >= start + DURATION, "the stranger had the lease for {:?} only", back.saturating_sub(start));
     stage.expect_same_sessions()

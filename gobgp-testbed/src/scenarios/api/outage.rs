@@ -6,6 +6,7 @@ use anyhow::{Context, Result, ensure};
 
 use super::{EVERY, Stage, figure, stage};
 use crate::cluster::{Cluster, SPEAKS};
+use crate::events::event;
 use crate::lab::{Cut, Net};
 use crate::parts::apiserver::{ApiServer, ReadyAlarm};
 use crate::scenarios::SOON;
@@ -113,8 +114,7 @@ fn gone_at_the_deadline(stage: &Stage, start: Duration) -> Result<()> {
     }
     let lasted = stage.last_answer()?.saturating_sub(start);
     figure("from the outage to the VIP's last answer", lasted);
-    let log = stage.vipcast(stage.leader)?.log().clone();
-    log.wait_line(0, &["lost the lease", "no renewal was confirmed"], SOON)?;
+    stage.vipcast(stage.leader)?.wait_log(&event("lease_lost").field_has("reason", "renew"), SOON)?;
     let expected = SPEAKS.saturating_sub(RETRY + NOISE)..=SPEAKS + NOISE;
     ensure!(expected.contains(&lasted), "the VIP answered for {lasted:?} of the outage, not for {expected:?}");
     Ok(())

@@ -6,6 +6,7 @@ use anyhow::{Context, Result, ensure};
 
 use super::{all_named, figure, stage, stage_of};
 use crate::cluster::Cluster;
+use crate::events::event;
 use crate::lab::node_address;
 use crate::parts::heard::Word;
 use crate::parts::slow::Slow;
@@ -34,7 +35,7 @@ pub(in crate::scenarios) fn slow(cluster: &mut Cluster) -> Result<()> {
         if late >= CHECKED_FOR {
             // Else n1 might hand over to one that does not know yet that it is no better.
             let vipcast = stage.vipcast(1)?;
-            vipcast.log().wait_line(vipcast.began(), &["other nodes fit", "nodes=\"\""], SOON)?;
+            vipcast.wait_log(&event("candidates_changed").field("nodes", ""), SOON)?;
         }
         own.by(late)?;
         let start = clock::now();

@@ -7,6 +7,7 @@ use anyhow::{Context, Result, ensure};
 use super::super::SOON;
 use super::super::expect::{Watch, figure};
 use super::{FAST, NODE, Pair, holdings, send_down};
+use crate::events::event;
 use crate::lab::{Cut, Net};
 use crate::parts::capture::{Capture, What};
 use crate::parts::router::Kind;
@@ -21,7 +22,7 @@ const BOUNCES: u64 = 20;
 pub(in super::super) fn cut(site: &mut Site) -> Result<()> {
     let pairs = Pair::start(site, &[Kind::Frr, Kind::Bird], FAST)?;
     let node = site.node(NODE)?.clone();
-    let (silence, word) = ("no packet of the peer for 150 ms", "the peer says Down: Control Detection Time Expired");
+    let (silence, word) = ("150 ms", "Control Detection Time Expired");
     // Where what comes to the node is dropped, what it sends arrives: so the Cease can be seen to leave. Where what it
     // sends is dropped, the router notices first, and says so.
     for (cut, cause) in [(Cut::Both, silence), (Cut::ToHost, silence), (Cut::FromHost, word)] {
@@ -31,7 +32,7 @@ pub(in super::super) fn cut(site: &mut Site) -> Result<()> {
         let start = clock::now();
         site.lab.cut(&node, Net::Data, cut)?;
         for (pair, watch) in pairs.iter().zip(&watches) {
-            let said = pair.wait_said(mark, &["BFD: the path to the peer failed", cause])?;
+            let said = pair.wait_log(mark, event("bfd_down").field_has("reason", cause))?;
             let noticed = moment(&said)?.saturating_sub(start);
             figure(&format!("{cut:?} cut, {}: from the cut to the alarm", pair.router.kind()), noticed);
             let reason = watch.wait_failure()?;
@@ -65,15 +66,12 @@ pub(in super::super) fn bounces(site: &mut Site) -> Result<()> {
     let pair = pairs.first().context("a pair")?;
     let (log, before) = (pair.vipcast.log(), holdings(&pair.vipcast)?);
     let mark = log.mark();
-    let count = |words: &[&str]| -> usize {
-        let text = log.since(mark);
-        text.lines().filter(|line| words.iter().all(|word| line.contains(word))).count()
-    };
+    let count = |pattern| pair.vipcast.logged_since(mark, &pattern).len();
     let start = clock::now();
     for bounce in 1..=BOUNCES {
         let mark = log.mark();
         pair.router.kill();
-        pair.wait_said(mark, &["BFD: the path to the peer failed"])?;
+        pair.wait_log(mark, event("bfd_down"))?;
         pair.router.restart()?;
         let up = pair.router.wait_bfd(pair.node, "up", SOON, |session| session.is_up());
         up.with_context(|| format!("bounce {bounce}"))?;
@@ -82,7 +80,7 @@ pub(in super::super) fn bounces(site: &mut Site) -> Result<()> {
     figure("from the router's death to BFD being up again, on average", each);
     // The session waits for the back-off of a path that comes and goes.
     pair.wait_up()?;
-    let seen = [count(&["BFD: the path to the peer failed"]), count(&["BFD state changed", "to=Up"])];
+    let seen = [count(event("bfd_down")), count(event("bfd_state").field("to", "Up"))];
     ensure!(seen == [BOUNCES as usize; 2], "{seen:?} failures and recoveries in {BOUNCES} bounces");
     wait::until("no more threads and files than before", SOON, || {
         let now = holdings(&pair.vipcast)?;
@@ -102,15 +100,14 @@ pub(in super::super) fn spoofed(site: &mut Site) -> Result<()> {
     let watch = Watch::new(&pair.vipcast, pair.peer);
     let mark = pair.vipcast.log().mark();
     send_down(&far, pair.peer, (pair.node, 3784), 255)?;
-    pair.wait_said(mark, &["BFD ignores packets from the peer's address", "TTL 254, expected 255"])?;
+    pair.wait_log(mark, event("bfd_packet_ignored").field_has("reason", "TTL 254, expected 255"))?;
     wait::holds("BFD and the session", Duration::from_secs(1), || {
-        let failed = pair.vipcast.log().since(mark).lines().any(|line| line.contains("BFD state changed"));
-        ensure!(!failed, "a packet from two hops away was heard");
+        pair.vipcast.never_logged_since(mark, &event("bfd_state"))?;
         watch.undisturbed()
     })?;
     // The same packet from the router's own host does end it: it was a good one but for its TTL.
     send_down(pair.router.host(), pair.peer, (pair.node, 3784), 255)?;
-    pair.wait_said(mark, &["BFD: the path to the peer failed", "the peer says Down"])?;
+    pair.wait_log(mark, event("bfd_down").field_has("reason", "Down"))?;
     pair.wait_up()?;
     Ok(())
 }

@@ -9,6 +9,7 @@ use anyhow::{Context, Result, ensure};
 use super::super::SOON;
 use super::super::expect::Watch;
 use super::{FAST, NODE, Pair, peer_text, send_down};
+use crate::events::{Pattern, event};
 use crate::lab::{Net, node_address};
 use crate::parts::bfd::Bfd;
 use crate::parts::capture::{Capture, Datagram};
@@ -82,9 +83,7 @@ pub(in super::super) fn never_up(site: &mut Site) -> Result<()> {
     for kind in KINDS {
         paced(&seen, node, kind.address(), Duration::from_secs(1))?;
     }
-    let text = vipcast.said();
-    ensure!(!text.lines().any(|line| line.contains("BFD state changed")), "BFD was up: {text}");
-    Ok(())
+    vipcast.never_logged(&event("bfd_state"))
 }
 
 /// Both ends use the port for several hops. A packet that arrives there with one TTL too few is ignored and said; with
@@ -102,18 +101,15 @@ pub(super) fn spoofed_from_afar(site: &Site, router: &Router, vipcast: &Process,
         Ok(())
     })?;
     let (watch, mark) = (Watch::new(vipcast, peer), vipcast.log().mark());
-    let name = format!("peer={peer}:179 ");
-    let said = |words: &[&str]| vipcast.log().wait_line(mark, &[&[name.as_str()], words].concat(), SOON);
+    let of_peer = |pattern: Pattern| pattern.field("peer", format!("{peer}:179"));
     // The router between takes one.
     send_down(router.host(), peer, (node, MULTIHOP), LEAST)?;
     let expected = format!("TTL {}, expected {LEAST} or more", LEAST - 1);
-    said(&["BFD ignores packets from the peer's address", &expected])?;
+    vipcast.wait_log_since(mark, &of_peer(event("bfd_packet_ignored")).field_has("reason", expected), SOON)?;
     wait::holds("BFD and the session", Duration::from_secs(1), || {
-        let text = vipcast.log().since(mark);
-        let changed = text.lines().find(|line| line.contains(&name) && line.contains("BFD state changed"));
-        ensure!(changed.is_none(), "a packet from too far away was heard: {changed:?}");
+        vipcast.never_logged_since(mark, &of_peer(event("bfd_state")))?;
         watch.undisturbed()
     })?;
     send_down(router.host(), peer, (node, MULTIHOP), LEAST + 1)?;
-    said(&["BFD: the path to the peer failed", "the peer says Down"]).map(drop)
+    vipcast.wait_log_since(mark, &of_peer(event("bfd_down")).field_has("reason", "Down"), SOON).map(drop)
 }

@@ -2,10 +2,11 @@
 
 use std::fs;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result};
 
-use super::{Kubeadm, START, etc, only_the_first, wait_said, with_etc};
+use super::{Kubeadm, START, etc, only_the_first, with_etc};
 use crate::cluster::Cluster;
+use crate::events::event;
 use crate::lab::{VIP, node_address};
 use crate::parts::apiserver;
 use crate::parts::router::{Conf, Kind};
@@ -30,14 +31,15 @@ pub(super) fn name_and_port(cluster: &mut Cluster) -> Result<()> {
         server.wait_ready(START)?;
         let vipcast = with_etc(cluster, 1, &etc, &spec.clone().flag("port", port))?;
         bird.wait_best(PREFIX, node_address(1), SOON)?;
-        let by_vip = vipcast.said().lines().any(|line| line.contains("API endpoints in order") && line.contains(NAME));
-        ensure!(!by_vip, "vipcast calls the API through its own VIP: {}", vipcast.said());
+        vipcast
+            .never_logged(&event("api_endpoints").field_has("endpoints", NAME))
+            .context("vipcast calls the API through its own VIP")?;
         vipcast.term()?;
         vipcast.wait_exit(SOON)?;
         bird.wait_gone(PREFIX, None, SOON)?;
     }
     let vipcast = with_etc(cluster, 1, &etc, &spec)?;
-    wait_said(&vipcast, &["WARN", "if it listens at 443, give --port 443 (port)"]).map(drop)
+    vipcast.wait_log(&event("api_endpoint_warning").level("WARN").mentions("--port 443"), SOON).map(drop)
 }
 
 /// Neither is named: the default is kubeadm's, which is absent.

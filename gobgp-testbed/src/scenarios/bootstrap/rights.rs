@@ -7,8 +7,9 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use serde_json::json;
 
-use super::{Kubeadm, START, bind, expect_silence, only_the_first, server, unbind, wait_said};
+use super::{Kubeadm, START, bind, expect_silence, only_the_first, server, unbind};
 use crate::cluster::Cluster;
+use crate::events::{Pattern, event};
 use crate::lab::{Net, VIP, node_address};
 use crate::parts::api::Api;
 use crate::parts::apiserver;
@@ -20,7 +21,9 @@ use crate::scenarios::expect::figure;
 use crate::site::PREFIX;
 use crate::{clock, wait};
 
-const DENIED: [&str; 3] = ["WARN", "API call failed", "not permitted"];
+fn denied() -> Pattern {
+    event("api_call_failed").level("WARN").field_has("reason", "403")
+}
 
 struct Stage {
     bird: Rc<Router>,
@@ -45,21 +48,21 @@ fn stage(cluster: &mut Cluster, super_admin: bool) -> Result<Stage> {
 
 pub(super) fn late(cluster: &mut Cluster) -> Result<()> {
     let Stage { bird, vipcast, .. } = stage(cluster, false)?;
-    wait_said(&vipcast, &DENIED)?;
+    vipcast.wait_log(&denied(), SOON)?;
     wait::holds("nothing to be bound or announced", Duration::from_secs(2), || expect_silence(cluster, &bird, 1))?;
     bind(&cluster.api(1)?)?;
     let bound = clock::now();
     bird.wait_best(PREFIX, node_address(1), SOON)?;
     figure("the binding to the route", clock::since(bound));
-    ensure!(!vipcast.said().contains("bootstrap"), "the bootstrap rule was applied: {}", vipcast.said());
+    vipcast.never_logged(&event("bootstrap_bind"))?;
     unbind(cluster)
 }
 
 pub(super) fn through_the_vip(cluster: &mut Cluster) -> Result<()> {
     let began = clock::now();
     let Stage { bird, kubeadm, vipcast } = stage(cluster, false)?;
-    wait_said(&vipcast, &DENIED)?;
-    wait_said(&vipcast, &["WARN", "binding the virtual IPs for this node alone", "bootstrap"])?;
+    vipcast.wait_log(&denied(), SOON)?;
+    vipcast.wait_log(&event("bootstrap_bind").level("WARN"), SOON)?;
     let node = cluster.site.node(1)?.clone();
     wait::until("the VIP to be bound", SOON, || node.expect_address("lo", IpAddr::V4(VIP), true))?;
     let document = Control::of(&node).wait(began, "/vips/0/bound", &json!(true))?;
@@ -88,7 +91,7 @@ pub(super) fn through_the_vip(cluster: &mut Cluster) -> Result<()> {
     figure("the binding, made through the VIP, to the route", clock::since(bound));
     cluster.wait_holder("n1", SOON)?;
     node.expect_address("lo", IpAddr::V4(VIP), true)?;
-    ensure!(!vipcast.said().contains("address unbound"), "the VIP was unbound: {}", vipcast.said());
+    vipcast.never_logged(&event("address_unbound"))?;
     // What was once granted is no bootstrap, whatever is denied later.
     unbind(cluster)?;
     bird.wait_gone(PREFIX, None, SOON)?;
@@ -107,7 +110,7 @@ pub(super) fn in_the_lan(cluster: &mut Cluster) -> Result<()> {
     let device = Net::Data.device();
     let spec = cluster.lan_spec(1, device)?;
     let vipcast = cluster.site.vipcast(1, &spec.flag("k8sConfigPath", kubeadm.admin_conf().display()))?;
-    wait_said(&vipcast, &["API call failed", "https://127.0.0.1:6443"])?;
+    vipcast.wait_log(&event("api_call_failed").field_has("endpoint", "https://127.0.0.1:6443"), SOON)?;
     node.expect_address(device, IpAddr::V4(VIP), false)?;
     server(cluster, 1)?.restart()?;
     server(cluster, 1)?.wait_ready(START)?;
@@ -119,17 +122,16 @@ pub(super) fn in_the_lan(cluster: &mut Cluster) -> Result<()> {
     bind(&Api { host: node.clone(), server, authority, client: kubeadm.super_admin })?;
     cluster.wait_holder("n1", SOON)?;
     wait::holds("the VIP to stay", Duration::from_secs(6), || node.expect_address(device, IpAddr::V4(VIP), true))?;
-    ensure!(!vipcast.said().contains("address unbound"), "the VIP was unbound: {}", vipcast.said());
+    vipcast.never_logged(&event("address_unbound"))?;
     unbind(cluster)
 }
 
 pub(super) fn super_admin(cluster: &mut Cluster) -> Result<()> {
     let Stage { bird, vipcast, .. } = stage(cluster, true)?;
-    wait_said(&vipcast, &["WARN", "using super-admin.conf beside it"])?;
+    vipcast.wait_log(&event("super_admin_used").level("WARN"), SOON)?;
     bird.wait_best(PREFIX, node_address(1), SOON)?;
     bind(&cluster.api(1)?)?;
-    let back = &["INFO", "super-admin.conf is not used any more"];
-    vipcast.log().wait_line(vipcast.began(), back, SOON)?;
+    vipcast.wait_log(&event("super_admin_dropped").level("INFO"), SOON)?;
     wait::holds("the route to stay", Duration::from_secs(4), || {
         ensure!(bird.best(PREFIX)?.is_some(), "BIRD has no route");
         Ok(())

@@ -6,6 +6,7 @@ use anyhow::{Context, Result, ensure};
 
 use super::{AS, At, Case, FIRST_PORT, HOLD, ID, Stage, good_open, open_with, peer, play, read_routes, spec, still_up};
 use super::{Then, update};
+use crate::events::event;
 use crate::lab::{NODE_AS, Net, VIP, VIP6};
 use crate::parts::scripted::wire::{self, END_OF_RIB, END_OF_RIB6, KEEPALIVE, message, route_refresh};
 use crate::parts::scripted::{End, SOON, Session};
@@ -103,7 +104,7 @@ pub(in super::super) fn end_of_rib(site: &mut Site) -> Result<()> {
     let (vipcast, mut sessions) = start(site, &[AS.into(), AS.into()], NODE_AS)?;
     // It must know so itself: what is bound later is told behind the end.
     for vip in [VIP.to_string(), VIP6.to_string()] {
-        vipcast.log().wait_line(vipcast.began(), &["address bound", &vip], SOON)?;
+        vipcast.wait_log(&event("address_bound").field("vip", vip), SOON)?;
     }
     let [both, four] = sessions.as_mut_slice() else { anyhow::bail!("two sessions are needed") };
     both.establish(&good_open(AS))?;

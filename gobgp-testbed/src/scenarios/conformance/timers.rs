@@ -7,6 +7,7 @@ use anyhow::{Result, anyhow, bail, ensure};
 
 use super::{AS, FIRST_PORT, Stage, good_open, open_with, peer, read_routes, spec, still_up, update};
 use crate::clock;
+use crate::events::{event, field};
 use crate::parts::scripted::wire::{self, KEEPALIVE, capabilities};
 use crate::parts::scripted::{End, Event, Listener, SOON, Session};
 use crate::parts::vipcast::Spec;
@@ -229,8 +230,8 @@ pub(in super::super) fn send_hold(site: &mut Site) -> Result<()> {
     };
     figure("hold time 3, a peer that reads nothing is given up, with the filling of buffers, after", took);
     ensure!(took + EARLY > Duration::from_secs(3), "given up after {took:?}");
-    let line = vipcast.log().wait_line(vipcast.began(), &["from=Established", "to=Idle"], SOON)?;
-    let reason = line.split_once("reason=").map_or("", |(_, reason)| reason);
+    let line = vipcast.wait_log(&event("session_state").field("from", "Established").field("to", "Idle"), SOON)?;
+    let reason = field(&line, "reason").unwrap_or_default();
     println!("    the reason: {reason}");
     // The kernel has a limit of its own for what nobody acknowledges, a little shorter. It counts from another moment.
     let known = ["send hold timer expired", "the peer acknowledged nothing in time"];

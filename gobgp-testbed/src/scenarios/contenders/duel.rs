@@ -8,6 +8,7 @@ use serde_json::Value;
 
 use crate::clock;
 use crate::cluster::Cluster;
+use crate::events::{Pattern, event, field};
 use crate::lab::node_address;
 use crate::parts::api::{LEASES, Lease};
 use crate::parts::contend::{Candidacy, Contender, Timing, Version};
@@ -111,29 +112,18 @@ impl Duel {
         Ok(())
     }
 
-    fn vipcast(&self) -> Result<&Process> {
+    pub(super) fn vipcast(&self) -> Result<&Process> {
         self.vipcast.as_deref().context("no vipcast was started")
     }
 
-    /// Every line of vipcast's log, each one JSON object.
-    pub(super) fn vipcast_said(&self) -> Result<Vec<Value>> {
-        let said = self.vipcast()?.said();
-        // The last line may be half written.
-        let whole = said.rsplit_once('\n').map_or("", |(whole, _)| whole);
-        whole.lines().map(|line| serde_json::from_str(line).with_context(|| format!("not JSON: {line:?}"))).collect()
-    }
-
-    pub(super) fn vipcast_line(&self, message: &str) -> Result<Value> {
-        wait::until(&format!("vipcast on n{} to log {message:?}", self.node), SOON, || {
-            self.vipcast()?.alive()?;
-            let said = self.vipcast_said()?;
-            said.into_iter().find(|line| text(line, "message") == message).context("not yet")
-        })
+    /// Waits for a log event and returns its JSON line.
+    pub(super) fn vipcast_line(&self, pattern: &Pattern) -> Result<Value> {
+        Ok(serde_json::from_str(&self.vipcast()?.wait_log(pattern, SOON)?)?)
     }
 
     /// Waits until vipcast knows the contender as the holder and has its session: no route, no address.
     pub(super) fn vipcast_follows(&self) -> Result<()> {
-        let line = self.vipcast_line("the lease has a new holder")?;
+        let line = self.vipcast_line(&event("leader_changed"))?;
         ensure!(text(&line, "holder") == IDENTITY, "{line}");
         self.gobgpd.wait_established(node_address(self.node), SOON)?;
         self.silent()
@@ -141,7 +131,7 @@ impl Duel {
 
     /// Waits until vipcast says that it became the holder after `from`; when.
     pub(super) fn vipcast_leads(&self, from: Duration) -> Result<Duration> {
-        let line = self.vipcast_line("became the holder of the lease")?;
+        let line = self.vipcast_line(&event("lease_acquired"))?;
         let at = clock::parse(text(&line, "timestamp"))?;
         ensure!(at >= from, "vipcast led at {at:?}, before {from:?}");
         Ok(at)
@@ -195,9 +185,7 @@ impl Duel {
     pub(super) fn vipcast_left(&self) -> Result<Duration> {
         let status = self.vipcast()?.wait_exit(SOON)?;
         ensure!(status.code() == Some(0), "vipcast on n{} ended with {status}", self.node);
-        let said = self.vipcast_said()?;
-        let line = said.iter().find(|line| text(line, "message") == "gave the lease back");
-        clock::parse(text(line.context("vipcast did not give the lease back")?, "timestamp"))
+        clock::parse(text(&self.vipcast_line(&event("lease_released"))?, "timestamp"))
     }
 
     fn change(&mut self, who: &str, leads: bool, at: Duration) {
@@ -219,13 +207,12 @@ impl Duel {
             return Ok(());
         }
         let node = self.node_name();
-        for line in self.vipcast_said()? {
-            let leads = match text(&line, "message") {
-                "became the holder of the lease" => true,
-                "lost the lease" | "leaving the lease" => false,
-                _ => continue,
-            };
-            self.change(&node, leads, clock::parse(text(&line, "timestamp"))?);
+        for (pattern, leads) in
+            [(event("lease_acquired"), true), (event("lease_lost"), false), (event("lease_leaving"), false)]
+        {
+            for line in self.vipcast()?.logged(&pattern) {
+                self.change(&node, leads, clock::parse(&field(&line, "timestamp").context("no timestamp")?)?);
+            }
         }
         Ok(())
     }

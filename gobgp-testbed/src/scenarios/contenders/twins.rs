@@ -6,6 +6,7 @@ use anyhow::{Context, Result, ensure};
 
 use super::duel::text;
 use crate::cluster::Cluster;
+use crate::events::event;
 use crate::lab::{VIP, node_address};
 use crate::parts::contend::{Candidacy, Contender, Timing, Version};
 use crate::parts::router::{Conf, Kind};
@@ -13,9 +14,6 @@ use crate::process::Process;
 use crate::scenarios::SOON;
 use crate::site::PREFIX;
 use crate::wait;
-
-const TWIN: &str = "another process on this node (a second vipcast, or kube-vip) stands for election under this node's \
-                    name; standing down: stop one of them";
 
 /// A second vipcast with the same node name, on the same node, with another router: it takes the first for its
 /// predecessor and resumes; the first notices, stands down, and never touches the address.
@@ -79,11 +77,7 @@ pub(in crate::scenarios) fn same_identity(cluster: &mut Cluster) -> Result<()> {
 }
 
 fn twin_line(vipcast: &Process) -> Result<serde_json::Value> {
-    let line = wait::until("vipcast to name its twin", SOON, || {
-        let said = vipcast.said();
-        let line = said.lines().find(|line| line.contains(TWIN)).map(str::to_owned);
-        line.ok_or_else(|| anyhow::anyhow!("its last line is {:?}", said.lines().last()))
-    })?;
+    let line = vipcast.wait_log(&event("duplicate_identity"), SOON)?;
     Ok(serde_json::from_str(&line)?)
 }
 

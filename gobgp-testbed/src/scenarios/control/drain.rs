@@ -42,15 +42,14 @@ pub(super) fn by_hand(site: &mut Site) -> Result<()> {
 
     let control = Control::of(site.node(1)?);
     let asked = clock::now();
-    let said = "n1 is being drained; vipcast status says how far it is";
-    control.order(&["drain", "--timeout", "0"], said)?;
+    control.order(&["drain", "--timeout", "0"])?;
     let marked = Path { communities: [GRACEFUL_SHUTDOWN.to_owned()].into(), best: false, ..one.clone() };
     wait_paths(&frr, PREFIX, &[marked, two.clone()])?;
     wait_paths(&bird, PREFIX, &[one.clone(), beside.clone()])?;
     ensure!(clock::since(asked) < MARKED, "the routers were looked at only after {:?}", clock::since(asked));
     probe.wait_answer(2, asked, SOON)?;
     // Asked again it waits for the end.
-    control.order(&["drain"], "n1 is drained: nothing is announced or bound here")?;
+    control.drain()?;
     let took = clock::since(asked);
     figure("vipcast drain to its end, with 2000 ms for one of the routers", took);
     ensure!(took >= MARKED, "it was drained after {took:?}");
@@ -67,8 +66,8 @@ pub(super) fn by_hand(site: &mut Site) -> Result<()> {
     ensure!(document.pointer("/vips/0") == Some(&gone), "{document:#}");
 
     let asked = clock::now();
-    control.order(&["undrain"], "n1 is not drained")?;
-    control.order(&["undrain"], "n1 is not drained")?;
+    control.undrain()?;
+    control.undrain()?;
     for router in [&frr, &bird] {
         wait::until("the route of n1 to be back, unmarked", SOON, || {
             let paths = router.paths(PREFIX)?;
@@ -105,13 +104,12 @@ pub(super) fn restart(site: &mut Site) -> Result<()> {
     let began = clock::now();
     let vipcast = site.vipcast(1, &spec)?;
     wait_paths(&frr, PREFIX, std::slice::from_ref(&path))?;
-    control.order(&["drain"], "n1 is drained: nothing is announced or bound here")?;
+    control.drain()?;
     wait_paths(&frr, PREFIX, &[])?;
     let vipcast = again(site, &vipcast)?;
     wait_paths(&frr, PREFIX, std::slice::from_ref(&path))?;
 
-    let kept = "n1 is drained, also after a restart: nothing is announced or bound here";
-    control.order(&["drain", "--persistent"], kept)?;
+    control.order(&["drain", "--persistent"])?;
     let vipcast = again(site, &vipcast)?;
     frr.wait_established(node_address(1), SOON)?;
     let lasting = json!({
@@ -122,7 +120,7 @@ pub(super) fn restart(site: &mut Site) -> Result<()> {
     ensure!(!events.iter().any(|event| event.starts_with("address: ") || event.starts_with("route: ")), "{events:#?}");
     wait_paths(&frr, PREFIX, &[])?;
     // What the operator ends is ended for the next process too.
-    control.order(&["undrain"], "n1 is not drained")?;
+    control.undrain()?;
     wait_paths(&frr, PREFIX, std::slice::from_ref(&path))?;
     again(site, &vipcast)?;
     wait_paths(&frr, PREFIX, std::slice::from_ref(&path))

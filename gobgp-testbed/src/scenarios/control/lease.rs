@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use super::{Control, MASKED, Said, peer, readable, take_events, vip, with};
 use crate::clock;
 use crate::cluster::Cluster;
+use crate::events::event;
 use crate::lab::{VIP, node_address};
 use crate::parts::router::{Conf, Kind};
 use crate::scenarios::SOON;
@@ -49,7 +50,7 @@ pub(super) fn drain(cluster: &mut Cluster) -> Result<()> {
     leader_and_follower(one, two, began)?;
 
     let asked = clock::now();
-    one.order(&["drain"], "n1 is drained: nothing is announced or bound here")?;
+    one.drain()?;
     figure("vipcast drain of a leader to its end", clock::since(asked));
     cluster.wait_holder("n2", SOON)?;
     wait_paths(&bird, PREFIX, &[external(node_address(2), Some(fence(cluster)?.med))])?;
@@ -90,11 +91,11 @@ pub(super) fn drain(cluster: &mut Cluster) -> Result<()> {
     ensure!(said == kept, "{said:?} instead of {kept:?}");
     wait_paths(&bird, PREFIX, &[external(node_address(2), Some(fence(cluster)?.med))])?;
     // As soon as somebody is, it goes on.
-    one.order(&["undrain"], "n1 is not drained")?;
+    one.undrain()?;
     cluster.wait_holder("n1", SOON)?;
     wait_paths(&bird, PREFIX, &[external(node_address(1), Some(fence(cluster)?.med))])?;
-    two.order(&["drain"], "n2 is drained: nothing is announced or bound here")?;
-    two.order(&["undrain"], "n2 is not drained")?;
+    two.drain()?;
+    two.undrain()?;
     two.wait(began, "/fitness/state", &json!("fit"))?;
     cluster.wait_holder("n1", Duration::ZERO).map(drop)
 }
@@ -133,7 +134,7 @@ pub(super) fn cordon(cluster: &mut Cluster) -> Result<()> {
     let path = external(node_address(1), None);
     wait_paths(&bird, PREFIX, std::slice::from_ref(&path))?;
     // The node is not there yet; vipcast says so, and goes on.
-    vipcast.log().wait_line(vipcast.began(), &["WARN", "failed to see whether this node is cordoned", "n1"], SOON)?;
+    vipcast.wait_log(&event("cordon_watch_failed").level("WARN").field_has("reason", "n1"), SOON)?;
     let node = |unschedulable: bool| json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1"}, "spec": {"unschedulable": unschedulable}});
     cluster.api(1)?.create(NODES, &node(true))?;
     let cordoned = json!({
@@ -141,7 +142,9 @@ pub(super) fn cordon(cluster: &mut Cluster) -> Result<()> {
     });
     control.wait(began, "/drain", &cordoned)?;
     wait_paths(&bird, PREFIX, &[])?;
-    control.order(&["undrain"], "n1 stays drained, because the node is cordoned")?;
+    let said = control.run(&["undrain"])?;
+    ensure!(said.code == 0 && said.out.contains("cordoned"), "{said:?}");
+    control.wait(began, "/drain", &cordoned)?;
     cluster.api(1)?.delete(&format!("{NODES}/n1"))?;
     cluster.api(1)?.create(NODES, &node(false))?;
     wait_paths(&bird, PREFIX, std::slice::from_ref(&path))?;

@@ -10,6 +10,7 @@ use anyhow::{Result, ensure};
 use serde_json::json;
 
 use super::{Control, Said, vip};
+use crate::events::event;
 use crate::lab::node_address;
 use crate::parts::router::{Conf, Kind};
 use crate::scenarios::SOON;
@@ -49,8 +50,8 @@ pub(super) fn places(site: &mut Site) -> Result<()> {
     // The second one announces all the same, and takes the socket when the first is gone.
     let second = site.spec(2, &[&bird]).flag("controlSocket", &path);
     let second = site.vipcast(2, &second)?;
-    let taken = format!("another vipcast answers at {path}; give one of them another --controlSocket (control_socket)");
-    second.log().wait_line(second.began(), &["WARN", &taken], SOON)?;
+    let taken = event("control_socket_failed").level("WARN").field_has("reason", &path).mentions("--controlSocket");
+    second.wait_log(&taken, SOON)?;
     let best = external(node_address(1), None);
     let other = crate::parts::router::Path { best: false, ..external(node_address(2), None) };
     wait_paths(&bird, PREFIX, &[best, other])?;

@@ -7,6 +7,7 @@ use anyhow::{Context, Result, ensure};
 
 use super::{LONG_HOLD, UNMOVED};
 use crate::cluster::Cluster;
+use crate::events::event;
 use crate::fabric::Fabric;
 use crate::lab::{Cut, NODE_AS, Net, VIP, node_address};
 use crate::parts::api::Lease;
@@ -43,7 +44,7 @@ pub(super) fn fence(cluster: &mut Cluster, kind: Kind, take_overs: u8) -> Result
         let next = take_over(cluster, &fabric, holder, 12_u8.saturating_sub(3 * count), is_spent)?;
         println!("    take-over {count}: n{holder} -> n{next}, {:.1?} since the first began", clock::since(began));
         let vipcast = vipcasts.get(usize::from(next - 1)).context("a vipcast")?;
-        let said = vipcast.log().since(vipcast.began()).contains("the fence by AS path is spent");
+        let said = !vipcast.logged(&event("path_fence_exhausted")).is_empty();
         ensure!(said == is_spent, "take-over {count}: whether n{next} says that the fence is spent: {said}");
         holder = next;
     }
@@ -171,9 +172,8 @@ pub(super) fn other_as(cluster: &mut Cluster) -> Result<()> {
         cut_off(cluster, 1)?;
         wait_other(cluster, 1)?;
         if fence.is_none() {
-            let words = ["the last holder is in another AS", "theirs=65010", "ours=65020"];
-            second.log().wait_line(second.began(), &words, SOON)?;
-            second.log().wait_line(second.began(), &["the fence by AS path is spent"], SOON)?;
+            second.wait_log(&event("predecessor_other_as").field("theirs", 65010).field("ours", 65020), SOON)?;
+            second.wait_log(&event("path_fence_exhausted"), SOON)?;
             wait::holds("both routers on the dead path", UNMOVED, || {
                 routers.iter().try_for_each(|router| expect_length(router, 1, 1))
             })?;

@@ -8,12 +8,14 @@ use anyhow::{Context, Result, ensure};
 use super::crowd::Toll;
 use super::moves::Stage;
 use crate::cluster::Cluster;
+use crate::events::event;
 use crate::host::capture;
 use crate::lab::node_address;
 use crate::parts::api::LEASES;
 use crate::parts::router::Kind;
 use crate::parts::vipcast::socket;
 use crate::scenarios::SOON;
+use crate::scenarios::control::Control;
 use crate::scenarios::expect::figure;
 use crate::{clock, paths, wait};
 
@@ -42,11 +44,8 @@ impl Cause {
                 tolls
             }
             Self::Drain => {
-                let tolls = stage.move_by("drain", |stage| {
-                    let said = order(stage, leader, "drain")?;
-                    ensure!(said.contains("is drained: nothing is announced or bound here"), "it said {said:?}");
-                    Ok(())
-                })?;
+                let control = Control::of(stage.cluster.site.node(leader)?);
+                let tolls = stage.move_by("drain", |_| control.drain())?;
                 expect_at_rest(stage, leader, "drained")?;
                 order(stage, leader, "undrain")?;
                 tolls
@@ -89,8 +88,10 @@ fn stop(stage: &Stage<'_>, leader: u8) -> Result<()> {
     let status = vipcast.wait_exit(SOON)?;
     figure("SIGTERM to the end of the process", clock::since(asked));
     ensure!(status.code() == Some(0), "vipcast on n{leader} ended with {status}");
-    ensure!(!vipcast.said().contains("gave the lease back"), "the Lease was given back, not handed over");
-    Ok(())
+    [event("lease_released"), event("lease_yielded")]
+        .iter()
+        .try_for_each(|release| vipcast.never_logged(release))
+        .context("the Lease was released instead of handed over")
 }
 
 /// What `vipcast <word>` prints on a node.

@@ -8,6 +8,7 @@ use rustix::process::Signal;
 
 use super::moves::Stage;
 use crate::cluster::Cluster;
+use crate::events::event;
 use crate::lab::{Cut, Net, node_address};
 use crate::parts::api::{LEASES, Lease};
 use crate::parts::contend::{Candidacy, Contender, Timing, Version};
@@ -65,7 +66,7 @@ pub(super) fn half_heard(cluster: &mut Cluster) -> Result<()> {
         first.get_or_insert(vipcast);
     }
     let first = first.context("none was started")?;
-    first.log().wait_line(first.began(), &["the best first", "nodes=\"n3,n2\""], SOON)?;
+    first.wait_log(&event("candidates_changed").field("nodes", "n3,n2"), SOON)?;
     first.leave(SOON)?;
     cluster.wait_holder("n3", SOON).map(drop)
 }
@@ -92,7 +93,7 @@ pub(super) fn successor_dies(cluster: &mut Cluster) -> Result<()> {
     let stage = Stage::build(cluster, Kind::Bird)?;
     let doomed = stage.vipcast(2)?;
     doomed.signal(Signal::ALARM)?;
-    let line = doomed.log().wait_line(doomed.began(), &["dying at the next term, on demand"], SOON);
+    let line = doomed.wait_log(&event("fault_exit"), SOON);
     line.context("is VIPCAST_BIN built with the feature test-faults?")?;
     let from = clock::now();
     leave(stage.vipcast(1)?)?;
@@ -134,11 +135,7 @@ pub(super) fn old_offer(cluster: &mut Cluster) -> Result<()> {
     let taken = lease(stage.cluster)?;
     ensure!(taken.annotation(OFFER) == Some(&offer), "client-go did not keep the offer: {:#}", taken.0);
     stage.cluster.site.lab.heal(&node, Net::Management, Cut::Both)?;
-    wait::until("n2 to know the new holder", SOON, || {
-        let said = stage.vipcast(2)?.said();
-        ensure!(said.contains("the lease has a new holder") && said.contains("holder=\"go\""), "not yet");
-        Ok(())
-    })?;
+    stage.vipcast(2)?.wait_log(&event("leader_changed").field("holder", "go"), SOON)?;
     wait::holds("client-go's leadership", Duration::from_secs(3), || {
         let lease = lease(stage.cluster)?;
         ensure!(lease.holder() == "go" && lease.transitions() == taken.transitions(), "{:#}", lease.0);

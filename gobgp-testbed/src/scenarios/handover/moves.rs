@@ -125,12 +125,8 @@ impl<'a> Stage<'a> {
 
 fn wait_known(vipcast: &Process, count: usize) -> Result<()> {
     wait::until(&format!("vipcast to know {count} others that are fit"), SOON, || {
-        let said = vipcast.said();
-        let line = said.lines().rfind(|line| line.contains("other nodes fit to hold the lease"));
-        let nodes = line.and_then(|line| line.split("nodes=").nth(1)).unwrap_or_default();
-        let nodes = nodes.split(' ').next().unwrap_or_default().trim_matches('"');
-        let known = nodes.split(',').filter(|node| !node.is_empty()).count();
-        ensure!(known == count, "it knows {nodes:?}");
+        let nodes = vipcast.candidates();
+        ensure!(nodes.len() == count, "it knows {nodes:?}");
         Ok(())
     })
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 
 use crate::cluster::Cluster;
+use crate::events::{Pattern, event};
 use crate::lab::{NODE_AS, VIP, node_address};
 use crate::parts::healthz::{Answer, Healthz};
 use crate::parts::pki::Pki;
@@ -40,7 +41,10 @@ pub(in crate::scenarios) fn answers(site: &mut Site) -> Result<()> {
     let vipcast = site.vipcast(1, &checked(site, 1, &[&bird]))?;
     bird.wait_established(node_address(1), SOON)?;
     let log = vipcast.log().clone();
-    log.wait_line(0, &["unfit to serve", "500 Internal Server Error: etcd failed: reason withheld"], SOON)?;
+    vipcast.wait_log(
+        &event("unhealthy").field_has("reason", "500 Internal Server Error: etcd failed: reason withheld"),
+        SOON,
+    )?;
     ensure!(bird.paths(PREFIX)?.is_empty(), "an unfit node announces");
     let session = Watch::new(&vipcast, bird.kind().address());
     timed(
@@ -55,7 +59,7 @@ pub(in crate::scenarios) fn answers(site: &mut Site) -> Result<()> {
     ] {
         let mark = log.mark();
         timed(&format!("{answer:?} to no route"), || server.set(answer), || bird.wait_gone(PREFIX, None, SOON))?;
-        log.wait_line(mark, &["unfit to serve", words], SOON)?;
+        vipcast.wait_log_since(mark, &event("unhealthy").field_has("reason", words), SOON)?;
         wait::until("the address to go", SOON, || node.expect_address(LO, VIP_ADDRESS, false))?;
         timed(&format!("{answer:?} over to the route"), || server.set(Answer::Good), || wait_equal(&bird, &[1]))?;
         node.expect_address(LO, VIP_ADDRESS, true)?;
@@ -77,8 +81,8 @@ pub(in crate::scenarios) fn uplink_anew(site: &mut Site) -> Result<()> {
     let session = Watch::new(&vipcast, bird.kind().address());
     let mark = vipcast.log().mark();
     site.lab.renew_uplink(&node, 1)?;
-    vipcast.log().wait_line(mark, &["this node cannot serve as it should"], SOON)?;
-    vipcast.log().wait_line(mark, &["this node can serve again"], SOON)?;
+    vipcast.wait_log_since(mark, &event("serving_degraded"), SOON)?;
+    vipcast.wait_log_since(mark, &event("serving_recovered"), SOON)?;
     wait_equal(&bird, &[1])?;
     session.undisturbed()
 }
@@ -205,8 +209,8 @@ pub(in crate::scenarios) fn certificate(cluster: &mut Cluster) -> Result<()> {
     for (spec, words) in cases {
         let vipcast = cluster.site.vipcast(1, &spec)?;
         bird.wait_established(node_address(1), SOON)?;
-        let words = [vec!["ERROR", "cannot be made as it is configured"], words].concat();
-        vipcast.log().wait_line(vipcast.began(), &words, SOON)?;
+        let error = words.into_iter().fold(event("health_check_invalid").level("ERROR"), Pattern::mentions);
+        vipcast.wait_log(&error, SOON)?;
         ensure!(bird.paths(PREFIX)?.is_empty(), "it announces what it cannot verify");
         vipcast.kill();
     }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 
 use crate::cluster::Cluster;
+use crate::events::event;
 use crate::lab::node_address;
 use crate::parts::router::{Conf, Kind};
 use crate::scenarios::SOON;
@@ -24,7 +25,7 @@ pub(in crate::scenarios) fn unfit_last(cluster: &mut Cluster) -> Result<()> {
     let began = clock::now();
     let unfit = cluster.site.vipcast(1, &spec)?;
     bird.wait_established(node_address(1), SOON)?;
-    unfit.log().wait_line(0, &["unfit to serve", "Connection refused"], SOON)?;
+    unfit.wait_log(&event("unhealthy").field_has("reason", "Connection refused"), SOON)?;
     wait::holds("a lease that nobody holds", LEFT.saturating_sub(clock::since(began)), || {
         let lease = cluster.lease()?;
         ensure!(lease.is_none(), "{lease:?}");

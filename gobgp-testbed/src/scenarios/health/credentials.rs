@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 
 use super::anycast::with_own_check;
 use crate::cluster::Cluster;
+use crate::events::event;
 use crate::lab::node_address;
 use crate::parts::apiserver::PORT;
 use crate::parts::router::{Conf, Kind, Router};
@@ -49,7 +50,7 @@ fn serve(cluster: &mut Cluster, bird: &Router) -> Result<()> {
         let unknown = unknown.flag("controlPlaneHealthCheckCAPath", cluster.pki.authority.display());
         let vipcast = cluster.site.vipcast(number, &unknown)?;
         // Where it was too busy to answer at first, that is the reason for a minute.
-        vipcast.log().wait_line(vipcast.began(), &["unfit to serve", code], SOON * 3)?;
+        vipcast.wait_log(&event("unhealthy").field_has("reason", code), SOON * 3)?;
         ensure!(bird.paths(PREFIX)?.iter().all(|path| path.next_hop != node_address(number)), "it announces");
         vipcast.kill();
         cluster.site.vipcast(number, &known)?;

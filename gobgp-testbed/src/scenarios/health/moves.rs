@@ -8,6 +8,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use crate::cluster::Cluster;
+use crate::events::event;
 use crate::lab::{Net, VIP, node_address};
 use crate::parts::api::LEASES;
 use crate::parts::healthz::{Answer, Healthz};
@@ -149,11 +150,11 @@ pub(in crate::scenarios) fn uplink(cluster: &mut Cluster) -> Result<()> {
     let leader = cluster.wait_holder_other_than(1, SOON)?;
     let first = stage.probe.wait_answer(leader, start, SOON)?;
     println!("    figure: carrier lost to the first answer by n{leader}: {:.2?}", first.saturating_sub(start));
-    let log = stage.vipcasts.first().context("no vipcast")?.log();
-    log.wait_line(mark, &["this node cannot serve as it should", "no carrier on data0"], SOON)?;
+    let vipcast = stage.vipcasts.first().context("no vipcast")?;
+    vipcast.wait_log_since(mark, &event("serving_degraded").field_has("reason", "no carrier on data0"), SOON)?;
     stage.stays(cluster, leader)?;
     cluster.site.lab.carrier(&node, Net::Data, true)?;
-    log.wait_line(mark, &["this node can serve again"], SOON * 2)?;
+    vipcast.wait_log_since(mark, &event("serving_recovered"), SOON * 2)?;
     stage.stays(cluster, leader)?;
     let answers = stage.probe.answered_by(first)?;
     ensure!(
@@ -205,7 +206,7 @@ pub(in crate::scenarios) fn none_fit(cluster: &mut Cluster) -> Result<()> {
     for index in [1, 2, 0] {
         servers.get(index).context("no server")?.set(Answer::Bad)?;
         let vipcast = stage.vipcasts.get(index).context("no vipcast")?;
-        vipcast.log().wait_line(vipcast.began(), &["unfit to serve"], SOON)?;
+        vipcast.wait_log(&event("unhealthy"), SOON)?;
         if index > 0 {
             fitness(cluster, u8::try_from(index)? + 1, "unfit")?;
         }

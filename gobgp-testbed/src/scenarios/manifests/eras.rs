@@ -6,6 +6,7 @@ use anyhow::{Context, Result};
 
 use super::{account, documents, golden, kubelet};
 use crate::cluster::Cluster;
+use crate::events::event;
 use crate::lab::{Net, VIP, node_address};
 use crate::lan;
 use crate::parts::kubelet::Kubelet;
@@ -42,7 +43,7 @@ pub(super) fn eras(cluster: &mut Cluster) -> Result<()> {
         let process = kubelet.start(&object).with_context(|| file.to_owned())?;
         let look = || -> Result<()> {
             if text.contains(&lan::vip().to_string()) {
-                process.log().wait_line(process.began(), &["neighbours told"], SOON)?;
+                process.wait_log(&event("garp_sent"), SOON)?;
             } else {
                 gobgpd.wait_best(PREFIX, node_address(1), SOON)?;
             }

@@ -7,6 +7,7 @@ use anyhow::{Context, Result, ensure};
 
 use super::{documents, kubelet, run};
 use crate::cluster::Cluster;
+use crate::events::event;
 use crate::lab::{Net, VIP, node_address};
 use crate::lan;
 use crate::parts::kubelet::Kubelet;
@@ -73,9 +74,8 @@ pub(super) fn printed(cluster: &mut Cluster) -> Result<()> {
     for (kubelet, process) in &nodes {
         let ready = || kubelet.exec(process, &["/vipcast", "status", "--ready"]);
         wait::until("the readiness probe", SOON, ready)?;
-        let said = process.said();
-        ensure!(said.contains("BFD runs with real-time scheduling"), "SYS_NICE is not enough:\n{said}");
-        ensure!(!said.contains("Sesame"), "a password is in the log");
+        process.wait_log(&event("bfd_realtime"), SOON).context("SYS_NICE is not enough")?;
+        ensure!(!process.said().contains("Sesame"), "a password is in the log");
     }
     let (kubelet, process) = nodes.get(usize::from(leader) - 1).context("no such node")?;
     check_beside(kubelet, process)?;

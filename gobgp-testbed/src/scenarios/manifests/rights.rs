@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 
 use super::{account, collection, documents, name, run};
 use crate::cluster::Cluster;
+use crate::events::event;
 use crate::lab::node_address;
 use crate::parts::api::Api;
 use crate::parts::kubelet::Kubelet;
@@ -111,10 +112,7 @@ fn enough(cluster: &mut Cluster) -> Result<()> {
     let leader = cluster.wait_leader(SOON)?;
     gobgpd.wait_best(PREFIX, node_address(leader), SOON)?;
     let process = nodes.get(usize::from(leader) - 1).context("no such node")?;
-    wait::until("others to be known as fit", SOON, || {
-        ensure!(process.said().contains("other nodes fit to hold the lease"), "none is");
-        Ok(())
-    })?;
+    process.wait_log(&event("candidates_changed"), SOON)?;
     let cordon = json!([{"op": "add", "path": "/spec/unschedulable", "value": true}]);
     cluster.api(1)?.patch(&format!("/api/v1/nodes/n{leader}"), &cordon)?;
     let next = cluster.wait_holder_other_than(leader, SOON)?;

@@ -9,6 +9,7 @@ use super::super::SOON;
 use super::super::expect::{external, figure, never_said, wait_paths};
 use super::{TOKEN, asks};
 use crate::clock;
+use crate::events::event;
 use crate::lab::{NODE_AS, Net, node_address};
 use crate::parts::metal::{Metal, neighbor, state};
 use crate::parts::router::{Conf, Kind, Neighbor};
@@ -30,8 +31,7 @@ pub(super) fn discovered(site: &mut Site) -> Result<()> {
     let begin = clock::now();
     let vipcast = site.vipcast(1, &spec)?;
     // BGP is not enabled yet: said, and asked again.
-    let none = "device N1.example.com has no BGP neighbours: BGP is not enabled";
-    vipcast.log().wait_line(vipcast.began(), &[none], SOON)?;
+    vipcast.wait_log(&event("startup_waiting").mentions("N1.example.com").mentions("BGP is not enabled"), SOON)?;
     figure("from the start to the word that BGP is not enabled", clock::since(begin));
     metal.set_neighbors(1, &[neighbor(node_address(1), NODE_AS, &[peer], kind.asn(), Some(PASSWORD), true)])?;
     let begin = clock::now();

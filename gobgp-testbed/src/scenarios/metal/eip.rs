@@ -10,6 +10,7 @@ use super::super::expect::{figure, never_said};
 use super::super::pair::{LO, VIP_ADDRESS};
 use super::{TOKEN, asks, block};
 use crate::cluster::Cluster;
+use crate::events::event;
 use crate::lab::{Net, node_address};
 use crate::parts::metal::{Fault, Metal, What, state};
 use crate::process::Process;
@@ -62,15 +63,15 @@ pub(super) fn follows_the_lease(cluster: &mut Cluster) -> Result<()> {
     let one = start(cluster, &metal, 1)?;
     wait_at(cluster, &metal, 1, SOON)?;
     figure("from the start to the assignment", clock::since(begin));
-    let said = one.log().since(one.began());
-    let position = |words: &str| said.find(words).with_context(|| format!("{words:?} is not in the log"));
+    one.wait_log(&event("elastic_ip_assigned"), SOON)?;
+    let said = one.said();
     ensure!(
-        position("address bound")? < position("the Elastic IP is assigned")?,
+        event("address_bound").position(&said)? < event("elastic_ip_assigned").position(&said)?,
         "assigned before it was bound: {said}"
     );
     let two = start(cluster, &metal, 2)?;
-    two.log().wait_line(two.began(), &["this node is known to Equinix Metal"], SOON)?;
-    one.log().wait_line(one.began(), &["other nodes fit to hold the lease", "n2"], SOON)?;
+    two.wait_log(&event("metal_device_found"), SOON)?;
+    one.wait_log(&event("candidates_changed").field_has("nodes", "n2"), SOON)?;
     cluster.wait_holder("n1", Duration::ZERO)?;
     // A planned end: handed over, and the successor has the address before this node is done.
     let begin = clock::now();
@@ -102,7 +103,7 @@ pub(super) fn late_old_holders(cluster: &mut Cluster) -> Result<()> {
     one.term()?;
     let begin = clock::now();
     one.wait_exit(Duration::from_secs(30))?;
-    one.log().wait_line(one.began(), &["leaving an Elastic IP behind"], SOON)?;
+    one.wait_log(&event("shutdown_elastic_ip_timeout"), SOON)?;
     expect_at(&metal, 1, &first)?;
     let two = start(cluster, &metal, 2)?;
     let second = wait_at(cluster, &metal, 2, SOON)?;

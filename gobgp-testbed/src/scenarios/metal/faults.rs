@@ -7,6 +7,7 @@ use serde_json::json;
 
 use super::super::expect::never_said;
 use super::{TOKEN, WRONG_TOKEN, asks, block};
+use crate::events::{event, field};
 use crate::lab::VIP;
 use crate::parts::metal::{Fault, Metal, PROJECT, What, device, state};
 use crate::parts::vipcast::Spec;
@@ -142,22 +143,12 @@ fn first_error(site: &mut Site, metal: &Metal, faults: &[Fault], change: impl Fn
     metal.set_faults(faults)?;
     let spec = change(spec(site, metal));
     let vipcast = site.vipcast(1, &spec)?;
-    let said = wait::until("an error about the API", SILENCE, || {
-        vipcast.alive()?;
-        let text = vipcast.log().since(vipcast.began());
-        let line = text.lines().find(|line| line.contains("ERROR") && line.contains("failed to ") && is_ours(line));
-        let line = line.with_context(|| format!("its last line is {:?}", text.lines().last()))?;
-        Ok(line.split_once("failed to ").map(|(_, rest)| format!("failed to {rest}")).unwrap_or_default())
-    })?;
+    let line = vipcast.wait_log(&event("elastic_ip_failed").level("ERROR"), SILENCE)?;
+    vipcast.alive()?;
     never_said(&vipcast, &[TOKEN, WRONG_TOKEN])?;
     metal.set_faults(&[])?;
     vipcast.kill();
-    Ok(said)
-}
-
-/// Not of the election, which finds no Kubernetes here.
-fn is_ours(line: &str) -> bool {
-    line.contains("announce::mover")
+    field(&line, "message").context(line)
 }
 
 fn without_numbers(text: &str, keep: &str) -> String {
@@ -169,14 +160,14 @@ fn rests_as_told(site: &mut Site, metal: &Metal) -> Result<()> {
     metal.set_faults(&[Fault { times: Some(1), ..Fault::always("GET /metal/v1/projects/", What::Rest(3)) }])?;
     let known = metal.requests().len();
     let vipcast = site.vipcast(1, &spec(site, metal))?;
-    vipcast.log().wait_line(vipcast.began(), &["asking again after 3 s"], SILENCE)?;
+    vipcast.wait_log(&event("elastic_ip_failed").mentions("429").mentions("3 s"), SILENCE)?;
     let mark = vipcast.log().mark();
     wait::holds("the rest that the API asked for", Duration::from_millis(2500), || {
         let asked = metal.requests().split_off(known);
         ensure!(asked.len() == 1, "{asked:#?}");
         Ok(())
     })?;
-    vipcast.log().wait_line(mark, &["this node is known to Equinix Metal", &device(1)], SILENCE)?;
+    vipcast.wait_log_since(mark, &event("metal_device_found").field("device", device(1)), SILENCE)?;
     let (status, list) = metal.ask("GET", &format!("/projects/{PROJECT}/ips"), None)?;
     let none = list.pointer("/ip_addresses/0/assignments") == Some(&json!([]));
     ensure!(status == 200 && none, "who is no holder assigns nothing: {VIP}: {list}");

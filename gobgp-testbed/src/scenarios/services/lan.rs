@@ -147,10 +147,10 @@ pub(super) fn taken(cluster: &mut Cluster) -> Result<()> {
     let second = lan_spec(cluster, 2)?.start_as("services", node(2)?)?;
     first.kill();
     for address in [plane, theirs] {
-        second.log().wait_line(second.began(), &["failed to bind", &address.to_string(), "answers for it"], SOON)?;
+        second.wait_log(&event("address_change_failed").field("vip", address).field_has("reason", "02:00:"), SOON)?;
     }
     for vipcast in [&first, &second] {
-        ensure!(!vipcast.said().contains("address bound"), "it took one: {}", vipcast.said());
+        vipcast.never_logged(&event("address_bound"))?;
     }
     ensure!(wait_owner(cluster, plane)? == 1, "the control plane lost its virtual IP");
 
@@ -213,10 +213,8 @@ pub(super) fn leaving(cluster: &mut Cluster) -> Result<()> {
 /// Waits until a holder says that it knows this node as fit for both leases, in its log after `mark`.
 fn wait_known(holder: &Process, mark: u64, node: &str) -> Result<()> {
     wait::until(&format!("{node} to be known as fit for both leases"), SOON, || {
-        let said = holder.log().since(mark);
-        let known =
-            said.lines().filter(|line| line.contains("other nodes fit to hold the lease") && line.contains(node));
-        ensure!(known.count() >= 2, "not yet");
+        let known = holder.logged_since(mark, &event("candidates_changed").field_has("nodes", node));
+        ensure!(known.len() >= 2, "not yet");
         Ok(())
     })
 }

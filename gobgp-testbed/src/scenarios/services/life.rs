@@ -79,8 +79,7 @@ pub(super) fn hybrid(cluster: &mut Cluster) -> Result<()> {
     wait_nodes(&bird, ONE, &[1, 2, 3])?;
     watches.iter().try_for_each(Watch::undisturbed)?;
     for vipcast in &vipcasts {
-        let said = vipcast.said();
-        ensure!(!said.contains(&format!("withdrew {}", prefix(ONE))), "the Service's route was touched: {said}");
+        vipcast.never_logged(&event("route_withdrawn").field("prefix", prefix(ONE)))?;
     }
     web.delete()
 }
@@ -100,7 +99,7 @@ pub(super) fn left(cluster: &mut Cluster) -> Result<()> {
     let web = service("web", address)?;
     [1, 2].into_iter().try_for_each(|number| leave(number, address).map(drop))?;
     let first = lan_spec(cluster, 1)?.start(cluster.site.node(1)?)?;
-    first.log().wait_line(first.began(), &["address bound", &address.to_string()], SOON)?;
+    first.wait_log(&event("address_bound").field("vip", address), SOON)?;
     let second = lan_spec(cluster, 2)?.start(cluster.site.node(2)?)?;
     ensure!(wait_owner(cluster, address)? == 1, "n1 has it no more");
     for vipcast in [second, first] {

@@ -62,7 +62,7 @@ pub(super) fn pool(cluster: &mut Cluster) -> Result<()> {
     let first = start(cluster, 1)?;
     wait_holder("n1")?;
     let second = start(cluster, 2)?;
-    first.log().wait_line(first.began(), &["other nodes fit to hold the lease", "n2"], SOON)?;
+    first.wait_log(&event("candidates_changed").field_has("nodes", "n2"), SOON)?;
     let make = |number: u8| Service::create(&api, &format!("web-{number}"), &[], &json!({}));
     // Whoever comes next knows what was given, and what was about to be.
     let mut services = vec![of_cloud_provider(&api)?];

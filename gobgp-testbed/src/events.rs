@@ -1,0 +1,273 @@
+//! Matches vipcast's log lines by their stable `event` key and other structured fields, in text or JSON format.
+//!
+//! Messages are prose and may change between releases, so scenarios do not match on them. A unit test checks that every
+//! event name and field key used with this module exists, because a misspelled negative assertion would always pass.
+
+use std::fmt;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use serde_json::Value;
+
+use crate::process::Process;
+use crate::wait;
+
+/// Selects the log lines with this `event` value. Pass a string literal, so that the unit test can check it.
+#[must_use]
+pub const fn event(name: &'static str) -> Pattern {
+    Pattern { name, conditions: Vec::new() }
+}
+
+/// An event name and further conditions that a log line must meet.
+#[derive(Debug, Clone)]
+pub struct Pattern {
+    name: &'static str,
+    conditions: Vec<Condition>,
+}
+
+#[derive(Debug, Clone)]
+enum Condition {
+    Equals(&'static str, String),
+    Contains(&'static str, String),
+    Mentions(String),
+}
+
+impl Pattern {
+    /// Requires a field to have exactly this value.
+    #[must_use]
+    pub fn field(self, key: &'static str, value: impl ToString) -> Self {
+        self.and(Condition::Equals(key, value.to_string()))
+    }
+
+    /// Requires a field to contain this text.
+    #[must_use]
+    pub fn field_has(self, key: &'static str, text: impl ToString) -> Self {
+        self.and(Condition::Contains(key, text.to_string()))
+    }
+
+    /// Requires a log level, such as `WARN`.
+    #[must_use]
+    pub fn level(self, level: &str) -> Self {
+        self.field("level", level)
+    }
+
+    /// Requires this text anywhere in the line. Use it for flag names and values that have no field of their own.
+    #[must_use]
+    pub fn mentions(self, text: impl ToString) -> Self {
+        self.and(Condition::Mentions(text.to_string()))
+    }
+
+    fn and(mut self, condition: Condition) -> Self {
+        self.conditions.push(condition);
+        self
+    }
+
+    /// Whether a log line matches.
+    #[must_use]
+    pub fn matches(&self, line: &str) -> bool {
+        let is_met = |condition: &Condition| match condition {
+            Condition::Equals(key, value) => field(line, key).as_ref() == Some(value),
+            Condition::Contains(key, text) => field(line, key).is_some_and(|value| value.contains(text)),
+            Condition::Mentions(text) => line.contains(text),
+        };
+        // The substring test avoids parsing most lines.
+        line.contains(self.name)
+            && field(line, "event").as_deref() == Some(self.name)
+            && self.conditions.iter().all(is_met)
+    }
+
+    /// Returns the index of the first matching line of `log`, to compare the order of events.
+    ///
+    /// # Errors
+    /// If no line matches.
+    pub fn position(&self, log: &str) -> Result<usize> {
+        log.lines().position(|line| self.matches(line)).with_context(|| format!("{self} was not logged"))
+    }
+}
+
+impl fmt::Display for Pattern {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "event {}", self.name)?;
+        self.conditions.iter().try_for_each(|condition| match condition {
+            Condition::Equals(key, value) => write!(f, ", {key}={value:?}"),
+            Condition::Contains(key, text) => write!(f, ", {key} containing {text:?}"),
+            Condition::Mentions(text) => write!(f, ", mentioning {text:?}"),
+        })
+    }
+}
+
+impl Process {
+    /// Returns the matching lines that this process has logged.
+    #[must_use]
+    pub fn logged(&self, pattern: &Pattern) -> Vec<String> {
+        self.logged_since(self.began(), pattern)
+    }
+
+    /// Returns the matching lines after `mark`, a value of [`Log::mark`](crate::process::Log::mark).
+    #[must_use]
+    pub fn logged_since(&self, mark: u64, pattern: &Pattern) -> Vec<String> {
+        let text = self.log().since(mark);
+        let complete = text.split_inclusive('\n').filter_map(|line| line.strip_suffix('\n'));
+        complete.filter(|line| pattern.matches(line)).map(str::to_owned).collect()
+    }
+
+    /// Waits for the first matching line of this process and returns it.
+    ///
+    /// # Errors
+    /// If the wait times out.
+    pub fn wait_log(&self, pattern: &Pattern, timeout: Duration) -> Result<String> {
+        self.wait_log_since(self.began(), pattern, timeout)
+    }
+
+    /// Waits for the first matching line after `mark` and returns it.
+    ///
+    /// # Errors
+    /// If the wait times out.
+    pub fn wait_log_since(&self, mark: u64, pattern: &Pattern, timeout: Duration) -> Result<String> {
+        wait::until(&format!("{pattern} in {}", self.log().path().display()), timeout, || {
+            let first = self.logged_since(mark, pattern).into_iter().next();
+            first.with_context(|| {
+                self.logged_since(mark, &event(pattern.name)).pop().unwrap_or_else(|| "no such event".to_owned())
+            })
+        })
+    }
+
+    /// Asserts that this process has logged no matching line.
+    ///
+    /// # Errors
+    /// If it has.
+    pub fn never_logged(&self, pattern: &Pattern) -> Result<()> {
+        self.never_logged_since(self.began(), pattern)
+    }
+
+    /// Asserts that no matching line follows `mark`.
+    ///
+    /// # Errors
+    /// If one does.
+    pub fn never_logged_since(&self, mark: u64, pattern: &Pattern) -> Result<()> {
+        let lines = self.logged_since(mark, pattern);
+        ensure!(lines.is_empty(), "unexpected {pattern}:\n{}", lines.join("\n"));
+        Ok(())
+    }
+
+    /// Returns the healthy candidates that this process logged most recently, best first.
+    #[must_use]
+    pub fn candidates(&self) -> Vec<String> {
+        let nodes = self.logged(&event("candidates_changed")).last().and_then(|line| field(line, "nodes"));
+        nodes.unwrap_or_default().split_terminator(',').map(str::to_owned).collect()
+    }
+}
+
+/// Returns a field of a log line, without quotes. `timestamp`, `level` and `message` count as fields in both formats.
+#[must_use]
+pub fn field(line: &str, key: &str) -> Option<String> {
+    if line.starts_with('{') {
+        let object: Value = serde_json::from_str(line).ok()?;
+        return object.get(key).map(|value| value.as_str().map_or_else(|| value.to_string(), str::to_owned));
+    }
+    // Search from the end: the message comes first and may contain something that looks like a field.
+    text_fields(line)?.into_iter().rfind(|(name, _)| *name == key).map(|(_, value)| value)
+}
+
+/// Parses `TIMESTAMP LEVEL TARGET: MESSAGE key=value key="value"`.
+fn text_fields(line: &str) -> Option<Vec<(&str, String)>> {
+    let (timestamp, rest) = line.split_once(' ')?;
+    let (level, rest) = rest.trim_start().split_once(' ')?;
+    let (message, mut rest) = unquoted(rest.split_once(": ")?.1);
+    let mut fields = vec![("timestamp", timestamp.to_owned()), ("level", level.to_owned()), ("message", message)];
+    while let Some((key, text)) = next_key(rest) {
+        let (value, tail) = quoted(text).unwrap_or_else(|| unquoted(text));
+        fields.push((key, value));
+        rest = tail;
+    }
+    Some(fields)
+}
+
+/// Splits a leading ` key=` off `text`.
+fn next_key(text: &str) -> Option<(&str, &str)> {
+    let (key, rest) = text.strip_prefix(' ')?.split_once('=')?;
+    (!key.is_empty() && key.chars().all(|c| c.is_ascii_lowercase() || c == '_')).then_some((key, rest))
+}
+
+/// Splits off a value that extends to the next key. It may contain spaces.
+fn unquoted(text: &str) -> (String, &str) {
+    let mut splits = text.match_indices(' ').map(|(index, _)| text.split_at(index));
+    let (value, rest) = splits.find(|(_, rest)| next_key(rest).is_some()).unwrap_or((text, ""));
+    (value.to_owned(), rest)
+}
+
+/// Splits off a value that is enclosed in quotes as a whole. Rust's common escapes are the same as JSON's.
+fn quoted(text: &str) -> Option<(String, &str)> {
+    let mut strings = serde_json::Deserializer::from_str(text).into_iter::<String>();
+    let value = strings.next()?.ok()?;
+    let rest = text.get(strings.byte_offset()..)?;
+    (rest.is_empty() || next_key(rest).is_some()).then_some((value, rest))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+    use std::path::Path;
+
+    use super::*;
+
+    const TEXT: &str = r#"2026-01-01T00:00:00Z  WARN vipcast::bgp: down: retrying to=Idle description="a \"b\" to=Up" count=3 reason="x" is wrong event="session_state""#;
+    const JSON: &str = r#"{"level":"WARN","message":"down: retrying","to":"Idle","description":"a \"b\" to=Up","count":3,"reason":"\"x\" is wrong","event":"session_state"}"#;
+
+    #[test]
+    fn both_formats_yield_the_same_fields() {
+        for line in [TEXT, JSON] {
+            let values =
+                ["level", "message", "to", "description", "count", "reason"].map(|key| field(line, key).unwrap());
+            assert_eq!(values, ["WARN", "down: retrying", "Idle", "a \"b\" to=Up", "3", "\"x\" is wrong"]);
+            assert_eq!(field(line, "peer"), None);
+        }
+    }
+
+    #[test]
+    fn every_condition_must_match() {
+        let state = || event("session_state");
+        for line in [TEXT, JSON] {
+            assert!(
+                state().level("WARN").field("count", 3).field_has("reason", "wrong").mentions("down").matches(line)
+            );
+            let wrong = [
+                state().level("INFO"),
+                state().field("to", "Id"),
+                state().field_has("peer", ""),
+                state().mentions("?"),
+            ];
+            assert_eq!(wrong.map(|pattern| pattern.matches(line)), [false; 4]);
+        }
+        assert!(!event("healthy").matches(&TEXT.replace("session_state", "unhealthy")));
+    }
+
+    fn sources(path: &Path) -> String {
+        if path.is_dir() {
+            return path.read_dir().unwrap().map(|entry| sources(&entry.unwrap().path())).collect();
+        }
+        let is_rust = path.extension().is_some_and(|extension| extension == "rs");
+        if is_rust { std::fs::read_to_string(path).unwrap() } else { String::new() }
+    }
+
+    /// The string literals that are the first argument of `function` and are followed by `end`.
+    fn literals<'a>(source: &'a str, function: &str, end: char) -> BTreeSet<&'a str> {
+        let opening = format!("{function}(\"");
+        let calls = source.match_indices(&opening).filter(|(index, _)| !source[..*index].ends_with('_'));
+        let arguments = calls.filter_map(|(index, _)| source[index + opening.len()..].split_once('"'));
+        arguments.filter(|(_, rest)| rest.starts_with(end)).map(|(literal, _)| literal).collect()
+    }
+
+    #[test]
+    fn every_event_and_key_in_the_testbed_exists_in_vipcast() {
+        let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+        let (testbed, vipcast) = (sources(&root.join("src")), sources(&root.join("../src")));
+        let manual = include_str!("../../docs/monitoring.md");
+        let mut events = literals(&testbed, "event", ')');
+        let mut keys = &literals(&testbed, ".field", ',') | &literals(&testbed, ".field_has", ',');
+        assert!(events.contains("lease_lost") && keys.contains("holder"), "the scan misses known uses");
+        events.retain(|name| !vipcast.contains(&format!("event = \"{name}\"")));
+        keys.retain(|key| !manual.contains(&format!("`{key}`")));
+        assert_eq!((events, keys), Default::default());
+    }
+}
