@@ -60,17 +60,19 @@ pub enum Failure {
     NoCarrier,
     /// Its own API server hangs.
     ServerDead,
+    /// The API server on its node is killed.
+    ServerKilled,
     /// All of the node is gone at once.
     PowerLoss,
 }
 
 impl Failure {
-    /// All of them.
+    /// The failures that the benchmark measures.
     pub const ALL: [Self; 7] =
         [Self::Stopped, Self::Killed, Self::Frozen, Self::ApiLost, Self::NoCarrier, Self::ServerDead, Self::PowerLoss];
 
     fn needs_a_settled_holder(self) -> bool {
-        matches!(self, Self::NoCarrier | Self::ServerDead)
+        matches!(self, Self::NoCarrier | Self::ServerDead | Self::ServerKilled)
     }
 }
 
@@ -83,6 +85,7 @@ impl fmt::Display for Failure {
             Self::ApiLost => "api-lost",
             Self::NoCarrier => "no-carrier",
             Self::ServerDead => "server-dead",
+            Self::ServerKilled => "server-killed",
             Self::PowerLoss => "power-loss",
         })
     }
@@ -118,7 +121,7 @@ impl Speaker {
     pub fn feels(&self, failure: Failure) -> bool {
         !matches!(
             (self, failure),
-            (Self::Keepalived | Self::Metallb, Failure::ApiLost | Failure::ServerDead)
+            (Self::Keepalived | Self::Metallb, Failure::ApiLost | Failure::ServerDead | Failure::ServerKilled)
                 | (Self::Other(_), Failure::NoCarrier)
         )
     }
@@ -386,6 +389,7 @@ impl<'a> Lan<'a> {
             Failure::ApiLost => self.cluster.site.lab.cut(&node, Net::Management, Cut::Both),
             Failure::NoCarrier => self.cluster.site.lab.carrier(&node, Net::Data, false),
             Failure::ServerDead => self.server(holder)?.process()?.freeze(),
+            Failure::ServerKilled => self.server(holder).map(|server| server.kill()),
             Failure::PowerLoss => {
                 self.speaker(holder)?.freeze()?;
                 self.cluster.site.lab.power_off(&node)?;
@@ -408,6 +412,7 @@ impl<'a> Lan<'a> {
             Failure::ApiLost => self.cluster.site.lab.heal_all(),
             Failure::NoCarrier => self.cluster.site.lab.carrier(&node, Net::Data, true),
             Failure::ServerDead => self.server(holder)?.process()?.thaw(),
+            Failure::ServerKilled => self.server(holder)?.restart(),
             Failure::PowerLoss => {
                 self.cluster.site.lab.power_on(&node, holder)?;
                 let server = self.server(holder)?;

@@ -21,6 +21,7 @@ pub mod host;
 pub mod interop;
 pub mod lab;
 pub mod lan;
+pub mod outcome;
 pub mod parts;
 pub mod paths;
 pub mod process;

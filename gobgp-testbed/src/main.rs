@@ -6,35 +6,44 @@ use anyhow::{Context, Result, bail, ensure};
 use gobgp_testbed::{bench, demo, fixtures, interop, parts, run, scenarios};
 
 const HELP: &str = "\
-testbed: real routers, a real Kubernetes API and three nodes in network namespaces
+Test vipcast against real routers and Kubernetes API servers in network namespaces
 
-  testbed demo [--kubernetes] [--keep]   three nodes, one VIP, the leader killed once, live, which elect among themselves, or
-                             in Kubernetes; --keep leaves it running
-  testbed test [name ...]    all scenarios, or those whose name contains one of the words, side by side; before the names:
-                             --workers N, how many at once
-  testbed bench [part ...]   the figures, medians of several runs; parts: start, table, idle
-  testbed bench failover     what each failure of the leader costs the client, by two routers; writes docs/failover.* when
-                             all is tried (an hour): [--speaker PROGRAM] [--runs N] [--case NAME] [--only CONTESTANT];
-                             --redraw alone: makes document and picture anew of docs/failover.csv
-  testbed bench lan          what each failure costs where neighbours learn by ARP who has the address, keepalived beside;
-                             writes docs/lan.md (25 minutes): [--speaker PROGRAM] [--runs N]
-  testbed bench balancer     the load balancer beside HAProxy; writes docs/load-balancer.md (4 minutes)
-  testbed fixtures DIR [router ...]  what routers send, written to bgp-fixtures/ (DIR) with its meaning
-  testbed bench bfd          how fast BFD notices a cut path, and what it costs (2 minutes)
-  testbed bench bfd-soak     BFD beside busy processors for 10 minutes, with real-time scheduling and without
-  testbed churn <count>      so many connections with malformed bytes, without a pause; what they cost vipcast
-  testbed handover [count]   so many planned moves (20) for each cause, SIGTERM, drain and an unfit leader, by BIRD and by
-                             FRR; what who used the VIPs felt; from 20 on written to docs/handover.*
-  testbed interop [name ...] every router program in every form a session can have; all of them write docs/interop.md
-  testbed list               the scenarios and what they show
-  testbed clean              remove what earlier runs left behind
+Usage: testbed COMMAND
 
-Environment: TESTBED_CACHE (default ~/.cache/vipcast-testbed), VIPCAST_BIN (default: beside this program),
-KUBEBUILDER_ASSETS (a directory with kube-apiserver and perhaps etcd).";
+Tests:
+  test [--workers N] [NAME...]  Run all scenarios, or those whose name contains a NAME, in parallel.
+                                Only set-up and timing failures are retried, once
+  list                          List the scenarios
+  interop [NAME...]             Test every router with every session type; a full run writes docs/interop.md
+  churn COUNT                   Open COUNT connections with malformed messages and report vipcast's resource use
+
+Benchmarks:
+  bench [PART...]               Print the medians of several runs (parts: start, table, idle)
+  bench failover [--speaker PROGRAM] [--runs N] [--case NAME] [--only CONTESTANT]
+                                Measure BGP failover with two routers; a full run writes docs/failover.* (1 hour)
+  bench failover --redraw       Regenerate the page and chart from docs/failover.csv
+  bench lan [--speaker PROGRAM] [--runs N]
+                                Compare ARP failover with keepalived; writes docs/lan.md (25 minutes)
+  bench balancer                Compare the load balancer with HAProxy; writes docs/load-balancer.md (4 minutes)
+  bench bfd                     Measure BFD detection time and overhead (2 minutes)
+  bench bfd-soak                Run BFD under CPU load, with and without real-time scheduling (10 minutes)
+  handover [COUNT]              Measure COUNT handovers (default 20) per cause (SIGTERM, drain, unhealthy leader)
+                                with BIRD and FRR; 20 or more writes docs/handover.*
+
+Other commands:
+  demo [--kubernetes] [--keep]  Start three nodes with one VIP and kill the leader. --kubernetes uses a Lease
+                                instead of the member election; --keep leaves the nodes running
+  fixtures DIR [ROUTER...]      Record and decode BGP messages from routers into DIR (bgp-fixtures/)
+  clean                         Remove namespaces, processes and logs left by earlier runs
+
+Environment:
+  TESTBED_CACHE                 Cache directory (default: ~/.cache/vipcast-testbed)
+  VIPCAST_BIN                   The vipcast binary to test (default: next to this program)
+  KUBEBUILDER_ASSETS            Directory with kube-apiserver and, optionally, etcd";
 
 fn main() -> ExitCode {
-    let words: Vec<String> = std::env::args().skip(1).collect();
-    match command(&words) {
+    let args: Vec<String> = std::env::args().skip(1).collect();
+    match command(&args) {
         Ok(code) => code,
         Err(error) => {
             eprintln!("testbed: {error:#}");
@@ -43,20 +52,20 @@ fn main() -> ExitCode {
     }
 }
 
-fn command(words: &[String]) -> Result<ExitCode> {
-    let words: Vec<&str> = words.iter().map(String::as_str).collect();
-    match words.as_slice() {
+fn command(args: &[String]) -> Result<ExitCode> {
+    let args: Vec<&str> = args.iter().map(String::as_str).collect();
+    match args.as_slice() {
         ["demo", options @ ..] => {
             let has = |option| options.contains(&option);
             let unknown = options.iter().find(|option| !["--keep", "--kubernetes"].contains(option));
-            ensure!(unknown.is_none(), "demo knows --keep and --kubernetes, not {options:?}");
+            ensure!(unknown.is_none(), "demo accepts only --keep and --kubernetes, got {options:?}");
             demo::play(has("--kubernetes"), has("--keep"))?;
         }
         ["test", "--workers", count, names @ ..] => {
             let count = count.parse().context("--workers takes a number")?;
-            return scenarios::play(names, Some(count));
+            return scenarios::run_tests(names, Some(count));
         }
-        ["test", names @ ..] => return scenarios::play(names, None),
+        ["test", names @ ..] => return scenarios::run_tests(names, None),
         ["bench", "failover", options @ ..] => bench::failover::play(options)?,
         ["bench", "lan", options @ ..] => bench::lan::play(options)?,
         ["bench", "balancer"] => bench::balancer::play()?,
@@ -70,7 +79,7 @@ fn command(words: &[String]) -> Result<ExitCode> {
         ["interop", names @ ..] => interop::play(names)?,
         ["list"] => scenarios::list(),
         ["clean"] => run::clean()?,
-        // The testbed's own helpers, run by itself.
+        // Internal commands that the testbed runs as child processes.
         ["work", dir] => scenarios::work(std::path::Path::new(dir))?,
         ["healthz", orders] => parts::healthz::helper(orders)?,
         ["slow", orders] => parts::slow::helper(orders)?,
@@ -94,7 +103,7 @@ fn command(words: &[String]) -> Result<ExitCode> {
         }
         ["stay", target, manner] => parts::visitor::guest(target.parse()?, manner)?,
         ["help" | "--help" | "-h"] | [] => println!("{HELP}"),
-        _ => bail!("unknown command {words:?}; see `testbed help`"),
+        _ => bail!("unknown command {args:?}; see `testbed help`"),
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -1,4 +1,4 @@
-//! Waiting for a condition, never for luck: each wait has a deadline, and its error says what was seen last.
+//! Polls for conditions. Every wait has a timeout, and its error reports the last state observed.
 
 use std::error::Error;
 use std::fmt;
@@ -8,17 +8,20 @@ use std::time::Duration;
 use anyhow::{Result, anyhow};
 
 use crate::clock;
+use crate::outcome::timing;
 
-/// Pauses between two looks. The looks themselves (a router's CLI, an API call) cost 2 to 20 ms of a processor, and
-/// many scenarios wait at once.
-const SHORTEST: Duration = Duration::from_millis(10);
-const LONGEST: Duration = Duration::from_millis(100);
-/// What is waited for is seen late by this part of the wait at most.
-const PART: u32 = 20;
-/// Between two looks at what must hold.
-const STEADY: Duration = Duration::from_millis(50);
+/// Limits of the polling interval. A check (a router's CLI, an API call) costs 2 to 20 ms of CPU time, and many
+/// scenarios poll at once.
+const MIN_INTERVAL: Duration = Duration::from_millis(10);
+const MAX_INTERVAL: Duration = Duration::from_millis(100);
+/// The polling interval is the elapsed time divided by this, which limits the relative error of a measurement.
+const INTERVAL_DIVISOR: u32 = 20;
+/// The polling interval of [`holds`].
+const INVARIANT_INTERVAL: Duration = Duration::from_millis(50);
+/// How long [`promptly`] keeps waiting after its timing bound.
+const GRACE_PERIOD: Duration = Duration::from_secs(30);
 
-/// An error after which waiting makes no sense: a program that has ended.
+/// An error that ends a wait immediately, such as the exit of the process that is waited for.
 #[derive(Debug)]
 pub struct Hopeless(pub String);
 
@@ -30,33 +33,46 @@ impl fmt::Display for Hopeless {
 
 impl Error for Hopeless {}
 
-/// Looks until `look` answers `Ok`, at most for `within`. An `Err` means "not yet", its text is what is there instead;
-/// only [`Hopeless`] ends the wait.
+/// Polls `check` until it returns `Ok`. An `Err` means "not yet" and describes the current state.
+///
+/// A timeout is a correctness failure, so choose a generous one and use [`promptly`] for a tight bound.
 ///
 /// # Errors
-/// When the time is over or it is hopeless: `what` and the last thing seen.
-pub fn until<T>(what: &str, within: Duration, mut look: impl FnMut() -> Result<T>) -> Result<T> {
+/// If the wait times out or `check` returns [`Hopeless`].
+pub fn until<T>(what: &str, timeout: Duration, mut check: impl FnMut() -> Result<T>) -> Result<T> {
     let start = clock::now();
     loop {
-        match look() {
+        match check() {
             Ok(value) => return Ok(value),
-            Err(seen) if clock::since(start) > within || seen.is::<Hopeless>() => {
-                return Err(anyhow!("waited {:.1?} for {what}; last seen: {seen:#}", clock::since(start)));
+            Err(state) if clock::since(start) > timeout || state.is::<Hopeless>() => {
+                return Err(anyhow!("waited {:.1?} for {what}; last state: {state:#}", clock::since(start)));
             }
-            Err(_) => sleep((clock::since(start) / PART).clamp(SHORTEST, LONGEST)),
+            Err(_) => sleep((clock::since(start) / INTERVAL_DIVISOR).clamp(MIN_INTERVAL, MAX_INTERVAL)),
         }
     }
 }
 
-/// Looks again and again for `during`: the condition must hold every time.
+/// Like [`until`], with a timing bound: a late success is recorded as a timing failure and the scenario continues.
 ///
 /// # Errors
-/// At the first look that fails: `what`, when, and what was seen.
-pub fn holds(what: &str, during: Duration, mut look: impl FnMut() -> Result<()>) -> Result<()> {
+/// If the condition is still not met 30 s after the bound.
+pub fn promptly<T>(what: &str, bound: Duration, check: impl FnMut() -> Result<T>) -> Result<T> {
     let start = clock::now();
-    while clock::since(start) < during {
-        look().map_err(|seen| anyhow!("{what} did not hold after {:?}: {seen:#}", clock::since(start)))?;
-        sleep(STEADY);
+    let value = until(what, bound + GRACE_PERIOD, check)?;
+    let elapsed = clock::since(start);
+    timing!(elapsed < bound, "waited {elapsed:.1?} for {what}; the bound is {bound:?}");
+    Ok(value)
+}
+
+/// Polls an invariant for `duration`.
+///
+/// # Errors
+/// As soon as `check` fails.
+pub fn holds(what: &str, duration: Duration, mut check: impl FnMut() -> Result<()>) -> Result<()> {
+    let start = clock::now();
+    while clock::since(start) < duration {
+        check().map_err(|state| anyhow!("{what} did not hold after {:?}: {state:#}", clock::since(start)))?;
+        sleep(INVARIANT_INTERVAL);
     }
     Ok(())
 }

@@ -11,6 +11,7 @@ use anyhow::{Context, Result, ensure};
 
 use crate::host::Host;
 use crate::lab::Net;
+use crate::outcome::SetupFailed;
 use crate::process::Process;
 use crate::{clock, wait};
 
@@ -138,7 +139,7 @@ impl Capture {
             command.args(["-i", device, "-U", "--immediate-mode", "--time-stamp-precision=nano", "-Z", "root"]);
             command.arg("-w").arg(&file).arg(filter);
         })?;
-        process.log().wait_line(process.began(), &["listening on"], Duration::from_secs(10))?;
+        process.log().wait_line(process.began(), &["listening on"], Duration::from_secs(10)).context(SetupFailed)?;
         Ok(Self { _process: process, file })
     }
 

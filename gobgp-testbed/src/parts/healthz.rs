@@ -13,6 +13,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 
 use crate::host::Host;
+use crate::outcome::SetupFailed;
 use crate::paths;
 use crate::process::Process;
 
@@ -66,7 +67,7 @@ impl Healthz {
         let process = host.spawn("healthz", &paths::myself()?, |command| {
             command.arg("healthz").arg(&orders);
         })?;
-        process.log().wait_line(process.began(), &["listening"], Duration::from_secs(5))?;
+        process.log().wait_line(process.began(), &["listening"], Duration::from_secs(5)).context(SetupFailed)?;
         Ok(Self { process, orders })
     }
 

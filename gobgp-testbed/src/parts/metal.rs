@@ -16,6 +16,7 @@ use serde_json::{Value, json};
 
 use super::pki::Pki;
 use crate::host::Host;
+use crate::outcome::SetupFailed;
 use crate::paths;
 use crate::process::Process;
 use crate::site::Site;
@@ -101,7 +102,7 @@ impl Metal {
         let process = host.spawn("metal", &paths::myself()?, |command| {
             command.arg("metal").arg(&dir).arg(&pair.certificate).arg(&pair.key).arg(PORT.to_string());
         })?;
-        process.log().wait_line(process.began(), &["listening"], Duration::from_secs(5))?;
+        process.log().wait_line(process.began(), &["listening"], Duration::from_secs(5)).context(SetupFailed)?;
         Ok(metal(process))
     }
 

@@ -13,6 +13,7 @@ pub use super::path::{Origin, Path, Session};
 use super::{bird, exabgp, frr, gobgpd, openbgpd};
 use crate::host::Host;
 use crate::lab::Net;
+use crate::outcome::SetupFailed;
 use crate::process::{Log, Process};
 use crate::wait;
 
@@ -195,7 +196,7 @@ impl Router {
     /// When it is not installed, does not start, or does not answer in time.
     pub fn start(kind: Kind, host: &Host, conf: Conf) -> Result<Self> {
         let router = Self { kind, host: host.clone(), conf: RefCell::new(conf), processes: RefCell::default() };
-        router.launch()?;
+        router.launch().context(SetupFailed)?;
         Ok(router)
     }
 
@@ -295,7 +296,7 @@ impl Router {
     /// # Errors
     /// As [`Router::start`].
     pub fn restart(&self) -> Result<()> {
-        self.launch()
+        self.launch().context(SetupFailed)
     }
 
     /// All paths to a prefix; none is an empty list.

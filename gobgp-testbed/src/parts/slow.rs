@@ -16,6 +16,7 @@ use socket2::{Domain, SockRef, Socket, Type};
 
 use super::apiserver;
 use crate::host::Host;
+use crate::outcome::SetupFailed;
 use crate::process::Process;
 use crate::{clock, paths};
 
@@ -44,7 +45,7 @@ impl Slow {
         let process = node.spawn("slow", &paths::myself()?, |command| {
             command.arg("slow").arg(&orders);
         })?;
-        process.log().wait_line(process.began(), &["listening"], Duration::from_secs(5))?;
+        process.log().wait_line(process.began(), &["listening"], Duration::from_secs(5)).context(SetupFailed)?;
         node.nft(&format!(
             "table ip slow {{ chain out {{ type nat hook output priority -100; tcp dport {} \
              tcp flags & (syn|ack) == syn meta mark != {MARK} redirect to :{PORT}; }}; }}",

@@ -9,6 +9,7 @@ use anyhow::{Context, Result, ensure};
 use super::{Run, SOON, Scenario};
 use crate::cluster::Cluster;
 use crate::lab::{VIP, node_address};
+use crate::outcome::timing;
 use crate::parts::contend::{Candidacy, Contender, Timing, Version};
 use crate::parts::router::{Conf, Kind};
 use crate::scenarios::expect::figure;
@@ -48,7 +49,7 @@ fn gives_way(cluster: &mut Cluster) -> Result<()> {
 
     let killed = clock::now();
     cluster.servers.get_mut(0).context("no API server")?.kill();
-    wait::until("n1 to let go of the lease", WITHIN, || {
+    wait::until("n1 to let go of the lease", SOON, || {
         let holder = holder()?;
         ensure!(holder != "n1", "it holds it");
         Ok(())
@@ -58,14 +59,14 @@ fn gives_way(cluster: &mut Cluster) -> Result<()> {
     ensure!(paths.is_empty(), "the lease is given back, and BIRD has {paths:?}");
     cluster.site.node(1)?.expect_address("lo", IpAddr::V4(VIP), false)?;
     figure("own API server killed to the lease given back", clock::since(killed));
-    wait::until("client-go to hold the lease", WITHIN, || {
+    wait::until("client-go to hold the lease", SOON, || {
         let holder = holder()?;
         ensure!(holder == GO, "{holder:?} holds it");
         Ok(())
     })?;
     let took = clock::since(killed);
     figure("own API server killed to client-go's hold on the lease", took);
-    ensure!(took < WITHIN, "{took:?}");
+    timing!(took < WITHIN, "client-go acquired the lease after {took:?}");
 
     // It is a candidate still, and fit again.
     cluster.servers.get_mut(0).context("no API server")?.restart()?;

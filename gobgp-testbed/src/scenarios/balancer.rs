@@ -10,8 +10,10 @@ use anyhow::{Context, Result, ensure};
 
 use super::{Run, SOON, Scenario};
 use crate::cluster::Cluster;
+use crate::events::event;
 use crate::host::Host;
 use crate::lab::{VIP, node_address};
+use crate::outcome::timing;
 use crate::parts::apiserver;
 use crate::parts::router::{Conf, Kind};
 use crate::scenarios::expect::figure;
@@ -49,7 +51,7 @@ fn play(cluster: &mut Cluster) -> Result<()> {
     default_deny(cluster.site.node(1)?, &[apiserver::PORT, LISTED])?;
     let vipcast = cluster.site.vipcast(1, &spec)?;
     bird.wait_best(PREFIX, node_address(1), SOON)?;
-    vipcast.log().wait_line(vipcast.began(), &["balancer_listening"], SOON)?;
+    vipcast.wait_log(&event("balancer_listening"), SOON)?;
     let all = |expected: &[u8]| {
         wait::until("these API servers to answer at the virtual IP", SOON * 2, || {
             let answers = answers(cluster)?;
@@ -83,7 +85,7 @@ fn play(cluster: &mut Cluster) -> Result<()> {
         longest = longest.max(clock::since(asked));
     }
     figure("a client of a frozen API server waits for", longest);
-    ensure!(longest < FROZEN, "a client waited for {longest:?}");
+    timing!(longest < FROZEN, "a client waited for {longest:?}");
     let after = answers(cluster)?;
     ensure!(after == BTreeSet::from([3]), "{after:?} answer while one is frozen");
     cluster.servers.get(1).context("no API server")?.process()?.thaw()?;

@@ -7,12 +7,12 @@ use anyhow::{Context, Result, ensure};
 
 use super::expect::{PREFIX6, Watch, figure};
 use super::neighbours::both_ways;
-use super::play::NOT_PLAYED;
 use super::{Run, SOON, Scenario};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::host::Host;
 use crate::lab::{Cut, Net, VIP, VIP6, node_address, node_address6};
+use crate::outcome::{skip, timing};
 use crate::parts::api::LEASE;
 use crate::parts::router::{Conf, Kind};
 use crate::parts::rtnl;
@@ -191,8 +191,7 @@ fn rtnl_held(cluster: &mut Cluster) -> Result<()> {
     let before = cluster.wait_holder("n1", SOON)?;
     let (session, start) = (Watch::new(holder, gobgpd.kind().address()), clock::now());
     let Some(lock) = rtnl::hold(&cluster.site.lab.ops, HELD)? else {
-        println!("    {NOT_PLAYED}: this kernel gives no userfaultfd, by which its lock is held");
-        return Ok(());
+        return skip("this kernel has no userfaultfd, which is needed to hold the RTNL lock");
     };
     wait::holds("lease and route to stay, also after that", HELD * 2, || {
         let lease = cluster.lease()?.context("there is no Lease")?;
@@ -204,7 +203,7 @@ fn rtnl_held(cluster: &mut Cluster) -> Result<()> {
     session.undisturbed()?;
     let silence = probe.silence(start, clock::now())?;
     figure("nobody could change an address for 3 s; the longest silence for a neighbour", silence);
-    ensure!(silence < UNNOTICED, "silent for {silence:?}");
+    timing!(silence < UNNOTICED, "silent for {silence:?}");
     Ok(())
 }
 
@@ -325,7 +324,7 @@ fn flushed(site: &mut Site) -> Result<()> {
     // `address flush` looks again until nothing is left: a VIP that is bound at once goes a second time.
     node.ip(&format!("address del {VIP}/32 dev lo"))?;
     let back = || node.expect_address("lo", IpAddr::V4(VIP), true);
-    wait::until("the VIP to be bound again", Duration::from_secs(1), back)?;
+    wait::promptly("the VIP to be bound again", Duration::from_secs(1), back)?;
     figure("the VIP was removed; bound again after", clock::since(start));
     vipcast.never_logged(&event("route_withdrawn"))
 }

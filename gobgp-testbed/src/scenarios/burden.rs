@@ -15,6 +15,7 @@ use crate::cluster::{Cluster, SPEAKS};
 use crate::events::{event, field};
 use crate::host::Host;
 use crate::lab::{Cut, Net, VIP, VIP6, node_address};
+use crate::outcome::timing;
 use crate::parts::capture::{Capture, What};
 use crate::parts::router::{Conf, Kind};
 use crate::parts::scripted::wire::{self, KEEPALIVE, attribute, capabilities, update};
@@ -122,7 +123,8 @@ impl Pulse {
     fn check(&self, whose: &str) -> Result<()> {
         println!("    figure: {whose}: {} KEEPALIVEs, at most {} ms apart", self.count, self.longest.as_millis());
         // One is due every second (hold time 3); the rest is for a busy machine.
-        ensure!(self.count > 1 && self.longest < Duration::from_millis(1800), "KEEPALIVEs were late");
+        ensure!(self.count > 1, "only {} KEEPALIVEs were received", self.count);
+        timing!(self.longest < Duration::from_millis(1800), "KEEPALIVEs were {:?} apart", self.longest);
         Ok(())
     }
 }

@@ -12,6 +12,7 @@ use super::SOON;
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::node_address;
+use crate::outcome::timing;
 use crate::parts::api::LEASE;
 use crate::parts::contend::{Timing, Version};
 use crate::parts::router::{Conf, Kind};
@@ -55,11 +56,8 @@ fn contender_dies(cluster: &mut Cluster, duels: &mut [Duel]) -> Result<()> {
     for (duel, silence) in duels.iter().zip(take_over(cluster, duels, Duel::node_name)?) {
         let lease = duel.timing.lease();
         duel.figure("contender killed -9 -> vipcast takes the lease this long after its last renewal", silence);
-        ensure!(
-            silence >= lease && silence < lease + SLACK,
-            "{} took a {lease:?} lease after {silence:?}",
-            duel.name()
-        );
+        ensure!(silence >= lease, "{} took a {lease:?} lease after only {silence:?}", duel.name());
+        timing!(silence < lease + SLACK, "{} took a {lease:?} lease after {silence:?}", duel.name());
         duel.announces()?;
     }
     Ok(())
@@ -76,7 +74,7 @@ fn vipcast_leaves(cluster: &mut Cluster, duels: &mut [Duel]) -> Result<()> {
         let given = duel.vipcast_left()?;
         let took = duel.contender()?.wait_said("started leading", SOON)?.saturating_sub(given);
         duel.figure("vipcast gives the lease back -> contender leads (it looks every 1 to 2.2 retry periods)", took);
-        ensure!(took < duel.timing.look() + AT_ONCE, "the contender took {took:?}");
+        timing!(took < duel.timing.look() + AT_ONCE, "the contender took {took:?}");
         duel.silent()?;
     }
     Ok(())
@@ -92,7 +90,7 @@ fn contender_leaves(cluster: &mut Cluster, duels: &mut [Duel]) -> Result<()> {
         let asked = duel.term_contender()?;
         let took = duel.vipcast_leads(asked)?.saturating_sub(asked);
         duel.figure("SIGTERM to the contender -> vipcast leads", took);
-        ensure!(took < AT_ONCE, "vipcast took {took:?}");
+        timing!(took < AT_ONCE, "vipcast took {took:?}");
         duel.announces()?;
     }
     Ok(())
@@ -108,7 +106,8 @@ fn vipcast_dies(cluster: &mut Cluster, duels: &mut [Duel]) -> Result<()> {
     for (duel, silence) in duels.iter().zip(take_over(cluster, duels, |_| IDENTITY.to_owned())?) {
         let (lease, look) = (duel.timing.lease(), duel.timing.look());
         duel.figure("vipcast killed -9 -> contender takes the lease this long after its last renewal", silence);
-        ensure!(silence + AHEAD >= lease && silence < lease + look + SLACK, "{silence:?} for a lease of {lease:?}");
+        ensure!(silence + AHEAD >= lease, "a {lease:?} lease was taken after only {silence:?}");
+        timing!(silence < lease + look + SLACK, "a {lease:?} lease was taken after {silence:?}");
         duel.contender()?.wait_said("started leading", SOON)?;
         duel.silent()?;
     }
@@ -148,7 +147,8 @@ pub(super) fn slower_contender(cluster: &mut Cluster) -> Result<()> {
     let [silence] = take_over(cluster, &duels, Duel::node_name)?[..] else { anyhow::bail!("one duel, one figure") };
     let [duel] = &mut duels;
     duel.figure("contender at 15/10/2 killed -9 -> vipcast at 5/3/1 after its last renewal", silence);
-    ensure!(silence >= Timing::SLOW.lease() && silence < Timing::SLOW.lease() + SLACK, "{silence:?}");
+    ensure!(silence >= Timing::SLOW.lease(), "the lease was taken after only {silence:?}");
+    timing!(silence < Timing::SLOW.lease() + SLACK, "the lease was taken after {silence:?}");
     duel.announces()?;
     let warnings = duel.vipcast()?.logged(&warning).len();
     ensure!(warnings == 1, "the warning came {warnings} times");
@@ -176,7 +176,7 @@ pub(super) fn release_shapes(cluster: &mut Cluster) -> Result<()> {
         let lease = cluster.wait_holder("n1", SOON)?;
         let took = lease.time("acquireTime")?.saturating_sub(emptied);
         println!("    figure: released by {what} -> vipcast takes it: {:.3} s", took.as_secs_f64());
-        ensure!(took < AT_ONCE, "it took {took:?}");
+        timing!(took < AT_ONCE, "it took {took:?}");
         ensure!(lease.transitions() == 4, "transitions: {}", lease.transitions());
         gobgpd.wait_best(PREFIX, node_address(1), SOON)?;
     }

@@ -11,6 +11,7 @@ use super::{Run, Scenario};
 use crate::cluster::Cluster;
 use crate::host::Host;
 use crate::lab::{Cut, Net};
+use crate::outcome::timing;
 use crate::parts::outages::{self, Outages};
 use crate::parts::router::Kind;
 use crate::parts::vipcast::Spec;
@@ -106,6 +107,6 @@ pub(super) fn silent(what: &str, pair: &Pair, from: Duration, moved: &Moved, wor
     })?;
     let silence = pair.probe.silence(from, clock::now())?;
     println!("    figure: {what}: silent for {} ms, foretold {} ms", silence.as_millis(), worst.as_millis());
-    ensure!(silence <= worst + NOISE, "{what}: silent for {silence:?}, foretold {worst:?}");
+    timing!(silence <= worst + NOISE, "{what}: silent for {silence:?}, foretold {worst:?}");
     Ok(())
 }

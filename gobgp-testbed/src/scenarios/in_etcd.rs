@@ -8,6 +8,7 @@ use super::control::Control;
 use super::{Run, SOON, Scenario};
 use crate::events::event;
 use crate::lab::{Net, node_address};
+use crate::outcome::SetupFailed;
 use crate::parts::etcd::Etcd;
 use crate::parts::healthz::{Answer, Healthz};
 use crate::parts::pki::Pki;
@@ -42,7 +43,7 @@ fn play(site: &mut Site) -> Result<()> {
     let address = |number: u8| Net::Management.v4(10 + number);
     let seats = site.lab.nodes.iter().cloned().zip((1..=3).map(address)).collect();
     let etcd = Etcd::start_with_tls(seats, &Pki::create(&site.lab.run.dir().join("etcd-pki"))?)?;
-    etcd.wait_healthy(SOON * 2)?;
+    etcd.wait_healthy(SOON * 2).context(SetupFailed)?;
     let mut nodes = Vec::new();
     for number in 1..=3 {
         nodes.push(site.vipcast(number, &site.spec(number, &[&gobgpd]).lease_in(&etcd))?);

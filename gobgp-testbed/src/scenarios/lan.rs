@@ -9,6 +9,7 @@ use super::expect::figure;
 use super::{Run, SOON, Scenario};
 use crate::cluster::Cluster;
 use crate::lan::{self, Failure, Lan, Speaker, Toll};
+use crate::outcome::timing;
 use crate::{clock, paths, wait};
 
 /// Those of this theme.
@@ -45,8 +46,13 @@ pub(super) const LAN: &[Scenario] = &[
     },
     Scenario {
         name: "70-lan-server-dead",
-        shows: "the holder's own API server hangs: the address answers until another node has it",
+        shows: "the leader's API server hangs: another node takes over and no ping is lost",
         run: Run::Cluster(|cluster| play(cluster, Failure::ServerDead, Duration::from_millis(1500), 1)),
+    },
+    Scenario {
+        name: "70-lan-server-killed",
+        shows: "the leader's API server is killed: another node takes over and no ping is lost",
+        run: Run::Cluster(|cluster| play(cluster, Failure::ServerKilled, Duration::from_millis(1500), 1)),
     },
     Scenario {
         name: "70-lan-power-loss",
@@ -65,10 +71,11 @@ fn play(cluster: &mut Cluster, failure: Failure, most: Duration, times: usize) -
         let toll = lan.fail(failure)?;
         println!("    figure: {failure}: {toll}");
         let Toll { near, far, lost, doubled, strays } = toll;
-        ensure!(near < most && far < most, "silent for longer than {most:?}");
-        let is_handover = matches!(failure, Failure::Stopped | Failure::NoCarrier | Failure::ServerDead);
+        timing!(near < most && far < most, "silent for longer than {most:?}");
+        let is_lossless = matches!(failure, Failure::Stopped | Failure::ServerDead | Failure::ServerKilled);
+        let is_handover = is_lossless || failure == Failure::NoCarrier;
         let overlap = if is_handover { Duration::from_millis(100) } else { Duration::ZERO };
-        ensure!(failure != Failure::Stopped || lost == 0, "{lost} pings were lost");
+        ensure!(!is_lossless || lost == 0, "{lost} pings were lost");
         ensure!(doubled <= overlap, "two owners for {doubled:?}");
         ensure!(strays == 0, "{strays} questions went back to the old holder");
     }
@@ -98,9 +105,7 @@ fn resumed(cluster: &mut Cluster) -> Result<()> {
     figure("the longest silence for a neighbour", silence);
     let (answered, doubled) = (probe.answered_by(from)?, lan.kernels().doubled(from)?);
     ensure!(next == holder && answered.keys().eq([&Some(holder)]), "n{next} has it; answers came from {answered:?}");
-    ensure!(
-        doubled.is_zero() && silence < Duration::from_millis(200),
-        "two owners {doubled:?}, silent for {silence:?}"
-    );
+    ensure!(doubled.is_zero(), "dual ownership for {doubled:?}");
+    timing!(silence < Duration::from_millis(200), "the outage lasted {silence:?}");
     Ok(())
 }

@@ -11,6 +11,7 @@ use super::{Run, SOON, Scenario};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::{Cut, NODE_AS, Net, VIP, node_address};
+use crate::outcome::timing;
 use crate::parts::probe::Probe;
 use crate::parts::router::{Conf, Kind, Neighbor, Path, Router};
 use crate::parts::vipcast::Spec;
@@ -151,10 +152,10 @@ fn drain(site: &mut Site) -> Result<()> {
         wait_paths(router, PREFIX, &expected)?;
     }
     let told = clock::since(asked);
-    ensure!(told < DRAIN, "the routers were looked at only after {told:?}");
+    timing!(told < DRAIN, "the routers were looked at only after {told:?}");
     figure("SIGTERM to what it changes in four routers", told);
     let moved = probe.wait_answer(2, asked, SOON)?;
-    ensure!(moved < asked + DRAIN, "the traffic moved only after the withdrawal");
+    timing!(moved < asked + DRAIN, "the traffic moved only after the withdrawal");
     figure("SIGTERM to the first answer of the other node", moved.saturating_sub(asked));
     one.alive().context("it left before its time")?;
     wait_exit(&one)?;
@@ -167,7 +168,7 @@ fn drain(site: &mut Site) -> Result<()> {
     }
     let silence = probe.silence(asked, clock::now())?;
     figure("longest time without an answer meanwhile", silence);
-    ensure!(silence < DRAIN / 4, "the client heard nothing for {silence:?}");
+    timing!(silence < DRAIN / 4, "the client heard nothing for {silence:?}");
     site.node(1)?.expect_address("lo", IpAddr::V4(VIP), false)
 }
 
@@ -201,7 +202,7 @@ fn drain_inside_the_as(site: &mut Site) -> Result<()> {
         let last = Path { local_pref: Some(0), ..marked(inside(1, false)) };
         wait_paths(router, PREFIX, &[last, inside(2, true)])?;
     }
-    ensure!(clock::since(asked) < DRAIN, "the routers were looked at only after {:?}", clock::since(asked));
+    timing!(clock::since(asked) < DRAIN, "the routers were looked at only after {:?}", clock::since(asked));
     wait_exit(&one)?;
     routers.iter().try_for_each(|router| wait_paths(router, PREFIX, &[inside(2, true)]))
 }

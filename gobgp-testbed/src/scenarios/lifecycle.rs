@@ -11,6 +11,7 @@ use super::expect::external;
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::{VIP, node_address};
+use crate::outcome::timing;
 use crate::parts::router::{Conf, Kind, Path, Router};
 use crate::process::Process;
 use crate::site::PREFIX;
@@ -159,7 +160,7 @@ pub(super) fn restart(cluster: &mut Cluster) -> Result<()> {
     let took = clock::since(begin);
     println!("    figure: restart to the route's return in BIRD {} ms", took.as_millis());
     // Others would have waited for the lease. gobgpd itself refuses a peer for 5 s after a lost session.
-    ensure!(took < Duration::from_secs(3), "the route came back after {took:?} only");
+    timing!(took < Duration::from_secs(3), "the route came back after {took:?} only");
     ensure!(expect_only(&stage.gobgpd, 1, None)? == second, "BIRD and gobgpd got different MEDs");
     ensure!(second < first, "the later term's MED {second} is not below {first}");
     cluster.wait_holder("n1", Duration::ZERO)?;

@@ -16,6 +16,7 @@ use crate::events::event;
 use crate::host::Host;
 use crate::lab::{Cut, Net};
 use crate::lan::{Kernels, vip};
+use crate::outcome::timing;
 use crate::parts::kubelet::Kubelet;
 use crate::parts::probe::Probe;
 use crate::parts::vipcast::{Spec, socket};
@@ -141,7 +142,7 @@ fn play(site: &mut Site) -> Result<()> {
     let next = other_than(&probe, holder, killed)?;
     let silence = probe.silence(killed, clock::now())?;
     figure("killed: silent for", silence);
-    ensure!(silence < DEAD, "silent for {silence:?}");
+    timing!(silence < DEAD, "silent for {silence:?}");
     replace(site, &mut nodes, holder)?;
     wait_others(site, &nodes, next)?;
     served(&visitors, "killed", killed, DEAD)?;
@@ -184,7 +185,7 @@ fn served(visitors: &Visitors, what: &str, from: Duration, limit: Duration) -> R
     visitors.wait_met(SERVER, clock::now(), SOON)?;
     let (failed, silence) = visitors.unserved(from, clock::now())?;
     figure(&format!("{what}: {failed} clients of the load balancer failed, nobody was served for"), silence);
-    ensure!(silence < limit, "{what}: no client was served for {silence:?}");
+    timing!(silence < limit, "{what}: no client was served for {silence:?}");
     Ok(())
 }
 
@@ -244,7 +245,7 @@ fn cut_off(site: &Site, probe: &Probe, visitors: &Visitors, holder: u8) -> Resul
     let next = other_than(probe, holder, cut)?;
     let silence = probe.silence(cut, clock::now())?;
     figure("cut off: silent for", silence);
-    ensure!(silence < KILLED, "cut off: silent for {silence:?}");
+    timing!(silence < KILLED, "cut off: silent for {silence:?}");
     let stays = || -> Result<()> {
         let by = probe.answered_by(clock::now().saturating_sub(Duration::from_millis(200)))?;
         ensure!(by.keys().copied().eq([Some(next)]), "it is answered by {by:?}");
@@ -357,7 +358,8 @@ fn replaced(site: &mut Site) -> Result<()> {
     let (lost, doubled) = (probe.lost(began)?, kernels.doubled(began)?);
     figure("replaced: silent for", probe.silence(began, clock::now())?);
     // There are some handovers.
-    ensure!(lost <= FEW && doubled <= HANDOVER * 3, "{lost} pings were lost, two owners for {doubled:?}");
+    ensure!(doubled <= HANDOVER * 3, "dual ownership for {doubled:?}");
+    timing!(lost <= FEW, "{lost} pings were lost");
     // The next scenario is not to find the address there.
     members.stop(4)
 }

@@ -14,6 +14,7 @@ use crate::events::event;
 use crate::host::Host;
 use crate::lab::{Net, VIP, node_address};
 use crate::lan::Kernels;
+use crate::outcome::timing;
 use crate::parts::kubevip;
 use crate::parts::probe::Probe;
 use crate::parts::router::{Conf, Kind, Router};
@@ -120,7 +121,7 @@ fn roll(
             longest = longest.max(probe.silence(began, clock::now())?);
         }
         figure(if to_vipcast { "to vipcast, the client's longest silence" } else { "and back" }, longest);
-        ensure!(longest < MOVE, "the client heard nothing for {longest:?}");
+        timing!(longest < MOVE, "the client heard nothing for {longest:?}");
     }
     programs.iter().try_for_each(|program| program.alive())
 }
@@ -199,6 +200,6 @@ fn left_here(cluster: &mut Cluster) -> Result<()> {
     neighbour.wait_answer(1, clock::now(), SOON)?;
     let silence = neighbour.silence(killed, clock::now())?;
     figure("the longest silence meanwhile", silence);
-    ensure!(silence < Duration::from_millis(500), "silent for {silence:?}");
+    timing!(silence < Duration::from_millis(500), "silent for {silence:?}");
     Ok(())
 }

@@ -49,11 +49,11 @@ mod nobody_better;
 mod onlookers;
 mod pair;
 mod parts;
-mod play;
 mod readme;
 mod reload;
 mod restarts;
 mod rotation;
+mod runner;
 mod runtime;
 mod services;
 mod sessions;
@@ -71,7 +71,7 @@ use std::time::Duration;
 use anyhow::Result;
 
 pub use handover::handovers;
-pub use play::{churn, list, play};
+pub use runner::{churn, list, run_tests};
 pub use worker::work;
 
 use crate::cluster::Cluster;

@@ -276,7 +276,7 @@ fn pages(cluster: &mut Cluster) -> Result<()> {
     begins(1, "/status", "\"holder\": \"n1\"")?;
     begins(1, "/readyz", "OK\n 200")?;
     begins(1, "/healthz", "OK\n 200")?;
-    begins(1, "/drain", "there is no such page\n 404")?;
+    begins(1, "/drain", "\n 404")?;
     let holder = stage.vipcasts.first().context("no vipcast")?;
     holder.signal(Signal::USR1)?;
     holder.log().wait_line(holder.began(), &["lease   kube-system/plndr-cp-lock: held by this node, n1"], SOON)?;

@@ -19,6 +19,7 @@ use crate::events::event;
 use crate::host::Host;
 use crate::lab::{Net, VIP, node_address};
 use crate::lan::{self, Failure, Lan, Speaker};
+use crate::outcome::timing;
 use crate::parts::capture::Capture;
 use crate::parts::probe::Probe;
 use crate::parts::router::{Conf, Kind, Router};
@@ -145,13 +146,11 @@ fn both_families(cluster: &mut Cluster) -> Result<()> {
     ensure!(toll.lost == 0 && six.lost(from)? == 0, "pings were lost");
     // Its kernel lets go of both by itself.
     let from = clock::now();
-    lan.fail(Failure::Killed)?;
+    println!("    figure: killed, IPv4: {}", lan.fail(Failure::Killed)?);
     let (silence, doubled) = (six.silence(from, clock::now())?, lan.kernels().doubled_of(vip6(), from)?);
     figure("killed: silent by IPv6 for", silence);
-    ensure!(
-        silence < Duration::from_millis(1500) && doubled.is_zero(),
-        "silent for {silence:?}, two owners for {doubled:?}"
-    );
+    ensure!(doubled.is_zero(), "dual ownership for {doubled:?}");
+    timing!(silence < Duration::from_millis(1500), "the IPv6 outage lasted {silence:?}");
     Ok(())
 }
 
@@ -251,8 +250,8 @@ fn told_anew(site: &Site, net: Net, capture: &Capture, vip: IpAddr) -> Result<()
         let requests = text.lines().filter(|line| line.contains(&request));
         let times = requests.filter_map(|line| line.split(' ').next()?.parse::<f64>().ok());
         let times: Vec<f64> = times.filter(|time| *time > back).collect();
-        let first = times.first().context("nothing is said yet")?;
-        ensure!(times.iter().filter(|time| *time - first < 0.45).count() >= 3, "{times:?}");
+        let [first, _, third, ..] = times[..] else { anyhow::bail!("announcements at {times:?}") };
+        timing!(third - first < 0.45, "the first three announcements were sent at {times:?}");
         Ok(())
     })
 }
@@ -337,7 +336,7 @@ fn thief(cluster: &mut Cluster) -> Result<()> {
     probe.wait_answer(holder, clock::now(), SOON)?;
     figure("the longest silence for a neighbour meanwhile", probe.silence(from, clock::now())?);
     let all = probe.answered_by(from)?;
-    ensure!(probe.silence(from, clock::now())? < Duration::from_secs(1), "answers came from {all:?}");
+    timing!(probe.silence(from, clock::now())? < Duration::from_secs(1), "answers came from {all:?}");
     let (_host, _address) = with_vip(lan.cluster(), "thief", 73, vip6())?;
     lan.speaker(holder)?.wait_log(&event("address_conflict").field("vip", vip6()), SOON).map(drop)
 }

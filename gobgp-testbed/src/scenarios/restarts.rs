@@ -11,6 +11,7 @@ use super::SOON;
 use super::expect::{Watch, external, fence, figure, timed, wait_paths};
 use crate::cluster::Cluster;
 use crate::lab::{Cut, Net, VIP, node_address};
+use crate::outcome::timing;
 use crate::parts::probe::Probe;
 use crate::parts::router::{Conf, Kind, Router, Session};
 use crate::parts::vipcast::Spec;
@@ -152,13 +153,13 @@ fn leave_beside_the_dead(cluster: &Cluster, living: &Router, vipcast: &Process) 
     living.wait_gone(PREFIX, None, SOON)?;
     let gone = clock::since(start);
     figure("SIGTERM to the route gone from the living peer, four others dead", gone);
-    ensure!(gone < Duration::from_secs(1), "the dead delayed the withdrawal: {gone:?}");
+    timing!(gone < Duration::from_secs(1), "the dead delayed the withdrawal: {gone:?}");
     let status = vipcast.wait_exit(SOON)?;
     let exit = clock::since(start);
     figure("SIGTERM to exit, four peers dead", exit);
     ensure!(status.code() == Some(0), "vipcast ended with {status}");
     // 2.5 s are the drain's, 2 s are for the release of the Lease.
-    ensure!(exit < Duration::from_secs(6), "the drain took {exit:?}");
+    timing!(exit < Duration::from_secs(6), "the drain took {exit:?}");
     cluster.site.node(1)?.expect_address("lo", IpAddr::V4(VIP), false)?;
     cluster.wait_holder("", Duration::ZERO)?;
     let last = living.session(node_address(1))?.last_error;

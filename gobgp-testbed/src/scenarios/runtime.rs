@@ -11,6 +11,7 @@ use rustix::process::Signal;
 
 use super::expect::wait_equal;
 use super::{Run, SOON, Scenario};
+use crate::events::event;
 use crate::parts::router::{Conf, Kind};
 use crate::parts::vipcast::Spec;
 use crate::process::Process;
@@ -96,7 +97,7 @@ fn failed_start(site: &mut Site) -> Result<()> {
     let status = vipcast.wait_exit(SOON)?;
     fs::remove_file(&path)?;
     ensure!(status.code() == Some(1), "expected exit code 1, found {status}");
-    vipcast.log().wait_line(vipcast.began(), &["event=\"fatal\"", "/nonexistent"], SOON)?;
+    vipcast.wait_log(&event("fatal").mentions("/nonexistent"), SOON)?;
     let received = systemd.recv(&mut [0; 64]).map_err(|error| error.kind());
     ensure!(received == Err(ErrorKind::WouldBlock), "systemd was notified: {received:?}");
     Ok(())

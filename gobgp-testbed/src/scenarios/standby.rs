@@ -13,6 +13,7 @@ use super::{Run, SOON, Scenario};
 use crate::cluster::Cluster;
 use crate::fabric::Fabric;
 use crate::lab::{Cut, Net, VIP, node_address};
+use crate::outcome::timing;
 use crate::parts::probe::Probe;
 use crate::parts::router::{Conf, Kind, Neighbor, Path, Router};
 use crate::process::Process;
@@ -120,7 +121,7 @@ impl<'a> Field<'a> {
             self.router.kind(),
             silence.as_secs_f64() * 1000.0
         );
-        ensure!(silence < AT_ONCE, "{blow:?}: {silence:?} of silence");
+        timing!(silence < AT_ONCE, "{blow:?}: {silence:?} of silence");
 
         let returned = clock::now();
         self.undo(blow, holder)?;
@@ -210,7 +211,7 @@ fn fabric(cluster: &mut Cluster, kind: Kind) -> Result<()> {
     std::thread::sleep(AFTERWARDS);
     let silence = probe.silence(from, clock::now())?;
     println!("    figure: a fabric of {kind}: silence {:.0} ms", silence.as_secs_f64() * 1000.0);
-    ensure!(silence < AT_ONCE, "{silence:?} of silence");
+    timing!(silence < AT_ONCE, "{silence:?} of silence");
     fabric.expect_all_toward(next).map(drop)
 }
 

@@ -76,7 +76,7 @@ fn announce(cluster: &mut Cluster, node: &Host, daemon: Daemon) -> Result<()> {
     node.expect_address("lo", IpAddr::V4(VIP), true)?;
 
     cluster.servers.first_mut().context("no API server")?.kill();
-    gobgpd.wait_gone(PREFIX, None, CHECKS)?;
+    wait_withdrawn(&gobgpd)?;
     cluster.servers.first_mut().context("no API server")?.restart()?;
     gobgpd.wait_best(PREFIX, node_address(1), SOON * 4)?;
 
@@ -92,7 +92,7 @@ fn killed(cluster: &mut Cluster, node: &Host, gobgpd: &Router, (vipcast, spec): 
     node.ip(&format!("route add {VIP}/32 dev lo {TABLE} proto 248 scope global"))?;
     let other = spec.clone().flag("controlPlaneHealthCheckAddress", "http://127.0.0.1:9/");
     let next = cluster.site.vipcast(1, &other)?;
-    gobgpd.wait_gone(PREFIX, None, CHECKS)?;
+    wait_withdrawn(gobgpd)?;
     expect_table(node, &[SERVICE, STRANGE])?;
     next.term()?;
     next.wait_exit(SOON)?;
@@ -102,6 +102,11 @@ fn killed(cluster: &mut Cluster, node: &Host, gobgpd: &Router, (vipcast, spec): 
     last.term()?;
     last.wait_exit(SOON)?;
     expect_table(node, &[STRANGE])
+}
+
+/// Waits for failed health checks to remove the route.
+fn wait_withdrawn(router: &Router) -> Result<()> {
+    wait::promptly("the withdrawal", CHECKS, || router.wait_gone(PREFIX, None, Duration::ZERO))
 }
 
 fn local(cluster: &mut Cluster) -> Result<()> {

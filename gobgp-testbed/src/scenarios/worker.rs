@@ -1,5 +1,5 @@
-//! A worker: this program once more, with hosts of its own, which plays one scenario after the other. It is told their
-//! names, and answers what became of them, by the socket that is its standard input.
+//! A worker is a child process with its own network namespaces that runs one scenario at a time. Its standard input is
+//! a socket on which it receives scenario names and returns outcomes, one per line.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Write, stdin};
@@ -14,18 +14,16 @@ use rustix::stdio::{dup2_stderr, dup2_stdout};
 
 use super::{Run, Scenario, all};
 use crate::cluster::Cluster;
+use crate::outcome::{Outcome, SetupFailed};
 use crate::paths;
 use crate::site::Site;
 
-const PASSED: &str = "passed";
-const FAILED: &str = "failed";
-
-/// Everything that a scenario said, and with it the parts it used where it failed.
-pub(super) fn log(dir: &Path, name: &str) -> PathBuf {
+/// The file with a scenario's output, followed by diagnostics if it failed.
+pub(super) fn log_path(dir: &Path, name: &str) -> PathBuf {
     dir.join(format!("{name}.log"))
 }
 
-/// A worker, to the one who started it.
+/// The runner's handle to a worker process.
 #[derive(Debug)]
 pub(super) struct Worker {
     child: Child,
@@ -33,7 +31,7 @@ pub(super) struct Worker {
 }
 
 impl Worker {
-    /// Starts it; the logs go to `dir`.
+    /// Starts a worker that writes scenario logs to `dir`.
     pub(super) fn start(dir: &Path) -> Result<Self> {
         let (ours, theirs) = UnixStream::pair()?;
         let mut command = Command::new(paths::myself()?);
@@ -41,59 +39,58 @@ impl Worker {
         Ok(Self { child: child.context("failed to start a worker")?, socket: BufReader::new(ours) })
     }
 
-    /// Has it play a scenario: whether that passed.
+    /// Runs a scenario in the worker.
     ///
     /// # Errors
-    /// When the worker dies of it.
-    pub(super) fn play(&mut self, name: &str) -> Result<bool> {
-        let mut answer = String::new();
-        writeln!(self.socket.get_mut(), "{name}").and_then(|()| self.socket.read_line(&mut answer))?;
-        match answer.trim_end() {
-            PASSED => Ok(true),
-            FAILED => Ok(false),
-            _ => bail!("its worker died ({})", self.child.wait()?),
+    /// If the worker exits, for example after a panic.
+    pub(super) fn run(&mut self, name: &str) -> Result<Outcome> {
+        let mut reply = String::new();
+        writeln!(self.socket.get_mut(), "{name}").and_then(|()| self.socket.read_line(&mut reply))?;
+        match Outcome::ALL.into_iter().find(|outcome| outcome.to_string() == reply.trim_end()) {
+            Some(outcome) => Ok(outcome),
+            None => bail!("the worker exited unexpectedly ({})", self.child.wait()?),
         }
     }
 
-    /// Lets it take its hosts down.
-    pub(super) fn end(self) {
+    /// Stops the worker and waits for it to remove its namespaces.
+    pub(super) fn stop(self) {
         let Self { mut child, socket } = self;
         drop(socket);
-        // It cannot fail: nobody else waits for it.
+        // Cannot fail: only this handle reaps the child.
         let _ = child.wait();
     }
 }
 
-/// A worker's whole life.
+/// The main loop of a worker process.
 ///
 /// # Errors
-/// When its hosts or Kubernetes do not come up: then it is of no use.
+/// If the socket or a log file fails, or a scenario name is unknown.
 pub fn work(dir: &Path) -> Result<()> {
-    // What it started is taken down by its reaper.
+    // Exit with the runner. The reaper process then removes everything this worker started.
     set_parent_process_death_signal(Some(Signal::KILL))?;
     let mut socket = UnixStream::from(stdin().as_fd().try_clone_to_owned()?);
-    let mut stage = Stage::default();
+    let mut environment = Environment::default();
     for name in BufReader::new(socket.try_clone()?).lines() {
         let name = name?;
         let scenario = all().find(|scenario| scenario.name == name);
-        let file = File::create(log(dir, &name))?;
+        let file = File::create(log_path(dir, &name))?;
         dup2_stdout(&file)?;
         dup2_stderr(&file)?;
-        let passed = stage.play(scenario.with_context(|| format!("there is no scenario {name}"))?)?;
-        writeln!(socket, "{}", if passed { PASSED } else { FAILED })?;
+        let outcome = environment.run(scenario.with_context(|| format!("there is no scenario {name}"))?);
+        writeln!(socket, "{outcome}")?;
     }
     Ok(())
 }
 
-/// What scenarios play on: made at first need, kept for those to come.
+/// The site or cluster of a worker, created on first use and shared by its scenarios.
 #[derive(Default)]
-struct Stage {
-    /// Until there is a cluster on it.
+struct Environment {
+    /// Moves into `cluster` when that starts.
     site: Option<Site>,
     cluster: Option<Cluster>,
 }
 
-impl Stage {
+impl Environment {
     fn site(&mut self) -> Result<&mut Site> {
         match (&mut self.cluster, &mut self.site) {
             (Some(cluster), _) => Ok(&mut cluster.site),
@@ -107,28 +104,45 @@ impl Stage {
             Some(cluster) => Ok(cluster),
             cluster => {
                 let mut site = self.site.take().map_or_else(Site::build, Ok)?;
-                // What the last scenario left running may have the API server's port.
+                // A process left by the previous scenario may hold the API server's port.
                 site.reset()?;
                 Ok(cluster.insert(Cluster::start(site)?))
             }
         }
     }
 
-    /// Plays a scenario on a stage as new: whether it passed. Where not, it says why, and what the parts say.
-    fn play(&mut self, scenario: &Scenario) -> Result<bool> {
-        let (outcome, report) = match scenario.run {
+    /// Resets the environment and runs a scenario in it.
+    fn execute(&mut self, scenario: &Scenario) -> Result<()> {
+        match scenario.run {
             Run::Site(run) => {
-                let site = self.site()?;
-                (site.reset().and_then(|()| run(site)), site.report())
+                let site = self.site().context(SetupFailed)?;
+                site.reset().context(SetupFailed)?;
+                run(site)
             }
             Run::Cluster(run) => {
-                let cluster = self.cluster()?;
-                (cluster.reset().and_then(|()| run(cluster)), cluster.report())
+                let cluster = self.cluster().context(SetupFailed)?;
+                cluster.reset().context(SetupFailed)?;
+                run(cluster)
             }
-        };
-        let Err(error) = outcome else { return Ok(true) };
-        println!("  {error:#}\n{report}");
-        self.site()?.lab.run.keep_logs();
-        Ok(false)
+        }
+    }
+
+    /// Runs a scenario. After a failure, prints diagnostics and keeps the logs of all processes.
+    fn run(&mut self, scenario: &Scenario) -> Outcome {
+        let result = self.execute(scenario);
+        let outcome = Outcome::conclude(&result);
+        if let Err(error) = result {
+            println!("  {error:#}");
+        }
+        if outcome.is_failure() {
+            let (report, site) = match (&mut self.cluster, &mut self.site) {
+                (Some(cluster), _) => (cluster.report(), &mut cluster.site),
+                (None, Some(site)) => (site.report(), site),
+                (None, None) => return outcome,
+            };
+            println!("{report}  process logs: {}", site.lab.run.dir().display());
+            site.lab.run.keep_logs();
+        }
+        outcome
     }
 }

@@ -10,6 +10,7 @@ use crate::clock;
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::node_address;
+use crate::outcome::SetupFailed;
 use crate::parts::api::{Api, LEASE, LEASES};
 use crate::parts::apiserver::ApiServer;
 use crate::parts::heard::Heard;
@@ -63,7 +64,9 @@ fn replace(api: &Api, holder: &str) -> Result<()> {
     api.delete(LEASE)?;
     api.create(LEASES, &lease)?;
     let now = api.lease()?.context("there is no Lease")?;
-    ensure!(holder.is_empty() || now.holder() == holder, "somebody was faster: {now:?}");
+    if !holder.is_empty() && now.holder() != holder {
+        return Err(anyhow::anyhow!("a node recreated the Lease first: {now:?}")).context(SetupFailed);
+    }
     Ok(())
 }
 

@@ -8,6 +8,7 @@ use super::{EVERY, Stage, figure, stage};
 use crate::cluster::{Cluster, SPEAKS};
 use crate::events::event;
 use crate::lab::{Cut, Net};
+use crate::outcome::timing;
 use crate::parts::apiserver::{ApiServer, ReadyAlarm};
 use crate::scenarios::SOON;
 use crate::site::PREFIX;
@@ -89,7 +90,7 @@ impl Outage {
         // Negative where a lease can be written before the server calls itself ready.
         let after = back.received.as_secs_f64() - ready.as_secs_f64();
         println!("    from the first /readyz 200 to the VIP's first answer: {after:.2} s");
-        ensure!(back.received <= ready + BACK, "the VIP was back only after {after} s");
+        timing!(back.received <= ready + BACK, "the VIP was back only after {after} s");
         (self.mend_rest)(cluster)?;
         cluster.servers.iter().try_for_each(|server| server.wait_ready(START))?;
         let holder = cluster.wait_leader(SOON)?;
@@ -115,8 +116,8 @@ fn gone_at_the_deadline(stage: &Stage, start: Duration) -> Result<()> {
     let lasted = stage.last_answer()?.saturating_sub(start);
     figure("from the outage to the VIP's last answer", lasted);
     stage.vipcast(stage.leader)?.wait_log(&event("lease_lost").field_has("reason", "renew"), SOON)?;
-    let expected = SPEAKS.saturating_sub(RETRY + NOISE)..=SPEAKS + NOISE;
-    ensure!(expected.contains(&lasted), "the VIP answered for {lasted:?} of the outage, not for {expected:?}");
+    ensure!(lasted <= SPEAKS + NOISE, "the VIP answered for {lasted:?} of the outage, past the lease deadline");
+    timing!(lasted >= SPEAKS.saturating_sub(RETRY + NOISE), "the VIP answered for only {lasted:?} of the outage");
     Ok(())
 }
 

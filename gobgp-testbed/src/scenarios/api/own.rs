@@ -8,6 +8,7 @@ use anyhow::{Context, Result, ensure};
 use super::{figure, stage};
 use crate::cluster::Cluster;
 use crate::lab::node_address;
+use crate::outcome::timing;
 use crate::parts::apiserver::ApiServer;
 use crate::parts::heard::Word;
 use crate::scenarios::SOON;
@@ -46,7 +47,7 @@ fn without_own(cluster: &mut Cluster, stop: fn(&mut ApiServer) -> Result<()>) ->
     })?;
     let silence = stage.probe.silence(start, clock::now())?;
     figure("the longest silence", silence);
-    ensure!(silence < UNNOTICED, "the VIP was silent for {silence:?}");
+    timing!(silence < UNNOTICED, "the VIP was silent for {silence:?}");
     let words = stage.heard.words()?;
     ensure!(words == [Word { peer: node_address(1), med: Some(med) }], "gobgpd heard {words:?}");
     stage.expect_same_sessions()

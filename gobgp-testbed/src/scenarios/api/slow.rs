@@ -8,6 +8,7 @@ use super::{all_named, figure, stage, stage_of};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::node_address;
+use crate::outcome::timing;
 use crate::parts::heard::Word;
 use crate::parts::slow::Slow;
 use crate::scenarios::SOON;
@@ -46,7 +47,7 @@ pub(in crate::scenarios) fn slow(cluster: &mut Cluster) -> Result<()> {
         })?;
         let silence = stage.probe.silence(start, clock::now())?;
         figure(&format!("each answer {late:?} late: the longest silence"), silence);
-        ensure!(silence < UNNOTICED, "the VIP was silent for {silence:?}");
+        timing!(silence < UNNOTICED, "the VIP was silent for {silence:?}");
     }
     let words = stage.heard.words()?;
     ensure!(words == [Word { peer: node_address(1), med: Some(med) }], "gobgpd heard {words:?}");

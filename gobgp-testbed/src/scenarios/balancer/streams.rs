@@ -9,8 +9,10 @@ use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
 use super::default_deny;
+use crate::events::event;
 use crate::host::Host;
 use crate::lab::{Cut, Net, VIP, node_address};
+use crate::outcome::timing;
 use crate::parts::healthz::{self, Answer, Healthz};
 use crate::parts::router::{Conf, Kind};
 use crate::parts::visitor::{PORT, serve};
@@ -52,8 +54,7 @@ pub(super) fn play(site: &mut Site) -> Result<()> {
     );
     let spec = site.spec(1, &[&bird]).flag("loadBalancers", balancers);
     let vipcast = site.vipcast(1, &spec)?;
-    let port = format!("port={NOBODY}");
-    vipcast.log().wait_line(vipcast.began(), &["balancer_listening", &port], SOON)?;
+    vipcast.wait_log(&event("balancer_listening").field("port", NOBODY), SOON)?;
 
     let at = |port| SocketAddr::new(node_address(1), port);
     told(&holder, at(NOBODY), TOLD).context("none of eight servers answers")?;
@@ -81,7 +82,7 @@ fn all_is_well(holder: &Host, client: &Host, began: Duration) -> Result<()> {
     let others = (3..VISITS).map(|_| Ok(visit(client, virtual_ip())?.1)).collect::<Result<Vec<_>>>()?;
     let fastest = others.into_iter().min().context("nobody came")?;
     figure("to come, hear a name and the end takes", fastest);
-    ensure!(fastest < TOLD / 10, "it takes {fastest:?} until an end is passed on");
+    timing!(fastest < TOLD / 10, "it takes {fastest:?} until an end is passed on");
     visit(holder, virtual_ip()).context("the holder itself finds no server")?;
 
     // The server repeats it until the client has ended, and ends then.
@@ -118,7 +119,7 @@ fn silence(site: &Site, vipcast: &Process, began: Duration) -> Result<()> {
     ensure!(visits.iter().all(|(name, _)| name == "n3\n"), "{visits:?} while n2 is silent");
     let slowest = visits.iter().map(|(_, took)| *took).max().context("nobody came")?;
     figure("a silent server costs", slowest);
-    ensure!(slowest < TOLD, "a client waited for {slowest:?}");
+    timing!(slowest < TOLD, "a client waited for {slowest:?}");
     // Only the first one was sent there.
     Control::of(site.node(1)?).wait(began, "/balancers/0/servers/0/failures", &json!(1))?;
 
@@ -128,7 +129,7 @@ fn silence(site: &Site, vipcast: &Process, began: Duration) -> Result<()> {
     wait::holds("clients to be told", TOLD, || told(client, virtual_ip(), TOLD))?;
     let spent = cpu()?.saturating_sub(before);
     figure("telling clients for a second costs the processor", spent);
-    ensure!(spent < TOLD / 4, "telling clients costs {spent:?} of a processor in a second");
+    timing!(spent < TOLD / 4, "telling clients costs {spent:?} of a processor in a second");
     Ok(())
 }
 
@@ -145,7 +146,8 @@ fn told(host: &Host, target: SocketAddr, within: Duration) -> Result<()> {
     let heard = talk(host, target, REQUEST, false);
     let took = clock::since(began);
     let error = heard.as_ref().err().and_then(|error| error.downcast_ref::<io::Error>()).map(io::Error::kind);
-    ensure!(error == Some(ErrorKind::ConnectionReset) && took < within, "a client heard {heard:?} after {took:?}");
+    ensure!(error == Some(ErrorKind::ConnectionReset), "a client received {heard:?} after {took:?}");
+    timing!(took < within, "a client was reset after {took:?}");
     Ok(())
 }
 

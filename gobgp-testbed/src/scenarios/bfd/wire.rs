@@ -11,6 +11,7 @@ use super::super::expect::Watch;
 use super::{FAST, NODE, Pair, peer_text, send_down};
 use crate::events::{Pattern, event};
 use crate::lab::{Net, node_address};
+use crate::outcome::timing;
 use crate::parts::bfd::Bfd;
 use crate::parts::capture::{Capture, Datagram};
 use crate::parts::router::{Conf, Kind, Neighbor, Router};
@@ -53,10 +54,10 @@ fn paced(seen: &[Datagram], from: IpAddr, to: IpAddr, interval: Duration) -> Res
     println!("    {} packets to {to}: {shortest:?} to {longest:?} apart, of {interval:?}", sent.len());
     let wanted = (interval * 3 / 4).saturating_sub(LATE)..=interval + LATE;
     let good = gaps.iter().filter(|gap| wanted.contains(*gap)).count();
-    ensure!(good * 10 >= gaps.len() * 9, "only {good} of {} within {wanted:?}: {gaps:?}", gaps.len());
+    timing!(good * 10 >= gaps.len() * 9, "only {good} of {} within {wanted:?}: {gaps:?}", gaps.len());
     let all = WINDOW.as_millis() / interval.as_millis();
     // Fewer than one an interval, but for those at the ends, are fewer than were promised.
-    ensure!(sent.len() + 2 >= usize::try_from(all)?, "{} packets in {WINDOW:?}", sent.len());
+    timing!(sent.len() + 2 >= usize::try_from(all)?, "{} packets in {WINDOW:?}", sent.len());
     Ok(())
 }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Error, Result, bail, ensure};
 
 use crate::lab::Net;
+use crate::outcome::{SetupFailed, timing};
 use crate::parts::node::{self, Node, PREFLIGHT};
 use crate::parts::probe::Probe;
 use crate::parts::router::Kind;
@@ -54,7 +55,7 @@ pub(super) fn as_documented(site: &mut Site) -> Result<()> {
     })?;
     let silence = probe.silence(off, clock::now())?;
     figure("the first machine lost its power: the client's silence", silence);
-    ensure!(silence < REBOOT, "the client heard nothing for {silence:?}");
+    timing!(silence < REBOOT, "the client heard nothing for {silence:?}");
     let url = format!("https://{}:6443/readyz", lan::vip());
     wait::until("the API server behind the address", SOON, || site.lab.client.exec("curl", &["-fsSk", &url]))?;
     Ok(())
@@ -141,7 +142,9 @@ pub(super) fn init_with(machine: &Node, words: &str) -> Result<String> {
 /// So many, with the images of Kubernetes and of vipcast.
 pub(super) fn machines(site: &Site, count: u8) -> Result<Vec<Node>> {
     let names: String = (1..=3).map(|number| format!("{} n{number}\n", Net::Data.v4(10 + number))).collect();
-    let machines = (1..=count).map(|number| Node::start(site.node(number)?, &names)).collect::<Result<Vec<_>>>()?;
+    let machines = (1..=count)
+        .map(|number| Node::start(site.node(number)?, &names).context(SetupFailed))
+        .collect::<Result<Vec<_>>>()?;
     let images = [node::kubernetes_images, node::vipcast_image];
     node::import(site.lab.run.dir(), &images, &machines.iter().collect::<Vec<_>>())?;
     Ok(machines)

@@ -8,6 +8,7 @@ use super::{AS, At, Case, FIRST_PORT, HOLD, ID, Stage, good_open, open_with, pee
 use super::{Then, update};
 use crate::events::event;
 use crate::lab::{NODE_AS, Net, VIP, VIP6};
+use crate::outcome::timing;
 use crate::parts::scripted::wire::{self, END_OF_RIB, END_OF_RIB6, KEEPALIVE, message, route_refresh};
 use crate::parts::scripted::{End, SOON, Session};
 use crate::process::Process;
@@ -199,7 +200,7 @@ pub(in super::super) fn withdrawal(site: &mut Site) -> Result<()> {
     for expected in withdrawals() {
         let took = session.expect(&expected)?.at.saturating_sub(start);
         figure("from SIGTERM to a withdrawal", took);
-        ensure!(took < Duration::from_secs(1), "a withdrawal took {took:?}");
+        timing!(took < Duration::from_secs(1), "a withdrawal took {took:?}");
     }
     Ok(())
 }

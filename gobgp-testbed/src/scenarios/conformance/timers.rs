@@ -8,6 +8,7 @@ use anyhow::{Result, anyhow, bail, ensure};
 use super::{AS, FIRST_PORT, Stage, good_open, open_with, peer, read_routes, spec, still_up, update};
 use crate::clock;
 use crate::events::{event, field};
+use crate::outcome::timing;
 use crate::parts::scripted::wire::{self, KEEPALIVE, capabilities};
 use crate::parts::scripted::{End, Event, Listener, SOON, Session};
 use crate::parts::vipcast::Spec;
@@ -83,7 +84,7 @@ pub(in super::super) fn hold_timer(site: &mut Site) -> Result<()> {
     })?;
     for (name, took) in NAMES.into_iter().zip(took) {
         figure(&format!("hold time 3, silent {name}: 4/0 after"), took);
-        ensure!(took + EARLY > Duration::from_secs(3) && took < Duration::from_secs(3) + SLACK, "{took:?}");
+        timing!(took + EARLY > Duration::from_secs(3) && took < Duration::from_secs(3) + SLACK, "{took:?}");
     }
     Ok(())
 }
@@ -131,12 +132,12 @@ pub(in super::super) fn keepalive(site: &mut Site) -> Result<()> {
         HOLDS.iter().zip(&heard).filter(|(h, _)| **h == hold).flat_map(|(_, intervals)| intervals.clone()).collect()
     };
     let (shortest, longest) = range("hold time 3, times between KEEPALIVEs", &of(3))?;
-    ensure!(shortest + EARLY > millis(1000) && longest < millis(1000) + SLACK, "not every second");
+    timing!(shortest + EARLY > millis(1000) && longest < millis(1000) + SLACK, "not every second");
     let (shortest, longest) = range("hold time 9, times between KEEPALIVEs", &of(9))?;
-    ensure!(shortest + EARLY > millis(2250) && longest < millis(3000) + SLACK, "not every 2.25 to 3 s");
+    timing!(shortest + EARLY > millis(2250) && longest < millis(3000) + SLACK, "not every 2.25 to 3 s");
     ensure!(longest - shortest > millis(20), "no jitter");
     let (shortest, longest) = range("hold time 30, configured 4 s, times between KEEPALIVEs", &of(30))?;
-    ensure!(shortest + EARLY > millis(3000) && longest < millis(4000) + SLACK, "not every 3 to 4 s");
+    timing!(shortest + EARLY > millis(3000) && longest < millis(4000) + SLACK, "not every 3 to 4 s");
     ensure!(of(0).is_empty(), "hold time 0, and KEEPALIVEs came: {:?}", of(0));
     Ok(())
 }
@@ -158,8 +159,8 @@ pub(in super::super) fn jitter(site: &mut Site) -> Result<()> {
         Ok(clock::since(cut))
     })?;
     let (shortest, longest) = range("twelve sessions cut at once, times until they are dialled", &delays)?;
-    ensure!(shortest + EARLY > millis(187) && longest < millis(250) + SLACK, "not within 187 to 250 ms");
-    ensure!(longest - shortest > millis(10), "no jitter");
+    timing!(shortest + EARLY > millis(187) && longest < millis(250) + SLACK, "not within 187 to 250 ms");
+    timing!(longest - shortest > millis(10), "no jitter");
     Ok(())
 }
 
@@ -196,14 +197,14 @@ pub(in super::super) fn connect_retry(site: &mut Site) -> Result<()> {
         refused.iter().map(Duration::as_millis).collect::<Vec<_>>()
     );
     for (delay, full) in refused.iter().zip(DELAYS.map(millis)) {
-        ensure!(
+        timing!(
             *delay + EARLY > full * 3 / 4 && *delay < full + SLACK,
             "{delay:?} instead of {full:?} or up to a quarter less"
         );
     }
     for delay in lasted {
         figure("a session that lasted 10 s is dialled after", *delay);
-        ensure!(*delay < millis(250) + SLACK, "{delay:?}");
+        timing!(*delay < millis(250) + SLACK, "{delay:?}");
     }
     Ok(())
 }

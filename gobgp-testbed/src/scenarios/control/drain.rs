@@ -9,6 +9,7 @@ use serde_json::json;
 
 use super::{Control, MASKED, vip};
 use crate::lab::{VIP, node_address};
+use crate::outcome::timing;
 use crate::parts::probe::Probe;
 use crate::parts::router::{Conf, Kind, Path, Router};
 use crate::process::Process;
@@ -46,7 +47,7 @@ pub(super) fn by_hand(site: &mut Site) -> Result<()> {
     let marked = Path { communities: [GRACEFUL_SHUTDOWN.to_owned()].into(), best: false, ..one.clone() };
     wait_paths(&frr, PREFIX, &[marked, two.clone()])?;
     wait_paths(&bird, PREFIX, &[one.clone(), beside.clone()])?;
-    ensure!(clock::since(asked) < MARKED, "the routers were looked at only after {:?}", clock::since(asked));
+    timing!(clock::since(asked) < MARKED, "the routers were looked at only after {:?}", clock::since(asked));
     probe.wait_answer(2, asked, SOON)?;
     // Asked again it waits for the end.
     control.drain()?;
@@ -81,7 +82,7 @@ pub(super) fn by_hand(site: &mut Site) -> Result<()> {
     watches.iter().try_for_each(Watch::undisturbed)?;
     let silence = probe.silence(asked - MARKED, clock::now())?;
     figure("longest time without an answer meanwhile", silence);
-    ensure!(silence < MARKED / 4, "the client heard nothing for {silence:?}");
+    timing!(silence < MARKED / 4, "the client heard nothing for {silence:?}");
     Ok(())
 }
 

@@ -10,6 +10,7 @@ use crate::cluster::Cluster;
 use crate::events::event;
 use crate::fabric::Fabric;
 use crate::lab::{Cut, NODE_AS, Net, VIP, node_address};
+use crate::outcome::timing;
 use crate::parts::api::Lease;
 use crate::parts::probe::Probe;
 use crate::parts::router::{Conf, Kind, Neighbor, Router};
@@ -48,7 +49,7 @@ pub(super) fn fence(cluster: &mut Cluster, kind: Kind, take_overs: u8) -> Result
         ensure!(said == is_spent, "take-over {count}: whether n{next} says that the fence is spent: {said}");
         holder = next;
     }
-    ensure!(clock::since(began) < Duration::from_secs(LONG_HOLD.into()), "that took longer than one hold time");
+    timing!(clock::since(began) < Duration::from_secs(LONG_HOLD.into()), "that took longer than one hold time");
     Ok(())
 }
 

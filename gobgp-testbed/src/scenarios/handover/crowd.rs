@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 
 use crate::lab::{Lab, VIP, VIP6};
+use crate::outcome::timing;
 use crate::parts::probe::Probe;
 use crate::parts::router::Kind;
 use crate::parts::visitor::{Guest, Manner, Stay, Visit, Visitors, serve};
@@ -149,7 +150,7 @@ impl Toll {
         let excused = router == Kind::Frr && self.family == "IPv6";
         let failed: Vec<&Visit> = self.failed.iter().filter(|visit| !(excused && is_unreachable(visit))).collect();
         ensure!(failed.is_empty(), "{}: new connections failed: {failed:?}", self.family);
-        ensure!(self.lost <= LOST, "{}: {} of 500 questions a second were lost", self.family, self.lost);
+        timing!(self.lost <= LOST, "{}: {} of 500 questions a second were lost", self.family, self.lost);
         Ok(())
     }
 }

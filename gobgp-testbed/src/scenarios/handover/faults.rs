@@ -10,6 +10,7 @@ use super::moves::Stage;
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::{Cut, Net, node_address};
+use crate::outcome::timing;
 use crate::parts::api::{LEASES, Lease};
 use crate::parts::contend::{Candidacy, Contender, Timing, Version};
 use crate::parts::router::{Conf, Kind};
@@ -103,7 +104,7 @@ pub(super) fn successor_dies(cluster: &mut Cluster) -> Result<()> {
     let toll = stage.crowd.toll(from, clock::now())?;
     for toll in &toll {
         println!("    figure: the successor dies: {}, silence {} ms", toll.family, toll.silence.as_millis());
-        ensure!(toll.silence < LEASE + SLACK, "{}: silent for {:?}", toll.family, toll.silence);
+        timing!(toll.silence < LEASE + SLACK, "{}: silent for {:?}", toll.family, toll.silence);
     }
     Ok(())
 }

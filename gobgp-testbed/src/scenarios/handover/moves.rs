@@ -10,6 +10,7 @@ use super::causes::Cause;
 use super::crowd::{Crowd, Toll};
 use crate::cluster::Cluster;
 use crate::lab::{VIP, VIP6, node_address, node_address6};
+use crate::outcome::timing;
 use crate::parts::router::{Conf, Kind, Router};
 use crate::process::Process;
 use crate::scenarios::SOON;
@@ -111,7 +112,10 @@ impl<'a> Stage<'a> {
             node.expect_address("lo", VIP.into(), false)?;
             node.expect_address("lo", VIP6.into(), false)
         })?;
-        self.crowd.wait_stayers(next, from, NOT_HANGING)?;
+        let unbound = clock::now();
+        self.crowd.wait_stayers(next, from, SOON)?;
+        let took = clock::since(unbound);
+        timing!(took < NOT_HANGING, "long-lived connections took {took:?} to reconnect");
         self.leader = next;
         let transitions = self.cluster.lease()?.context("no Lease")?.transitions();
         ensure!(transitions == before + 1, "the Lease changed hands {before} -> {transitions}");

@@ -10,6 +10,7 @@ use serde_json::Value;
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::{Net, VIP, node_address};
+use crate::outcome::timing;
 use crate::parts::api::LEASES;
 use crate::parts::healthz::{Answer, Healthz};
 use crate::parts::probe::Probe;
@@ -117,7 +118,7 @@ impl Stage {
         let moves = Self::moves(cluster)?.saturating_sub(before);
         let silence = self.probe.silence(start, clock::now())?;
         println!("    figure: {moves} moves in {FLAPPING:?}, the longest silence {silence:.2?}");
-        ensure!(silence < UNNOTICED, "the VIP was silent for {silence:?}");
+        timing!(silence < UNNOTICED, "the VIP was silent for {silence:?}");
         self.vipcasts.iter().try_for_each(|vipcast| vipcast.alive())
     }
 }
@@ -132,7 +133,7 @@ pub(in crate::scenarios) fn own_api(cluster: &mut Cluster) -> Result<()> {
     stage.stays(cluster, leader)?;
     let silence = stage.probe.silence(start, clock::now())?;
     println!("    figure: the longest silence: {silence:.2?}");
-    ensure!(silence < UNNOTICED, "the VIP was silent for {silence:?}");
+    timing!(silence < UNNOTICED, "the VIP was silent for {silence:?}");
     cluster.site.node(1)?.expect_address("lo", IpAddr::V4(VIP), false)?;
     // Healthy again it stands behind the others: no second move.
     cluster.servers.get_mut(0).context("no API server")?.restart()?;
@@ -218,7 +219,7 @@ pub(in crate::scenarios) fn none_fit(cluster: &mut Cluster) -> Result<()> {
     ensure!(leader == 3 && Stage::moves(cluster)? == before + 1, "n{leader} leads");
     let silence = stage.probe.silence(start, clock::now())?;
     println!("    figure: the longest silence: {silence:.2?}");
-    ensure!(silence < UNNOTICED, "the VIP was silent for {silence:?}");
+    timing!(silence < UNNOTICED, "the VIP was silent for {silence:?}");
     Ok(())
 }
 

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::lab::node_address;
+use crate::outcome::timing;
 use crate::parts::router::{Conf, Kind, Router};
 use crate::parts::vipcast::Spec;
 use crate::scenarios::SOON;
@@ -30,7 +31,7 @@ pub(in crate::scenarios) fn to_route(cluster: &mut Cluster) -> Result<()> {
     let (with, without) = (median(with)?, median(without)?);
     figure("start to route without a check, median of 3", without);
     figure("start to route with it", with);
-    ensure!(with <= without + HARDLY, "the check costs {:?}", with.saturating_sub(without));
+    timing!(with <= without + HARDLY, "the check costs {:?}", with.saturating_sub(without));
     Ok(())
 }
 

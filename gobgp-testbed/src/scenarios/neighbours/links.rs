@@ -1,6 +1,7 @@
 //! What the address is bound on: an interface that is made anew, a bridge, a VLAN of a bridge over a bond.
 
 use super::*;
+use crate::outcome::timing;
 use crate::parts::machine;
 
 pub(super) fn interface_anew(cluster: &mut Cluster) -> Result<()> {
@@ -53,7 +54,7 @@ fn on_bridge(cluster: &mut Cluster, node: &Host, port: &str) -> Result<()> {
     let from = clock::now();
     wait::holds("it to answer", Duration::from_secs(6), || probe.wait_answer(1, clock::now(), SOON).map(drop))?;
     let silence = probe.silence(from, clock::now())?;
-    ensure!(silence < Duration::from_millis(200), "silent for {silence:?}");
+    timing!(silence < Duration::from_millis(200), "silent for {silence:?}");
     // The node's own address goes and comes, as with DHCP: it is the first one of its network again, and outlives ours.
     let own = Net::Data.v4(11);
     node.ip(&format!("address del {own}/24 dev {port}"))?;

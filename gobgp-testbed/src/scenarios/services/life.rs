@@ -2,6 +2,7 @@
 
 use super::lan::{lan_spec, owners, wait_owner};
 use super::*;
+use crate::outcome::timing;
 use crate::parts::contend::{Candidacy, Contender, Timing, Version};
 use crate::scenarios::control::Control;
 
@@ -28,7 +29,7 @@ pub(super) fn rolling(cluster: &mut Cluster) -> Result<()> {
     }
     let silence = probe.silence(from, clock::now())?;
     figure("all nodes restarted one by one: the longest silence", silence);
-    ensure!(silence < Duration::from_millis(500), "silent for {silence:?}");
+    timing!(silence < Duration::from_millis(500), "silent for {silence:?}");
     let from = clock::now();
     vipcasts.first().context("no vipcast")?.kill();
     wait_nodes(&bird, &address.to_string(), &[2, 3])?;

@@ -1,0 +1,253 @@
+//! The test runner: selects scenarios, schedules them on worker processes and prints the results.
+
+mod report;
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::process::ExitCode;
+use std::sync::{Mutex, PoisonError};
+use std::thread::{self, available_parallelism};
+use std::time::Duration;
+
+use anyhow::{Error, Result, ensure};
+
+use self::report::{Attempt, Report};
+use super::worker::{Worker, log_path};
+use super::{Run, Scenario, all, bad_input};
+use crate::outcome::{Outcome, SKIP_PREFIX};
+use crate::process::Log;
+use crate::site::{Site, check_tools};
+use crate::{clock, paths, run};
+
+/// Scenarios mostly wait, so there are more workers than CPUs.
+const WORKERS_PER_TWO_CPUS: usize = 5;
+
+/// Name prefixes of the scenarios that measure time and need a CPU each.
+const ONE_PER_CPU: &[&str] = &[
+    "03-restart",
+    "22-full-table",
+    "38-drain-ebgp",
+    "40-start",
+    "42-control",
+    "43-members",
+    "42-unfit",
+    "46-standby-bird",
+    "46-standby-fabric",
+    "46-standby-frr",
+    "56-ordinary-cluster",
+    "70-lan",
+    "81-balancer-streams",
+    "90-describe",
+];
+
+/// Name prefixes of the scenarios that run alone, mostly because they count lost packets or measure milliseconds.
+const EXCLUSIVE: &[&str] = &[
+    // With 2 s of API latency, a renewal has a margin of only 0.5 s.
+    "06-api-slow",
+    // BFD treats any 150 ms stall as a path failure.
+    "30-bfd-pace",
+    "31-bfd",
+    "42-drain",
+    "42-sigterm",
+    "46-standby-handover",
+    "52-reload-lan",
+    "70-lan-stopped",
+    "80-services-leaving",
+    // Ten thousand addresses keep a CPU busy for a minute.
+    "60-many",
+    // Blocks address changes in all network namespaces.
+    "60-rtnl-held",
+    // The virtual machine uses all CPUs.
+    "71-lan-vlan-on-bond",
+];
+
+/// Prints the name and description of every scenario.
+pub fn list() {
+    for scenario in all() {
+        println!("{:24} {}", scenario.name, scenario.shows);
+    }
+}
+
+/// Runs the scenario `21-churn` with `count` connections. This may take minutes.
+///
+/// # Errors
+/// If the scenario fails or the site does not come up.
+pub fn churn(count: u32) -> Result<()> {
+    check_tools()?;
+    let mut site = Site::build()?;
+    bad_input::churn(&mut site, count)
+}
+
+/// Runs the scenarios that match `filters`, or all of them, on `workers` processes (default: by CPU count).
+///
+/// A scenario that failed in set-up or only missed a timing bound is retried once, alone. Any other failure is final.
+///
+/// # Errors
+/// If no scenario matches or a required tool is missing.
+pub fn run_tests(filters: &[&str], workers: Option<usize>) -> Result<ExitCode> {
+    let selected: Vec<&Scenario> = all().filter(|scenario| is_selected(scenario.name, filters)).collect();
+    ensure!(!selected.is_empty(), "no scenario matches {filters:?}; see `testbed list`");
+    check_tools()?;
+    let cpus = available_parallelism().map_or(1, usize::from);
+    let workers = workers.unwrap_or((WORKERS_PER_TWO_CPUS * cpus).div_ceil(2));
+    let mut run = run::Run::begin()?;
+    let retry_dir = run.dir().join("retry");
+    std::fs::create_dir(&retry_dir)?;
+    let mut known = load_durations();
+    let is_among = |names: &[&str], scenario: &Scenario| names.iter().any(|name| scenario.name.starts_with(name));
+    let (exclusive, others): (Vec<&Scenario>, Vec<_>) =
+        selected.iter().partition(|scenario| is_among(EXCLUSIVE, scenario));
+    let (timed, ordinary) = others.into_iter().partition(|scenario| is_among(ONE_PER_CPU, scenario));
+    let run_phase =
+        |dir: &Path, scenarios, workers| run_parallel(dir, Plan::new(scenarios, &known), workers, !filters.is_empty());
+    let mut attempts = Vec::new();
+    for (scenarios, workers) in [(ordinary, workers), (timed, workers.min(cpus)), (exclusive, 1)] {
+        attempts.extend(run_phase(run.dir(), scenarios, workers));
+    }
+    ensure!(attempts.len() == selected.len(), "only {} of {} scenarios ran", attempts.len(), selected.len());
+    let report = Report::with_retries(attempts, |names| {
+        if !names.is_empty() {
+            println!("Retrying one at a time: {}", names.join(" "));
+        }
+        run_phase(&retry_dir, all().filter(|scenario| names.contains(&scenario.name)).collect(), 1)
+    });
+    if report.needs_logs() {
+        run.keep_logs();
+        println!("`gobgp-testbed/run test NAME` runs one scenario; `gobgp-testbed/run clean` removes the logs.");
+    }
+    // Tear down first, so that the totals are the last line of output.
+    drop(run);
+    println!("\n{report}");
+    let passed = report.results().filter(|attempt| attempt.outcome == Outcome::Passed);
+    known.extend(passed.map(|attempt| (attempt.name.to_owned(), attempt.duration)));
+    save_durations(&known)?;
+    Ok(if report.is_success() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// A filter that is a complete name selects only that scenario. Any other filter matches as a substring.
+fn is_selected(name: &str, filters: &[&str]) -> bool {
+    let matches =
+        |filter: &&str| if all().any(|other| other.name == *filter) { name == *filter } else { name.contains(*filter) };
+    filters.is_empty() || filters.iter().any(matches)
+}
+
+/// Prints the result line, preceded by the scenario's log if it failed or `verbose` is set.
+fn print_attempt(attempt: &Attempt, verbose: bool, worker_error: Option<Error>) {
+    let Attempt { name, outcome, duration, log } = attempt;
+    let log = Log::at(log.clone()).text();
+    let is_shown = |line: &&str| verbose || outcome.is_failure() || line.contains(SKIP_PREFIX);
+    let output: String = log.split_inclusive('\n').filter(is_shown).collect();
+    let worker_error = worker_error.map(|error| format!("  {error:#}\n")).unwrap_or_default();
+    println!("{output}{worker_error}{name}: {outcome}, {:.1} s", duration.as_secs_f64());
+}
+
+/// The pending scenarios, as stacks with the slowest on top.
+struct Plan {
+    on_site: Vec<&'static Scenario>,
+    on_cluster: Vec<&'static Scenario>,
+    /// The number of workers that run a cluster.
+    clusters: usize,
+}
+
+impl Plan {
+    fn new(mut scenarios: Vec<&'static Scenario>, known: &BTreeMap<String, Duration>) -> Self {
+        // Assume that a scenario without a recorded duration is slow.
+        scenarios.sort_by_key(|scenario| known.get(scenario.name).copied().unwrap_or(Duration::MAX));
+        let (on_site, on_cluster) = scenarios.iter().partition(|scenario| matches!(scenario.run, Run::Site(_)));
+        Self { on_site, on_cluster, clusters: 0 }
+    }
+
+    fn len(&self) -> usize {
+        self.on_site.len() + self.on_cluster.len()
+    }
+
+    /// Returns a worker's next scenario. Half of the workers start a cluster right away. The others start one when only
+    /// cluster scenarios remain, unless the existing clusters are about to finish them.
+    fn next(&mut self, has_cluster: &mut bool, workers: usize) -> Option<&'static Scenario> {
+        let is_wanted = self.clusters < workers / 2 || self.on_site.is_empty();
+        if !*has_cluster && is_wanted && self.on_cluster.len() > self.clusters {
+            *has_cluster = true;
+            self.clusters += 1;
+        }
+        if *has_cluster { self.on_cluster.pop() } else { self.on_site.pop() }
+    }
+}
+
+/// Runs a plan on parallel workers, writing the scenario logs to `dir`.
+fn run_parallel(dir: &Path, plan: Plan, workers: usize, verbose: bool) -> Vec<Attempt> {
+    let workers = workers.min(plan.len());
+    let plan = Mutex::new(plan);
+    thread::scope(|scope| {
+        let serve = |_| scope.spawn(|| serve(dir, &plan, workers, verbose));
+        let threads: Vec<_> = (0..workers).map(serve).collect();
+        threads.into_iter().flat_map(|thread| thread.join().unwrap_or_default()).collect()
+    })
+}
+
+/// Feeds scenarios to one worker until none is left for it.
+fn serve(dir: &Path, plan: &Mutex<Plan>, workers: usize, verbose: bool) -> Vec<Attempt> {
+    let (mut attempts, mut idle, mut has_cluster) = (Vec::new(), None, false);
+    loop {
+        let next = plan.lock().unwrap_or_else(PoisonError::into_inner).next(&mut has_cluster, workers);
+        let Some(Scenario { name, .. }) = next else { break };
+        let start = clock::now();
+        let result = idle.take().map_or_else(|| Worker::start(dir), Ok).and_then(|mut worker| {
+            let outcome = worker.run(name)?;
+            match outcome {
+                // A scenario that was aborted has not cleaned up, and must not fail the next one.
+                Outcome::Failed | Outcome::SetupFailed => worker.stop(),
+                Outcome::Passed | Outcome::Skipped | Outcome::TimingFailed => idle = Some(worker),
+            }
+            Ok(outcome)
+        });
+        let outcome = result.as_ref().copied().unwrap_or(Outcome::Failed);
+        let attempt = Attempt { name, outcome, duration: clock::since(start), log: log_path(dir, name) };
+        print_attempt(&attempt, verbose, result.err());
+        attempts.push(attempt);
+    }
+    if let Some(worker) = idle {
+        worker.stop();
+    }
+    attempts
+}
+
+/// Reads how long each scenario took when it last passed.
+fn load_durations() -> BTreeMap<String, Duration> {
+    let text = paths::durations().and_then(|file| Ok(std::fs::read_to_string(file)?)).unwrap_or_default();
+    let line = |line: &str| {
+        let (name, secs) = line.split_once(' ')?;
+        Some((name.to_owned(), Duration::try_from_secs_f64(secs.parse().ok()?).ok()?))
+    };
+    text.lines().filter_map(line).collect()
+}
+
+fn save_durations(known: &BTreeMap<String, Duration>) -> Result<()> {
+    let lines = known.iter().map(|(name, took)| format!("{name} {:.1}\n", took.as_secs_f64()));
+    Ok(std::fs::write(paths::durations()?, lines.collect::<String>())?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_scenario_is_scheduled_for_any_worker_count() {
+        for workers in 1..9 {
+            let mut plan = Plan::new(all().collect(), &BTreeMap::new());
+            let mut has_cluster = vec![false; workers];
+            let mut scheduled = Vec::new();
+            while let Some(next) = has_cluster.iter_mut().rev().find_map(|has| plan.next(has, workers)) {
+                scheduled.push(next.name);
+            }
+            assert_eq!(scheduled.len(), all().count(), "{workers} workers");
+        }
+    }
+
+    #[test]
+    fn every_scheduling_prefix_matches_a_scenario() {
+        let prefixes = ONE_PER_CPU.iter().chain(EXCLUSIVE);
+        let unknown: Vec<&&str> =
+            prefixes.filter(|start| !all().any(|scenario| scenario.name.starts_with(**start))).collect();
+        assert_eq!(unknown, Vec::<&&str>::new());
+    }
+}

@@ -1,0 +1,128 @@
+//! The retry policy and the summary of a test run.
+
+use std::fmt;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use crate::outcome::Outcome;
+
+/// One attempt at a scenario.
+#[derive(Debug)]
+pub(super) struct Attempt {
+    pub(super) name: &'static str,
+    pub(super) outcome: Outcome,
+    pub(super) duration: Duration,
+    pub(super) log: PathBuf,
+}
+
+/// All attempts of a test run.
+#[derive(Debug)]
+pub(super) struct Report {
+    first: Vec<Attempt>,
+    retries: Vec<Attempt>,
+}
+
+impl Report {
+    /// Completes a run by calling `retry` once, with the scenarios that failed in set-up or only missed a timing bound.
+    pub(super) fn with_retries(first: Vec<Attempt>, retry: impl FnOnce(&[&'static str]) -> Vec<Attempt>) -> Self {
+        let retryable = first.iter().filter(|attempt| attempt.outcome.may_retry());
+        let retries = retry(&retryable.map(|attempt| attempt.name).collect::<Vec<_>>());
+        Self { first, retries }
+    }
+
+    fn retry_of(&self, first: &Attempt) -> Option<&Attempt> {
+        self.retries.iter().find(|retry| retry.name == first.name)
+    }
+
+    /// The attempt that counts for each scenario. A skipped retry does not clear a failure.
+    pub(super) fn results(&self) -> impl Iterator<Item = &Attempt> {
+        self.first
+            .iter()
+            .map(|first| self.retry_of(first).filter(|retry| retry.outcome != Outcome::Skipped).unwrap_or(first))
+    }
+
+    pub(super) fn is_success(&self) -> bool {
+        !self.results().any(|attempt| attempt.outcome.is_failure())
+    }
+
+    /// Whether any attempt failed, even if its retry passed.
+    pub(super) fn needs_logs(&self) -> bool {
+        self.first.iter().any(|attempt| attempt.outcome.is_failure())
+    }
+}
+
+impl fmt::Display for Report {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for first in &self.first {
+            match first.outcome {
+                Outcome::Passed => {}
+                Outcome::Skipped => writeln!(f, "{}: skipped", first.name)?,
+                failure => writeln!(f, "{}: {failure}, log: {}", first.name, first.log.display())?,
+            }
+            if let Some(retry) = self.retry_of(first) {
+                writeln!(f, "  retry: {}, log: {}", retry.outcome, retry.log.display())?;
+            }
+        }
+        let first = |outcome| self.first.iter().filter(|attempt| attempt.outcome == outcome).count();
+        let (setup, timing) = (first(Outcome::SetupFailed), first(Outcome::TimingFailed));
+        writeln!(f, "{} retried ({setup} set-up, {timing} timing)", self.retries.len())?;
+        let count = |outcome| self.results().filter(|attempt| attempt.outcome == outcome).count();
+        let (passed, skipped) = (count(Outcome::Passed), count(Outcome::Skipped));
+        write!(f, "{passed} passed, {} failed, {skipped} skipped", self.first.len() - passed - skipped)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::outcome::Outcome::{Failed, Passed, SetupFailed, Skipped, TimingFailed};
+
+    fn run(first: &[Outcome], on_retry: Outcome) -> Report {
+        let attempt = |name, outcome, dir| Attempt {
+            name,
+            outcome,
+            duration: Duration::ZERO,
+            log: format!("{dir}{name}.log").into(),
+        };
+        let first = ["a", "b", "c", "d", "e"].into_iter().zip(first).map(|(name, outcome)| attempt(name, *outcome, ""));
+        Report::with_retries(first.collect(), |names| {
+            names.iter().map(|name| attempt(*name, on_retry, "retry/")).collect()
+        })
+    }
+
+    #[test]
+    fn a_correctness_failure_is_never_retried() {
+        let report = run(&[Passed, Failed], Passed);
+        assert_eq!((report.is_success(), report.retries.len()), (false, 0));
+    }
+
+    #[test]
+    fn only_a_passing_retry_clears_a_failure_and_its_logs_are_kept() {
+        for first in [SetupFailed, TimingFailed] {
+            for retry in Outcome::ALL {
+                let report = run(&[first], retry);
+                assert_eq!((report.is_success(), report.needs_logs()), (retry == Passed, true), "{report}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_skip_does_not_fail_the_run() {
+        let report = run(&[Passed, Skipped], Failed);
+        assert_eq!((report.is_success(), report.needs_logs()), (true, false));
+    }
+
+    #[test]
+    fn the_summary_counts_retries_and_skips_and_names_both_logs() {
+        let expected = "\
+b: skipped
+c: FAILED, log: c.log
+d: FAILED (set-up), log: d.log
+  retry: passed, log: retry/d.log
+e: FAILED (timing), log: e.log
+  retry: passed, log: retry/e.log
+2 retried (1 set-up, 1 timing)
+3 passed, 1 failed, 1 skipped";
+        assert_eq!(run(&Outcome::ALL, Passed).to_string(), expected);
+    }
+}
