@@ -4,21 +4,23 @@
 //! certificates are renewed under a running process. Redirects are not followed.
 
 use std::error::Error;
-use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use http::StatusCode;
 use http::header::CONTENT_LENGTH;
+use kube::Client;
 use kube::client::Body;
-use kube::config::AuthInfo;
-use kube::{Client, Config};
 use tokio::task::JoinHandle;
 
-use super::client::{LEADS_TO_VIP, Vips};
-use super::credentials::{self, CredentialsError};
+use super::client::{ClientOptions, Vips, http_client, server_name};
+use super::connector::RESOLVES_TO_VIP;
+use super::credentials::{self, Credentials, CredentialsError};
 use super::fault::chain;
+use super::local::{self, SERVER_NAME};
+use super::tls::Trust;
+use super::url::BaseUrl;
 use crate::clock;
 use crate::time::Instant;
 
@@ -63,7 +65,7 @@ pub enum Trouble {
 pub struct Asker {
     question: Question,
     asked: Option<Asked>,
-    loading: Option<JoinHandle<Result<Material, Trouble>>>,
+    loading: Option<JoinHandle<Result<Credentials, Trouble>>>,
     /// When the files are to be read again.
     load_at: Instant,
 }
@@ -71,7 +73,7 @@ pub struct Asker {
 /// What is asked with.
 struct Asked {
     client: Client,
-    material: Material,
+    material: Credentials,
     /// Whether the client shows our credentials.
     is_known: bool,
 }
@@ -80,16 +82,6 @@ impl std::fmt::Debug for Asked {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Asked").field("is_known", &self.is_known).finish_non_exhaustive()
     }
-}
-
-/// What a client is made of.
-#[derive(Clone, Debug)]
-struct Material {
-    /// Without credentials.
-    config: Config,
-    /// The credentials, where there are any.
-    known_as: Option<Box<AuthInfo>>,
-    fingerprint: u64,
 }
 
 impl Asker {
@@ -132,7 +124,7 @@ impl Asker {
         if !answer.is_refusal() {
             return answer.judge();
         }
-        if !asked.is_known && asked.material.known_as.is_some() {
+        if !asked.is_known && asked.material.options.auth.is_some() {
             asked.client = client(asked.material.clone(), self.question.vips.clone(), true).await?;
             asked.is_known = true;
             let answer = send(&asked.client, &self.question.url).await?;
@@ -149,7 +141,7 @@ impl Asker {
     /// Reads the files; makes another client if they say something else, `true`.
     async fn refresh(&mut self) -> Result<bool, Trouble> {
         let question = self.question.clone();
-        let loading = self.loading.get_or_insert_with(|| tokio::task::spawn_blocking(move || load(&question)));
+        let loading = self.loading.get_or_insert_with(|| tokio::spawn(load(question)));
         let loaded = loading.await;
         self.loading = None;
         let material = loaded.map_err(|error| Trouble::Failed(error.to_string()))??;
@@ -163,46 +155,50 @@ impl Asker {
     }
 }
 
-/// Blocks: files are read.
-fn load(question: &Question) -> Result<Material, Trouble> {
-    let known = question.kubeconfig.as_deref().map(credentials::load);
-    let authority = question.ca.as_deref().map(authority).transpose().map_err(Trouble::Fault)?;
-    let server = server(&question.url)?;
-    let (mut config, mut fingerprint) = match known {
-        Some(Ok(known)) => (known.config, known.fingerprint),
-        // The authority is all that is needed of it, and that is given.
-        Some(Err(_)) if authority.is_some() => (Config::new(server.clone()), 0),
-        Some(Err(error)) => return Err(Trouble::Fault(nothing(&error))),
-        None => (Config::new(server.clone()), 0),
-    };
-    if let Some(authority) = authority {
-        fingerprint ^= authority.fingerprint;
-        config.root_cert = Some(authority.certificates);
-        config.root_cert_file = None;
-        config.accept_invalid_certs = false;
+async fn load(question: Question) -> Result<Credentials, Trouble> {
+    let mut url = server(&question.url)?;
+    if question.kubeconfig.is_some() && local::is_loopback_api(&question.url, url.port()) {
+        let address = local::address(url.port(), local::kubernetes_addr().await.as_ref(), &question.vips);
+        if address.ip() != std::net::Ipv4Addr::LOCALHOST {
+            url = server(&address.to_string())?;
+        }
     }
-    config.cluster_url = server;
-    config.tls_server_name.clone_from(&question.server_name);
-    let known_as = std::mem::take(&mut config.auth_info);
-    let has_credentials = question.kubeconfig.is_some() && !is_anonymous(&known_as);
-    Ok(Material { config, known_as: has_credentials.then(|| Box::new(known_as)), fingerprint })
+    let loaded = tokio::task::spawn_blocking(move || read_files(&question, url)).await;
+    loaded.map_err(|error| Trouble::Failed(error.to_string()))?.map_err(Trouble::Fault)
+}
+
+/// Reads the CA and the kubeconfig. Blocks.
+fn read_files(question: &Question, url: BaseUrl) -> Result<Credentials, String> {
+    let ca = question.ca.as_deref().map(Trust::from_file).transpose().map_err(|error| {
+        format!("failed to read --controlPlaneHealthCheckCAPath (control_plane_health_check_ca_path) {error}")
+    })?;
+    let name = question.server_name.as_deref();
+    let cluster = match question.kubeconfig.as_deref().map(credentials::load_cluster) {
+        // No public CA issues a certificate for this name.
+        Some(Err(error)) if ca.is_none() && name == Some(SERVER_NAME) => return Err(nothing(&error)),
+        cluster => cluster.and_then(Result::ok),
+    };
+    let (cluster, fingerprint) = cluster.map(|cluster| (cluster.options, cluster.fingerprint)).unzip();
+    let trust = ca.or_else(|| cluster.as_ref().map(|cluster| cluster.trust.clone())).unwrap_or(Trust::System);
+    let fingerprint = credentials::hash((fingerprint, &trust, url.uri()));
+    let mut options = ClientOptions::new(url, trust);
+    if question.kubeconfig.is_some() && name.is_none_or(|name| name == SERVER_NAME) {
+        let configured = cluster.as_ref().and_then(ClientOptions::verified_name);
+        options.aliases =
+            [server_name(SERVER_NAME).ok(), options.verified_name(), configured].into_iter().flatten().collect();
+    }
+    options.server_name = name.map(server_name).transpose()?;
+    options.auth = cluster.and_then(|cluster| cluster.auth);
+    Ok(Credentials { options, fingerprint })
 }
 
 /// The URL without its path.
-pub(super) fn server(url: &str) -> Result<http::Uri, Trouble> {
-    let mut parts = parse(url)?.into_parts();
-    parts.path_and_query = Some(http::uri::PathAndQuery::from_static("/"));
-    http::Uri::from_parts(parts).map_err(|error| Trouble::Fault(format!("{url}: {error}")))
+pub(super) fn server(url: &str) -> Result<BaseUrl, Trouble> {
+    BaseUrl::server(url, "https").map(BaseUrl::origin).map_err(Trouble::Fault)
 }
 
 fn parse(url: &str) -> Result<http::Uri, Trouble> {
     url.parse().map_err(|error: http::uri::InvalidUri| Trouble::Fault(format!("{url}: {error}")))
-}
-
-fn is_anonymous(info: &AuthInfo) -> bool {
-    let AuthInfo { token, token_file, client_certificate, client_certificate_data, exec, username, .. } = info;
-    let files = [token_file, client_certificate, client_certificate_data, username];
-    token.is_none() && exec.is_none() && info.auth_provider.is_none() && files.iter().all(|given| given.is_none())
 }
 
 /// What to do where nothing says whom to believe.
@@ -214,39 +210,11 @@ fn nothing(error: &CredentialsError) -> String {
     )
 }
 
-struct Authority {
-    certificates: Vec<Vec<u8>>,
-    fingerprint: u64,
-}
-
-fn authority(path: &Path) -> Result<Authority, String> {
-    let name = path.display();
-    let wrong = |what: &dyn std::fmt::Display| {
-        format!("failed to read --controlPlaneHealthCheckCAPath (control_plane_health_check_ca_path) {name}: {what}")
-    };
-    let content = std::fs::read(path).map_err(|error| match error.kind() {
-        io::ErrorKind::NotFound => wrong(&"there is no such file; a hostPath must exist and be mounted"),
-        io::ErrorKind::IsADirectory => {
-            wrong(&"it is a directory; the kubelet makes one where a hostPath without a type does not exist")
-        }
-        _ => wrong(&error),
-    })?;
-    let certificates = credentials::certificates(path).map_err(|what| wrong(&what))?;
-    if certificates.is_empty() {
-        return Err(wrong(&"there is no certificate in it; expected PEM"));
-    }
-    let mut hasher = DefaultHasher::new();
-    content.hash(&mut hasher);
-    Ok(Authority { certificates, fingerprint: hasher.finish() })
-}
-
 /// Made where it may block.
-async fn client(material: Material, vips: Vips, is_known: bool) -> Result<Client, Trouble> {
-    let Material { mut config, known_as, .. } = material;
-    if let Some(info) = known_as.filter(|_| is_known) {
-        config.auth_info = *info;
-    }
-    let made = tokio::task::spawn_blocking(move || super::client::client(config, vips)).await;
+async fn client(material: Credentials, vips: Vips, is_known: bool) -> Result<Client, Trouble> {
+    let mut options = material.options;
+    options.auth.take_if(|_| !is_known);
+    let made = tokio::task::spawn_blocking(move || http_client(options, vips)).await;
     let made = made.map_err(|error| Trouble::Failed(error.to_string()))?;
     made.map_err(|what| Trouble::Fault(format!("failed to make a client: {what}")))
 }
@@ -307,7 +275,7 @@ fn trouble(error: &kube::Error) -> Trouble {
     if is_refusal(error) {
         return Trouble::Refused(text);
     }
-    if text.contains(LEADS_TO_VIP) {
+    if text.contains(RESOLVES_TO_VIP) {
         return Trouble::Fault(format!(
             "{text}: --controlPlaneHealthCheckAddress (control_plane_health_check_address)"
         ));

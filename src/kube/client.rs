@@ -1,87 +1,145 @@
-//! How every client of the Kubernetes API, and of what is asked for its health, is made.
+//! The HTTP client for one server: TLS, authentication, User-Agent, and one retry with reloaded credentials after a 401.
 
-use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
+use std::sync::Arc;
 
+use http::header::{HeaderValue, USER_AGENT};
+use http::request::Parts;
+use http::{Request, Response, StatusCode};
+use hyper::body::{Bytes, Incoming};
+use hyper_rustls::{DefaultServerNameResolver, FixedServerNameResolver, HttpsConnector, ResolveServerName};
 use hyper_util::client::legacy;
-use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::client::legacy::connect::dns::Name;
 use hyper_util::rt::TokioExecutor;
-use kube::client::{Body, ClientBuilder, ConfigExt as _};
-use kube::{Client, Config};
-use tokio::sync::watch;
-use tower::{BoxError, ServiceExt as _};
+use kube::Client;
+use kube::client::Body;
+use tokio::sync::{Mutex, watch};
+use tokio_rustls::rustls::ClientConfig;
+use tokio_rustls::rustls::pki_types::ServerName;
+use tower::BoxError;
 
-use super::fault::chain;
+use super::auth::{Authenticator, Secrets};
+use super::connector::Connector;
+use super::throttle;
+use super::tls::{self, Identity, Trust};
+use super::url::BaseUrl;
 
-/// The VIPs of now: no call and no check goes to them, for it would come to whoever holds the lease.
+/// The current VIPs. No API call or health check goes to a VIP, because it would reach the leader's node.
 pub type Vips = watch::Receiver<Vec<IpAddr>>;
 
-/// A client that asks once, without proxies, and never at one of `vips`. Whom to believe, where `config` does not say, are
-/// the system's authorities, and where it has none, as in our image, those that Mozilla's browser has. Blocks: files are
-/// read, and plugins run.
-///
-/// # Errors
-/// When the configuration is no good; a fragment that stands after "failed to make a client: ".
-pub(super) fn client(mut config: Config, vips: Vips) -> Result<Client, String> {
-    let mut connector =
-        HttpConnector::new_with_resolver(tower::service_fn(move |name: Name| resolve(name, vips.clone())));
-    connector.enforce_http(false);
-    connector.set_nodelay(true);
-    let mut https = config.rustls_https_connector_with_connector(connector.clone());
-    if https.is_err() && config.root_cert.is_none() && config.root_cert_file.is_none() {
-        config.root_cert = Some(web_authorities());
-        https = config.rustls_https_connector_with_connector(connector);
+const AGENT: &str = concat!("vipcast/", env!("CARGO_PKG_VERSION"));
+
+/// Which server a client connects to, and how.
+#[derive(Clone, Debug)]
+pub(super) struct ClientOptions {
+    pub url: BaseUrl,
+    pub trust: Trust,
+    /// The name for SNI and certificate verification; `None`: the URL's host.
+    pub server_name: Option<ServerName<'static>>,
+    /// Other names for which the server's certificate may be issued.
+    pub aliases: Vec<ServerName<'static>>,
+    pub proxy: Option<BaseUrl>,
+    pub auth: Option<Arc<Authenticator>>,
+    pub namespace: Option<String>,
+}
+
+impl ClientOptions {
+    /// Options for an anonymous, direct connection.
+    pub const fn new(url: BaseUrl, trust: Trust) -> Self {
+        Self { url, trust, server_name: None, aliases: Vec::new(), proxy: None, auth: None, namespace: None }
     }
-    let https = https.map_err(|error| explained(chain(&error)))?;
-    let client = legacy::Client::builder(TokioExecutor::new()).build::<_, Body>(https);
-    let (headers, base) = (config.extra_headers_layer(), config.base_uri_layer());
-    let headers = headers.map_err(|error| chain(&error))?;
-    let client = client.map_err(BoxError::from);
-    let builder = ClientBuilder::new(client, config.default_namespace.clone()).with_layer(&headers);
-    Ok(match config.auth_layer().map_err(|error| chain(&error))? {
-        Some(auth) => builder.with_layer(&auth).with_layer(&base).build(),
-        None => builder.with_layer(&base).build(),
-    })
-}
 
-/// The authorities of the web as Mozilla has them, from inside the program.
-pub(super) fn web_authorities() -> Vec<Vec<u8>> {
-    webpki_root_certs::TLS_SERVER_ROOT_CERTS.iter().map(|root| root.as_ref().to_vec()).collect()
-}
-
-/// What the TLS library calls by the wrong name, in words.
-fn explained(text: String) -> String {
-    if text.contains("UnsupportedCertVersion") {
-        return "the client certificate is of X.509 version 1, which the TLS library does not take; issue it anew with an \
-                extension, which makes it version 3: openssl x509 -req -extfile FILE …, with extendedKeyUsage=clientAuth in \
-                FILE"
-            .to_owned();
-    }
-    text
-}
-
-/// The system's resolver, without the VIPs.
-async fn resolve(name: Name, vips: Vips) -> io::Result<std::vec::IntoIter<SocketAddr>> {
-    let found: Vec<SocketAddr> = tokio::net::lookup_host((name.as_str(), 0)).await?.collect();
-    without(&vips.borrow(), name.as_str(), found).map(Vec::into_iter)
-}
-
-/// Where a name leads besides the VIPs.
-fn without(vips: &[IpAddr], name: &str, found: Vec<SocketAddr>) -> io::Result<Vec<SocketAddr>> {
-    let (to_vips, elsewhere): (Vec<_>, Vec<_>) = found.into_iter().partition(|address| vips.contains(&address.ip()));
-    match (elsewhere.is_empty(), to_vips.first()) {
-        (true, Some(vip)) => Err(io::Error::other(format!(
-            "{name} {LEADS_TO_VIP} {}: whoever holds it would answer, and nobody before somebody does; name this node's own \
-             server",
-            vip.ip()
-        ))),
-        _ => Ok(elsewhere),
+    /// The name that the server's certificate is verified against.
+    pub fn verified_name(&self) -> Option<ServerName<'static>> {
+        self.server_name.clone().or_else(|| server_name(self.url.host()).ok())
     }
 }
 
-/// In the error of a name that leads nowhere else.
-pub(super) const LEADS_TO_VIP: &str = "leads to the virtual IP";
+pub(super) fn server_name(name: &str) -> Result<ServerName<'static>, String> {
+    ServerName::try_from(name.trim_matches(['[', ']']).to_owned())
+        .map_err(|_| format!("{name:?} is invalid; expected a DNS name or IP address"))
+}
+
+/// Builds a client that passes every response on. Blocks if it reads the system's CAs.
+pub(super) fn http_client(options: ClientOptions, vips: Vips) -> Result<Client, String> {
+    build(options, vips, false)
+}
+
+/// Builds a Kubernetes API client, whose errors also carry `Retry-After`. Blocks like [`http_client`].
+pub(super) fn api_client(options: ClientOptions, vips: Vips) -> Result<Client, String> {
+    build(options, vips, true)
+}
+
+fn build(options: ClientOptions, vips: Vips, is_api: bool) -> Result<Client, String> {
+    let ClientOptions { url, trust, server_name, aliases, proxy, auth, namespace } = options;
+    let connector = Connector::new(vips, proxy, &trust)?;
+    let tls = tls::anonymous_config(&trust, aliases)?;
+    let transport =
+        Arc::new(Transport { base: url.to_string(), connector, tls, server_name, auth, pool: Mutex::new(None) });
+    let service = tower::service_fn(move |request| {
+        let transport = transport.clone();
+        async move {
+            let response = transport.call(request).await?;
+            if is_api { throttle::check(response).await } else { Ok(response) }
+        }
+    });
+    Ok(Client::new(service, namespace.as_deref().unwrap_or("default")))
+}
+
+type Pool = legacy::Client<HttpsConnector<Connector>, Body>;
+
+struct Transport {
+    base: String,
+    connector: Connector,
+    tls: ClientConfig,
+    server_name: Option<ServerName<'static>>,
+    auth: Option<Arc<Authenticator>>,
+    /// The open connections, and the client certificate that they presented.
+    pool: Mutex<Option<(Option<Identity>, Pool)>>,
+}
+
+impl Transport {
+    async fn call(&self, request: Request<Body>) -> Result<Response<Incoming>, BoxError> {
+        let (mut head, body) = request.into_parts();
+        head.uri = format!("{}{}", self.base, head.uri.path_and_query().map_or("/", |path| path.as_str())).parse()?;
+        head.headers.insert(USER_AGENT, HeaderValue::from_static(AGENT));
+        let body = body.collect_bytes().await?;
+        let Some(auth) = &self.auth else { return self.send(head, body, &Secrets::default()).await };
+        let secrets = auth.secrets(None).await?;
+        let response = self.send(head.clone(), body.clone(), &secrets).await?;
+        if response.status() != StatusCode::UNAUTHORIZED {
+            return Ok(response);
+        }
+        // The server has not processed the request, so even a write is safe to repeat.
+        let reloaded = auth.secrets(Some(&secrets)).await?;
+        if reloaded == secrets { Ok(response) } else { self.send(head, body, &reloaded).await }
+    }
+
+    async fn send(&self, mut head: Parts, body: Bytes, secrets: &Secrets) -> Result<Response<Incoming>, BoxError> {
+        head.headers.extend(secrets.headers.clone());
+        let pool = self.pool(secrets.identity.as_ref()).await;
+        Ok(pool.request(Request::from_parts(head, Body::from(body))).await?)
+    }
+
+    async fn pool(&self, identity: Option<&Identity>) -> Pool {
+        let mut current = self.pool.lock().await;
+        current.take_if(|(presented, _)| presented.as_ref() != identity);
+        current.get_or_insert_with(|| (identity.cloned(), self.new_pool(identity))).1.clone()
+    }
+
+    fn new_pool(&self, identity: Option<&Identity>) -> Pool {
+        let name: Arc<dyn ResolveServerName + Send + Sync> = match &self.server_name {
+            Some(name) => Arc::new(FixedServerNameResolver::new(name.clone())),
+            None => Arc::new(DefaultServerNameResolver::default()),
+        };
+        let tls = tls::with_identity(self.tls.clone(), identity);
+        legacy::Client::builder(TokioExecutor::new()).build(HttpsConnector::new(
+            self.connector.clone(),
+            tls,
+            false,
+            name,
+        ))
+    }
+}
 
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;

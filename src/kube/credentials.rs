@@ -1,132 +1,167 @@
-//! The kubeconfig file, k3s's or RKE2's where kubeadm's is absent, or the service account where there is none.
+//! Finds and validates the API server address and credentials: in a kubeconfig, or else in the pod's service account.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use kube::Config;
-use kube::config::{Cluster, Context, NamedCluster, NamedContext};
-use kube::config::{InClusterError, Kubeconfig, KubeconfigError};
+use kube::config::InClusterError;
 
-/// Why there are no credentials (yet): a file that kubeadm or kubelet may still write is no reason to give up.
+use super::auth::{self, Authenticator};
+use super::client::{self, ClientOptions};
+use super::kubeconfig::{self, CurrentContext, Text, User};
+use super::tls::{self, Identity, Trust};
+use super::url::BaseUrl;
+use crate::files;
+
+/// Why no credentials could be loaded. Callers retry, because kubeadm or kubelet may not have written the file yet.
 #[derive(Debug, thiserror::Error)]
 pub enum CredentialsError {
     /// The file cannot be read.
     #[error("read the kubeconfig {}: {}; give vipcast read access to it", .0.display(), .1)]
     Read(PathBuf, io::Error),
-    /// kubelet makes a directory where a hostPath without a type does not exist. (Where there is a service account, that is
-    /// used.)
-    #[error("read the kubeconfig {}: it is a directory (kubelet makes one where a hostPath volume without `type: File` is absent); remove it and put the file there", .0.display())]
+    /// The path is a directory, and there is no service account.
+    #[error("read the kubeconfig {}: it is a directory (kubelet creates one if a hostPath volume without `type: File` does not exist); replace it with the file", .0.display())]
     Directory(PathBuf),
-    /// Somebody is about to write it, or nobody did.
-    #[error("read the kubeconfig {}: it is empty; write it, for kubeadm /etc/kubernetes/admin.conf", .0.display())]
+    /// The file is empty, and there is no service account.
+    #[error("read the kubeconfig {}: it is empty; provide a kubeconfig such as kubeadm's /etc/kubernetes/admin.conf", .0.display())]
     Empty(PathBuf),
-    /// It is not what it should be. What stands in it is a secret and not shown.
+    /// The content is invalid. The message never quotes a secret.
     #[error("use the kubeconfig {}: {}", .0.display(), .1)]
     Invalid(PathBuf, String),
-    /// Neither a file nor a service account.
+    /// There is neither a file nor a service account.
     #[error("find credentials for the Kubernetes API: there is no kubeconfig {}, and no service account ({}); mount one of them", .0.display(), .1)]
     Nothing(PathBuf, InClusterError),
 }
 
-/// What a client is made of.
+/// How to reach and authenticate to the cluster.
 #[derive(Clone, Debug)]
 pub(super) struct Credentials {
-    pub config: Config,
-    /// Changes when what the files say changes: certificates are renewed under a running process.
+    pub options: ClientOptions,
+    /// Changes when the kubeconfig or a certificate does.
     pub fingerprint: u64,
 }
 
-/// kubeadm's kubeconfig, which is looked for unless another is named.
+/// The default kubeconfig.
 const KUBEADM: &str = "/etc/kubernetes/admin.conf";
-/// Where k3s and RKE2 write theirs.
-const ELSEWHERE: [&str; 2] = ["/etc/rancher/k3s/k3s.yaml", "/etc/rancher/rke2/rke2.yaml"];
-/// In the home directory: the place that kube-vip looks at next.
-const AT_HOME: &str = ".kube/config";
-/// kubeadm's other kubeconfig, beside its first: allowed everything from the start (1.29 and later).
+/// The kubeconfigs of k3s and RKE2, tried if the default does not exist.
+const RANCHER: [&str; 2] = ["/etc/rancher/k3s/k3s.yaml", "/etc/rancher/rke2/rke2.yaml"];
+/// Tried next, relative to the home directory, as in kube-vip.
+const IN_HOME: &str = ".kube/config";
+/// The kubeconfig that bypasses RBAC, which kubeadm 1.29 and later writes next to `admin.conf`.
 const SUPER_ADMIN: &str = "super-admin.conf";
+const SERVICE_ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 
-/// Reads the credentials anew. Blocks: files are read.
+/// A kubeconfig or service account that has been read but not validated.
+pub(super) struct Source {
+    pub path: PathBuf,
+    pub context: CurrentContext,
+    content: Vec<u8>,
+}
+
+/// Loads the credentials and validates every field in use. Credential plugins are not run. Blocks.
 pub(super) fn load(path: &Path) -> Result<Credentials, CredentialsError> {
-    let metadata = match std::fs::metadata(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return elsewhere(path),
-        found => found.map_err(|error| CredentialsError::Read(path.to_owned(), error))?,
-    };
-    if metadata.is_dir() {
-        return service_account(path).map_err(|_| CredentialsError::Directory(path.to_owned()));
-    }
-    file(path)
+    let source = find(path)?;
+    let invalid = |reason| CredentialsError::Invalid(source.path.clone(), reason);
+    let Credentials { options, fingerprint } = source.credentials().map_err(invalid)?;
+    let identity = auth::from_files(&source.context).map_err(invalid)?.identity;
+    Ok(Credentials { options, fingerprint: hash((fingerprint, identity.as_ref().map(Identity::chain))) })
 }
 
-/// The kubeconfig that is allowed everything, where it lies beside kubeadm's: what to use while the other one may do
-/// nothing yet. Blocks.
+/// Like [`load`], but validates the user's certificate and token only when a request needs them. Blocks.
+pub(super) fn load_cluster(path: &Path) -> Result<Credentials, CredentialsError> {
+    let source = find(path)?;
+    source.credentials().map_err(|reason| CredentialsError::Invalid(source.path.clone(), reason))
+}
+
+/// Loads `super-admin.conf`, if it exists next to `path`. Blocks.
 pub(super) fn load_super_admin(path: &Path) -> Option<Result<Credentials, CredentialsError>> {
-    let beside = path.with_file_name(SUPER_ADMIN);
-    (beside != path && beside.is_file()).then(|| file(&beside))
+    let sibling = path.with_file_name(SUPER_ADMIN);
+    (sibling != path && sibling.is_file()).then(|| load(&sibling))
 }
 
-/// Where the file is absent.
-fn elsewhere(path: &Path) -> Result<Credentials, CredentialsError> {
-    let at_home = std::env::home_dir().unwrap_or_default().join(AT_HOME);
-    // A container may have no home.
-    let others = ELSEWHERE.map(PathBuf::from).into_iter().chain([at_home, Path::new("/").join(AT_HOME)]);
-    match others.filter(|_| path == Path::new(KUBEADM)).find(|other| other.is_file()) {
-        Some(other) => file(&other),
-        None => service_account(path),
-    }
-}
-
-fn file(path: &Path) -> Result<Credentials, CredentialsError> {
-    let text = std::fs::read_to_string(path).map_err(|error| CredentialsError::Read(path.to_owned(), error))?;
-    if text.trim().is_empty() {
-        return Err(CredentialsError::Empty(path.to_owned()));
-    }
-    let invalid = |what: String| CredentialsError::Invalid(path.to_owned(), what);
-    let file = Kubeconfig::read_from(path).map_err(|error| invalid(harmless(&error)))?;
-    let config = Config::try_from(file).map_err(|error| invalid(harmless(&error)))?;
-    let fingerprint = fingerprint(&config, &text);
-    Ok(Credentials { config, fingerprint })
-}
-
-/// kube rereads a service account's token and CA by itself.
-fn service_account(path: &Path) -> Result<Credentials, CredentialsError> {
-    let config = Config::incluster().map_err(|error| CredentialsError::Nothing(path.to_owned(), error))?;
-    Ok(Credentials { config, fingerprint: 0 })
-}
-
-/// The certificates in a PEM file. Blocks: it is read.
-pub(super) fn certificates(path: &Path) -> Result<Vec<Vec<u8>>, String> {
-    let name = || "ca".to_owned();
-    let authority = path.to_str().map(str::to_owned);
-    let server = Some("https://127.0.0.1".to_owned());
-    let cluster = Cluster { server, certificate_authority: authority, ..Cluster::default() };
-    let context = Context { cluster: name(), ..Context::default() };
-    let file = Kubeconfig {
-        current_context: Some(name()),
-        contexts: vec![NamedContext { name: name(), context: Some(context), ..NamedContext::default() }],
-        clusters: vec![NamedCluster { name: name(), cluster: Some(cluster), ..NamedCluster::default() }],
-        ..Kubeconfig::default()
+/// Reads the kubeconfig. Like client-go, falls back to the service account if the file selects no cluster. Blocks.
+pub(super) fn find(path: &Path) -> Result<Source, CredentialsError> {
+    let invalid = |reason| CredentialsError::Invalid(path.to_owned(), reason);
+    let content = match files::read(path, kubeconfig::MAX_BYTES.into()) {
+        Ok(content) => content,
+        Err(error) => {
+            return match error.kind() {
+                io::ErrorKind::NotFound => alternative(path).map_or_else(|| service_account(path), |path| find(&path)),
+                io::ErrorKind::IsADirectory => {
+                    service_account(path).map_err(|_| CredentialsError::Directory(path.to_owned()))
+                }
+                io::ErrorKind::FileTooLarge => Err(invalid(error.to_string())),
+                _ => Err(CredentialsError::Read(path.to_owned(), error)),
+            };
+        }
     };
-    let config = Config::try_from(file).map_err(|error| super::fault::chain(&error))?;
-    Ok(config.root_cert.unwrap_or_default())
+    if content.trim_ascii().is_empty() {
+        return service_account(path).map_err(|_| CredentialsError::Empty(path.to_owned()));
+    }
+    match kubeconfig::parse(&content, path).map_err(invalid)? {
+        Some(context) => Ok(Source { path: path.to_owned(), context, content }),
+        None => service_account(path).map_err(|_| {
+            invalid("no cluster is selected; set current-context to a context whose cluster is defined".to_owned())
+        }),
+    }
 }
 
-fn fingerprint(config: &Config, text: &str) -> u64 {
-    let named = [&config.auth_info.client_certificate, &config.auth_info.client_key];
+fn alternative(path: &Path) -> Option<PathBuf> {
+    // A container may have no home directory.
+    let in_home = [std::env::home_dir().unwrap_or_default().join(IN_HOME), Path::new("/").join(IN_HOME)];
+    let candidates = RANCHER.map(PathBuf::from).into_iter().chain(in_home);
+    candidates.filter(|_| path == Path::new(KUBEADM)).find(|candidate| candidate.is_file())
+}
+
+fn service_account(path: &Path) -> Result<Source, CredentialsError> {
+    let missing = |error| CredentialsError::Nothing(path.to_owned(), error);
+    #[expect(clippy::disallowed_methods, reason = "kubelet sets these variables; they are not vipcast options")]
+    let variable = |name| std::env::var(name).map_err(|error| missing(InClusterError::ReadEnvironmentVariable(error)));
+    let (host, port) = (variable("KUBERNETES_SERVICE_HOST")?, variable("KUBERNETES_SERVICE_PORT")?);
+    // kubelet also sets the variables in static pods, which have no service account.
+    std::fs::metadata(SERVICE_ACCOUNT).map_err(|error| missing(InClusterError::ReadCertificateBundle(error)))?;
+    let host = if host.parse::<std::net::Ipv6Addr>().is_ok() { format!("[{host}]") } else { host };
+    let port = if port == "443" { String::new() } else { format!(":{port}") };
+    let mut context = CurrentContext::default();
+    context.cluster.server = Text(format!("https://{host}{port}"));
+    let ca = Some(format!("{SERVICE_ACCOUNT}/ca.crt"));
+    context.cluster.certificate_authority = ca.filter(|ca| Path::new(ca).exists()).into();
+    context.user.token_file = Text(format!("{SERVICE_ACCOUNT}/token"));
+    Ok(Source { path: SERVICE_ACCOUNT.into(), context, content: Vec::new() })
+}
+
+impl Source {
+    fn credentials(&self) -> Result<Credentials, String> {
+        let CurrentContext { cluster, user, namespace } = &self.context;
+        let trust = match cluster.ca()?.filter(|pem| !pem.is_empty()) {
+            _ if cluster.insecure_skip_tls_verify == Some(true) => Trust::Insecure,
+            Some(pem) => Trust::Cas(tls::parse_cas(&pem).map_err(|error| format!("certificate-authority: {error}"))?),
+            None => Trust::System,
+        };
+        // client-go assumes HTTP for `host:port`, but credentials must not be sent in the clear on a guess.
+        let has_user = *user != User::default();
+        let scheme = if has_user || trust != Trust::System { "https" } else { "http" };
+        let url = BaseUrl::server(&cluster.server.0, scheme).map_err(|error| format!("server {error}"))?;
+        let server_name = cluster.tls_server_name.get().map(client::server_name).transpose();
+        let proxy = cluster.proxy_url.get().map(BaseUrl::proxy).transpose();
+        let authenticator = || Arc::new(Authenticator::new(self.path.clone(), self.context.clone()));
+        let fingerprint = hash((&self.content, &trust));
+        let options = ClientOptions {
+            server_name: server_name.map_err(|error| format!("tls-server-name {error}"))?,
+            proxy: proxy.map_err(|error| format!("proxy-url {error}"))?,
+            auth: (has_user || url.login.is_some()).then(authenticator),
+            namespace: namespace.get().map(str::to_owned),
+            ..ClientOptions::new(url, trust)
+        };
+        Ok(Credentials { options, fingerprint })
+    }
+}
+
+pub(super) fn hash(value: impl Hash) -> u64 {
     let mut hasher = DefaultHasher::new();
-    (text, &config.root_cert).hash(&mut hasher);
-    for path in named.into_iter().flatten() {
-        std::fs::read(path).ok().hash(&mut hasher);
-    }
+    value.hash(&mut hasher);
     hasher.finish()
-}
-
-/// The error without the text of the file: a parser's message may quote a token.
-fn harmless(error: &KubeconfigError) -> String {
-    match error {
-        KubeconfigError::Parse(_) => "it is not the YAML of a kubeconfig".to_owned(),
-        other => super::fault::chain(other),
-    }
 }
 
 #[cfg(test)]

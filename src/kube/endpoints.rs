@@ -1,19 +1,24 @@
 //! The ordered list of API endpoints: the local one, the kubeconfig's, those the cluster names. Never a VIP.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+mod order;
+
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::discovery::v1::EndpointSlice;
+use kube::Client;
 use kube::api::{Api, ListParams};
-use kube::{Client, Config};
 use tokio::sync::{Notify, watch};
 
-use super::client::{Vips, client};
+use super::client::{ClientOptions, Vips, api_client, server_name};
 use super::credentials::{self, Credentials};
+use super::local::{self, Resolved, SERVER_NAME, is_own};
 use super::rights;
 use super::route::Route;
+use super::url::BaseUrl;
+use order::{Candidates, Origin, Target};
 
 /// How often the list is made anew where nobody asks for that.
 const REFRESH: Duration = Duration::from_secs(300);
@@ -23,10 +28,6 @@ const REFRESH_ALONE: Duration = Duration::from_secs(10);
 const REFRESH_AT_LEAST: Duration = Duration::from_secs(5);
 /// How often credentials that cannot be used are read again.
 const RETRY: Duration = Duration::from_secs(1);
-/// How long looking up a name may take.
-const LOOKUP: Duration = Duration::from_secs(1);
-/// The name every API server's certificate carries, kubeadm's included; 127.0.0.1 it does not.
-const SERVER_NAME: &str = "kubernetes";
 
 /// Where the list comes from.
 #[derive(Clone, Debug)]
@@ -66,6 +67,8 @@ impl std::fmt::Debug for Endpoint {
 #[derive(Clone, Debug)]
 pub struct Endpoints {
     list: watch::Receiver<Arc<[Endpoint]>>,
+    /// The address of this node's API server.
+    local: watch::Receiver<Option<SocketAddr>>,
     nudge: Nudge,
 }
 
@@ -103,7 +106,10 @@ impl Endpoints {
     pub fn new(settings: Settings) -> (Self, Keeper) {
         let (tx, list) = watch::channel(Arc::from([]));
         let nudge = Nudge::default();
+        let (local_tx, local) = watch::channel(None);
         let keeper = Keeper {
+            local: local_tx,
+            has_local: false,
             settings,
             tx,
             nudge: nudge.clone(),
@@ -113,14 +119,14 @@ impl Endpoints {
             is_super: false,
             hinted: false,
         };
-        (Self { list, nudge }, keeper)
+        (Self { list, local, nudge }, keeper)
     }
 
     /// A fixed list, for where the endpoints are known: nothing keeps it.
     #[must_use]
     pub fn fixed(list: Vec<Endpoint>) -> Self {
         let (_, list) = watch::channel(Arc::from(list));
-        Self { list, nudge: Nudge::default() }
+        Self { list, local: watch::channel(None).1, nudge: Nudge::default() }
     }
 
     /// Those of now.
@@ -133,7 +139,13 @@ impl Endpoints {
     #[must_use]
     pub fn servers(&self) -> Vec<String> {
         let list = self.list.borrow();
-        let own = list.iter().filter(|endpoint| !endpoint.another && endpoint.name.contains("//127.0.0.1:"));
+        let local = *self.local.borrow();
+        let is_local = |address: SocketAddr| {
+            Some(address) == local || address.ip() == Ipv4Addr::LOCALHOST && !local::is_kubernetes_addr(address)
+        };
+        let own = list.iter().filter(|endpoint| {
+            !endpoint.another && endpoint.name.trim_start_matches("https://").parse().is_ok_and(is_local)
+        });
         let all = own.chain(list.iter().filter(|endpoint| endpoint.another));
         all.filter_map(|endpoint| endpoint.name.strip_prefix("https://")).map(str::to_owned).collect()
     }
@@ -164,21 +176,15 @@ impl Endpoints {
     }
 }
 
-/// Where one endpoint is and what its certificate must say.
-#[derive(Clone, Debug, PartialEq, Eq)]
-struct Target {
-    url: String,
-    server_name: Option<String>,
-    /// Whether another node's server is there.
-    another: bool,
-}
-
 /// Keeps the list.
 #[derive(Debug)]
 pub struct Keeper {
     settings: Settings,
     tx: watch::Sender<Arc<[Endpoint]>>,
     nudge: Nudge,
+    local: watch::Sender<Option<SocketAddr>>,
+    /// Whether the local API server has ever accepted a connection.
+    has_local: bool,
     learned: Vec<SocketAddr>,
     /// What the published list was made of: the targets, and the credentials' fingerprint.
     made_of: (Vec<Target>, u64),
@@ -208,8 +214,20 @@ impl Keeper {
                 // server, though, has nobody to turn to when that one dies; and whoever may do everything should not for long.)
                 let is_alone = !self.tx.borrow().iter().any(|endpoint| endpoint.another);
                 let rest = if is_alone { REFRESH_ALONE } else { REFRESH };
-                let _ = tokio::time::timeout(rest, self.nudge.0.notified()).await;
+                tokio::select! {
+                    () = tokio::time::sleep(rest) => {}
+                    () = self.nudge.0.notified() => {}
+                    () = self.local_server_started(), if !self.has_local => {}
+                }
             }
+        }
+    }
+
+    /// Waits until the local API server accepts connections, as it does once this node has joined the control plane.
+    async fn local_server_started(&self) {
+        let Some(address) = *self.local.borrow() else { return };
+        while !local::is_listening(address).await {
+            tokio::time::sleep(REFRESH_AT_LEAST).await;
         }
     }
 
@@ -274,45 +292,50 @@ impl Keeper {
 
     /// Whether this account may write Leases there; `None`: no API server says.
     async fn may_write_leases(&self, credentials: &Credentials, namespace: &str) -> Option<bool> {
-        let local = targets(&credentials.config, &self.settings, &[], &[], |_| false).into_iter().next()?;
-        let (config, vips, limit) = (credentials.config.clone(), self.settings.vips.clone(), self.settings.call_limit);
+        let local = self.candidates(credentials).await.ordered(is_own).into_iter().next()?;
+        let (config, vips, limit) = (credentials.options.clone(), self.settings.vips.clone(), self.settings.call_limit);
         let built = tokio::task::spawn_blocking(move || endpoint(&config, &local, vips)).await;
         let client = built.ok()?.ok()?.client;
         rights::may(client, rights::LEASE_WRITE, Some(namespace), limit).await.ok()
     }
 
+    async fn candidates(&self, Credentials { options, .. }: &Credentials) -> Candidates {
+        let (kubeconfig, kubernetes_addr) = tokio::join!(Resolved::lookup(&options.url), local::kubernetes_addr());
+        let local = local::address(self.settings.api_port, kubernetes_addr.as_ref(), &self.settings.vips);
+        let has_local = self.has_local || local::is_listening(local).await;
+        let (discovered, vips) = (self.learned.clone(), self.settings.vips.borrow().clone());
+        Candidates {
+            local,
+            has_local,
+            kubernetes_addr,
+            kubeconfig,
+            has_proxy: options.proxy.is_some(),
+            discovered,
+            vips,
+        }
+    }
+
     /// Makes the list from what is known; publishes it if it is another one.
     async fn publish(&mut self) -> Result<(), String> {
         let credentials = self.credentials().await?;
-        let host = credentials.config.cluster_url.host().unwrap_or_default().to_owned();
-        let resolved = resolve(&host).await;
-        if let Some(hint) = other_port(&credentials.config, &self.settings, &resolved).filter(|_| !self.hinted) {
+        let candidates = self.candidates(&credentials).await;
+        self.has_local = candidates.has_local;
+        self.local.send_replace(Some(candidates.local));
+        if let Some(hint) = candidates.port_hint().filter(|_| !self.hinted) {
             tracing::warn!(event = "api_endpoint_warning", "{hint}");
             self.hinted = true;
         }
-        let targets = targets(&credentials.config, &self.settings, &resolved, &self.learned, is_own);
+        let targets = candidates.ordered(is_own);
         if self.made_of == (targets.clone(), credentials.fingerprint) {
             return Ok(());
         }
-        let (config, wanted, vips) = (credentials.config, targets.clone(), self.settings.vips.clone());
+        let (config, wanted, vips) = (credentials.options, targets.clone(), self.settings.vips.clone());
         let built = tokio::task::spawn_blocking(move || endpoints(&config, &wanted, &vips)).await;
         let list = built.map_err(|error| error.to_string())??;
         tracing::info!(endpoints = ?list, event = "api_endpoints", "API endpoints in order");
         self.made_of = (targets, credentials.fingerprint);
         self.tx.send_replace(Arc::from(list));
         Ok(())
-    }
-}
-
-/// The addresses of a host, by DNS where it is a name; none where that fails: the call will say it.
-async fn resolve(host: &str) -> Vec<IpAddr> {
-    let bare = host.trim_start_matches('[').trim_end_matches(']');
-    if let Ok(address) = bare.parse() {
-        return vec![address];
-    }
-    match tokio::time::timeout(LOOKUP, tokio::net::lookup_host((bare, 0))).await {
-        Ok(Ok(found)) => found.map(|address| address.ip()).collect(),
-        Ok(Err(_)) | Err(_) => Vec::new(),
     }
 }
 
@@ -329,87 +352,23 @@ fn addresses(slices: &[EndpointSlice]) -> Vec<SocketAddr> {
     found
 }
 
-/// Whether it is an address of this host: the kernel would talk to it from itself. Nothing is sent.
-fn is_own(address: IpAddr) -> bool {
-    let any: IpAddr = match address {
-        IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
-        IpAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
-    };
-    let socket = UdpSocket::bind((any, 0)).and_then(|socket| socket.connect((address, 9)).map(|()| socket));
-    socket.and_then(|socket| socket.local_addr()).is_ok_and(|from| from.ip() == address)
+/// Builds the clients. Blocks if it reads the system's CAs.
+fn endpoints(cluster: &ClientOptions, targets: &[Target], vips: &Vips) -> Result<Vec<Endpoint>, String> {
+    targets.iter().map(|target| endpoint(cluster, target, vips.clone())).collect()
 }
 
-/// The order of preference, without the VIPs and without duplicates. `resolved` is where the kubeconfig's host is: a
-/// name that resolves to nothing may be a VIP's, and is left out until it does.
-/// This node's own server by its other addresses comes last: where it hangs, asking it again would cost a leader the
-/// rest of its renew deadline.
-fn targets(
-    config: &Config,
-    settings: &Settings,
-    resolved: &[IpAddr],
-    learned: &[SocketAddr],
-    is_own: impl Fn(IpAddr) -> bool,
-) -> Vec<Target> {
-    let scheme = config.cluster_url.scheme_str().unwrap_or("https");
-    let by_name = |address: SocketAddr, another| Target {
-        url: format!("{scheme}://{address}"),
-        server_name: Some(SERVER_NAME.to_owned()),
-        another,
-    };
-    let vips = settings.vips.borrow().clone();
-    let is_vip = |address: &IpAddr| vips.contains(address);
-    let is_local = |address: IpAddr, port| port == settings.api_port && is_own(address);
-    let (mut targets, mut local) =
-        (vec![by_name(SocketAddr::new(Ipv4Addr::LOCALHOST.into(), settings.api_port), false)], vec![]);
-    if !resolved.is_empty() && !resolved.iter().any(is_vip) {
-        let url = config.cluster_url.to_string().trim_end_matches('/').to_owned();
-        let port = config.cluster_url.port_u16().unwrap_or(443);
-        let here = resolved.iter().all(|&address| is_local(address, port));
-        let list = if here { &mut local } else { &mut targets };
-        list.push(Target { url, server_name: config.tls_server_name.clone(), another: false });
+fn endpoint(cluster: &ClientOptions, target: &Target, vips: Vips) -> Result<Endpoint, String> {
+    let mut options = ClientOptions { url: BaseUrl::server(&target.url, "https")?, ..cluster.clone() };
+    let standard_name = server_name(SERVER_NAME)?;
+    options.aliases = cluster.verified_name().into_iter().chain(options.verified_name()).collect();
+    options.aliases.push(standard_name.clone());
+    options.proxy.take_if(|_| target.origin != Origin::Proxied);
+    if target.origin == Origin::Discovered && options.url.uri() != cluster.url.uri() {
+        options.server_name = Some(standard_name);
     }
-    for &address in learned.iter().filter(|address| !is_vip(&address.ip())) {
-        let list = if is_local(address.ip(), address.port()) { &mut local } else { &mut targets };
-        list.push(by_name(address, !is_own(address.ip())));
-    }
-    targets.extend(local);
-    let mut unique: Vec<Target> = Vec::new();
-    for target in targets {
-        match unique.iter_mut().find(|known| known.url == target.url) {
-            Some(known) => known.another |= target.another,
-            None => unique.push(target),
-        }
-    }
-    unique
-}
-
-/// What to say where the kubeconfig names the VIP, or a name that leads nowhere yet, at another port than the one the
-/// local server is asked at.
-fn other_port(config: &Config, settings: &Settings, resolved: &[IpAddr]) -> Option<String> {
-    let (url, ours) = (&config.cluster_url, settings.api_port);
-    let port = url.port_u16().unwrap_or(443);
-    let leads_elsewhere =
-        !resolved.is_empty() && !resolved.iter().any(|address| settings.vips.borrow().contains(address));
-    (port != ours && !leads_elsewhere).then(|| {
-        format!(
-            "the kubeconfig's server is {url}, but this node's API server is asked at 127.0.0.1:{ours}: if it listens at \
-             {port}, give --port {port} (port)"
-        )
-    })
-}
-
-/// Blocks: a kubeconfig may name files and plugins.
-fn endpoints(config: &Config, targets: &[Target], vips: &Vips) -> Result<Vec<Endpoint>, String> {
-    targets.iter().map(|target| endpoint(config, target, vips.clone())).collect()
-}
-
-fn endpoint(config: &Config, target: &Target, vips: Vips) -> Result<Endpoint, String> {
-    let mut config = config.clone();
-    let invalid = |what: String| format!("failed to make a client for {}: {what}", target.url);
-    config.cluster_url = target.url.parse().map_err(|error: http::uri::InvalidUri| invalid(error.to_string()))?;
-    config.tls_server_name.clone_from(&target.server_name);
-    let client = client(config, vips).map_err(invalid)?;
-    Ok(Endpoint { name: target.url.clone(), client, another: target.another })
+    let name = options.proxy.as_ref().map_or_else(|| target.url.clone(), |proxy| format!("{} via {proxy}", target.url));
+    let client = api_client(options, vips).map_err(|error| format!("failed to create a client for {name}: {error}"))?;
+    Ok(Endpoint { name, client, another: target.another })
 }
 
 #[cfg(test)]

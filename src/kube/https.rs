@@ -6,21 +6,21 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use http::header::{ACCEPT, CONTENT_TYPE, HeaderName, HeaderValue, RETRY_AFTER, USER_AGENT};
+use http::header::{ACCEPT, CONTENT_TYPE, HeaderName, HeaderValue};
 use http_body_util::{BodyExt as _, Limited};
+use kube::Client;
 use kube::client::Body;
-use kube::{Client, Config};
 use secrecy::{ExposeSecret as _, SecretString};
 
-use super::client::web_authorities;
-use super::credentials;
+use super::client::{ClientOptions, http_client};
 use super::fault::chain;
+use super::throttle;
+use super::tls::{self, Trust};
+use super::url::BaseUrl;
 use crate::clock::{now, sleep_until};
 
 /// The longest answer that is read.
 const LONGEST: usize = 8 * 1024 * 1024;
-/// How long connecting may take.
-const CONNECT: Duration = Duration::from_secs(5);
 
 /// Why there is no answer; fragments that stand after "failed to …: ".
 #[derive(Clone, Debug, thiserror::Error, PartialEq, Eq)]
@@ -85,22 +85,17 @@ impl Https {
         token: &SecretString,
     ) -> Result<Self, HttpsError> {
         let failed = |what: String| HttpsError::Failed(what);
-        let uri = base.parse().map_err(|error: http::uri::InvalidUri| failed(format!("{base}: {error}")))?;
+        let url = BaseUrl::server(base, "https").map_err(failed)?;
         let mut token = HeaderValue::from_str(token.expose_secret())
             .map_err(|_| failed("the token is none: it has characters that no header has".to_owned()))?;
         token.set_sensitive(true);
-        let mut config = Config::new(uri);
-        config.default_retry = false;
-        config.proxy_url = None;
-        config.connect_timeout = Some(CONNECT);
-        // A kubeconfig's authority is a file; reading it may block.
         let made = tokio::task::spawn_blocking(move || {
-            let mut roots = web_authorities();
+            let mut cas = webpki_root_certs::TLS_SERVER_ROOT_CERTS.to_vec();
             if let Some(path) = authority {
-                roots.extend(further(&path)?);
+                cas.extend(tls::read_cas(&path).map_err(HttpsError::Authority)?);
             }
-            config.root_cert = Some(roots);
-            Client::try_from(config).map_err(|error| HttpsError::Failed(chain(&error)))
+            let no_vips = tokio::sync::watch::channel(Vec::new()).1;
+            http_client(ClientOptions::new(url, Trust::Cas(cas)), no_vips).map_err(HttpsError::Failed)
         });
         let client = made.await.map_err(|error| failed(error.to_string()))??;
         Ok(Self { client, header: HeaderName::from_static(header), token })
@@ -127,28 +122,15 @@ impl Https {
             .header(&self.header, &self.token)
             .header(ACCEPT, "application/json")
             .header(CONTENT_TYPE, "application/json")
-            .header(USER_AGENT, concat!("vipcast/", env!("CARGO_PKG_VERSION")))
             .body(body)
             .map_err(|error| HttpsError::Failed(format!("{path}: {error}")))?;
         let response = self.client.send(request).await.map_err(|error| trouble(&error))?;
         let status = response.status().as_u16();
-        let seconds = response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.trim().parse().ok());
+        let retry_after = throttle::retry_after(response.headers());
         let body = Limited::new(response.into_body(), LONGEST).collect().await;
         let body = body.map_err(|error| HttpsError::Failed(format!("the answer breaks off: {}", chain(&*error))))?;
-        Ok(HttpsAnswer { status, retry_after: seconds.map(Duration::from_secs), body: body.to_bytes().to_vec() })
+        Ok(HttpsAnswer { status, retry_after, body: body.to_bytes().to_vec() })
     }
-}
-
-fn further(path: &std::path::Path) -> Result<Vec<Vec<u8>>, HttpsError> {
-    let wrong = |what: &str| HttpsError::Authority(format!("{}: {what}", path.display()));
-    if !path.is_file() {
-        return Err(wrong("there is no such file; a hostPath must exist and be mounted"));
-    }
-    let found = credentials::certificates(path).map_err(|what| wrong(&what))?;
-    if found.is_empty() {
-        return Err(wrong("there is no certificate in it; expected PEM"));
-    }
-    Ok(found)
 }
 
 fn trouble(error: &kube::Error) -> HttpsError {

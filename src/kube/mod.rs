@@ -5,7 +5,9 @@
 //! that does not answer it is left for the next one.
 
 mod asker;
+mod auth;
 mod client;
+mod connector;
 pub(crate) mod context;
 mod credentials;
 mod endpoints;
@@ -14,13 +16,17 @@ pub mod events;
 mod fault;
 mod follow;
 mod https;
+mod kubeconfig;
 pub mod leases;
+pub(crate) mod local;
 #[cfg(test)]
 pub(crate) mod mock;
 mod pulse;
 pub mod rights;
 mod route;
+mod throttle;
 pub(crate) mod tls;
+mod url;
 mod validity;
 
 pub use asker::{Asker, Question, Trouble};

@@ -1,10 +1,11 @@
 //! Whether a server answers at all, whoever signed its certificate: nothing is told it, and nothing it says is believed.
 
 use http::StatusCode;
-use kube::{Client, Config};
+use kube::Client;
 
 use super::asker::{Trouble, send, server};
-use super::client::{Vips, client};
+use super::client::{ClientOptions, Vips, http_client};
+use super::tls::Trust;
 
 /// Keeps a connection to whom it asks.
 #[derive(Clone)]
@@ -25,11 +26,7 @@ impl Pulse {
     /// # Errors
     /// What is wrong with it.
     pub async fn new(url: &str, vips: Vips) -> Result<Self, Trouble> {
-        let mut config = Config::new(server(url)?);
-        config.accept_invalid_certs = true;
-        // The system's authorities may be read for it.
-        let made = tokio::task::spawn_blocking(move || client(config, vips)).await;
-        let client = made.map_err(|error| Trouble::Failed(error.to_string()))?.map_err(Trouble::Fault)?;
+        let client = http_client(ClientOptions::new(server(url)?, Trust::Insecure), vips).map_err(Trouble::Fault)?;
         Ok(Self { client, url: url.to_owned() })
     }
 

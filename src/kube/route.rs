@@ -14,6 +14,7 @@ use tokio::task::JoinHandle;
 
 use super::endpoints::{Endpoint, Nudge};
 use super::fault::{CallError, Refusal};
+use super::throttle::{self, Throttle};
 use crate::clock;
 use crate::time::{Instant, Said};
 
@@ -21,6 +22,8 @@ use crate::time::{Instant, Said};
 const PROBE_PERIOD: Duration = Duration::from_secs(10);
 /// A server may be silent for such a part of a call before others are asked too.
 const PATIENCE: u32 = 9;
+/// A throttled lease renewal is retried after this fraction of its timeout, which leaves room for two attempts.
+const RENEWAL_RETRY_DIVISOR: u32 = 4;
 
 /// Calls through the endpoint in use; rotates when it does not answer, and returns to the first when that does again.
 #[derive(Debug)]
@@ -35,11 +38,33 @@ pub struct Route {
     faults: BTreeMap<String, Said>,
     probe: Option<JoinHandle<bool>>,
     probed_at: Option<Instant>,
+    /// Kept per route, so that a throttled list never delays a lease renewal.
+    throttle: Throttle,
+    renews_lease: bool,
+    last_success: Option<Instant>,
 }
 
 impl Route {
     pub(super) fn new(purpose: &'static str, list: watch::Receiver<Arc<[Endpoint]>>, nudge: Nudge) -> Self {
-        Self { purpose, list, nudge, current: None, faults: BTreeMap::new(), probe: None, probed_at: None }
+        Self {
+            purpose,
+            list,
+            nudge,
+            current: None,
+            faults: BTreeMap::new(),
+            probe: None,
+            probed_at: None,
+            throttle: Throttle::default(),
+            renews_lease: false,
+            last_success: None,
+        }
+    }
+
+    /// Marks the route as renewing a lease, with the renew deadline as the timeout of its calls. For one deadline after
+    /// its last success it shortens `Retry-After`, because waiting in full would withdraw the VIP.
+    #[must_use]
+    pub(crate) fn for_lease_renewal(self) -> Self {
+        Self { renews_lease: true, ..self }
     }
 
     /// Calls the API, for at most `limit`. A server that is silent for a while is not left, but another one is asked the
@@ -52,9 +77,25 @@ impl Route {
         T: Send + 'static,
         F: Future<Output = kube::Result<T>> + Send + 'static,
     {
-        let first = self.endpoint(limit).await?;
-        let list = self.list.borrow().clone();
-        let (by, result) = race(&list, &first, limit, request).await;
+        self.await_endpoints(limit).await;
+        let waited = self.await_retry_after(limit).await?;
+        let list = self.callable();
+        let first =
+            list.first().cloned().ok_or_else(|| CallError::Failed("no API endpoint is known yet".to_owned()))?;
+        if self.current.is_some() || self.list.borrow().first().is_some_and(|preferred| preferred.name != first.name) {
+            self.current = Some(first.name.clone());
+        }
+        let (renew_by, retry) = (self.last_success.map(|at| at + limit), limit / RENEWAL_RETRY_DIVISOR);
+        let on_throttled = |server: &str, delay: Duration| {
+            let now = clock::now();
+            let saves_lease = self.renews_lease && renew_by.is_some_and(|deadline| now + retry < deadline);
+            self.throttle.record(now, server, if saves_lease { delay.min(retry) } else { delay });
+        };
+        let limit = limit.saturating_sub(waited);
+        let (by, result) = race(&list, &first, limit, request, on_throttled).await;
+        if result.is_ok() {
+            self.last_success = Some(clock::now());
+        }
         match &result {
             // Another one was asked too. Where a slow server takes longer than a call to make a connection, that is there for
             // the next call: elsewhere it would have to be made again.
@@ -62,7 +103,7 @@ impl Route {
             Err(CallError::Failed(reason) | CallError::Denied(reason)) => self.leave(reason),
             Ok(_) | Err(CallError::Answer(_)) if by.name == first.name => self.works(&by.name),
             Ok(_) | Err(CallError::Answer(_)) => {
-                self.leave_for(&format!("silent for {:?}: another one was faster", limit / PATIENCE), Some(by));
+                self.switch(&format!("no response within {:?}; another server was faster", limit / PATIENCE), Some(by));
             }
         }
         result
@@ -83,7 +124,11 @@ impl Route {
 
     /// Takes the next endpoint although this one did not fail: `reason` makes a second opinion worth having.
     pub fn doubt(&mut self, reason: &str) {
-        let Some((left, next)) = self.rotate(None).filter(|(left, next)| left.name != next.name) else { return };
+        self.switch(reason, None);
+    }
+
+    fn switch(&mut self, reason: &str, better: Option<Endpoint>) {
+        let Some((left, next)) = self.rotate(better).filter(|(left, next)| left.name != next.name) else { return };
         tracing::info!(
             purpose = self.purpose, endpoint = %left.name, next = %next.name, reason, event = "api_failover", "asking another API server"
         );
@@ -118,13 +163,33 @@ impl Route {
         list.iter().position(|endpoint| Some(&endpoint.name) == current).unwrap_or(0)
     }
 
-    async fn endpoint(&mut self, limit: Duration) -> Result<Endpoint, CallError> {
-        // Where none comes in time, the list is empty and says so below.
+    async fn await_endpoints(&mut self, limit: Duration) {
+        // After a timeout the list is still empty, which the caller reports.
         let _ = tokio::time::timeout(limit, self.list.wait_for(|list| !list.is_empty())).await;
         let list = self.list.borrow().clone();
         self.prefer_first(&list, limit).await;
-        let none = || CallError::Failed("no API endpoint is known yet".to_owned());
-        list.get(self.place(&list)).cloned().ok_or_else(none)
+    }
+
+    /// Waits until some server's `Retry-After` has passed, and returns the time spent. Fails if that would leave the
+    /// request less than half of `limit`.
+    async fn await_retry_after(&self, limit: Duration) -> Result<Duration, CallError> {
+        let now = clock::now();
+        let wait = self.list.borrow().iter().map(|server| self.throttle.remaining(now, &server.name)).min();
+        let Some(wait) = wait.filter(|wait| !wait.is_zero()) else { return Ok(Duration::ZERO) };
+        tokio::time::sleep(wait.min(limit)).await;
+        if wait > limit / 2 {
+            return Err(CallError::Failed("throttled by the API server; waiting for Retry-After to pass".to_owned()));
+        }
+        Ok(wait)
+    }
+
+    /// The endpoints that are not throttled, starting with the one in use.
+    fn callable(&self) -> Vec<Endpoint> {
+        let mut list = self.list.borrow().to_vec();
+        let (current, now) = (self.place(&list), clock::now());
+        list.rotate_left(current);
+        list.retain(|server| self.throttle.remaining(now, &server.name).is_zero());
+        list
     }
 
     /// Where the first endpoint is not in use, asks it every now and then beside the calls, and returns to it.
@@ -143,7 +208,7 @@ impl Route {
         }
         let now = clock::now();
         let due = self.probed_at.is_none_or(|at| now >= at + PROBE_PERIOD);
-        if self.probe.is_none() && due {
+        if self.probe.is_none() && due && self.throttle.remaining(now, &first.name).is_zero() {
             self.probed_at = Some(now);
             let first = first.clone();
             self.probe = Some(tokio::spawn(async move { first.is_ready(limit / PATIENCE).await }));
@@ -161,36 +226,42 @@ async fn race<T, F>(
     first: &Endpoint,
     limit: Duration,
     request: impl Fn(Client) -> F,
+    mut on_throttled: impl FnMut(&str, Duration),
 ) -> (Endpoint, Result<T, CallError>)
 where
     T: Send + 'static,
     F: Future<Output = kube::Result<T>> + Send + 'static,
 {
+    let mut list = list.to_vec();
     let mut asked = FuturesUnordered::new();
     asked.push(ask(first.clone(), limit, request(first.client.clone())));
     let (mut over, patience) = (pin!(tokio::time::sleep(limit)), limit / PATIENCE);
     let mut names = vec![first.name.clone()];
-    let mut another = pin!(another(list, names.clone(), patience, patience));
+    let mut another = pin!(another(list.clone(), names.clone(), patience, patience));
     loop {
         let is_doubled = names.len() > 1;
-        let (by, result) = tokio::select! {
+        let (by, result, retry_after) = tokio::select! {
             biased;
             Some(answer) = asked.next() => answer,
             other = &mut another => {
                 names.push(other.name.clone());
                 let answer = request(other.client.clone());
                 asked.push(ask(other, limit, answer));
-                another.set(self::another(list, names.clone(), limit / 3, patience));
+                another.set(self::another(list.clone(), names.clone(), limit / 3, patience));
                 continue;
             }
             () = &mut over => return (first.clone(), Err(CallError::timeout(limit))),
         };
+        if let Some(delay) = retry_after {
+            on_throttled(&by.name, delay);
+            list.retain(|server| server.name != by.name);
+        }
         match result {
             Err(CallError::Answer(Refusal::Conflict | Refusal::AlreadyExists)) if is_doubled => {
                 return (by, Err(CallError::Answer(Refusal::Doubled)));
             }
             Err(CallError::Failed(_) | CallError::Denied(_)) if !asked.is_empty() => {
-                another.set(self::another(list, names.clone(), Duration::ZERO, patience));
+                another.set(self::another(list.clone(), names.clone(), Duration::ZERO, patience));
             }
             result => return (by, result),
         }
@@ -203,19 +274,22 @@ async fn ask<T: Send + 'static>(
     endpoint: Endpoint,
     limit: Duration,
     answer: impl Future<Output = kube::Result<T>> + Send + 'static,
-) -> (Endpoint, Result<T, CallError>) {
+) -> (Endpoint, Result<T, CallError>, Option<Duration>) {
     let answer = tokio::spawn(async move { tokio::time::timeout(limit * 2, answer).await });
     let result = match answer.await {
-        Ok(Ok(answer)) => answer.map_err(CallError::from),
+        Ok(Ok(answer)) => {
+            let retry_after = answer.as_ref().err().and_then(throttle::requested_delay);
+            return (endpoint, answer.map_err(CallError::from), retry_after);
+        }
         Ok(Err(_)) => Err(CallError::timeout(limit * 2)),
         Err(error) => Err(CallError::Failed(error.to_string())),
     };
-    (endpoint, result)
+    (endpoint, result, None)
 }
 
 /// Whom to ask beside those of these names, after `pause`: the server that says first that it is ready, which a slow API does
 /// not say in time. Where none does for twice `patience`, the next in order after the last one, whether it was asked or not.
-async fn another(list: &[Endpoint], names: Vec<String>, pause: Duration, patience: Duration) -> Endpoint {
+async fn another(list: Vec<Endpoint>, names: Vec<String>, pause: Duration, patience: Duration) -> Endpoint {
     tokio::time::sleep(pause).await;
     let others = list.iter().filter(|other| !names.contains(&other.name));
     let ask = |other: &Endpoint| {

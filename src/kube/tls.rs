@@ -137,3 +137,6 @@ pub(super) fn with_identity(mut config: ClientConfig, identity: Option<&Identity
     }
     config
 }
+
+#[cfg(test)]
+mod tests;

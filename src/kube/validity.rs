@@ -3,15 +3,8 @@
 use std::path::Path;
 use std::time::Duration;
 
-use k8s_openapi::ByteString;
-use kube::Config;
-use tokio_rustls::rustls::pki_types::CertificateDer;
-use tokio_rustls::rustls::pki_types::pem::PemObject;
-use x509_cert::Certificate;
-use x509_cert::der::Decode;
-use x509_cert::time::Time;
-
 use super::credentials::{self, CredentialsError};
+use super::{auth, tls};
 use crate::clock;
 
 /// How a certificate stands to this host's clock.
@@ -39,37 +32,19 @@ pub enum Validity {
 /// # Errors
 /// When there are no credentials, or what is called a certificate is none.
 pub fn validity(path: &Path) -> Result<Option<Validity>, CredentialsError> {
-    let config = credentials::load(path)?.config;
-    let invalid = |what: &str| CredentialsError::Invalid(path.to_owned(), what.to_owned());
-    let Some(pem) = certificate(&config).map_err(invalid)? else { return Ok(None) };
-    let limits = limits(&pem).ok_or_else(|| invalid("its client certificate is not an X.509 certificate in PEM"))?;
-    let now = clock::wall();
-    Ok(Some(judge(limits, i64::try_from(now.as_secs()).unwrap_or(i64::MAX))))
+    credentials::load(path)?;
+    let source = credentials::find(path)?;
+    let invalid = |reason| CredentialsError::Invalid(source.path.clone(), reason);
+    // This runs a credential plugin to report its failure. A certificate that it issues is renewed automatically.
+    auth::read(&source.context).map_err(invalid)?;
+    let Some(identity) = auth::from_files(&source.context).map_err(invalid)?.identity else { return Ok(None) };
+    let period = identity.chain().first().and_then(tls::validity_period);
+    let period = period.ok_or_else(|| invalid("the client certificate is not a valid X.509 certificate".to_owned()))?;
+    Ok(Some(judge(period, clock::wall().as_secs())))
 }
 
-/// Its PEM, in the file or beside it.
-fn certificate(config: &Config) -> Result<Option<Vec<u8>>, &'static str> {
-    match (&config.auth_info.client_certificate_data, &config.auth_info.client_certificate) {
-        (Some(data), _) => {
-            let bytes = serde_json::from_value(serde_json::Value::String(data.clone()));
-            let ByteString(bytes) = bytes.map_err(|_| "its client-certificate-data is not base64")?;
-            Ok(Some(bytes))
-        }
-        (None, Some(path)) => std::fs::read(path).map(Some).map_err(|_| "its client certificate's file cannot be read"),
-        (None, None) => Ok(None),
-    }
-}
-
-/// From when until when, in seconds since 1970.
-fn limits(pem: &[u8]) -> Option<(i64, i64)> {
-    let certificate = Certificate::from_der(&CertificateDer::from_pem_slice(pem).ok()?).ok()?;
-    let validity = certificate.tbs_certificate().validity();
-    let seconds = |time: &Time| i64::try_from(time.to_unix_duration().as_secs()).ok();
-    Some((seconds(&validity.not_before)?, seconds(&validity.not_after)?))
-}
-
-fn judge((from, to): (i64, i64), now: i64) -> Validity {
-    let between = |a: i64, b: i64| Duration::from_secs(u64::try_from(b.saturating_sub(a)).unwrap_or_default());
+fn judge((from, to): (u64, u64), now: u64) -> Validity {
+    let between = |a: u64, b: u64| Duration::from_secs(b.saturating_sub(a));
     match now {
         _ if now < from => Validity::NotYet { until: between(now, from) },
         _ if now > to => Validity::Over { ago: between(to, now) },
@@ -94,6 +69,6 @@ mod tests {
                 Validity::Over { ago: seconds(1) }
             ]
         );
-        assert_eq!(limits(b"no certificate"), None);
+        assert_eq!(tls::validity_period(&b"no certificate".to_vec().into()), None);
     }
 }

@@ -1,3 +1,4 @@
+use std::path::Path;
 use std::sync::{Arc, Mutex};
 
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
@@ -69,7 +70,7 @@ impl Server {
 fn asker(url: &str, kubeconfig: Option<&Path>) -> Asker {
     Asker::new(Question {
         url: url.to_owned(),
-        server_name: None,
+        server_name: kubeconfig.map(|_| SERVER_NAME.to_owned()),
         ca: None,
         kubeconfig: kubeconfig.map(Path::to_owned),
         vips: tokio::sync::watch::channel(Vec::new()).1,
@@ -189,12 +190,12 @@ async fn what_it_is_to_believe_is_named_where_it_is_missing() {
     };
     let named = "failed to read --controlPlaneHealthCheckCAPath (control_plane_health_check_ca_path) DIR";
     let fault = text(with(dir.join("ca.crt")).ask().await);
-    assert_eq!(fault, format!("{named}/ca.crt: there is no such file; a hostPath must exist and be mounted"));
+    assert_eq!(fault, format!("{named}/ca.crt: no such file; check the path and that it is mounted into the pod"));
     let fault = text(with(dir.clone()).ask().await);
-    let directory = "it is a directory; the kubelet makes one where a hostPath without a type does not exist";
+    let directory = "is a directory; kubelet creates one if a hostPath volume without a type does not exist";
     assert_eq!(fault, format!("{named}: {directory}"));
     std::fs::write(dir.join("ca.crt"), "nothing").unwrap();
     let fault = text(with(dir.join("ca.crt")).ask().await);
-    assert_eq!(fault, format!("{named}/ca.crt: there is no certificate in it; expected PEM"));
+    assert_eq!(fault, format!("{named}/ca.crt: no certificate found; expected PEM"));
     std::fs::remove_dir_all(&dir).unwrap();
 }

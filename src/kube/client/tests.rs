@@ -1,62 +1,167 @@
-use super::*;
+use std::fs;
+use std::path::PathBuf;
 
-fn addresses(texts: &[&str]) -> Vec<SocketAddr> {
-    texts.iter().map(|text| SocketAddr::new(text.parse().unwrap(), 0)).collect()
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::TcpListener;
+
+use super::*;
+use crate::kube::fault::chain;
+use crate::kube::{Endpoint, credentials};
+
+/// A temporary directory.
+pub(in crate::kube) struct Dir(pub PathBuf);
+
+impl Dir {
+    pub fn new(name: &str) -> Self {
+        let path = std::env::temp_dir().join(format!("vipcast-kube-{name}-{}", std::process::id()));
+        fs::create_dir_all(&path).unwrap();
+        Self(path)
+    }
+
+    /// Writes the kubeconfig.
+    pub fn file(&self, text: &str) -> PathBuf {
+        let path = self.0.join("admin.conf");
+        fs::write(&path, text).unwrap();
+        path
+    }
 }
 
-#[test]
-fn a_name_leads_anywhere_but_to_a_vip() {
-    let vips: Vec<IpAddr> = ["10.88.0.40", "fd88::40"].map(|text| text.parse().unwrap()).into();
-    let resolve = |found: &[&str]| without(&vips, "cp", addresses(found)).map_err(|error| error.to_string());
-    assert_eq!(resolve(&["10.0.0.1", "10.88.0.40", "fd00::1"]), Ok(addresses(&["10.0.0.1", "fd00::1"])));
-    assert_eq!(resolve(&[]), Ok(Vec::new()));
-    let expected = "cp leads to the virtual IP fd88::40: whoever holds it would answer, and nobody before somebody does; \
-                    name this node's own server";
-    assert_eq!(resolve(&["fd88::40", "10.88.0.40"]), Err(expected.to_owned()));
+impl Drop for Dir {
+    fn drop(&mut self) {
+        let _ = fs::remove_dir_all(&self.0);
+    }
+}
+
+/// An HTTP server that records request heads. After a CONNECT it also acts as the tunnel's destination.
+pub(in crate::kube) struct Server {
+    pub url: String,
+    requests: watch::Receiver<Vec<String>>,
+}
+
+impl Server {
+    /// `status` gets the number of earlier requests and the request head.
+    pub async fn start(status: fn(usize, &str) -> &'static str) -> Self {
+        let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
+        let (url, (log, requests)) = (format!("http://{}", listener.local_addr().unwrap()), watch::channel(Vec::new()));
+        tokio::spawn(async move {
+            while let Ok((stream, _)) = listener.accept().await {
+                let (mut stream, log, mut head) = (BufReader::new(stream), log.clone(), String::new());
+                tokio::spawn(async move {
+                    while stream.read_line(&mut head).await.is_ok_and(|length| length > 0) {
+                        if head.ends_with("\r\n\r\n") {
+                            let rest = if head.starts_with("CONNECT") { "\r\n" } else { "content-length: 2\r\n\r\nok" };
+                            let response = format!("HTTP/1.1 {}\r\n{rest}", status(log.borrow().len(), &head));
+                            log.send_modify(|log| log.push(std::mem::take(&mut head)));
+                            stream.write_all(response.as_bytes()).await.unwrap();
+                        }
+                    }
+                });
+            }
+        });
+        Self { url, requests }
+    }
+
+    pub fn requests(&self) -> Vec<String> {
+        self.requests.borrow().clone()
+    }
+
+    pub fn endpoint(&self) -> Endpoint {
+        Endpoint { name: self.url.clone(), client: anonymous(&self.url, Vec::new()), another: false }
+    }
+
+    fn headers(&self, name: &str) -> Vec<String> {
+        let heads = self.requests().concat();
+        let headers = heads.lines().filter_map(|line| line.split_once(": "));
+        headers.filter(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value.to_owned()).collect()
+    }
+}
+
+fn anonymous(url: &str, vips: Vec<IpAddr>) -> Client {
+    let options = ClientOptions::new(BaseUrl::server(url, "http").unwrap(), Trust::Insecure);
+    api_client(options, watch::channel(vips).1).unwrap()
+}
+
+fn kubeconfig(dir: &Dir, cluster: &str, user: &str) -> PathBuf {
+    dir.file(&format!("clusters: [{{cluster: {{server: {cluster}}}}}]\nusers: [{{user: {{{user}}}}}]"))
+}
+
+fn client(dir: &Dir, cluster: &str, user: &str) -> Client {
+    let options = credentials::load(&kubeconfig(dir, cluster, user)).unwrap().options;
+    api_client(options, watch::channel(Vec::new()).1).unwrap()
+}
+
+async fn get(client: &Client) -> Result<String, String> {
+    client.request_text(Request::get("/version").body(Vec::new()).unwrap()).await.map_err(|error| chain(&error))
 }
 
 #[tokio::test]
-async fn a_name_of_a_vip_is_not_asked() {
-    let listener = tokio::net::TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
-    let url = format!("http://localhost:{}", listener.local_addr().unwrap().port());
-    let vips: Vec<IpAddr> = ["127.0.0.1", "::1"].map(|text| text.parse().unwrap()).into();
-    let client = client(Config::new(url.parse().unwrap()), watch::channel(vips).1).unwrap();
-    let answer = client.request_text(http::Request::get("/").body(Vec::new()).unwrap()).await;
-    assert!(chain(&answer.unwrap_err()).contains("localhost leads to the virtual IP"));
+async fn a_name_that_resolves_to_a_vip_is_not_called() {
+    let server = Server::start(|_, _| "200 OK").await;
+    let vips = ["127.0.0.1", "::1"].map(|text| text.parse().unwrap()).into();
+    let client = anonymous(&server.url.replace("127.0.0.1", "localhost"), vips);
+    assert!(get(&client).await.unwrap_err().contains("localhost resolves to the virtual IP"));
 }
 
-/// As `openssl x509 -req` makes it without more: of version 1. And its key.
-const OLD: [&str; 2] = [
-    "-----BEGIN CERTIFICATE-----\n\
-     MIIBGDCBvwIUVaTHe/TCI0jkTr/dfek0Npo9ORkwCgYIKoZIzj0EAwIwDjEMMAoG\n\
-     A1UEAwwDb2xkMCAXDTI2MTIxNzA5NDYwNVoYDzIxMjYxMTIzMDk0NjA1WjAOMQww\n\
-     CgYDVQQDDANvbGQwWTATBgcqhkjOPQIBBggqhkjOPQMBBwNCAAQtBhfcneBeWiwL\n\
-     7u1d6Uw8HuL+hGZb1AriwMkKOvFdGtycEpyvBsuIl/Xz0biLL8ioeULJqsxgbun6\n\
-     9eBlIuCqMAoGCCqGSM49BAMCA0gAMEUCIQCu6TKcwEpc8vQSR/VJah5wGUgaR7AA\n\
-     GfyFaYfKi5im1wIgJjFUX98Ru5+MRGfNQG0X9yNvyY6pisasVPhkADY/c+Y=\n\
-     -----END CERTIFICATE-----",
-    "-----BEGIN PRIVATE KEY-----\n\
-     MIGHAgEAMBMGByqGSM49AgEGCCqGSM49AwEHBG0wawIBAQQg1jZ93DGIELjQhEyq\n\
-     O6+8JgZu7ebssykNBOa4Uy75UhShRANCAAQtBhfcneBeWiwL7u1d6Uw8HuL+hGZb\n\
-     1AriwMkKOvFdGtycEpyvBsuIl/Xz0biLL8ioeULJqsxgbun69eBlIuCq\n\
-     -----END PRIVATE KEY-----",
-];
+#[tokio::test]
+async fn requests_carry_the_path_prefix_user_agent_and_impersonation() {
+    let (dir, server) = (Dir::new("headers"), Server::start(|_, _| "200 OK").await);
+    let user = "as: vip, as-groups: [a, b], as-user-extra: {a/b: [c]}";
+    get(&client(&dir, &format!("{}/k8s/", server.url), user)).await.unwrap();
+    assert_eq!(server.requests()[0].lines().next(), Some("GET /k8s/version HTTP/1.1"));
+    let names = ["user-agent", "impersonate-user", "impersonate-group", "impersonate-extra-a%2fb"];
+    assert_eq!(names.map(|name| server.headers(name).join(",")), [AGENT, "vip", "a,b", "c"]);
+}
 
-#[test]
-fn a_certificate_that_the_tls_library_does_not_take_is_called_what_it_is() {
-    let file = |name: &str, text: &str| {
-        let path = std::env::temp_dir().join(format!("vipcast-client-{name}-{}", std::process::id()));
-        std::fs::write(&path, text).unwrap();
-        path.display().to_string()
-    };
-    let mut config = Config::new("https://127.0.0.1:6443".parse().unwrap());
-    let files = [file("crt", OLD[0]), file("key", OLD[1])];
-    (config.auth_info.client_certificate, config.auth_info.client_key) =
-        (Some(files[0].clone()), Some(files[1].clone()));
-    let wrong = client(config, watch::channel(Vec::new()).1).err().unwrap();
-    files.iter().for_each(|file| std::fs::remove_file(file).unwrap());
-    let expected = "the client certificate is of X.509 version 1, which the TLS library does not take; issue it anew with an \
-                    extension, which makes it version 3: openssl x509 -req -extfile FILE …, with extendedKeyUsage=clientAuth \
-                    in FILE";
-    assert_eq!(wrong, expected);
+fn revokes_the_old_token(count: usize, head: &str) -> &'static str {
+    if count == 0 || head.contains("Bearer new") { "200 OK" } else { "401 Unauthorized" }
+}
+
+#[tokio::test]
+async fn the_first_401_reloads_the_token_and_repeats_the_request() {
+    for user in ["tokenFile: token", "token: old"] {
+        let (dir, server) = (Dir::new("rotation"), Server::start(revokes_the_old_token).await);
+        fs::write(dir.0.join("token"), "old").unwrap();
+        let client = client(&dir, &server.url, user);
+        get(&client).await.unwrap();
+        // An unchanged token is not sent twice.
+        get(&client).await.unwrap_err();
+        fs::write(dir.0.join("token"), "new\n").unwrap();
+        kubeconfig(&dir, &server.url, &user.replace("old", "new"));
+        get(&client).await.unwrap();
+        get(&client).await.unwrap();
+        assert_eq!(
+            server.headers("authorization"),
+            ["old", "old", "old", "new", "new"].map(|token| format!("Bearer {token}"))
+        );
+    }
+}
+
+#[tokio::test]
+async fn the_token_of_another_cluster_is_not_sent() {
+    let (dir, server) = (Dir::new("moved"), Server::start(|_, _| "401 Unauthorized").await);
+    let client = client(&dir, &server.url, "token: old");
+    kubeconfig(&dir, &format!("{}/other", server.url), "token: new");
+    get(&client).await.unwrap_err();
+    assert_eq!(server.headers("authorization"), ["Bearer old"]);
+}
+
+#[tokio::test]
+async fn an_exec_plugin_runs_once_for_many_requests() {
+    let (dir, server) = (Dir::new("exec"), Server::start(|_, _| "200 OK").await);
+    let script = r#"echo run >> "$LOG"; echo "{\"status\": {\"token\": \"issued\"}}""#;
+    let log = dir.0.join("log");
+    let user = format!("exec: {{command: sh, args: [-c, '{script}'], env: [{{name: LOG, value: {log:?}}}]}}");
+    let client = client(&dir, &server.url, &user);
+    tokio::try_join!(get(&client), get(&client)).unwrap();
+    assert_eq!(server.headers("authorization"), ["Bearer issued"; 2]);
+    assert_eq!(fs::read_to_string(log).unwrap(), "run\n");
+}
+
+#[tokio::test]
+async fn proxy_url_opens_a_tunnel() {
+    let (dir, proxy) = (Dir::new("proxy"), Server::start(|_, _| "200 OK").await);
+    let cluster = format!("{}, proxy-url: '{}'", proxy.url, proxy.url.replace("//", "//u:p%40@"));
+    get(&client(&dir, &cluster, "")).await.unwrap();
+    assert!(proxy.requests()[0].starts_with(&proxy.url.replace("http://", "CONNECT ")));
+    assert_eq!(proxy.headers("proxy-authorization"), ["Basic dTpwQA=="]);
 }

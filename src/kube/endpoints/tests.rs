@@ -1,32 +1,37 @@
+use std::net::IpAddr;
+
 use k8s_openapi::api::discovery::v1::{Endpoint as SliceEndpoint, EndpointPort};
 
 use super::*;
 
-fn settings() -> Settings {
-    Settings {
-        kubeconfig: PathBuf::from("/etc/kubernetes/admin.conf"),
-        api_port: 6443,
-        vips: watch::channel(vec!["10.88.0.40".parse().unwrap(), "fd00::40".parse().unwrap()]).1,
-        call_limit: Duration::from_secs(2),
-        leases_in: None,
+fn candidates(server: &str, resolved: &[&str], learned: &[&str]) -> Candidates {
+    let addresses = resolved.iter().map(|text| text.parse().unwrap()).collect();
+    Candidates {
+        local: "127.0.0.1:6443".parse().unwrap(),
+        has_local: true,
+        kubernetes_addr: None,
+        kubeconfig: Resolved { url: BaseUrl::server(server, "https").unwrap(), addresses },
+        has_proxy: false,
+        discovered: learned.iter().map(|text| text.parse().unwrap()).collect(),
+        vips: vec!["10.88.0.40".parse().unwrap(), "fd00::40".parse().unwrap()],
     }
 }
 
-fn urls(server: &str, resolved: &[&str], learned: &[&str]) -> Vec<(String, Option<String>)> {
-    let config = Config::new(server.parse().unwrap());
-    let resolved: Vec<IpAddr> = resolved.iter().map(|text| text.parse().unwrap()).collect();
-    let learned: Vec<SocketAddr> = learned.iter().map(|text| text.parse().unwrap()).collect();
-    let own = |address| address == IpAddr::from([10, 88, 0, 14]);
-    let targets = targets(&config, &settings(), &resolved, &learned, own);
-    targets.into_iter().map(|target| (target.url, target.server_name)).collect()
+fn order(candidates: &Candidates) -> Vec<(String, Origin)> {
+    let targets = candidates.ordered(|address| address == IpAddr::from([10, 88, 0, 14]));
+    targets.into_iter().map(|target| (target.url, target.origin)).collect()
 }
 
-fn named(url: &str) -> (String, Option<String>) {
-    (url.to_owned(), Some("kubernetes".to_owned()))
+fn urls(server: &str, resolved: &[&str], learned: &[&str]) -> Vec<(String, Origin)> {
+    order(&candidates(server, resolved, learned))
 }
 
-fn plain(url: &str) -> (String, Option<String>) {
-    (url.to_owned(), None)
+fn named(url: &str) -> (String, Origin) {
+    (url.to_owned(), Origin::Discovered)
+}
+
+fn plain(url: &str) -> (String, Origin) {
+    (url.to_owned(), Origin::Configured)
 }
 
 #[test]
@@ -58,10 +63,8 @@ fn this_hosts_own_addresses_come_last() {
 fn another_nodes_server_is_one_that_the_cluster_names() {
     let is_own = |address| address == IpAddr::from([10, 88, 0, 14]);
     let others = |server: &str, learned: &[&str]| -> Vec<String> {
-        let config = Config::new(server.parse().unwrap());
-        let resolved = [config.cluster_url.host().unwrap().parse().unwrap()];
-        let learned: Vec<SocketAddr> = learned.iter().map(|text| text.parse().unwrap()).collect();
-        let targets = targets(&config, &settings(), &resolved, &learned, is_own);
+        let url = BaseUrl::server(server, "https").unwrap();
+        let targets = candidates(server, &[url.host()], learned).ordered(is_own);
         targets.into_iter().filter(|target| target.another).map(|target| target.url).collect()
     };
     // A cluster of one, by its own address, by the ClusterIP of its Service, by a load balancer.
@@ -101,11 +104,11 @@ fn never_the_vip_by_address_name_or_list() {
 #[test]
 fn an_endpoint_at_another_port_than_ours_is_spoken_of() {
     let hint = |server: &str, resolved: &[&str]| {
-        let resolved: Vec<IpAddr> = resolved.iter().map(|text| text.parse().unwrap()).collect();
-        other_port(&Config::new(server.parse().unwrap()), &settings(), &resolved)
+        Candidates { has_local: false, ..candidates(server, resolved, &[]) }.port_hint()
     };
-    let expected = "the kubeconfig's server is https://cp.example.org:8443/, but this node's API server is asked at \
-                    127.0.0.1:6443: if it listens at 8443, give --port 8443 (port)";
+    let expected = "the kubeconfig's server is https://cp.example.org:8443, but vipcast connects to the local API server \
+                    at 127.0.0.1:6443; if it listens on port 8443, set --port 8443 (port)";
+    assert_eq!(candidates("https://cp.example.org:8443", &["10.88.0.40"], &[]).port_hint(), None);
     assert_eq!(hint("https://cp.example.org:8443", &[]).as_deref(), Some(expected));
     assert_eq!(hint("https://cp.example.org:8443", &["10.88.0.40"]).as_deref(), Some(expected));
     assert_eq!(hint("https://cp.example.org:8443", &["10.88.0.11"]), None);
@@ -133,13 +136,20 @@ fn learns_addresses_and_ports_from_the_slices() {
     assert_eq!(addresses(&slices), expected);
 }
 
-#[tokio::test]
-async fn clients_neither_retry_nor_use_proxies() {
-    let mut config = Config::new("https://10.88.0.11:6443".parse().unwrap());
-    config.root_cert = Some(Vec::new());
-    config.proxy_url = Some("http://proxy.example.org:3128".parse().unwrap());
-    let target =
-        Target { url: "https://127.0.0.1:6443".to_owned(), server_name: Some("kubernetes".to_owned()), another: false };
-    // With a proxy the client could not even be made: the feature is off.
-    assert_eq!(endpoint(&config, &target, settings().vips).unwrap().name, "https://127.0.0.1:6443");
+#[test]
+fn a_worker_tries_kubernetes_addr_first_and_loopback_last() {
+    let worker = Candidates {
+        has_local: false,
+        has_proxy: true,
+        kubernetes_addr: Some(candidates("lb:8443", &["10.88.0.9"], &[]).kubeconfig),
+        ..candidates("https://10.96.0.1", &["10.96.0.1"], &["10.88.0.11:6443"])
+    };
+    let expected = [
+        plain("https://lb:8443"),
+        plain("https://10.96.0.1"),
+        ("https://10.96.0.1".to_owned(), Origin::Proxied),
+        named("https://10.88.0.11:6443"),
+        named("https://127.0.0.1:6443"),
+    ];
+    assert_eq!(order(&worker), expected);
 }

@@ -5,6 +5,7 @@ use tokio::net::TcpListener;
 
 use super::*;
 use crate::kube::Endpoints;
+use crate::kube::client::tests::Server;
 
 /// Of one call: others are asked after a ninth.
 const LIMIT: Duration = Duration::from_secs(3);
@@ -69,4 +70,50 @@ async fn a_call_that_hangs_lasts_its_time_where_no_other_is_ready() {
     let mut route = Endpoints::fixed(vec![hanging, second]).route("test");
     let limit = LIMIT / 10;
     assert_eq!(route.call(limit, ask).await, Err(CallError::timeout(limit)));
+}
+
+const THROTTLED: &str = "429 Too Many Requests\r\nRetry-After: 200";
+
+#[tokio::test]
+async fn a_throttled_route_waits_and_other_routes_do_not() {
+    let server = Server::start(|count, _| if count == 0 { THROTTLED } else { "200 OK" }).await;
+    let endpoints = Endpoints::fixed(vec![server.endpoint()]);
+    let mut list = endpoints.route("list");
+    assert!(list.call(LIMIT * 10, ask).await.unwrap_err().to_string().contains("429 Too Many Requests"));
+    let error = list.call(LIMIT / 100, ask).await.unwrap_err().to_string();
+    assert_eq!(error, "throttled by the API server; waiting for Retry-After to pass");
+    assert_eq!(server.requests().len(), 1);
+    assert_eq!(endpoints.route("lease").call(LIMIT * 10, ask).await, Ok("ok".to_owned()));
+}
+
+#[tokio::test]
+async fn a_request_is_sent_once_retry_after_has_passed() {
+    let server = Server::start(|count, _| if count == 0 { "503 X\r\nRetry-After: 1" } else { "200 OK" }).await;
+    let (mut route, start) = (Endpoints::fixed(vec![server.endpoint()]).route("test"), clock::now());
+    route.call(LIMIT * 10, ask).await.unwrap_err();
+    assert_eq!(route.call(LIMIT * 10, ask).await, Ok("ok".to_owned()));
+    assert!(clock::now() - start >= Duration::from_secs(1));
+}
+
+#[tokio::test]
+async fn failover_skips_a_throttled_server() {
+    let (busy, failing) = (Server::start(|_, _| THROTTLED).await, Server::start(|_, _| "500 X").await);
+    let mut route = Endpoints::fixed(vec![busy.endpoint(), failing.endpoint()]).route("test");
+    for _ in 0..4 {
+        route.call(LIMIT * 10, ask).await.unwrap_err();
+    }
+    assert_eq!((busy.requests().len(), failing.requests().len()), (1, 3));
+}
+
+#[tokio::test]
+async fn retry_after_is_shortened_only_while_a_lease_can_be_saved() {
+    let server = Server::start(|count, _| if count == 0 { "200 OK" } else { THROTTLED }).await;
+    let (endpoints, limit) = (Endpoints::fixed(vec![server.endpoint()]), LIMIT * 10);
+    let [mut leader, mut follower] = ["leader", "follower"].map(|name| endpoints.route(name).for_lease_renewal());
+    leader.call(limit, ask).await.unwrap();
+    leader.call(limit, ask).await.unwrap_err();
+    follower.call(limit, ask).await.unwrap_err();
+    let wait = |route: &Route| route.throttle.remaining(clock::now(), &server.url);
+    assert!(!wait(&leader).is_zero() && wait(&leader) <= limit / 4);
+    assert!(wait(&follower) > limit);
 }
