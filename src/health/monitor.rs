@@ -12,6 +12,7 @@ use crate::clock::{Timer, now};
 use crate::config::{Config, HealthConfig, HealthTarget, ServicesConfig};
 use crate::health::served;
 use crate::health::{self, Ability, Ask, Health, Heard, Outcome, Rules, Serving, Sessions, probe};
+use crate::kube::local::is_loopback_api;
 use crate::kube::{Asker, Question, Trouble, Vips};
 use crate::net::{Links, without_carrier};
 use crate::node_state::NodeState;
@@ -134,9 +135,9 @@ fn check(tasks: &mut Tasks, config: &Config, vips: Vips) -> watch::Receiver<Heal
 }
 
 pub(crate) fn question(check: &HealthConfig, config: &Config, vips: Vips) -> Question {
-    let kubeconfig = match check.target {
+    let kubeconfig = match &check.target {
         HealthTarget::Own { .. } => Some(config.kubeconfig.clone()),
-        HealthTarget::Url(_) => None,
+        HealthTarget::Url(url) => is_loopback_api(url, config.api_port).then(|| config.kubeconfig.clone()),
     };
     Question { url: check.target.url(), server_name: check.server_name.clone(), ca: check.ca.clone(), kubeconfig, vips }
 }
