@@ -1,10 +1,16 @@
-//! List, then watch, for ever: what a kind of object is now, and each change to it.
+//! List-and-watch of Kubernetes objects, with API server failover and backoff.
+//!
+//! kube-runtime's watcher is bound to one client and has a fixed idle timeout. Leader election needs a watch that moves
+//! to another API server, and relists, as soon as one lease duration passes without an event.
+
+mod fallback;
+mod list;
 
 use std::fmt::Debug;
 use std::time::Duration;
 
-use futures::StreamExt;
 use futures::stream::BoxStream;
+use futures::{FutureExt as _, StreamExt};
 use k8s_openapi::serde::de::DeserializeOwned;
 use k8s_openapi::{ClusterResourceScope, NamespaceResourceScope};
 use kube::Client;
@@ -12,35 +18,45 @@ use kube::api::{Api, ListParams, Resource, WatchEvent, WatchParams};
 
 use super::fault::{CallError, Refusal};
 use super::route::Route;
-use crate::clock;
+use crate::clock::{now, sleep_until};
 use crate::time::Instant;
+pub(crate) use fallback::{Fallback, Source, Updates};
+use list::Policy;
+pub(super) use list::is_denial;
+pub(crate) use list::{ListError, list_all};
 
-/// For how many seconds the server is asked to keep a watch. It gives a sign of life every minute.
+/// Server-side timeout of a watch.
 const WATCH_SECONDS: u32 = 290;
-/// One that says nothing for so long is dead.
+/// Default idle timeout of a watch. The API server sends a bookmark every minute.
 pub const QUIET: Duration = Duration::from_secs(90);
-/// Between two lists after a failure, so that a server that refuses at once is not asked in a circle.
-const PAUSE: Duration = Duration::from_millis(250);
-/// It doubles so often where the API refuses again and again: rights come by hand.
-const DOUBLINGS: u32 = 6;
+/// The first retry delay.
+const MIN_BACKOFF: Duration = Duration::from_millis(250);
+/// The longest delay after a denial, which only an administrator can fix.
+const MAX_DENIED_BACKOFF: Duration = Duration::from_secs(16);
+/// Retries at [`MIN_BACKOFF`] before the delay grows: each one goes to another API server.
+const FAILOVER_RETRIES: u32 = 3;
+/// A watch that lasts this long resets the backoff.
+const STABLE_AFTER: Duration = Duration::from_secs(1);
+/// A 403 that lasts this long is accepted even if no server reports ready, because `/readyz` may be forbidden too.
+const STARTUP_GRACE: Duration = Duration::from_secs(15);
 
-/// Which objects.
+/// The objects to watch.
 #[derive(Clone, Debug)]
 pub struct Scope {
-    /// Their namespace; empty: all, or they have none.
+    /// The namespace; empty for all namespaces and for cluster-scoped resources.
     pub namespace: String,
-    /// Which of all there.
+    /// The selector.
     pub select: Select,
 }
 
-/// Kubernetes' ways to name some of many objects.
+/// A field or label selector.
 #[derive(Clone, Debug)]
 pub enum Select {
-    /// The one of this name.
+    /// The object with this name.
     Named(String),
-    /// By labels, `name=value`.
+    /// A label selector, such as `name=value`.
     Labels(String),
-    /// Every one.
+    /// All objects.
     All,
 }
 
@@ -55,26 +71,26 @@ impl Select {
     }
 }
 
-/// What was seen.
+/// A list result or a watch event.
 #[derive(Clone, Debug)]
 pub enum Seen<K> {
-    /// All that there are.
+    /// A complete list, which replaces all earlier state.
     All {
-        /// The `resourceVersion` at which this was so.
+        /// The `resourceVersion` of the list.
         version: String,
         /// The objects.
         items: Vec<K>,
     },
-    /// This one is new.
+    /// The object was added.
     New(K),
-    /// This one changed.
+    /// The object was modified.
     Changed(K),
-    /// This one was deleted; its version is the deletion's.
+    /// The object was deleted. Its `resourceVersion` is that of the deletion.
     Gone(K),
 }
 
 impl<K> Seen<K> {
-    /// How the only object is that is followed; `None`: there is none.
+    /// The current object of a single-object watch, if it exists.
     pub fn only(self) -> Option<K> {
         match self {
             Self::All { items, .. } => items.into_iter().next(),
@@ -84,34 +100,63 @@ impl<K> Seen<K> {
     }
 }
 
-/// One follower of these objects.
+/// Lists and then watches the objects in a [`Scope`].
 #[derive(Debug)]
 pub struct Follow<K> {
     route: Route,
     scope: Scope,
     api: fn(Client, &str) -> Api<K>,
-    /// The longest a list or the beginning of a watch may take.
-    limit: Duration,
+    policy: Policy,
     state: State<K>,
-    /// What the API last refused, so that it is said once.
-    refused: Option<Refusal>,
-    /// How often it refused since it last answered, for want of a right as a rule.
-    refusals: u32,
+    /// Failures since the last stable watch.
+    failures: u32,
+    /// Earliest time of the next list. It is not part of `state`, so that cancelling a wait does not skip the backoff.
+    retry_at: Option<Instant>,
+    /// Start of the current run of 403 responses.
+    forbidden_since: Option<Instant>,
+    /// What stops working if the list is denied, for the log. `None` if the caller reports denials.
+    impact: Option<&'static str>,
+    /// The last error that was logged.
+    logged: Option<ListError>,
 }
 
 enum State<K> {
-    List { pause: bool },
+    List,
     Open { from: String },
-    Watching { events: BoxStream<'static, kube::Result<WatchEvent<K>>>, at: String, opened: Instant },
+    Watching(Watch<K>),
+}
+
+struct Watch<K> {
+    events: BoxStream<'static, kube::Result<WatchEvent<K>>>,
+    /// The `resourceVersion` to resume from.
+    version: String,
+    opened: Instant,
 }
 
 impl<K> Debug for State<K> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
-            Self::List { .. } => "List",
+            Self::List => "List",
             Self::Open { .. } => "Open",
-            Self::Watching { .. } => "Watching",
+            Self::Watching(_) => "Watching",
         })
+    }
+}
+
+impl<K> Follow<K> {
+    fn with_api(route: Route, scope: Scope, timeout: Duration, api: fn(Client, &str) -> Api<K>) -> Self {
+        Self {
+            route,
+            scope,
+            api,
+            policy: Policy { timeout, allows_slow: false, trusts_denial: false },
+            state: State::List,
+            failures: 0,
+            retry_at: None,
+            forbidden_since: None,
+            impact: Some("retrying"),
+            logged: None,
+        }
     }
 }
 
@@ -120,11 +165,11 @@ where
     K: Resource<Scope = NamespaceResourceScope>,
     K::DynamicType: Default,
 {
-    /// Begins with a list. `limit` bounds each call.
+    /// Watches a namespaced resource. `limit` is the timeout of each request.
     #[must_use]
     pub fn new(route: Route, scope: Scope, limit: Duration) -> Self {
         let api = if scope.namespace.is_empty() { |client, _: &str| Api::all(client) } else { Api::namespaced };
-        Self { route, scope, api, limit, state: State::List { pause: false }, refused: None, refusals: 0 }
+        Self::with_api(route, scope, limit, api)
     }
 }
 
@@ -133,12 +178,10 @@ where
     K: Resource<Scope = ClusterResourceScope>,
     K::DynamicType: Default,
 {
-    /// Of a kind that has no namespaces.
+    /// Watches a cluster-scoped resource. `limit` is the timeout of each request.
     #[must_use]
     pub fn of_cluster(route: Route, select: Select, limit: Duration) -> Self {
-        let scope = Scope { namespace: String::new(), select };
-        let api = |client, _: &str| Api::all(client);
-        Self { route, scope, api, limit, state: State::List { pause: false }, refused: None, refusals: 0 }
+        Self::with_api(route, Scope { namespace: String::new(), select }, limit, |client, _| Api::all(client))
     }
 }
 
@@ -147,114 +190,170 @@ where
     K: Resource + Clone + Debug + DeserializeOwned + Send + 'static,
     K::DynamicType: Default,
 {
-    /// Waits for what is to be seen next. Where nothing is for `quiet`, the watch itself is doubted: another server is
-    /// asked for a list. Dropping the wait loses nothing; the next one may begin with a list.
+    /// Waits for the next list result or event, retrying on failure. A watch that is idle for `quiet` is replaced by a
+    /// list from another server. Cancelling the wait loses no change, but the next call may relist.
     pub async fn next(&mut self, quiet: Duration) -> Seen<K> {
         loop {
-            let state = std::mem::replace(&mut self.state, State::List { pause: false });
-            let (state, seen) = match state {
-                State::List { pause } => self.list(pause).await,
-                State::Open { from } => (self.open(from).await, None),
-                State::Watching { events, at, opened } => self.event(events, at, opened, quiet).await,
-            };
-            self.state = state;
-            if let Some(seen) = seen {
+            if let Ok(seen) = self.try_next(quiet).await {
                 return seen;
             }
         }
     }
 
-    async fn list(&mut self, pause: bool) -> (State<K>, Option<Seen<K>>) {
-        if pause {
-            tokio::time::sleep(PAUSE * 2_u32.pow(self.refusals.min(DOUBLINGS))).await;
+    /// Converts the watch into a stream for a consumer that has no deadline: slow lists are awaited, and failed lists
+    /// are yielded before they are retried. A denied list is logged with `impact`, if given.
+    pub(crate) fn into_updates(mut self, impact: Option<&'static str>) -> Updates<Seen<K>> {
+        self.policy.allows_slow = true;
+        self.impact = impact;
+        futures::stream::unfold(self, |mut follow| async move { Some((follow.try_next(QUIET).await, follow)) }).boxed()
+    }
+
+    async fn try_next(&mut self, quiet: Duration) -> Result<Seen<K>, ListError> {
+        loop {
+            match std::mem::replace(&mut self.state, State::List) {
+                State::List => return self.list().await,
+                State::Open { from } => self.open(from).await,
+                State::Watching(watch) => {
+                    if let Some(seen) = self.receive(watch, quiet).await {
+                        return Ok(seen);
+                    }
+                }
+            }
+        }
+    }
+
+    async fn list(&mut self) -> Result<Seen<K>, ListError> {
+        if let Some(retry_at) = self.retry_at {
+            sleep_until(retry_at).await;
+            self.retry_at = None;
         }
         let (field_selector, label_selector) = self.scope.select.selectors();
         let params = ListParams { field_selector, label_selector, ..ListParams::default() };
-        let listed = self.route.call(self.limit, |client| {
-            let (api, params) = ((self.api)(client, &self.scope.namespace), params.clone());
-            async move { api.list(&params).await }
-        });
-        match listed.await {
-            Ok(list) => {
-                self.refused = None;
-                let version = list.metadata.resource_version.unwrap_or_default();
-                (State::Open { from: version.clone() }, Some(Seen::All { version, items: list.items }))
+        let (api, namespace) = (self.api, &self.scope.namespace);
+        match self.policy.list(&mut self.route, params, |client| api(client, namespace)).await {
+            Ok((version, items)) => {
+                (self.policy.trusts_denial, self.forbidden_since) = (false, None);
+                self.state = State::Open { from: version.clone() };
+                Ok(Seen::All { version, items })
             }
             Err(error) => {
-                self.count(&error);
-                // The others the route has said.
-                if let CallError::Answer(refusal) = error
-                    && self.refused.as_ref() != Some(&refusal)
-                {
-                    let kind = K::plural(&K::DynamicType::default()).into_owned();
-                    tracing::warn!(kind, namespace = self.scope.namespace, reason = %refusal, event = "list_denied", "the API refuses to list these; trying again");
-                    self.refused = Some(refusal);
+                self.update_trust(&error);
+                let impact = if matches!(error, ListError::Denied(_)) { self.impact } else { Some("retrying") };
+                if let (true, Some(impact)) = (self.record_failure(&error), impact) {
+                    let (kind, namespace) = (Self::plural(), &self.scope.namespace);
+                    tracing::warn!(kind, namespace, reason = %error, event = "list_denied", "cannot list {kind}; {impact}");
                 }
-                (State::List { pause: true }, None)
+                Err(error)
             }
         }
     }
 
-    fn count(&mut self, error: &CallError) {
-        self.refusals = if matches!(error, CallError::Failed(_)) { 0 } else { self.refusals + 1 };
-    }
-
-    async fn open(&mut self, from: String) -> State<K> {
+    async fn open(&mut self, from: String) {
         let (field_selector, label_selector) = self.scope.select.selectors();
         let timeout = Some(WATCH_SECONDS);
         let params = WatchParams { bookmarks: true, field_selector, label_selector, timeout, ..WatchParams::default() };
-        let opened = clock::now();
-        let events = self.route.call(self.limit, |client| {
-            let (api, params, from) = ((self.api)(client, &self.scope.namespace), params.clone(), from.clone());
-            async move { api.watch(&params, &from).await.map(StreamExt::boxed) }
+        let (api, namespace) = (self.api, &self.scope.namespace);
+        let events = self.policy.send(&mut self.route, |client| {
+            let (api, params, from) = (api(client, namespace), params.clone(), from.clone());
+            async move { api.watch(&params, &from).await.map(StreamExt::boxed) }.boxed()
         });
         match events.await {
             Ok(events) => {
-                self.refusals = 0;
-                State::Watching { events, at: from, opened }
+                self.logged = None;
+                self.state = State::Watching(Watch { events, version: from, opened: now() });
             }
             Err(error) => {
-                // Who may list may not be allowed to watch.
-                self.count(&error);
-                State::List { pause: true }
+                if self.record_failure(&error) {
+                    let (kind, namespace) = (Self::plural(), &self.scope.namespace);
+                    tracing::warn!(kind, namespace, reason = %error, event = "watch_denied", "cannot watch {kind}; polling instead");
+                }
             }
         }
     }
 
-    async fn event(
-        &mut self,
-        mut events: BoxStream<'static, kube::Result<WatchEvent<K>>>,
-        at: String,
-        opened: Instant,
-        quiet: Duration,
-    ) -> (State<K>, Option<Seen<K>>) {
-        let event = match tokio::time::timeout(quiet, events.next()).await {
-            Ok(Some(Ok(event))) => event,
+    /// Waits for one event and sets the next state.
+    async fn receive(&mut self, mut watch: Watch<K>, quiet: Duration) -> Option<Seen<K>> {
+        let received = tokio::time::timeout(quiet, watch.events.next()).await;
+        let is_stable = now() >= watch.opened + STABLE_AFTER;
+        if is_stable {
+            self.failures = 0;
+        }
+        match received {
+            Ok(Some(Ok(event))) => return self.apply(watch, event),
             Ok(Some(Err(error))) => {
-                self.route.leave(&format!("the watch broke: {error}"));
-                return (State::List { pause: true }, None);
+                self.route.leave(&format!("watch failed: {error}"));
+                self.back_off(self.max_backoff());
             }
-            // A server that ends every watch at once is not asked in a circle.
-            Ok(None) if clock::now() < opened + PAUSE => return (State::List { pause: true }, None),
-            Ok(None) => return (State::Open { from: at }, None),
-            Err(_) => {
-                self.route.doubt(&format!("nothing changed for {quiet:?}, or this server does not tell"));
-                return (State::List { pause: false }, None);
-            }
-        };
+            Ok(None) if is_stable => self.state = State::Open { from: watch.version },
+            Ok(None) => self.back_off(self.max_backoff()),
+            Err(_) => self.route.doubt(&format!("no watch event for {quiet:?}")),
+        }
+        None
+    }
+
+    fn apply(&mut self, watch: Watch<K>, event: WatchEvent<K>) -> Option<Seen<K>> {
         let version = |object: &K| object.meta().resource_version.clone().unwrap_or_default();
-        let (at, seen) = match event {
+        let (version, seen) = match event {
             WatchEvent::Added(object) => (version(&object), Some(Seen::New(object))),
             WatchEvent::Modified(object) => (version(&object), Some(Seen::Changed(object))),
             WatchEvent::Deleted(object) => (version(&object), Some(Seen::Gone(object))),
             WatchEvent::Bookmark(bookmark) => (bookmark.metadata.resource_version, None),
             WatchEvent::Error(status) => {
-                tracing::debug!(reason = %status.message, event = "watch_failed", "a watch ended with an error");
-                return (State::List { pause: status.code != 410 }, None);
+                tracing::debug!(reason = %status.message, event = "watch_failed", "watch ended with an error");
+                self.back_off(self.max_backoff());
+                // An error inside the stream carries its Retry-After in the Status, not in a header.
+                let seconds = status.details.map_or(0, |details| details.retry_after_seconds);
+                let requested = Duration::from_secs(seconds.into()).min(QUIET);
+                self.retry_at = self.retry_at.map(|retry_at| retry_at + requested);
+                return None;
             }
         };
-        (State::Watching { events, at, opened }, seen)
+        self.state = State::Watching(Watch { version, ..watch });
+        seen
     }
+
+    /// Decides whether the next denial of a list needs confirmation.
+    fn update_trust(&mut self, error: &ListError) {
+        self.policy.trusts_denial = match error {
+            ListError::Denied(_) => true,
+            ListError::Transient(CallError::Denied(_)) => {
+                now() >= *self.forbidden_since.get_or_insert_with(now) + STARTUP_GRACE
+            }
+            // An unreachable endpoint in the rotation does not interrupt a run of denials from the others.
+            ListError::Transient(_) => self.policy.trusts_denial,
+        };
+    }
+
+    /// Schedules the retry, and returns whether the error still has to be logged. The route logs endpoint failures.
+    fn record_failure(&mut self, error: &ListError) -> bool {
+        let is_lasting = match error {
+            ListError::Denied(_) => true,
+            ListError::Transient(CallError::Answer(refusal)) => *refusal != Refusal::Expired,
+            ListError::Transient(CallError::Failed(_) | CallError::Denied(_)) => false,
+        };
+        self.back_off(if is_lasting { MAX_DENIED_BACKOFF } else { self.max_backoff() });
+        is_lasting && self.logged.replace(error.clone()).as_ref() != Some(error)
+    }
+
+    /// Scales with the request timeout, so that a Lease watch recovers from an outage within its renew deadline.
+    fn max_backoff(&self) -> Duration {
+        (self.policy.timeout / 2).max(MIN_BACKOFF)
+    }
+
+    fn back_off(&mut self, max: Duration) {
+        self.failures = self.failures.saturating_add(1);
+        self.retry_at = Some(now() + backoff(self.failures, max));
+    }
+
+    fn plural() -> String {
+        K::plural(&K::DynamicType::default()).into_owned()
+    }
+}
+
+/// The jittered delay after this many consecutive failures.
+fn backoff(failures: u32, max: Duration) -> Duration {
+    let factor = 2_u32.saturating_pow(failures.saturating_sub(FAILOVER_RETRIES));
+    (MIN_BACKOFF * factor).min(max).mul_f64(rand::random_range(0.5..=1.0))
 }
 
 #[cfg(test)]

@@ -1,12 +1,14 @@
-//! Against an API server in memory.
+//! Tests against in-memory API servers.
+
+use std::sync::{Arc, Mutex};
 
 use k8s_openapi::api::coordination::v1::Lease;
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::sync::watch;
 
 use super::*;
-use crate::kube::Endpoints;
 use crate::kube::mock::{Etcd, Mood};
+use crate::kube::{Endpoint, Endpoints};
 
 /// In place of the 90 s of Services.
 const QUIET: Duration = Duration::from_millis(50);
@@ -47,4 +49,92 @@ async fn a_quiet_watch_shows_the_same_again_and_an_api_that_is_gone_shows_nothin
     }
     mood.send_replace(Mood::Serves);
     assert_eq!(listed(&mut follow).await, all);
+}
+
+type Requests = Arc<Mutex<Vec<String>>>;
+
+/// A watch on a server that replies as `respond` says for the request number and URI. Lists take `delay`.
+fn scripted(delay: Duration, respond: fn(usize, &str) -> (u16, Value)) -> (Follow<Lease>, Requests) {
+    let requests = Requests::default();
+    let log = requests.clone();
+    let service = tower::service_fn(move |request: http::Request<kube::client::Body>| {
+        let (uri, mut log) = (request.uri().to_string(), log.lock().unwrap());
+        let (code, body) = respond(log.len(), &uri);
+        log.push(uri.rsplit(['/', '?']).next().unwrap().trim_start_matches('&').to_owned());
+        async move {
+            if uri.contains("limit=") {
+                tokio::time::sleep(delay).await;
+            }
+            http::Response::builder().status(code).body(kube::client::Body::from(format!("{body}\n").into_bytes()))
+        }
+    });
+    let endpoint = Endpoint { name: "scripted".to_owned(), client: Client::new(service, "default"), another: false };
+    let scope = Scope { namespace: String::new(), select: Select::All };
+    (Follow::new(Endpoints::fixed(vec![endpoint]).route("test"), scope, LIMIT), requests)
+}
+
+fn page(name: &str, next: &str) -> (u16, Value) {
+    (200, json!({"metadata": {"resourceVersion": "7", "continue": next}, "items": [{"metadata": {"name": name}}]}))
+}
+
+fn failure(code: u16) -> (u16, Value) {
+    (code, json!({"kind": "Status", "status": "Failure", "code": code}))
+}
+
+#[tokio::test]
+async fn a_list_is_paged_and_restarts_when_its_token_expires() {
+    let (mut follow, requests) = scripted(Duration::ZERO, |number, _| match number {
+        0 => page("stale", "old"),
+        1 => failure(410),
+        2 => page("a", "new"),
+        _ => page("b", ""),
+    });
+    let names: Vec<_> = listed(&mut follow).await.1.into_iter().filter_map(|lease| lease.metadata.name).collect();
+    assert_eq!(names, ["a", "b"]);
+    assert_eq!(
+        *requests.lock().unwrap(),
+        ["limit=500", "limit=500&continue=old", "limit=500", "limit=500&continue=new"]
+    );
+}
+
+#[tokio::test]
+async fn a_list_slower_than_the_timeout_succeeds_on_the_first_attempt() {
+    let (follow, _) = scripted(LIMIT * 5 / 2, |_, _| page("a", ""));
+    let update = follow.into_updates(None).next().await.unwrap();
+    assert_eq!(update.unwrap().only().unwrap().metadata.name.as_deref(), Some("a"));
+}
+
+#[tokio::test]
+async fn only_a_ready_server_is_believed_when_it_denies_a_list() {
+    let outcome = async |respond: fn(usize, &str) -> (u16, Value)| {
+        let result = scripted(Duration::ZERO, respond).0.try_next(QUIET).await;
+        result.map(drop).map_err(|error| matches!(error, ListError::Denied(_)))
+    };
+    assert_eq!(outcome(|_, uri| failure(if uri == "/readyz" { 200 } else { 403 })).await, Err(true));
+    assert_eq!(outcome(|_, uri| failure(if uri == "/readyz" { 200 } else { 404 })).await, Err(true));
+    assert_eq!(outcome(|_, uri| failure(if uri == "/readyz" { 500 } else { 403 })).await, Err(false));
+    // The server became ready between the list and the probe.
+    assert_eq!(outcome(|number, _| if number == 0 { failure(403) } else { page("a", "") }).await, Ok(()));
+}
+
+#[tokio::test]
+async fn retry_after_in_a_watch_error_is_honoured_even_if_the_wait_is_cancelled() {
+    let (mut follow, requests) = scripted(Duration::ZERO, |_, uri| match uri.contains("watch=true") {
+        true => (200, json!({"type": "ERROR", "object": {"code": 429, "details": {"retryAfterSeconds": 60}}})),
+        false => page("a", ""),
+    });
+    listed(&mut follow).await;
+    for _ in 0..2 {
+        assert!(tokio::time::timeout(STABLE_AFTER, follow.next(LIMIT)).await.is_err());
+    }
+    assert_eq!(requests.lock().unwrap().len(), 2);
+}
+
+#[test]
+fn backoff_is_jittered_and_doubles_up_to_the_maximum() {
+    for (failures, full) in [(1, 250), (3, 250), (4, 500), (7, 4000), (8, 5000), (u32::MAX, 5000)] {
+        let delays: Vec<_> = (0..100).map(|_| backoff(failures, Duration::from_secs(5)).as_millis()).collect();
+        assert!(delays.iter().all(|delay| (full / 2..=full).contains(delay)), "{failures}: {delays:?}");
+        assert_ne!(delays.iter().min(), delays.iter().max());
+    }
 }

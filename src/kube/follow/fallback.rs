@@ -1,0 +1,45 @@
+//! A watch that switches to an alternative for as long as the preferred one is denied.
+
+use futures::StreamExt as _;
+use futures::stream::BoxStream;
+
+use super::ListError;
+
+/// The endless sequence of a watch's events and failed lists.
+pub(crate) type Updates<T> = BoxStream<'static, Result<T, ListError>>;
+
+/// Which watch an update came from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Source {
+    Preferred,
+    Alternative,
+}
+
+/// Keeps retrying the preferred watch, and closes the alternative once that succeeds. Each switch starts with a full list.
+pub(crate) struct Fallback<T, F> {
+    preferred: Updates<T>,
+    alternative: Option<Updates<T>>,
+    open: F,
+}
+
+impl<T, F: Fn() -> Option<Updates<T>>> Fallback<T, F> {
+    /// `open` starts the alternative watch, if there is one.
+    pub(crate) fn new(preferred: Updates<T>, open: F) -> Self {
+        Self { preferred, alternative: None, open }
+    }
+
+    /// Waits for the next update. Cancel safe.
+    pub(crate) async fn next(&mut self) -> (Source, Result<T, ListError>) {
+        let update = tokio::select! {
+            Some(update) = self.preferred.next() => update,
+            Some(update) = async { self.alternative.as_mut()?.next().await } => return (Source::Alternative, update),
+            else => std::future::pending().await,
+        };
+        match &update {
+            Ok(_) => self.alternative = None,
+            Err(ListError::Denied(_)) if self.alternative.is_none() => self.alternative = (self.open)(),
+            Err(_) => {}
+        }
+        (Source::Preferred, update)
+    }
+}
