@@ -14,7 +14,7 @@ use k8s_openapi::jiff::Timestamp;
 use kube::api::{Api, ObjectMeta, PostParams};
 use tokio::sync::mpsc;
 
-use super::rights::EVENT_CREATE;
+use super::rights::{EVENT_CREATE, Right, Rule};
 use super::{CallError, Endpoints, Route};
 use crate::clock::{now, sleep_until};
 use crate::time::Instant;
@@ -224,11 +224,12 @@ impl Permissions {
             Err(CallError::Answer(_) | CallError::Denied(_)) => false,
         };
         if !may && self.0.is_empty() {
+            let Right { group, resource, verb } = EVENT_CREATE;
+            let rule = Rule { group, resource, verbs: &[verb], namespace: Some(namespace), name: None };
             tracing::info!(
                 namespace,
                 event = "events_denied",
-                "this account cannot create resource \"events\", so `kubectl describe` shows nothing of what is told here; \
-                 `vipcast manifest rbac` grants it"
+                "Events are not recorded because the account cannot create resource \"events\"; {rule}"
             );
         }
         self.0.insert(namespace.to_owned(), (may, now()));

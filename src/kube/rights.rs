@@ -1,5 +1,6 @@
-//! What an account may do, asked of the API itself.
+//! RBAC permissions: access reviews, and the rule that fixes a denied request.
 
+use std::fmt;
 use std::time::Duration;
 
 use k8s_openapi::api::authorization::v1::{ResourceAttributes, SelfSubjectAccessReview, SelfSubjectAccessReviewSpec};
@@ -53,4 +54,72 @@ pub async fn may(client: Client, right: Right, namespace: Option<&str>, limit: D
     let answer = tokio::time::timeout(limit, api.create(&params, &right.question(namespace))).await;
     let review = answer.map_err(|_| CallError::timeout(limit))?.map_err(CallError::from)?;
     Ok(review.status.is_some_and(|status| status.allowed))
+}
+
+/// An RBAC rule. It is displayed as an instruction, with YAML that can be pasted under `rules:`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Rule<'a> {
+    pub(crate) group: &'a str,
+    pub(crate) resource: &'a str,
+    pub(crate) verbs: &'a [&'a str],
+    /// `None` for a cluster-wide rule.
+    pub(crate) namespace: Option<&'a str>,
+    /// Restricts the rule to one object.
+    pub(crate) name: Option<&'a str>,
+}
+
+impl fmt::Display for Rule<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "add the rule {{apiGroups: ['{}'], resources: [{}], ", self.group, self.resource)?;
+        if let Some(name) = self.name {
+            write!(f, "resourceNames: ['{name}'], ")?;
+        }
+        write!(f, "verbs: [{}]}} to the account's ClusterRole", self.verbs.join(", "))?;
+        self.namespace.map_or(Ok(()), |namespace| write!(f, " or its Role in namespace {namespace}"))
+    }
+}
+
+/// The rule that permits a request, from the message of its 403 response: the Status has no field for the verb or the
+/// namespace. Returns `None` if the denial did not come from the authorizer, for example from an admission webhook.
+pub(crate) fn remedy(message: &str) -> Option<String> {
+    let quoted = |prefix: &str| Some(message.split_once(prefix)?.1.split_once('"')?.0);
+    let verb = message.split_once("\" cannot ")?.1.split_once(' ')?.0;
+    let rule = Rule {
+        group: quoted(" in API group \"")?,
+        resource: quoted(" resource \"")?,
+        // A watch follows the list, and would be denied next.
+        verbs: if verb == "list" { &["list", "watch"] } else { std::slice::from_ref(&verb) },
+        namespace: quoted(" in the namespace \""),
+        // The address pool is the only ConfigMap that vipcast needs.
+        name: quoted("configmaps \""),
+    };
+    Some(rule.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_authorizer_denial_yields_the_missing_rule() {
+        let cases = [
+            (
+                r#"nodes is forbidden: User "u" cannot list resource "nodes" in API group "" at the cluster scope"#,
+                "{apiGroups: [''], resources: [nodes], verbs: [list, watch]} to the account's ClusterRole",
+            ),
+            (
+                r#"services "web" is forbidden: User "u" cannot update resource "services/status" in API group "" in the namespace "a""#,
+                "{apiGroups: [''], resources: [services/status], verbs: [update]} to the account's ClusterRole or its Role in namespace a",
+            ),
+            (
+                r#"configmaps "pool" is forbidden: User "u" cannot watch resource "configmaps" in API group "" in the namespace "a""#,
+                "{apiGroups: [''], resources: [configmaps], resourceNames: ['pool'], verbs: [watch]} to the account's ClusterRole or its Role in namespace a",
+            ),
+        ];
+        for (message, rule) in cases {
+            assert_eq!(remedy(message), Some(format!("add the rule {rule}")));
+        }
+        assert_eq!(remedy(r#"admission webhook "policy" denied the request"#), None);
+        assert_eq!(remedy(r#"forbidden: User "u" cannot get path "/readyz""#), None);
+    }
 }
