@@ -40,7 +40,7 @@ struct Task {
     host: Option<String>,
 }
 
-/// What this node wrote last to which Service, and when.
+/// The last write to each Service by UID, and when it may be repeated.
 type Written = BTreeMap<String, (Instant, Vec<IpAddr>, Option<String>)>;
 
 impl Writer {
@@ -57,14 +57,17 @@ impl Writer {
         loop {
             if is_news {
                 terms = writer::terms(&self.facts.borrow());
-                written.retain(|_, (at, ..)| now() < *at + RETRY_INTERVAL);
+                written.retain(|_, (at, ..)| now() < *at);
                 tasks = self.tasks(&terms, &written, &tasks);
                 is_news = false;
             }
             while let Some(due) = tasks.iter().position(|task| task.at.max(not_before) <= now()) {
                 let Some(route) = idle.pop() else { break };
                 let Task { verdict, host, .. } = tasks.swap_remove(due);
-                written.insert(verdict.wanted.uid.clone(), (now(), verdict.addresses.clone(), host.clone()));
+                written.insert(
+                    verdict.wanted.uid.clone(),
+                    (now() + RETRY_INTERVAL, verdict.addresses.clone(), host.clone()),
+                );
                 busy.push(write(route, verdict, host));
             }
             // Whoever is late waits for a route.
@@ -76,7 +79,10 @@ impl Writer {
                     idle.push(route);
                     if let Err(error) = outcome {
                         match error {
-                            CallError::Denied(_) => not_before = now() + DENIED_FOR,
+                            // A denial may concern one namespace, object or field, so other writes continue.
+                            CallError::Denied(_) => {
+                                written.entry(uid).and_modify(|(at, ..)| *at = now() + DENIED_FOR);
+                            }
                             CallError::Failed(_) => {
                                 not_before = now() + ELSEWHERE;
                                 written.remove(&uid);
@@ -109,7 +115,7 @@ impl Writer {
             let is_wrong = verdict.is_status_wrong || is_host_wrong || verdict.awaits_cleanup;
             let same = written.get(&wanted.uid).filter(|(_, those, by)| *those == verdict.addresses && *by == host);
             let waits = before.get(wanted.uid.as_str()).copied();
-            let at = same.map(|(at, ..)| *at + RETRY_INTERVAL).or(waits).unwrap_or_else(|| now() + delay);
+            let at = same.map(|(at, ..)| *at).or(waits).unwrap_or_else(|| now() + delay);
             is_wrong.then(|| Task { at, verdict: verdict.clone(), host })
         };
         asked.verdicts.iter().filter_map(task).collect()
@@ -179,15 +185,20 @@ async fn write(
                 Some(host) => annotations.insert(HOST.to_owned(), host),
                 None => annotations.remove(HOST),
             };
+            let mut annotated = Ok(());
             if annotations.get(HOST) != before.as_ref() {
-                service = api.replace(name, &PostParams::default(), &service).await?;
+                match api.replace(name, &PostParams::default(), &service).await {
+                    // The status has a permission of its own.
+                    Err(kube::Error::Api(status)) if status.code == 403 => annotated = Err(kube::Error::Api(status)),
+                    result => service = result?,
+                }
             }
             // Another node may have been faster.
             if is_status_wrong && !says(&service.data, &addresses) {
                 put(&mut service.data, &addresses);
                 api.replace_status(name, &PostParams::default(), &service).await?;
             }
-            Ok(())
+            annotated
         }
     });
     let outcome = match written.await {
