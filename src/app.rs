@@ -29,6 +29,7 @@ use crate::election::store;
 use crate::health;
 use crate::http::{self, Alive};
 use crate::kube::context::Kubernetes;
+use crate::kube::nodes::NodeWatch;
 use crate::listen::everywhere;
 use crate::net::{Addresses, Identity, Links, removals, router_id};
 use crate::node_state::NodeState;
@@ -111,10 +112,12 @@ async fn daemon(config: Config, remake: Remake) -> Result<(), Error> {
         tasks.spawn("/healthz", http::serve(everywhere(port), "--healthCheckPort", Arc::new(Alive)));
     }
     let vips = watch::Sender::new(config.vip_addresses());
+    let (nodes, node_watch) = NodeWatch::new(config.node_name.clone());
+    tasks.spawn("Node watch", node_watch);
     let node = tokio::select! {
         begun = async {
-            let (config, reported) = learn(config, &remake, vips.subscribe(), &mut tasks).await;
-            build(config, Source { remake, reported, hang_ups, vips }, &mut tasks).await
+            let (config, reported) = learn(config, &remake, vips.subscribe(), &nodes, &mut tasks).await;
+            build(config, Source { remake, reported, hang_ups, vips }, &nodes, &mut tasks).await
         } => begun?,
         signal = signals.next() => {
             tracing::info!(signal, event = "shutdown_before_start", "leaving: nothing was announced or bound yet");
@@ -150,9 +153,10 @@ async fn learn(
     config: Config,
     remake: &Remake,
     vips: watch::Receiver<Vec<IpAddr>>,
+    nodes: &NodeWatch,
     tasks: &mut Tasks,
 ) -> (Config, watch::Receiver<Reported>) {
-    let (providers, mut reported) = provider::watch(&config, vips);
+    let (providers, mut reported) = provider::watch_with(&config, vips, nodes);
     if !config.is_learned() {
         return (config, reported);
     }
@@ -276,7 +280,7 @@ fn first_facts(config: &Config) -> Facts {
 }
 
 /// Builds all parts and starts them.
-async fn build(config: Config, source: Source, tasks: &mut Tasks) -> Result<Node, Error> {
+async fn build(config: Config, source: Source, nodes: &NodeWatch, tasks: &mut Tasks) -> Result<Node, Error> {
     let Source { remake, reported, hang_ups, vips: vips_tx } = source;
     let vips = config.vip_addresses();
     vips_tx.send_replace(vips.clone());
@@ -297,12 +301,13 @@ async fn build(config: Config, source: Source, tasks: &mut Tasks) -> Result<Node
         vips: vips_tx.subscribe(),
         drained: drained.subscribe(),
     };
-    let services = services::controller::start(tasks, &config, kubernetes.as_ref(), &facts, &node_state, &interface);
+    let services =
+        services::controller::start(tasks, &config, kubernetes.as_ref(), nodes, &facts, &node_state, &interface);
     let conditions = health::monitor::watch(tasks, &config, services.asked.clone(), &node_state, &interface);
     tasks.spawn("draining", drain::carry_out(switch.drains(), handle.clone(), drained.clone()));
     let (register, member) =
         store::open(tasks, &config, kubernetes.as_ref(), &node_state.vips, is_clean).map_err(Error::Register)?;
-    cordon::watch(tasks, &config, kubernetes.as_ref(), switch.drains());
+    cordon::watch(tasks, &config, kubernetes.as_ref(), nodes, switch.drains());
     let unlabelled = node_labels::watch(tasks, &config, kubernetes.as_ref(), &node_state, services.asked.clone());
     let standing = Standing::begin(tasks, &config, &facts, register, services.leases, &conditions, &node_state);
     let loaded = watch::Sender::new(Loaded::first(now()));

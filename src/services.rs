@@ -29,7 +29,7 @@ mod writer;
 
 pub use asked::{Asked, Host, Services, Verdict, Whose};
 #[cfg(feature = "daemon")]
-use objects::{Node, Service, Slice, addresses_of, object, ready_of_endpoints, ready_of_slice};
+use objects::{Service, Slice, object, ready_of_endpoints, ready_of_slice};
 pub use readiness::Readiness;
 pub use wanted::{ByDhcp, Condition, Ingress, LoadBalancer, Object, Origin, Port, Spec, Status, Wanted, read};
 #[cfg(feature = "daemon")]

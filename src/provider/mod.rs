@@ -20,6 +20,7 @@ pub use publisher::Reported;
 #[cfg(feature = "daemon")]
 use {
     crate::config::{Config, NamesConfig},
+    crate::kube::nodes::NodeWatch,
     node::Follower,
     publisher::Publisher,
     std::future::Future,
@@ -60,13 +61,28 @@ pub fn watch(
     config: &Config,
     vips: watch::Receiver<Vec<IpAddr>>,
 ) -> (impl Future<Output = ()> + Send + use<>, watch::Receiver<Reported>) {
+    let (nodes, node_watch) = NodeWatch::new(config.node_name.clone());
+    let (providers, reported) = watch_with(config, vips, &nodes);
+    let run = async {
+        tokio::join!(node_watch, providers);
+    };
+    (run, reported)
+}
+
+/// Like [`watch()`], with a Node watch that the caller runs and shares.
+#[cfg(feature = "daemon")]
+pub(crate) fn watch_with(
+    config: &Config,
+    vips: watch::Receiver<Vec<IpAddr>>,
+    nodes: &NodeWatch,
+) -> (impl Future<Output = ()> + Send + use<>, watch::Receiver<Reported>) {
     let (publisher, reported) = Publisher::new();
     let metal = metal::Follower::new(config).map(Provider::Metal);
     let names = config.names.clone().map(|names| match names.by_dhcp {
         true => Provider::Leases(names, config.interface.clone()),
         false => Provider::Names(names),
     });
-    let providers = [Follower::new(config, vips).map(Provider::Node), metal, names];
+    let providers = [Follower::new(config, vips, nodes).map(Provider::Node), metal, names];
     let running = providers.into_iter().flatten().map(move |provider| provider.run(publisher.clone()));
     let running = futures::future::join_all(running.collect::<Vec<_>>());
     let run = async {

@@ -110,7 +110,16 @@ pub struct Services {
     /// What the host had while no Service had it: its own, whoever asks for it later.
     own: BTreeSet<IpAddr>,
     has_services: bool,
-    has_endpoints: bool,
+    endpoint_sync: EndpointSync,
+}
+
+/// The state of the endpoint cache.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum EndpointSync {
+    Pending,
+    Synced,
+    /// The account cannot list endpoints, so the cache is empty or stale.
+    Denied,
 }
 
 /// Who has an address already: the older Services, as the others see them.
@@ -156,7 +165,16 @@ impl Services {
     pub fn new(config: ServicesConfig) -> Self {
         let (all, endpoints, had, own) = (BTreeMap::new(), BTreeMap::new(), BTreeSet::new(), BTreeSet::new());
         let cluster_ips = BTreeMap::new();
-        Self { config, all, cluster_ips, endpoints, had, own, has_services: false, has_endpoints: false }
+        Self {
+            config,
+            all,
+            cluster_ips,
+            endpoints,
+            had,
+            own,
+            has_services: false,
+            endpoint_sync: EndpointSync::Pending,
+        }
     }
 
     /// These are all there are.
@@ -200,7 +218,14 @@ impl Services {
     pub fn replace_endpoints(&mut self, all: impl Iterator<Item = (ObjectName, String, Readiness)>) {
         self.endpoints.clear();
         all.for_each(|(service, object, readiness)| self.see_endpoints(service, object, Some(readiness)));
-        self.has_endpoints = true;
+        self.endpoint_sync = EndpointSync::Synced;
+    }
+
+    /// Continues without endpoint updates until the next [`Self::replace_endpoints`]. Services with policy Cluster are
+    /// assumed to be ready; those with policy Local stay on the nodes that last had an endpoint.
+    #[cfg(any(feature = "daemon", test))]
+    pub(super) const fn mark_endpoints_denied(&mut self) {
+        self.endpoint_sync = EndpointSync::Denied;
     }
 
     /// An object with endpoints of this Service came or changed; `None`: it went.
@@ -215,7 +240,7 @@ impl Services {
 
     /// What all of them ask for on this host.
     pub fn asked(&mut self, host: &Host) -> Asked {
-        let is_incomplete = !self.has_services || !self.has_endpoints || host.nodes.is_none();
+        let is_incomplete = !self.has_services || self.endpoint_sync == EndpointSync::Pending || host.nodes.is_none();
         if self.has_services {
             let served: BTreeSet<&IpAddr> = self.all.values().flat_map(|wanted| &wanted.ingress).collect();
             self.own.extend(host.addresses.iter().filter(|address| !served.contains(address)));
@@ -312,7 +337,7 @@ impl Services {
         self.stand(asked, (name, wanted), &nodes, &addresses);
         let (mut served, mut why_not) = (Vec::new(), None);
         for address in &addresses {
-            match absent(&self.behind(name, &[*address]), wanted, host, *address) {
+            match absent(&self.behind(name, &[*address]), self.endpoint_sync, wanted, host, *address) {
                 None => served.push(*address),
                 Some(_) if host.answered_elsewhere.contains_key(address) => {}
                 Some(absence) => drop(why_not.get_or_insert(absence)),
@@ -430,8 +455,20 @@ fn whose(address: IpAddr, reserved: &BTreeMap<IpAddr, Whose>) -> Option<String> 
 }
 
 /// Why nobody is reached at an address by this node, if so; and whether by no node.
-fn absent(readiness: &Readiness, wanted: &Wanted, host: &Host, address: IpAddr) -> Option<(String, bool)> {
-    if !readiness.is_there() && (wanted.is_local || !wanted.without_endpoints) {
+fn absent(
+    readiness: &Readiness,
+    sync: EndpointSync,
+    wanted: &Wanted,
+    host: &Host,
+    address: IpAddr,
+) -> Option<(String, bool)> {
+    let is_denied = sync == EndpointSync::Denied;
+    if is_denied && wanted.is_local && !readiness.is_there() {
+        let reason =
+            "externalTrafficPolicy Local requires permission to list and watch endpointslices.discovery.k8s.io";
+        return Some((reason.to_owned(), true));
+    }
+    if !is_denied && !readiness.is_there() && (wanted.is_local || !wanted.without_endpoints) {
         let family = if address.is_ipv6() { "IPv6" } else { "IPv4" };
         return Some((format!("it has no ready {family} endpoint"), true));
     }

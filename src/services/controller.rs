@@ -15,12 +15,13 @@ use crate::election::Neighbour;
 use crate::election::groups::Leases;
 use crate::kube::Endpoints;
 use crate::kube::context::Kubernetes;
+use crate::kube::nodes::{NodeAddresses, NodeWatch};
 use crate::net::{Link, gateways};
 use crate::node_state::{NodeState, page_at};
 use crate::publish;
 use crate::services::firewall;
 use crate::services::ipam::pool::Pool;
-use crate::services::{Asked, Assigner, Host, Leaser, Whose, Writer, follow, follow_nodes, follow_pool};
+use crate::services::{Asked, Assigner, Host, Leaser, Whose, Writer, follow, follow_pool};
 use crate::tasks::Tasks;
 use crate::time::Instant;
 use crate::vip::{Condition, Facts, Fitness, Nodes, Owner};
@@ -39,14 +40,12 @@ pub(crate) struct Services {
     pub(crate) neighbours: Option<watch::Receiver<Vec<Neighbour>>>,
 }
 
-/// The addresses of all nodes; `None`: not known yet.
-type NodeAddresses = Option<BTreeMap<String, Vec<IpAddr>>>;
-
 /// Follows them where that is asked for; what they ask for flows into the facts. `interface`: the usual one.
 pub(crate) fn start(
     tasks: &mut Tasks,
     config: &Config,
     kubernetes: Option<&Kubernetes>,
+    nodes: &NodeWatch,
     facts: &watch::Sender<Facts>,
     node_state: &NodeState,
     interface: &str,
@@ -58,8 +57,7 @@ pub(crate) fn start(
     };
     let host = watch::Sender::new(Host::default());
     let host_rx = host.subscribe();
-    let (nodes, nodes_rx) = watch::channel(None);
-    tasks.spawn("the watch over the nodes' addresses", follow_nodes(kubernetes.api.clone(), nodes));
+    let nodes_rx = nodes.addresses(&kubernetes.api);
     let is_elected = config.election.is_some() || services.lease.is_some();
     let neighbours = (!is_elected).then(|| neighbours(config, nodes_rx.clone()));
     let seeing = see_host(config.node_name.clone(), kubernetes.api.clone(), nodes_rx, node_state.clone(), host);

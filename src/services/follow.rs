@@ -1,4 +1,4 @@
-//! Follows all that Services are made of, and says what they ask for on this host.
+//! Watches Services, their endpoints and the address pool, and publishes the desired state for this node.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -6,66 +6,63 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::{ConfigMap, Endpoints as EndpointsObject};
-use kube::api::{Api, ListParams};
+use futures::{StreamExt as _, TryStreamExt as _};
+use k8s_openapi::api::core::v1::ConfigMap;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
-use tokio::time::sleep;
 
 use super::ipam::pool::Pool;
 use super::metrics::Metrics;
-use super::{
-    Asked, Host, Node, Readiness, Service, Services, Slice, addresses_of, object, ready_of_endpoints, ready_of_slice,
-};
+use super::{Asked, Host, Readiness, Service, Services, Slice, object, objects, ready_of_endpoints, ready_of_slice};
 use crate::clock::{Timer, now};
 use crate::config::{PoolName, ServicesConfig};
-use crate::kube::{CallError, Endpoints, Follow, QUIET, Scope, Seen, Select};
+use crate::kube::follow::{Fallback, ListError, Source, Updates};
+use crate::kube::nodes::NodeWatch;
+use crate::kube::{Endpoints, Follow, Scope, Seen, Select};
 use crate::publish;
 use crate::vip::ObjectName;
 
-/// The longest a list or the beginning of a watch may take: there may be thousands.
-const LIMIT: Duration = Duration::from_secs(10);
-/// What changes within this time is taken up together.
-const TOGETHER: Duration = Duration::from_millis(20);
-/// How long Services wait for the Nodes where the API refuses to show these, as one does that has just started.
-const PATIENCE: Duration = Duration::from_secs(15);
-/// When it is asked again.
-const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// What was seen and is not taken up yet. When it is full the watch waits.
-const WAITING: usize = 256;
+/// Time after which an unresponsive API server is given up.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// Minimum interval between two reconciliations.
+const BATCH_INTERVAL: Duration = Duration::from_millis(20);
+/// Capacity of the update queue. The watches block when it is full.
+const QUEUE_DEPTH: usize = 256;
 
-/// What was seen.
-enum News {
+/// An update from one of the watches.
+enum Update {
     Services(Box<Seen<Service>>),
     Slices(Seen<Slice>),
-    Endpoints(Seen<EndpointsObject>),
+    Endpoints(Seen<objects::Endpoints>),
+    /// The account can list neither EndpointSlices nor Endpoints.
+    EndpointsDenied,
 }
 
-/// Follows them for as long as the process runs. Where the API is gone all stays as it is.
+/// Reconciles Services until the process exits. The last known state is kept during an API outage.
 ///
 /// # Errors
-/// When the kernel gives no timer.
+/// If a timer cannot be created.
 pub async fn follow(
     config: ServicesConfig,
     api: Endpoints,
     mut host: watch::Receiver<Host>,
     asked: watch::Sender<Arc<Asked>>,
 ) -> io::Result<()> {
-    let (news_tx, mut news) = mpsc::channel(WAITING);
-    // They end with this task.
-    let _watches = watches(&config, &api, &news_tx);
+    let (queue_tx, mut queue) = mpsc::channel(QUEUE_DEPTH);
+    // Dropping the set stops the watches.
+    let _watches = watches(&config, &api, &queue_tx);
     let (mut services, mut timer) = (Services::new(config), Timer::new()?);
     let mut metrics = Metrics::new(prometheus::default_registry()).map_err(io::Error::other)?;
     let (mut last, mut due) = (now(), None);
     loop {
         tokio::select! {
-            Some(one) = news.recv() => {
-                if let News::Services(seen) = &one {
+            Some(one) = queue.recv() => {
+                if let Update::Services(seen) = &one {
                     metrics.seen(seen);
                 }
-                take(&mut services, one);
-                // Who comes first is not kept waiting by those who may follow.
-                due = due.or(Some(last + TOGETHER));
+                apply(&mut services, one);
+                // Later updates do not postpone a reconciliation that is already scheduled.
+                due = due.or(Some(last + BATCH_INTERVAL));
             }
             Ok(()) = host.changed() => due = Some(now()),
             () = timer.until(due) => {
@@ -79,44 +76,120 @@ pub async fn follow(
     }
 }
 
-fn watches(config: &ServicesConfig, api: &Endpoints, news: &mpsc::Sender<News>) -> JoinSet<()> {
+fn watches(config: &ServicesConfig, api: &Endpoints, queue: &mpsc::Sender<Update>) -> JoinSet<()> {
     let mut tasks = JoinSet::new();
     let scope = |select| Scope { namespace: config.namespace.clone().unwrap_or_default(), select };
-    let services = Follow::new(api.route("services"), scope(Select::All), LIMIT);
-    tasks.spawn(forward(services, |seen| News::Services(Box::new(seen)), news.clone()));
-    // What belongs to no address of a Service is most of them in some clusters.
-    let with_address = || scope(Select::Labels("!service.kubernetes.io/headless".to_owned()));
-    if config.reads_endpoints {
-        let endpoints = Follow::new(api.route("endpoints"), with_address(), LIMIT);
-        tasks.spawn(forward(endpoints, News::Endpoints, news.clone()));
-    } else {
-        let slices = Follow::new(api.route("endpoint slices"), with_address(), LIMIT);
-        tasks.spawn(forward(slices, News::Slices, news.clone()));
-    }
+    tasks.spawn(watch_services(api.clone(), scope(Select::All), queue.clone()));
+    // Headless Services have no load balancer, and account for most endpoints in some clusters.
+    let scope = scope(Select::Labels("!service.kubernetes.io/headless".to_owned()));
+    let order = match config.reads_endpoints {
+        true => [EndpointApi::Endpoints, EndpointApi::Slices],
+        false => [EndpointApi::Slices, EndpointApi::Endpoints],
+    };
+    tasks.spawn(watch_endpoints(api.clone(), scope, order, queue.clone()));
     tasks
 }
 
-async fn forward<K>(mut follow: Follow<K>, news: fn(Seen<K>) -> News, to: mpsc::Sender<News>)
-where
-    K: kube::Resource + Clone + std::fmt::Debug + serde::de::DeserializeOwned + Send + 'static,
-    K::DynamicType: Default,
-{
-    while to.send(news(follow.next(QUIET).await)).await.is_ok() {}
+async fn watch_services(api: Endpoints, scope: Scope, queue: mpsc::Sender<Update>) {
+    let services = Follow::new(api.route("services"), scope, REQUEST_TIMEOUT);
+    let mut updates = services.into_updates(Some("LoadBalancer Services are not reconciled"));
+    while let Some(update) = updates.next().await {
+        if let Ok(seen) = update
+            && queue.send(Update::Services(Box::new(seen))).await.is_err()
+        {
+            return;
+        }
+    }
 }
 
-fn take(services: &mut Services, news: News) {
-    match news {
-        News::Services(seen) => match *seen {
+/// The two APIs that report the endpoints of a Service.
+#[derive(Clone, Copy)]
+enum EndpointApi {
+    Slices,
+    Endpoints,
+}
+
+impl EndpointApi {
+    const fn resource(self) -> &'static str {
+        match self {
+            Self::Slices => "endpointslices",
+            Self::Endpoints => "endpoints",
+        }
+    }
+
+    fn watch(self, api: &Endpoints, scope: &Scope) -> Updates<Update> {
+        let (route, scope) = (api.route(self.resource()), scope.clone());
+        match self {
+            Self::Slices => {
+                Follow::new(route, scope, REQUEST_TIMEOUT).into_updates(None).map_ok(Update::Slices).boxed()
+            }
+            Self::Endpoints => {
+                Follow::new(route, scope, REQUEST_TIMEOUT).into_updates(None).map_ok(Update::Endpoints).boxed()
+            }
+        }
+    }
+}
+
+/// Watches the first API that the account can list. kube-vip's ClusterRole before 1.0 grants only Endpoints.
+async fn watch_endpoints(
+    api: Endpoints,
+    scope: Scope,
+    [preferred, alternative]: [EndpointApi; 2],
+    queue: mpsc::Sender<Update>,
+) {
+    let mut updates = Fallback::new(preferred.watch(&api, &scope), || Some(alternative.watch(&api, &scope)));
+    let (kind, other) = (preferred.resource(), alternative.resource());
+    let (mut active, mut reason) = (Some(Source::Preferred), String::new());
+    loop {
+        let (source, update) = match updates.next().await {
+            (source, Ok(update)) => (Some(source), update),
+            (Source::Alternative, Err(ListError::Denied(_))) => (None, Update::EndpointsDenied),
+            (Source::Preferred, Err(ListError::Denied(error))) => {
+                reason = error.to_string();
+                continue;
+            }
+            (_, Err(ListError::Transient(_))) => continue,
+        };
+        if std::mem::replace(&mut active, source) != source {
+            match source {
+                Some(Source::Preferred) => tracing::info!(kind, event = "endpoints_restored", "now watching {kind}"),
+                Some(Source::Alternative) => {
+                    tracing::info!(
+                        kind,
+                        reason,
+                        event = "endpoints_fallback",
+                        "cannot list {kind}; watching {other} instead"
+                    );
+                }
+                None => tracing::warn!(
+                    kind,
+                    reason,
+                    event = "endpoints_denied",
+                    "cannot list {kind} or {other}; Services with externalTrafficPolicy Cluster are announced without \
+                     checking their endpoints, and Services with Local cannot follow their pods"
+                ),
+            }
+        }
+        if queue.send(update).await.is_err() {
+            return;
+        }
+    }
+}
+
+fn apply(services: &mut Services, update: Update) {
+    match update {
+        Update::Services(seen) => match *seen {
             Seen::All { items, .. } => services.replace(items.into_iter().map(object)),
             Seen::New(one) | Seen::Changed(one) => services.see(&object(one)),
             Seen::Gone(one) => services.forget(&object(one).full_name()),
         },
-        News::Slices(seen) => take_endpoints(services, seen, ready_of_slice),
-        News::Endpoints(seen) => take_endpoints(services, seen, ready_of_endpoints),
+        Update::Slices(seen) => apply_endpoints(services, seen, ready_of_slice),
+        Update::Endpoints(seen) => apply_endpoints(services, seen, ready_of_endpoints),
+        Update::EndpointsDenied => services.mark_endpoints_denied(),
     }
 }
 
-fn take_endpoints<K>(services: &mut Services, seen: Seen<K>, read: fn(&K) -> Option<(ObjectName, String, Readiness)>) {
+fn apply_endpoints<K>(services: &mut Services, seen: Seen<K>, read: fn(&K) -> Option<(ObjectName, String, Readiness)>) {
     match seen {
         Seen::All { items, .. } => services.replace_endpoints(items.iter().filter_map(read)),
         Seen::New(one) | Seen::Changed(one) => {
@@ -132,34 +205,26 @@ fn take_endpoints<K>(services: &mut Services, seen: Seen<K>, read: fn(&K) -> Opt
     }
 }
 
-/// Follows the ConfigMap with the addresses that can be given; nothing where there is none.
+/// Watches the pool ConfigMap. A missing ConfigMap is an empty pool.
 pub async fn follow_pool(name: PoolName, api: Endpoints, pool: watch::Sender<Pool>) {
     let scope = Scope { namespace: name.namespace, select: Select::Named(name.name) };
-    let mut follow = Follow::<ConfigMap>::new(api.route("pool"), scope, LIMIT);
-    loop {
-        let data = follow.next(QUIET).await.only().and_then(|map| map.data).unwrap_or_default();
-        publish::set(&pool, Pool::new(data));
+    let maps = Follow::<ConfigMap>::new(api.route("pool"), scope, REQUEST_TIMEOUT);
+    let mut updates = maps.into_updates(Some("the address pool cannot be read"));
+    while let Some(update) = updates.next().await {
+        if let Ok(seen) = update {
+            publish::set(&pool, Pool::new(seen.only().and_then(|map| map.data).unwrap_or_default()));
+        }
     }
 }
 
-/// Follows the addresses of all nodes, by name. Where this account may not see them there are none, as far as is known here.
+/// Publishes the addresses of all nodes by name, from a watch of its own. They are empty if the account cannot list Nodes.
 pub async fn follow_nodes(api: Endpoints, addresses: watch::Sender<Option<BTreeMap<String, Vec<IpAddr>>>>) {
-    let (mut route, end) = (api.route("addresses of nodes"), now() + PATIENCE);
-    let one = |client| async move { Api::<Node>::all(client).list(&ListParams::default().limit(1)).await };
-    while let Err(error) = route.call(LIMIT, one).await {
-        if !matches!(error, CallError::Failed(_)) && now() >= end {
-            publish::set(&addresses, Some(BTreeMap::new()));
-            break;
+    let (nodes, run) = NodeWatch::new(String::new());
+    let mut known = nodes.addresses(&api);
+    let forward = async {
+        while known.changed().await.is_ok() {
+            publish::set(&addresses, known.borrow_and_update().clone());
         }
-        sleep(RETRY_INTERVAL).await;
-    }
-    let (mut follow, mut known) = (Follow::<Node>::of_cluster(route, Select::All, LIMIT), BTreeMap::new());
-    loop {
-        match follow.next(QUIET).await {
-            Seen::All { items, .. } => known = items.into_iter().map(addresses_of).collect(),
-            Seen::New(node) | Seen::Changed(node) => known.extend([addresses_of(node)]),
-            Seen::Gone(node) => drop(known.remove(&addresses_of(node).0)),
-        }
-        publish::set(&addresses, Some(known.clone()));
-    }
+    };
+    tokio::join!(run, forward);
 }

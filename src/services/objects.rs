@@ -1,19 +1,11 @@
-//! The objects of the API that Services are made of, without what does not matter here: there may be thousands, and half of
-//! each is who changed which field.
+//! Partial Service, EndpointSlice and Endpoints types, and their conversion to the Service model.
 
-use std::borrow::Cow;
-use std::collections::BTreeMap;
-use std::net::IpAddr;
-
-use k8s_openapi::api::core::v1::{EndpointAddress, Endpoints, NodeAddress};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use k8s_openapi::{ClusterResourceScope, NamespaceResourceScope};
-use kube::Resource;
 use kube::api::ObjectMeta;
-use serde::{Deserialize, Deserializer};
+use serde::Deserialize;
 
 use super::wanted::or_default;
 use super::{Object, Readiness, Spec, Status};
+use crate::kube::partial::{metadata, resource};
 use crate::vip::ObjectName;
 
 /// The label of a slice that names its Service.
@@ -59,87 +51,32 @@ struct Conditions {
     serving: Option<bool>,
 }
 
-/// A Node.
+/// An `Endpoints` object.
 #[derive(Clone, Debug, Deserialize)]
-pub struct Node {
+pub struct Endpoints {
     #[serde(deserialize_with = "metadata")]
     metadata: ObjectMeta,
     #[serde(default, deserialize_with = "or_default")]
-    status: NodeStatus,
+    subsets: Vec<Subset>,
 }
 
-#[derive(Clone, Debug, Default, Deserialize)]
-struct NodeStatus {
+#[derive(Clone, Debug, Deserialize)]
+struct Subset {
+    /// The ready addresses.
     #[serde(default, deserialize_with = "or_default")]
-    addresses: Vec<NodeAddress>,
+    addresses: Vec<Address>,
 }
 
-/// `ObjectMeta` without `managedFields`.
-fn metadata<'de, D: Deserializer<'de>>(deserializer: D) -> Result<ObjectMeta, D::Error> {
-    #[derive(Deserialize)]
-    #[serde(rename_all = "camelCase")]
-    struct Meta {
-        name: Option<String>,
-        namespace: Option<String>,
-        uid: Option<String>,
-        resource_version: Option<String>,
-        creation_timestamp: Option<Time>,
-        deletion_timestamp: Option<Time>,
-        finalizers: Option<Vec<String>>,
-        labels: Option<BTreeMap<String, String>>,
-        annotations: Option<BTreeMap<String, String>>,
-    }
-    let meta = Meta::deserialize(deserializer)?;
-    Ok(ObjectMeta {
-        name: meta.name,
-        namespace: meta.namespace,
-        uid: meta.uid,
-        resource_version: meta.resource_version,
-        creation_timestamp: meta.creation_timestamp,
-        deletion_timestamp: meta.deletion_timestamp,
-        finalizers: meta.finalizers,
-        labels: meta.labels,
-        annotations: meta.annotations,
-        ..ObjectMeta::default()
-    })
-}
-
-macro_rules! resource {
-    ($type:ident, $scope:ident, $kind:literal, $group:literal, $plural:literal) => {
-        impl Resource for $type {
-            type DynamicType = ();
-            type Scope = $scope;
-
-            fn kind(_: &()) -> Cow<'_, str> {
-                $kind.into()
-            }
-
-            fn group(_: &()) -> Cow<'_, str> {
-                $group.into()
-            }
-
-            fn version(_: &()) -> Cow<'_, str> {
-                "v1".into()
-            }
-
-            fn plural(_: &()) -> Cow<'_, str> {
-                $plural.into()
-            }
-
-            fn meta(&self) -> &ObjectMeta {
-                &self.metadata
-            }
-
-            fn meta_mut(&mut self) -> &mut ObjectMeta {
-                &mut self.metadata
-            }
-        }
-    };
+#[derive(Clone, Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Address {
+    ip: String,
+    node_name: Option<String>,
 }
 
 resource!(Service, NamespaceResourceScope, "Service", "", "services");
 resource!(Slice, NamespaceResourceScope, "EndpointSlice", "discovery.k8s.io", "endpointslices");
-resource!(Node, ClusterResourceScope, "Node", "", "nodes");
+resource!(Endpoints, NamespaceResourceScope, "Endpoints", "", "endpoints");
 
 /// What matters of it.
 #[must_use]
@@ -156,14 +93,6 @@ pub fn object(Service { metadata, spec, status }: Service) -> Object {
         spec,
         status,
     }
-}
-
-/// A Node's name, and its addresses.
-#[must_use]
-pub fn addresses_of(node: Node) -> (String, Vec<IpAddr>) {
-    // Names are among them.
-    let addresses = node.status.addresses.iter().filter_map(|one| one.address.parse().ok()).collect();
-    (node.metadata.name.unwrap_or_default(), addresses)
 }
 
 /// What a slice says: of which Service, and the slice's name. `None`: it is no Service's.
@@ -191,14 +120,11 @@ pub fn ready_of_slice(slice: &Slice) -> Option<(ObjectName, String, Readiness)> 
 pub fn ready_of_endpoints(endpoints: &Endpoints) -> Option<(ObjectName, String, Readiness)> {
     let (namespace, name) = (endpoints.metadata.namespace.as_deref()?, endpoints.metadata.name.as_deref()?);
     let mut readiness = Readiness::default();
-    for subset in endpoints.subsets.iter().flatten() {
-        let mut see = |addresses: &Option<Vec<EndpointAddress>>, ready| {
-            for address in addresses.iter().flatten() {
-                readiness.see(address.node_name.as_deref(), ready, ready);
-            }
-        };
-        see(&subset.addresses, true);
-        see(&subset.not_ready_addresses, false);
+    for address in endpoints.subsets.iter().flat_map(|subset| &subset.addresses) {
+        readiness.see(address.node_name.as_deref(), true, true);
+        if let ("default", "kubernetes", Ok(ip)) = (namespace, name, address.ip.parse()) {
+            readiness.servers.insert(ip);
+        }
     }
     Some((ObjectName::new(namespace, name), name.to_owned(), readiness))
 }
@@ -221,11 +147,12 @@ mod tests {
     }
 
     #[test]
-    fn a_node_has_its_addresses_but_not_its_names() {
-        let all = r#"[{"type": "Hostname", "address": "n1"}, {"type": "InternalIP", "address": "10.0.0.1"}]"#;
-        let node = format!(r#"{{"metadata": {{"name": "n1"}}, "status": {{"addresses": {all}}}}}"#);
-        let expected = ("n1".to_owned(), vec!["10.0.0.1".parse().unwrap()]);
-        assert_eq!(addresses_of(serde_json::from_str(&node).unwrap()), expected);
+    fn endpoints_yield_the_ready_nodes_and_the_api_servers() {
+        let text = r#"{"metadata": {"name": "kubernetes", "namespace": "default"}, "subsets": [{
+            "addresses": [{"ip": "10.0.0.1", "nodeName": "n1"}], "notReadyAddresses": [{"ip": "10.0.0.2", "nodeName": "n2"}]}]}"#;
+        let (.., readiness) = ready_of_endpoints(&serde_json::from_str(text).unwrap()).unwrap();
+        assert_eq!(*readiness.nodes(), ["n1".to_owned()].into());
+        assert_eq!(readiness.servers, [[10, 0, 0, 1].into()].into());
     }
 
     #[test]

@@ -447,3 +447,22 @@ fn a_service_is_for_the_peers_it_names_and_keeps_its_options_when_new_ones_canno
     // In a LAN there are none to choose from.
     assert_eq!(services.asked(&Host { peers: BTreeSet::new(), ..host }).claims[0].attributes, chosen(97));
 }
+
+#[test]
+fn denied_endpoints_affect_only_policy_local() {
+    let objects = [object("cluster", 1, 1, 80, "Cluster"), object("local", 2, 2, 80, "Local")];
+    let served = |services: &mut Services| -> Vec<IpAddr> {
+        services.asked(&host()).verdicts.into_iter().flat_map(|verdict| verdict.served).collect()
+    };
+    let mut starting = Services::new(config(Election::None));
+    starting.replace(objects.iter().cloned());
+    assert!(starting.asked(&host()).is_incomplete);
+    starting.mark_endpoints_denied();
+    assert_eq!(served(&mut starting), [ip(1)]);
+    starting.replace_endpoints(std::iter::empty());
+    assert!(served(&mut starting).is_empty());
+
+    let mut running = services(Election::None, &objects, &[("local", &["n1"])]);
+    running.mark_endpoints_denied();
+    assert_eq!(served(&mut running), [ip(1), ip(2)]);
+}

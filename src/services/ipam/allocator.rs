@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::time::Duration;
 
-use kube::api::{Api, ListParams};
+use kube::api::Api;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
@@ -12,6 +12,7 @@ use super::pool::{Grant, Pool, Taken};
 use crate::clock::{Timer, now, sleep_until};
 use crate::config::ServicesConfig;
 use crate::kube::events::Notice;
+use crate::kube::follow::list_all;
 use crate::kube::{CallError, Refusal, Route};
 use crate::services::status::{LIMIT, revise};
 use crate::services::wanted::{ADDRESSES, INTERFACE};
@@ -178,14 +179,11 @@ impl Assigner {
 
     /// What all Services have by now, asked of the API itself: the watch may be late.
     async fn given_before(&self, route: &mut Route) -> Result<Given, CallError> {
-        let listed = route.call(LIMIT, |client| {
-            let api: Api<Service> = match &self.config.namespace {
-                Some(namespace) => Api::namespaced(client, namespace),
-                None => Api::all(client),
-            };
-            async move { api.list(&ListParams::default()).await }
+        let listed = list_all::<Service>(route, LIMIT, |client| match &self.config.namespace {
+            Some(namespace) => Api::namespaced(client, namespace),
+            None => Api::all(client),
         });
-        let objects = listed.await?.items.into_iter().map(object);
+        let objects = listed.await?.into_iter().map(object);
         let addresses = |one| {
             let grant = Grant { addresses: read(&one, &self.config)?.addresses, interface: None };
             (!grant.addresses.is_empty()).then(|| (one.uid, Gift { at: now(), grant, is_written: true }))

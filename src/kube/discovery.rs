@@ -1,0 +1,50 @@
+//! Discovery of the cluster's API servers from the endpoints of the `kubernetes` Service.
+
+use std::net::SocketAddr;
+
+use k8s_openapi::api::core::v1::Endpoints;
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+use kube::Client;
+use kube::api::{Api, ListParams};
+
+use super::follow::is_denial;
+
+/// Assumed if the endpoints name no port.
+const DEFAULT_PORT: u16 = 6443;
+
+/// Reads EndpointSlices, or Endpoints if those are denied. If both are denied, the error is that of EndpointSlices.
+pub(super) async fn api_servers(client: Client) -> kube::Result<Vec<SocketAddr>> {
+    let params = ListParams::default().labels("kubernetes.io/service-name=kubernetes");
+    let denial = match Api::namespaced(client.clone(), "default").list(&params).await {
+        Err(error) if is_denial(&error) => error,
+        result => return result.map(|list| from_slices(&list.items)),
+    };
+    let params = ListParams::default().fields("metadata.name=kubernetes");
+    match Api::namespaced(client, "default").list(&params).await {
+        Err(error) if is_denial(&error) => Err(denial),
+        result => result.map(|list| from_endpoints(&list.items)),
+    }
+}
+
+pub(super) fn from_slices(slices: &[EndpointSlice]) -> Vec<SocketAddr> {
+    sorted(slices.iter().flat_map(|slice| {
+        let port = slice.ports.iter().flatten().find_map(|port| u16::try_from(port.port?).ok());
+        slice.endpoints.iter().flat_map(|endpoint| &endpoint.addresses).map(move |ip| (ip, port))
+    }))
+}
+
+fn from_endpoints(objects: &[Endpoints]) -> Vec<SocketAddr> {
+    sorted(objects.iter().flat_map(|object| object.subsets.iter().flatten()).flat_map(|subset| {
+        let port = subset.ports.iter().flatten().find_map(|port| u16::try_from(port.port).ok());
+        subset.addresses.iter().flatten().map(move |address| (&address.ip, port))
+    }))
+}
+
+fn sorted<'a>(addresses: impl Iterator<Item = (&'a String, Option<u16>)>) -> Vec<SocketAddr> {
+    let parsed =
+        addresses.filter_map(|(ip, port)| Some(SocketAddr::new(ip.parse().ok()?, port.unwrap_or(DEFAULT_PORT))));
+    let mut found: Vec<SocketAddr> = parsed.collect();
+    found.sort_unstable();
+    found.dedup();
+    found
+}
