@@ -1,105 +1,168 @@
 //! Preflight checks of the RBAC permissions that the configuration needs.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::{Api, ListParams};
 
-use super::Check;
-use crate::config::{Config, LeaseConfig, PoolName, ProviderConfig, ServicesConfig};
-use crate::kube::Endpoint;
-use crate::kube::rights::{self, Right};
+use super::{Check, Verdict};
+use crate::config::{Config, PoolName, ProviderConfig, Register, ServicesConfig};
+use crate::kube::nodes::WITHOUT_ADDRESSES;
+use crate::kube::rights::{self, Right, Rule};
+use crate::kube::{CallError, Endpoint};
 
 /// Timeout of one API request.
-const LIMIT: Duration = Duration::from_secs(2);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What the account must be able to do, and where.
-fn needed(config: &Config) -> Vec<(Right, Option<&str>)> {
-    let right = |group, resource, verb| Right { group, resource, verb };
-    let mut needed = config.services.as_ref().map(of_services).unwrap_or_default();
-    if let Some(lease) = config.lease_in_kubernetes() {
-        let verbs = ["get", "list", "watch", "create", "update"];
-        let leases = verbs.map(|verb| (right("coordination.k8s.io", "leases", verb), Some(lease.namespace.as_str())));
-        // Those of Services may be there too.
-        needed.retain(|known| !leases.contains(known));
-        needed.extend(leases);
-        needed.push((right("discovery.k8s.io", "endpointslices", "list"), Some("default")));
-    }
-    let is_followed = config.depends_on_labels || matches!(config.provider, Some(ProviderConfig::Annotations { .. }));
-    let nodes: &[&str] = match (is_followed, config.drain_on_cordon) {
-        (true, _) => &["get", "list", "watch"],
-        (false, true) => &["list", "watch"],
-        (false, false) => &[],
-    };
-    let nodes = nodes.iter().chain(if config.labels_node { &["get", "patch"][..] } else { &[] });
-    needed.extend(nodes.map(|verb| (right("", "nodes", verb), None)));
-    needed
+/// An API group and a resource in it.
+type Resource = (&'static str, &'static str);
+
+const LEASES: Resource = ("coordination.k8s.io", "leases");
+const SLICES: Resource = ("discovery.k8s.io", "endpointslices");
+const ENDPOINTS: Resource = ("", "endpoints");
+const SERVICES: Resource = ("", "services");
+const NODES: Resource = ("", "nodes");
+
+const READ: &[&str] = &["list", "watch"];
+const ELECT: &[&str] = &["get", "list", "watch", "create", "update"];
+
+/// The permissions that one feature needs on one resource.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Need<'a> {
+    resource: Resource,
+    /// The resource that vipcast falls back to.
+    alternative: Option<Resource>,
+    verbs: &'static [&'static str],
+    /// `None` for all namespaces.
+    namespace: Option<&'a str>,
+    /// The consequence of a missing verb, and its severity.
+    impact: &'static str,
+    verdict: Verdict,
 }
 
-/// What Services take, but for the pool: see [`pool`]. Without Events people read the same in the log.
-fn of_services(services: &ServicesConfig) -> Vec<(Right, Option<&str>)> {
-    let right = |group, resource, verb| Right { group, resource, verb };
-    let (core, place) = ("", services.namespace.as_deref());
-    let (group, endpoints) =
-        if services.reads_endpoints { (core, "endpoints") } else { ("discovery.k8s.io", "endpointslices") };
-    // Which node has the addresses is written to the Service itself, and so is what a pool or a DHCP server gives.
-    let of_services = ["get", "list", "watch", "update"].map(|verb| (right(core, "services", verb), place));
-    let of_endpoints = ["list", "watch"].map(|verb| (right(group, endpoints, verb), place));
-    let mut needed = [&of_services[..], &of_endpoints].concat();
+impl<'a> Need<'a> {
+    /// A need of a feature that the configuration enables.
+    const fn new(resource: Resource, verbs: &'static [&str], namespace: Option<&'a str>, impact: &'static str) -> Self {
+        Self { resource, alternative: None, verbs, namespace, impact, verdict: Verdict::Wrong }
+    }
+
+    /// The verbs that the account lacks; none if the alternative is permitted.
+    async fn missing(&self, endpoint: &Endpoint) -> Result<Vec<&'static str>, CallError> {
+        let denied = self.denied(self.resource, endpoint).await?;
+        // The daemon falls back only if the list is denied.
+        match self.alternative.filter(|_| denied.contains(&"list")) {
+            Some(alternative) if self.denied(alternative, endpoint).await?.is_empty() => Ok(Vec::new()),
+            Some(_) | None => Ok(denied),
+        }
+    }
+
+    async fn denied(&self, (group, resource): Resource, endpoint: &Endpoint) -> Result<Vec<&'static str>, CallError> {
+        let mut denied = Vec::new();
+        for &verb in self.verbs {
+            let right = Right { group, resource, verb };
+            if !rights::may(endpoint.client.clone(), right, self.namespace, REQUEST_TIMEOUT).await? {
+                denied.push(verb);
+            }
+        }
+        Ok(denied)
+    }
+}
+
+fn needs(config: &Config) -> Vec<Need<'_>> {
+    let mut needs = config.services.as_ref().map(service_needs).unwrap_or_default();
+    let mut elections = BTreeSet::from_iter(config.lease_in_kubernetes().map(|lease| Some(lease.namespace.as_str())));
+    if let Some(services) = config.services.as_ref().filter(|_| config.register == Register::Kubernetes)
+        && let Some(lease) = &services.lease
+    {
+        elections.insert(Some(lease.namespace.as_str()));
+        // A per-Service Lease is in the namespace of its Service.
+        elections.extend(services.has_own_leases().then_some(services.namespace.as_deref()));
+    }
+    needs.extend(elections.into_iter().map(|namespace| Need::new(LEASES, ELECT, namespace, "leader election fails")));
+    if config.lease_in_kubernetes().is_some() {
+        let need = Need::new(SLICES, &["list"], Some("default"), "other API servers are not discovered");
+        needs.push(Need { alternative: Some(ENDPOINTS), verdict: Verdict::Warning, ..need });
+    }
+    if config.depends_on_labels || matches!(config.provider, Some(ProviderConfig::Annotations { .. })) {
+        needs.push(Need::new(NODES, READ, None, "node labels and annotations cannot be read"));
+    } else if config.drain_on_cordon {
+        needs.push(Need::new(NODES, READ, None, "--drainOnCordon has no effect"));
+    } else if config.services.is_some() {
+        // Only a note, because a namespaced Role is a supported setup and cannot grant this.
+        needs.push(Need { verdict: Verdict::Good, ..Need::new(NODES, READ, None, WITHOUT_ADDRESSES) });
+    }
+    if config.labels_node {
+        needs.push(Need::new(NODES, &["get", "patch"], None, "--enableNodeLabeling has no effect"));
+    }
+    needs
+}
+
+/// The needs of Services, except for Leases and the [`pool`]. Events are optional: warnings are logged as well.
+fn service_needs(services: &ServicesConfig) -> Vec<Need<'_>> {
+    let namespace = services.namespace.as_deref();
+    let (preferred, alternative) = if services.reads_endpoints { (ENDPOINTS, SLICES) } else { (SLICES, ENDPOINTS) };
+    let endpoints = Need::new(preferred, READ, namespace, "only externalTrafficPolicy Cluster works");
+    let update =
+        Need::new(SERVICES, &["update"], namespace, "Services get no annotations and no pool or DHCP addresses");
+    let mut needs = vec![
+        Need::new(SERVICES, &["get", "list", "watch"], namespace, "Services are not reconciled"),
+        Need { verdict: if services.pool.is_some() { Verdict::Wrong } else { Verdict::Warning }, ..update },
+        Need { alternative: Some(alternative), verdict: Verdict::Warning, ..endpoints },
+    ];
     if services.writes_status {
-        needed.push((right(core, "services/status", "update"), place));
+        needs.push(Need::new(("", "services/status"), &["update"], namespace, "external IPs stay pending"));
     }
-    // A lease of a Service's own is beside it.
-    let beside = |lease| if services.has_own_leases() { place } else { Some(lease) };
-    if let Some(LeaseConfig { namespace, .. }) = &services.lease {
-        let verbs = ["get", "list", "watch", "create", "update"];
-        needed.extend(verbs.map(|verb| (right("coordination.k8s.io", "leases", verb), beside(namespace.as_str()))));
-    }
-    needed
+    needs
 }
 
-/// Whether there is one, and whether the account may see it.
+/// Checks that the pool ConfigMap exists and is readable.
 pub(super) async fn pool(config: &Config, PoolName { namespace, name }: &PoolName, endpoint: &Endpoint) -> Check {
     let check = format!("pool {namespace}/{name}");
     let api = Api::<ConfigMap>::namespaced(endpoint.client.clone(), namespace);
-    // As it is followed later: a role for this ConfigMap alone is enough for it, and is none to list ConfigMaps.
+    // The same request as the daemon's, which a rule with resourceNames permits.
     let list = ListParams::default().fields(&format!("metadata.name={name}"));
-    match tokio::time::timeout(LIMIT, api.list(&list)).await {
-        Ok(Ok(found)) if !found.items.is_empty() => Check::good(check, "is there"),
-        Ok(Ok(_)) => Check::warning(check, "there is no such ConfigMap")
-            .remedy("create it; until then no Service gets an address")
+    let rule = Rule { group: "", resource: "configmaps", verbs: READ, namespace: Some(namespace), name: Some(name) };
+    match tokio::time::timeout(REQUEST_TIMEOUT, api.list(&list)).await {
+        Ok(Ok(found)) if !found.items.is_empty() => Check::good(check, "ConfigMap found"),
+        Ok(Ok(_)) => Check::warning(check, "ConfigMap not found")
+            .remedy("create the ConfigMap; no addresses are allocated until it exists")
             .command(format!("kubectl -n {namespace} create configmap {name} --from-literal range-global=FIRST-LAST")),
-        Ok(Err(kube::Error::Api(status))) if status.code == 403 => Check::wrong(check, "the account may not read it")
-            .remedy("grant it what vipcast prints for it")
-            .command(grant(config)),
-        Ok(Err(_)) | Err(_) => Check::unknown(check, "the API does not show it"),
+        Ok(Err(kube::Error::Api(status))) if status.code == 403 => {
+            Check::wrong(check, "the account cannot read the ConfigMap").remedy(rule.to_string()).command(grant(config))
+        }
+        Ok(Err(error)) => Check::unknown(check, format!("failed to read the ConfigMap: {}", CallError::from(error))),
+        Err(_) => Check::unknown(check, "timed out reading the ConfigMap"),
     }
 }
 
+/// Reports each missing permission with its impact and the rule that grants it.
 pub(super) async fn account(config: &Config, endpoint: &Endpoint) -> Vec<Check> {
     let name = "permissions";
-    let mut missing = Vec::new();
-    for (right, namespace) in needed(config) {
-        match rights::may(endpoint.client.clone(), right, namespace, LIMIT).await {
-            Ok(true) => {}
-            Ok(false) => missing.push(match namespace {
-                Some(namespace) => format!("{} {} in {namespace}", right.verb, right.resource),
-                None => format!("{} {}", right.verb, right.resource),
-            }),
-            Err(error) => return vec![Check::unknown(name, format!("the API does not say: {error}"))],
-        }
+    let (mut verdict, mut findings, mut rules) = (Verdict::Good, Vec::new(), Vec::new());
+    for need in needs(config) {
+        let verbs = match need.missing(endpoint).await {
+            Ok(verbs) if verbs.is_empty() => continue,
+            Ok(verbs) => verbs,
+            Err(error) => return vec![Check::unknown(name, format!("access review failed: {error}"))],
+        };
+        let Need { resource: (group, resource), namespace, impact, .. } = need;
+        let (severity, impact) = match verbs.as_slice() {
+            ["watch"] if need.resource != LEASES => (need.verdict.min(Verdict::Warning), "changes are detected late"),
+            _ => (need.verdict, impact),
+        };
+        verdict = verdict.max(severity);
+        let scope = namespace.map(|namespace| format!(" in {namespace}")).unwrap_or_default();
+        findings.push(format!("cannot {} {resource}{scope}: {impact}", verbs.join("/")));
+        rules.push(Rule { group, resource, verbs: &verbs, namespace, name: None }.to_string());
     }
-    if missing.is_empty() {
-        return vec![Check::good(name, "the account may do all that is needed")];
+    if findings.is_empty() {
+        return vec![Check::good(name, "the account has all required permissions")];
     }
-    vec![
-        Check::wrong(name, format!("the account may not {}", missing.join(", ")))
-            .remedy("grant it kube-vip's ClusterRole, or what vipcast prints for it")
-            .command(grant(config)),
-    ]
+    vec![Check::new(name, verdict, findings.join("; ")).remedy(rules.join("; ")).command(grant(config))]
 }
 
-/// The command that grants all that is needed: what it makes takes the place of an earlier role.
+/// The command that replaces the role with one that grants everything the configuration needs.
 fn grant(config: &Config) -> String {
     let services = config.services.as_ref();
     let switch = services.map_or("", |_| " --services");

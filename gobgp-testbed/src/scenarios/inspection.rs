@@ -137,6 +137,10 @@ fn ensure_found(findings: &Findings, expected: &[(&str, &str, &str)]) -> Result<
     Ok(())
 }
 
+/// The finding for a control-plane node whose account has no permissions.
+const NO_ELECTION: &str = "cannot get/list/watch/create/update leases in kube-system: leader election fails; cannot list \
+                           endpointslices in default: other API servers are not discovered";
+
 fn would_not(cluster: &mut Cluster) -> Result<()> {
     let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
     let nobody = cluster.pki.client("nobody", None)?;
@@ -155,12 +159,7 @@ fn would_not(cluster: &mut Cluster) -> Result<()> {
     let findings = inspect(cluster.site.node(1)?, &spec, false)?;
     let expected = [
         ("VIP 10.77.0.200", "warning", "is in a network of this host: its neighbours ask for it by ARP or NDP"),
-        (
-            "permissions",
-            "wrong",
-            "the account may not get leases in kube-system, list leases in kube-system, watch leases in kube-system, create \
-             leases in kube-system, update leases in kube-system, list endpointslices in default",
-        ),
+        ("permissions", "wrong", NO_ELECTION),
         ("peer 10.77.0.1:1179", "wrong", "refuses: nothing listens there for this address"),
         ("peer 10.77.0.1:179", "wrong", "does not answer within 3 s"),
         ("peer 10.80.0.2:179", "wrong", "is on no network of this node, and our packets pass no router (TTL 1)"),
@@ -183,12 +182,14 @@ fn would_not(cluster: &mut Cluster) -> Result<()> {
 /// The same account for Services with a pool.
 fn without_rights(cluster: &Cluster, spec: Spec) -> Result<()> {
     let findings = inspect(cluster.site.node(1)?, &spec.switch("services").flag("servicesPool", "kubevip"), false)?;
-    let may_not = "the account may not get services, list services, watch services, update services, list \
-                   endpointslices, watch endpointslices, update services/status, get leases in kube-system, list leases in \
-                   kube-system, watch leases in kube-system, create leases in kube-system, update leases in \
-                   kube-system, list endpointslices in default";
-    let pool = ("pool kube-system/kubevip", "wrong", "the account may not read it");
-    ensure_found(&findings, &[("permissions", "wrong", may_not), pool])
+    let may_not = format!(
+        "cannot get/list/watch services: Services are not reconciled; cannot update services: Services get no annotations \
+         and no pool or DHCP addresses; cannot list/watch endpointslices: only externalTrafficPolicy Cluster works; cannot \
+         update services/status: external IPs stay pending; {NO_ELECTION}; cannot list/watch nodes: Service addresses are \
+         not checked against the addresses of other nodes"
+    );
+    let pool = ("pool kube-system/kubevip", "wrong", "the account cannot read the ConfigMap");
+    ensure_found(&findings, &[("permissions", "wrong", &may_not), pool])
 }
 
 /// The first node has all right, the second another AS, and the third is nobody's neighbour.
