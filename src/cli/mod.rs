@@ -14,7 +14,7 @@ use std::io::{Write as _, stderr, stdout};
 use std::path::Path;
 use std::process::ExitCode;
 
-use crate::config::options::{OPTIONS, Spec, named};
+use crate::config::options::{KUBERNETES_ADDRESS, OPTIONS, Spec, named};
 use crate::config::{
     Checked, Command, Facts, Finding, Learned, Mistakes, RawConfig, check, meant_by, outage_table, outages, schema,
 };
@@ -144,14 +144,22 @@ impl Words {
     /// The configuration of these words, and of what the host says now.
     fn read(&self, learned: &Learned) -> Result<Checked, Mistakes> {
         let raw = file::lay_under(&self.raw, learned)?;
-        check(&raw, self.command, &facts::read(&raw, learned))
+        check(&raw, self.command, &facts::read(&raw, learned)).map(|checked| apply_kubernetes_addr(&raw, checked))
     }
 
     /// The same for another machine: this one need not have what they name, but for the configuration file.
     fn read_for_elsewhere(&self) -> Result<Checked, Mistakes> {
         let raw = file::lay_under(&self.raw, &Learned::default())?;
-        check(&raw, self.command, &Facts::elsewhere(&raw))
+        check(&raw, self.command, &Facts::elsewhere(&raw)).map(|checked| apply_kubernetes_addr(&raw, checked))
     }
+}
+
+/// Passes `kubernetes_addr` to the Kubernetes client, and adds a warning if it cannot take effect.
+fn apply_kubernetes_addr(raw: &RawConfig, mut checked: Checked) -> Checked {
+    if let Err(text) = crate::kube::local::set_kubernetes_addr(raw.get(&KUBERNETES_ADDRESS).text) {
+        checked.warnings.push(Finding { subject: raw.name(&KUBERNETES_ADDRESS), text });
+    }
+    checked
 }
 
 /// `check`: what it finds, and where the words are a configuration, what happens when.
