@@ -250,7 +250,7 @@ async fn announce(
     facts: watch::Receiver<Facts>,
 ) -> Result<Outlet, Error> {
     let addresses = backends::addresses(config).await?;
-    if config.arp.is_some() && addresses.interface() == "lo" {
+    if config.arp.is_some() && config.interface.is_none() && addresses.interface() == "lo" {
         return Err(Error::NoLan);
     }
     let leftover: BTreeSet<Vip> =
