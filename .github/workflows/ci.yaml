@@ -1,0 +1,52 @@
+name: CI
+
+on:
+  push:
+    branches: [main]
+    tags: ["v*"]
+  pull_request:
+
+permissions:
+  contents: read
+
+jobs:
+  test:
+    runs-on: ubuntu-latest
+    timeout-minutes: 90
+    # The testbed needs Debian's packages, network namespaces and cgroups. Its
+    # containerd cannot keep snapshots on the container's own overlay file system.
+    container:
+      image: rust:1.95-bookworm
+      options: --privileged --init --cgroupns=host
+      volumes: [/tmp]
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-go@v5
+        with:
+          go-version: "1.26"
+          cache-dependency-path: gobgp-testbed/programs/*.sum
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - run: rustup component add rustfmt clippy
+      - run: .ci/run
+
+  release:
+    if: startsWith(github.ref, 'refs/tags/v')
+    needs: test
+    runs-on: ubuntu-latest
+    timeout-minutes: 90
+    container:
+      image: rust:1.95-bookworm
+      options: --privileged --init
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-go@v5
+        with:
+          go-version: "1.26"
+          cache-dependency-path: gobgp-testbed/programs/*.sum
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - run: gobgp-testbed/run release
+      - uses: actions/upload-artifact@v4
+        with:
+          name: vipcast-${{ github.ref_name }}
+          path: target/release-*/
+          if-no-files-found: error
