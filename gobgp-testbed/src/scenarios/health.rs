@@ -3,6 +3,7 @@
 mod anycast;
 mod claim;
 mod credentials;
+mod hardened;
 mod moves;
 mod start;
 
@@ -39,6 +40,11 @@ pub(super) const HEALTH: &[Scenario] = &[
         name: "40-credentials",
         shows: "an API server that answers nobody unknown (401), or lets nobody see /readyz (403): the kubeconfig's credentials do",
         run: Run::Cluster(credentials::shown),
+    },
+    Scenario {
+        name: "40-hardened-api",
+        shows: "--bind-address with kubernetes_addr, P-521 keys, no anonymous access: no warning, also on a worker",
+        run: Run::Cluster(hardened::run),
     },
     Scenario {
         name: "40-unfit-claims-last",

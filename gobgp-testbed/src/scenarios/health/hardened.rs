@@ -1,0 +1,96 @@
+//! A hardened API server: bound to the node address, with P-521 keys and without anonymous access.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+
+use crate::cluster::Cluster;
+use crate::events::event;
+use crate::host::capture;
+use crate::lab::{Net, VIP, node_address};
+use crate::parts::apiserver::PORT;
+use crate::parts::router::{Conf, Kind};
+use crate::process::Process;
+use crate::scenarios::SOON;
+use crate::site::PREFIX;
+use crate::wait;
+
+const API_START: Duration = Duration::from_secs(120);
+
+/// The default health check and the documented URL both pass, and neither n1 nor a worker logs a warning.
+pub(in crate::scenarios) fn run(cluster: &mut Cluster) -> Result<()> {
+    let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let dir = cluster.site.node(1)?.file("p521");
+    create_certificates(&dir, &cluster.pki.authority)?;
+    let address = restart_api_server(cluster, &dir)?;
+    let kubeconfig = |server: &str| {
+        let text = format!(
+            "current-context: c\ncontexts: [{{name: c, context: {{cluster: c, user: u}}}}]\n\
+             clusters: [{{name: c, cluster: {{server: '{server}', certificate-authority: bundle.crt}}}}]\n\
+             users: [{{name: u, user: {{client-certificate: client.crt, client-key: client.key}}}}]\n"
+        );
+        let path = dir.join("admin.conf");
+        fs::write(&path, text).map(|()| path.display().to_string())
+    };
+    // Generous timeouts: a slow host must not cause the warnings that this scenario forbids.
+    let spec = cluster.spec(1, &[&bird])?.flag("leaseDuration", 15).flag("leaseRenewDuration", 10);
+    let spec = spec.flag("controlPlaneHealthCheckPeriodSeconds", 10).flag("controlPlaneHealthCheckTimeoutSeconds", 10);
+    let spec = spec.flag("k8sConfigPath", kubeconfig(&format!("https://{VIP}:{PORT}"))?);
+    let spec = spec.env("kubernetes_addr", format!("https://{address}"));
+    for spec in [spec.clone(), spec.flag("controlPlaneHealthCheckAddress", format!("https://127.0.0.1:{PORT}/livez"))] {
+        let vipcast = cluster.site.vipcast(1, &spec)?;
+        bird.wait_best(PREFIX, node_address(1), SOON)?;
+        expect_no_warning(&vipcast)?;
+        vipcast.leave(SOON)?;
+        bird.wait_gone(PREFIX, None, SOON)?;
+    }
+    // As on a worker, nothing listens on n2's loopback at this port. The kubeconfig's server has no scheme.
+    let spec = crate::scenarios::services::spec(cluster, 2, &[&bird])?.flag("port", PORT + 1);
+    let worker = cluster.site.vipcast(2, &spec.flag("k8sConfigPath", kubeconfig(&address)?))?;
+    worker.wait_log(&event("api_endpoints").field_has("endpoints", Net::Management.v4(13)), SOON)?;
+    bird.wait_established(node_address(2), SOON)?;
+    wait::holds("the worker to log no warning", Duration::from_secs(2), || expect_no_warning(&worker))
+}
+
+fn expect_no_warning(vipcast: &Process) -> Result<()> {
+    let log = vipcast.said();
+    ensure!(!log.contains(" WARN ") && !log.contains("ERROR"), "a healthy start logged a warning:\n{log}");
+    Ok(())
+}
+
+/// The client certificate has no extensions, so OpenSSL before 3.2 issues it as X.509 v1.
+fn create_certificates(dir: &Path, cluster_ca: &Path) -> Result<()> {
+    fs::create_dir_all(dir)?;
+    fs::write(dir.join("server.ext"), "subjectAltName=DNS:kubernetes")?;
+    let request = "req -newkey ec -pkeyopt ec_paramgen_curve:P-521 -nodes";
+    let sign = "x509 -req -CA ca.crt -CAkey ca.key -sha512";
+    for arguments in [
+        format!("{request} -x509 -subj /CN=p521-ca -keyout ca.key -out ca.crt"),
+        format!("{request} -subj /CN=kube-apiserver -keyout server.key -out server.csr"),
+        format!("{request} -subj /O=system:masters/CN=admin -keyout client.key -out client.csr"),
+        format!("{sign} -in server.csr -extfile server.ext -out server.crt"),
+        format!("{sign} -in client.csr -out client.crt"),
+    ] {
+        capture(Command::new("openssl").current_dir(dir).args(arguments.split(' ')))?;
+    }
+    Ok(fs::write(dir.join("bundle.crt"), [fs::read(dir.join("ca.crt"))?, fs::read(cluster_ca)?].concat())?)
+}
+
+/// Returns the only address at which n1's API server now listens.
+fn restart_api_server(cluster: &mut Cluster, dir: &Path) -> Result<String> {
+    let (ip, dir) = (Net::Management.v4(11), dir.display());
+    cluster.servers.first_mut().context("n1 has no API server")?.run_with(&[
+        &format!("--bind-address={ip}"),
+        &format!("--tls-cert-file={dir}/server.crt"),
+        &format!("--tls-private-key-file={dir}/server.key"),
+        &format!("--client-ca-file={dir}/bundle.crt"),
+        "--anonymous-auth=false",
+    ])?;
+    let (certificate, key) = (format!("{dir}/client.crt"), format!("{dir}/client.key"));
+    let probe = ["-fsSk", "-m", "5", "--cert", &certificate, "--key", &key, &format!("https://{ip}:{PORT}/readyz")];
+    wait::until("n1's API server to be ready", API_START, || cluster.site.node(1)?.exec("curl", &probe))?;
+    Ok(format!("{ip}:{PORT}"))
+}
