@@ -31,7 +31,7 @@ options! { CONTROL_PLANE_ROWS:
         INTERFACE = value("interface", &["vip_interface"], "NAME",
             "interface the virtual IPs are bound to; without it that of the default route, with --arp the one in whose network they are")
             .since("v0.1.1").local(&[("service", "i")])
-            .differs("need not be up; addresses have scope host, so that they are nobody's source address");
+            .differs("need not be up; a VIP takes the scope of the node's address and is never a source address");
         PORT = value("port", &["port"], "PORT", "port of the API server").default("6443").since("v0.1.9");
         CONTROL_PLANE = switch("controlplane", &["cp_enable"],
             "look after the control plane's virtual IP; `start` implies it, and so does --address without --services")
@@ -113,6 +113,9 @@ options! { CONTROL_PLANE_ROWS:
             "kubeconfig file; where the default one is absent that of k3s or RKE2, or ~/.kube/config; else the pod's service account").alias(&["kubeConfig"])
             .default("/etc/kubernetes/admin.conf").since("v0.7.0")
             .differs("`--kubeConfig` (v0.1.6 to v0.7.2) is the same");
+        KUBERNETES_ADDRESS = value("kubernetes_addr", &["kubernetes_addr"], "URL",
+            "API server URL or HOST:PORT, tried before the kubeconfig server; set it if the API server has --bind-address")
+            .bare();
         CONFIG_FILE = value("config-file", &["config_file"], "PATH",
             "configuration file, YAML or JSON, in kube-vip's form or our own")
             .local(&[("manager", "c"), ("check", "c"), ("start", "c"), ("manager", "config"), ("check", "config"),

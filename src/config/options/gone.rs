@@ -26,11 +26,9 @@ options! { GONE_ROWS:
             "SECONDS", "how long the interface may be down").alias(&["loseLeadershipTimeoutSeconds"])
             .ignored("a node that no router hears hands over by itself").since("v1.2.2");
         LO_GLOBAL = switch("loInterfaceGlobalScope", &["vip_interfaceloglobal"], "scope global for addresses on lo")
-            .ignored("addresses have scope host, so that they are nobody's source address").since("v0.8.4");
+            .ignored("a VIP takes the scope of the node's address and is never a source address").since("v0.8.4");
         LEASE_ANNOTATIONS = value("vip_leaseannotations", &["vip_leaseannotations"], "JSON", "annotations of the lease")
             .bare().ignored("not built yet, the lease gets none of them");
-        KUBERNETES_ADDRESS = value("kubernetes_addr", &["kubernetes_addr"], "URL", "where the API is")
-            .bare().ignored("the node's own API server is asked first, then the others the cluster names");
         CONFIG_MAP = value("configMap", &["vip_configmap"], "NAME", "ConfigMap that lists Services")
             .local(&[("service", "c")]).ignored("kube-vip itself has not read it since v0.3.0").since("v0.1.1");
     }

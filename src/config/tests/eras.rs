@@ -102,8 +102,8 @@ fn todays_extras() {
     let warnings = owned(&[
         "vip_preserve_on_leadership_loss (--preserveVipOnLeadershipLoss): is ignored: an address is unbound when its route is \
          withdrawn",
-        "vip_interfaceloglobal (--loInterfaceGlobalScope): is ignored: addresses have scope host, so that they are nobody's \
-         source address",
+        "vip_interfaceloglobal (--loInterfaceGlobalScope): is ignored: a VIP takes the scope of the node's address and \
+         is never a source address",
         "vip_subnet (--vipSubnet): \"/24\": BGP announces host routes all the same, /32 and /128",
     ]);
     let notes = owned(&[
@@ -252,6 +252,7 @@ fn start_among_listed_peers() {
         ("vip_arp", "false"),
         ("vip_localpeer", "n1:10.0.0.11:10000"),
         ("vip_peers", "n2:10.0.0.12:10000,n3:10.0.0.13:10000"),
+        ("member_key_file", "/key"),
     ];
     assert_eq!(outcome(Command::Start, &variables), Ok((0, true, vec![], vec![])));
     let alone =
