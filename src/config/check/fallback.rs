@@ -6,7 +6,7 @@
 use super::reader::Reader;
 use super::{balancers, metal, provided, vips, ways};
 use crate::config::options::{self, Class, Group, Mode, OPTIONS, Spec};
-use crate::config::scalar::split_host_port;
+use crate::config::scalar::{go_bool, split_host_port};
 use crate::config::{Finding, Mistakes, RawConfig};
 
 const UNUSED: &str = "ignored, because this configuration does not use it";
@@ -15,7 +15,7 @@ const DEFAULTED: &str = "using the default instead";
 /// The settings without those whose errors are tolerated; `None` if there are none.
 pub(super) fn without_tolerated(r: &Reader<'_>, Mistakes(errors): &Mistakes) -> Option<RawConfig> {
     let mut raw = r.raw.clone();
-    let mut has_changed = !ways::has_bgp(r) && raw.tolerate_file_section("bgpConfig", UNUSED);
+    let mut has_changed = is_bgp_off(r) && raw.tolerate_file_section("bgpConfig", UNUSED);
     let warnings = r.raw.conflicts();
     for &spec in OPTIONS.iter().filter(|spec| !r.is_default(spec)) {
         let subject = r.name(spec);
@@ -32,6 +32,11 @@ pub(super) fn without_tolerated(r: &Reader<'_>, Mistakes(errors): &Mistakes) -> 
     has_changed.then_some(raw)
 }
 
+/// False if the switch itself is invalid, so that all BGP errors are reported together with that one.
+fn is_bgp_off(r: &Reader<'_>) -> bool {
+    go_bool(r.raw.get(&options::BGP).text) == Some(false)
+}
+
 fn is_unused(r: &Reader<'_>, spec: &'static Spec) -> bool {
     use options::{
         ARP, BGP, BGP_PEERS, LOAD_BALANCER, LOCAL_AS, METAL, MPBGP_IPV4, MPBGP_IPV6, MPBGP_NEXTHOP, MULTIHOP,
@@ -43,7 +48,7 @@ fn is_unused(r: &Reader<'_>, spec: &'static Spec) -> bool {
         // An unreadable feature switch leaves the intent unknown.
         _ if is(&[&BGP, &ARP, &TABLE, &SERVICES, &LOAD_BALANCER, &METAL]) => false,
         (Class::Of(_) | Class::Anyway(_) | Class::Ignored(_), _) => true,
-        (Class::Turns(Mode::Zebra), _) | (_, Group::Bgp) if !ways::has_bgp(r) => true,
+        (Class::Turns(Mode::Zebra), _) | (_, Group::Bgp) if is_bgp_off(r) => true,
         (_, Group::Arp) => !ways::has_arp(r),
         (_, Group::Table) => !ways::has_table(r),
         (_, Group::Services) => !ways::has_services(r),
@@ -52,7 +57,7 @@ fn is_unused(r: &Reader<'_>, spec: &'static Spec) -> bool {
         _ if is(&[&BGP_PEERS, &PEER_ADDRESS, &LOCAL_AS]) => has_provider,
         _ if is(&[&PEER_AS, &PEER_PASS, &PEER_PASS_FILE, &MULTIHOP]) => has_provider || r.text(&PEER_ADDRESS).is_none(),
         _ if is(&[&ROUTER_INTERFACE]) => r.text(&ROUTER_ID).is_some(),
-        _ if is(&[&MPBGP_IPV4, &MPBGP_IPV6]) => r.text(&MPBGP_NEXTHOP) != Some("fixed"),
+        _ if is(&[&MPBGP_IPV4, &MPBGP_IPV6]) => r.text(&MPBGP_NEXTHOP).is_none_or(|mode| mode.starts_with("auto_")),
         _ => false,
     }
 }
