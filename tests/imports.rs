@@ -22,7 +22,7 @@ const TABLE: &[(&str, &str)] = &[
     ("bfd", "sockopt wire"),
     ("bgp", "bfd net sockopt vip wire"),
     ("claims", "config services vip"),
-    ("cli", "app config control kube preflight reload sockopt status telemetry"),
+    ("cli", "app config control kube net preflight reload sockopt status telemetry"),
     ("clock", ""),
     ("config", "bgp vip wire"),
     ("control", "bgp config drain http net shutdown status telemetry"),

@@ -1,12 +1,10 @@
 //! What the host says, for [`crate::config::check`].
 
-use std::os::unix::net::UnixDatagram;
 use std::path::Path;
-
-use rustix::net::netdevice::name_to_index;
 
 use crate::config::options::{INTERFACE, ROUTER_INTERFACE, SERVICES_INTERFACE, SOURCE_IF};
 use crate::config::{Facts, Learned, RawConfig, password_files};
+use crate::net::primary_name;
 use crate::reload::passwords::read_password_file;
 use crate::sockopt::local_addresses;
 
@@ -47,10 +45,8 @@ fn interfaces() -> Option<Vec<String>> {
 
 /// Adds the configured names that the kernel knows as altnames, which /proc does not list.
 fn with_altnames(mut names: Vec<String>, raw: &RawConfig) -> Vec<String> {
-    let exists = |name| UnixDatagram::unbound().is_ok_and(|socket| name_to_index(&socket, name).is_ok());
     for name in [&INTERFACE, &SERVICES_INTERFACE, &SOURCE_IF, &ROUTER_INTERFACE].map(|spec| raw.get(spec).text) {
-        // The ioctl ignores everything from a colon on.
-        if !name.is_empty() && !name.contains(':') && !names.iter().any(|known| known == name) && exists(name) {
+        if !name.is_empty() && primary_name(name) != name {
             names.push(name.to_owned());
         }
     }

@@ -142,7 +142,7 @@ fn assemble(r: &mut Reader<'_>, command: Command) -> Option<Config> {
     let has_control_plane = ways::has_control_plane(r, command);
     let (vips, names) = if has_control_plane { vips::vips(r) } else { (Some(Vec::new()), None) };
     let prefix_lengths = local::prefix_lengths(r);
-    let interface = r.link(&super::options::INTERFACE);
+    let interface = r.interface(&super::options::INTERFACE);
     let api_port = r.number(&PORT, 1..=65535, "a port");
     let (arp, table) = (local::arp(r), local::table(r));
     let election = if has_control_plane { lease::lease(r) } else { Some(None) };

@@ -42,13 +42,8 @@ pub(super) fn is_host_name(text: &str) -> bool {
     is_dns_subdomain(&text.strip_suffix('.').unwrap_or(text).to_lowercase().replace('_', "x"))
 }
 
-/// What the kernel takes as the name of an interface (`dev_valid_name`): 1 to 15 bytes, no `/`, `:` or white space.
-pub(crate) fn is_interface_name(text: &str) -> bool {
-    text.len() <= 15 && is_link_name(text)
-}
-
 /// An interface name or altname; the kernel allows 127 bytes for the latter (`ALTIFNAMSIZ`).
-pub(crate) fn is_link_name(text: &str) -> bool {
+pub(crate) fn is_interface_name(text: &str) -> bool {
     (1..=127).contains(&text.len())
         && !matches!(text, "." | "..")
         && !text.chars().any(|c| matches!(c, '/' | ':') || c.is_whitespace() || c.is_control())

@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 
 use crate::config::options::{Kind, OPTIONS, Spec};
-use crate::config::scalar::{go_bool, go_integer, is_interface_name, is_link_name};
+use crate::config::scalar::{go_bool, go_integer, is_interface_name};
 use crate::config::{Facts, FileWords, Finding, Origin, RawConfig};
 
 /// The words, the host's facts, and the findings so far.
@@ -124,19 +124,11 @@ impl<'a> Reader<'a> {
         number
     }
 
-    /// Like [`Self::interface`], but also accepts a long altname, which netlink resolves when the daemon starts.
-    pub(super) fn link(&mut self, spec: &'static Spec) -> Option<Option<String>> {
-        match self.text(spec) {
-            Some(name) if is_link_name(name) && !is_interface_name(name) => Some(Some(name.to_owned())),
-            _ => self.interface(spec),
-        }
-    }
-
     /// The name of an interface, `Some(None)` where there is none.
     pub(super) fn interface(&mut self, spec: &'static Spec) -> Option<Option<String>> {
         let Some(name) = self.text(spec) else { return Some(None) };
         if !is_interface_name(name) {
-            let expected = "expected 1 to 15 bytes without \"/\", \":\" or white space";
+            let expected = "expected 1 to 127 bytes without \"/\", \":\" or white space";
             return self.refuse(spec, format!("{name:?} is not the name of an interface; {expected}"));
         }
         if let Some(known) = self.facts.interfaces.as_ref().filter(|known| !known.iter().any(|k| k == name)) {

@@ -95,7 +95,7 @@ fn interface(r: &mut Reader<'_>) -> Option<Interface> {
         r.warn(&SERVICES_INTERFACE, "\"auto\" is that of --interface; name it where Services are in another LAN");
         return Some(Interface::Usual);
     }
-    let name = r.link(&SERVICES_INTERFACE)?;
+    let name = r.interface(&SERVICES_INTERFACE)?;
     Some(name.map_or(Interface::Usual, |name| Interface::Named(name.into())))
 }
 

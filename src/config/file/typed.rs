@@ -451,7 +451,7 @@ fn host(node: &Node, file: &Source, words: &mut FileWords) -> Option<PeerHost> {
         }
         (None, Some(name)) if is_interface_name(text(name)) => Some(PeerHost::Interface(text(name).to_owned())),
         (None, Some(name)) => {
-            words.mistake(&file.place(name), "is not the name of an interface (not shown); expected 1 to 15 bytes without \"/\", \":\" or white space");
+            words.mistake(&file.place(name), "is not the name of an interface (not shown); expected 1 to 127 bytes without \"/\", \":\" or white space");
             None
         }
         (Some(_), Some(_)) => {

@@ -23,7 +23,7 @@ fn all_mistakes_at_once() {
         mistakes(&flags, &[("vip_leaseduration", "x"), ("vip_loglevel", "info")]),
         [
             "--address (address): \"10.88.0.40/24\" is more than one address; expected 10.88.0.40 or 10.88.0.40/32",
-            "--interface (vip_interface): \"eth/0\" is not the name of an interface; expected 1 to 15 bytes \
+            "--interface (vip_interface): \"eth/0\" is not the name of an interface; expected 1 to 127 bytes \
          without \"/\", \":\" or white space",
             "--port (port): \"65536\" is not a port; expected 1 to 65535",
             "--leaderElection (vip_leaderelection): \"yes\" is not a boolean; expected true or false (1, t, T, 0, f, F)",
