@@ -7,9 +7,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::Client;
-use kube::api::{Api, ListParams};
 use tokio::sync::{Notify, watch};
 
 use super::client::{ClientOptions, Vips, api_client, server_name};
@@ -234,13 +232,10 @@ impl Keeper {
     async fn refresh(&mut self, route: &mut Route) -> Result<(), String> {
         self.publish().await?;
         self.last_fault = None;
-        let slices = route.call(self.settings.call_limit, |client| async move {
-            let api: Api<EndpointSlice> = Api::namespaced(client, "default");
-            api.list(&ListParams::default().labels("kubernetes.io/service-name=kubernetes")).await
-        });
-        // Whatever it was, the route has said it; the list known before stays.
-        let Ok(slices) = slices.await else { return Ok(()) };
-        let learned = addresses(&slices.items);
+        // The route logs a failure, and the known servers are kept.
+        let Ok(learned) = route.call(self.settings.call_limit, super::discovery::api_servers).await else {
+            return Ok(());
+        };
         if !learned.is_empty() && learned != self.learned {
             self.learned = learned;
             self.publish().await?;
@@ -337,19 +332,6 @@ impl Keeper {
         self.tx.send_replace(Arc::from(list));
         Ok(())
     }
-}
-
-/// The API servers' own addresses, as the `kubernetes` Service has them.
-fn addresses(slices: &[EndpointSlice]) -> Vec<SocketAddr> {
-    let mut found = Vec::new();
-    for slice in slices {
-        let port = slice.ports.iter().flatten().find_map(|port| u16::try_from(port.port?).ok()).unwrap_or(6443);
-        let addresses = slice.endpoints.iter().flat_map(|endpoint| &endpoint.addresses);
-        found.extend(addresses.filter_map(|text| Some(SocketAddr::new(text.parse().ok()?, port))));
-    }
-    found.sort_unstable();
-    found.dedup();
-    found
 }
 
 /// Builds the clients. Blocks if it reads the system's CAs.

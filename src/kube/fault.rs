@@ -75,7 +75,10 @@ pub(super) fn status_error(status: &Status) -> CallError {
         (401, _) => {
             return failed(status, "the credentials are not accepted; renew the kubeconfig (kubeadm certs renew)");
         }
-        (403, _) => return CallError::Denied(text(status, "not permitted; grant vipcast kube-vip's ClusterRole")),
+        (403, _) => {
+            let remedy = super::rights::remedy(&status.message).map(|rule| format!("; {rule}")).unwrap_or_default();
+            return CallError::Denied(text(status, "not permitted") + &remedy);
+        }
         (404 | 408 | 429, _) => return failed(status, "the server cannot answer now"),
         (code, reason) if (400..500).contains(&code) => {
             Refusal::Other { code, reason: reason.to_owned(), message: status.message.clone() }

@@ -1,6 +1,6 @@
 use std::net::IpAddr;
 
-use k8s_openapi::api::discovery::v1::{Endpoint as SliceEndpoint, EndpointPort};
+use k8s_openapi::api::discovery::v1::{Endpoint as SliceEndpoint, EndpointPort, EndpointSlice};
 
 use super::*;
 
@@ -133,7 +133,7 @@ fn learns_addresses_and_ports_from_the_slices() {
     let slices = [slice(Some(7443), &["10.88.0.12", "10.88.0.11", "not an address"]), slice(None, &["fd00::13"])];
     let expected: Vec<SocketAddr> =
         ["10.88.0.11:7443", "10.88.0.12:7443", "[fd00::13]:6443"].iter().map(|text| text.parse().unwrap()).collect();
-    assert_eq!(addresses(&slices), expected);
+    assert_eq!(crate::kube::discovery::from_slices(&slices), expected);
 }
 
 #[test]

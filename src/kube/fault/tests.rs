@@ -30,7 +30,7 @@ fn faults_are_failures_with_a_remedy() {
     for (code, text) in cases {
         assert_eq!(meaning(code, "R"), CallError::Failed(text.to_owned()));
     }
-    let denied = "not permitted; grant vipcast kube-vip's ClusterRole (403 R: why)";
+    let denied = "not permitted (403 R: why)";
     assert_eq!(meaning(403, "R"), CallError::Denied(denied.to_owned()));
 }
 

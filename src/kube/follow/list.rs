@@ -116,7 +116,13 @@ impl Policy {
         let error = tokio::select! {
             result = pending => match result {
                 Ok(result) => return result,
-                Err(error) => CallError::from(error),
+                Err(error) => {
+                    // A request can be throttled after it has queued, when the route no longer sees the response.
+                    if let kube::Error::Api(status) = &error && let Some(details) = &status.details {
+                        sleep(Duration::from_secs(details.retry_after_seconds.into()).min(SLOW_TIMEOUT)).await;
+                    }
+                    CallError::from(error)
+                }
             },
             () = sleep(SLOW_TIMEOUT) => CallError::timeout(SLOW_TIMEOUT),
             () = self.until_unresponsive(&client) => CallError::timeout(self.timeout),
