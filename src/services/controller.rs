@@ -167,7 +167,7 @@ async fn see_host(
         }
         let (addresses, floating, interfaces) = {
             let links = links.borrow_and_update();
-            let names = links.values().map(|link| link.name.clone()).collect();
+            let names = links.values().flat_map(Link::names).cloned().collect();
             (links.values().flat_map(Link::own).collect(), links.values().flat_map(Link::floating).collect(), names)
         };
         let (bound, answered_elsewhere) = of_services(&served.borrow_and_update(), &mut since);

@@ -408,7 +408,7 @@ fn interface(text: &str, config: &ServicesConfig, refusals: &mut Vec<String>) ->
     if config.interface == Interface::None || name.is_empty() {
         return None;
     }
-    if name == "auto" || !crate::config::is_interface_name(name) {
+    if name == "auto" || !crate::config::is_link_name(name) {
         refusals.push(format!(
             "{INTERFACE}: {} is not the name of an interface, so the usual one is used",
             shortened(name)
