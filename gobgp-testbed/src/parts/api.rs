@@ -78,6 +78,15 @@ impl Api {
         Ok(values.sum())
     }
 
+    /// The number of watches on a resource that this server has open, including its own.
+    pub(crate) fn open_watches(&self, resource: &str) -> Result<u64> {
+        let (code, text) = self.ask("GET", "/metrics", None)?;
+        ensure!(code == 200, "GET /metrics: {code}");
+        let parts = ["apiserver_longrunning_requests{", "verb=\"WATCH\"", &format!(",resource=\"{resource}\"")];
+        let gauges = text.lines().filter(|line| parts.iter().all(|part| line.contains(part)));
+        Ok(gauges.filter_map(|line| line.rsplit_once(' ')?.1.parse::<u64>().ok()).sum())
+    }
+
     /// Creates an object; one that exists already is fine.
     ///
     /// # Errors

@@ -122,8 +122,8 @@ fn awaited(cluster: &mut Cluster) -> Result<()> {
     let gobgpd = router(cluster, Kind::Gobgpd, node_address(1), Some(SECRET))?;
     let spec = spec(cluster)?;
     let vipcast = cluster.site.vipcast(1, &spec)?;
-    let nobody = "there is no node n1, and none whose label kubernetes.io/hostname is n1; give this node's name in \
-                  Kubernetes by --nodeName (vip_nodename)";
+    let nobody = "no Node is named n1 or has the label kubernetes.io/hostname=n1; set --nodeName (vip_nodename) to the \
+                  name of this Node";
     wait_waiting(&vipcast, nobody)?;
     status_of_waiting(&Control::of(cluster.site.node(1)?), began, nobody)?;
 

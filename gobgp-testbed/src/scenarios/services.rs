@@ -2,6 +2,7 @@
 
 mod lan;
 mod life;
+mod permissions;
 pub(super) mod pool;
 mod words;
 
@@ -50,6 +51,11 @@ pub(super) const SERVICES: &[Scenario] = &[
         name: "80-services-chosen",
         shows: "which Services are served: by class, namespace, Endpoints, kube-vip.io/ignore; and on which interface, by which lease",
         run: Run::Cluster(words::chosen),
+    },
+    Scenario {
+        name: "80-services-permissions",
+        shows: "a missing permission degrades only its feature and is reported with its rule; Endpoints replace EndpointSlices",
+        run: Run::Cluster(permissions::degraded),
     },
     Scenario {
         name: "80-services-traffic",

@@ -125,7 +125,9 @@ fn enough(cluster: &mut Cluster) -> Result<()> {
 }
 
 fn no_more(cluster: &mut Cluster, api: &Api, role: &Value) -> Result<()> {
-    let rights = all(role)?;
+    let mut rights = all(role)?;
+    // Granted so that a rollback works: earlier releases read their Node before watching it.
+    rights.retain(|right| right.denial != "cannot get resource \"nodes\"");
     for (n, right) in rights.iter().enumerate() {
         grant_without(api, role, right, &format!("minus-{n}"))?;
     }

@@ -1,0 +1,126 @@
+//! Services under accounts that lack some RBAC permissions.
+
+use super::*;
+use crate::events::event;
+use crate::parts::service::SLICES;
+
+const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
+const ENDPOINTS: &str = "/api/v1/namespaces/default/endpoints";
+const USER: &str = "restricted";
+const SLICE_RULE: &str = "{apiGroups: ['discovery.k8s.io'], resources: [endpointslices], verbs: [list, watch]}";
+
+/// `ONE` has policy Cluster and no endpoints. `TWO` has policy Local and a pod on n1, listed only in Endpoints.
+pub(super) fn degraded(cluster: &mut Cluster) -> Result<()> {
+    let (bird, api) = (cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?, cluster.api(1)?);
+    let idle = Service::at(&api, "idle", ONE)?;
+    let local = Service::create(&api, "local", &[(ADDRESSES, TWO)], &json!({"externalTrafficPolicy": "Local"}))?;
+    let subsets = json!([{"addresses": [{"ip": "10.244.0.1", "nodeName": "n1"}], "ports": [{"port": 8080}]}]);
+    api.create(ENDPOINTS, &json!({"metadata": {"name": "local"}, "subsets": subsets}))?;
+    api.create(NODES, &json!({"metadata": {"name": "n1"}}))?;
+    let kubeconfig = cluster.site.node(1)?.file("restricted.conf");
+    let server = format!("https://{}:6443", Net::Management.v4(11));
+    cluster.pki.kubeconfig(&kubeconfig, &server, &cluster.pki.client(USER, None)?)?;
+    let spec = spec(cluster, 1, &[&bird])?.flag("k8sConfigPath", kubeconfig.display());
+
+    namespaced_role(cluster, &spec, &bird, &idle)?;
+    legacy_cluster_role(cluster, &spec, &bird, &idle)?;
+    api.delete(&format!("{SLICES}?labelSelector=filler"))?;
+    [idle, local].iter().try_for_each(Service::delete)
+}
+
+/// A Role without endpoints, Nodes, Events or `update` on Services.
+fn namespaced_role(cluster: &mut Cluster, spec: &Spec, bird: &Router, idle: &Service) -> Result<()> {
+    let api = cluster.api(1)?;
+    grant(&api, Some("default"), "", &["services"], &["get", "list", "watch"])?;
+    grant(&api, Some("default"), "", &["services/status"], &["update"])?;
+    grant(&api, None, "coordination.k8s.io", &["leases"], &["get", "list", "watch", "create", "update"])?;
+    // With an election the leader also tries to annotate the Service.
+    let spec = spec.clone().env("svc_namespace", "default").switch("servicesElection");
+    let started = clock::now();
+    let vipcast = cluster.site.vipcast(1, &spec)?;
+    vipcast.wait_log(
+        &event("list_denied").level("WARN").mentions("{apiGroups: [''], resources: [nodes], verbs: [list, watch]}"),
+        SOON,
+    )?;
+    vipcast
+        .wait_log(&event("endpoints_denied").level("WARN").mentions(SLICE_RULE).mentions("namespace default"), SOON)?;
+    figure("namespaced Role: start to reconciling Services", clock::since(started));
+    // A denial that is retried until the grace period ends is logged as a failed call.
+    vipcast.never_logged(&event("api_call_failed").field_has("reason", "[nodes]"))?;
+    wait_nodes(bird, ONE, &[1])?;
+    wait_nodes(bird, TWO, &[])?;
+    idle.wait_status(&[ONE], SOON)?;
+    vipcast.wait_log(&event("service_status_failed").mentions("resources: [services], verbs: [update]"), SOON)?;
+    vipcast.wait_log(&event("events_denied").mentions("resources: [events], verbs: [create]"), SOON)?;
+    expect_check(cluster, &spec, &[("svc_namespace", "default")], "warning", SLICE_RULE)?;
+    vipcast.leave(SOON)
+}
+
+/// kube-vip's ClusterRole before 1.0, which has no EndpointSlices; they are then granted while vipcast runs.
+fn legacy_cluster_role(cluster: &mut Cluster, spec: &Spec, bird: &Router, idle: &Service) -> Result<()> {
+    let api = cluster.api(1)?;
+    grant(&api, None, "", &["nodes", "services", "services/status", "endpoints"], &["get", "list", "watch", "update"])?;
+    let (spec, other_watches) = (spec.clone().switch("drainOnCordon"), api.open_watches("nodes")?);
+    let vipcast = cluster.site.vipcast(1, &spec)?;
+    wait_nodes(bird, TWO, &[1])?;
+    wait_nodes(bird, ONE, &[])?;
+    vipcast.wait_log(&event("endpoints_fallback").level("INFO").mentions(SLICE_RULE), SOON)?;
+    vipcast.wait_log(&event("api_endpoints").mentions(Net::Management.v4(12)), SOON)?;
+    expect_check(cluster, &spec, &[], "good", "\"remedy\":null")?;
+
+    // These fill the first page of the list, so the Service's slice is on the second.
+    for number in 0..500 {
+        let metadata = json!({"name": format!("filler-{number}"), "labels": {"filler": "true"}});
+        api.create(SLICES, &json!({"metadata": metadata, "addressType": "IPv4", "endpoints": []}))?;
+    }
+    idle.set_endpoints("a", &[("n1", true, true)])?;
+    grant(&api, None, "discovery.k8s.io", &["endpointslices"], &["list", "watch"])?;
+    wait_nodes(bird, ONE, &[1])?;
+    wait_nodes(bird, TWO, &[])?;
+    api.merge(&format!("{NODES}/n1"), &json!({"spec": {"unschedulable": true}}))?;
+    wait_nodes(bird, ONE, &[])?;
+    let watches = api.open_watches("nodes")?.saturating_sub(other_watches);
+    ensure!(watches == 1, "Services and --drainOnCordon use {watches} Node watches");
+    for warning in
+        [event("api_call_failed").field_has("reason", "(403 "), event("list_denied"), event("endpoints_denied")]
+    {
+        vipcast.never_logged(&warning)?;
+    }
+    vipcast.leave(SOON)
+}
+
+/// Binds a role with one rule to [`USER`], and waits until the authorizer applies it.
+fn grant(api: &Api, namespace: Option<&str>, group: &str, resources: &[&str], verbs: &[&str]) -> Result<()> {
+    let resource = resources.first().context("no resource")?;
+    let name = format!("{USER}-{}", resource.replace('/', "-"));
+    let (kind, path) = match namespace {
+        Some(namespace) => ("Role", format!("{RBAC}/namespaces/{namespace}/role")),
+        None => ("ClusterRole", format!("{RBAC}/clusterrole")),
+    };
+    let rules = json!([{"apiGroups": [group], "resources": resources, "verbs": verbs}]);
+    api.create(&format!("{path}s"), &json!({"metadata": {"name": name}, "rules": rules}))?;
+    let binding = json!({
+        "metadata": {"name": name}, "roleRef": {"kind": kind, "name": name}, "subjects": [{"kind": "User", "name": USER}],
+    });
+    api.create(&format!("{path}bindings"), &binding)?;
+    let attributes = json!({"namespace": namespace, "group": group, "resource": resource, "verb": verbs.first()});
+    let review = json!({"spec": {"user": USER, "resourceAttributes": attributes}});
+    wait::until(&format!("{kind} {name} to take effect"), SOON, || {
+        let (_, reply) = api.request("POST", "/apis/authorization.k8s.io/v1/subjectaccessreviews", Some(&review))?;
+        ensure!(reply.pointer("/status/allowed") == Some(&json!(true)), "{reply}");
+        Ok(())
+    })
+}
+
+/// Fails unless the `permissions` result of `vipcast check` has this verdict and contains `text`.
+fn expect_check(cluster: &Cluster, spec: &Spec, env: &[(&str, &str)], verdict: &str, text: &str) -> Result<()> {
+    let arguments = spec.clone().check().switch("json").words();
+    let output =
+        cluster.site.node(1)?.command(crate::paths::vipcast()?).args(arguments).envs(env.iter().copied()).output()?;
+    let report: Value = serde_json::from_slice(&output.stdout)?;
+    let mut checks = report.get("checks").and_then(Value::as_array).into_iter().flatten();
+    let check = checks.find(|check| check.get("check") == Some(&json!("permissions")));
+    let is_expected = |check: &Value| check.get("verdict") == Some(&json!(verdict)) && check.to_string().contains(text);
+    ensure!(check.is_some_and(is_expected), "{report:#}");
+    Ok(())
+}
