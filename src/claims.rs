@@ -1,9 +1,9 @@
-//! Who asks for which virtual IP: the configuration, for the control plane, and Services of type LoadBalancer.
+//! Derives the control-plane VIP claims and their leases from the configuration.
 
 use crate::config::{Config, LeaseConfig};
 use crate::vip::{Claim, Nodes, ObjectName};
 
-/// What the configuration asks for.
+/// The claims for the configured control-plane VIPs.
 #[must_use]
 pub fn of_control_plane(config: &Config) -> Vec<Claim> {
     let nodes = |vip| match (&config.election, config.vip_leases.get(vip)) {
@@ -18,7 +18,7 @@ pub fn of_control_plane(config: &Config) -> Vec<Claim> {
     config.vips.iter().map(claim).collect()
 }
 
-/// The leases that those hang on, the control plane's first; the others are like it but for their names.
+/// The leases of the control-plane VIPs, starting with the main one. They differ only in name.
 #[must_use]
 pub fn leases(config: &Config) -> Vec<LeaseConfig> {
     let Some(main) = &config.election else { return Vec::new() };

@@ -1,4 +1,4 @@
-//! A node that is to be empty: who wants that, and doing it in good order.
+//! Node drain: tracks drain requests and withdraws the node's VIPs gracefully.
 //!
 //! ```text
 //! vipcast drain, cordon ─► Drains ─► mark routes as about to go (RFC 8326), wait ─► watch<bool> ─► no candidate,
@@ -18,26 +18,26 @@ use crate::publish;
 use crate::tasks::Error;
 use crate::time::Instant;
 
-/// The file beside the socket that stands for a drain which outlasts the process ends so.
+/// Extension of the persistent drain marker, which is stored beside the control socket.
 const EXTENSION: &str = "drained";
 
-/// Who wants the node to be empty.
+/// The active drain requests.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Drains {
-    /// Its operator.
+    /// A request by `vipcast drain`.
     pub(crate) by_hand: Option<Hand>,
-    /// Whoever cordoned it.
+    /// Whether the Node is cordoned.
     pub(crate) cordoned: bool,
-    /// Since when it is wanted without a break.
+    /// When the current drain began.
     pub(crate) since: Option<Instant>,
-    /// Whether routes had their time to be marked: from now on they go.
+    /// Whether the graceful shutdown period has passed, so that routes are withdrawn.
     pub(crate) is_carried_out: bool,
 }
 
-/// How the operator wants it.
+/// A manual drain request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Hand {
-    /// Also after a restart.
+    /// Whether the drain survives a restart.
     pub(crate) persistent: bool,
 }
 
@@ -46,7 +46,7 @@ impl Drains {
         self.by_hand.is_some() || self.cordoned
     }
 
-    /// Changes who wants it.
+    /// Applies `change` and returns whether the state changed.
     fn change(&mut self, at: Instant, change: impl FnOnce(&mut Self)) -> bool {
         let before = self.clone();
         change(self);
@@ -58,37 +58,37 @@ impl Drains {
     }
 }
 
-/// The operator's end.
+/// The handle behind `vipcast drain` and `vipcast undrain`.
 #[derive(Debug)]
 pub(crate) struct Switch {
     drains: watch::Sender<Drains>,
-    /// Where a drain outlasts the process; `None`: there is no socket to ask for one.
+    /// The persistent drain marker; `None` without a control socket.
     file: Option<PathBuf>,
 }
 
 impl Switch {
-    /// A node that is drained if it was left so. `socket`: the control socket, beside which that is kept.
+    /// Restores a persistent drain from the marker beside the control socket.
     pub(crate) fn new(socket: Option<&Path>) -> Self {
         let file = socket.map(|socket| socket.with_extension(EXTENSION));
         let mut drains = Drains::default();
-        if file.as_deref().is_some_and(is_kept) {
+        if file.as_deref().is_some_and(has_marker) {
             drains.change(now(), |drains| drains.by_hand = Some(Hand { persistent: true }));
-            // Nothing is announced yet that could be marked.
+            // No routes are advertised yet, so there is no graceful shutdown to wait for.
             drains.is_carried_out = true;
         }
         Self { drains: watch::Sender::new(drains), file }
     }
 
-    /// Who wants the node to be empty.
+    /// The channel of drain requests.
     pub(crate) fn drains(&self) -> watch::Sender<Drains> {
         self.drains.clone()
     }
 
-    /// Drains it by hand. One that outlasts the process stays so until it is undrained.
+    /// Starts a manual drain. A persistent drain stays persistent until it is ended.
     pub(crate) fn drain(&self, persistent: bool) -> Result<(), String> {
         if let (true, Some(file)) = (persistent, &self.file) {
-            keep(file)
-                .map_err(|error| format!("keep the drain in {}: {error}; nothing was changed", file.display()))?;
+            create_marker(file)
+                .map_err(|error| format!("create the drain marker {}: {error}; nothing was changed", file.display()))?;
         }
         self.set(|drains| {
             let persistent = persistent || drains.by_hand.is_some_and(|hand| hand.persistent);
@@ -97,7 +97,7 @@ impl Switch {
         Ok(())
     }
 
-    /// Ends the drain by hand.
+    /// Ends a manual drain.
     pub(crate) fn undrain(&self) -> Result<(), String> {
         if let Some(file) = &self.file {
             match fs::remove_file(file) {
@@ -118,24 +118,24 @@ impl Switch {
     }
 }
 
-fn is_kept(file: &Path) -> bool {
+fn has_marker(file: &Path) -> bool {
     let is_there = fs::exists(file);
     let path = file.display();
     match &is_there {
         Ok(true) => {
-            tracing::warn!(%path, event = "drain_restored", "this node is drained, as it was when vipcast ended; vipcast undrain ends it")
+            tracing::warn!(%path, event = "drain_restored", "restored a persistent drain; run `vipcast undrain` to return this node to service")
         }
         Ok(false) => {}
         Err(error) => {
-            tracing::warn!(%path, reason = %error, event = "drain_restore_failed", "failed to see whether this node was drained before: it takes part again; vipcast drain --persistent empties it");
+            tracing::warn!(%path, reason = %error, event = "drain_restore_failed", "failed to read the drain marker; starting undrained; run `vipcast drain --persistent` to drain this \
+                 node again");
         }
     }
     is_there.unwrap_or_default()
 }
 
-/// Made and, with its directory, brought to the disk: a drain that is acknowledged is there after a power loss too,
-/// where the directory is.
-fn keep(file: &Path) -> io::Result<()> {
+/// Creates the marker and syncs it and its directory, so that an acknowledged drain survives a power loss.
+fn create_marker(file: &Path) -> io::Result<()> {
     File::create(file)?.sync_all()?;
     file.parent().map_or(Ok(()), |directory| File::open(directory)?.sync_all())
 }
@@ -145,7 +145,7 @@ pub(crate) fn set_cordoned(drains: &watch::Sender<Drains>, cordoned: bool) {
     drains.send_if_modified(|drains| drains.change(now(), |drains| drains.cordoned = cordoned));
 }
 
-/// Carries drains out: `gate` says when the node is to be empty, after its routes were marked where peers have that.
+/// Executes drains: marks routes for graceful shutdown, waits for the configured period, then sets `gate`.
 pub(crate) async fn carry_out(
     drains: watch::Sender<Drains>,
     speaker: SpeakerHandle,
@@ -164,7 +164,7 @@ pub(crate) async fn carry_out(
             changed = wanted.changed() => if changed.is_err() { return Ok(()) },
             () = timer.until(due) => {
                 drains.send_if_modified(|drains| {
-                    // It may have been taken back since.
+                    // The drain may have been cancelled in the meantime.
                     let is_due = drains.since == since && !drains.is_carried_out;
                     drains.is_carried_out |= is_due;
                     is_due
@@ -227,7 +227,7 @@ mod tests {
         let dir = Dir::new("lost");
         let switch = Switch::new(Some(&dir.0.join("gone").join("vipcast.sock")));
         let why = format!(
-            "keep the drain in {}: No such file or directory (os error 2); nothing was changed",
+            "create the drain marker {}: No such file or directory (os error 2); nothing was changed",
             dir.0.join("gone/vipcast.drained").display()
         );
         assert_eq!((switch.drain(true), by_hand(&switch)), (Err(why), None));

@@ -1,5 +1,4 @@
-//! Services of type LoadBalancer: which addresses they ask for, and where somebody stands behind them. Pure, but for who
-//! follows them.
+//! The controller for Services of type LoadBalancer. The model below performs no I/O.
 //!
 //! ```text
 //! Service ─► read ─► Wanted ─┐

@@ -1,6 +1,6 @@
-//! Events: what `kubectl describe` shows of an object.
+//! Records Kubernetes Events through a rate-limited queue.
 //!
-//! An Event has a name that follows from what it says: whoever says it again, on this node or another, is refused.
+//! An Event's name is a hash of its content, so the API server rejects duplicates from any node.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -19,17 +19,17 @@ use super::{CallError, Endpoints, Route};
 use crate::clock::{now, sleep_until};
 use crate::time::Instant;
 
-/// Between two Events: a thousand objects that are wrong are no flood.
-const PAUSE: Duration = Duration::from_millis(100);
-/// So many wait to be written; what comes then is lost.
-const WAITING: usize = 500;
-/// When one is tried again that nobody took.
+/// Minimum interval between two Events.
+const MIN_INTERVAL: Duration = Duration::from_millis(100);
+/// Capacity of the queue. Further Events are dropped.
+const QUEUE_DEPTH: usize = 500;
+/// Delay after a failed write.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
-/// The longest that writing one may take.
-const LIMIT: Duration = Duration::from_secs(5);
-/// How long an account is not asked for what it may not do.
+/// Timeout of one API request.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a denied access review is cached.
 const DENIED_FOR: Duration = Duration::from_secs(60);
-/// Who says it.
+/// The source component of the Events.
 const COMPONENT: &str = "vipcast";
 
 /// The object that an Event is about.
@@ -37,7 +37,7 @@ const COMPONENT: &str = "vipcast";
 pub struct Subject {
     kind: &'static str,
     api_version: &'static str,
-    /// `None`: objects of its kind are in none.
+    /// `None` for a cluster-scoped object.
     namespace: Option<String>,
     name: String,
     uid: String,
@@ -69,35 +69,35 @@ impl Subject {
     }
 }
 
-/// Something to be said of an object.
+/// An Event to record.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Notice {
-    /// What it is about.
+    /// The involved object.
     pub about: Subject,
-    /// Whether something is not as it should be.
+    /// Whether the type is Warning rather than Normal.
     pub is_warning: bool,
-    /// A word for programs.
+    /// The machine-readable reason.
     pub reason: &'static str,
-    /// A sentence for people.
+    /// The message.
     pub text: String,
-    /// Where this is another number the same words are another Event.
+    /// Distinguishes recurrences of an otherwise identical Event.
     pub occasion: u64,
 }
 
 impl Notice {
-    /// Something is not as it should be.
+    /// An Event of type Warning.
     #[must_use]
     pub const fn warning(about: Subject, reason: &'static str, text: String) -> Self {
         Self { about, is_warning: true, reason, text, occasion: 0 }
     }
 
-    /// All is well.
+    /// An Event of type Normal.
     #[must_use]
     pub fn normal(about: Subject, reason: &'static str, text: String) -> Self {
         Self { is_warning: false, ..Self::warning(about, reason, text) }
     }
 
-    /// A number that follows from what it says.
+    /// A hash of the content.
     #[must_use]
     pub fn id(&self) -> u64 {
         let mut hash = DefaultHasher::new();
@@ -144,40 +144,40 @@ impl fmt::Display for Notice {
     }
 }
 
-/// Where notices are handed in, and who writes them; `node`: this one's name.
+/// Returns the Event queue and the task that drains it. `node` is the local node name.
 pub fn writer(api: Endpoints, node: String) -> (mpsc::Sender<Notice>, impl Future<Output = ()> + Send) {
-    let (notices, waiting) = mpsc::channel(WAITING);
+    let (notices, waiting) = mpsc::channel(QUEUE_DEPTH);
     (notices, write(api, node, waiting))
 }
 
-/// Writes them, one after the other, for as long as the process runs. What could not be written takes its turn again: no API
-/// server may answer, or a webhook may fail in one namespace alone.
+/// Writes the queued Events. A failed one moves to the back, so that a broken webhook in one namespace blocks no
+/// others.
 async fn write(api: Endpoints, node: String, mut waiting: mpsc::Receiver<Notice>) {
     let (mut route, mut permissions) = (api.route("Events"), Permissions::default());
-    let (mut late, mut again_at) = (VecDeque::new(), now());
+    let (mut late, mut retry_at) = (VecDeque::new(), now());
     loop {
         let (namespace, event) = tokio::select! {
             biased;
-            notice = waiting.recv(), if late.len() < WAITING => match notice {
+            notice = waiting.recv(), if late.len() < QUEUE_DEPTH => match notice {
                 Some(notice) => (notice.about.place().to_owned(), notice.event(&node)),
                 None => return,
             },
-            Some(event) = async { sleep_until(again_at).await; late.pop_front() }, if !late.is_empty() => event,
+            Some(event) = async { sleep_until(retry_at).await; late.pop_front() }, if !late.is_empty() => event,
         };
-        match tell(&mut route, &mut permissions, &namespace, &event).await {
-            Ok(()) => again_at = now(),
+        match create(&mut route, &mut permissions, &namespace, &event).await {
+            Ok(()) => retry_at = now(),
             Err(error) => {
-                tracing::debug!(reason = %error, event = "event_write_failed", "an Event is not written yet");
+                tracing::debug!(reason = %error, event = "event_write_failed", "failed to create an Event; retrying");
                 late.push_back((namespace, event));
-                again_at = now() + RETRY_INTERVAL;
+                retry_at = now() + RETRY_INTERVAL;
             }
         }
-        sleep_until(now() + PAUSE).await;
+        sleep_until(now() + MIN_INTERVAL).await;
     }
 }
 
-/// Writes an Event where that is allowed; an error where nobody answers.
-async fn tell(
+/// Creates an Event if the account is permitted to. Returns an error only if a retry may succeed.
+async fn create(
     route: &mut Route,
     permissions: &mut Permissions,
     namespace: &str,
@@ -186,7 +186,7 @@ async fn tell(
     if !permissions.may_write(route, namespace).await? {
         return Ok(());
     }
-    let written = route.call(LIMIT, |client| {
+    let written = route.call(REQUEST_TIMEOUT, |client| {
         let (api, event) = (Api::<Event>::namespaced(client, namespace), event.clone());
         async move { api.create(&PostParams::default(), &event).await }
     });
@@ -196,13 +196,13 @@ async fn tell(
             permissions.0.remove(namespace);
             Ok(())
         }
-        // One like it is there, or the namespace is about to go.
+        // A rejection means that the Event exists or that the namespace is terminating.
         Ok(_) | Err(CallError::Answer(_)) => Ok(()),
     }
 }
 
-/// Where this account may write Events, by namespace, and since when that is known. It is asked first: kube-vip's role has no
-/// such right, and each refusal would look like a fault of the API.
+/// Cached access reviews by namespace. kube-vip's role cannot create Events, and each 403 would be logged as a failed
+/// call.
 #[derive(Default)]
 struct Permissions(BTreeMap<String, (bool, Instant)>);
 
@@ -214,7 +214,7 @@ impl Permissions {
             Some(_) | None => {}
         }
         let question = EVENT_CREATE.question(Some(namespace));
-        let answer = route.call(LIMIT, |client| {
+        let answer = route.call(REQUEST_TIMEOUT, |client| {
             let question = question.clone();
             async move { Api::<SelfSubjectAccessReview>::all(client).create(&PostParams::default(), &question).await }
         });

@@ -9,19 +9,19 @@ use kube::api::{Api, PostParams};
 
 use super::fault::CallError;
 
-/// Something to do with objects of a kind.
+/// A verb on a resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Right {
     /// The API group; empty: the core group.
     pub group: &'static str,
-    /// The resource, in the plural; what is part of it after a slash, as in RBAC.
+    /// The resource as RBAC names it, such as `services` or `services/status`.
     pub resource: &'static str,
     /// The verb of RBAC.
     pub verb: &'static str,
 }
 
 impl Right {
-    /// Whether this account has it, in this namespace or in all: the API answers that to everybody.
+    /// The access review for this permission, in one namespace or in all.
     #[must_use]
     pub fn question(self, namespace: Option<&str>) -> SelfSubjectAccessReview {
         let (resource, part) = self.resource.split_once('/').unzip();
@@ -39,16 +39,16 @@ impl Right {
     }
 }
 
-/// What a holder does each second.
+/// The permission to renew a Lease.
 pub const LEASE_WRITE: Right = Right { group: "coordination.k8s.io", resource: "leases", verb: "update" };
 
-/// To write Events.
+/// The permission to create Events.
 pub const EVENT_CREATE: Right = Right { group: "", resource: "events", verb: "create" };
 
-/// Whether the account of `client` may do that, in this namespace or in all.
+/// Whether the account of `client` has the permission, in one namespace or in all.
 ///
 /// # Errors
-/// When the API does not say within `limit`.
+/// If the access review fails or takes longer than `limit`.
 pub async fn may(client: Client, right: Right, namespace: Option<&str>, limit: Duration) -> Result<bool, CallError> {
     let (api, params) = (Api::<SelfSubjectAccessReview>::all(client), PostParams::default());
     let answer = tokio::time::timeout(limit, api.create(&params, &right.question(namespace))).await;

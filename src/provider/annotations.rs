@@ -1,7 +1,6 @@
-//! A node's annotations, as kube-vip reads them, and what they say of BGP. Pure.
+//! Parses BGP settings from kube-vip's Node annotations. Performs no I/O.
 //!
-//! `PREFIX/node-asn` and its like are of the peers at index 0, which `PREFIX/bgp-peers-0-node-asn` is another name for.
-//! What another index does not say is as at index 0.
+//! `PREFIX/FIELD` is an alias of `PREFIX/bgp-peers-0-FIELD`. Other indexes inherit unset fields from index 0.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -13,11 +12,10 @@ use secrecy::SecretString;
 
 use crate::config::{FilePassword, Provided, ProvidedPeer, asn, before_colon, listed};
 
-/// So many peers a node may have by its annotations: more than any has, and few enough to be looked at each time that the
-/// node's object changes.
-const MOST_PEERS: usize = 256;
+/// Maximum number of peers, which bounds the work done on each Node update.
+const MAX_PEERS: usize = 256;
 
-/// What Go reads as base64.
+/// Base64 as lenient as Go's decoder.
 const BASE64: GeneralPurpose =
     GeneralPurpose::new(&STANDARD, GeneralPurposeConfig::new().with_decode_allow_trailing_bits(true));
 
@@ -30,33 +28,33 @@ const BGP_PASS: &str = "bgp-pass";
 const MULTI_HOP: &str = "peer-multi-hop";
 const FIELDS: [&str; 6] = [NODE_ASN, SRC_IP, PEER_ASN, PEER_IP, BGP_PASS, MULTI_HOP];
 
-/// What the annotations of the node `node` say whose keys begin with `prefix` and a slash.
+/// Parses the annotations of `node` whose keys start with `prefix` and a slash.
 ///
 /// # Errors
-/// All that is missing or wrong, a sentence each, with its key; no password is in it.
+/// One message for each missing or invalid annotation. Messages contain no passwords.
 pub fn read(prefix: &str, node: &str, annotations: &BTreeMap<String, String>) -> Result<Provided, Vec<String>> {
     let given = gather(prefix, annotations);
     let count = count(&given);
-    if count > MOST_PEERS {
-        return Err(vec![format!("{prefix}/… names {count} peers; a node can have {MOST_PEERS} at most")]);
+    if count > MAX_PEERS {
+        return Err(vec![format!("{prefix}/… lists {count} peers; the maximum is {MAX_PEERS}")]);
     }
-    let mut reader = Reader { prefix, given, mistakes: Vec::new() };
+    let mut reader = Reader { prefix, given, errors: Vec::new() };
     let local_as = reader.local_as();
     let source = reader.source(0);
     if source.is_none() && reader.scalar(0, SRC_IP).is_none() {
         reader.missing(SRC_IP, "0");
     }
     let peers = reader.peers(source);
-    match (local_as, source, reader.mistakes) {
-        (Some(local_as), Some(source), mistakes) if mistakes.is_empty() => Ok(Provided {
+    match (local_as, source, reader.errors) {
+        (Some(local_as), Some(source), errors) if errors.is_empty() => Ok(Provided {
             source: format!("the annotations {prefix}/… of node {node}"),
             local_as: Some(local_as),
-            // As in kube-vip; of an IPv6 address none can be made that way.
+            // As in kube-vip. An IPv6 source address provides no router ID.
             router_id: if let IpAddr::V4(v4) = source { Some(v4) } else { None },
             source_ip: Some(source),
             peers,
         }),
-        (_, _, mistakes) => Err(mistakes),
+        (_, _, errors) => Err(errors),
     }
 }
 
@@ -76,7 +74,7 @@ fn gather<'a>(prefix: &str, annotations: &'a BTreeMap<String, String>) -> Given<
     given
 }
 
-/// How many peers are named, each as often as it is; or indexes, where those are more.
+/// The number of listed peers, including duplicates, or the number of indexes if that is larger.
 fn count(given: &Given<'_>) -> usize {
     let lists = given.iter().filter(|((_, field), _)| *field == PEER_IP).flat_map(|(_, lists)| lists);
     let peers = lists.flat_map(|(_, list)| listed(list)).count();
@@ -98,22 +96,20 @@ fn place(name: &str) -> Option<(u32, &'static str)> {
 struct Reader<'a> {
     prefix: &'a str,
     given: Given<'a>,
-    mistakes: Vec<String>,
+    errors: Vec<String>,
 }
 
 impl<'a> Reader<'a> {
-    /// Each mistake once, however often it is met.
-    fn mistake(&mut self, text: String) {
-        if !self.mistakes.contains(&text) {
-            self.mistakes.push(text);
+    /// Records an error once.
+    fn error(&mut self, text: String) {
+        if !self.errors.contains(&text) {
+            self.errors.push(text);
         }
     }
 
     fn missing(&mut self, field: &str, index: &str) {
         let prefix = self.prefix;
-        self.mistake(format!(
-            "{prefix}/{field} (or {prefix}/bgp-peers-{index}-{field}) is missing on the node; annotate it"
-        ));
+        self.error(format!("Node annotation {prefix}/{field} (or {prefix}/bgp-peers-{index}-{field}) is required"));
     }
 
     /// Key and value of a field that has one value.
@@ -121,12 +117,12 @@ impl<'a> Reader<'a> {
         let all = self.given.get(&(index, field))?;
         let first = *all.first()?;
         if let Some((key, value)) = all.iter().copied().find(|(_, value)| *value != first.1) {
-            let (one, said) = first;
+            let (one, shown) = first;
             let differ = match field {
                 BGP_PASS => format!("{one} and {key} differ"),
-                _ => format!("{one} is {} and {key} is {}", before_colon(said), before_colon(value)),
+                _ => format!("{one} is {} and {key} is {}", before_colon(shown), before_colon(value)),
             };
-            self.mistake(format!("{differ}; they mean the same, give one of them"));
+            self.error(format!("{differ}; these annotations are aliases, so set only one"));
         }
         Some(first)
     }
@@ -136,10 +132,10 @@ impl<'a> Reader<'a> {
     }
 
     fn asn(&mut self, (key, value): (&str, &str)) -> Option<u32> {
-        asn(value).map_err(|why| self.mistake(format!("{key}: AS number {} {why}", before_colon(value)))).ok()
+        asn(value).map_err(|why| self.error(format!("{key}: AS number {} {why}", before_colon(value)))).ok()
     }
 
-    /// This node's AS number: one, wherever it stands.
+    /// The local AS number, which must be the same at every index.
     fn local_as(&mut self) -> Option<u32> {
         let Some(first) = self.scalar(0, NODE_ASN) else {
             self.missing(NODE_ASN, "0");
@@ -156,54 +152,55 @@ impl<'a> Reader<'a> {
             let Some(other) = self.scalar(index, NODE_ASN) else { continue };
             if self.asn(other).is_some_and(|asn| asn != local_as) {
                 let ((one, one_as), (key, key_as)) = (first, other);
-                self.mistake(format!("{one} is {one_as} and {key} is {key_as}; a node has one AS number"));
+                self.error(format!(
+                    "{one} is {one_as} and {key} is {key_as}; the local AS number must be the same for all peers"
+                ));
             }
         }
         Some(local_as)
     }
 
-    /// The source that an index says itself.
+    /// The source address set at this index.
     fn source(&mut self, index: u32) -> Option<IpAddr> {
         let (key, value) = self.scalar(index, SRC_IP)?;
         let address = value.parse().ok();
         if address.is_none() {
-            let said = before_colon(value);
-            self.mistake(format!("{key}: {said} is not an IP address; expected one of this node's own"));
+            let shown = before_colon(value);
+            self.error(format!("{key}: {shown} is not an IP address; expected an address of this node"));
         }
         address
     }
 
-    /// A peer's address, the member of a list. It is not shown: what stands there instead may be `host:AS:password`, and
-    /// a comma in the password makes two members of it.
+    /// Parses one peer address. The error omits the value, which may be part of a `host:AS:password` entry.
     fn router(&mut self, key: &str, number: usize, value: &str) -> Option<IpAddr> {
         let address = value.parse().ok();
         if address.is_none() {
-            let text = format!("{key}: address {number} (not shown) is not an IP address; expected a router's");
-            self.mistake(text);
+            let text = format!("{key}: address {number} (not shown) is not an IP address; expected a peer address");
+            self.error(text);
         }
         address
     }
 
-    /// The peers by index, and at each in the order that is written; `source` is the one of all.
+    /// The peers ordered by index, then as listed. `source` is the default source address.
     fn peers(&mut self, source: Option<IpAddr>) -> Vec<ProvidedPeer> {
         let mut indexes: Vec<u32> =
             self.given.keys().filter(|(_, field)| *field == PEER_IP).map(|(index, _)| *index).collect();
         if indexes.is_empty() {
             self.missing(PEER_IP, "N");
-            // What else is missing is said with it.
+            // Continue, to report the other missing annotations too.
             indexes.push(0);
         }
         let mut peers: Vec<ProvidedPeer> = Vec::new();
         for index in indexes {
             for peer in self.peers_at(index, source) {
-                // kube-vip joins all lists; one that is named again, and not otherwise, is one peer.
+                // kube-vip concatenates all lists. Identical entries are one peer.
                 let same = |other: &ProvidedPeer| ProvidedPeer { label: other.label.clone(), ..peer.clone() } == *other;
                 if !peers.iter().any(same) {
                     peers.push(peer);
                 }
             }
         }
-        if peers.is_empty() && self.mistakes.is_empty() {
+        if peers.is_empty() && self.errors.is_empty() {
             self.missing(PEER_IP, "N");
         }
         peers
@@ -233,17 +230,17 @@ impl<'a> Reader<'a> {
     }
 
     fn password(&mut self, key: &str, text: &str) -> Option<SecretString> {
-        // Line breaks count for nothing, as in Go.
+        // Ignore line breaks, as Go does.
         let read = match BASE64.decode(text.replace(['\r', '\n'], "")) {
             Ok(bytes) => FilePassword::read(&bytes),
-            Err(_) => Err("the value (not shown) is not base64, as printf %s PASSWORD | base64 writes it".to_owned()),
+            Err(_) => Err("the value (not shown) is not base64; encode it with printf %s PASSWORD | base64".to_owned()),
         };
-        read.map(|password| password.secret).map_err(|why| self.mistake(format!("{key}: {why}"))).ok()
+        read.map(|password| password.secret).map_err(|why| self.error(format!("{key}: {why}"))).ok()
     }
 
     fn multihop(&mut self, key: &str, text: &str) -> bool {
         if !matches!(text, "true" | "false") {
-            self.mistake(format!("{key}: {} is neither \"true\" nor \"false\"", before_colon(text)));
+            self.error(format!("{key}: {} is neither \"true\" nor \"false\"", before_colon(text)));
         }
         text == "true"
     }

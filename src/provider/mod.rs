@@ -1,7 +1,6 @@
-//! Who tells this node how to speak BGP while it runs, what else its Node object says, where names lead; and who moves an address.
+//! Sources of settings that are learned at run time: the local Node, the Equinix Metal API, DNS and DHCP.
 //!
-//! Each [`Provider`] runs for as long as the process does and publishes by one [`Publisher`]: what is complete and good, which
-//! stays until something better comes, and what is wrong or missing meanwhile.
+//! Each provider runs until the process exits, and publishes its last valid settings and its current errors.
 
 pub mod annotations;
 #[cfg(feature = "daemon")]
@@ -28,7 +27,7 @@ use {
     tokio::sync::watch,
 };
 
-/// Somebody who tells.
+/// A source of run-time settings.
 #[cfg(feature = "daemon")]
 #[derive(Debug)]
 enum Provider {
@@ -54,8 +53,7 @@ impl Provider {
     }
 }
 
-/// Whom this configuration wants to hear, as a task that never ends, and where that is seen. Nothing is asked before
-/// the task runs. `vips`: the VIPs of now, which calls never go through.
+/// Returns the task that runs the configured providers, and their output. API requests never go through `vips`.
 #[cfg(feature = "daemon")]
 pub fn watch(
     config: &Config,

@@ -1,4 +1,4 @@
-//! What the providers publish.
+//! The channel through which providers publish their settings and errors.
 
 use std::collections::BTreeMap;
 
@@ -7,41 +7,41 @@ use tokio::sync::watch;
 use crate::config::{Learned, Provided};
 use crate::publish;
 
-/// What a node is told while it runs.
+/// The output of the providers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Reported {
-    /// What is complete and good; of each part the last that was.
+    /// The last valid settings from each provider.
     pub learned: Learned,
-    /// What is missing or wrong now, a sentence each, by whom it is looked for.
+    /// The current errors by provider.
     troubles: BTreeMap<String, Vec<String>>,
 }
 
 impl Reported {
-    /// What is missing or wrong now; empty: nothing.
+    /// The current errors.
     #[must_use]
     pub fn troubles(&self) -> Vec<String> {
         self.troubles.values().flatten().cloned().collect()
     }
 
-    /// What `whom` says of BGP, or all that is wrong with it: then the last good word stays.
-    pub(super) fn provided(&mut self, whom: &str, said: Result<Provided, Vec<String>>) {
-        match said {
+    /// Stores a provider's BGP settings, or its errors. After an error the last valid settings are kept.
+    pub(super) fn provided(&mut self, provider: &str, result: Result<Provided, Vec<String>>) {
+        match result {
             Ok(provided) => {
                 self.learned.provided = Some(provided);
-                self.trouble(whom, Vec::new());
+                self.trouble(provider, Vec::new());
             }
-            Err(wrong) => self.trouble(whom, wrong),
+            Err(errors) => self.trouble(provider, errors),
         }
     }
 
-    /// What is wrong with `whom`; empty: nothing.
-    pub(super) fn trouble(&mut self, whom: &str, wrong: Vec<String>) {
-        self.troubles.insert(whom.to_owned(), wrong);
-        self.troubles.retain(|_, wrong| !wrong.is_empty());
+    /// Replaces the errors of a provider.
+    pub(super) fn trouble(&mut self, provider: &str, errors: Vec<String>) {
+        self.troubles.insert(provider.to_owned(), errors);
+        self.troubles.retain(|_, errors| !errors.is_empty());
     }
 }
 
-/// The providers' end.
+/// The sending side of the channel.
 #[derive(Clone, Debug)]
 pub(super) struct Publisher(watch::Sender<Reported>);
 
@@ -51,7 +51,7 @@ impl Publisher {
         (Self(publisher), reported)
     }
 
-    /// Changes all at once what is told; nobody wakes where it is the same.
+    /// Applies a change atomically. Receivers wake only if the value differs.
     pub(super) fn change(&self, change: impl FnOnce(&mut Reported)) {
         publish::change(&self.0, change);
     }

@@ -1,4 +1,4 @@
-//! All Services together: who has which address, and what this node is to serve.
+//! Reconciles all Services: resolves address conflicts and decides which addresses this node serves.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -9,53 +9,53 @@ use super::wanted::{ADDRESSES, OPTIONS, Object, Origin, Port, Wanted, read};
 use crate::config::{Election, ServicesConfig};
 use crate::vip::{Attributes, Claim, Interface, Nodes, ObjectName, Owner, PeerHost, Vip};
 
-/// So many leases the Services share where each is to have one: what that costs the API does not grow with them.
-const GROUPS: u64 = 8;
+/// Number of leases that `--servicesElection` spreads Services over, which bounds the load on the API.
+const SHARED_LEASES: u64 = 8;
 
-/// What of this host matters to Services.
+/// The host state that reconciliation depends on.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Host {
-    /// Its name.
+    /// The node name.
     pub node: String,
-    /// Its own addresses, and what was bound for Services.
+    /// All addresses on the host, including those bound for Services.
     pub addresses: BTreeSet<IpAddr>,
-    /// Those of its own that another program may have put there.
+    /// Addresses that another program may have added as VIPs.
     pub floating: BTreeSet<IpAddr>,
-    /// What is bound for Services.
+    /// Addresses bound for Services.
     pub bound: BTreeSet<IpAddr>,
-    /// Who is told of its routes.
+    /// The BGP peers.
     pub peers: BTreeSet<PeerHost>,
     /// The names of its interfaces.
     pub interfaces: BTreeSet<String>,
     /// Addresses that no Service can have.
     pub reserved: BTreeMap<IpAddr, Whose>,
-    /// The addresses of all nodes, as the API tells them; `None`: not yet.
+    /// The addresses of all nodes; `None` until the Nodes are listed.
     pub nodes: Option<BTreeSet<IpAddr>>,
-    /// Which another machine in the LAN answers for, and what is said of it: that turns out when they are to be bound.
+    /// Address conflicts detected on the LAN while binding, each with its error message.
     pub answered_elsewhere: BTreeMap<IpAddr, String>,
 }
 
-/// Whose an address is that no Service can have.
+/// The owner of a reserved address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Whose {
-    /// An API server's: so all nodes see it.
+    /// An API server. All nodes know these addresses.
     ApiServer,
-    /// A Service's within the cluster, which all nodes see, too.
+    /// A Service, as its ClusterIP. All nodes know these addresses.
     ClusterIp,
-    /// A router's of this node.
+    /// A BGP peer or gateway of this node.
     Router,
-    /// The control plane's, which nodes without one do not know.
+    /// The control plane. Workers may not know its VIPs.
     ControlPlane,
-    /// A node's, or another machine's in the LAN.
+    /// A node, or another host on the LAN.
     Node,
 }
 
-/// What becomes of one Service.
+/// The result of reconciling one Service.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Verdict {
-    /// It.
+    /// The namespace and name.
     pub name: ObjectName,
-    /// What it asks for.
+    /// The parsed request.
     pub wanted: Arc<Wanted>,
     /// The addresses it has.
     pub addresses: Vec<IpAddr>,
@@ -63,17 +63,17 @@ pub struct Verdict {
     pub interface: Interface,
     /// Which nodes serve it.
     pub nodes: Nodes,
-    /// Those of its addresses that this node can serve, whatever elections say.
+    /// The addresses that this node is eligible to serve, before leader election.
     pub served: Vec<IpAddr>,
-    /// Why these are not all, or none.
+    /// Why some or all addresses are not served.
     pub why_not: Option<String>,
-    /// Whether that is so on all nodes, and nothing else says it.
+    /// Whether `why_not` applies to all nodes and is not reported elsewhere.
     pub is_general: bool,
-    /// What of its words cannot be, a sentence each.
+    /// Validation errors.
     pub refusals: Vec<String>,
-    /// Whether its status says something else.
+    /// Whether the status needs an update.
     pub is_status_wrong: bool,
-    /// Whether this node has those that it can serve, where they are bound at all.
+    /// Whether all `served` addresses are bound on this node, or need no binding.
     pub is_here: bool,
     /// Whether it has no address, and may get one of the pool.
     pub needs_address: bool,
@@ -81,33 +81,33 @@ pub struct Verdict {
     pub awaits_cleanup: bool,
 }
 
-/// All that Services ask for.
+/// The desired state of all Services on this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Asked {
-    /// What this node is to serve, where it may.
+    /// The VIPs that this node serves if it is elected.
     pub claims: Vec<Claim>,
-    /// The leases besides the one for all, and on which nodes there is something to serve by each; `None`: on any.
+    /// The leases besides the global one, each with its eligible nodes; `None` if all nodes are eligible.
     pub leases: BTreeMap<ObjectName, Option<BTreeSet<String>>>,
-    /// What becomes of each.
+    /// The result for each Service.
     pub verdicts: Vec<Verdict>,
     /// Addresses that no Service can have, as this host sees it.
     pub reserved: BTreeMap<IpAddr, Whose>,
-    /// Whether not all were read yet.
+    /// Whether an initial list is still outstanding.
     pub is_incomplete: bool,
 }
 
-/// The Services of the cluster, as the API tells them.
+/// The cache of Services and their endpoints.
 #[derive(Clone, Debug)]
 pub struct Services {
     config: ServicesConfig,
     all: BTreeMap<ObjectName, Arc<Wanted>>,
     /// Of Services of every type.
     cluster_ips: BTreeMap<ObjectName, Vec<IpAddr>>,
-    /// By Service, then by the object that says it.
+    /// By Service, then by EndpointSlice or Endpoints name.
     endpoints: BTreeMap<ObjectName, Vec<(String, Readiness)>>,
-    /// What was a Service's at the last look: that the host has it is no news.
+    /// The Service addresses of the previous reconciliation, which may still be bound.
     had: BTreeSet<IpAddr>,
-    /// What the host had while no Service had it: its own, whoever asks for it later.
+    /// Addresses that the host had while no Service used them. They stay reserved if a Service requests them later.
     own: BTreeSet<IpAddr>,
     has_services: bool,
     endpoint_sync: EndpointSync,
@@ -122,8 +122,8 @@ enum EndpointSync {
     Denied,
 }
 
-/// Who has an address already: the older Services, as the others see them.
-struct Holding<'a> {
+/// The Services that already use an address.
+struct Usage<'a> {
     first: &'a ObjectName,
     wanted: &'a Wanted,
     nodes: Nodes,
@@ -131,36 +131,39 @@ struct Holding<'a> {
 }
 
 /// By address.
-type Holdings<'a> = BTreeMap<IpAddr, Holding<'a>>;
+type Usages<'a> = BTreeMap<IpAddr, Usage<'a>>;
 
-impl<'a> Holding<'a> {
-    /// A Service has an address, maybe beside others.
-    fn add(all: &mut Holdings<'a>, address: IpAddr, (name, wanted): (&'a ObjectName, &'a Wanted), nodes: &Nodes) {
-        let new = || Holding { first: name, wanted, nodes: nodes.clone(), ports: BTreeMap::new() };
-        let holding = all.entry(address).or_insert_with(new);
-        holding.ports.extend(wanted.ports.iter().map(|port| (port, name)));
+impl<'a> Usage<'a> {
+    /// Records that a Service uses an address.
+    fn add(all: &mut Usages<'a>, address: IpAddr, (name, wanted): (&'a ObjectName, &'a Wanted), nodes: &Nodes) {
+        let new = || Usage { first: name, wanted, nodes: nodes.clone(), ports: BTreeMap::new() };
+        let usage = all.entry(address).or_insert_with(new);
+        usage.ports.extend(wanted.ports.iter().map(|port| (port, name)));
     }
 
-    /// Why a Service cannot share it, if so; stands after the address.
+    /// Why a Service cannot share the address, as a phrase that follows the address.
     fn refusal(&self, wanted: &Wanted) -> Option<String> {
         let taken = wanted.ports.iter().find_map(|port| Some((port, self.ports.get(port)?)));
         let has = |address: &IpAddr| self.wanted.ingress.contains(address);
         match taken {
-            Some((Port { protocol, port }, other)) => Some(format!("is {other}'s at port {port}/{protocol}")),
+            Some((Port { protocol, port }, other)) => {
+                Some(format!("is already used by {other} on port {port}/{protocol}"))
+            }
             None if self.wanted.is_local != wanted.is_local => {
-                Some(format!("is {}'s too, whose externalTrafficPolicy is another one", self.first))
+                Some(format!("cannot be shared with {}, which has a different externalTrafficPolicy", self.first))
             }
-            // Who shares it already goes on, as with kube-vip.
-            None if self.wanted.selector != wanted.selector && !wanted.ingress.iter().any(has) => {
-                Some(format!("is {}'s too, which has externalTrafficPolicy Local and other pods", self.first))
-            }
+            // Services that already share the address keep it, as with kube-vip.
+            None if self.wanted.selector != wanted.selector && !wanted.ingress.iter().any(has) => Some(format!(
+                "cannot be shared with {}, which has externalTrafficPolicy Local and a different selector",
+                self.first
+            )),
             None => None,
         }
     }
 }
 
 impl Services {
-    /// None yet.
+    /// Creates an empty cache.
     #[must_use]
     pub fn new(config: ServicesConfig) -> Self {
         let (all, endpoints, had, own) = (BTreeMap::new(), BTreeMap::new(), BTreeSet::new(), BTreeSet::new());
@@ -177,7 +180,7 @@ impl Services {
         }
     }
 
-    /// These are all there are.
+    /// Replaces all Services.
     pub fn replace(&mut self, all: impl Iterator<Item = Object>) {
         let mut cluster_ips = BTreeMap::new();
         let read = |object: Object| {
@@ -189,7 +192,7 @@ impl Services {
         self.has_services = true;
     }
 
-    /// This one came or changed.
+    /// Adds or updates a Service.
     pub fn see(&mut self, object: &Object) {
         self.cluster_ips.insert(object.full_name(), in_cluster(object));
         match self.read(object) {
@@ -198,7 +201,7 @@ impl Services {
         }
     }
 
-    /// What a Service asks for. Options that cannot be read change nothing: its routes carry what they did.
+    /// Parses a Service. If its BGP options are invalid, its routes keep their previous attributes.
     fn read(&self, object: &Object) -> Option<(ObjectName, Arc<Wanted>)> {
         let name = object.full_name();
         let mut wanted = read(object, &self.config)?;
@@ -208,13 +211,13 @@ impl Services {
         Some((name, Arc::new(wanted)))
     }
 
-    /// There is no such Service any more.
+    /// Removes a Service.
     pub fn forget(&mut self, name: &ObjectName) {
         self.all.remove(name);
         self.cluster_ips.remove(name);
     }
 
-    /// These are all endpoints there are: by Service, what each object says.
+    /// Replaces all endpoints. Each item has the Service, the name of the object, and its readiness.
     pub fn replace_endpoints(&mut self, all: impl Iterator<Item = (ObjectName, String, Readiness)>) {
         self.endpoints.clear();
         all.for_each(|(service, object, readiness)| self.see_endpoints(service, object, Some(readiness)));
@@ -228,7 +231,7 @@ impl Services {
         self.endpoint_sync = EndpointSync::Denied;
     }
 
-    /// An object with endpoints of this Service came or changed; `None`: it went.
+    /// Adds or updates an EndpointSlice or Endpoints object, or removes it if `readiness` is `None`.
     pub fn see_endpoints(&mut self, service: ObjectName, object: String, readiness: Option<Readiness>) {
         let slices = self.endpoints.entry(service.clone()).or_default();
         slices.retain(|(name, _)| *name != object);
@@ -238,7 +241,7 @@ impl Services {
         }
     }
 
-    /// What all of them ask for on this host.
+    /// Computes the desired state for this host.
     pub fn asked(&mut self, host: &Host) -> Asked {
         let is_incomplete = !self.has_services || self.endpoint_sync == EndpointSync::Pending || host.nodes.is_none();
         if self.has_services {
@@ -249,41 +252,42 @@ impl Services {
         if is_incomplete {
             return asked;
         }
-        let (mut holdings, mut kept) = (Holdings::new(), Holdings::new());
+        let (mut usages, mut kept) = (Usages::new(), Usages::new());
         let mut order: Vec<(&ObjectName, &Arc<Wanted>)> = self.all.iter().collect();
         order.sort_by_key(|(name, wanted)| (wanted.created, *name));
-        // Who has an address keeps it; else the older one gets it.
+        // A Service keeps the address in its status; otherwise the oldest Service wins.
         for &(name, wanted) in &order {
             let has = wanted.addresses.iter().filter(|address| wanted.ingress.contains(address));
-            has.for_each(|address| Holding::add(&mut kept, *address, (name, wanted), &Nodes::All));
+            has.for_each(|address| Usage::add(&mut kept, *address, (name, wanted), &Nodes::All));
         }
         for (name, wanted) in order {
-            let holding = |address: &IpAddr| holdings.get(address).filter(|holding| holding.refusal(wanted).is_none());
-            // Who shares an address is served by the same nodes.
-            let shared = wanted.addresses.iter().find_map(holding);
-            let nodes = shared.map_or_else(|| self.nodes(name, wanted), |holding| holding.nodes.clone());
+            let usage = |address: &IpAddr| usages.get(address).filter(|usage| usage.refusal(wanted).is_none());
+            // Services that share an address are served by the same nodes.
+            let shared = wanted.addresses.iter().find_map(usage);
+            let nodes = shared.map_or_else(|| self.nodes(name, wanted), |usage| usage.nodes.clone());
             let (mut addresses, mut refusals) = (Vec::new(), wanted.refusals.clone());
             for address in &wanted.addresses {
                 let why_not = whose(*address, &asked.reserved).or_else(|| {
                     let kept = kept.get(address).filter(|_| !wanted.ingress.contains(address));
-                    if let Some(refusal) = kept.and_then(|holding| holding.refusal(wanted)) {
+                    if let Some(refusal) = kept.and_then(|usage| usage.refusal(wanted)) {
                         return Some(refusal);
                     }
-                    let holding = holdings.get(address)?;
-                    let other = || format!("is {}'s too, which other nodes serve", holding.first);
-                    holding.refusal(wanted).or_else(|| (holding.nodes != nodes).then(other))
+                    let usage = usages.get(address)?;
+                    let other =
+                        || format!("cannot be shared with {}, which is announced from different nodes", usage.first);
+                    usage.refusal(wanted).or_else(|| (usage.nodes != nodes).then(other))
                 });
                 match why_not {
-                    Some(why_not) => refusals.push(format!("{address} {why_not}; give this Service another address")),
+                    Some(why_not) => refusals.push(format!("{address} {why_not}; choose a different address")),
                     None => addresses.push(*address),
                 }
             }
-            addresses.iter().for_each(|address| Holding::add(&mut holdings, *address, (name, wanted), &nodes));
-            self.ask(&mut asked, (name, wanted), host, nodes, (addresses, refusals));
+            addresses.iter().for_each(|address| Usage::add(&mut usages, *address, (name, wanted), &nodes));
+            self.add_service(&mut asked, (name, wanted), host, nodes, (addresses, refusals));
         }
-        // Nor does the pool give away what another machine answers for.
+        // The pool must not allocate an address that has a conflict.
         asked.reserved.extend(host.answered_elsewhere.keys().map(|address| (*address, Whose::Node)));
-        // What no node can serve none stands for.
+        // Hold no election for a lease without eligible nodes.
         asked.leases.retain(|_, able| able.as_ref().is_none_or(|able| !able.is_empty()));
         self.had = asked.verdicts.iter().flat_map(|verdict| verdict.addresses.iter().copied()).collect();
         asked
@@ -293,8 +297,8 @@ impl Services {
         self.endpoints.get(service).into_iter().flatten().map(|(_, readiness)| readiness)
     }
 
-    /// Who stands behind a Service at these addresses: each family has endpoints of its own.
-    fn behind(&self, service: &ObjectName, addresses: &[IpAddr]) -> Readiness {
+    /// The readiness of a Service in the IP families of these addresses.
+    fn readiness(&self, service: &ObjectName, addresses: &[IpAddr]) -> Readiness {
         let has = |is_v6: bool| addresses.iter().any(|address| address.is_ipv6() == is_v6);
         Readiness::join(self.slices(service).filter(|slice| slice.is_v6.is_none_or(has)))
     }
@@ -302,12 +306,12 @@ impl Services {
     /// Addresses that no Service can have.
     fn reserved(&self, host: &Host) -> BTreeMap<IpAddr, Whose> {
         let is_services = |address: &&IpAddr| host.bound.contains(*address) || self.had.contains(*address);
-        // Nor is what a kube-vip left here, which says nothing of whose it is: only Services' statuses do.
+        // Addresses left by kube-vip carry no mark. Only a Service's status shows that they are not the host's own.
         let is_nodes = |address: &IpAddr| host.nodes.as_ref().is_some_and(|nodes| nodes.contains(address));
         let is_left =
             |address: &IpAddr| host.floating.contains(address) && !self.own.contains(address) && !is_nodes(address);
         let own = host.addresses.iter().filter(|address| !is_services(address) && !is_left(address));
-        // What a Service was given stays its own: a kubelet may find it on an interface, and say that it is the node's.
+        // An assigned address stays with its Service even if a kubelet reports it as a node address.
         let assigned = self.all.values().filter(|wanted| wanted.is_assigned || wanted.vip_host.is_some());
         let assigned = assigned.flat_map(|wanted| wanted.addresses.iter().filter(|one| wanted.ingress.contains(one)));
         let assigned: BTreeSet<&IpAddr> = assigned.collect();
@@ -323,8 +327,8 @@ impl Services {
         nodes.chain(cluster_ips).chain(others).collect()
     }
 
-    /// Adds one Service to what is asked for.
-    fn ask(
+    /// Adds the claims and the verdict of one Service.
+    fn add_service(
         &self,
         asked: &mut Asked,
         (name, wanted): (&ObjectName, &Arc<Wanted>),
@@ -332,12 +336,12 @@ impl Services {
         nodes: Nodes,
         (mut addresses, mut refusals): (Vec<IpAddr>, Vec<String>),
     ) {
-        // What nobody serves anybody speaks of.
+        // Any node may report on a Service that has no address.
         let nodes = if addresses.is_empty() { Nodes::All } else { nodes };
-        self.stand(asked, (name, wanted), &nodes, &addresses);
+        self.join_election(asked, (name, wanted), &nodes, &addresses);
         let (mut served, mut why_not) = (Vec::new(), None);
         for address in &addresses {
-            match absent(&self.behind(name, &[*address]), self.endpoint_sync, wanted, host, *address) {
+            match unserved_reason(&self.readiness(name, &[*address]), self.endpoint_sync, wanted, host, *address) {
                 None => served.push(*address),
                 Some(_) if host.answered_elsewhere.contains_key(address) => {}
                 Some(absence) => drop(why_not.get_or_insert(absence)),
@@ -353,8 +357,8 @@ impl Services {
                 ..Claim::new(Vip::new(*address), nodes.clone())
             }));
         }
-        // What another machine answers for is left to it. It stays claimed, as that machine may go; and of its status only our
-        // own word is taken back, as that machine may be who wrote it, or the node that serves it still.
+        // A conflicting address stays claimed, because the other host may release it. Only a status that this node
+        // wrote is retracted: the other host may be its author, or the node that still serves the Service.
         let others = addresses.iter().filter_map(|address| host.answered_elsewhere.get(address));
         let is_ours = wanted.is_assigned && wanted.vip_host.as_ref().is_none_or(|node| *node == host.node);
         let is_ours_to_say = self.config.writes_status && (others.clone().next().is_none() || is_ours);
@@ -363,11 +367,11 @@ impl Services {
             all.retain(|address| !host.answered_elsewhere.contains_key(address));
         }
         if addresses.is_empty() {
-            why_not = Some(self.unaddressed(wanted, refusals.is_empty()));
+            why_not = Some(self.no_address_reason(wanted, refusals.is_empty()));
         }
         let (why_not, is_general) = why_not.unzip();
         let is_bound = || interface == Interface::None || served.iter().all(|address| host.bound.contains(address));
-        // Whether it is free turns out when it is bound: until then kube-proxy is not to take its traffic.
+        // Conflicts are detected while binding. Until then, the status must not make kube-proxy capture the traffic.
         let is_awaited = !is_bound() && served.iter().any(|address| !wanted.was_served_at(*address));
         asked.verdicts.push(Verdict {
             name: name.clone(),
@@ -386,27 +390,34 @@ impl Services {
         });
     }
 
-    /// Stands for the lease of a Service that has one of its own or shares it with some.
-    fn stand(&self, asked: &mut Asked, (name, wanted): (&ObjectName, &Wanted), nodes: &Nodes, addresses: &[IpAddr]) {
+    /// Joins the election for a per-Service or shared lease.
+    fn join_election(
+        &self,
+        asked: &mut Asked,
+        (name, wanted): (&ObjectName, &Wanted),
+        nodes: &Nodes,
+        addresses: &[IpAddr],
+    ) {
         let Nodes::Holder(lease) = nodes else { return };
         if self.config.for_all().is_none_or(|for_all| for_all.lease() != *lease) {
-            let able = wanted.is_local.then(|| self.behind(name, addresses).nodes().clone());
-            // Of several that share a lease whoever has something to serve may hold it.
+            let able = wanted.is_local.then(|| self.readiness(name, addresses).nodes().clone());
+            // A node is eligible for a shared lease if it can serve any of its Services.
             let known = asked.leases.entry(lease.clone()).or_insert_with(|| able.clone().map(|_| BTreeSet::new()));
             *known = known.take().zip(able).map(|(known, able)| known.union(&able).cloned().collect());
         }
     }
 
-    /// Why a Service has no address, and whether nothing else says so.
-    fn unaddressed(&self, wanted: &Wanted, is_good: bool) -> (String, bool) {
+    /// Why a Service has no address, and whether that is not reported elsewhere.
+    fn no_address_reason(&self, wanted: &Wanted, is_good: bool) -> (String, bool) {
         let why = match wanted.origin {
-            _ if !wanted.by_dhcp.is_empty() && is_good => "it has got no address by DHCP yet",
-            Origin::Over => "it is being deleted, or to be left alone",
-            Origin::Words | Origin::Status => "none of its addresses can be used",
-            Origin::None if self.config.pool.is_some() => "it has no address from the pool yet",
+            _ if !wanted.by_dhcp.is_empty() && is_good => "waiting for a DHCP lease",
+            Origin::Over => "the Service is being deleted or is ignored",
+            Origin::Words | Origin::Status => "none of the requested addresses is usable",
+            Origin::None if self.config.pool.is_some() => "waiting for an address from the pool",
             Origin::None => {
-                let remedy = format!("name one in {ADDRESSES}, or give vipcast a pool by --servicesPool (svc_pool)");
-                return (format!("it has no address; {remedy}"), true);
+                let remedy =
+                    format!("set the annotation {ADDRESSES}, or configure a pool with --servicesPool (svc_pool)");
+                return (format!("no address assigned; {remedy}"), true);
             }
         };
         (why.to_owned(), false)
@@ -421,12 +432,12 @@ impl Services {
         Nodes::Holder(match (self.config.election, &self.config.lease) {
             (Election::Each, Some(lease)) => match &wanted.lease {
                 Some(named) => named.clone(),
-                // Only nodes with an endpoint can serve it, which are others than of the next Service.
+                // The eligible nodes differ from Service to Service.
                 None if wanted.is_local || wanted.own_election => own(),
-                // By address: whoever shares it has the same one, whichever of them goes.
+                // Hash the address, so that Services that share it keep their lease when one of them is deleted.
                 None => {
                     let address = wanted.addresses.first().map(ToString::to_string).unwrap_or_default();
-                    let group = lease.lease().hash_with(&address) % GROUPS;
+                    let group = lease.lease().hash_with(&address) % SHARED_LEASES;
                     ObjectName::new(&lease.namespace, &format!("{}-{group}", lease.name))
                 }
             },
@@ -442,20 +453,20 @@ fn in_cluster(object: &Object) -> Vec<IpAddr> {
     object.spec.cluster_ips.iter().filter_map(|text| text.parse().ok()).collect()
 }
 
-/// Why no Service can have an address, if so; stands after it.
+/// Why an address is reserved, as a phrase that follows the address.
 fn whose(address: IpAddr, reserved: &BTreeMap<IpAddr, Whose>) -> Option<String> {
     let whose = match reserved.get(&address)? {
-        Whose::ApiServer => "is an API server's",
+        Whose::ApiServer => "belongs to an API server",
         Whose::ClusterIp => "is a Service's ClusterIP",
-        Whose::Router => "is a router's",
-        Whose::ControlPlane => "is a virtual IP of the control plane",
-        Whose::Node => "is a node's",
+        Whose::Router => "belongs to a router",
+        Whose::ControlPlane => "is a control-plane VIP",
+        Whose::Node => "belongs to a node",
     };
     Some(whose.to_owned())
 }
 
-/// Why nobody is reached at an address by this node, if so; and whether by no node.
-fn absent(
+/// Why this node cannot serve an address, and whether the reason applies to all nodes.
+fn unserved_reason(
     readiness: &Readiness,
     sync: EndpointSync,
     wanted: &Wanted,
@@ -470,30 +481,30 @@ fn absent(
     }
     if !is_denied && !readiness.is_there() && (wanted.is_local || !wanted.without_endpoints) {
         let family = if address.is_ipv6() { "IPv6" } else { "IPv4" };
-        return Some((format!("it has no ready {family} endpoint"), true));
+        return Some((format!("no ready {family} endpoints"), true));
     }
     let why = match (&wanted.interface, &wanted.attributes) {
         (Some(Interface::Named(name)), _) if !host.interfaces.contains(&**name) => {
             format!("this node has no interface {name}")
         }
-        (_, None) => format!("its {OPTIONS} cannot be read"),
+        (_, None) => format!("annotation {OPTIONS} is invalid"),
         (_, Some(Attributes { peers: Some(peers), .. }))
             if !host.peers.is_empty() && peers.is_disjoint(&host.peers) =>
         {
-            format!("its {OPTIONS} name none of this node's peers")
+            format!("annotation {OPTIONS} selects none of this node's peers")
         }
         _ if wanted.is_local && !readiness.nodes().contains(&host.node) => {
             let nodes: Vec<&str> = readiness.nodes().iter().take(3).map(String::as_str).collect();
             let more = if readiness.nodes().len() > 3 { " and others" } else { "" };
-            format!("its traffic policy is Local, and its endpoints are on {}{more}", nodes.join(", "))
+            format!("externalTrafficPolicy is Local and the endpoints are on {}{more}", nodes.join(", "))
         }
         _ => return None,
     };
     Some((why, false))
 }
 
-/// Whether the status of a Service is to be written. What another program wrote there is left alone; and nothing is said of an
-/// address that the Service asks for and this host alone may refuse, as other nodes would write it back.
+/// Whether the status needs an update. A status written by another controller is left alone. So is an address that only
+/// this host may reject, because other nodes would write it back.
 fn is_status_wrong(wanted: &Wanted, addresses: &[IpAddr], reserved: &BTreeMap<IpAddr, Whose>) -> bool {
     match wanted.origin {
         Origin::Words => {

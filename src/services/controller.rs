@@ -1,4 +1,4 @@
-//! Services of type LoadBalancer: what follows them and writes to them, and what of this host they must know.
+//! Starts the tasks of the Service controller and supplies them with the state of this host.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -26,21 +26,22 @@ use crate::tasks::Tasks;
 use crate::time::Instant;
 use crate::vip::{Condition, Facts, Fitness, Nodes, Owner};
 
-/// How often the default routes are looked at.
-const LOOK: Duration = Duration::from_secs(60);
-/// After so long an address that another machine answers for is not on its way from a former holder.
-const MOVED: Duration = Duration::from_secs(5);
+/// Interval between reads of the default routes.
+const GATEWAY_POLL_INTERVAL: Duration = Duration::from_secs(60);
+/// An address conflict that lasts this long is not caused by a handover.
+const CONFLICT_GRACE: Duration = Duration::from_secs(5);
 
-/// What Services ask for, as the rest of the program sees it.
+/// The outputs of the Service controller.
 pub(crate) struct Services {
     pub(crate) asked: watch::Receiver<Arc<Asked>>,
-    /// The leases that they hang on.
+    /// The leases that Services need.
     pub(crate) leases: watch::Receiver<Leases>,
-    /// The other nodes, where no election tells of them.
+    /// The other nodes, if no election reports them.
     pub(crate) neighbours: Option<watch::Receiver<Vec<Neighbour>>>,
 }
 
-/// Follows them where that is asked for; what they ask for flows into the facts. `interface`: the usual one.
+/// Starts the controller if Services are enabled. It adds their claims to `facts`. `interface` is the default
+/// interface.
 pub(crate) fn start(
     tasks: &mut Tasks,
     config: &Config,
@@ -60,33 +61,33 @@ pub(crate) fn start(
     let nodes_rx = nodes.addresses(&kubernetes.api);
     let is_elected = config.election.is_some() || services.lease.is_some();
     let neighbours = (!is_elected).then(|| neighbours(config, nodes_rx.clone()));
-    let seeing = see_host(config.node_name.clone(), kubernetes.api.clone(), nodes_rx, node_state.clone(), host);
-    tasks.spawn("the watch over this host's addresses", seeing);
+    let seeing = watch_host(config.node_name.clone(), kubernetes.api.clone(), nodes_rx, node_state.clone(), host);
+    tasks.spawn("host address watch", seeing);
     let following = follow(services.clone(), kubernetes.api.clone(), host_rx, asked);
-    tasks.spawn("the watch over Services", following);
-    let (leases, leases_rx) = watch::channel(always(services));
-    tasks.spawn("the claims of Services", take_up(services.clone(), asked_rx.clone(), facts.clone(), leases));
+    tasks.spawn("Service watch", following);
+    let (leases, leases_rx) = watch::channel(global_leases(services));
+    tasks.spawn("Service claims", publish_claims(services.clone(), asked_rx.clone(), facts.clone(), leases));
     let Kubernetes { api, notices } = kubernetes.clone();
     let writer =
         Writer { api, node: config.node_name.clone(), asked: asked_rx.clone(), facts: facts.subscribe(), notices };
     let nodes = services.for_all().map_or(Nodes::All, |lease| Nodes::Holder(lease.lease()));
     let leaser = Leaser { nodes, interface: interface.into(), writer: writer.clone() };
-    tasks.spawn("the addresses that Services have by DHCP", leaser.run());
+    tasks.spawn("Service DHCP client", leaser.run());
     write(tasks, services, writer);
     if services.closes_ports {
-        tasks.spawn("the ports of Services", firewall::guard(asked_rx.clone(), node_state.served.clone()));
+        tasks.spawn("Service firewall", firewall::guard(asked_rx.clone(), node_state.served.clone()));
     }
     Services { asked: asked_rx, leases: leases_rx, neighbours }
 }
 
-/// What is written to the API: addresses, the status, Events.
+/// Starts the tasks that write addresses, statuses and Events.
 fn write(tasks: &mut Tasks, services: &ServicesConfig, writer: Writer) {
     let informing = writer.clone().keep_people_informed();
-    tasks.spawn("what is said of Services", informing);
+    tasks.spawn("Service Event recorder", informing);
     if let (Some(name), Some(lease)) = (&services.pool, &services.lease) {
         let (pool, pool_rx) = watch::channel(Pool::default());
         let following = follow_pool(name.clone(), writer.api.clone(), pool);
-        tasks.spawn("the watch over the pool", following);
+        tasks.spawn("address pool watch", following);
         let assigner = Assigner {
             lease: lease.lease(),
             config: services.clone(),
@@ -94,20 +95,20 @@ fn write(tasks: &mut Tasks, services: &ServicesConfig, writer: Writer) {
             writer: writer.clone(),
             refused: BTreeMap::new(),
         };
-        tasks.spawn("addresses for Services", assigner.run());
+        tasks.spawn("IP allocator", assigner.run());
     }
     if services.writes_status {
-        tasks.spawn("the status of Services", writer.keep_statuses());
+        tasks.spawn("Service status writer", writer.keep_statuses());
     }
 }
 
-/// The lease that is stood for whatever Services there are.
-fn always(services: &ServicesConfig) -> Leases {
+/// The lease that is needed even if there are no Services.
+fn global_leases(services: &ServicesConfig) -> Leases {
     services.for_all().into_iter().map(|lease| (lease.lease(), None)).collect()
 }
 
-/// Takes up what Services ask for.
-async fn take_up(
+/// Publishes the claims and leases of each reconciliation.
+async fn publish_claims(
     services: ServicesConfig,
     mut asked: watch::Receiver<Arc<Asked>>,
     facts: watch::Sender<Facts>,
@@ -116,13 +117,13 @@ async fn take_up(
     loop {
         {
             let asked = asked.borrow_and_update();
-            let mut needed = always(&services);
+            let mut needed = global_leases(&services);
             needed.extend(asked.leases.clone());
             publish::set(&leases, needed);
             facts.send_if_modified(|facts| {
-                let is_news = facts.is_incomplete != asked.is_incomplete;
+                let is_changed = facts.is_incomplete != asked.is_incomplete;
                 facts.is_incomplete = asked.is_incomplete;
-                facts.replace(Owner::is_service, asked.claims.clone()) || is_news
+                facts.replace(Owner::is_service, asked.claims.clone()) || is_changed
             });
         }
         if asked.changed().await.is_err() {
@@ -131,13 +132,13 @@ async fn take_up(
     }
 }
 
-/// The other nodes, with the page that each has if vipcast runs there as it does here.
+/// The other nodes with their status page URLs, assuming that they use the same port as this node.
 fn neighbours(config: &Config, mut nodes: watch::Receiver<NodeAddresses>) -> watch::Receiver<Vec<Neighbour>> {
     let (neighbours, neighbours_rx) = watch::channel(Vec::new());
     let (own, port) =
         (config.node_name.clone(), config.http.filter(|http| !http.ip().is_loopback()).map(|http| http.port()));
     let of = move |(node, addresses): (String, Vec<IpAddr>)| {
-        let reason = "without an election its own page says how it is".to_owned();
+        let reason = "leader election is disabled; see the node's status page".to_owned();
         let page = addresses.first().zip(port).map(|(ip, port)| page_at(SocketAddr::new(*ip, port)));
         Neighbour { node, condition: Condition { fitness: Fitness::Unknown, reason, ..Condition::default() }, page }
     };
@@ -150,33 +151,33 @@ fn neighbours(config: &Config, mut nodes: watch::Receiver<NodeAddresses>) -> wat
     neighbours_rx
 }
 
-/// Says which addresses are not for Services.
-async fn see_host(
+/// Publishes the host state, including the addresses that Services must not use.
+async fn watch_host(
     node: String,
     mut api: Endpoints,
     mut nodes: watch::Receiver<NodeAddresses>,
     NodeState { mut links, mut served, vips: mut own, mut peers, .. }: NodeState,
     host: watch::Sender<Host>,
 ) {
-    let (mut routes, mut look_at, mut since) = (BTreeSet::new(), now(), BTreeMap::new());
+    let (mut routes, mut poll_at, mut since) = (BTreeSet::new(), now(), BTreeMap::new());
     loop {
-        if now() >= look_at {
-            // Where that is not known a Service is given what it asks for.
+        if now() >= poll_at {
+            // If the gateways cannot be read, they are not reserved.
             routes = gateways().await.unwrap_or_default();
-            look_at = now() + LOOK;
+            poll_at = now() + GATEWAY_POLL_INTERVAL;
         }
         let (addresses, floating, interfaces) = {
             let links = links.borrow_and_update();
             let names = links.values().flat_map(Link::names).cloned().collect();
             (links.values().flat_map(Link::own).collect(), links.values().flat_map(Link::floating).collect(), names)
         };
-        let (bound, answered_elsewhere) = of_services(&served.borrow_and_update(), &mut since);
-        let next = since.values().map(|since| *since + MOVED).filter(|at| *at > now()).min();
+        let (bound, answered_elsewhere) = bindings_and_conflicts(&served.borrow_and_update(), &mut since);
+        let next = since.values().map(|since| *since + CONFLICT_GRACE).filter(|at| *at > now()).min();
         let peers_now: BTreeSet<PeerHost> = peers.borrow_and_update().keys().map(|key| key.host.clone()).collect();
         let routers = peers_now.iter().filter_map(PeerHost::address);
         let vips = own.borrow_and_update().clone().into_iter().map(|vip| (vip, Whose::ControlPlane));
         let routers = routers.chain(routes.iter().copied()).map(|router| (router, Whose::Router));
-        // The watch over one namespace does not show them.
+        // A namespaced endpoint watch does not include the API servers.
         let servers = api.servers().into_iter().filter_map(|server| server.parse().ok());
         let servers = servers.map(|server: SocketAddr| (server.ip(), Whose::ApiServer));
         let reserved = servers.chain(routers).chain(vips).collect();
@@ -194,7 +195,7 @@ async fn see_host(
         publish::set(&host, all);
         let more = tokio::select! {
             more = links.changed() => {
-                look_at = now();
+                poll_at = now();
                 more
             }
             more = served.changed() => more,
@@ -202,7 +203,7 @@ async fn see_host(
             more = own.changed() => more,
             more = peers.changed() => more,
             more = api.changed() => more,
-            () = sleep_until(next.map_or(look_at, |next| next.min(look_at))) => Ok(()),
+            () = sleep_until(next.map_or(poll_at, |next| next.min(poll_at))) => Ok(()),
         };
         if more.is_err() {
             return;
@@ -210,15 +211,18 @@ async fn see_host(
     }
 }
 
-/// What is bound, and which addresses were to be and are another machine's, with why. `since`: when that was seen.
-fn of_services(served: &State, since: &mut BTreeMap<IpAddr, Instant>) -> (BTreeSet<IpAddr>, BTreeMap<IpAddr, String>) {
+/// Returns the bound addresses and the lasting address conflicts. `since` tracks when each conflict began.
+fn bindings_and_conflicts(
+    served: &State,
+    since: &mut BTreeMap<IpAddr, Instant>,
+) -> (BTreeSet<IpAddr>, BTreeMap<IpAddr, String>) {
     let all = served.failures.iter().filter(|(_, why)| why.is_everywhere);
     let all: BTreeMap<IpAddr, String> = all.map(|(vip, why)| (vip.address(), format!("failed to {why}"))).collect();
     since.retain(|address, _| all.contains_key(address));
     for address in all.keys() {
         since.entry(*address).or_insert_with(now);
     }
-    let is_so = |address: &IpAddr| since.get(address).is_some_and(|since| now() >= *since + MOVED);
+    let is_so = |address: &IpAddr| since.get(address).is_some_and(|since| now() >= *since + CONFLICT_GRACE);
     let elsewhere = all.into_iter().filter(|(address, _)| is_so(address)).collect();
     (served.bound.iter().map(|vip| vip.address()).collect(), elsewhere)
 }

@@ -1,4 +1,4 @@
-//! Tells people what becomes of their Services, by Events on them.
+//! Records Events on Services when they are announced, not announced or misconfigured.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,18 +10,18 @@ use crate::kube::events::{Notice, Subject};
 use crate::time::Instant;
 use crate::vip::Nodes;
 
-/// The API forgets an Event after an hour and a minute: what is wrong still is said again.
+/// Events expire after 61 minutes, so a warning that still applies is recorded again.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(3700);
-/// What is not served now may be in a moment: pods start, and another program may be about to give an address.
-const PATIENCE: Duration = Duration::from_secs(10);
-/// What all nodes say alike they say so long after each other, so that thousands of Services are no flood.
-const PACE: Duration = Duration::from_secs(1);
+/// Delay before a warning: pods may be starting, or another controller may be about to assign an address.
+const WARNING_DELAY: Duration = Duration::from_secs(10);
+/// Minimum interval between Events that all nodes record, which bounds the load with thousands of Services.
+const MIN_INTERVAL: Duration = Duration::from_secs(1);
 
 const REFUSED: &str = "Refused";
 const SERVED: &str = "Served";
 
 impl Verdict {
-    /// The Service, as Events know it.
+    /// The Service as the involved object of an Event.
     pub(super) fn subject(&self) -> Subject {
         let (namespace, name) = self.name.parts();
         Subject::service(namespace, name, &self.wanted.uid)
@@ -29,9 +29,9 @@ impl Verdict {
 }
 
 impl Writer {
-    /// Has said what is new of each Service, for as long as the process runs.
+    /// Records an Event for each change in the state of a Service, until the process exits.
     pub async fn keep_people_informed(mut self) {
-        // By what is so: when that is said, and on which occasion; `None`: it was.
+        // By notice ID: the due time and the occasion, or `None` once recorded.
         let mut known = BTreeMap::<u64, Option<(Instant, u64)>>::new();
         let (mut was_there, mut free) = (false, now());
         loop {
@@ -39,12 +39,12 @@ impl Writer {
             let (before, now) = (std::mem::take(&mut known), now());
             for notice in asked.verdicts.iter().flat_map(|verdict| notices_of(verdict, &terms, &self.node)) {
                 let id = notice.id();
-                let mut due = before.get(&id).copied().unwrap_or_else(|| first(&notice, now, was_there));
+                let mut due = before.get(&id).copied().unwrap_or_else(|| first_due(&notice, now, was_there));
                 let is_paced = notice.occasion == 0 && notice.reason != REFUSED;
                 match due.filter(|(at, _)| *at <= now) {
                     Some((_, occasion)) if is_paced && now < free => due = Some((free, occasion)),
                     Some((_, occasion)) => {
-                        free = if is_paced { now + PACE } else { free };
+                        free = if is_paced { now + MIN_INTERVAL } else { free };
                         due = notice.is_warning.then_some((now + REPEAT_INTERVAL, 0));
                         self.notice(Notice { occasion: notice.occasion + occasion, ..notice });
                     }
@@ -63,28 +63,28 @@ impl Writer {
     }
 }
 
-/// When something is said that is new to this node, and on which occasion. `was_there`: it saw how that came to be.
-fn first(notice: &Notice, now: Instant, was_there: bool) -> Option<(Instant, u64)> {
-    // All nodes see it in the same minute, so it is one Event; and another one than before something else was so.
+/// The due time and occasion of a new notice. `was_there` is true if this node observed the transition.
+fn first_due(notice: &Notice, now: Instant, was_there: bool) -> Option<(Instant, u64)> {
+    // Using the minute merges the Events of all nodes, but keeps a later recurrence separate.
     let minute = if was_there { wall().as_secs() / 60 } else { 0 };
     match notice.reason {
         REFUSED => Some((now, 0)),
-        // What all nodes announce when this one comes the others have said.
+        // Other nodes have already reported a Service that they announced before this node started.
         SERVED => (was_there || notice.occasion > 0).then_some((now, minute)),
-        _ => Some((now + PATIENCE, minute)),
+        _ => Some((now + WARNING_DELAY, minute)),
     }
 }
 
-/// What is to be said of a Service by this node.
+/// The notices that this node records for a Service.
 pub(super) fn notices_of(verdict: &Verdict, terms: &Terms, node: &str) -> Vec<Notice> {
     let term = terms.get(&verdict.nodes);
     let refused = verdict.refusals.iter().filter(|_| term.is_some());
     let refused = refused.map(|text| Notice::warning(verdict.subject(), REFUSED, text.clone()));
-    // Where all announce it, it does not matter when this one has the address.
+    // If all nodes announce the Service, do not wait for the local binding.
     let is_here = |term: &&Option<u64>| verdict.is_here || (term.is_none() && !verdict.served.is_empty());
     let served = term.filter(is_here).map(|term| {
         let whom = match term {
-            Some(_) => format!("served by the node {node}"),
+            Some(_) => format!("announced by node {node}"),
             None if verdict.wanted.is_local => "announced by all nodes with a ready endpoint".to_owned(),
             None => "announced by all nodes".to_owned(),
         };
@@ -93,9 +93,9 @@ pub(super) fn notices_of(verdict: &Verdict, terms: &Terms, node: &str) -> Vec<No
         Notice { occasion: term.unwrap_or_default(), ..Notice::normal(verdict.subject(), SERVED, text) }
     });
     let why_not = verdict.why_not.as_ref().and_then(|why| match term {
-        // Everybody knows it; where one node serves, it says so.
+        // All nodes know this reason. If there is a leader, it reports it.
         _ if verdict.is_general && (term.is_some() || verdict.wanted.is_local) => Some(why.clone()),
-        Some(Some(_)) => Some(format!("the node {node} holds its lease, and does not serve it: {why}")),
+        Some(Some(_)) => Some(format!("node {node} holds the lease but cannot announce the Service: {why}")),
         Some(None) | None => None,
     });
     let reason = if verdict.addresses.is_empty() { "NoAddress" } else { "NotServed" };
@@ -109,11 +109,11 @@ mod tests {
 
     #[test]
     fn what_all_announce_already_is_no_news_to_a_node_that_comes() {
-        let (now, about) = (Instant::from_boot(PATIENCE), || Subject::service("a", "web", "uid"));
+        let (now, about) = (Instant::from_boot(WARNING_DELAY), || Subject::service("a", "web", "uid"));
         let served = Notice::normal(about(), SERVED, String::new());
-        assert_eq!(first(&served, now, false), None);
-        assert_eq!(first(&served, now, true).map(|(at, _)| at), Some(now));
+        assert_eq!(first_due(&served, now, false), None);
+        assert_eq!(first_due(&served, now, true).map(|(at, _)| at), Some(now));
         let idle = Notice::warning(about(), "NotServed", String::new());
-        assert_eq!(first(&idle, now, false), Some((now + PATIENCE, 0)));
+        assert_eq!(first_due(&idle, now, false), Some((now + WARNING_DELAY, 0)));
     }
 }

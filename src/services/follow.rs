@@ -69,7 +69,7 @@ pub async fn follow(
                 (last, due) = (now(), None);
                 let host = host.borrow_and_update().clone();
                 let all = services.asked(&host);
-                metrics.taken_up(&asked.borrow(), &all);
+                metrics.reconciled(&asked.borrow(), &all);
                 publish::set(&asked, Arc::new(all));
             }
         }

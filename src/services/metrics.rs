@@ -1,4 +1,4 @@
-//! What is counted of Services as it happens, under kube-vip's names; other metrics follow from the status.
+//! Service counters and histograms, under kube-vip's metric names. Other metrics are derived from the status.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,8 +11,8 @@ use crate::kube::Seen;
 use crate::time::Instant;
 use crate::vip::{Nodes, ObjectName};
 
-/// So many Services have series of their own, the oldest before others.
-const MOST: usize = 1000;
+/// Maximum number of Services with their own series, oldest first.
+const MAX_SERIES: usize = 1000;
 
 /// The counters.
 pub(super) struct Metrics {
@@ -21,34 +21,34 @@ pub(super) struct Metrics {
     errors: CounterVec,
     elections: GaugeVec,
     attempts: CounterVec,
-    /// What was seen and is not taken up yet: its namespace, and when that was.
+    /// The namespace and arrival time of each event that awaits reconciliation.
     waiting: Vec<(String, Instant)>,
 }
 
 impl Metrics {
-    /// Names are ours, so an error is a defect.
+    /// Registers the metrics. The names are constants, so an error is a bug.
     pub(super) fn new(registry: &Registry) -> Result<Self> {
         let counter = |name: &str, help: &str, labels: &[&str]| {
             let counter = CounterVec::new(Opts::new(name, help), labels)?;
             registry.register(Box::new(counter.clone())).map(|()| counter)
         };
-        let help = "What the API told of Services since they were first listed.";
+        let help = "Number of Service watch events received, by type.";
         let events = counter("kube_vip_manager_all_services_events", help, &["type"])?;
-        let help = "How often a Service began to ask for what it does not get.";
+        let help = "Number of configuration errors found while reconciling the Service.";
         let errors = counter("kube_vip_service_reconcile_errors_total", help, &["namespace", "name", "reason"])?;
-        let help = "How often this node began to stand in the election for a Service.";
+        let help = "Number of times this node joined the leader election for the Service.";
         let attempts = counter("kube_vip_service_election_attempts_total", help, &["namespace", "name"])?;
-        let help = "Whether this node stands in an election for the Service.";
+        let help = "Whether this node takes part in a leader election for the Service.";
         let elections = GaugeVec::new(Opts::new("kube_vip_service_election_loops", help), &["namespace", "name"])?;
         registry.register(Box::new(elections.clone()))?;
-        let help = "How long a change of a Service waits until it is taken up.";
+        let help = "Time from a Service change to its reconciliation.";
         let durations = HistogramOpts::new("kube_vip_service_reconcile_duration_seconds", help);
         let durations = HistogramVec::new(durations, &["namespace"])?;
         registry.register(Box::new(durations.clone()))?;
         Ok(Self { events, durations, errors, elections, attempts, waiting: Vec::new() })
     }
 
-    /// The API told of a Service.
+    /// Counts a watch event.
     pub(super) fn seen(&mut self, seen: &Seen<Service>) {
         let (what, service) = match seen {
             Seen::All { .. } => return,
@@ -60,15 +60,15 @@ impl Metrics {
         self.waiting.push((service.namespace().unwrap_or_default(), now()));
     }
 
-    /// All that was seen is taken up now: what Services ask for is no longer `before`.
-    pub(super) fn taken_up(&mut self, before: &Asked, asked: &Asked) {
+    /// Records a reconciliation that changed the desired state from `before` to `asked`.
+    pub(super) fn reconciled(&mut self, before: &Asked, asked: &Asked) {
         let (now, mut former) = (now(), by_name(before));
         let namespaces: BTreeSet<&str> = asked.verdicts.iter().map(|verdict| verdict.name.parts().0).collect();
-        // Of others there may be any number.
+        // Skip namespaces without load balancers to bound the cardinality.
         for (namespace, at) in self.waiting.drain(..).filter(|(namespace, _)| namespaces.contains(&**namespace)) {
             self.durations.with_label_values(&[namespace]).observe((now - at).as_secs_f64());
         }
-        for verdict in asked.verdicts.iter().take(MOST) {
+        for verdict in asked.verdicts.iter().take(MAX_SERIES) {
             self.compare(former.get(&verdict.name).copied(), verdict);
         }
         let there = by_name(asked);
@@ -77,7 +77,7 @@ impl Metrics {
             if !namespaces.contains(namespace) {
                 let _ = self.durations.remove_label_values(&[namespace]);
             }
-            // One that there never was is none to remove.
+            // The series may not exist.
             let _ = self.errors.remove_label_values(&[namespace, name, INVALID]);
             let _ = self.elections.remove_label_values(&[namespace, name]);
             let _ = self.attempts.remove_label_values(&[namespace, name]);
@@ -97,7 +97,7 @@ impl Metrics {
     }
 }
 
-/// kube-vip's reason for a Service whose words cannot be.
+/// kube-vip's `reason` label for a misconfigured Service.
 const INVALID: &str = "invalid_config";
 
 fn by_name(asked: &Asked) -> BTreeMap<&ObjectName, &Verdict> {
@@ -122,7 +122,7 @@ mod tests {
         let mut services = services(Election::One, &objects, &[("good", &["n1"]), ("wrong", &["n1"])]);
         for _ in 0..2 {
             let now = services.asked(&host());
-            metrics.taken_up(&asked, &now);
+            metrics.reconciled(&asked, &now);
             asked = now;
         }
         let samples = || {
@@ -143,7 +143,7 @@ mod tests {
         ];
         assert_eq!(samples(), expected);
         services.forget(&name("good"));
-        metrics.taken_up(&asked, &services.asked(&host()));
+        metrics.reconciled(&asked, &services.asked(&host()));
         assert_eq!(samples(), expected.into_iter().filter(|line| !line.contains(good)).collect::<Vec<_>>());
         let documents = include_str!("../../docs/monitoring.md");
         for family in registry.gather() {

@@ -78,7 +78,7 @@ resource!(Service, NamespaceResourceScope, "Service", "", "services");
 resource!(Slice, NamespaceResourceScope, "EndpointSlice", "discovery.k8s.io", "endpointslices");
 resource!(Endpoints, NamespaceResourceScope, "Endpoints", "", "endpoints");
 
-/// What matters of it.
+/// Converts a Service to the model.
 #[must_use]
 pub fn object(Service { metadata, spec, status }: Service) -> Object {
     let is_deleted = metadata.deletion_timestamp.is_some();
@@ -95,14 +95,14 @@ pub fn object(Service { metadata, spec, status }: Service) -> Object {
     }
 }
 
-/// What a slice says: of which Service, and the slice's name. `None`: it is no Service's.
+/// The Service, name and readiness of a slice; `None` if it belongs to no Service.
 #[must_use]
 pub fn ready_of_slice(slice: &Slice) -> Option<(ObjectName, String, Readiness)> {
     let meta = &slice.metadata;
     let service = meta.labels.as_ref()?.get(SERVICE)?;
     let mut readiness = Readiness { is_v6: Some(slice.address_type == "IPv6"), ..Readiness::default() };
     for endpoint in &slice.endpoints {
-        // What is not said is as good as said (EndpointConditions).
+        // An unset condition counts as true (see EndpointConditions).
         let ready = endpoint.conditions.ready.unwrap_or(true);
         let serves = endpoint.conditions.serving.unwrap_or(ready);
         readiness.see(endpoint.node_name.as_deref(), ready, serves);
@@ -115,7 +115,7 @@ pub fn ready_of_slice(slice: &Slice) -> Option<(ObjectName, String, Readiness)> 
     Some((service, meta.name.clone()?, readiness))
 }
 
-/// What Endpoints say, which have the name of their Service.
+/// The Service, name and readiness of an Endpoints object.
 #[must_use]
 pub fn ready_of_endpoints(endpoints: &Endpoints) -> Option<(ObjectName, String, Readiness)> {
     let (namespace, name) = (endpoints.metadata.namespace.as_deref()?, endpoints.metadata.name.as_deref()?);

@@ -1,27 +1,27 @@
-//! On which nodes a Service has endpoints.
+//! Endpoint readiness of a Service, by node.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-/// What one EndpointSlice, or one Endpoints, says.
+/// A summary of one EndpointSlice or Endpoints object.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Readiness {
-    /// Whether its endpoints are IPv6 ones; `None`: they count for both, as Endpoints list those of one family alone.
+    /// Whether the endpoints are IPv6. `None` counts for both families, because Endpoints list only the primary one.
     pub is_v6: Option<bool>,
     /// Whether any endpoint is ready, wherever it is.
     pub is_ready: bool,
-    /// Whether any serves still, though it is about to end.
+    /// Whether any endpoint is serving, including terminating ones.
     pub is_serving: bool,
     /// The nodes with ready ones.
     pub ready: BTreeSet<String>,
-    /// The nodes with ones that serve still.
+    /// The nodes with serving endpoints.
     pub serving: BTreeSet<String>,
     /// The endpoints' addresses, where they are API servers.
     pub servers: BTreeSet<IpAddr>,
 }
 
 impl Readiness {
-    /// One more endpoint. `serves`: also one that ends does until it has ended.
+    /// Adds an endpoint with its `ready` and `serving` conditions.
     pub fn see(&mut self, node: Option<&str>, ready: bool, serves: bool) {
         self.is_ready |= ready;
         self.is_serving |= serves;
@@ -30,7 +30,7 @@ impl Readiness {
         self.serving.extend(node.filter(|_| serves));
     }
 
-    /// What several say together.
+    /// Merges several summaries.
     pub fn join<'a>(all: impl Iterator<Item = &'a Self>) -> Self {
         all.fold(Self::default(), |mut joined, one| {
             joined.is_ready |= one.is_ready;
@@ -41,13 +41,13 @@ impl Readiness {
         })
     }
 
-    /// Whether anybody answers. Those that end count where there are no others, so that the last one is not cut off.
+    /// Whether any endpoint can receive traffic. Terminating endpoints count if there are no ready ones.
     #[must_use]
     pub const fn is_there(&self) -> bool {
         self.is_ready || self.is_serving
     }
 
-    /// The nodes that somebody answers on.
+    /// The nodes with ready endpoints or, if there are none, with serving ones.
     #[must_use]
     pub const fn nodes(&self) -> &BTreeSet<String> {
         if self.is_ready { &self.ready } else { &self.serving }

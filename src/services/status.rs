@@ -1,4 +1,4 @@
-//! Keeps the status of Services true: the addresses they have, for kube-proxy and for people.
+//! Writes the load balancer status and the `vipHost` annotation of Services.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -21,18 +21,18 @@ use crate::kube::{CallError, Refusal, Route};
 use crate::time::{Instant, Said};
 use crate::vip::ObjectName;
 
-/// So many are written at once.
-const AT_ONCE: usize = 8;
-/// The longest that one may take.
+/// Maximum number of concurrent writes.
+const CONCURRENCY: usize = 8;
+/// Timeout of one write.
 pub(super) const LIMIT: Duration = Duration::from_secs(5);
-/// When one is written again that is still wrong, or wrong again: another program may disagree.
+/// Minimum interval between identical writes, in case another controller reverts them.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
-/// The same where no API server answered: another one may.
-const ELSEWHERE: Duration = Duration::from_millis(500);
-/// How long an account is not asked for what it may not do.
+/// Delay before a failed write is retried on another API server.
+const FAILOVER_DELAY: Duration = Duration::from_millis(500);
+/// Delay before a forbidden write is retried.
 const DENIED_FOR: Duration = Duration::from_secs(60);
 
-/// What is to be written to a Service, and when at the earliest.
+/// A pending write and its earliest time.
 struct Task {
     at: Instant,
     verdict: Verdict,
@@ -44,22 +44,22 @@ struct Task {
 type Written = BTreeMap<String, (Instant, Vec<IpAddr>, Option<String>)>;
 
 impl Writer {
-    /// Keeps them true for as long as the process runs.
+    /// Updates Service statuses until the process exits.
     ///
     /// # Errors
-    /// When the kernel gives no timer.
+    /// If a timer cannot be created.
     pub async fn keep_statuses(mut self) -> io::Result<()> {
-        let mut idle: Vec<Route> = (0..AT_ONCE).map(|_| self.api.route("status of Services")).collect();
+        let mut idle: Vec<Route> = (0..CONCURRENCY).map(|_| self.api.route("status of Services")).collect();
         let (mut busy, mut timer) = (FuturesUnordered::new(), Timer::new()?);
         let (mut tasks, mut written) = (Vec::new(), Written::new());
-        let (mut terms, mut not_before, mut said) = (Terms::new(), now(), Said::default());
-        let mut is_news = true;
+        let (mut terms, mut not_before, mut logged) = (Terms::new(), now(), Said::default());
+        let mut is_stale = true;
         loop {
-            if is_news {
+            if is_stale {
                 terms = writer::terms(&self.facts.borrow());
                 written.retain(|_, (at, ..)| now() < *at);
                 tasks = self.tasks(&terms, &written, &tasks);
-                is_news = false;
+                is_stale = false;
             }
             while let Some(due) = tasks.iter().position(|task| task.at.max(not_before) <= now()) {
                 let Some(route) = idle.pop() else { break };
@@ -70,11 +70,11 @@ impl Writer {
                 );
                 busy.push(write(route, verdict, host));
             }
-            // Whoever is late waits for a route.
+            // An overdue write waits for an idle route.
             let next = tasks.iter().map(|task| task.at.max(not_before)).min().filter(|_| !idle.is_empty());
             tokio::select! {
-                Ok(()) = self.asked.changed() => is_news = true,
-                Ok(_) = self.facts.wait_for(|facts| writer::terms(facts) != terms) => is_news = true,
+                Ok(()) = self.asked.changed() => is_stale = true,
+                Ok(_) = self.facts.wait_for(|facts| writer::terms(facts) != terms) => is_stale = true,
                 Some((route, (name, uid), outcome)) = busy.next() => {
                     idle.push(route);
                     if let Err(error) = outcome {
@@ -84,17 +84,17 @@ impl Writer {
                                 written.entry(uid).and_modify(|(at, ..)| *at = now() + DENIED_FOR);
                             }
                             CallError::Failed(_) => {
-                                not_before = now() + ELSEWHERE;
+                                not_before = now() + FAILOVER_DELAY;
                                 written.remove(&uid);
                             }
                             CallError::Answer(_) => {}
                         }
                         let (is_late, why) = (matches!(error, CallError::Answer(Refusal::Conflict)), error.to_string());
-                        if !is_late && said.is_news(now(), &why) {
-                            tracing::warn!(service = %name, reason = why, event = "service_status_failed", "failed to write the status of a Service; trying again");
+                        if !is_late && logged.is_news(now(), &why) {
+                            tracing::warn!(service = %name, reason = why, event = "service_status_failed", "failed to update the Service; retrying");
                         }
-                        // What the watch shows is as wrong as before.
-                        is_news = true;
+                        // A failed write produces no watch event, so schedule it again.
+                        is_stale = true;
                     }
                 }
                 () = timer.until(next) => {}
@@ -102,7 +102,7 @@ impl Writer {
         }
     }
 
-    /// All that is wrong and this node is to write.
+    /// The writes that this node is responsible for.
     fn tasks(&mut self, terms: &Terms, written: &Written, before: &[Task]) -> Vec<Task> {
         let before: BTreeMap<&str, Instant> =
             before.iter().map(|task| (task.verdict.wanted.uid.as_str(), task.at)).collect();
@@ -127,12 +127,12 @@ impl Writer {
     }
 }
 
-/// The Services of a namespace, with all that they have.
-fn whole(client: Client, namespace: &str) -> Api<DynamicObject> {
+/// An untyped Service API, which preserves unknown fields on update.
+fn dynamic_api(client: Client, namespace: &str) -> Api<DynamicObject> {
     Api::namespaced_with(client, namespace, &ApiResource::erase::<Service>(&()))
 }
 
-/// Changes a Service, where it is still the one of this UID and `change` finds something to; whether it did.
+/// Applies `change` to a Service if it still has this UID. Returns whether the Service was updated.
 pub(super) async fn revise(
     route: &mut Route,
     limit: Duration,
@@ -143,7 +143,7 @@ pub(super) async fn revise(
         let (object, uid, change) = (object.clone(), uid.to_owned(), change.clone());
         async move {
             let (namespace, name) = object.parts();
-            let api = whole(client, namespace);
+            let api = dynamic_api(client, namespace);
             let mut service = api.get(name).await?;
             if service.metadata.uid.as_ref() != Some(&uid) || !change(&mut service) {
                 return Ok(false);
@@ -167,17 +167,17 @@ async fn write(
         let (object, wanted, addresses, host) = (name.clone(), wanted.clone(), addresses.clone(), host.clone());
         async move {
             let (namespace, name) = object.parts();
-            let api = whole(client, namespace);
+            let api = dynamic_api(client, namespace);
             let mut service = api.get(name).await?;
             if service.metadata.uid.as_ref() != Some(&wanted.uid) {
                 return Ok(());
             }
             if awaits_cleanup {
-                // Nothing of it is left but this word of a provider that is gone.
+                // Remove the finalizer of the cloud provider that vipcast replaces.
                 service.metadata.finalizers.get_or_insert_default().retain(|one| one != CLEANUP);
                 return api.replace(name, &PostParams::default(), &service).await.map(drop);
             }
-            // Who had its former address says nothing of another one.
+            // The annotation does not carry over to a new address.
             let is_moved = addresses.iter().any(|address| !wanted.ingress.contains(address));
             let annotations = service.metadata.annotations.get_or_insert_default();
             let before = annotations.get(HOST).cloned();
@@ -194,31 +194,31 @@ async fn write(
                 }
             }
             // Another node may have been faster.
-            if is_status_wrong && !says(&service.data, &addresses) {
-                put(&mut service.data, &addresses);
+            if is_status_wrong && !has_ingress(&service.data, &addresses) {
+                set_ingress(&mut service.data, &addresses);
                 api.replace_status(name, &PostParams::default(), &service).await?;
             }
             annotated
         }
     });
     let outcome = match written.await {
-        // It is written, or gone.
+        // The Service was updated or deleted.
         Ok(()) | Err(CallError::Answer(Refusal::Doubled | Refusal::NotFound(_))) => Ok(()),
         Err(error) => Err(error),
     };
     (route, (name, wanted.uid.clone()), outcome)
 }
 
-/// Whether a Service's status has these addresses already, as words of its own.
-fn says(service: &Value, addresses: &[IpAddr]) -> bool {
+/// Whether the status already has these addresses and the matching condition.
+fn has_ingress(service: &Value, addresses: &[IpAddr]) -> bool {
     let list = |path| service.pointer(path).and_then(Value::as_array).into_iter().flatten();
     let ingress = list("/status/loadBalancer/ingress").map(|one| one.get("ip").and_then(Value::as_str)?.parse().ok());
     let is_assigned = list("/status/conditions").any(|one| one.get("type").is_some_and(|kind| kind == ASSIGNED));
     ingress.eq(addresses.iter().copied().map(Some)) && is_assigned != addresses.is_empty()
 }
 
-/// Puts the addresses into a Service's status, and a condition that says whose word they are.
-fn put(service: &mut Value, addresses: &[IpAddr]) {
+/// Sets the ingress addresses, and the condition that marks them as written by vipcast.
+fn set_ingress(service: &mut Value, addresses: &[IpAddr]) {
     let ingress: Vec<Value> = addresses.iter().map(|address| json!({"ip": address, "ipMode": "VIP"})).collect();
     let conditions = service.pointer("/status/conditions").and_then(Value::as_array).cloned().unwrap_or_default();
     let of_others =
@@ -226,7 +226,7 @@ fn put(service: &mut Value, addresses: &[IpAddr]) {
     let ours = (!addresses.is_empty()).then(|| {
         json!({
             "type": ASSIGNED, "status": "True", "reason": "AsTheServiceSays", "lastTransitionTime": Timestamp::now(),
-            "message": "the addresses are those of the Service's own words, and go with them",
+            "message": "vipcast assigned the addresses that the Service requests",
         })
     });
     let conditions: Vec<Value> = of_others.chain(ours).collect();
@@ -243,16 +243,16 @@ mod tests {
     fn the_status_has_the_addresses_and_whose_word_they_are() {
         let mut service = json!({"spec": {"type": "LoadBalancer"}, "status": {"conditions": [{"type": "other"}]}});
         let address = "10.0.0.9".parse().unwrap();
-        assert!(!says(&service, &[address]) && says(&service, &[]));
-        put(&mut service, &[address]);
-        assert!(says(&service, &[address]) && !says(&service, &[]));
+        assert!(!has_ingress(&service, &[address]) && has_ingress(&service, &[]));
+        set_ingress(&mut service, &[address]);
+        assert!(has_ingress(&service, &[address]) && !has_ingress(&service, &[]));
         let ours = service.pointer("/status/conditions/1/type");
         assert_eq!(ours, Some(&json!(ASSIGNED)));
         assert_eq!(
             service.pointer("/status/loadBalancer"),
             Some(&json!({"ingress": [{"ip": "10.0.0.9", "ipMode": "VIP"}]}))
         );
-        put(&mut service, &[]);
+        set_ingress(&mut service, &[]);
         let empty = json!({"loadBalancer": {"ingress": []}, "conditions": [{"type": "other"}]});
         assert_eq!(service.get("status"), Some(&empty));
     }

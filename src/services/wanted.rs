@@ -1,4 +1,4 @@
-//! What one Service asks for, in its own words.
+//! Parses and validates the spec and annotations of one Service.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -8,9 +8,9 @@ use serde::{Deserialize, Deserializer};
 use crate::config::{ServicesConfig, attributes, listed, shortened, virtual_ip};
 use crate::vip::{Attributes, Interface, ObjectName};
 
-/// The addresses, by commas: before everything else.
+/// Comma-separated addresses. Takes precedence over all other sources.
 pub(super) const ADDRESSES: &str = "kube-vip.io/loadbalancerIPs";
-/// The Service is none of ours.
+/// Excludes the Service from vipcast.
 const IGNORE: &str = "kube-vip.io/ignore";
 /// The interface of its addresses.
 pub(super) const INTERFACE: &str = "kube-vip.io/serviceInterface";
@@ -18,38 +18,41 @@ pub(super) const INTERFACE: &str = "kube-vip.io/serviceInterface";
 const LEASE: &str = "kube-vip.io/leaseName";
 /// It has a lease of its own.
 const OWN_ELECTION: &str = "kube-vip.io/forcePerServiceElection";
-/// It is served though nobody stands behind it.
+/// Announces the Service even without endpoints.
 const WITHOUT_ENDPOINTS: &str = "kube-vip.io/allow-reconcile-without-endpoints";
-/// Its addresses answer at all ports.
+/// Exempts the Service from port filtering.
 const OPEN: &str = "kube-vip.io/ignore-service-security";
-/// What its routes carry, in the words of `--vipOptions`.
+/// BGP attributes in the syntax of `--vipOptions`.
 pub(super) const OPTIONS: &str = "vipcast.io/options";
-/// Which node has its addresses, where one does: written by that node.
+/// The node that owns the addresses, written by that node.
 pub(super) const HOST: &str = "kube-vip.io/vipHost";
 /// The addresses that it got by DHCP, of IPv4 and of IPv6.
 pub(super) const LEASED: [&str; 2] = ["vipcast.io/dhcp-ipv4", "vipcast.io/dhcp-ipv6"];
-/// What it would like to get by DHCP; kube-vip writes there what it got.
+/// The address to request by DHCP. kube-vip also stores the leased address here.
 const REQUESTED: &str = "kube-vip.io/requestedIP";
-/// By which host name it asks there, and by which Ethernet address.
+/// The DHCP hostname and MAC address.
 const HOST_NAME: &str = "kube-vip.io/loadbalancerHostname";
 const HARDWARE: &str = "kube-vip.io/hwaddr";
-/// A condition in the status of a Service whose addresses are of its own words, and go with them.
+/// The status condition that marks ingress addresses as written by vipcast at the Service's request.
 pub const ASSIGNED: &str = "vipcast.io/Assigned";
 
-/// kube-vip's annotations that ask for what there is not, and why.
-const UNKNOWN: [(&str, &str); 4] = [
-    ("kube-vip.io/serviceVLAN", "VLANs are not made: name an existing one by kube-vip.io/serviceInterface"),
-    ("kube-vip.io/egress", "pods leave with their node's address, not with the Service's"),
-    ("kube-vip.io/flush-conntrack", "what the kernel knows of open connections is left alone"),
-    ("kube-vip.io/forwardUPNP", "no ports are opened at a home router"),
+/// Unsupported kube-vip annotations, each with an explanation.
+const UNSUPPORTED: [(&str, &str); 4] = [
+    (
+        "kube-vip.io/serviceVLAN",
+        "vipcast does not create VLANs; set kube-vip.io/serviceInterface to an existing VLAN interface",
+    ),
+    ("kube-vip.io/egress", "egress from the Service address is not supported"),
+    ("kube-vip.io/flush-conntrack", "flushing conntrack entries is not supported"),
+    ("kube-vip.io/forwardUPNP", "UPnP port forwarding is not supported"),
 ];
 
-/// A Service has so many addresses at most.
-const MOST: usize = 16;
-/// Of a mistake in its options so many letters are said.
-const LONGEST: usize = 200;
+/// Maximum number of addresses per Service.
+const MAX_ADDRESSES: usize = 16;
+/// Maximum length of an error about the BGP options, in characters.
+const MAX_ERROR_CHARS: usize = 200;
 
-/// A Service as the API has it, as far as it matters here.
+/// The fields of a Service that vipcast reads.
 #[derive(Clone, Debug, Default)]
 pub struct Object {
     /// Its name.
@@ -64,11 +67,11 @@ pub struct Object {
     pub annotations: BTreeMap<String, String>,
     /// Whether it is being deleted.
     pub is_deleted: bool,
-    /// Whether it is, and waits for a cloud provider.
+    /// Whether deletion is blocked by the load balancer finalizer.
     pub awaits_cleanup: bool,
-    /// What it is to be.
+    /// The spec.
     pub spec: Spec,
-    /// What it is.
+    /// The status.
     pub status: Status,
 }
 
@@ -80,7 +83,7 @@ impl Object {
     }
 }
 
-/// What is `null`, as Go writes an empty list, is as good as not there.
+/// Deserializes `null`, which Go writes for an empty list, as the default value.
 pub(super) fn or_default<'de, D: Deserializer<'de>, T: Default + Deserialize<'de>>(from: D) -> Result<T, D::Error> {
     Ok(Option::deserialize(from)?.unwrap_or_default())
 }
@@ -89,16 +92,16 @@ pub(super) fn or_default<'de, D: Deserializer<'de>, T: Default + Deserialize<'de
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Spec {
-    /// `LoadBalancer`, or what is none of ours.
+    /// The Service type. Only `LoadBalancer` is managed.
     #[serde(rename = "type")]
     pub kind: String,
-    /// The older way to ask for one address.
+    /// The deprecated field for requesting one address.
     #[serde(rename = "loadBalancerIP")]
     pub load_balancer_ip: Option<String>,
     /// Its addresses within the cluster, or `None`.
     #[serde(rename = "clusterIPs", deserialize_with = "or_default")]
     pub cluster_ips: Vec<String>,
-    /// Who is to look after it.
+    /// The load balancer implementation that manages the Service.
     pub load_balancer_class: Option<String>,
     /// `Local`: only nodes with an endpoint serve it.
     pub external_traffic_policy: Option<String>,
@@ -108,9 +111,9 @@ pub struct Spec {
     /// `IPv4`, `IPv6` or both.
     #[serde(deserialize_with = "or_default")]
     pub ip_families: Vec<String>,
-    /// Whether it is to have both.
+    /// The dual-stack policy.
     pub ip_family_policy: Option<String>,
-    /// What it answers at.
+    /// The ports.
     #[serde(deserialize_with = "or_default")]
     pub ports: Vec<Port>,
 }
@@ -141,10 +144,10 @@ impl Port {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Status {
-    /// Where it is reached.
+    /// The load balancer status.
     #[serde(deserialize_with = "or_default")]
     pub load_balancer: LoadBalancer,
-    /// Whose word that is, among others.
+    /// The conditions.
     #[serde(deserialize_with = "or_default")]
     pub conditions: Vec<Condition>,
 }
@@ -170,22 +173,22 @@ pub struct Ingress {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct Condition {
-    /// What it is about.
+    /// The condition type.
     #[serde(rename = "type")]
     pub kind: String,
 }
 
-/// Whose word the addresses of a Service are.
+/// The source of a Service's addresses.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Origin {
-    /// Its own, by annotation or `loadBalancerIP`.
+    /// The annotation or `loadBalancerIP`.
     Words,
-    /// Another program's, which wrote its status.
+    /// A status written by another controller.
     Status,
-    /// Nobody's: it may get one.
+    /// The Service has no address and is eligible for allocation.
     #[default]
     None,
-    /// It has none and gets none: it is being deleted, or to be left alone.
+    /// The Service is being deleted or is ignored.
     Over,
 }
 
@@ -194,76 +197,76 @@ pub enum Origin {
 pub struct ByDhcp {
     /// Whether it is to be an IPv6 one.
     pub is_v6: bool,
-    /// By which host name it asks.
+    /// The hostname to send.
     pub host: String,
-    /// By which Ethernet address, where it says one.
+    /// The MAC address, if configured.
     pub mac: Option<[u8; 6]>,
-    /// What it has, or would like to have.
+    /// The leased or requested address.
     pub known: Option<IpAddr>,
 }
 
-/// What a Service asks for.
+/// The validated request of a Service.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Wanted {
     /// Distinguishes it from another one that has its name later.
     pub uid: String,
-    /// When it was made: of two that want the same the older one has it.
+    /// The creation time. The older Service wins an address conflict.
     pub created: i64,
-    /// Its addresses, as far as they are good.
+    /// The valid addresses.
     pub addresses: Vec<IpAddr>,
     /// Those that it wants by DHCP.
     pub by_dhcp: Vec<ByDhcp>,
-    /// Whose word they are.
+    /// The source of the addresses.
     pub origin: Origin,
     /// Whether each of its families is IPv6, the first one first.
     pub families: Vec<bool>,
-    /// Whether one is enough where it has both.
+    /// Whether a dual-stack Service accepts a single family.
     pub one_is_enough: bool,
-    /// What it answers at.
+    /// The ports.
     pub ports: BTreeSet<Port>,
     /// Whether only nodes with an endpoint serve it.
     pub is_local: bool,
-    /// The labels of its pods, where that matters to others: where it is local.
+    /// The pod selector, kept only for policy Local, where it restricts address sharing.
     pub selector: BTreeMap<String, String>,
-    /// Whether it is served though nobody stands behind it.
+    /// Whether the Service is announced without endpoints.
     pub without_endpoints: bool,
-    /// Which interface has its addresses; `None`: that of all Services.
+    /// The interface to bind to; `None` for the default.
     pub interface: Option<Interface>,
     /// The lease whose holder serves it, where it names one.
     pub lease: Option<ObjectName>,
     /// Whether it asks for a lease of its own.
     pub own_election: bool,
-    /// What its routes carry; `None`: it cannot be read.
+    /// The BGP attributes; `None` if the annotation is invalid.
     pub attributes: Option<Attributes>,
     /// The addresses in its status.
     pub ingress: Vec<IpAddr>,
-    /// Whether these were written there because of its own words, and go with them.
+    /// Whether vipcast wrote the ingress addresses.
     pub is_assigned: bool,
     /// Whether it is being deleted, and waits for a cloud provider.
     pub awaits_cleanup: bool,
-    /// The node that is said to have its addresses.
+    /// The node named by the `vipHost` annotation.
     pub vip_host: Option<String>,
-    /// Whether they answer at all ports, whatever the configuration says.
+    /// Whether the Service is exempt from port filtering.
     pub is_open: bool,
-    /// What of its words cannot be, a sentence each.
+    /// Validation errors.
     pub refusals: Vec<String>,
 }
 
 impl Wanted {
-    /// Whether a node had this address for it, or another program says that one has.
+    /// Whether a node or another controller has already served the Service at this address.
     #[must_use]
     pub fn was_served_at(&self, address: IpAddr) -> bool {
         self.ingress.contains(&address) && (self.vip_host.is_some() || !self.is_assigned)
     }
 
-    /// Whether both can have one address: at other ports, and served by the same nodes.
+    /// Whether both Services can share an address: their ports differ and the same nodes serve them.
     #[must_use]
     pub fn goes_with(&self, other: &Self) -> bool {
         self.ports.is_disjoint(&other.ports) && self.is_local == other.is_local && self.selector == other.selector
     }
 }
 
-/// What a Service asks for; `None`: it is none of ours.
+/// Parses a Service. Returns `None` if vipcast does not manage it.
 #[must_use]
 pub fn read(object: &Object, config: &ServicesConfig) -> Option<Wanted> {
     let Object { annotations, spec, status, .. } = object;
@@ -273,14 +276,14 @@ pub fn read(object: &Object, config: &ServicesConfig) -> Option<Wanted> {
     }
     let is_assigned = status.conditions.iter().any(|condition| condition.kind == ASSIGNED);
     if object.is_deleted || is_on(IGNORE) {
-        return over(object, is_assigned);
+        return released(object, is_assigned);
     }
     let is_asked = |key| annotations.get(key).is_some_and(|text| !matches!(text.trim(), "" | "false"));
-    let unknown = UNKNOWN.iter().filter(|(key, _)| is_asked(*key));
+    let unknown = UNSUPPORTED.iter().filter(|(key, _)| is_asked(*key));
     let mut refusals: Vec<String> = unknown.map(|(key, why)| format!("{key} has no effect: {why}")).collect();
     let ingress: Vec<IpAddr> =
         status.load_balancer.ingress.iter().filter_map(|ingress| ingress.ip.as_ref()?.parse().ok()).collect();
-    let (mut texts, origin) = words(annotations.get(ADDRESSES), spec, &ingress, is_assigned);
+    let (mut texts, origin) = requested_addresses(annotations.get(ADDRESSES), spec, &ingress, is_assigned);
     let by_dhcp = by_dhcp(&mut texts, object, &mut refusals);
     let families: Vec<bool> = spec.ip_families.iter().map(|family| family == "IPv6").collect();
     let is_local = spec.external_traffic_policy.as_deref() == Some("Local");
@@ -292,8 +295,9 @@ pub fn read(object: &Object, config: &ServicesConfig) -> Option<Wanted> {
     };
     if !one_is_enough && has(false) != has(true) {
         let missing = if has(true) { "IPv4" } else { "IPv6" };
-        refusals
-            .push(format!("it requires both families, and asks for no address of {missing}: add one to {ADDRESSES}"));
+        refusals.push(format!(
+            "ipFamilyPolicy is RequireDualStack but no {missing} address is requested; add one to {ADDRESSES}"
+        ));
     }
     Some(Wanted {
         uid: object.uid.clone(),
@@ -322,19 +326,24 @@ pub fn read(object: &Object, config: &ServicesConfig) -> Option<Wanted> {
     })
 }
 
-/// One that is to have nothing any more; `None`: nor is there anything of ours in its status to take back.
-fn over(object: &Object, is_assigned: bool) -> Option<Wanted> {
+/// The request of a deleted or ignored Service; `None` if there is nothing to clean up.
+fn released(object: &Object, is_assigned: bool) -> Option<Wanted> {
     let (uid, origin, awaits_cleanup) = (object.uid.clone(), Origin::Over, object.awaits_cleanup);
-    let over = Wanted { uid, origin, is_assigned, awaits_cleanup, ..Wanted::default() };
-    (object.is_deleted || is_assigned).then_some(over)
+    let released = Wanted { uid, origin, is_assigned, awaits_cleanup, ..Wanted::default() };
+    (object.is_deleted || is_assigned).then_some(released)
 }
 
-/// The words about its addresses, in kube-vip's order: the annotation; the status, which another program may have written;
-/// the older field, which counts before a status of its family that says something else.
-fn words(annotation: Option<&String>, spec: &Spec, ingress: &[IpAddr], is_assigned: bool) -> (Vec<String>, Origin) {
+/// The requested addresses in kube-vip's order of precedence: the annotation, then a status written by another
+/// controller, in which `loadBalancerIP` replaces the address of its family.
+fn requested_addresses(
+    annotation: Option<&String>,
+    spec: &Spec,
+    ingress: &[IpAddr],
+    is_assigned: bool,
+) -> (Vec<String>, Origin) {
     let asked = spec.load_balancer_ip.as_deref().map(str::trim).filter(|text| !text.is_empty());
     if let Some(text) = annotation.map(|text| text.trim()).filter(|text| !text.is_empty()) {
-        return (listed(text).take(MOST + 1).map(str::to_owned).collect(), Origin::Words);
+        return (listed(text).take(MAX_ADDRESSES + 1).map(str::to_owned).collect(), Origin::Words);
     }
     let asked_family = asked.and_then(|text| text.parse::<IpAddr>().ok()).map(|address| address.is_ipv4());
     let of_others = ingress.iter().filter(|address| !is_assigned && Some(address.is_ipv4()) != asked_family);
@@ -347,14 +356,14 @@ fn words(annotation: Option<&String>, spec: &Spec, ingress: &[IpAddr], is_assign
     (asked.map(str::to_owned).into_iter().chain(of_others).collect(), origin)
 }
 
-/// What `0.0.0.0` and `::` ask for; in their place comes what the Service got.
+/// Turns `0.0.0.0` and `::` into DHCP requests, and replaces them in `texts` with the leased addresses.
 fn by_dhcp(texts: &mut Vec<String>, object: &Object, refusals: &mut Vec<String>) -> Vec<ByDhcp> {
     let word = |key: &str| object.annotations.get(key).map(|text| text.trim()).filter(|text| !text.is_empty());
     let mut wanted = Vec::new();
     for (any, leased) in ["0.0.0.0", "::"].into_iter().zip(LEASED) {
         let (before, is_v6) = (texts.len(), any == "::");
         let family = if is_v6 { "IPv6" } else { "IPv4" };
-        // One of a family that it does not have is refused as every other.
+        // A placeholder of the wrong family stays in the list and fails validation.
         let has_family = object.spec.ip_families.is_empty() || object.spec.ip_families.iter().any(|own| own == family);
         texts.retain(|text| text != any || !has_family);
         if texts.len() == before {
@@ -365,7 +374,8 @@ fn by_dhcp(texts: &mut Vec<String>, object: &Object, refusals: &mut Vec<String>)
         let mac = word(HARDWARE).and_then(|text| {
             let mac = mac(text);
             if mac.is_none() {
-                refusals.push(format!("{HARDWARE}: {} is no Ethernet address, so one is made", shortened(text)));
+                refusals
+                    .push(format!("{HARDWARE}: {} is not a valid MAC address; using a generated one", shortened(text)));
             }
             mac
         });
@@ -382,7 +392,7 @@ fn mac(text: &str) -> Option<[u8; 6]> {
 
 fn addresses(texts: &[String], families: &[bool], refusals: &mut Vec<String>) -> Vec<IpAddr> {
     let mut addresses = Vec::new();
-    for text in texts.iter().take(MOST) {
+    for text in texts.iter().take(MAX_ADDRESSES) {
         let shown = shortened(text);
         match virtual_ip(text) {
             Err(why) => refusals.push(format!("{shown} {why}")),
@@ -390,15 +400,17 @@ fn addresses(texts: &[String], families: &[bool], refusals: &mut Vec<String>) ->
                 let address = vip.address();
                 if !families.is_empty() && !families.contains(&address.is_ipv6()) {
                     let family = if address.is_ipv6() { "IPv6" } else { "IPv4" };
-                    refusals.push(format!("{shown} is of {family}, which this Service does not have: see ipFamilies"));
+                    refusals.push(format!(
+                        "{shown} is an {family} address, but spec.ipFamilies does not include that family"
+                    ));
                 } else if !addresses.contains(&address) {
                     addresses.push(address);
                 }
             }
         }
     }
-    if texts.len() > MOST {
-        refusals.push(format!("it asks for more than {MOST} addresses; the first {MOST} are looked at"));
+    if texts.len() > MAX_ADDRESSES {
+        refusals.push(format!("more than {MAX_ADDRESSES} addresses requested; using the first {MAX_ADDRESSES}"));
     }
     addresses
 }
@@ -410,7 +422,7 @@ fn interface(text: &str, config: &ServicesConfig, refusals: &mut Vec<String>) ->
     }
     if name == "auto" || !crate::config::is_link_name(name) {
         refusals.push(format!(
-            "{INTERFACE}: {} is not the name of an interface, so the usual one is used",
+            "{INTERFACE}: {} is not a valid interface name; using the default interface",
             shortened(name)
         ));
         return None;
@@ -418,26 +430,26 @@ fn interface(text: &str, config: &ServicesConfig, refusals: &mut Vec<String>) ->
     Some(Interface::Named(name.into()))
 }
 
-/// The lease that Services of a namespace share: never one that anything else holds.
+/// The shared lease that an annotation names. A prefix keeps it apart from the leases of other programs.
 fn lease(text: &str, is_local: bool, namespace: &str, refusals: &mut Vec<String>) -> Option<ObjectName> {
     if is_local {
         let why = "the pods of Services that share a lease may be on different nodes";
         refusals.push(format!("{LEASE} has no effect with externalTrafficPolicy Local: {why}"));
         return None;
     }
-    // No Service's own lease has a point in its name.
+    // Per-Service lease names contain no dot.
     let name = format!("kubevip.{}", text.rsplit('/').next().unwrap_or_default());
     if crate::config::is_dns_subdomain(&name) {
         return Some(ObjectName::new(namespace, &name));
     }
-    refusals.push(format!("{LEASE}: {} is not the name of a lease, so the usual one is used", shortened(text)));
+    refusals.push(format!("{LEASE}: {} is not a valid lease name; using the default lease", shortened(text)));
     None
 }
 
 fn options(text: &str, refusals: &mut Vec<String>) -> Option<Attributes> {
-    // They quote what may be long.
-    let say = |wrong: &String| format!("{OPTIONS}: {}", wrong.chars().take(LONGEST).collect::<String>());
-    attributes(text).map_err(|wrong| refusals.extend(wrong.iter().take(MOST).map(say))).ok()
+    // The errors quote input of any length.
+    let say = |wrong: &String| format!("{OPTIONS}: {}", wrong.chars().take(MAX_ERROR_CHARS).collect::<String>());
+    attributes(text).map_err(|wrong| refusals.extend(wrong.iter().take(MAX_ADDRESSES).map(say))).ok()
 }
 
 #[cfg(test)]

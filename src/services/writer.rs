@@ -1,4 +1,4 @@
-//! What it takes to write to the API what becomes of Services, and which node does.
+//! State shared by the tasks that write to Services, and the choice of the node that writes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,25 +11,25 @@ use crate::kube::Endpoints;
 use crate::kube::events::Notice;
 use crate::vip::{Facts, Mandate, Nodes};
 
-/// Where no node is special each waits for another part of this, so that mostly one writes.
+/// Without a leader, each node delays its write by a different part of this, so that usually only one writes.
 const SPREAD_MILLIS: u64 = 100;
 
-/// One writer.
+/// The inputs of the tasks that write to Services.
 #[derive(Clone, Debug)]
 pub struct Writer {
-    /// The way to the API.
+    /// The API servers.
     pub api: Endpoints,
     /// This node's name.
     pub node: String,
-    /// What becomes of the Services.
+    /// The reconciled Services.
     pub asked: watch::Receiver<Arc<Asked>>,
-    /// Who serves them.
+    /// The election state.
     pub facts: watch::Receiver<Facts>,
-    /// What people are to hear.
+    /// The Event queue.
     pub notices: mpsc::Sender<Notice>,
 }
 
-/// As what this node serves, and in which terms: that changes seldom, while facts do with each renewal of a lease.
+/// The groups that this node serves, with their lease terms. Unlike the facts, this does not change on each renewal.
 pub(super) type Terms = BTreeMap<Nodes, Option<u64>>;
 
 pub(super) fn terms(facts: &Facts) -> Terms {
@@ -41,18 +41,18 @@ pub(super) fn terms(facts: &Facts) -> Terms {
 }
 
 impl Writer {
-    /// When this node writes what became of a Service, if it does: the one that serves it, or any that is not drained.
+    /// The delay before this node writes to a Service; `None` if it is drained or another node is the leader.
     pub(super) fn delay(&self, verdict: &Verdict, terms: &Terms) -> Option<Duration> {
         let part = || Duration::from_millis(verdict.name.hash_with(&self.node) % SPREAD_MILLIS);
         terms.get(&verdict.nodes).map(|term| if term.is_some() { Duration::ZERO } else { part() })
     }
 
-    /// Has something said, in the log too where it is a warning.
+    /// Queues an Event, and logs it if it is a warning.
     pub(super) fn notice(&self, notice: Notice) {
         if notice.is_warning {
             tracing::warn!(event = "service_warning", "{notice}");
         }
-        // Where too much waits the log has to do.
+        // Drop the Event if the queue is full.
         let _ = self.notices.try_send(notice);
     }
 }

@@ -1,4 +1,4 @@
-//! `enable_node_labeling`: labels on this node's Node object that say which virtual IPs it has, as kube-vip writes them.
+//! `--enableNodeLabeling`: labels the local Node with the VIPs that it holds, in kube-vip's format.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -21,22 +21,22 @@ use crate::tasks::{Error, Tasks};
 use crate::time::Said;
 use crate::vip::{ObjectName, Vip};
 
-/// The control plane's.
+/// The label for control-plane VIPs.
 const HAS_IP: &str = "kube-vip.io/has-ip";
-/// A Service's, before its name and namespace.
+/// The label prefix for Services.
 const SERVICE: &str = "service-provided.kube-vip.io/";
 /// The longest value of a label, and the longest name after its prefix.
-const LONGEST: usize = 63;
-/// How long one answer may take.
-const LIMIT: Duration = Duration::from_secs(5);
-/// When they are read again though nothing changed.
-const LOOK: Duration = Duration::from_secs(60);
-/// When what failed is tried again.
+const MAX_LENGTH: usize = 63;
+/// Timeout of one API request.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// Interval between reads of the labels.
+const RESYNC_INTERVAL: Duration = Duration::from_secs(60);
+/// Delay after a failed request.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 type Labels = BTreeMap<String, String>;
 
-/// Labels this node where that is asked for; says whether it has no such label. `services`: what becomes of Services.
+/// Starts labelling if it is enabled. The receiver reports whether all labels have been removed.
 pub(crate) fn watch(
     tasks: &mut Tasks,
     config: &Config,
@@ -47,26 +47,26 @@ pub(crate) fn watch(
     let route = kubernetes.filter(|_| config.labels_node)?.api.route("labels");
     let (clean, clean_rx) = watch::channel(true);
     let (has_vips, has_services) = (!config.vips.is_empty(), config.services.is_some());
-    // Another vipcast on this node may look after the rest.
+    // Another vipcast process on this node may manage the other labels.
     let is_ours = move |name: &str| (has_vips && name == HAS_IP) || (has_services && name.starts_with(SERVICE));
     let node = (route, config.node_name.clone());
-    tasks.spawn("the labels of this node", keep(node, is_ours, node_state.clone(), services, clean));
+    tasks.spawn("node labeler", reconcile(node, is_ours, node_state.clone(), services, clean));
     Some(clean_rx)
 }
 
-/// Keeps the labels of the Node of this name true for as long as the process runs; `clean`: whether there are none.
-async fn keep(
+/// Reconciles the labels until the process exits. `clean` is true while there are none.
+async fn reconcile(
     (mut route, node): (Route, String),
     is_ours: impl Fn(&str) -> bool,
     NodeState { mut served, mut vips, .. }: NodeState,
     mut services: watch::Receiver<Arc<Asked>>,
     clean: watch::Sender<bool>,
 ) -> Result<(), Error> {
-    let (mut timer, mut said, mut written) = (Timer::new()?, Said::default(), None);
+    let (mut timer, mut logged, mut written) = (Timer::new()?, Said::default(), None);
     let mut nameless = BTreeSet::new();
     loop {
         let asked = services.borrow_and_update().clone();
-        tell_nameless(&asked.verdicts, &mut nameless);
+        warn_of_long_names(&asked.verdicts, &mut nameless);
         let wanted = wanted(&served.borrow_and_update().bound, &vips.borrow_and_update(), &asked.verdicts);
         let there = match written.take() {
             Some(written) => Ok(written),
@@ -78,24 +78,24 @@ async fn keep(
             Err(error) => Err(error),
         };
         if let Err(error) = &outcome
-            && said.is_news(now(), &error.to_string())
+            && logged.is_news(now(), &error.to_string())
         {
-            tracing::warn!(node, reason = %error, event = "node_label_failed", "failed to label this node; trying again (may this account get and patch nodes?)");
+            tracing::warn!(node, reason = %error, event = "node_label_failed", "failed to update the Node labels; retrying");
         }
         publish::set(&clean, outcome.is_ok() && wanted.is_empty());
-        let again = now() + if outcome.is_ok() { LOOK } else { RETRY_INTERVAL };
+        let again = now() + if outcome.is_ok() { RESYNC_INTERVAL } else { RETRY_INTERVAL };
         written = outcome.ok().map(|()| wanted);
         tokio::select! {
             Ok(()) = served.changed() => {}
             Ok(()) = vips.changed() => {}
             Ok(()) = services.changed() => {}
-            // Somebody may have taken them away, or the Node may be another one.
+            // The labels may have been removed, or the Node recreated.
             () = timer.until(Some(again)) => written = None,
         }
     }
 }
 
-/// The labels that say what is bound here. What would be no legal one is left out.
+/// The labels for the bound addresses, omitting invalid ones.
 fn wanted(bound: &BTreeSet<Vip>, vips: &[IpAddr], services: &[Verdict]) -> Labels {
     let is_bound = |address: &&IpAddr| bound.contains(&Vip::new(**address));
     let of_services = services
@@ -105,11 +105,11 @@ fn wanted(bound: &BTreeSet<Vip>, vips: &[IpAddr], services: &[Verdict]) -> Label
     all.filter(|(_, value)| !value.is_empty()).collect()
 }
 
-/// Says once of which Services no label can tell.
-fn tell_nameless(services: &[Verdict], said: &mut BTreeSet<ObjectName>) {
+/// Warns once for each Service whose label name is too long.
+fn warn_of_long_names(services: &[Verdict], logged: &mut BTreeSet<ObjectName>) {
     let names = services.iter().map(|verdict| &verdict.name).filter(|name| label(name).is_none());
-    for name in names.filter(|name| said.insert((*name).clone())) {
-        tracing::warn!(service = %name, event = "node_label_too_long", "no label of a node tells of this Service: NAME.NAMESPACE has more than {LONGEST} letters");
+    for name in names.filter(|name| logged.insert((*name).clone())) {
+        tracing::warn!(service = %name, event = "node_label_too_long", "cannot label the Node for this Service: NAME.NAMESPACE exceeds {MAX_LENGTH} characters");
     }
 }
 
@@ -117,7 +117,7 @@ fn tell_nameless(services: &[Verdict], said: &mut BTreeSet<ObjectName>) {
 fn label(service: &ObjectName) -> Option<String> {
     let (namespace, name) = service.parts();
     let name = format!("{name}.{namespace}");
-    (name.len() <= LONGEST).then(|| format!("{SERVICE}{name}"))
+    (name.len() <= MAX_LENGTH).then(|| format!("{SERVICE}{name}"))
 }
 
 /// As many of these addresses as a label can have. Colons are not allowed in it: an IPv6 address is its 32 digits.
@@ -130,14 +130,14 @@ fn value<'a>(addresses: impl Iterator<Item = &'a IpAddr>) -> String {
         };
         if value.is_empty() {
             value = text;
-        } else if value.len() + 1 + text.len() <= LONGEST {
+        } else if value.len() + 1 + text.len() <= MAX_LENGTH {
             value = format!("{value}_{text}");
         }
     }
     value
 }
 
-/// Makes the labels of the Node these, where it has `there`.
+/// Patches the labels from `there` to `wanted`.
 async fn write(route: &mut Route, node: &str, there: &Labels, wanted: &Labels) -> Result<(), CallError> {
     let gone = there.keys().filter(|name| !wanted.contains_key(*name)).map(|name| (name, None));
     let new = wanted.iter().filter(|(name, value)| there.get(*name) != Some(value));
@@ -148,7 +148,7 @@ async fn write(route: &mut Route, node: &str, there: &Labels, wanted: &Labels) -
     }
     let patch = json!({"metadata": {"labels": changes}});
     let patched =
-        route.call(LIMIT, |client| {
+        route.call(REQUEST_TIMEOUT, |client| {
             let (node, patch) = (node.to_owned(), patch.clone());
             async move {
                 Api::<Node>::all(client).patch_metadata(&node, &PatchParams::default(), &Patch::Merge(patch)).await
@@ -157,9 +157,9 @@ async fn write(route: &mut Route, node: &str, there: &Labels, wanted: &Labels) -
     patched.await.map(drop)
 }
 
-/// Those labels of the Node that are ours to keep.
+/// Reads the labels that this process manages.
 async fn read(route: &mut Route, node: &str, is_ours: impl Fn(&str) -> bool) -> Result<Labels, CallError> {
-    let found = route.call(LIMIT, |client| {
+    let found = route.call(REQUEST_TIMEOUT, |client| {
         let node = node.to_owned();
         async move { Api::<Node>::all(client).get_metadata(&node).await }
     });

@@ -91,7 +91,7 @@ fn anycast(cluster: &Cluster) -> Result<Spec> {
 
 /// What a waiting vipcast says is missing.
 fn missing(field: &str, index: &str) -> String {
-    format!("{DOMAIN}/{field} (or {DOMAIN}/bgp-peers-{index}-{field}) is missing on the node; annotate it")
+    format!("Node annotation {DOMAIN}/{field} (or {DOMAIN}/bgp-peers-{index}-{field}) is required")
 }
 
 /// Waits for the line that says what is waited for, to its end.
@@ -140,7 +140,7 @@ fn awaited(cluster: &mut Cluster) -> Result<()> {
     let wrong = [
         missing("peer-ip", "N"),
         missing("peer-asn", "0"),
-        format!("{DOMAIN}/bgp-pass: the value (not shown) is not base64, as printf %s PASSWORD | base64 writes it"),
+        format!("{DOMAIN}/bgp-pass: the value (not shown) is not base64; encode it with printf %s PASSWORD | base64"),
         format!("{DOMAIN}/peer-multi-hop: \"yes\" is neither \"true\" nor \"false\""),
     ];
     wait_waiting(&vipcast, &wrong.join("; "))?;
@@ -247,7 +247,7 @@ fn followed(cluster: &mut Cluster) -> Result<()> {
     let touched = Watch::new(&vipcast, frr.kind().address());
     annotate(cluster, "n1", &[("bgp-peers-1-node-asn", json!("65099"))])?;
     let both = format!("{DOMAIN}/node-asn is {NODE_AS} and {DOMAIN}/bgp-peers-1-node-asn is 65099");
-    let wrong = format!("{both}; a node has one AS number");
+    let wrong = format!("{both}; the local AS number must be the same for all peers");
     control.wait(began, "/configuration/refused/mistakes", &json!([wrong]))?;
     vipcast.wait_log(&event("reload_invalid").level("ERROR").field("mistake", &wrong), SOON)?;
     touched.undisturbed()?;

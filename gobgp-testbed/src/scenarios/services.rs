@@ -211,9 +211,9 @@ fn bgp(cluster: &mut Cluster) -> Result<()> {
     wait_nodes(&gobgpd, TWO, &[1, 2, 3])?;
     watches.iter().try_for_each(Watch::undisturbed)?;
     one.never_logged(&event("route_withdrawn").field("prefix", prefix(TWO)))?;
-    idle.wait_event("Warning NotServed: it has no ready IPv4 endpoint", SOON)?;
-    let remedy = format!("name one in {ADDRESSES}, or give vipcast a pool by --servicesPool (svc_pool)");
-    pending.wait_event(&format!("Warning NoAddress: it has no address; {remedy}"), SOON)?;
+    idle.wait_event("Warning NotServed: no ready IPv4 endpoints", SOON)?;
+    let remedy = format!("set the annotation {ADDRESSES}, or configure a pool with --servicesPool (svc_pool)");
+    pending.wait_event(&format!("Warning NoAddress: no address assigned; {remedy}"), SOON)?;
     let changes = [("ADDED", 5), ("DELETED", 3)];
     let changes =
         changes.map(|(what, count)| format!("kube_vip_manager_all_services_events{{type=\"{what}\"}} {count}"));
@@ -344,7 +344,7 @@ fn local(cluster: &mut Cluster) -> Result<()> {
     web.set_endpoints("a", &[("n3", true, true)])?;
     wait_nodes(&gobgpd, ONE, &[3])?;
     let status: Value = serde_json::from_str(&Control::of(cluster.site.node(1)?).run(&["status", "--json"])?.out)?;
-    let why = "its traffic policy is Local, and its endpoints are on n3";
+    let why = "externalTrafficPolicy is Local and the endpoints are on n3";
     let expected = json!([{"name": "default/web", "addresses": [ONE], "why_not": why, "refused": []}]);
     ensure!(status.get("services") == Some(&expected), "{status:#}");
     web.delete()
@@ -365,17 +365,17 @@ fn refused(cluster: &mut Cluster) -> Result<()> {
     let good = Service::at(&api, "good", ONE)?;
     good.set_endpoints("a", &[("n1", true, true)])?;
     let taken = |name, address: IpAddr, whose: &str| {
-        (name, address.to_string(), format!("{address} {whose}; give this Service another address"))
+        (name, address.to_string(), format!("{address} {whose}; choose a different address"))
     };
     let in_cluster =
         good.object()?.pointer("/spec/clusterIP").and_then(Value::as_str).context("no ClusterIP")?.parse()?;
     let words = [
         taken("cluster", in_cluster, "is a Service's ClusterIP"),
-        taken("twice", ONE.parse()?, "is default/good's at port 80/TCP"),
-        taken("own", node_address(1), "is a node's"),
-        taken("another", elsewhere, "is a node's"),
-        taken("router", Kind::Bird.address(), "is a router's"),
-        taken("plane", crate::lab::VIP.into(), "is a virtual IP of the control plane"),
+        taken("twice", ONE.parse()?, "is already used by default/good on port 80/TCP"),
+        taken("own", node_address(1), "belongs to a node"),
+        taken("another", elsewhere, "belongs to a node"),
+        taken("router", Kind::Bird.address(), "belongs to a router"),
+        taken("plane", crate::lab::VIP.into(), "is a control-plane VIP"),
         (
             "long",
             "x".repeat(200_000),
@@ -383,7 +383,7 @@ fn refused(cluster: &mut Cluster) -> Result<()> {
         ),
     ];
     let status: Value = serde_json::from_str(&Control::of(cluster.site.node(1)?).run(&["status", "--json"])?.out)?;
-    let reason = "without an election its own page says how it is";
+    let reason = "leader election is disabled; see the node's status page";
     let page = format!("http://{elsewhere}:2112/");
     let others = json!([{"node": "elsewhere", "state": "unknown", "reason": reason, "page": page}]);
     ensure!(status.get("other_nodes") == Some(&others), "{status:#}");

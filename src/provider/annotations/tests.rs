@@ -124,9 +124,8 @@ fn an_ipv6_source_leaves_the_router_id_to_be_derived() {
 
 #[test]
 fn all_that_is_missing_is_said_at_once() {
-    let missing = |field: &str, n: &str| {
-        format!("x.io/{field} (or x.io/bgp-peers-{n}-{field}) is missing on the node; annotate it")
-    };
+    let missing =
+        |field: &str, n: &str| format!("Node annotation x.io/{field} (or x.io/bgp-peers-{n}-{field}) is required");
     let all =
         [missing("node-asn", "0"), missing("src-ip", "0"), missing("peer-ip", "N"), missing("peer-asn", "0")].to_vec();
     assert_eq!(read_all(&[]), Err(all.clone()));
@@ -144,7 +143,7 @@ fn all_that_is_missing_is_said_at_once() {
 
 #[test]
 fn all_that_is_wrong_is_said_at_once_and_no_password() {
-    let base64 = "x.io/bgp-pass: the value (not shown) is not base64, as printf %s PASSWORD | base64 writes it";
+    let base64 = "x.io/bgp-pass: the value (not shown) is not base64; encode it with printf %s PASSWORD | base64";
     let said = wrong(&[
         ("x.io/node-asn", "65010"),
         ("x.io/bgp-peers-1-node-asn", "65011"),
@@ -162,18 +161,17 @@ fn all_that_is_wrong_is_said_at_once_and_no_password() {
     assert_eq!(
         said,
         [
-            "x.io/node-asn is 65010 and x.io/bgp-peers-1-node-asn is 65011; a node has one AS number",
-            "x.io/bgp-peers-0-src-ip is \"10.0.0.12\" and x.io/src-ip is \"10.0.0.11\"; they mean the same, give one of \
-             them",
+            "x.io/node-asn is 65010 and x.io/bgp-peers-1-node-asn is 65011; the local AS number must be the same for all peers",
+            "x.io/bgp-peers-0-src-ip is \"10.0.0.12\" and x.io/src-ip is \"10.0.0.11\"; these annotations are aliases, so set only one",
             "x.io/peer-asn: AS number \"0\" is reserved (RFC 7607); expected 1 to 4294967295",
-            "x.io/bgp-pass and x.io/bgp-peers-0-bgp-pass differ; they mean the same, give one of them",
+            "x.io/bgp-pass and x.io/bgp-peers-0-bgp-pass differ; these annotations are aliases, so set only one",
             base64,
             "x.io/peer-multi-hop: \"True\" is neither \"true\" nor \"false\"",
-            "x.io/peer-ip: address 2 (not shown) is not an IP address; expected a router's",
-            "x.io/peer-ip: address 3 (not shown) is not an IP address; expected a router's",
+            "x.io/peer-ip: address 2 (not shown) is not an IP address; expected a peer address",
+            "x.io/peer-ip: address 3 (not shown) is not an IP address; expected a peer address",
             "x.io/bgp-peers-1-peer-asn: AS number \"x\" is not one; expected 1 to 4294967295, in plain decimal",
             "x.io/bgp-peers-1-bgp-pass: the password has a NUL byte in it",
-            "x.io/bgp-peers-1-src-ip: \"n1\" is not an IP address; expected one of this node's own",
+            "x.io/bgp-peers-1-src-ip: \"n1\" is not an IP address; expected an address of this node",
         ]
     );
     assert_eq!(wrong(&[("x.io/bgp-pass", "hunter2")]), [base64]);
@@ -198,13 +196,12 @@ fn a_password_in_the_wrong_annotation_is_not_shown() {
         [
             "x.io/node-asn: AS number \"65010\" and more (not shown) is not one; expected 1 to 4294967295, in plain decimal",
             "x.io/bgp-peers-0-src-ip is \"10.0.0.12\" and more (not shown) and x.io/src-ip is \"10.0.0.1\" and more (not \
-             shown); they mean the same, give one of them",
-            "x.io/bgp-peers-0-src-ip: \"10.0.0.12\" and more (not shown) is not an IP address; expected one of this node's \
-             own",
+             shown); these annotations are aliases, so set only one",
+            "x.io/bgp-peers-0-src-ip: \"10.0.0.12\" and more (not shown) is not an IP address; expected an address of this node",
             "x.io/peer-asn: AS number \"65001\" and more (not shown) is not one; expected 1 to 4294967295, in plain decimal",
             "x.io/peer-multi-hop: \"true\" and more (not shown) is neither \"true\" nor \"false\"",
-            "x.io/peer-ip: address 1 (not shown) is not an IP address; expected a router's",
-            "x.io/peer-ip: address 2 (not shown) is not an IP address; expected a router's",
+            "x.io/peer-ip: address 1 (not shown) is not an IP address; expected a peer address",
+            "x.io/peer-ip: address 2 (not shown) is not an IP address; expected a peer address",
         ]
     );
 }
@@ -240,12 +237,12 @@ fn more_peers_than_a_node_can_have_are_one_mistake() {
         all.push((key, value));
         read_all(&all).map(|provided| provided.peers.len())
     };
-    let refused = |count| Err(vec![format!("x.io/… names {count} peers; a node can have 256 at most")]);
+    let refused = |count| Err(vec![format!("x.io/… lists {count} peers; the maximum is 256")]);
     assert_eq!(with("x.io/peer-ip", &list(256)), Ok(256));
     assert_eq!(with("x.io/peer-ip", &list(257)), refused(257));
     // As many as the object has room for.
     assert_eq!(with("x.io/bgp-peers-1-peer-ip", &list(25_000)), refused(25_000));
     let indexes: Vec<String> = (1..=300).map(|index| format!("x.io/bgp-peers-{index}-node-asn")).collect();
     let all: Vec<_> = PLAIN.into_iter().chain(indexes.iter().map(|key| (key.as_str(), "1"))).collect();
-    assert_eq!(read_all(&all), Err(vec!["x.io/… names 301 peers; a node can have 256 at most".to_owned()]));
+    assert_eq!(read_all(&all), Err(vec!["x.io/… lists 301 peers; the maximum is 256".to_owned()]));
 }

@@ -92,8 +92,8 @@ fn a_service_is_served_where_somebody_stands_behind_it() {
     let endpoints: [(&str, &[&str]); 3] = [("far", &["n2"]), ("far-local", &["n2", "n3"]), ("here", &["n1"])];
     let mut services = services(Election::None, &objects, &endpoints);
     let asked = services.asked(&host());
-    let elsewhere = "its traffic policy is Local, and its endpoints are on n2, n3";
-    let expected = [None, Some(elsewhere), None, Some("it has no ready IPv4 endpoint")];
+    let elsewhere = "externalTrafficPolicy is Local and the endpoints are on n2, n3";
+    let expected = [None, Some(elsewhere), None, Some("no ready IPv4 endpoints")];
     assert_eq!(outcome(&asked), (vec!["10.0.0.1/32".to_owned(), "10.0.0.3/32".to_owned()], expected.to_vec()));
     let claim = Claim {
         owner: Owner::Service(name("far")),
@@ -147,7 +147,7 @@ fn each_family_goes_by_its_own_endpoints() {
         let (served, why_not) = outcome(&asked);
         (served.join(","), why_not.first().copied().flatten().map(str::to_owned))
     };
-    let no_six = Some("it has no ready IPv6 endpoint".to_owned());
+    let no_six = Some("no ready IPv6 endpoints".to_owned());
     assert_eq!(see("four", Some(false)), ("10.0.0.1/32".to_owned(), no_six));
     assert_eq!(see("six", Some(true)), ("10.0.0.1/32,fd00::1/128".to_owned(), None));
     // Endpoints list one family, whatever the Service has.
@@ -168,8 +168,7 @@ fn local_services_that_share_an_address_have_the_same_pods() {
     let objects = [local("one", 1, 80, "web"), local("same", 2, 443, "web"), local("other", 3, 22, "git")];
     let asked = services(Election::None, &objects, &[]).asked(&host());
     let refusals: Vec<usize> = asked.verdicts.iter().map(|verdict| verdict.refusals.len()).collect();
-    let refused = "10.0.0.1 is a/one's too, which has externalTrafficPolicy Local and other pods; give this Service another \
-                   address";
+    let refused = "10.0.0.1 cannot be shared with a/one, which has externalTrafficPolicy Local and a different selector; choose a different address";
     assert_eq!((&refusals[..], &asked.verdicts[2].refusals[..]), (&[0, 0, 1][..], &[refused.to_owned()][..]));
 }
 
@@ -189,18 +188,17 @@ fn people_hear_who_serves_a_service_or_why_nobody_does() {
         let notices = asked.verdicts.iter().flat_map(|one| super::super::events::notices_of(one, &terms, "n1"));
         notices.map(|notice| format!("{}: {notice}", notice.reason)).collect()
     };
-    let idle = "NotServed: Service a/idle: it has no ready IPv4 endpoint";
+    let idle = "NotServed: Service a/idle: no ready IPv4 endpoints";
     let by_all = [
         "Served: Service a/all: 10.0.0.1 announced by all nodes",
         "Served: Service a/here: 10.0.0.2 announced by all nodes with a ready endpoint",
         idle,
     ];
     assert_eq!(said(Election::None, Nodes::All, None), by_all);
-    let far = "NotServed: Service a/far: the node n1 holds its lease, and does not serve it: its traffic policy is Local, and \
-               its endpoints are on n2";
+    let far = "NotServed: Service a/far: node n1 holds the lease but cannot announce the Service: externalTrafficPolicy is Local and the endpoints are on n2";
     let by_one = [
-        "Served: Service a/all: 10.0.0.1 served by the node n1",
-        "Served: Service a/here: 10.0.0.2 served by the node n1",
+        "Served: Service a/all: 10.0.0.1 announced by node n1",
+        "Served: Service a/here: 10.0.0.2 announced by node n1",
         far,
         idle,
     ];
@@ -238,8 +236,12 @@ fn an_address_is_shared_at_other_ports_and_the_older_service_keeps_its_own() {
     );
     assert_eq!(
         refusals(&asked),
-        ["10.0.0.1 is a/older's at port 80/TCP", "10.0.0.99 is a router's", "10.0.0.50 is a node's"]
-            .map(|why| format!("{why}; give this Service another address"))
+        [
+            "10.0.0.1 is already used by a/older on port 80/TCP",
+            "10.0.0.99 belongs to a router",
+            "10.0.0.50 belongs to a node"
+        ]
+        .map(|why| format!("{why}; choose a different address"))
     );
     // What this process bound for a Service is no address of the node, whatever the kernel lists first.
     let bound = Host { addresses: [ip(1), ip(50)].into(), ..host() };
@@ -263,7 +265,7 @@ fn who_shares_an_address_is_served_by_the_same_nodes() {
     let others = services(Election::Each, &objects[1..], &all[1..]).asked(&host());
     assert_eq!(leases, others.claims.iter().map(|claim| &claim.nodes).collect());
     let refused =
-        "10.0.0.1 is a/a's too, whose externalTrafficPolicy is another one; give this Service another address";
+        "10.0.0.1 cannot be shared with a/a, which has a different externalTrafficPolicy; choose a different address";
     assert_eq!(asked.verdicts.last().unwrap().refusals, [refused]);
 }
 
@@ -318,7 +320,7 @@ fn an_api_servers_address_is_its_own() {
     let asked = services.asked(&host());
     assert_eq!(
         (&asked.claims[..], &asked.verdicts[0].refusals[..]),
-        (&[][..], &["10.0.0.7 is an API server's; give this Service another address".to_owned()][..])
+        (&[][..], &["10.0.0.7 belongs to an API server; choose a different address".to_owned()][..])
     );
 }
 
@@ -331,10 +333,10 @@ fn a_nodes_address_is_its_own_unless_a_service_was_given_it() {
         let asked = services.asked(host);
         (asked.claims.len(), asked.verdicts[0].refusals.join(", "), asked.verdicts[0].is_status_wrong)
     };
-    let refused = |whose: &str| (0, format!("10.0.0.7 {whose}; give this Service another address"), false);
+    let refused = |whose: &str| (0, format!("10.0.0.7 {whose}; choose a different address"), false);
     let elsewhere = Host { nodes: Some([ip(7)].into()), ..host() };
-    assert_eq!(outcome(&web, &elsewhere, &[]), refused("is a node's"));
-    assert_eq!(outcome(&web, &host(), &[ip(7)]), refused("is a virtual IP of the control plane"));
+    assert_eq!(outcome(&web, &elsewhere, &[]), refused("belongs to a node"));
+    assert_eq!(outcome(&web, &host(), &[ip(7)]), refused("is a control-plane VIP"));
     let status =
         r#"{"loadBalancer": {"ingress": [{"ip": "10.0.0.7"}]}, "conditions": [{"type": "vipcast.io/Assigned"}]}"#;
     let web = Object { status: serde_json::from_str(status).unwrap(), ..web };
@@ -363,7 +365,7 @@ fn each_may_have_a_lease_and_who_is_local_its_own() {
     let endpoints: [(&str, &[&str]); 2] = [("one", &["n2"]), ("local", &["n2"])];
     let each = services(Election::Each, &objects, &endpoints).asked(&host());
     let nodes = Some(BTreeSet::from(["n2".to_owned()]));
-    let group = ObjectName::new("kube-system", &format!("lock-{}", lock().hash_with("10.0.0.1") % GROUPS));
+    let group = ObjectName::new("kube-system", &format!("lock-{}", lock().hash_with("10.0.0.1") % SHARED_LEASES));
     assert_eq!(each.leases, [(ObjectName::new("a", "kubevip-local"), nodes), (group.clone(), None)].into());
     assert_eq!(each.claims.iter().map(|claim| claim.nodes.lease()).collect::<Vec<_>>(), [Some(&group)]);
     let one = services(Election::One, &objects, &endpoints).asked(&host());
@@ -428,7 +430,7 @@ fn a_service_is_for_the_peers_it_names_and_keeps_its_options_when_new_ones_canno
     let peers = |last: u8| [PeerHost::Address(ip(last))].into_iter().collect::<BTreeSet<_>>();
     let host = Host { peers: peers(98), ..host() };
     let mut services = services(Election::None, &[with_options(&plain, "med=x")], &[("web", &["n1"])]);
-    let refused = (vec![], vec![Some("its vipcast.io/options cannot be read")]);
+    let refused = (vec![], vec![Some("annotation vipcast.io/options is invalid")]);
     assert_eq!(outcome(&services.asked(&host)), refused);
     let chosen = |last: u8| Attributes { peers: Some(peers(last).into()), ..Attributes::default() };
     services.see(&with_options(&plain, "peers=10.0.0.98"));
@@ -442,7 +444,7 @@ fn a_service_is_for_the_peers_it_names_and_keeps_its_options_when_new_ones_canno
                unnumbered:eth0";
     assert_eq!(asked.verdicts[0].refusals, [why]);
     services.see(&with_options(&plain, "peers=10.0.0.97"));
-    let elsewhere = (vec![], vec![Some("its vipcast.io/options name none of this node's peers")]);
+    let elsewhere = (vec![], vec![Some("annotation vipcast.io/options selects none of this node's peers")]);
     assert_eq!(outcome(&services.asked(&host)), elsewhere);
     // In a LAN there are none to choose from.
     assert_eq!(services.asked(&Host { peers: BTreeSet::new(), ..host }).claims[0].attributes, chosen(97));

@@ -1,4 +1,4 @@
-//! Gives addresses of a pool to Services that have none. The holder of one lease does, so none is given twice.
+//! Allocates pool addresses to Services. Only the lease holder allocates, so no address is assigned twice.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -23,39 +23,38 @@ use crate::vip::{Facts, Mandate, Nodes, ObjectName, Tenure};
 
 /// The label of a Service that has its address from a pool, as kube-vip-cloud-provider writes it.
 const IMPLEMENTATION: (&str, &str) = ("implementation", "kube-vip");
-/// For so long what was given counts although the watch does not show it; longer than a broken watch goes unnoticed.
-const REMEMBERED: Duration = Duration::from_secs(120);
-/// The longest that writing an address may take.
-const WRITING: Duration = Duration::from_secs(2);
-/// What was asked of a slow API server is done this late. Who has offered the lease may have asked just before: the next
-/// holder waits for as long until it looks at what there is.
-const LATEST: Duration = Duration::from_secs(6);
-/// When what failed is tried again.
+/// How long an allocation stays reserved without appearing in the watch. It exceeds the watch's idle timeout.
+const RESERVATION_TTL: Duration = Duration::from_secs(120);
+/// Timeout for writing an allocation.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
+/// A new leader waits this long before it lists Services, so that the previous leader's last write can complete.
+const TAKEOVER_DELAY: Duration = Duration::from_secs(6);
+/// Delay after a failed allocation.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Gives addresses of a pool.
+/// The IP allocator.
 #[derive(Debug)]
 pub struct Assigner {
-    /// Whose holder does.
+    /// The lease whose holder allocates.
     pub lease: ObjectName,
-    /// Which Services are ours.
+    /// Selects the Services to manage.
     pub config: ServicesConfig,
     /// The ConfigMap's data.
     pub pool: watch::Receiver<Pool>,
-    /// What there is to write with.
+    /// API access and the reconciled Services.
     pub writer: Writer,
-    /// Why Services got nothing.
+    /// The last allocation error of each Service.
     pub refused: BTreeMap<ObjectName, String>,
 }
 
-/// Addresses that were given, by the UID of the Service: the watch may not have shown it yet.
-type Given = BTreeMap<String, Gift>;
+/// Allocations that the watch may not show yet, by Service UID.
+type Allocations = BTreeMap<String, Allocation>;
 
-/// What one Service got.
-struct Gift {
+/// The allocation of one Service.
+struct Allocation {
     at: Instant,
     grant: Grant,
-    /// Whether the API said so.
+    /// Whether the API confirmed the write.
     is_written: bool,
 }
 
@@ -63,11 +62,11 @@ impl Assigner {
     /// Assigns addresses for as long as the process runs, while this node holds the lease.
     ///
     /// # Errors
-    /// When the kernel gives no timer.
+    /// If a timer cannot be created.
     pub async fn run(mut self) -> io::Result<()> {
         let (mut route, mut timer) = (self.writer.api.route("addresses for Services"), Timer::new()?);
         let nodes = Nodes::Holder(self.lease.clone());
-        let (mut known, mut given, mut said) = (None, Given::new(), Said::default());
+        let (mut known, mut allocations, mut logged) = (None, Allocations::new(), Said::default());
         let (mut before, mut since) = (None, now());
         loop {
             let term = entitlement(&self.writer.facts.borrow(), &nodes).map(|(_, term)| term);
@@ -76,20 +75,20 @@ impl Assigner {
             }
             let asked = self.writer.asked.borrow_and_update().clone();
             let pool = self.pool.borrow_and_update().clone();
-            forget(&mut given, &asked);
+            forget(&mut allocations, &asked);
             let mut again = None;
             if asked.verdicts.iter().any(|verdict| verdict.needs_address)
                 && let Some(term) = term
                 && let Err(error) =
-                    self.assign(&mut route, (&pool, &asked), (term, since), &mut known, &mut given).await
+                    self.assign(&mut route, (&pool, &asked), (term, since), &mut known, &mut allocations).await
             {
-                if error != CallError::Answer(Refusal::Conflict) && said.is_news(now(), &error.to_string()) {
-                    tracing::warn!(reason = %error, event = "ip_allocation_failed", "failed to give Services addresses; trying again");
+                if error != CallError::Answer(Refusal::Conflict) && logged.is_news(now(), &error.to_string()) {
+                    tracing::warn!(reason = %error, event = "ip_allocation_failed", "failed to allocate Service addresses; retrying");
                 }
                 again = Some(now() + RETRY_INTERVAL);
             }
-            // What is remembered may keep an address from others that nobody has.
-            let again = again.or_else(|| given.values().map(|gift| gift.at + REMEMBERED).min());
+            // An expiring reservation may free an address.
+            let again = again.or_else(|| allocations.values().map(|allocation| allocation.at + RESERVATION_TTL).min());
             tokio::select! {
                 Ok(()) = self.writer.asked.changed() => {}
                 Ok(_) = self.writer.facts.wait_for(|facts| entitlement(facts, &nodes).map(|(_, now)| now) != term) => {}
@@ -99,32 +98,32 @@ impl Assigner {
         }
     }
 
-    /// Gives one to each that has none. `known`: the term in which all is in `given` that holders before this one gave.
+    /// Allocates to each Service without an address. `known` is the term in which earlier allocations were last listed.
     async fn assign(
         &mut self,
         route: &mut Route,
         (pool, asked): (&Pool, &Asked),
         (term, since): (u64, Instant),
         known: &mut Option<u64>,
-        given: &mut Given,
+        allocations: &mut Allocations,
     ) -> Result<(), CallError> {
         if *known != Some(term) {
-            sleep_until(since + LATEST).await;
-            *given = self.given_before(route).await?;
+            sleep_until(since + TAKEOVER_DELAY).await;
+            *allocations = self.list_allocations(route).await?;
             *known = Some(term);
-            forget(given, asked);
+            forget(allocations, asked);
         }
-        let (mut taken, mut outcome) = (taken(asked, given), Ok(()));
+        let (mut taken, mut outcome) = (taken(asked, allocations), Ok(()));
         let nodes = Nodes::Holder(self.lease.clone());
         for verdict in asked.verdicts.iter().filter(|verdict| verdict.needs_address) {
             let (wanted, (namespace, _)) = (&verdict.wanted, verdict.name.parts());
-            let before = given.get(&wanted.uid);
-            if before.is_some_and(|gift| gift.is_written) {
+            let before = allocations.get(&wanted.uid);
+            if before.is_some_and(|allocation| allocation.is_written) {
                 continue;
             }
-            // What may have been written is written again.
+            // Repeat an unconfirmed write with the same addresses.
             let new = || pool.grant(namespace, wanted, &taken);
-            let grant = match before.map_or_else(new, |gift| Ok(gift.grant.clone())) {
+            let grant = match before.map_or_else(new, |allocation| Ok(allocation.grant.clone())) {
                 Ok(grant) => grant,
                 Err(why) => {
                     self.refuse(verdict, why);
@@ -133,32 +132,32 @@ impl Assigner {
             };
             let entitled = entitlement(&self.writer.facts.borrow(), &nodes);
             let Some((until, _)) = entitled.filter(|(_, now)| *now == term) else { break };
-            let left = until.end().map_or(WRITING, |end| end.saturating_since(now())).min(WRITING);
+            let left = until.end().map_or(WRITE_TIMEOUT, |end| end.saturating_since(now())).min(WRITE_TIMEOUT);
             if left.is_zero() {
                 break;
             }
-            let written = give(route, left, verdict, &grant).await;
+            let written = write_allocation(route, left, verdict, &grant).await;
             let is_written = matches!(written, Ok(true));
             if is_written {
                 let names = grant.addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
-                tracing::info!(service = %verdict.name, addresses = names, event = "ip_allocated", "gave a Service addresses of the pool");
+                tracing::info!(service = %verdict.name, addresses = names, event = "ip_allocated", "allocated addresses from the pool");
                 self.writer.notice(Notice::normal(
                     verdict.subject(),
                     "AddressAssigned",
-                    format!("{names} from the pool"),
+                    format!("allocated {names} from the pool"),
                 ));
             }
-            // Unless it was refused it may be there.
+            // A write that was not rejected may have been applied.
             if !matches!(written, Err(CallError::Answer(_) | CallError::Denied(_))) {
                 for address in &grant.addresses {
                     taken.entry(*address).or_default().push(wanted.clone());
                 }
-                given.insert(wanted.uid.clone(), Gift { at: now(), grant, is_written });
+                allocations.insert(wanted.uid.clone(), Allocation { at: now(), grant, is_written });
             }
             match written {
                 Ok(true) => {}
                 Ok(false) => outcome = Err(CallError::Answer(Refusal::Conflict)),
-                // One that a webhook refuses keeps no other waiting.
+                // A webhook that rejects one Service must not block the others.
                 Err(error @ (CallError::Answer(_) | CallError::Denied(_))) => outcome = Err(error),
                 Err(error) => return Err(error),
             }
@@ -169,7 +168,7 @@ impl Assigner {
         outcome
     }
 
-    /// Says why a Service gets nothing, once.
+    /// Reports an allocation error once.
     fn refuse(&mut self, verdict: &Verdict, why: String) {
         if self.refused.get(&verdict.name) != Some(&why) {
             self.refused.insert(verdict.name.clone(), why.clone());
@@ -177,8 +176,8 @@ impl Assigner {
         }
     }
 
-    /// What all Services have by now, asked of the API itself: the watch may be late.
-    async fn given_before(&self, route: &mut Route) -> Result<Given, CallError> {
+    /// Lists the existing allocations from the API, because the watch may lag.
+    async fn list_allocations(&self, route: &mut Route) -> Result<Allocations, CallError> {
         let listed = list_all::<Service>(route, LIMIT, |client| match &self.config.namespace {
             Some(namespace) => Api::namespaced(client, namespace),
             None => Api::all(client),
@@ -186,13 +185,13 @@ impl Assigner {
         let objects = listed.await?.into_iter().map(object);
         let addresses = |one| {
             let grant = Grant { addresses: read(&one, &self.config)?.addresses, interface: None };
-            (!grant.addresses.is_empty()).then(|| (one.uid, Gift { at: now(), grant, is_written: true }))
+            (!grant.addresses.is_empty()).then(|| (one.uid, Allocation { at: now(), grant, is_written: true }))
         };
         Ok(objects.filter_map(addresses).collect())
     }
 }
 
-/// Until when this node may give any, and its term. In a handover the next holder does already.
+/// The deadline and term of this node's authority to allocate. During a handover it belongs to the successor.
 fn entitlement(facts: &Facts, nodes: &Nodes) -> Option<(Until, u64)> {
     match facts.mandate(nodes) {
         Mandate::Speak { until, term: Some(term), tenure: Tenure::First | Tenure::Settled, .. } => Some((until, term)),
@@ -200,36 +199,47 @@ fn entitlement(facts: &Facts, nodes: &Nodes) -> Option<(Until, u64)> {
     }
 }
 
-/// Forgets what the watch shows by now, and what is long ago.
-fn forget(given: &mut Given, asked: &Asked) {
+/// Drops allocations that have expired or appeared in the watch.
+fn forget(allocations: &mut Allocations, asked: &Asked) {
     let now = now();
-    given.retain(|_, gift| now < gift.at + REMEMBERED);
+    allocations.retain(|_, allocation| now < allocation.at + RESERVATION_TTL);
     for Verdict { wanted, addresses, .. } in &asked.verdicts {
-        let is_shown = |gift: &Gift| gift.grant.addresses.iter().all(|address| addresses.contains(address));
-        if given.get(&wanted.uid).is_some_and(is_shown) {
-            given.remove(&wanted.uid);
+        let is_shown =
+            |allocation: &Allocation| allocation.grant.addresses.iter().all(|address| addresses.contains(address));
+        if allocations.get(&wanted.uid).is_some_and(is_shown) {
+            allocations.remove(&wanted.uid);
         }
     }
 }
 
-/// What nobody else can have.
-fn taken(asked: &Asked, given: &Given) -> Taken {
+/// The addresses that are in use or reserved.
+fn taken(asked: &Asked, allocations: &Allocations) -> Taken {
     let mut taken = Taken::new();
     for Verdict { addresses, wanted, .. } in &asked.verdicts {
         for address in addresses {
             taken.entry(*address).or_default().push(wanted.clone());
         }
     }
-    // Of these it is not known who has them: nobody shares them yet.
-    taken.extend(given.values().flat_map(|gift| &gift.grant.addresses).map(|address| (*address, Default::default())));
+    // The users of these addresses are unknown, so they cannot be shared.
+    taken.extend(
+        allocations
+            .values()
+            .flat_map(|allocation| &allocation.grant.addresses)
+            .map(|address| (*address, Default::default())),
+    );
     taken.extend(asked.reserved.keys().map(|address| (*address, Default::default())));
     taken
 }
 
-/// Writes the addresses into the Service's own words; `false`: it changed meanwhile.
-async fn give(route: &mut Route, limit: Duration, verdict: &Verdict, grant: &Grant) -> Result<bool, CallError> {
+/// Writes the addresses to the Service's annotation and spec. Returns `false` if the Service changed concurrently.
+async fn write_allocation(
+    route: &mut Route,
+    limit: Duration,
+    verdict: &Verdict,
+    grant: &Grant,
+) -> Result<bool, CallError> {
     let grant = grant.clone();
-    let given = revise(route, limit, (&verdict.name, &verdict.wanted.uid), move |service| {
+    let allocations = revise(route, limit, (&verdict.name, &verdict.wanted.uid), move |service| {
         let annotations = service.metadata.annotations.get_or_insert_default();
         if annotations.get(ADDRESSES).is_some_and(|text| !text.trim().is_empty()) {
             return false;
@@ -244,7 +254,7 @@ async fn give(route: &mut Route, limit: Duration, verdict: &Verdict, grant: &Gra
         }
         true
     });
-    match given.await {
+    match allocations.await {
         Err(CallError::Answer(Refusal::Conflict)) => Ok(false),
         outcome => outcome,
     }

@@ -1,7 +1,8 @@
-//! Addresses for Services that have none, from the ConfigMap that kube-vip-cloud-provider reads. Pure.
+//! Address pools in the ConfigMap format of kube-vip-cloud-provider. Performs no I/O.
 //!
-//! `cidr-NAMESPACE`, then `cidr-global`, `range-NAMESPACE` and `range-global` say which: CIDRs or ranges by commas, of both
-//! families. An IPv4 address that ends in 0 or 255 is nobody's; `skip-end-ips-in-cidr` leaves out the ends of each CIDR, too.
+//! The first of `cidr-NAMESPACE`, `cidr-global`, `range-NAMESPACE` and `range-global` applies: a comma-separated list
+//! of CIDRs or ranges of either family. IPv4 addresses that end in 0 or 255 are never allocated, and
+//! `skip-end-ips-in-cidr` also excludes the first and last address of each CIDR.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -10,19 +11,19 @@ use std::sync::Arc;
 use crate::config::{listed, shortened, virtual_ip};
 use crate::services::wanted::Wanted;
 
-/// So many addresses are looked at before a pool counts as used up: an IPv6 one has more than anybody can try.
-const TRIED: u128 = 1 << 17;
+/// Maximum number of addresses searched per range. An IPv6 range is too large to search completely.
+const MAX_SEARCH: u128 = 1 << 17;
 
-/// What a Service gets.
+/// The result of an allocation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Grant {
     /// The addresses.
     pub addresses: Vec<IpAddr>,
-    /// The interface that is to have them, where the ConfigMap says one.
+    /// The interface to bind them to, if the ConfigMap names one.
     pub interface: Option<String>,
 }
 
-/// Who has which addresses; nobody shares one where that is not known.
+/// The Services that use each address. An address with an empty list cannot be shared.
 pub type Taken = BTreeMap<IpAddr, Vec<Arc<Wanted>>>;
 
 /// From the first to the last address, both of one family.
@@ -36,20 +37,20 @@ const BY_DHCP: Range = (IpAddr::V4(Ipv4Addr::UNSPECIFIED), IpAddr::V4(Ipv4Addr::
 pub struct Pool(BTreeMap<String, String>);
 
 impl Pool {
-    /// With these keys.
+    /// Creates a pool from ConfigMap data.
     #[must_use]
     pub const fn new(data: BTreeMap<String, String>) -> Self {
         Self(data)
     }
 
-    /// What a Service of this namespace gets, where `taken` is what others have.
+    /// Chooses addresses for a Service in this namespace.
     ///
     /// # Errors
-    /// Why it gets nothing, a sentence.
+    /// If the pool is missing, invalid or exhausted.
     pub fn grant(&self, namespace: &str, wanted: &Wanted, taken: &Taken) -> Result<Grant, String> {
         let interface = self.of(namespace, "interface").map(|(_, name)| name.to_owned());
         let (key, ranges) = self.ranges(namespace)?;
-        // A server on the link has the addresses, not this pool.
+        // A DHCP server assigns the address.
         if ranges == [BY_DHCP] && wanted.families.first() != Some(&true) {
             return Ok(Grant { addresses: vec![BY_DHCP.0], interface });
         }
@@ -62,7 +63,7 @@ impl Pool {
             let of_family = || ranges.iter().filter(|(first, _)| first.is_ipv6() == *is_v6);
             let shared = self.may_share(namespace).then(|| shared(wanted, taken, of_family())).flatten();
             let free = || self.addresses(of_family()).find(|address| !taken.contains_key(address));
-            // Its words may have been replaced, and clients know the address.
+            // Prefer the address in the status: the annotation may have been lost when the Service was replaced.
             let former = || {
                 let mut had = wanted.ingress.iter().filter(|address| is_in(address, of_family()));
                 had.find(|address| !taken.contains_key(*address)).copied()
@@ -70,11 +71,11 @@ impl Pool {
             match former().or(shared).or_else(free) {
                 Some(address) => addresses.push(address),
                 None if wanted.one_is_enough && families.len() > 1 => {}
-                None => return Err(used_up(key, *is_v6, of_family().next().is_some())),
+                None => return Err(exhausted(key, *is_v6, of_family().next().is_some())),
             }
         }
         if addresses.is_empty() {
-            return Err(format!("no address is left in {key} of the pool; add some there"));
+            return Err(format!("pool {key} is exhausted; extend it"));
         }
         Ok(Grant { addresses, interface })
     }
@@ -93,12 +94,13 @@ impl Pool {
         self.0.get(key).is_some_and(|text| text.trim() == value)
     }
 
-    /// Which addresses there are for a namespace, and the key that says so.
+    /// The ConfigMap key and the ranges that apply to a namespace.
     fn ranges(&self, namespace: &str) -> Result<(&str, Vec<Range>), String> {
         let of = |what| self.of(namespace, what);
         let Some((key, text)) = of("cidr").or_else(|| of("range")) else {
             return Err(format!(
-                "there are no addresses for it: the pool's ConfigMap has neither cidr-{namespace} nor cidr-global; add one"
+                "no address pool found; the pool ConfigMap must be readable and contain cidr-{namespace} or \
+                 cidr-global"
             ));
         };
         let edge = u128::from(self.is_on("skip-end-ips-in-cidr", "true"));
@@ -106,7 +108,7 @@ impl Pool {
         let ranges = listed(text).map(|word| {
             read(word).ok_or_else(|| {
                 format!(
-                    "{key} of the pool: {} is no range; expected one like 10.0.0.0/24 or 10.0.0.10-10.0.0.20",
+                    "pool {key}: {} is not a valid range; expected one like 10.0.0.0/24 or 10.0.0.10-10.0.0.20",
                     shortened(word)
                 )
             })
@@ -114,11 +116,11 @@ impl Pool {
         Ok((key, ranges.collect::<Result<_, _>>()?))
     }
 
-    /// The addresses that can be given, in the order that is asked for.
+    /// The usable addresses in search order.
     fn addresses<'a>(&self, ranges: impl Iterator<Item = &'a Range>) -> impl Iterator<Item = IpAddr> {
         let (is_down, ranges) = (self.is_on("search-order", "desc"), ranges.copied().collect::<Vec<_>>());
         let all = ranges.into_iter().flat_map(move |(first, last)| {
-            let (from, count) = (number(first), (number(last) - number(first)).min(TRIED) + 1);
+            let (from, count) = (number(first), (number(last) - number(first)).min(MAX_SEARCH) + 1);
             (0..count).map(move |n| address(if is_down { number(last) - n } else { from + n }, first.is_ipv6()))
         });
         let is_end = |address: &IpAddr| matches!(address, IpAddr::V4(v4) if matches!(v4.octets()[3], 0 | 255));
@@ -126,7 +128,7 @@ impl Pool {
     }
 }
 
-/// An address that others have at other ports.
+/// An address that the Service can share with others.
 fn shared<'a>(wanted: &Wanted, taken: &Taken, ranges: impl Iterator<Item = &'a Range> + Clone) -> Option<IpAddr> {
     let has_room = |others: &[Arc<Wanted>]| !others.is_empty() && others.iter().all(|other| wanted.goes_with(other));
     let mut taken = taken.iter();
@@ -137,16 +139,16 @@ fn is_in<'a>(address: &IpAddr, mut ranges: impl Iterator<Item = &'a Range>) -> b
     ranges.any(|(first, last)| (first..=last).contains(&address))
 }
 
-fn used_up(key: &str, is_v6: bool, has_any: bool) -> String {
+fn exhausted(key: &str, is_v6: bool, has_any: bool) -> String {
     let family = if is_v6 { "IPv6" } else { "IPv4" };
     if has_any {
-        format!("no {family} address is left in {key} of the pool; add some there")
+        format!("pool {key} has no free {family} address; extend it")
     } else {
-        format!("{key} of the pool has no {family} addresses; add some there")
+        format!("pool {key} has no {family} range; add one")
     }
 }
 
-/// A network; of an IPv4 one without so many addresses at its ends.
+/// Parses a CIDR. For IPv4, `edge` addresses are excluded at each end.
 fn cidr(text: &str, edge: u128) -> Option<Range> {
     let (address_text, length) = text.split_once('/')?;
     let (base, length) = (address_text.parse::<IpAddr>().ok()?, length.parse::<u32>().ok()?);
@@ -154,7 +156,7 @@ fn cidr(text: &str, edge: u128) -> Option<Range> {
     let hosts = bits - Some(length).filter(|length| *length <= bits)?;
     let mask = 1_u128.checked_shl(hosts).map_or(u128::MAX, |size| size - 1);
     let (first, last) = (number(base) & !mask, number(base) | mask);
-    // Where there are but two both are hosts' (RFC 3021).
+    // Both addresses of a /31 are usable (RFC 3021).
     let edge = if base.is_ipv6() || hosts < 2 { 0 } else { edge };
     Some((address(first + edge, base.is_ipv6()), address(last - edge, base.is_ipv6())))
 }
@@ -228,10 +230,7 @@ mod tests {
         assert_eq!(grant(&up, &v4, &[]), ok(&["10.0.0.254"]));
         assert_eq!(grant(&up, &v4, &[("10.0.0.254", 80)]), ok(&["10.0.1.1"]));
         let all = [("10.0.0.254", 80), ("10.0.1.1", 80), ("10.0.1.2", 80)];
-        assert_eq!(
-            grant(&up, &v4, &all),
-            Err("no IPv4 address is left in range-global of the pool; add some there".to_owned())
-        );
+        assert_eq!(grant(&up, &v4, &all), Err("pool range-global has no free IPv4 address; extend it".to_owned()));
         let down = pool(&[("range-global", "10.0.0.254-10.0.1.2"), ("search-order", "desc")]);
         assert_eq!(grant(&down, &v4, &[]), ok(&["10.0.1.2"]));
     }
@@ -251,7 +250,7 @@ mod tests {
         let (cidr, v4) = (("cidr-global", "10.0.0.4/30"), request("a", &[false], true));
         let taken = [("10.0.0.5", 80), ("10.0.0.6", 80)];
         assert_eq!(grant(&pool(&[cidr]), &v4, &taken), ok(&["10.0.0.4"]));
-        let none = Err("no IPv4 address is left in cidr-global of the pool; add some there".to_owned());
+        let none = Err("pool cidr-global has no free IPv4 address; extend it".to_owned());
         assert_eq!(grant(&pool(&[cidr, ("skip-end-ips-in-cidr", "true")]), &v4, &taken), none);
     }
 
@@ -270,7 +269,7 @@ mod tests {
     fn who_must_have_both_families_gets_both_or_nothing() {
         let v4 = pool(&[("cidr-global", "10.0.0.0/24")]);
         assert_eq!(grant(&v4, &request("a", &[false, true], true), &[]), ok(&["10.0.0.1"]));
-        let none = Err("cidr-global of the pool has no IPv6 addresses; add some there".to_owned());
+        let none = Err("pool cidr-global has no IPv6 range; add one".to_owned());
         assert_eq!(grant(&v4, &request("a", &[false, true], false), &[]), none);
         assert_eq!(grant(&v4, &request("a", &[true], true), &[]), none);
     }
@@ -287,15 +286,15 @@ mod tests {
         let wrong = |data: &[(&str, &str)]| grant(&pool(data), &v4, &[]).unwrap_err();
         assert_eq!(
             wrong(&[]),
-            "there are no addresses for it: the pool's ConfigMap has neither cidr-a nor cidr-global; add one"
+            "no address pool found; the pool ConfigMap must be readable and contain cidr-a or cidr-global"
         );
         assert_eq!(
             wrong(&[("cidr-a", "10.0.0.0/33")]),
-            "cidr-a of the pool: \"10.0.0.0/33\" is no range; expected one like 10.0.0.0/24 or 10.0.0.10-10.0.0.20"
+            "pool cidr-a: \"10.0.0.0/33\" is not a valid range; expected one like 10.0.0.0/24 or 10.0.0.10-10.0.0.20"
         );
         assert_eq!(
             wrong(&[("range-global", "10.0.0.9-10.0.0.1")]),
-            "range-global of the pool: \"10.0.0.9-10.0.0.1\" is no range; expected one like 10.0.0.0/24 or 10.0.0.10-10.0.0.20"
+            "pool range-global: \"10.0.0.9-10.0.0.1\" is not a valid range; expected one like 10.0.0.0/24 or 10.0.0.10-10.0.0.20"
         );
     }
 }

@@ -94,13 +94,13 @@ fn what_cannot_be_is_refused_by_name_and_the_rest_counts() {
         (LEASE, "Not a name"),
     ]);
     let expected = [
-        "kube-vip.io/egress has no effect: pods leave with their node's address, not with the Service's".to_owned(),
-        "kube-vip.io/leaseName: \"Not a name\" is not the name of a lease, so the usual one is used".to_owned(),
-        "\"fd00::9\" is of IPv6, which this Service does not have: see ipFamilies".to_owned(),
+        "kube-vip.io/egress has no effect: egress from the Service address is not supported".to_owned(),
+        "kube-vip.io/leaseName: \"Not a name\" is not a valid lease name; using the default lease".to_owned(),
+        "\"fd00::9\" is an IPv6 address, but spec.ipFamilies does not include that family".to_owned(),
         "\"web.example.com\" is not an IP address; expected one like 10.0.0.40 or 2001:db8::40".to_owned(),
         "\"127.0.0.1\" is a loopback address; expected an address that routers can forward to".to_owned(),
         format!("{:?}… is not an IP address; expected one like 10.0.0.40 or 2001:db8::40", &long[..64]),
-        "kube-vip.io/serviceInterface: \"a name that is none\" is not the name of an interface, so the usual one is used".to_owned(),
+        "kube-vip.io/serviceInterface: \"a name that is none\" is not a valid interface name; using the default interface".to_owned(),
         "vipcast.io/options: unknown key \"communty\"; did you mean community?".to_owned(),
     ];
     assert_eq!(wanted.refusals, expected);
@@ -143,6 +143,6 @@ fn what_is_asked_by_dhcp_has_the_address_that_it_got() {
     let theirs = [any, (REQUESTED, "fd00::8,10.0.0.8"), (HARDWARE, "00:00:6c:01:02:03"), (HOST_NAME, "shop")];
     let mac = Some([0, 0, 0x6c, 1, 2, 3]);
     assert_eq!(of(&theirs), (String::new(), vec![by_dhcp("shop", mac, Some("10.0.0.8"))], vec![]));
-    let wrong = "kube-vip.io/hwaddr: \"00:00\" is no Ethernet address, so one is made".to_owned();
+    let wrong = "kube-vip.io/hwaddr: \"00:00\" is not a valid MAC address; using a generated one".to_owned();
     assert_eq!(of(&[any, (HARDWARE, "00:00")]).2, [wrong]);
 }

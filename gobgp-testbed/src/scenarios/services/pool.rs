@@ -78,7 +78,7 @@ pub(super) fn pool(cluster: &mut Cluster) -> Result<()> {
     services.extend((30..40).map(make).collect::<Result<Vec<_>>>()?);
     wait_given(&services)?;
     let last = make(40)?;
-    last.wait_event("Warning NoAddress: no IPv4 address is left in range-global of the pool; add some there", SOON)?;
+    last.wait_event("Warning NoAddress: pool range-global has no free IPv4 address; extend it", SOON)?;
     let gone = services.swap_remove(0);
     let free = given(&gone)?;
     ensure!(free == GIVEN_BEFORE, "it has {free}, no more {GIVEN_BEFORE}");
