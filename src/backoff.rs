@@ -1,5 +1,4 @@
-//! Jitter (RFC 4271 §10) and the growing delay between two attempts to reach a peer. Pure: the randomness is a
-//! sequence made from a seed.
+//! Exponential backoff with jitter (RFC 4271 §10). Pure: the randomness comes from a seeded generator.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! CLOCK_BOOTTIME: reading it and sleeping by it.
+//! The CLOCK_BOOTTIME clock and its timers.
 //!
 //! Tokio's timers run on CLOCK_MONOTONIC, which stands still in suspend; these run on a timerfd that does not, so
 //! after a resume whatever is over is noticed at once.

@@ -1,4 +1,4 @@
-//! Publishing by `watch`: whoever watches wakes only for what differs.
+//! Publishes values on `watch` channels, waking receivers only on a change.
 
 use tokio::sync::watch;
 

@@ -1,6 +1,5 @@
-//! The kernel interfaces for which neither socket2 nor rustix has a wrapper: the TCP-MD5 key, the length of the send
-//! queue, the addresses of this host, the TTL of a datagram, the scheduling of a thread. The only unsafe code of the
-//! speaker.
+//! Kernel interfaces that neither socket2 nor rustix wraps: TCP-MD5 keys, the send queue length, local addresses, the
+//! TTL of a datagram and thread scheduling. BGP and BFD contain no other unsafe code.
 #![expect(unsafe_code, reason = "kernel interfaces without a safe wrapper; each block says why it is sound")]
 
 pub mod datagram;

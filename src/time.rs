@@ -1,4 +1,4 @@
-//! Instants on the clock that entitlements are measured by.
+//! Instants and expiry times on CLOCK_BOOTTIME.
 //!
 //! `std::time::Instant` stops while the machine is suspended, so an entitlement measured by it would outlive its
 //! end. Ours counts CLOCK_BOOTTIME. This module reads no clock: [`crate::clock`] does, in the shell.

@@ -1,5 +1,4 @@
-//! Bidirectional Forwarding Detection: how a dead path is noticed within milliseconds (RFC 5880; single hop RFC 5881,
-//! multihop RFC 5883).
+//! Bidirectional Forwarding Detection (RFC 5880), single hop (RFC 5881) and multihop (RFC 5883).
 //!
 //! ```text
 //! peer ─ Handle: aim(path), take_down() ─► Service ─► one plain thread: session ⇄ UDP sockets

@@ -1,4 +1,4 @@
-//! What a peer holds of its BFD session, and the thread's handle.
+//! Handles to the BFD thread and to its sessions.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -147,10 +147,9 @@ impl Service {
             Ok(Err(error)) => tracing::info!(
                 reason = %error,
                 event = "bfd_not_realtime",
-                "BFD runs without real-time scheduling: on a busy node its packets may be late, and a router may take \
-                 the path for dead; give this program CAP_SYS_NICE"
+                "BFD runs without real-time scheduling, so a busy node may cause false failures; grant CAP_SYS_NICE"
             ),
-            Err(_) => return Err(io::Error::other("the thread ended by itself")),
+            Err(_) => return Err(io::Error::other("the BFD thread exited unexpectedly")),
         }
         Ok(Self(Arc::new(Owner(shared))))
     }

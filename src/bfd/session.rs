@@ -89,11 +89,11 @@ pub enum Cause {
 impl fmt::Display for Cause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Handshake => f.write_str("heard the peer"),
-            Self::Expired(time) => write!(f, "no packet of the peer for {} ms", time.as_millis()),
-            Self::Signaled(diagnostic) => write!(f, "the peer says Down: {diagnostic}"),
-            Self::RemoteAdminDown => f.write_str("the peer took it down on purpose"),
-            Self::AdminDown => f.write_str("we took it down on purpose"),
+            Self::Handshake => f.write_str("packet received from the peer"),
+            Self::Expired(time) => write!(f, "no packet received for {} ms", time.as_millis()),
+            Self::Signaled(diagnostic) => write!(f, "the peer signaled Down: {diagnostic}"),
+            Self::RemoteAdminDown => f.write_str("administratively down on the peer"),
+            Self::AdminDown => f.write_str("administratively down on this node"),
         }
     }
 }
@@ -117,7 +117,7 @@ pub struct View {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Remote {
     /// When it was heard last; `None`: not within a detection time.
-    heard_at: Option<Instant>,
+    last_received: Option<Instant>,
     discriminator: Option<NonZeroU32>,
     state: State,
     diagnostic: Diagnostic,
@@ -129,8 +129,8 @@ struct Remote {
 
 impl Remote {
     /// One that was not heard. Of an interval it takes none is known: 1 µs is no limit (§6.8.1).
-    const UNHEARD: Self = Self {
-        heard_at: None,
+    const INITIAL: Self = Self {
+        last_received: None,
         discriminator: None,
         state: State::Down,
         diagnostic: Diagnostic::NONE,
@@ -142,7 +142,7 @@ impl Remote {
 
     fn from(now: Instant, packet: &Packet) -> Self {
         Self {
-            heard_at: Some(now),
+            last_received: Some(now),
             discriminator: Some(packet.my_discriminator),
             state: packet.state,
             diagnostic: packet.diagnostic,
@@ -180,7 +180,7 @@ impl Session {
             config,
             state: State::Down,
             diagnostic: Diagnostic::NONE,
-            remote: Remote::UNHEARD,
+            remote: Remote::INITIAL,
             polling: false,
             sent: None,
             told_by: None,
@@ -209,7 +209,7 @@ impl Session {
             diagnostic: self.diagnostic,
             remote_state: self.remote.state,
             interval: self.interval(),
-            detection_time: self.remote.heard_at.map(|_| self.detection_time()),
+            detection_time: self.remote.last_received.map(|_| self.detection_time()),
         }
     }
 
@@ -261,7 +261,7 @@ impl Session {
     fn expire(&mut self, now: Instant) {
         let time = self.detection_time();
         let was_heard = matches!(self.state, State::Init | State::Up);
-        self.remote = Remote::UNHEARD;
+        self.remote = Remote::INITIAL;
         if was_heard {
             self.diagnostic = Diagnostic::DETECTION_TIME_EXPIRED;
             self.change(State::Down, Cause::Expired(time));
@@ -347,8 +347,8 @@ impl Session {
     }
 
     fn detect_at(&self) -> Option<Instant> {
-        let heard_at = self.remote.heard_at.filter(|_| self.state != State::AdminDown)?;
-        Some(heard_at + self.detection_time())
+        let last_received = self.remote.last_received.filter(|_| self.state != State::AdminDown)?;
+        Some(last_received + self.detection_time())
     }
 
     /// A periodic packet, or one out of turn in its place.

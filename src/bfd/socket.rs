@@ -1,4 +1,4 @@
-//! The UDP sockets of BFD: where sessions send from, and where their packets arrive.
+//! UDP sockets that send and receive BFD control packets.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr, SocketAddrV6};

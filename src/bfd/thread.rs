@@ -1,4 +1,4 @@
-//! The thread: takes packets, minds timers, sends.
+//! The BFD thread: receives packets, runs the timers and transmits.
 //!
 //! ```text
 //! loop { what is wanted ─► packets that arrived ─► timers ─► sleep until a packet, a timer, or the bell }
@@ -33,7 +33,7 @@ const BURST: usize = 256;
 const FLOOD_PAUSE: Duration = Duration::from_millis(1);
 
 /// Wherever an instant is wanted and there is none.
-const LONG: Duration = Duration::from_secs(3600);
+const IDLE_WAIT: Duration = Duration::from_secs(3600);
 
 /// All sessions and their sockets.
 pub(super) struct Thread {
@@ -179,7 +179,7 @@ impl Thread {
         };
         match packet.your_discriminator {
             Some(number) if number != running.session.discriminator() => {
-                running.ignore("your discriminator is of no session with this peer");
+                running.ignore("Your Discriminator matches no session with this peer");
             }
             Some(_) | None => {
                 running.session.handle(now, Input::Received(packet));
@@ -201,7 +201,7 @@ impl Thread {
             .values()
             .flat_map(|running| [running.session.next_deadline(), running.session.told_by()].into_iter().flatten());
         let now = clock::now();
-        let for_time = deadlines.min().map_or(LONG, |deadline| deadline.saturating_since(now).min(LONG));
+        let for_time = deadlines.min().map_or(IDLE_WAIT, |deadline| deadline.saturating_since(now).min(IDLE_WAIT));
         let timeout = Timespec {
             tv_sec: i64::try_from(for_time.as_secs()).unwrap_or(0),
             tv_nsec: i64::from(for_time.subsec_nanos()),
@@ -259,7 +259,8 @@ impl Running {
         }
         if self.sender.is_none() {
             let sender = self.path.sender();
-            self.sender = Some(sender.map_err(|error| format!("no socket to send from {}: {error}", self.path.local))?);
+            self.sender =
+                Some(sender.map_err(|error| format!("failed to open a socket on {}: {error}", self.path.local))?);
         }
         let sent = self.sender.as_ref().map_or(Ok(()), |sender| sender.send(&packet.encode()));
         sent.map_err(|error| {
@@ -276,7 +277,7 @@ impl Running {
                     listeners.remove(&self.endpoint);
                 }
             }
-            format!("packets cannot be sent to {}: {error}", self.path.remote)
+            format!("failed to send to {}: {error}", self.path.remote)
         })
     }
 
@@ -284,9 +285,9 @@ impl Running {
         let (local, port) = (self.path.local, self.endpoint.port);
         match error.kind() {
             io::ErrorKind::AddrInUse => {
-                format!("UDP port {port} of {local} is taken: another BFD daemon runs on this node, stop it")
+                format!("UDP port {port} on {local} is in use; stop the other BFD daemon on this node")
             }
-            _ => format!("no socket on UDP port {port} of {local}: {error}"),
+            _ => format!("failed to bind UDP port {port} on {local}: {error}"),
         }
     }
 
@@ -303,8 +304,10 @@ impl Running {
 
 /// There is a session between these ends already.
 fn refuse(status: &watch::Sender<Status>, path: &Path) {
-    let trouble =
-        format!("another peer's BFD runs between {} and {}: give BFD to one of them", path.local, path.remote);
+    let trouble = format!(
+        "another peer already uses BFD between {} and {}; enable BFD for only one of them",
+        path.local, path.remote
+    );
     status.send_if_modified(|status| {
         let is_new = status.trouble.as_ref() != Some(&trouble);
         status.trouble = Some(trouble);

@@ -1,5 +1,4 @@
-//! What one peer should hold of our routes against what it was sent in this session (the Adj-RIB-Out, RFC 4271
-//! §3.2). Pure.
+//! The Adj-RIB-Out (RFC 4271 §3.2): the routes that a peer should have, compared with those sent in this session. Pure.
 //!
 //! Every route sent keeps the end of its entitlement: whoever writes to the peer first asks [`AdjOut::end`].
 
@@ -58,13 +57,12 @@ pub enum Unsendable {
 impl fmt::Display for Unsendable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::OtherPeers => "it is for other peers (peers=…)",
-            Self::FamilyNotNegotiated => "the peer does not carry this address family",
-            Self::NoNextHop => "this session has no next hop of its address family",
-            Self::NextHopIsVip => "its next hop would be an address that is announced itself",
+            Self::OtherPeers => "the VIP is restricted to other peers (peers=…)",
+            Self::FamilyNotNegotiated => "the peer did not negotiate this address family",
+            Self::NoNextHop => "the session has no next hop for this address family",
+            Self::NextHopIsVip => "the next hop would be an advertised VIP",
             Self::MartianNextHop => {
-                "its next hop would be an address no router can forward to: give the session a source address \
-                 (sourceIP) that the peer can reach"
+                "the next hop would not be routable; set a source address (sourceIP) that the peer can reach"
             }
         })
     }

@@ -1,4 +1,4 @@
-//! What becomes of each peer when the speaker's configuration changes. Pure.
+//! Computes which peers a configuration change adds, removes, updates or resets. Pure.
 //!
 //! A peer is the same one as long as its key is. Whatever was negotiated, dialled or bound with makes another session
 //! of it; the rest it takes up as it goes.

@@ -1,4 +1,4 @@
-//! Finds the router of an unnumbered peer over a raw ICMPv6 socket, as [`Lookup`] decides; and lets itself be found.
+//! Router discovery for unnumbered peers: drives [`Lookup`] over a raw ICMPv6 socket and sends router advertisements.
 //!
 //! A router that has an interface for a neighbour, as FRR does, takes a connection only from whom it has heard a router
 //! advertisement. So we send one before each look-up and every ten seconds, as a router that is nobody's default
@@ -22,9 +22,9 @@ use crate::time::Instant;
 use crate::wire::ndp::{self, Message};
 
 /// As often as FRR advertises itself to such a neighbour.
-const ADVERTISE_EVERY: Duration = Duration::from_secs(10);
+const ADVERTISE_INTERVAL: Duration = Duration::from_secs(10);
 /// The shortest time between two advertisements.
-const ADVERTISE_REST: Duration = Duration::from_secs(1);
+const MIN_DELAY_BETWEEN_RAS: Duration = Duration::from_secs(1);
 /// Echo requests carry this, and one of the sequence numbers below.
 const ECHO: u16 = 0x7670;
 const TO_ROUTERS: u16 = 1;
@@ -36,19 +36,19 @@ const BATCH: usize = 64;
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The interface is not there.
-    #[error("there is no interface {0} on this node now: the session waits for it")]
+    #[error("interface {0} does not exist; waiting for it")]
     NoInterface(String),
     /// It has no address to speak from.
-    #[error("{0} has no link-local address: it must be up, with IPv6 on")]
+    #[error("{0} has no link-local address; bring it up and enable IPv6")]
     NoAddress(String),
     /// Nobody is there, or too many are.
     #[error("on {0} {1}")]
     Unfound(String, Unfound),
     /// The kernel refuses the socket.
-    #[error("look for the router on {}: {}{}", .0, .1, hint(.1))]
+    #[error("discover the router on {}: {}{}", .0, .1, hint(.1))]
     Socket(String, io::Error),
     /// The task that looks is gone.
-    #[error("look for the router on {0}: the look-up was ended")]
+    #[error("discover the router on {0}: cancelled")]
     Ended(String),
 }
 
@@ -217,13 +217,13 @@ impl Watch {
     }
 
     fn advertise_soon(&mut self, now: Instant) {
-        let soon = self.advertised_at.map_or(now, |at| at + ADVERTISE_REST);
+        let soon = self.advertised_at.map_or(now, |at| at + MIN_DELAY_BETWEEN_RAS);
         self.advertise_at = self.advertise_at.min(soon.max(now));
     }
 
     fn act(&mut self, now: Instant) {
         if now >= self.advertise_at {
-            self.advertise_at = now + ADVERTISE_EVERY;
+            self.advertise_at = now + ADVERTISE_INTERVAL;
             self.advertised_at = Some(now);
             // Where there is no interface, an attempt to connect says so.
             if self.open().is_ok() {

@@ -1,5 +1,4 @@
-//! The Generalized TTL Security Mechanism (RFC 5082): what it asks of a socket, and what a failed attempt under it
-//! may mean. Pure.
+//! The Generalized TTL Security Mechanism (RFC 5082): the minimum TTL, and diagnosis of failed connections. Pure.
 //!
 //! We send with 255 and take only what arrives with 256 - hops or more; a packet from farther away cannot have that.
 //! Errors by ICMP come with any TTL (§2.2, §3): Linux takes one for such a socket only where the packet quoted in it
@@ -39,20 +38,20 @@ impl fmt::Display for Evidence {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let lowest = lowest_ttl(self.hops);
         let away =
-            if self.hops == 1 { "not on our network".to_owned() } else { format!("over {} hops away", self.hops) };
+            if self.hops == 1 { "not directly connected".to_owned() } else { format!("over {} hops away", self.hops) };
         match self.dropped {
-            Some(0) => write!(f, "ttl-security is on: no segment came, not even one with a TTL below {lowest}"),
+            Some(0) => write!(f, "ttl-security is on: no segment was received, not even with a TTL below {lowest}"),
             Some(dropped) => write!(
                 f,
-                "ttl-security is on: {dropped} segment{} with a TTL below {lowest} came and {} dropped: the peer has no \
-                 ttl-security for us, or is {away}, or its port is closed (a reset has an ordinary TTL)",
+                "ttl-security is on: {dropped} segment{} with a TTL below {lowest} {} dropped: the peer does not use \
+                 ttl-security, or is {away}, or its port is closed (a reset has the default TTL)",
                 if dropped == 1 { "" } else { "s" },
                 if dropped == 1 { "was" } else { "were" },
             ),
             None => write!(
                 f,
-                "ttl-security is on: segments with a TTL below {lowest} are dropped, as they come where the peer has no \
-                 ttl-security for us or is {away}"
+                "ttl-security is on: segments with a TTL below {lowest} are dropped, which happens if the peer does \
+                 not use ttl-security or is {away}"
             ),
         }
     }
@@ -79,21 +78,21 @@ mod tests {
     #[test]
     fn the_evidence_names_what_to_look_at() {
         let say = |hops, dropped| Evidence { hops, dropped }.to_string();
-        assert_eq!(say(1, Some(0)), "ttl-security is on: no segment came, not even one with a TTL below 255");
+        assert_eq!(say(1, Some(0)), "ttl-security is on: no segment was received, not even with a TTL below 255");
         assert_eq!(
             say(1, Some(1)),
-            "ttl-security is on: 1 segment with a TTL below 255 came and was dropped: the peer has no ttl-security for \
-             us, or is not on our network, or its port is closed (a reset has an ordinary TTL)"
+            "ttl-security is on: 1 segment with a TTL below 255 was dropped: the peer does not use ttl-security, or \
+             is not directly connected, or its port is closed (a reset has the default TTL)"
         );
         assert_eq!(
             say(2, Some(3)),
-            "ttl-security is on: 3 segments with a TTL below 254 came and were dropped: the peer has no ttl-security \
-             for us, or is over 2 hops away, or its port is closed (a reset has an ordinary TTL)"
+            "ttl-security is on: 3 segments with a TTL below 254 were dropped: the peer does not use ttl-security, \
+             or is over 2 hops away, or its port is closed (a reset has the default TTL)"
         );
         assert_eq!(
             say(2, None),
-            "ttl-security is on: segments with a TTL below 254 are dropped, as they come where the peer has no \
-             ttl-security for us or is over 2 hops away"
+            "ttl-security is on: segments with a TTL below 254 are dropped, which happens if the peer does not use \
+             ttl-security or is over 2 hops away"
         );
     }
 }

@@ -1,4 +1,4 @@
-//! The TCP-MD5 password of one peer while it changes. Pure.
+//! TCP-MD5 password rotation for one peer. Pure.
 //!
 //! A router has one password for a neighbour, and the two ends never change theirs in the same moment. A connection
 //! keeps the key it was made with, so a session lives on under the former password until there is proof that the peer

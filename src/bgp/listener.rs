@@ -1,4 +1,4 @@
-//! The sockets on which peers may dial us.
+//! Listening sockets for incoming BGP connections.
 //!
 //! They are bound and hold the TCP-MD5 keys of all peers before they listen: a connection that comes to a listener
 //! without the key is taken unsigned, and one that comes to a wrong key finds silence. Who is no peer that we wait for
@@ -29,13 +29,13 @@ use crate::wire::bgp::{Notification, Outgoing, Session, encode, error};
 
 /// Connections of one peer that wait for its machine. It takes the last of them, and a peer that dials anew has given
 /// up the former ones; there is no room for more.
-const WAITING: usize = 2;
+const MAX_PENDING: usize = 2;
 
 /// Connections that wait for us in the kernel.
 const BACKLOG: i32 = 32;
 
 /// The pause after an accept that failed, for want of descriptors say.
-const PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// All sockets, bound and listening, by the address that was asked for.
 type Sockets = Arc<Mutex<BTreeMap<SocketAddr, Socket>>>;
@@ -44,7 +44,7 @@ type Sockets = Arc<Mutex<BTreeMap<SocketAddr, Socket>>>;
 #[derive(Debug)]
 pub(super) struct Listener {
     sockets: Sockets,
-    doors: watch::Sender<Doors>,
+    queues: watch::Sender<Doors>,
     /// The task of each socket; it ends when this is dropped.
     accepting: BTreeMap<SocketAddr, JoinSet<()>>,
     addresses: watch::Sender<Vec<SocketAddr>>,
@@ -52,18 +52,18 @@ pub(super) struct Listener {
     denied: Option<String>,
 }
 
-/// The doors of the peers that may dial us.
-type Doors = BTreeMap<PeerKey, Door>;
+/// The queues of the peers that may dial us.
+type Doors = BTreeMap<PeerKey, PeerQueue>;
 
 /// Where a peer's connections go.
 #[derive(Debug)]
-struct Door {
+struct PeerQueue {
     peer: PeerKey,
     source: LocalEnd,
     queue: mpsc::Sender<TcpStream>,
 }
 
-impl Door {
+impl PeerQueue {
     /// Whether a connection is this peer's, and came to the end it is to come to.
     fn is_for(&self, remote: SocketAddr, local: SocketAddr) -> bool {
         let from = match &self.peer.host {
@@ -107,7 +107,7 @@ impl Listener {
     pub(super) fn bind(config: &SpeakerConfig) -> Result<Self, Error> {
         let mut listener = Self {
             sockets: Arc::default(),
-            doors: watch::Sender::default(),
+            queues: watch::Sender::default(),
             accepting: BTreeMap::new(),
             addresses: watch::Sender::default(),
             denied: None,
@@ -159,17 +159,17 @@ impl Listener {
 
     /// From now on a peer's connections wait here.
     pub(super) fn open(&self, peer: &PeerSettings) -> mpsc::Receiver<TcpStream> {
-        let (queue, waiting) = mpsc::channel(WAITING);
-        self.doors.send_modify(|doors| {
-            doors.insert(peer.key(), Door { peer: peer.key(), source: peer.source.clone(), queue });
+        let (queue, waiting) = mpsc::channel(MAX_PENDING);
+        self.queues.send_modify(|queues| {
+            queues.insert(peer.key(), PeerQueue { peer: peer.key(), source: peer.source.clone(), queue });
         });
         waiting
     }
 
     /// From now on a peer's connections are refused.
     pub(super) fn shut(&self, peer: &PeerKey) {
-        self.doors.send_modify(|doors| {
-            doors.remove(peer);
+        self.queues.send_modify(|queues| {
+            queues.remove(peer);
         });
     }
 
@@ -184,7 +184,7 @@ impl Listener {
             }
             let listener = TcpListener::from_std(socket.try_clone()?.into())?;
             let mut task = JoinSet::new();
-            task.spawn(accept(listener, self.doors.subscribe()));
+            task.spawn(accept(listener, self.queues.subscribe()));
             self.accepting.insert(*at, task);
         }
         Ok(())
@@ -212,7 +212,7 @@ impl Listener {
             Err(_) => {
                 self.close(&new).await;
                 if let Err(error) = self.set_keys(&former, &keyed(after)) {
-                    tracing::error!(reason = %error, event = "bgp_listener_keys_failed", "failed to set the former passwords again where peers dial us");
+                    tracing::error!(reason = %error, event = "bgp_listener_keys_failed", "failed to restore the previous TCP-MD5 keys on the BGP listener");
                 }
                 self.listen_again(&in_the_way, &former);
             }
@@ -269,12 +269,12 @@ impl Listener {
                     lock(&self.sockets).insert(*at, socket);
                 }
                 Err(error) => {
-                    tracing::error!(address = %at, reason = %error, event = "bgp_listen_failed", "failed to listen again where it was given up for a moment")
+                    tracing::error!(address = %at, reason = %error, event = "bgp_listen_failed", "failed to reopen the BGP listener")
                 }
             }
         }
         if let Err(error) = self.accept() {
-            tracing::error!(reason = %error, event = "bgp_listen_failed", "failed to accept connections again");
+            tracing::error!(reason = %error, event = "bgp_listen_failed", "failed to resume accepting BGP connections");
         }
     }
 }
@@ -358,7 +358,7 @@ fn listen(at: SocketAddr, peers: &[&PeerSettings]) -> Result<Socket, Error> {
     let failed = |step: &'static str| move |source| Error::Listen { at, step, source };
     let domain = Domain::for_address(at);
     let socket = Socket::new(domain, Type::STREAM.nonblocking().cloexec(), Some(Protocol::TCP))
-        .map_err(failed("open a socket to listen"))?;
+        .map_err(failed("open the listening socket"))?;
     let prepare = || -> io::Result<()> {
         socket.set_reuse_address(true)?;
         // RFC 5082 §3: whatever is answered before we know who it is goes with the TTL that every peer takes.
@@ -374,14 +374,14 @@ fn listen(at: SocketAddr, peers: &[&PeerSettings]) -> Result<Socket, Error> {
             socket.set_freebind_v6(true)
         }
     };
-    prepare().map_err(failed("set the options of the socket that listens"))?;
+    prepare().map_err(failed("set options on the listening socket"))?;
     for peer in peers {
         set_key(&socket, peer)?;
     }
     socket.bind(&at.into()).map_err(|source| match source.kind() {
         io::ErrorKind::AddrInUse => Error::PortInUse(at),
         io::ErrorKind::PermissionDenied => Error::PortDenied(at),
-        _ => failed("bind to listen")(source),
+        _ => failed("bind the listening socket")(source),
     })?;
     socket.listen(BACKLOG).map_err(|source| match source.kind() {
         // Two sockets may be bound there while neither listens.
@@ -407,24 +407,24 @@ fn set_key(socket: &Socket, peer: &PeerSettings) -> Result<(), Error> {
     sockopt::set_md5_key(socket, address, password).map_err(|error| Error::Md5Refused(peer.key(), error))
 }
 
-async fn accept(listener: TcpListener, doors: watch::Receiver<Doors>) {
+async fn accept(listener: TcpListener, queues: watch::Receiver<Doors>) {
     let (mut strangers, mut failing) = (0_u64, false);
     loop {
         match listener.accept().await {
             Ok((stream, remote)) => {
                 failing = false;
-                if let Err(why) = show_in(stream, remote, &doors.borrow()) {
+                if let Err(why) = show_in(stream, remote, &queues.borrow()) {
                     strangers += 1;
-                    tracing::debug!(address = %remote, reason = why, total = strangers, event = "bgp_connection_rejected", "connection refused");
+                    tracing::debug!(address = %remote, reason = why, total = strangers, event = "bgp_connection_rejected", "rejected an incoming BGP connection");
                 }
             }
             Err(error) if is_the_connections(&error) => {}
             Err(error) => {
                 // What is missing (descriptors, memory) comes back; the port does not, if we gave it up.
                 if !std::mem::replace(&mut failing, true) {
-                    tracing::warn!(reason = %error, event = "bgp_accept_failed", "no connection can be accepted at the moment");
+                    tracing::warn!(reason = %error, event = "bgp_accept_failed", "failed to accept a BGP connection; retrying");
                 }
-                sleep_until(now() + PAUSE).await;
+                sleep_until(now() + ACCEPT_BACKOFF).await;
             }
         }
     }
@@ -436,13 +436,13 @@ fn is_the_connections(error: &io::Error) -> bool {
     matches!(error.kind(), ConnectionAborted | ConnectionReset | HostUnreachable | Interrupted | NetworkDown)
 }
 
-fn show_in(stream: TcpStream, remote: SocketAddr, doors: &Doors) -> Result<(), &'static str> {
-    let local = stream.local_addr().map_err(|_| "it has gone")?;
-    let (stream, why) = match doors.values().find(|door| door.is_for(remote, local)) {
-        None => (stream, "nobody there is waited for, at this address of ours"),
-        Some(door) => match door.queue.try_send(stream) {
+fn show_in(stream: TcpStream, remote: SocketAddr, queues: &Doors) -> Result<(), &'static str> {
+    let local = stream.local_addr().map_err(|_| "the connection is already closed")?;
+    let (stream, why) = match queues.values().find(|queue| queue.is_for(remote, local)) {
+        None => (stream, "no passive peer is configured for this source and destination address"),
+        Some(queue) => match queue.queue.try_send(stream) {
             Ok(()) => return Ok(()),
-            Err(error) => (error.into_inner(), "too many connections of this peer wait already"),
+            Err(error) => (error.into_inner(), "too many pending connections from this peer"),
         },
     };
     refuse(&stream, &Notification::plain(error::CEASE_CONNECTION_REJECTED));

@@ -1,5 +1,5 @@
-//! Which neighbour on a link is the router of an unnumbered peer. Pure: `now` and what was heard in, the next deadline
-//! and the outcome out; an early or repeated call does nothing.
+//! Selects the router of an unnumbered peer from the neighbours on a link. Pure; early or repeated calls have no
+//! effect.
 //!
 //! A look-up asks who is there *now*, so that a router that was replaced is found by its new address. It asks thrice:
 //! for router advertisements, for an echo of all routers, for an echo of all nodes. The best kind of answer counts,
@@ -13,14 +13,14 @@ use std::time::Duration;
 use crate::time::Instant;
 
 /// How long others are waited for after a router has answered.
-const SETTLE: Duration = Duration::from_millis(200);
+const SETTLE_TIME: Duration = Duration::from_millis(200);
 /// How long a look-up takes at most: a router answers a solicitation 3.5 s after its last advertisement at the latest
 /// (RFC 4861 §6.2.6).
 pub const LIMIT: Duration = Duration::from_millis(3600);
 /// When it is asked again.
-const ASK_AGAIN: Duration = Duration::from_secs(1);
+const SOLICIT_INTERVAL: Duration = Duration::from_secs(1);
 /// How many neighbours are told apart; others beyond are not heard.
-const MOST: usize = 32;
+const MAX_NEIGHBOURS: usize = 32;
 
 /// What was heard of a neighbour.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,7 +38,7 @@ pub enum Sign {
 
 /// How good an answer is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Standing {
+enum Rank {
     Node,
     Router,
     DefaultRouter,
@@ -56,15 +56,17 @@ pub enum Unfound {
 impl fmt::Display for Unfound {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Nobody => f.write_str(
-                "no router answered: none advertises itself (RFC 4861), and none answers an echo request to ff02::2",
-            ),
+            Self::Nobody => {
+                f.write_str("no router answered: no router advertisement (RFC 4861) and no echo reply from ff02::2")
+            }
             Self::Several(all) => {
                 f.write_str("several neighbours could be the router: ")?;
                 for (n, address) in all.iter().enumerate() {
                     write!(f, "{}{address}", if n == 0 { "" } else { ", " })?;
                 }
-                f.write_str("; an unnumbered peer is alone on its link: give the address of the one that is meant")
+                f.write_str(
+                    "; unnumbered peering needs a point-to-point link, so configure the router's address instead",
+                )
             }
         }
     }
@@ -83,7 +85,7 @@ struct Search {
     ask_at: Instant,
     settled_at: Option<Instant>,
     ends_at: Instant,
-    heard: BTreeMap<Ipv6Addr, Standing>,
+    heard: BTreeMap<Ipv6Addr, Rank>,
 }
 
 impl Lookup {
@@ -100,9 +102,9 @@ impl Lookup {
             Sign::RouterEcho | Sign::NodeEcho => false,
         };
         let standing = match sign {
-            _ if self.advertised.get(&from).is_some_and(|until| *until > now) => Standing::DefaultRouter,
-            Sign::Advertisement { .. } | Sign::RouterEcho => Standing::Router,
-            Sign::NodeEcho => Standing::Node,
+            _ if self.advertised.get(&from).is_some_and(|until| *until > now) => Rank::DefaultRouter,
+            Sign::Advertisement { .. } | Sign::RouterEcho => Rank::Router,
+            Sign::NodeEcho => Rank::Node,
         };
         if let Some(search) = &mut self.search {
             search.hear(now, from, standing);
@@ -115,9 +117,9 @@ impl Lookup {
             self.advertised.remove(&from);
             return false;
         }
-        if self.advertised.len() >= MOST && !self.advertised.contains_key(&from) {
+        if self.advertised.len() >= MAX_NEIGHBOURS && !self.advertised.contains_key(&from) {
             self.advertised.retain(|_, until| *until > now);
-            if self.advertised.len() >= MOST {
+            if self.advertised.len() >= MAX_NEIGHBOURS {
                 return false;
             }
         }
@@ -127,7 +129,7 @@ impl Lookup {
     /// Whether it is time to ask.
     pub fn ask(&mut self, now: Instant) -> bool {
         let Some(search) = self.search.as_mut().filter(|search| now >= search.ask_at) else { return false };
-        search.ask_at = now + ASK_AGAIN;
+        search.ask_at = now + SOLICIT_INTERVAL;
         true
     }
 
@@ -149,19 +151,19 @@ impl Lookup {
 }
 
 impl Search {
-    fn hear(&mut self, now: Instant, from: Ipv6Addr, standing: Standing) {
-        if self.heard.len() >= MOST && !self.heard.contains_key(&from) {
+    fn hear(&mut self, now: Instant, from: Ipv6Addr, standing: Rank) {
+        if self.heard.len() >= MAX_NEIGHBOURS && !self.heard.contains_key(&from) {
             return;
         }
         let known = self.heard.entry(from).or_insert(standing);
         *known = standing.max(*known);
-        if standing > Standing::Node {
-            self.settled_at.get_or_insert(now + SETTLE);
+        if standing > Rank::Node {
+            self.settled_at.get_or_insert(now + SETTLE_TIME);
         }
     }
 
     /// The best kind of answer, and who gave it.
-    fn best(&self) -> (Option<Standing>, Vec<Ipv6Addr>) {
+    fn best(&self) -> (Option<Rank>, Vec<Ipv6Addr>) {
         let best = self.heard.values().max().copied();
         (best, self.heard.iter().filter(|(_, standing)| Some(**standing) == best).map(|(&from, _)| from).collect())
     }
@@ -285,19 +287,19 @@ mod tests {
         for last in 0..1000 {
             lookup.hear(START, ip(last), ROUTER);
         }
-        assert_eq!((lookup.advertised.len(), lookup.search.unwrap().heard.len()), (MOST, MOST));
+        assert_eq!((lookup.advertised.len(), lookup.search.unwrap().heard.len()), (MAX_NEIGHBOURS, MAX_NEIGHBOURS));
     }
 
     #[test]
     fn what_was_not_found_names_the_candidates() {
         assert_eq!(
             Unfound::Several(vec![ip(1), ip(2)]).to_string(),
-            "several neighbours could be the router: fe80::1, fe80::2; an unnumbered peer is alone on its link: give the \
-             address of the one that is meant"
+            "several neighbours could be the router: fe80::1, fe80::2; unnumbered peering needs a point-to-point \
+             link, so configure the router's address instead"
         );
         assert_eq!(
             Unfound::Nobody.to_string(),
-            "no router answered: none advertises itself (RFC 4861), and none answers an echo request to ff02::2"
+            "no router answered: no router advertisement (RFC 4861) and no echo reply from ff02::2"
         );
     }
 }

@@ -1,5 +1,5 @@
-//! Why an attempt to connect found only silence, as far as TCP-MD5 (RFC 2385) has to do with it: a wrong key makes no
-//! error. Pure.
+//! Diagnoses connection timeouts caused by TCP-MD5 (RFC 2385), because the kernel drops segments with a wrong key
+//! silently. Pure.
 //!
 //! The kernel drops a segment whose signature is not what the socket expects where that *arrives*, and counts it
 //! there. What a Linux router (BIRD, FRR) lets this side see, by the scenario `33-md5-verdicts`:
@@ -103,18 +103,16 @@ impl fmt::Display for Evidence {
         self.counted(f)?;
         f.write_str(match (self.has_password, self.unsigned) {
             (true, Some(Answer::Accepted)) => {
-                "a signed SYN was not answered and an unsigned one was: the peer has no password for us"
+                "only an unsigned SYN was answered: the peer has no password for this node"
             }
             (true, Some(Answer::Refused)) => {
-                "an unsigned SYN was refused: the port is closed, or a firewall refuses us"
+                "an unsigned SYN was refused: the port is closed, or a firewall rejects the connection"
             }
             (true, Some(Answer::Silence)) => {
-                "no SYN was answered, signed or not: the peer has another password for us, or is down or filtered"
+                "no SYN was answered, signed or not: password mismatch, or the peer is down or filtered"
             }
-            (true, None) => {
-                "nothing was answered: the peer has another password for us or none, or is down or filtered"
-            }
-            (false, _) => "no password is set here: the peer has one for us, or is down or filtered",
+            (true, None) => "no response: the peer has a different password or none, or is down or filtered",
+            (false, _) => "no password is configured: the peer requires one, or is down or filtered",
         })
     }
 }
@@ -182,15 +180,15 @@ mod tests {
         assert_eq!(
             [Some(Answer::Accepted), Some(Answer::Refused), Some(Answer::Silence), None].map(|a| said(true, NONE, a)),
             [
-                "MD5: a signed SYN was not answered and an unsigned one was: the peer has no password for us",
-                "MD5: an unsigned SYN was refused: the port is closed, or a firewall refuses us",
-                "MD5: no SYN was answered, signed or not: the peer has another password for us, or is down or filtered",
-                "MD5: nothing was answered: the peer has another password for us or none, or is down or filtered",
+                "MD5: only an unsigned SYN was answered: the peer has no password for this node",
+                "MD5: an unsigned SYN was refused: the port is closed, or a firewall rejects the connection",
+                "MD5: no SYN was answered, signed or not: password mismatch, or the peer is down or filtered",
+                "MD5: no response: the peer has a different password or none, or is down or filtered",
             ]
         );
         assert_eq!(
             said(false, NONE, None),
-            "MD5: no password is set here: the peer has one for us, or is down or filtered"
+            "MD5: no password is configured: the peer requires one, or is down or filtered"
         );
     }
 
@@ -199,13 +197,13 @@ mod tests {
         let all = Counters { failure: 1, not_found: 2, unexpected: 3 };
         assert_eq!(
             said(true, all, Some(Answer::Silence)),
-            "MD5: 1 segment signed with another password came from the peer; 2 segments without a signature came from \
-             the peer; no SYN was answered, signed or not: the peer has another password for us, or is down or filtered"
+            "MD5: 1 segment signed with another password came from the peer; 2 segments without a signature came \
+             from the peer; no SYN was answered, signed or not: password mismatch, or the peer is down or filtered"
         );
         assert_eq!(
             said(false, all, None),
-            "MD5: 3 segments with a signature came from the peer; no password is set here: the peer has one for us, or \
-             is down or filtered"
+            "MD5: 3 segments with a signature came from the peer; no password is configured: the peer requires one, \
+             or is down or filtered"
         );
     }
 
@@ -219,7 +217,7 @@ mod tests {
         assert_eq!(
             evidence.to_string(),
             "MD5: 4 segments without a signature came from one of this peer, 192.0.2.2:179, [2001:db8::2]:1790; an \
-             unsigned SYN was refused: the port is closed, or a firewall refuses us"
+             unsigned SYN was refused: the port is closed, or a firewall rejects the connection"
         );
         // Where nothing was counted there is nothing to share.
         let silent = Evidence { counters: NONE, unsigned: Some(Answer::Silence), ..evidence };

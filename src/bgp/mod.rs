@@ -1,4 +1,4 @@
-//! The BGP speaker: one pure state machine and one Adj-RIB-Out a peer, driven over a socket.
+//! The BGP speaker: a pure state machine and an Adj-RIB-Out per peer, driven over a socket.
 //!
 //! ```text
 //! watch<RouteSet> ─► Speaker ─┬─► peer ─► adj_out ─► fsm ─► socket      one task a peer

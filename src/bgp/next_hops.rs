@@ -1,4 +1,4 @@
-//! The next hops of a session's routes: our own addresses, or what the operator says. Pure.
+//! Selects the next hops of a session from local addresses or the configuration. Pure.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};

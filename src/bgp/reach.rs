@@ -1,4 +1,4 @@
-//! One attempt to connect to a peer, for whoever wants to know before there is a session.
+//! A single connection attempt to a peer, for preflight checks.
 
 use std::io;
 use std::net::SocketAddr;
@@ -37,7 +37,7 @@ pub enum Reach {
 }
 
 /// How long a peer may take for its first word.
-const FIRST_WORD: Duration = Duration::from_secs(1);
+const FIRST_MESSAGE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Connects to a peer at an address as a session would: from the same end, with the same key and TTL.
 ///
@@ -81,7 +81,7 @@ async fn hear(mut stream: TcpStream) -> io::Result<Reach> {
             }
         }
     };
-    Ok(timeout(FIRST_WORD, first).await.unwrap_or(Reach::Answers { from, asn: None }))
+    Ok(timeout(FIRST_MESSAGE_TIMEOUT, first).await.unwrap_or(Reach::Answers { from, asn: None }))
 }
 
 fn failed(error: &io::Error) -> Reach {

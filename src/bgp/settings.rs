@@ -1,4 +1,4 @@
-//! What the speaker is told about itself and each peer.
+//! Speaker and peer settings.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

@@ -1,4 +1,4 @@
-//! The socket of a session, from nothing to a connection under way.
+//! Creates, configures and connects the TCP socket of a session.
 //!
 //! Every option is set before the SYN goes out, and any that fails ends the attempt: a session without its key, its
 //! TTL or its source would be another session than the one asked for.

@@ -1,5 +1,4 @@
-//! The speaker: all peers, each in a task of its own, so that one's trouble never disturbs another; and what the rest
-//! of the program may ask of it.
+//! The speaker and its handle. Each peer runs in its own task, so that a fault in one does not affect the others.
 
 mod supervisor;
 
@@ -34,19 +33,19 @@ pub(super) const TTL_MULTIHOP: u8 = 50;
 
 /// Changes of the configuration that wait for the speaker. Whoever asks for one waits for its answer, so there is room
 /// for one; a second asker waits for the first.
-const ORDERS: usize = 1;
+const COMMAND_QUEUE: usize = 1;
 
 /// All peers, ready to be dialled or waited for.
 #[derive(Debug)]
 pub struct Speaker {
     supervisor: Supervisor,
-    orders: mpsc::Receiver<Order>,
+    orders: mpsc::Receiver<Command>,
     stop: watch::Receiver<Option<StopOrder>>,
 }
 
 /// Another configuration, and who waits for what becomes of it.
 #[derive(Debug)]
-struct Order {
+struct Command {
     config: SpeakerConfig,
     answer: oneshot::Sender<Result<Changes, Error>>,
 }
@@ -57,7 +56,7 @@ pub struct SpeakerHandle {
     config: watch::Receiver<SpeakerConfig>,
     statuses: Arc<watch::Sender<BTreeMap<PeerKey, PeerStatus>>>,
     passwords: Arc<watch::Sender<Passwords>>,
-    orders: mpsc::Sender<Order>,
+    orders: mpsc::Sender<Command>,
     stop: Arc<watch::Sender<Option<StopOrder>>>,
     marked: Arc<watch::Sender<bool>>,
     listens_at: watch::Receiver<Vec<SocketAddr>>,
@@ -114,7 +113,7 @@ impl SpeakerHandle {
     /// What is wrong with it: nothing was changed then.
     pub async fn set_peers(&self, config: SpeakerConfig) -> Result<Changes, Error> {
         let (answer, answered) = oneshot::channel();
-        self.orders.send(Order { config, answer }).await.map_err(|_| Error::Ending)?;
+        self.orders.send(Command { config, answer }).await.map_err(|_| Error::Ending)?;
         answered.await.map_err(|_| Error::Ending)?
     }
 
@@ -143,7 +142,7 @@ impl Speaker {
         let listener = Listener::bind(&config)?;
         let (stop, stopped) = watch::channel(None);
         let (mark, marked) = watch::channel(false);
-        let (orders, ordered) = mpsc::channel(ORDERS);
+        let (orders, ordered) = mpsc::channel(COMMAND_QUEUE);
         let listens_at = listener.addresses();
         let supervisor = Supervisor::new(config, listener, stopped.clone(), marked)?;
         let handle = SpeakerHandle {
@@ -178,7 +177,7 @@ impl Speaker {
                 // Ordered, or nobody is left who could: the peers see it themselves.
                 _ = stop.changed(), if !leaving => leaving = true,
                 ended = supervisor.ended() => supervisor.take_over(ended, leaving),
-                Some(Order { config, answer }) = orders.recv(), if !leaving => {
+                Some(Command { config, answer }) = orders.recv(), if !leaving => {
                     // Who asked may have given up.
                     let _ = answer.send(supervisor.change(config).await);
                 }

@@ -1,4 +1,5 @@
-//! The watchdog: a plain thread that resets the connection of whatever is still announced [`GRACE`] after its end.
+//! The watchdog: an OS thread that resets any connection whose routes are still advertised [`GRACE`] after they
+//! expired.
 //!
 //! It shares no runtime, no lock and no log with the sessions, so a hung task or runtime cannot keep a route alive.
 //! While nothing is announced it sleeps without a timer; else it wakes at most once per entitlement.
@@ -43,12 +44,12 @@ const NEVER: u64 = u64::MAX;
 pub struct Watchdog {
     // Dropped in this order: the thread, woken by the second, must find the first gone.
     connections: SyncSender<Weak<Guarded>>,
-    bell: Bell,
+    bell: WakeOnDrop,
 }
 
 /// Wakes the thread when it is dropped: to see whether anything is left to guard.
 #[derive(Clone, Debug)]
-struct Bell(Arc<Alarm>);
+struct WakeOnDrop(Arc<Alarm>);
 
 /// What wakes the thread.
 #[derive(Debug)]
@@ -73,7 +74,7 @@ struct Guarded {
 pub struct Guard {
     // Dropped in this order, as in the watchdog's handle.
     guarded: Arc<Guarded>,
-    bell: Bell,
+    bell: WakeOnDrop,
 }
 
 impl Watchdog {
@@ -88,7 +89,7 @@ impl Watchdog {
         let alarm = Arc::new(Alarm { armed: AtomicU64::new(NEVER), wake });
         let watch = Watch { new, connections: Vec::new(), alarm: alarm.clone(), timer };
         thread::Builder::new().name("watchdog".into()).spawn(|| watch.run())?;
-        Ok(Self { connections, bell: Bell(alarm) })
+        Ok(Self { connections, bell: WakeOnDrop(alarm) })
     }
 
     /// Takes a connection under guard; nothing is announced on it yet.
@@ -100,14 +101,14 @@ impl Watchdog {
         let guarded = Arc::new(Guarded { socket, until: AtomicU64::new(NEVER), fired: AtomicBool::new(false) });
         self.connections
             .try_send(Arc::downgrade(&guarded))
-            .map_err(|_| io::Error::other("the watchdog takes no more connections"))?;
+            .map_err(|_| io::Error::other("the watchdog has stopped"))?;
         // The thread may sleep without a timer: only when it is awake does it make room for the next ones.
         self.bell.0.wake();
         Ok(Guard { guarded, bell: self.bell.clone() })
     }
 }
 
-impl Drop for Bell {
+impl Drop for WakeOnDrop {
     fn drop(&mut self) {
         self.0.wake();
     }

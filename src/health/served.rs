@@ -94,7 +94,7 @@ mod tests {
         // One that could not be looked at.
         assert_eq!(see(&[1, 2], &[1, 2], &[]), Some(Served::All));
         let untold =
-            "announce 192.0.2.2/32 to any peer; 10.0.0.1:179: this session has no next hop of its address family";
+            "announce 192.0.2.2/32 to any peer; 10.0.0.1:179: the session has no next hop for this address family";
         assert_eq!(see(&[1, 2], &[], &[peer(1, &[1, 2]), peer(2, &[2])]), Some(Served::Part(untold.to_owned())));
         assert_eq!(served(VipSet::new(), &State::default(), &BTreeMap::new()), Some(Served::Nothing));
         let told = Told { untold: [1, 2].map(|last| (vip(last), "no right".to_owned())).into(), ..Told::default() };

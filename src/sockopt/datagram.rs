@@ -1,4 +1,4 @@
-//! Datagrams with the TTL or hop limit they arrived with, which only control messages tell (ip(7), ipv6(7)).
+//! Receives datagrams with their TTL or hop limit, which arrives in a control message (ip(7), ipv6(7)).
 
 use std::io;
 use std::mem::MaybeUninit;

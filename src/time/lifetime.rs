@@ -1,4 +1,4 @@
-//! For how long the kernel is to have an address that must go even where nobody is left to remove it.
+//! Kernel address lifetimes, which remove a VIP even if vipcast has died.
 
 use std::time::Duration;
 

@@ -1,11 +1,11 @@
-//! What was said of a trouble that goes on: not said again with every attempt.
+//! Log throttling for errors that repeat.
 
 use std::time::Duration;
 
 use super::Instant;
 
 /// Another reason of the same trouble is said again after this long, not before.
-const AGAIN_AFTER: Duration = Duration::from_secs(60);
+const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The last reason that was said.
 #[derive(Clone, Debug, Default)]
@@ -17,7 +17,7 @@ impl Said {
     pub fn is_news(&mut self, now: Instant, reason: &str) -> bool {
         let is_news = match &self.0 {
             None => true,
-            Some((at, said)) => now >= *at + AGAIN_AFTER && !is_same(said, reason),
+            Some((at, said)) => now >= *at + REPEAT_INTERVAL && !is_same(said, reason),
         };
         if is_news {
             self.0 = Some((now, reason.to_owned()));

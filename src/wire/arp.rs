@@ -1,4 +1,4 @@
-//! ARP for IPv4 over Ethernet (RFC 826), as RFC 5227 uses it to ask for an address and to announce one. Pure.
+//! ARP for IPv4 over Ethernet (RFC 826), with the probes and announcements of RFC 5227. Pure.
 
 use std::fmt;
 use std::net::Ipv4Addr;

@@ -1,4 +1,4 @@
-//! Bytes as a log shows them.
+//! Hexadecimal dumps for logs.
 
 use std::fmt;
 

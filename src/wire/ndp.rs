@@ -1,5 +1,5 @@
-//! The few ICMPv6 messages that find a router on a link, solicitation and advertisement (RFC 4861 §4.1, §4.2) and the echo
-//! (RFC 4443 §4), and those that ask for an address and announce one (RFC 4861 §4.3, §4.4). Pure.
+//! ICMPv6 router solicitations and advertisements (RFC 4861 §4.1, §4.2), neighbour solicitations and advertisements
+//! (§4.3, §4.4), and echo messages (RFC 4443 §4). Pure.
 //!
 //! Checksums are the kernel's business: a raw ICMPv6 socket computes them and drops what has a wrong one.
 

@@ -146,7 +146,7 @@ async fn a_port_that_is_taken_is_named_and_taken_when_it_is_free() {
     let other = UdpSocket::bind((own, 3784)).unwrap();
     let mut handle = handle(&service, path(own, theirs));
     let status = wait(&mut handle, "trouble", |status| status.trouble.is_some()).await;
-    let expected = format!("UDP port 3784 of {own} is taken: another BFD daemon runs on this node, stop it");
+    let expected = format!("UDP port 3784 on {own} is in use; stop the other BFD daemon on this node");
     assert_eq!(status.trouble, Some(expected));
     drop(other);
     wait(&mut handle, "no trouble", |status| status.trouble.is_none()).await;
@@ -194,7 +194,7 @@ async fn two_sessions_between_the_same_ends_are_one_too_many() {
     let first = peer.hear();
     let mut two = handle(&service, path(own, theirs));
     let status = wait(&mut two, "trouble", |status| status.trouble.is_some()).await;
-    let expected = format!("another peer's BFD runs between {own} and {theirs}: give BFD to one of them");
+    let expected = format!("another peer already uses BFD between {own} and {theirs}; enable BFD for only one of them");
     assert_eq!((status.trouble, status.view.state), (Some(expected), State::Down));
     peer.say(State::Init);
     wait(&mut one, "Up", is(State::Up)).await;

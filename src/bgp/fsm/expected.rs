@@ -1,4 +1,4 @@
-//! Which messages a state accepts, by their type alone.
+//! The message types that each state accepts.
 
 use super::StateName;
 use crate::wire::bgp::{MessageType, Notification, error};

@@ -284,14 +284,14 @@ impl fmt::Display for Reason {
             Self::Connected => f.write_str("connected"),
             Self::OpenReceived => f.write_str("OPEN received"),
             Self::KeepaliveReceived => f.write_str("KEEPALIVE received"),
-            Self::ConnectTimeout => write!(f, "no connection within {} s", CONNECT_TIMEOUT.as_secs()),
+            Self::ConnectTimeout => write!(f, "connection timed out after {} s", CONNECT_TIMEOUT.as_secs()),
             Self::Down(why) => f.write_str(why),
             Self::Sent(notification) => write!(f, "sent NOTIFICATION: {notification}"),
             Self::Received(notification) => write!(f, "received NOTIFICATION: {notification}"),
             Self::SendHoldExpired => f.write_str("the peer stopped reading: send hold timer expired"),
             Self::Stopped => f.write_str("stop"),
             Self::ConfigChanged => f.write_str("the configuration changed"),
-            Self::Yielded => f.write_str("the peer has made a connection"),
+            Self::Yielded => f.write_str("incoming connection"),
         }
     }
 }

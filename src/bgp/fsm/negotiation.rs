@@ -1,4 +1,4 @@
-//! Our OPEN, and what both OPENs amount to (RFC 4271 §4.2, §6.2).
+//! Builds the local OPEN and negotiates session parameters and capabilities (RFC 4271 §4.2, §6.2).
 
 use std::collections::BTreeSet;
 use std::time::Duration;

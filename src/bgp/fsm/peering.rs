@@ -1,4 +1,4 @@
-//! One peer's connections, and which of two stays (RFC 4271 §6.8, RFC 6286 §2.3). Nobody else decides about that.
+//! Connection collision detection for one peer (RFC 4271 §6.8, RFC 6286 §2.3).
 //!
 //! What the machines of the two connections cannot know of each other is here: the collision; that we do not dial a
 //! peer which has made a connection; and that a session which was stable counts for both.

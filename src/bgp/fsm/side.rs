@@ -1,4 +1,4 @@
-//! The two connections that a peer may have.
+//! Identifies a peer's outgoing and incoming connection.
 
 use std::fmt;
 use std::ops::{Index, IndexMut};

@@ -1,4 +1,4 @@
-//! Connections that the peer makes: whether they are taken.
+//! Accepts or rejects a peer's incoming connections.
 
 use std::io;
 use std::net::IpAddr;
@@ -56,7 +56,7 @@ impl Peer {
                 self.drop_link(Side::Incoming);
                 self.take_connection(now, stream);
             }
-            Admission::Refuse(cease) => self.turn_away(&stream, &cease, "there is a session"),
+            Admission::Refuse(cease) => self.turn_away(&stream, &cease, "the session is already established"),
             // Not asked for in this state.
             Admission::Wait => {}
         }
@@ -105,7 +105,7 @@ impl Peer {
 
     fn turn_away(&self, stream: &TcpStream, why: &Notification, reason: &str) {
         let (peer, description) = (self.settings.key(), self.settings.description());
-        tracing::info!(%peer, description, reason, told = %why, event = "bgp_peer_rejected", "connection of the peer's refused");
+        tracing::info!(%peer, description, reason, told = %why, event = "bgp_peer_rejected", "rejected an incoming connection from the peer");
         refuse(stream, why);
     }
 }

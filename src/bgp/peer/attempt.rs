@@ -1,4 +1,4 @@
-//! What is noted beside an attempt to connect, so that its silence can be explained; and the change of a password.
+//! Diagnostics for failed connection attempts, and password rotation.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use ipnetwork::IpNetwork;
 
 use super::Peer;
-use super::probe::{LATE, Probe};
+use super::probe::{PROBE_DELAY, Probe};
 use crate::bgp::fsm::{Input, Reason, Reset, Side, StateName};
 use crate::bgp::gtsm;
 use crate::bgp::md5::{Answer, Counters, Evidence};
@@ -16,7 +16,7 @@ use crate::time::Instant;
 use crate::vip::PeerHost;
 
 /// How often a peer that did not take the new password is asked again while the session goes on under the former.
-const ASK_AGAIN: Duration = Duration::from_secs(2);
+const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// An attempt to connect.
 #[derive(Debug)]
@@ -30,12 +30,12 @@ pub(super) struct Attempt {
 
 /// Whether the peer takes the new password.
 #[derive(Debug)]
-pub(super) struct Trial {
+pub(super) struct PasswordProbe {
     probe: Probe,
     is_told: bool,
 }
 
-impl Trial {
+impl PasswordProbe {
     /// Waits for the answer; never, where there is no trial.
     pub(super) async fn answer(trial: &mut Option<Self>) -> Answer {
         match trial {
@@ -56,7 +56,7 @@ impl Peer {
         self.target.password = self.keys.in_use().cloned();
         let unsigned = self.target.password.as_ref().map(|_| {
             let target = Target { password: None, ..self.target.clone() };
-            Probe::start(target, LATE, self.is_vip())
+            Probe::start(target, PROBE_DELAY, self.is_vip())
         });
         let netstat = netstat();
         self.dropped = gtsm::dropped(&netstat);
@@ -142,13 +142,13 @@ impl Peer {
         if let (Some(listener), PeerHost::Address(address)) = (&self.wiring.listener, &self.settings.host) {
             // The session keeps the key it was made with.
             if let Err(error) = listener.set(*address, password) {
-                tracing::error!(peer = %self.settings.key(), reason = %error, event = "password_install_failed", "the kernel refuses the new password where we listen");
+                tracing::error!(peer = %self.settings.key(), reason = %error, event = "password_install_failed", "failed to set the new TCP-MD5 key on the BGP listener");
             }
         }
         drop(passwords);
         self.turn_out();
         let (peer, description) = (self.settings.key(), self.settings.description());
-        tracing::info!(%peer, description, event = "password_changed", "the password changed");
+        tracing::info!(%peer, description, event = "password_changed", "TCP-MD5 password changed");
         self.trial = None;
         // Whom we only wait for comes with the new password when it has it.
         if self.stopping.is_some() || self.settings.connect == Connect::Passive {
@@ -164,7 +164,7 @@ impl Peer {
     fn ask_for_new(&mut self, delay: Duration, is_told: bool) {
         if self.keys.is_former() {
             let target = Target { password: self.keys.wanted().cloned(), ..self.target.clone() };
-            self.trial = Some(Trial { probe: Probe::start(target, delay, self.is_vip()), is_told });
+            self.trial = Some(PasswordProbe { probe: Probe::start(target, delay, self.is_vip()), is_told });
         }
     }
 
@@ -176,7 +176,7 @@ impl Peer {
         }
         let (peer, description) = (self.settings.key(), self.settings.description());
         if answer == Answer::Accepted {
-            tracing::info!(%peer, description, event = "password_accepted", "the peer takes the new password: the session is made anew with it");
+            tracing::info!(%peer, description, event = "password_accepted", "the peer accepts the new password; resetting the session to use it");
             return self.start_anew(now);
         }
         if !is_told {
@@ -184,10 +184,10 @@ impl Peer {
                 %peer,
                 description,
                 event = "password_pending",
-                "the peer does not take the new password yet: the session goes on under the former one until it does"
+                "the peer does not accept the new password yet; keeping the session with the previous one"
             );
         }
-        self.ask_for_new(ASK_AGAIN, true);
+        self.ask_for_new(PROBE_INTERVAL, true);
     }
 
     /// Ends what there is, and dials at once. The key of a connection cannot be changed: the kernel would accept it,

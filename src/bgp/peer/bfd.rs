@@ -1,4 +1,4 @@
-//! BFD beside the BGP session: where it runs, and what it means for it (RFC 5882).
+//! The interaction of BFD with a BGP session (RFC 5882).
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -17,16 +17,16 @@ use crate::wire::bfd;
 
 /// How long the Cease may take after the path failed: where it can arrive at all it does within a round trip, and
 /// until it has, or the connection is reset, the routes count as the peer's.
-const LAST_WORDS: Duration = Duration::from_millis(100);
+const CEASE_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The TTL of iBGP sessions that are given none: so many hops the peer may be away.
 const IBGP_HOPS: u8 = 64;
 
 /// With what TTL packets set out where nobody chose one.
-const USUAL_TTL: u8 = 64;
+const DEFAULT_TTL: u8 = 64;
 
 /// How often it is seen to that BFD runs while connections of the peer's wait for it: where we dial, we do so again.
-const AIM_AGAIN: Duration = Duration::from_secs(1);
+const PATH_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A peer's BFD session.
 #[derive(Debug)]
@@ -105,9 +105,9 @@ impl Peer {
         let why = match (&told.trouble, told.last_cause) {
             (Some(trouble), _) => trouble.clone(),
             (None, Some(cause)) => cause.to_string(),
-            (None, None) => "the peer is not heard".to_owned(),
+            (None, None) => "no packets received from the peer".to_owned(),
         };
-        Some(format!("BFD is {}, and strict: {why}", told.view.state))
+        Some(format!("BFD is {} in strict mode: {why}", told.view.state))
     }
 
     /// Whether connections that the peer makes must wait for BFD. Where we never dial, nobody else says so, nor tries
@@ -116,10 +116,10 @@ impl Peer {
         let why = self.held_by_bfd();
         let Some(bfd) = &mut self.bfd else { return false };
         if self.settings.connect == Connect::Passive {
-            bfd.aim_at = why.as_ref().map(|_| now + AIM_AGAIN);
+            bfd.aim_at = why.as_ref().map(|_| now + PATH_REFRESH_INTERVAL);
             if let Some(reason) = why.as_ref().filter(|_| bfd.said != why) {
                 let (peer, description) = (self.settings.key(), self.settings.description());
-                tracing::warn!(%peer, description, reason, event = "bfd_blocks_session", "no connection of the peer's is taken");
+                tracing::warn!(%peer, description, reason, event = "bfd_blocks_session", "rejecting incoming connections until BFD is up");
                 self.wiring.report.update(|status| status.last_error = Some(reason.clone()));
             }
             bfd.said.clone_from(&why);
@@ -145,7 +145,7 @@ impl Peer {
             self.fsm.tell(now, &Input::Reset(Reset::BfdDown));
             self.act(now);
             for side in Side::ALL {
-                self.links[side].close_by(now + LAST_WORDS);
+                self.links[side].close_by(now + CEASE_TIMEOUT);
             }
         }
         // The wait was for a peer that could not be reached. It can be now.
@@ -161,7 +161,7 @@ impl Peer {
         // A router that ends BFD with the session, when we leave, says Down: that is no failure of anything.
         if has_failed && self.stopping.is_none() {
             let reason = status.last_failure.map(|cause| cause.to_string());
-            tracing::warn!(%peer, description, %state, reason, event = "bfd_down", "BFD: the path to the peer failed");
+            tracing::warn!(%peer, description, %state, reason, event = "bfd_down", "BFD session down");
         } else if state != before.view.state {
             let reason = status.last_cause.map(|cause| cause.to_string());
             tracing::info!(%peer, description, from = %before.view.state, to = %state, reason, event = "bfd_state", "BFD state changed");
@@ -170,13 +170,13 @@ impl Peer {
         if state == bfd::State::Up && figures != (before.view.interval, before.view.detection_time) {
             let milliseconds = |d: Option<Duration>| d.map(|d| d.as_secs_f64() * 1000.0);
             let (interval, detection) = (milliseconds(interval), milliseconds(detection_time));
-            tracing::info!(%peer, description, interval, detection, event = "bfd_timers", "BFD: negotiated intervals, in milliseconds");
+            tracing::info!(%peer, description, interval, detection, event = "bfd_timers", "BFD timers negotiated (milliseconds)");
         }
         if let (Some(trouble), true) = (&status.trouble, status.trouble != before.trouble) {
-            tracing::warn!(%peer, description, reason = trouble, event = "bfd_socket_failed", "BFD has no use of its sockets");
+            tracing::warn!(%peer, description, reason = trouble, event = "bfd_socket_failed", "BFD socket error");
         }
         if let (Some(why), true) = (&status.ignored, status.ignored != before.ignored) {
-            tracing::warn!(%peer, description, reason = why, event = "bfd_packet_ignored", "BFD ignores packets from the peer's address");
+            tracing::warn!(%peer, description, reason = why, event = "bfd_packet_ignored", "discarding invalid BFD packets from the peer's address");
         }
     }
 
@@ -197,10 +197,10 @@ impl Peer {
 fn reach(hops: Hops, ibgp: bool, is_on_link: impl Fn() -> bool) -> Reach {
     let least = |first: u8, hops: u8| Reach::Multihop(first.saturating_sub(hops.saturating_sub(1)).max(1));
     match hops {
-        Hops::Multihop => least(USUAL_TTL, TTL_MULTIHOP),
+        Hops::Multihop => least(DEFAULT_TTL, TTL_MULTIHOP),
         Hops::Security(0 | 1) => Reach::Single,
         Hops::Security(hops) => least(u8::MAX, hops),
-        Hops::Default if ibgp && !is_on_link() => least(USUAL_TTL, IBGP_HOPS),
+        Hops::Default if ibgp && !is_on_link() => least(DEFAULT_TTL, IBGP_HOPS),
         Hops::Default => Reach::Single,
     }
 }
@@ -274,7 +274,7 @@ mod tests {
         let [one, two] = [2, 3].map(|n| IpAddr::V4(Ipv4Addr::new(127, 0, 0, n)));
         let (mut peer, _) = strict(Connect::Active, LocalEnd::Address(one));
         assert_eq!(local(&peer), None);
-        let waits = Some("BFD is Down, and strict: the peer is not heard".to_owned());
+        let waits = Some("BFD is Down in strict mode: no packets received from the peer".to_owned());
         assert_eq!((peer.held_by_bfd(), local(&peer)), (waits.clone(), Some(one)));
         peer.target.source = LocalEnd::Address(two);
         assert_eq!((peer.held_by_bfd(), local(&peer)), (waits, Some(two)));
@@ -290,14 +290,15 @@ mod tests {
         peer.turn();
         assert_eq!(peer.next_deadline(), None);
         let no_end = format!(
-            "source address {vip} for peer {key} is a VIP: it moves away with the lease; name an address of this node"
+            "source address {vip} for peer {key} is a VIP, which moves on failover; use one of the node's own \
+             addresses"
         );
-        let unheard = "BFD is Down, and strict: the peer is not heard".to_owned();
+        let unheard = "BFD is Down in strict mode: no packets received from the peer".to_owned();
         for (source, path, why) in [(vip, None, no_end), (own, Some(own), unheard)] {
             peer.target.source = LocalEnd::Address(source);
             let now = clock::now();
             assert!(!peer.admits(now));
-            assert_eq!(peer.next_deadline(), Some(now + AIM_AGAIN));
+            assert_eq!(peer.next_deadline(), Some(now + PATH_REFRESH_INTERVAL));
             assert_eq!((local(&peer), &statuses.borrow()[&key].last_error), (path, &Some(why)));
         }
         // Nothing waits any more.

@@ -1,5 +1,4 @@
-//! Bytes of one connection: frames out of what is read, a bounded buffer for what is written, and how much of it
-//! the peer's kernel has. Decides nothing.
+//! I/O for one connection: message framing, a bounded write buffer, and tracking of acknowledged bytes.
 
 use std::collections::VecDeque;
 use std::io;
@@ -148,7 +147,7 @@ impl Connection {
         Some(match message {
             Ok(message) => Input::Received(message),
             // RFC 4271 §6.4: an error in a NOTIFICATION is not answered.
-            Err(error) if is_notification => Input::Down(format!("a NOTIFICATION came that is malformed: {error}")),
+            Err(error) if is_notification => Input::Down(format!("received a malformed NOTIFICATION: {error}")),
             Err(error) => Input::Malformed(error),
         })
     }

@@ -1,4 +1,4 @@
-//! What comes from the peer: the connection itself, and what it says on it.
+//! Handles established connections and received messages.
 
 use std::io;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
@@ -17,7 +17,7 @@ use crate::wire::bgp::{Message, Outcome};
 
 /// How long our OPEN may stay unacknowledged where the answers may be dropped for their TTL: a router whose listener
 /// sends 255 to everybody makes the connection, and only what follows shows that it has no ttl-security for us.
-const UNHEARD_FOR_ITS_TTL: Duration = Duration::from_secs(10);
+const GTSM_OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Peer {
     pub(super) fn on_event(&mut self, side: Side, event: Event) {
@@ -43,7 +43,7 @@ impl Peer {
     pub(super) fn found_at(&mut self, address: Ipv6Addr) {
         if self.target.peer.ip() != IpAddr::V6(address) {
             let (peer, description) = (self.settings.key(), self.settings.description());
-            tracing::info!(%peer, description, %address, event = "router_discovered", "router found");
+            tracing::info!(%peer, description, %address, event = "router_discovered", "router discovered");
             self.target.peer.set_ip(IpAddr::V6(address));
         }
         self.wiring.report.update(|status| status.found = Some(address));
@@ -66,12 +66,12 @@ impl Peer {
         let local: SocketAddr = connection.local()?;
         if self.is_vip()(local.ip()) {
             return Err(io::Error::other(format!(
-                "our end is the VIP {}, which moves away with the lease",
+                "the local address is the VIP {}, which moves on failover",
                 local.ip()
             )));
         }
         // A path in one direction alone is likely here, and there is nothing else to wait for.
-        let unheard = self.target.lowest_ttl.map_or(user_timeout(None), |_| UNHEARD_FOR_ITS_TTL);
+        let unheard = self.target.lowest_ttl.map_or(user_timeout(None), |_| GTSM_OPEN_TIMEOUT);
         socket::set_user_timeout(connection.stream(), unheard)?;
         let guard = self.wiring.watchdog.guard(connection.stream())?;
         self.aim_bfd(local, connection.stream().peer_addr()?);
@@ -152,6 +152,6 @@ impl Peer {
             Outcome::AttributeDiscard(what) => ("attribute discard", what),
             Outcome::TreatAsWithdraw(what) => ("treat as withdraw", what),
         };
-        tracing::debug!(peer = %self.settings.key(), outcome, reason = %what, event = "bgp_update_malformed", "received UPDATE is malformed");
+        tracing::debug!(peer = %self.settings.key(), outcome, reason = %what, event = "bgp_update_malformed", "received a malformed UPDATE");
     }
 }

@@ -1,4 +1,4 @@
-//! The connection of a peer from the dial to its end, and what is known about what travels on it.
+//! The life cycle of a peer's TCP connection.
 
 use std::io;
 use std::net::{Ipv6Addr, SocketAddr};

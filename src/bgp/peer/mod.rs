@@ -51,18 +51,18 @@ use crate::net::primary_name;
 use crate::time::Instant;
 use crate::wire::bgp::Outgoing;
 use admission::arrival;
-use attempt::{Attempt, Trial};
+use attempt::{Attempt, PasswordProbe};
 use bfd::Bfd;
 use link::Link;
 use stop::Stopping;
 
 /// How long the peer may take to hear a NOTIFICATION out after an error.
-const LAST_WORDS: Duration = Duration::from_secs(1);
+const NOTIFICATION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What an operator should know whose eBGP peer is not next to this node (RFC 4271 §5.1.3).
-const OUT_OF_REACH: &str = "the peer is on no network of this node, and without multihop our packets pass no router";
+const OUT_OF_REACH: &str = "the peer is not directly connected, and multihop is off";
 /// And one whose peer is farther away than ttl-security says.
-const NOT_ONE_HOP: &str = "the peer is on no network of this node, so it is more than 1 hop away";
+const NOT_ONE_HOP: &str = "the peer is not directly connected, so it is more than 1 hop away";
 
 /// A peer's ends of what connects it with the rest.
 #[derive(Debug)]
@@ -106,7 +106,7 @@ pub(super) struct Peer {
     /// How many segments the kernel had dropped for their TTL when it began.
     dropped: Option<u64>,
     /// While the session goes on under a former password.
-    trial: Option<Trial>,
+    trial: Option<PasswordProbe>,
     bfd: Option<Bfd>,
     /// The routes may differ from what the Adj-RIB-Out was told last.
     routes_new: bool,
@@ -211,7 +211,7 @@ impl Peer {
             Ok(()) = self.wiring.passwords.changed() => return self.take_password(clock::now()),
             Ok(()) = self.wiring.addresses.changed() => return self.follow_addresses(),
             () = Bfd::changed(&mut self.bfd) => return self.hear_bfd(clock::now()),
-            answer = Trial::answer(&mut self.trial) => return self.tried(clock::now(), answer),
+            answer = PasswordProbe::answer(&mut self.trial) => return self.tried(clock::now(), answer),
             stream = arrival(&mut self.wiring.incoming), if admits => return self.admit(clock::now(), stream),
             event = self.links.outgoing.event() => (Side::Outgoing, event),
             event = self.links.incoming.event() => (Side::Incoming, event),
@@ -344,7 +344,7 @@ impl Peer {
             self.dial_pending = false;
             return;
         }
-        let deadline = self.stopping.as_ref().map_or(now + LAST_WORDS, |stopping| stopping.deadline(now));
+        let deadline = self.stopping.as_ref().map_or(now + NOTIFICATION_TIMEOUT, |stopping| stopping.deadline(now));
         match (how, &mut self.links[side]) {
             (Close::Deliver, Link::Live(live)) => live.closing = Some(deadline),
             (Close::Deliver | Close::Drop, _) => self.drop_link(side),
@@ -440,7 +440,7 @@ impl Peer {
     /// The kernel says that the connection is gone, while we were doing this.
     fn broken(&mut self, now: Instant, side: Side, doing: &str, error: &io::Error) {
         match error.kind() {
-            io::ErrorKind::TimedOut => self.lost(now, side, "the peer acknowledged nothing in time"),
+            io::ErrorKind::TimedOut => self.lost(now, side, "timed out waiting for a TCP acknowledgement"),
             _ => self.lost(now, side, &format!("{doing}: {error}")),
         }
     }
@@ -450,7 +450,7 @@ impl Peer {
         if let Link::Live(live) = &self.links[side]
             && live.closing.is_some()
         {
-            tracing::debug!(peer = %self.settings.key(), reason = why, event = "bgp_close_interrupted", "connection ended while it was being closed");
+            tracing::debug!(peer = %self.settings.key(), reason = why, event = "bgp_close_interrupted", "connection lost while closing");
             return self.closed(now, side);
         }
         self.fsm.handle(now, side, Input::Down(why.to_owned()));

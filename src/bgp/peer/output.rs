@@ -1,4 +1,4 @@
-//! What goes to the peer: routes into the Adj-RIB-Out, bytes to the kernel, and the end of what is over.
+//! Sends routes from the Adj-RIB-Out, and withdraws those whose lease has expired.
 
 use super::Peer;
 use super::link::Link;
@@ -13,10 +13,10 @@ use crate::time::Instant;
 use crate::wire::bgp::{MessageType, Packer, Route, Update};
 
 /// Routes of one turn that get a line of their own in the log; of more, it says how many.
-const LISTED: usize = 50;
+const MAX_LOGGED_ROUTES: usize = 50;
 
-const OVER: &str = "the entitlement ran out before a withdrawal was delivered: connection reset";
-const WATCHDOG: &str = "the entitlement ran out while this program hung: connection reset by the watchdog";
+const EXPIRED: &str = "the lease expired before the withdrawal was delivered: connection reset";
+const WATCHDOG: &str = "the lease expired while vipcast was unresponsive: connection reset by the watchdog";
 
 impl Peer {
     /// Tells the Adj-RIB-Out what is wanted, and the peer what follows from it.
@@ -34,7 +34,7 @@ impl Peer {
             }
             let Some(next) = adj.poll(now) else { break };
             count += 1;
-            if count <= LISTED {
+            if count <= MAX_LOGGED_ROUTES {
                 log(&self.settings, &next);
             } else if next.is_news() {
                 more += 1;
@@ -43,7 +43,7 @@ impl Peer {
         }
         if more > 0 {
             let (peer, description) = (self.settings.key(), self.settings.description());
-            tracing::info!(%peer, description, count = more, event = "route_log_truncated", "more was told than is listed");
+            tracing::info!(%peer, description, count = more, event = "route_log_truncated", "further route changes are not logged individually");
         }
         let told = count > 0;
         self.traffic.sent(MessageType::Update, messages.messages());
@@ -76,7 +76,7 @@ impl Peer {
         let news = adj.unsendable().iter().filter(|(prefix, _)| !unsendable.contains_key(prefix));
         for (prefix, why) in news.filter(|(_, why)| **why != Unsendable::OtherPeers) {
             let (peer, description) = (self.settings.key(), self.settings.description());
-            tracing::warn!(%peer, description, %prefix, reason = %why, event = "route_not_advertised", "route not announced");
+            tracing::warn!(%peer, description, %prefix, reason = %why, event = "route_not_advertised", "route not advertised");
         }
         report_routes(now, &self.wiring.report, &self.links);
     }
@@ -105,7 +105,7 @@ impl Peer {
     pub(super) fn cut_if_over(&mut self, now: Instant, side: Side) {
         let why = match &self.links[side] {
             Link::Live(live) if live.guard.fired() => WATCHDOG,
-            Link::Live(live) if live.is_over(now) => OVER,
+            Link::Live(live) if live.is_over(now) => EXPIRED,
             Link::Live(_) | Link::Finding(_) | Link::Dialing(_) | Link::None => return,
         };
         let is_closing = matches!(&self.links[side], Link::Live(live) if live.closing.is_some());
@@ -151,17 +151,17 @@ fn log(peer: &PeerSettings, told: &Told) {
     let (peer, description) = (peer.key(), peer.description());
     match &told.update {
         Update::Announce(Route { prefix, .. }) if told.is_repeated => {
-            tracing::debug!(%peer, description, %prefix, event = "route_readvertised", "route announced again");
+            tracing::debug!(%peer, description, %prefix, event = "route_readvertised", "route re-advertised");
         }
         Update::Announce(Route { prefix, next_hop, med, communities, .. }) => {
             let communities = (!communities.is_empty()).then(|| tracing::field::display(communities));
-            tracing::info!(%peer, description, %prefix, %next_hop, med, communities, event = "route_advertised", "route announced");
+            tracing::info!(%peer, description, %prefix, %next_hop, med, communities, event = "route_advertised", "route advertised");
         }
         Update::Withdraw(prefix) => {
             tracing::info!(%peer, description, %prefix, event = "route_withdrawn", "route withdrawn")
         }
         Update::EndOfRib(family) => {
-            tracing::debug!(%peer, description, ?family, event = "end_of_rib", "all routes told")
+            tracing::debug!(%peer, description, ?family, event = "end_of_rib", "initial route advertisement complete")
         }
     }
 }

@@ -1,4 +1,4 @@
-//! A connection that asks only whether it is answered. It says nothing, and ends with a reset.
+//! A TCP probe: connects, sends no data and closes with a reset.
 
 use std::io;
 use std::net::IpAddr;
@@ -14,11 +14,11 @@ use crate::clock::{now, sleep_until};
 use crate::sockopt;
 
 /// How long an answer may take: a SYN and one more after a second.
-const LIMIT: Duration = Duration::from_millis(1500);
+const TIMEOUT: Duration = Duration::from_millis(1500);
 /// When an attempt to connect that met only silence is accompanied by one: it is over just before the attempt is.
-pub(super) const LATE: Duration = Duration::from_millis(3000);
+pub(super) const PROBE_DELAY: Duration = Duration::from_millis(3000);
 
-const _: () = assert!(LATE.as_millis() + LIMIT.as_millis() < CONNECT_TIMEOUT.as_millis());
+const _: () = assert!(PROBE_DELAY.as_millis() + TIMEOUT.as_millis() < CONNECT_TIMEOUT.as_millis());
 
 /// A probe under way; it ends when this is dropped.
 #[derive(Debug)]
@@ -36,7 +36,7 @@ impl Probe {
             sleep_until(now() + delay).await;
             tokio::select! {
                 answer = ask(target, is_vip) => answer,
-                () = sleep_until(now() + LIMIT) => Answer::Silence,
+                () = sleep_until(now() + TIMEOUT) => Answer::Silence,
             }
         });
         Self(task)

@@ -1,4 +1,4 @@
-//! What the rest of the program may know about a peer.
+//! The published status of a peer.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv6Addr, SocketAddr};

@@ -1,4 +1,4 @@
-//! The end in good order.
+//! Graceful shutdown of a session.
 //!
 //! ```text
 //! order ─► announce with GRACEFUL_SHUTDOWN, wait ─► withdraw ─► delivered ─► Cease ─► close
@@ -16,11 +16,11 @@ use crate::time::Instant;
 use crate::wire::bgp::{Notification, error};
 
 /// What a stop without an order (the handle is gone) may take.
-const UNASKED: Duration = Duration::from_secs(1);
+const DEFAULT_STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What the end of one session may take while the others go on: delivering withdrawals and the Cease, until the router
 /// closes its side.
-const GOODBYE: Duration = Duration::from_millis(1500);
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// The order to end the session in good order.
 #[derive(Clone, Debug)]
@@ -60,13 +60,13 @@ impl Stopping {
 
     /// The peer is no more: as above, with another Cease.
     fn of_removed(now: Instant, graceful: Option<Duration>) -> Self {
-        Self::with(now, Notification::plain(error::CEASE_PEER_DECONFIGURED), GOODBYE, graceful)
+        Self::with(now, Notification::plain(error::CEASE_PEER_DECONFIGURED), CLOSE_TIMEOUT, graceful)
     }
 
     /// The session is to be made anew: the routes are to come back, so nothing is withdrawn before it ends.
     fn of_changed(now: Instant) -> Self {
-        let stage = Stage::Withdrawing { cease_by: now, deadline: now + GOODBYE };
-        Self { cease: Notification::plain(error::CEASE_CONFIGURATION_CHANGE), goodbye: GOODBYE, stage }
+        let stage = Stage::Withdrawing { cease_by: now, deadline: now + CLOSE_TIMEOUT };
+        Self { cease: Notification::plain(error::CEASE_CONFIGURATION_CHANGE), goodbye: CLOSE_TIMEOUT, stage }
     }
 
     fn with(now: Instant, cease: Notification, goodbye: Duration, graceful: Option<Duration>) -> Self {
@@ -146,7 +146,7 @@ impl Peer {
             return stopping.hurry(now);
         }
         let graceful = self.settings.graceful_shutdown.filter(|_| order.is_some());
-        let order = order.unwrap_or_else(|| StopOrder { text: String::new(), deadline: now + UNASKED });
+        let order = order.unwrap_or_else(|| StopOrder { text: String::new(), deadline: now + DEFAULT_STOP_TIMEOUT });
         self.say_mark(graceful);
         self.stopping = Some(Stopping::begin(now, order, self.settings.shutdown_text.as_deref(), graceful));
     }
@@ -186,7 +186,7 @@ impl Peer {
                 description,
                 seconds,
                 event = "graceful_shutdown",
-                "routes are marked as about to go (RFC 8326) before they are withdrawn"
+                "advertising routes with GRACEFUL_SHUTDOWN (RFC 8326) before withdrawing them"
             );
         }
     }
@@ -255,7 +255,7 @@ mod tests {
         let mut stopping = Stopping::of_changed(T0);
         assert!(!stopping.is_draining() && stopping.is_late(T0));
         assert_eq!(stopping.cease(T0), Notification::plain((6, 6)));
-        assert_eq!(stopping.deadline(T0), T0 + GOODBYE);
+        assert_eq!(stopping.deadline(T0), T0 + CLOSE_TIMEOUT);
     }
 
     #[test]
@@ -263,7 +263,7 @@ mod tests {
         let mut stopping = Stopping::of_removed(T0, Some(Duration::from_secs(60)));
         assert!(stopping.is_draining());
         stopping.hurry(at(5));
-        assert_eq!((stopping.is_draining(), stopping.deadline(at(5))), (false, at(5) + GOODBYE));
+        assert_eq!((stopping.is_draining(), stopping.deadline(at(5))), (false, at(5) + CLOSE_TIMEOUT));
         assert_eq!(stopping.cease(at(6)), Notification::plain((6, 3)));
     }
 

@@ -1,4 +1,4 @@
-//! What went over all sessions with a peer, counted as it goes: nobody is woken by it.
+//! Per-peer message counters. Updating them wakes no watcher.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -1,4 +1,4 @@
-//! What is wanted of one peer alone while the speaker runs.
+//! The desired state of one running peer.
 
 use super::Peer;
 use super::link::Link;

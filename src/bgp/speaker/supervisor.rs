@@ -1,4 +1,4 @@
-//! The peers' tasks: begun, changed and ended as the configuration wants them.
+//! Starts, updates and stops peer tasks to match the configuration.
 //!
 //! ```text
 //! change ─► check, prepare what can fail ─► listener ─► tell each task what is wanted of it ─► spawn the new ones
@@ -37,13 +37,13 @@ pub(super) struct Supervisor {
     marked: watch::Receiver<bool>,
     routes: watch::Receiver<RouteSet>,
     addresses: watch::Receiver<HostAddresses>,
-    members: BTreeMap<PeerKey, Member>,
+    members: BTreeMap<PeerKey, PeerTask>,
     tasks: JoinSet<()>,
 }
 
 /// A peer that has a task, or is to have one.
 #[derive(Debug)]
-struct Member {
+struct PeerTask {
     wanted: watch::Sender<Wanted>,
     /// What its task was begun with, and that configuration: what another one is compared with.
     begun: (SpeakerConfig, PeerSettings),
@@ -101,7 +101,7 @@ impl Supervisor {
     ) -> Result<(), Error> {
         (self.routes, self.addresses) = (routes, addresses);
         let config = self.config.borrow().clone();
-        let prepared: Vec<(Member, Peer)> = config
+        let prepared: Vec<(PeerTask, Peer)> = config
             .peers
             .iter()
             .map(|peer| self.prepare(&config, &self.with_password(peer), None))
@@ -122,7 +122,7 @@ impl Supervisor {
         config: &SpeakerConfig,
         settings: &PeerSettings,
         incoming: Option<mpsc::Receiver<TcpStream>>,
-    ) -> Result<(Member, Peer), Error> {
+    ) -> Result<(PeerTask, Peer), Error> {
         let key = settings.key();
         let (wanted, wanted_rx) = watch::channel(Wanted { settings: settings.clone(), end: None });
         let mut passwords = self.passwords.subscribe();
@@ -144,14 +144,14 @@ impl Supervisor {
         let peer =
             Peer::new(settings.machine(config, rand::random()), settings.target(config), settings.clone(), wiring);
         let peer = peer.map_err(|error| Error::Timer(key, error))?;
-        Ok((Member { wanted, begun: (config.clone(), settings.clone()), task: None, incoming: None }, peer))
+        Ok((PeerTask { wanted, begun: (config.clone(), settings.clone()), task: None, incoming: None }, peer))
     }
 
-    fn spawn(&mut self, mut member: Member, peer: Peer) {
+    fn spawn(&mut self, mut member: PeerTask, peer: Peer) {
         let settings = member.begun.1.clone();
         let denied = self.listener.denied().filter(|_| settings.is_awaited());
         if let Some(why) = denied {
-            tracing::error!(peer = %settings.key(), event = "bgp_passive_failed", "this peer cannot dial us: {why}");
+            tracing::error!(peer = %settings.key(), event = "bgp_passive_failed", "incoming connections are unavailable for this peer: {why}");
         }
         self.statuses.send_modify(|statuses| {
             let status = statuses.entry(settings.key()).or_insert_with(|| unknown(&settings));
@@ -206,10 +206,10 @@ impl Supervisor {
 
     /// Nothing runs for this peer until the configuration changes.
     fn fail(&self, key: &PeerKey, error: &str) {
-        tracing::error!(peer = %key, reason = error, event = "peer_task_failed", "a peer's task failed: it has no session until the configuration changes");
+        tracing::error!(peer = %key, reason = error, event = "peer_task_failed", "peer task failed; the session stays down until the configuration changes");
         self.statuses.send_modify(|statuses| {
             if let Some(status) = statuses.get_mut(key) {
-                status.last_error = Some(format!("its task failed: {error}"));
+                status.last_error = Some(format!("peer task failed: {error}"));
             }
         });
     }
@@ -246,7 +246,7 @@ impl Supervisor {
     /// Begins what is new, after what may fail of the rest.
     async fn prepare_new(&mut self, before: &SpeakerConfig, after: &SpeakerConfig) -> Result<(), Error> {
         let is_new = |peer: &&PeerSettings| !self.members.contains_key(&peer.key());
-        let prepared: Result<Vec<(Member, Peer)>, Error> =
+        let prepared: Result<Vec<(PeerTask, Peer)>, Error> =
             after.peers.iter().filter(is_new).map(|peer| self.prepare(after, peer, None)).collect();
         let shaped = match &prepared {
             Ok(_) => {
@@ -279,7 +279,7 @@ impl Supervisor {
     }
 }
 
-impl Member {
+impl PeerTask {
     /// Says what is wanted of the task; where that needs another one, connections of the peer's wait for it.
     fn change(&mut self, config: &SpeakerConfig, settings: &PeerSettings, listener: &Listener) {
         let is_other = effect((&self.begun.0, &self.begun.1), (config, settings)) == Effect::Restarted;

@@ -100,8 +100,8 @@ const WRONG: &[(&str, &str)] = &[
     ("*;ttl-security=255", "\"*\": ttl-security \"255\" is not valid; expected a number, 1 to 254"),
     (
         "*;community=1:1 1:x",
-        "\"*\": community \"1:1 1:x\" has \"1:x\", which is not a community; expected one like 65000:1, 65000:1:2, \
-             rt:65000:1, soo:65000:1 or no-export",
+        "\"*\": community \"1:1 1:x\" has \"1:x\", which is not a community; expected a value such as 65000:1, \
+         65000:1:2, rt:65000:1, soo:65000:1 or no-export",
     ),
     (
         "*;next-hop=router",

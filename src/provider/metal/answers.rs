@@ -1,4 +1,4 @@
-//! What the API's answers mean. Pure.
+//! Parses and interprets Equinix Metal API responses. Pure.
 //!
 //! The shapes are those that the vendor publishes; of each only what is needed is read, and everything else ignored.
 
@@ -130,11 +130,11 @@ pub fn find_project(projects: &[Project], name: &str) -> Result<String, String> 
     match named.as_slice() {
         [project] if is_id(&project.id) => Ok(project.id.clone()),
         [] => Err(format!(
-            "the token sees no project {name:?}, only {}; give the project's ID by --metalProjectID (vip_packetprojectid), \
-             or a token that may read it",
+            "project {name:?} not found (the token can read {}); set --metalProjectID (vip_packetprojectid), or use \
+             a token with access to it",
             listed(projects.iter().map(|project| project.name.as_deref()))
         )),
-        _ => Err(format!("there are {} projects {name:?}; give the ID of one by --metalProjectID", named.len())),
+        _ => Err(format!("{} projects are named {name:?}; select one with --metalProjectID", named.len())),
     }
 }
 
@@ -162,12 +162,12 @@ pub fn find_device<'a>(devices: &'a [Device], wanted: &MetalDevice) -> Result<&'
             several => {
                 let ids: Vec<&str> = several.iter().map(|device| device.id.as_str()).collect();
                 let (name, ids) = (names.join(" or "), ids.join(", "));
-                return Err(format!("several devices are called {name}: {ids}; give this node's ID by --metalDevice"));
+                return Err(format!("several devices are named {name}: {ids}; select this node with --metalDevice"));
             }
         }
     }
     Err(format!(
-        "no device of the project is called {}; it has {}; give this node's by --metalDevice (metal_device)",
+        "no device in the project is named {} (found {}); set --metalDevice (metal_device) to this node's ID",
         names.join(" or "),
         listed(devices.iter().map(|device| device.hostname.as_deref()))
     ))
@@ -212,7 +212,7 @@ impl Neighbors {
             let own = neighbor.asn("customer_as", neighbor.customer_as)?;
             if own != local_as {
                 return Err(format!(
-                    "the neighbours of device {device} know it by two AS numbers, {local_as} and {own}"
+                    "the neighbours of device {device} disagree on its AS number: {local_as} and {own}"
                 ));
             }
             peers.extend(neighbor.peers()?);
@@ -233,7 +233,7 @@ impl Neighbor {
         let asn = self.asn("peer_as", self.peer_as)?;
         let password = match (self.md5_enabled, self.md5_password.as_deref().filter(|text| !text.is_empty())) {
             (Some(true), None) => {
-                let what = "has MD5 enabled, but the API shows no password; give a token that may read it";
+                let what = "has MD5 enabled, but the API returned no password; use a token that can read it";
                 return Err(format!("the neighbour of {} {what}", self.name()));
             }
             (Some(true), Some(password)) => {
@@ -274,7 +274,8 @@ pub fn find_reservation(reservations: &[Reservation], address: IpAddr) -> Result
     found.ok_or_else(|| {
         let blocks: Vec<String> = reservations.iter().filter_map(|r| Some(r.block()?.to_string())).collect();
         format!(
-            "the project has no reservation with {address} in it, only {}; reserve an Elastic IP there, or correct --address",
+            "no IP reservation in the project contains {address} (found {}); reserve an Elastic IP, or correct \
+             --address",
             listed(blocks.iter().map(|block| Some(block.as_str())))
         )
     })

@@ -1,4 +1,4 @@
-//! The calls: who this node is, its neighbours, its project's addresses.
+//! The Equinix Metal API client: device lookup, BGP neighbours and IP assignments.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -16,11 +16,11 @@ use crate::config::{MetalConfig, MetalDevice, MetalProject, Provided};
 use crate::kube::{Https, HttpsError, HttpsRequest};
 
 /// How long one request may take.
-const LIMIT: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// How many entries a page of a list is asked for.
 const PER_PAGE: usize = 250;
 /// More pages than any project has: a server whose list never ends is not believed.
-const MOST_PAGES: u32 = 200;
+const MAX_PAGES: u32 = 200;
 /// The header that the token goes in.
 const HEADER: &str = "x-auth-token";
 
@@ -83,7 +83,7 @@ impl Metal {
             host = device.hostname,
             project,
             event = "metal_device_found",
-            "this node is known to Equinix Metal"
+            "found this node's Equinix Metal device"
         );
         self.device = Some(device.clone());
         Ok(device)
@@ -159,7 +159,7 @@ impl Metal {
             Ok(entry) => match entry.entry() {
                 Some(Entry::Known(address, assignment)) => Ok(Some((address, assignment))),
                 Some(Entry::Named(_)) | None => {
-                    let fault = Fault::passing(&what, "the answer says neither address nor device");
+                    let fault = Fault::passing(&what, "the response contains neither an address nor a device");
                     Err(Fault { is_of_one: true, ..fault })
                 }
             },
@@ -187,7 +187,7 @@ impl Metal {
         let what = format!("remove the assignment {id}");
         // Without one the path would name another thing.
         if !is_id(id) {
-            return Err(Fault::lasting(&what, "that is no ID"));
+            return Err(Fault::lasting(&what, "invalid ID"));
         }
         let path = format!("/ips/{id}");
         match self.call(&what, HttpsRequest { method: "DELETE", path: &path, body: None }).await {
@@ -208,7 +208,7 @@ impl Metal {
     async fn all<T: DeserializeOwned>(&mut self, what: &str, path: &str) -> Result<Vec<T>, Fault> {
         let joint = if path.contains('?') { '&' } else { '?' };
         let mut all = Vec::new();
-        for page in 1..=MOST_PAGES {
+        for page in 1..=MAX_PAGES {
             let page: Page<T> = self.get(what, &format!("{path}{joint}per_page={PER_PAGE}&page={page}")).await?;
             let (is_empty, meta) = (page.entries.is_empty(), page.meta.unwrap_or_default());
             all.extend(page.entries);
@@ -223,7 +223,7 @@ impl Metal {
                 None => Ok(all),
             };
         }
-        Err(Fault::lasting(what, &format!("the list has no end after {MOST_PAGES} pages")))
+        Err(Fault::lasting(what, &format!("the list exceeds the limit of {MAX_PAGES} pages")))
     }
 
     async fn get<T: DeserializeOwned>(&mut self, what: &str, path: &str) -> Result<T, Fault> {
@@ -231,8 +231,7 @@ impl Metal {
         // Its own words may quote the answer, and passwords are among it.
         serde_json::from_slice(&body).map_err(|error| {
             let (line, column, size) = (error.line(), error.column(), body.len());
-            let why =
-                format!("the answer of {size} bytes is not what the API publishes (line {line}, column {column})");
+            let why = format!("invalid API response of {size} bytes (line {line}, column {column})");
             Fault { is_of_one: true, ..Fault::passing(what, &why) }
         })
     }
@@ -240,7 +239,7 @@ impl Metal {
     /// One request, and the body of a good answer.
     async fn call(&mut self, what: &str, request: HttpsRequest<'_>) -> Result<Vec<u8>, Fault> {
         let https = self.https(what).await?;
-        let answer = https.ask(request, LIMIT).await.map_err(|error| https_fault(what, &error))?;
+        let answer = https.ask(request, REQUEST_TIMEOUT).await.map_err(|error| https_fault(what, &error))?;
         if (200..300).contains(&answer.status) {
             return Ok(answer.body);
         }
@@ -264,7 +263,8 @@ fn https_fault(what: &str, error: &HttpsError) -> Fault {
         HttpsError::Certificate(text) => Fault::lasting(
             what,
             &format!(
-                "{text} (if a proxy stands between, give its authority by --metalCA; else the name in --metalAPI is wrong)"
+                "{text} (behind a TLS proxy, set --metalCA to its CA certificate; otherwise check the host name in \
+                 --metalAPI)"
             ),
         ),
         HttpsError::Authority(text) => Fault::lasting(what, &format!("--metalCA (metal_ca) {text}")),

@@ -1,13 +1,13 @@
-//! Why a call came to nothing, what to do about it, and when to try again. Pure.
+//! Classifies Equinix Metal API errors, with a remedy and a retry delay for each. Pure.
 
 use std::time::Duration;
 
 use serde::Deserialize;
 
 /// The longest rest that the API can order; it may be wrong by its clock.
-const LONGEST_REST: Duration = Duration::from_secs(300);
+const MAX_RETRY_AFTER: Duration = Duration::from_secs(300);
 /// The longest part of the API's own words that is shown.
-const LONGEST_WORDS: usize = 200;
+const MAX_MESSAGE_LEN: usize = 200;
 
 /// A call that came to nothing; the text stands after "failed to ".
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -62,30 +62,28 @@ impl Fault {
             401 => Self::lasting(
                 what,
                 &format!(
-                    "the API refuses the token ({said}); give a valid one by --metalKeyFile, --metalKey, --provider-config or \
-                     PACKET_AUTH_TOKEN"
+                    "the API rejected the token ({said}); set a valid one with --metalKeyFile, --metalKey, \
+                     --provider-config or PACKET_AUTH_TOKEN"
                 ),
             ),
-            403 => Self::lasting(
-                what,
-                &format!("the token may not do that ({said}); give one of a user or project that may read and write"),
-            ),
+            403 => Self::lasting(what, &format!("permission denied ({said}); use a read-write user or project token")),
             404 => Self {
                 is_missing: true,
-                ..Self::lasting(what, &format!("the API knows no such thing, or the token may not see it ({said})"))
+                ..Self::lasting(what, &format!("not found, or not visible to this token ({said})"))
             },
             429 => {
-                let rest = retry_after.unwrap_or(Duration::from_secs(60)).min(LONGEST_REST);
+                let rest = retry_after.unwrap_or(Duration::from_secs(60)).min(MAX_RETRY_AFTER);
                 let seconds = rest.as_secs();
-                let text = format!("{what}: the API's rate limit is reached ({said}); asking again after {seconds} s");
+                let text = format!("{what}: API rate limit exceeded ({said}); retrying in {seconds} s");
                 Self { text, again: Again::After(rest), is_missing: false, is_of_one: false }
             }
-            500.. => Self::passing(what, &format!("the API has a fault ({said})")),
-            300..=399 => {
-                Self::lasting(what, &format!("the API redirects ({said}), which is not followed; correct --metalAPI"))
-            }
+            500.. => Self::passing(what, &format!("API server error ({said})")),
+            300..=399 => Self::lasting(
+                what,
+                &format!("the API returned a redirect ({said}), which vipcast does not follow; correct --metalAPI"),
+            ),
             // An address that another device has, for one: that may be over soon.
-            _ => Self::passing(what, &format!("the API refuses it ({said})")),
+            _ => Self::passing(what, &format!("the API rejected the request ({said})")),
         };
         Self { is_of_one: !matches!(status, 300..=399 | 401 | 429), ..fault }
     }
@@ -98,7 +96,7 @@ fn words(status: u16, body: &[u8], token: &str) -> String {
     let all = all.join("; ");
     let all = if token.is_empty() { all } else { all.replace(token, "[REDACTED]") };
     let text: String = all.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
-    let short: String = text.chars().take(LONGEST_WORDS).collect();
+    let short: String = text.chars().take(MAX_MESSAGE_LEN).collect();
     if short.is_empty() { status.to_string() } else { format!("{status}: {short}") }
 }
 
@@ -124,11 +122,11 @@ mod tests {
         let text = |status, body| fault(status, body).text;
         assert_eq!(
             text(401, r#"{"errors":["Invalid authentication token"],"error":"Invalid"}"#),
-            "list the devices: the API refuses the token (401: Invalid; Invalid authentication token); give a valid one by \
-             --metalKeyFile, --metalKey, --provider-config or PACKET_AUTH_TOKEN"
+            "list the devices: the API rejected the token (401: Invalid; Invalid authentication token); set a valid \
+             one with --metalKeyFile, --metalKey, --provider-config or PACKET_AUTH_TOKEN"
         );
-        assert_eq!(text(502, "<html>"), "list the devices: the API has a fault (502)");
-        assert_eq!(text(422, r#"{"errors":["a\nb"]}"#), "list the devices: the API refuses it (422: a b)");
+        assert_eq!(text(502, "<html>"), "list the devices: API server error (502)");
+        assert_eq!(text(422, r#"{"errors":["a\nb"]}"#), "list the devices: the API rejected the request (422: a b)");
         assert!(fault(404, "").is_missing);
         let agains = [401, 403, 404, 422, 429, 500, 503].map(|status| fault(status, "").again);
         let later = Again::Later;
@@ -142,8 +140,8 @@ mod tests {
             let body = format!(r#"{{"error":"{}t0ken-of-32-characters is bad"}}"#, "x".repeat(before));
             Fault::of_status("x", 422, None, body.as_bytes(), "t0ken-of-32-characters").text
         };
-        assert_eq!(text(2), "x: the API refuses it (422: xx[REDACTED] is bad)");
-        assert_eq!(text(195), format!("x: the API refuses it (422: {}[REDA)", "x".repeat(195)));
+        assert_eq!(text(2), "x: the API rejected the request (422: xx[REDACTED] is bad)");
+        assert_eq!(text(195), format!("x: the API rejected the request (422: {}[REDA)", "x".repeat(195)));
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Follows what the API says of this node's neighbours.
+//! Polls the Equinix Metal API for this node's BGP neighbours.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use crate::config::{Config, ProviderConfig};
 use crate::provider::publisher::Publisher;
 
 /// How often it is asked while all is well.
-const EVERY: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_secs(120);
 /// Whose troubles they are.
 const METAL: &str = "Equinix Metal";
 
@@ -36,7 +36,7 @@ impl Follower {
                 Ok(provided) => {
                     failures = 0;
                     publisher.change(|reported| reported.provided(METAL, Ok(provided)));
-                    EVERY
+                    POLL_INTERVAL
                 }
                 Err(fault) => {
                     failures += 1;

@@ -1,8 +1,8 @@
-//! Equinix Metal, formerly Packet: what its API says of this node's BGP sessions, and who has an Elastic IP there.
+//! Equinix Metal (formerly Packet): BGP neighbour discovery and Elastic IP assignment.
 //!
 //! `answers` and `fault` are pure: what an answer means, and what a refusal; [`Metal`] asks.
 
-#[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "who asks is in the shell"))]
+#[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon calls the API"))]
 mod answers;
 #[cfg(feature = "daemon")]
 mod client;

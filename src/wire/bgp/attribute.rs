@@ -1,5 +1,4 @@
-//! Path attributes: how they stand in an UPDATE (RFC 4271 §4.3), and what is wrong with a received one and what that
-//! costs (RFC 7606 §3, §7).
+//! Path attribute encoding (RFC 4271 §4.3), validation and error handling (RFC 7606 §3, §7).
 
 use super::notification::error;
 use super::{Notification, Session, header, multiprotocol};
@@ -59,14 +58,14 @@ pub(super) enum Flaw {
 
 /// What RFC 7606 §7 does about one that is malformed.
 #[derive(Clone, Copy)]
-enum Remedy {
+enum ErrorHandling {
     Discard,
     Withdraw,
 }
 
 /// Name, the Optional and Transitive flags it must have, and what a malformed one costs.
-const fn known(code: u8) -> Option<(&'static str, u8, Remedy)> {
-    use Remedy::{Discard, Withdraw};
+const fn known(code: u8) -> Option<(&'static str, u8, ErrorHandling)> {
+    use ErrorHandling::{Discard, Withdraw};
     Some(match code {
         ORIGIN => ("ORIGIN", WELL_KNOWN, Withdraw),
         AS_PATH => ("AS_PATH", WELL_KNOWN, Withdraw),
@@ -131,8 +130,8 @@ impl<'a> Attribute<'a> {
         }
         let text = format!("{name} is malformed, {} octets: {}", self.value.len(), Hex(self.value));
         Err(match remedy {
-            Remedy::Discard => Flaw::Discard(text),
-            Remedy::Withdraw => Flaw::Withdraw(text),
+            ErrorHandling::Discard => Flaw::Discard(text),
+            ErrorHandling::Withdraw => Flaw::Withdraw(text),
         })
     }
 
@@ -149,9 +148,11 @@ impl<'a> Attribute<'a> {
     fn unwanted(&self, session: &Session) -> Option<&'static str> {
         match self.code {
             // RFC 7606 §7.5, §7.9, §7.10
-            LOCAL_PREF | ORIGINATOR_ID | CLUSTER_LIST if !session.ibgp => Some("is not for an external peer"),
+            LOCAL_PREF | ORIGINATOR_ID | CLUSTER_LIST if !session.ibgp => Some("is not allowed from an external peer"),
             // RFC 6793 §4.1
-            AS4_PATH | AS4_AGGREGATOR if session.four_octet_as => Some("is not for a session with four-octet ASNs"),
+            AS4_PATH | AS4_AGGREGATOR if session.four_octet_as => {
+                Some("is not allowed in a session with four-octet ASNs")
+            }
             _ => None,
         }
     }

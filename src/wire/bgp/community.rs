@@ -114,22 +114,24 @@ impl fmt::Debug for Community {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CommunityError {
     /// It has the shape of none.
-    #[error("is not a community; expected one like 65000:1, 65000:1:2, rt:65000:1, soo:65000:1 or no-export")]
+    #[error("is not a community; expected a value such as 65000:1, 65000:1:2, rt:65000:1, soo:65000:1 or no-export")]
     Shape,
     /// A part of a standard one is no number of two octets.
-    #[error("is not a community; both parts are 0 to 65535, and a longer AS number takes a large one, AS:N:N")]
+    #[error(
+        "is not a community; both parts must be 0 to 65535 (use a large community, AS:N:N, for a 4-octet AS number)"
+    )]
     Standard,
     /// A part of a large one is no number of four octets.
-    #[error("is not a large community; its three parts are 0 to 4294967295")]
+    #[error("is not a large community; all three parts must be 0 to 4294967295")]
     Large,
     /// The parts of an extended one do not fit.
     #[error(
-        "is not an extended community; expected AS:N or IPv4:N behind \"rt:\" or \"soo:\", N 0 to 65535 unless the AS \
-         number is that short too"
+        "is not an extended community; expected AS:N or IPv4:N after \"rt:\" or \"soo:\", with N at most 65535 \
+         unless AS is a 2-octet number"
     )]
     Extended,
     /// An extended one by its digits.
-    #[error("is not an extended community; expected 16 hexadecimal digits behind \"ext:\"")]
+    #[error("is not an extended community; expected 16 hexadecimal digits after \"ext:\"")]
     Digits,
 }
 

@@ -1,4 +1,4 @@
-//! From a stream to messages.
+//! Splits a TCP byte stream into BGP messages.
 
 use super::{MessageType, Notification, frame_len, message_type};
 

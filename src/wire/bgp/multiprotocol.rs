@@ -1,4 +1,4 @@
-//! MP_REACH_NLRI and MP_UNREACH_NLRI (RFC 4760 §3, §4), and next hops nobody may send (RFC 4271 §6.3).
+//! MP_REACH_NLRI and MP_UNREACH_NLRI (RFC 4760 §3, §4), and next hop validation (RFC 4271 §6.3).
 
 use std::net::IpAddr;
 

@@ -1,4 +1,4 @@
-//! NOTIFICATION: why a session ends (RFC 4271 §4.5), its codes, and how a log shows it.
+//! NOTIFICATION messages (RFC 4271 §4.5): error codes, subcodes and their names.
 
 use std::fmt;
 

@@ -1,5 +1,5 @@
-//! OPEN (RFC 4271 §4.2, §6.2), its optional parameters in both forms (RFC 9072), and the AS number's two places
-//! (RFC 6793). What the peer's configuration decides (its AS, its identifier against ours) is the state machine's.
+//! OPEN messages (RFC 4271 §4.2, §6.2), with extended optional parameters (RFC 9072) and 4-octet AS numbers (RFC 6793).
+//! The state machine checks the values against the peer's configuration.
 
 use std::net::Ipv4Addr;
 

@@ -1,5 +1,4 @@
-//! UPDATEs in as few messages as they fit: routes with the same attributes share them (RFC 4271 §4.3), and so do
-//! withdrawals of a family their message.
+//! Packs routes with equal attributes, and withdrawals of one family, into as few UPDATEs as possible (RFC 4271 §4.3).
 
 use ipnetwork::IpNetwork;
 

@@ -1,4 +1,4 @@
-//! UPDATE (RFC 4271 §4.3): what a received one amounts to under RFC 7606, and the three kinds we send.
+//! UPDATE messages (RFC 4271 §4.3): encoding, and validation of received ones under RFC 7606.
 
 use ipnetwork::IpNetwork;
 
@@ -44,7 +44,7 @@ impl Scan {
         while !reader.is_empty() {
             let Some(attribute) = Attribute::take(&mut reader) else {
                 // RFC 7606 §4: the block's own length still says where the prefixes begin.
-                self.withdraw("the attributes end in the middle of one".to_owned());
+                self.withdraw("the attribute list is truncated".to_owned());
                 return Ok(());
             };
             if self.mark_seen(attribute.code) {
@@ -76,7 +76,7 @@ impl Scan {
         if matches!(code, attribute::MP_REACH_NLRI | attribute::MP_UNREACH_NLRI) {
             return Err(Notification::plain(error::MALFORMED_ATTRIBUTE_LIST));
         }
-        self.discard(format!("{} is there twice", attribute::label(code)));
+        self.discard(format!("{} appears twice", attribute::label(code)));
         Ok(())
     }
 

@@ -20,7 +20,7 @@ fn a_route_that_is_over_goes_with_a_reset_and_the_peer_is_dialled_again() {
     let status = running.wait(&peer, |status| status.last_error.is_some());
     assert_eq!(
         status.last_error.as_deref(),
-        Some("the entitlement ran out before a withdrawal was delivered: connection reset")
+        Some("the lease expired before the withdrawal was delivered: connection reset")
     );
     // The new session is not told what is over.
     let again = Script::establish(&listener);
@@ -71,7 +71,7 @@ fn the_watchdog_resets_what_is_over_while_the_runtime_hangs() {
     let status = running.wait(&peer, |status| status.last_error.is_some());
     assert_eq!(
         status.last_error.as_deref(),
-        Some("the entitlement ran out while this program hung: connection reset by the watchdog")
+        Some("the lease expired while vipcast was unresponsive: connection reset by the watchdog")
     );
     assert!(status.outstanding.is_empty());
     running.handle.stop("", clock::now());
@@ -181,7 +181,7 @@ fn a_notification_is_shown_and_never_answered() {
     let running = Running::start(vec![peer.clone()], RouteSet::new());
     let cases = [
         (cease("go away"), "received NOTIFICATION: Cease/Administrative Shutdown (6/2): \"go away\""),
-        (frame(3, ""), "a NOTIFICATION came that is malformed: Message Header Error/Bad Message Length (1/2): 0x0013"),
+        (frame(3, ""), "received a malformed NOTIFICATION: Message Header Error/Bad Message Length (1/2): 0x0013"),
     ];
     for (bytes, reason) in cases {
         let script = Script::accept(&listener);
@@ -207,9 +207,9 @@ fn another_password_is_silence_and_the_counters_say_so() {
     let words: Vec<&str> = error.split(' ').filter(|word| word.parse::<u32>().is_err()).collect();
     assert_eq!(
         words.join(" "),
-        "no connection within s; MD5: segments signed with another password came from the peer; segments without a \
-         signature came from the peer; no SYN was answered, signed or not: the peer has another password for us, or is \
-         down or filtered"
+        "connection timed out after s; MD5: segments signed with another password came from the peer; segments \
+         without a signature came from the peer; no SYN was answered, signed or not: password mismatch, or the peer \
+         is down or filtered"
     );
     running.stop("");
 }
@@ -247,17 +247,18 @@ fn what_cannot_work_is_refused_at_once() {
     let peer = settings(&listen());
     assert_eq!(
         refusal(SpeakerConfig { hold_time: Duration::from_secs(2), ..config(vec![]) }),
-        "hold time 2 s is not possible: it must be 0, or 3 to 65535 whole seconds"
+        "invalid hold time 2 s: expected 0, or 3 to 65535 whole seconds"
     );
     assert_eq!(
         refusal(with(PeerSettings { password: Some("k".repeat(81).into()), ..peer.clone() })),
-        format!("the password of peer {} has 81 bytes: TCP-MD5 takes 1 to 80", peer.key())
+        format!("the password of peer {} has 81 bytes; TCP-MD5 requires 1 to 80", peer.key())
     );
     let source = LocalEnd::Address(vip().ip());
     assert_eq!(
         refusal(with(PeerSettings { source, ..peer.clone() })),
         format!(
-            "source address 10.99.0.1 for peer {} is a VIP: it moves away with the lease; name an address of this node",
+            "source address 10.99.0.1 for peer {} is a VIP, which moves on failover; use one of the node's own \
+             addresses",
             peer.key()
         )
     );
@@ -270,7 +271,11 @@ fn what_cannot_work_is_refused_at_once() {
     let [one, other] = [1179, 1180].map(|port| PeerSettings { port, bfd, ..peer.clone() });
     assert_eq!(
         refusal(config(vec![one.clone(), other.clone()])),
-        format!("peers {} and {} have one address, and both have BFD: give it to one of them", one.key(), other.key())
+        format!(
+            "peers {} and {} share an address and both use BFD; enable it for only one of them",
+            one.key(),
+            other.key()
+        )
     );
     Speaker::new(config(vec![one, PeerSettings { bfd: None, ..other }])).unwrap();
 }

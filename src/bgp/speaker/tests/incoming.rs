@@ -327,15 +327,16 @@ fn a_port_in_use_and_two_peers_at_one_address_are_errors() {
     assert_eq!(
         refusal(SpeakerConfig { listen_port: port, ..config(vec![peer.clone()]) }),
         format!(
-            "cannot listen for peers at 0.0.0.0:{port}: the address is in use, probably by another BGP program on this \
-             host; stop it, or choose another port (--bgpListenPort), or let us dial all peers"
+            "cannot listen for peers at 0.0.0.0:{port}: the address is in use, probably by another BGP daemon; stop \
+             it, change --bgpListenPort, or set connect=active for all peers"
         )
     );
     let twin = awaited(Connect::Both, &other);
     assert_eq!(
         refusal(config(vec![peer.clone(), twin.clone()])),
         format!(
-            "peers {} and {} have one address, and both may dial us: let us dial at least one of them",
+            "peers {} and {} share an address and both accept incoming connections; set connect=active for one of \
+             them",
             peer.key(),
             twin.key()
         )

@@ -33,8 +33,8 @@ fn a_peer_that_sends_less_is_silence_and_the_reason_says_why() {
     let words: Vec<&str> = error.split(' ').filter(|word| *word == "255" || word.parse::<u32>().is_err()).collect();
     assert_eq!(
         words.join(" "),
-        "no connection within s; ttl-security is on: segments with a TTL below 255 came and were dropped: the peer has no ttl-security for us, \
-         or is not on our network, or its port is closed (a reset has an ordinary TTL)"
+        "connection timed out after s; ttl-security is on: segments with a TTL below 255 were dropped: the peer does \
+         not use ttl-security, or is not directly connected, or its port is closed (a reset has the default TTL)"
     );
     running.stop("");
 }

@@ -133,8 +133,8 @@ overrides:
         "/f.yaml:18:14 log.level: \"loud\" is not valid; expected one of debug, info, warn, error",
         "/f.yaml:20:18 overrides[0].bgp.peers: is empty; expected a list of a mapping",
         "/f.yaml:3:8 vips[0]: \"10.88.0.400\" is not an IP address; expected one like 10.0.0.40 or 2001:db8::40",
-        "/f.yaml:3:56 vips[1].communities: \"x\" has \"x\", which is not a community; expected one like 65000:1, \
-         65000:1:2, rt:65000:1, soo:65000:1 or no-export",
+        "/f.yaml:3:56 vips[1].communities: \"x\" has \"x\", which is not a community; expected a value such as \
+         65000:1, 65000:1:2, rt:65000:1, soo:65000:1 or no-export",
         "/f.yaml:11:17 bgp.peers[0].address: is not an IP address (not shown); host names are not supported",
         "/f.yaml:14:7 bgp.peers[3]: has an address and an interface; give one of them",
         "/f.yaml:15:7 bgp.peers[4]: has no address; expected the peer's address, or interface for an unnumbered one",

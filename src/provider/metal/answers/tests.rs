@@ -33,11 +33,11 @@ fn a_device_is_found_by_host_name_whole_or_short_in_any_case() {
     assert_eq!(found(&["node-1"]), Ok("1".to_owned()));
     assert_eq!(found(&["node-2.example.com"]), Ok("2".to_owned()));
     assert_eq!(found(&["k8s-7", "NODE-2"]), Ok("2".to_owned()));
-    let several = "several devices are called twin: aaaaaaaa-0000-4000-8000-000000000003, \
-                   aaaaaaaa-0000-4000-8000-000000000004; give this node's ID by --metalDevice";
+    let several = "several devices are named twin: aaaaaaaa-0000-4000-8000-000000000003, aaaaaaaa-0000-4000-8000-000000000004; \
+         select this node with --metalDevice";
     assert_eq!(found(&["twin"]), Err(several.to_owned()));
-    let none = "no device of the project is called other or node-11; it has Node-1.example.com, node-2, twin, twin; give this \
-                node's by --metalDevice (metal_device)";
+    let none = "no device in the project is named other or node-11 (found Node-1.example.com, node-2, twin, twin); set \
+         --metalDevice (metal_device) to this node's ID";
     assert_eq!(found(&["other", "node-11"]), Err(none.to_owned()));
     let id = MetalDevice::Id("AAAAAAAA-0000-4000-8000-000000000005".to_owned());
     assert_eq!(find_device(&devices(), &id).unwrap().id, "aaaaaaaa-0000-4000-8000-000000000005");
@@ -48,8 +48,8 @@ fn a_project_is_found_by_its_name_and_nothing_else() {
     let page: Page<_> = read(r#"{"projects": [{"id": "p-1", "name": "one"}, {"id": "p-2", "name": "two"}]}"#);
     let projects: Vec<Project> = page.entries;
     assert_eq!(find_project(&projects, "two"), Ok("p-2".to_owned()));
-    let none = "the token sees no project \"One\", only one, two; give the project's ID by --metalProjectID \
-                (vip_packetprojectid), or a token that may read it";
+    let none = "project \"One\" not found (the token can read one, two); set --metalProjectID (vip_packetprojectid), or use \
+         a token with access to it";
     assert_eq!(find_project(&projects, "One"), Err(none.to_owned()));
     assert!(find_project(&[], "one").unwrap_err().contains("only none"));
 }
@@ -91,11 +91,11 @@ fn what_is_missing_of_neighbours_is_named() {
                 IPv6 or both";
     assert_eq!(provided(&[]), Err(none.to_owned()));
     let other = SIX.replace("65000", "65001");
-    let two = "the neighbours of device d-1 know it by two AS numbers, 65000 and 65001";
+    let two = "the neighbours of device d-1 disagree on its AS number: 65000 and 65001";
     assert_eq!(provided(&[FOUR, &other]), Err(two.to_owned()));
     let hidden = FOUR.replace("\"s3cret\"", "null");
     let password =
-        "the neighbour of 10.77.0.11 has MD5 enabled, but the API shows no password; give a token that may read it";
+        "the neighbour of 10.77.0.11 has MD5 enabled, but the API returned no password; use a token that can read it";
     assert_eq!(provided(&[&hidden]), Err(password.to_owned()));
     let nobody = SIX.replace("\"2604:1380::2\"", "");
     assert_eq!(provided(&[&nobody]), Err("the neighbour of 2604:1380::3 has no peer_ips".to_owned()));
@@ -123,7 +123,7 @@ fn a_reservation_is_found_by_what_is_in_its_block() {
         entries("147.75.2.3"),
         Ok(vec![Entry::Known(IpAddr::from([147, 75, 2, 2]), assignment), Entry::Named("x".to_owned())])
     );
-    let none = "the project has no reservation with 10.1.1.1 in it, only 147.75.1.1/32, 147.75.2.0/30; reserve an Elastic IP \
-                there, or correct --address";
+    let none = "no IP reservation in the project contains 10.1.1.1 (found 147.75.1.1/32, 147.75.2.0/30); reserve an Elastic \
+         IP, or correct --address";
     assert_eq!(entries("10.1.1.1"), Err(none.to_owned()));
 }

@@ -13,7 +13,7 @@ async fn nothing_is_removed_by_what_is_no_id() {
     // Nobody is asked: no connection would be refused in these words.
     for id in ["", "../projects/p"] {
         let fault = metal("http://127.0.0.1:1").detach(id).await.unwrap_err();
-        assert_eq!(fault, Fault::lasting(&format!("remove the assignment {id}"), "that is no ID"));
+        assert_eq!(fault, Fault::lasting(&format!("remove the assignment {id}"), "invalid ID"));
     }
 }
 
@@ -52,7 +52,7 @@ async fn an_entry_that_cannot_be_read_is_trouble_of_its_address_alone() {
     ];
     let [one, two, three] = [1, 2, 3].map(|last| IpAddr::from([192, 0, 2, last]));
     let found = metal(&api(ANSWERS).await).assignments(&[one, two, three]).await.unwrap();
-    let unread = || Err("look up the assignment a: the API has a fault (500)".to_owned());
+    let unread = || Err("look up the assignment a: API server error (500)".to_owned());
     let b = Assignment { id: "b".to_owned(), device: "d".to_owned() };
     assert_eq!(found, Assignments::from([(one, unread()), (two, Ok(Some(b))), (three, unread())]));
 }

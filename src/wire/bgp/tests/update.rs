@@ -120,9 +120,9 @@ fn malformed_end_of_rib_is_nothing() {
 #[test]
 fn duplicate_attribute_is_discarded_even_if_malformed() {
     let twice = format!("{MANDATORY} 4001 02 0909");
-    assert_eq!(update(EBGP, "", &twice, PREFIX), discarded(1, "ORIGIN (1) is there twice"));
+    assert_eq!(update(EBGP, "", &twice, PREFIX), discarded(1, "ORIGIN (1) appears twice"));
     let unknown = format!("{MANDATORY} c0fa 00 c0fa 00");
-    assert_eq!(update(EBGP, "", &unknown, PREFIX), discarded(1, "attribute 250 is there twice"));
+    assert_eq!(update(EBGP, "", &unknown, PREFIX), discarded(1, "attribute 250 appears twice"));
 }
 
 #[test]
@@ -149,7 +149,7 @@ fn unknown_optional_attribute_is_ignored() {
 
 #[test]
 fn attribute_that_overruns_the_block_is_treated_as_withdraw() {
-    let text = "the attributes end in the middle of one";
+    let text = "the attribute list is truncated";
     for rest in ["80", "8004", "8004 04 000000", "9004 00", "9004 ffff 00000000"] {
         let attributes = [MANDATORY, rest].concat();
         assert_eq!(update(EBGP, "", &attributes, PREFIX), treated_as_withdraw(1, text), "{rest}");

@@ -138,7 +138,7 @@ fn med_of_another_length_is_treated_as_withdraw() {
 fn local_pref_is_judged_on_ibgp_and_discarded_on_ebgp() {
     costs_the_routes(IBGP, "4005", "LOCAL_PREF (5)", 3);
     for attribute in ["4005 04 00000064", "4005 01 00", "c005 00"] {
-        assert_eq!(with(EBGP, attribute), discarded(1, "LOCAL_PREF (5) is not for an external peer"));
+        assert_eq!(with(EBGP, attribute), discarded(1, "LOCAL_PREF (5) is not allowed from an external peer"));
     }
 }
 
@@ -170,7 +170,7 @@ fn communities_not_whole_are_treated_as_withdraw() {
 fn originator_id_is_judged_on_ibgp_and_discarded_on_ebgp() {
     costs_the_routes(IBGP, "8009", "ORIGINATOR_ID (9)", 3);
     is_fine(IBGP, "8009 04 c0000201");
-    assert_eq!(with(EBGP, "8009 04 c0000201"), discarded(1, "ORIGINATOR_ID (9) is not for an external peer"));
+    assert_eq!(with(EBGP, "8009 04 c0000201"), discarded(1, "ORIGINATOR_ID (9) is not allowed from an external peer"));
 }
 
 #[test]
@@ -179,7 +179,7 @@ fn cluster_list_is_judged_on_ibgp_and_discarded_on_ebgp() {
         costs_the_routes(IBGP, "800a", "CLUSTER_LIST (10)", octets);
     }
     is_fine(IBGP, "800a 08 c0000201 c0000202");
-    assert_eq!(with(EBGP, "800a 04 c0000201"), discarded(1, "CLUSTER_LIST (10) is not for an external peer"));
+    assert_eq!(with(EBGP, "800a 04 c0000201"), discarded(1, "CLUSTER_LIST (10) is not allowed from an external peer"));
 }
 
 #[test]
@@ -229,7 +229,7 @@ fn prefix_sid_that_does_not_fit_is_discarded() {
 #[test]
 fn as4_path_is_for_two_octet_sessions_and_discarded_if_malformed() {
     let sound = "c011 06 0201 fa56ea01";
-    assert_eq!(with(EBGP, sound), discarded(1, "AS4_PATH (17) is not for a session with four-octet ASNs"));
+    assert_eq!(with(EBGP, sound), discarded(1, "AS4_PATH (17) is not allowed in a session with four-octet ASNs"));
     is_fine(TWO_OCTET, sound);
     is_fine(TWO_OCTET, "c011 06 0301 fa56ea01");
     for value in ["", "0201", "0201fa56ea", "0501fa56ea01", "0200", "020100000000"] {
@@ -249,7 +249,7 @@ fn as4_path_may_come_first() {
 #[test]
 fn as4_aggregator_is_for_two_octet_sessions_and_discarded_if_malformed() {
     let sound = "c012 08 fa56ea01 c0000201";
-    assert_eq!(with(EBGP, sound), discarded(1, "AS4_AGGREGATOR (18) is not for a session with four-octet ASNs"));
+    assert_eq!(with(EBGP, sound), discarded(1, "AS4_AGGREGATOR (18) is not allowed in a session with four-octet ASNs"));
     is_fine(TWO_OCTET, sound);
     costs_itself(TWO_OCTET, "c012", "AS4_AGGREGATOR (18)", 6);
     costs_itself(TWO_OCTET, "c012", "AS4_AGGREGATOR (18)", 8);
