@@ -1,4 +1,4 @@
-//! Waiting for what is learned, before there is anything to build.
+//! Waits at start-up until the providers (Node annotations, Equinix Metal, DNS, DHCP) complete the configuration.
 
 use std::time::Duration;
 
@@ -11,11 +11,13 @@ use crate::reload::Remake;
 use crate::time::Instant;
 
 /// How often it is looked: files may have changed.
-const EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How often it is said what is waited for.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// How soon at the earliest something else is said: a server that fails each time in another way is not news each time.
-const OTHERWISE: Duration = Duration::from_secs(5);
+const MIN_LOG_INTERVAL: Duration = Duration::from_secs(5);
+/// How long providers may take for their first response before the wait is worth a warning.
+const GRACE: Duration = Duration::from_secs(2);
 
 /// Waits until what is learned makes a configuration that lacks nothing. `lacks` is told what is missing or wrong.
 pub(crate) async fn complete(
@@ -24,6 +26,7 @@ pub(crate) async fn complete(
     lacks: &watch::Sender<String>,
 ) -> Config {
     let mut said = Line::default();
+    let warn_from = now() + GRACE;
     loop {
         let now_told = reported.borrow_and_update().clone();
         // Files are read.
@@ -35,7 +38,7 @@ pub(crate) async fn complete(
                 return config;
             }
             Err(lacking) => {
-                if said.is_due(now(), &lacking) {
+                if now() >= warn_from && said.is_due(now(), &lacking) {
                     tracing::warn!(event = "startup_waiting", "waiting to start: {lacking}");
                 }
                 lacks.send_replace(lacking);
@@ -43,7 +46,7 @@ pub(crate) async fn complete(
         }
         tokio::select! {
             Ok(()) = reported.changed() => {}
-            () = sleep_until(now() + EVERY) => {}
+            () = sleep_until(now() + POLL_INTERVAL) => {}
         }
     }
 }
@@ -59,7 +62,7 @@ fn attempt(remake: &Remake, reported: &Reported) -> Result<Checked, String> {
         Err(Mistakes(mistakes)) => wrong.extend(mistakes.iter().map(ToString::to_string)),
     }
     if wrong.is_empty() {
-        wrong.push("nothing was heard yet from the API that says how this node is to speak".to_owned());
+        wrong.push("no response from the configuration provider yet".to_owned());
     }
     Err(wrong.join("; "))
 }
@@ -73,7 +76,7 @@ struct Line {
 impl Line {
     /// Whether `text` is to be written at `now`; then it counts as written.
     fn is_due(&mut self, now: Instant, text: &str) -> bool {
-        let pause = |said: &String| if said == text { LOG_INTERVAL } else { OTHERWISE };
+        let pause = |said: &String| if said == text { LOG_INTERVAL } else { MIN_LOG_INTERVAL };
         let is_due = self.last.as_ref().is_none_or(|(at, said)| *at + pause(said) <= now);
         if is_due {
             self.last = Some((now, text.to_owned()));
