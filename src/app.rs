@@ -1,4 +1,4 @@
-//! The composition root: builds the parts, hands them each other's `watch` ends, waits, and drains.
+//! The composition root: starts the components, connects their `watch` channels, and shuts them down.
 
 mod rlimit;
 mod shutdown;
@@ -67,14 +67,9 @@ enum Error {
          set --bgpRouterID (bgp_routerid)"
     )]
     NoRouterId,
-    #[error(
-        "failed to find a router ID: {name:?}, which bgp_routerinterface names, has no IPv4 address; set bgp_routerid"
-    )]
+    #[error("failed to find a router ID: bgp_routerinterface {name:?} has no IPv4 address; set bgp_routerid")]
     NoRouterInterface { name: String },
-    #[error(
-        "failed to find the LAN: this host has no default route, so nobody knows which interface is meant; set --interface \
-         (vip_interface)"
-    )]
+    #[error("failed to detect the LAN interface: this host has no default route; set --interface (vip_interface)")]
     NoLan,
     #[error("failed to {0}")]
     Register(String),
@@ -120,7 +115,7 @@ async fn daemon(config: Config, remake: Remake) -> Result<(), Error> {
             build(config, Source { remake, reported, hang_ups, vips }, &nodes, &mut tasks).await
         } => begun?,
         signal = signals.next() => {
-            tracing::info!(signal, event = "shutdown_before_start", "leaving: nothing was announced or bound yet");
+            tracing::info!(signal, event = "shutdown_before_start", "shutting down before start-up completed");
             systemd::stopping();
             tasks.end().await;
             return Ok(());
@@ -129,7 +124,7 @@ async fn daemon(config: Config, remake: Remake) -> Result<(), Error> {
     systemd::ready(&mut tasks);
     let ended = tokio::select! {
         signal = signals.next() => {
-            tracing::info!(signal, event = "shutdown_started", "leaving in good order; a second signal exits at once");
+            tracing::info!(signal, event = "shutdown_started", "shutting down gracefully; a second signal forces an immediate exit");
             Ok(())
         }
         error = tasks.ended() => {
@@ -143,7 +138,7 @@ async fn daemon(config: Config, remake: Remake) -> Result<(), Error> {
     tokio::spawn(signals.exit_at_next());
     node.drain(&mut tasks).await;
     tasks.end().await;
-    tracing::info!(event = "shutdown_complete", "left");
+    tracing::info!(event = "shutdown_complete", "shutdown complete");
     ended
 }
 
@@ -160,7 +155,7 @@ async fn learn(
     if !config.is_learned() {
         return (config, reported);
     }
-    tasks.spawn("the providers", providers);
+    tasks.spawn("configuration providers", providers);
     let (lacks, lacks_rx) = watch::channel(String::new());
     let answers = answer(&config, Arc::new(WaitingNode::new(&config, lacks_rx)));
     let config = tokio::select! {
@@ -265,10 +260,10 @@ async fn announce(
         backends::all(tasks, config, &addresses, &handle, links.clone(), facts.clone())?;
     let gives_way = config.arp.as_ref().is_some_and(|arp| !arp.take_address);
     let (announcer, served) = Announcer::new(addresses, (leftover, gives_way), facts, medium, removals()?);
-    tasks.spawn("the announcer", announcer.run());
+    tasks.spawn("announcer", announcer.run());
     tasks.spawn(SPEAKER, speaker.run(routes, own).map_err(std::io::Error::other));
     if let Some(lease) = config.election.clone() {
-        tasks.spawn("the watch over hold times", speaker::warn_of_long_holds(handle.status(), lease, config));
+        tasks.spawn("hold time check", speaker::warn_of_long_holds(handle.status(), lease, config));
     }
     Ok(Outlet { id, interface, speaker: handle, links, served, moves, is_clean })
 }
@@ -288,7 +283,7 @@ async fn build(config: Config, source: Source, nodes: &NodeWatch, tasks: &mut Ta
     let Outlet { id, interface, speaker: handle, links, served, moves, is_clean } =
         announce(tasks, &config, &vips, facts_rx).await?;
     let (current, current_rx) = watch::channel(config.clone());
-    tasks.spawn("the watch over password files", passwords::follow(current_rx, handle.clone()));
+    tasks.spawn("password file watcher", passwords::follow(current_rx, handle.clone()));
 
     let switch = Switch::new(config.control_socket.as_deref());
     let drained = watch::Sender::new(switch.drains().borrow().is_carried_out);
@@ -325,16 +320,16 @@ async fn build(config: Config, source: Source, nodes: &NodeWatch, tasks: &mut Ta
         loaded: loaded.subscribe(),
         node_state,
     };
-    tell(tasks, &config, sources, kubernetes, (handle.clone(), switch));
+    serve_status(tasks, &config, sources, kubernetes, (handle.clone(), switch));
     let (speaker, facts_tx) = (handle.clone(), facts.clone());
     let ends = reload::Ends { speaker, facts: facts_tx, vips: vips_tx, served: served.clone(), current, loaded };
     let live = Reloader::new(remake, reported, hang_ups, (config, id), ends).run();
-    let live = tasks.spawn("the watch over the configuration", live);
+    let live = tasks.spawn("configuration reloader", live);
     Ok(Node { facts, served, speaker: handle, live, standing, moves, unlabelled })
 }
 
 /// Keeps the events, and answers who asks how this node is.
-fn tell(
+fn serve_status(
     tasks: &mut Tasks,
     config: &Config,
     sources: Sources,
@@ -343,11 +338,11 @@ fn tell(
 ) {
     let recorder = kubernetes.map(|kubernetes| EventRecorder::new(config.node_name.clone(), kubernetes.notices));
     let (write, log) = history::begin();
-    tasks.spawn("the events", history::keep(sources.clone(), write, recorder));
+    tasks.spawn("event history", history::keep(sources.clone(), write, recorder));
     let node = config.node_name.clone();
     let source = Arc::new(StatusSource { node, started: now(), sources, log, speaker, switch });
     let answers = answer(config, source);
-    tasks.spawn("the answers to who asks", answers);
+    tasks.spawn("status endpoints", answers);
 }
 
 /// Our BGP Identifier.

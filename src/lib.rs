@@ -1,4 +1,4 @@
-//! vipcast puts virtual IPs in front of a Kubernetes control plane and of its Services, on bare metal.
+//! vipcast provides virtual IPs for the control plane and LoadBalancer Services of a bare-metal Kubernetes cluster.
 //!
 //! Each node runs one vipcast. The node that holds the lease binds the VIP and tells its routers or its neighbours; when its
 //! entitlement runs out it stops by itself. The way of the data:

@@ -1,4 +1,4 @@
-//! Changing a running vipcast: what the words of the process point at is read again, and what differs is made true.
+//! Configuration reload: re-reads files and provider data, validates them and applies the differences.
 //!
 //! ```text
 //! another content of the file, SIGHUP, another word of a provider
@@ -146,8 +146,8 @@ impl fmt::Display for Cause {
             Self::Start => "start",
             Self::File => "the configuration file changed",
             Self::HangUp => "SIGHUP",
-            Self::Provider => "what this node is told changed",
-            Self::Refused => "what was refused is tried again",
+            Self::Provider => "provider data changed",
+            Self::Refused => "retry of a failed reload",
         })
     }
 }
@@ -231,7 +231,7 @@ impl Reloader {
             (file, made.map(|checked| (checked.config.is_complete(&learned), checked)))
         });
         let Ok((file, made)) = made.await else {
-            return self.refuse(cause, vec!["reading it failed; this is a defect of vipcast".to_owned()]);
+            return self.refuse(cause, vec!["the configuration reader failed; please report this bug".to_owned()]);
         };
         self.file = file;
         match made {
@@ -239,7 +239,11 @@ impl Reloader {
             Ok((false, checked)) if !checked.config.learns_as(&self.running) => {
                 self.refuse(
                     cause,
-                    vec!["--annotations, --metal, names of virtual IPs or overrides by the labels of nodes came or changed, which needs a restart: restart vipcast; until then nothing of the new configuration counts".to_owned()],
+                    vec![
+                        "a change to --annotations, --metal, VIP host names or node label overrides requires a \
+                         restart; restart vipcast to apply the new configuration"
+                            .to_owned(),
+                    ],
                 );
             }
             // What was learned before stays.
@@ -260,25 +264,25 @@ impl Reloader {
                     tracing::error!(
                         mistake,
                         event = "reload_still_invalid",
-                        "the configuration is as wrong as before: the former one stays in use"
+                        "the configuration is still invalid; keeping the previous one"
                     );
                 }
                 return false;
             }
             for mistake in &mistakes {
-                tracing::error!(%cause, mistake, event = "reload_invalid", "the new configuration is not taken up");
+                tracing::error!(%cause, mistake, event = "reload_invalid", "invalid configuration");
             }
             tracing::error!(
                 count = mistakes.len(),
                 event = "reload_failed",
-                "nothing was changed: the former configuration stays in use"
+                "reload failed; keeping the previous configuration"
             );
             let more = match mistakes.len() {
                 0 | 1 => String::new(),
                 count => format!(" (and {} more)", count - 1),
             };
             let first = mistakes.first().cloned().unwrap_or_default();
-            loaded.tell(format!("a new configuration was not taken up: {first}{more}"));
+            loaded.tell(format!("reload failed: {first}{more}"));
             loaded.refused = Some((now(), mistakes));
             true
         });
@@ -345,7 +349,7 @@ impl Reloader {
         }
         let settings = self.ends.speaker.with_passwords_of_now(self.settings(&self.running));
         if let Err(error) = self.ends.speaker.set_peers(settings).await {
-            tracing::debug!(reason = %error, event = "reload_speaker_failed", "the speaker did not hear that former VIPs are gone");
+            tracing::debug!(reason = %error, event = "reload_speaker_failed", "failed to notify the BGP speaker of removed VIPs");
         }
         // A password that changed in this very moment is seen again.
         self.ends.current.send_replace(self.running.clone());
@@ -367,20 +371,20 @@ impl Reloader {
             let was_refused = is_good && loaded.refused.take().is_some();
             let mut events = Vec::new();
             if !news.is_empty() {
-                let text = format!("the configuration was changed: {}", news.join("; "));
+                let text = format!("configuration reloaded: {}", news.join("; "));
                 tracing::info!(%cause, event = "reload_change", "{text}");
                 loaded.since = now();
                 events.push(text);
             } else if was_refused {
-                let text = "the configuration is good again, and the one in use";
+                let text = "the configuration is valid again and matches the running one";
                 tracing::info!(%cause, event = "reload_applied", "{text}");
                 events.push(text.to_owned());
             } else if cause == Cause::HangUp && waits.is_empty() {
-                tracing::info!(%cause, event = "reload_unchanged", "the configuration was read again: nothing in it changed");
+                tracing::info!(%cause, event = "reload_unchanged", "configuration reloaded without changes");
             }
             if !waits.is_empty() && waits != loaded.waits {
                 let text = format!("a restart is needed for {}", waits.join(", "));
-                tracing::warn!(%cause, event = "reload_needs_restart", "the rest of the new configuration is in force; {text}");
+                tracing::warn!(%cause, event = "reload_needs_restart", "configuration partly applied; {text}");
                 events.push(text);
             }
             if !events.is_empty() {
@@ -399,15 +403,15 @@ fn difference(before: &Config, after: &Config, changes: &Changes) -> Vec<String>
     let address = |vip: Vip| vip.address().to_string();
     let level =
         (before.log.level != after.log.level).then(|| format!("log level {:?}", after.log.level).to_lowercase());
-    let attributes = (before.vip_attributes != after.vip_attributes).then(|| "what VIPs are announced with".to_owned());
+    let attributes = (before.vip_attributes != after.vip_attributes).then(|| "VIP route attributes".to_owned());
     let phrases = [
         phrase("added the VIP", come.map(address)),
         phrase("removed the VIP", gone.map(address)),
         attributes,
         peers("added the peer", &changes.added),
         peers("removed the peer", &changes.removed),
-        peers("made anew the session with", &changes.restarted),
-        peers("adjusted the session with", &changes.adjusted),
+        peers("reset the session with", &changes.restarted),
+        peers("updated the session with", &changes.adjusted),
         level,
     ];
     phrases.into_iter().flatten().collect()

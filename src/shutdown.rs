@@ -1,11 +1,11 @@
-//! Signals: the first asks for an end in good order, the second ends the process at once.
+//! Signal handling. The first SIGTERM or SIGINT starts a graceful shutdown; the second exits immediately.
 
 use std::io;
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// The exit code after a second signal: 128 + SIGTERM.
-const IMPATIENT: i32 = 143;
+const FORCED_EXIT_CODE: i32 = 143;
 
 /// SIGTERM and SIGINT.
 #[derive(Debug)]
@@ -38,10 +38,10 @@ impl Signals {
         tracing::warn!(
             signal = name,
             event = "shutdown_forced",
-            "second signal: exiting at once; addresses and the lease stay behind"
+            "received a second signal; exiting without removing VIPs or releasing the lease"
         );
         crate::telemetry::flush();
-        std::process::exit(IMPATIENT);
+        std::process::exit(FORCED_EXIT_CODE);
     }
 }
 
@@ -92,7 +92,7 @@ async fn demand(kind: SignalKind) {
 /// Never returns. Test builds hang the whole runtime at SIGUSR2, as a defect might: no thread of it does anything more.
 pub async fn hang_on_demand() {
     demand(SignalKind::user_defined2()).await;
-    tracing::warn!(event = "fault_hang", "hanging on demand");
+    tracing::warn!(event = "fault_hang", "fault injection: hanging the runtime");
     let hang = || loop {
         std::thread::park();
     };
@@ -105,10 +105,10 @@ pub async fn hang_on_demand() {
 /// Never returns. Test builds: at SIGALRM this process is to die when it next becomes the holder.
 pub async fn death_on_demand() {
     demand(SignalKind::alarm()).await;
-    tracing::warn!(event = "fault_exit", "dying at the next term, on demand");
+    tracing::warn!(event = "fault_exit", "fault injection: exiting at the next term");
 }
 
 /// Ends the process as SIGKILL would: nothing is withdrawn, unbound or released.
 pub fn die() -> ! {
-    std::process::exit(IMPATIENT)
+    std::process::exit(FORCED_EXIT_CODE)
 }

@@ -7,37 +7,37 @@ use std::time::Duration;
 use tokio::task::{AbortHandle, JoinSet};
 
 /// How long the tasks may take to end after all that.
-const LAST: Duration = Duration::from_millis(200);
+const ABORT_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Why a task exited.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
     #[error(transparent)]
     Io(#[from] std::io::Error),
-    #[error("failed to go on: {0} ended: {1}")]
+    #[error("task \"{0}\" failed: {1}")]
     TaskFailed(&'static str, std::io::Error),
-    #[error("failed to go on: {0} ended by itself; this is a defect of vipcast")]
+    #[error("task \"{0}\" exited unexpectedly; please report this bug")]
     TaskEnded(&'static str),
 }
 
 /// What a task leaves that should never have ended.
-pub(crate) trait Ending {
+pub(crate) trait TaskOutput {
     fn outcome(self) -> Result<(), Error>;
 }
 
-impl Ending for () {
+impl TaskOutput for () {
     fn outcome(self) -> Result<(), Error> {
         Ok(())
     }
 }
 
-impl Ending for Infallible {
+impl TaskOutput for Infallible {
     fn outcome(self) -> Result<(), Error> {
         match self {}
     }
 }
 
-impl<E: Into<Error>> Ending for Result<(), E> {
+impl<E: Into<Error>> TaskOutput for Result<(), E> {
     fn outcome(self) -> Result<(), Error> {
         self.map_err(Into::into)
     }
@@ -51,7 +51,7 @@ impl Tasks {
     pub(crate) fn spawn(
         &mut self,
         name: &'static str,
-        task: impl Future<Output: Ending> + Send + 'static,
+        task: impl Future<Output: TaskOutput> + Send + 'static,
     ) -> AbortHandle {
         self.0.spawn(async move { (name, task.await.outcome()) })
     }
@@ -62,14 +62,14 @@ impl Tasks {
             Some(Ok((name, Ok(())))) => Error::TaskEnded(name),
             Some(Ok((name, Err(Error::Io(error))))) => Error::TaskFailed(name, error),
             Some(Ok((_, Err(error)))) => error,
-            Some(Err(_)) | None => Error::TaskEnded("a task"),
+            Some(Err(_)) | None => Error::TaskEnded("unknown"),
         }
     }
 
     /// Ends all: what they hold, the control socket's file among it, is given up.
     pub(crate) async fn end(mut self) {
         // One that hangs does not keep the process.
-        let _ = tokio::time::timeout(LAST, self.0.shutdown()).await;
+        let _ = tokio::time::timeout(ABORT_TIMEOUT, self.0.shutdown()).await;
     }
 
     /// Waits until `name` has ended, or none is left.

@@ -1,4 +1,4 @@
-//! File descriptors: a peer takes up to four, and a thousand is what a process may open where nobody says otherwise.
+//! Raises the open file limit: a peer uses up to four descriptors, and the usual soft limit is 1,024.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
@@ -10,7 +10,7 @@ pub(crate) fn raise() {
         return;
     }
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }) {
-        tracing::warn!(reason = %error, count = ?current, event = "rlimit_failed", "failed to raise the limit of open files; 250 peers and more may need it");
+        tracing::warn!(reason = %error, count = ?current, event = "rlimit_failed", "failed to raise the open file limit; more than 250 peers may exhaust it");
     }
 }
 

@@ -14,24 +14,24 @@ use crate::tasks::Tasks;
 use crate::vip::{Facts, Leftovers, Vip};
 
 /// What peers are told when this node leaves in good order (RFC 9003).
-const LEAVING: &str = "vipcast is shutting down on this node";
+const SHUTDOWN_MESSAGE: &str = "vipcast is shutting down on this node";
 /// How long handing over the lease may take: a pod has 30 s to end, and what follows needs some of them.
-const HANDOVER: Duration = Duration::from_secs(15);
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long ending the sessions in good order may take: delivering withdrawals, saying goodbye. A router that does
 /// not close its side keeps us for all of it, so it is short: the next node waits for the lease.
-const GOODBYE: Duration = Duration::from_millis(1500);
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(1500);
 /// How long unbinding may take after that, whatever the number of addresses.
-const UNBIND: Duration = Duration::from_millis(500);
+const UNBIND_TIMEOUT: Duration = Duration::from_millis(500);
 /// And for each of them: the kernel goes through all that are there.
 const UNBIND_EACH: Duration = Duration::from_millis(2);
 /// How long giving up Elastic IPs may take after the lease is released, where no successor has taken them already.
-const GIVE_UP: Duration = Duration::from_secs(4);
+const DETACH_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long releasing the lease may take after that; a lease not released expires by itself.
-const RELEASE: Duration = Duration::from_secs(2);
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long removing the node's labels may take after that.
-const UNLABEL: Duration = Duration::from_secs(1);
+const UNLABEL_TIMEOUT: Duration = Duration::from_secs(1);
 /// The task that ends by itself when it is told to stop.
-pub(super) const SPEAKER: &str = "the BGP speaker";
+pub(super) const SPEAKER: &str = "BGP speaker";
 
 /// What it takes to leave.
 pub(super) struct Node {
@@ -55,29 +55,29 @@ impl Node {
         self.live.abort();
         tokio::select! {
             () = self.standing.hand_over() => {}
-            () = sleep_until(now() + HANDOVER) => tracing::warn!(event = "shutdown_handover_timeout", "leaving without a successor: the handover takes too long"),
+            () = sleep_until(now() + HANDOVER_TIMEOUT) => tracing::warn!(event = "shutdown_handover_timeout", "handover timed out; shutting down without a successor"),
         }
-        let deadline = now() + GOODBYE;
-        self.speaker.stop(LEAVING, deadline);
+        let deadline = now() + CLOSE_TIMEOUT;
+        self.speaker.stop(SHUTDOWN_MESSAGE, deadline);
         tokio::select! {
             () = tasks.end_of(SPEAKER) => {}
             // It cuts what is left at its deadline by itself; should it not, the end of this process does.
-            () = sleep_until(deadline + self.speaker.graceful_shutdown() + UNBIND) => tracing::warn!(event = "shutdown_sessions_timeout", "leaving sessions behind: they did not end in time"),
+            () = sleep_until(deadline + self.speaker.graceful_shutdown() + UNBIND_TIMEOUT) => tracing::warn!(event = "shutdown_sessions_timeout", "timed out closing BGP sessions"),
         }
         self.facts.send_modify(|facts| facts.is_leaving = true);
         self.unbound().await;
-        self.standing.release(now() + RELEASE).await;
+        self.standing.release(now() + RELEASE_TIMEOUT).await;
         // The next holder need not wait for it: it takes the address from whoever has it.
         if let Some(moves) = &mut self.moves {
             tokio::select! {
                 _ = moves.wait_for(|moves| moves.values().all(|moved| moved.here == Some(false))) => {}
-                () = sleep_until(now() + GIVE_UP) => tracing::warn!(event = "shutdown_elastic_ip_timeout", "leaving an Elastic IP behind: giving it up took too long"),
+                () = sleep_until(now() + DETACH_TIMEOUT) => tracing::warn!(event = "shutdown_elastic_ip_timeout", "timed out releasing an Elastic IP; it stays assigned to this device"),
             }
         }
         if let Some(unlabelled) = &mut self.unlabelled {
             tokio::select! {
                 _ = unlabelled.wait_for(|unlabelled| *unlabelled) => {}
-                () = sleep_until(now() + UNLABEL) => tracing::warn!(event = "shutdown_labels_timeout", "leaving labels on this node behind: removing them took too long"),
+                () = sleep_until(now() + UNLABEL_TIMEOUT) => tracing::warn!(event = "shutdown_labels_timeout", "timed out removing Node labels"),
             }
         }
     }
@@ -93,9 +93,9 @@ impl Node {
         let count = u32::try_from(served.borrow().bound.len()).unwrap_or(u32::MAX);
         tokio::select! {
             _ = self.served.wait_for(|served| served.bound.is_subset(&foreign)) => {}
-            () = sleep_until(now() + UNBIND + UNBIND_EACH * count) => {
+            () = sleep_until(now() + UNBIND_TIMEOUT + UNBIND_EACH * count) => {
                 let left = served.borrow().bound.difference(&foreign).map(ToString::to_string).collect::<Vec<_>>();
-                tracing::warn!(addresses = left.join(","), event = "shutdown_unbind_timeout", "leaving addresses behind: unbinding them took too long; remove them by ip address del");
+                tracing::warn!(addresses = left.join(","), event = "shutdown_unbind_timeout", "timed out removing VIPs; remove them with `ip address del`");
             }
         }
     }

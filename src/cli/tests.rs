@@ -250,8 +250,8 @@ fn nobody_who_answers_is_said_with_the_socket_asked() {
         )
     };
     let absent = |path: &str| {
-        let why = "there is no such socket; does vipcast run here, and with this --controlSocket?";
-        Err(format!("failed to ask vipcast at {path}: {why}"))
+        let why = "does not exist; check that vipcast is running on this node with the same --controlSocket";
+        Err(format!("control socket {path} {why}"))
     };
     assert_eq!(said(None, Some("/nonexistent/variable")), absent("/nonexistent/variable"));
     assert_eq!(said(Some("/nonexistent/flag"), Some("/nonexistent/variable")), absent("/nonexistent/flag"));

@@ -1,4 +1,4 @@
-//! The client's end: asks once, or waits for the end of a drain.
+//! The control socket client.
 
 use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::os::unix::net::UnixStream;
@@ -14,43 +14,43 @@ use crate::clock::now;
 use crate::status::document::{Role, Status, VERSION};
 
 /// How long an answer may take.
-const PATIENCE: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often it is asked whether a drain is done.
-const ASK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Why nothing came of it.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// There is no socket.
     #[error(
-        "failed to ask vipcast at {}: there is no such socket; does vipcast run here, and with this --controlSocket?",
+        "control socket {} does not exist; check that vipcast is running on this node with the same --controlSocket",
         .0.display()
     )]
     Absent(PathBuf),
     /// Nobody listens at it.
-    #[error("failed to ask vipcast at {}: nobody listens there; has vipcast ended?", .0.display())]
+    #[error("failed to connect to {}: connection refused; check that vipcast is running", .0.display())]
     Deserted(PathBuf),
     /// It is not for this user.
-    #[error("failed to ask vipcast at {}: permission denied; only root may, by default", .0.display())]
+    #[error("failed to connect to {}: permission denied; run this command as root", .0.display())]
     Forbidden(PathBuf),
     /// It takes too long.
     #[error(
-        "failed to ask vipcast at {}: no answer within {} s; does it hang, or is it stopped?",
+        "request to {} timed out after {} s; vipcast may be hung or stopped",
         .0.display(),
-        PATIENCE.as_secs()
+        REQUEST_TIMEOUT.as_secs()
     )]
     Silent(PathBuf),
     /// Anything else about the connection.
-    #[error("failed to ask vipcast at {}: {}", .0.display(), .1)]
+    #[error("request to {} failed: {}", .0.display(), .1)]
     Io(PathBuf, io::Error),
     /// The answer is no answer.
-    #[error("failed to read the answer of {}: {}; is it of another version than this program, {}?", .0.display(), .1, env!("CARGO_PKG_VERSION"))]
+    #[error("invalid response from {}: {}; check that the daemon is version {}, like this client", .0.display(), .1, env!("CARGO_PKG_VERSION"))]
     Answer(PathBuf, String),
     /// It says no.
     #[error("failed to {0}")]
     Refused(String),
     /// A drain that takes too long.
-    #[error("failed to drain this node within {} s: {}; it goes on, see vipcast status", .0.as_secs(), .1)]
+    #[error("drain timed out after {} s: {}; the drain continues, see vipcast status", .0.as_secs(), .1)]
     NotDrained(Duration, String),
 }
 
@@ -63,9 +63,9 @@ pub fn ask(path: &Path, request: &Request) -> Result<Status, Error> {
     let wrong = |why: String| Error::Answer(path.to_owned(), why);
     match serde_json::from_slice(&answer) {
         Ok(Answer::Status(status)) if status.version == VERSION => Ok(*status),
-        Ok(Answer::Status(status)) => Err(wrong(format!("its version is {}, expected {VERSION}", status.version))),
+        Ok(Answer::Status(status)) => Err(wrong(format!("protocol version {}, expected {VERSION}", status.version))),
         Ok(Answer::Error(why)) => Err(Error::Refused(why)),
-        Err(_) if answer.is_empty() => Err(wrong("it is empty".to_owned())),
+        Err(_) if answer.is_empty() => Err(wrong("empty response".to_owned())),
         Err(error) => Err(wrong(error.to_string())),
     }
 }
@@ -81,7 +81,7 @@ pub fn drain(path: &Path, persistent: bool, timeout: Duration) -> Result<Status,
         if now() >= deadline {
             return Err(Error::NotDrained(timeout, left(&status)));
         }
-        thread::sleep(ASK_EVERY);
+        thread::sleep(POLL_INTERVAL);
         status = ask(path, &Request::new(Command::Status))?;
     }
     Ok(status)
@@ -100,16 +100,16 @@ fn left(status: &Status) -> String {
     let alone = || {
         let leadership = status.leadership.as_ref()?;
         let keeps = leadership.role == Role::Holder && leadership.fit_others.is_empty();
-        keeps.then(|| "it holds the lease, and no other node is known to be fit to take it".to_owned())
+        keeps.then(|| "this node holds the lease and no other node is healthy".to_owned())
     };
-    alone().or(announced).or_else(bound).unwrap_or_else(|| "it is undrained again".to_owned())
+    alone().or(announced).or_else(bound).unwrap_or_else(|| "the drain was cancelled".to_owned())
 }
 
 fn exchange(path: &Path, request: &Request) -> io::Result<Vec<u8>> {
     let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
-    socket.set_read_timeout(Some(PATIENCE))?;
+    socket.set_read_timeout(Some(REQUEST_TIMEOUT))?;
     // Also for the connection: with whoever hangs others may wait already.
-    socket.set_write_timeout(Some(PATIENCE))?;
+    socket.set_write_timeout(Some(REQUEST_TIMEOUT))?;
     socket.connect(&SockAddr::unix(location::find(path))?)?;
     let mut stream = UnixStream::from(socket);
     let mut line = serde_json::to_vec(request)?;

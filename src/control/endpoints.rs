@@ -1,4 +1,4 @@
-//! Answers who asks how this node is: over HTTP, on the control socket, by a signal; each answer a function of its status.
+//! Serves the node's status over HTTP, on the control socket and on SIGUSR1.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -19,7 +19,7 @@ use crate::text::{escape, escape_json};
 use crate::time::Instant;
 
 /// A page is made anew at most so often: anybody may ask, and this node has more to do.
-const FRESH: Duration = Duration::from_millis(500);
+const CACHE_TTL: Duration = Duration::from_millis(500);
 
 /// What makes a page.
 type Make = fn(&Status) -> Page;
@@ -56,14 +56,14 @@ pub(crate) fn answer<N: Node>(config: &Config, node: Arc<N>) -> impl Future<Outp
 
 /// Prints at each SIGUSR1 what `vipcast status` would.
 async fn print_on_demand<N: Node>(node: Arc<N>) {
-    let mut wishes = match SignalStream::to_print() {
-        Ok(wishes) => wishes,
+    let mut signals = match SignalStream::to_print() {
+        Ok(signals) => signals,
         Err(error) => {
-            return tracing::warn!(reason = %error, event = "signal_handler_failed", "SIGUSR1 ends this process, as it cannot be caught");
+            return tracing::warn!(reason = %error, event = "signal_handler_failed", "failed to install the SIGUSR1 handler; the signal will terminate vipcast");
         }
     };
     loop {
-        wishes.next().await;
+        signals.next().await;
         let text = table::render(&node.status());
         // A full pipe must not block the runtime. Signals that arrive meanwhile are merged into one.
         let _ = tokio::task::spawn_blocking(move || std::io::stdout().write_all(text.as_bytes())).await;
@@ -89,7 +89,7 @@ impl<N: Node> Pages for Monitor<N> {
         // Of thousands of addresses it takes a while, in which the rest of this process goes on.
         Some(tokio::task::block_in_place(|| {
             let (now, mut made) = (now(), self.made.lock().unwrap_or_else(PoisonError::into_inner));
-            if let Some((_, page)) = made.get(path).filter(|(at, _)| now < *at + FRESH) {
+            if let Some((_, page)) = made.get(path).filter(|(at, _)| now < *at + CACHE_TTL) {
                 return page.clone();
             }
             let page = make(&self.node.status());

@@ -1,4 +1,4 @@
-//! The control socket: what this node does and why, in one document, and draining it by hand.
+//! The control socket and HTTP endpoints: status queries, draining and the log level.
 //!
 //! ```text
 //! vipcast status ─► one JSON line ─► /run/vipcast/vipcast.sock ─► Server ─► Node (app) ─► one JSON line ─► table

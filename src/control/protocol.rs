@@ -1,4 +1,4 @@
-//! What is said on the socket: one line of JSON each way, then the connection ends. Pure.
+//! The control protocol: one JSON request line and one JSON response line per connection. Pure.
 
 use serde::{Deserialize, Serialize};
 

@@ -41,12 +41,12 @@ impl Node for StatusSource {
     }
 
     fn drain(&self, persistent: bool) -> Result<(), String> {
-        tracing::info!(persistent, event = "drained", "this node is drained by hand");
+        tracing::info!(persistent, event = "drained", "drain requested");
         self.switch.drain(persistent)
     }
 
     fn undrain(&self) -> Result<(), String> {
-        tracing::info!(event = "undrained", "this node is undrained");
+        tracing::info!(event = "undrained", "undrain requested");
         self.switch.undrain()
     }
 

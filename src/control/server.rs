@@ -1,4 +1,4 @@
-//! The socket: bound so that only its owner can open it, served with bounds on everything.
+//! The control socket server. Only the socket's owner can connect; connections, request size and time are limited.
 
 use std::fs::{self, DirBuilder, Permissions};
 use std::io::{self, ErrorKind};
@@ -19,17 +19,17 @@ use super::protocol::{Answer, Command, LONGEST_REQUEST, Request};
 use crate::status::document::{Status, VERSION};
 
 /// So many are served at once. More wait in the kernel until one is done, which takes no longer than [`DEADLINE`].
-const CONNECTIONS: usize = 8;
+const MAX_CONNECTIONS: usize = 8;
 /// So many wait in the kernel; more are refused.
 const BACKLOG: i32 = 16;
 /// How long one may take from the connection to the end of its answer.
 const DEADLINE: Duration = Duration::from_secs(5);
 /// And to the end of its request: who says nothing keeps a place from others for no longer.
-const SAY_WITHIN: Duration = Duration::from_secs(1);
+const READ_TIMEOUT: Duration = Duration::from_secs(1);
 /// How soon the socket is tried again where it could not be had.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// How often it is seen to be still in its place.
-const LOOK_EVERY: Duration = Duration::from_secs(30);
+const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The node, as far as the socket is concerned.
 pub trait Node: Send + Sync + 'static {
@@ -66,9 +66,9 @@ type Changes = Arc<Mutex<()>>;
 /// Why there is no socket.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 enum Error {
-    #[error("another vipcast answers at {}; give one of them another --controlSocket (control_socket)", .0.display())]
+    #[error("another vipcast is listening on {}; give each instance its own --controlSocket (control_socket)", .0.display())]
     Taken(PathBuf),
-    #[error("{} is there and is no socket; remove it, or give another --controlSocket (control_socket)", .0.display())]
+    #[error("{} exists and is not a socket; remove it, or change --controlSocket (control_socket)", .0.display())]
     NoSocket(PathBuf),
     #[error("{} is on a read-only file system; mount a writable volume there", .0.display())]
     ReadOnly(PathBuf),
@@ -89,13 +89,14 @@ impl<N: Node> Server<N> {
             match Bound::with_fallback(&self.path).and_then(|bound| bound.listen().map(|listener| (bound, listener))) {
                 Ok((bound, listener)) => {
                     said = None;
-                    tracing::info!(path = %bound.path.display(), event = "control_socket_open", "the control socket is open");
+                    tracing::info!(path = %bound.path.display(), event = "control_socket_open", "listening on the control socket");
                     self.serve(&bound, &listener).await;
-                    tracing::warn!(path = %bound.path.display(), event = "control_socket_removed", "the control socket was removed; making it anew");
+                    tracing::warn!(path = %bound.path.display(), event = "control_socket_removed", "the control socket was removed; recreating it");
                 }
                 Err(error) => {
                     if said.as_ref() != Some(&error) {
-                        tracing::warn!(reason = %error, event = "control_socket_failed", "there is no control socket; `vipcast status` and `drain` have nobody to ask; trying again");
+                        tracing::warn!(reason = %error, event = "control_socket_failed", "failed to open the control socket, so `vipcast status` and `drain` are unavailable; \
+                             retrying");
                     }
                     said = Some(error);
                     tokio::time::sleep(RETRY_INTERVAL).await;
@@ -109,7 +110,7 @@ impl<N: Node> Server<N> {
         let mut connections = JoinSet::new();
         loop {
             tokio::select! {
-                accepted = listener.accept(), if connections.len() < CONNECTIONS => match accepted {
+                accepted = listener.accept(), if connections.len() < MAX_CONNECTIONS => match accepted {
                     Ok((stream, _)) => {
                         let answer = answer(stream, self.node.clone(), self.changes.clone());
                         connections.spawn(tokio::time::timeout(DEADLINE, answer));
@@ -118,7 +119,7 @@ impl<N: Node> Server<N> {
                     Err(_) => tokio::time::sleep(Duration::from_millis(100)).await,
                 },
                 Some(_) = connections.join_next() => {}
-                () = tokio::time::sleep(LOOK_EVERY) => if !bound.is_in_place() { return },
+                () = tokio::time::sleep(CHECK_INTERVAL) => if !bound.is_in_place() { return },
             }
         }
     }
@@ -126,9 +127,9 @@ impl<N: Node> Server<N> {
 
 /// One request, one answer.
 async fn answer<N: Node>(mut stream: UnixStream, node: Arc<N>, changes: Changes) -> io::Result<()> {
-    let Ok(line) = tokio::time::timeout(SAY_WITHIN, read_line(&mut stream)).await else { return Ok(()) };
+    let Ok(line) = tokio::time::timeout(READ_TIMEOUT, read_line(&mut stream)).await else { return Ok(()) };
     let Some(line) = line? else { return Ok(()) };
-    let answer = obey(&line, node, changes).await;
+    let answer = execute(&line, node, changes).await;
     let mut bytes = serde_json::to_vec(&answer).unwrap_or_default();
     bytes.push(b'\n');
     stream.write_all(&bytes).await?;
@@ -151,14 +152,15 @@ async fn read_line(stream: &mut UnixStream) -> io::Result<Option<Vec<u8>>> {
     }
 }
 
-async fn obey<N: Node>(line: &[u8], node: Arc<N>, changes: Changes) -> Answer {
+async fn execute<N: Node>(line: &[u8], node: Arc<N>, changes: Changes) -> Answer {
     let request: Request = match serde_json::from_slice(line) {
         Ok(request) => request,
         Err(error) => return Answer::Error(format!("read the request: {error}")),
     };
     if request.version != VERSION {
         return Answer::Error(format!(
-            "obey a request of version {}: this vipcast knows version {VERSION}; use the program it runs",
+            "handle protocol version {}: the daemon supports version {VERSION}; use the daemon's own binary as the \
+             client",
             request.version
         ));
     }
@@ -185,7 +187,7 @@ async fn change<N: Node>(request: Request, node: Arc<N>, changes: Changes) -> Re
             Command::Log => node.log(request.level.as_deref().unwrap_or_default()),
         }
     });
-    changing.await.unwrap_or_else(|error| Err(format!("change anything: {error}")))
+    changing.await.unwrap_or_else(|error| Err(format!("apply the request: {error}")))
 }
 
 /// A socket file of ours, removed with this.
@@ -223,7 +225,7 @@ impl Bound {
         };
         if let Some(directory) = path.parent().filter(|directory| !directory.as_os_str().is_empty()) {
             let made = DirBuilder::new().recursive(true).mode(0o700).create(directory);
-            made.map_err(error("failed to make the directory of"))?;
+            made.map_err(error("failed to create the directory of"))?;
         }
         check_place(path)?;
         let beside = path.with_extension(format!("{}.new", std::process::id()));
@@ -246,7 +248,7 @@ impl Bound {
 
     fn listen(&self) -> Result<UnixListener, Error> {
         let listener = self.socket.try_clone().and_then(|socket| UnixListener::from_std(StdListener::from(socket)));
-        listener.map_err(|why| Error::Io { what: "failed to listen at", path: self.path.clone(), why: why.to_string() })
+        listener.map_err(|why| Error::Io { what: "failed to listen on", path: self.path.clone(), why: why.to_string() })
     }
 
     fn is_in_place(&self) -> bool {
@@ -269,7 +271,7 @@ fn check_place(path: &Path) -> Result<(), Error> {
         Ok(file) => file,
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
         Err(error) => {
-            return Err(Error::Io { what: "failed to look at", path: path.to_owned(), why: error.to_string() });
+            return Err(Error::Io { what: "failed to stat", path: path.to_owned(), why: error.to_string() });
         }
     };
     if !file.file_type().is_socket() {
@@ -284,7 +286,7 @@ fn check_place(path: &Path) -> Result<(), Error> {
         Ok(()) => Err(Error::Taken(path.to_owned())),
         // Its queue is full: somebody has it.
         Err(error) if error.kind() == ErrorKind::WouldBlock => Err(Error::Taken(path.to_owned())),
-        Err(error) => Err(Error::Io { what: "failed to ask who has", path: path.to_owned(), why: error.to_string() }),
+        Err(error) => Err(Error::Io { what: "failed to probe", path: path.to_owned(), why: error.to_string() }),
     }
 }
 

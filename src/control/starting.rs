@@ -1,4 +1,4 @@
-//! The node as the control socket sees it before anything is built.
+//! Serves control requests while the node waits for its configuration.
 
 use tokio::sync::watch;
 
@@ -40,7 +40,7 @@ impl Node for WaitingNode {
         let since = Since::new(self.started, &moment);
         let vip = |address: &String| Vip {
             address: address.clone(),
-            why_not: Some("this node waits to start".to_owned()),
+            why_not: Some("this node is waiting to start".to_owned()),
             ..Vip::default()
         };
         let reason = Some(self.lacks.borrow().clone());
@@ -73,6 +73,6 @@ impl Node for WaitingNode {
 
 impl WaitingNode {
     fn not_started(&self, what: &str) -> String {
-        format!("{what} a node that waits to start and announces nothing: {}", self.lacks.borrow().as_str())
+        format!("{what} a node that is still waiting to start: {}", self.lacks.borrow().as_str())
     }
 }

@@ -1,5 +1,4 @@
-//! The document of `vipcast status`. Pure; whoever reads it need not be a Rust program, so every name here is part of
-//! its version.
+//! The JSON document of `vipcast status`. Field names and values are a versioned interface. Pure.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -79,7 +78,17 @@ impl Status {
     #[must_use]
     pub fn unready(&self) -> String {
         let why = self.fitness.reason.as_deref().map(|why| format!(": {why}")).unwrap_or_default();
-        format!("{} is not ready to serve, it is {}{why}", self.node, self.fitness.state)
+        format!("{} is not ready (state: {}){why}", self.node, state_label(&self.fitness.state))
+    }
+}
+
+/// The term that text output uses for a value of [`Fitness::state`].
+pub(super) fn state_label(state: &str) -> &str {
+    match state {
+        "fit" => "healthy",
+        "unfit" => "unhealthy",
+        "unheard" => "degraded",
+        other => other,
     }
 }
 

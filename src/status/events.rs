@@ -1,4 +1,4 @@
-//! The last things that happened, in a ring. Pure.
+//! A ring buffer of recent events. Pure.
 
 use std::collections::{BTreeMap, VecDeque};
 

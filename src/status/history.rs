@@ -1,4 +1,4 @@
-//! What happens, as events for `vipcast status`: found by comparing two moments of this node.
+//! Derives the events of `vipcast status` from the difference between two snapshots.
 
 use std::collections::BTreeMap;
 
@@ -102,7 +102,7 @@ fn news(before: &Snapshot, after: &Snapshot) -> Vec<(Kind, String)> {
         of_peer(&mut news, key, before.peers.get(key), peer);
     }
     for (key, _) in before.peers.iter().filter(|(key, _)| !after.peers.contains_key(key)) {
-        news.push((Kind::Peer, format!("{key} is no peer any more")));
+        news.push((Kind::Peer, format!("peer {key} removed")));
     }
     let remarks = &after.served.told.remarks;
     let new = remarks.iter().filter(|(vip, remark)| before.served.told.remarks.get(vip) != Some(remark));
@@ -113,8 +113,8 @@ fn news(before: &Snapshot, after: &Snapshot) -> Vec<(Kind, String)> {
 
 fn drains(before: &Drains, after: &Drains) -> Option<String> {
     let text = match (before.is_wanted(), after.is_wanted()) {
-        (false, true) if after.by_hand.is_some() => "drained by hand",
-        (false, true) => "drained, because the node is cordoned",
+        (false, true) if after.by_hand.is_some() => "drained manually",
+        (false, true) => "drained because the node is cordoned",
         (true, false) => "undrained",
         _ => return None,
     };
@@ -125,9 +125,9 @@ pub(crate) fn fitness(before: &Condition, after: &Condition) -> Option<String> {
     let reason = &after.reason;
     match after.fitness {
         _ if before.fitness == after.fitness => None,
-        Fitness::Fit => Some("this node is fit".to_owned()),
-        Fitness::Unheard => Some(format!("this node gives way to any fit one: {reason}")),
-        Fitness::Unfit => Some(format!("this node is unfit: {reason}")),
+        Fitness::Fit => Some("this node is healthy".to_owned()),
+        Fitness::Unheard => Some(format!("this node is degraded and yields to any healthy node: {reason}")),
+        Fitness::Unfit => Some(format!("this node is unhealthy: {reason}")),
         // With the first two everything begins, the last is told as a drain.
         Fitness::Unknown | Fitness::Starting | Fitness::Drained => None,
     }
@@ -139,7 +139,7 @@ fn handover(before: &ElectionState, after: &ElectionState) -> Option<String> {
         Leadership::Follower { .. } => None,
     };
     if let Some(to) = successor(after).filter(|to| successor(before).as_ref() != Some(to)) {
-        return Some(format!("{to} took the lease; speaking until its routes are out"));
+        return Some(format!("{to} acquired the lease; announcing until it takes over"));
     }
     let to = after.history.offered_to.as_ref().filter(|_| after.history.offered_to != before.history.offered_to);
     to.map(|to| format!("offered the lease to {to}"))
@@ -150,13 +150,13 @@ pub(crate) fn lead(before: &ElectionState, after: &ElectionState) -> Option<Stri
     match (&before.leadership, &after.leadership) {
         (Leadership::Held { term: former, .. }, Leadership::Held { term, .. }) if former == term => None,
         (_, Leadership::Held { term, .. }) => {
-            let offered = taken_from.as_ref().map(|from| format!(": {from} offered it")).unwrap_or_default();
-            Some(format!("became the holder, term {term}{offered}"))
+            let offered = taken_from.as_ref().map(|from| format!(": handover from {from}")).unwrap_or_default();
+            Some(format!("became the leader, term {term}{offered}"))
         }
         (Leadership::Held { .. }, Leadership::Follower { holder, .. }) => {
             let who = || match holder {
                 Some(holder) => format!("{holder} holds it"),
-                None => "nobody is known to hold it".to_owned(),
+                None => "no known leader".to_owned(),
             };
             Some(format!("lost the lease: {}", lost.clone().unwrap_or_else(who)))
         }
@@ -165,7 +165,7 @@ pub(crate) fn lead(before: &ElectionState, after: &ElectionState) -> Option<Stri
             Some(format!("{holder} holds the lease"))
         }
         (Leadership::Follower { .. }, Leadership::Follower { holder: None, .. }) => {
-            Some("the lease is free, or its holder is not known".to_owned())
+            Some("the lease has no known holder".to_owned())
         }
     }
 }
@@ -183,7 +183,7 @@ pub(crate) fn session(
 ) -> (Option<String>, Option<String>) {
     let down = after.last_down.as_ref().filter(|down| before.and_then(|peer| peer.last_down.as_ref()) != Some(down));
     let down = down.map(|Said { text, .. }| format!("the session with {key} went down: {text}"));
-    let what = if after.established() { "came up" } else { "was up for a moment" };
+    let what = if after.established() { "came up" } else { "flapped" };
     let is_up = after.established_count != before.map_or(0, |peer| peer.established_count);
     (down, is_up.then(|| format!("the session with {key} {what}")))
 }
@@ -282,7 +282,7 @@ mod tests {
         assert_eq!(
             news(&follower(Some("n2")), &after),
             [
-                (Kind::Lease, "became the holder, term 7".to_owned()),
+                (Kind::Lease, "became the leader, term 7".to_owned()),
                 (Kind::Address, "bound 192.0.2.1".to_owned()),
                 (Kind::Peer, "the session with 10.77.0.1:179 came up".to_owned()),
                 (Kind::Route, "announced 192.0.2.1/32 to 10.77.0.1:179".to_owned()),
@@ -294,11 +294,11 @@ mod tests {
     #[test]
     fn who_holds_the_lease_is_told_when_it_changes() {
         let held = |term| elected(holds(term, None), History::default());
-        assert_eq!(told(&held(7), &held(9)), ["became the holder, term 9"]);
+        assert_eq!(told(&held(7), &held(9)), ["became the leader, term 9"]);
         assert_eq!(told(&held(7), &follower(Some("n2"))), ["lost the lease: n2 holds it"]);
-        assert_eq!(told(&held(7), &follower(None)), ["lost the lease: nobody is known to hold it"]);
+        assert_eq!(told(&held(7), &follower(None)), ["lost the lease: no known leader"]);
         assert_eq!(told(&follower(None), &follower(Some("n2"))), ["n2 holds the lease"]);
-        assert_eq!(told(&follower(Some("n2")), &follower(None)), ["the lease is free, or its holder is not known"]);
+        assert_eq!(told(&follower(Some("n2")), &follower(None)), ["the lease has no known holder"]);
         assert_eq!(told(&follower(None), &follower(None)), Vec::<String>::new());
     }
 
@@ -308,7 +308,7 @@ mod tests {
         before.elections.all.insert(ObjectName::new("kube-system", "other"), ElectionState::default());
         let election = ElectionState { leadership: holds(8, None), ..ElectionState::default() };
         after.elections.all.insert(ObjectName::new("kube-system", "other"), election);
-        assert_eq!(told(&before, &after), ["kube-system/other: became the holder, term 8"]);
+        assert_eq!(told(&before, &after), ["kube-system/other: became the leader, term 8"]);
     }
 
     #[test]
@@ -323,9 +323,9 @@ mod tests {
         ];
         let news: Vec<String> = scenes.windows(2).flat_map(|pair| told(&pair[0], &pair[1])).collect();
         let expected = [
-            "became the holder, term 7: n3 offered it",
+            "became the leader, term 7: n3 offered it",
             "offered the lease to n2",
-            "n2 took the lease; speaking until its routes are out",
+            "n2 acquired the lease; announcing until it takes over",
             "lost the lease: n2 speaks now",
         ];
         assert_eq!(news, expected);
@@ -362,12 +362,12 @@ mod tests {
             ..Snapshot::empty(at(0))
         };
         let unknown = Snapshot::empty(at(0));
-        assert_eq!(told(&unknown, &snapshot(Fitness::Fit, "")), ["this node is fit"]);
-        assert_eq!(told(&unknown, &snapshot(Fitness::Unfit, "503")), ["this node is unfit: 503"]);
+        assert_eq!(told(&unknown, &snapshot(Fitness::Fit, "")), ["this node is healthy"]);
+        assert_eq!(told(&unknown, &snapshot(Fitness::Unfit, "503")), ["this node is unhealthy: 503"]);
         assert_eq!(told(&snapshot(Fitness::Unfit, "503"), &snapshot(Fitness::Unfit, "timeout")), Vec::<String>::new());
         assert_eq!(
             told(&snapshot(Fitness::Fit, ""), &snapshot(Fitness::Unheard, "no session is up")),
-            ["this node gives way to any fit one: no session is up"]
+            ["this node is degraded and yields to any healthy node: no session is up"]
         );
     }
 
@@ -378,9 +378,9 @@ mod tests {
             ..Snapshot::empty(at(0))
         };
         let (none, hand) = (snapshot(None, false), snapshot(Some(Hand { persistent: false }), false));
-        assert_eq!(told(&none, &hand), ["drained by hand"]);
+        assert_eq!(told(&none, &hand), ["drained manually"]);
         assert_eq!(told(&hand, &snapshot(Some(Hand { persistent: true }), true)), Vec::<String>::new());
-        assert_eq!(told(&none, &snapshot(None, true)), ["drained, because the node is cordoned"]);
+        assert_eq!(told(&none, &snapshot(None, true)), ["drained because cordoned"]);
         assert_eq!(told(&hand, &none), ["undrained"]);
     }
 }

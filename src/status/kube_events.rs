@@ -1,4 +1,4 @@
-//! What Kubernetes is told of this node, for `kubectl describe`: Events on its Node, and on the leases that it holds.
+//! Records Kubernetes Events on this node's Node object and on the Leases that it holds.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,9 +18,9 @@ use crate::vip::{Fitness, ObjectName, Vip};
 
 /// So many of one topic are told at once within a window. Of those that follow the last one is told when nothing came after it for
 /// a while, or at the window's end: a session that flaps is no flood, and how it stands in the end is known.
-const AT_ONCE: u32 = 5;
+const BURST: u32 = 5;
 const WINDOW: Duration = Duration::from_secs(600);
-const QUIET: Duration = Duration::from_secs(30);
+const QUIET_PERIOD: Duration = Duration::from_secs(30);
 
 /// What a notice is about.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -119,10 +119,10 @@ impl Windows {
     fn hear(&mut self, at: Instant, topic: Topic, notice: Notice) -> Option<Notice> {
         let window = self.0.entry(topic).or_insert(Window { end: at + WINDOW, count: 0, last: None });
         window.count += 1;
-        if window.count <= AT_ONCE {
+        if window.count <= BURST {
             return Some(notice);
         }
-        window.last = Some((window.end.min(at + QUIET), notice));
+        window.last = Some((window.end.min(at + QUIET_PERIOD), notice));
         None
     }
 
@@ -131,7 +131,7 @@ impl Windows {
         let mut told = Vec::new();
         self.0.retain(|_, Window { end, count, last }| {
             if let Some((_, notice)) = last.take_if(|(due, _)| at >= *due) {
-                let text = format!("{} ({count} such events within ten minutes)", notice.text);
+                let text = format!("{} ({count} similar events in ten minutes)", notice.text);
                 told.push(Notice { text, ..notice });
             }
             at < *end
@@ -166,7 +166,7 @@ mod tests {
         };
         assert_eq!(told(follows("n2"), follows("n3")), []);
         let about = || Subject::lease("kube-system", "lock", "u");
-        let became = Notice::normal(about(), "LeaderElection", "n1: became the holder, term 7".to_owned());
+        let became = Notice::normal(about(), "LeaderElection", "n1: became the leader, term 7".to_owned());
         assert_eq!(told(follows("n2"), held(None)), [became]);
         let lost = Notice::warning(about(), "LeaderElection", "n1: lost the lease: n2 holds it".to_owned());
         assert_eq!(told(held(None), follows("n2")), [lost]);
@@ -179,7 +179,7 @@ mod tests {
             condition: Condition { fitness, reason: reason.to_owned(), ..Condition::default() },
             ..Snapshot::empty(at(0))
         };
-        let notice = Notice::warning(Subject::node("n1"), "Unfit", "this node is unfit: 503".to_owned());
+        let notice = Notice::warning(Subject::node("n1"), "Unfit", "this node is unhealthy: 503".to_owned());
         let (fit, unfit) = (snapshot(Fitness::Fit, ""), snapshot(Fitness::Unfit, "503"));
         assert_eq!(notices(&fit, &unfit, "n1"), [(Topic::Fitness, notice)]);
     }
@@ -191,7 +191,7 @@ mod tests {
         let told = (0..9).filter_map(|n| windows.hear(at(n), Topic::Fitness, notice(n))).collect::<Vec<_>>();
         assert_eq!(told, (0..5).map(notice).collect::<Vec<_>>());
         assert_eq!(windows.over(at(37)), []);
-        let last = |n, count| Notice { text: format!("{n} ({count} such events within ten minutes)"), ..notice(n) };
+        let last = |n, count| Notice { text: format!("{n} ({count} similar events in ten minutes)"), ..notice(n) };
         assert_eq!(windows.over(at(38)), [last(8, 9)]);
         assert_eq!(windows.hear(at(590), Topic::Fitness, notice(9)), None);
         assert_eq!(windows.over(at(599)), []);

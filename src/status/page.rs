@@ -1,9 +1,10 @@
-//! The document as a page for people: it works without scripts, renews itself, and needs nothing from elsewhere.
+//! Renders the status as a self-contained web page that refreshes without JavaScript.
 
 use std::fmt::{Display, Write as _};
 
-use super::document::{Balancer, BalancerServer, Leadership, OtherNode, Peer, Service, Status, Vip};
+use super::document::{Balancer, BalancerServer, Leadership, OtherNode, Peer, Service, Status, Vip, state_label};
 use super::table::{age, drain, held};
+use crate::text::escape;
 
 const STYLE: &str = include_str!("page.css");
 /// How often a browser asks again, in seconds.
@@ -42,7 +43,7 @@ pub fn render(status: &Status) -> String {
     let servers =
         balancers.iter().flat_map(|balancer| balancer.servers.iter().map(|server| of_server(balancer, server)));
     section(&mut page, "Load balancer", servers);
-    section(&mut page, "Services that are not served here, or not as they ask", services.iter().map(of_service));
+    section(&mut page, "Services not served by this node, or with errors", services.iter().map(of_service));
     section(&mut page, "This node", [of_node(status)]);
     let last = events.iter().rev().map(|event| item("", age(&event.at) + " ago", [&event.text]));
     section(&mut page, "Events", last);
@@ -66,17 +67,17 @@ fn verdict(status: &Status) -> (&'static str, String) {
         return ("bad", status.unready());
     }
     if let Some(lease) = status.leadership.as_ref().filter(|lease| lease.holder.is_none() && !status.drain.drained) {
-        return ("bad", format!("nobody is known to hold the lease {}", lease.lease));
+        return ("bad", format!("lease {} has no known holder", lease.lease));
     }
     let served = vips.iter().filter(|vip| vip.wanted).count();
     let others =
         status.leadership.as_ref().and_then(|lease| lease.holder.as_ref()).filter(|holder| **holder != status.node);
     let text = match (served, others) {
         (0, _) if status.drain.drained => "drained".to_owned(),
-        (0, Some(holder)) => format!("stands by; {holder} holds the lease"),
-        (0, None) => format!("serves nothing; it is {}", fitness.state),
-        (1, _) => "serves 1 virtual IP".to_owned(),
-        (more, _) => format!("serves {more} virtual IPs"),
+        (0, Some(holder)) => format!("follower; {holder} holds the lease"),
+        (0, None) => format!("serving no VIPs (state: {})", state_label(&fitness.state)),
+        (1, _) => "serving 1 VIP".to_owned(),
+        (more, _) => format!("serving {more} VIPs"),
     };
     ("good", text)
 }
@@ -93,7 +94,7 @@ fn of_vip(vip: &Vip) -> String {
 }
 
 fn of_lease(lease: &Leadership, node: &str) -> String {
-    let others = (!lease.fit_others.is_empty()).then(|| format!("also fit: {}", lease.fit_others.join(", ")));
+    let others = (!lease.fit_others.is_empty()).then(|| format!("healthy candidates: {}", lease.fit_others.join(", ")));
     let (name, held) = held(lease, node);
     item("", name, std::iter::once(held).chain(others).chain(lease.handover.clone()))
 }
@@ -101,7 +102,7 @@ fn of_lease(lease: &Leadership, node: &str) -> String {
 fn of_neighbour(other: &OtherNode) -> String {
     let OtherNode { node, state, reason, page } = other;
     let mark = if state == "fit" { "good" } else { "" };
-    let text = item(mark, node, std::iter::once(state).chain(reason));
+    let text = item(mark, node, std::iter::once(state_label(state)).chain(reason.as_deref()));
     // Whoever may write Leases chose it: a link leads to a page, and does nothing else.
     match page.as_ref().filter(|page| page.starts_with("http://")) {
         Some(page) => {
@@ -121,14 +122,14 @@ fn of_peer(peer: &Peer) -> String {
     let state = format!("{} for {}, {routes}", peer.state, age(&peer.since));
     let bfd = peer.bfd.as_ref().map(|bfd| format!("BFD {} for {}", bfd.state, age(&bfd.since)));
     let error = peer.last_error.clone().filter(|_| !is_up);
-    let down = peer.last_down.as_ref().map(|down| format!("was up until {} ago: {}", age(&down.at), down.text));
+    let down = peer.last_down.as_ref().map(|down| format!("last down {} ago: {}", age(&down.at), down.text));
     let name = peer.description.as_ref().map_or_else(|| peer.peer.clone(), |name| format!("{} {name}", peer.peer));
     item(if is_up { "good" } else { "bad" }, name, std::iter::once(state).chain(bfd).chain(error).chain(down))
 }
 
 fn of_server(balancer: &Balancer, server: &BalancerServer) -> String {
     let BalancerServer { address, ready, reason, open, total, failures } = server;
-    let connections = format!("port {}: {open} connections, {total} in all, {failures} not taken", balancer.port);
+    let connections = format!("port {}: {open} open connections, {total} total, {failures} failed", balancer.port);
     item(if *ready { "good" } else { "bad" }, address, std::iter::once(&connections).chain(reason))
 }
 
@@ -140,9 +141,9 @@ fn of_node(status: &Status) -> String {
     let Status { fitness, configuration, started, .. } = status;
     let error = fitness.last_error.as_ref().map(|error| format!("last failure {} ago: {}", age(&error.at), error.text));
     let refused = configuration.refused.iter().flat_map(|refused| &refused.mistakes);
-    let refused = refused.map(|mistake| format!("the new configuration is wrong: {mistake}"));
+    let refused = refused.map(|mistake| format!("reload failed: {mistake}"));
     let restart = configuration.needs_restart.iter().map(|what| format!("a restart is needed for {what}"));
-    let state = format!("{} for {}, up {}", fitness.state, age(&fitness.since), age(started));
+    let state = format!("{} for {}, up {}", state_label(&fitness.state), age(&fitness.since), age(started));
     let drained = format!("drained: {}", drain(&status.drain));
     let reason = fitness.reason.clone();
     item("", state, reason.into_iter().chain(error).chain([drained]).chain(refused).chain(restart))
@@ -164,7 +165,7 @@ fn item(mark: &str, name: impl Display, lines: impl IntoIterator<Item = impl Dis
 
 /// Routers, API servers and other nodes had a say in most of it.
 fn safe(text: &str) -> String {
-    crate::text::escape(text).replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
+    escape(text).replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! What Prometheus' own libraries say of a process. Theirs for Rust would bring five crates.
+//! The standard Prometheus process metrics. The `prometheus` crate's collector would add five dependencies.
 
 use std::fs;
 use std::sync::LazyLock;

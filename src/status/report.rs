@@ -1,4 +1,4 @@
-//! `vipcast status`: the node as the control socket sees it, and the document that joins what its parts publish.
+//! Builds the status document from a snapshot.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,9 +25,9 @@ use crate::vip::{
 };
 
 /// Why nobody hears of a VIP under the bootstrap rule.
-const BOOTSTRAP: &str = "the API denies this account the lease, so it is bound for this node alone (bootstrap)";
+const BOOTSTRAP: &str = "access to the lease is forbidden, so the VIP is bound for local use only (bootstrap)";
 /// Why a member of the election is not ready.
-const MUTE: &str = "as a member of the election it does not vote yet";
+const NOT_VOTING: &str = "this election member is not voting yet";
 
 fn counts<K>(all: &BTreeMap<(Direction, K), u64>, name: fn(&K) -> String) -> document::Counts {
     let of = |wanted| {
@@ -155,9 +155,9 @@ impl Report<'_> {
                     self.missing(vip, announcement, bound || !wish.is_bound())
                 }
                 (None, None) if self.snapshot.facts.is_incomplete => {
-                    Some("an earlier vipcast left it, and Services are not read yet".to_owned())
+                    Some("left by a previous vipcast process; waiting for the Service list".to_owned())
                 }
-                (None, None) => Some("nothing asks for it any more".to_owned()),
+                (None, None) => Some("no longer requested".to_owned()),
                 (None, Some(claim)) => Some(self.unwanted(claim)),
             },
         }
@@ -177,21 +177,21 @@ impl Report<'_> {
             return "this node is drained".to_owned();
         }
         match (snapshot.facts.mandate(&claim.nodes), holder) {
-            (Mandate::Silent(Leftovers::Remove), Some(_)) if is_old => "nobody is known to hold the lease".to_owned(),
+            (Mandate::Silent(Leftovers::Remove), Some(_)) if is_old => "the lease has no known holder".to_owned(),
             (Mandate::Silent(Leftovers::Foreign), _) => {
                 "another process on this node holds the lease under this node's name".to_owned()
             }
             (Mandate::Silent(Leftovers::Remove), Some(holder)) => format!("{holder} holds the lease"),
             (Mandate::Silent(Leftovers::Remove), None) if claim.nodes == Nodes::Fit && *fitness == Fitness::Unfit => {
-                format!("this node is unfit: {reason}")
+                format!("this node is unhealthy: {reason}")
             }
-            (Mandate::Silent(Leftovers::Remove), None) => "this node is leaving".to_owned(),
+            (Mandate::Silent(Leftovers::Remove), None) => "this node is shutting down".to_owned(),
             (Mandate::Silent(Leftovers::Keep), _) if claim.nodes.lease().is_none() => reason.clone(),
-            (Mandate::Silent(Leftovers::Keep), _) => "nobody is known to hold the lease".to_owned(),
-            (Mandate::Speak { until: Until::Forever, .. }, _) => "it is about to be".to_owned(),
+            (Mandate::Silent(Leftovers::Keep), _) => "the lease has no known holder".to_owned(),
+            (Mandate::Speak { until: Until::Forever, .. }, _) => "announcement pending".to_owned(),
             (Mandate::Speak { term: Some(_), .. }, _) => "the lease was not renewed in time".to_owned(),
-            (Mandate::Speak { term: None, .. }, _) => "the holder was not seen to live for too long".to_owned(),
-            (Mandate::Bind { .. }, _) => "the API denies this account the lease".to_owned(),
+            (Mandate::Speak { term: None, .. }, _) => "the leader has not renewed the lease in time".to_owned(),
+            (Mandate::Bind { .. }, _) => "access to the lease is forbidden".to_owned(),
         }
     }
 
@@ -199,8 +199,8 @@ impl Report<'_> {
     fn missing(&self, vip: Vip, Announcement { term, attributes, .. }: &Announcement, bound: bool) -> Option<String> {
         if !bound {
             return Some(match self.snapshot.served.failures.get(&vip) {
-                Some(error) => format!("failed to bind it here: {error}"),
-                None => "it is being bound".to_owned(),
+                Some(error) => format!("failed to bind the VIP: {error}"),
+                None => "binding the VIP".to_owned(),
             });
         }
         if let Some(moves) = &self.snapshot.moves {
@@ -212,7 +212,7 @@ impl Report<'_> {
         let route = vip.network();
         let peers = || self.snapshot.peers.iter().filter(|(key, _)| attributes.is_for(&key.host));
         if peers().next().is_none() && !self.snapshot.peers.is_empty() {
-            return Some("its options name none of this node's peers".to_owned());
+            return Some("the VIP's peers option matches none of this node's peers".to_owned());
         }
         let why = |key: &PeerKey, peer: &PeerStatus| {
             if peer.announced.contains_key(&route) {
@@ -220,7 +220,7 @@ impl Report<'_> {
             }
             Some(match (peer.unsendable.get(&route), peer.established(), &peer.last_error) {
                 (Some(why), true, _) => format!("not sent to {key}: {why}"),
-                (_, true, _) => format!("{key} is being told"),
+                (_, true, _) => format!("advertising to {key}"),
                 (_, false, Some(error)) => format!("{key} is {}: {error}", peer.state),
                 (_, false, None) => format!("{key} is {}", peer.state),
             })
@@ -286,7 +286,7 @@ impl Report<'_> {
             (fitness, _) => candidates::word(*fitness),
         };
         let reason = match &self.snapshot.lacks {
-            _ if is_mute => MUTE,
+            _ if is_mute => NOT_VOTING,
             Some(lacks) if reason.is_empty() => lacks.as_str(),
             Some(_) | None => reason.as_str(),
         };
@@ -374,10 +374,10 @@ fn former(former: &Former) -> LastHolder {
 fn handover(leadership: &Leadership, history: &History) -> Option<String> {
     match leadership {
         Leadership::Held { successor: Some(successor), .. } => {
-            Some(format!("{successor} has taken it over; this node speaks until that node's routes are out"))
+            Some(format!("{successor} has acquired the lease; this node announces until it takes over"))
         }
         Leadership::Held { successor: None, .. } => {
-            history.offered_to.as_ref().map(|to| format!("it is offered to {to}"))
+            history.offered_to.as_ref().map(|to| format!("handover to {to} in progress"))
         }
         Leadership::Follower { .. } => None,
     }

@@ -1,5 +1,4 @@
-//! Everything that the parts of this node publish, at one moment. Status and events are functions of it, and so will be
-//! whatever else tells of this node.
+//! A snapshot of everything that the node's components publish. Status and events are derived from it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,7 +1,8 @@
-//! The document as text for people, within 100 columns where words allow. Pure.
+//! Renders the status as text, wrapped at 100 columns. Pure.
 
 use super::document::{
     BalancerServer, Configuration, Drain, Event, Leadership, Mode, Peer, Role, Said, Service, Since, Status, Vip,
+    state_label,
 };
 use crate::text::escape;
 
@@ -26,13 +27,13 @@ pub fn render(status: &Status) -> String {
     }
     if !status.services.is_empty() {
         text.blank();
-        text.line("", "SERVICES that are not served here, or not as they ask");
+        text.line("", "SERVICES not served by this node, or with errors");
         status.services.iter().for_each(|service| remarks_of(&mut text, service));
     }
     if !status.balancers.is_empty() {
         text.blank();
         let servers = || status.balancers.iter().flat_map(|of| of.servers.iter().map(move |server| (of.port, server)));
-        text.rows(&["PORT", "SERVER", "READY", "OPEN", "IN ALL", "NOT TAKEN"], servers().map(server_row));
+        text.rows(&["PORT", "BACKEND", "READY", "OPEN", "TOTAL", "FAILED"], servers().map(server_row));
         for (_, server) in servers() {
             if let Some(why) = &server.reason {
                 text.line("  ", &format!("{}: {why}", server.address));
@@ -55,7 +56,7 @@ fn head(text: &mut Text, status: &Status) {
     match (&status.leadership, status.mode) {
         (Some(leadership), _) => leads(text, leadership, status),
         (None, Mode::Anycast) => text.field("lease", "none: every node announces (anycast)"),
-        (None, Mode::Lease) if status.other_leases.is_empty() => text.field("lease", "not asked for yet"),
+        (None, Mode::Lease) if status.other_leases.is_empty() => text.field("lease", "election not started"),
         (None, Mode::Lease) => text.field("lease", "several, spread over the nodes"),
     }
     status.other_leases.iter().for_each(|leadership| text.field("", &joined(held(leadership, &status.node))));
@@ -63,7 +64,7 @@ fn head(text: &mut Text, status: &Status) {
     let state = if fitness.state == "unchecked" {
         "not checked".to_owned()
     } else {
-        format!("{} since {}", fitness.state, age(&fitness.since))
+        format!("{} for {}", state_label(&fitness.state), age(&fitness.since))
     };
     text.field("health", &fitness.reason.clone().map_or(state.clone(), |reason| joined((state, reason))));
     if let Some(Said { at, text: error }) = &fitness.last_error {
@@ -80,7 +81,7 @@ fn configuration(text: &mut Text, configuration: &Configuration) {
     let mut name = "config";
     if let Some(refused) = refused {
         let (of, ago) = (age(since), age(&refused.since));
-        text.field(name, &format!("that of {of} ago stays: since {ago} there is a newer one, which is wrong"));
+        text.field(name, &format!("reload failed {ago} ago; keeping the configuration loaded {of} ago"));
         refused.mistakes.iter().for_each(|mistake| text.field("", mistake));
         name = "";
     }
@@ -99,15 +100,15 @@ fn leads(text: &mut Text, leadership: &Leadership, Status { node, peers, .. }: &
     if let Some(last) = last_holder {
         let fence = match last.fenced {
             _ if peers.is_empty() => "",
-            true => " (its routes lose against later ones)",
-            false => " (no vipcast: its routes are not fenced)",
+            true => " (its routes are fenced)",
+            false => " (not vipcast, so its routes are not fenced)",
         };
-        text.field("", &format!("before: {}{fence}", last.node));
+        text.field("", &format!("previous leader: {}{fence}", last.node));
     }
     if !fit_others.is_empty() {
-        text.field("", &format!("also fit: {}", fit_others.join(", ")));
+        text.field("", &format!("healthy candidates: {}", fit_others.join(", ")));
     } else if *role == Role::Holder {
-        text.field("", "no other node is known to be fit");
+        text.field("", "no other healthy candidate");
     }
     if let Some(handover) = handover {
         text.field("", handover);
@@ -119,14 +120,14 @@ pub(super) fn held(leadership: &Leadership, node: &str) -> (String, String) {
     let Leadership { lease, role, holder, term, seconds_left, since, .. } = leadership;
     let left = seconds_left.map(|left| format!(", {left:.1} s left")).unwrap_or_default();
     let term = term.map(|term| format!(", term {term}")).unwrap_or_default();
-    let holder = holder.as_deref().unwrap_or("nobody, as far as is known here");
+    let holder = holder.as_deref().unwrap_or("no known node");
     let said = match role {
         Role::Holder => format!("held by this node, {node}{term}{left}"),
         Role::Follower => format!("held by {holder}"),
         Role::Standby => format!("held by {holder}; this node is its standby{left}"),
-        Role::Twin => format!("held by another process on this node under its name, {node}: stop one of them"),
+        Role::Twin => format!("held by another process with this node's name, {node}: stop one of them"),
     };
-    (lease.clone(), format!("{said}, since {}", age(since)))
+    (lease.clone(), format!("{said}, for {}", age(since)))
 }
 
 pub(super) fn drain(drain: &Drain) -> String {
@@ -134,13 +135,13 @@ pub(super) fn drain(drain: &Drain) -> String {
         return "no".to_owned();
     }
     let whose = match (drain.by_hand, drain.cordoned) {
-        (true, true) => "by hand, and the node is cordoned",
-        (false, true) => "the node is cordoned",
-        (_, false) => "by hand",
+        (true, true) => "manual and cordoned",
+        (false, true) => "cordoned",
+        (_, false) => "manual",
     };
-    let lasts = if drain.persistent { ", also after a restart" } else { "" };
-    let since = drain.since.as_ref().map(|since| format!(" since {}", age(since))).unwrap_or_default();
-    let done = if drain.done { "nothing is announced or bound here" } else { "not done yet" };
+    let lasts = if drain.persistent { ", persistent" } else { "" };
+    let since = drain.since.as_ref().map(|since| format!(" for {}", age(since))).unwrap_or_default();
+    let done = if drain.done { "complete" } else { "in progress" };
     format!("{whose}{since}{lasts}; {done}")
 }
 
@@ -160,7 +161,7 @@ fn vip_rows(vip: &Vip, peers: &[Peer]) -> Vec<Vec<String>> {
         vip.announced_to.iter().map(|told| vec![to(&told.peer), age(&told.since)]).collect();
     rows.extend(vip.withdrawing_from.iter().map(|peer| vec![to(peer), "being withdrawn".to_owned()]));
     if rows.is_empty() {
-        rows.push(vec![if vip.wanted { "nobody" } else { "nobody, not wanted" }.to_owned(), "-".to_owned()]);
+        rows.push(vec![if vip.wanted { "none" } else { "none (inactive)" }.to_owned(), "-".to_owned()]);
     }
     let name = match &vip.services[..] {
         [] => vip.address.clone(),
@@ -202,7 +203,7 @@ fn remarks(text: &mut Text, peer: &Peer) {
     let said = |what: &str, said: &Option<Said>| {
         said.as_ref().map(|said| format!("{what} {} ago: {}", age(&said.at), said.text))
     };
-    let down = said("was up until", &peer.last_down);
+    let down = said("last down", &peer.last_down);
     remarks.extend(down.filter(|down| error.is_none_or(|error| !down.ends_with(error.as_str()))));
     remarks.extend(said("sent", &peer.last_sent));
     remarks.extend(said("received", &peer.last_received));
@@ -219,8 +220,7 @@ fn remarks(text: &mut Text, peer: &Peer) {
 
 fn events(text: &mut Text, events: &[Event]) {
     let shown = events.get(events.len().saturating_sub(EVENTS)..).unwrap_or_default();
-    let more =
-        if shown.len() < events.len() { format!(" (the last {EVENTS}; --json has more)") } else { String::new() };
+    let more = if shown.len() < events.len() { format!(" (last {EVENTS}; use --json for all)") } else { String::new() };
     text.line("", &format!("EVENTS{more}"));
     for event in shown {
         // The date is in the head, or not worth its room.

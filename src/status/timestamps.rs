@@ -1,4 +1,4 @@
-//! Wall-clock times, which are shown to people and never compared. Pure.
+//! Wall-clock timestamps, for display only. Pure.
 
 use std::fmt;
 use std::time::Duration;

@@ -181,7 +181,8 @@ fn garbage_changes_nothing_and_is_answered_as_such() {
         assert!(answer.starts_with("{\"error\":\"read the request: ") || answer.is_empty(), "{answer:?}");
     }
     let future = "{\"version\":2,\"command\":\"drain\"}\n";
-    let said = "{\"error\":\"obey a request of version 2: this vipcast knows version 1; use the program it runs\"}\n";
+    let said = "{\"error\":\"handle protocol version 2: the daemon supports version 1; use the daemon's own binary as the \
+         client\"}\n";
     assert_eq!((running.say(future.as_bytes()).as_str(), running.say(b"").as_str()), (said, ""));
     assert_eq!(*running.notes.0.lock().unwrap(), [""; 0]);
 }
@@ -190,7 +191,7 @@ fn garbage_changes_nothing_and_is_answered_as_such() {
 fn who_says_nothing_keeps_nobody_waiting_for_long() {
     let dir = Dir::new("silent");
     let running = Running::start(dir.socket()).wait();
-    let mut silent: Vec<StdStream> = (0..CONNECTIONS).map(|_| StdStream::connect(&running.path).unwrap()).collect();
+    let mut silent: Vec<StdStream> = (0..MAX_CONNECTIONS).map(|_| StdStream::connect(&running.path).unwrap()).collect();
     // Beside them there is no room: the next one waits until they are given up.
     let asked = crate::clock::now();
     let waits = std::thread::spawn({
@@ -205,7 +206,7 @@ fn who_says_nothing_keeps_nobody_waiting_for_long() {
     });
     assert!(waits.join().unwrap().starts_with("{\"status\":{\"version\":1,"));
     let took = crate::clock::now() - asked;
-    assert!(took >= SAY_WITHIN / 2 && took < DEADLINE, "{took:?}");
+    assert!(took >= READ_TIMEOUT / 2 && took < DEADLINE, "{took:?}");
     for stream in &mut silent {
         let mut answer = String::new();
         assert_eq!((stream.read_to_string(&mut answer).ok(), answer.as_str()), (Some(0), ""));

@@ -199,8 +199,8 @@ fn how_the_lease_came_here_and_where_it_goes() {
         successor: successor.map(str::to_owned),
     };
     let stranger = || Some(LastHolder { node: "n2".to_owned(), fenced: false });
-    assert_eq!(said(held(None), history.clone()), (stranger(), Some("it is offered to n3".to_owned())));
-    let taken = "n3 has taken it over; this node speaks until that node's routes are out".to_owned();
+    assert_eq!(said(held(None), history.clone()), (stranger(), Some("handover to n3 in progress".to_owned())));
+    let taken = "n3 has acquired the lease; this node announces until it takes over".to_owned();
     assert_eq!(said(held(Some("n3")), history.clone()), (stranger(), Some(taken)));
     assert_eq!(said(Leadership::UNKNOWN, history), (stranger(), None));
     assert_eq!(said(held(None), History::default()), (None, None));
@@ -209,17 +209,17 @@ fn how_the_lease_came_here_and_where_it_goes() {
 #[test]
 fn why_a_node_is_to_announce_nothing() {
     assert_eq!(follower(Some("n2"), Leftovers::Remove).why_not().as_deref(), Some("n2 holds the lease"));
-    assert_eq!(follower(None, Leftovers::Remove).why_not().as_deref(), Some("this node is leaving"));
+    assert_eq!(follower(None, Leftovers::Remove).why_not().as_deref(), Some("this node is shutting down"));
     let unknown = follower(None, Leftovers::Keep).why_not();
-    assert_eq!(unknown.as_deref(), Some("nobody is known to hold the lease"));
+    assert_eq!(unknown.as_deref(), Some("the lease has no known holder"));
     let twin = follower(Some("n1"), Leftovers::Foreign);
     assert_eq!(twin.why_not().as_deref(), Some("another process on this node holds the lease under this node's name"));
     let anycast = |fitness, reason: &str, leftovers| {
         let condition = Condition { fitness, reason: reason.to_owned(), ..Condition::default() };
         Snapshot { condition, ..node(Mandate::Silent(leftovers), None) }.why_not()
     };
-    assert_eq!(anycast(Fitness::Unfit, "503", Leftovers::Remove).as_deref(), Some("this node is unfit: 503"));
-    assert_eq!(anycast(Fitness::Fit, "", Leftovers::Remove).as_deref(), Some("this node is leaving"));
+    assert_eq!(anycast(Fitness::Unfit, "503", Leftovers::Remove).as_deref(), Some("this node is unhealthy: 503"));
+    assert_eq!(anycast(Fitness::Fit, "", Leftovers::Remove).as_deref(), Some("this node is shutting down"));
     let unchecked = anycast(Fitness::Unknown, "no health check is over yet", Leftovers::Keep);
     assert_eq!(unchecked.as_deref(), Some("no health check is over yet"));
     let mut late = holder();
@@ -252,25 +252,25 @@ fn why_a_peer_does_not_have_what_it_should() {
         (told(), None),
         (idle, Some("10.77.0.2:179 is Idle: connect: refused")),
         (peer(StateName::Connect), Some("10.77.0.2:179 is Connect")),
-        (peer(StateName::Established), Some("10.77.0.2:179 is being told")),
+        (peer(StateName::Established), Some("advertising to 10.77.0.2:179")),
         (
             PeerStatus { unsendable, ..peer(StateName::Established) },
-            Some("not sent to 10.77.0.2:179: this session has no next hop of its address family"),
+            Some("not sent to 10.77.0.2:179: the session has no next hop for this address family"),
         ),
     ];
     for (peer, why) in cases {
         assert_eq!(with(peer).as_deref(), why);
     }
     let unbound = |failures| Snapshot { served: Served { failures, ..Served::default() }, ..holder() }.why_not();
-    assert_eq!(unbound(BTreeMap::new()).as_deref(), Some("it is being bound"));
+    assert_eq!(unbound(BTreeMap::new()).as_deref(), Some("binding the VIP"));
     let failure = [(vip(), Failure { text: "no such device".to_owned(), is_everywhere: false })].into();
-    assert_eq!(unbound(failure).as_deref(), Some("failed to bind it here: no such device"));
+    assert_eq!(unbound(failure).as_deref(), Some("failed to bind the VIP: no such device"));
 }
 
 #[test]
 fn a_member_that_does_not_vote_yet_is_not_ready() {
     let status = Snapshot { is_mute: true, ..holder() }.report();
-    let said = "n1 is not ready to serve, it is waiting: as a member of the election it does not vote yet";
+    let said = "n1 is not ready (state: waiting): this election member is not voting yet";
     assert_eq!((status.is_ready(), status.unready().as_str()), (false, said));
 }
 

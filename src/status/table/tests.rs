@@ -34,7 +34,7 @@ fn who_holds_the_lease() {
             (leadership.term, leadership.seconds_left, leadership.last_holder) = (None, None, None);
             leadership.holder = Some("n2".to_owned());
         }),
-        "held by n2, since 6 min 39 s"
+        "held by n2, for 6 min 39 s"
     );
     assert_eq!(
         said(|leadership| {
@@ -42,7 +42,7 @@ fn who_holds_the_lease() {
             (leadership.term, leadership.seconds_left, leadership.last_holder) = (None, None, None);
             leadership.holder = None;
         }),
-        "held by nobody, as far as is known here, since 6 min 39 s"
+        "held by no known node, for 6 min 39 s"
     );
     assert_eq!(
         said(|leadership| {
@@ -52,20 +52,20 @@ fn who_holds_the_lease() {
             leadership.last_holder = Some(LastHolder { node: "n3".to_owned(), fenced: false });
             leadership.handover = Some("offered to n3".to_owned());
         }),
-        "held by n2; this node is its standby, 5.0 s left, since 6 min 39 s \
-         before: n3 (no vipcast: its routes are not fenced) offered to n3"
+        "held by n2; this node is its standby, 5.0 s left, for 6 min 39 s before: n3 (not vipcast, so its routes are \
+         not fenced) offered to n3"
     );
     assert_eq!(
         said(|leadership| {
             leadership.role = Role::Twin;
             (leadership.term, leadership.seconds_left, leadership.last_holder) = (None, None, None);
         }),
-        "held by another process on this node under its name, n1: stop one of them, since 6 min 39 s"
+        "held by another process with this node's name, n1: stop one of them, for 6 min 39 s"
     );
     assert_eq!(
         said(|leadership| (leadership.term, leadership.seconds_left, leadership.last_holder) =
             (Some(7), Some(1.0), None)),
-        "held by this node, n1, term 7, 1.0 s left, since 6 min 39 s no other node is known to be fit"
+        "held by this node, n1, term 7, 1.0 s left, for 6 min 39 s no other healthy candidate"
     );
 }
 
@@ -82,7 +82,7 @@ fn other_leases_follow_with_their_names() {
     };
     status.other_leases.push(other);
     let text = render(&status);
-    assert!(text.contains("\n        kube-system/other: held by n2, since 6 min 39 s\nhealth"), "{text}");
+    assert!(text.contains("\n        kube-system/other: held by n2, for 6 min 39 s\nhealth"), "{text}");
 }
 
 #[test]
@@ -92,13 +92,10 @@ fn how_far_a_drain_is() {
         let drain = Drain { drained: true, by_hand, persistent, cordoned, since: since(), done };
         field(&Status { drain, ..example() }, "drain")
     };
-    assert_eq!(said(true, false, false, false), "by hand since 1.5 s; not done yet");
-    assert_eq!(
-        said(true, false, true, true),
-        "by hand since 1.5 s, also after a restart; nothing is announced or bound here"
-    );
-    assert_eq!(said(false, true, false, false), "the node is cordoned since 1.5 s; not done yet");
-    assert_eq!(said(true, true, false, false), "by hand, and the node is cordoned since 1.5 s; not done yet");
+    assert_eq!(said(true, false, false, false), "manual for 1.5 s; in progress");
+    assert_eq!(said(true, false, true, true), "manual for 1.5 s, persistent; complete");
+    assert_eq!(said(false, true, false, false), "cordoned for 1.5 s; in progress");
+    assert_eq!(said(true, true, false, false), "manual and cordoned for 1.5 s; in progress");
 }
 
 #[test]
