@@ -33,7 +33,7 @@ const UP: Duration = Duration::from_secs(60);
 /// How long they must stay up: more than twice the hold time of 9 s.
 const STAY: Duration = Duration::from_secs(20);
 /// What vipcast says where keys do not fit.
-const SILENCE: &str = "no connection within 5 s; MD5: ";
+const SILENCE: &str = "connection timed out after 5 s; MD5: ";
 /// How long a leaving vipcast's routes carry GRACEFUL_SHUTDOWN: the change that is looked for.
 const CHANGED_FOR: Duration = Duration::from_secs(6);
 

@@ -180,7 +180,7 @@ pub(super) fn admin_down(site: &mut Site) -> Result<()> {
     profile("shutdown")?;
     pair.wait_log(
         mark,
-        event("bfd_state").field("to", "Down").field_has("reason", "the peer took it down on purpose"),
+        event("bfd_state").field("to", "Down").field_has("reason", "administratively down on the peer"),
     )?;
     crate::wait::holds("the session without BFD", Duration::from_secs(1), || watch.undisturbed())?;
     profile("no shutdown")?;
@@ -210,7 +210,10 @@ pub(super) fn strict(site: &mut Site) -> Result<()> {
     let vipcast = site.vipcast(NODE, &spec)?;
     let watch = Watch::from_start(&vipcast, kind.address());
     let reason = watch.wait_failure()?;
-    ensure!(reason.contains("BFD is Down, and strict: the peer is not heard"), "the reason is {reason:?}");
+    ensure!(
+        reason.contains("BFD is Down in strict mode: no packets received from the peer"),
+        "the reason is {reason:?}"
+    );
     crate::wait::holds("no session", Duration::from_secs(2), || watch.never_up())?;
 
     let started = clock::now();

@@ -262,7 +262,7 @@ fn zero_window(cluster: &mut Cluster) -> Result<()> {
     told_in_time(&capture, cut)?;
     let line = vipcast.wait_log(&event("session_state").field("from", "Established").field("to", "Idle"), SOON)?;
     let reason = field(&line, "reason").unwrap_or_default();
-    ensure!(reason.ends_with("the entitlement ran out before a withdrawal was delivered: connection reset"), "{line}");
+    ensure!(reason.ends_with("the lease expired before the withdrawal was delivered: connection reset"), "{line}");
     vipcast.alive()
 }
 

@@ -264,8 +264,8 @@ fn expect_routers(routers: &[&Router], up: &[(Kind, &[&str])]) -> Result<()> {
     Ok(())
 }
 
-const SILENT: &str = "no connection within 5 s; MD5: no SYN was answered, signed or not: the peer has another password \
-                      for us, or is down or filtered";
+const SILENT: &str = "connection timed out after 5 s; MD5: no SYN was answered, signed or not: password mismatch, or the peer is down \
+     or filtered";
 
 /// Three routers: one has both routes, one does not carry IPv6, one has another password.
 fn status(site: &mut Site) -> Result<()> {
@@ -293,11 +293,11 @@ fn status(site: &mut Site) -> Result<()> {
     let state = document.pointer("/peers/2/state").and_then(Value::as_str).unwrap_or_default().to_owned();
     ensure!(["Idle", "Connect"].contains(&state.as_str()), "the session with the third is {state}");
     let silent = format!("{}:179 is {state}: {SILENT}", frr.kind().address());
-    let unsent = format!("not sent to {}:179: the peer does not carry this address family", bird.kind().address());
+    let unsent = format!("not sent to {}:179: the peer did not negotiate this address family", bird.kind().address());
     let no_session = json!({
         "state": state, "times_up": 0, "hold_time_seconds": null, "last_error": SILENT, "local": null,
     });
-    let unsendable = json!([{"route": "fd88::40/128", "why": "the peer does not carry this address family"}]);
+    let unsendable = json!([{"route": "fd88::40/128", "why": "the peer did not negotiate this address family"}]);
     let expected = with(
         anycast("n1"),
         json!({
@@ -320,7 +320,7 @@ fn status(site: &mut Site) -> Result<()> {
     let to = |kind: Kind| format!("{}:179", kind.address());
     let expected = [
         "address: bound 10.88.0.40, fd88::40".to_owned(),
-        "fitness: this node is fit".to_owned(),
+        "fitness: this node is healthy".to_owned(),
         format!("peer: the session with {} came up", to(Kind::Gobgpd)),
         format!("peer: the session with {} came up", to(Kind::Bird)),
         format!("route: announced 10.88.0.40/32 to {}", to(Kind::Bird)),

@@ -21,7 +21,7 @@ const RETRY: Duration = Duration::from_secs(1);
 
 /// A session was reset because its withdrawal could not be delivered before the lease deadline.
 fn session_reset() -> Pattern {
-    event("session_state").field("to", "Idle").field_has("reason", "the entitlement ran out before")
+    event("session_state").field("to", "Idle").field_has("reason", "the lease expired before")
 }
 
 /// Nothing gets through in either network: no withdrawal can, and the stale route stands until the hold time.

@@ -19,24 +19,24 @@ const RIGHT: &str = "correct-horse";
 const WRONG: &str = "battery-staple";
 
 /// What vipcast says of a router with another password.
-const DIFFERS: &str = "no connection within 5 s; MD5: no SYN was answered, signed or not: the peer has another password \
-                       for us, or is down or filtered";
+const DIFFERS: &str = "connection timed out after 5 s; MD5: no SYN was answered, signed or not: password mismatch, or the peer is down \
+     or filtered";
 
 /// Of one without.
-const ONLY_OURS: &str = "no connection within 5 s; MD5: a signed SYN was not answered and an unsigned one was: the peer \
-                         has no password for us";
+const ONLY_OURS: &str =
+    "connection timed out after 5 s; MD5: only an unsigned SYN was answered: the peer has no password for this node";
 
 /// Of one that has a password while vipcast has none.
-const ONLY_THEIRS: &str = "no connection within 5 s; MD5: no password is set here: the peer has one for us, or is down \
-                           or filtered";
+const ONLY_THEIRS: &str =
+    "connection timed out after 5 s; MD5: no password is configured: the peer requires one, or is down or filtered";
 
 /// Where nothing listens.
-const CLOSED: &str = "no connection within 5 s; MD5: an unsigned SYN was refused: the port is closed, or a firewall \
-                      refuses us";
+const CLOSED: &str = "connection timed out after 5 s; MD5: an unsigned SYN was refused: the port is closed, or a firewall rejects the \
+     connection";
 
 /// What it says, after a number, of a firewall's resets to gobgpd's port, while BIRD is silent too.
-const UNSIGNED: &str = " segments without a signature came from one of this peer, 10.77.0.2:179; an unsigned SYN was \
-                        refused: the port is closed, or a firewall refuses us";
+const UNSIGNED: &str = " segments without a signature came from one of this peer, 10.77.0.2:179; an unsigned SYN was refused: the port \
+     is closed, or a firewall rejects the connection";
 
 /// Passwords for the nodes 1 to 3 over IPv4 and for node 1 over IPv6, where node 1 alone has one.
 fn conf(kind: Kind) -> Conf {

@@ -105,13 +105,13 @@ fn describe(cluster: &mut Cluster) -> Result<()> {
         })
     };
     let of_lease = [
-        "Normal LeaderElection: n1: became the holder, term *",
-        "Normal LeaderElection: n2: became the holder, term *: n1 offered it",
+        "Normal LeaderElection: n1: became the leader, term *",
+        "Normal LeaderElection: n2: became the leader, term *: handover from n1",
     ];
     said(EVENTS_OF_LEASES, "Lease", "plndr-cp-lock", &[&of_lease])?;
-    let [fit, up] = ["Normal Fit: this node is fit", "Normal SessionUp: the session with 10.77.0.1:179 came up"];
+    let [fit, up] = ["Normal Fit: this node is healthy", "Normal SessionUp: the session with 10.77.0.1:179 came up"];
     let down = "Warning SessionDown: the session with 10.77.0.1:179 went down: the peer closed the connection";
-    let unheard = "Warning Unfit: this node gives way to any fit one: no BGP session is established";
+    let unheard = "Warning Unfit: this node is degraded and yields to any healthy node: no BGP session is established";
     // The second where gobgpd takes more than a second to take the session again.
     said(EVENTS, "Node", "n2", &[&[fit, up, up, down], &[fit, fit, up, up, down, unheard]])?;
     expect_metrics(cluster.site.node(2)?, COUNTED)
@@ -267,8 +267,8 @@ fn pages(cluster: &mut Cluster) -> Result<()> {
         ensure!(page.contains(expected), "{page}");
         Ok(())
     };
-    begins(1, "/", "<h1>n1</h1><p>serves 1 virtual IP</p>")?;
-    begins(2, "/", "<h1>n2</h1><p>stands by; n1 holds the lease</p>")?;
+    begins(1, "/", "<h1>n1</h1><p>serving 1 VIP</p>")?;
+    begins(2, "/", "<h1>n2</h1><p>follower; n1 holds the lease</p>")?;
     look(&stage)?;
     Control::of(cluster.site.node(3)?).drain()?;
     begins(3, "/", "<h1>n3</h1><p>drained</p>")?;
@@ -282,7 +282,7 @@ fn pages(cluster: &mut Cluster) -> Result<()> {
     holder.log().wait_line(holder.began(), &["lease   kube-system/plndr-cp-lock: held by this node, n1"], SOON)?;
     cluster.servers.get_mut(1).context("no API server")?.kill();
     wait::until("the second node to be unready", SOON * 2, || {
-        begins(2, "/readyz", "n2 is not ready to serve, it is unfit")?;
+        begins(2, "/readyz", "n2 is not ready (state: unhealthy)")?;
         begins(2, "/readyz", "\n 503")
     })
 }

@@ -269,7 +269,7 @@ fn invalid(site: &mut Site) -> Result<()> {
     node.hang_up()?;
     node.vipcast.wait_log_since(again, &event("reload_still_invalid"), SOON)?;
     let said = node.control.run(&["status"])?;
-    ensure!(said.out.contains("stays: since") && said.out.contains("which is wrong"), "{}", said.out);
+    ensure!(said.out.contains("reload failed") && said.out.contains("keeping the configuration"), "{}", said.out);
 
     node.map.write(&good)?;
     node.wait_part("/configuration", &fine)?;

@@ -116,8 +116,8 @@ pub(super) fn multihop(cluster: &mut Cluster) -> Result<()> {
         let (vipcast, _) = lead(cluster, 1, &near)?;
         let session = Watch::from_start(&vipcast, address);
         let reason = session.wait_failure()?;
-        let expected = "connect: No route to host (os error 113); the peer is on no network of this node, and without \
-                        multihop our packets pass no router";
+        let expected =
+            "connect: No route to host (os error 113); the peer is not directly connected, and multihop is off";
         ensure!(reason == expected, "{kind}: {reason:?}");
         session.never_up()?;
         vipcast.leave(SOON)?;

@@ -19,14 +19,13 @@ use crate::wait;
 const SILENCE: Duration = Duration::from_secs(40);
 /// What a side says that has it when the other has not, with digits left out. All routers here answer the first segment
 /// with TTL 255, because they have it for others.
-const NOT_THERE: &str = "the peer acknowledged nothing in time; ttl-security is on: # segments with a TTL below # \
-                         came and were dropped: the peer has no ttl-security for us, or is not on our network, or its \
-                         port is closed (a reset has an ordinary TTL)";
+const NOT_THERE: &str = "timed out waiting for a TCP acknowledgement; ttl-security is on: # segments with a TTL below # were dropped: \
+     the peer does not use ttl-security, or is not directly connected, or its port is closed (a reset has the \
+     default TTL)";
 /// The same where the peer has it, and is farther away than it may be.
-const TOO_FAR: &str = "no connection within # s; ttl-security is on: # segments with a TTL below # came and were \
-                       dropped: the peer has no ttl-security for us, or is not on our network, or its port is closed \
-                       (a reset has an ordinary TTL); the peer is on no network of this node, so it is more than # hop \
-                       away";
+const TOO_FAR: &str = "connection timed out after # s; ttl-security is on: # segments with a TTL below # were dropped: the peer does \
+     not use ttl-security, or is not directly connected, or its port is closed (a reset has the default TTL); the \
+     peer is on no network of this node, so it is more than # hop away";
 
 fn secured(address: IpAddr, hops: u8) -> Neighbor {
     Neighbor { ttl_security: Some(hops), ..Neighbor::new(address) }

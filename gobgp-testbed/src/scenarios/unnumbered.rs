@@ -23,7 +23,7 @@ const CABLE: &str = "cable0";
 const NUMBER: u8 = 30;
 /// Hold time 3, so that a dead router is noticed soon.
 const HOLD: u16 = 3;
-const ABSENT: &str = "there is no interface cable0 on this node now: the session waits for it";
+const ABSENT: &str = "interface cable0 does not exist; waiting for it";
 
 /// FRR finds the node by the router advertisements it sends, and BIRD is told its link-local address.
 pub(super) fn interface(site: &mut Site) -> Result<()> {

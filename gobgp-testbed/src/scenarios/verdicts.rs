@@ -45,24 +45,25 @@ enum Astray {
 const SILENT: Case =
     Case { what: "", ours: OURS, theirs: Some(OURS), astray: None, wall: None, says: "", counted: [false; 3] };
 
-const NO_ANSWER: &str = "no connection within # s; MD5: no SYN was answered, signed or not: the peer has another \
-                         password for us, or is down or filtered";
-const CLOSED: &str = "no connection within # s; MD5: an unsigned SYN was refused: the port is closed, or a firewall \
-                      refuses us";
+const NO_ANSWER: &str = "connection timed out after # s; MD5: no SYN was answered, signed or not: password mismatch, or the peer is down \
+     or filtered";
+const CLOSED: &str = "connection timed out after # s; MD5: an unsigned SYN was refused: the port is closed, or a firewall rejects the \
+     connection";
 
 const CASES: &[Case] = &[
     Case { what: "another password there", theirs: Some(THEIRS), says: NO_ANSWER, ..SILENT },
     Case {
         what: "no password there",
         theirs: None,
-        says: "no connection within # s; MD5: a signed SYN was not answered and an unsigned one was: the peer has no \
-               password for us",
+        says: "connection timed out after # s; MD5: only an unsigned SYN was answered: the peer has no password for \
+             this node",
         ..SILENT
     },
     Case {
         what: "no password here",
         ours: "",
-        says: "no connection within # s; MD5: no password is set here: the peer has one for us, or is down or filtered",
+        says: "connection timed out after # s; MD5: no password is configured: the peer requires one, or is down or \
+             filtered",
         ..SILENT
     },
     Case { what: "port closed", astray: Some(Astray::Port(1790)), says: CLOSED, ..SILENT },
@@ -78,8 +79,8 @@ const CASES: &[Case] = &[
     Case {
         what: "firewall: tcp reset",
         wall: Some("reject with tcp reset"),
-        says: "no connection within # s; MD5: # segments without a signature came from one of this peer, @; an \
-               unsigned SYN was refused: the port is closed, or a firewall refuses us",
+        says: "connection timed out after # s; MD5: # segments without a signature came from one of this peer, @; an \
+             unsigned SYN was refused: the port is closed, or a firewall rejects the connection",
         counted: [false, true, false],
         ..SILENT
     },

@@ -130,7 +130,7 @@ fn frr_updates() -> Vec<Case> {
         withdrawn(
             "CVE-2024-44070: an attribute longer than what is left",
             update(&[], &overrun, nlri),
-            "the attributes end in the middle of one",
+            "the attribute list is truncated",
         ),
     ]
 }

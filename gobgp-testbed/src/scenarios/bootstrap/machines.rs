@@ -40,7 +40,7 @@ pub(super) fn as_documented(site: &mut Site) -> Result<()> {
     }
     wait::until("the others to be fit", SOON, || {
         let status = first.run(look)?;
-        ensure!(status.contains("held by this node, n1") && status.contains("also fit: n2, n3"), "{status}");
+        ensure!(status.contains("held by this node, n1") && status.contains("healthy candidates: n2, n3"), "{status}");
         Ok(())
     })?;
     let probe = Probe::start(&site.lab.client, lan::vip(), Duration::from_millis(10))?;

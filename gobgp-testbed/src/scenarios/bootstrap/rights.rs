@@ -68,7 +68,7 @@ pub(super) fn through_the_vip(cluster: &mut Cluster) -> Result<()> {
     let document = Control::of(&node).wait(began, "/vips/0/bound", &json!(true))?;
     let expected = json!([{
         "address": VIP.to_string(), "wanted": true, "bound": true, "announced_to": [], "withdrawing_from": [],
-        "why_not": "the API denies this account the lease, so it is bound for this node alone (bootstrap)",
+        "why_not": "access to the lease is forbidden, so the VIP is bound for local use only (bootstrap)",
     }]);
     ensure!(document.get("vips") == Some(&expected), "{document:#}");
     // It stays so, for as long as the API denies the lease: nobody is told.

@@ -235,7 +235,7 @@ pub(in super::super) fn send_hold(site: &mut Site) -> Result<()> {
     let reason = field(&line, "reason").unwrap_or_default();
     println!("    the reason: {reason}");
     // The kernel has a limit of its own for what nobody acknowledges, a little shorter. It counts from another moment.
-    let known = ["send hold timer expired", "the peer acknowledged nothing in time"];
+    let known = ["send hold timer expired", "timed out waiting for a TCP acknowledgement"];
     ensure!(known.iter().any(|known| reason.contains(known)), "the reason is {reason:?}");
     Ok(())
 }

@@ -140,14 +140,14 @@ pub(in super::super) fn duplicates(site: &mut Site) -> Result<()> {
     let unreach = attribute(0x80, MP_UNREACH, b"\x00\x02\x01\x20\x20\x01\x0d\xb8");
     let mp = |attributes: &[Vec<u8>]| update(&[], &attributes.concat(), &[]);
     let cases = [
-        discarded("ORIGIN", route(&origin()), "ORIGIN (1) is there twice"),
+        discarded("ORIGIN", route(&origin()), "ORIGIN (1) appears twice"),
         discarded(
             "ORIGIN, and the second one is malformed",
             route(&attribute(0x40, 1, &[9])),
-            "ORIGIN (1) is there twice",
+            "ORIGIN (1) appears twice",
         ),
-        discarded("AS_PATH", route(&as_path()), "AS_PATH (2) is there twice"),
-        discarded("an unknown one", route(&attribute(0xc0, 77, &[1]).repeat(2)), "attribute 77 is there twice"),
+        discarded("AS_PATH", route(&as_path()), "AS_PATH (2) appears twice"),
+        discarded("an unknown one", route(&attribute(0xc0, 77, &[1]).repeat(2)), "attribute 77 appears twice"),
         refused("MP_REACH_NLRI", mp(&[origin(), as_path(), reach6(), reach6()]), MALFORMED_LIST, &[]),
         refused("MP_UNREACH_NLRI", mp(&[unreach.clone(), unreach]), MALFORMED_LIST, &[]),
     ];

@@ -64,8 +64,8 @@ pub(super) fn drain(cluster: &mut Cluster) -> Result<()> {
         last.sort();
     }
     let expected = [
-        "drain: drained by hand",
-        "lease: n2 took the lease; speaking until its routes are out",
+        "drain: drained manually",
+        "lease: n2 acquired the lease; announcing until it takes over",
         "route: withdrew 10.88.0.40/32 from 10.77.0.2:179",
         "address: unbound 10.88.0.40",
         "lease: lost the lease: handed over to n2, whose routes are out",
@@ -83,8 +83,8 @@ pub(super) fn drain(cluster: &mut Cluster) -> Result<()> {
     let kept = Said {
         code: 1,
         out: String::new(),
-        err: "vipcast: failed to drain this node within 1 s: it holds the lease, and no other node is known to be fit \
-              to take it; it goes on, see vipcast status\n"
+        err: "vipcast: drain timed out after 1 s: this node holds the lease and no other node is healthy; the drain \
+             continues, see vipcast status\n"
             .to_owned(),
     };
     let said = two.run(&["drain", "--timeout", "1"])?;
@@ -108,7 +108,7 @@ fn leader_and_follower(one: &Control, two: &Control, began: Duration) -> Result<
     let expected = (json!("lease"), leadership("holder", "n1"), json!([peer(Kind::Bird, &[PREFIX])]));
     let found = (part(&document, "mode"), part(&document, "leadership"), part(&document, "peers"));
     ensure!(found == expected, "{found:#?} instead of {expected:#?}");
-    readable(one, &["held by this node, n1, term ", "also fit: n2", "fit since"])?;
+    readable(one, &["held by this node, n1, term ", "healthy candidates: n2", "healthy for"])?;
     let unwanted = json!({
         "wanted": false, "bound": false, "announced_to": [], "why_not": "n1 holds the lease",
     });

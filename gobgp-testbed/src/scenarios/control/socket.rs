@@ -19,7 +19,7 @@ use crate::site::{PREFIX, Site};
 use crate::{clock, paths, wait};
 
 fn refused(why: &str) -> Said {
-    Said { code: 1, out: String::new(), err: format!("vipcast: failed to ask vipcast at {why}\n") }
+    Said { code: 1, out: String::new(), err: format!("vipcast: {why}\n") }
 }
 
 fn expect(said: Said, expected: &Said) -> Result<()> {
@@ -35,7 +35,10 @@ pub(super) fn places(site: &mut Site) -> Result<()> {
     // An earlier scenario's may be left by a process that was killed.
     let _ = std::fs::remove_file(&control.socket);
     let path = control.socket.display().to_string();
-    let absent = format!("{path}: there is no such socket; does vipcast run here, and with this --controlSocket?");
+    let absent = format!(
+        "control socket {path} does not exist; check that vipcast is running on this node with the same \
+         --controlSocket"
+    );
     for words in [["status"], ["drain"], ["undrain"]] {
         expect(control.run(&words)?, &refused(&absent))?;
     }
@@ -57,7 +60,7 @@ pub(super) fn places(site: &mut Site) -> Result<()> {
     wait_paths(&bird, PREFIX, &[best, other])?;
     control.wait(began, "/node", &json!("n1"))?;
     first.kill();
-    let deserted = format!("{path}: nobody listens there; has vipcast ended?");
+    let deserted = format!("failed to connect to {path}: connection refused; check that vipcast is running");
     let said = control.run(&["status"])?;
     // The second one may have been faster.
     ensure!(said.code == 0 || said == refused(&deserted), "{said:?}");
@@ -65,7 +68,7 @@ pub(super) fn places(site: &mut Site) -> Result<()> {
     control.wait(began, "/node", &json!("n2"))?;
     figure("the first one's death to the second one's answer", clock::since(asked));
     second.freeze()?;
-    let silent = format!("{path}: no answer within 5 s; does it hang, or is it stopped?");
+    let silent = format!("request to {path} timed out after 5 s; vipcast may be hung or stopped");
     expect(control.run(&["status"])?, &refused(&silent))?;
     second.thaw()?;
     second.term()?;
@@ -91,7 +94,7 @@ fn nobody(path: &str) -> Result<()> {
         out: String::from_utf8(output.stdout)?,
         err: String::from_utf8(output.stderr)?,
     };
-    expect(said, &refused(&format!("{path}: permission denied; only root may, by default")))
+    expect(said, &refused(&format!("failed to connect to {path}: permission denied; run this command as root")))
 }
 
 /// Whatever is said on the socket, nothing happens to what it is about.

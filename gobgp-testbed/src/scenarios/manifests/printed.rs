@@ -130,7 +130,7 @@ fn without_api(cluster: &mut Cluster, nodes: &[(Kubelet, Process)]) -> Result<()
     for (kubelet, process) in running {
         wait::until("the readiness probe to fail", SOON, || {
             let said = kubelet.exec(process, &["/vipcast", "status", "--ready"]).err().context("it is ready")?;
-            ensure!(format!("{said:#}").contains("is not ready to serve, it is unfit"), "{said:#}");
+            ensure!(format!("{said:#}").contains("is not ready (state: unhealthy)"), "{said:#}");
             Ok(())
         })?;
         kubelet.exec(process, &["/vipcast", "status"]).context("the liveness probe")?;

@@ -24,8 +24,8 @@ struct Case {
     line: &'static str,
 }
 
-const REFUSED: &str = "failed to list the devices of project P: the API refuses the token (401: Invalid authentication \
-                       token); give a valid one by --metalKeyFile, --metalKey, --provider-config or PACKET_AUTH_TOKEN";
+const REFUSED: &str = "failed to list the devices of project P: the API rejected the token (401: Invalid authentication token); set a \
+     valid one with --metalKeyFile, --metalKey, --provider-config or PACKET_AUTH_TOKEN";
 
 /// The flags alone are wrong.
 const FLAGS: &[Case] = &[
@@ -33,26 +33,26 @@ const FLAGS: &[Case] = &[
     Case {
         fault: None,
         spec: |spec| spec.without("metalProjectID").flag("metalProject", "other"),
-        line: "failed to find the project: the token sees no project \"other\", only bare metal; give the project's ID by \
-               --metalProjectID (vip_packetprojectid), or a token that may read it",
+        line: "failed to find the project: project \"other\" not found (the token can read bare metal); set \
+             --metalProjectID (vip_packetprojectid), or use a token with access to it",
     },
     Case {
         fault: None,
         spec: |spec| spec.flag("metalProjectID", "00000000-0000-4000-8000-000000000000"),
-        line: "failed to list the devices of project 00000000-0000-4000-8000-000000000000: the API knows no such thing, or \
-               the token may not see it (404: Not found)",
+        line: "failed to list the devices of project 00000000-0000-4000-8000-000000000000: not found, or not visible \
+             to this token (404: Not found)",
     },
     Case {
         fault: None,
         spec: |spec| spec.flag("metalDevice", "n9"),
-        line: "failed to find this node's device: no device of the project is called n9; it has N1.example.com, \
-               N2.example.com, N3.example.com; give this node's by --metalDevice (metal_device)",
+        line: "failed to find this node's device: no device in the project is named n9 (found N1.example.com, \
+             N2.example.com, N3.example.com); set --metalDevice (metal_device) to this node's ID",
     },
     Case {
         fault: None,
         spec: |spec| spec.flag("address", "10.88.0.41"),
-        line: "failed to find the Elastic IP 10.88.0.41: the project has no reservation with 10.88.0.41 in it, only \
-               10.88.0.40/32; reserve an Elastic IP there, or correct --address",
+        line: "failed to find the Elastic IP 10.88.0.41: no IP reservation in the project contains 10.88.0.41 (found \
+             10.88.0.40/32); reserve an Elastic IP, or correct --address",
     },
     Case {
         fault: None,
@@ -69,25 +69,24 @@ const FAULTS: &[Case] = &[
     Case {
         fault: Some(Fault::always(DEVICES, What::Status(403, "You are not authorized"))),
         spec: |spec| spec,
-        line: "failed to list the devices of project P: the token may not do that (403: You are not authorized); give one of \
-               a user or project that may read and write",
+        line: "failed to list the devices of project P: permission denied (403: You are not authorized); use a \
+             read-write user or project token",
     },
     Case {
         fault: Some(Fault::always(DEVICES, What::Status(503, "maintenance"))),
         spec: |spec| spec,
-        line: "failed to list the devices of project P: the API has a fault (503: maintenance)",
+        line: "failed to list the devices of project P: API server error (503: maintenance)",
     },
     Case {
         fault: Some(Fault { times: Some(1), ..Fault::always(DEVICES, What::Rest(2)) }),
         spec: |spec| spec,
-        line: "failed to list the devices of project P: the API's rate limit is reached (429: Too many requests); asking \
-               again after 2 s",
+        line: "failed to list the devices of project P: API rate limit exceeded (429: Too many requests); retrying in \
+             2 s",
     },
     Case {
         fault: Some(Fault::always(DEVICES, What::Garbled)),
         spec: |spec| spec,
-        line: "failed to list the devices of project P: the answer of # bytes is not what the API publishes (line 1, column \
-               #)",
+        line: "failed to list the devices of project P: invalid API response of # bytes (line 1, column #)",
     },
     Case {
         fault: Some(Fault::always(DEVICES, What::Late(Duration::from_secs(12)))),

@@ -61,7 +61,7 @@ fn optional() -> Vec<Case> {
         more("MED of 3 octets", 0x80, 4, &[0; 3], "MULTI_EXIT_DISC (4) is malformed, 3 octets: 0x000000"),
         more("MED transitive", 0xc0, 4, &[0; 4], "MULTI_EXIT_DISC (4) has the wrong flags, 0xc0"),
         good("MED", 0x80, 4, &[0; 4]),
-        void("LOCAL_PREF from another AS", 0x40, 5, &[0; 4], "LOCAL_PREF (5) is not for an external peer"),
+        void("LOCAL_PREF from another AS", 0x40, 5, &[0; 4], "LOCAL_PREF (5) is not allowed from an external peer"),
         void("ATOMIC_AGGREGATE of 1 octet", 0x40, 6, &[0], "ATOMIC_AGGREGATE (6) is malformed, 1 octets: 0x00"),
         good("ATOMIC_AGGREGATE", 0x40, 6, &[]),
         void("AGGREGATOR of 6 octets", 0xc0, 7, &[1; 6], "AGGREGATOR (7) is malformed, 6 octets: 0x010101010101"),
@@ -69,14 +69,26 @@ fn optional() -> Vec<Case> {
         more("COMMUNITIES of 0 octets", 0xc0, 8, &[], "COMMUNITIES (8) is malformed, 0 octets: 0x"),
         more("COMMUNITIES of 3 octets", 0xc0, 8, &[0; 3], "COMMUNITIES (8) is malformed, 3 octets: 0x000000"),
         good("COMMUNITIES", 0xc0, 8, &[0; 8]),
-        void("ORIGINATOR_ID from another AS", 0x80, 9, &[1; 4], "ORIGINATOR_ID (9) is not for an external peer"),
-        void("CLUSTER_LIST from another AS", 0x80, 10, &[1; 4], "CLUSTER_LIST (10) is not for an external peer"),
+        void(
+            "ORIGINATOR_ID from another AS",
+            0x80,
+            9,
+            &[1; 4],
+            "ORIGINATOR_ID (9) is not allowed from an external peer",
+        ),
+        void(
+            "CLUSTER_LIST from another AS",
+            0x80,
+            10,
+            &[1; 4],
+            "CLUSTER_LIST (10) is not allowed from an external peer",
+        ),
         more("EXTENDED_COMMUNITIES of 7 octets", 0xc0, 16, &[0; 7], {
             "EXTENDED_COMMUNITIES (16) is malformed, 7 octets: 0x00000000000000"
         }),
         good("EXTENDED_COMMUNITIES", 0xc0, 16, &[0; 16]),
         void("AS4_PATH where both have four octets", 0xc0, 17, &[2, 1, 0, 0, 253, 252], {
-            "AS4_PATH (17) is not for a session with four-octet ASNs"
+            "AS4_PATH (17) is not allowed in a session with four-octet ASNs"
         }),
         more("IPV6_EXTENDED_COMMUNITIES of 8 octets", 0xc0, 25, &[0; 8], {
             "IPV6_EXTENDED_COMMUNITIES (25) is malformed, 8 octets: 0x0000000000000000"
@@ -174,7 +186,7 @@ fn multiprotocol() -> Vec<Case> {
 /// The block as a whole (RFC 7606 §4, §5.2).
 fn blocks() -> Vec<Case> {
     let with = |attributes: &[u8], nlri: &[u8]| update(&[], attributes, nlri);
-    let over = "the attributes end in the middle of one";
+    let over = "the attribute list is truncated";
     let good = [origin(), as_path(), next_hop()].concat();
     vec![
         withdrawn("an attribute beyond the block", with(&[good.clone(), vec![0xc0, 77, 9, 1]].concat(), PREFIX), over),
