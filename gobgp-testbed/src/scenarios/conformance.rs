@@ -301,12 +301,12 @@ impl Case {
             Then::Confirmed => drop(session.expect(wire::KEEPALIVE)?),
             Then::Stays => {
                 still_up(&mut session, &routes)?;
-                let noted = noted(&vipcast.log().since(mark), port);
+                let noted = malformed_updates(session, vipcast, mark, port)?;
                 ensure!(noted.is_empty(), "the log has {noted:?}");
             }
             Then::Noted(outcome, text) => {
                 still_up(&mut session, &routes)?;
-                let noted = noted(&vipcast.log().since(mark), port);
+                let noted = malformed_updates(session, vipcast, mark, port)?;
                 let expected = format!("{}: {text}", outcome.word());
                 ensure!(noted == [expected.clone()], "expected {expected:?}, but the log has {noted:?}");
             }
@@ -315,11 +315,17 @@ impl Case {
     }
 }
 
-/// What the log says became of malformed UPDATEs of the peer at this port, and why.
-fn noted(log: &str, port: u16) -> Vec<String> {
-    let malformed = event("bgp_update_malformed").field("peer", format!("{}:{port}", Net::Data.v4(NUMBER)));
-    let summary = |line| ["outcome", "reason"].map(|key| field(line, key).unwrap_or_default()).join(": ");
-    log.lines().filter(|line| malformed.matches(line)).map(summary).collect()
+/// Closes the session and returns the outcome and reason of every malformed UPDATE logged for it.
+fn malformed_updates(session: Session, vipcast: &Process, mark: u64, port: u16) -> Result<Vec<String>> {
+    let peer = format!("{}:{port}", Net::Data.v4(NUMBER));
+    // Logging is asynchronous but ordered: once the end of the session is in the log, so is everything before it.
+    drop(session);
+    vipcast.wait_log_since(mark, &event("session_state").field("peer", &peer).field("from", "Established"), SOON)?;
+    let lines = vipcast.logged_since(mark, &event("bgp_update_malformed").field("peer", peer));
+    Ok(lines
+        .iter()
+        .map(|line| ["outcome", "reason"].map(|key| field(line, key).unwrap_or_default()).join(": "))
+        .collect())
 }
 
 /// Plays all cases against one vipcast, and tells all that fail.

@@ -100,22 +100,29 @@ pub(super) struct Watch<'a> {
     /// As vipcast calls it.
     peer: String,
     mark: u64,
+    /// Wall-clock start of the watch. Logging is asynchronous, so an older line can be written after `mark`.
+    since: Duration,
 }
 
 impl<'a> Watch<'a> {
     /// The session with the peer at `address`, port 179, from now on.
     pub(super) fn new(vipcast: &'a Process, address: IpAddr) -> Self {
-        Self { vipcast, peer: SocketAddr::new(address, 179).to_string(), mark: vipcast.log().mark() }
+        Self {
+            vipcast,
+            peer: SocketAddr::new(address, 179).to_string(),
+            mark: vipcast.log().mark(),
+            since: clock::wall(),
+        }
     }
 
     /// The same of an unnumbered peer, from the program's start.
     pub(super) fn on_interface(vipcast: &'a Process, name: &str) -> Self {
-        Self { vipcast, peer: format!("{name}:179"), mark: vipcast.began() }
+        Self { vipcast, peer: format!("{name}:179"), mark: vipcast.began(), since: Duration::ZERO }
     }
 
     /// The same from the program's start.
     pub(super) fn from_start(vipcast: &'a Process, address: IpAddr) -> Self {
-        Self { mark: vipcast.began(), ..Self::new(vipcast, address) }
+        Self { mark: vipcast.began(), since: Duration::ZERO, ..Self::new(vipcast, address) }
     }
 
     /// The same of the peer's other port.
@@ -126,7 +133,11 @@ impl<'a> Watch<'a> {
 
     /// The lines about the session's state, one for each change: none is missed, however short it lasted.
     pub(super) fn changes(&self) -> Vec<String> {
-        self.vipcast.logged_since(self.mark, &event("session_state").field("peer", &self.peer))
+        let mut lines = self.vipcast.logged_since(self.mark, &event("session_state").field("peer", &self.peer));
+        lines.retain(|line| {
+            field(line, "timestamp").and_then(|time| clock::parse(&time).ok()).is_none_or(|time| time >= self.since)
+        });
+        lines
     }
 
     /// Fails if the session changed at all.

@@ -121,13 +121,20 @@ pub(super) fn sigterm_under_flood(cluster: &mut Cluster) -> Result<()> {
     leave_one_by_one(cluster, &stage, first)
 }
 
+/// Waits for n1's route to disappear with its TCP connection, well before the hold timer expires.
+fn wait_session_closed(router: &Router) -> Result<()> {
+    wait::promptly("n1's route to be removed", Duration::from_secs(2), || {
+        router.wait_gone(PREFIX, Some(node_address(1)), Duration::ZERO)
+    })
+}
+
 pub(super) fn kill(cluster: &mut Cluster) -> Result<()> {
     let stage = stage(cluster, &[1, 2, 3], Conf::new(Kind::Bird))?;
     let first = expect_only(&stage.gobgpd, 1, None)?;
     let one = stage.vipcasts.first().context("no vipcast")?;
     one.kill();
     // Before the lease is over nobody else may announce: the route is gone, not moved.
-    stage.gobgpd.wait_gone(PREFIX, None, Duration::from_secs(2))?;
+    wait_session_closed(&stage.gobgpd)?;
     cluster.site.node(1)?.expect_address(LO, VIP_ADDRESS, true)?;
     let next = wait::until("another node to hold the Lease", SOON, || {
         let leader = cluster.wait_leader(Duration::ZERO)?;
@@ -153,7 +160,7 @@ pub(super) fn restart(cluster: &mut Cluster) -> Result<()> {
     let stage = stage(cluster, &[1, 2, 3], Conf::new(Kind::Bird))?;
     let first = expect_only(&stage.gobgpd, 1, None)?;
     stage.vipcasts.first().context("no vipcast")?.kill();
-    stage.gobgpd.wait_gone(PREFIX, None, Duration::from_secs(2))?;
+    wait_session_closed(&stage.gobgpd)?;
     let begin = clock::now();
     start(cluster, 1, &[&stage.gobgpd, &stage.bird])?;
     let second = expect_only(&stage.bird, 1, BIRD_PREF)?;

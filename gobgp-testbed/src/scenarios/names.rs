@@ -7,6 +7,7 @@ use anyhow::{Context, Result, ensure};
 
 use super::dhcp::on_the_lan;
 use super::{Run, SOON, Scenario};
+use crate::events::event;
 use crate::lab::{Net, VIP, VIP6, node_address, node_address6};
 use crate::parts::probe::Probe;
 use crate::parts::router::{Conf, Kind};
@@ -30,7 +31,7 @@ fn play(site: &mut Site) -> Result<()> {
     node.names("")?;
     let spec = site.spec(1, &[&bird]).flag("address", NAME).flag("dnsMode", "dual");
     let vipcast = site.vipcast(1, &spec)?;
-    vipcast.log().wait_line(vipcast.began(), &["waiting to start", NAME, "failed to resolve"], SOON)?;
+    vipcast.wait_log(&event("startup_waiting").mentions(NAME), SOON)?;
     node.names(&format!("{VIP} {NAME}\n{VIP6} {NAME}\n"))?;
     bird.wait_best(PREFIX, node_address(1), SOON)?;
     bird.wait_best(PREFIX6, node_address6(1), SOON)?;
@@ -42,7 +43,7 @@ fn play(site: &mut Site) -> Result<()> {
     // A resolver that is gone changes nothing.
     let gone = vipcast.log().mark();
     node.names("")?;
-    vipcast.log().wait_line(gone, &["failed to resolve"], SOON)?;
+    vipcast.wait_log_since(gone, &event("reload_invalid").mentions(NAME), SOON)?;
     wait::holds("the new addresses", SOON / 4, || {
         bird.best(NEXT)?.context("it is not announced any more")?;
         bird.best(PREFIX6)?.context("that of IPv6 is not announced any more")?;

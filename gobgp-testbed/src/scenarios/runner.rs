@@ -22,18 +22,22 @@ use crate::{clock, paths, run};
 /// Scenarios mostly wait, so there are more workers than CPUs.
 const WORKERS_PER_TWO_CPUS: usize = 5;
 
-/// Name prefixes of the scenarios that measure time and need a CPU each.
+/// Name prefixes of the scenarios that need a CPU each, because they measure time or run BFD with short timers.
 const ONE_PER_CPU: &[&str] = &[
     "03-restart",
     "22-full-table",
+    "30-bfd-multihop",
     "38-drain-ebgp",
+    "38-drain-ibgp",
     "40-start",
     "42-control",
     "43-members",
     "42-unfit",
+    "44-status-last-words",
     "46-standby-bird",
     "46-standby-fabric",
     "46-standby-frr",
+    "52-reload-peers",
     "56-ordinary-cluster",
     "70-lan",
     "81-balancer-streams",

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use anyhow::{Context, Result};
 
 use crate::cluster::Cluster;
+use crate::events::event;
 use crate::lab::{Net, VIP, node_address};
 use crate::parts::kubevip::{self, Environment};
 use crate::parts::router::{Conf, Kind};
@@ -91,7 +92,7 @@ fn hands_over_between_underscore_names(cluster: &Cluster) -> Result<()> {
     cluster.wait_holder("cp_1", SOON)?;
     let mark = leader.log().mark();
     let successor = start(2)?;
-    leader.log().wait_line(mark, &[r#""nodes":"cp_2""#], SOON)?;
+    leader.wait_log_since(mark, &event("candidates_changed").field("nodes", "cp_2"), SOON)?;
     leader.leave(SOON)?;
     cluster.wait_holder("cp_2", SOON)?;
     successor.leave(SOON)
