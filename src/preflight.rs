@@ -1,4 +1,4 @@
-//! `vipcast check`: what this host, the routers and the API say to a configuration, before anything runs.
+//! `vipcast check`: preflight checks of the configuration against the host, the routers and the API.
 //!
 //! Nothing is changed: no address, no lease, no session. A peer that has a session with this host already is not dialled.
 
@@ -34,10 +34,10 @@ pub enum Verdict {
 impl fmt::Display for Verdict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(match self {
-            Self::Good => "good",
+            Self::Good => "ok",
             Self::Unknown => "unknown",
             Self::Warning => "WARNING",
-            Self::Wrong => "WRONG",
+            Self::Wrong => "ERROR",
         })
     }
 }
@@ -107,7 +107,7 @@ impl Inspection {
     pub fn of_words(warnings: &[Finding], notes: &[Finding]) -> Self {
         let mut checks: Vec<Check> = warnings.iter().map(|warning| finding(Verdict::Warning, warning)).collect();
         if checks.is_empty() {
-            checks.push(Check::good("configuration", "no mistake, no warning"));
+            checks.push(Check::good("configuration", "valid"));
         }
         checks.extend(notes.iter().map(|note| finding(Verdict::Good, note)));
         Self { checks }

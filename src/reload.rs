@@ -37,7 +37,7 @@ use crate::vip::{Facts, Owner, Vip};
 use file::Watched;
 
 /// How often the configuration file is looked at.
-const EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// When a configuration that was refused is tried again: what was wrong may be mended on this host, and no file changes.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -172,7 +172,7 @@ impl Reloader {
         let mut is_gone = false;
         let mut again_at = self.take_up(Cause::Start).await;
         loop {
-            let look = self.file.is_some().then(|| now() + EVERY);
+            let look = self.file.is_some().then(|| now() + POLL_INTERVAL);
             let cause = tokio::select! {
                 () = self.hang_ups.next() => Cause::HangUp,
                 more = self.reported.changed(), if !is_gone => match more {

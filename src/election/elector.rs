@@ -1,4 +1,5 @@
-//! Who holds the lease, as a pure machine: observations, answers and `now` in, requests and the next deadline out.
+//! The leader election state machine. Pure: it takes observations, responses and `now`, and returns requests and the
+//! next deadline.
 //!
 //! - We are entitled for a time that counts from the moment *before* the last successful write was sent
 //!   ([`LeaseConfig::entitlement`]).

@@ -1,4 +1,5 @@
-//! What an election allows this node, or without one its own fitness. Pure: the simulation asks the same question.
+//! Derives what this node may announce from its leadership or, without an election, from its health. Pure; the
+//! simulation uses it too.
 
 use std::time::Duration;
 

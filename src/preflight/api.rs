@@ -1,4 +1,4 @@
-//! The Kubernetes API: credentials, their certificate, their rights, this node's own API server, the lease.
+//! Preflight checks of the Kubernetes API: credentials, certificate expiry, reachability and the health check.
 
 use std::time::Duration;
 
@@ -11,9 +11,9 @@ use crate::health::monitor;
 use crate::kube::{Asker, Endpoint, Settings, Trouble, Validity, Vips, endpoints_now, validity};
 
 /// How long an API server may take to answer.
-const LIMIT: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 /// A certificate that runs out sooner is spoken of.
-const SOON: Duration = Duration::from_secs(30 * 24 * 3600);
+const EXPIRY_WARNING: Duration = Duration::from_secs(30 * 24 * 3600);
 
 /// Also whether another node holds the control plane's lease; `None`: nobody says.
 pub(super) async fn look(config: &Config) -> (Vec<Check>, Option<bool>) {
@@ -32,7 +32,7 @@ pub(super) async fn look(config: &Config) -> (Vec<Check>, Option<bool>) {
         kubeconfig: config.kubeconfig.clone(),
         api_port: config.api_port,
         vips: vips(config),
-        call_limit: LIMIT,
+        call_limit: TIMEOUT,
         leases_in: namespace,
     };
     checks.push(credentials(config));
@@ -43,14 +43,14 @@ pub(super) async fn look(config: &Config) -> (Vec<Check>, Option<bool>) {
     };
     let Some(endpoint) = ready(&endpoints).await else {
         let names: Vec<&str> = endpoints.iter().map(|endpoint| endpoint.name.as_str()).collect();
-        let text = format!("none of {} answers", names.join(", "));
+        let text = format!("none of {} is reachable", names.join(", "));
         checks.push(
             Check::warning("API servers", text)
-                .remedy("vipcast waits for one; the rights of its account could not be looked at"),
+                .remedy("vipcast will wait for an API server; permissions were not checked"),
         );
         return (checks, None);
     };
-    checks.push(Check::good("API servers", format!("{} answers", endpoint.name)));
+    checks.push(Check::good("API servers", format!("{} is reachable", endpoint.name)));
     checks.extend(permissions::account(config, endpoint).await);
     let of_services = config.services.as_ref().filter(|services| services.election != Election::Each);
     let of_services =
@@ -78,7 +78,7 @@ async fn health(config: &Config) -> Option<Check> {
     let mut asker = Asker::new(monitor::question(check, config, vips(config)));
     let url = check.target.url();
     Some(match tokio::time::timeout(check.timeout, asker.ask()).await {
-        Ok(Ok(())) => Check::good(name, format!("{url} answers 200")),
+        Ok(Ok(())) => Check::good(name, format!("{url} returns 200")),
         Ok(Err(Trouble::Fault(why))) => {
             // What is missing may come; what is there and does not do will not mend itself.
             let is_awaited = config.election.is_some() && validity(&config.kubeconfig).is_err();
@@ -90,10 +90,10 @@ async fn health(config: &Config) -> Option<Check> {
             Check::new(name, verdict, format!("{url}: {why}"))
         }
         Ok(Err(Trouble::Failed(why) | Trouble::Refused(why))) => {
-            Check::warning(name, format!("{url}: {why}")).remedy("this node is unfit until it answers 200")
+            Check::warning(name, format!("{url}: {why}")).remedy("this node is unhealthy until the URL returns 200")
         }
-        Err(_) => Check::warning(name, format!("{url}: no answer within {:?}", check.timeout))
-            .remedy("this node is unfit until it answers 200"),
+        Err(_) => Check::warning(name, format!("{url}: timed out after {:?}", check.timeout))
+            .remedy("this node is unhealthy until the URL returns 200"),
     })
 }
 
@@ -102,21 +102,23 @@ fn credentials(config: &Config) -> Check {
     let (name, subject) = ("credentials", format!("the client certificate of {}", config.kubeconfig.display()));
     match validity(&config.kubeconfig) {
         Err(error) if !is_root() => Check::unknown(name, format!("failed to {error}")),
-        Err(error) => Check::warning(name, format!("failed to {error}"))
-            .remedy("vipcast waits for them, as a static pod may be there before kubeadm is done"),
-        Ok(None) => Check::good(name, "are there, without a client certificate"),
-        Ok(Some(Validity::Over { ago })) => Check::wrong(name, format!("{subject} ran out {} ago", days(ago)))
-            .remedy("renew it")
+        Err(error) => Check::warning(name, format!("failed to {error}")).remedy(
+            "vipcast will wait for credentials, because a static pod can start before kubeadm has written them",
+        ),
+        Ok(None) => Check::good(name, "found, without a client certificate"),
+        Ok(Some(Validity::Over { ago })) => Check::wrong(name, format!("{subject} expired {} ago", days(ago)))
+            .remedy("renew the certificate")
             .command("kubeadm certs renew admin.conf"),
         Ok(Some(Validity::NotYet { until })) => {
-            Check::wrong(name, format!("{subject} is good only in {}", days(until))).remedy("set this host's clock")
+            Check::wrong(name, format!("{subject} becomes valid in {}", days(until)))
+                .remedy("correct this host's clock")
         }
-        Ok(Some(Validity::For { left })) if left < SOON => {
-            Check::warning(name, format!("{subject} runs out in {}", days(left)))
-                .remedy("renew it; vipcast reads it anew")
+        Ok(Some(Validity::For { left })) if left < EXPIRY_WARNING => {
+            Check::warning(name, format!("{subject} expires in {}", days(left)))
+                .remedy("renew the certificate; vipcast reloads it automatically")
                 .command("kubeadm certs renew admin.conf")
         }
-        Ok(Some(Validity::For { left })) => Check::good(name, format!("{subject} is good for {}", days(left))),
+        Ok(Some(Validity::For { left })) => Check::good(name, format!("{subject} is valid for {}", days(left))),
     }
 }
 
@@ -130,7 +132,7 @@ fn days(time: Duration) -> String {
 
 async fn ready(endpoints: &[Endpoint]) -> Option<&Endpoint> {
     for endpoint in endpoints {
-        if endpoint.is_ready(LIMIT).await {
+        if endpoint.is_ready(TIMEOUT).await {
             return Some(endpoint);
         }
     }

@@ -1,4 +1,4 @@
-//! The findings as text and as JSON.
+//! Renders preflight results as text and as JSON.
 
 use serde::Serialize;
 
@@ -40,7 +40,7 @@ impl Inspection {
         let commands: Vec<String> =
             self.checks.iter().filter_map(|check| check.command.as_deref()).map(escape).collect();
         match commands.as_slice() {
-            [] => "\nno command mends what is not good\n".to_owned(),
+            [] => "\nno commands to suggest\n".to_owned(),
             commands => format!("\n{}\n", commands.join("\n")),
         }
     }
@@ -56,11 +56,11 @@ impl Inspection {
         let count = |verdict: Verdict| self.checks.iter().filter(|check| check.verdict == verdict).count();
         let (wrong, warnings, unknown) = (count(Verdict::Wrong), count(Verdict::Warning), count(Verdict::Unknown));
         let said = match self.code() {
-            0 => "it would work",
-            1 => "it would not work",
-            _ => "it would work, as far as could be seen",
+            0 => "preflight passed",
+            1 => "preflight failed",
+            _ => "preflight passed with warnings",
         };
-        format!("{said}: {wrong} wrong, {warnings} warnings, {unknown} unknown; nothing was changed or started")
+        format!("{said}: errors {wrong}, warnings {warnings}, unknown {unknown}; nothing was changed or started")
     }
 }
 
@@ -81,15 +81,15 @@ mod tests {
     fn remedies_stand_below_what_they_mend() {
         let expected = "\
 VERDICT  CHECK              FINDING
-good     kernel             6.1
-WRONG    peer 10.0.0.1:179  it refuses
+ok       kernel             6.1
+ERROR    peer 10.0.0.1:179  it refuses
                             → configure it
 
-it would not work: 1 wrong, 0 warnings, 0 unknown; nothing was changed or started
+preflight failed: errors 1, warnings 0, unknown 0; nothing was changed or started
 ";
         assert_eq!(inspection().table(), expected);
         assert_eq!(inspection().hints(), "\nvtysh\n");
-        assert_eq!(Inspection::default().hints(), "\nno command mends what is not good\n");
+        assert_eq!(Inspection::default().hints(), "\nno commands to suggest\n");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! This process and its host: capabilities, kernel, interface, the control socket.
+//! Preflight checks of the host: capabilities, kernel version, interface and control socket.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -16,8 +16,7 @@ pub(super) fn look(config: &Config) -> Vec<Check> {
     let is_root = is_root();
     let mut checks = Vec::new();
     if !is_root {
-        let text =
-            "this is not root: what root has (capabilities, kubeconfigs, names of other processes) could not be seen";
+        let text = "not running as root, so capabilities, kubeconfigs and other processes were not checked";
         checks.push(Check::unknown("user", text).remedy("run this check as root"));
     }
     checks.extend([capabilities(config, &status, is_root), kernel()]);
@@ -25,9 +24,9 @@ pub(super) fn look(config: &Config) -> Vec<Check> {
     checks.extend(config.control_socket.as_deref().map(|path| match UnixStream::connect(location::find(path)) {
         Ok(_) => Check::warning(
             "control socket",
-            format!("a vipcast runs on this node and answers at {}; what it does shows here", path.display()),
+            format!("vipcast is already running on this node ({}), which affects these results", path.display()),
         ),
-        Err(_) => Check::good("control socket", format!("no vipcast answers at {}", path.display())),
+        Err(_) => Check::good("control socket", format!("{} is not in use", path.display())),
     }));
     checks
 }
@@ -44,7 +43,7 @@ fn status() -> String {
 fn capabilities(config: &Config, status: &str, is_root: bool) -> Check {
     let name = "capabilities";
     let Some(held) = effective(status) else {
-        return Check::unknown(name, "/proc/self/status does not say which this process has");
+        return Check::unknown(name, "failed to read the capabilities from /proc/self/status");
     };
     let (held, missing): (Vec<_>, Vec<_>) = config.capabilities().into_iter().partition(|one| held >> one.bit & 1 == 1);
     if missing.is_empty() {
@@ -57,7 +56,7 @@ fn capabilities(config: &Config, status: &str, is_root: bool) -> Check {
         false => Verdict::Warning,
     };
     Check::new(name, verdict, format!("this process lacks {}", list.join(", ")))
-        .remedy(format!("give the container capabilities.add: [{}]", names(&missing)))
+        .remedy(format!("set capabilities.add: [{}] in the container's securityContext", names(&missing)))
 }
 
 /// Each once.
@@ -83,9 +82,11 @@ fn kernel() -> Check {
     let release = release.trim();
     match version(release) {
         Some(version) if version >= MARKS => Check::good("kernel", release),
-        Some(_) => Check::warning("kernel", format!("Linux {release} cannot mark vipcast's addresses"))
-            .remedy("after a crash only the configured virtual IPs are removed; Linux 5.18 removes former ones too"),
-        None => Check::unknown("kernel", "its version cannot be read"),
+        Some(_) => Check::warning("kernel", format!("Linux {release} cannot mark vipcast's addresses")).remedy(
+            "upgrade to Linux 5.18 or later; older kernels keep a VIP that was removed from the configuration \
+                 after a crash",
+        ),
+        None => Check::unknown("kernel", "failed to read the kernel version"),
     }
 }
 
@@ -98,11 +99,11 @@ fn interface(name: &str) -> Check {
     let check = format!("interface {name}");
     let name = crate::net::primary_name(name);
     match fs::read_to_string(format!("/sys/class/net/{name}/operstate")).as_deref().map(str::trim) {
-        Ok(state @ ("up" | "unknown")) => Check::good(check, format!("is there, its state is {state}")),
-        Ok(state) => Check::warning(check, format!("its state is {state}"))
-            .remedy("bring it up; or bind virtual IPs on lo, which depends on no link")
+        Ok(state @ ("up" | "unknown")) => Check::good(check, format!("state {state}")),
+        Ok(state) => Check::warning(check, format!("state {state}"))
+            .remedy("bring the interface up, or in BGP mode bind VIPs to lo")
             .command(format!("ip link set {name} up")),
-        Err(_) => Check::unknown(check, "/sys does not show its state"),
+        Err(_) => Check::unknown(check, "failed to read the link state from /sys"),
     }
 }
 

@@ -1,4 +1,4 @@
-//! The LAN that virtual IPs are announced to: what this host's kernel would answer there, and who has them now.
+//! Preflight checks for ARP mode: kernel ARP settings and address conflicts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -13,7 +13,7 @@ use crate::net::lan::name_of;
 use crate::net::{Lan, LinkWatch, Mac};
 
 /// How long another machine may take to say that it has an address.
-const LIMIT: Duration = Duration::from_millis(200);
+const TIMEOUT: Duration = Duration::from_millis(200);
 
 /// `is_held`: whether a node holds the lease, and so has the virtual IPs by right; `None`: nobody says.
 pub(super) async fn look(config: &Config, is_held: Option<bool>) -> Vec<Check> {
@@ -24,7 +24,7 @@ pub(super) async fn look(config: &Config, is_held: Option<bool>) -> Vec<Check> {
     let Ok(addresses) = backends::addresses(config).await else { return Vec::new() };
     let interface = addresses.interface();
     if interface == "lo" {
-        let text = "this host has no default route, so nobody knows which interface is meant";
+        let text = "cannot detect the LAN interface because this host has no default route";
         return vec![Check::wrong("LAN", text).remedy("set --interface (vip_interface)")];
     }
     let mut checks = kernel(interface);
@@ -52,7 +52,7 @@ fn kernel(interface: &str) -> Vec<Check> {
         let check = Check::new(format!("{} of {interface}", names.join(" and ")), verdict, finding);
         checks.push(
             check
-                .remedy(format!("set {}, for good in /etc/sysctl.d", all.join(" and ")))
+                .remedy(format!("set {}, and persist it in /etc/sysctl.d", all.join(" and ")))
                 .command(format!("sysctl -w {}", all.join(" "))),
         );
     };
@@ -61,16 +61,17 @@ fn kernel(interface: &str) -> Vec<Check> {
     }
     let is_strict = value("arp_ignore") > 0 && value("arp_announce") > 1;
     if !is_strict && Path::new("/sys/class/net/kube-ipvs0").exists() {
-        let text = "kube-proxy has the addresses of all Services on kube-ipvs0, and every node answers ARP for them and asks \
-                    from them: set strictARP: true in kube-proxy's configuration, or";
+        let text = "kube-proxy binds all Service addresses to kube-ipvs0, so every node answers ARP for them: set \
+             strictARP: true in kube-proxy's configuration, or";
         set(Verdict::Wrong, text, &[("arp_ignore", 1), ("arp_announce", 2)]);
     }
     if value("rp_filter") == 1 && !is_default(interface) {
-        let text = "what comes by a router of this LAN is dropped, as the way back leads by another interface";
+        let text = "reverse path filtering drops routed traffic from this LAN, because the return route uses another \
+             interface";
         set(Verdict::Warning, text, &[("rp_filter", 2)]);
     }
     if checks.is_empty() {
-        checks.push(Check::good(format!("ARP on {interface}"), "the kernel answers for what is bound there"));
+        checks.push(Check::good(format!("ARP on {interface}"), "the kernel answers for VIPs on this interface"));
     }
     checks
 }
@@ -89,26 +90,27 @@ async fn holders(config: &Config, interface: &str, here: &BTreeSet<IpAddr>, is_h
     let addresses = config.vip_addresses();
     let found = match ask(interface, &addresses).await {
         Ok(found) => found,
-        Err(why) => return vec![Check::unknown("LAN", format!("nobody could be asked: {why}"))],
+        Err(why) => return vec![Check::unknown("LAN", format!("failed to probe: {why}"))],
     };
     let check = |vip: &IpAddr| match found.get(vip).map(Vec::as_slice) {
-        None | Some([]) => Check::good(name(vip), "no other machine answers for it"),
-        Some([mac]) if here.contains(vip) => {
-            Check::wrong(name(vip), format!("this node has it, and {} answers for it too", name_of(*mac, *vip)))
-                .remedy("remove the address there, unless a handover is going on at this moment")
-        }
+        None | Some([]) => Check::good(name(vip), "no address conflict"),
+        Some([mac]) if here.contains(vip) => Check::wrong(
+            name(vip),
+            format!("address conflict: bound on this node, and {} also answers for it", name_of(*mac, *vip)),
+        )
+        .remedy("remove the address from that host, unless a handover is in progress"),
         Some([mac]) if is_held == Some(false) => {
             Check::warning(name(vip), format!("{} answers for it, and no node holds the lease", name_of(*mac, *vip)))
-                .remedy("take another address, remove it there, or set --arpTakeAddress")
+                .remedy("choose another address, remove it from that host, or set --arpTakeAddress")
         }
         Some([mac]) => {
-            let text = "answers: the holder of the lease below, or else a stranger";
+            let text = "answers: either the leader (see the lease below) or an unknown host";
             Check::good(name(vip), format!("{} {text}", name_of(*mac, *vip)))
         }
         Some(several) => {
             let all: Vec<String> = several.iter().map(|mac| name_of(*mac, *vip)).collect();
-            Check::wrong(name(vip), format!("{} all answer for it", all.join(" and ")))
-                .remedy("only the holder of the lease may have it: remove the address on the others")
+            Check::wrong(name(vip), format!("split brain or address conflict: {} all answer for it", all.join(" and ")))
+                .remedy("remove the address from every host except the leader")
                 .command(format!("ip address del {vip} dev INTERFACE"))
         }
     };
@@ -118,9 +120,9 @@ async fn holders(config: &Config, interface: &str, here: &BTreeSet<IpAddr>, is_h
 async fn ask(interface: &str, addresses: &[IpAddr]) -> Result<BTreeMap<IpAddr, Vec<Mac>>, String> {
     let (_watch, links) = LinkWatch::new().await.map_err(|error| error.to_string())?;
     let link = links.borrow().iter().find(|(_, link)| link.name == interface).map(|(index, link)| (*index, link.mac));
-    let Some((index, Some(mac))) = link else { return Err(format!("{interface} is no Ethernet")) };
+    let Some((index, Some(mac))) = link else { return Err(format!("{interface} is not an Ethernet interface")) };
     let lan = Lan::open(interface, index, mac).map_err(|error| error.to_string())?;
     lan.listen_for(addresses).map_err(|error| error.to_string())?;
     addresses.iter().try_for_each(|address| lan.ask(*address)).map_err(|error| error.to_string())?;
-    Ok(lan.heard_within(LIMIT).await)
+    Ok(lan.heard_within(TIMEOUT).await)
 }

@@ -1,4 +1,4 @@
-//! The peers: whether they answer, and whether another speaker has them already.
+//! Preflight checks of BGP peers: reachability, AS number, and sessions of other speakers on this host.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -17,7 +17,7 @@ use crate::config::{Config, Connect};
 use crate::net::{Identity, router_id};
 
 /// How long a router may take to answer a SYN.
-const LIMIT: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 /// For so long GoBGP takes none after a connection that came to nothing, as that of an earlier check.
 const IDLE: Duration = Duration::from_secs(5);
 
@@ -26,7 +26,7 @@ pub(super) async fn look(config: &Config) -> Vec<Check> {
         return Vec::new();
     }
     if config.bgp.peers.is_empty() {
-        let text = "the peers come from a provider, which is not asked here";
+        let text = "not checked, because a provider supplies the peers at run time";
         return vec![Check::unknown("peers", text)];
     }
     let mut checks = vec![identity(config).await];
@@ -73,26 +73,26 @@ async fn identity(config: &Config) -> Check {
 
 fn taken(check: String, owner: &str) -> Check {
     match owner {
-        "vipcast" => Check::good(check, "has a session with the vipcast that runs here; not dialled"),
-        "kube-vip" => Check::warning(check, "has a session with the kube-vip that runs here; not dialled")
-            .remedy("stop kube-vip before vipcast starts: a router takes one session per pair of addresses"),
-        owner => Check::wrong(check, format!("has a session with {owner} on this host already; not dialled")).remedy(
-            "a router takes one session per pair of addresses (MetalLB, Calico and Cilium speak BGP too): give vipcast \
-             another address by --sourceIP, or another peer",
+        "vipcast" => Check::good(check, "has a session with the running vipcast; not probed"),
+        "kube-vip" => Check::warning(check, "has a session with the running kube-vip; not probed")
+            .remedy("stop kube-vip before starting vipcast: a router accepts one session per address pair"),
+        owner => Check::wrong(check, format!("already has a session with {owner} on this host; not probed")).remedy(
+            "a router accepts one session per address pair, and MetalLB, Calico or Cilium may hold it: use another \
+             --sourceIP or another peer",
         ),
     }
 }
 
 async fn dial(check: String, peer: &PeerSettings, speaker: &SpeakerConfig) -> Check {
     if peer.host.address().is_none() {
-        return Check::unknown(check, "its router is found by its announcements once vipcast runs");
+        return Check::unknown(check, "unnumbered peer, discovered at run time");
     }
     if peer.connect == Connect::Passive {
-        return Check::unknown(check, "it dials us once vipcast runs");
+        return Check::unknown(check, "passive peer, which connects once vipcast is running");
     }
     let end = now() + IDLE;
     let reached = loop {
-        match reach(peer, speaker, LIMIT).await {
+        match reach(peer, speaker, TIMEOUT).await {
             Ok(Reach::Closes) if now() < end => sleep(Duration::from_secs(1)).await,
             reached => break reached,
         }
@@ -100,30 +100,30 @@ async fn dial(check: String, peer: &PeerSettings, speaker: &SpeakerConfig) -> Ch
     match reached {
         Ok(Reach::Answers { asn: Some(asn), .. }) if peer.asn.is_some_and(|expected| expected != asn) => {
             Check::wrong(check, format!("is in AS {asn}, not {}", peer.asn.unwrap_or_default()))
-                .remedy("correct its AS: --peerAS, or the second field of --bgppeers")
+                .remedy("correct --peerAS, or the second field of --bgppeers")
         }
-        Ok(Reach::Answers { from, asn: Some(asn) }) => Check::good(check, format!("answers {}, and is in AS {asn}", from.ip())),
-        Ok(Reach::Answers { from, asn: None }) => Check::good(check, format!("answers {}", from.ip())),
-        Ok(Reach::Rejects(why)) => Check::wrong(check, format!("refuses a session: {why}"))
-            .remedy("configure this node as a neighbour of the router; its log says more"),
-        Ok(Reach::Closes) => Check::wrong(check, "takes the connection and closes it at once").remedy(
-            "configure this node as a neighbour of the router; where it is one, try again in a minute: some routers wait \
-             for so long after a session that failed",
+        Ok(Reach::Answers { from, asn: Some(asn) }) => {
+            Check::good(check, format!("is reachable from {}, and is in AS {asn}", from.ip()))
+        }
+        Ok(Reach::Answers { from, asn: None }) => Check::good(check, format!("is reachable from {}", from.ip())),
+        Ok(Reach::Rejects(why)) => Check::wrong(check, format!("rejected the session: {why}"))
+            .remedy("configure this node as a neighbour on the router, and check the router's log"),
+        Ok(Reach::Closes) => Check::wrong(check, "accepted the connection and closed it immediately").remedy(
+            "configure this node as a neighbour on the router; if it is one, retry in a minute, because some routers \
+             hold down a failed session",
         ),
-        Ok(Reach::OutOfReach) => {
-            Check::wrong(check, "is on no network of this node, and our packets pass no router (TTL 1)")
-                .remedy("give --multihop, or true in its fourth field of --bgppeers")
-        }
-        Ok(Reach::Refused) => Check::wrong(check, "refuses: nothing listens there for this address")
-            .remedy("configure this node as a neighbour of the router, or mend the port"),
+        Ok(Reach::OutOfReach) => Check::wrong(check, "is not directly connected, and multihop is off (TTL 1)")
+            .remedy("set --multihop, or the peer's fourth field in --bgppeers to true"),
+        Ok(Reach::Refused) => Check::wrong(check, "connection refused")
+            .remedy("configure this node as a neighbour on the router, or correct the port"),
         Ok(Reach::Silent) if peer.password.is_some() => {
-            Check::wrong(check, format!("does not answer within {} s", LIMIT.as_secs())).remedy(
-                "the router has no or another TCP-MD5 password for this node, or a filter drops it; `vipcast status` \
-                 tells them apart once vipcast runs",
+            Check::wrong(check, format!("connection timed out after {} s", TIMEOUT.as_secs())).remedy(
+                "check the TCP-MD5 password on the router and any firewall in between; `vipcast status` shows the \
+                 cause once vipcast is running",
             )
         }
-        Ok(Reach::Silent) => Check::wrong(check, format!("does not answer within {} s", LIMIT.as_secs()))
-            .remedy("it is down, filtered, or wants a TCP-MD5 password"),
+        Ok(Reach::Silent) => Check::wrong(check, format!("connection timed out after {} s", TIMEOUT.as_secs()))
+            .remedy("check that the router is up, is not filtered, and does not require a TCP-MD5 password"),
         Ok(Reach::Failed(why)) => Check::wrong(check, format!("cannot be reached: {why}")),
         Err(error) => Check::wrong(check, format!("failed to {error}")),
     }

@@ -1,4 +1,4 @@
-//! The VIPs: nobody else's, and in no network of this host.
+//! Preflight checks of the VIPs: whether they are in use, and whether their subnet suits the mode.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -14,7 +14,7 @@ use crate::config::Config;
 use crate::net::Addresses;
 
 /// How long somebody else at the VIP may take to answer.
-const LIMIT: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) async fn look(config: &Config) -> Vec<Check> {
     let vips: BTreeSet<IpAddr> = config.vip_addresses().into_iter().collect();
@@ -38,33 +38,33 @@ pub(super) async fn look(config: &Config) -> Vec<Check> {
 async fn one(config: &Config, addresses: &Addresses, vip: IpAddr, is_here: bool) -> Check {
     let check = format!("VIP {vip}");
     if is_here {
-        return Check::warning(check, "is bound here already: by a running vipcast or kube-vip, or left over")
-            .remedy("vipcast takes it over where it is on its own interface");
+        return Check::warning(check, "is already bound on this host, by a running or previous vipcast or kube-vip")
+            .remedy("vipcast adopts the address if it is on the configured interface");
     }
     if config.arp.is_some() && !addresses.is_near(vip).await.unwrap_or(true) {
-        let finding = format!("is in no network of {}", addresses.interface());
+        let finding = format!("is outside the subnets of {}", addresses.interface());
         return Check::warning(check, finding).remedy(
-            "only who has a route to it in that LAN asks for it there: take an address of the LAN, name another --interface \
+            "clients need an on-link route to reach it; choose an address in the LAN's subnet, change --interface \
              (vip_interface), or add --bgp",
         );
     }
     if config.arp.is_none() && is_on_our_link(vip).unwrap_or_default() {
-        return Check::warning(check, "is in a network of this host: its neighbours ask for it by ARP or NDP").remedy(
-            "give an address outside of this host's networks: by BGP only routers learn the way to it, not these \
-             neighbours",
-        );
+        return Check::warning(check, "is in a directly connected subnet, where hosts resolve it by ARP or NDP")
+            .remedy("choose an address outside this host's subnets, because BGP routes do not reach on-link hosts");
     }
     let at = SocketAddr::new(vip, config.api_port);
-    match timeout(LIMIT, TcpStream::connect(at)).await {
-        Ok(Ok(_)) if config.election.is_some() => {
-            Check::good(check, format!("answers at port {}: whoever holds the lease below has it", config.api_port))
-        }
-        Ok(Ok(_)) => Check::warning(check, format!("answers at port {} from elsewhere", config.api_port))
-            .remedy("another node of this cluster may announce it; else it is in use"),
-        Ok(Err(error)) if error.kind() == std::io::ErrorKind::ConnectionRefused => {
-            Check::warning(check, format!("some host has it, and refuses port {}", config.api_port))
-                .remedy("it is in use by another host, unless a node of this cluster has a dead API server")
-        }
-        Ok(Err(_)) | Err(_) => Check::good(check, "nobody answers at it"),
+    match timeout(TIMEOUT, TcpStream::connect(at)).await {
+        Ok(Ok(_)) if config.election.is_some() => Check::good(
+            check,
+            format!("answers on port {}, presumably from the leader (see the lease below)", config.api_port),
+        ),
+        Ok(Ok(_)) => Check::warning(check, format!("answers on port {} from another host", config.api_port))
+            .remedy("unless another node of this cluster announces it, the address is already in use"),
+        Ok(Err(error)) if error.kind() == std::io::ErrorKind::ConnectionRefused => Check::warning(
+            check,
+            format!("another host has the address and refuses connections on port {}", config.api_port),
+        )
+        .remedy("the address is already in use, unless that host is a cluster node whose API server is down"),
+        Ok(Err(_)) | Err(_) => Check::good(check, "no host answers at this address"),
     }
 }

@@ -1,4 +1,4 @@
-//! A file that is followed by its content.
+//! Detects changes to the configuration file by comparing its content.
 
 use std::path::{Path, PathBuf};
 

@@ -1,4 +1,4 @@
-//! Passwords in files, and what happens when a file changes: a mounted Secret does when it is edited.
+//! Reads TCP-MD5 password files and reloads them when they change, for example when a mounted Secret is edited.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -15,7 +15,7 @@ use crate::tasks::Error;
 
 /// How often the files are read. A mounted Secret is a chain of links of which the kubelet changes one in the middle,
 /// so it is the content that is watched; it is a few bytes.
-const EVERY: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The size limit of password, token and provider files.
 const MAX_FILE_SIZE: u64 = 64 << 10;
@@ -50,7 +50,7 @@ pub(crate) async fn follow(mut current: watch::Receiver<Config>, speaker: Speake
     let mut timer = Timer::new()?;
     let mut files = Files::of(&current.borrow_and_update());
     loop {
-        let look = (!files.is_empty()).then(|| now() + EVERY);
+        let look = (!files.is_empty()).then(|| now() + POLL_INTERVAL);
         tokio::select! {
             changed = current.changed() => {
                 if changed.is_err() {
@@ -120,11 +120,11 @@ impl Watched {
         let path = self.path.display();
         match &self.seen {
             Ok(_) if trimmed => {
-                tracing::info!(%path, event = "password_file_changed", "the password file was changed; {}", FilePassword::TRIMMED)
+                tracing::info!(%path, event = "password_file_changed", "password file changed; {}", FilePassword::TRIMMED)
             }
-            Ok(_) => tracing::info!(%path, event = "password_file_changed", "the password file was changed"),
+            Ok(_) => tracing::info!(%path, event = "password_file_changed", "password file changed"),
             Err(error) => {
-                tracing::error!(%path, reason = %error, event = "password_file_invalid", "the password file cannot be used, so the former password stays in use; correct the file")
+                tracing::error!(%path, reason = %error, event = "password_file_invalid", "invalid password file; keeping the previous password until the file is fixed")
             }
         }
         if let Some(warning) = self.seen.as_ref().ok().and_then(FilePassword::invisible_characters) {

@@ -110,7 +110,7 @@ fn status_of_waiting(control: &Control, began: Duration, reason: &str) -> Result
     let found = json!([part("/fitness/state"), part("/peers"), part("/mode"), part("/leadership"), part("/vips/0")]);
     let unbound = json!({
         "address": "10.88.0.40", "wanted": false, "bound": false, "announced_to": [], "withdrawing_from": [],
-        "why_not": "this node waits to start",
+        "why_not": "this node is waiting to start",
     });
     let expected = json!(["waiting", [], "lease", null, unbound]);
     ensure!(found == expected, "{found:#} instead of {expected:#}");

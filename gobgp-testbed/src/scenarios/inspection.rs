@@ -158,11 +158,11 @@ fn would_not(cluster: &mut Cluster) -> Result<()> {
         .peer_text("10.80.0.2:65001".to_owned());
     let findings = inspect(cluster.site.node(1)?, &spec, false)?;
     let expected = [
-        ("VIP 10.77.0.200", "warning", "is in a network of this host: its neighbours ask for it by ARP or NDP"),
+        ("VIP 10.77.0.200", "warning", "is in a directly connected subnet, where hosts resolve it by ARP or NDP"),
         ("permissions", "wrong", NO_ELECTION),
-        ("peer 10.77.0.1:1179", "wrong", "refuses: nothing listens there for this address"),
-        ("peer 10.77.0.1:179", "wrong", "does not answer within 3 s"),
-        ("peer 10.80.0.2:179", "wrong", "is on no network of this node, and our packets pass no router (TTL 1)"),
+        ("peer 10.77.0.1:1179", "wrong", "connection refused"),
+        ("peer 10.77.0.1:179", "wrong", "connection timed out after 3 s"),
+        ("peer 10.80.0.2:179", "wrong", "is not directly connected, and multihop is off (TTL 1)"),
     ];
     ensure!(findings.0 == 1, "{findings:#?}");
     ensure_found(&findings, &expected)?;
@@ -205,9 +205,9 @@ fn routers(site: &mut Site) -> Result<()> {
         let findings = inspect(site.node(number)?, &spec, false)?;
         for kind in Kind::ALL {
             let (verdict, text) = match number {
-                1 => ("good", format!("answers {}, and is in AS {}", node_address(1), kind.asn())),
+                1 => ("good", format!("is reachable from {}, and is in AS {}", node_address(1), kind.asn())),
                 2 => ("wrong", format!("is in AS {}, not {}", kind.asn(), asn(kind))),
-                _ => ("wrong", "takes the connection and closes it at once".to_owned()),
+                _ => ("wrong", "accepted the connection and closed it immediately".to_owned()),
             };
             ensure_found(&findings, &[(&format!("peer {}:179", kind.address()), verdict, &text)])?;
         }
@@ -225,7 +225,7 @@ fn other_speaker(cluster: &mut Cluster) -> Result<()> {
     let findings = inspect(cluster.site.node(1)?, &cluster.spec(1, &[&bird])?, false)?;
     let check = format!("peer {}:179", IpAddr::from(Net::Data.v4(Kind::Bird.number())));
     let found = findings.1.get(&check).with_context(|| format!("no {check:?} in {findings:#?}"))?;
-    let expected = ("wrong", "has a session with gobgpd on this host already; not dialled");
+    let expected = ("wrong", "already has a session with gobgpd on this host; not probed");
     ensure!((found.0.as_str(), found.1.as_str()) == expected, "{found:?}");
     ensure!(findings.0 == 1, "{findings:#?}");
     ensure!(bird.session(node_address(1))?.established, "the session was disturbed");

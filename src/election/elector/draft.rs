@@ -1,4 +1,4 @@
-//! The records we write.
+//! Builds the Lease records that the elector writes.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The fence by AS path in the machine: what each record notes, and what is prepended.
+//! AS-path fencing in the elector: the state stored in each record, and the resulting prepend count.
 
 use std::time::Duration;
 

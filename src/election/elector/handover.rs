@@ -1,5 +1,5 @@
-//! Planned handover: the holder offers, the successor takes the record from it, and the old holder speaks until the new
-//! one's routes are out. The lease is never empty in between.
+//! Planned handover: the leader offers the lease, the successor acquires it, and the old leader keeps announcing until
+//! the new one does. The lease always has a holder.
 //!
 //! An offer stands for one retry period; then it is taken back, and made to the next candidate. It names a process and
 //! the very record it stands in: no restarted process and no other holder can take it up.

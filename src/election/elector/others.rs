@@ -1,4 +1,4 @@
-//! What others' records mean: whose they are, until when they are waited out, and what is said of them.
+//! Interprets records written by other candidates: their holder and their expiry.
 
 use super::{BURST, Elector, Past, Relation, View};
 use crate::election::elector::types::Event;

@@ -1,4 +1,4 @@
-//! What to ask of the API next, and what to write.
+//! Selects the next request to the lease store.
 
 use super::draft::{Author, Origin, later};
 use super::types::{Action, Attempt, Kind, Moment, Write};

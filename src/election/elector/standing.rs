@@ -1,4 +1,4 @@
-//! Who may speak, and who may stand.
+//! Decides when this node may announce, and when it may run for election.
 
 use std::time::Duration;
 

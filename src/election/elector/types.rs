@@ -1,4 +1,4 @@
-//! What goes into the elector and what comes out.
+//! The elector's inputs and outputs.
 
 use std::fmt;
 
@@ -181,15 +181,15 @@ impl fmt::Display for Loss {
         match self {
             Self::Expired => f.write_str("no renewal was confirmed within the renew deadline"),
             Self::Taken { by: Some(by) } => write!(f, "{by} holds it"),
-            Self::Taken { by: None } => f.write_str("somebody else emptied it"),
+            Self::Taken { by: None } => f.write_str("another client cleared the holder"),
             Self::Deleted => f.write_str("it was deleted"),
-            Self::WentBack => f.write_str("the record is older than ours: etcd was restored"),
-            Self::Twin => f.write_str("another process on this node renews it under our name"),
-            Self::Released => f.write_str("we give it back"),
-            Self::GivesWay => f.write_str("this node is not fit and knows no other vipcast: others may take it"),
-            Self::HandedOver { to, acknowledged: true } => write!(f, "handed over to {to}, whose routes are out"),
+            Self::WentBack => f.write_str("the record went back to an older version: etcd was restored"),
+            Self::Twin => f.write_str("another process renews it under this node's name"),
+            Self::Released => f.write_str("this node is releasing it"),
+            Self::GivesWay => f.write_str("this node is unhealthy and has no vipcast successor, so it yields"),
+            Self::HandedOver { to, acknowledged: true } => write!(f, "handed over to {to}, which is announcing"),
             Self::HandedOver { to, acknowledged: false } => {
-                write!(f, "handed over to {to}, which did not say in time that its routes are out")
+                write!(f, "handed over to {to}, but its confirmation timed out")
             }
         }
     }

@@ -1,5 +1,5 @@
-//! A holder that is not fit, and knows no other vipcast to hand over to: beside kube-vips, or where candidates may not
-//! write Leases of their own. It falls silent, then gives the lease back, and stands again when it is fit, or when nobody took it.
+//! An unhealthy leader without a known vipcast successor (among kube-vip nodes, or without permission for candidate
+//! Leases) withdraws and releases the lease. It runs again when it recovers, or if no other node takes over.
 
 use std::time::Duration;
 

@@ -68,7 +68,7 @@ pub(super) fn drain(cluster: &mut Cluster) -> Result<()> {
         "lease: n2 acquired the lease; announcing until it takes over",
         "route: withdrew 10.88.0.40/32 from 10.77.0.2:179",
         "address: unbound 10.88.0.40",
-        "lease: lost the lease: handed over to n2, whose routes are out",
+        "lease: lost the lease: handed over to n2, which is announcing",
     ];
     ensure!(steps == expected, "{steps:#?} instead of {expected:#?}");
     let word = |pointer: &str| document.pointer(pointer).and_then(Value::as_str);

@@ -111,7 +111,7 @@ fn check_beside(kubelet: &Kubelet, process: &Process) -> Result<()> {
     let words = ["--bgp", "--leaderElection", "--interface=lo", "--address=10.88.0.40", "--bgppeers=10.77.0.1:65001"];
     let said = kubelet.exec(process, &[&["/vipcast", "check"][..], &words].concat());
     let said = said.err().context("it has no warning that one runs already")?.to_string();
-    ensure!(said.contains("has a session with the vipcast that runs here"), "{said}");
+    ensure!(said.contains("has a session with the running vipcast"), "{said}");
     Ok(())
 }
 
