@@ -23,6 +23,8 @@ use tokio::runtime::Builder;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
+use crate::dns;
+
 /// After this timeout, the next backend is tried.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(200);
 /// The client's connection is reset if no backend accepts within this time.
@@ -132,7 +134,7 @@ async fn dispatch(client: TcpStream, servers: Arc<Servers>, connected: mpsc::Sen
 /// Tries the backends in round-robin order until one accepts.
 async fn connect(servers: &Servers) -> Option<(Arc<Server>, TcpStream)> {
     for server in servers.round_robin() {
-        match timeout(CONNECT_TIMEOUT, TcpStream::connect(&*server.address)).await {
+        match timeout(CONNECT_TIMEOUT, dns::connect(&server.address)).await {
             Ok(Ok(stream)) => {
                 let _ = stream.set_nodelay(true);
                 let _ = SockRef::from(&stream).set_tcp_keepalive(&keepalive());

@@ -6,13 +6,13 @@ use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use http::StatusCode;
-use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
 
 use super::is_local_exhaustion;
 use crate::clock::now;
+use crate::dns;
 use crate::health::{Ask, Health, Outcome, Rules, State, probe};
 use crate::kube::{Pulse, Trouble, Vips};
 
@@ -266,7 +266,7 @@ impl Checker {
     }
 
     async fn accepts_connections(&self) -> bool {
-        match timeout(FALLBACK_TIMEOUT, TcpStream::connect(&*self.server.address)).await {
+        match timeout(FALLBACK_TIMEOUT, dns::connect(&self.server.address)).await {
             Ok(Ok(_)) => true,
             Ok(Err(error)) => is_local_exhaustion(&error),
             Err(_) => false,
