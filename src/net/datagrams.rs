@@ -2,8 +2,9 @@
 
 use std::io;
 use std::net::IpAddr;
+use std::num::NonZeroU32;
 
-use socket2::{Domain, SockFilter, Socket, Type};
+use socket2::{Domain, Protocol, SockFilter, Socket, Type};
 use tokio::io::unix::AsyncFd;
 
 use super::Mac;
@@ -49,6 +50,13 @@ impl Datagrams {
     pub fn send(&self, datagram: &Datagram<'_>) -> io::Result<()> {
         let to = link_address(self.kind, self.index, mac_of_group(datagram.to.ip()));
         self.socket.get_ref().send_to(&datagram.encode(), &to).map(drop)
+    }
+
+    /// Sends an IPv4 datagram to one host. The kernel chooses the next hop on this link and resolves its MAC address.
+    pub(crate) fn send_unicast_v4(&self, datagram: &Datagram<'_>) -> io::Result<()> {
+        let socket = Socket::new(Domain::IPV4, Type::RAW.nonblocking(), Some(Protocol::from(libc::IPPROTO_RAW)))?;
+        socket.bind_device_by_index_v4(NonZeroU32::new(self.index))?;
+        socket.send_to(&datagram.encode(), &datagram.to.into()).map(drop)
     }
 
     /// What came, once there is something. Cancel-safe.

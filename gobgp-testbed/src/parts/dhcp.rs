@@ -25,7 +25,7 @@ pub enum Kind {
 /// A server that gives addresses of both families, and is asked again for IPv4 ones after three seconds.
 #[derive(Debug)]
 pub struct Server {
-    _processes: Vec<Process>,
+    processes: Vec<Process>,
     leases: Vec<PathBuf>,
 }
 
@@ -37,8 +37,23 @@ impl Server {
     pub fn start(kind: Kind, host: &Host, numbers: (u8, u8)) -> Result<Self> {
         match kind {
             Kind::Dnsmasq => dnsmasq(host, numbers),
-            Kind::Kea => kea(host, numbers),
+            Kind::Kea => kea(host, numbers, true),
         }
+    }
+
+    /// Starts Kea with its default of `authoritative: false`, which ignores INIT-REBOOT requests of unknown clients. Leases
+    /// last ten minutes, so that a client cannot recover by letting one expire.
+    ///
+    /// # Errors
+    /// If Kea is not installed.
+    pub fn start_non_authoritative_kea(host: &Host, numbers: (u8, u8)) -> Result<Self> {
+        kea(host, numbers, false)
+    }
+
+    /// The server's log output since it started.
+    #[must_use]
+    pub fn log(&self) -> String {
+        self.processes.iter().map(Process::said).collect()
     }
 
     /// The addresses that somebody has now, by the server's own record.
@@ -78,13 +93,18 @@ fn dnsmasq(host: &Host, (first, last): (u8, u8)) -> Result<Server> {
         command.arg(format!("--dhcp-range={},{},64,2m", Net::Data.v6(first), Net::Data.v6(last)));
         command.arg(format!("--dhcp-leasefile={}", leases.display()));
     })?;
-    Ok(Server { _processes: vec![process], leases: vec![leases] })
+    Ok(Server { processes: vec![process], leases: vec![leases] })
 }
 
-fn kea(host: &Host, (first, last): (u8, u8)) -> Result<Server> {
+fn kea(host: &Host, (first, last): (u8, u8), authoritative: bool) -> Result<Server> {
     let (v4, v6) = (|number| Net::Data.v4(number).to_string(), |number| Net::Data.v6(number).to_string());
     let subnets = [
-        ("4", format!("{}/24", v4(0)), format!("{} - {}", v4(first), v4(last)), ("authoritative", json!(true))),
+        (
+            "4",
+            format!("{}/24", v4(0)),
+            format!("{} - {}", v4(first), v4(last)),
+            ("authoritative", json!(authoritative)),
+        ),
         (
             "6",
             format!("{}/64", v6(0)),
@@ -99,7 +119,7 @@ fn kea(host: &Host, (first, last): (u8, u8)) -> Result<Server> {
         let settings = json!({
             "interfaces-config": {"interfaces": [Net::Data.device()]},
             "lease-database": {"type": "memfile", "name": leases, "lfc-interval": 0},
-            "valid-lifetime": 10,
+            "valid-lifetime": if authoritative { 10 } else { 600 },
             "renew-timer": 3,
             name: value,
             format!("subnet{family}"): [
@@ -117,7 +137,7 @@ fn kea(host: &Host, (first, last): (u8, u8)) -> Result<Server> {
         })?);
         all.push(leases);
     }
-    Ok(Server { _processes: processes, leases: all })
+    Ok(Server { processes, leases: all })
 }
 
 fn empty(host: &Host, name: &str) -> Result<PathBuf> {

@@ -24,6 +24,12 @@ pub(super) const DHCP: &[Scenario] = &[
         run: Run::Site(names),
     },
     Scenario {
+        name: "62-dhcp-conflict",
+        shows: "occupied IPv4 and IPv6 addresses are declined, the VIP's owner is not a conflict, and renewals restore the \
+                leases on a restarted non-authoritative Kea",
+        run: Run::Site(conflict_and_restart),
+    },
+    Scenario {
         name: "62-dhcp-service",
         shows: "a Service that asks for 0.0.0.0: one lease, kept by the next node when that one is killed, given back with the Service",
         run: Run::Cluster(service),
@@ -108,6 +114,62 @@ fn together(site: &mut Site, host: &Host) -> Result<()> {
     let served: Vec<String> = all.filter(|address| said.iter().any(|said| said.contains(address))).collect();
     ensure!(served.len() == 1, "the nodes took {served:?} for theirs");
     Ok(())
+}
+
+fn conflict_and_restart(site: &mut Site) -> Result<()> {
+    const POOL: (u8, u8) = (220, 229);
+    let host = site.host("dhcp", NUMBER)?;
+    // Kea offers the first address of its pool first.
+    site.host("occupant", POOL.0)?;
+    let occupied: [IpAddr; 2] = [Net::Data.v4(POOL.0).into(), Net::Data.v6(POOL.0).into()];
+    let bird = site.router(Kind::Bird, Conf { multipath: true, ..Conf::new(Kind::Bird) })?;
+    let server = Server::start_non_authoritative_kea(&host, POOL)?;
+    wait_logged(&server, &["DHCP4_STARTED", "DHCP6_STARTED"])?;
+    let mut start = |number| {
+        let spec = on_the_lan(site.spec(number, &[&bird])).flag("address", NAME).switch("ddns");
+        site.vipcast(number, &spec.flag("dhcpMode", "dual"))
+    };
+    let first = start(1)?;
+    for address in occupied {
+        first.log().wait_line(first.began(), &["dhcp_declined", &address.to_string()], SOON)?;
+    }
+    wait_logged(&server, &["DHCP4_DECLINE_LEASE ", "DHCP6_DECLINE_LEASE "])?;
+    let leased = wait::until("n1 to advertise two other addresses", SOON, || {
+        let leases = server.leases()?;
+        ensure!(leases.len() == 2 && !leases.iter().any(|address| occupied.contains(address)), "leases: {leases:?}");
+        leases.iter().try_for_each(|address| has(&bird, *address, 1))?;
+        Ok(leases)
+    })?;
+
+    // n1 answers the probes of n2.
+    let second = start(2)?;
+    wait::until("n2 to bind the same addresses", SOON, || {
+        let bound = site.node(2)?.addresses(Net::Data.device())?;
+        ensure!(leased.iter().all(|address| bound.contains(address)), "n2 has {bound:?}");
+        Ok(())
+    })?;
+    ensure!(!second.said().contains("dhcp_declined"), "n2 declined the VIP");
+
+    drop(server);
+    let server = Server::start_non_authoritative_kea(&host, POOL)?;
+    wait::until("renewals to restore both leases", SOON, || {
+        let leases = server.leases()?;
+        ensure!(leases == leased, "leases: {leases:?}");
+        Ok(())
+    })?;
+    for vipcast in [first, second] {
+        ensure!(!vipcast.said().contains("route_withdrawn"), "a VIP was withdrawn");
+        vipcast.leave(SOON)?;
+    }
+    Ok(())
+}
+
+fn wait_logged(server: &Server, messages: &[&str]) -> Result<()> {
+    wait::until(&format!("the DHCP server to log {messages:?}"), SOON, || {
+        let log = server.log();
+        ensure!(messages.iter().all(|message| log.contains(message)), "its log: {log}");
+        Ok(())
+    })
 }
 
 /// Virtual IPs are bound where the server is.

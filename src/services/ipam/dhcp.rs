@@ -115,7 +115,7 @@ async fn keep(
     let mut keeper = keeper.with_mac(wish.mac);
     loop {
         let mut rest = None;
-        match keeper.ask().await {
+        match keeper.ask_with_record(|| recorded(&writer, &wish)).await {
             Ok(address) => match write(&mut route, &wish, Some(address)).await {
                 Ok(is_news) => {
                     refused = None;
@@ -151,6 +151,13 @@ async fn keep(
     let _ = write(&mut route, &wish, None).await;
     sleep(LEAVES).await;
     keeper.release().await;
+}
+
+/// The address in the Service's annotations, which another node may have written.
+fn recorded(writer: &Writer, wish: &Wish) -> Option<IpAddr> {
+    let asked = writer.asked.borrow();
+    let verdict = asked.verdicts.iter().find(|verdict| verdict.wanted.uid == wish.uid)?;
+    verdict.wanted.by_dhcp.iter().find(|family| family.is_v6 == wish.is_v6)?.known
 }
 
 /// Writes to the Service what it got; whether that is news.

@@ -1,93 +1,104 @@
-//! DHCP, as far as a client speaks it that wants one address for a name (RFC 2131, RFC 2132; RFC 8415). Pure.
+//! DHCPv4 (RFC 2131, RFC 2132) and DHCPv6 (RFC 8415) client messages, encoded and decoded with dhcproto.
+//!
+//! The daemon uses the types in `message`. [`encode`] and [`decode`] are the exported subset of the same codec.
 
+pub(crate) mod message;
 mod v4;
 mod v6;
 
 use std::net::IpAddr;
 use std::time::Duration;
 
+use self::message::{Grant, Reply, ReplyKind, Request};
 use super::arp::Mac;
 
-/// Who asks.
+/// A client identity.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Client {
-    /// Its host name, which a server may tell DNS.
+    /// The host name, which the server may register in DNS.
     pub name: String,
-    /// The Ethernet address by which servers know it again.
+    /// The hardware address. The client identifier and the DUID are derived from it.
     pub mac: Mac,
 }
 
-/// What a client says.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Question {
-    /// Which server has an address for it? This one, if it can be.
-    Discover(Option<IpAddr>),
-    /// It takes what this server offered.
-    Take(IpAddr, Server),
-    /// It has this address and wants to keep it, whichever server gave it.
-    Keep(IpAddr),
-    /// It does not need what this server gave it any more.
-    Release(IpAddr, Server),
-}
-
-/// What a server says; the best first.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Answer {
-    /// The client can have this address.
-    Offer(Server, IpAddr),
-    /// The client has it.
-    Lease(Lease),
-    /// It does not get it; the server's words.
-    Refused(String),
-}
-
-/// By what a server knows that it is meant.
-pub type Server = Vec<u8>;
-
-/// An address for some time.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Lease {
-    /// It.
-    pub address: IpAddr,
-    /// Who gave it.
-    pub server: Server,
-    /// For how long.
-    pub lasts: Duration,
-    /// After how long it is to be asked for again.
-    pub again: Duration,
-}
-
-impl Lease {
-    /// `again`: in seconds, where the server says it.
-    fn new(address: IpAddr, server: &[u8], lasts: u32, again: Option<u32>) -> Self {
-        let again = again.filter(|again| (1..lasts).contains(again)).unwrap_or(lasts / 2);
-        let [lasts, again] = [lasts, again].map(|seconds| Duration::from_secs(seconds.into()));
-        Self { address, server: server.to_vec(), lasts, again }
+impl Client {
+    /// The host name, truncated to the length of a DNS label.
+    fn label(&self) -> &str {
+        const MAX_LABEL_LENGTH: usize = 63;
+        self.name.split_at(self.name.floor_char_boundary(MAX_LABEL_LENGTH)).0
     }
 }
 
-/// The ports of clients and of servers.
+/// A client message.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Question {
+    /// DHCPDISCOVER or Solicit, with the preferred address.
+    Discover(Option<IpAddr>),
+    /// DHCPREQUEST or Request for an offered address.
+    Take(IpAddr, Server),
+    /// DHCPREQUEST in INIT-REBOOT, or Rebind.
+    Keep(IpAddr),
+    /// DHCPRELEASE or Release.
+    Release(IpAddr, Server),
+}
+
+/// A server message.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Answer {
+    /// DHCPOFFER or Advertise.
+    Offer(Server, IpAddr),
+    /// DHCPACK, or a Reply with an address.
+    Lease(Lease),
+    /// DHCPNAK, or a DHCPv6 message without an address. Carries the server's message.
+    Refused(String),
+}
+
+/// A server identifier: an IPv4 address or a DUID.
+pub type Server = Vec<u8>;
+
+/// A granted lease.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Lease {
+    /// The leased address.
+    pub address: IpAddr,
+    /// The server that granted it.
+    pub server: Server,
+    /// The lease time.
+    pub lasts: Duration,
+    /// The renewal time, T1.
+    pub again: Duration,
+}
+
+/// The client port and the server port.
 #[must_use]
 pub const fn ports(is_v6: bool) -> (u16, u16) {
     if is_v6 { (546, 547) } else { (68, 67) }
 }
 
-/// A question as bytes. `transaction`: by which answers to it are known.
+/// Encodes a client message with the given transaction ID.
 #[must_use]
 pub fn encode(client: &Client, is_v6: bool, transaction: u32, question: &Question) -> Vec<u8> {
-    if is_v6 { v6::encode(client, transaction, question) } else { v4::encode(client, transaction, question) }
+    let request = match question.clone() {
+        Question::Discover(preferred) => Request::Discover(preferred),
+        Question::Take(address, server) => Request::Select(address, server),
+        Question::Keep(address) => Request::Reboot(address),
+        Question::Release(address, server) => Request::Release(address, server),
+    };
+    request.encode(client, is_v6, transaction, Duration::ZERO)
 }
 
-/// Reads an answer; `None`: it is none, or to another question or another client.
+/// Decodes a server message. Returns `None` if it is malformed or belongs to another client or transaction.
 #[must_use]
 pub fn decode(client: &Client, is_v6: bool, transaction: u32, bytes: &[u8]) -> Option<Answer> {
-    if is_v6 { v6::decode(client, transaction, bytes) } else { v4::decode(client, transaction, bytes) }
-}
-
-/// A server's words, for people: not too many, and nothing that a terminal would obey.
-fn words(bytes: &[u8]) -> String {
-    const LONGEST: usize = 100;
-    String::from_utf8_lossy(bytes).chars().take(LONGEST).flat_map(char::escape_debug).collect()
+    let Reply { server, kind } = Reply::decode(client, is_v6, transaction, bytes)?;
+    Some(match kind {
+        ReplyKind::Offer { address, .. } => Answer::Offer(server, address),
+        ReplyKind::Ack(grants) => {
+            let Grant { address, t1, lifetime, .. } = *grants.last()?;
+            Answer::Lease(Lease { address, server, lasts: lifetime, again: t1 })
+        }
+        ReplyKind::Nak(text) | ReplyKind::NoBinding(text) | ReplyKind::Empty(text) => Answer::Refused(text),
+    })
 }
 
 #[cfg(test)]

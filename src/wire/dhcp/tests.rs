@@ -17,43 +17,80 @@ fn hex(bytes: &[u8]) -> String {
 }
 
 #[test]
-fn questions_are_as_the_rfcs_have_them() {
-    // Of IPv4 what follows the cookie, without the padding.
-    let says = |is_v6, question: &Question| {
-        let bytes = encode(&client(), is_v6, TRANSACTION, question);
-        if is_v6 {
-            return hex(&bytes);
-        }
-        assert!(bytes.len() >= 300);
-        assert_eq!(hex(&bytes[..12]), "010106000012345600008000");
+fn dhcpv4_requests_follow_table_5_of_rfc_2131() {
+    let (server, address) = (vec![10, 0, 0, 1], ip("10.0.0.9"));
+    let (id, requested, server_id) = ("3d0701020000000007", "32040a000009", "36040a000001");
+    let end = "0c036170693703333a3bff";
+    // secs, flags and ciaddr.
+    let (unbound, bound) = ("0003800000000000", "000380000a000009");
+    let expected = [
+        (Request::Discover(None), unbound, format!("350101{id}{end}")),
+        (Request::Discover(Some(address)), unbound, format!("350101{id}{requested}{end}")),
+        (Request::Select(address, server.clone()), unbound, format!("350103{id}{requested}{server_id}{end}")),
+        (Request::Reboot(address), unbound, format!("350103{id}{requested}{end}")),
+        (Request::Renew(address, server.clone()), bound, format!("350103{id}{end}")),
+        (Request::Rebind(address), bound, format!("350103{id}{end}")),
+        (Request::Decline(address, server.clone()), "0000000000000000", format!("350104{id}{requested}{server_id}ff")),
+        (Request::Release(address, server), "000000000a000009", format!("350107{id}{server_id}ff")),
+    ];
+    for (request, fields, options) in expected {
+        let bytes = request.encode(&client(), false, TRANSACTION, Duration::from_secs(3));
+        assert_eq!(bytes.len(), 300);
+        assert_eq!(hex(&bytes[..16]), format!("0101060000123456{fields}"), "{request:?}");
         assert_eq!(hex(&bytes[28..34]), "020000000007");
-        assert_eq!(hex(&bytes[236..240]), "63825363");
-        hex(&bytes[240..]).trim_end_matches('0').to_owned()
-    };
-    let (server, v4, v6) = (vec![10, 0, 0, 1], ip("10.0.0.9"), ip("fd00::9"));
-    let (client, end) = ("3d0701020000000007", "0c036170693702333aff");
-    let expected = [
-        (Question::Discover(None), format!("350101{client}{end}")),
-        (Question::Discover(Some(v4)), format!("350101{client}32040a000009{end}")),
-        (Question::Take(v4, server.clone()), format!("350103{client}32040a00000936040a000001{end}")),
-        (Question::Keep(v4), format!("350103{client}32040a000009{end}")),
-        (Question::Release(v4, server.clone()), format!("350107{client}36040a000001ff")),
-    ];
-    for (question, bytes) in expected {
-        assert_eq!(says(false, &question), bytes, "{question:?}");
+        assert_eq!(hex(&bytes[236..]).trim_end_matches('0'), format!("63825363{options}"), "{request:?}");
     }
-    let (client, server_id, elapsed) = ("0001000a00030001020000000007", "000200040a000001", "000800020000");
-    let (none, name) = ("0003000c000000000000000000000000", "002700050103617069");
-    let one = "0003002800000000000000000000000000050018fd0000000000000000000000000000090000000000000000";
+}
+
+#[test]
+fn dhcpv6_requests_follow_rfc_8415() {
+    let (server, address) = (vec![7], ip("fd00::9"));
+    let (id, server_id, elapsed) = ("1234560001000a00030001020000000007", "0002000107", "00080002012c");
+    let (empty, end) = ("0003000c000000000000000000000000", format!("000600020052{elapsed}002700050103617069"));
+    let ia = "0003002800000000000000000000000000050018fd0000000000000000000000000000090000000000000000";
     let expected = [
-        (Question::Discover(None), format!("01123456{client}{elapsed}{none}{name}")),
-        (Question::Take(v6, server.clone()), format!("03123456{client}{server_id}{elapsed}{one}{name}")),
-        (Question::Keep(v6), format!("06123456{client}{elapsed}{one}{name}")),
-        (Question::Release(v6, server), format!("08123456{client}{server_id}{elapsed}{one}")),
+        (Request::Discover(None), format!("01{id}{empty}{end}")),
+        (Request::Select(address, server.clone()), format!("03{id}{server_id}{ia}{end}")),
+        (Request::Renew(address, server.clone()), format!("05{id}{server_id}{ia}{end}")),
+        (Request::Rebind(address), format!("06{id}{ia}{end}")),
+        (Request::Reboot(address), format!("06{id}{ia}{end}")),
+        (Request::Release(address, server.clone()), format!("08{id}{server_id}{ia}{elapsed}")),
+        (Request::Decline(address, server), format!("09{id}{server_id}{ia}{elapsed}")),
     ];
-    for (question, bytes) in expected {
-        assert_eq!(says(true, &question), bytes, "{question:?}");
+    for (request, bytes) in expected {
+        assert_eq!(hex(&request.encode(&client(), true, TRANSACTION, Duration::from_secs(3))), bytes, "{request:?}");
     }
+}
+
+#[test]
+fn a_malformed_option_neither_panics_nor_hides_later_options() {
+    for (code, length) in (1..255).flat_map(|code| (0..6).map(move |length| (code, length))) {
+        let value = vec![0xff; length.into()];
+        let offer = v4(&[&[code, length], &value[..], &[53, 1, 2, 54, 4, 10, 0, 0, 1]].concat());
+        assert!(decode(&client(), false, TRANSACTION, &offer).is_some() || [53, 54].contains(&code), "{code}");
+        let option = [&[0, code, 0, length], &value[..]].concat();
+        let mut reply = v6(7, 90, &option);
+        reply.splice(4..4, option);
+        assert!(decode(&client(), true, TRANSACTION, &reply).is_some() || code == 1, "{code}");
+    }
+    let mut long_chaddr = v4(&[53, 1, 6]);
+    long_chaddr[2] = 255;
+    assert_eq!(decode(&client(), false, TRANSACTION, &long_chaddr), None);
+}
+
+#[test]
+fn options_in_the_file_field_are_read() {
+    let mut ack = v4(&[53, 1, 5, 52, 1, 1, 54, 4, 10, 0, 0, 1, 255]);
+    ack[108..121].copy_from_slice(&[51, 4, 0, 0, 0, 90, 59, 4, 0, 0, 0, 70, 255]);
+    let kind = Reply::decode(&client(), false, TRANSACTION, &ack).unwrap().kind;
+    assert_eq!(kind, ReplyKind::Ack(vec![Grant::new(ip("10.0.0.9"), 45, 70, 90)]));
+}
+
+#[test]
+fn a_withdrawn_address_does_not_hide_its_replacement() {
+    let withdrawn = [&[0, 5, 0, 24, 0xfd][..], &[0; 14], &[8], &[0; 8]].concat();
+    let kind = Reply::decode(&client(), true, TRANSACTION, &v6(7, 90, &withdrawn)).unwrap().kind;
+    assert_eq!(kind, ReplyKind::Ack(vec![Grant::new(ip("fd00::9"), 30, 48, 90)]));
 }
 
 /// An answer of IPv4 with these options.

@@ -1,114 +1,91 @@
-//! DHCP for IPv4.
+//! DHCPv4 messages.
 
 use std::net::{IpAddr, Ipv4Addr};
+use std::time::Duration;
 
-use super::{Answer, Client, Lease, Question, words};
-use crate::wire::reader::Reader;
+use dhcproto::Encodable as _;
+use dhcproto::error::EncodeResult;
+use dhcproto::v4::borrowed::{self, DhcpOptionIterator};
+use dhcproto::v4::{DhcpOption, Flags, HType, Message, MessageType, Opcode, OptionCode};
 
-/// Messages of clients.
-const DISCOVER: u8 = 1;
-const REQUEST: u8 = 3;
-const RELEASE: u8 = 7;
-/// Messages of servers.
-const OFFER: u8 = 2;
-const ACK: u8 = 5;
-const NAK: u8 = 6;
+use super::Client;
+use super::message::{Grant, Reply, ReplyKind, Request, is_assignable, printable};
 
-/// Options.
-const HOST_NAME: u8 = 12;
-const ADDRESS: u8 = 50;
-const LASTS: u8 = 51;
-const KIND: u8 = 53;
-const SERVER: u8 = 54;
-const WANTED: u8 = 55;
-const MESSAGE: u8 = 56;
-const RENEWAL_TIME: u8 = 58;
-const CLIENT: u8 = 61;
-const PADDING: u8 = 0;
-const END: u8 = 255;
+/// Some relays and servers discard shorter messages (RFC 1542 §2.1).
+const MIN_LENGTH: usize = 300;
+/// The bit of the Option Overload option and the position of the `file` and `sname` fields (RFC 2132 §9.3).
+const OVERLOADED_FIELDS: [(u8, std::ops::Range<usize>); 2] = [(1, 108..236), (2, 44..108)];
 
-/// What stands before the options.
-const COOKIE: [u8; 4] = [99, 130, 83, 99];
-/// Answers are to go to everybody on the link: nobody has the address yet.
-const BROADCAST: [u8; 2] = [0x80, 0];
-/// A question to a server, of an Ethernet host.
-const HEAD: [u8; 4] = [1, 1, 6, 0];
-/// Where the options begin, without the cookie.
-const FIXED: usize = 236;
-/// Some servers take nothing shorter (RFC 1542 §2.1).
-const SHORTEST: usize = 300;
-
-pub(super) fn encode(client: &Client, transaction: u32, question: &Question) -> Vec<u8> {
-    let (kind, address, server) = match question {
-        Question::Discover(wish) => (DISCOVER, wish.as_ref(), None),
-        Question::Take(address, server) => (REQUEST, Some(address), Some(server)),
-        Question::Keep(address) => (REQUEST, Some(address), None),
-        Question::Release(_, server) => (RELEASE, None, Some(server)),
+/// Fills in the fields according to RFC 2131, table 5.
+pub(super) fn encode(client: &Client, xid: u32, elapsed: Duration, request: &Request) -> EncodeResult<Vec<u8>> {
+    let (kind, ciaddr, requested, server) = match request {
+        Request::Discover(preferred) => (MessageType::Discover, None, preferred.as_ref(), None),
+        Request::Select(address, server) => (MessageType::Request, None, Some(address), Some(server)),
+        Request::Reboot(address) => (MessageType::Request, None, Some(address), None),
+        Request::Renew(address, _) | Request::Rebind(address) => (MessageType::Request, Some(address), None, None),
+        Request::Decline(address, server) => (MessageType::Decline, None, Some(address), Some(server)),
+        Request::Release(address, server) => (MessageType::Release, Some(address), None, Some(server)),
     };
-    let mut bytes = [&HEAD[..], &transaction.to_be_bytes(), &[0, 0], &BROADCAST].concat();
-    if let Question::Release(IpAddr::V4(address), _) = question {
-        bytes.extend(address.octets());
+    let none = Ipv4Addr::UNSPECIFIED;
+    let mut header = Message::new_with_id(xid, none, none, none, none, &client.mac.0);
+    if let Some(IpAddr::V4(address)) = ciaddr {
+        header.set_ciaddr(*address);
     }
-    bytes.resize(28, 0);
-    bytes.extend(client.mac.0);
-    bytes.resize(FIXED, 0);
-    bytes.extend(COOKIE);
-    option(&mut bytes, KIND, &[kind]);
-    option(&mut bytes, CLIENT, &[&[1], &client.mac.0[..]].concat());
-    if let Some(IpAddr::V4(address)) = address {
-        option(&mut bytes, ADDRESS, &address.octets());
+    let identifier = [&[u8::from(HType::Eth)], &client.mac.0[..]].concat();
+    let mut options = vec![DhcpOption::MessageType(kind), DhcpOption::ClientIdentifier(identifier)];
+    if let Some(IpAddr::V4(address)) = requested {
+        options.push(DhcpOption::RequestedIpAddress(*address));
     }
-    if let Some(server) = server {
-        option(&mut bytes, SERVER, server);
+    if let Some(Ok(octets)) = server.map(|server| <[u8; 4]>::try_from(server.as_slice())) {
+        options.push(DhcpOption::ServerIdentifier(octets.into()));
     }
-    // Who gives back may say nothing else (RFC 2131 §4.4.1).
-    if kind != RELEASE {
-        option(&mut bytes, HOST_NAME, client.name.as_bytes());
-        option(&mut bytes, WANTED, &[LASTS, RENEWAL_TIME]);
+    if matches!(kind, MessageType::Discover | MessageType::Request) {
+        // No interface has `chaddr`, so a reply that is unicast to it would be lost.
+        header.set_flags(Flags::default().set_broadcast());
+        header.set_secs(u16::try_from(elapsed.as_secs()).unwrap_or(u16::MAX));
+        let timers = vec![OptionCode::AddressLeaseTime, OptionCode::Renewal, OptionCode::Rebinding];
+        options.extend([DhcpOption::Hostname(client.label().to_owned()), DhcpOption::ParameterRequestList(timers)]);
     }
-    bytes.push(END);
-    bytes.resize(bytes.len().max(SHORTEST), PADDING);
-    bytes
+    options.push(DhcpOption::End);
+    // Appended one by one to keep the message type first; `Message` would sort them by code.
+    let mut bytes = header.to_vec()?;
+    for option in options {
+        bytes.extend(option.to_vec()?);
+    }
+    bytes.resize(bytes.len().max(MIN_LENGTH), 0);
+    Ok(bytes)
 }
 
-fn option(to: &mut Vec<u8>, code: u8, value: &[u8]) {
-    to.extend([code, u8::try_from(value.len()).unwrap_or(u8::MAX)]);
-    to.extend(value.iter().take(u8::MAX.into()));
-}
-
-pub(super) fn decode(client: &Client, transaction: u32, bytes: &[u8]) -> Option<Answer> {
-    let mut reader = Reader::new(bytes);
-    let (head, of) = (reader.array::<4>()?, u32::from_be_bytes(reader.array()?));
-    reader.take(8)?;
-    let address = IpAddr::V4(Ipv4Addr::from(reader.array::<4>()?));
-    reader.take(8)?;
-    let (mac, _, cookie) = (reader.array::<6>()?, reader.take(FIXED - 34)?, reader.array::<4>()?);
-    if (head[0], of, mac, cookie) != (2, transaction, client.mac.0, COOKIE) {
+/// Uses dhcproto's lazy view, so that unused options are never parsed. Its eager decoder stops at the first malformed
+/// option, and panics on some of them in debug builds.
+pub(super) fn decode(client: &Client, xid: u32, bytes: &[u8]) -> Option<Reply> {
+    let message = borrowed::Message::new(bytes).ok()?;
+    // `chaddr` panics if `hlen` exceeds the message.
+    if (message.opcode(), message.xid(), message.hlen()) != (Opcode::BootReply, xid, 6)
+        || message.chaddr() != client.mac.0
+    {
         return None;
     }
-    let (mut kind, mut server, mut message, mut lasts, mut again) = (None, None, &[][..], None, None);
-    let seconds = |value: &[u8]| value.try_into().ok().map(u32::from_be_bytes);
-    loop {
-        match reader.u8() {
-            Some(PADDING) => {}
-            Some(END) | None => break,
-            Some(code) => {
-                let value = reader.field8()?;
-                match code {
-                    KIND => kind = value.first().copied(),
-                    SERVER => server = Some(value),
-                    MESSAGE => message = value,
-                    LASTS => lasts = seconds(value),
-                    RENEWAL_TIME => again = seconds(value),
-                    _ => {}
-                }
-            }
+    let mut options: Vec<_> = message.opts().collect();
+    let overload = options.iter().find(|option| option.code() == OptionCode::OptionOverload);
+    let overload = overload.and_then(|option| option.data().first().copied()).unwrap_or(0);
+    for (bit, field) in OVERLOADED_FIELDS {
+        if overload & bit != 0 {
+            options.extend(DhcpOptionIterator::new(bytes.get(field)?));
         }
     }
-    match kind? {
-        OFFER => Some(Answer::Offer(server?.to_vec(), address)),
-        ACK => Some(Answer::Lease(Lease::new(address, server?, lasts?, again))),
-        NAK => Some(Answer::Refused(words(message))),
-        _ => None,
-    }
+    let value = |code| options.iter().find(|option| option.code() == code).map(borrowed::DhcpOption::data);
+    let seconds = |code| Some(u32::from_be_bytes(value(code)?.try_into().ok()?));
+    let (address, server) = (IpAddr::V4(message.yiaddr()), value(OptionCode::ServerIdentifier).unwrap_or_default());
+    let is_usable = is_assignable(address) && server.len() == 4;
+    let kind = match MessageType::from(*value(OptionCode::MessageType)?.first()?) {
+        MessageType::Offer if is_usable => ReplyKind::Offer { address, preference: 0 },
+        MessageType::Ack if is_usable => {
+            let [t1, t2] = [OptionCode::Renewal, OptionCode::Rebinding].map(|code| seconds(code).unwrap_or(0));
+            ReplyKind::Ack(vec![Grant::new(address, t1, t2, seconds(OptionCode::AddressLeaseTime)?)])
+        }
+        MessageType::Nak => ReplyKind::Nak(printable(value(OptionCode::Message).unwrap_or_default())),
+        _ => return None,
+    };
+    Some(Reply { server: server.to_vec(), kind })
 }

@@ -1,130 +1,121 @@
-//! DHCP for IPv6.
+//! DHCPv6 messages.
 
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::IpAddr;
+use std::time::Duration;
 
-use super::{Answer, Client, Lease, Question, words};
+use dhcproto::error::EncodeResult;
+use dhcproto::v6::{
+    DhcpOption, DhcpOptions, IAAddr, IANA, Message, MessageType, ORO, OptionCode, Status, UnknownOption,
+};
+use dhcproto::{Decodable, Decoder, Encodable as _};
+
+use super::Client;
+use super::message::{Grant, Reply, ReplyKind, Request, is_assignable, printable};
 use crate::wire::reader::Reader;
 
-/// Messages of clients.
-const SOLICIT: u8 = 1;
-const REQUEST: u8 = 3;
-const REBIND: u8 = 6;
-const RELEASE: u8 = 8;
-/// Messages of servers.
-const ADVERTISE: u8 = 2;
-const REPLY: u8 = 7;
+/// The prefix of a DUID-LL for Ethernet (RFC 8415 §11.4).
+const DUID_LL: [u8; 4] = [0, 3, 0, 1];
+/// Servers key leases by DUID and IAID, so this value must never change.
+const IAID: u32 = 0;
+/// The S flag of the Client FQDN option: the server updates the AAAA record (RFC 4704 §4.1).
+const SERVER_UPDATES_DNS: u8 = 1;
+/// The lengths of the fixed fields that precede nested options.
+const HEADER_LENGTH: usize = 4;
+const IA_NA_LENGTH: usize = 12;
+const IA_ADDRESS_LENGTH: usize = 24;
 
-/// Options.
-const CLIENT: u16 = 1;
-const SERVER: u16 = 2;
-const ASSOCIATION: u16 = 3;
-const ADDRESS: u16 = 5;
-const ELAPSED: u16 = 8;
-const STATUS: u16 = 13;
-const DOMAIN_NAME: u16 = 39;
-
-/// An identifier made of an Ethernet address (DUID-LL).
-const BY_MAC: [u8; 4] = [0, 3, 0, 1];
-/// The server is to tell DNS (RFC 4704).
-const TELL_DNS: u8 = 1;
-
-pub(super) fn encode(client: &Client, transaction: u32, question: &Question) -> Vec<u8> {
-    let (kind, address, server) = match question {
-        Question::Discover(wish) => (SOLICIT, wish.as_ref(), None),
-        Question::Take(address, server) => (REQUEST, Some(address), Some(server)),
-        Question::Keep(address) => (REBIND, Some(address), None),
-        Question::Release(address, server) => (RELEASE, Some(address), Some(server)),
+pub(super) fn encode(client: &Client, xid: u32, elapsed: Duration, request: &Request) -> EncodeResult<Vec<u8>> {
+    let (kind, address, server) = match request {
+        Request::Discover(preferred) => (MessageType::Solicit, preferred.as_ref(), None),
+        Request::Select(address, server) => (MessageType::Request, Some(address), Some(server)),
+        Request::Renew(address, server) => (MessageType::Renew, Some(address), Some(server)),
+        Request::Reboot(address) | Request::Rebind(address) => (MessageType::Rebind, Some(address), None),
+        Request::Decline(address, server) => (MessageType::Decline, Some(address), Some(server)),
+        Request::Release(address, server) => (MessageType::Release, Some(address), Some(server)),
     };
-    let [_, a, b, c] = transaction.to_be_bytes();
-    let mut bytes = vec![kind, a, b, c];
-    option(&mut bytes, CLIENT, &identifier(client));
+    let mut association = IANA { id: IAID, t1: 0, t2: 0, opts: DhcpOptions::new() };
+    if let Some(&IpAddr::V6(addr)) = address {
+        let address = IAAddr { addr, preferred_life: 0, valid_life: 0, opts: DhcpOptions::new() };
+        association.opts.insert(DhcpOption::IAAddr(address));
+    }
+    let mut message = Message::new_with_id(kind, transaction_id(xid));
+    let options = message.opts_mut();
+    options.insert(DhcpOption::ClientId(duid(client)));
+    options.insert(DhcpOption::IANA(association));
+    options.insert(DhcpOption::ElapsedTime(u16::try_from(elapsed.as_millis() / 10).unwrap_or(u16::MAX)));
     if let Some(server) = server {
-        option(&mut bytes, SERVER, server);
+        options.insert(DhcpOption::ServerId(server.clone()));
     }
-    option(&mut bytes, ELAPSED, &[0; 2]);
-    // Its number, and times that the server is to choose.
-    let mut association = vec![0; 12];
-    if let Some(IpAddr::V6(address)) = address {
-        option(&mut association, ADDRESS, &[&address.octets()[..], &[0; 8]].concat());
+    if !matches!(kind, MessageType::Decline | MessageType::Release) {
+        // RFC 8415 §18.2.1 requires this request. Solicit intervals stay below the lowest valid SOL_MAX_RT.
+        options.insert(DhcpOption::ORO(ORO { opts: vec![OptionCode::SolMaxRt] }));
+        let label = client.label().as_bytes();
+        let fqdn = [&[SERVER_UPDATES_DNS, u8::try_from(label.len()).unwrap_or_default()], label].concat();
+        options.insert(DhcpOption::Unknown(UnknownOption::new(OptionCode::ClientFqdn, fqdn)));
     }
-    option(&mut bytes, ASSOCIATION, &association);
-    if kind != RELEASE {
-        let length = u8::try_from(client.name.len()).unwrap_or_default();
-        option(&mut bytes, DOMAIN_NAME, &[&[TELL_DNS, length][..], client.name.as_bytes()].concat());
-    }
-    bytes
+    message.to_vec()
 }
 
-fn option(to: &mut Vec<u8>, code: u16, value: &[u8]) {
-    to.extend([code, u16::try_from(value.len()).unwrap_or(u16::MAX)].map(u16::to_be_bytes).concat());
-    to.extend(value);
-}
-
-fn identifier(client: &Client) -> Vec<u8> {
-    [&BY_MAC[..], &client.mac.0].concat()
-}
-
-pub(super) fn decode(client: &Client, transaction: u32, bytes: &[u8]) -> Option<Answer> {
-    let mut reader = Reader::new(bytes);
-    let [kind, a, b, c] = reader.array()?;
-    if [a, b, c] != transaction.to_be_bytes()[1..] {
+pub(super) fn decode(client: &Client, xid: u32, bytes: &[u8]) -> Option<Reply> {
+    let (header, options) = split::<Message>(bytes, HEADER_LENGTH)?;
+    let first = |code| values(options, code).next();
+    // RFC 8415 §16.3 and §16.10.
+    if !matches!(header.msg_type(), MessageType::Advertise | MessageType::Reply)
+        || header.xid() != transaction_id(xid)
+        || first(OptionCode::ClientId)? != duid(client)
+    {
         return None;
     }
-    let (mut own, mut server, mut found) = (None, None, Found::default());
-    while let Some((code, value)) = next(&mut reader) {
-        match code {
-            CLIENT => own = Some(value),
-            SERVER => server = Some(value),
-            _ => found.see(code, value),
+    let mut associations = values(options, OptionCode::IANA).filter_map(|value| split::<IANA>(value, IA_NA_LENGTH));
+    let association = associations.find(|(association, _)| association.id == IAID);
+    let (t1, t2, nested) = association.map(|(ia, nested)| (ia.t1, ia.t2, nested)).unwrap_or_default();
+    let (withdrawn, grants): (Vec<Grant>, Vec<Grant>) = values(nested, OptionCode::IAAddr)
+        .filter_map(|value| split::<IAAddr>(value, IA_ADDRESS_LENGTH))
+        .map(|(address, _)| Grant::new(address.addr.into(), t1, t2, address.valid_life))
+        .filter(|grant| is_assignable(grant.address))
+        .partition(|grant| grant.lifetime.is_zero());
+    let no_address = || "no address is given".to_owned();
+    let kind = match (error_status(nested).or_else(|| error_status(options)), grants.last()) {
+        (Some((Status::NoBinding, text)), _) => ReplyKind::NoBinding(text),
+        // RFC 8415 §18.2.10: the server could not process the message, which does not end the lease.
+        (Some((Status::UnspecFail | Status::UseMulticast, text)), _) => ReplyKind::Empty(text),
+        (Some((_, text)), _) => ReplyKind::Nak(text),
+        (None, Some(grant)) if header.msg_type() == MessageType::Advertise => {
+            let preference = first(OptionCode::Preference).and_then(<[u8]>::first).copied().unwrap_or(0);
+            ReplyKind::Offer { address: grant.address, preference }
         }
-    }
-    let server = server.filter(|_| own == Some(&identifier(client)))?;
-    match (kind, found) {
-        (ADVERTISE | REPLY, Found { refusal: Some(words), .. }) => Some(Answer::Refused(words)),
-        (ADVERTISE, Found { address: Some((address, _)), .. }) => Some(Answer::Offer(server.to_vec(), address)),
-        (REPLY, Found { address: Some((address, lasts)), again, .. }) if lasts > 0 => {
-            Some(Answer::Lease(Lease::new(address, server, lasts, again)))
-        }
-        (ADVERTISE | REPLY, _) => Some(Answer::Refused("no address is given".to_owned())),
-        _ => None,
-    }
+        (None, Some(_)) => ReplyKind::Ack(grants),
+        (None, None) if withdrawn.is_empty() => ReplyKind::Empty(no_address()),
+        (None, None) => ReplyKind::Nak(no_address()),
+    };
+    Some(Reply { server: first(OptionCode::ServerId)?.to_vec(), kind })
 }
 
-fn next<'a>(reader: &mut Reader<'a>) -> Option<(u16, &'a [u8])> {
-    Some((reader.u16()?, reader.field16()?))
+fn duid(client: &Client) -> Vec<u8> {
+    [&DUID_LL[..], &client.mac.0].concat()
 }
 
-/// What a message has for its client, at whatever depth.
-#[derive(Default)]
-struct Found {
-    /// And for how many seconds.
-    address: Option<(IpAddr, u32)>,
-    again: Option<u32>,
-    refusal: Option<String>,
+const fn transaction_id(xid: u32) -> [u8; 3] {
+    let [_, low @ ..] = xid.to_be_bytes();
+    low
 }
 
-impl Found {
-    fn see(&mut self, code: u16, value: &[u8]) {
-        let mut reader = Reader::new(value);
-        let mut seconds = || reader.array().map(u32::from_be_bytes);
-        match code {
-            ASSOCIATION => {
-                let (_, again, _) = (seconds(), seconds(), seconds());
-                self.again = again;
-                while let Some((code, value)) = next(&mut reader) {
-                    // Addresses and words on them are all that follows.
-                    if code != ASSOCIATION {
-                        self.see(code, value);
-                    }
-                }
-            }
-            ADDRESS => {
-                let Some(address) = reader.array::<16>() else { return };
-                let lasts = reader.array::<8>().map(|[.., a, b, c, d]| u32::from_be_bytes([a, b, c, d]));
-                self.address = Some((Ipv6Addr::from(address).into(), lasts.unwrap_or_default()));
-            }
-            STATUS if reader.u16().is_some_and(|status| status != 0) => self.refusal = Some(words(reader.rest())),
-            _ => {}
-        }
-    }
+/// Decodes the fixed fields of a message or option and returns its nested options unparsed. dhcproto's option decoder
+/// must not see them: it subtracts from unchecked lengths and recurses without a limit.
+fn split<T: Decodable>(bytes: &[u8], fixed_length: usize) -> Option<(T, &[u8])> {
+    let (fixed, options) = bytes.split_at_checked(fixed_length)?;
+    Some((T::decode(&mut Decoder::new(fixed)).ok()?, options))
+}
+
+/// The values of all options with the code `wanted`.
+fn values(options: &[u8], wanted: OptionCode) -> impl Iterator<Item = &[u8]> {
+    let mut reader = Reader::new(options);
+    std::iter::from_fn(move || Some((reader.u16()?, reader.field16()?)))
+        .filter_map(move |(code, value)| (OptionCode::from(code) == wanted).then_some(value))
+}
+
+fn error_status(options: &[u8]) -> Option<(Status, String)> {
+    let (code, text) = values(options, OptionCode::StatusCode).next()?.split_first_chunk()?;
+    let status = Status::from(u16::from_be_bytes(*code));
+    (status != Status::Success).then(|| (status, printable(text)))
 }
