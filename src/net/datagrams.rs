@@ -1,4 +1,4 @@
-//! UDP on a link, beside the host's own addresses and sockets: as DHCP needs it, whose client may run here too.
+//! UDP over a packet socket. It needs no IP address and does not occupy the port of the host's own DHCP client.
 
 use std::io;
 use std::net::IpAddr;
@@ -14,41 +14,41 @@ use crate::wire::udp::{Datagram, UDP};
 /// ETH_P_IP and ETH_P_IPV6.
 const IPV4: u16 = 0x0800;
 const IPV6: u16 = 0x86dd;
-/// More operations of the kernel's packet filter: load two octets, also after a header of the length that was loaded.
+/// Classic BPF opcodes: load 16 bits at an absolute offset or after the IPv4 header, and load that header's length.
 const LOAD_HALF: u16 = 0x28;
 const LOAD_HALF_AFTER: u16 = 0x48;
 const HEADER_LENGTH: u16 = 0xb1;
-/// The longest packet that is read whole.
-const LONGEST: usize = 1500;
+/// Longer packets are discarded.
+const MAX_PACKET_LENGTH: usize = 1500;
 
-/// Those of one family that come to one port.
+/// A socket for the datagrams of one address family and destination port.
 #[derive(Debug)]
 pub struct Datagrams {
     index: u32,
-    kind: u16,
+    ethertype: u16,
     socket: AsyncFd<Socket>,
 }
 
 impl Datagrams {
-    /// On the link with this index. Must be called inside a tokio runtime.
+    /// Opens the socket on the interface with this index. Must be called inside a tokio runtime.
     ///
     /// # Errors
-    /// Without CAP_NET_RAW, or when the link has gone.
+    /// If CAP_NET_RAW is missing or the interface no longer exists.
     pub fn open(index: u32, is_v6: bool, port: u16) -> io::Result<Self> {
-        let kind = if is_v6 { IPV6 } else { IPV4 };
+        let ethertype = if is_v6 { IPV6 } else { IPV4 };
         let socket = Socket::new(Domain::PACKET, Type::DGRAM.nonblocking().cloexec(), None)?;
-        // Before it is bound it hears nothing.
-        socket.attach_filter(&only_to(port, is_v6))?;
-        socket.bind(&link_address(kind, index, Mac::UNKNOWN))?;
-        Ok(Self { index, kind, socket: watched(socket)? })
+        // The socket receives nothing until it is bound, so no packet bypasses the filter.
+        socket.attach_filter(&port_filter(port, is_v6))?;
+        socket.bind(&link_address(ethertype, index, Mac::UNKNOWN))?;
+        Ok(Self { index, ethertype, socket: watched(socket)? })
     }
 
-    /// Sends one to everybody on the link, or to those who listen to a group.
+    /// Sends an IPv4 broadcast or an IPv6 multicast datagram.
     ///
     /// # Errors
-    /// When the link does not take it.
+    /// If the interface is down or its queue is full.
     pub fn send(&self, datagram: &Datagram<'_>) -> io::Result<()> {
-        let to = link_address(self.kind, self.index, mac_of_group(datagram.to.ip()));
+        let to = link_address(self.ethertype, self.index, destination_mac(datagram.to.ip()));
         self.socket.get_ref().send_to(&datagram.encode(), &to).map(drop)
     }
 
@@ -59,18 +59,18 @@ impl Datagrams {
         socket.send_to(&datagram.encode(), &datagram.to.into()).map(drop)
     }
 
-    /// What came, once there is something. Cancel-safe.
+    /// Waits for datagrams and returns their payloads. Cancel-safe.
     ///
     /// # Errors
-    /// When the link has gone.
+    /// If the interface is down or no longer exists.
     pub async fn received(&self) -> io::Result<Vec<Vec<u8>>> {
-        let packets = received(&self.socket, LONGEST).await?;
+        let packets = received(&self.socket, MAX_PACKET_LENGTH).await?;
         Ok(packets.iter().filter_map(|packet| Some(Datagram::decode(packet)?.payload.to_vec())).collect())
     }
 }
 
-/// The Ethernet address of a multicast group (RFC 2464 §7); in IPv4 everybody's.
-fn mac_of_group(address: IpAddr) -> Mac {
+/// The MAC address of an IPv6 multicast group (RFC 2464 §7), or the broadcast address for IPv4.
+fn destination_mac(address: IpAddr) -> Mac {
     match address {
         IpAddr::V4(_) => Mac::BROADCAST,
         IpAddr::V6(v6) => {
@@ -80,8 +80,8 @@ fn mac_of_group(address: IpAddr) -> Mac {
     }
 }
 
-/// UDP to this port.
-fn only_to(port: u16, is_v6: bool) -> Vec<SockFilter> {
+/// A BPF program that accepts only UDP packets to `port`.
+fn port_filter(port: u16, is_v6: bool) -> Vec<SockFilter> {
     let is = |value: u16, else_skip| SockFilter::new(IF_EQUAL, 0, else_skip, value.into());
     match is_v6 {
         true => {

@@ -1,4 +1,4 @@
-//! Addresses by DHCP for the names of virtual IPs.
+//! Leases an address by DHCP for each VIP that is given by name (`--ddns`).
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -9,24 +9,24 @@ use crate::clock::{now, sleep_until};
 use crate::config::NamesConfig;
 use crate::dhcp::Keeper;
 
-/// Keeps them for ever. `interface`: where the virtual IPs are.
+/// Maintains one lease per name and address family on `interface`. Never returns.
 pub(super) async fn keep(config: NamesConfig, interface: Option<String>, publisher: Publisher) {
     let families = [Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()];
     let families: Vec<IpAddr> = families.into_iter().filter(|any| config.mode.has(*any)).collect();
     let all = config.names.iter().flat_map(|name| families.iter().map(move |any| (name, any.is_ipv6())));
     join_all(all.map(|(name, is_v6)| {
-        keep_one(name, Keeper::new(interface.as_deref(), name, name, is_v6, None), is_v6, publisher.clone())
+        maintain_lease(name, Keeper::new(interface.as_deref(), name, name, is_v6, None), is_v6, publisher.clone())
     }))
     .await;
 }
 
-/// What it had stays where no server answers: then nobody else gets it either.
-async fn keep_one(name: &str, mut keeper: Keeper, is_v6: bool, publisher: Publisher) {
+/// Publishes the address of one lease. It stays published while no server responds.
+async fn maintain_lease(name: &str, mut keeper: Keeper, is_v6: bool, publisher: Publisher) {
     let family = if is_v6 { "IPv6" } else { "IPv4" };
     loop {
         let outcome = keeper.ask().await;
         publisher.change(|reported| {
-            let wrong = match outcome {
+            let problem = match outcome {
                 Ok(address) => {
                     let addresses = reported.learned.names.entry(name.to_owned()).or_default();
                     addresses.retain(|known| known.is_ipv6() != is_v6);
@@ -34,14 +34,14 @@ async fn keep_one(name: &str, mut keeper: Keeper, is_v6: bool, publisher: Publis
                     addresses.sort_unstable();
                     None
                 }
-                Err(why) => {
-                    if let (true, Some(addresses)) = (why.takes_away(), reported.learned.names.get_mut(name)) {
+                Err(error) => {
+                    if let (true, Some(addresses)) = (error.takes_away(), reported.learned.names.get_mut(name)) {
                         addresses.retain(|known| known.is_ipv6() != is_v6);
                     }
-                    Some(format!("the virtual IP's name {name} gets no {family} address by DHCP: {why}"))
+                    Some(format!("failed to obtain or renew the {family} DHCP lease for VIP name {name}: {error}"))
                 }
             };
-            reported.trouble(&format!("{family} by DHCP for {name}"), wrong.into_iter().collect());
+            reported.trouble(&format!("{family} by DHCP for {name}"), problem.into_iter().collect());
         });
         sleep_until(now() + keeper.rest()).await;
     }

@@ -1,61 +1,60 @@
-//! UDP datagrams with their IP headers (RFC 768, 791, 8200): for who speaks before it has an address, or beside those of its
-//! host. Pure.
+//! Encodes and decodes UDP datagrams with their IP headers (RFC 768, 791, 8200), for use on packet sockets.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use super::reader::Reader;
 
-/// UDP's number in IP.
+/// The IP protocol number of UDP.
 pub const UDP: u8 = 17;
-/// How many routers a datagram may pass.
-const HOPS: u8 = 64;
-/// IPv4: it may not be cut into pieces.
-const WHOLE: u16 = 0x4000;
-/// Of a datagram in pieces: more of them follow, or others were before.
-const PIECE: u16 = 0x3fff;
+/// The IPv4 TTL and the IPv6 hop limit.
+const HOP_LIMIT: u8 = 64;
+/// The IPv4 DF flag.
+const DONT_FRAGMENT: u16 = 0x4000;
+/// The IPv4 MF flag and fragment offset.
+const FRAGMENT_MASK: u16 = 0x3fff;
 
-/// One datagram.
+/// A UDP datagram.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Datagram<'a> {
-    /// Its sender; an IPv4 one where the receiver is.
+    /// The source, in the same address family as the destination.
     pub from: SocketAddr,
-    /// Its receiver.
+    /// The destination.
     pub to: SocketAddr,
-    /// What it says.
+    /// The UDP payload.
     pub payload: &'a [u8],
 }
 
 impl<'a> Datagram<'a> {
-    /// The packet, from its IP header on.
+    /// Encodes the packet, starting with the IP header.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let length = u16::try_from(8 + self.payload.len()).unwrap_or(u16::MAX);
         let (from, to) = (octets(self.from.ip()), octets(self.to.ip()));
         let udp = |sum: u16| [self.from.port(), self.to.port(), length, sum].map(u16::to_be_bytes).concat();
-        // What is counted besides is the same in both families.
-        let counted = [&from[..], &to, &[0, UDP], &length.to_be_bytes()[..], &udp(0), self.payload].concat();
-        let udp = udp(match checksum(&counted) {
+        // The pseudo-headers of IPv4 and IPv6 sum to the same value as this layout.
+        let checksummed = [&from[..], &to, &[0, UDP], &length.to_be_bytes()[..], &udp(0), self.payload].concat();
+        let udp = udp(match checksum(&checksummed) {
             0 => u16::MAX,
             sum => sum,
         });
         let ip = match self.to {
             SocketAddr::V4(_) => {
                 let head = |sum: u16| {
-                    let words = [0x4500, 20 + length, 0, WHOLE, u16::from_be_bytes([HOPS, UDP]), sum];
+                    let words = [0x4500, 20 + length, 0, DONT_FRAGMENT, u16::from_be_bytes([HOP_LIMIT, UDP]), sum];
                     [&words.map(u16::to_be_bytes).concat()[..], &from, &to].concat()
                 };
                 head(checksum(&head(0)))
             }
             SocketAddr::V6(_) => {
-                let words = [0x6000, 0, length, u16::from_be_bytes([UDP, HOPS])];
+                let words = [0x6000, 0, length, u16::from_be_bytes([UDP, HOP_LIMIT])];
                 [&words.map(u16::to_be_bytes).concat()[..], &from, &to].concat()
             }
         };
         [&ip, &udp, self.payload].concat()
     }
 
-    /// Reads a packet from its IP header on; `None`: it is none, cut off or in pieces. Checksums are not looked at: on the
-    /// way between two containers of a host nobody has computed them.
+    /// Decodes a packet that starts with an IP header. Returns `None` if it is truncated, fragmented or not UDP.
+    /// Checksums are not verified, because checksum offload leaves them unset on virtual links.
     #[must_use]
     pub fn decode(packet: &'a [u8]) -> Option<Self> {
         let mut reader = Reader::new(packet);
@@ -63,17 +62,18 @@ impl<'a> Datagram<'a> {
         let (from, to): (IpAddr, IpAddr) = match first >> 4 {
             4 => {
                 reader.take(5)?;
-                let (piece, [_, kind]) = (reader.u16()?, reader.array()?);
+                let (fragment, [_, protocol]) = (reader.u16()?, reader.array()?);
                 reader.take(2)?;
                 let addresses = (Ipv4Addr::from(reader.array::<4>()?), Ipv4Addr::from(reader.array::<4>()?));
                 reader.take(usize::from(first & 15).checked_sub(5)? * 4)?;
-                (piece & PIECE == 0 && kind == UDP).then_some((addresses.0.into(), addresses.1.into()))?
+                (fragment & FRAGMENT_MASK == 0 && protocol == UDP)
+                    .then_some((addresses.0.into(), addresses.1.into()))?
             }
             6 => {
                 reader.take(5)?;
-                let [kind, _] = reader.array()?;
+                let [protocol, _] = reader.array()?;
                 let addresses = (Ipv6Addr::from(reader.array::<16>()?), Ipv6Addr::from(reader.array::<16>()?));
-                (kind == UDP).then_some((addresses.0.into(), addresses.1.into()))?
+                (protocol == UDP).then_some((addresses.0.into(), addresses.1.into()))?
             }
             _ => return None,
         };
@@ -91,7 +91,7 @@ fn octets(address: IpAddr) -> Vec<u8> {
     }
 }
 
-/// The complement of the sum of all words (RFC 1071).
+/// The Internet checksum (RFC 1071).
 fn checksum(bytes: &[u8]) -> u16 {
     let word = |pair: &[u8]| match *pair {
         [high, low] => u64::from(u16::from_be_bytes([high, low])),

@@ -205,7 +205,7 @@ fn service(cluster: &mut Cluster) -> Result<()> {
         Ok(address)
     })?;
     web.wait_status(&[&address.to_string()], SOON)?;
-    web.wait_event(&format!("Normal AddressAssigned: {address} by DHCP"), SOON)?;
+    web.wait_event(&format!("Normal AddressAssigned: Assigned {address} from DHCP"), SOON)?;
     vipcasts.first().context("no vipcast")?.kill();
     wait::until("the other nodes to have it", SOON, || has(&bird, address, 2))?;
     // Whoever keeps the lease now has asked for it once at least.

@@ -1,5 +1,5 @@
-//! Addresses by DHCP for Services that ask for one. The node that gives Services addresses keeps their leases; where none does
-//! every node keeps them, as all are one client to the servers.
+//! Leases Service addresses by DHCP and records them in annotations. The node that allocates Service addresses maintains
+//! the leases. Without such a node, all nodes maintain them under the same client identity.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -20,26 +20,26 @@ use crate::services::writer::{self, Writer, terms};
 use crate::services::{ByDhcp, Verdict};
 use crate::vip::{Interface, Nodes, ObjectName};
 
-/// When an address is written again that was not; and where something else was written meanwhile.
+/// The retry delays after a failed Service update and after an update conflict.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
-const CONFLICT: Duration = Duration::from_millis(200);
-/// When an address is given back: until then every node has heard that the Service is gone.
-const LEAVES: Duration = Duration::from_secs(10);
+const CONFLICT_RETRY_INTERVAL: Duration = Duration::from_millis(200);
+/// Gives all nodes time to unbind an address before its lease is released.
+const RELEASE_DELAY: Duration = Duration::from_secs(10);
 
-/// Keeps the leases of Services.
+/// Maintains the DHCP leases of Services.
 #[derive(Debug)]
 pub struct Leaser {
-    /// Which nodes do.
+    /// The nodes that maintain the leases.
     pub nodes: Nodes,
-    /// The usual interface.
+    /// The interface for Services that do not name one.
     pub interface: Arc<str>,
-    /// What there is to write with.
+    /// Updates Services and records Events.
     pub writer: Writer,
 }
 
-/// What one lease is for.
+/// The parameters of one lease.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Wish {
+struct LeaseSpec {
     service: ObjectName,
     uid: String,
     is_v6: bool,
@@ -49,35 +49,36 @@ struct Wish {
 }
 
 impl Leaser {
-    /// Keeps them for as long as the process runs.
+    /// Runs one task per requested lease until shutdown.
     pub async fn run(mut self) {
-        // Who has no other end any more is about to give its lease back.
-        let mut kept: BTreeMap<Wish, (AbortHandle, Option<oneshot::Sender<()>>)> = BTreeMap::new();
+        // A task whose sender has been dropped is about to release its lease.
+        let mut tasks: BTreeMap<LeaseSpec, (AbortHandle, Option<oneshot::Sender<()>>)> = BTreeMap::new();
         loop {
             let terms = terms(&self.writer.facts.borrow());
             let asked = self.writer.asked.borrow_and_update().clone();
             if !terms.contains_key(&self.nodes) {
-                // Another node goes on with them.
-                kept.extract_if(.., |_, (_, stays)| stays.is_some()).for_each(|(_, (keeping, _))| keeping.abort());
+                // Another node takes over, so the leases are not released.
+                tasks.extract_if(.., |_, (_, active)| active.is_some()).for_each(|(_, (task, _))| task.abort());
             } else if !asked.is_incomplete {
-                let wishes = asked.verdicts.iter().flat_map(|verdict| self.wishes(verdict));
-                let mut wanted: BTreeMap<Wish, (Option<IpAddr>, Subject)> = wishes.collect();
-                kept.retain(|wish, (keeping, stays)| {
-                    if stays.is_some() && wanted.remove(wish).is_some() {
+                let specs = asked.verdicts.iter().flat_map(|verdict| self.specs(verdict));
+                let mut wanted: BTreeMap<LeaseSpec, (Option<IpAddr>, Subject)> = specs.collect();
+                tasks.retain(|spec, (task, active)| {
+                    if active.is_some() && wanted.remove(spec).is_some() {
                         return true;
                     }
-                    // It goes on, by other words or after a moment without any.
-                    if wanted.keys().any(|other| (&other.uid, other.is_v6) == (&wish.uid, wish.is_v6)) {
-                        keeping.abort();
+                    // The Service still needs a lease, so a new task replaces this one without a release.
+                    if wanted.keys().any(|other| (&other.uid, other.is_v6) == (&spec.uid, spec.is_v6)) {
+                        task.abort();
                         return false;
                     }
-                    *stays = None;
-                    !keeping.is_finished()
+                    *active = None;
+                    !task.is_finished()
                 });
-                for (wish, (known, subject)) in wanted {
-                    let (stays, left) = oneshot::channel();
-                    let keeping = tokio::spawn(keep(wish.clone(), known, (self.writer.clone(), subject), left));
-                    kept.insert(wish, (keeping.abort_handle(), Some(stays)));
+                for (spec, (known, subject)) in wanted {
+                    let (active, removed) = oneshot::channel();
+                    let task =
+                        tokio::spawn(maintain_lease(spec.clone(), known, (self.writer.clone(), subject), removed));
+                    tasks.insert(spec, (task.abort_handle(), Some(active)));
                 }
             }
             tokio::select! {
@@ -88,83 +89,83 @@ impl Leaser {
         }
     }
 
-    fn wishes(&self, verdict: &Verdict) -> impl Iterator<Item = (Wish, (Option<IpAddr>, Subject))> {
+    fn specs(&self, verdict: &Verdict) -> impl Iterator<Item = (LeaseSpec, (Option<IpAddr>, Subject))> {
         let interface = match &verdict.interface {
             Interface::Named(name) => name.clone(),
             Interface::Usual | Interface::None => self.interface.clone(),
         };
         verdict.wanted.by_dhcp.iter().map(move |ByDhcp { is_v6, host, mac, known }| {
             let (service, uid, interface) = (verdict.name.clone(), verdict.wanted.uid.clone(), interface.clone());
-            let wish = Wish { service, uid, is_v6: *is_v6, host: host.clone(), mac: *mac, interface };
-            (wish, (*known, verdict.subject()))
+            let spec = LeaseSpec { service, uid, is_v6: *is_v6, host: host.clone(), mac: *mac, interface };
+            (spec, (*known, verdict.subject()))
         })
     }
 }
 
-/// Keeps one until the other end of `left` is dropped.
-async fn keep(
-    wish: Wish,
+/// Maintains one lease until the sender of `removed` is dropped, then releases it.
+async fn maintain_lease(
+    spec: LeaseSpec,
     known: Option<IpAddr>,
     (writer, subject): (Writer, Subject),
-    mut left: oneshot::Receiver<()>,
+    mut removed: oneshot::Receiver<()>,
 ) {
-    let (mut route, mut refused) = (writer.api.route("addresses by DHCP"), None);
-    // There may be other clusters in this LAN.
-    let name = format!("{} {}", wish.service, wish.uid);
-    let keeper = Keeper::new(Some(&wish.interface), &name, &wish.host, wish.is_v6, known);
-    let mut keeper = keeper.with_mac(wish.mac);
+    let (mut route, mut last_error) = (writer.api.route("DHCP address allocation"), None);
+    // The UID distinguishes Services of the same name in other clusters on this LAN.
+    let name = format!("{} {}", spec.service, spec.uid);
+    let keeper = Keeper::new(Some(&spec.interface), &name, &spec.host, spec.is_v6, known);
+    let mut keeper = keeper.with_mac(spec.mac);
     loop {
         let mut rest = None;
-        match keeper.ask_with_record(|| recorded(&writer, &wish)).await {
-            Ok(address) => match write(&mut route, &wish, Some(address)).await {
-                Ok(is_news) => {
-                    refused = None;
-                    if is_news {
-                        tracing::info!(service = %wish.service, vip = %address, event = "dhcp_assigned", "a Service got its address by DHCP");
-                        let text = format!("{address} by DHCP");
+        match keeper.ask_with_record(|| recorded(&writer, &spec)).await {
+            Ok(address) => match write(&mut route, &spec, Some(address)).await {
+                Ok(changed) => {
+                    last_error = None;
+                    if changed {
+                        tracing::info!(service = %spec.service, vip = %address, event = "dhcp_assigned", "assigned a DHCP address to the Service");
+                        let text = format!("Assigned {address} from DHCP");
                         writer.notice(Notice::normal(subject.clone(), "AddressAssigned", text));
                     }
                 }
-                Err(CallError::Answer(Refusal::Conflict)) => rest = Some(CONFLICT),
+                Err(CallError::Answer(Refusal::Conflict)) => rest = Some(CONFLICT_RETRY_INTERVAL),
                 Err(error) => {
-                    tracing::warn!(service = %wish.service, vip = %address, reason = %error, event = "dhcp_write_failed", "failed to write the address that a Service got by DHCP; trying again");
+                    tracing::warn!(service = %spec.service, vip = %address, reason = %error, event = "dhcp_write_failed", "failed to record the DHCP address in the Service; retrying");
                     rest = Some(RETRY_INTERVAL);
                 }
             },
-            Err(why) => {
-                if why.takes_away() {
-                    let _ = write(&mut route, &wish, None).await;
+            Err(error) => {
+                if error.takes_away() {
+                    let _ = write(&mut route, &spec, None).await;
                 }
-                let why = format!("no address by DHCP: {why}");
-                if refused.as_ref() != Some(&why) {
-                    writer.notice(Notice::warning(subject.clone(), "NoAddress", why.clone()));
-                    refused = Some(why);
+                let error = format!("Failed to obtain or renew the DHCP lease: {error}");
+                if last_error.as_ref() != Some(&error) {
+                    writer.notice(Notice::warning(subject.clone(), "NoAddress", error.clone()));
+                    last_error = Some(error);
                 }
             }
         }
         tokio::select! {
             () = sleep_until(now() + rest.unwrap_or_else(|| keeper.rest())) => {}
-            _ = &mut left => break,
+            _ = &mut removed => break,
         }
     }
-    // Where the Service is still there it wants another one now.
-    let _ = write(&mut route, &wish, None).await;
-    sleep(LEAVES).await;
+    // If the Service still exists, it no longer requests DHCP.
+    let _ = write(&mut route, &spec, None).await;
+    sleep(RELEASE_DELAY).await;
     keeper.release().await;
 }
 
 /// The address in the Service's annotations, which another node may have written.
-fn recorded(writer: &Writer, wish: &Wish) -> Option<IpAddr> {
+fn recorded(writer: &Writer, spec: &LeaseSpec) -> Option<IpAddr> {
     let asked = writer.asked.borrow();
-    let verdict = asked.verdicts.iter().find(|verdict| verdict.wanted.uid == wish.uid)?;
-    verdict.wanted.by_dhcp.iter().find(|family| family.is_v6 == wish.is_v6)?.known
+    let verdict = asked.verdicts.iter().find(|verdict| verdict.wanted.uid == spec.uid)?;
+    verdict.wanted.by_dhcp.iter().find(|family| family.is_v6 == spec.is_v6)?.known
 }
 
-/// Writes to the Service what it got; whether that is news.
-async fn write(route: &mut Route, wish: &Wish, address: Option<IpAddr>) -> Result<bool, CallError> {
+/// Sets or removes the address annotation. Returns whether it changed.
+async fn write(route: &mut Route, spec: &LeaseSpec, address: Option<IpAddr>) -> Result<bool, CallError> {
     let [v4, v6] = LEASED;
-    let (key, text) = (if wish.is_v6 { v6 } else { v4 }, address.map(|address| address.to_string()));
-    revise(route, LIMIT, (&wish.service, &wish.uid), move |service| {
+    let (key, text) = (if spec.is_v6 { v6 } else { v4 }, address.map(|address| address.to_string()));
+    revise(route, LIMIT, (&spec.service, &spec.uid), move |service| {
         let annotations = service.metadata.annotations.get_or_insert_default();
         let before = match &text {
             Some(text) => annotations.insert(key.to_owned(), text.clone()),

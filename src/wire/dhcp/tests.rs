@@ -93,7 +93,7 @@ fn a_withdrawn_address_does_not_hide_its_replacement() {
     assert_eq!(kind, ReplyKind::Ack(vec![Grant::new(ip("fd00::9"), 30, 48, 90)]));
 }
 
-/// An answer of IPv4 with these options.
+/// A DHCPv4 reply with these options.
 fn v4(options: &[u8]) -> Vec<u8> {
     let mut bytes = [&[2, 1, 6, 0][..], &TRANSACTION.to_be_bytes(), &[0; 8], &[10, 0, 0, 9], &[0; 8]].concat();
     bytes.extend(client().mac.0);
@@ -101,7 +101,7 @@ fn v4(options: &[u8]) -> Vec<u8> {
     [&bytes[..], &[99, 130, 83, 99], options].concat()
 }
 
-/// An answer of IPv6: its kind, the address's lifetime, and more in the association.
+/// A DHCPv6 reply with this message type, valid lifetime and additional IA_NA options.
 fn v6(kind: u8, lasts: u8, more: &[u8]) -> Vec<u8> {
     let address = [&[0, 5, 0, 24, 0xfd][..], &[0; 14], &[9, 0, 0, 0, 60, 0, 0, 0, lasts]].concat();
     let association = [&[0; 4][..], &[0, 0, 0, 30, 0, 0, 0, 48], &address, more].concat();
@@ -128,7 +128,7 @@ fn answers_are_read_and_those_to_others_are_not() {
     assert_eq!(read(false, &nak), Some(Answer::Refused("wr\\u{1b}ng".to_owned())));
     assert_eq!(read(true, &v6(2, 90, &[])), Some(Answer::Offer(vec![7], ip("fd00::9"))));
     assert_eq!(read(true, &v6(7, 90, &[])), lease("fd00::9", &[7], 90, 30));
-    assert_eq!(read(true, &v6(7, 0, &[])), Some(Answer::Refused("no address is given".to_owned())));
+    assert_eq!(read(true, &v6(7, 0, &[])), Some(Answer::Refused("the reply contains no address".to_owned())));
     let full = v6(2, 90, &[0, 13, 0, 6, 0, 2, b'f', b'u', b'l', b'l']);
     assert_eq!(read(true, &full), Some(Answer::Refused("full".to_owned())));
     for (is_v6, bytes) in [(false, &offer), (true, &full)] {

@@ -74,7 +74,7 @@ pub(super) fn decode(client: &Client, xid: u32, bytes: &[u8]) -> Option<Reply> {
         .map(|(address, _)| Grant::new(address.addr.into(), t1, t2, address.valid_life))
         .filter(|grant| is_assignable(grant.address))
         .partition(|grant| grant.lifetime.is_zero());
-    let no_address = || "no address is given".to_owned();
+    let no_address = || "the reply contains no address".to_owned();
     let kind = match (error_status(nested).or_else(|| error_status(options)), grants.last()) {
         (Some((Status::NoBinding, text)), _) => ReplyKind::NoBinding(text),
         // RFC 8415 §18.2.10: the server could not process the message, which does not end the lease.
