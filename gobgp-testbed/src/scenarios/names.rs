@@ -49,22 +49,38 @@ fn play(site: &mut Site) -> Result<()> {
         bird.best(PREFIX6)?.context("that of IPv6 is not announced any more")?;
         Ok(())
     })?;
+    vipcast.leave(SOON)?;
+    drop(bird);
     site.reset()?;
     in_the_lan(site)
 }
 
 /// Neighbours reach both addresses.
 fn in_the_lan(site: &mut Site) -> Result<()> {
-    let (node, neighbour) = (site.node(1)?.clone(), site.host("neighbour", 70)?);
+    let neighbour = site.host("neighbour", 70)?;
+    let nodes = [(1, site.node(1)?.clone()), (2, site.node(2)?.clone())];
+    let resolve_to = |vip| nodes.iter().try_for_each(|(_, node)| node.names(&format!("{vip} {NAME}\n")));
     let [former, next] = [75, 76].map(|number| IpAddr::from(Net::Data.v4(number)));
     let at = |address| Probe::start(&neighbour, address, Duration::from_millis(10));
     let (first, second) = (at(former)?, at(next)?);
-    node.names(&format!("{former} {NAME}\n"))?;
-    site.vipcast(1, &on_the_lan(site.spec(1, &[])).without("bgp").switch("arp").flag("address", NAME))?;
-    let began = first.wait_answer(1, Duration::ZERO, SOON)?;
-    node.names(&format!("{next} {NAME}\n"))?;
-    let moved = second.wait_answer(1, began, SOON)?;
-    first.wait_answer(1, moved, SOON)?;
+    resolve_to(former)?;
+    // ARP mode always elects a leader, and two of the three members are a quorum.
+    for number in [1, 2] {
+        let spec = on_the_lan(site.spec(number, &[])).without("bgp").switch("arp").among_members(number);
+        site.vipcast(number, &spec.flag("address", NAME))?;
+    }
+    let leader = wait::until("a node to bind the VIP", SOON, || {
+        for (number, node) in &nodes {
+            if node.addresses(Net::Data.device())?.contains(&former) {
+                return Ok(*number);
+            }
+        }
+        anyhow::bail!("no node has {former}")
+    })?;
+    let began = first.wait_answer(leader, Duration::ZERO, SOON)?;
+    resolve_to(next)?;
+    let moved = second.wait_answer(leader, began, SOON)?;
+    first.wait_answer(leader, moved, SOON)?;
     let lost = first.lost(began)?;
     ensure!(lost == 0, "{lost} pings to the former address were lost");
     Ok(())
