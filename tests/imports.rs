@@ -77,6 +77,7 @@ const PURE: &[&str] = &[
     "src/bgp/md5.rs",
     "src/bgp/next_hops.rs",
     "src/bgp/settings.rs",
+    "src/dhcp/machine.rs",
     "src/paxos.rs",
     "src/paxos/opening.rs",
     "src/election/access.rs",

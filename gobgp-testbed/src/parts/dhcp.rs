@@ -10,8 +10,9 @@ use serde_json::json;
 
 use crate::host::Host;
 use crate::lab::Net;
-use crate::paths;
 use crate::process::Process;
+use crate::scenarios::SOON;
+use crate::{paths, wait};
 
 /// Which program it is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -97,6 +98,7 @@ fn dnsmasq(host: &Host, (first, last): (u8, u8)) -> Result<Server> {
 }
 
 fn kea(host: &Host, (first, last): (u8, u8), authoritative: bool) -> Result<Server> {
+    wait_link_local(host)?;
     let (v4, v6) = (|number| Net::Data.v4(number).to_string(), |number| Net::Data.v6(number).to_string());
     let subnets = [
         (
@@ -138,6 +140,15 @@ fn kea(host: &Host, (first, last): (u8, u8), authoritative: bool) -> Result<Serv
         all.push(leases);
     }
     Ok(Server { processes, leases: all })
+}
+
+/// Waits until a new host can use its link-local address, which DHCPv6 clients and servers need.
+pub(crate) fn wait_link_local(host: &Host) -> Result<()> {
+    wait::until(&format!("a link-local address on {}", host.name()), SOON, || {
+        let usable = host.ip(&format!("-6 address show dev {} scope link -tentative", Net::Data.device()))?;
+        ensure!(usable.contains("fe80:"), "it is missing or tentative");
+        Ok(())
+    })
 }
 
 fn empty(host: &Host, name: &str) -> Result<PathBuf> {

@@ -6,9 +6,10 @@ use anyhow::{Context, Result, ensure};
 
 use super::{Run, SOON, Scenario};
 use crate::cluster::Cluster;
+use crate::events::event;
 use crate::host::Host;
 use crate::lab::{Net, node_address};
-use crate::parts::dhcp::{Kind as Program, Server};
+use crate::parts::dhcp::{Kind as Program, Server, wait_link_local};
 use crate::parts::router::{Conf, Kind, Router};
 use crate::parts::service::Service;
 use crate::parts::vipcast::Spec;
@@ -41,6 +42,8 @@ const NAME: &str = "api.cluster.example";
 const NUMBER: u8 = 60;
 const FIRST: (u8, u8) = (200, 209);
 const LATER: (u8, u8) = (210, 219);
+/// A pool whose first address, which Kea offers first, belongs to another host.
+const OCCUPIED: (u8, u8) = (220, 229);
 
 fn prefix(address: IpAddr) -> String {
     format!("{address}/{}", if address.is_ipv4() { 32 } else { 128 })
@@ -117,21 +120,20 @@ fn together(site: &mut Site, host: &Host) -> Result<()> {
 }
 
 fn conflict_and_restart(site: &mut Site) -> Result<()> {
-    const POOL: (u8, u8) = (220, 229);
     let host = site.host("dhcp", NUMBER)?;
-    // Kea offers the first address of its pool first.
-    site.host("occupant", POOL.0)?;
-    let occupied: [IpAddr; 2] = [Net::Data.v4(POOL.0).into(), Net::Data.v6(POOL.0).into()];
+    site.host("occupant", OCCUPIED.0)?;
+    let occupied: [IpAddr; 2] = [Net::Data.v4(OCCUPIED.0).into(), Net::Data.v6(OCCUPIED.0).into()];
     let bird = site.router(Kind::Bird, Conf { multipath: true, ..Conf::new(Kind::Bird) })?;
-    let server = Server::start_non_authoritative_kea(&host, POOL)?;
+    let server = Server::start_non_authoritative_kea(&host, OCCUPIED)?;
     wait_logged(&server, &["DHCP4_STARTED", "DHCP6_STARTED"])?;
     let mut start = |number| {
+        wait_link_local(site.node(number)?)?;
         let spec = on_the_lan(site.spec(number, &[&bird])).flag("address", NAME).switch("ddns");
         site.vipcast(number, &spec.flag("dhcpMode", "dual"))
     };
     let first = start(1)?;
     for address in occupied {
-        first.log().wait_line(first.began(), &["dhcp_declined", &address.to_string()], SOON)?;
+        first.wait_log(&event("dhcp_declined").field("address", address), SOON)?;
     }
     wait_logged(&server, &["DHCP4_DECLINE_LEASE ", "DHCP6_DECLINE_LEASE "])?;
     let leased = wait::until("n1 to advertise two other addresses", SOON, || {
@@ -148,17 +150,17 @@ fn conflict_and_restart(site: &mut Site) -> Result<()> {
         ensure!(leased.iter().all(|address| bound.contains(address)), "n2 has {bound:?}");
         Ok(())
     })?;
-    ensure!(!second.said().contains("dhcp_declined"), "n2 declined the VIP");
+    second.never_logged(&event("dhcp_declined"))?;
 
     drop(server);
-    let server = Server::start_non_authoritative_kea(&host, POOL)?;
+    let server = Server::start_non_authoritative_kea(&host, OCCUPIED)?;
     wait::until("renewals to restore both leases", SOON, || {
         let leases = server.leases()?;
         ensure!(leases == leased, "leases: {leases:?}");
         Ok(())
     })?;
     for vipcast in [first, second] {
-        ensure!(!vipcast.said().contains("route_withdrawn"), "a VIP was withdrawn");
+        vipcast.never_logged(&event("route_withdrawn"))?;
         vipcast.leave(SOON)?;
     }
     Ok(())
@@ -224,6 +226,19 @@ fn service(cluster: &mut Cluster) -> Result<()> {
                 Ok(())
             })
         },
-    )
-    .map(drop)
+    )?;
+
+    drop(server);
+    cluster.site.host("occupant", OCCUPIED.0)?;
+    let server = Server::start(Program::Kea, &host, OCCUPIED)?;
+    wait_logged(&server, &["DHCP4_STARTED"])?;
+    let conflicting = Service::at(&api, "conflicting", "0.0.0.0")?;
+    wait::until("an Event about the declined address", SOON, || {
+        let (events, address) = (conflicting.events()?, Net::Data.v4(OCCUPIED.0).to_string());
+        let is_decline = |event: &String| event.starts_with("Warning NoAddress") && event.contains(&address);
+        ensure!(events.iter().any(is_decline), "Events: {events:?}");
+        Ok(())
+    })?;
+    conflicting.delete()?;
+    wait_logged(&server, &["DHCP4_DECLINE_LEASE "])
 }

@@ -7,15 +7,15 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 
-use super::dhcp::on_the_lan;
 use super::expect::figure;
 use super::{Run, SOON, Scenario};
 use crate::host::Host;
-use crate::lab::Net;
+use crate::lab::{Net, node_address};
+use crate::parts::router::{Conf, Kind};
 use crate::process::Process;
 use crate::run::NETNS_FILES;
 use crate::site::Site;
-use crate::{clock, paths, wait};
+use crate::{clock, paths};
 
 pub(super) const RESOLVER: Scenario = Scenario {
     name: "61-resolver",
@@ -24,36 +24,35 @@ pub(super) const RESOLVER: Scenario = Scenario {
     run: Run::Site(run),
 };
 
-/// Host numbers. The node is not a shared one, because its resolv.conf outlives the scenario.
-const NODE: u8 = 231;
+/// The host numbers of the name servers.
 const DROPPING: u8 = 232;
 const WORKING: u8 = 233;
 const TTL: Duration = Duration::from_secs(8);
 
 fn run(site: &mut Site) -> Result<()> {
-    let (node, server) = (site.host("dnsnode", NODE)?, site.host("dns2", WORKING)?);
+    let (node, server) = (site.node(1)?.clone(), site.host("dns2", WORKING)?);
     site.host("dns1", DROPPING)?
         .nft("table ip dns { chain input { type filter hook input priority 0; policy drop; }; }")?;
     node.names("")?;
     let [first, second] = [DROPPING, WORKING].map(|number| Net::Data.v4(number));
     let resolv_conf = format!("nameserver {first}\nnameserver {second}\nsearch other.test lab.test\n");
-    fs::write(Path::new(NETNS_FILES).join(node.namespace()).join("resolv.conf"), resolv_conf)?;
-    let [before, after] = [234, 235].map(|number| IpAddr::from(Net::Data.v4(number)));
-    let wait_bound = |vip: IpAddr| {
-        wait::until(&format!("{vip} to be bound"), SOON, || {
-            let bound = node.addresses(Net::Data.device())?;
-            ensure!(bound.contains(&vip), "the node has {bound:?}");
-            Ok(())
-        })
-    };
+    let bird = site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let [before, after] = [40, 41].map(|number| IpAddr::from([10, 88, 0, number]));
+    let wait_advertised = |vip: IpAddr| bird.wait_best(&format!("{vip}/32"), node_address(1), SOON);
 
     let (running, started) = (dnsmasq(&server, before)?, clock::now());
-    let vipcast = on_the_lan(site.spec(1, &[])).without("bgp").switch("arp").flag("address", "api.cp").start(&node)?;
-    wait_bound(before)?;
-    figure("the VIP is bound after", clock::since(started));
+    let file = Path::new(NETNS_FILES).join(node.namespace()).join("resolv.conf");
+    fs::write(&file, resolv_conf)?;
+    let vipcast = site.vipcast(1, &site.spec(1, &[&bird]).flag("address", "api.cp"));
+    let advertised = wait_advertised(before);
+    // Later scenarios reuse the node. The running process keeps its bind mount of the file.
+    fs::remove_file(file)?;
+    let vipcast = vipcast?;
+    advertised?;
+    figure("the VIP is advertised after", clock::since(started));
     drop(running);
     let _running = dnsmasq(&server, after)?;
-    wait_bound(after)?;
+    wait_advertised(after)?;
     ensure!(clock::since(started) >= TTL, "the name was queried again before its TTL expired");
     vipcast.leave(SOON)
 }
