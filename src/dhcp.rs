@@ -157,7 +157,7 @@ impl Keeper {
             while let Some(action) = machine.next_action() {
                 match action {
                     Action::Send(request, elapsed) => {
-                        transport.send(&request, &request.encode(client, *is_v6, machine.xid(), elapsed))?;
+                        transport.send(&request, &request.encode(client, *is_v6, machine.xid(), elapsed)).await?;
                     }
                     Action::Report(result) => return Ok(result),
                 }

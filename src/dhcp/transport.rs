@@ -17,6 +17,7 @@ const PROBE_NUM: u32 = 3;
 
 /// Opened for each attempt, so that an idle lease needs no socket and a recreated interface is picked up.
 pub(super) struct Transport {
+    host: Addresses,
     index: u32,
     link: Link,
     datagrams: Datagrams,
@@ -26,7 +27,8 @@ pub(super) struct Transport {
 impl Transport {
     /// Without a name, uses the interface of the default route.
     pub(super) async fn open(interface: Option<&str>, is_v6: bool) -> Result<Self, Error> {
-        let name = Addresses::new(interface, &[]).await?.interface().to_owned();
+        let host = Addresses::new(interface, &[]).await?;
+        let name = host.interface().to_owned();
         let links = LinkWatch::new().await?.1;
         let found =
             links.borrow().iter().find(|(_, link)| link.name == name).map(|(index, link)| (*index, link.clone()));
@@ -40,7 +42,7 @@ impl Transport {
             None => return Err(Error::NoIpv6(name)),
         };
         let datagrams = Datagrams::open(index, is_v6, ports(is_v6).0).map_err(|error| Error::Link(name, error))?;
-        Ok(Self { index, link, datagrams, source })
+        Ok(Self { host, index, link, datagrams, source })
     }
 
     pub(super) fn interface(&self) -> &str {
@@ -49,12 +51,14 @@ impl Transport {
 
     /// Sends `payload`, the encoding of `request`.
     ///
-    /// Only the node that has the VIP on this interface sends from it. Any other node broadcasts its DHCPv4 renewals
+    /// Only a node that has bound the VIP sends from it. Any other node broadcasts its DHCPv4 renewals
     /// from 0.0.0.0, because switches that learn IP addresses from traffic would move the VIP to its port.
-    pub(super) fn send(&self, request: &Request, payload: &[u8]) -> Result<(), Error> {
+    pub(super) async fn send(&self, request: &Request, payload: &[u8]) -> Result<(), Error> {
         let (client_port, server_port) = ports(self.source.is_ipv6());
         let source = match request {
-            Request::Renew(vip, _) | Request::Rebind(vip) if vip.is_ipv4() && self.link.has(*vip) => *vip,
+            Request::Renew(vip, _) | Request::Rebind(vip) if vip.is_ipv4() && self.host.all().await?.contains(vip) => {
+                *vip
+            }
             _ => self.source,
         };
         let to =

@@ -143,6 +143,8 @@ fn conflict_and_restart(site: &mut Site) -> Result<()> {
         Ok(leases)
     })?;
 
+    wait_unicast_renewal(&host, *leased.first().context("no lease")?)?;
+
     // n1 answers the probes of n2.
     let second = start(2)?;
     wait::until("n2 to bind the same addresses", SOON, || {
@@ -164,6 +166,17 @@ fn conflict_and_restart(site: &mut Site) -> Result<()> {
         vipcast.leave(SOON)?;
     }
     Ok(())
+}
+
+fn wait_unicast_renewal(server: &Host, vip: IpAddr) -> Result<()> {
+    let rule = format!("ip saddr {vip} ip daddr {} udp dport 67 counter", Net::Data.v4(NUMBER));
+    server.nft(&format!("table ip renewals {{ chain input {{ type filter hook input priority 0; {rule}; }}; }}"))?;
+    wait::until("a unicast renewal from the VIP", SOON, || {
+        let table = server.exec("nft", &["list table ip renewals"])?;
+        ensure!(!table.contains("packets 0 "), "{table}");
+        Ok(())
+    })?;
+    server.nft("delete table ip renewals")
 }
 
 fn wait_logged(server: &Server, messages: &[&str]) -> Result<()> {
