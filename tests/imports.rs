@@ -105,7 +105,7 @@ const PURE: &[&str] = &[
     "src/provider/annotations.rs",
     "src/health/gate",
     "src/health/gate.rs",
-    "src/health/heard.rs",
+    "src/health/connectivity.rs",
     "src/health/serving.rs",
     "src/status/events.rs",
     "src/control/protocol.rs",

@@ -1,98 +1,98 @@
-//! From single checks to a verdict that does not flap: so many failures in a row, so many successes in a row. Pure: it
-//! says when the next check is due and takes what came of it.
+//! Turns check results into a health state with rise and fall thresholds, and schedules the next check. Performs no
+//! I/O.
 
 use std::time::Duration;
 
 use crate::time::Instant;
 
-/// How many checks it takes, and how often one is made.
+/// The interval and thresholds of a health check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rules {
-    /// From the start of one check to that of the next, ± a tenth, so that nodes started together do not ask in step.
+    /// The interval between checks. It gets 10% jitter, so that nodes do not check in step.
     pub period: Duration,
-    /// Failures in a row that make bad.
+    /// Consecutive failures that make the target unhealthy.
     pub fall: u32,
-    /// Successes in a row that make good again.
+    /// Consecutive successes that make it healthy again.
     pub rise: u32,
 }
 
-/// Checks are made so much more often before the first good one: a node that starts should serve as soon as it can.
-const HASTE: u32 = 4;
+/// Checks run this many times more often until the first success, so that a starting node serves early.
+const STARTUP_SPEEDUP: u32 = 4;
 
-/// What one check came to; the texts are fragments that stand after "failed: ".
+/// The result of one check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// All is well.
+    /// The check passed.
     Good,
-    /// It answers badly, or not in time: one such answer may be chance.
+    /// An error status or a timeout, which may be transient.
     Failed(String),
-    /// Nothing listens there: no chance about it.
+    /// The connection was refused, which counts immediately.
     Refused(String),
-    /// It cannot be asked as it is configured: a certificate that does not verify, credentials that are not accepted.
+    /// A configuration error such as an unverifiable certificate, which counts immediately.
     Fault(String),
 }
 
-/// The verdict.
+/// The health state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum State {
-    /// No check is made.
+    /// The check is disabled.
     Off,
-    /// No check is over yet.
+    /// No check has completed yet.
     Unknown,
-    /// Fit.
+    /// Healthy.
     Good,
-    /// Unfit: [`Health::last_error`] says why.
+    /// Unhealthy; see [`Health::last_error`].
     Bad,
 }
 
 /// A check that failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
-    /// When it was over.
+    /// When it completed.
     pub at: Instant,
-    /// Why.
+    /// The error message.
     pub text: String,
-    /// Nothing listens there.
+    /// Whether the connection was refused.
     pub is_refused: bool,
 }
 
-/// The verdict with its history.
+/// The health state and the last failure.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Health {
-    /// The verdict.
+    /// The current state.
     pub state: State,
-    /// Whether it ever was good: the first time one check is enough.
+    /// Whether it has ever been healthy. The first time, one success is enough.
     pub was_good: bool,
     /// The last check that failed, if any has.
     pub last_error: Option<Failure>,
 }
 
 impl Health {
-    /// Where a check is made, and none is over yet.
+    /// The state before the first check completes.
     pub const UNKNOWN: Self = Self { state: State::Unknown, was_good: false, last_error: None };
 
-    /// Where no check is made.
+    /// The state if the check is disabled.
     pub const OFF: Self = Self { state: State::Off, ..Self::UNKNOWN };
 }
 
-/// Counts checks.
+/// Applies the rise and fall thresholds to check results.
 #[derive(Clone, Debug)]
 pub struct Gate {
     rules: Rules,
     health: Health,
-    /// Checks in a row that speak against the verdict.
-    against: u32,
+    /// Consecutive results that contradict the current state.
+    streak: u32,
     next: Instant,
 }
 
 impl Gate {
-    /// A gate without a verdict; the first check is due at once.
+    /// Starts in the unknown state, with the first check due immediately.
     #[must_use]
     pub const fn new(rules: Rules, now: Instant) -> Self {
-        Self { rules, health: Health::UNKNOWN, against: 0, next: now }
+        Self { rules, health: Health::UNKNOWN, streak: 0, next: now }
     }
 
-    /// The verdict.
+    /// The current state.
     #[must_use]
     pub const fn health(&self) -> &Health {
         &self.health
@@ -104,46 +104,46 @@ impl Gate {
         self.next
     }
 
-    /// Takes what a check came to that began at `began` and is over now. `dice` is any number, another one each time.
+    /// Records the result of a check that ran from `began` to `now`. `dice` is a random number for jitter.
     pub fn take(&mut self, began: Instant, now: Instant, outcome: Outcome, dice: u64) {
         match outcome {
-            Outcome::Good => self.good(),
-            Outcome::Failed(text) => self.bad(Failure { at: now, text, is_refused: false }, false),
-            Outcome::Refused(text) => self.bad(Failure { at: now, text, is_refused: true }, true),
-            Outcome::Fault(text) => self.bad(Failure { at: now, text, is_refused: false }, true),
+            Outcome::Good => self.record_success(),
+            Outcome::Failed(text) => self.record_failure(Failure { at: now, text, is_refused: false }, false),
+            Outcome::Refused(text) => self.record_failure(Failure { at: now, text, is_refused: true }, true),
+            Outcome::Fault(text) => self.record_failure(Failure { at: now, text, is_refused: false }, true),
         }
-        let period = if self.health.was_good { self.rules.period } else { self.rules.period / HASTE };
+        let period = if self.health.was_good { self.rules.period } else { self.rules.period / STARTUP_SPEEDUP };
         self.next = now.max(began + jittered(period, dice));
     }
 
-    fn good(&mut self) {
+    fn record_success(&mut self) {
         if self.health.state == State::Good {
-            self.against = 0;
+            self.streak = 0;
             return;
         }
-        self.against += 1;
-        if self.against >= self.rules.rise || !self.health.was_good {
+        self.streak += 1;
+        if self.streak >= self.rules.rise || !self.health.was_good {
             self.health.was_good = true;
-            self.turn(State::Good);
+            self.transition(State::Good);
         }
     }
 
-    /// `certain`: one is enough. Before the first verdict any is: whoever starts has nothing to lose.
-    fn bad(&mut self, failure: Failure, certain: bool) {
+    /// A `certain` failure bypasses the threshold, as does any failure of the first check.
+    fn record_failure(&mut self, failure: Failure, certain: bool) {
         self.health.last_error = Some(failure);
         if self.health.state == State::Bad {
-            self.against = 0;
+            self.streak = 0;
             return;
         }
-        self.against += 1;
-        if certain || self.against >= self.rules.fall || self.health.state == State::Unknown {
-            self.turn(State::Bad);
+        self.streak += 1;
+        if certain || self.streak >= self.rules.fall || self.health.state == State::Unknown {
+            self.transition(State::Bad);
         }
     }
 
-    const fn turn(&mut self, state: State) {
+    const fn transition(&mut self, state: State) {
         self.health.state = state;
-        self.against = 0;
+        self.streak = 0;
     }
 }
 

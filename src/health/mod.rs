@@ -1,16 +1,16 @@
-//! Whether this node is fit to serve: does what stands behind the VIPs answer, and does any router hear us.
+//! Node health: whether the API server responds, the routers are reachable and the VIPs can be served.
 //!
 //! ```text
 //!   probe ─ Outcome ─► Gate ─► Health ─┐
 //!   sessions, links ─► Heard ──────────┼─► Condition
-//!   VIPs bound, told ─► Serving ───────┤
+//!   VIPs bound, sent ─► Serving ───────┤
 //!   drained ───────────────────────────┘
 //! ```
 //!
-//! `Gate`, `Heard`, `Serving` and the joining of all into a [`Condition`] are pure; [`probe`] asks.
+//! `Gate`, `Heard`, `Serving` and [`condition`] perform no I/O; [`probe`] runs the checks.
 
+mod connectivity;
 mod gate;
-mod heard;
 #[cfg(feature = "daemon")]
 pub(crate) mod monitor;
 #[cfg(feature = "daemon")]
@@ -19,28 +19,29 @@ mod probe;
 mod served;
 mod serving;
 
+pub use connectivity::{BLIP, GRACE, Heard, Hearing, Sessions};
 pub use gate::{Failure, Gate, Health, Outcome, Rules, State};
-pub use heard::{BLIP, GRACE, Heard, Hearing, Sessions};
 #[cfg(feature = "daemon")]
 pub use probe::{Ask, probe};
 pub use serving::{Ability, MOMENT, REMEMBERED, Served, Serving};
 
 use crate::vip::{Condition, Fitness};
 
-/// All that is known, joined. The checks count first, then what the operator wants, then what this node can do, then the
-/// routers.
+/// Combines the inputs. In order of precedence: the health check, draining, the ability to serve VIPs, connectivity.
 #[must_use]
 pub fn condition(health: &Health, ability: Ability, hearing: Hearing, drained: bool) -> Condition {
     let error = health.last_error.as_ref().map(|error| error.text.clone());
     let (fitness, reason) = match (health.state, ability, hearing) {
-        (State::Unknown, _, _) => (Fitness::Unknown, error.unwrap_or_else(|| "no health check is over yet".to_owned())),
+        (State::Unknown, _, _) => {
+            (Fitness::Unknown, error.unwrap_or_else(|| "waiting for the first health check".to_owned()))
+        }
         (State::Bad, _, _) => (Fitness::Unfit, error.unwrap_or_default()),
-        (State::Off | State::Good, _, _) if drained => (Fitness::Drained, "drained by its operator".to_owned()),
+        (State::Off | State::Good, _, _) if drained => (Fitness::Drained, "drained by the operator".to_owned()),
         (State::Off | State::Good, Ability::Unable(why), _) => (Fitness::Unfit, format!("failed to {why}")),
         (State::Off | State::Good, _, Hearing::Unheard(why)) => (Fitness::Unheard, why),
         (State::Off | State::Good, Ability::Hampered(why), _) => (Fitness::Unheard, format!("failed to {why}")),
         (State::Off | State::Good, Ability::Able, Hearing::NotYet) => {
-            (Fitness::Starting, "no session has come up since the start".to_owned())
+            (Fitness::Starting, "waiting for the first BGP session".to_owned())
         }
         (State::Off | State::Good, Ability::Able, Hearing::Heard) => (Fitness::Fit, String::new()),
     };
@@ -68,15 +69,15 @@ mod tests {
         assert_eq!(join(State::Bad, deaf(), true), one(Fitness::Unfit, "500"));
         assert_eq!(join(State::Unknown, deaf(), true), one(Fitness::Unknown, "500"));
         let first = condition(&Health::UNKNOWN, Ability::Able, deaf(), false);
-        assert_eq!(first, one(Fitness::Unknown, "no health check is over yet"));
-        assert_eq!(join(State::Good, deaf(), true), one(Fitness::Drained, "drained by its operator"));
+        assert_eq!(first, one(Fitness::Unknown, "waiting for the first health check"));
+        assert_eq!(join(State::Good, deaf(), true), one(Fitness::Drained, "drained by the operator"));
         assert_eq!(join(State::Bad, deaf(), false), one(Fitness::Unfit, "500"));
         assert_eq!(join(State::Unknown, deaf(), false), one(Fitness::Unknown, "500"));
         assert_eq!(join(State::Good, deaf(), false), one(Fitness::Unheard, "no session"));
         assert_eq!(join(State::Off, deaf(), false), one(Fitness::Unheard, "no session"));
         assert_eq!(
             join(State::Good, Hearing::NotYet, false),
-            one(Fitness::Starting, "no session has come up since the start")
+            one(Fitness::Starting, "waiting for the first BGP session")
         );
         assert_eq!(join(State::Bad, Hearing::NotYet, false), one(Fitness::Unfit, "500"));
         assert_eq!(join(State::Good, Hearing::Heard, false), one(Fitness::Fit, ""));

@@ -1,4 +1,4 @@
-//! From the health check, the sessions, the links and the operator to one word: is this node fit.
+//! Derives the node's condition from the health check, BGP sessions, links and drain state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -21,33 +21,33 @@ use crate::tasks::Tasks;
 use crate::time::{Instant, Said};
 use crate::vip::{Condition, Fitness, Interface, Owner};
 
-/// When a reason is published that came too soon after another one.
+/// How long a rate-limited change of reason is delayed.
 const REPUBLISH_INTERVAL: Duration = Duration::from_secs(60);
 
 type Statuses = BTreeMap<PeerKey, PeerStatus>;
 
-/// Whose virtual IPs this node may be fit for.
+/// The VIPs that a condition applies to.
 struct Scope {
     owners: fn(&Owner) -> bool,
     /// The interface that has them.
     interface: String,
     /// Whether another node may take over.
     is_elected: bool,
-    /// Whether the log hears of it.
-    is_told: bool,
+    /// Whether changes are logged.
+    logs_changes: bool,
 }
 
-/// What this node is fit for.
+/// This node's conditions for the control plane and for Services.
 pub(crate) struct Conditions {
     pub(crate) for_control_plane: watch::Receiver<Condition>,
     pub(crate) for_services: watch::Receiver<Condition>,
-    /// What people are told of the two.
+    /// The one of the two that `status` shows.
     pub(crate) shown: watch::Receiver<Condition>,
-    /// The verdict on the API server.
+    /// The state of the API server health check.
     pub(crate) health: watch::Receiver<Health>,
 }
 
-/// Starts all that decides it. `interface`: the one that has the VIPs.
+/// Starts the health check and the monitors. `interface` carries the VIPs.
 pub(crate) fn watch(
     tasks: &mut Tasks,
     config: &Config,
@@ -64,16 +64,16 @@ pub(crate) fn watch(
     let scope = Scope {
         owners: Owner::is_control_plane,
         interface: interface.to_owned(),
-        // Without election nobody takes over what this node cannot serve.
+        // Without an election no other node can take over.
         is_elected: config.election.is_some(),
-        is_told: is_asked,
+        logs_changes: is_asked,
     };
-    let for_control_plane = join(tasks, config, health.clone(), node_state, scope);
+    let for_control_plane = spawn_monitor(tasks, config, health.clone(), node_state, scope);
     let shown = if is_asked { &for_control_plane } else { &for_services }.clone();
     Conditions { for_control_plane, for_services, shown, health }
 }
 
-/// No API server stands behind Services; who has not read them cannot serve them.
+/// Services do not depend on the local API server, but a node cannot serve them before it has listed them.
 fn watch_for_services(
     tasks: &mut Tasks,
     config: &Config,
@@ -82,7 +82,8 @@ fn watch_for_services(
     node_state: &NodeState,
     usual: &str,
 ) -> watch::Receiver<Condition> {
-    let unread = health::Failure { at: now(), text: "Services are not read yet".to_owned(), is_refused: false };
+    let unread =
+        health::Failure { at: now(), text: "waiting for the initial list of Services".to_owned(), is_refused: false };
     let (read, health) = watch::channel(Health { last_error: Some(unread), ..Health::UNKNOWN });
     tokio::spawn(async move {
         let _ = asked.wait_for(|asked| !asked.is_incomplete).await;
@@ -92,12 +93,18 @@ fn watch_for_services(
         Interface::Named(name) => name.to_string(),
         Interface::Usual | Interface::None => usual.to_owned(),
     };
-    // Where this node looks after the control plane, too, the log hears of that.
-    let is_told = config.vips.is_empty();
-    join(tasks, config, health, node_state, Scope { owners: Owner::is_service, interface, is_elected: true, is_told })
+    // If the node also serves the control plane, that monitor does the logging.
+    let logs_changes = config.vips.is_empty();
+    spawn_monitor(
+        tasks,
+        config,
+        health,
+        node_state,
+        Scope { owners: Owner::is_service, interface, is_elected: true, logs_changes },
+    )
 }
 
-fn join(
+fn spawn_monitor(
     tasks: &mut Tasks,
     config: &Config,
     health: watch::Receiver<Health>,
@@ -105,17 +112,17 @@ fn join(
     scope: Scope,
 ) -> watch::Receiver<Condition> {
     let (condition_tx, condition) = watch::channel(Condition::default());
-    let join = Join {
+    let monitor = Monitor {
         health,
         node_state: node_state.clone(),
         scope,
-        roads: Roads::default(),
-        needs_neighbours: config.arp.is_some(),
-        needs_routers: config.bgp.is_on,
+        session_links: SessionLinks::default(),
+        needs_carrier: config.arp.is_some(),
+        needs_session: config.bgp.is_on,
         reason: Said::default(),
         condition: condition_tx,
     };
-    tasks.spawn("the watch over this node's fitness", join.run());
+    tasks.spawn("node health monitor", monitor.run());
     condition
 }
 
@@ -123,14 +130,14 @@ fn join(
 fn check(tasks: &mut Tasks, config: &Config, vips: Vips) -> watch::Receiver<Health> {
     let (tx, health) = watch::channel(Health::OFF);
     let Some(check) = config.health.clone() else {
-        // Nobody writes it: it stays so.
+        // The sender is dropped, so the state stays `Off`.
         return health;
     };
     tx.send_replace(Health::UNKNOWN);
     let asker = Asker::new(question(&check, config, vips));
     let rules = Rules { period: check.period, fall: check.fall, rise: check.rise };
     let timeout = check.timeout;
-    tasks.spawn("the health check", probe(rules, timeout, asker, tx, None));
+    tasks.spawn("health check", probe(rules, timeout, asker, tx, None));
     health
 }
 
@@ -153,22 +160,22 @@ impl Ask for Asker {
     }
 }
 
-/// Joins all that is known.
-struct Join {
+/// The task that derives one condition from the node's state.
+struct Monitor {
     health: watch::Receiver<Health>,
     node_state: NodeState,
     scope: Scope,
-    roads: Roads,
-    /// Whether neighbours on the interface must hear this node.
-    needs_neighbours: bool,
-    /// Whether a router must.
-    needs_routers: bool,
-    /// The last one that was published.
+    session_links: SessionLinks,
+    /// Whether ARP mode needs carrier on the interface.
+    needs_carrier: bool,
+    /// Whether a BGP session is required.
+    needs_session: bool,
+    /// The last published reason.
     reason: Said,
     condition: watch::Sender<Condition>,
 }
 
-impl Join {
+impl Monitor {
     async fn run(mut self) -> std::io::Result<()> {
         let (mut heard, mut serving) = (Heard::new(now()), Serving::default());
         let mut timer = Timer::new()?;
@@ -178,12 +185,12 @@ impl Join {
             let drained = *self.node_state.drained.borrow_and_update();
             let ability = self.ability(&mut serving);
             let health = self.health.borrow_and_update().clone();
-            // What it is fit for does not matter where nobody else hangs on it.
+            // Without an election, draining takes precedence over the health check.
             let health = if drained && !self.scope.is_elected { Health::OFF } else { health };
             let heard_by = self.node_state.peers.borrow().values().filter(|peer| peer.established()).count();
             let condition = health::condition(&health, ability, hearing, drained);
-            let is_told = self.publish(Condition { heard_by, ..condition });
-            let again = (!is_told).then(|| now() + REPUBLISH_INTERVAL);
+            let is_published = self.publish(Condition { heard_by, ..condition });
+            let again = (!is_published).then(|| now() + REPUBLISH_INTERVAL);
             let deadline =
                 heard.next_deadline(now()).into_iter().chain(serving.next_deadline(now())).chain(again).min();
             tokio::select! {
@@ -198,48 +205,46 @@ impl Join {
         }
     }
 
-    /// Who can hear this node.
+    /// The state of the links and sessions that advertise the VIPs.
     fn sessions(&mut self) -> Sessions {
         let links = self.node_state.links.borrow_and_update();
-        if self.needs_neighbours {
+        if self.needs_carrier {
             let name = &self.scope.interface;
             let lacks = match links.iter().find(|(_, link)| link.is_named(name)) {
                 Some((index, _)) => without_carrier(&links, *index).map(|dark| format!("no carrier on {dark}")),
-                None => Some(format!("there is no interface {name}")),
+                None => Some(format!("interface {name} does not exist")),
             };
             if let Some(lacks) = lacks {
-                return Sessions::Dark(format!("{lacks}, whose neighbours are to hear of the virtual IPs"));
+                return Sessions::Dark(format!("{lacks}; cannot advertise the virtual IPs by ARP or NDP"));
             }
         }
         let established = established(&self.node_state.peers.borrow_and_update());
-        if self.needs_routers { self.roads.sessions(&established, &links) } else { Sessions::Some }
+        if self.needs_session { self.session_links.sessions(&established, &links) } else { Sessions::Some }
     }
 
     fn ability(&mut self, serving: &mut Serving) -> Ability {
         if !self.scope.is_elected {
             return Ability::Able;
         }
-        if let Some(served) = served::look(&mut self.node_state, self.scope.owners, now()) {
+        if let Some(served) = served::current(&mut self.node_state, self.scope.owners, now()) {
             serving.see(now(), served);
         }
         serving.ability(now())
     }
 
-    /// Whether it is known now; if not, it is to be tried again.
+    /// Returns whether the published condition is current. If not, the caller retries later.
     fn publish(&mut self, condition: Condition) -> bool {
         let before = self.condition.borrow().clone();
         if !is_news(&mut self.reason, now(), &before, &condition) {
             return before == condition;
         }
         match (before.fitness, condition.fitness) {
-            _ if !self.scope.is_told => {}
-            (_, Fitness::Unheard) => tracing::warn!(
-                reason = condition.reason,
-                event = "serving_degraded",
-                "this node cannot serve as it should"
-            ),
+            _ if !self.scope.logs_changes => {}
+            (_, Fitness::Unheard) => {
+                tracing::warn!(reason = condition.reason, event = "serving_degraded", "node is degraded")
+            }
             (Fitness::Unheard, Fitness::Fit) => {
-                tracing::info!(event = "serving_recovered", "this node can serve again")
+                tracing::info!(event = "serving_recovered", "node is no longer degraded")
             }
             _ => {}
         }
@@ -248,8 +253,7 @@ impl Join {
     }
 }
 
-/// Whether it is to be published at `now`. Each change is a write to the API: a reason that differs with every check must not be
-/// one.
+/// Whether to publish `condition`. Each change causes an API write, so changes of the reason alone are rate-limited.
 fn is_news(reason: &mut Said, now: Instant, before: &Condition, condition: &Condition) -> bool {
     let is_other = (before.fitness, before.heard_by) != (condition.fitness, condition.heard_by);
     if is_other {
@@ -258,18 +262,18 @@ fn is_news(reason: &mut Said, now: Instant, before: &Condition, condition: &Cond
     before != condition && (reason.is_news(now, &condition.reason) || is_other)
 }
 
-/// The sessions that are up, each with our end of it.
+/// The established sessions and their local addresses.
 fn established(statuses: &Statuses) -> BTreeMap<PeerKey, SocketAddr> {
     let up = statuses.iter().filter(|(_, status)| status.established());
     up.filter_map(|(key, status)| Some((key.clone(), status.local?))).collect()
 }
 
-/// Which link each session runs over: the one that has our end's address. One that is taken down loses its addresses:
-/// then it is the one that had it last. Sessions without any run over none.
+/// The link that has each session's local address. It is remembered, because a link that goes down can lose its
+/// addresses.
 #[derive(Debug, Default)]
-struct Roads(BTreeMap<PeerKey, (SocketAddr, u32)>);
+struct SessionLinks(BTreeMap<PeerKey, (SocketAddr, u32)>);
 
-impl Roads {
+impl SessionLinks {
     fn sessions(&mut self, established: &BTreeMap<PeerKey, SocketAddr>, links: &Links) -> Sessions {
         self.0.retain(|key, (local, _)| established.get(key) == Some(&*local));
         let mut dark = BTreeSet::new();
@@ -288,13 +292,13 @@ impl Roads {
             true => Sessions::None,
             false => {
                 let links = dark.into_iter().collect::<Vec<_>>().join(", ");
-                Sessions::Dark(format!("no carrier on {links}, which the BGP sessions run over"))
+                Sessions::Dark(format!("no carrier on {links}, used by the BGP sessions"))
             }
         }
     }
 }
 
-/// The index of the link that has our end of a session now. A link-local address says itself which.
+/// The index of the link that has `local`. A link-local address carries it as its scope.
 fn link_of(local: &SocketAddr, links: &Links) -> Option<u32> {
     match local {
         SocketAddr::V6(local) if local.scope_id() != 0 => Some(local.scope_id()),
@@ -324,7 +328,7 @@ mod tests {
     }
 
     fn dark(links: &str) -> Sessions {
-        Sessions::Dark(format!("no carrier on {links}, which the BGP sessions run over"))
+        Sessions::Dark(format!("no carrier on {links}, used by the BGP sessions"))
     }
 
     /// A link with the end of the session with this peer.
@@ -357,7 +361,7 @@ mod tests {
     fn a_session_is_dark_when_its_link_is() {
         let sees = |peers: &[u8], links: &[(u32, Link)]| {
             let established = peers.iter().map(|n| (key(*n), local(*n))).collect();
-            Roads::default().sessions(&established, &links.iter().cloned().collect())
+            SessionLinks::default().sessions(&established, &links.iter().cloned().collect())
         };
         let both = |one, two| [(1, link("eth0", 1, one)), (2, link("eth1", 2, two))];
         assert_eq!(sees(&[], &both(true, true)), Sessions::None);
@@ -370,9 +374,10 @@ mod tests {
 
     #[test]
     fn a_link_that_is_made_anew_carries_its_sessions_again() {
-        let mut roads = Roads::default();
-        let mut sees =
-            |links: &[(u32, Link)]| roads.sessions(&[(key(1), local(1))].into(), &links.iter().cloned().collect());
+        let mut session_links = SessionLinks::default();
+        let mut sees = |links: &[(u32, Link)]| {
+            session_links.sessions(&[(key(1), local(1))].into(), &links.iter().cloned().collect())
+        };
         let bare = |has_carrier| Link::new("eth0", has_carrier, &[]);
         assert_eq!(sees(&[(1, link("eth0", 1, true))]), Sessions::Some);
         assert_eq!(sees(&[(1, bare(false))]), dark("eth0"));

@@ -1,4 +1,4 @@
-//! Asks as often as the gate wants, and publishes its verdict.
+//! Runs a health check periodically, and logs and publishes the resulting state.
 
 use std::future::Future;
 use std::io;
@@ -11,17 +11,17 @@ use crate::clock::{Timer, now};
 use crate::publish;
 use crate::time::{Instant, Said};
 
-/// Who asks.
+/// A health check.
 pub trait Ask: Send + 'static {
-    /// Asks once.
+    /// Runs the check once.
     fn ask(&mut self) -> impl Future<Output = Outcome> + Send;
 }
 
-/// Asks for ever. An answer that is not there after `timeout` is a failure. `subject`: what the log calls whoever is asked; `None`:
-/// this node itself hangs on it.
+/// Runs the check forever; exceeding `timeout` is a failure. `subject` names a backend in log lines, and is `None` for
+/// the node's own check.
 ///
 /// # Errors
-/// When the kernel gives no timer.
+/// If a timer cannot be created.
 pub async fn probe(
     rules: Rules,
     timeout: Duration,
@@ -31,16 +31,16 @@ pub async fn probe(
 ) -> io::Result<()> {
     let mut gate = Gate::new(rules, now());
     let (mut due, mut limit) = (Timer::new()?, Timer::new()?);
-    let mut history = History { subject, ..History::default() };
+    let mut state_log = StateLog { subject, ..StateLog::default() };
     loop {
         due.until(Some(gate.next_check())).await;
         let began = now();
         let outcome = tokio::select! {
             biased;
             outcome = ask.ask() => outcome,
-            () = limit.until(Some(began + timeout)) => Outcome::Failed(format!("no answer within {timeout:?}")),
+            () = limit.until(Some(began + timeout)) => Outcome::Failed(format!("timed out after {timeout:?}")),
         };
-        let who = history.subject.as_deref().unwrap_or("this node's API server");
+        let who = state_log.subject.as_deref().unwrap_or("this node's API server");
         tracing::debug!(
             seconds = (now() - began).as_secs_f64(),
             event = "health_probe",
@@ -49,21 +49,21 @@ pub async fn probe(
         let is_fault = matches!(outcome, Outcome::Fault(_));
         let before = gate.health().state;
         gate.take(began, now(), outcome, rand::random());
-        history.go_on(now(), before, gate.health(), is_fault);
+        state_log.record(now(), before, gate.health(), is_fault);
         publish::set(&tx, gate.health().clone());
     }
 }
 
-/// What was said since the node turned unfit.
+/// Suppresses repeated log lines while the target stays unhealthy.
 #[derive(Debug, Default)]
-struct History {
+struct StateLog {
     subject: Option<String>,
-    /// Of configuration.
+    /// Configuration errors.
     faults: Said,
     failures: Said,
 }
 
-/// A line of it.
+/// The kind of line to log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Line {
     Good,
@@ -71,9 +71,9 @@ enum Line {
     Fault,
 }
 
-impl History {
-    /// Says each change of the verdict, and another kind of trouble or, not too often, another reason of the same verdict.
-    fn go_on(&mut self, now: Instant, before: State, after: &Health, is_fault: bool) {
+impl StateLog {
+    /// Logs each change of state or kind of failure, and rate-limits other changes of reason.
+    fn record(&mut self, now: Instant, before: State, after: &Health, is_fault: bool) {
         let reason = after.last_error.as_ref().map(|failure| failure.text.as_str()).unwrap_or_default();
         let line = self.line(now, before, after.state, is_fault, reason);
         if let Some(subject) = &self.subject {
@@ -88,16 +88,16 @@ impl History {
         }
         match line {
             Some(Line::Good) => {
-                tracing::info!(event = "healthy", "the health check is good: this node is fit to serve")
+                tracing::info!(event = "healthy", "health check passed; node is healthy")
             }
             Some(Line::Failed) => {
-                tracing::warn!(reason, event = "unhealthy", "the health check failed: this node is unfit to serve")
+                tracing::warn!(reason, event = "unhealthy", "health check failed; node is unhealthy")
             }
             Some(Line::Fault) => {
                 tracing::error!(
                     reason,
                     event = "health_check_invalid",
-                    "the health check cannot be made as it is configured: this node is unfit to serve"
+                    "health check is misconfigured; node is unhealthy"
                 );
             }
             None => {}
@@ -141,10 +141,10 @@ mod tests {
     #[test]
     fn a_trouble_that_goes_on_is_said_once_and_each_kind_of_it() {
         use State::{Bad, Good, Unknown};
-        let mut history = History::default();
+        let mut state_log = StateLog::default();
         let mut line = |seconds, before, after, is_fault, reason: &str| {
             let now = Instant::from_boot(Duration::from_secs(seconds));
-            history.line(now, before, after, is_fault, reason)
+            state_log.line(now, before, after, is_fault, reason)
         };
         assert_eq!(line(1, Unknown, Bad, true, "expired 1 seconds ago"), Some(Line::Fault));
         assert_eq!(line(2, Bad, Bad, true, "expired 2 seconds ago"), None);
@@ -166,6 +166,6 @@ mod tests {
             let health = rx.wait_for(|health| health.state == wanted).await.unwrap().clone();
             states.push(health.last_error.map(|failure| failure.text));
         }
-        assert_eq!(states, [None, Some("no answer within 10ms".to_owned())]);
+        assert_eq!(states, [None, Some("timed out after 10ms".to_owned())]);
     }
 }

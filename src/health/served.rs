@@ -1,4 +1,4 @@
-//! What of its VIPs this node serves, for its fitness.
+//! Determines which of its assigned VIPs the node has bound and advertised.
 
 use std::collections::BTreeMap;
 
@@ -9,25 +9,25 @@ use crate::node_state::NodeState;
 use crate::time::Instant;
 use crate::vip::{Owner, Vip, VipSet, Wish, desired_of};
 
-/// What of these owners' VIPs is served at `now`; `None`: that is about to turn out.
-pub(crate) fn look(node_state: &mut NodeState, owners: fn(&Owner) -> bool, now: Instant) -> Option<Served> {
+/// How many of these owners' VIPs are served at `now`; `None` while binding is in progress.
+pub(crate) fn current(node_state: &mut NodeState, owners: fn(&Owner) -> bool, now: Instant) -> Option<Served> {
     let (wanted, _) = desired_of(&node_state.facts.borrow_and_update(), owners, now);
     served(wanted, &node_state.served.borrow_and_update(), &node_state.peers.borrow())
 }
 
 fn served(mut wanted: VipSet, state: &State, peers: &BTreeMap<PeerKey, PeerStatus>) -> Option<Served> {
-    // What is bound for this node alone no other could serve.
+    // No other node can take over an address that is only bound locally.
     wanted.retain(|_, wish| matches!(wish, Wish::Announce(_)));
-    // What no other node could bind either is nothing to hand over for.
+    // A failure that every node shares is no reason for a handover.
     let unbound = |vip: &Vip| state.failures.get(vip).filter(|why| !why.is_everywhere && !state.bound.contains(vip));
-    let in_lan = |vip: &Vip| Some(format!("tell the LAN of {vip}: {}", state.told.untold.get(vip)?));
+    let in_lan = |vip: &Vip| Some(format!("advertise {vip} by ARP or NDP: {}", state.told.untold.get(vip)?));
     let lacks =
         |vip: &Vip| unbound(vip).map(ToString::to_string).or_else(|| in_lan(vip)).or_else(|| untold(*vip, peers));
     let Some(first) = wanted.keys().find_map(lacks) else {
         let is_bound = wanted.iter().all(|(vip, wish)| !wish.is_bound() || state.bound.contains(vip));
         return if wanted.is_empty() { Some(Served::Nothing) } else { is_bound.then_some(Served::All) };
     };
-    // Of two ways to tell of it, one is more than none.
+    // A VIP that is advertised by only one of ARP and BGP is still partly served.
     let has_it = |peer: &PeerStatus, vip: &Vip| peer.established() && peer.announced.contains_key(&vip.network());
     let is_told = |vip: &Vip| state.told.audience.contains_key(vip) && !state.told.untold.contains_key(vip);
     let is_reached =
@@ -36,12 +36,12 @@ fn served(mut wanted: VipSet, state: &State, peers: &BTreeMap<PeerKey, PeerStatu
     Some(if is_any { Served::Part(first) } else { Served::None(first) })
 }
 
-/// Why no peer can be told of it though one is there; stands after "failed to ".
+/// Why `vip` cannot be advertised to any established peer, worded to follow "failed to ".
 fn untold(vip: Vip, peers: &BTreeMap<PeerKey, PeerStatus>) -> Option<String> {
     let route = vip.network();
     let mut up = peers.iter().filter(|(_, status)| status.established()).peekable();
     let (peer, status) = up.peek()?;
-    let why = format!("announce {route} to any peer; {peer}: {}", status.unsendable.get(&route)?);
+    let why = format!("advertise {route} to any peer; {peer}: {}", status.unsendable.get(&route)?);
     up.all(|(_, status)| status.unsendable.contains_key(&route)).then_some(why)
 }
 
@@ -94,12 +94,12 @@ mod tests {
         // One that could not be looked at.
         assert_eq!(see(&[1, 2], &[1, 2], &[]), Some(Served::All));
         let untold =
-            "announce 192.0.2.2/32 to any peer; 10.0.0.1:179: the session has no next hop for this address family";
+            "advertise 192.0.2.2/32 to any peer; 10.0.0.1:179: the session has no next hop for this address family";
         assert_eq!(see(&[1, 2], &[], &[peer(1, &[1, 2]), peer(2, &[2])]), Some(Served::Part(untold.to_owned())));
         assert_eq!(served(VipSet::new(), &State::default(), &BTreeMap::new()), Some(Served::Nothing));
         let told = Told { untold: [1, 2].map(|last| (vip(last), "no right".to_owned())).into(), ..Told::default() };
         let state = State { bound: [1, 2].map(vip).into(), told, ..State::default() };
-        let mute = "tell the LAN of 192.0.2.1/32: no right".to_owned();
+        let mute = "advertise 192.0.2.1/32 by ARP or NDP: no right".to_owned();
         let see =
             |peers: &[(PeerKey, PeerStatus)]| served(desired(&facts, at).0, &state, &peers.iter().cloned().collect());
         assert_eq!(see(&[]), Some(Served::None(mute.clone())));

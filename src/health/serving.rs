@@ -1,25 +1,25 @@
-//! Whether this node can do what a holder must: have the VIPs, and say so to somebody. Pure.
+//! Tracks whether the node can bind and advertise its VIPs. Performs no I/O.
 //!
-//! Only who tries finds out. So a node that failed says so for a while after another took over, each time for longer:
-//! where every node fails, the lease does not go round in a circle.
+//! Only the leader can detect such a failure. A node therefore stays degraded after handing over, twice as long each
+//! time, so that the lease does not keep rotating if every node fails.
 
 use std::time::Duration;
 
 use crate::time::Instant;
 
-/// How long something may be missing: a binding is tried again within that, and a session comes back.
+/// How long a failure is tolerated. Within this time a binding is retried and a session re-established.
 pub const MOMENT: Duration = Duration::from_secs(2);
 /// How long a first failure is remembered.
 pub const REMEMBERED: Duration = Duration::from_secs(60);
-/// And any, at most.
-const LONGEST: Duration = Duration::from_secs(24 * 3600);
+/// The longest time a failure is remembered.
+const MAX_PENALTY: Duration = Duration::from_secs(24 * 3600);
 
-/// What is there of the VIPs that this node is to serve.
+/// How many of its assigned VIPs this node serves.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Served {
-    /// It is to serve none.
+    /// It has no VIPs assigned.
     Nothing,
-    /// All of them, as far as that is its own doing.
+    /// All of them, as far as the node can tell.
     All,
     /// Some are missing; why.
     Part(String),
@@ -27,29 +27,29 @@ pub enum Served {
     None(String),
 }
 
-/// Whether another node is the better one to serve them.
+/// Whether this node can serve its VIPs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Ability {
-    /// No.
+    /// It can.
     Able,
-    /// Yes, if there is one; why.
+    /// Degraded, for this reason: a healthy node should take over.
     Hampered(String),
-    /// Yes, whoever that is: nothing is lost here; why.
+    /// It serves none, for this reason: any other node should take over.
     Unable(String),
 }
 
-/// Watches over what is served.
+/// Debounces and remembers failures to serve.
 #[derive(Clone, Debug)]
 pub struct Serving {
     state: State,
     /// How long the next failure is remembered.
-    pause: Duration,
+    penalty: Duration,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum State {
     Able,
-    /// What is missing counts from then on.
+    /// Failing, which is reported from `counts_from`.
     Failing {
         counts_from: Instant,
         ability: Ability,
@@ -63,16 +63,16 @@ enum State {
 
 impl Default for Serving {
     fn default() -> Self {
-        Self { state: State::Able, pause: REMEMBERED }
+        Self { state: State::Able, penalty: REMEMBERED }
     }
 }
 
 impl Serving {
-    /// Takes what is there now.
+    /// Records what is currently served.
     pub fn see(&mut self, now: Instant, served: Served) {
         let ability = match served {
             Served::All => return *self = Self::default(),
-            Served::Nothing => return self.rest(now),
+            Served::Nothing => return self.become_idle(now),
             Served::Part(why) => Ability::Hampered(why),
             Served::None(why) => Ability::Unable(why),
         };
@@ -84,30 +84,30 @@ impl Serving {
         self.state = State::Failing { counts_from, ability };
     }
 
-    fn rest(&mut self, now: Instant) {
+    fn become_idle(&mut self, now: Instant) {
         match &self.state {
             State::Failing { counts_from, ability: Ability::Hampered(why) | Ability::Unable(why) }
                 if now >= *counts_from =>
             {
-                self.state = State::Failed { until: now + self.pause, why: why.clone() };
-                self.pause = (self.pause * 2).min(LONGEST);
+                self.state = State::Failed { until: now + self.penalty, why: why.clone() };
+                self.penalty = (self.penalty * 2).min(MAX_PENALTY);
             }
             State::Failed { until, .. } if now < *until => {}
             State::Able | State::Failing { .. } | State::Failed { .. } => self.state = State::Able,
         }
     }
 
-    /// Whether another node is the better one.
+    /// The node's ability at `now`.
     #[must_use]
     pub fn ability(&self, now: Instant) -> Ability {
         match &self.state {
             State::Failing { counts_from, ability } if now >= *counts_from => ability.clone(),
-            State::Failed { until, why } if now < *until => Ability::Hampered(format!("{why} (lately)")),
+            State::Failed { until, why } if now < *until => Ability::Hampered(format!("{why} (recent failure)")),
             State::Able | State::Failing { .. } | State::Failed { .. } => Ability::Able,
         }
     }
 
-    /// When the answer changes by itself.
+    /// When the result next changes without new input.
     #[must_use]
     pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
         match self.state {
@@ -152,7 +152,7 @@ mod tests {
             serving.see(at(from), none());
             serving.see(at(from + 2), Served::Nothing);
             let end = serving.next_deadline(at(from + 2)).unwrap();
-            assert_eq!(serving.ability(at(from + 2)), Ability::Hampered("bind it (lately)".to_owned()));
+            assert_eq!(serving.ability(at(from + 2)), Ability::Hampered("bind it (recent failure)".to_owned()));
             assert_eq!(serving.ability(end), Ability::Able);
             serving.see(end, after);
             (end - at(from + 2)).as_secs()

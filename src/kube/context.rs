@@ -9,20 +9,20 @@ use super::{Endpoints, Settings, Vips};
 use crate::config::Config;
 use crate::tasks::Tasks;
 
-/// How long an answer may take where no lease hangs on it.
-const PATIENCE: Duration = Duration::from_secs(5);
+/// The timeout of API calls if there is no Kubernetes Lease.
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What its users share.
+/// Shared handles for the Kubernetes API.
 #[derive(Clone, Debug)]
 pub(crate) struct Kubernetes {
     /// The API servers.
     pub(crate) api: Endpoints,
-    /// What is to be an Event.
+    /// The queue of Events to write.
     pub(crate) notices: mpsc::Sender<Notice>,
 }
 
 impl Kubernetes {
-    /// Starts what keeps the list of API servers and writes Events. `None`: nothing is asked of any.
+    /// Starts API server discovery and the Event writer. Returns `None` if the configuration needs no Kubernetes API.
     pub(crate) fn connect(tasks: &mut Tasks, config: &Config, vips: Vips) -> Option<Self> {
         if !config.needs_kubernetes() {
             return None;
@@ -32,12 +32,12 @@ impl Kubernetes {
             kubeconfig: config.kubeconfig.clone(),
             api_port: config.api_port,
             vips,
-            call_limit: lease.map_or(PATIENCE, |lease| lease.renew_deadline),
+            call_limit: lease.map_or(DEFAULT_TIMEOUT, |lease| lease.renew_deadline),
             leases_in: lease.map(|lease| lease.namespace.clone()),
         });
-        tasks.spawn("the list of API endpoints", keeper.run());
+        tasks.spawn("API server discovery", keeper.run());
         let (notices, writer) = events::writer(api.clone(), config.node_name.clone());
-        tasks.spawn("the Events in Kubernetes", writer);
+        tasks.spawn("Kubernetes Event writer", writer);
         Some(Self { api, notices })
     }
 }

@@ -1,4 +1,4 @@
-//! The ordered list of API endpoints: the local one, the kubeconfig's, those the cluster names. Never a VIP.
+//! Maintains the ordered list of API servers and their clients. The list never contains a VIP.
 
 mod order;
 
@@ -18,28 +18,28 @@ use super::route::Route;
 use super::url::BaseUrl;
 use order::{Candidates, Origin, Target};
 
-/// How often the list is made anew where nobody asks for that.
-const REFRESH: Duration = Duration::from_secs(300);
-/// And while no other node's server is known: they come one after the other.
-const REFRESH_ALONE: Duration = Duration::from_secs(10);
-/// How often at most, when calls fail.
-const REFRESH_AT_LEAST: Duration = Duration::from_secs(5);
+/// How often the list is refreshed without a request.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(300);
+/// The interval while no other node's server is known, because more nodes are likely to join.
+const SINGLE_SERVER_INTERVAL: Duration = Duration::from_secs(10);
+/// The shortest interval between refreshes.
+const MIN_REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 /// How often credentials that cannot be used are read again.
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Where the list comes from.
+/// Settings for API server discovery.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// The kubeconfig file; where it is absent the service account's is used.
+    /// The kubeconfig file. If it does not exist, the service account is used.
     pub kubeconfig: PathBuf,
-    /// The API server's port on 127.0.0.1.
+    /// The port of the local API server.
     pub api_port: u16,
-    /// The VIPs of now: calls never go through them.
+    /// The current VIPs, which are never used as endpoints.
     pub vips: Vips,
-    /// The longest that an API server may take to answer while the list is made.
+    /// The timeout of discovery calls.
     pub call_limit: Duration,
-    /// Where the account must be able to write Leases: kubeadm's `super-admin.conf`, where it lies beside the kubeconfig,
-    /// is used for as long as that one may not. `None`: never.
+    /// The namespace of the Lease. Until the kubeconfig may write Leases there, a `super-admin.conf` next to it is
+    /// used. `None` disables this fallback.
     pub leases_in: Option<String>,
 }
 
@@ -48,10 +48,10 @@ pub struct Settings {
 pub struct Endpoint {
     /// Its address, for log lines.
     pub name: String,
-    /// The client that talks to it alone, without retries of its own.
+    /// The client for this server. It does not fail over.
     pub client: Client,
-    /// Whether it is another node's server: the cluster names it, at an address that is not this node's. What the
-    /// kubeconfig names may be a Service or a load balancer before this very node's.
+    /// Whether the `kubernetes` Service lists it at another node's address. The kubeconfig's server does not count,
+    /// because it may be a load balancer in front of this node.
     pub another: bool,
 }
 
@@ -61,37 +61,37 @@ impl std::fmt::Debug for Endpoint {
     }
 }
 
-/// A handle on the list: makes a [`Route`] for each user.
+/// A handle on the endpoint list, which creates a [`Route`] for each caller.
 #[derive(Clone, Debug)]
 pub struct Endpoints {
     list: watch::Receiver<Arc<[Endpoint]>>,
     /// The address of this node's API server.
     local: watch::Receiver<Option<SocketAddr>>,
-    nudge: Nudge,
+    trigger: RefreshTrigger,
 }
 
-/// Asks the keeper for a new list.
+/// Requests a refresh from the [`Keeper`].
 #[derive(Clone, Debug, Default)]
-pub(super) struct Nudge(Arc<Notify>);
+pub(super) struct RefreshTrigger(Arc<Notify>);
 
-impl Nudge {
-    pub(super) fn ask(&self) {
+impl RefreshTrigger {
+    pub(super) fn fire(&self) {
         self.0.notify_one();
     }
 }
 
 impl Endpoint {
-    /// Whether this server says that it is ready, within `limit`.
+    /// Whether this server's `/readyz` succeeds within `limit`.
     pub async fn is_ready(&self, limit: Duration) -> bool {
         let Ok(request) = http::Request::get("/readyz").body(Vec::new()) else { return false };
         matches!(tokio::time::timeout(limit, self.client.request_text(request)).await, Ok(Ok(_)))
     }
 }
 
-/// The list as it would be at first, without what an API server says.
+/// The initial endpoint list, without discovery.
 ///
 /// # Errors
-/// What is wrong with the credentials.
+/// If the credentials cannot be loaded.
 pub async fn endpoints_now(settings: Settings) -> Result<Vec<Endpoint>, String> {
     let (endpoints, mut keeper) = Endpoints::new(settings);
     keeper.publish().await?;
@@ -99,41 +99,41 @@ pub async fn endpoints_now(settings: Settings) -> Result<Vec<Endpoint>, String> 
 }
 
 impl Endpoints {
-    /// The list's handle, and the task that keeps the list: nothing is known before it runs.
+    /// Returns the handle and the task that maintains the list. The list is empty until that task runs.
     #[must_use]
     pub fn new(settings: Settings) -> (Self, Keeper) {
         let (tx, list) = watch::channel(Arc::from([]));
-        let nudge = Nudge::default();
+        let trigger = RefreshTrigger::default();
         let (local_tx, local) = watch::channel(None);
         let keeper = Keeper {
             local: local_tx,
             has_local: false,
             settings,
             tx,
-            nudge: nudge.clone(),
+            trigger: trigger.clone(),
             learned: Vec::new(),
-            made_of: (Vec::new(), 0),
-            last_fault: None,
-            is_super: false,
-            hinted: false,
+            published: (Vec::new(), 0),
+            last_error: None,
+            uses_super_admin: false,
+            port_warning_logged: false,
         };
-        (Self { list, local, nudge }, keeper)
+        (Self { list, local, trigger }, keeper)
     }
 
-    /// A fixed list, for where the endpoints are known: nothing keeps it.
+    /// A fixed list that is never refreshed.
     #[must_use]
     pub fn fixed(list: Vec<Endpoint>) -> Self {
         let (_, list) = watch::channel(Arc::from(list));
-        Self { list, local: watch::channel(None).1, nudge: Nudge::default() }
+        Self { list, local: watch::channel(None).1, trigger: RefreshTrigger::default() }
     }
 
-    /// Those of now.
+    /// The current endpoints.
     #[must_use]
     pub fn list(&self) -> Vec<Endpoint> {
         self.list.borrow().to_vec()
     }
 
-    /// Where the API servers are that a load balancer may pass connections on to: this node's own, and the other nodes'.
+    /// The load balancer's backends: this node's API server and those of the other nodes.
     #[must_use]
     pub fn servers(&self) -> Vec<String> {
         let list = self.list.borrow();
@@ -154,67 +154,67 @@ impl Endpoints {
         self.list.borrow().iter().any(|endpoint| endpoint.another)
     }
 
-    /// Has the list made anew, soon.
+    /// Requests a refresh.
     pub fn refresh(&self) {
-        self.nudge.ask();
+        self.trigger.fire();
     }
 
-    /// Waits until the list is another one.
+    /// Waits until the list changes.
     ///
     /// # Errors
-    /// When nothing keeps it.
+    /// If the list is fixed or its [`Keeper`] has stopped.
     pub async fn changed(&mut self) -> Result<(), watch::error::RecvError> {
         self.list.changed().await
     }
 
-    /// A way to the API for one user; `purpose` stands in its log lines.
+    /// Creates a route for one caller. `purpose` appears in its log lines.
     #[must_use]
     pub fn route(&self, purpose: &'static str) -> Route {
-        Route::new(purpose, self.list.clone(), self.nudge.clone())
+        Route::new(purpose, self.list.clone(), self.trigger.clone())
     }
 }
 
-/// Keeps the list.
+/// The task that reloads credentials and discovers API servers.
 #[derive(Debug)]
 pub struct Keeper {
     settings: Settings,
     tx: watch::Sender<Arc<[Endpoint]>>,
-    nudge: Nudge,
+    trigger: RefreshTrigger,
     local: watch::Sender<Option<SocketAddr>>,
     /// Whether the local API server has ever accepted a connection.
     has_local: bool,
     learned: Vec<SocketAddr>,
     /// What the published list was made of: the targets, and the credentials' fingerprint.
-    made_of: (Vec<Target>, u64),
-    last_fault: Option<String>,
+    published: (Vec<Target>, u64),
+    last_error: Option<String>,
     /// Whether `super-admin.conf` is in use.
-    is_super: bool,
-    /// Whether the kubeconfig's other port was spoken of.
-    hinted: bool,
+    uses_super_admin: bool,
+    /// Whether the warning about `--port` has been logged.
+    port_warning_logged: bool,
 }
 
 impl Keeper {
-    /// Keeps the list, for ever: what fails is said and tried again.
+    /// Maintains the list forever. Failures are logged and retried.
     pub async fn run(mut self) {
-        // Its own failures are no reason to hurry: a nudge nobody hears.
-        let mut route = Route::new("endpoint list", self.tx.subscribe(), Nudge::default());
+        // A failed discovery call must not trigger another refresh.
+        let mut route = Route::new("endpoint list", self.tx.subscribe(), RefreshTrigger::default());
         loop {
             let pause = match self.refresh(&mut route).await {
-                Ok(()) => REFRESH_AT_LEAST,
+                Ok(()) => MIN_REFRESH_INTERVAL,
                 Err(fault) => {
-                    self.complain(fault);
-                    RETRY
+                    self.log_error(fault);
+                    RETRY_INTERVAL
                 }
             };
             tokio::time::sleep(pause).await;
-            if pause == REFRESH_AT_LEAST && !self.learned.is_empty() && !self.is_super {
-                // Whoever could not call meanwhile has asked; else there is no hurry. (Whoever knows only the local
-                // server, though, has nobody to turn to when that one dies; and whoever may do everything should not for long.)
+            if pause == MIN_REFRESH_INTERVAL && !self.learned.is_empty() && !self.uses_super_admin {
+                // Failed calls request a refresh, so a long wait is safe. It is skipped until a server has been
+                // discovered to fail over to, and while super-admin.conf is in use.
                 let is_alone = !self.tx.borrow().iter().any(|endpoint| endpoint.another);
-                let rest = if is_alone { REFRESH_ALONE } else { REFRESH };
+                let rest = if is_alone { SINGLE_SERVER_INTERVAL } else { REFRESH_INTERVAL };
                 tokio::select! {
                     () = tokio::time::sleep(rest) => {}
-                    () = self.nudge.0.notified() => {}
+                    () = self.trigger.0.notified() => {}
                     () = self.local_server_started(), if !self.has_local => {}
                 }
             }
@@ -225,13 +225,13 @@ impl Keeper {
     async fn local_server_started(&self) {
         let Some(address) = *self.local.borrow() else { return };
         while !local::is_listening(address).await {
-            tokio::time::sleep(REFRESH_AT_LEAST).await;
+            tokio::time::sleep(MIN_REFRESH_INTERVAL).await;
         }
     }
 
     async fn refresh(&mut self, route: &mut Route) -> Result<(), String> {
         self.publish().await?;
-        self.last_fault = None;
+        self.last_error = None;
         // The route logs a failure, and the known servers are kept.
         let Ok(learned) = route.call(self.settings.call_limit, super::discovery::api_servers).await else {
             return Ok(());
@@ -243,10 +243,10 @@ impl Keeper {
         Ok(())
     }
 
-    fn complain(&mut self, fault: String) {
-        if self.last_fault.as_ref() != Some(&fault) {
-            tracing::error!(reason = %fault, event = "api_unavailable", "no way to the Kubernetes API; trying again every second");
-            self.last_fault = Some(fault);
+    fn log_error(&mut self, fault: String) {
+        if self.last_error.as_ref() != Some(&fault) {
+            tracing::error!(reason = %fault, event = "api_unavailable", "cannot create a Kubernetes API client; retrying every second");
+            self.last_error = Some(fault);
         }
     }
 
@@ -261,31 +261,31 @@ impl Keeper {
         let (own, more) = loaded.await.map_err(|error| error.to_string())?;
         let own = own.map_err(|error| format!("failed to {error}"));
         let (Some(namespace), Some(Ok(more))) = (wanted, more) else { return own };
-        let was_super = self.is_super;
+        let was_super = self.uses_super_admin;
         let may = match &own {
             Ok(own) => self.may_write_leases(own, &namespace).await,
             Err(_) => Some(false),
         };
-        self.is_super = may.map_or(was_super, |may| !may);
+        self.uses_super_admin = may.map_or(was_super, |may| !may);
         if may == Some(true) {
-            // That is for good: nobody asks again.
+            // Bootstrap is over: never fall back to super-admin.conf again.
             self.settings.leases_in = None;
         }
-        match (was_super, self.is_super) {
+        match (was_super, self.uses_super_admin) {
             (false, true) => tracing::warn!(
                 event = "super_admin_used",
-                "the kubeconfig may not write leases yet: using super-admin.conf beside it, until it may"
+                "the kubeconfig has no permission to write Leases yet; using super-admin.conf until it does"
             ),
             (true, false) => tracing::info!(
                 event = "super_admin_dropped",
-                "the kubeconfig may write leases: super-admin.conf is not used any more"
+                "the kubeconfig can now write Leases; no longer using super-admin.conf"
             ),
             (true, true) | (false, false) => {}
         }
-        if self.is_super { Ok(more) } else { own }
+        if self.uses_super_admin { Ok(more) } else { own }
     }
 
-    /// Whether this account may write Leases there; `None`: no API server says.
+    /// Whether this account may write Leases in `namespace`; `None` if the API server does not respond.
     async fn may_write_leases(&self, credentials: &Credentials, namespace: &str) -> Option<bool> {
         let local = self.candidates(credentials).await.ordered(is_own).into_iter().next()?;
         let (config, vips, limit) = (credentials.options.clone(), self.settings.vips.clone(), self.settings.call_limit);
@@ -310,25 +310,25 @@ impl Keeper {
         }
     }
 
-    /// Makes the list from what is known; publishes it if it is another one.
+    /// Rebuilds the list and publishes it if it changed.
     async fn publish(&mut self) -> Result<(), String> {
         let credentials = self.credentials().await?;
         let candidates = self.candidates(&credentials).await;
         self.has_local = candidates.has_local;
         self.local.send_replace(Some(candidates.local));
-        if let Some(hint) = candidates.port_hint().filter(|_| !self.hinted) {
+        if let Some(hint) = candidates.port_hint().filter(|_| !self.port_warning_logged) {
             tracing::warn!(event = "api_endpoint_warning", "{hint}");
-            self.hinted = true;
+            self.port_warning_logged = true;
         }
         let targets = candidates.ordered(is_own);
-        if self.made_of == (targets.clone(), credentials.fingerprint) {
+        if self.published == (targets.clone(), credentials.fingerprint) {
             return Ok(());
         }
         let (config, wanted, vips) = (credentials.options, targets.clone(), self.settings.vips.clone());
         let built = tokio::task::spawn_blocking(move || endpoints(&config, &wanted, &vips)).await;
         let list = built.map_err(|error| error.to_string())??;
-        tracing::info!(endpoints = ?list, event = "api_endpoints", "API endpoints in order");
-        self.made_of = (targets, credentials.fingerprint);
+        tracing::info!(endpoints = ?list, event = "api_endpoints", "API endpoints updated");
+        self.published = (targets, credentials.fingerprint);
         self.tx.send_replace(Arc::from(list));
         Ok(())
     }

@@ -1,50 +1,51 @@
-//! What an API server's refusal or silence means: an answer, or a reason to ask the next one.
+//! Classifies API errors into rejected requests and server failures, which cause a failover.
 
 use std::error::Error;
 use std::time::Duration;
 
 use kube::core::Status;
 
-/// Why a call has no result.
+/// Why an API call failed.
 #[derive(Clone, Debug, thiserror::Error, PartialEq, Eq)]
 pub enum CallError {
-    /// An answer: another server would say the same.
+    /// The API rejected the request, as any other server would.
     #[error("{0}")]
     Answer(Refusal),
-    /// No answer of use; the next call asks the next server.
+    /// The server failed or did not respond. The next call uses the next server.
     #[error("{0}")]
     Failed(String),
-    /// This account may not do that (403). As [`CallError::Failed`]: a server that has just started knows nobody's rights yet.
+    /// Permission denied (403). This also fails over, because a server that has just started has not loaded RBAC rules
+    /// yet.
     #[error("{0}")]
     Denied(String),
 }
 
-/// What the API refused, as far as it matters to callers.
+/// Why the API rejected a request.
 #[derive(Clone, Debug, thiserror::Error, PartialEq, Eq)]
 pub enum Refusal {
     /// The object changed since the version sent (409 Conflict).
-    #[error("the object changed meanwhile")]
+    #[error("the object has been modified")]
     Conflict,
-    /// There is such an object (409 AlreadyExists).
-    #[error("the object exists already")]
+    /// The object already exists (409 AlreadyExists).
+    #[error("the object already exists")]
     AlreadyExists,
-    /// Either of these, where two servers were asked the same: what changed the object may have been this very request.
-    #[error("the object changed, perhaps by this request")]
+    /// A 409 for a hedged request, whose other copy may have succeeded.
+    #[error("the object has been modified, possibly by a duplicate of this request")]
     Doubled,
     /// There is no such object (404); for a creation: no such namespace.
     #[error("not found: {0}")]
     NotFound(String),
-    /// The watch's version is too old (410): list anew.
-    #[error("the version is too old")]
+    /// The watch's resource version is too old (410); the caller must list again.
+    #[error("the resource version is too old")]
     Expired,
-    /// The request is refused for what it says (400, 422 …).
-    #[error("refused ({code} {reason}): {message}")]
+    /// The request is invalid (400, 422 and others).
+    #[error("request rejected ({code} {reason}): {message}")]
     Other {
         /// The HTTP status.
         code: u16,
-        /// Kubernetes' word for it.
+        /// The `reason` of the Status.
         reason: String,
-        /// Its explanation.
+        /// The `message` of the Status.
         message: String,
     },
 }
@@ -52,7 +53,7 @@ pub enum Refusal {
 impl CallError {
     /// The call took longer than `limit`.
     pub(super) fn timeout(limit: Duration) -> Self {
-        Self::Failed(format!("no answer within {limit:?}"))
+        Self::Failed(format!("timed out after {limit:?}"))
     }
 }
 
@@ -65,7 +66,7 @@ impl From<kube::Error> for CallError {
     }
 }
 
-/// The meaning of a `Status`. A 404 without Kubernetes' own reason comes from something else that listens there.
+/// Classifies a `Status`. A 404 without the reason `NotFound` does not come from an API server.
 pub(super) fn status_error(status: &Status) -> CallError {
     let refusal = match (status.code, status.reason.as_str()) {
         (409, "AlreadyExists") => Refusal::AlreadyExists,
@@ -73,17 +74,20 @@ pub(super) fn status_error(status: &Status) -> CallError {
         (404, "NotFound") => Refusal::NotFound(status.message.clone()),
         (410, _) => Refusal::Expired,
         (401, _) => {
-            return failed(status, "the credentials are not accepted; renew the kubeconfig (kubeadm certs renew)");
+            return failed(
+                status,
+                "authentication failed; renew the token or client certificate (kubeadm certs renew)",
+            );
         }
         (403, _) => {
             let remedy = super::rights::remedy(&status.message).map(|rule| format!("; {rule}")).unwrap_or_default();
             return CallError::Denied(text(status, "not permitted") + &remedy);
         }
-        (404 | 408 | 429, _) => return failed(status, "the server cannot answer now"),
+        (404 | 408 | 429, _) => return failed(status, "the API server is unavailable or overloaded"),
         (code, reason) if (400..500).contains(&code) => {
             Refusal::Other { code, reason: reason.to_owned(), message: status.message.clone() }
         }
-        (_, _) => return failed(status, "the server has a fault"),
+        (_, _) => return failed(status, "API server error"),
     };
     CallError::Answer(refusal)
 }
@@ -96,18 +100,18 @@ fn text(status: &Status, meaning: &str) -> String {
     format!("{meaning} ({} {}: {})", status.code, status.reason, status.message)
 }
 
-/// Names a certificate fault as what it is: of configuration.
+/// Adds the remedy to a certificate error.
 fn connection_error(text: &str) -> String {
     if text.contains("peer certificate") || text.contains("UnknownIssuer") {
         return format!(
-            "{text} (a fault of configuration: the server's certificate must be signed by the kubeconfig's CA, with etcd by \
-             that of --etcdCACert, and name the server; an API server's `kubernetes` where it is reached by address)"
+            "{text} (configuration error: the API server's certificate must be signed by the kubeconfig's CA and be \
+             valid for the server's address or the name `kubernetes`)"
         );
     }
     text.to_owned()
 }
 
-/// An error with all that caused it; what a cause repeats is said once.
+/// Formats an error with its causes, omitting repeated text.
 pub(super) fn chain(error: &dyn Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();

@@ -1,7 +1,6 @@
-//! One HTTPS API that is not Kubernetes': a cloud's. Built on the same client, so that there is one TLS in the program.
+//! The HTTPS client for a cloud provider's API.
 //!
-//! The authorities are those of the web as Mozilla has them, from inside the program: its image has no files. Redirects
-//! are not followed, and nothing is asked twice.
+//! It trusts the built-in Mozilla CAs, because the container image has none. It neither follows redirects nor retries.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -19,19 +18,19 @@ use super::tls::{self, Trust};
 use super::url::BaseUrl;
 use crate::clock::{now, sleep_until};
 
-/// The longest answer that is read.
-const LONGEST: usize = 8 * 1024 * 1024;
+/// The largest response body that is read.
+const MAX_BODY_BYTES: usize = 8 * 1024 * 1024;
 
-/// Why there is no answer; fragments that stand after "failed to …: ".
+/// Why a request got no response.
 #[derive(Clone, Debug, thiserror::Error, PartialEq, Eq)]
 pub enum HttpsError {
-    /// The server shows a certificate that no known authority signed, or of another name.
+    /// The server's certificate has an unknown issuer or the wrong name.
     #[error("{0}")]
     Certificate(String),
-    /// The file with the further authority is no good.
+    /// The additional CA file is unreadable or invalid.
     #[error("{0}")]
     Authority(String),
-    /// The server cannot be reached, is silent, or breaks off.
+    /// The connection failed or timed out.
     #[error("{0}")]
     Failed(String),
 }
@@ -47,12 +46,12 @@ pub struct HttpsRequest<'a> {
     pub body: Option<&'a str>,
 }
 
-/// An answer.
+/// A response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HttpsAnswer {
     /// The status.
     pub status: u16,
-    /// How long to wait before anything is asked again, where it says so in seconds.
+    /// The delay in the `Retry-After` header.
     pub retry_after: Option<Duration>,
     /// The body.
     pub body: Vec<u8>,
@@ -73,11 +72,11 @@ impl std::fmt::Debug for Https {
 }
 
 impl Https {
-    /// A client for the API at `base`, whose certificate one of the web's authorities signed, or that in the PEM file
-    /// `authority`. `token` goes with every request in the header of the given name.
+    /// Creates a client for the API at `base` that trusts the Mozilla CAs and those in the PEM file `authority`. Every
+    /// request carries `token` in `header`.
     ///
     /// # Errors
-    /// When the file is no good. Nothing is asked yet.
+    /// If the URL, token or CA file is invalid. No request is sent.
     pub async fn new(
         base: &str,
         authority: Option<PathBuf>,
@@ -87,7 +86,7 @@ impl Https {
         let failed = |what: String| HttpsError::Failed(what);
         let url = BaseUrl::server(base, "https").map_err(failed)?;
         let mut token = HeaderValue::from_str(token.expose_secret())
-            .map_err(|_| failed("the token is none: it has characters that no header has".to_owned()))?;
+            .map_err(|_| failed("the token contains a line break or control character; remove it".to_owned()))?;
         token.set_sensitive(true);
         let made = tokio::task::spawn_blocking(move || {
             let mut cas = webpki_root_certs::TLS_SERVER_ROOT_CERTS.to_vec();
@@ -101,19 +100,19 @@ impl Https {
         Ok(Self { client, header: HeaderName::from_static(header), token })
     }
 
-    /// Asks once, for at most `limit`. Cancel-safe; whether a request that was dropped arrived is not known.
+    /// Sends one request with the timeout `limit`. Cancel-safe, but a cancelled request may have been processed.
     ///
     /// # Errors
-    /// Where there is no answer; any status is one.
+    /// If there is no response. An error status is a response.
     pub async fn ask(&self, request: HttpsRequest<'_>, limit: Duration) -> Result<HttpsAnswer, HttpsError> {
         let deadline = now() + limit;
         tokio::select! {
-            answer = self.put(request) => answer,
-            () = sleep_until(deadline) => Err(HttpsError::Failed(format!("no answer within {limit:?}"))),
+            answer = self.send(request) => answer,
+            () = sleep_until(deadline) => Err(HttpsError::Failed(format!("timed out after {limit:?}"))),
         }
     }
 
-    async fn put(&self, request: HttpsRequest<'_>) -> Result<HttpsAnswer, HttpsError> {
+    async fn send(&self, request: HttpsRequest<'_>) -> Result<HttpsAnswer, HttpsError> {
         let HttpsRequest { method, path, body } = request;
         let body = body.map_or_else(Body::empty, |text| Body::from(text.as_bytes().to_vec()));
         let request = http::Request::builder()
@@ -124,16 +123,17 @@ impl Https {
             .header(CONTENT_TYPE, "application/json")
             .body(body)
             .map_err(|error| HttpsError::Failed(format!("{path}: {error}")))?;
-        let response = self.client.send(request).await.map_err(|error| trouble(&error))?;
+        let response = self.client.send(request).await.map_err(|error| classify(&error))?;
         let status = response.status().as_u16();
         let retry_after = throttle::retry_after(response.headers());
-        let body = Limited::new(response.into_body(), LONGEST).collect().await;
-        let body = body.map_err(|error| HttpsError::Failed(format!("the answer breaks off: {}", chain(&*error))))?;
+        let body = Limited::new(response.into_body(), MAX_BODY_BYTES).collect().await;
+        let body =
+            body.map_err(|error| HttpsError::Failed(format!("failed to read the response: {}", chain(&*error))))?;
         Ok(HttpsAnswer { status, retry_after, body: body.to_bytes().to_vec() })
     }
 }
 
-fn trouble(error: &kube::Error) -> HttpsError {
+fn classify(error: &kube::Error) -> HttpsError {
     let text = chain(error);
     let text = text.strip_prefix("ServiceError: ").unwrap_or(&text).to_owned();
     if text.contains("peer certificate") || text.contains("UnknownIssuer") {

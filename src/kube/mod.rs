@@ -1,11 +1,12 @@
-//! The way to the Kubernetes API: which servers to ask, in which order, and what their refusals mean.
+//! The Kubernetes client: credentials, API server discovery and failover, watches and Events.
 //!
-//! [`Endpoints::new`] gives the list and the [`Keeper`] that keeps it; each user of the API takes a [`Route`] and
-//! calls through it. A call lasts no longer than its limit, is never repeated behind the caller's back, and a server
-//! that does not answer it is left for the next one.
+//! [`Endpoints::new`] returns the server list and the [`Keeper`] that maintains it. Each caller uses its own [`Route`],
+//! which bounds a call by a timeout and fails over to the next server. One call may send its request more than once: to
+//! further servers if the first is slow, and again with reloaded credentials after a 401. Writes must therefore be
+//! idempotent or conditional; see [`Refusal::Doubled`]. Retrying a failed call is up to the caller.
 
-mod asker;
 mod auth;
+mod backend_probe;
 mod client;
 mod connector;
 pub(crate) mod context;
@@ -16,6 +17,7 @@ mod etcd;
 pub mod events;
 mod fault;
 pub(crate) mod follow;
+mod health_check;
 mod https;
 mod kubeconfig;
 pub mod leases;
@@ -24,7 +26,6 @@ pub(crate) mod local;
 pub(crate) mod mock;
 pub(crate) mod nodes;
 pub(crate) mod partial;
-mod pulse;
 pub mod rights;
 mod route;
 mod throttle;
@@ -32,14 +33,14 @@ pub(crate) mod tls;
 mod url;
 mod validity;
 
-pub use asker::{Asker, Question, Trouble};
+pub use backend_probe::Pulse;
 pub use client::Vips;
 pub use credentials::CredentialsError;
 pub use endpoints::{Endpoint, Endpoints, Keeper, Settings, endpoints_now};
 pub use etcd::Etcd;
 pub use fault::{CallError, Refusal};
 pub use follow::{Follow, QUIET, Scope, Seen, Select};
+pub use health_check::{Asker, Question, Trouble};
 pub use https::{Https, HttpsAnswer, HttpsError, HttpsRequest};
-pub use pulse::Pulse;
 pub use route::Route;
 pub use validity::{Validity, validity};

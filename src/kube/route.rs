@@ -1,4 +1,4 @@
-//! One user's way to the API: the server in use, and when to change it.
+//! Failover and hedged requests across the API servers, for one caller.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -12,7 +12,7 @@ use kube::Client;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use super::endpoints::{Endpoint, Nudge};
+use super::endpoints::{Endpoint, RefreshTrigger};
 use super::fault::{CallError, Refusal};
 use super::throttle::{self, Throttle};
 use crate::clock;
@@ -20,21 +20,21 @@ use crate::time::{Instant, Said};
 
 /// How often the first endpoint is tried while another one is in use.
 const PROBE_PERIOD: Duration = Duration::from_secs(10);
-/// A server may be silent for such a part of a call before others are asked too.
-const PATIENCE: u32 = 9;
+/// A call is hedged after this fraction of its timeout.
+const HEDGE_DIVISOR: u32 = 9;
 /// A throttled lease renewal is retried after this fraction of its timeout, which leaves room for two attempts.
 const RENEWAL_RETRY_DIVISOR: u32 = 4;
 
-/// Calls through the endpoint in use; rotates when it does not answer, and returns to the first when that does again.
+/// Sends calls to the current endpoint, fails over to the next, and returns to the first once it is ready again.
 #[derive(Debug)]
 pub struct Route {
     /// What the calls are for, in log lines.
     purpose: &'static str,
     list: watch::Receiver<Arc<[Endpoint]>>,
-    nudge: Nudge,
+    trigger: RefreshTrigger,
     /// The name of the endpoint in use; `None`: the first.
     current: Option<String>,
-    /// What each endpoint fails with, until it works again.
+    /// The last logged error of each failing endpoint.
     faults: BTreeMap<String, Said>,
     probe: Option<JoinHandle<bool>>,
     probed_at: Option<Instant>,
@@ -45,11 +45,11 @@ pub struct Route {
 }
 
 impl Route {
-    pub(super) fn new(purpose: &'static str, list: watch::Receiver<Arc<[Endpoint]>>, nudge: Nudge) -> Self {
+    pub(super) fn new(purpose: &'static str, list: watch::Receiver<Arc<[Endpoint]>>, trigger: RefreshTrigger) -> Self {
         Self {
             purpose,
             list,
-            nudge,
+            trigger,
             current: None,
             faults: BTreeMap::new(),
             probe: None,
@@ -67,11 +67,12 @@ impl Route {
         Self { renews_lease: true, ..self }
     }
 
-    /// Calls the API, for at most `limit`. A server that is silent for a while is not left, but another one is asked the
-    /// same beside it, and the first answer counts: see [`race`].
+    /// Calls the API with the timeout `limit`, honouring `Retry-After`. If the server is slow, the request is also sent
+    /// to another one and the first response wins.
     ///
     /// # Errors
-    /// [`CallError::Answer`] is what the API said; after any other the next call takes the next endpoint.
+    /// [`CallError::Answer`] if the API rejected the request. After a server error the next call uses the next
+    /// endpoint.
     pub async fn call<T, F>(&mut self, limit: Duration, request: impl Fn(Client) -> F) -> Result<T, CallError>
     where
         T: Send + 'static,
@@ -92,24 +93,26 @@ impl Route {
             self.throttle.record(now, server, if saves_lease { delay.min(retry) } else { delay });
         };
         let limit = limit.saturating_sub(waited);
-        let (by, result) = race(&list, &first, limit, request, on_throttled).await;
+        let (by, result) = hedged_call(&list, &first, limit, request, on_throttled).await;
         if result.is_ok() {
             self.last_success = Some(clock::now());
         }
         match &result {
-            // Another one was asked too. Where a slow server takes longer than a call to make a connection, that is there for
-            // the next call: elsewhere it would have to be made again.
+            // Hedging did not help, so stay: a slow connection attempt may complete in time for the next call.
             Err(error) if *error == CallError::timeout(limit) => self.leave_for(&error.to_string(), Some(first)),
             Err(CallError::Failed(reason) | CallError::Denied(reason)) => self.leave(reason),
-            Ok(_) | Err(CallError::Answer(_)) if by.name == first.name => self.works(&by.name),
+            Ok(_) | Err(CallError::Answer(_)) if by.name == first.name => self.record_success(&by.name),
             Ok(_) | Err(CallError::Answer(_)) => {
-                self.switch(&format!("no response within {:?}; another server was faster", limit / PATIENCE), Some(by));
+                self.switch(
+                    &format!("no response within {:?}; another server was faster", limit / HEDGE_DIVISOR),
+                    Some(by),
+                );
             }
         }
         result
     }
 
-    /// Takes the next endpoint because this one failed with `reason`.
+    /// Fails over to the next endpoint and logs `reason`.
     pub fn leave(&mut self, reason: &str) {
         self.leave_for(reason, None);
     }
@@ -122,7 +125,7 @@ impl Route {
         }
     }
 
-    /// Takes the next endpoint although this one did not fail: `reason` makes a second opinion worth having.
+    /// Switches to the next endpoint without a warning, because this one may be stale.
     pub fn doubt(&mut self, reason: &str) {
         self.switch(reason, None);
     }
@@ -130,35 +133,30 @@ impl Route {
     fn switch(&mut self, reason: &str, better: Option<Endpoint>) {
         let Some((left, next)) = self.rotate(better).filter(|(left, next)| left.name != next.name) else { return };
         tracing::info!(
-            purpose = self.purpose, endpoint = %left.name, next = %next.name, reason, event = "api_failover", "asking another API server"
+            purpose = self.purpose, endpoint = %left.name, next = %next.name, reason, event = "api_failover", "switching to another API server"
         );
     }
 
-    /// The endpoint left, and the one in use from now on: `better`, or the next in order.
+    /// Switches to `better` or the next endpoint. Returns the previous and the new one.
     fn rotate(&mut self, better: Option<Endpoint>) -> Option<(Endpoint, Endpoint)> {
-        self.nudge.ask();
+        self.trigger.fire();
         let list = self.list.borrow().clone();
-        let place = self.place(&list);
-        let left = list.get(place)?;
-        let in_order = || list.get(place.saturating_add(1)).or_else(|| list.first()).unwrap_or(left).clone();
+        let position = self.position(&list);
+        let left = list.get(position)?;
+        let in_order = || list.get(position.saturating_add(1)).or_else(|| list.first()).unwrap_or(left).clone();
         let next = better.unwrap_or_else(in_order);
         self.current = Some(next.name.clone());
         self.probed_at.get_or_insert_with(clock::now);
         Some((left.clone(), next))
     }
 
-    fn works(&mut self, name: &str) {
+    fn record_success(&mut self, name: &str) {
         if self.faults.remove(name).is_some() {
-            tracing::info!(
-                purpose = self.purpose,
-                endpoint = name,
-                event = "api_recovered",
-                "API endpoint answers again"
-            );
+            tracing::info!(purpose = self.purpose, endpoint = name, event = "api_recovered", "API endpoint recovered");
         }
     }
 
-    fn place(&self, list: &[Endpoint]) -> usize {
+    fn position(&self, list: &[Endpoint]) -> usize {
         let current = self.current.as_ref();
         list.iter().position(|endpoint| Some(&endpoint.name) == current).unwrap_or(0)
     }
@@ -186,15 +184,15 @@ impl Route {
     /// The endpoints that are not throttled, starting with the one in use.
     fn callable(&self) -> Vec<Endpoint> {
         let mut list = self.list.borrow().to_vec();
-        let (current, now) = (self.place(&list), clock::now());
+        let (current, now) = (self.position(&list), clock::now());
         list.rotate_left(current);
         list.retain(|server| self.throttle.remaining(now, &server.name).is_zero());
         list
     }
 
-    /// Where the first endpoint is not in use, asks it every now and then beside the calls, and returns to it.
+    /// Probes the first endpoint in the background while another is in use, and returns to it once it is ready.
     async fn prefer_first(&mut self, list: &[Endpoint], limit: Duration) {
-        let Some(first) = list.first().filter(|_| self.place(list) != 0) else {
+        let Some(first) = list.first().filter(|_| self.position(list) != 0) else {
             (self.probe, self.probed_at) = (None, None);
             return;
         };
@@ -211,17 +209,16 @@ impl Route {
         if self.probe.is_none() && due && self.throttle.remaining(now, &first.name).is_zero() {
             self.probed_at = Some(now);
             let first = first.clone();
-            self.probe = Some(tokio::spawn(async move { first.is_ready(limit / PATIENCE).await }));
+            self.probe = Some(tokio::spawn(async move { first.is_ready(limit / HEDGE_DIVISOR).await }));
         }
     }
 }
 
-/// Asks `first`, and another server beside it where it is silent for a ninth of `limit`; then one more after every third of
-/// it, or where one fails: what was sent to a server that has just died is lost without a word. Who answered, and what.
+/// Sends a hedged request, because a request to a server that has just died gets no error. It goes to `first`, to
+/// another server after a ninth of `limit`, and to one more after each further third or failure.
 ///
-/// Whether a write was done that was asked for twice is not known where either copy is refused as a conflict: the other
-/// may be what it conflicts with.
-async fn race<T, F>(
+/// If either copy of a hedged write gets a conflict, the outcome is unknown: it may conflict with the other copy.
+async fn hedged_call<T, F>(
     list: &[Endpoint],
     first: &Endpoint,
     limit: Duration,
@@ -233,21 +230,21 @@ where
     F: Future<Output = kube::Result<T>> + Send + 'static,
 {
     let mut list = list.to_vec();
-    let mut asked = FuturesUnordered::new();
-    asked.push(ask(first.clone(), limit, request(first.client.clone())));
-    let (mut over, patience) = (pin!(tokio::time::sleep(limit)), limit / PATIENCE);
+    let mut in_flight = FuturesUnordered::new();
+    in_flight.push(spawn_request(first.clone(), limit, request(first.client.clone())));
+    let (mut over, patience) = (pin!(tokio::time::sleep(limit)), limit / HEDGE_DIVISOR);
     let mut names = vec![first.name.clone()];
-    let mut another = pin!(another(list.clone(), names.clone(), patience, patience));
+    let mut next_server = pin!(next_server(list.clone(), names.clone(), patience, patience));
     loop {
         let is_doubled = names.len() > 1;
         let (by, result, retry_after) = tokio::select! {
             biased;
-            Some(answer) = asked.next() => answer,
-            other = &mut another => {
+            Some(answer) = in_flight.next() => answer,
+            other = &mut next_server => {
                 names.push(other.name.clone());
                 let answer = request(other.client.clone());
-                asked.push(ask(other, limit, answer));
-                another.set(self::another(list.clone(), names.clone(), limit / 3, patience));
+                in_flight.push(spawn_request(other, limit, answer));
+                next_server.set(self::next_server(list.clone(), names.clone(), limit / 3, patience));
                 continue;
             }
             () = &mut over => return (first.clone(), Err(CallError::timeout(limit))),
@@ -260,17 +257,17 @@ where
             Err(CallError::Answer(Refusal::Conflict | Refusal::AlreadyExists)) if is_doubled => {
                 return (by, Err(CallError::Answer(Refusal::Doubled)));
             }
-            Err(CallError::Failed(_) | CallError::Denied(_)) if !asked.is_empty() => {
-                another.set(self::another(list.clone(), names.clone(), Duration::ZERO, patience));
+            Err(CallError::Failed(_) | CallError::Denied(_)) if !in_flight.is_empty() => {
+                next_server.set(self::next_server(list.clone(), names.clone(), Duration::ZERO, patience));
             }
             result => return (by, result),
         }
     }
 }
 
-/// Waits for an answer that is awaited in a task of its own, which goes on when nobody waits any more: a request that is
-/// dropped costs its connection, and to a slow server it may take longer than one call to make another.
-async fn ask<T: Send + 'static>(
+/// Runs a request in a task that outlives the call. Cancelling it would close the connection, and reconnecting to a
+/// slow server may take longer than one call.
+async fn spawn_request<T: Send + 'static>(
     endpoint: Endpoint,
     limit: Duration,
     answer: impl Future<Output = kube::Result<T>> + Send + 'static,
@@ -287,16 +284,16 @@ async fn ask<T: Send + 'static>(
     (endpoint, result, None)
 }
 
-/// Whom to ask beside those of these names, after `pause`: the server that says first that it is ready, which a slow API does
-/// not say in time. Where none does for twice `patience`, the next in order after the last one, whether it was asked or not.
-async fn another(list: Vec<Endpoint>, names: Vec<String>, pause: Duration, patience: Duration) -> Endpoint {
+/// After `pause`, picks the server for a hedged request: the first outside `names` to pass `/readyz`. If none does
+/// within twice `patience`, picks the next in order, even if it was already called.
+async fn next_server(list: Vec<Endpoint>, names: Vec<String>, pause: Duration, patience: Duration) -> Endpoint {
     tokio::time::sleep(pause).await;
     let others = list.iter().filter(|other| !names.contains(&other.name));
-    let ask = |other: &Endpoint| {
+    let probe = |other: &Endpoint| {
         let other = other.clone();
         async move { other.is_ready(patience * 2).await.then_some(other) }
     };
-    let mut answers: FuturesUnordered<_> = others.map(ask).collect();
+    let mut answers: FuturesUnordered<_> = others.map(probe).collect();
     let in_order = tokio::time::sleep(patience * 2);
     let mut in_order = pin!(in_order);
     loop {

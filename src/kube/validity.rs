@@ -1,4 +1,4 @@
-//! For how long a kubeconfig's client certificate is good.
+//! Checks when a kubeconfig's client certificate expires.
 
 use std::path::Path;
 use std::time::Duration;
@@ -7,30 +7,30 @@ use super::credentials::{self, CredentialsError};
 use super::{auth, tls};
 use crate::clock;
 
-/// How a certificate stands to this host's clock.
+/// A certificate's validity by this host's clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Validity {
-    /// Not good before then.
+    /// Not valid yet.
     NotYet {
-        /// From now.
+        /// The time until it becomes valid.
         until: Duration,
     },
-    /// Good.
+    /// Valid.
     For {
-        /// From now.
+        /// The time until it expires.
         left: Duration,
     },
-    /// Not good any more.
+    /// Expired.
     Over {
-        /// Since when.
+        /// The time since it expired.
         ago: Duration,
     },
 }
 
-/// For how long the client certificate that the kubeconfig at `path` shows is good; `None`: it shows none. Blocks.
+/// The validity of the client certificate in the kubeconfig at `path`; `None` if it has none. Blocks.
 ///
 /// # Errors
-/// When there are no credentials, or what is called a certificate is none.
+/// If the credentials are missing or invalid.
 pub fn validity(path: &Path) -> Result<Option<Validity>, CredentialsError> {
     credentials::load(path)?;
     let source = credentials::find(path)?;
@@ -40,10 +40,10 @@ pub fn validity(path: &Path) -> Result<Option<Validity>, CredentialsError> {
     let Some(identity) = auth::from_files(&source.context).map_err(invalid)?.identity else { return Ok(None) };
     let period = identity.chain().first().and_then(tls::validity_period);
     let period = period.ok_or_else(|| invalid("the client certificate is not a valid X.509 certificate".to_owned()))?;
-    Ok(Some(judge(period, clock::wall().as_secs())))
+    Ok(Some(validity_at(period, clock::wall().as_secs())))
 }
 
-fn judge((from, to): (u64, u64), now: u64) -> Validity {
+fn validity_at((from, to): (u64, u64), now: u64) -> Validity {
     let between = |a: u64, b: u64| Duration::from_secs(b.saturating_sub(a));
     match now {
         _ if now < from => Validity::NotYet { until: between(now, from) },
@@ -58,7 +58,7 @@ mod tests {
 
     #[test]
     fn a_certificate_is_good_between_its_dates() {
-        let at = |now| judge((100, 200), now);
+        let at = |now| validity_at((100, 200), now);
         let seconds = Duration::from_secs;
         assert_eq!(
             [99, 100, 200, 201].map(at),

@@ -21,11 +21,11 @@ fn refusals_are_answers() {
 #[test]
 fn faults_are_failures_with_a_remedy() {
     let cases = [
-        (401, "the credentials are not accepted; renew the kubeconfig (kubeadm certs renew) (401 R: why)"),
-        (404, "the server cannot answer now (404 R: why)"),
-        (429, "the server cannot answer now (429 R: why)"),
-        (500, "the server has a fault (500 R: why)"),
-        (503, "the server has a fault (503 R: why)"),
+        (401, "authentication failed; renew the token or client certificate (kubeadm certs renew) (401 R: why)"),
+        (404, "the API server is unavailable or overloaded (404 R: why)"),
+        (429, "the API server is unavailable or overloaded (429 R: why)"),
+        (500, "API server error (500 R: why)"),
+        (503, "API server error (503 R: why)"),
     ];
     for (code, text) in cases {
         assert_eq!(meaning(code, "R"), CallError::Failed(text.to_owned()));
@@ -38,9 +38,8 @@ fn faults_are_failures_with_a_remedy() {
 fn certificate_faults_are_named_as_configuration() {
     assert_eq!(
         connection_error("invalid peer certificate: UnknownIssuer"),
-        "invalid peer certificate: UnknownIssuer (a fault of configuration: the server's certificate must be signed \
-         by the kubeconfig's CA, with etcd by that of --etcdCACert, and name the server; an API server's `kubernetes` where it \
-         is reached by address)"
+        "invalid peer certificate: UnknownIssuer (configuration error: the API server's certificate must be signed \
+         by the kubeconfig's CA and be valid for the server's address or the name `kubernetes`)"
     );
     assert_eq!(connection_error("connection refused"), "connection refused");
 }

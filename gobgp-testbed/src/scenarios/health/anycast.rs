@@ -55,7 +55,7 @@ pub(in crate::scenarios) fn answers(site: &mut Site) -> Result<()> {
     for (answer, words) in [
         (Answer::Bad, "500 Internal Server Error"),
         (Answer::Redirect, "302 Found: redirects are not followed"),
-        (Answer::Never, "no answer within 1s"),
+        (Answer::Never, "timed out after 1s"),
     ] {
         let mark = log.mark();
         timed(&format!("{answer:?} to no route"), || server.set(answer), || bird.wait_gone(PREFIX, None, SOON))?;

@@ -57,8 +57,8 @@ const FLAGS: &[Case] = &[
     Case {
         fault: None,
         spec: |spec| spec.flag("metalCA", "/nowhere/ca.crt"),
-        line: "failed to list the devices of project P: --metalCA (metal_ca) /nowhere/ca.crt: there is no such file; a \
-               hostPath must exist and be mounted",
+        line: "failed to list the devices of project P: --metalCA (metal_ca) /nowhere/ca.crt: no such file; check \
+               the path and that it is mounted into the pod",
     },
 ];
 
@@ -91,14 +91,14 @@ const FAULTS: &[Case] = &[
     Case {
         fault: Some(Fault::always(DEVICES, What::Late(Duration::from_secs(12)))),
         spec: |spec| spec,
-        line: "failed to list the devices of project P: no answer within 10s",
+        line: "failed to list the devices of project P: timed out after 10s",
     },
 ];
 
 /// What is cut off: the words are those of the libraries.
 const CUTS: &[(What, &str)] = &[
     (What::Cut, "failed to list the devices of project P: "),
-    (What::Half, "failed to list the devices of project P: the answer breaks off: "),
+    (What::Half, "failed to list the devices of project P: failed to read the response: "),
 ];
 
 /// In Elastic IP mode, as the API is asked there before anything is to be moved. There is no Kubernetes here.

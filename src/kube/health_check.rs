@@ -1,7 +1,7 @@
-//! Asks one URL whether all is well there: a node's own API server, or whatever the operator names.
+//! The HTTP health check of the node's API server, or of a configured URL.
 //!
-//! One connection is kept and used again. What verifies the server is read anew when a check fails, and every minute:
-//! certificates are renewed under a running process. Redirects are not followed.
+//! The connection is reused. Certificates are reloaded every minute and after a failure, because they are renewed while
+//! vipcast runs. Redirects are not followed.
 
 use std::error::Error;
 use std::io;
@@ -24,77 +24,76 @@ use super::url::BaseUrl;
 use crate::clock;
 use crate::time::Instant;
 
-/// How often files are read that did well so far.
-const REFRESH: Duration = Duration::from_secs(60);
-/// The longest answer that is read; of a longer one the connection is closed.
-const LONGEST: u64 = 16 * 1024;
+/// How often the files are reloaded while checks succeed.
+const RELOAD_INTERVAL: Duration = Duration::from_secs(60);
+/// The largest response body that is read. A larger one closes the connection.
+const MAX_BODY_BYTES: u64 = 16 * 1024;
 
-/// What to ask, and what to believe.
+/// The URL to check and how to verify its server.
 #[derive(Clone, Debug)]
 pub struct Question {
     /// The URL, http or https; never one of `vips`.
     pub url: String,
     /// The name that the certificate must carry, and that is sent (SNI); `None`: the host of the URL.
     pub server_name: Option<String>,
-    /// The file with the authority that signed the certificate.
+    /// The CA file for the server's certificate.
     pub ca: Option<PathBuf>,
-    /// The kubeconfig, else the service account, whose authority counts where `ca` is absent, and whose credentials
-    /// are shown to a server that does not answer anybody. `None`: the authorities are the system's, and nobody is shown
-    /// anything.
+    /// The kubeconfig (or else the service account). It supplies the CA if `ca` is unset, and credentials after a 401
+    /// or 403. `None`: use the system's CAs and send no credentials.
     pub kubeconfig: Option<PathBuf>,
-    /// The VIPs of now: whoever holds them is not to be asked.
+    /// The current VIPs, which are never checked.
     pub vips: Vips,
 }
 
-/// Why all is not well; fragments that stand after "failed: ".
+/// Why a health check failed.
 #[derive(Clone, Debug, thiserror::Error, PartialEq, Eq)]
 pub enum Trouble {
-    /// The answer is another than 200, or there is none.
+    /// The status is not 200, or there is no response.
     #[error("{0}")]
     Failed(String),
-    /// Nothing listens there.
+    /// The connection was refused.
     #[error("{0}")]
     Refused(String),
-    /// It cannot be asked as it is configured.
+    /// The check is misconfigured.
     #[error("{0}")]
     Fault(String),
 }
 
-/// Keeps a connection to whom it asks.
+/// An HTTP health check that reuses its connection.
 #[derive(Debug)]
 pub struct Asker {
     question: Question,
-    asked: Option<Asked>,
+    session: Option<Session>,
     loading: Option<JoinHandle<Result<Credentials, Trouble>>>,
     /// When the files are to be read again.
     load_at: Instant,
 }
 
-/// What is asked with.
-struct Asked {
+/// The current client and what it was built from.
+struct Session {
     client: Client,
-    material: Credentials,
-    /// Whether the client shows our credentials.
-    is_known: bool,
+    credentials: Credentials,
+    /// Whether the client sends credentials.
+    is_authenticated: bool,
 }
 
-impl std::fmt::Debug for Asked {
+impl std::fmt::Debug for Session {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Asked").field("is_known", &self.is_known).finish_non_exhaustive()
+        f.debug_struct("Session").field("is_authenticated", &self.is_authenticated).finish_non_exhaustive()
     }
 }
 
 impl Asker {
-    /// Nothing is read or asked yet.
+    /// Creates the check without any I/O.
     #[must_use]
     pub fn new(question: Question) -> Self {
-        Self { question, asked: None, loading: None, load_at: clock::now() }
+        Self { question, session: None, loading: None, load_at: clock::now() }
     }
 
-    /// Asks once. Cancel-safe: a call that takes too long can be dropped.
+    /// Runs one check. Cancel-safe.
     ///
     /// # Errors
-    /// Unless the answer is 200.
+    /// If the status is not 200.
     pub async fn ask(&mut self) -> Result<(), Trouble> {
         let result = self.try_ask().await;
         if result.is_err() {
@@ -104,53 +103,53 @@ impl Asker {
     }
 
     async fn try_ask(&mut self) -> Result<(), Trouble> {
-        let reads = self.asked.is_none() || clock::now() >= self.load_at;
+        let reads = self.session.is_none() || clock::now() >= self.load_at;
         if reads {
             let refreshed = self.refresh().await;
-            // What was read before may still do.
-            refreshed.or_else(|trouble| if self.asked.is_some() { Ok(false) } else { Err(trouble) })?;
+            // If the reload fails, keep the existing client.
+            refreshed.or_else(|trouble| if self.session.is_some() { Ok(false) } else { Err(trouble) })?;
         }
-        match self.put().await {
-            // A server that has a new certificate is no fault where the files know of it already.
-            Err(Trouble::Fault(_)) if !reads && self.refresh().await == Ok(true) => self.put().await,
+        match self.request().await {
+            // The server's CA may have been rotated since the last reload.
+            Err(Trouble::Fault(_)) if !reads && self.refresh().await == Ok(true) => self.request().await,
             result => result,
         }
     }
 
-    /// Asks with what is known.
-    async fn put(&mut self) -> Result<(), Trouble> {
-        let Some(asked) = self.asked.as_mut() else { return Ok(()) };
-        let answer = send(&asked.client, &self.question.url).await?;
-        if !answer.is_refusal() {
-            return answer.judge();
+    /// Sends the request, and repeats it with credentials if the server requires them.
+    async fn request(&mut self) -> Result<(), Trouble> {
+        let Some(session) = self.session.as_mut() else { return Ok(()) };
+        let response = send(&session.client, &self.question.url).await?;
+        if !response.is_unauthorized() {
+            return response.into_result();
         }
-        if !asked.is_known && asked.material.options.auth.is_some() {
-            asked.client = client(asked.material.clone(), self.question.vips.clone(), true).await?;
-            asked.is_known = true;
-            let answer = send(&asked.client, &self.question.url).await?;
-            if !answer.is_refusal() {
-                return answer.judge();
+        if !session.is_authenticated && session.credentials.options.auth.is_some() {
+            session.client = client(session.credentials.clone(), self.question.vips.clone(), true).await?;
+            session.is_authenticated = true;
+            let response = send(&session.client, &self.question.url).await?;
+            if !response.is_unauthorized() {
+                return response.into_result();
             }
         }
-        // Next time as anybody: credentials run out, and some servers answer everybody.
-        self.asked = None;
-        let hint = "let anybody read that page, or whom the kubeconfig names";
-        Err(Trouble::Failed(format!("{} ({hint})", answer.status)))
+        // Start anonymously next time: the credentials may have expired.
+        self.session = None;
+        let hint = "allow anonymous access to this path, or grant it to the kubeconfig's user";
+        Err(Trouble::Failed(format!("{} ({hint})", response.status)))
     }
 
-    /// Reads the files; makes another client if they say something else, `true`.
+    /// Reloads the files. Returns whether they changed, in which case the client is rebuilt.
     async fn refresh(&mut self) -> Result<bool, Trouble> {
         let question = self.question.clone();
         let loading = self.loading.get_or_insert_with(|| tokio::spawn(load(question)));
         let loaded = loading.await;
         self.loading = None;
-        let material = loaded.map_err(|error| Trouble::Failed(error.to_string()))??;
-        self.load_at = clock::now() + REFRESH;
-        if self.asked.as_ref().is_some_and(|asked| asked.material.fingerprint == material.fingerprint) {
+        let credentials = loaded.map_err(|error| Trouble::Failed(error.to_string()))??;
+        self.load_at = clock::now() + RELOAD_INTERVAL;
+        if self.session.as_ref().is_some_and(|session| session.credentials.fingerprint == credentials.fingerprint) {
             return Ok(false);
         }
-        let client = client(material.clone(), self.question.vips.clone(), false).await?;
-        self.asked = Some(Asked { client, material, is_known: false });
+        let client = client(credentials.clone(), self.question.vips.clone(), false).await?;
+        self.session = Some(Session { client, credentials, is_authenticated: false });
         Ok(true)
     }
 }
@@ -175,7 +174,7 @@ fn read_files(question: &Question, url: BaseUrl) -> Result<Credentials, String> 
     let name = question.server_name.as_deref();
     let cluster = match question.kubeconfig.as_deref().map(credentials::load_cluster) {
         // No public CA issues a certificate for this name.
-        Some(Err(error)) if ca.is_none() && name == Some(SERVER_NAME) => return Err(nothing(&error)),
+        Some(Err(error)) if ca.is_none() && name == Some(SERVER_NAME) => return Err(missing_ca(&error)),
         cluster => cluster.and_then(Result::ok),
     };
     let (cluster, fingerprint) = cluster.map(|cluster| (cluster.options, cluster.fingerprint)).unzip();
@@ -201,41 +200,41 @@ fn parse(url: &str) -> Result<http::Uri, Trouble> {
     url.parse().map_err(|error: http::uri::InvalidUri| Trouble::Fault(format!("{url}: {error}")))
 }
 
-/// What to do where nothing says whom to believe.
-fn nothing(error: &CredentialsError) -> String {
+/// The error for a missing CA, with its remedies.
+fn missing_ca(error: &CredentialsError) -> String {
     format!(
-        "failed to {error}; or say by --controlPlaneHealthCheckCAPath (control_plane_health_check_ca_path) which authority \
-         signed the API server's certificate, kubeadm's is /etc/kubernetes/pki/ca.crt; or turn the check off: \
+        "failed to {error}; or set --controlPlaneHealthCheckCAPath (control_plane_health_check_ca_path) to the API \
+         server's CA (kubeadm: /etc/kubernetes/pki/ca.crt); or disable the check with \
          --controlPlaneHealthCheckAddress off"
     )
 }
 
-/// Made where it may block.
-async fn client(material: Credentials, vips: Vips, is_known: bool) -> Result<Client, Trouble> {
-    let mut options = material.options;
-    options.auth.take_if(|_| !is_known);
+/// Builds the client on a blocking thread.
+async fn client(credentials: Credentials, vips: Vips, is_authenticated: bool) -> Result<Client, Trouble> {
+    let mut options = credentials.options;
+    options.auth.take_if(|_| !is_authenticated);
     let made = tokio::task::spawn_blocking(move || http_client(options, vips)).await;
     let made = made.map_err(|error| Trouble::Failed(error.to_string()))?;
-    made.map_err(|what| Trouble::Fault(format!("failed to make a client: {what}")))
+    made.map_err(|what| Trouble::Fault(format!("failed to create the HTTP client: {what}")))
 }
 
-pub(super) struct Answer {
+pub(super) struct Response {
     pub(super) status: StatusCode,
-    /// What an API server says is wrong with it.
+    /// The failed checks that an API server lists in the body.
     details: Option<String>,
 }
 
-impl Answer {
-    /// Whether it does not answer whom it does not know.
-    const fn is_refusal(&self) -> bool {
+impl Response {
+    /// Whether the server rejected the client's identity.
+    const fn is_unauthorized(&self) -> bool {
         matches!(self.status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN)
     }
 
-    fn judge(self) -> Result<(), Trouble> {
+    fn into_result(self) -> Result<(), Trouble> {
         match self.status {
             StatusCode::OK => Ok(()),
             status if status.is_redirection() => {
-                Err(Trouble::Failed(format!("{status}: redirects are not followed; name the place it leads to")))
+                Err(Trouble::Failed(format!("{status}: redirects are not followed; configure the final URL")))
             }
             status => Err(Trouble::Failed(match self.details {
                 Some(details) => format!("{status}: {details}"),
@@ -245,7 +244,7 @@ impl Answer {
     }
 }
 
-pub(super) async fn send(client: &Client, url: &str) -> Result<Answer, Trouble> {
+pub(super) async fn send(client: &Client, url: &str) -> Result<Response, Trouble> {
     let target = parse(url)?;
     let path = target.path_and_query().map_or("/", http::uri::PathAndQuery::as_str);
     let request = http::Request::get(path).body(Body::empty());
@@ -253,26 +252,26 @@ pub(super) async fn send(client: &Client, url: &str) -> Result<Answer, Trouble> 
     let response = client.send(request).await.map_err(|error| trouble(&error))?;
     let (status, length) = (response.status(), response.headers().get(CONTENT_LENGTH));
     let length = length.and_then(|length| length.to_str().ok()?.parse::<u64>().ok());
-    // What is not read to its end ends the connection.
-    let body = match length.filter(|length| *length <= LONGEST) {
+    // Dropping an unread body closes the connection.
+    let body = match length.filter(|length| *length <= MAX_BODY_BYTES) {
         Some(_) => Some(response.into_body().collect_bytes().await.map_err(|error| trouble(&error))?),
         None => None,
     };
     let details = body.and_then(|body| failed_checks(&String::from_utf8_lossy(&body)));
-    Ok(Answer { status, details })
+    Ok(Response { status, details })
 }
 
-/// Of what an API server says about its health, what is bad.
+/// The first failed checks in a `/readyz` or `/livez` response.
 fn failed_checks(text: &str) -> Option<String> {
-    const MOST: usize = 3;
-    let bad: Vec<&str> = text.lines().filter_map(|line| line.strip_prefix("[-]")).take(MOST).collect();
+    const MAX_REPORTED: usize = 3;
+    let bad: Vec<&str> = text.lines().filter_map(|line| line.strip_prefix("[-]")).take(MAX_REPORTED).collect();
     (!bad.is_empty()).then(|| bad.join(", "))
 }
 
 fn trouble(error: &kube::Error) -> Trouble {
     let text = chain(error);
     let text = text.strip_prefix("ServiceError: ").unwrap_or(&text).to_owned();
-    if is_refusal(error) {
+    if is_connection_refused(error) {
         return Trouble::Refused(text);
     }
     if text.contains(RESOLVES_TO_VIP) {
@@ -282,15 +281,15 @@ fn trouble(error: &kube::Error) -> Trouble {
     }
     if text.contains("peer certificate") || text.contains("UnknownIssuer") {
         return Trouble::Fault(format!(
-            "{text} (a fault of configuration: --controlPlaneHealthCheckCAPath must name the authority that signed the \
-             certificate, and --controlPlaneHealthCheckServerName a name in it)"
+            "{text} (configuration error: set --controlPlaneHealthCheckCAPath to the CA that signed the certificate, \
+             and --controlPlaneHealthCheckServerName to a name in it)"
         ));
     }
     Trouble::Failed(text)
 }
 
-/// Whether the kernel of the other side said that nobody listens.
-fn is_refusal(error: &kube::Error) -> bool {
+/// Whether the error was caused by ECONNREFUSED.
+fn is_connection_refused(error: &kube::Error) -> bool {
     let mut cause: Option<&(dyn Error + 'static)> = Some(error);
     while let Some(error) = cause {
         if error.downcast_ref::<io::Error>().is_some_and(|error| error.kind() == io::ErrorKind::ConnectionRefused) {

@@ -92,7 +92,7 @@ async fn only_200_is_good_and_redirects_are_not_followed() {
     assert_eq!(said("204 No Content", "").await, failed("204 No Content"));
     assert_eq!(said("503 Service Unavailable", "x").await, failed("503 Service Unavailable"));
     let moved = said("302 Found\r\nlocation: http://127.0.0.1:1/", "").await;
-    assert_eq!(moved, failed("302 Found: redirects are not followed; name the place it leads to"));
+    assert_eq!(moved, failed("302 Found: redirects are not followed; configure the final URL"));
 }
 
 #[tokio::test]
@@ -158,7 +158,7 @@ async fn credentials_are_shown_only_to_a_server_that_asks_for_them() {
     assert_eq!(shown(&server), [false, true, true]);
     // Credentials that are not accepted either: said, and next time it is asked as anybody again.
     server.answers.lock().unwrap()[1] = answer("403 Forbidden", "x");
-    let expected = failed("403 Forbidden (let anybody read that page, or whom the kubeconfig names)");
+    let expected = failed("403 Forbidden (allow anonymous access to this path, or grant it to the kubeconfig's user)");
     assert_eq!(asker.ask().await, expected);
     server.answers.lock().unwrap()[0] = answer("200 OK", "ok");
     assert_eq!(asker.ask().await, Ok(()));
@@ -179,9 +179,8 @@ async fn what_it_is_to_believe_is_named_where_it_is_missing() {
         "failed to find credentials for the Kubernetes API: there is no kubeconfig DIR/admin.conf, and no service account"
     ));
     assert!(fault.ends_with(
-        "; or say by --controlPlaneHealthCheckCAPath (control_plane_health_check_ca_path) which authority signed the API \
-         server's certificate, kubeadm's is /etc/kubernetes/pki/ca.crt; or turn the check off: \
-         --controlPlaneHealthCheckAddress off"
+        "; or set --controlPlaneHealthCheckCAPath (control_plane_health_check_ca_path) to the API server's CA (kubeadm: \
+         /etc/kubernetes/pki/ca.crt); or disable the check with --controlPlaneHealthCheckAddress off"
     ));
     let with = |ca: PathBuf| {
         let mut asker = asker("https://127.0.0.1:1/readyz", Some(&absent));

@@ -1,13 +1,13 @@
-//! Whether a server answers at all, whoever signed its certificate: nothing is told it, and nothing it says is believed.
+//! The HTTP probe of a load balancer backend. It sends no credentials and does not verify the certificate.
 
 use http::StatusCode;
 use kube::Client;
 
-use super::asker::{Trouble, send, server};
 use super::client::{ClientOptions, Vips, http_client};
+use super::health_check::{Trouble, send, server};
 use super::tls::Trust;
 
-/// Keeps a connection to whom it asks.
+/// A backend probe that reuses its connection.
 #[derive(Clone)]
 pub struct Pulse {
     client: Client,
@@ -21,19 +21,19 @@ impl std::fmt::Debug for Pulse {
 }
 
 impl Pulse {
-    /// For the server at this URL, never at one of `vips`.
+    /// Creates a probe for `url`, whose host name never resolves to one of `vips`.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// If the URL is invalid.
     pub async fn new(url: &str, vips: Vips) -> Result<Self, Trouble> {
         let client = http_client(ClientOptions::new(server(url)?, Trust::Insecure), vips).map_err(Trouble::Fault)?;
         Ok(Self { client, url: url.to_owned() })
     }
 
-    /// What it answers to this path.
+    /// Requests `path` and returns the status.
     ///
     /// # Errors
-    /// Where that is nothing, or no HTTP.
+    /// If there is no HTTP response.
     pub async fn take(&self, path: &str) -> Result<StatusCode, Trouble> {
         send(&self.client, &format!("{}{path}", self.url)).await.map(|answer| answer.status)
     }

@@ -1,41 +1,41 @@
-//! Whether any router hears us. Pure.
+//! Tracks whether the node has a working BGP session. Performs no I/O.
 //!
-//! What is heard is a session that is Established over a link that has its carrier. Lost carrier counts at once, a
-//! session that ended only after a [`BLIP`], and whoever has just started has a [`GRACE`] to make one.
+//! A session works if it is Established and its link has carrier. Carrier loss counts immediately, the loss of all
+//! sessions after [`BLIP`], and a starting node has [`GRACE`] to establish one.
 
 use std::time::Duration;
 
 use crate::time::Instant;
 
-/// How long after the start nobody needs to hear us yet.
+/// How long after start-up a node may have no session.
 pub const GRACE: Duration = Duration::from_secs(10);
 
-/// How long there may be no session: a router that resets one takes it up again within that.
+/// How long the loss of all sessions is tolerated. A session that a router resets is back within this time.
 pub const BLIP: Duration = Duration::from_secs(1);
 
-/// What is there of sessions.
+/// The combined state of the BGP sessions and their links.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Sessions {
     /// One at least is Established, over a link that has its carrier.
     Some,
     /// None is Established.
     None,
-    /// Nobody can hear us, as a link has lost its carrier: which, and what it is for.
+    /// A required link has no carrier; the text names it.
     Dark(String),
 }
 
-/// Whether a router hears us.
+/// Whether the node's advertisements reach a router.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Hearing {
-    /// One does, or did until a moment ago.
+    /// They do, or did within the last [`BLIP`].
     Heard,
-    /// None has, and it is too early to say why.
+    /// No session yet, within the start-up grace period.
     NotYet,
-    /// None does; why.
+    /// They do not, for this reason.
     Unheard(String),
 }
 
-/// Watches over sessions.
+/// Debounces the session state.
 #[derive(Clone, Debug)]
 pub struct Heard {
     state: State,
@@ -46,7 +46,7 @@ pub struct Heard {
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum State {
     Heard,
-    /// Silent, which counts from this instant on.
+    /// Disconnected, which is reported from `counts_from`.
     Silent {
         counts_from: Instant,
         why: String,
@@ -56,20 +56,20 @@ enum State {
 const NO_SESSION: &str = "no BGP session is established";
 
 impl Heard {
-    /// Nothing is established yet, which counts after the grace.
+    /// Starts the grace period.
     #[must_use]
     pub fn new(now: Instant) -> Self {
         let state = State::Silent { counts_from: now + GRACE, why: NO_SESSION.to_owned() };
         Self { state, was_heard: false }
     }
 
-    /// Takes what is there now.
+    /// Records the current session state.
     pub fn see(&mut self, now: Instant, sessions: &Sessions) {
         self.was_heard |= *sessions == Sessions::Some;
         self.state = match (&self.state, sessions) {
             (_, Sessions::Some) => State::Heard,
             (State::Heard, Sessions::None) => State::Silent { counts_from: now + BLIP, why: NO_SESSION.to_owned() },
-            // The session of a dead link ends, and that is no news.
+            // Keep the original reason when the session over a dead link times out.
             (State::Silent { .. }, Sessions::None) => return,
             (State::Heard, Sessions::Dark(why)) => State::Silent { counts_from: now, why: why.clone() },
             (State::Silent { counts_from, .. }, Sessions::Dark(why)) => {
@@ -78,7 +78,7 @@ impl Heard {
         };
     }
 
-    /// Whether a router hears us.
+    /// The connectivity at `now`.
     #[must_use]
     pub fn hearing(&self, now: Instant) -> Hearing {
         match &self.state {
@@ -88,7 +88,7 @@ impl Heard {
         }
     }
 
-    /// When the answer changes by itself.
+    /// When the result next changes without new input.
     #[must_use]
     pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
         match self.state {
@@ -116,11 +116,11 @@ mod tests {
     }
 
     fn no_carrier() -> Hearing {
-        Hearing::Unheard("no carrier on eth0, which the BGP sessions run over".to_owned())
+        Hearing::Unheard("no carrier on eth0, used by the BGP sessions".to_owned())
     }
 
     fn dark() -> Sessions {
-        Sessions::Dark("no carrier on eth0, which the BGP sessions run over".to_owned())
+        Sessions::Dark("no carrier on eth0, used by the BGP sessions".to_owned())
     }
 
     #[test]
