@@ -1,8 +1,8 @@
-//! One value that a majority of the nodes keeps in memory: Paxos without a log.
+//! An in-memory compare-and-swap register, replicated to a majority of the nodes by Paxos without a log.
 //!
-//! Each value has a number of its own, and is replaced by whoever names it: compare-and-swap, as etcd has it. Proposers and
-//! acceptors are as in CASPaxos (Rystsov, arXiv 1802.07000); as in PaxosLease (Trencséni et al., arXiv 1209.4187) nothing is
-//! written to a disk, and who forgot what it promised says nothing until no lease of that time can hold any more ([`opening`]).
+//! Each value has a version number, and a write names the version that it replaces. Proposers and acceptors follow
+//! CASPaxos (Rystsov, arXiv 1802.07000). As in PaxosLease (Trencséni et al., arXiv 1209.4187) nothing is written to
+//! disk: a restarted member abstains until every earlier lease has expired ([`opening`]).
 
 #[cfg(feature = "daemon")]
 mod link;
@@ -18,10 +18,10 @@ pub use member::{Learned, Member, Trouble};
 
 use serde::{Deserialize, Serialize};
 
-/// What orders proposals: the later round wins, whoever makes it.
+/// Orders proposals by round, then by proposer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Ballot {
-    /// Higher than all that its proposer heard of.
+    /// Higher than any round that the proposer has seen.
     pub round: u64,
     /// The process that proposes.
     pub by: u64,
@@ -30,7 +30,7 @@ pub struct Ballot {
 /// A value with its number.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Numbered<V> {
-    /// Another one for each value.
+    /// The version, unique to each write.
     pub number: u64,
     /// The value.
     pub value: V,
@@ -39,29 +39,29 @@ pub struct Numbered<V> {
 /// A value, and the proposal that it was accepted with.
 pub type Accepted<V> = Option<(Ballot, Numbered<V>)>;
 
-/// What a proposer asks every member.
+/// A proposer's request to every acceptor.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Request<V> {
-    /// What it has accepted.
+    /// The accepted value.
     Read,
-    /// The same, and to accept nothing older from now on.
+    /// Phase 1: return the accepted value and promise to reject lower ballots.
     Prepare(Ballot),
-    /// To accept this.
+    /// Phase 2: accept this value.
     Accept(Ballot, Numbered<V>),
 }
 
-/// What a member answers.
+/// An acceptor's reply.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Reply<V> {
-    /// What it has accepted.
+    /// The accepted value.
     Has(Accepted<V>),
-    /// That it accepted.
+    /// The value was accepted.
     Accepted,
-    /// That it has promised a later proposer, this one, not to.
+    /// Rejected: the acceptor has promised this higher ballot.
     Promised(Ballot),
 }
 
-/// What a member remembers of one value.
+/// The acceptor state of one register.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Acceptor<V> {
     promised: Ballot,
@@ -93,7 +93,7 @@ impl<V: Clone> Acceptor<V> {
         }
     }
 
-    /// Takes over what a majority has accepted, where this member has something older.
+    /// Adopts a chosen value if the local one is older.
     pub fn learn(&mut self, ballot: Ballot, value: Numbered<V>) {
         if self.accepted.as_ref().is_none_or(|(known, _)| *known < ballot) {
             (self.promised, self.accepted) = (self.promised.max(ballot), Some((ballot, value)));
@@ -101,29 +101,29 @@ impl<V: Clone> Acceptor<V> {
     }
 }
 
-/// What is wanted of the value.
+/// An operation on the register.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Wish<V> {
-    /// To know it.
+    /// A linearizable read.
     Read,
-    /// To put one in the place of that with this number; `None`: of none.
+    /// Compare-and-swap against this version. `None` requires an empty register.
     Replace(Option<u64>, Numbered<V>),
 }
 
-/// How a proposal goes on.
+/// The next step of a proposal.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Step<V> {
-    /// Every member is to be asked this, and what they answered before counts no more.
+    /// Send this request to every member and discard earlier replies.
     Ask(Request<V>),
-    /// The value is this now.
+    /// Done: the register holds this value.
     Is(Option<Numbered<V>>),
-    /// Another value was there than the wish names: nothing was done.
+    /// The version did not match. Nothing was written.
     Differs,
-    /// A later proposer was heard of: to be tried again, with a higher round than this.
+    /// Preempted: retry with a round above this ballot.
     Late(Ballot),
 }
 
-/// One attempt at a wish.
+/// One attempt at an operation.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Proposer<V> {
     /// How many members make a majority.
@@ -143,7 +143,7 @@ enum Phase<V> {
 }
 
 impl<V: Clone + PartialEq> Proposer<V> {
-    /// With what to ask the members first. A ballot is used once.
+    /// Returns the proposer and its first request. Never reuse a ballot.
     #[must_use]
     pub fn new(members: usize, ballot: Ballot, wish: Wish<V>) -> (Self, Request<V>) {
         let (phase, first) = match wish {
@@ -153,7 +153,7 @@ impl<V: Clone + PartialEq> Proposer<V> {
         (Self { majority: members / 2 + 1, ballot, wish, phase }, first)
     }
 
-    /// Takes one member's answer to the last request; `None`: more are needed.
+    /// Handles one reply to the last request. Returns `None` until enough have arrived.
     pub fn hear(&mut self, reply: Reply<V>) -> Option<Step<V>> {
         match (&mut self.phase, reply) {
             (_, Reply::Promised(later)) => Some(Step::Late(later)),
@@ -170,7 +170,7 @@ impl<V: Clone + PartialEq> Proposer<V> {
         }
     }
 
-    /// What follows from what a majority has.
+    /// Decides the next step from a majority's replies.
     fn decide(&mut self) -> Step<V> {
         let (Phase::Reading(heard) | Phase::Preparing(heard)) = &self.phase else { return Step::Differs };
         let newest = heard.iter().flatten().max_by_key(|(ballot, _)| *ballot);
@@ -179,7 +179,7 @@ impl<V: Clone + PartialEq> Proposer<V> {
         let newest = newest.map(|(_, value)| value.clone());
         match (&self.wish, &newest) {
             (Wish::Read, _) if is_chosen => return Step::Is(newest),
-            // It may be half written: what is read is written whole first.
+            // The value may be on a minority only. Complete that write before returning it.
             (Wish::Read, _) if matches!(self.phase, Phase::Reading(_)) => {
                 self.phase = Phase::Preparing(Vec::new());
                 return Step::Ask(Request::Prepare(self.ballot));
@@ -189,7 +189,7 @@ impl<V: Clone + PartialEq> Proposer<V> {
             (Wish::Replace(..), _) => {}
         }
         let Wish::Replace(over, new) = &self.wish else { return Step::Differs };
-        // An earlier attempt at the same may have come through.
+        // An earlier attempt at this write may have succeeded.
         if newest.as_ref() == Some(new) || newest.map(|value| value.number) == *over {
             return self.accept(new.clone());
         }

@@ -1,39 +1,39 @@
-//! Whether this account may read the lease, and what a node may do that is not allowed to yet. Pure.
+//! Tracks whether the account may read the lease, and decides when the kubeadm bootstrap rule applies. Pure.
 //!
-//! kubeadm makes its administrator's rights late: until the binding `kubeadm:cluster-admins` exists the API denies the
-//! lease (403), and kubeadm 1.29 to 1.33 make that binding *through the VIP*. Nobody can hold the lease by then, so nothing
-//! may be announced; but kubeadm runs on this very node, and for it an address that is bound is enough. The bootstrap rule
-//! (docs/decisions/028): whose own API server is ready and denies it a lease that it could never read binds the VIPs and
-//! announces nothing.
+//! The API denies the lease (403) until the `kubeadm:cluster-admins` binding exists, and kubeadm 1.29 to 1.33 create
+//! that binding through the VIP. No node can hold the lease yet, but kubeadm runs locally and only needs the address to
+//! be bound. So a node whose API server is ready and has always denied the lease binds the VIPs without advertising
+//! them.
 
 use std::time::Duration;
 
 use crate::time::Instant;
 
-/// For how long the API denies the lease before the rule applies: kubeadm that makes its binding at once needs none of it.
-const PATIENCE: Duration = Duration::from_secs(5);
+/// How long the API must deny the lease before the rule applies. A kubeadm that creates the binding promptly never
+/// needs it.
+const BOOTSTRAP_DELAY: Duration = Duration::from_secs(5);
 /// The longest time the rule applies in the life of a process: kubeadm gives up before.
-const LONGEST: Duration = Duration::from_secs(600);
+const MAX_BOOTSTRAP_TIME: Duration = Duration::from_secs(600);
 
-/// What the API said when it was asked for the lease.
+/// The API's responses to reads of the lease so far.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Access {
     /// Nothing yet.
     #[default]
     Unknown,
-    /// Never anything but that this account may not read it (403).
+    /// Every read was forbidden (403).
     Denied {
         /// When the first such question was sent.
         first: Instant,
         /// When the last was.
         last: Instant,
     },
-    /// The lease, or that there is none: it was this account's to read, whatever is denied later.
+    /// A read succeeded. Later denials do not change this state.
     Granted,
 }
 
 impl Access {
-    /// The answer to a question that was sent then.
+    /// Records the response to a read sent at `sent`.
     pub fn hear(&mut self, sent: Instant, denied: bool) {
         *self = match (*self, denied) {
             (Self::Granted, _) | (_, false) => Self::Granted,
@@ -47,8 +47,8 @@ impl Access {
     #[must_use]
     pub fn bootstrap(self, fit_since: Instant, renew_deadline: Duration) -> Option<Instant> {
         let Self::Denied { first, last } = self else { return None };
-        let applies = last >= fit_since && last.saturating_since(first) >= PATIENCE;
-        applies.then(|| (last + renew_deadline).min(first + LONGEST))
+        let applies = last >= fit_since && last.saturating_since(first) >= BOOTSTRAP_DELAY;
+        applies.then(|| (last + renew_deadline).min(first + MAX_BOOTSTRAP_TIME))
     }
 }
 

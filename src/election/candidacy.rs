@@ -1,6 +1,6 @@
-//! The shell of [`candidates`]: writes this node's own note, reads the others'.
+//! Publishes this node's health in its candidate Lease and watches the other nodes' Leases. See [`candidates`].
 //!
-//! It has connections of its own, and neither waits for the election nor is waited for by it.
+//! It uses its own store sessions, so it never blocks the election or waits for it.
 
 mod names;
 
@@ -49,20 +49,20 @@ impl Candidacy {
         Self { config, instance, node: identity.to_lowercase(), store, page: None }
     }
 
-    /// Tells the others where this node's page for people is.
+    /// Publishes the URL of this node's status page.
     #[must_use]
     pub fn with_page(self, page: Option<String>) -> Self {
         Self { page, ..self }
     }
 
-    /// Says what `own` is, on change and every twelve seconds, and publishes what is known of others; for ever.
+    /// Writes `own` on change and every 12 seconds, and publishes the other candidates to `heard`. Runs until dropped.
     ///
     /// # Errors
-    /// When the kernel gives no timer.
+    /// If a timer cannot be created.
     pub async fn run(self, own: watch::Receiver<Condition>, heard: Heard) -> io::Result<()> {
         let watch = self.store.session("candidates' watch");
         let write = Writer { store: self.store.session("candidate"), stored: None, failed: None };
-        tokio::try_join!(self.observe(watch, heard), self.speak(write, own)).map(drop)
+        tokio::try_join!(self.observe(watch, heard), self.publish_health(write, own)).map(drop)
     }
 
     async fn observe(&self, store: Box<dyn LeaseStore>, heard: Heard) -> io::Result<()> {
@@ -105,7 +105,7 @@ impl Candidacy {
         names::candidate_lease(&self.config.name, node)
     }
 
-    /// What a Lease under our label says; nothing where it is not a candidate's own.
+    /// Parses a candidate Lease. Returns `None` for any other Lease with the same label.
     fn note(&self, lease: Lease) -> Option<Note> {
         let spec = lease.spec?;
         let mut annotations = lease.metadata.annotations?;
@@ -126,7 +126,7 @@ impl Candidacy {
         })
     }
 
-    async fn speak(&self, mut writer: Writer, mut own: watch::Receiver<Condition>) -> io::Result<()> {
+    async fn publish_health(&self, mut writer: Writer, mut own: watch::Receiver<Condition>) -> io::Result<()> {
         let mut due = Timer::new()?;
         loop {
             let condition = own.borrow_and_update().clone();
@@ -142,7 +142,7 @@ impl Candidacy {
         }
     }
 
-    /// The object that says `condition`; what others put on `stored` stays.
+    /// Builds the candidate Lease for `condition`, keeping foreign metadata from `stored`.
     fn lease(&self, stored: Option<&Lease>, condition: &Condition) -> Lease {
         let mut lease = stored.cloned().unwrap_or_default();
         let kept = lease.metadata;
@@ -166,7 +166,7 @@ impl Candidacy {
             ..kept
         };
         lease.spec = Some(LeaseSpec {
-            // `kubectl get leases` shows who holds what: this is nobody's to hold.
+            // A holder here would look like a leader in `kubectl get leases`.
             holder_identity: None,
             lease_duration_seconds: i32::try_from(GONE_AFTER.as_secs()).ok(),
             renew_time: Timestamp::from_microsecond(moment().wall.0).ok().map(meta::MicroTime),
@@ -176,12 +176,12 @@ impl Candidacy {
     }
 }
 
-/// What is heard of other nodes' vipcasts.
+/// Outputs that describe the other candidates.
 #[derive(Debug)]
 pub struct Heard {
-    /// What matters to the election.
+    /// The possible successors.
     pub others: watch::Sender<Others>,
-    /// All that were heard of lately.
+    /// All recently seen candidates.
     pub all: watch::Sender<Vec<Neighbour>>,
 }
 
@@ -194,7 +194,7 @@ impl Heard {
             tracing::info!(
                 nodes = nodes.join(","),
                 event = "candidates_changed",
-                "other nodes fit to hold the lease, the best first"
+                "healthy candidates changed (most preferred first)"
             );
         }
         publish::set(&self.others, others);
@@ -202,12 +202,12 @@ impl Heard {
     }
 }
 
-/// Writes our note.
+/// Writes this node's candidate Lease.
 struct Writer {
     store: Box<dyn LeaseStore>,
-    /// As it was stored last; `None`: not known.
+    /// The last stored version, if known.
     stored: Option<Lease>,
-    /// What the API last refused, so that it is said once.
+    /// The last rejection, to log it only once.
     failed: Option<Refusal>,
 }
 
@@ -220,7 +220,7 @@ impl Writer {
             }
             Err(error) => {
                 self.stored = None;
-                self.complain(candidacy, error);
+                self.log_rejection(candidacy, error);
                 Err(())
             }
         }
@@ -236,8 +236,8 @@ impl Writer {
         self.store.put(candidacy.lease(stored.as_ref(), condition), limit).await
     }
 
-    /// Says once what the API refuses; failures to ask it are said by the route, and a conflict is none.
-    fn complain(&mut self, candidacy: &Candidacy, error: CallError) {
+    /// Logs a new rejection. The store logs transport errors, and conflicts are expected.
+    fn log_rejection(&mut self, candidacy: &Candidacy, error: CallError) {
         let CallError::Answer(refusal) = error else { return };
         let harmless = matches!(refusal, Refusal::Conflict | Refusal::AlreadyExists | Refusal::Doubled);
         if !harmless && self.failed.as_ref() != Some(&refusal) {
@@ -246,7 +246,8 @@ impl Writer {
                 lease,
                 reason = %refusal,
                 event = "candidate_lease_denied",
-                "the API refuses this candidate's own lease; trying again: without it nobody hands over to this node"
+                "failed to write this node's candidate lease; retrying. The node cannot receive a handover until the \
+                 write succeeds"
             );
             self.failed = Some(refusal);
         }

@@ -1,8 +1,8 @@
-//! What the candidates say of themselves, each in a Lease of its own, and for how long that is believed.
+//! The table of other candidates, built from their per-node Leases, and the expiry of its entries. Pure.
 //!
-//! Only the holder writes the shared Lease: each foreign write would cost it a conflict. What the others have to say
-//! (who they are, whether they are fit) each writes into `<lease>.<node>`, on change and every twelve seconds. Notes are
-//! aged on our own clock by when we saw them change; the times in them only tell that they did.
+//! Only the leader writes the shared Lease, because any other write would make its renewal conflict. Each candidate
+//! writes its identity and health to `<lease>.<node>`, on change and every 12 seconds. Entries age on the local clock
+//! from the last observed change; their timestamps only reveal that they changed.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

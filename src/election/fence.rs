@@ -1,5 +1,5 @@
-//! The fence by AS path: how often our AS is prepended, so that routers leave the route of a holder that fell silent
-//! also where MED is not compared: where routes of several leaves meet, or holders have different ASes. Pure.
+//! AS path fencing: chooses the prepend count so that routers prefer a new leader over a failed leader's stale route
+//! even if they do not compare MED, as between leaves or different ASes. Pure.
 //!
 //! Each holder's path is one *step* shorter than the shortest that a router may still have from those before it. A
 //! step is 3, because in a fabric a route that came by another leaf and the spine is 2 ASes longer than one's own. The

@@ -1,4 +1,4 @@
-//! How the lease came to whoever holds it, for people. Pure.
+//! The observed history of a lease, for status output and Events. Pure.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The elector's shell: the Lease through the Kubernetes API, the two clocks, the log.
+//! Drives the [`Elector`] for one lease: connects it to the lease store and the clocks, and logs its events.
 
 mod convert;
 pub(super) mod failure;
@@ -29,23 +29,23 @@ use crate::vip::Condition;
 use failure::FailedCall;
 use requests::{Requests, Response};
 
-/// What the watch saw and the elector did not take yet. When it is full the watch waits: the elector takes at once.
-const SEEN: usize = 4;
+/// Watch events waiting for the elector. The watch blocks when the queue is full.
+const WATCH_QUEUE_DEPTH: usize = 4;
 
-/// What the election has to know of this node and of others.
+/// The election's inputs from the rest of the daemon.
 #[derive(Clone, Debug)]
 pub struct Circumstances {
-    /// How this node is.
+    /// This node's health.
     pub condition: watch::Receiver<Condition>,
-    /// How the others are.
+    /// The other candidates.
     pub others: watch::Receiver<Others>,
-    /// Whether nothing is bound here, so that nothing of ours is announced any more.
+    /// Whether all of the lease's VIPs are withdrawn and unbound on this node.
     pub silent: watch::Receiver<bool>,
-    /// The term whose routes are out: bound, and told to every peer whose session is up.
+    /// The term for which the VIPs are bound and advertised to every established peer.
     pub announced: watch::Receiver<Option<u64>>,
-    /// For how long routers may keep its routes when it falls silent.
+    /// How long routers may keep this node's routes after it fails.
     pub stale: watch::Receiver<Duration>,
-    /// Its fence by AS path.
+    /// The AS path fence.
     pub fence: Fence,
 }
 
@@ -60,28 +60,27 @@ pub struct LeaseElection {
     circumstances: Circumstances,
     order: watch::Receiver<Order>,
     identity: String,
-    /// The last other holder that did not give the lease back, and whether its terms are in the record: kube-vip
-    /// leaves a vipcast's annotations as they are, or has none.
+    /// The last other holder, unless it released the lease, and whether it was a vipcast. kube-vip writes no term.
     other: Option<(String, bool)>,
-    /// What the API last refused, so that it is said once.
+    /// The last rejection, to log it only once.
     refused: Option<String>,
-    /// Where a handover that was asked for ends.
+    /// Signals that a requested handover has finished.
     handed_over: watch::Sender<bool>,
-    /// For people.
+    /// Published for status output.
     history: watch::Sender<History>,
     /// Whether this account may read the lease.
     access: watch::Sender<Access>,
     failure: watch::Sender<Option<FailedCall>>,
 }
 
-/// What the end of this process asks of an election, or of several.
+/// A shutdown command for one or more elections.
 #[derive(Clone, Copy, Debug)]
 pub enum Order {
-    /// Nothing: it goes on.
+    /// Keep running.
     Stand,
-    /// Hand over what is held.
+    /// Hand held leases over to a successor.
     HandOver,
-    /// Give back what is held, by then.
+    /// Release held leases by this deadline.
     Release(Instant),
 }
 
@@ -93,7 +92,7 @@ pub struct Releaser {
 }
 
 impl Releaser {
-    /// With where its orders are read, and where it is said that all is handed over; that one goes with the election.
+    /// Also returns the election's ends of the channels: the commands, and the signal that the handover has finished.
     #[must_use]
     pub fn new() -> (Self, watch::Receiver<Order>, watch::Sender<bool>) {
         let (order, order_rx) = watch::channel(Order::Stand);
@@ -101,19 +100,19 @@ impl Releaser {
         (Self { order, handed_over: handed_over_rx }, order_rx, handed_over)
     }
 
-    /// Stands no more. Where the lease is ours it is offered to whoever is fit; done when that node speaks, or when
-    /// nobody takes it. Then the lease is still ours, and renewed.
+    /// Stops campaigning and offers a held lease to a healthy candidate. Returns when the successor advertises, or when
+    /// no candidate accepts; in that case this node keeps renewing the lease.
     pub async fn hand_over(&mut self) {
         self.order.send_replace(Order::HandOver);
         // The election is over: nothing is left to hand over.
         let _ = self.handed_over.wait_for(|handed_over| *handed_over).await;
     }
 
-    /// Ends the election: the lease is given back if it is ours, until `deadline` at the latest. Call it when nothing
-    /// is announced any more; until then a held lease is renewed.
+    /// Ends the election and releases a held lease, waiting until `deadline` at most. Call it after withdrawing the
+    /// VIPs.
     pub async fn release(mut self, deadline: Instant) {
         self.order.send_replace(Order::Release(deadline));
-        // The sender goes when the run is over: an error is what is awaited.
+        // The sender is dropped when the election ends.
         while self.handed_over.changed().await.is_ok() {}
     }
 }
@@ -161,7 +160,7 @@ impl LeaseElection {
         (election, releaser)
     }
 
-    /// How the lease came to whoever holds it.
+    /// The observed history of the lease.
     #[must_use]
     pub fn history(&self) -> watch::Receiver<History> {
         self.history.subscribe()
@@ -178,18 +177,18 @@ impl LeaseElection {
         self.failure.subscribe()
     }
 
-    /// Stands for election and publishes the leadership, until it was released through the [`Releaser`].
+    /// Campaigns and publishes the leadership until the [`Releaser`] ends the election.
     ///
     /// # Errors
-    /// When the kernel gives no timer.
+    /// If a timer cannot be created.
     pub async fn run(mut self, tx: watch::Sender<Leadership>) -> io::Result<()> {
         let (mut due, mut grace) = (Timer::new()?, Timer::new()?);
-        let (seen_tx, mut seen) = mpsc::channel(SEEN);
+        let (seen_tx, mut seen) = mpsc::channel(WATCH_QUEUE_DEPTH);
         // The tasks end with the run.
         let mut tasks = JoinSet::new();
         tasks.spawn(observe::run(self.config.clone(), self.store.session("lease watch"), seen_tx));
         let mut requests = Requests::new(self.config.clone(), self.store.session(RENEWALS));
-        self.tell();
+        self.update_inputs();
         loop {
             let released = self.drain(&mut requests);
             let is_ending = self.elector.is_ending();
@@ -207,26 +206,26 @@ impl LeaseElection {
                 biased;
                 response = requests.response() => self.handle_response(response),
                 Some(input) = seen.recv() => self.take(input),
-                Ok(()) = self.order.changed() => self.obey(),
-                Ok(()) = self.circumstances.condition.changed() => self.tell(),
-                Ok(()) = self.circumstances.others.changed() => self.tell(),
-                Ok(()) = self.endpoints.changed() => self.tell(),
-                Ok(()) = self.circumstances.silent.changed() => self.tell(),
-                Ok(()) = self.circumstances.announced.changed() => self.tell(),
-                Ok(()) = self.circumstances.stale.changed() => self.tell(),
+                Ok(()) = self.order.changed() => self.apply_order(),
+                Ok(()) = self.circumstances.condition.changed() => self.update_inputs(),
+                Ok(()) = self.circumstances.others.changed() => self.update_inputs(),
+                Ok(()) = self.endpoints.changed() => self.update_inputs(),
+                Ok(()) = self.circumstances.silent.changed() => self.update_inputs(),
+                Ok(()) = self.circumstances.announced.changed() => self.update_inputs(),
+                Ok(()) = self.circumstances.stale.changed() => self.update_inputs(),
                 () = due.until(next) => self.elector.handle_timeout(moment()),
                 () = grace.until(deadline) => {}
             }
         }
     }
 
-    /// Tells the elector how this node and the others stand.
-    fn tell(&mut self) {
+    /// Passes the current [`Circumstances`] to the elector.
+    fn update_inputs(&mut self) {
         let Circumstances { condition, others, silent, announced, stale, fence: _ } = &mut self.circumstances;
         self.elector.set_stale(*stale.borrow_and_update());
         self.elector.set_fitness(moment(), condition.borrow_and_update().fitness);
         let others = others.borrow_and_update().clone();
-        // Where this node has the only API server nobody could do better.
+        // If this node runs the only API server, yielding the lease cannot help.
         let are_unknown = others.are_unknown && self.endpoints.has_others();
         self.elector.set_others(moment(), Others { are_unknown, ..others });
         if *silent.borrow_and_update() {
@@ -237,13 +236,13 @@ impl LeaseElection {
         }
     }
 
-    fn obey(&mut self) {
+    fn apply_order(&mut self) {
         let order = *self.order.borrow_and_update();
         match order {
             Order::Stand => {}
             Order::HandOver => {
-                // Whom there is to hand over to may be as new as the order.
-                self.tell();
+                // The candidates may have changed together with the order.
+                self.update_inputs();
                 self.elector.hand_over(moment());
             }
             Order::Release(_) => self.elector.release(moment()),
@@ -252,7 +251,7 @@ impl LeaseElection {
 
     fn handle_response(&mut self, Response { sent, input, outcome }: Response) {
         let rejection = outcome.error.as_ref().filter(|error| matches!(error, CallError::Answer(_)));
-        self.complain(rejection.map(ToString::to_string));
+        self.log_rejection(rejection.map(ToString::to_string));
         if let Some(denied) = outcome.is_read_denied() {
             self.access.send_modify(|access| access.hear(sent, denied));
         }
@@ -267,11 +266,7 @@ impl LeaseElection {
         {
             let is_renewal = matches!(input, Input::Wrote { .. }) && record.spec.holder() == Some(&self.identity);
             if is_renewal {
-                tracing::debug!(
-                    lease = self.config.name,
-                    event = "lease_renewed",
-                    "the lease is written: this node holds it"
-                );
+                tracing::debug!(lease = self.config.name, event = "lease_renewed", "lease renewed");
             }
             let renewed = self.history.borrow().renewed.clone();
             publish::change(&self.history, |history| history.see(clock::now(), record));
@@ -290,22 +285,22 @@ impl LeaseElection {
         self.elector.handle(moment(), input);
     }
 
-    /// Says once what the API refuses.
-    fn complain(&mut self, refused: Option<String>) {
+    /// Logs a rejection unless it repeats the previous one.
+    fn log_rejection(&mut self, refused: Option<String>) {
         if let Some(reason) = refused.as_ref().filter(|_| self.refused != refused) {
             let lease = format!("{}/{}", self.config.namespace, self.config.name);
             tracing::warn!(
                 lease,
                 reason,
                 event = "lease_denied",
-                "the API refuses access to the lease; trying again (may this account get, list, watch, create and update \
-                 leases here, and is there such a namespace?)"
+                "lease request rejected; retrying. Check that the namespace exists and that the account may get, \
+                 list, watch, create and update leases in it"
             );
         }
         self.refused = refused;
     }
 
-    /// Does what the elector wants; `true` when it has nothing left to do.
+    /// Executes the elector's actions. Returns `true` when the election has ended.
     fn drain(&mut self, requests: &mut Requests) -> bool {
         let mut released = false;
         while let Some(action) = self.elector.poll_action() {
@@ -331,14 +326,14 @@ impl LeaseElection {
         let lease = format!("{}/{}", self.config.namespace, self.config.name);
         match event {
             Event::BecameHolder { term } => {
-                tracing::info!(lease, term, event = "lease_acquired", "became the holder of the lease");
+                tracing::info!(lease, term, event = "lease_acquired", "lease acquired");
                 if let Some((holder, false)) = self.other.take() {
                     tracing::warn!(
                         lease,
                         holder,
                         event = "foreign_predecessor",
-                        "the last holder writes no term, so it is kube-vip or another stranger: its routes carry no MED, \
-                         which routers read as the best; should it still stand, only the router's timers clear its route"
+                        "the previous leader was not vipcast; its BGP routes have no MED, so routers prefer any \
+                         stale ones until their hold timer expires"
                     );
                 }
             }
@@ -347,82 +342,88 @@ impl LeaseElection {
                     lease,
                     from,
                     event = "handover_accepted",
-                    "the last holder offered it to us, and speaks until our routes are out"
+                    "handover accepted; the previous leader keeps advertising until this node does"
                 );
             }
-            Event::Offered { to } => tracing::info!(lease, to, event = "handover_offered", "offering the lease"),
+            Event::Offered { to } => {
+                tracing::info!(lease, to, event = "handover_offered", "offering the lease to a successor")
+            }
             Event::HandingOver { to } => {
                 tracing::info!(
                     lease,
                     to,
                     event = "handover_taken",
-                    "the lease is taken; speaking until its routes are out"
+                    "successor acquired the lease; advertising until its routes are sent"
                 )
             }
             Event::HandedOver { to: Some(_) } => {}
             Event::HandedOver { to: None } => {
-                tracing::info!(lease, event = "handover_no_successor", "there is nobody to hand the lease to")
+                tracing::info!(lease, event = "handover_no_successor", "no successor is available for a handover")
             }
             Event::Lost(loss @ Loss::HandedOver { .. }) => {
-                tracing::info!(lease, reason = %loss, event = "handover_complete", "the lease is handed over")
+                tracing::info!(lease, reason = %loss, event = "handover_complete", "handover complete")
             }
-            Event::Fence(notice) => tell_of_fence(&lease, *notice),
+            Event::Fence(notice) => log_fence(&lease, *notice),
             Event::Lost(loss @ (Loss::Released | Loss::GivesWay)) => {
-                tracing::info!(lease, reason = %loss, event = "lease_leaving", "leaving the lease")
+                tracing::info!(lease, reason = %loss, event = "lease_leaving", "stepping down as leader")
             }
-            Event::Lost(loss) => tracing::warn!(lease, reason = %loss, event = "lease_lost", "lost the lease"),
+            Event::Lost(loss) => tracing::warn!(lease, reason = %loss, event = "lease_lost", "lease lost"),
             Event::Twin { instance } => tracing::error!(
                 lease,
                 instance,
                 event = "duplicate_identity",
-                "another process on this node (a second vipcast, or kube-vip) stands for election under this node's \
-                 name; standing down: stop one of them"
+                "another process uses this node name (a second vipcast, kube-vip, or another host); stop it or set a \
+                 unique --nodeName"
             ),
             Event::ConfigDiffers { record: theirs, ours } => tracing::warn!(
                 lease,
                 theirs,
                 ours,
                 event = "lease_duration_mismatch",
-                "the holder's lease duration (seconds) is not ours; everybody waits for the longer: make them equal"
+                "the leader uses a different lease duration, so failover waits for the longer one; set the same \
+                 --leaseDuration (vip_leaseduration) on all nodes"
             ),
             Event::NewHolder { holder: Some(holder) } => {
-                tracing::info!(lease, holder, event = "leader_changed", "the lease has a new holder")
+                tracing::info!(lease, holder, event = "leader_changed", "new leader elected")
             }
-            Event::NewHolder { holder: None } => tracing::info!(lease, event = "lease_vacant", "the lease is free"),
+            Event::NewHolder { holder: None } => {
+                tracing::info!(lease, event = "lease_vacant", "the lease has no holder")
+            }
             Event::GaveWay => tracing::info!(
                 lease,
                 event = "lease_yielded",
-                "gave the lease back; standing again when this node is fit, or when nobody takes it"
+                "lease released because this node is unhealthy; it rejoins the election when it recovers or if no \
+                 other node takes over"
             ),
             Event::Released { given_back: true } => {
-                tracing::info!(lease, event = "lease_released", "gave the lease back")
+                tracing::info!(lease, event = "lease_released", "lease released")
             }
             Event::Released { given_back: false } => {
-                tracing::info!(lease, event = "lease_not_held", "the lease is not ours to give back")
+                tracing::info!(lease, event = "lease_not_held", "this node does not hold the lease; nothing to release")
             }
         }
     }
 }
 
-fn tell_of_fence(lease: &str, notice: Notice) {
+fn log_fence(lease: &str, notice: Notice) {
     match notice {
         Notice::Spent { clear_in } => tracing::error!(
             lease,
             seconds = clear_in.as_secs(),
             event = "path_fence_exhausted",
-            "the fence by AS path is spent: a route as short as ours may still stand from holders before us, so routers may \
-             stay with it for that long; then the margin is restored"
+            "AS path fence exhausted; routers may prefer a previous leader's stale route until it expires, after \
+             which the fence resets"
         ),
         Notice::OtherAs { theirs, ours } => tracing::warn!(
             lease,
             theirs,
             ours,
             event = "predecessor_other_as",
-            "the last holder is in another AS, and routers do not compare MED between ASes: the fence by AS path is on; \
-             set --bgpASPathFence (bgp_as_path_fence) on every node, so that it holds from the first take-over on"
+            "the previous leader is in another AS and routers do not compare MED across ASes; enabling the AS path \
+             fence. Set --bgpASPathFence (bgp_as_path_fence) on all nodes to cover the first failover too"
         ),
         Notice::Restored => {
-            tracing::info!(lease, event = "path_fence_restored", "the margin of the fence by AS path is restored")
+            tracing::info!(lease, event = "path_fence_restored", "AS path fence reset")
         }
     }
 }

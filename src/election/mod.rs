@@ -1,4 +1,4 @@
-//! Who may speak for the VIPs: a Lease, compatible with client-go's leader election, wherever it is kept.
+//! Leader election on a Lease, compatible with client-go. The Lease is stored in Kubernetes, in etcd or by the nodes.
 
 pub mod access;
 #[cfg(feature = "daemon")]

@@ -1,4 +1,4 @@
-//! The Lease object as data: what client-go compares, what we add to it, and when it is free.
+//! The lease record: the fields that client-go compares, and vipcast's annotations.
 
 use std::collections::BTreeMap;
 use std::str::FromStr;

@@ -1,11 +1,12 @@
-//! Several leases spread over the nodes: each has a node that is to hold it, and any other while that one cannot. Pure.
+//! Spreads leases across nodes by rendezvous hashing. Another node takes over while the preferred one is unavailable.
+//! Pure.
 
 use std::collections::BTreeSet;
 
 use super::{Candidate, Others};
 use crate::vip::{Condition, Fitness, ObjectName};
 
-const NO_ENDPOINT: &str = "what hangs on this lease has no endpoint here";
+const NO_ENDPOINT: &str = "the Services of this lease have no endpoint on this node";
 
 /// One of several leases, as this node sees it.
 #[derive(Clone, Copy, Debug)]
@@ -39,7 +40,7 @@ impl Share<'_> {
                 worse(Fitness::Drained, NO_ENDPOINT.to_owned())
             }
             (Fitness::Fit, Some(first)) if self.is_held && self.rank(&first.node) > own => {
-                let reason = format!("{} is to have this lease", first.node);
+                let reason = format!("{} is the preferred holder of this lease", first.node);
                 // To nobody else: that one may have died a moment ago.
                 others.fit.retain(|other| self.rank(&other.node) > own);
                 worse(Fitness::Unheard, reason)

@@ -1,4 +1,4 @@
-//! Members talk to each other: a question and its answer, on connections that stay.
+//! The member transport: length-prefixed JSON requests and responses on persistent TCP connections.
 
 use std::collections::BTreeSet;
 use std::io::{Error, ErrorKind, Result};
@@ -20,7 +20,7 @@ use tokio_util::bytes::Bytes;
 use tokio_util::codec::{Framed, LengthDelimitedCodec};
 
 use super::opening::Greeting;
-use super::secret::Secured;
+use super::secret::MemberTls;
 use super::{Ballot, Numbered, Reply, Request};
 use crate::clock::{now, wall};
 use crate::config::MemberConfig;
@@ -29,34 +29,34 @@ use crate::names::Directory;
 use crate::time::Said;
 
 /// How long a member may take to answer, connecting included.
-const PATIENCE: Duration = Duration::from_secs(1);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// The longest question or answer: a Lease is a few kilobytes.
-const LONGEST: usize = 1024 * 1024;
-/// So many connections of each member are answered at once.
-const CONVERSATIONS: usize = 16;
-/// So many that nothing is asked on are kept.
-const SPARE: usize = 4;
-/// After so much silence a connection is asked whether it lives.
-const IDLE: Duration = Duration::from_secs(60);
-/// Clocks that are farther apart are worth a word; they do harm from [`super::member::AHEAD`] on.
-const APART: Duration = Duration::from_secs(5);
-/// How long none is accepted where that fails.
+const MAX_MESSAGE_BYTES: usize = 1024 * 1024;
+/// Further connections from the same member are rejected.
+const MAX_CONNECTIONS_PER_MEMBER: usize = 16;
+/// The size of the connection pool for each member.
+const MAX_IDLE_CONNECTIONS: usize = 4;
+/// Idle time before the first TCP keepalive probe.
+const TCP_KEEPALIVE_TIME: Duration = Duration::from_secs(60);
+/// Larger skew is logged. It affects the election only beyond [`super::member::MAX_CLOCK_LEAD_MICROS`].
+const CLOCK_SKEW_WARNING: Duration = Duration::from_secs(5);
+/// The delay after a failed `accept`.
 const ACCEPT_BACKOFF: Duration = Duration::from_secs(1);
 
-/// What a member is asked.
+/// A request between members. Variant names are part of the wire format.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum Question {
-    /// How it is.
+    /// Requests the member's state.
     Greet,
-    /// Which values it has.
+    /// Lists the register names.
     Names,
-    /// Something about the value of this name.
+    /// A Paxos request for the named register.
     On(String, Request<Value>),
-    /// Nothing: a majority has accepted this.
+    /// Announces a chosen value.
     Learn(String, Ballot, Numbered<Value>),
 }
 
-/// What it answers.
+/// A response between members. Variant names are part of the wire format.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum Answer {
     /// Also its time, in microseconds since 1970.
@@ -74,35 +74,35 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 type Connection = Framed<Box<dyn Stream>, LengthDelimitedCodec>;
 
 fn framed(stream: impl Stream + 'static) -> Connection {
-    LengthDelimitedCodec::builder().max_frame_length(LONGEST).new_framed(Box::new(stream))
+    LengthDelimitedCodec::builder().max_frame_length(MAX_MESSAGE_BYTES).new_framed(Box::new(stream))
 }
 
-fn written(message: &impl Serialize) -> Result<Bytes> {
+fn encode(message: &impl Serialize) -> Result<Bytes> {
     Ok(serde_json::to_vec(message)?.into())
 }
 
-/// The way to another member.
+/// The client for one other member.
 pub(super) struct Link {
     pub(super) member: MemberConfig,
-    /// This member: where our end of the connection is.
+    /// The local member, which determines the source address.
     own: MemberConfig,
     directory: Directory,
-    secured: Option<Secured>,
-    /// Those on which nothing is asked now. A question waits for no other: some come in one round trip.
+    tls: Option<MemberTls>,
+    /// Idle connections. Concurrent requests use separate connections.
     idle: Mutex<Vec<Connection>>,
-    /// Why it does not answer, where it does not; whether that was said, and what was said last.
+    /// The current error, whether it was logged, and the log rate limiter.
     trouble: Mutex<(Option<(String, bool)>, Said)>,
-    /// What was said of its clock.
+    /// Rate-limits clock skew warnings.
     clock: Mutex<Said>,
 }
 
 impl Link {
-    pub(super) fn new(member: MemberConfig, own: MemberConfig, directory: Directory, secured: Option<Secured>) -> Self {
+    pub(super) fn new(member: MemberConfig, own: MemberConfig, directory: Directory, tls: Option<MemberTls>) -> Self {
         let (idle, trouble, clock) = Default::default();
-        Self { member, own, directory, secured, idle, trouble, clock }
+        Self { member, own, directory, tls, idle, trouble, clock }
     }
 
-    /// Asks it.
+    /// Sends one request and waits for the response.
     pub(super) async fn ask(&self, question: &Question) -> Result<Answer> {
         let asked = async {
             let idle = self.idle().pop();
@@ -110,35 +110,35 @@ impl Link {
                 Some(connection) => connection,
                 None => self.connect().await?,
             };
-            connection.send(written(question)?).await?;
+            connection.send(encode(question)?).await?;
             let answer = connection.next().await.ok_or(ErrorKind::UnexpectedEof)??;
             let mut idle = self.idle();
-            if idle.len() < SPARE {
+            if idle.len() < MAX_IDLE_CONNECTIONS {
                 idle.push(connection);
             }
             Ok(serde_json::from_slice(&answer)?)
         };
-        let answer = timeout(PATIENCE, asked).await.unwrap_or_else(|_| Err(ErrorKind::TimedOut.into()));
+        let answer = timeout(REQUEST_TIMEOUT, asked).await.unwrap_or_else(|_| Err(ErrorKind::TimedOut.into()));
         if answer.is_err() {
-            // What befell one befell all.
+            // The other pooled connections are probably broken too.
             self.idle().clear();
         }
-        // The library's own words lead to its manual.
+        // Replace rustls's messages with the likely cause.
         let answer = answer.map_err(|error: Error| match error.kind() {
-            ErrorKind::UnexpectedEof => Error::new(ErrorKind::UnexpectedEof, "it closed the connection"),
+            ErrorKind::UnexpectedEof => Error::new(ErrorKind::UnexpectedEof, "connection closed by the member"),
             ErrorKind::InvalidData => {
                 let whose =
-                    if self.secured.is_some() { "another secret, or none" } else { "a secret, and this node has none" };
-                Error::new(ErrorKind::InvalidData, format!("it has {whose}"))
+                    if self.tls.is_some() { "a different key or none" } else { "a key, but this node has none" };
+                Error::new(ErrorKind::InvalidData, format!("the member uses {whose}"))
             }
             _ => error,
         });
-        self.note(answer.as_ref().err());
+        self.record_result(answer.as_ref().err());
         if let Ok(Answer::Greeting(_, time)) = &answer
             && let Err(wrong) = compare_clocks(*time)
             && self.clock.lock().is_ok_and(|mut said| said.is_news(now(), &wrong.to_string()))
         {
-            tracing::warn!(member = %self.member, reason = %wrong, event = "clock_skew", "another member of the election has another time");
+            tracing::warn!(member = %self.member, reason = %wrong, event = "clock_skew", "clock skew detected");
         }
         answer
     }
@@ -147,57 +147,55 @@ impl Link {
         self.idle.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Asks how it is, where names may not have been looked up yet.
+    /// Resolves the host names, then requests the member's state and checks its clock.
     pub(super) async fn greet(&self) -> Result<Answer> {
         self.directory.look_up(&[self.own.host.clone(), self.member.host.clone()]).await;
         let answer = self.ask(&Question::Greet).await?;
         if let Answer::Greeting(_, time) = &answer { compare_clocks(*time).map(|()| answer) } else { Ok(answer) }
     }
 
-    /// Says whether it answers, where that is new; on a bad link that may be another with each question.
-    fn note(&self, error: Option<&Error>) {
+    /// Logs reachability changes, rate-limited because a lossy link can flap with every request.
+    fn record_result(&self, error: Option<&Error>) {
         let Ok(mut trouble) = self.trouble.lock() else { return };
         let (member, (wrong, said)) = (&self.member, &mut *trouble);
         let was_said = wrong.take().is_some_and(|(_, was_said)| was_said);
         let Some(reason) = error.map(ToString::to_string) else {
             if was_said {
-                tracing::info!(%member, event = "member_reachable", "a member of the election answers again");
+                tracing::info!(%member, event = "member_reachable", "election member is reachable again");
                 said.settle();
             }
             return;
         };
         let is_news = said.is_news(now(), &reason);
         if is_news {
-            tracing::warn!(%member, reason, event = "member_unreachable", "a member of the election does not answer");
+            tracing::warn!(%member, reason, event = "member_unreachable", "election member is unreachable");
         }
         *wrong = Some((reason, is_news || was_said));
     }
 
-    /// Why it did not answer when it was last asked, if so.
+    /// The error of the last request, if it failed.
     pub(super) fn trouble(&self) -> Option<String> {
         self.trouble.lock().ok()?.0.as_ref().map(|(reason, _)| reason.clone())
     }
 
     async fn connect(&self) -> Result<Connection> {
         let own = self.directory.of(&self.own.host);
-        let mut failure = Error::new(
-            ErrorKind::NotFound,
-            "its host name has no address; correct it in --remotePeers (vip_peers) or in DNS",
-        );
+        let mut failure =
+            Error::new(ErrorKind::NotFound, "failed to resolve the host name; check --remotePeers (vip_peers) and DNS");
         for address in self.directory.of(&self.member.host) {
             let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-            // The others know this member by it, and a virtual IP is never our end.
+            // Members identify each other by source address, which must never be a VIP.
             if let Some(own) = own.iter().find(|own| own.is_ipv4() == address.is_ipv4()) {
                 let wrong = |error: Error| match error.kind() {
                     ErrorKind::AddrNotAvailable => Error::new(
                         error.kind(),
-                        format!("{own}, of --localPeer (vip_localpeer), is no address of this node"),
+                        format!("--localPeer (vip_localpeer) address {own} is not assigned to this node"),
                     ),
                     _ => error,
                 };
                 socket.bind((*own, 0).into()).map_err(wrong)?;
             }
-            match timeout(PATIENCE / 3, socket.connect((address, self.member.port).into())).await {
+            match timeout(REQUEST_TIMEOUT / 3, socket.connect((address, self.member.port).into())).await {
                 Ok(Ok(stream)) => return self.secure(stream).await,
                 Ok(Err(error)) => failure = error,
                 Err(_) => failure = ErrorKind::TimedOut.into(),
@@ -208,9 +206,9 @@ impl Link {
 
     async fn secure(&self, stream: TcpStream) -> Result<Connection> {
         stream.set_nodelay(true)?;
-        let Some(secured) = &self.secured else { return Ok(framed(stream)) };
+        let Some(tls) = &self.tls else { return Ok(framed(stream)) };
         let name = ServerName::try_from("vipcast").map_err(Error::other)?;
-        Ok(framed(secured.connector.connect(name, stream).await?))
+        Ok(framed(tls.connector.connect(name, stream).await?))
     }
 }
 
@@ -219,22 +217,25 @@ pub(super) fn micros() -> u64 {
     u64::try_from(wall().as_micros()).unwrap_or_default()
 }
 
-/// Fails where the clock of another member is another one.
+/// Fails if the other member's clock is skewed.
 fn compare_clocks(theirs: u64) -> Result<()> {
     let ours = micros();
     let (apart, how) =
         (Duration::from_micros(ours.abs_diff(theirs)), if theirs > ours { "ahead of" } else { "behind" });
-    if apart < APART {
+    if apart < CLOCK_SKEW_WARNING {
         return Ok(());
     }
-    Err(Error::other(format!("its clock is {} s {how} this node's; set both, by NTP say", apart.as_secs())))
+    Err(Error::other(format!(
+        "the member's clock is {} s {how} this node's; synchronize both with NTP",
+        apart.as_secs()
+    )))
 }
 
-/// Listens for other members, once nothing else does there.
+/// Listens for other members, waiting while the port is in use.
 pub(super) async fn listen(own: &MemberConfig) -> TcpListener {
     // A name may lead to several.
     let address = own.host.parse().map_or_else(|_| everywhere(own.port), |ip: IpAddr| (ip, own.port).into());
-    listen::at(address, "other members (--localPeer)", TcpListener::bind).await
+    listen::at(address, "the member election (--localPeer)", TcpListener::bind).await
 }
 
 /// Answers all other members, for ever.
@@ -242,16 +243,17 @@ pub(super) async fn serve<A>(
     listener: TcpListener,
     others: Vec<MemberConfig>,
     directory: Directory,
-    secured: Option<Secured>,
+    tls: Option<MemberTls>,
     answer: A,
 ) where
     A: Fn(Question) -> Answer + Clone + Send + 'static,
 {
-    let mut strangers = Said::default();
+    let mut unknown_hosts = Said::default();
     let refused = Arc::new(Mutex::new(Said::default()));
-    // They end with it.
-    let mut conversations = JoinSet::new();
-    let others: Vec<_> = others.into_iter().map(|member| (member, Arc::new(Semaphore::new(CONVERSATIONS)))).collect();
+    // Dropping the set closes the connections.
+    let mut connections = JoinSet::new();
+    let others: Vec<_> =
+        others.into_iter().map(|member| (member, Arc::new(Semaphore::new(MAX_CONNECTIONS_PER_MEMBER)))).collect();
     loop {
         let (stream, from) = match listener.accept().await {
             Ok(accepted) => accepted,
@@ -261,47 +263,54 @@ pub(super) async fn serve<A>(
                 continue;
             }
         };
-        while conversations.try_join_next().is_some() {}
+        while connections.try_join_next().is_some() {}
         let address = from.ip().to_canonical();
         let member = others.iter().find(|(member, _)| directory.of(&member.host).contains(&address));
         let Some(place) = member.and_then(|(_, places)| places.clone().try_acquire_owned().ok()) else {
-            // One whose name has not been looked up yet comes again.
+            // A member whose name is not resolved yet will reconnect.
             let are_known = others.iter().all(|(member, _)| !directory.of(&member.host).is_empty());
-            if are_known && strangers.is_news(now(), &address.to_string()) {
-                tracing::warn!(%address, event = "member_unknown", "refused a connection to this member of the election: no member in --remotePeers (vip_peers) has this address, or too many are open; if it is a member, correct the list");
+            if are_known && unknown_hosts.is_news(now(), &address.to_string()) {
+                tracing::warn!(%address, event = "member_unknown", "rejected an election connection: the address is not in --remotePeers (vip_peers) or has too \
+                     many open connections; add it if it is a member");
             }
             continue;
         };
-        let (secured, answer, refused) = (secured.clone(), answer.clone(), refused.clone());
-        conversations.spawn(async move {
-            let ended = converse(stream, secured, answer).await;
+        let (tls, answer, refused) = (tls.clone(), answer.clone(), refused.clone());
+        connections.spawn(async move {
+            let ended = serve_connection(stream, tls, answer).await;
             drop(place);
             let wrong =
                 ended.err().filter(|error| error.kind() == ErrorKind::InvalidData).map(|error| error.to_string());
             let is_news = |reason: &String| refused.lock().is_ok_and(|mut said| said.is_news(now(), reason));
             if let Some(reason) = wrong.filter(is_news) {
-                tracing::warn!(%address, reason, event = "member_message_rejected", "refused what a member of the election says; give all members the same --memberKeyFile (member_key_file), or none of them one");
+                tracing::warn!(%address, reason, event = "member_message_rejected", "rejected an invalid message from an election member; use the same --memberKeyFile \
+                     (member_key_file) on all members, or on none");
             }
         });
     }
 }
 
-async fn converse(stream: TcpStream, secured: Option<Secured>, answer: impl Fn(Question) -> Answer) -> Result<()> {
+async fn serve_connection(
+    stream: TcpStream,
+    tls: Option<MemberTls>,
+    answer: impl Fn(Question) -> Answer,
+) -> Result<()> {
     stream.set_nodelay(true)?;
-    // One that is gone without a word is found out.
-    SockRef::from(&stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(IDLE).with_interval(IDLE / 6))?;
-    let mut connection = match secured {
-        Some(secured) => {
-            let shaken = timeout(PATIENCE, secured.acceptor.accept(stream)).await;
-            framed(shaken.unwrap_or_else(|_| Err(ErrorKind::TimedOut.into()))?)
+    // Detect peers that vanish without closing the connection.
+    SockRef::from(&stream)
+        .set_tcp_keepalive(&TcpKeepalive::new().with_time(TCP_KEEPALIVE_TIME).with_interval(TCP_KEEPALIVE_TIME / 6))?;
+    let mut connection = match tls {
+        Some(tls) => {
+            let handshake = timeout(REQUEST_TIMEOUT, tls.acceptor.accept(stream)).await;
+            framed(handshake.unwrap_or_else(|_| Err(ErrorKind::TimedOut.into()))?)
         }
         None => framed(stream),
     };
-    // Who connects has something to ask.
-    let mut next = timeout(PATIENCE, connection.next()).await.map_err(|_| ErrorKind::TimedOut)?;
+    // A new connection must send its first request promptly.
+    let mut next = timeout(REQUEST_TIMEOUT, connection.next()).await.map_err(|_| ErrorKind::TimedOut)?;
     while let Some(question) = next {
         let question = serde_json::from_slice(&question?)?;
-        connection.send(written(&answer(question))?).await?;
+        connection.send(encode(&answer(question))?).await?;
         next = connection.next().await;
     }
     Ok(())

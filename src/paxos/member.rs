@@ -1,4 +1,4 @@
-//! This node as a member: it votes, and proposes what its own election wants.
+//! The local member of the election: a Paxos acceptor, learner and proposer.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -13,59 +13,58 @@ use tokio::time::{sleep, timeout};
 
 use super::link::{self, Answer, Link, Question, micros};
 use super::opening::{Greeting, State, founders};
-use super::secret::Secured;
+use super::secret::MemberTls;
 use super::{Acceptor, Ballot, Numbered, Proposer, Reply, Request, Step, Wish};
 use crate::clock::{now, sleep_until};
 use crate::config::{MemberConfig, MembersConfig};
 use crate::names::Directory;
 use crate::time::Instant;
 
-/// Between two questions whether all members are new.
-const GREETINGS: Duration = Duration::from_millis(50);
-/// How much later than the one that is to lead the others begin.
+/// How often a starting member checks whether all members are new.
+const GREETING_INTERVAL: Duration = Duration::from_millis(50);
+/// The preferred initial leader's lead over the other members.
 const HEAD_START: Duration = Duration::from_millis(500);
-/// What was accepted here is known to be accepted by a majority within this, unless its proposer is gone.
-const UNHEARD: Duration = Duration::from_millis(200);
-/// Between two attempts, by chance, so that two who get in each other's way do so once.
-const PAUSE: std::ops::Range<u64> = 5..40;
-/// So often that is doubled where too few members answer: who is down refuses at once.
-const DOUBLED: u32 = 3;
-/// How far another member's clock may be ahead, in microseconds: a day. Whoever is farther ahead would number its proposals so that
-/// nobody else's count any more.
-pub(super) const AHEAD: u64 = 24 * 3600 * 1_000_000;
+/// An accepted value is announced as chosen within this time, unless its proposer has failed.
+const LEARN_TIMEOUT: Duration = Duration::from_millis(200);
+/// A random delay between attempts separates duelling proposers.
+const RETRY_JITTER_MILLIS: std::ops::Range<u64> = 5..40;
+/// Backoff without a quorum, because a stopped member refuses connections immediately.
+const MAX_BACKOFF_DOUBLINGS: u32 = 3;
+/// Ballots more than a day ahead of the local clock are ignored, because they would preempt all other proposers.
+pub(super) const MAX_CLOCK_LEAD_MICROS: u64 = 24 * 3600 * 1_000_000;
 /// How often clocks are compared.
-const CLOCKS: Duration = Duration::from_secs(30);
-/// So many values are kept, each of a name of this length at most.
-const NAMES: usize = 1000;
-const LONGEST_NAME: usize = 512;
-/// The shortest secret: as long as the keys that are made of it.
-const SECRET: usize = 32;
+const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(30);
+/// Bounds the memory that other members can make this one use.
+const MAX_REGISTERS: usize = 1000;
+const MAX_NAME_BYTES: usize = 512;
+/// The length of the derived key.
+const MIN_KEY_BYTES: usize = 32;
 
-/// Why a value was not written, or is not known.
+/// Why a read or write failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Trouble {
-    /// Another one is there.
-    #[error("another value was written meanwhile")]
+    /// The version did not match.
+    #[error("the value was modified concurrently")]
     Differs,
-    /// Others wrote all the time.
-    #[error("other members of the election write at the same time")]
+    /// Other proposers preempted every attempt.
+    #[error("the proposal was preempted by other members")]
     Contended,
     /// Too few members vote.
-    #[error("{needed} of {members} members must answer, and {voting} did")]
+    #[error("no quorum: {needed} of {members} members are required, but {voting} responded")]
     NoMajority {
-        /// How many are enough.
+        /// The quorum size.
         needed: usize,
-        /// Of so many.
+        /// The cluster size.
         members: usize,
-        /// So many did.
+        /// The members that voted.
         voting: usize,
     },
 }
 
-/// What is known to be accepted by a majority, by name.
+/// The chosen values, by register name.
 pub type Learned = BTreeMap<String, (Ballot, Numbered<Value>)>;
 
-/// This node's member, by any of its handles.
+/// A handle on the local member.
 #[derive(Clone)]
 pub struct Member(Arc<Inner>);
 
@@ -78,7 +77,7 @@ struct Inner {
     learned: watch::Sender<Learned>,
     /// The highest round that was heard of.
     round: AtomicU64,
-    /// Before that it writes no value where there was none: another member is to lead.
+    /// This member creates no register before this time, which lets the preferred leader win.
     begins: OnceLock<Instant>,
 }
 
@@ -89,30 +88,30 @@ impl std::fmt::Debug for Member {
 }
 
 impl Member {
-    /// With what it does for as long as it is one. `secret`: what all of them know; `lease`: how long a lease lasts at most;
-    /// `is_clean`: whether nothing of an earlier process is left on this node.
+    /// Returns the member and the task that runs it. `secret` is the shared key, `lease` the longest lease duration,
+    /// and `is_clean` is false if a previous process left a VIP on this node.
     ///
     /// # Errors
-    /// What is wrong with the secret.
+    /// If the key is too short.
     pub fn new(
         config: MembersConfig,
         secret: Option<&[u8]>,
         lease: Duration,
         is_clean: bool,
     ) -> Result<(Self, impl Future<Output = ()> + Send + use<>), String> {
-        let secured = match secret {
-            Some(secret) if secret.len() < SECRET => {
+        let tls = match secret {
+            Some(secret) if secret.len() < MIN_KEY_BYTES => {
                 return Err(format!(
-                    "has {} bytes; expected {SECRET} or more, as `openssl rand -hex 32` writes them",
+                    "has {} bytes; at least {MIN_KEY_BYTES} are required. Generate a key with `openssl rand -hex 32`",
                     secret.len()
                 ));
             }
-            Some(secret) => Some(Secured::new(secret).map_err(|error| error.to_string())?),
+            Some(secret) => Some(MemberTls::new(secret).map_err(|error| error.to_string())?),
             None => None,
         };
         let MembersConfig { own, others, leads, key_file: _ } = config;
         let directory = Directory::default();
-        let link = |other| Arc::new(Link::new(other, own.clone(), directory.clone(), secured.clone()));
+        let link = |other| Arc::new(Link::new(other, own.clone(), directory.clone(), tls.clone()));
         let hosts = others.iter().chain([&own]).map(|member| member.host.clone()).collect();
         let inner = Inner {
             process: AtomicU64::new(rand::random()),
@@ -128,7 +127,7 @@ impl Member {
         let (voting, opening) = (member.clone(), member.clone());
         let run = async move {
             let votes = async {
-                // Where another vipcast of this node has the port it is the member. Two would have one vote too many.
+                // Vote only while holding the port, so that two processes on one node never have two votes.
                 let listener = link::listen(&own).await;
                 let answer = move |question| voting.answer(question);
                 let takes_part = async {
@@ -137,7 +136,7 @@ impl Member {
                         opening.watch_clocks().await;
                     }
                 };
-                tokio::join!(link::serve(listener, others, directory.clone(), secured, answer), takes_part);
+                tokio::join!(link::serve(listener, others, directory.clone(), tls, answer), takes_part);
             };
             tokio::join!(directory.follow(hosts, || {}), votes);
         };
@@ -150,29 +149,29 @@ impl Member {
         self.0.links.len() + 1
     }
 
-    /// Which others do not answer this node as a member, and why.
+    /// Probes the other members and returns those that fail, with the error.
     pub async fn silent(&self) -> Vec<(MemberConfig, io::Error)> {
         let greet = async |link: &Arc<Link>| Some((link.member.clone(), link.greet().await.err()?));
         join_all(self.0.links.iter().map(greet)).await.into_iter().flatten().collect()
     }
 
-    /// Whether it votes: not for as long as a lease lasts, where it may have forgotten what it promised.
+    /// Whether this member votes. After a restart it abstains for one lease duration.
     #[must_use]
     pub fn votes(&self) -> bool {
         matches!(&*self.0.state.borrow(), State::Open(_))
     }
 
-    /// Why nobody can hold a lease as far as this member sees: too few others answer it.
+    /// Describes the missing quorum, if too few members are reachable.
     #[must_use]
     pub fn lacks(&self) -> Option<String> {
         let silent = self.0.links.iter().filter_map(|link| Some(format!("{}: {}", link.member.id, link.trouble()?)));
         let (silent, needed): (Vec<String>, usize) = (silent.collect(), self.members() / 2 + 1);
         let (members, silence) = (self.members(), silent.join("; "));
         (members - silent.len() < needed)
-            .then(|| format!("{needed} of {members} members of the election must answer each other; {silence}"))
+            .then(|| format!("no quorum: {needed} of {members} election members must be reachable; {silence}"))
     }
 
-    /// What is known to be accepted by a majority; it may be late.
+    /// The chosen values that this member has learned. They may lag.
     #[must_use]
     pub fn learned(&self) -> watch::Receiver<Learned> {
         self.0.learned.subscribe()
@@ -185,12 +184,12 @@ impl Member {
         match question {
             // No proposer is so far ahead, and no election has so many Leases.
             Question::Learn(_, ballot, _) | Question::On(_, Request::Prepare(ballot) | Request::Accept(ballot, _))
-                if ballot.round > micros() + AHEAD =>
+                if ballot.round > micros() + MAX_CLOCK_LEAD_MICROS =>
             {
                 Answer::Silent
             }
             Question::Learn(name, ..) | Question::On(name, _)
-                if !is_known(&name) && (acceptors.len() >= NAMES || name.len() > LONGEST_NAME) =>
+                if !is_known(&name) && (acceptors.len() >= MAX_REGISTERS || name.len() > MAX_NAME_BYTES) =>
             {
                 Answer::Silent
             }
@@ -217,20 +216,20 @@ impl Member {
         }
     }
 
-    /// Finishes what another member began, where that one does not. Whoever waits for a lease to end counts from when he heard
-    /// of its last renewal: that is not to be when he takes it.
+    /// Completes a write whose proposer has failed. Followers time the lease from when they learn of a renewal, so
+    /// discovering it only at takeover would double the outage.
     async fn finish(self, name: String, ballot: Ballot, value: Numbered<Value>) {
-        sleep(UNHEARD).await;
+        sleep(LEARN_TIMEOUT).await;
         if self.0.learned.borrow().get(&name).is_some_and(|(known, _)| *known >= ballot) {
             return;
         }
-        let chosen = self.propose(&name, Wish::Read, 10 * UNHEARD).await;
+        let chosen = self.propose(&name, Wish::Read, 10 * LEARN_TIMEOUT).await;
         if chosen.is_ok_and(|chosen| chosen.as_ref() == Some(&value)) {
-            self.tell(&name, ballot, value);
+            self.announce_chosen(&name, ballot, value);
         }
     }
 
-    /// There is a value, and somebody may rely on it: this member counts as new no more.
+    /// Once a value exists a lease may depend on it, so this member is no longer new.
     fn note_value(&self) {
         self.0.state.send_if_modified(|state| {
             let is_new = *state == State::New;
@@ -252,7 +251,7 @@ impl Member {
         });
     }
 
-    /// Begins to vote once nothing hangs on what it may have forgotten.
+    /// Starts voting once no lease can depend on this member's lost state.
     async fn open(&self, lease: Duration) {
         let (until, mut last) = (now() + lease, None);
         loop {
@@ -268,12 +267,12 @@ impl Member {
             }
             let mut all = founders(&own, &others, self.members());
             all.iter_mut().for_each(|all| all.sort_unstable());
-            // Seen twice: one of them may have been restarted while another one answered.
+            // Require the same result twice, because a member may restart during one round.
             if let Some(founders) = all.clone().filter(|_| all == last) {
                 tracing::info!(
                     count = self.members(),
                     event = "members_bootstrapped",
-                    "all members of the election are new: they begin at once"
+                    "all election members are new; voting starts immediately"
                 );
                 if !own.leads && others.iter().any(|other| other.leads) {
                     let _ = self.0.begins.set(now() + HEAD_START);
@@ -285,38 +284,39 @@ impl Member {
                 tracing::info!(
                     seconds = lease.as_secs(),
                     event = "member_voting",
-                    "this member of the election votes: no lease of before its start can hold any more"
+                    "voting started; leases granted before this member started have expired"
                 );
                 self.0.state.send_replace(State::Open(Vec::new()));
                 return;
             }
             last = all;
-            sleep(GREETINGS).await;
+            sleep(GREETING_INTERVAL).await;
         }
     }
 
-    /// Ends when this member has begun anew.
+    /// Checks the clocks periodically. Returns after a reset.
     async fn watch_clocks(&self) {
         loop {
-            sleep(CLOCKS).await;
-            if self.begins_anew() {
+            sleep(CLOCK_CHECK_INTERVAL).await;
+            if self.reset_after_clock_step() {
                 return;
             }
-            // Whose clock is another one is said there.
+            // The link logs any clock skew in the response.
             drop(self.ask(&Question::Greet));
         }
     }
 
-    /// Forgets all, as if it had been restarted, where this node's clock was set back so far that nobody takes this member's numbers
-    /// any more.
-    fn begins_anew(&self) -> bool {
+    /// Resets the state as a restart would, if the clock stepped back so far that other members reject this one's
+    /// ballots.
+    fn reset_after_clock_step(&self) -> bool {
         let Inner { process, acceptors, learned, state, round, .. } = &*self.0;
-        let (last, mut acceptors) = (micros() + AHEAD, acceptors.lock().unwrap_or_else(PoisonError::into_inner));
+        let (last, mut acceptors) =
+            (micros() + MAX_CLOCK_LEAD_MICROS, acceptors.lock().unwrap_or_else(PoisonError::into_inner));
         let is_ahead = round.load(Ordering::Relaxed) > last || acceptors.values().any(|one| one.promised.round > last);
         if is_ahead {
             tracing::warn!(
                 event = "clock_stepped_back",
-                "this node's clock was set back by more than a day: this member of the election begins anew"
+                "the system clock stepped back by more than a day; resetting this member's election state"
             );
             process.store(rand::random(), Ordering::Relaxed);
             state.send_replace(State::Waiting);
@@ -327,14 +327,14 @@ impl Member {
         is_ahead
     }
 
-    /// Asks all members, this one too; each answer that comes.
+    /// Sends a request to all members, including this one, and returns the responses as they arrive.
     fn ask(&self, question: &Question) -> mpsc::Receiver<Answer> {
         let (answers, heard) = mpsc::channel(self.members());
         // There is room for each.
         let _ = answers.try_send(self.answer(question.clone()));
         for link in &self.0.links {
             let (link, question, answers) = (link.clone(), question.clone(), answers.clone());
-            // Who is slow goes on answering when the others were enough: its connection stays.
+            // Let a slow request finish after the quorum is reached, to keep its connection.
             tokio::spawn(async move {
                 if let Ok(answer) = link.ask(&question).await {
                     let _ = answers.send(answer).await;
@@ -344,12 +344,12 @@ impl Member {
         heard
     }
 
-    /// The names of all values, where a majority says them within `limit`.
+    /// Lists the register names from a quorum within `limit`.
     ///
     /// # Errors
-    /// Where there is none.
+    /// If there is no quorum.
     pub async fn names(&self, limit: Duration) -> Result<BTreeSet<String>, Trouble> {
-        let (mut trouble, mut alone) = (self.too_few(0), 0);
+        let (mut trouble, mut alone) = (self.no_quorum(0), 0);
         let attempts = async {
             loop {
                 match self.list().await {
@@ -374,17 +374,17 @@ impl Member {
                 return Ok(names);
             }
         }
-        Err(self.too_few(voting))
+        Err(self.no_quorum(voting))
     }
 
-    fn too_few(&self, voting: usize) -> Trouble {
+    fn no_quorum(&self, voting: usize) -> Trouble {
         Trouble::NoMajority { needed: self.members() / 2 + 1, members: self.members(), voting }
     }
 
-    /// Gets what is wished for the value of this name, for `limit` at most: the value it has then.
+    /// Runs an operation on the named register within `limit`, and returns the resulting value.
     ///
     /// # Errors
-    /// Why not. Whether something was written is not known where there was no majority.
+    /// On a version mismatch, contention or a missing quorum. Without a quorum the write may still have been applied.
     pub async fn propose(
         &self,
         name: &str,
@@ -392,9 +392,9 @@ impl Member {
         limit: Duration,
     ) -> Result<Option<Numbered<Value>>, Trouble> {
         if let Wish::Replace(None, _) = &wish {
-            self.give_way().await;
+            self.wait_for_head_start().await;
         }
-        let (mut trouble, mut alone, end) = (self.too_few(0), 0, now() + limit);
+        let (mut trouble, mut alone, end) = (self.no_quorum(0), 0, now() + limit);
         let attempts = async {
             loop {
                 match self.attempt(name, &wish, end).await {
@@ -419,8 +419,8 @@ impl Member {
         result.unwrap_or(Err(trouble))
     }
 
-    /// Waits where another member is to lead: that is known once this one votes, and others may vote before it.
-    async fn give_way(&self) {
+    /// Waits for the preferred leader's head start, which is known only once this member votes.
+    async fn wait_for_head_start(&self) {
         let mut state = self.0.state.subscribe();
         let _ = timeout(HEAD_START, state.wait_for(|state| matches!(state, State::Open(_)))).await;
         if let Some(begins) = self.0.begins.get() {
@@ -429,24 +429,25 @@ impl Member {
     }
 
     async fn attempt(&self, name: &str, wish: &Wish<Value>, end: Instant) -> Result<Step<Value>, Trouble> {
-        // By the clock, rounds go on where all members have forgotten the last one, and who was away is not ahead of them.
+        // Rounds follow the wall clock, so they keep increasing after all members have restarted.
         self.0.round.fetch_max(micros(), Ordering::Relaxed);
         let round = self.0.round.fetch_add(1, Ordering::Relaxed) + 1;
         let ballot = Ballot { round, by: self.0.process.load(Ordering::Relaxed) };
         let (mut proposer, mut request) = Proposer::new(self.members(), ballot, wish.clone());
         loop {
             let is_write = matches!(request, Request::Accept(..));
-            // Who was frozen meanwhile may hold promises that are forgotten.
+            // A process that was frozen may hold promises that restarted acceptors have forgotten.
             if now() >= end {
                 return std::future::pending().await;
             }
             let mut answers = self.ask(&Question::On(name.to_owned(), request));
             let (mut voting, mut ahead) = (0, 0);
             let step = loop {
-                let Some(answer) = answers.recv().await else { return Err(self.too_few(voting)) };
+                let Some(answer) = answers.recv().await else { return Err(self.no_quorum(voting)) };
                 let Answer::Reply(reply) = answer else { continue };
-                // Promised to one whose clock is days ahead, whom others refused; where most did, it is this node's that is behind.
-                if matches!(&reply, Reply::Promised(later) if later.round > micros() + AHEAD) {
+                // Ignore a promise made to a proposer whose clock is days ahead. If a majority made one, the local
+                // clock is behind.
+                if matches!(&reply, Reply::Promised(later) if later.round > micros() + MAX_CLOCK_LEAD_MICROS) {
                     ahead += 1;
                     if ahead <= self.members() / 2 {
                         continue;
@@ -460,7 +461,7 @@ impl Member {
             match step {
                 Step::Ask(next) => request = next,
                 Step::Is(Some(value)) if is_write => {
-                    self.tell(name, ballot, value.clone());
+                    self.announce_chosen(name, ballot, value.clone());
                     return Ok(Step::Is(Some(value)));
                 }
                 other => return Ok(other),
@@ -468,16 +469,16 @@ impl Member {
         }
     }
 
-    /// Tells all members what was accepted. Whoever does not hear it hears the next.
-    fn tell(&self, name: &str, ballot: Ballot, value: Numbered<Value>) {
+    /// Announces a chosen value. A member that misses it learns the next one.
+    fn announce_chosen(&self, name: &str, ballot: Ballot, value: Numbered<Value>) {
         drop(self.ask(&Question::Learn(name.to_owned(), ballot, value)));
     }
 }
 
-/// `alone`: how often in a row too few answered.
+/// Sleeps before a retry. `alone` counts consecutive attempts without a quorum.
 async fn pause(after: &Trouble, alone: &mut u32) {
     *alone = if matches!(after, Trouble::NoMajority { .. }) { *alone + 1 } else { 0 };
-    sleep(Duration::from_millis(rand::random_range(PAUSE) << (*alone).min(DOUBLED))).await;
+    sleep(Duration::from_millis(rand::random_range(RETRY_JITTER_MILLIS) << (*alone).min(MAX_BACKOFF_DOUBLINGS))).await;
 }
 
 #[cfg(test)]

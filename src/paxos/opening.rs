@@ -1,35 +1,35 @@
-//! When a process that has just started may vote: it has forgotten what it promised and accepted before.
+//! Decides when a restarted member may vote, given that it has lost its promises and accepted values.
 //!
-//! It waits for as long as a lease lasts: until then whoever was granted one by its former vote has lost it, or has renewed it
-//! with the votes of others. Where all members are new, nobody can have been granted anything, and none of them waits. One that
-//! knows a value is not new: it may hold a lease that the others granted before they were restarted one by one.
+//! The member waits one lease duration. By then any lease granted with its earlier vote has expired or was renewed by
+//! other votes. If all members are new, no lease exists and none waits. A member that knows a value is not new: it may
+//! hold a lease granted before a rolling restart of the others.
 
 use serde::{Deserialize, Serialize};
 
-/// What a member says of itself.
+/// A member's self-description.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Greeting {
     /// Its process, by a random number.
     pub process: u64,
     /// Whether it votes.
     pub state: State,
-    /// Whether it is to lead where nobody does.
+    /// Whether it is the preferred initial leader.
     pub leads: bool,
 }
 
 /// Whether a member votes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum State {
-    /// Not yet; nothing of an earlier process is left on its node, and it has heard of no value.
+    /// Not voting. The node has no leftover VIP and the member has seen no value.
     New,
-    /// Not yet: an earlier process may have left something on its node, or it has heard of a value.
+    /// Not voting. The node may have a leftover VIP, or the member has seen a value.
     Waiting,
-    /// It does. The processes that were new when all of them were; none where it has waited.
+    /// Voting. Lists the processes that bootstrapped together, or none if the member waited.
     Open(Vec<u64>),
 }
 
-/// The processes that were new together, where `own` is one of them: it may vote at once. `others`: what all other members
-/// that answer say of themselves; `members`: how many there are in all.
+/// Returns the processes that bootstrap together if `own` is among them and may vote immediately. `others` are the
+/// greetings received, and `members` is the cluster size.
 #[must_use]
 pub fn founders(own: &Greeting, others: &[Greeting], members: usize) -> Option<Vec<u64>> {
     // It may have heard of their first value before it heard of them.

@@ -1,4 +1,4 @@
-//! TLS 1.3 among those who know one secret: each end proves that it has the key that follows from it (RFC 7250).
+//! Mutual TLS 1.3 between members, with a raw public key (RFC 7250) derived from their shared secret.
 
 use std::sync::Arc;
 
@@ -18,26 +18,26 @@ use tokio_rustls::rustls::{
 };
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-/// What the key is for: another use of the same secret has another key.
-const PURPOSE: &[u8] = b"vipcast: members of an election";
+/// Separates this key from other uses of the secret. It is part of the member protocol and must not change.
+const KEY_DERIVATION_LABEL: &[u8] = b"vipcast: members of an election";
 /// What stands before the 32 bytes of an Ed25519 key (RFC 8410 §7).
-const PKCS8: [u8; 16] =
+const PKCS8_PREFIX: [u8; 16] =
     [0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20];
 
-/// Both ends of connections among them.
+/// The client and server TLS configurations.
 #[derive(Clone)]
-pub(super) struct Secured {
+pub(super) struct MemberTls {
     pub(super) connector: TlsConnector,
     pub(super) acceptor: TlsAcceptor,
 }
 
-impl Secured {
+impl MemberTls {
     pub(super) fn new(secret: &[u8]) -> Result<Self, Error> {
         let provider = Arc::new(crypto::ring::default_provider());
-        let seed = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret), PURPOSE);
-        let key = PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from([&PKCS8, seed.as_ref()].concat()));
+        let seed = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret), KEY_DERIVATION_LABEL);
+        let key = PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from([&PKCS8_PREFIX, seed.as_ref()].concat()));
         let key = provider.key_provider.load_private_key(key)?;
-        let public = key.public_key().ok_or_else(|| Error::General("a key without its public half".to_owned()))?;
+        let public = key.public_key().ok_or_else(|| Error::General("failed to derive the public key".to_owned()))?;
         let public = public.as_ref().to_vec();
         let own = Arc::new(CertifiedKey::new(vec![CertificateDer::from(public.clone())], key));
         let same = Arc::new(SameKey { public, algorithms: provider.signature_verification_algorithms });
@@ -54,7 +54,7 @@ impl Secured {
     }
 }
 
-/// Believes whoever has the same key.
+/// Accepts only a peer with the same public key.
 #[derive(Debug)]
 struct SameKey {
     public: Vec<u8>,
@@ -86,7 +86,7 @@ impl ServerCertVerifier for SameKey {
         _: &CertificateDer<'_>,
         _: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        Err(Error::General("TLS 1.3 is spoken here".to_owned()))
+        Err(Error::General("only TLS 1.3 is supported".to_owned()))
     }
 
     fn verify_tls13_signature(

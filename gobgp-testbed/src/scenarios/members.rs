@@ -168,13 +168,13 @@ fn look_at_secrets(node: &Host) -> Result<()> {
         findings.remove("members").context("nothing is said of members")
     };
     let (path, other) = (node.file("vip.yaml"), node.file("other.yaml"));
-    ensure!(look(&path)? == ("good".to_owned(), "all 3 answer".to_owned()), "{:?}", look(&path)?);
+    ensure!(look(&path)? == ("good".to_owned(), "all 3 members are reachable".to_owned()), "{:?}", look(&path)?);
     let key = node.file("other.key");
     std::fs::write(&key, SECRET.to_uppercase())?;
     let text = std::fs::read_to_string(&path)?;
     std::fs::write(&other, text.replace("members.key", "other.key"))?;
     let member =
-        |number: u8| format!("n{number} ({}:10000): it has another secret, or none", Net::Management.v4(10 + number));
+        |number: u8| format!("n{number} ({}:10000): the member uses a different key or none", Net::Management.v4(10 + number));
     let expected = ("wrong".to_owned(), format!("{}; {}", member(1), member(2)));
     ensure!(look(&other)? == expected, "{:?}", look(&other)?);
     Ok(())

@@ -1,4 +1,4 @@
-//! How one election goes, and what follows from it for this node.
+//! Converts the state of one election into this node's mandate, and publishes both.
 
 use std::time::Duration;
 
@@ -14,8 +14,8 @@ use crate::election::{Leadership, Others, Rule};
 use crate::time::Instant;
 use crate::vip::{Condition, Facts, Mandate, Nodes, ObjectName, Tenure};
 
-/// Where that is read.
-pub(super) struct Flow {
+/// The outputs of one election.
+pub(super) struct MandatePublisher {
     pub(super) leadership: watch::Receiver<Leadership>,
     pub(super) history: watch::Receiver<History>,
     pub(super) access: watch::Receiver<Access>,
@@ -24,7 +24,7 @@ pub(super) struct Flow {
     pub(super) others: watch::Receiver<Others>,
 }
 
-impl Flow {
+impl MandatePublisher {
     /// Ends with the election.
     pub(super) async fn follow(
         mut self,
@@ -39,14 +39,14 @@ impl Flow {
             let (fitness, access) = (self.condition.borrow_and_update().fitness, *self.access.borrow_and_update());
             let history = self.history.borrow_and_update().clone();
             let mandate = rule.mandate(now(), &leadership, fitness, access).at(tenure(&history));
-            tell_bootstrap(facts.borrow().mandate(&nodes), mandate);
+            log_bootstrap(facts.borrow().mandate(&nodes), mandate);
             set(&facts, nodes.clone(), mandate);
             let candidates = self.others.borrow_and_update().fit.clone();
             let failure = self.failure.borrow_and_update().clone();
             let election = ElectionState { leadership, history, candidates, failure };
             elections.send_if_modified(|elections| {
                 let before = elections.all.insert(lease.clone(), election.clone());
-                before.map(timeless) != Some(timeless(election))
+                before.map(without_timestamps) != Some(without_timestamps(election))
             });
             let more = tokio::select! {
                 more = self.leadership.changed() => more,
@@ -63,8 +63,8 @@ impl Flow {
     }
 }
 
-/// What of it wakes who watches. Each renewal has other times: who asks is told them, and no event is about them.
-fn timeless(ElectionState { leadership, history, candidates, failure: _ }: ElectionState) -> ElectionState {
+/// Strips the fields that change with every request, so that they do not wake subscribers.
+fn without_timestamps(ElectionState { leadership, history, candidates, failure: _ }: ElectionState) -> ElectionState {
     let leadership = match leadership {
         Leadership::Held { until: _, term, prepend, successor } => {
             Leadership::Held { until: Instant::from_boot(Duration::ZERO), term, prepend, successor }
@@ -74,7 +74,7 @@ fn timeless(ElectionState { leadership, history, candidates, failure: _ }: Elect
     ElectionState { leadership, history: History { renewed: None, ..history }, candidates, failure: None }
 }
 
-/// How far this node is in its time where it holds the lease.
+/// The phase of this node's term as leader.
 const fn tenure(history: &History) -> Tenure {
     match (history.is_ending, history.is_first) {
         (true, _) => Tenure::Ending,
@@ -83,15 +83,14 @@ const fn tenure(history: &History) -> Tenure {
     }
 }
 
-/// Says when the bootstrap rule begins to apply.
-fn tell_bootstrap(before: Mandate, mandate: Mandate) {
+/// Logs when the bootstrap rule starts to apply.
+fn log_bootstrap(before: Mandate, mandate: Mandate) {
     let is_bootstrap = |mandate| matches!(mandate, Mandate::Bind { .. });
     if is_bootstrap(mandate) && !is_bootstrap(before) {
         tracing::warn!(
             event = "bootstrap_bind",
-            "the API server of this node is ready but denies this account the lease, which it never could read: binding the \
-             virtual IPs for this node alone, so that kubeadm gets through; they are announced once the lease is held \
-             (bootstrap: for ten minutes at most)"
+            "the local API server is ready but denies access to the lease; binding the VIPs locally for up to 10 \
+             minutes so that kubeadm can bootstrap. They are advertised only after the lease is acquired"
         );
     }
 }
@@ -110,7 +109,7 @@ mod tests {
             let spec = Spec { holder: Some("n1".to_owned()), ..Spec::default() };
             history.see(now, &Record { spec, ..Record::default() });
             let leadership = Leadership::Held { until, term, prepend: 0, successor: None };
-            timeless(ElectionState { leadership, history, ..ElectionState::default() })
+            without_timestamps(ElectionState { leadership, history, ..ElectionState::default() })
         };
         assert_eq!(held(7, 1), held(7, 2));
         assert_ne!(held(7, 1), held(8, 1));

@@ -1,4 +1,4 @@
-//! Elections that come and go with the leases that claims hang on.
+//! Starts and stops elections as the set of required leases changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -10,7 +10,7 @@ use futures::stream::FuturesUnordered;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
-use super::flow::Flow;
+use super::flow::MandatePublisher;
 use super::{Error, Node, Tasks, presence};
 use crate::clock::{now, sleep_until};
 use crate::config::LeaseConfig;
@@ -20,20 +20,20 @@ use crate::election::{
 use crate::publish;
 use crate::vip::{Condition, Fitness, Nodes, ObjectName};
 
-/// How long giving back a lease may take that nobody needs any more, once its addresses are gone.
-const RELEASE: Duration = Duration::from_secs(5);
+/// Bounds each step of ending an unused election: unbinding its addresses, and releasing the lease.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Leases, and on which nodes there is something to serve by each; `None`: on all.
+/// The required leases, each with its eligible nodes. `None` means all nodes.
 pub(crate) type Leases = BTreeMap<ObjectName, Option<BTreeSet<String>>>;
 
 /// The leases of one kind of claims.
 pub(crate) struct Group {
-    /// They are like it but for their names.
+    /// The main lease, and the template for the others.
     pub(super) main: LeaseConfig,
     pub(super) leases: watch::Receiver<Leases>,
-    /// Whose they are.
+    /// Control plane or Services.
     pub(super) purpose: Purpose,
-    /// Whether this node is fit for what hangs on them.
+    /// This node's health for this group's VIPs.
     pub(super) condition: watch::Receiver<Condition>,
     pub(super) node: Node,
 }
@@ -42,36 +42,36 @@ pub(crate) struct Group {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Purpose {
     ControlPlane,
-    /// Services: one node serves all that hang on the main lease, the others are spread over the nodes.
+    /// One node serves all Services on the main lease. Other leases are spread across the nodes.
     Services,
 }
 
 /// One election.
 struct Running {
     releaser: Releaser,
-    /// Nothing of it is bound here.
+    /// Whether none of its VIPs is bound on this node.
     silent: watch::Receiver<bool>,
-    /// On which nodes there is something to serve.
-    able: watch::Sender<Option<BTreeSet<String>>>,
+    /// The nodes that can serve its VIPs.
+    eligible: watch::Sender<Option<BTreeSet<String>>>,
     /// All its tasks end with it.
     tasks: JoinSet<()>,
 }
 
 impl Group {
-    /// Stands for election by its leases, as they come and go.
+    /// Starts the group's tasks.
     pub(super) fn start(self, tasks: &mut Tasks) -> Releaser {
         let (releaser, order, handed_over) = Releaser::new();
         let (others, others_rx) = watch::channel(Others::default());
-        let (said, said_rx) = watch::channel(Condition::default());
-        tokio::spawn(say(self.condition.clone(), order.clone(), said));
+        let (published, published_rx) = watch::channel(Condition::default());
+        tokio::spawn(publish_condition(self.condition.clone(), order.clone(), published));
         let node = &self.node;
         let candidacy = Candidacy::in_store(self.main.clone(), &node.name, node.instance.clone(), node.store.clone());
         let candidacy = candidacy.with_page(node.page.clone());
-        // Each of them hears the same of the other nodes. Without a main lease there is one group.
+        // All groups see the same nodes, so only one publishes them. Without a main lease there is only one group.
         let is_main = node.elections.borrow().main.as_ref().is_none_or(|main| *main == self.main.lease());
         let all = if is_main { node.neighbours.clone() } else { watch::Sender::default() };
         let heard = Heard { others, all };
-        tasks.spawn("the candidates", candidacy.run(said_rx, heard));
+        tasks.spawn("candidate leases", candidacy.run(published_rx, heard));
         tasks.spawn("elections", self.run(others_rx, order, handed_over));
         releaser
     }
@@ -94,9 +94,9 @@ impl Group {
                         being_released.insert(name.clone());
                         ending.extend(running.remove(&name).map(|unneeded| end(name, unneeded)));
                     }
-                    for (name, able) in leases.into_iter().filter(|(name, _)| !being_released.contains(name)) {
+                    for (name, eligible) in leases.into_iter().filter(|(name, _)| !being_released.contains(name)) {
                         let one = running.entry(name).or_insert_with_key(|name| self.stand(name, &others, &failed));
-                        publish::set(&one.able, able);
+                        publish::set(&one.eligible, eligible);
                     }
                 }
                 Order::HandOver => tokio::select! {
@@ -106,7 +106,7 @@ impl Group {
                     Ok(()) = order.changed() => continue,
                 },
                 Order::Release(deadline) => {
-                    // Its tasks must live for as long.
+                    // The election's tasks must outlive the release.
                     let release = async |Running { releaser, tasks: _tasks, .. }| releaser.release(deadline).await;
                     join_all(running.into_values().map(release)).await;
                     return Ok(());
@@ -124,27 +124,27 @@ impl Group {
         }
     }
 
-    /// Stands for a lease of this name.
+    /// Starts the election for one lease.
     fn stand(&self, name: &ObjectName, others: &watch::Receiver<Others>, failed: &mpsc::Sender<io::Error>) -> Running {
         let (namespace, own) = name.parts();
         let config = LeaseConfig { name: own.to_owned(), namespace: namespace.to_owned(), ..self.main.clone() };
         let node = &self.node;
         let (leadership, leadership_rx) = watch::channel(Leadership::UNKNOWN);
         let ((silent, silent_rx), (announced, announced_rx)) = (watch::channel(true), watch::channel(None));
-        let (able, able_rx) = watch::channel(None);
+        let (eligible, eligible_rx) = watch::channel(None);
         let mut tasks = JoinSet::new();
         let (condition, others) = if self.purpose == Purpose::Services && *name != self.main.lease() {
-            let (condition, able_others) = (watch::Sender::default(), watch::Sender::default());
-            let ends = (condition.subscribe(), able_others.subscribe());
-            let view = View {
+            let (condition, eligible_others) = (watch::Sender::default(), watch::Sender::default());
+            let ends = (condition.subscribe(), eligible_others.subscribe());
+            let view = Placement {
                 lease: name.clone(),
                 node: node.name.clone(),
-                able: able_rx,
+                eligible: eligible_rx,
                 leadership: leadership_rx.clone(),
                 condition: self.condition.clone(),
                 others: others.clone(),
             };
-            tasks.spawn(view.follow(condition, able_others));
+            tasks.spawn(view.follow(condition, eligible_others));
             ends
         } else {
             (self.condition.clone(), others.clone())
@@ -162,60 +162,67 @@ impl Group {
         let (election, releaser) =
             LeaseElection::in_store(config, &node.name, node.instance.clone(), node.store.clone(), circumstances);
         let (history, access) = (election.history(), election.access());
-        let flow = Flow { leadership: leadership_rx, history, access, failure: election.failure(), condition, others };
+        let flow = MandatePublisher {
+            leadership: leadership_rx,
+            history,
+            access,
+            failure: election.failure(),
+            condition,
+            others,
+        };
         let failed = failed.clone();
         tasks.spawn(async move {
             if let Err(error) = election.run(leadership).await {
                 let _ = failed.send(error).await;
             }
         });
-        tasks.spawn(presence::tell(name.clone(), node.presences.clone(), silent, announced));
+        tasks.spawn(presence::forward(name.clone(), node.presences.clone(), silent, announced));
         tasks.spawn(flow.follow(name.clone(), rule, node.facts.clone(), node.elections.clone()));
-        Running { releaser, silent: silent_rx, able, tasks }
+        Running { releaser, silent: silent_rx, eligible, tasks }
     }
 
-    /// There is no such election any more.
+    /// Removes the published state of an ended election.
     fn forget(&self, name: &ObjectName) {
         self.node.facts.send_if_modified(|facts| facts.mandates.remove(&Nodes::Holder(name.clone())).is_some());
         self.node.elections.send_if_modified(|elections| elections.all.remove(name).is_some());
     }
 }
 
-/// Ends an election that nobody needs: when nothing of it is bound here any more, the lease is given back.
-async fn end(name: ObjectName, Running { releaser, mut silent, able: _, mut tasks }: Running) -> ObjectName {
+/// Ends an unused election, releasing the lease once its VIPs are unbound.
+async fn end(name: ObjectName, Running { releaser, mut silent, eligible: _, mut tasks }: Running) -> ObjectName {
     tokio::select! {
         _ = silent.wait_for(|silent| *silent) => {}
-        () = sleep_until(now() + RELEASE) => {}
+        () = sleep_until(now() + RELEASE_TIMEOUT) => {}
     }
-    releaser.release(now() + RELEASE).await;
-    // None of them is to speak of it any more.
+    releaser.release(now() + RELEASE_TIMEOUT).await;
+    // Stop the tasks first, so that none publishes the state again.
     tasks.shutdown().await;
     name
 }
 
-/// All that decides how this node stands for one of several leases.
-struct View {
+/// The inputs that decide this node's eligibility and rank for a per-Service lease.
+struct Placement {
     lease: ObjectName,
     node: String,
-    able: watch::Receiver<Option<BTreeSet<String>>>,
+    eligible: watch::Receiver<Option<BTreeSet<String>>>,
     leadership: watch::Receiver<Leadership>,
     condition: watch::Receiver<Condition>,
     others: watch::Receiver<Others>,
 }
 
-impl View {
-    async fn follow(mut self, condition: watch::Sender<Condition>, able_others: watch::Sender<Others>) {
+impl Placement {
+    async fn follow(mut self, condition: watch::Sender<Condition>, eligible_others: watch::Sender<Others>) {
         loop {
             let (stands, others) = {
-                let able = self.able.borrow_and_update();
+                let eligible = self.eligible.borrow_and_update();
                 let is_held = matches!(*self.leadership.borrow_and_update(), Leadership::Held { .. });
-                let share = Share { lease: &self.lease, able: able.as_ref(), node: &self.node, is_held };
+                let share = Share { lease: &self.lease, able: eligible.as_ref(), node: &self.node, is_held };
                 share.stand(&self.condition.borrow_and_update(), &self.others.borrow_and_update())
             };
-            publish::set(&able_others, others);
+            publish::set(&eligible_others, others);
             publish::set(&condition, stands);
             tokio::select! {
-                Ok(()) = self.able.changed() => {}
+                Ok(()) = self.eligible.changed() => {}
                 Ok(()) = self.leadership.changed() => {}
                 Ok(()) = self.condition.changed() => {}
                 Ok(()) = self.others.changed() => {}
@@ -225,22 +232,22 @@ impl View {
     }
 }
 
-/// What other nodes hear of this one: how it is, and at the end that it leaves. Ends with what it hears itself.
-async fn say(
+/// Publishes this node's health for the other candidates, and reports it as drained during shutdown.
+async fn publish_condition(
     mut condition: watch::Receiver<Condition>,
     mut order: watch::Receiver<Order>,
-    said: watch::Sender<Condition>,
+    published: watch::Sender<Condition>,
 ) {
     loop {
         let now = match *order.borrow_and_update() {
             Order::Stand => condition.borrow_and_update().clone(),
             Order::HandOver | Order::Release(_) => Condition {
                 fitness: Fitness::Drained,
-                reason: "vipcast is shutting down here".to_owned(),
+                reason: "vipcast is shutting down".to_owned(),
                 ..Condition::default()
             },
         };
-        publish::set(&said, now);
+        publish::set(&published, now);
         tokio::select! {
             Ok(()) = condition.changed() => {}
             Ok(()) = order.changed() => {}

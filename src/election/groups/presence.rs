@@ -1,4 +1,4 @@
-//! What is here of what hangs on each lease.
+//! Reports to each election whether its VIPs are bound and advertised on this node.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,26 +8,26 @@ use crate::announce::State;
 use crate::publish;
 use crate::vip::{Claim, Facts, Interface, Mandate, Nodes, ObjectName, Vip};
 
-/// What is here of what hangs on one.
+/// The local state of one lease's VIPs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Presence {
-    /// Nothing: neither bound nor announced.
+    /// No VIP is bound or advertised.
     is_silent: bool,
-    /// The term in which all of it is out.
-    out_in: Option<u64>,
+    /// The term in which all VIPs are advertised.
+    advertised_in: Option<u64>,
 }
 
 /// By lease.
 pub(super) type Presences = BTreeMap<ObjectName, Presence>;
 
-/// Looks at all of them together, for as long as the announcer runs: renewals come often, and there may be hundreds of leases.
+/// Computes the state of all leases in one pass, because there may be hundreds and renewals are frequent.
 pub(super) async fn follow(
     mut served: watch::Receiver<State>,
     mut facts: watch::Receiver<Facts>,
     all: watch::Sender<Presences>,
 ) {
     loop {
-        publish::set(&all, look(&facts.borrow_and_update(), &served.borrow_and_update()));
+        publish::set(&all, summarize(&facts.borrow_and_update(), &served.borrow_and_update()));
         let more = tokio::select! {
             more = facts.changed() => more,
             more = served.changed() => more,
@@ -38,18 +38,20 @@ pub(super) async fn follow(
     }
 }
 
-/// Tells one election of what hangs on its lease.
-pub(super) async fn tell(
+/// Forwards the state of one lease to its election.
+pub(super) async fn forward(
     lease: ObjectName,
     mut all: watch::Receiver<Presences>,
     silent: watch::Sender<bool>,
     announced: watch::Sender<Option<u64>>,
 ) {
     loop {
-        if let Some(Presence { is_silent, out_in }) = all.borrow_and_update().get(&lease).copied() {
+        if let Some(Presence { is_silent, advertised_in }) = all.borrow_and_update().get(&lease).copied() {
             publish::set(&silent, is_silent);
-            // Once is enough: what befalls a session later is no matter of the handover.
-            announced.send_if_modified(|known| out_in.is_some() && std::mem::replace(known, out_in) != out_in);
+            // Report each term once. A later session failure does not affect the handover.
+            announced.send_if_modified(|known| {
+                advertised_in.is_some() && std::mem::replace(known, advertised_in) != advertised_in
+            });
         }
         if all.changed().await.is_err() {
             return;
@@ -57,40 +59,41 @@ pub(super) async fn tell(
     }
 }
 
-fn look(facts: &Facts, served: &State) -> Presences {
+fn summarize(facts: &Facts, served: &State) -> Presences {
     if let [(nodes, mandate)] = &facts.mandates.iter().collect::<Vec<_>>()[..]
         && let Some(lease) = nodes.lease()
         && facts.claims.iter().all(|claim| claim.nodes == **nodes)
     {
-        // Thousands may hang on the only lease, and nothing else does.
+        // Fast path: a single lease may cover thousands of VIPs.
         let is_silent = served.bound.is_empty() && served.told.outstanding.is_empty();
-        let out_in = mandate.term().filter(|_| facts.claims.iter().all(|claim| is_out(claim, facts, served)));
-        return [(lease.clone(), Presence { is_silent, out_in })].into();
+        let advertised_in =
+            mandate.term().filter(|_| facts.claims.iter().all(|claim| is_advertised(claim, facts, served)));
+        return [(lease.clone(), Presence { is_silent, advertised_in })].into();
     }
-    // `None`: several want it.
+    // `None` if several leases claim the VIP.
     let mut wanted_by: BTreeMap<Vip, Option<&Nodes>> = BTreeMap::new();
     let mut missing: BTreeSet<&Nodes> = BTreeSet::new();
     for claim in &facts.claims {
         let by = wanted_by.entry(claim.vip).or_insert(Some(&claim.nodes));
         *by = by.filter(|nodes| **nodes == claim.nodes);
-        if !missing.contains(&claim.nodes) && !is_out(claim, facts, served) {
+        if !missing.contains(&claim.nodes) && !is_advertised(claim, facts, served) {
             missing.insert(&claim.nodes);
         }
     }
     let here = || served.bound.iter().chain(&served.told.outstanding);
-    // One that nobody wants any more is everybody's.
+    // An unclaimed VIP counts against every lease.
     let has_stray = here().any(|vip| !wanted_by.contains_key(vip));
-    let loud: BTreeSet<&Nodes> = here().filter_map(|vip| *wanted_by.get(vip)?).collect();
+    let active: BTreeSet<&Nodes> = here().filter_map(|vip| *wanted_by.get(vip)?).collect();
     let presence = |(nodes, mandate): (&Nodes, &Mandate)| {
-        let out_in = mandate.term().filter(|_| !missing.contains(nodes));
-        Some((nodes.lease()?.clone(), Presence { is_silent: !has_stray && !loud.contains(nodes), out_in }))
+        let advertised_in = mandate.term().filter(|_| !missing.contains(nodes));
+        Some((nodes.lease()?.clone(), Presence { is_silent: !has_stray && !active.contains(nodes), advertised_in }))
     };
     facts.mandates.iter().filter_map(presence).collect()
 }
 
-/// Whether it is there, and all who can be told were told in this term. What no node ever had is not waited for where another
-/// machine has it.
-fn is_out(claim: &Claim, facts: &Facts, served: &State) -> bool {
+/// Whether the VIP is bound and advertised in this term. A new VIP with an address conflict does not delay the
+/// handover.
+fn is_advertised(claim: &Claim, facts: &Facts, served: &State) -> bool {
     if claim.is_new && served.failures.get(&claim.vip).is_some_and(|failure| failure.is_everywhere) {
         return true;
     }
@@ -128,8 +131,8 @@ mod tests {
             let bound = bound.iter().copied().map(vip).collect();
             let out = out.iter().map(|(last, term)| (vip(*last), *term)).collect();
             let served = State { bound, told: Told { out, ..Told::default() }, ..State::default() };
-            let all = look(&facts, &served);
-            [&a, &b].map(|nodes| all[nodes.lease().unwrap()]).map(|one| (one.is_silent, one.out_in))
+            let all = summarize(&facts, &served);
+            [&a, &b].map(|nodes| all[nodes.lease().unwrap()]).map(|one| (one.is_silent, one.advertised_in))
         };
         assert_eq!(see(&[], &[]), [(true, None), (true, None)]);
         assert_eq!(see(&[1, 2], &[(1, 7)]), [(false, None), (true, None)]);

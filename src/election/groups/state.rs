@@ -8,19 +8,19 @@ use crate::election::{Candidate, Leadership};
 use crate::time::Instant;
 use crate::vip::ObjectName;
 
-/// How the election for one lease stands.
+/// The state of the election for one lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ElectionState {
     pub(crate) leadership: Leadership,
-    /// How it came to that.
+    /// Previous holders and renewals.
     pub(crate) history: History,
-    /// Who else is fit to hold it, best first.
+    /// The other healthy candidates, most preferred first.
     pub(crate) candidates: Vec<Candidate>,
     pub(crate) failure: Option<FailedCall>,
 }
 
 impl ElectionState {
-    /// Whether another node is said to hold the lease of which nothing was heard for too long.
+    /// Whether the lease names another holder that has stopped renewing it.
     pub(crate) fn is_old(&self, now: Instant) -> bool {
         matches!(self.leadership, Leadership::Follower { holder: Some(_), .. }) && self.history.is_old(now)
     }
@@ -45,7 +45,7 @@ impl Default for ElectionState {
 /// The main lease, which is the control plane's unless there is none, and all elections.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Elections {
-    /// Whether leases decide who announces, also while there are none.
+    /// Whether elections are enabled, even if no lease is currently required.
     pub(crate) are_on: bool,
     /// `None`: there is no election.
     pub(crate) main: Option<ObjectName>,
@@ -65,7 +65,7 @@ impl Elections {
         })
     }
 
-    /// That for the main lease.
+    /// The election for the main lease.
     pub(crate) fn main(&self) -> Option<(&ObjectName, &ElectionState)> {
         self.main.as_ref().and_then(|lease| self.all.get_key_value(lease))
     }

@@ -1,4 +1,4 @@
-//! Record ↔ Lease object, and the API's refusals in the elector's words.
+//! Converts between Lease objects and the elector's records, and maps write errors.
 
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1 as meta;
@@ -10,7 +10,7 @@ use crate::election::elector::WriteError;
 use crate::election::record::{MicroTime, Record, Spec, Version};
 use crate::kube::{CallError, Refusal};
 
-/// What the object says. Its other metadata goes along as text; managed fields are the server's to keep.
+/// Converts a Lease. Other metadata is carried as JSON, except the managed fields, which the server maintains.
 pub(super) fn record(mut lease: Lease) -> Record {
     let version = Version(lease.metadata.resource_version.take().unwrap_or_default());
     let annotations = lease.metadata.annotations.take().unwrap_or_default();
@@ -34,7 +34,7 @@ pub(super) fn record(mut lease: Lease) -> Record {
     }
 }
 
-/// The object that says `record`, for creation where it has no version.
+/// Builds the Lease for `record`. Without a version it is a new object.
 pub(super) fn lease(record: &Record, config: &LeaseConfig) -> Lease {
     let kept: ObjectMeta = serde_json::from_str(&record.metadata).unwrap_or_default();
     let spec = record.spec.clone();

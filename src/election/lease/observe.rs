@@ -1,4 +1,4 @@
-//! The watch on the one Lease: whatever changes is seen at once, and followers cost the API nothing.
+//! Watches one Lease, so that followers see changes immediately without polling.
 
 use futures::StreamExt as _;
 use tokio::sync::{mpsc, watch};

@@ -118,12 +118,12 @@ async fn whose_clock_is_far_ahead_is_in_nobodys_way() {
     let all = places::<3>([127, 6, 0, 1]);
     let members = [0, 1, 2].map(|own| start(&all, own, None));
     let mut ahead = Acceptor::default();
-    ahead.answer(Request::Prepare(Ballot { round: micros() + 2 * AHEAD, by: 9 }));
+    ahead.answer(Request::Prepare(Ballot { round: micros() + 2 * MAX_CLOCK_LEAD_MICROS, by: 9 }));
     members[0].0.0.acceptors.lock().unwrap().insert("a".to_owned(), ahead);
     assert_eq!(number(&members[1].0, write(None, 1)).await, Ok(Some(1)));
     assert_eq!(number(&members[2].0, write(Some(1), 2)).await, Ok(Some(2)));
     // Its clock was set right.
-    assert_eq!([members[0].0.begins_anew(), members[0].0.begins_anew()], [true, false]);
+    assert_eq!([members[0].0.reset_after_clock_step(), members[0].0.reset_after_clock_step()], [true, false]);
     assert!(!members[0].0.votes() && members[1].0.votes());
     // It was new with the others, and is not any more: it waits for a lease.
     let [own, other] = [0, 1].map(|one| match members[one].0.answer(Question::Greet) {
