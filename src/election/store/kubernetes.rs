@@ -9,7 +9,7 @@ use kube::Client;
 use kube::api::{Api, PostParams};
 use tokio::sync::watch;
 
-use super::{Call, LeaseStore, name_of};
+use super::{Call, LeaseStore, RENEWALS, name_of};
 use crate::kube::{CallError, Endpoints, Follow, Refusal, Route, Scope, Seen};
 use crate::vip::ObjectName;
 
@@ -27,7 +27,9 @@ impl KubernetesStore {
 
 impl LeaseStore for KubernetesStore {
     fn session(&self, purpose: &'static str) -> Box<dyn LeaseStore> {
-        Box::new(Self { endpoints: self.endpoints.clone(), route: self.endpoints.route(purpose) })
+        let route = self.endpoints.route(purpose);
+        let route = if purpose == RENEWALS { route.for_lease_renewal() } else { route };
+        Box::new(Self { endpoints: self.endpoints.clone(), route })
     }
 
     fn get(&mut self, name: ObjectName, timeout: Duration) -> Call<'_, Option<Lease>> {
