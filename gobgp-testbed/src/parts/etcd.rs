@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 
 use super::pki::{Pair, Pki};
-use crate::host::Host;
+use crate::host::{Host, capture};
 use crate::paths;
 use crate::process::Process;
 use crate::wait;
@@ -17,6 +17,8 @@ const CLIENTS: u16 = 2379;
 const PEERS: u16 = 2380;
 /// Where it tells anybody how it is, although its clients need certificates.
 const METRICS: u16 = 2381;
+/// The port of `--listen-client-http-urls`.
+const HTTP: u16 = 2382;
 
 /// A place for a member: the host and its address there.
 pub type Seat = (Host, Ipv4Addr);
@@ -46,6 +48,43 @@ impl Etcd {
     /// As above, or when a file cannot be written.
     pub fn start_with_tls(seats: Vec<Seat>, pki: &Pki) -> Result<Self> {
         Self::begin(seats, Some(pki))
+    }
+
+    /// Starts one member with a gRPC-only client port, as k3s does, and enables authentication. The client certificate's
+    /// user has the role `client`, without permissions. Uses the etcd built with Kubernetes, as Debian's lacks the flag.
+    ///
+    /// # Errors
+    /// If etcd does not start or rejects a command.
+    pub fn start_with_auth(seat: Seat, pki: &Pki) -> Result<Self> {
+        let (host, address) = &seat;
+        let program = pki.authority.with_file_name("etcd");
+        if !program.exists() {
+            std::os::unix::fs::symlink(paths::cached("kubernetes")?, &program)?;
+        }
+        let initial = format!("{}=http://{address}:{PEERS}", host.name());
+        let http = format!("--listen-client-http-urls=https://{address}:{HTTP}");
+        let members = vec![spawn(&program, &[&http], &seat, &initial, Some(pki))?];
+        let client = Some((pki.authority.clone(), pki.client("etcd-client", None)?));
+        let etcd = Self { seats: vec![seat], client, members };
+        etcd.wait_healthy(Duration::from_secs(30))?;
+        for (user, role) in [("root", "root"), ("etcd-client", "client")] {
+            etcd.ctl_as_root(pki, &format!("user add {user} --no-password"))?;
+            etcd.ctl_as_root(pki, &format!("role add {role}"))?;
+            etcd.ctl_as_root(pki, &format!("user grant-role {user} {role}"))?;
+        }
+        etcd.ctl_as_root(pki, "auth enable")?;
+        Ok(etcd)
+    }
+
+    /// Runs etcdctl with a certificate for etcd's root user.
+    ///
+    /// # Errors
+    /// If the command fails.
+    pub fn ctl_as_root(&self, pki: &Pki, arguments: &str) -> Result<String> {
+        let ((host, _), root) = (self.seats.first().context("an etcd without members")?, pki.client("root", None)?);
+        let mut command = host.command(ETCDCTL);
+        command.arg("--endpoints").arg(self.endpoints()).arg("--cacert").arg(&pki.authority);
+        capture(command.arg("--cert").arg(root.certificate).arg("--key").arg(root.key).args(arguments.split(' ')))
     }
 
     fn begin(seats: Vec<Seat>, pki: Option<&Pki>) -> Result<Self> {
@@ -163,11 +202,15 @@ fn data(host: &Host) -> PathBuf {
     host.file("etcd")
 }
 
-fn member((host, address): &Seat, initial: &str, pki: Option<&Pki>) -> Result<Process> {
+fn member(seat: &Seat, initial: &str, pki: Option<&Pki>) -> Result<Process> {
+    spawn(&paths::etcd()?, &[], seat, initial, pki)
+}
+
+fn spawn(program: &Path, flags: &[&str], (host, address): &Seat, initial: &str, pki: Option<&Pki>) -> Result<Process> {
     let scheme = if pki.is_some() { "https" } else { "http" };
     let server = pki.map(|pki| pki.web_server(&format!("etcd-{}", host.name()), (*address).into())).transpose()?;
-    host.spawn("etcd", &paths::etcd()?, |command| {
-        command.arg("--name").arg(host.name()).arg("--data-dir").arg(data(host));
+    host.spawn("etcd", program, |command| {
+        command.args(flags).arg("--name").arg(host.name()).arg("--data-dir").arg(data(host));
         command.arg(format!("--listen-client-urls={scheme}://0.0.0.0:{CLIENTS}"));
         command.arg(format!("--advertise-client-urls={scheme}://{address}:{CLIENTS}"));
         command.arg(format!("--listen-peer-urls=http://{address}:{PEERS}"));

@@ -108,6 +108,18 @@ impl Pki {
         self.issue(user, params)
     }
 
+    /// A client certificate that has expired.
+    ///
+    /// # Errors
+    /// If a file cannot be written.
+    pub fn expired_client(&self, user: &str) -> Result<Pair> {
+        let mut params = CertificateParams::default();
+        params.distinguished_name.push(DnType::CommonName, user);
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+        params.not_after = rcgen::date_time_ymd(2020, 1, 1);
+        self.issue(user, params)
+    }
+
     fn issue(&self, name: &str, mut params: CertificateParams) -> Result<Pair> {
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyEncipherment];
         params.use_authority_key_identifier_extension = true;

@@ -1,5 +1,7 @@
 //! Scenarios 43 with a router: three nodes elect in an etcd of their own, or among themselves; there is no Kubernetes.
 
+mod lease_stores;
+
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
@@ -30,6 +32,8 @@ pub(super) const WITHOUT_KUBERNETES: &[Scenario] = &[
                 so does a drained one",
         run: Run::Site(among_members),
     },
+    lease_stores::MIGRATION,
+    lease_stores::FAILURES,
 ];
 
 /// The node whose route the router takes.

@@ -173,8 +173,9 @@ fn look_at_secrets(node: &Host) -> Result<()> {
     std::fs::write(&key, SECRET.to_uppercase())?;
     let text = std::fs::read_to_string(&path)?;
     std::fs::write(&other, text.replace("members.key", "other.key"))?;
-    let member =
-        |number: u8| format!("n{number} ({}:10000): the member uses a different key or none", Net::Management.v4(10 + number));
+    let member = |number: u8| {
+        format!("n{number} ({}:10000): the member uses a different key or none", Net::Management.v4(10 + number))
+    };
     let expected = ("wrong".to_owned(), format!("{}; {}", member(1), member(2)));
     ensure!(look(&other)? == expected, "{:?}", look(&other)?);
     Ok(())

@@ -1,0 +1,169 @@
+//! Lease stores: migrating an etcd election from kube-vip, and diagnosing a store that rejects requests.
+
+use std::net::TcpListener;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use serde_json::{Value, json};
+
+use crate::cluster::Cluster;
+use crate::host::Host;
+use crate::lab::Net;
+use crate::outcome::SetupFailed;
+use crate::parts::etcd::Etcd;
+use crate::parts::pki::Pki;
+use crate::parts::vipcast::Spec;
+use crate::process::Process;
+use crate::scenarios::control::Control;
+use crate::scenarios::expect::figure;
+use crate::scenarios::inspection::inspect;
+use crate::scenarios::{Run, SOON, Scenario};
+use crate::site::Site;
+use crate::{clock, lan, paths, wait};
+
+pub(super) const MIGRATION: Scenario = Scenario {
+    name: "43-etcd-migration",
+    shows: "kube-vip and vipcast never both own the VIP, on an etcd with authentication and a separate HTTP port",
+    run: Run::Site(etcd_migration),
+};
+
+pub(super) const FAILURES: Scenario = Scenario {
+    name: "44-lease-failures",
+    shows: "`status` and `check` report a hanging admission webhook; `status` reports an expired certificate",
+    run: Run::Cluster(lease_failures),
+};
+
+const LEASE: &str = "lease kube-system/plndr-cp-lock";
+const GUARD: &str = "kube-system-plndr-cp-lock/vipcast.kube-system";
+/// Longer than the 5 s lease, after which either program would take the VIP.
+const PAST_EXPIRY: Duration = Duration::from_secs(7);
+const WEBHOOKS: &str = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations";
+
+fn etcd_migration(site: &mut Site) -> Result<()> {
+    let (began, pki) = (clock::now(), Pki::create(&site.lab.run.dir().join("etcd-auth-pki"))?);
+    let etcd = Etcd::start_with_auth((site.node(3)?.clone(), Net::Management.v4(13)), &pki).context(SetupFailed)?;
+    let grant = |prefix| etcd.ctl_as_root(&pki, &format!("role grant-permission client --prefix readwrite {prefix}"));
+    grant("kube-system-plndr-cp-lock/")?;
+    let old_leader = kube_vip(site, 1, &etcd)?;
+    wait_owner(site, 1)?;
+    expect_check(site.node(2)?, &spec(2, &etcd), "etcd", "wrong", "permission denied")?;
+    grant("/vipcast/leases/")?;
+    grant("plndr-cp-lock/")?;
+    expect_check(site.node(2)?, &spec(2, &etcd), LEASE, "good", "kube-vip on n1")?;
+
+    let second = site.vipcast(2, &spec(2, &etcd))?;
+    Control::of(site.node(2)?).wait(began, "/leadership/holder", &json!("n1"))?;
+    keeps_owner(site, 1)?;
+    old_leader.term()?;
+    figure("from stopping the last kube-vip to vipcast's takeover", wait_owner(site, 2)?);
+
+    let queued = kube_vip(site, 3, &etcd)?;
+    queued.log().wait_line(queued.began(), &["New leader", "n2"], SOON)?;
+    let first = site.vipcast(1, &spec(1, &etcd))?;
+    Control::of(site.node(2)?).wait(began, "/leadership/fit_others", &json!(["n1"]))?;
+    second.term()?;
+    second.wait_exit(SOON)?;
+    keeps_owner(site, 1)?;
+    let guard = etcd.ctl_as_root(&pki, &format!("get --print-value-only {GUARD}"))?;
+    ensure!(guard.trim() == "n1", "after the handover the guard key names {guard:?}");
+
+    first.freeze()?;
+    figure("from freezing vipcast to kube-vip's takeover", wait_owner(site, 3)?);
+    first.thaw()?;
+    Control::of(site.node(1)?).wait(began, "/leadership/holder", &json!("n3"))?;
+    ensure!(owners(site)? == [3], "the resumed vipcast took the VIP back");
+    first.kill();
+    queued.term()?;
+    queued.wait_exit(SOON)?;
+    etcd.remove()
+}
+
+/// Flags that kube-vip and vipcast both accept.
+fn spec(number: u8, etcd: &Etcd) -> Spec {
+    let spec = Spec::manager().switch("arp").switch("controlplane").flag("interface", Net::Data.device());
+    spec.flag("address", lan::vip()).flag("vipSubnet", 32).flag("nodeName", format!("n{number}")).lease_in(etcd)
+}
+
+fn kube_vip(site: &Site, number: u8, etcd: &Etcd) -> Result<Process> {
+    site.node(number)?.spawn("kube-vip", &paths::cached("kube-vip")?, |command| {
+        command.args(spec(number, etcd).words()).env_clear().env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin");
+    })
+}
+
+/// The nodes that have the VIP bound.
+fn owners(site: &Site) -> Result<Vec<u8>> {
+    let mut owners = Vec::new();
+    for number in 1..=3 {
+        if site.node(number)?.addresses(Net::Data.device())?.contains(&lan::vip()) {
+            owners.push(number);
+        }
+    }
+    Ok(owners)
+}
+
+/// Waits until the node binds the VIP, and requires that no other node has it then. Returns the time waited.
+fn wait_owner(site: &Site, number: u8) -> Result<Duration> {
+    let started = clock::now();
+    let found = wait::until(&format!("n{number} to bind the VIP"), SOON * 2, || {
+        let owners = owners(site)?;
+        ensure!(owners.contains(&number) || owners.len() > 1, "the owners are {owners:?}");
+        Ok(owners)
+    })?;
+    ensure!(found == [number], "dual ownership: {found:?}");
+    Ok(clock::since(started))
+}
+
+fn keeps_owner(site: &Site, number: u8) -> Result<()> {
+    wait::holds(&format!("n{number} to remain the only owner"), PAST_EXPIRY, || {
+        let owners = owners(site)?;
+        ensure!(owners == [number], "the owners are {owners:?}");
+        Ok(())
+    })
+}
+
+fn expect_check(node: &Host, spec: &Spec, name: &str, verdict: &str, fragment: &str) -> Result<()> {
+    let (_, findings) = inspect(node, spec, false)?;
+    let matches = findings.get(name).is_some_and(|(found, text)| found == verdict && text.contains(fragment));
+    ensure!(matches, "expected {name} to be {verdict} with {fragment:?}: {findings:#?}");
+    Ok(())
+}
+
+fn lease_failures(cluster: &mut Cluster) -> Result<()> {
+    let (began, api, node) = (clock::now(), cluster.api(1)?, cluster.site.node(1)?.clone());
+    let spec = cluster.lan_spec(1, Net::Data.device())?;
+    cluster.site.vipcast(1, &spec)?;
+    cluster.wait_holder("n1", SOON)?;
+
+    let kubeconfig = cluster.site.node(2)?.file("expired.conf");
+    let server = format!("https://{}:6443", Net::Management.v4(12));
+    cluster.pki.kubeconfig(&kubeconfig, &server, &cluster.pki.expired_client("expired")?)?;
+    let expired = cluster.lan_spec(2, Net::Data.device())?.flag("k8sConfigPath", kubeconfig.display());
+    cluster.site.vipcast(2, &expired)?;
+    wait_reason(cluster.site.node(2)?, began, &[LEASE, "last get failed", "401"])?;
+
+    // The kernel accepts connections to this socket, and nothing ever responds.
+    let listener = node.inside(|| Ok(TcpListener::bind((Net::Management.v4(11), 0))?))?;
+    let webhook = json!({
+        "name": "hangs.vipcast.test", "admissionReviewVersions": ["v1"], "sideEffects": "None",
+        "clientConfig": {"url": format!("https://{}/", listener.local_addr()?)},
+        "rules": [{"apiGroups": ["coordination.k8s.io"], "apiVersions": ["v1"], "operations": ["UPDATE"], "resources": ["leases"]}],
+        "matchConditions": [{"name": "vip", "expression": "object.metadata.name == 'plndr-cp-lock'"}],
+    });
+    api.create(WEBHOOKS, &json!({"metadata": {"name": "hangs"}, "webhooks": [webhook]}))?;
+    let reported = wait_reason(&node, began, &[LEASE, "no renewal seen for", "last update failed"])
+        .and_then(|()| expect_check(&node, &spec, LEASE, "wrong", "dry-run write failed"));
+    api.delete(&format!("{WEBHOOKS}/hangs"))?;
+    drop(listener);
+    reported?;
+    Control::of(&node).wait(began, "/fitness/reason", &Value::Null)?;
+    expect_check(&node, &spec, LEASE, "good", "n1")
+}
+
+fn wait_reason(node: &Host, began: Duration, fragments: &[&str]) -> Result<()> {
+    wait::until(&format!("the status of {} to report {fragments:?}", node.name()), SOON * 2, || {
+        let status = Control::of(node).status(began)?;
+        let reason = status.pointer("/fitness/reason").and_then(Value::as_str).unwrap_or_default();
+        ensure!(fragments.iter().all(|fragment| reason.contains(fragment)), "the reason is {reason:?}");
+        Ok(())
+    })
+}
