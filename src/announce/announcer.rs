@@ -1,7 +1,7 @@
-//! Makes true what is desired: binds, then says so by every medium; withdraws, then unbinds.
+//! Reconciles VIPs with the desired state: binds before advertising, and withdraws before unbinding.
 //!
-//! It never waits for the kernel: what that is asked for is a job beside it, one at a time, so a slow answer delays no
-//! renewal on its way to the speaker.
+//! Kernel requests run in a separate task, one at a time, so a slow kernel never delays a lease renewal on its way to
+//! the BGP speaker.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
@@ -12,7 +12,7 @@ use std::time::Duration;
 use futures::{Stream, StreamExt};
 use tokio::sync::watch;
 
-use super::job::{Done, Failure, Job, Trouble, Work};
+use super::job::{Done, Failure, Job, JobError, Operation};
 use super::medium::{Medium, Told};
 use super::schedule::{Steps, View, orders, steps};
 use crate::clock::{Timer, now};
@@ -23,39 +23,39 @@ use crate::vip::{
     Announcement, Claim, Facts, Interface, Leftovers, Lifetimes, Nodes, Tenure, Vip, VipSet, Wish, desired,
 };
 
-/// How often the kernel is asked whether what should be bound still is, in case it did not say that an address went.
-const VERIFY_EVERY: Duration = Duration::from_secs(15);
-/// How soon after a look the next one may be.
-const VERIFY_PAUSE: Duration = Duration::from_millis(100);
+/// How often bound addresses are verified, in case a removal notification was lost.
+const VERIFY_INTERVAL: Duration = Duration::from_secs(15);
+/// The minimum interval between verifications.
+const MIN_VERIFY_INTERVAL: Duration = Duration::from_millis(100);
 /// When a failed binding is tried again.
-const RETRY: Duration = Duration::from_millis(500);
-/// So much sooner an address goes that the kernel lets go of by itself: connections are reset while it is there.
-const EARLY: Duration = Duration::from_millis(250);
-/// So many addresses are bound or unbound at once: then what is wanted is looked at again.
-const AT_ONCE: usize = 1000;
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// An expiring address is unbound this much early, so that its connections can still be reset.
+const UNBIND_LEAD: Duration = Duration::from_millis(250);
+/// The maximum number of addresses per job. The desired state is re-evaluated between jobs.
+const BATCH_SIZE: usize = 1000;
 
-/// What became of each address.
+/// One result per address, or an error that affects all of them.
 pub type Outcomes<E> = Result<Vec<Result<bool, E>>, E>;
 
-/// Who binds addresses: [`crate::net::Addresses`], or a test.
+/// Binds addresses. Implemented by [`crate::net::Addresses`] and by test doubles.
 pub trait Binder: Send + Sync + 'static {
-    /// Its error.
+    /// The error type.
     type Error: std::fmt::Display + Send;
-    /// How it binds them.
+    /// The prefix lengths and expiry of bound addresses.
     fn form(&self) -> Form;
-    /// Whether no other node could do better.
+    /// Whether every node would get the same error, so that a failover would not help.
     fn is_everywhere(error: &Self::Error) -> bool;
-    /// Binds and verifies each; in their order, `true`: it was not there before. The outer error is about all.
+    /// Binds and verifies addresses. Each result is `true` if the address was added.
     fn bind(&self, bindings: &[Binding]) -> impl Future<Output = Outcomes<Self::Error>> + Send;
-    /// Has those that are bound for longer; as above.
+    /// Extends the lifetime of bound addresses. Results are as for [`Self::bind`].
     fn renew(&self, bindings: &[Binding]) -> impl Future<Output = Outcomes<Self::Error>> + Send {
         self.bind(bindings)
     }
-    /// Which of these virtual IPs an earlier program left; in their order.
+    /// Reports for each address whether it is already bound, for example by a previous run.
     fn left(&self, addresses: &[IpAddr]) -> impl Future<Output = Outcomes<Self::Error>> + Send {
         std::future::ready(Ok(addresses.iter().map(|_| Ok(false)).collect()))
     }
-    /// Unbinds each; in their order, `false`: it was not there. The outer error is about all.
+    /// Unbinds addresses. Each result is `false` if the address was not bound.
     fn unbind(&self, addresses: &[IpAddr]) -> impl Future<Output = Outcomes<Self::Error>> + Send;
 }
 
@@ -88,49 +88,49 @@ impl Binder for crate::net::Addresses {
     }
 }
 
-/// How it stands with the VIPs here.
+/// The current state of this node's VIPs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct State {
-    /// Those that are bound.
+    /// The bound VIPs.
     pub bound: BTreeSet<Vip>,
-    /// Why addresses are not as they should be.
+    /// The last bind or unbind error of each VIP.
     pub failures: BTreeMap<Vip, Failure>,
-    /// What became of what is said of them.
+    /// The advertisement state.
     pub told: Told,
 }
 
-/// Makes facts true. One task; publishes how it stands.
+/// The task that reconciles VIPs with [`Facts`] and publishes their [`State`].
 #[derive(Debug)]
 pub struct Announcer<B, M, R> {
     binder: Arc<B>,
     facts: watch::Receiver<Facts>,
     medium: M,
-    /// Addresses that went from this host, whoever removed them; `None`: some did, and nobody knows which.
+    /// Addresses removed from this host. `None` requests verification of all VIPs.
     removals: R,
     state: watch::Sender<State>,
     leftover: BTreeSet<Vip>,
-    /// Those that were looked for among what an earlier program left.
-    looked_for: BTreeSet<Vip>,
+    /// VIPs already checked for a binding from a previous run.
+    checked: BTreeSet<Vip>,
     /// Bound VIPs that the kernel reported as removed, and that have not been checked since.
     missing: BTreeSet<Vip>,
-    /// What was bound here once: another machine that has it since is no stranger who was first.
-    had: BTreeSet<Vip>,
-    /// Whether another machine that answers for an address of a new cluster keeps it.
+    /// VIPs that this process has bound before. They skip conflict detection.
+    ever_bound: BTreeSet<Vip>,
+    /// Whether an address conflict prevents the first bind of a VIP.
     gives_way: bool,
-    /// VIPs that went to another machine while this node still held the lease.
+    /// VIPs that the successor has taken over during a handover.
     gone: BTreeSet<Vip>,
-    /// Where the kernel lets go of addresses by itself.
+    /// When the kernel expires each address.
     lifetimes: Lifetimes,
     job: Option<Job>,
-    /// Before that nothing is tried again that failed.
+    /// The earliest time to retry a failed operation.
     retry_at: Instant,
     verified_at: Instant,
     verify_at: Instant,
 }
 
 impl<B: Binder, M: Medium, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<B, M, R> {
-    /// `leftover`: VIPs that an earlier process left bound. `gives_way`: whether those that another machine answers for are
-    /// left to it, where no node of this cluster ever had them.
+    /// Creates the announcer. `leftover` holds the VIPs that a previous run left bound. With `gives_way`, a VIP that
+    /// the cluster has never owned is not bound while another host answers for it.
     pub fn new(
         binder: B,
         (leftover, gives_way): (BTreeSet<Vip>, bool),
@@ -140,7 +140,7 @@ impl<B: Binder, M: Medium, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<B
     ) -> (Self, watch::Receiver<State>) {
         let (state, state_rx) = watch::channel(State { bound: leftover.clone(), ..State::default() });
         let (binder, job, start) = (Arc::new(binder), None, now());
-        let (retry_at, verified_at, verify_at) = (start, start, start + VERIFY_EVERY);
+        let (retry_at, verified_at, verify_at) = (start, start, start + VERIFY_INTERVAL);
         let lifetimes = Lifetimes::default();
         let announcer = Self {
             binder,
@@ -148,10 +148,10 @@ impl<B: Binder, M: Medium, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<B
             medium,
             removals,
             state,
-            looked_for: leftover.clone(),
+            checked: leftover.clone(),
             leftover,
             missing: BTreeSet::new(),
-            had: BTreeSet::new(),
+            ever_bound: BTreeSet::new(),
             gives_way,
             gone: BTreeSet::new(),
             lifetimes,
@@ -166,55 +166,54 @@ impl<B: Binder, M: Medium, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<B
     /// Runs until the facts' sender is gone.
     ///
     /// # Errors
-    /// When the kernel gives no timer.
+    /// If a timer cannot be created.
     pub async fn run(mut self) -> std::io::Result<()> {
         let mut timer = Timer::new()?;
-        let mut deadline = self.settle();
+        let mut deadline = self.reconcile();
         loop {
             tokio::select! {
                 changed = self.facts.changed() => if changed.is_err() { return Ok(()) },
                 more = self.medium.changed() => if !more { return Ok(()) },
                 done = Job::done(&mut self.job) => self.take(done),
-                Some(gone) = self.removals.next() => match gone.is_none_or(|gone| self.is_missed(Vip::new(gone))) {
+                Some(gone) = self.removals.next() => match gone.is_none_or(|gone| self.should_be_bound(Vip::new(gone))) {
                     true => self.schedule_verification(gone),
-                    // Thousands may go at once.
+                    // Skip reconciliation, because thousands of addresses may be removed at once.
                     false => continue,
                 },
                 () = timer.until(deadline) => {}
             }
-            deadline = self.settle();
+            deadline = self.reconcile();
         }
     }
 
-    /// Says what to announce and begins what can be done now; returns when to look again unless something changes
-    /// before.
-    fn settle(&mut self) -> Option<Instant> {
+    /// Updates the backends and starts the next kernel job. Returns the next deadline.
+    fn reconcile(&mut self) -> Option<Instant> {
         let facts = self.facts.borrow_and_update().clone();
-        let early = if self.binder.form().expires { EARLY } else { Duration::ZERO };
+        let early = if self.binder.form().expires { UNBIND_LEAD } else { Duration::ZERO };
         let (mut wanted, next) = desired(&facts, now() + early);
         let next = next.map(|next| next.saturating_sub(early));
-        // What went to the next holder is gone, whatever else is known of it, until it turns out that this node keeps it.
+        // A VIP that the successor has taken stays unbound unless the handover is cancelled.
         self.gone.retain(|vip| wanted.get(vip).is_some_and(is_ending));
         wanted.retain(|vip, _| !self.gone.contains(vip));
         let view = self.view();
         let orders = orders(&facts, &wanted, &view);
         self.medium.tell(&orders);
-        // Only now it includes all that somebody may still be told.
+        // Read after `tell`, so that it includes advertisements that are still in flight.
         let told = self.medium.told().unwrap_or_default();
         let mut went = told.heard.iter().filter(|vip| wanted.get(vip).is_some_and(is_ending)).peekable();
         if went.peek().is_some() {
             self.gone.extend(went);
-            return self.settle();
+            return self.reconcile();
         }
         let outstanding = told.outstanding.clone();
         publish::change(&self.state, |state| state.told = told);
-        // For the rest something else answers.
+        // kube-proxy answers for VIPs that are advertised without being bound.
         wanted.retain(|_, wish| wish.is_bound());
         if self.job.is_some() {
             return next;
         }
         let at = now();
-        self.begin(&wanted, steps(&wanted, &orders, &view, &outstanding));
+        self.start_job(&wanted, steps(&wanted, &orders, &view, &outstanding));
         // What was due at `at` is under way, or nothing is to be done about it.
         let retry = Some(self.retry_at).filter(|retry| at < *retry);
         let last = self.lifetimes.next(&wanted, at);
@@ -228,13 +227,13 @@ impl<B: Binder, M: Medium, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<B
             Some(address) => self.missing.extend([Vip::new(address)]),
             None => self.missing.clone_from(&self.state.borrow().bound),
         }
-        self.verify_at = self.verify_at.min(self.verified_at + VERIFY_PAUSE);
+        self.verify_at = self.verify_at.min(self.verified_at + MIN_VERIFY_INTERVAL);
     }
 
     fn view(&self) -> View {
         let mut bound = self.state.borrow().bound.clone();
-        if let Some(Job { work: Work::Unbind, vips, .. }) = &self.job {
-            // As good as gone.
+        if let Some(Job { work: Operation::Unbind, vips, .. }) = &self.job {
+            // Addresses that are being removed count as unbound.
             for vip in vips {
                 bound.remove(vip);
             }
@@ -242,8 +241,8 @@ impl<B: Binder, M: Medium, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<B
         View { bound, leftover: self.leftover.clone() }
     }
 
-    /// Asks the kernel for the most urgent: that something goes, that something comes, whether all is still there.
-    fn begin(&mut self, wanted: &VipSet, todo: Steps) {
+    /// Starts the most urgent job: unbind, then renew, bind and verify.
+    fn start_job(&mut self, wanted: &VipSet, todo: Steps) {
         let Steps { mut bind, mut unbind } = todo;
         publish::change(&self.state, |State { failures, bound, .. }| {
             failures.retain(|vip, _| wanted.contains_key(vip) || bound.contains(vip));
@@ -253,21 +252,27 @@ impl<B: Binder, M: Medium, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<B
             }
         });
         let renewed = self.lifetimes.due(wanted, now());
-        bind.retain(|vip| wanted.get(vip).is_some_and(|wish| self.is_worth_it(wish)));
+        bind.retain(|vip| wanted.get(vip).is_some_and(|wish| self.has_lifetime_left(wish)));
         let (work, vips) = match (unbind.is_empty(), bind.is_empty()) {
-            (false, _) => (Work::Unbind, first(unbind)),
-            _ if !renewed.is_empty() => (Work::Renew, renewed),
-            (true, false) => (Work::Bind, first(bind)),
+            (false, _) => (Operation::Unbind, first(unbind)),
+            _ if !renewed.is_empty() => (Operation::Renew, renewed),
+            (true, false) => (Operation::Bind, first(bind)),
             (true, true) if now() >= self.verify_at => {
                 self.verified_at = now();
-                self.verify_at = self.verified_at + VERIFY_EVERY;
-                (Work::Bind, wanted.iter().filter(|(_, wish)| self.is_worth_it(wish)).map(|(vip, _)| *vip).collect())
+                self.verify_at = self.verified_at + VERIFY_INTERVAL;
+                (
+                    Operation::Bind,
+                    wanted.iter().filter(|(_, wish)| self.has_lifetime_left(wish)).map(|(vip, _)| *vip).collect(),
+                )
             }
             (true, true) if now() < self.retry_at => return,
-            (true, true) => (Work::Look, self.unseen(wanted)),
+            (true, true) => (Operation::Check, self.unchecked(wanted)),
         };
-        let (work, vips) =
-            if vips.is_empty() && work == Work::Bind { (Work::Look, self.unseen(wanted)) } else { (work, vips) };
+        let (work, vips) = if vips.is_empty() && work == Operation::Bind {
+            (Operation::Check, self.unchecked(wanted))
+        } else {
+            (work, vips)
+        };
         if vips.is_empty() {
             return;
         }
@@ -275,43 +280,43 @@ impl<B: Binder, M: Medium, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<B
             self.missing.remove(vip);
         }
         self.job = Some(match work {
-            Work::Bind | Work::Renew => {
-                let is_first = self.gives_way && vips.iter().any(|vip| !self.had.contains(vip));
+            Operation::Bind | Operation::Renew => {
+                let is_first = self.gives_way && vips.iter().any(|vip| !self.ever_bound.contains(vip));
                 let running = if is_first { self.running() } else { BTreeSet::new() };
                 let binding = |vip: &Vip| Some(self.binding(*vip, wanted.get(vip)?, &running));
                 let bindings = vips.iter().filter_map(binding).collect();
                 Job::bind(&self.binder, work, vips, bindings)
             }
-            Work::Unbind => Job::unbind(&self.binder, vips),
-            Work::Look => {
-                self.looked_for.extend(&vips);
-                Job::look(&self.binder, vips)
+            Operation::Unbind => Job::unbind(&self.binder, vips),
+            Operation::Check => {
+                self.checked.extend(&vips);
+                Job::check(&self.binder, vips)
             }
         });
     }
 
     /// Unwanted VIPs whose presence is unknown: a previous run may have left them, or they were left in place for another
     /// process and may have expired since.
-    fn unseen(&self, wanted: &VipSet) -> Vec<Vip> {
+    fn unchecked(&self, wanted: &VipSet) -> Vec<Vip> {
         let facts = self.facts.borrow();
         let is_unknown = |claim: &&Claim| {
             let vip = &claim.vip;
             let is_unmanaged = || self.leftover.contains(vip) || facts.leftovers(claim) == Leftovers::Foreign;
-            let is_new = !self.had.contains(vip) && !self.looked_for.contains(vip);
+            let is_new = !self.ever_bound.contains(vip) && !self.checked.contains(vip);
             !wanted.contains_key(vip) && (is_new || (self.missing.contains(vip) && is_unmanaged()))
         };
         facts.claims.iter().filter(is_unknown).map(|claim| claim.vip).collect()
     }
 
-    /// Whether the kernel would have it for a second at least.
-    fn is_worth_it(&self, wish: &Wish) -> bool {
+    /// Whether the address would have a lifetime of at least one second.
+    fn has_lifetime_left(&self, wish: &Wish) -> bool {
         !self.binder.form().expires || lifetime(wish.until(), now()).is_some()
     }
 
-    /// What belongs to leases by which this node serves others already, in the same term.
+    /// The VIPs of all leases under which this node already advertises a VIP in the current term.
     fn running(&self) -> BTreeSet<Vip> {
         let (facts, state) = (self.facts.borrow(), self.state.borrow());
-        // Two leases may have equal terms: they are seconds.
+        // Compare per lease: terms are timestamps in seconds, so two leases can have the same one.
         let is_out = |claim: &&Claim| {
             let term = facts.mandate(&claim.nodes).term();
             term.is_some() && state.told.out.get(&claim.vip).copied() == term
@@ -320,16 +325,16 @@ impl<B: Binder, M: Medium, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<B
         facts.claims.iter().filter(|claim| leases.contains(&claim.nodes)).map(|claim| claim.vip).collect()
     }
 
-    /// How it is to be bound; from now on the kernel counts. `running`: what comes while this node serves.
+    /// Builds the bind request and records its lifetime. `running` is the result of [`Self::running`].
     fn binding(&mut self, vip: Vip, wish: &Wish, running: &BTreeSet<Vip>) -> Binding {
         let until = wish.until();
         let is_left = |vip| self.state.borrow().failures.get(vip).is_some_and(|failure| failure.is_everywhere);
         let is_new = match wish {
-            // What comes while this node serves is no former holder's. What was left to another machine once stays its own.
+            // A VIP added mid-term cannot belong to a previous leader. A detected conflict is checked again.
             Wish::Announce(Announcement { tenure, .. }) => {
                 *tenure == Tenure::First || running.contains(&vip) || is_left(&vip)
             }
-            // Nobody knows who else does so.
+            // Other nodes may be bootstrapping too.
             Wish::Bind { .. } => true,
         };
         if self.binder.form().expires {
@@ -339,41 +344,41 @@ impl<B: Binder, M: Medium, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<B
             Interface::Named(name) => Some(name.clone()),
             Interface::Usual | Interface::None => None,
         };
-        let gives_way = self.gives_way && is_new && !self.had.contains(&vip);
+        let gives_way = self.gives_way && is_new && !self.ever_bound.contains(&vip);
         Binding { address: vip.address(), interface, until, gives_way }
     }
 
-    /// Whether an address that went was to stay.
-    fn is_missed(&self, gone: Vip) -> bool {
+    /// Whether a removed address should still be bound.
+    fn should_be_bound(&self, gone: Vip) -> bool {
         match &self.job {
-            Some(job) if job.vips.contains(&gone) => job.work != Work::Unbind,
+            Some(job) if job.vips.contains(&gone) => job.work != Operation::Unbind,
             _ => self.state.borrow().bound.contains(&gone),
         }
     }
 
-    /// What the kernel answered.
+    /// Applies the result of a job.
     fn take(&mut self, Done { work, vips, outcomes }: Done) {
         let mut there = self.state.borrow().bound.clone();
         let mut failures = BTreeMap::new();
-        let mut changed = Listed::new(work);
+        let mut changed = ChangeLog::new(work);
         for (vip, outcome) in vips.iter().zip(outcomes) {
             match outcome {
-                Ok(is_news) => {
-                    changed.tell_if(is_news, *vip);
-                    self.done(work, *vip, is_news, &mut there);
+                Ok(is_changed) => {
+                    changed.record(is_changed, *vip);
+                    self.done(work, *vip, is_changed, &mut there);
                 }
-                // It is looked for again.
-                Err(_) if work == Work::Look => {
-                    self.looked_for.remove(vip);
+                // Retry the check.
+                Err(_) if work == Operation::Check => {
+                    self.checked.remove(vip);
                     self.missing.insert(*vip);
-                    self.retry_at = now() + RETRY;
+                    self.retry_at = now() + RETRY_INTERVAL;
                 }
                 Err(trouble) => drop(failures.insert(*vip, self.failed(work, *vip, trouble, &mut there))),
             }
         }
         changed.finish();
         if !failures.is_empty() {
-            self.retry_at = now() + RETRY;
+            self.retry_at = now() + RETRY_INTERVAL;
         }
         publish::change(&self.state, |state| {
             state.bound = there;
@@ -382,24 +387,24 @@ impl<B: Binder, M: Medium, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<B
                 state.failures.remove(vip);
             }
             state.failures.extend(failures);
-            complain(work, &before, &state.failures);
+            log_failures(work, &before, &state.failures);
         });
     }
 
-    /// `there`: what is bound.
-    fn done(&mut self, work: Work, vip: Vip, is_news: bool, there: &mut BTreeSet<Vip>) {
+    /// Records a successful operation in `there`, the set of bound VIPs.
+    fn done(&mut self, work: Operation, vip: Vip, is_changed: bool, there: &mut BTreeSet<Vip>) {
         match work {
-            Work::Bind | Work::Renew => {
+            Operation::Bind | Operation::Renew => {
                 self.leftover.remove(&vip);
-                self.had.insert(vip);
+                self.ever_bound.insert(vip);
                 there.insert(vip);
             }
-            Work::Look if is_news => {
+            Operation::Check if is_changed => {
                 if there.insert(vip) {
                     self.leftover.insert(vip);
                 }
             }
-            Work::Unbind | Work::Look => {
+            Operation::Unbind | Operation::Check => {
                 self.leftover.remove(&vip);
                 self.lifetimes.forget(&vip);
                 there.remove(&vip);
@@ -407,85 +412,85 @@ impl<B: Binder, M: Medium, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<B
         }
     }
 
-    fn failed(&mut self, work: Work, vip: Vip, trouble: Trouble, there: &mut BTreeSet<Vip>) -> Failure {
+    fn failed(&mut self, work: Operation, vip: Vip, trouble: JobError, there: &mut BTreeSet<Vip>) -> Failure {
         match trouble {
-            Trouble::Refused(failure) => {
+            JobError::Refused(failure) => {
                 self.lifetimes.forget(&vip);
-                if work != Work::Unbind {
+                if work != Operation::Unbind {
                     there.remove(&vip);
                 }
                 failure
             }
-            // What was there may well be there still, but for what was to go.
-            Trouble::Unknown(failure) => {
-                if work == Work::Unbind {
+            // The state is unknown. After an attempted unbind, bind again before advertising.
+            JobError::Unknown(failure) => {
+                if work == Operation::Unbind {
                     self.leftover.insert(vip);
                 }
-                self.verify_at = now() + RETRY;
+                self.verify_at = now() + RETRY_INTERVAL;
                 failure
             }
         }
     }
 }
 
-/// Whether another machine that has the address is the next holder.
+/// Whether a handover is in progress, so that another host with the address is the successor.
 const fn is_ending(wish: &Wish) -> bool {
     matches!(wish, Wish::Announce(Announcement { tenure: Tenure::Ending, .. }))
 }
 
-/// Says what failed, when that is news.
-fn complain(work: Work, before: &BTreeMap<Vip, Failure>, failures: &BTreeMap<Vip, Failure>) {
+/// Logs new failures.
+fn log_failures(work: Operation, before: &BTreeMap<Vip, Failure>, failures: &BTreeMap<Vip, Failure>) {
     let news: Vec<_> = failures.iter().filter(|(vip, error)| before.get(vip) != Some(error)).collect();
-    for (vip, failure) in news.iter().take(Listed::LINES) {
-        tracing::error!(%vip, reason = failure.text, event = "address_change_failed", "failed to {work} the address; trying again");
+    for (vip, failure) in news.iter().take(ChangeLog::MAX_LINES) {
+        tracing::error!(%vip, reason = failure.text, event = "address_change_failed", "failed to {work} the address; retrying");
     }
-    if news.len() > Listed::LINES {
+    if news.len() > ChangeLog::MAX_LINES {
         tracing::error!(
-            count = news.len() - Listed::LINES,
+            count = news.len() - ChangeLog::MAX_LINES,
             event = "address_change_failed",
-            "failed to {work} addresses; trying again"
+            "failed to {work} addresses; retrying"
         );
     }
 }
 
-/// As many as are done at once.
+/// Truncates to one batch.
 fn first(mut vips: Vec<Vip>) -> Vec<Vip> {
-    vips.truncate(AT_ONCE);
+    vips.truncate(BATCH_SIZE);
     vips
 }
 
-/// A line a VIP in the log, but not thousands.
-struct Listed {
-    work: Work,
+/// Logs one line per VIP up to a limit, then a count.
+struct ChangeLog {
+    work: Operation,
     count: usize,
 }
 
-impl Listed {
-    const LINES: usize = 50;
+impl ChangeLog {
+    const MAX_LINES: usize = 50;
 
-    const fn new(work: Work) -> Self {
+    const fn new(work: Operation) -> Self {
         Self { work, count: 0 }
     }
 
-    fn tell_if(&mut self, is_news: bool, vip: Vip) {
-        self.count += usize::from(is_news);
-        if is_news && self.count <= Self::LINES {
+    fn record(&mut self, is_changed: bool, vip: Vip) {
+        self.count += usize::from(is_changed);
+        if is_changed && self.count <= Self::MAX_LINES {
             self.log(Some(vip), None);
         }
     }
 
     fn finish(self) {
-        if self.count > Self::LINES {
-            self.log(None, Some(self.count - Self::LINES));
+        if self.count > Self::MAX_LINES {
+            self.log(None, Some(self.count - Self::MAX_LINES));
         }
     }
 
     fn log(&self, vip: Option<Vip>, count: Option<usize>) {
         let vip = vip.map(tracing::field::display);
         match self.work {
-            Work::Bind | Work::Renew => tracing::info!(vip, count, event = "address_bound", "address bound"),
-            Work::Unbind => tracing::info!(vip, count, event = "address_unbound", "address unbound"),
-            Work::Look => {
+            Operation::Bind | Operation::Renew => tracing::info!(vip, count, event = "address_bound", "address bound"),
+            Operation::Unbind => tracing::info!(vip, count, event = "address_unbound", "address unbound"),
+            Operation::Check => {
                 tracing::info!(vip, count, event = "address_leftover", "found an address from a previous run")
             }
         }

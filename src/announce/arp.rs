@@ -1,8 +1,8 @@
-//! The LAN as a way to tell the world: gratuitous ARP, and unsolicited Neighbor Advertisements.
+//! Announces VIPs on one interface with gratuitous ARP and unsolicited Neighbor Advertisements.
 //!
-//! What neighbours know cannot be taken back, and while an address is bound the kernel answers for it, whoever lives. So it is
-//! bound for no longer than this node is entitled to it ([`super::Announcer`]). When another machine is heard to have one
-//! that was handed to it, it has gone there; from anybody else it is taken back by saying so again.
+//! ARP has no withdrawal, and the kernel answers for a bound address even if vipcast is dead, so addresses expire with
+//! the lease ([`super::Announcer`]). During a handover, an announcement from another host completes the move. At any
+//! other time it is a conflict, and the VIP is announced again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv6Addr};
@@ -17,41 +17,40 @@ use crate::net::{Lan, Links, Mac, NdpResponder, without_carrier};
 use crate::time::{Instant, Until};
 use crate::vip::{Announcement, Tenure, Vip};
 
-/// After so long it is said again: a packet may be lost, and a switch take its time to learn the way.
-const FIRST: [Duration; 4] =
+/// The delays between the first announcements, which cover packet loss and slow MAC learning.
+const INITIAL_INTERVALS: [Duration; 4] =
     [Duration::from_millis(50), Duration::from_millis(250), Duration::from_millis(700), Duration::from_secs(1)];
-/// In so many groups the addresses are said in the long run, one after the other: switches may drop what comes in bursts, and
-/// each group wakes this process.
+/// Periodic announcements are spread over this many groups: switches may drop bursts, but each group costs a wakeup.
 const GROUPS: u32 = 30;
-/// How soon another machine is contradicted: who has the lease now may be heard before we know.
-const CONTRADICTED: Duration = Duration::from_millis(50);
-/// And how often at most: switches close a port that says too much.
-const CONTRADICTED_EVERY: Duration = Duration::from_secs(1);
+/// The delay before defending an address. A new leader's announcement may arrive before the Lease update.
+const DEFEND_DELAY: Duration = Duration::from_millis(50);
+/// The minimum interval between defenses. Switches may disable a port that exceeds an ARP rate limit.
+const DEFEND_INTERVAL: Duration = Duration::from_secs(1);
 /// When a socket that failed is opened again.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// How long an address stays after the next holder was heard: what was sent here before that may still be on its way. Shorter
-/// than it takes the next holder to say it again, to whom this one answered meanwhile.
-const LINGERS: Duration = Duration::from_millis(30);
-/// How long another machine counts as one that has the address after it was last heard.
-const REMEMBERED: Duration = Duration::from_secs(30);
+/// How long an address stays bound after the successor announces it, for packets in flight. It is shorter than the
+/// successor's first repeat, which corrects any replies sent meanwhile.
+const HANDOVER_GRACE: Duration = Duration::from_millis(30);
+/// How long a conflict is reported after its last packet.
+const CONFLICT_TTL: Duration = Duration::from_secs(30);
 
-/// The LAN on one interface.
+/// The ARP and NDP announcer for one interface.
 #[derive(Debug)]
 pub struct Arp {
     interface: String,
-    /// Whether this node's fitness goes by the carrier of that interface.
+    /// Whether the node's health check already covers this interface's carrier.
     is_watched: bool,
-    /// From one announcement to the next, after the first ones.
+    /// The interval of periodic announcements.
     every: Duration,
-    /// How long others wait for the lease: a former holder's kernel may answer for as long.
+    /// The lease duration, for which the previous leader's kernel may still answer.
     lease: Duration,
     links: watch::Receiver<Links>,
-    /// `Err`: why it is not told.
+    /// The sockets, or the reason why they are unavailable.
     lan: Result<Lan, String>,
-    /// When it is opened again, where that failed and the link is there.
-    again_at: Option<Instant>,
-    said: BTreeMap<Vip, Spoken>,
-    /// What went to the next holder, and until when packets for it may still come.
+    /// When to reopen the sockets after a failure.
+    retry_at: Option<Instant>,
+    announced: BTreeMap<Vip, Announced>,
+    /// VIPs taken by the successor, each with the end of its grace period.
     gone: BTreeMap<Vip, Instant>,
     /// The VIPs that are bound on `lo`, for which the kernel does not answer Neighbor Solicitations.
     relocated: BTreeSet<Ipv6Addr>,
@@ -59,37 +58,36 @@ pub struct Arp {
     timer: Timer,
 }
 
-/// An address that this node has.
+/// The announcement state of one VIP.
 #[derive(Clone, Debug)]
-struct Spoken {
+struct Announced {
     term: Option<u64>,
-    /// When the entitlement ends.
+    /// When ownership expires.
     until: Until,
-    /// The next holder may be heard at any moment.
+    /// Whether a handover is in progress.
     is_ending: bool,
-    /// Since when this machine says so.
+    /// When announcements began.
     since: Instant,
-    /// How often, since there was something new.
+    /// Announcements sent since the last change of term or link.
     count: usize,
     next: Instant,
-    /// Another machine was heard since it was last said.
-    is_heard: bool,
-    /// When one was last contradicted.
-    contradicted: Option<Instant>,
-    rival: Option<Rival>,
-    /// Why it could not be said last.
+    /// Whether another host claimed the address since the last announcement.
+    is_contested: bool,
+    /// When the address was last defended.
+    defended_at: Option<Instant>,
+    conflict: Option<Conflict>,
+    /// The last send error.
     failure: Option<String>,
 }
 
-impl Spoken {
-    /// Whether it is to be said at `now`; the next time is set. Who wakes up after its end says nothing more, whatever it has
-    /// to do first; and the last word in a handover is the next holder's. After the first times it is said in its group's
-    /// `turn`: so long after each multiple of `every`.
+impl Announced {
+    /// Returns whether an announcement is due, and schedules the next. None is due after expiry, and none is repeated
+    /// during a handover. Periodic announcements are sent at offset `turn` within each interval `every`.
     fn is_due(&mut self, now: Instant, every: Duration, turn: Duration) -> bool {
         if now < self.next {
             return false;
         }
-        self.next = match FIRST.get(self.count) {
+        self.next = match INITIAL_INTERVALS.get(self.count) {
             Some(soon) => now + *soon,
             None => {
                 let first = Instant::from_boot(turn);
@@ -103,21 +101,21 @@ impl Spoken {
 
 /// Another machine that has the same address.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Rival {
+struct Conflict {
     mac: Mac,
     claim: Claim,
-    /// It was no surprise.
+    /// Whether the host is probably the previous or next leader.
     is_expected: bool,
     heard: Instant,
     text: String,
 }
 
 impl Arp {
-    /// On this interface, which `links` has as it is. `is_watched`: whether this node's fitness goes by its carrier. Must
+    /// Creates the announcer for an interface. `is_watched` is set if the node's health check covers its carrier. Must
     /// be called inside a tokio runtime.
     ///
     /// # Errors
-    /// When the kernel gives no timer.
+    /// If a timer cannot be created.
     pub fn new(
         interface: &str,
         is_watched: bool,
@@ -125,7 +123,7 @@ impl Arp {
         lease: Duration,
         links: watch::Receiver<Links>,
     ) -> std::io::Result<Self> {
-        let (said, gone) = Default::default();
+        let (announced, gone) = Default::default();
         let mut arp = Self {
             interface: interface.to_owned(),
             is_watched,
@@ -133,19 +131,19 @@ impl Arp {
             lease,
             links,
             lan: Err(String::new()),
-            again_at: None,
-            said,
+            retry_at: None,
+            announced,
             gone,
             relocated: BTreeSet::new(),
             responder: None,
             timer: Timer::new()?,
         };
-        arp.look_at_link();
+        arp.update_link();
         Ok(arp)
     }
 
-    /// Follows the link; one that comes back is told everything again. Whether anything is other than before.
-    fn look_at_link(&mut self) -> bool {
+    /// Applies link changes and announces all VIPs again when the link recovers. Returns whether the state changed.
+    fn update_link(&mut self) -> bool {
         let found = {
             let links = self.links.borrow_and_update();
             let link = links.iter().find(|(_, link)| link.is_named(&self.interface));
@@ -153,9 +151,9 @@ impl Arp {
         };
         let name = &self.interface;
         let there = match found {
-            None => Err(format!("there is no interface {name}")),
-            Some((_, Some(dark), _)) => Err(format!("no carrier on {dark}")),
-            Some((_, None, None)) => Err(format!("{name} is no Ethernet")),
+            None => Err(format!("interface {name} not found")),
+            Some((_, Some(down), _)) => Err(format!("no carrier on {down}")),
+            Some((_, None, None)) => Err(format!("{name} is not an Ethernet interface")),
             Some((index, None, Some(mac))) => Ok((index, mac)),
         };
         match (there, &self.lan) {
@@ -165,10 +163,10 @@ impl Arp {
                 self.open(index, mac);
                 self.listen();
                 let now = now();
-                self.said.values_mut().for_each(|said| (said.count, said.next) = (0, now));
-                self.speak();
+                self.announced.values_mut().for_each(|announced| (announced.count, announced.next) = (0, now));
+                self.send_due();
             }
-            (Err(why), _) => (self.lan, self.again_at) = (Err(why), None),
+            (Err(why), _) => (self.lan, self.retry_at) = (Err(why), None),
         }
         self.responder = None;
         self.update_responder();
@@ -177,7 +175,7 @@ impl Arp {
 
     /// Answers Neighbor Solicitations for those of the announced VIPs that are in `relocated`.
     pub(super) fn set_relocated(&mut self, relocated: &BTreeSet<IpAddr>) {
-        let announced = relocated.iter().filter(|address| self.said.contains_key(&Vip::new(**address)));
+        let announced = relocated.iter().filter(|address| self.announced.contains_key(&Vip::new(**address)));
         self.relocated = announced.filter_map(|ip| if let IpAddr::V6(v6) = ip { Some(*v6) } else { None }).collect();
         self.update_responder();
     }
@@ -195,14 +193,14 @@ impl Arp {
 
     fn open(&mut self, index: u32, mac: Mac) {
         match Lan::open(&self.interface, index, mac) {
-            Ok(lan) => (self.lan, self.again_at) = (Ok(lan), None),
+            Ok(lan) => (self.lan, self.retry_at) = (Ok(lan), None),
             Err(error) => self.fail(&error),
         }
     }
 
     fn fail(&mut self, error: &std::io::Error) {
         let hint = match error.kind() {
-            std::io::ErrorKind::PermissionDenied => " (it needs the capability NET_RAW)",
+            std::io::ErrorKind::PermissionDenied => " (add the NET_RAW capability)",
             _ => "",
         };
         self.responder = None;
@@ -212,205 +210,212 @@ impl Arp {
                 interface = self.interface,
                 reason = why,
                 event = "lan_socket_failed",
-                "failed to speak to the LAN; trying again"
+                "ARP/NDP socket failed; retrying"
             );
         }
-        (self.lan, self.again_at) = (Err(why), Some(now() + RETRY_INTERVAL));
+        (self.lan, self.retry_at) = (Err(why), Some(now() + RETRY_INTERVAL));
     }
 
     fn listen(&self) {
-        let addresses: Vec<IpAddr> = self.said.keys().map(|vip| vip.address()).collect();
+        let addresses: Vec<IpAddr> = self.announced.keys().map(|vip| vip.address()).collect();
         if let Ok(lan) = &self.lan
             && let Err(error) = lan.listen_for(&addresses)
         {
-            tracing::warn!(reason = %error, event = "conflict_detection_failed", "other machines that have a virtual IP are not heard");
+            tracing::warn!(reason = %error, event = "conflict_detection_failed", "failed to enable address conflict detection");
         }
     }
 
-    /// Says what is due; whether that changed what is to be told of it.
-    fn speak(&mut self) -> bool {
-        let (now, was_mute) = (now(), self.is_mute());
+    /// Sends the announcements that are due. Returns whether the reported state changed.
+    fn send_due(&mut self) -> bool {
+        let (now, was_failing) = (now(), self.is_failing());
         let Ok(lan) = &mut self.lan else { return false };
-        if was_mute {
+        if was_failing {
             lan.complete(&self.interface);
         }
-        let mut known: BTreeSet<String> = self.said.values().filter_map(|said| said.failure.clone()).collect();
-        let (mut new, mut is_news) = (0, false);
-        let count = u32::try_from(self.said.len()).unwrap_or(u32::MAX);
-        for ((vip, said), number) in self.said.iter_mut().zip(1_u32..) {
+        let mut known: BTreeSet<String> =
+            self.announced.values().filter_map(|announced| announced.failure.clone()).collect();
+        let (mut new, mut changed) = (0, false);
+        let count = u32::try_from(self.announced.len()).unwrap_or(u32::MAX);
+        for ((vip, announced), number) in self.announced.iter_mut().zip(1_u32..) {
             let group = number.saturating_mul(GROUPS).div_ceil(count);
-            if !said.is_due(now, self.every, self.every * group / GROUPS) {
+            if !announced.is_due(now, self.every, self.every * group / GROUPS) {
                 continue;
             }
             if let Err(error) = lan.announce(vip.address()) {
                 let reason = error.to_string();
                 if known.insert(reason.clone()) {
-                    tracing::warn!(interface = self.interface, %vip, reason, event = "garp_failed", "failed to tell neighbours of a virtual IP; trying again");
+                    tracing::warn!(interface = self.interface, %vip, reason, event = "garp_failed", "failed to send gratuitous ARP or Neighbor Advertisement; retrying");
                 }
-                said.next = now + RETRY_INTERVAL;
-                is_news |= said.failure.replace(reason).is_none();
+                announced.next = now + RETRY_INTERVAL;
+                changed |= announced.failure.replace(reason).is_none();
                 continue;
             }
-            is_news |= said.failure.take().is_some() | said.is_heard;
-            // Who has it too and says nothing answers. At first a former holder may still do so by right.
-            if said.count > FIRST.len() && !said.is_heard {
+            changed |= announced.failure.take().is_some() | announced.is_contested;
+            // Probe for passive duplicates, but not at first, while the previous leader may still answer.
+            if announced.count > INITIAL_INTERVALS.len() && !announced.is_contested {
                 let _ = lan.ask(vip.address());
             }
-            new += usize::from(said.count == 0);
-            (said.count, said.is_heard) = (said.count.saturating_add(1), false);
+            new += usize::from(announced.count == 0);
+            (announced.count, announced.is_contested) = (announced.count.saturating_add(1), false);
         }
         if new > 0 {
-            tracing::info!(interface = self.interface, vips = new, event = "garp_sent", "neighbours told");
-        }
-        if was_mute && !self.is_mute() {
             tracing::info!(
                 interface = self.interface,
-                event = "garp_recovered",
-                "neighbours can be told of all virtual IPs again"
+                vips = new,
+                event = "garp_sent",
+                "sent gratuitous ARP or Neighbor Advertisement"
             );
         }
-        is_news
+        if was_failing && !self.is_failing() {
+            tracing::info!(interface = self.interface, event = "garp_recovered", "ARP/NDP announcements recovered");
+        }
+        changed
     }
 
-    /// Whether there is something that the LAN cannot be told.
-    fn is_mute(&self) -> bool {
-        self.lan.is_err() || self.said.values().any(|said| said.failure.is_some())
+    /// Whether any VIP cannot be announced.
+    fn is_failing(&self) -> bool {
+        self.lan.is_err() || self.announced.values().any(|announced| announced.failure.is_some())
     }
 
-    /// Takes in what other machines say; whether that is news.
-    fn hear(&mut self, heard: &[Heard]) -> bool {
+    /// Handles other hosts' claims to the VIPs. Returns whether the reported state changed.
+    fn handle_claims(&mut self, heard: &[Heard]) -> bool {
         let (now, lease) = (now(), self.lease);
-        // The kernel answers by every interface that it has to this LAN.
+        // Ignore this host's other interfaces on the same LAN.
         let own: BTreeSet<Mac> = self.links.borrow().values().filter_map(|link| link.mac).collect();
-        let mut is_news = false;
+        let mut changed = false;
         for other in heard.iter().filter(|heard| !own.contains(&heard.mac)) {
             let Heard { address, mac, claim } = other;
-            let Some(said) = self.said.get_mut(&Vip::new(*address)) else { continue };
-            is_news |= !said.is_heard;
-            tracing::debug!(vip = %address, %mac, ?claim, event = "address_seen", "another machine has this virtual IP");
-            said.is_heard = true;
-            let rested = said.contradicted.map_or(now, |last| last + CONTRADICTED_EVERY);
-            let at = rested.max(now + CONTRADICTED);
-            if at < said.next {
-                (said.next, said.contradicted) = (at, Some(at));
+            let Some(announced) = self.announced.get_mut(&Vip::new(*address)) else { continue };
+            changed |= !announced.is_contested;
+            tracing::debug!(vip = %address, %mac, ?claim, event = "address_seen", "another host claimed the VIP");
+            announced.is_contested = true;
+            let rested = announced.defended_at.map_or(now, |last| last + DEFEND_INTERVAL);
+            let at = rested.max(now + DEFEND_DELAY);
+            if at < announced.next {
+                (announced.next, announced.defended_at) = (at, Some(at));
             }
-            // A former holder's time runs out, or the next one is here.
-            let is_expected = now < said.since + lease || said.is_ending;
-            let is_known = |rival: &Rival| {
-                let is_same = (rival.mac, rival.is_expected) == (*mac, is_expected);
-                is_same && rival.claim >= *claim && now < rival.heard + REMEMBERED
+            // The previous leader's address has not expired yet, or the successor has bound it.
+            let is_expected = now < announced.since + lease || announced.is_ending;
+            let is_known = |conflict: &Conflict| {
+                let is_same = (conflict.mac, conflict.is_expected) == (*mac, is_expected);
+                is_same && conflict.claim >= *claim && now < conflict.heard + CONFLICT_TTL
             };
-            if let Some(rival) = said.rival.as_mut().filter(|rival| is_known(rival)) {
-                rival.heard = now;
+            if let Some(conflict) = announced.conflict.as_mut().filter(|conflict| is_known(conflict)) {
+                conflict.heard = now;
                 continue;
             }
-            let text = rival(other, is_expected);
+            let text = conflict(other, is_expected);
             if !is_expected {
-                tracing::warn!(vip = %address, event = "address_conflict", "another machine has this virtual IP too: {text}");
+                tracing::warn!(vip = %address, event = "address_conflict", "address conflict: {text}");
             }
-            said.rival = Some(Rival { mac: *mac, claim: *claim, is_expected, heard: now, text });
+            announced.conflict = Some(Conflict { mac: *mac, claim: *claim, is_expected, heard: now, text });
         }
-        is_news
+        changed
     }
 
-    /// Whether nobody is told of anything, nor was a moment ago.
+    /// Whether no VIP is announced or in its handover grace period.
     pub(super) fn is_idle(&self) -> bool {
-        self.said.is_empty() && self.gone.is_empty()
+        self.announced.is_empty() && self.gone.is_empty()
     }
 
     fn next(&self) -> Option<Instant> {
         match &self.lan {
-            Ok(_) => self.said.values().map(|said| said.next).chain(self.gone.values().copied()).min(),
-            Err(_) => self.again_at,
+            Ok(_) => self.announced.values().map(|announced| announced.next).chain(self.gone.values().copied()).min(),
+            Err(_) => self.retry_at,
         }
     }
 }
 
-/// Who another machine most likely is, as a clause.
-fn rival(&Heard { address, mac, claim }: &Heard, is_expected: bool) -> String {
+/// Describes the conflicting host and the remedy.
+fn conflict(&Heard { address, mac, claim }: &Heard, is_expected: bool) -> String {
     let who = match claim {
-        _ if is_expected => "has it: the last holder, whose time runs out, or the next",
+        _ if is_expected => "also has the VIP; this is expected during a leader change",
         Claim::AnnouncedByKubeVip => {
-            "announces it as kube-vip and MetalLB do: stop that program there, and remove the address"
+            "announces the VIP and appears to run kube-vip or MetalLB; stop it and remove the address from that host"
         }
-        Claim::Announced => "announces it, and is not the next holder of the lease; remove the address there",
-        Claim::Answered => "answers for it: a node whose kube-vip died, or a stranger; remove the address there",
+        Claim::Announced => "announces the VIP without holding the lease; remove the address from that host",
+        Claim::Answered => {
+            "answers for the VIP (an unknown host, or a node where kube-vip crashed); remove the address from that \
+             host"
+        }
     };
     format!("{} {who}", name_of(mac, address))
 }
 
 impl Medium for Arp {
     fn tell(&mut self, orders: &Orders) {
-        let (now, before) = (now(), self.said.len());
+        let (now, before) = (now(), self.announced.len());
         let announced = orders.iter().filter_map(|(vip, order)| match order {
             Order::Announce(announcement) => Some((vip, announcement)),
             Order::KeepLeftover | Order::HandsOff => None,
         });
-        let new = |&Announcement { term, until, .. }: &Announcement| Spoken {
+        let new = |&Announcement { term, until, .. }: &Announcement| Announced {
             term,
             until,
             is_ending: false,
             since: now,
             count: 0,
             next: now,
-            is_heard: false,
-            contradicted: None,
-            rival: None,
+            is_contested: false,
+            defended_at: None,
+            conflict: None,
             failure: None,
         };
         let mut is_other = false;
         for (vip, announcement) in announced {
-            let said = self.said.entry(*vip).or_insert_with(|| {
+            let announced = self.announced.entry(*vip).or_insert_with(|| {
                 is_other = true;
                 new(announcement)
             });
-            if said.term != announcement.term {
-                *said = new(announcement);
+            if announced.term != announcement.term {
+                *announced = new(announcement);
             }
             let is_ending = announcement.tenure == Tenure::Ending;
-            // Whoever was heard before is not the next holder.
-            said.is_heard &= said.is_ending || !is_ending;
-            (said.until, said.is_ending) = (announcement.until, is_ending);
+            // A claim received before the handover began is not the successor's.
+            announced.is_contested &= announced.is_ending || !is_ending;
+            (announced.until, announced.is_ending) = (announcement.until, is_ending);
         }
-        for (vip, said) in self.said.extract_if(.., |vip, _| !matches!(orders.get(vip), Some(Order::Announce(_)))) {
-            if said.is_ending && said.is_heard {
-                self.gone.insert(vip, now + LINGERS);
+        for (vip, announced) in
+            self.announced.extract_if(.., |vip, _| !matches!(orders.get(vip), Some(Order::Announce(_))))
+        {
+            if announced.is_ending && announced.is_contested {
+                self.gone.insert(vip, now + HANDOVER_GRACE);
             }
         }
         self.gone.retain(|_, until| now < *until);
-        if is_other || self.said.len() != before {
+        if is_other || self.announced.len() != before {
             self.listen();
         }
-        self.speak();
+        self.send_due();
     }
 
     fn told(&mut self) -> Option<Told> {
         let now = now();
         let outstanding = self.gone.iter().filter(|(_, until)| now < **until).map(|(vip, _)| *vip).collect();
         let mut told = Told { outstanding, ..Told::default() };
-        for (vip, said) in &self.said {
-            let why_untold = self.lan.as_ref().err().or(said.failure.as_ref());
-            // Where nobody can hear this node, nobody is lost to it either.
-            if said.is_heard || why_untold.is_some() {
+        for (vip, announced) in &self.announced {
+            let why_untold = self.lan.as_ref().err().or(announced.failure.as_ref());
+            // A node that cannot reach the LAN need not wait for the successor's announcement.
+            if announced.is_contested || why_untold.is_some() {
                 told.heard.insert(*vip);
             }
-            if said.count > 0 {
-                told.out.extend(said.term.map(|term| (*vip, term)));
+            if announced.count > 0 {
+                told.out.extend(announced.term.map(|term| (*vip, term)));
             }
-            if said.count > 0 && why_untold.is_none() {
+            if announced.count > 0 && why_untold.is_none() {
                 let whom = format!("LAN of {}", self.interface);
-                told.audience.insert(*vip, vec![Audience { whom, since: said.since }]);
+                told.audience.insert(*vip, vec![Audience { whom, since: announced.since }]);
             }
-            let rival = said.rival.as_ref().filter(|rival| now < rival.heard + REMEMBERED);
+            let conflict = announced.conflict.as_ref().filter(|conflict| now < conflict.heard + CONFLICT_TTL);
             let remark = match why_untold {
                 Some(why) => {
-                    // Where the link is at fault its carrier says so.
-                    if !self.is_watched || self.lan.is_ok() || self.again_at.is_some() {
+                    // The health check already reports carrier loss on a watched interface.
+                    if !self.is_watched || self.lan.is_ok() || self.retry_at.is_some() {
                         told.untold.insert(*vip, why.clone());
                     }
-                    Some(format!("the LAN is not told: {why}"))
+                    Some(format!("cannot announce by ARP/NDP: {why}"))
                 }
-                None => rival.map(|rival| format!("another machine has it too: {}", rival.text)),
+                None => conflict.map(|conflict| format!("address conflict: {}", conflict.text)),
             };
             told.remarks.extend(remark.map(|remark| (*vip, remark)));
         }
@@ -422,23 +427,23 @@ impl Medium for Arp {
             let next = self.next();
             tokio::select! {
                 heard = heard(&self.lan) => match heard {
-                    Ok(heard) => if self.hear(&heard) { return true },
+                    Ok(heard) => if self.handle_claims(&heard) { return true },
                     Err(error) => {
                         self.fail(&error);
                         return true;
                     }
                 },
-                error = respond(self.responder.as_ref(), &self.said) => {
+                error = respond(self.responder.as_ref(), &self.announced) => {
                     self.fail(&error);
                     return true;
                 }
                 more = self.links.changed() => match more {
-                    Ok(()) => if self.look_at_link() { return true },
+                    Ok(()) => if self.update_link() { return true },
                     Err(_) => return false,
                 },
                 () = self.timer.until(next) => {
-                    let is_news = if self.lan.is_ok() { self.speak() } else { self.look_at_link() };
-                    if is_news || !self.gone.is_empty() {
+                    let changed = if self.lan.is_ok() { self.send_due() } else { self.update_link() };
+                    if changed || !self.gone.is_empty() {
                         return true;
                     }
                 }
@@ -447,7 +452,7 @@ impl Medium for Arp {
     }
 }
 
-async fn respond(responder: Option<&NdpResponder>, announced: &BTreeMap<Vip, Spoken>) -> std::io::Error {
+async fn respond(responder: Option<&NdpResponder>, announced: &BTreeMap<Vip, Announced>) -> std::io::Error {
     let Some(responder) = responder else { return std::future::pending().await };
     responder.serve(|target| announced.get(&Vip::new(target.into())).is_some_and(|vip| !vip.until.is_over(now()))).await
 }
@@ -467,17 +472,17 @@ mod tests {
         Instant::from_boot(Duration::from_millis(millis))
     }
 
-    fn spoken(count: usize, is_ending: bool) -> Spoken {
-        Spoken {
+    fn announced(count: usize, is_ending: bool) -> Announced {
+        Announced {
             term: Some(1),
             until: Until::At(at(10_000)),
             is_ending,
             since: at(0),
             count,
             next: at(5000),
-            is_heard: false,
-            contradicted: None,
-            rival: None,
+            is_contested: false,
+            defended_at: None,
+            conflict: None,
             failure: None,
         }
     }
@@ -485,8 +490,8 @@ mod tests {
     #[test]
     fn it_is_said_often_at_first_and_never_after_the_end_or_over_the_next_holder() {
         let say = |now, count, is_ending| {
-            let mut said = spoken(count, is_ending);
-            (said.is_due(at(now), Duration::from_secs(3), Duration::from_millis(1500)), said.next)
+            let mut announced = announced(count, is_ending);
+            (announced.is_due(at(now), Duration::from_secs(3), Duration::from_millis(1500)), announced.next)
         };
         assert_eq!(say(4999, 0, false), (false, at(5000)));
         let next = [5050, 5250, 7500, 7500].map(|next| (true, at(next)));
@@ -501,10 +506,14 @@ mod tests {
         let (_links, links) = watch::channel(Links::new());
         let mut arp = Arp::new("eth0", true, Duration::from_secs(3), Duration::ZERO, links).unwrap();
         let (address, mac) = (IpAddr::from([192, 0, 2, 7]), Mac([2, 0, 0, 0, 0, 7]));
-        arp.said.insert(Vip::new(address), spoken(5, false));
+        arp.announced.insert(Vip::new(address), announced(5, false));
         let mut says = |claim| {
-            arp.hear(&[Heard { address, mac, claim }]);
-            arp.said.values().filter_map(|said| said.rival.as_ref()).map(|rival| rival.claim).collect::<Vec<_>>()
+            arp.handle_claims(&[Heard { address, mac, claim }]);
+            arp.announced
+                .values()
+                .filter_map(|announced| announced.conflict.as_ref())
+                .map(|conflict| conflict.claim)
+                .collect::<Vec<_>>()
         };
         assert_eq!(says(Claim::Answered), [Claim::Answered]);
         assert_eq!(says(Claim::AnnouncedByKubeVip), [Claim::AnnouncedByKubeVip]);

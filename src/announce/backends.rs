@@ -1,4 +1,4 @@
-//! The ways to announce that the configuration asks for.
+//! Builds the advertisement backends that the configuration enables.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::net::{self, Addresses, Form, Links};
 use crate::tasks::Tasks;
 use crate::vip::{Facts, Vip};
 
-/// Where virtual IPs are bound, and how: where neighbours learn of them the kernel must let go by itself.
+/// Selects the interface and address form. In ARP mode, addresses expire with the lease.
 pub(crate) async fn addresses(config: &Config) -> Result<Addresses, net::Error> {
     let lengths = config.prefix_lengths;
     let form = Form { lengths: (lengths.v4, lengths.v6), expires: config.arp.is_some() };
@@ -20,16 +20,16 @@ pub(crate) async fn addresses(config: &Config) -> Result<Addresses, net::Error> 
     Ok(Addresses::new(config.interface.as_deref(), &in_lan).await?.in_form(form))
 }
 
-/// What the announcer tells, and what comes of it.
+/// The enabled backends and their outputs.
 pub(crate) struct Media<M> {
     pub(crate) medium: M,
-    /// For the speaker.
+    /// The routes for the BGP speaker.
     pub(crate) routes: watch::Receiver<RouteSet>,
-    /// Where Elastic IPs take the place of peers: what is known of them.
+    /// The Elastic IP state, if that backend is enabled.
     pub(crate) moves: Option<watch::Receiver<Moves>>,
 }
 
-/// All that are on.
+/// Starts all enabled backends.
 pub(crate) fn all(
     tasks: &mut Tasks,
     config: &Config,
@@ -41,7 +41,7 @@ pub(crate) fn all(
     let (elastic, moves) = config.eip.clone().map(|metal| metal::start(tasks, metal, &config.vips)).unzip();
     let (bgp, routes) = Bgp::new(speaker.status());
     let of_services = config.services.as_ref().and_then(|services| services.lease.as_ref());
-    // Where there is no other node no former holder is heard.
+    // Without an election there is no previous leader to tolerate.
     let lease = config.election.as_ref().or(of_services).map_or(Duration::ZERO, |lease| lease.duration);
     let arp = config.arp.as_ref().map(|arp| Lans::new(addresses.interface(), arp.every, lease, links)).transpose()?;
     let arp = arp.map(|lans| lans.with_relocated(addresses.relocated()));
@@ -61,6 +61,6 @@ fn table(
     let table = net::Table { id: wanted.id, protocol: wanted.protocol, is_local };
     let vips: &[Vip] = &config.vips;
     let (table, installer) = Table::new(table, wanted.clean, addresses.reopened()?, vips, facts);
-    tasks.spawn("the routes in the kernel's table", installer.run());
+    tasks.spawn("routing table sync", installer.run());
     Ok(Some(table))
 }

@@ -1,4 +1,4 @@
-//! BGP as a way to tell the world: orders become routes, and what peers have of them is read from their status.
+//! The BGP backend: passes routes to the speaker and reads their delivery state from the peers' status.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +10,7 @@ use crate::bgp::{PeerKey, PeerStatus, RouteSet};
 use crate::publish;
 use crate::vip::Vip;
 
-/// The speaker, as the announcer sees it.
+/// The announcer's handle to the BGP speaker.
 #[derive(Debug)]
 pub struct Bgp {
     routes: watch::Sender<RouteSet>,
@@ -18,7 +18,7 @@ pub struct Bgp {
 }
 
 impl Bgp {
-    /// The receiver is the speaker's.
+    /// Creates the backend and the route receiver for the speaker.
     #[must_use]
     pub fn new(peers: watch::Receiver<BTreeMap<PeerKey, PeerStatus>>) -> (Self, watch::Receiver<RouteSet>) {
         let (routes, routes_rx) = watch::channel(RouteSet::new());
@@ -41,7 +41,7 @@ impl Medium for Bgp {
         let peers = self.peers.borrow_and_update();
         let outstanding = peers.values().flat_map(|peer| peer.outstanding.iter().map(|route| Vip::new(route.ip())));
         let up: Vec<(&PeerKey, &PeerStatus)> = peers.iter().filter(|(_, peer)| peer.established()).collect();
-        // Terms in which one peer at least has something.
+        // The terms in which at least one peer has received a route.
         let spoken: BTreeSet<u64> =
             up.iter().flat_map(|(_, peer)| peer.announced.values().filter_map(|told| told.term)).collect();
         let routes = self.routes.borrow();
@@ -60,7 +60,7 @@ impl Medium for Bgp {
     }
 }
 
-/// Whether a peer is known to have it as this term wants it. What cannot be told to it is not waited for.
+/// Whether the peer has received the route in this term, or cannot receive it at all.
 fn is_told(route: &IpNetwork, term: u64, peer: &PeerStatus) -> bool {
     peer.announced.get(route).is_some_and(|told| told.term == Some(term)) || peer.unsendable.contains_key(route)
 }

@@ -1,12 +1,12 @@
-//! An Elastic IP: an address that a cloud routes to the one device it is assigned to. What to do about it. Pure.
+//! Decides when to assign or release an Elastic IP, which a provider routes to a single device. Performs no I/O.
 //!
-//! Its API knows no exchange: an assignment is removed, and another is made. Each has an ID of its own, so who removes by
-//! the ID it saw never removes the assignment that came after. The API refuses to assign what is assigned.
+//! The API has no atomic move: one assignment is deleted and another created. Deletion is by ID, so it never removes a
+//! newer assignment. Assigning an address that is already assigned fails.
 
 use super::medium::Order;
 use crate::time::{Instant, Until};
 
-/// Who has an address, as the cloud says.
+/// The assignment of an address, as reported by the provider.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Assigned {
     /// No device.
@@ -16,7 +16,7 @@ pub enum Assigned {
         /// The assignment.
         id: String,
     },
-    /// Another one.
+    /// Another device.
     Elsewhere {
         /// The assignment.
         id: String,
@@ -25,30 +25,30 @@ pub enum Assigned {
     },
 }
 
-/// What this node is to do about an address.
+/// The desired assignment of an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stand {
-    /// Have it: it holds the lease, in this term and until then.
+    /// Assign it to this node, which holds the lease.
     Have {
         /// The holder's term.
         term: u64,
-        /// When the entitlement ends unless it is renewed.
+        /// When ownership expires unless the lease is renewed.
         until: Instant,
     },
-    /// Give it up.
+    /// Release it.
     GiveUp,
-    /// Nothing: it is not bound yet, it is not known who may have it, or a twin on this node does.
+    /// Leave it unchanged: it is not bound yet, the leader is unknown, or another process on this node leads.
     HandsOff,
 }
 
 impl Stand {
-    /// By the order at `now`, if there is one. `touched`: this process may have assigned the address.
+    /// Derives the desired assignment from an order. `touched` is set if this process may have assigned the address.
     #[must_use]
     pub fn new(order: Option<&Order>, now: Instant, touched: bool) -> Self {
         match order {
             Some(Order::Announce(announcement)) => match (announcement.term, announcement.until) {
                 (Some(term), Until::At(until)) if now < until => Self::Have { term, until },
-                // Nobody is elected.
+                // Leader election is disabled.
                 (_, Until::Forever) => Self::HandsOff,
                 (_, Until::At(_)) => Self::GiveUp,
             },
@@ -67,7 +67,7 @@ impl Stand {
         }
     }
 
-    /// When it is over unless it is renewed.
+    /// When ownership expires unless the lease is renewed.
     #[must_use]
     pub const fn end(self) -> Option<Instant> {
         match self {
@@ -76,7 +76,7 @@ impl Stand {
         }
     }
 
-    /// Whether what was before differs by more than a renewal.
+    /// Whether this differs from `before` by more than a renewal.
     #[must_use]
     pub fn is_other(self, before: Option<&Self>) -> bool {
         match (self, before) {
@@ -90,9 +90,9 @@ impl Stand {
 /// What to do next about one address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Nothing: all is as it should be.
+    /// The assignment is correct.
     Nothing,
-    /// Look again after the next renewal.
+    /// Check again after the next lease renewal.
     Wait,
     /// Remove this assignment.
     Detach {
@@ -103,25 +103,25 @@ pub enum Step {
     Attach,
 }
 
-/// What is remembered of one address.
+/// The assignment history of one address.
 #[derive(Clone, Debug, Default)]
 pub struct Keeper {
-    /// The last term in which it was at this device.
+    /// The last term in which the address was assigned to this device.
     had_in: Option<u64>,
-    /// Since then it is not: the entitlement's end when that was seen.
+    /// The ownership expiry at the time the assignment was found missing.
     lost: Option<Instant>,
 }
 
 impl Keeper {
-    /// It was assigned to this device in this stand; by which ID the next look says.
+    /// Records that the address was assigned to this device.
     pub const fn attached(&mut self, stand: Stand) {
         if let Stand::Have { term, .. } = stand {
             (self.had_in, self.lost) = (Some(term), None);
         }
     }
 
-    /// The next step towards `stand`. A new holder takes the address from whoever has it. One that had it in this term
-    /// and sees it gone takes it back only when its lease was renewed after that: else a successor has the lease already.
+    /// The next step towards `stand`. A new leader takes the address from any device. A leader that loses it mid-term
+    /// takes it back only after another renewal, which proves that no successor holds the lease.
     pub fn next(&mut self, stand: Stand, seen: &Assigned) -> Step {
         match (stand, seen) {
             (Stand::Have { term, .. }, Assigned::Here { .. }) => {

@@ -1,4 +1,4 @@
-//! Something that the kernel is asked for, beside the announcer.
+//! Runs the announcer's kernel requests in a background task.
 
 use std::fmt;
 use std::future::Future;
@@ -12,38 +12,38 @@ use super::announcer::{Binder, Outcomes};
 use crate::net::Binding;
 use crate::vip::Vip;
 
-/// How long the kernel may take. It answers within milliseconds, but for who else holds its lock.
-pub(super) const LIMIT: Duration = Duration::from_secs(10);
+/// The timeout for kernel requests. They take milliseconds unless another program holds the RTNL lock.
+pub(super) const KERNEL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What is asked for.
+/// The operation that a job performs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Work {
-    /// That addresses are there; also of those that are, to be sure.
+pub(super) enum Operation {
+    /// Bind addresses, or verify that they are bound.
     Bind,
-    /// That those that are there stay longer.
+    /// Extend their lifetimes.
     Renew,
-    /// That they are not.
+    /// Remove them.
     Unbind,
-    /// Whether an earlier program left them.
-    Look,
+    /// Check whether they are present.
+    Check,
 }
 
-impl fmt::Display for Work {
+impl fmt::Display for Operation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Bind | Self::Renew => "bind",
             Self::Unbind => "unbind",
-            Self::Look => "look for",
+            Self::Check => "check",
         })
     }
 }
 
-/// Why an address is not as it should be.
+/// A failure to bind or unbind an address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
     /// A fragment that fits after "failed to ".
     pub text: String,
-    /// Whether it is so on every node, and no other could do better.
+    /// Whether every node would fail in the same way.
     pub is_everywhere: bool,
 }
 
@@ -59,41 +59,41 @@ impl fmt::Display for Failure {
     }
 }
 
-/// What the kernel does not do.
+/// How a job failed for one address.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Trouble {
-    /// It says no.
+pub(super) enum JobError {
+    /// The request was rejected.
     Refused(Failure),
-    /// It does not say what is there.
+    /// The state of the address is unknown.
     Unknown(Failure),
 }
 
-/// What became of each address, or why nobody knows.
+/// One result per address, or a failure that affects all of them.
 type Answer = Result<Vec<Result<bool, Failure>>, Failure>;
 
-/// One that runs.
+/// A running job.
 #[derive(Debug)]
 pub(super) struct Job {
-    pub(super) work: Work,
+    pub(super) work: Operation,
     pub(super) vips: Vec<Vip>,
     answer: JoinHandle<Answer>,
 }
 
-/// One that is over.
+/// A finished job.
 #[derive(Debug)]
 pub(super) struct Done {
-    pub(super) work: Work,
+    pub(super) work: Operation,
     pub(super) vips: Vec<Vip>,
-    /// In their order, `true`: that changed something.
-    pub(super) outcomes: Vec<Result<bool, Trouble>>,
+    /// One result per VIP; `true` if something changed.
+    pub(super) outcomes: Vec<Result<bool, JobError>>,
 }
 
 impl Job {
-    /// In the order of `vips`; `work`: to bind them, or to renew that.
-    pub(super) fn bind<B: Binder>(binder: &Arc<B>, work: Work, vips: Vec<Vip>, bindings: Vec<Binding>) -> Self {
+    /// Starts a bind or renew job. `bindings` is in the order of `vips`.
+    pub(super) fn bind<B: Binder>(binder: &Arc<B>, work: Operation, vips: Vec<Vip>, bindings: Vec<Binding>) -> Self {
         let binder = binder.clone();
         let answer = tokio::spawn(async move {
-            match work == Work::Renew {
+            match work == Operation::Renew {
                 true => answer::<B>(binder.renew(&bindings)).await,
                 false => answer::<B>(binder.bind(&bindings)).await,
             }
@@ -105,26 +105,26 @@ impl Job {
         let binder = binder.clone();
         let addresses: Vec<IpAddr> = vips.iter().map(|vip| vip.address()).collect();
         let answer = tokio::spawn(async move { answer::<B>(binder.unbind(&addresses)).await });
-        Self { work: Work::Unbind, vips, answer }
+        Self { work: Operation::Unbind, vips, answer }
     }
 
-    pub(super) fn look<B: Binder>(binder: &Arc<B>, vips: Vec<Vip>) -> Self {
+    pub(super) fn check<B: Binder>(binder: &Arc<B>, vips: Vec<Vip>) -> Self {
         let binder = binder.clone();
         let addresses: Vec<IpAddr> = vips.iter().map(|vip| vip.address()).collect();
         let answer = tokio::spawn(async move { answer::<B>(binder.left(&addresses)).await });
-        Self { work: Work::Look, vips, answer }
+        Self { work: Operation::Check, vips, answer }
     }
 
-    /// Waits for its end; for ever where there is none. Cancel-safe.
+    /// Waits for the job to finish, or forever if there is none. Cancel-safe.
     pub(super) async fn done(running: &mut Option<Self>) -> Done {
         let Some(job) = running else { return std::future::pending().await };
-        let defect = |_| Err(Failure::here("go on: a defect of vipcast ended it"));
+        let defect = |_| Err(Failure::here("update addresses: internal error; please report this bug"));
         let answer = (&mut job.answer).await.unwrap_or_else(defect);
         let (work, vips) = (job.work, std::mem::take(&mut job.vips));
         *running = None;
         let outcomes = match answer {
-            Ok(outcomes) => outcomes.into_iter().map(|outcome| outcome.map_err(Trouble::Refused)).collect(),
-            Err(error) => vips.iter().map(|_| Err(Trouble::Unknown(error.clone()))).collect(),
+            Ok(outcomes) => outcomes.into_iter().map(|outcome| outcome.map_err(JobError::Refused)).collect(),
+            Err(error) => vips.iter().map(|_| Err(JobError::Unknown(error.clone()))).collect(),
         };
         Done { work, vips, outcomes }
     }
@@ -132,17 +132,17 @@ impl Job {
 
 async fn answer<B: Binder>(work: impl Future<Output = Outcomes<B::Error>>) -> Answer {
     let failure = |error: B::Error| Failure { text: error.to_string(), is_everywhere: B::is_everywhere(&error) };
-    match in_time(LIMIT, work).await {
+    match with_timeout(KERNEL_TIMEOUT, work).await {
         Ok(Ok(outcomes)) => Ok(outcomes.into_iter().map(|outcome| outcome.map_err(failure)).collect()),
         Ok(Err(error)) => Err(failure(error)),
         Err(silent) => Err(Failure::here(silent)),
     }
 }
 
-/// What the kernel answers. It may never: then that is said, after "failed to ".
-pub(super) async fn in_time<T>(limit: Duration, work: impl Future<Output = T>) -> Result<T, String> {
+/// Applies a timeout to a kernel request. The error text follows "failed to ".
+pub(super) async fn with_timeout<T>(limit: Duration, work: impl Future<Output = T>) -> Result<T, String> {
     let answer = tokio::time::timeout(limit, work).await;
-    answer.map_err(|_| format!("get an answer of the kernel within {} s", limit.as_secs()))
+    answer.map_err(|_| format!("complete a netlink request: timed out after {} s", limit.as_secs()))
 }
 
 #[cfg(test)]
@@ -151,7 +151,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_kernel_that_never_answers_is_not_waited_for() {
-        let silent = in_time(Duration::from_millis(1), std::future::pending::<()>()).await;
-        assert_eq!(silent, Err("get an answer of the kernel within 0 s".to_owned()));
+        let silent = with_timeout(Duration::from_millis(1), std::future::pending::<()>()).await;
+        assert_eq!(silent, Err("complete a netlink request: timed out after 0 s".to_owned()));
     }
 }

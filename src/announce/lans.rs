@@ -1,4 +1,4 @@
-//! The LANs that are told: that of the usual interface, and those of interfaces that Services name.
+//! The ARP backend: announces VIPs on the default interface and on interfaces that Services select.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -14,25 +14,25 @@ use super::medium::{Medium, Order, Orders, Told};
 use crate::net::Links;
 use crate::vip::{Announcement, Interface};
 
-/// Each interface's.
+/// The ARP backend, with one announcer per interface.
 #[derive(Debug)]
 pub struct Lans {
     usual: Arc<str>,
-    /// From one announcement to the next.
+    /// The interval of periodic announcements.
     every: Duration,
-    /// How long others wait for a lease.
+    /// The lease duration.
     lease: Duration,
     links: watch::Receiver<Links>,
-    /// The usual one's among them, for as long as the process runs.
+    /// The announcers by interface. The default interface's is never removed.
     all: BTreeMap<Arc<str>, Arp>,
     relocated: watch::Receiver<BTreeSet<IpAddr>>,
 }
 
 impl Lans {
-    /// With that of the usual interface; as [`Arp::new`].
+    /// Creates the backend with an announcer for the default interface.
     ///
     /// # Errors
-    /// When the kernel gives no timer.
+    /// If a timer cannot be created.
     pub fn new(usual: &str, every: Duration, lease: Duration, links: watch::Receiver<Links>) -> io::Result<Self> {
         let first = Arp::new(usual, true, every, lease, links.clone())?;
         let usual: Arc<str> = usual.into();
@@ -45,7 +45,7 @@ impl Lans {
         Self { relocated, ..self }
     }
 
-    /// The interface whose neighbours are told of it.
+    /// The interface on which a VIP is announced.
     fn name(&self, order: &Order) -> Arc<str> {
         match order {
             Order::Announce(Announcement { interface: Interface::Named(name), .. }) => name.clone(),
@@ -64,7 +64,7 @@ impl Medium for Lans {
             match Arp::new(&name, false, self.every, self.lease, self.links.clone()) {
                 Ok(arp) => drop(self.all.insert(name, arp)),
                 Err(error) => {
-                    tracing::warn!(interface = %name, reason = %error, event = "lan_socket_failed", "failed to speak to the LAN; trying again")
+                    tracing::warn!(interface = %name, reason = %error, event = "lan_socket_failed", "ARP/NDP socket failed; retrying")
                 }
             }
         }

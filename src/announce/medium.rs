@@ -1,5 +1,5 @@
-//! Ways to tell the world where a VIP is. The announcer calls them; none is behind a channel, so what somebody still has of
-//! us is known at once.
+//! The interface of advertisement backends. The announcer calls them directly, so it always knows which VIPs may still
+//! attract traffic.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
@@ -7,49 +7,49 @@ use std::future::Future;
 use crate::time::Instant;
 use crate::vip::{Announcement, Vip};
 
-/// What is to be said of one VIP. Of one without an order nothing is left standing.
+/// The instruction for one VIP. A VIP without an order is withdrawn completely.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Order {
-    /// It is bound here: say so.
+    /// Advertise the VIP.
     Announce(Announcement),
-    /// Take back what this process said. What an earlier one left may stay: nobody else is known to serve the VIP.
+    /// Withdraw this process's advertisement. One from a previous run may stay, because no other owner is known.
     KeepLeftover,
-    /// Do not announce it, and leave alone what outlives this process: it is about to be bound, is bound for this node alone,
-    /// or is another process's.
+    /// Do not advertise the VIP, and leave persistent state unchanged: the VIP is about to be bound, is bound only for
+    /// bootstrap, or belongs to another process.
     HandsOff,
 }
 
-/// The whole of what is to be said.
+/// The instructions for all VIPs.
 pub type Orders = BTreeMap<Vip, Order>;
 
-/// Somebody who knows of a VIP; what is told to BGP peers stands in their status.
+/// A LAN or routing table to which a VIP is advertised. BGP peers are reported in their own status.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Audience {
-    /// Who.
+    /// Its display name.
     pub whom: String,
-    /// Since when.
+    /// When the advertisement began.
     pub since: Instant,
 }
 
-/// What became of the orders.
+/// The advertisement state that a backend reports.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Told {
-    /// VIPs for which somebody may still turn to this node: announced, or withdrawn and that not known to be heard.
+    /// VIPs that may still attract traffic: advertised, or withdrawn without confirmation.
     pub outstanding: BTreeSet<Vip>,
-    /// VIPs that all who can be told were told of, by the term in which they were.
+    /// VIPs advertised to all reachable recipients, with the term of the advertisement.
     pub out: BTreeMap<Vip, u64>,
-    /// VIPs that another machine was heard to have, since this one last said that it has them.
+    /// VIPs that another host has claimed since this node last announced them.
     pub heard: BTreeSet<Vip>,
-    /// Who knows of them.
+    /// Where each VIP is advertised.
     pub audience: BTreeMap<Vip, Vec<Audience>>,
-    /// VIPs that this node cannot tell its LAN of, where another one may be able to, and why.
+    /// VIPs that this node cannot announce on the LAN although another node might, with the reason.
     pub untold: BTreeMap<Vip, String>,
-    /// What is not as it should be, for people.
+    /// Problems to show in the status.
     pub remarks: BTreeMap<Vip, String>,
 }
 
 impl Told {
-    /// By both ways. Another machine may be heard by one of them while the other still leads here.
+    /// Merges two backends' states. A VIP counts as advertised, or as taken over, only if both agree.
     fn and(mut self, other: Self) -> Self {
         self.outstanding.extend(other.outstanding);
         self.out.retain(|vip, term| other.out.get(vip) == Some(term));
@@ -66,13 +66,13 @@ impl Told {
     }
 }
 
-/// A way to tell the world.
+/// A backend that advertises VIPs.
 pub trait Medium: Send + 'static {
-    /// Takes orders. When it returns, [`Medium::told`] knows of all that somebody may hear because of them.
+    /// Applies orders. On return, [`Medium::told`] covers every advertisement that they may cause.
     fn tell(&mut self, orders: &Orders);
-    /// What became of them; `None`: this way is not in use.
+    /// The advertisement state, or `None` if the backend is disabled.
     fn told(&mut self) -> Option<Told>;
-    /// Waits until that may have changed; `false`: it never will again.
+    /// Waits until the state may have changed. Returns `false` if the backend has stopped.
     fn changed(&mut self) -> impl Future<Output = bool> + Send;
 }
 
@@ -95,7 +95,7 @@ impl<M: Medium> Medium for Option<M> {
     }
 }
 
-/// Two ways at once: a VIP is out when it is by both.
+/// Combines two backends.
 impl<A: Medium, B: Medium> Medium for (A, B) {
     fn tell(&mut self, orders: &Orders) {
         self.0.tell(orders);

@@ -11,14 +11,14 @@ use crate::provider::metal::{Again, Assignment, Fault, Metal, pause};
 use crate::tasks::Tasks;
 use crate::vip::Vip;
 
-/// Starts the task that moves them; what is known of the addresses.
+/// Starts the Elastic IP task and returns its backend and state.
 pub(crate) fn start(tasks: &mut Tasks, metal: MetalConfig, vips: &[Vip]) -> (ElasticIps, watch::Receiver<Moves>) {
     let (mover, medium, moves) = Mover::new(Equinix::new(metal), vips);
-    tasks.spawn("the mover of Elastic IPs", mover.run());
+    tasks.spawn("Elastic IP sync", mover.run());
     (medium, moves)
 }
 
-/// The API, and how many calls in a row came to nothing.
+/// The API client and its count of consecutive failures.
 #[derive(Debug)]
 struct Equinix {
     metal: Metal,

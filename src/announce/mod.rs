@@ -1,4 +1,4 @@
-//! Makes the desired set true: bind → verify → advertise, and withdraw → delivered → unbind.
+//! Binds and advertises the desired VIPs: bind → verify → advertise, and withdraw → confirm delivery → unbind.
 
 mod announcer;
 mod arp;

@@ -1,5 +1,5 @@
-//! Elastic IPs as a way to tell the world: a task assigns them to this node's device while it holds the lease, and gives them
-//! up.
+//! The Elastic IP backend: assigns addresses to this node's device while it holds the lease, and releases them
+//! afterwards.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
@@ -15,54 +15,54 @@ use crate::publish;
 use crate::time::{Instant, Said};
 use crate::vip::Vip;
 
-/// How soon after an address was assigned the cloud is asked whether it still is; each time twice as long.
-const VERIFY_FIRST: Duration = Duration::from_secs(2);
-/// The longest time between two looks.
-const VERIFY_LONGEST: Duration = Duration::from_secs(32);
-/// How long after the loss of an address the cloud is asked again; it is taken back after a renewal, not before.
-const WAIT: Duration = Duration::from_millis(500);
-/// How long the cloud is left alone after a call that was broken off: its effect may be under way.
-const SETTLE: Duration = Duration::from_millis(200);
-/// No address needs more: remove, assign.
-const STEPS: usize = 2;
+/// The delay before an assignment is first verified. It doubles after each check.
+const MIN_VERIFY_INTERVAL: Duration = Duration::from_secs(2);
+/// The maximum interval between checks.
+const MAX_VERIFY_INTERVAL: Duration = Duration::from_secs(32);
+/// The delay before a lost address is checked again. It is reassigned only after a lease renewal.
+const RECHECK_DELAY: Duration = Duration::from_millis(500);
+/// The delay after a cancelled request, which may still take effect.
+const CANCEL_DELAY: Duration = Duration::from_millis(200);
+/// A move takes at most two steps: unassign and assign.
+const MAX_STEPS: usize = 2;
 
-/// Why a call came to nothing.
+/// A failed API request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Trouble {
-    /// What was to be done and why it was not; stands after "failed to ".
+    /// The operation and cause; follows "failed to ".
     pub text: String,
     /// When to try again.
     pub wait: Duration,
-    /// Whether the cloud asks for that rest; else news of the lease end it.
+    /// Whether the provider requested the delay. Otherwise a leadership change ends it early.
     pub is_ordered: bool,
 }
 
-/// Who has each address, or why that is not known.
+/// The assignment of each address, or the lookup error.
 pub type Assignments = BTreeMap<IpAddr, Result<Assigned, String>>;
 
-/// A cloud's API, or a test. A call that is dropped may have had its effect.
+/// A provider's Elastic IP API. A cancelled call may still take effect.
 pub trait Cloud: Send + 'static {
-    /// Who has these addresses.
+    /// Looks up the assignments of these addresses.
     fn look(&mut self, addresses: &[IpAddr]) -> impl Future<Output = Result<Assignments, Trouble>> + Send;
-    /// Assigns one that nobody has.
+    /// Assigns an unassigned address to this device.
     fn attach(&mut self, address: IpAddr) -> impl Future<Output = Result<(), Trouble>> + Send;
-    /// Removes an assignment; none by this ID is as good.
+    /// Removes an assignment. An unknown ID counts as success.
     fn detach(&mut self, id: &str) -> impl Future<Output = Result<(), Trouble>> + Send;
 }
 
-/// What is known of one address.
+/// The observed state of one address.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Moved {
     /// Whether it is assigned to this node's device; `None`: not known.
     pub here: Option<bool>,
-    /// The holder's term in which it was seen there; what was seen in another one says nothing of this.
+    /// The term in which the assignment was observed. It is valid for that term only.
     pub seen_in: Option<u64>,
-    /// What stands in the way of what should be.
+    /// The last error.
     pub failure: Option<String>,
 }
 
 impl Moved {
-    /// Whether a holder in this term has it.
+    /// Whether the assignment to this device was confirmed in this term.
     #[must_use]
     pub fn is_here_in(&self, term: u64) -> bool {
         self.here == Some(true) && self.seen_in == Some(term)
@@ -73,23 +73,23 @@ impl Moved {
     }
 }
 
-/// What is known of all addresses.
+/// The observed state of all addresses.
 pub type Moves = BTreeMap<Vip, Moved>;
 
-/// Who has one address, or why that is not known; the text stands after "failed to ".
+/// An assignment, or an error text that follows "failed to ".
 type Found = Result<Assigned, String>;
 
 /// Why a round was not finished.
 enum Stop {
-    /// This node stands otherwise now.
+    /// The desired assignment changed.
     Changed,
     Trouble(Trouble),
 }
 
-/// What is to be done about each address.
+/// The desired assignment of each address.
 type Stands = BTreeMap<Vip, Stand>;
 
-/// The way, as the announcer sees it.
+/// The announcer's handle to the Elastic IP task.
 #[derive(Debug)]
 pub struct ElasticIps {
     orders: watch::Sender<Orders>,
@@ -101,7 +101,7 @@ impl Medium for ElasticIps {
         publish::set(&self.orders, orders.clone());
     }
 
-    /// The next holder takes the address from whoever has it: nobody waits for this node to give it up.
+    /// Nothing is reported as outstanding, because the next leader reassigns the address without waiting for a release.
     fn told(&mut self) -> Option<Told> {
         let moves = self.moves.borrow_and_update();
         let here = moves.iter().filter(|(_, moved)| moved.here == Some(true));
@@ -114,28 +114,28 @@ impl Medium for ElasticIps {
     }
 }
 
-/// The task.
+/// The task that reconciles Elastic IP assignments.
 #[derive(Debug)]
 pub struct Mover<C> {
     cloud: C,
     orders: watch::Receiver<Orders>,
     state: watch::Sender<Moves>,
     keepers: BTreeMap<Vip, Keeper>,
-    /// What this process may have assigned and did not give up.
+    /// Addresses that this process may have assigned and has not released.
     touched: BTreeSet<Vip>,
-    /// What was to be done when that was last looked at.
+    /// The desired assignments at the last reconciliation.
     last: Stands,
-    /// Whether the cloud has answered once: what is wrong with the way there is to be known before an address must move.
+    /// Whether the API has responded once. It is tested at startup, so that errors show before a failover.
     is_tried: bool,
-    look_at: Instant,
-    /// Before that the cloud does not want to be asked.
-    rest_until: Instant,
+    check_at: Instant,
+    /// The end of the delay that the provider requested.
+    retry_after: Instant,
     verify: Duration,
     said: Said,
 }
 
 impl<C: Cloud> Mover<C> {
-    /// Nothing is asked yet. The receiver says what is known.
+    /// Creates the task, its backend and a receiver for its state. Sends no requests.
     pub fn new(cloud: C, vips: &[Vip]) -> (Self, ElasticIps, watch::Receiver<Moves>) {
         let (state, known) = watch::channel(vips.iter().map(|vip| (*vip, Moved::default())).collect());
         let (orders, orders_rx) = watch::channel(Orders::new());
@@ -148,22 +148,22 @@ impl<C: Cloud> Mover<C> {
             touched: BTreeSet::new(),
             last: Stands::new(),
             is_tried: false,
-            look_at: at,
-            rest_until: at,
-            verify: VERIFY_FIRST,
+            check_at: at,
+            retry_after: at,
+            verify: MIN_VERIFY_INTERVAL,
             said: Said::default(),
         };
         (mover, ElasticIps { orders, moves: known.clone() }, known)
     }
 
-    /// Runs until nobody gives orders any more.
+    /// Runs until the backend is dropped.
     ///
     /// # Errors
-    /// When the kernel gives no timer.
+    /// If a timer cannot be created.
     pub async fn run(mut self) -> std::io::Result<()> {
         let mut timer = Timer::new()?;
         loop {
-            let deadline = self.settle().await;
+            let deadline = self.reconcile().await;
             tokio::select! {
                 changed = self.orders.changed() => if changed.is_err() { return Ok(()) },
                 () = timer.until(deadline) => {}
@@ -171,11 +171,11 @@ impl<C: Cloud> Mover<C> {
         }
     }
 
-    /// Does what is to be done now; returns when to look again unless something changes before.
-    async fn settle(&mut self) -> Option<Instant> {
+    /// Reconciles the assignments and returns the next deadline.
+    async fn reconcile(&mut self) -> Option<Instant> {
         let stands = self.stands();
         if stands.len() != self.last.len() || stands.iter().any(|(vip, stand)| stand.is_other(self.last.get(vip))) {
-            (self.look_at, self.verify) = (now(), VERIFY_FIRST);
+            (self.check_at, self.verify) = (now(), MIN_VERIFY_INTERVAL);
         }
         self.last.clone_from(&stands);
         let due: Stands =
@@ -183,25 +183,25 @@ impl<C: Cloud> Mover<C> {
         if self.is_tried && due.is_empty() {
             return None;
         }
-        let at = self.look_at.max(self.rest_until);
+        let at = self.check_at.max(self.retry_after);
         if now() >= at {
             let is_trial = due.is_empty();
             let pause = self.round(if is_trial { stands } else { due }, is_trial).await;
-            self.look_at = now() + pause;
-            return Some(self.look_at.max(self.rest_until));
+            self.check_at = now() + pause;
+            return Some(self.check_at.max(self.retry_after));
         }
         let end = due.values().filter_map(|stand| stand.end()).min();
         Some(end.map_or(at, |end| end.min(at)))
     }
 
-    /// What is to be done about every address that is known.
+    /// The desired assignment of every known address.
     fn stands(&mut self) -> Stands {
         let (orders, state) = (self.orders.borrow_and_update(), self.state.borrow());
         let all = orders.keys().chain(state.keys());
         all.map(|vip| (*vip, Stand::new(orders.get(vip), now(), self.touched.contains(vip)))).collect()
     }
 
-    /// Whether it has to be seen to: what is had may be lost, and what was given up is gone.
+    /// Whether an address needs checking: it is owned, or its release is unconfirmed.
     fn is_due(&self, vip: &Vip, stand: Stand) -> bool {
         match stand {
             Stand::Have { .. } => true,
@@ -210,7 +210,7 @@ impl<C: Cloud> Mover<C> {
         }
     }
 
-    /// Looks, and takes all steps that follow unless it is a trial; how long to leave the cloud alone.
+    /// Reads the assignments and, unless `is_trial`, corrects them. Returns the delay before the next round.
     async fn round(&mut self, stands: Stands, is_trial: bool) -> Duration {
         let vips: BTreeSet<Vip> = stands.keys().copied().collect();
         let guard = Guard { orders: self.orders.clone(), stands, touched: self.touched.clone() };
@@ -220,11 +220,11 @@ impl<C: Cloud> Mover<C> {
                 self.is_tried = true;
                 pause
             }
-            // What was asked for may still happen: it is seen by the next look.
-            Err(Stop::Changed) => SETTLE,
+            // The cancelled request may still take effect; the next round checks.
+            Err(Stop::Changed) => CANCEL_DELAY,
             Err(Stop::Trouble(Trouble { text, wait, is_ordered })) => {
                 if is_ordered {
-                    self.rest_until = now() + wait;
+                    self.retry_after = now() + wait;
                 }
                 for vip in vips {
                     self.fail(vip, &text);
@@ -232,7 +232,7 @@ impl<C: Cloud> Mover<C> {
                 wait
             }
         };
-        self.say();
+        self.log_failures();
         pause
     }
 
@@ -240,8 +240,8 @@ impl<C: Cloud> Mover<C> {
         self.publish(|state| state.entry(vip).or_default().failure = Some(text.to_owned()));
     }
 
-    /// Says what stands in the way, if it was not said lately.
-    fn say(&mut self) {
+    /// Logs the current errors, rate-limited.
+    fn log_failures(&mut self) {
         let state = self.state.borrow();
         let texts: BTreeSet<&str> = state.values().filter_map(|moved| moved.failure.as_deref()).collect();
         let text = texts.into_iter().collect::<Vec<_>>().join("; ");
@@ -253,7 +253,7 @@ impl<C: Cloud> Mover<C> {
         }
     }
 
-    /// Looks and changes nothing there: no address is due yet.
+    /// Reads the assignments without changing them.
     async fn trial(&mut self, vips: &BTreeSet<Vip>, mut guard: Guard) -> Result<Duration, Stop> {
         for (vip, found) in self.look(vips, &mut guard).await? {
             match found {
@@ -264,10 +264,10 @@ impl<C: Cloud> Mover<C> {
                 Err(text) => self.fail(vip, &text),
             }
         }
-        Ok(VERIFY_LONGEST)
+        Ok(MAX_VERIFY_INTERVAL)
     }
 
-    /// Who has each, or what this node failed to do to know it.
+    /// Looks up the assignment of each address.
     async fn look(&mut self, vips: &BTreeSet<Vip>, guard: &mut Guard) -> Result<Vec<(Vip, Found)>, Stop> {
         let addresses: Vec<IpAddr> = vips.iter().map(|vip| vip.address()).collect();
         let mut seen = guard.call(vips, self.cloud.look(&addresses)).await?;
@@ -283,11 +283,11 @@ impl<C: Cloud> Mover<C> {
         for (vip, found) in self.look(vips, &mut guard).await? {
             let done = match found {
                 Ok(assigned) => self.one(vip, assigned, &mut guard).await,
-                Err(text) => Err(Stop::Trouble(Trouble { text, wait: VERIFY_LONGEST, is_ordered: false })),
+                Err(text) => Err(Stop::Trouble(Trouble { text, wait: MAX_VERIFY_INTERVAL, is_ordered: false })),
             };
             let soon = match done {
                 Ok(soon) => soon,
-                // With this one: the others are not to wait for it.
+                // One address's failure must not delay the others.
                 Err(Stop::Trouble(Trouble { text, wait, is_ordered: false })) => {
                     self.fail(vip, &text);
                     Some(wait)
@@ -296,14 +296,14 @@ impl<C: Cloud> Mover<C> {
             };
             pause = soon.map_or(pause, |soon| soon.min(pause));
         }
-        self.verify = (self.verify * 2).min(VERIFY_LONGEST);
+        self.verify = (self.verify * 2).min(MAX_VERIFY_INTERVAL);
         Ok(pause)
     }
 
-    /// All steps of one address; `Some`: look again after that.
+    /// Reconciles one address. Returns a delay if it needs an early recheck.
     async fn one(&mut self, vip: Vip, mut seen: Assigned, guard: &mut Guard) -> Result<Option<Duration>, Stop> {
         let (mut from, this) = (None, BTreeSet::from([vip]));
-        for _ in 0..STEPS {
+        for _ in 0..MAX_STEPS {
             let stand = guard.stand(vip)?;
             match self.keepers.entry(vip).or_default().next(stand, &seen) {
                 Step::Nothing => {
@@ -317,16 +317,16 @@ impl<C: Cloud> Mover<C> {
                 Step::Wait => {
                     if self.state.borrow().get(&vip).is_some_and(|moved| moved.here == Some(true)) {
                         let to = device(&seen);
-                        tracing::warn!(%vip, to, event = "elastic_ip_lost", "the Elastic IP is not assigned to this device any more, and not by this node");
+                        tracing::warn!(%vip, to, event = "elastic_ip_lost", "Elastic IP was unassigned from this device by another client");
                     }
                     self.publish(|state| state.entry(vip).or_default().here = Some(false));
-                    return Ok(Some(WAIT));
+                    return Ok(Some(RECHECK_DELAY));
                 }
                 Step::Detach { id } => {
                     guard.call(&this, self.cloud.detach(&id)).await?;
                     from = device(&seen).map(str::to_owned);
                     if from.is_none() {
-                        tracing::info!(%vip, event = "elastic_ip_released", "the Elastic IP is given up");
+                        tracing::info!(%vip, event = "elastic_ip_released", "Elastic IP released");
                     }
                     seen = Assigned::Nobody;
                 }
@@ -335,14 +335,14 @@ impl<C: Cloud> Mover<C> {
                     self.publish(|state| state.entry(vip).or_default().here = None);
                     guard.call(&this, self.cloud.attach(vip.address())).await?;
                     let from = from.take();
-                    tracing::info!(%vip, from, event = "elastic_ip_assigned", "the Elastic IP is assigned to this device");
+                    tracing::info!(%vip, from, event = "elastic_ip_assigned", "Elastic IP assigned to this device");
                     self.keepers.entry(vip).or_default().attached(stand);
                     self.publish(|state| *state.entry(vip).or_default() = Moved::new(true, stand.term()));
                     return Ok(None);
                 }
             }
         }
-        Ok(Some(VERIFY_FIRST))
+        Ok(Some(MIN_VERIFY_INTERVAL))
     }
 
     fn publish(&self, change: impl FnOnce(&mut Moves)) {
@@ -350,22 +350,22 @@ impl<C: Cloud> Mover<C> {
     }
 }
 
-/// Breaks calls off when this node stands otherwise: an entitlement that is over ends what it began.
+/// Cancels API requests when the desired assignment changes or ownership expires.
 struct Guard {
     orders: watch::Receiver<Orders>,
-    /// How it stood when the round began.
+    /// The desired assignments at the start of the round.
     stands: Stands,
     touched: BTreeSet<Vip>,
 }
 
 impl Guard {
-    /// How this node stands to an address now, with its latest renewal.
+    /// The current desired assignment, including the latest renewal.
     fn stand(&mut self, vip: Vip) -> Result<Stand, Stop> {
         let stand = Stand::new(self.orders.borrow_and_update().get(&vip), now(), self.touched.contains(&vip));
         if stand.is_other(self.stands.get(&vip)) { Err(Stop::Changed) } else { Ok(stand) }
     }
 
-    /// A call for the sake of these addresses.
+    /// Runs a request that concerns these addresses.
     async fn call<T>(
         &mut self,
         vips: &BTreeSet<Vip>,

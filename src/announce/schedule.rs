@@ -1,11 +1,11 @@
-//! What may be said and done now, from what is wanted and what is there. Pure.
+//! Computes what to advertise, bind and unbind from the desired and observed state. Performs no I/O.
 
 use std::collections::BTreeSet;
 
 use super::medium::{Order, Orders};
 use crate::vip::{Facts, Leftovers, Vip, VipSet, Wish};
 
-/// What is there.
+/// The observed address state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct View {
     /// VIPs known to be bound here.
@@ -27,11 +27,11 @@ impl View {
 pub struct Steps {
     /// VIPs to bind; to be announced once they are.
     pub bind: Vec<Vip>,
-    /// VIPs to unbind: unwanted, and nobody turns to this node for them any more.
+    /// VIPs to unbind: unwanted and no longer attracting traffic.
     pub unbind: Vec<Vip>,
 }
 
-/// What is to be said: only what is wanted there *and* bound by this process, where it is to be bound at all.
+/// Computes the backends' orders. A VIP that needs binding is advertised only after this process has bound it.
 #[must_use]
 pub fn orders(facts: &Facts, wanted: &VipSet, view: &View) -> Orders {
     let mut orders = Orders::new();
@@ -47,7 +47,7 @@ pub fn orders(facts: &Facts, wanted: &VipSet, view: &View) -> Orders {
                 Leftovers::Foreign => Order::HandsOff,
             },
         };
-        // Of two claims the one counts that leaves more as it is.
+        // Of two claims for one VIP, the less disruptive order wins.
         if order != Order::KeepLeftover || !orders.contains_key(&claim.vip) {
             orders.insert(claim.vip, order);
         }
@@ -59,7 +59,7 @@ pub fn orders(facts: &Facts, wanted: &VipSet, view: &View) -> Orders {
     orders
 }
 
-/// The steps from `view` towards `wanted`. `outstanding`: VIPs for which somebody may still turn to this node.
+/// The steps from `view` to `wanted`. `outstanding` holds the VIPs that may still attract traffic.
 #[must_use]
 pub fn steps(wanted: &VipSet, orders: &Orders, view: &View, outstanding: &BTreeSet<Vip>) -> Steps {
     let is_removable = |vip: &&Vip| match orders.get(vip) {

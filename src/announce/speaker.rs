@@ -1,4 +1,4 @@
-//! From the configuration to the speaker, and what its sessions mean for the lease.
+//! Configures the BGP speaker and checks negotiated hold times against the lease duration.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -34,25 +34,25 @@ pub(crate) fn settings(config: &Config, router_id: Ipv4Addr) -> SpeakerConfig {
     }
 }
 
-/// Watches this host's links, once the kernel lists them, and says their addresses as the speaker is told them.
+/// Starts the link watch, retrying until it succeeds, and publishes the host's addresses for the speaker.
 pub(crate) async fn watch_links(tasks: &mut Tasks) -> (watch::Receiver<Links>, watch::Receiver<HostAddresses>) {
     let mut said = Said::default();
     let (watch, all) = loop {
         match LinkWatch::new().await {
             Ok(begun) => break begun,
             Err(error) if said.is_news(now(), &error.to_string()) => {
-                tracing::warn!(reason = %error, event = "link_watch_failed", "failed to see how the links of this host are; trying again each second");
+                tracing::warn!(reason = %error, event = "link_watch_failed", "failed to list network interfaces; retrying every second");
             }
             Err(_) => {}
         }
         sleep(RETRY_INTERVAL).await;
     };
-    tasks.spawn("the watch over links", watch.run());
+    tasks.spawn("link watch", watch.run());
     let of =
         |links: &Links| -> HostAddresses { links.values().map(|link| (link.name.clone(), link.addresses())).collect() };
     let mut links = all.clone();
     let (tx, addresses) = watch::channel(of(&links.borrow_and_update()));
-    tasks.spawn("the watch over addresses", async move {
+    tasks.spawn("address watch", async move {
         while links.changed().await.is_ok() {
             publish::set(&tx, of(&links.borrow_and_update()));
         }
@@ -60,8 +60,7 @@ pub(crate) async fn watch_links(tasks: &mut Tasks) -> (watch::Receiver<Links>, w
     (all, addresses)
 }
 
-/// Says once a peer when its hold time keeps a dead holder's route longer than the next holder waits, and only metrics
-/// that it may not compare move the traffic.
+/// Warns once per peer if its hold time outlasts the lease, so that failover depends on the router comparing MED.
 pub(crate) fn warn_of_long_holds(
     status: watch::Receiver<BTreeMap<PeerKey, PeerStatus>>,
     lease: LeaseConfig,
@@ -91,7 +90,7 @@ async fn warn_of_holds(
     }
 }
 
-/// The longest time for which a router may keep our routes after we fell silent.
+/// Publishes the longest time for which any router may keep this node's routes after the node fails.
 pub(crate) async fn follow_stale_bound(
     mut status: watch::Receiver<BTreeMap<PeerKey, PeerStatus>>,
     bound: watch::Sender<Duration>,
@@ -112,7 +111,7 @@ fn negotiated(statuses: &BTreeMap<PeerKey, PeerStatus>) -> Vec<Option<Duration>>
     up.filter_map(|status| Some(status.negotiated.as_ref()?.hold_time)).collect()
 }
 
-/// How long a router may keep the routes of a silent peer at this hold time; `None` or zero: for ever, or as good as.
+/// How long a router may keep a failed peer's routes. Without a hold time, that is effectively forever.
 pub(crate) fn stale_bound(hold_time: Option<Duration>) -> Duration {
     let hold = hold_time.filter(|hold| !hold.is_zero());
     hold.map_or(Duration::from_secs(u32::MAX.into()), |hold| hold * ROUTER_SLACK)
@@ -123,22 +122,21 @@ fn stale(hold_time: Option<Duration>, lease: &LeaseConfig) -> Option<String> {
     let takeover = lease.duration.saturating_sub(lease.retry_period);
     let Some(hold) = hold_time else {
         return Some(
-            "hold time 0 was negotiated: this router never clears the route of a holder that was cut off; only the \
-             lower MED of the next holder moves the traffic; set 3 s or more here and there"
+            "hold time 0 was negotiated, so this router never removes the route of an unreachable leader and \
+             failover depends on MED; set a hold time of at least 3 s on both sides"
                 .to_owned(),
         );
     };
     let bound = hold * ROUTER_SLACK;
     let fitting = (takeover / ROUTER_SLACK).as_secs();
     let remedy = match fitting {
-        0..SHORTEST_HOLD => "give the lease a longer duration".to_owned(),
+        0..SHORTEST_HOLD => "increase --leaseDuration (vip_leaseduration)".to_owned(),
         _ => format!("set --bgpHoldTimer (bgp_hold_time) to {fitting} or less"),
     };
     (bound > takeover).then(|| {
         format!(
-            "a holder that is cut off stays in this router's table for {} to {} s (hold time {} s), longer than the {} s \
-             after which another node takes the lease; until then only the lower MED of the next holder moves the \
-             traffic: {remedy} if this router does not compare MED",
+            "this router keeps the route of an unreachable leader for {} to {} s (hold time {} s), but another node \
+             can take the lease after {} s, so failover depends on MED; {remedy} if this router does not compare MED",
             hold.as_secs(),
             bound.as_secs(),
             hold.as_secs(),
@@ -174,13 +172,13 @@ mod tests {
         assert_eq!(
             stale(Some(Duration::from_secs(9)), &long).as_deref(),
             Some(
-                "a holder that is cut off stays in this router's table for 9 to 18 s (hold time 9 s), longer than the \
-                 14 s after which another node takes the lease; until then only the lower MED of the next holder moves \
-                 the traffic: set --bgpHoldTimer (bgp_hold_time) to 7 or less if this router does not compare MED"
+                "this router keeps the route of an unreachable leader for 9 to 18 s (hold time 9 s), but another node \
+             can take the lease after 14 s, so failover depends on MED; set --bgpHoldTimer (bgp_hold_time) to 7 or less \
+             if this router does not compare MED"
             )
         );
         let short = stale(Some(Duration::from_secs(3)), &lease());
-        assert!(short.is_some_and(|text| text.contains("give the lease a longer duration")));
+        assert!(short.is_some_and(|text| text.contains("increase --leaseDuration (vip_leaseduration)")));
         assert!(stale(None, &lease()).is_some_and(|text| text.starts_with("hold time 0")));
     }
 }

@@ -1,6 +1,6 @@
-//! A table of the kernel as a way to tell the world: a BGP daemon on this node announces the routes that are there.
+//! The routing table backend: installs kernel routes for a routing daemon on the node to advertise.
 //!
-//! The kernel answers in its own time, so a task beside the announcer puts them there and takes them away.
+//! Routes are changed in a separate task, so that a slow kernel does not block the announcer.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use super::job::{LIMIT, in_time};
+use super::job::{KERNEL_TIMEOUT, with_timeout};
 use super::medium::{Audience, Medium, Order, Orders, Told};
 use crate::clock::{Timer, now};
 use crate::net::{self, Addresses};
@@ -16,42 +16,42 @@ use crate::publish;
 use crate::time::{Instant, Said};
 use crate::vip::{Facts, Vip, VipSet, desired};
 
-/// How often it is looked whether all is there still.
-const VERIFY_EVERY: Duration = Duration::from_secs(5);
-/// When what failed is tried again.
-const RETRY: Duration = Duration::from_millis(500);
+/// How often the routes are verified.
+const VERIFY_INTERVAL: Duration = Duration::from_secs(5);
+/// The delay before a failed operation is retried.
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// What the announcer sees of the table.
+/// The announcer's handle to the routing table task.
 #[derive(Debug)]
 pub struct Table {
     name: String,
     wanted: watch::Sender<BTreeSet<Vip>>,
-    /// In which terms.
+    /// The term of each wanted route.
     terms: BTreeMap<Vip, u64>,
     routes: watch::Receiver<Routes>,
 }
 
-/// What is there.
+/// The observed routes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Routes {
-    /// By since when.
-    there: BTreeMap<Vip, Instant>,
-    /// What was wanted then.
+    /// The installed routes, each with its installation time.
+    installed: BTreeMap<Vip, Instant>,
+    /// The wanted routes at the last reconciliation.
     wanted: BTreeSet<Vip>,
-    /// Why it is not as it should be.
+    /// The last error.
     failure: Option<String>,
 }
 
-/// Puts routes into the table and takes them away.
+/// The task that adds and removes routes.
 #[derive(Debug)]
 pub struct Installer {
     table: net::Table,
     host: Addresses,
     /// Whether every route of our protocol is ours.
     clean: bool,
-    /// Whether all that is asked for is known: before that nothing is cleaned.
+    /// Used to postpone cleaning until all claims are known.
     facts: watch::Receiver<Facts>,
-    /// VIPs whose routes are ours, whoever left them there.
+    /// VIPs whose routes this process manages, even if a previous run added them.
     ours: BTreeSet<Vip>,
     wanted: watch::Receiver<BTreeSet<Vip>>,
     routes: watch::Sender<Routes>,
@@ -59,7 +59,7 @@ pub struct Installer {
 }
 
 impl Table {
-    /// With the task that does the work. `vips`: those of the configuration; what an earlier process left of them goes.
+    /// Creates the backend and its task. Stale routes to `vips` from a previous run are removed.
     #[must_use]
     pub fn new(
         table: net::Table,
@@ -92,21 +92,26 @@ impl Medium for Table {
 
     fn told(&mut self) -> Option<Told> {
         let (routes, wanted) = (self.routes.borrow_and_update(), self.wanted.borrow());
-        let mut outstanding: BTreeSet<Vip> = routes.there.keys().copied().collect();
+        let mut outstanding: BTreeSet<Vip> = routes.installed.keys().copied().collect();
         if routes.wanted != *wanted {
-            // It may be adding one at this moment.
+            // The task may be adding a route right now.
             outstanding.extend(routes.wanted.iter().chain(wanted.iter()));
         }
         let audience = |(vip, since): (&Vip, &Instant)| {
-            let there = Audience { whom: self.name.clone(), since: *since };
-            (*vip, vec![there])
+            let installed = Audience { whom: self.name.clone(), since: *since };
+            (*vip, vec![installed])
         };
-        let missing = wanted.iter().filter(|vip| !routes.there.contains_key(vip));
+        let missing = wanted.iter().filter(|vip| !routes.installed.contains_key(vip));
         let remark = |vip: &Vip| Some((*vip, format!("failed to {}", routes.failure.as_ref()?)));
         Some(Told {
             outstanding,
-            out: self.terms.iter().filter(|(vip, _)| routes.there.contains_key(vip)).map(|(v, t)| (*v, *t)).collect(),
-            audience: routes.there.iter().map(audience).collect(),
+            out: self
+                .terms
+                .iter()
+                .filter(|(vip, _)| routes.installed.contains_key(vip))
+                .map(|(v, t)| (*v, *t))
+                .collect(),
+            audience: routes.installed.iter().map(audience).collect(),
             remarks: missing.filter_map(remark).collect(),
             ..Told::default()
         })
@@ -121,23 +126,23 @@ impl Installer {
     /// Runs until the announcer has gone.
     ///
     /// # Errors
-    /// When the kernel gives no timer.
+    /// If a timer cannot be created.
     pub async fn run(mut self) -> std::io::Result<()> {
         let mut timer = Timer::new()?;
         loop {
             let wanted = self.wanted.borrow_and_update().clone();
             self.ours.extend(&wanted);
-            let made = in_time(LIMIT, self.make_true(&wanted)).await;
+            let made = with_timeout(KERNEL_TIMEOUT, self.reconcile(&wanted)).await;
             let failure = made.and_then(|made| made.map_err(|error| error.to_string())).err();
             if let Some(reason) = failure.as_ref().filter(|reason| self.said.is_news(now(), reason)) {
                 tracing::warn!(
                     table = self.table.id,
                     reason,
                     event = "kernel_route_failed",
-                    "failed to keep the routes to virtual IPs; trying again"
+                    "failed to update VIP routes; retrying"
                 );
             }
-            let next = now() + if failure.is_some() { RETRY } else { VERIFY_EVERY };
+            let next = now() + if failure.is_some() { RETRY_INTERVAL } else { VERIFY_INTERVAL };
             publish::change(&self.routes, |routes| (routes.wanted, routes.failure) = (wanted, failure));
             tokio::select! {
                 more = self.wanted.changed() => if more.is_err() { return Ok(()) },
@@ -146,37 +151,37 @@ impl Installer {
         }
     }
 
-    /// Where all others are to go: what is about to be announced, of which an earlier process may have left the route.
+    /// The VIPs whose routes survive cleaning, or `None` if the table is not to be cleaned now.
     fn kept(&self) -> Option<VipSet> {
         let facts = self.facts.borrow();
         (self.clean && !facts.is_incomplete).then(|| desired(&facts, now()).0)
     }
 
-    async fn make_true(&self, wanted: &BTreeSet<Vip>) -> Result<(), net::Error> {
-        let there = self.there().await?;
+    async fn reconcile(&self, wanted: &BTreeSet<Vip>) -> Result<(), net::Error> {
+        let installed = self.installed().await?;
         let kept = self.kept();
-        let is_nobodys = |vip: &Vip| kept.as_ref().is_some_and(|kept| !kept.contains_key(vip));
-        let goes = |vip: &&Vip| !wanted.contains(vip) && (self.ours.contains(vip) || is_nobodys(vip));
-        let (gone, mut new) = (addresses(there.iter().filter(goes)), addresses(wanted.difference(&there)));
+        let is_orphan = |vip: &Vip| kept.as_ref().is_some_and(|kept| !kept.contains_key(vip));
+        let goes = |vip: &&Vip| !wanted.contains(vip) && (self.ours.contains(vip) || is_orphan(vip));
+        let (gone, mut new) = (addresses(installed.iter().filter(goes)), addresses(wanted.difference(&installed)));
         self.table.remove(&self.host, &gone).await?;
         let outcome = self.table.add(&self.host, &new).await;
-        let there = if outcome.is_ok() { wanted.clone() } else { &self.there().await? & wanted };
-        new.retain(|address| there.contains(&Vip::new(*address)));
+        let installed = if outcome.is_ok() { wanted.clone() } else { &self.installed().await? & wanted };
+        new.retain(|address| installed.contains(&Vip::new(*address)));
         for (what, all) in [("route removed", &gone), ("route added", &new)] {
             all.iter().for_each(|address| tracing::info!(vip = %address, table = self.table.id, event = "kernel_route_changed", "{what}"));
         }
         let now = now();
         publish::change(&self.routes, |routes| {
-            routes.there.retain(|vip, _| there.contains(vip));
-            for vip in there {
-                routes.there.entry(vip).or_insert(now);
+            routes.installed.retain(|vip, _| installed.contains(vip));
+            for vip in installed {
+                routes.installed.entry(vip).or_insert(now);
             }
         });
         outcome
     }
 
-    /// Those with a route of ours.
-    async fn there(&self) -> Result<BTreeSet<Vip>, net::Error> {
+    /// The VIPs that have a route with our protocol.
+    async fn installed(&self) -> Result<BTreeSet<Vip>, net::Error> {
         Ok(self.table.list(&self.host).await?.into_iter().map(Vip::new).collect())
     }
 }

@@ -23,7 +23,7 @@ use super::error::{ENODEV, Error, kernel};
 use super::interface::{link_lookup, links, links_near, name_of, names, primary_name, route_lookup, usual_link};
 use super::lan::Lan;
 use super::links::mac_of;
-use super::listed::{Listed, entry};
+use super::listed::{AddressEntry, entry};
 use super::mark::{address_of, is_host, is_no_source, is_node_address, owner_of};
 use super::owner::Owner;
 use crate::clock;
@@ -31,27 +31,27 @@ use crate::time::{Instant, Until};
 use crate::wire::arp::Mac;
 use placement::Placement;
 
-/// How long the kernel may take until it takes what is for new addresses itself.
-const REACHED_WITHIN: Duration = Duration::from_secs(1);
+/// How long to wait for the local route of a new address.
+const LOCAL_ROUTE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long another machine may take to say that it has an address: it is on the same link.
-const ANSWERED_WITHIN: Duration = Duration::from_millis(60);
-/// How often they are asked meanwhile.
-const QUESTIONS: u32 = 3;
+/// How long to wait for replies to conflict probes.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(60);
+/// The number of probes sent in that time.
+const PROBE_COUNT: u32 = 3;
 
-/// So many questions are put to the kernel before its answers are read.
-const AT_ONCE: usize = 64;
+/// The maximum number of concurrent netlink requests.
+const MAX_IN_FLIGHT: usize = 64;
 
 /// An address that is to be bound.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Binding {
-    /// It.
+    /// The VIP.
     pub address: IpAddr,
-    /// The interface that is to have it; `None`: that of the [`Addresses`].
+    /// The interface, or `None` for the default of [`Addresses`].
     pub interface: Option<Arc<str>>,
-    /// When it is to be gone, whoever is left to remove it.
+    /// When the address expires, even if this process has died.
     pub until: Until,
-    /// Whether it is left to another machine that answers for it.
+    /// Whether binding fails if another host answers for the address.
     pub gives_way: bool,
 }
 
@@ -60,22 +60,22 @@ pub struct Binding {
 pub struct Form {
     /// The prefix lengths of IPv4 and IPv6 ones.
     pub lengths: (u8, u8),
-    /// Whether the kernel itself lets go of them when this node's entitlement ends.
+    /// Whether the kernel removes the addresses when ownership expires.
     pub expires: bool,
 }
 
 impl Default for Form {
-    /// Host addresses, for good.
+    /// Permanent /32 and /128 addresses.
     fn default() -> Self {
         Self { lengths: (32, 128), expires: false }
     }
 }
 
-/// The addresses of one interface, and those of ours anywhere.
+/// Manages this process's VIPs in the kernel.
 #[derive(Debug)]
 pub struct Addresses {
     handle: Handle,
-    /// Of the interface. Its index is looked up each time: it may be made anew under its name.
+    /// The default interface. Its index is looked up for each operation, because the interface may be recreated.
     name: String,
     /// All interfaces on which this process has bound something: before Linux 5.18 addresses have no mark.
     used: Arc<Mutex<BTreeSet<String>>>,
@@ -98,11 +98,11 @@ pub(super) fn open() -> Result<Handle, Error> {
 }
 
 impl Addresses {
-    /// Opens a netlink socket and finds the interface: the named one; else the one to the LAN of these virtual IPs, where
-    /// neighbours are to hear of them; else the one of the default route, or `lo`. Must be called inside a tokio runtime.
+    /// Opens a netlink socket and selects the interface: the named one, else the one in the subnet of `in_lan`, else
+    /// the default route's, else `lo`. Must be called inside a tokio runtime.
     ///
     /// # Errors
-    /// Without netlink, or when the interface is not there.
+    /// If a netlink socket cannot be opened, or if the interface is not there.
     pub async fn new(interface: Option<&str>, in_lan: &[IpAddr]) -> Result<Self, Error> {
         let handle = open()?;
         let links = links().await?;
@@ -127,22 +127,22 @@ impl Addresses {
         })
     }
 
-    /// The same, bound in this form.
+    /// Sets how addresses are bound.
     #[must_use]
     pub fn in_form(self, form: Form) -> Self {
         Self { form, ..self }
     }
 
-    /// How they are bound.
+    /// How addresses are bound.
     #[must_use]
     pub const fn form(&self) -> Form {
         self.form
     }
 
-    /// The same over another netlink socket: whatever is wrong with the last one ends with it.
+    /// A handle to the same state with a new netlink socket, so that a broken socket affects only one operation.
     ///
     /// # Errors
-    /// Without netlink.
+    /// If a netlink socket cannot be opened.
     pub fn reopened(&self) -> Result<Self, Error> {
         let (name, used, bound) = (self.name.clone(), self.used.clone(), self.bound.clone());
         Ok(Self {
@@ -186,7 +186,7 @@ impl Addresses {
         let mut answers = request.execute();
         match answers.try_next().await {
             Ok(Some(link)) => Ok(Some(link.header.index)),
-            // The socket's end: one that is not there is an error of its own.
+            // The socket was closed. A missing interface yields ENODEV instead.
             Ok(None) => Err(kernel("find the interface", interface)(rtnetlink::Error::RequestFailed)),
             Err(rtnetlink::Error::NetlinkError(e)) if e.raw_code() == ENODEV => Ok(None),
             Err(error) => Err(kernel("find the interface", interface)(error)),
@@ -225,8 +225,8 @@ impl Addresses {
         }))
     }
 
-    /// Which of `configured` are on the interface, and all that carry our mark anywhere and are no other running
-    /// vipcast's: what this node still has to remove, or to keep, from an earlier life.
+    /// The VIPs left by a previous run: `configured` addresses on the interface, and marked addresses on any interface
+    /// that no other running vipcast owns.
     ///
     /// # Errors
     /// When the kernel refuses the dump, or one of `configured` is an address of the node itself.
@@ -248,7 +248,7 @@ impl Addresses {
         Ok(dump.iter().filter(is_leftover).filter_map(address_of).collect())
     }
 
-    /// Whether it looks as a VIP does, of ours or kube-vip's, and not as an address of the node.
+    /// Whether the address has the form of a vipcast or kube-vip VIP.
     fn is_vip(&self, message: &AddressMessage) -> bool {
         let is_so_long = address_of(message).is_some_and(|a| message.header.prefix_len == self.length(a));
         let is_deprecated = message.header.flags.contains(AddressHeaderFlags::Deprecated);
@@ -259,33 +259,31 @@ impl Addresses {
         if address.is_ipv4() { self.form.lengths.0 } else { self.form.lengths.1 }
     }
 
-    /// How long the prefix of an address is to be on an interface. Where the node has no IPv4 address of its own in that
-    /// network it is a host address: as the first one there it would be the source of the node's own packets, and take a
-    /// later address of the node with it when it goes.
-    fn length_on(&self, address: IpAddr, index: u32, all: &BTreeMap<IpAddr, Vec<Listed>>) -> u8 {
+    /// The prefix length for a VIP. An IPv4 VIP is a /32 unless the node has an address in the same subnet: as the
+    /// primary address it would become the source address, and removing it would remove the secondary addresses too.
+    fn length_on(&self, address: IpAddr, index: u32, all: &BTreeMap<IpAddr, Vec<AddressEntry>>) -> u8 {
         let length = self.length(address);
         if address.is_ipv6() || length == 32 {
             return length;
         }
-        // One that is there already needs no more.
+        // An existing /32 stays a /32.
         let is_host = entry(all.get(&address), index).is_some_and(|entry| entry.length == 32);
-        let is_nodes = |entry: &Listed| entry.index == index && entry.length == length && !entry.is_vip;
+        let is_nodes = |entry: &AddressEntry| entry.index == index && entry.length == length && !entry.is_vip;
         let is_beside = IpNetwork::new(address, length).is_ok_and(|network| {
             all.iter().any(|(own, entries)| network.contains(*own) && entries.iter().any(is_nodes))
         });
         if is_host || !is_beside { 32 } else { length }
     }
 
-    /// Binds each, without duplicate address detection, and for as long as it may be there where the form has it so. Nothing
-    /// happens where one is there already as we bind it; one that kube-vip bound, which could become the source of the node's
-    /// own connections, is bound anew. Returns once the kernel lists them; in their order, `true`: it was not there before.
+    /// Binds addresses without duplicate address detection and waits until the kernel lists them. Correctly bound
+    /// addresses stay in place; those left by kube-vip are re-added. Each result is `true` if the address was added.
     ///
     /// # Errors
-    /// When the kernel does not list its addresses; within, when there is no interface, the kernel refuses one, or does
-    /// not list it afterwards.
+    /// If addresses cannot be listed. An individual result fails if the interface is missing, or if the kernel rejects
+    /// the address or does not list it afterwards.
     pub async fn bind(&self, bindings: &[Binding]) -> Result<Vec<Result<bool, Error>>, Error> {
         let places: BTreeSet<&str> = bindings.iter().map(|binding| self.interface_of(binding)).collect();
-        let (mut indexes, mut strangers) = (BTreeMap::new(), BTreeMap::new());
+        let (mut indexes, mut conflicts) = (BTreeMap::new(), BTreeMap::new());
         locked(&self.used).extend(places.iter().map(|name| (*name).to_owned()));
         let before = self.listed().await?;
         let topology = self.topology(bindings, &before).await;
@@ -295,24 +293,25 @@ impl Addresses {
                 binding.gives_way && self.interface_of(binding) == name && !before.contains_key(&binding.address)
             };
             let asked = bindings.iter().filter(is_asked).map(|binding| binding.address).collect();
-            strangers.extend(self.strangers((name, index), asked).await?);
+            conflicts.extend(self.conflicts((name, index), asked).await?);
             indexes.insert(name, index);
         }
-        // Once for all: this socket answers one such question at a time.
+        // List the interfaces once for all error messages.
         let known = if indexes.len() < places.len() { names(links().await?) } else { Vec::new() };
         let missing = |name: &str| Error::NoInterface(name.to_owned(), known.clone());
-        let is_anothers = |address: &IpAddr| before.get(address).into_iter().flatten().any(|entry| entry.is_anothers);
-        // Others may be heard of besides.
-        let stranger = |binding: &Binding| strangers.get(&binding.address).filter(|_| binding.gives_way)?.iter().min();
-        let bind = async |binding: &Binding| match stranger(binding) {
+        let has_other_owner =
+            |address: &IpAddr| before.get(address).into_iter().flatten().any(|entry| entry.has_other_owner);
+        // The replies may include addresses that were not probed.
+        let conflict = |binding: &Binding| conflicts.get(&binding.address).filter(|_| binding.gives_way)?.iter().min();
+        let bind = async |binding: &Binding| match conflict(binding) {
             Some(mac) => Err(Error::Taken(binding.address, *mac)),
-            None if binding.gives_way && is_anothers(&binding.address) => Err(Error::Anothers(binding.address)),
+            None if binding.gives_way && has_other_owner(&binding.address) => Err(Error::Anothers(binding.address)),
             None => match indexes.get(self.interface_of(binding)) {
                 Some(index) => self.bind_one(binding, *index, &before, &topology).await,
                 None => Err(missing(self.interface_of(binding))),
             },
         };
-        let mut outcomes: Vec<_> = stream::iter(bindings.iter().map(bind)).buffered(AT_ONCE).collect().await;
+        let mut outcomes: Vec<_> = stream::iter(bindings.iter().map(bind)).buffered(MAX_IN_FLIGHT).collect().await;
         if outcomes.iter().any(|outcome| matches!(outcome, Ok(true))) {
             self.verify(bindings, &mut outcomes).await?;
         }
@@ -323,8 +322,8 @@ impl Addresses {
         binding.interface.as_deref().unwrap_or(&self.name)
     }
 
-    /// Which of these other machines on the link answer for.
-    async fn strangers(
+    /// Probes the link and returns the hosts that answer for these addresses.
+    async fn conflicts(
         &self,
         (name, index): (&str, u32),
         addresses: Vec<IpAddr>,
@@ -334,14 +333,14 @@ impl Addresses {
         }
         let Some(mac) = self.mac(index).await? else { return Ok(BTreeMap::new()) };
         let lan = Lan::open(name, index, mac).and_then(|lan| lan.listen_for(&addresses).map(|()| lan));
-        // Neighbours are not told either, and that is said.
+        // The ARP backend reports the same socket error.
         let Ok(lan) = lan else { return Ok(BTreeMap::new()) };
         let mut found = BTreeMap::new();
-        // A question may get lost. Where nothing can be sent nobody is in the way.
-        for _ in 0..QUESTIONS {
+        // Probes may be lost. A send error counts as no conflict.
+        for _ in 0..PROBE_COUNT {
             let silent = addresses.iter().filter(|address| !found.contains_key(*address));
             silent.for_each(|address| drop(lan.ask(*address)));
-            found.extend(lan.heard_within(ANSWERED_WITHIN / QUESTIONS).await);
+            found.extend(lan.heard_within(PROBE_TIMEOUT / PROBE_COUNT).await);
         }
         Ok(found)
     }
@@ -349,35 +348,34 @@ impl Addresses {
     /// The Ethernet address of a link.
     async fn mac(&self, index: u32) -> Result<Option<Mac>, Error> {
         let mut answers = self.handle.link().get().match_index(index).execute();
-        let link = answers.try_next().await.map_err(kernel("look at the link", index))?;
+        let link = answers.try_next().await.map_err(kernel("query interface", index))?;
         Ok(link.and_then(|link| mac_of(&link)))
     }
 
-    /// Looks whether those that are new are there and reached.
+    /// Verifies that the new addresses are listed and have local routes.
     async fn verify(&self, bindings: &[Binding], outcomes: &mut [Result<bool, Error>]) -> Result<(), Error> {
         let after = self.listed().await?;
-        // For all together: where the host's rules lead elsewhere, each would wait for nothing.
-        let end = clock::now() + REACHED_WITHIN;
+        // One deadline for all, because policy routing can make every check time out.
+        let end = clock::now() + LOCAL_ROUTE_TIMEOUT;
         let new = bindings.iter().zip(outcomes).filter(|(_, outcome)| matches!(outcome, Ok(true)));
         let look = async |(binding, outcome): (&Binding, &mut Result<bool, Error>)| {
             let address = &binding.address;
             if self.placement(*address).and_then(|placed| entry(after.get(address), placed.index)).is_none() {
                 *outcome = Err(Error::NotThere(*address));
-            } else if !self.is_reached(*address, end).await {
-                tracing::warn!(vip = %address, event = "address_not_local", "the address is bound, but this host's routes send its packets elsewhere; see ip route get ADDRESS");
+            } else if !self.wait_local_route(*address, end).await {
+                tracing::warn!(vip = %address, event = "address_not_local", "the VIP is bound but not routed locally; check policy routing with ip route get ADDRESS");
             }
         };
-        stream::iter(new).for_each_concurrent(AT_ONCE, look).await;
+        stream::iter(new).for_each_concurrent(MAX_IN_FLIGHT, look).await;
         Ok(())
     }
 
-    /// Waits, not beyond `end`, until the kernel takes what is for `address` itself. An IPv6 address that it lists it
-    /// may not take for some milliseconds yet: that is work it does later, and whoever sent something meanwhile would
-    /// get no answer.
-    async fn is_reached(&self, address: IpAddr, end: Instant) -> bool {
+    /// Waits until the address has a local route, or until `end`. The kernel adds the IPv6 local route asynchronously,
+    /// a few milliseconds after it lists the address.
+    async fn wait_local_route(&self, address: IpAddr, end: Instant) -> bool {
         loop {
-            // An error says that there is no route at all.
-            if self.routes_here(address).await.unwrap_or(false) {
+            // An error means that there is no route.
+            if self.has_local_route(address).await.unwrap_or(false) {
                 return true;
             }
             if clock::now() >= end {
@@ -388,31 +386,32 @@ impl Addresses {
     }
 
     /// Whether the kernel's route to `address` ends on this host.
-    async fn routes_here(&self, address: IpAddr) -> Result<bool, Error> {
+    async fn has_local_route(&self, address: IpAddr) -> Result<bool, Error> {
         let mut answers = self.handle.route().get(route_lookup(address)).execute();
         let route = answers.try_next().await.map_err(kernel("look up the route to", address))?;
         Ok(route.is_some_and(|route| route.header.kind == RouteType::Local))
     }
 
     /// Every address of the host, wherever it is.
-    async fn listed(&self) -> Result<BTreeMap<IpAddr, Vec<Listed>>, Error> {
-        let mut listed: BTreeMap<IpAddr, Vec<Listed>> = BTreeMap::new();
+    async fn listed(&self) -> Result<BTreeMap<IpAddr, Vec<AddressEntry>>, Error> {
+        let mut listed: BTreeMap<IpAddr, Vec<AddressEntry>> = BTreeMap::new();
         let mut lives = BTreeMap::new();
         for (position, message) in dump::addresses(AddressFamily::Unspec).await?.into_iter().enumerate() {
             if let Some(address) = address_of(&message) {
-                listed.entry(address).or_default().push(Listed { position, ..self.read(&message, &mut lives) });
+                listed.entry(address).or_default().push(AddressEntry { position, ..self.read(&message, &mut lives) });
             }
         }
         Ok(listed)
     }
 
-    /// `lives`: which owners were looked for, and whether they run; of a dead one there may be thousands of addresses.
-    fn read(&self, message: &AddressMessage, lives: &mut BTreeMap<u32, bool>) -> Listed {
+    /// Classifies an address. `lives` caches which owners are running, because one owner may have thousands of
+    /// addresses.
+    fn read(&self, message: &AddressMessage, lives: &mut BTreeMap<u32, bool>) -> AddressEntry {
         let owner = owner_of(message);
         let is_mine = owner.is_some_and(|owner| self.owner.is(owner));
         let mut lives = |owner| *lives.entry(owner).or_insert_with(|| Owner::lives(owner));
-        let is_anothers = !is_mine && owner.is_some_and(&mut lives);
-        Listed {
+        let has_other_owner = !is_mine && owner.is_some_and(&mut lives);
+        AddressEntry {
             index: message.header.index,
             length: message.header.prefix_len,
             scope: message.header.scope,
@@ -420,8 +419,8 @@ impl Addresses {
             is_node_address: is_node_address(message),
             is_vip: self.is_vip(message),
             is_mine,
-            is_anothers,
-            is_ours: owner.is_some() && !is_anothers,
+            has_other_owner,
+            is_ours: owner.is_some() && !has_other_owner,
             is_no_source: is_no_source(message),
         }
     }
@@ -436,8 +435,17 @@ mod tests {
         let form = Form { lengths: (24, 64), expires: true };
         let addresses = Addresses::new(Some("lo"), &[]).await.unwrap().in_form(form);
         let entry = |index, length, is_vip| {
-            let (is_mine, is_anothers, is_ours, is_no_source) = (false, false, false, is_vip);
-            vec![Listed { index, length, is_vip, is_mine, is_anothers, is_ours, is_no_source, ..Listed::default() }]
+            let (is_mine, has_other_owner, is_ours, is_no_source) = (false, false, false, is_vip);
+            vec![AddressEntry {
+                index,
+                length,
+                is_vip,
+                is_mine,
+                has_other_owner,
+                is_ours,
+                is_no_source,
+                ..AddressEntry::default()
+            }]
         };
         // The node's own, one with another mask, another interface's, another VIP, and a VIP that is there already.
         let all = [
@@ -458,7 +466,8 @@ mod tests {
         let addresses = Addresses::new(Some("lo"), &[]).await.unwrap();
         let end = clock::now() + Duration::from_millis(20);
         let [own, other] = ["127.0.0.1", "192.0.2.99"].map(|text| text.parse().unwrap());
-        let reached = async || (addresses.is_reached(own, end).await, addresses.is_reached(other, end).await);
+        let reached =
+            async || (addresses.wait_local_route(own, end).await, addresses.wait_local_route(other, end).await);
         assert_eq!(reached().await, (true, false));
         assert!(clock::now() >= end);
         assert_eq!(reached().await, (true, false));

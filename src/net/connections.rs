@@ -1,8 +1,7 @@
-//! Resets the TCP connections of an address that is about to go.
+//! Resets the TCP connections of a VIP before it is unbound.
 //!
-//! Whoever still has one would not hear of it otherwise: the socket stays, but nothing reaches it any more, and a client
-//! that only waits, as a watch does, waits for its own keepalive. The kernel's SOCK_DESTROY (`ss --kill`, since 4.5,
-//! CONFIG_INET_DIAG_DESTROY) sends the client a reset. It must be done while the address is still there to send from.
+//! Otherwise an idle client, such as a watch, hangs until its keepalive times out. SOCK_DESTROY (`ss --kill`; Linux 4.5
+//! with CONFIG_INET_DIAG_DESTROY) sends a reset, which is only possible while the address is bound.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -16,8 +15,7 @@ use rtnetlink::sys::protocols::NETLINK_SOCK_DIAG;
 
 use super::netlink::Socket;
 
-/// Lets those who still have a connection know that it is over. Where the kernel cannot, they find out themselves;
-/// `false`: it could not, for some at least.
+/// Resets the connections and logs the result. Returns `false` if any reset failed.
 pub(super) async fn end(addresses: BTreeSet<IpAddr>) -> bool {
     if addresses.is_empty() {
         return true;
@@ -26,11 +24,7 @@ pub(super) async fn end(addresses: BTreeSet<IpAddr>) -> bool {
     let reset = tokio::task::spawn_blocking(move || reset(&addresses)).await;
     let Ok(outcome) = reset else { return false };
     if outcome.count > 0 {
-        tracing::info!(
-            count = outcome.count,
-            event = "connections_reset",
-            "reset the connections of addresses that go"
-        );
+        tracing::info!(count = outcome.count, event = "connections_reset", "reset TCP connections to released VIPs");
     }
     if let Some(error) = &outcome.error {
         let hint = if outcome.is_unsupported() { " (the kernel needs CONFIG_INET_DIAG_DESTROY)" } else { "" };
@@ -38,27 +32,27 @@ pub(super) async fn end(addresses: BTreeSet<IpAddr>) -> bool {
             count = outcome.failed,
             reason = format!("{error}{hint}"),
             event = "connection_reset_failed",
-            "failed to reset the connections of addresses that go: idle ones hang until their clients' keepalive"
+            "failed to reset TCP connections to released VIPs; idle clients will hang until their keepalive times out"
         );
     }
     outcome.error.is_none()
 }
 
-/// What came of a reset.
+/// The result of resetting connections.
 #[derive(Debug, Default)]
 pub(super) struct Outcome {
-    /// So many connections are over.
+    /// The number of connections reset.
     pub(super) count: usize,
-    /// So many are not, or (one for each family) could not be listed.
+    /// The number of failed resets and failed dumps.
     pub(super) failed: usize,
-    /// Of these, so many because the kernel does not have the function.
+    /// How many of the failures were EOPNOTSUPP.
     unsupported: usize,
-    /// What the first of them failed with.
+    /// The first error.
     pub(super) error: Option<io::Error>,
 }
 
 impl Outcome {
-    /// Whether the kernel has no such function: nothing else went wrong, and nothing went well.
+    /// Whether every attempt failed because the kernel lacks SOCK_DESTROY.
     pub(super) const fn is_unsupported(&self) -> bool {
         self.count == 0 && self.failed > 0 && self.unsupported == self.failed
     }
@@ -71,7 +65,7 @@ impl Outcome {
         };
         match error.raw_os_error() {
             Some(ENOENT) => {}
-            // One that was closed here lives on as a stub, which older kernels do not reset. Nobody uses it any more.
+            // Kernels before 6.0 cannot destroy orphaned FIN-WAIT-2 sockets, which are harmless.
             Some(EOPNOTSUPP) if state == TCP_FIN_WAIT2 => {}
             _ => self.fail(error),
         }
@@ -84,8 +78,7 @@ impl Outcome {
     }
 }
 
-/// Resets all TCP connections whose own end is one of `addresses`. Blocks for as long as the kernel takes to list its
-/// sockets. What fails for one connection, or for one family, does not keep the others.
+/// Resets all TCP connections whose local address is in `addresses`, continuing after errors. Blocks.
 pub(super) fn reset(addresses: &BTreeSet<IpAddr>) -> Outcome {
     let mut outcome = Outcome::default();
     for family in [AF_INET, AF_INET6] {

@@ -1,13 +1,13 @@
-//! The node's own addresses, as opposed to its VIPs: for the router ID.
+//! Derives the BGP router ID from the node's own addresses.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
 /// An address of each family that only the default route leads to (RFC 5737, RFC 3849): nothing is ever sent there.
-const WORLD: [IpAddr; 2] =
+const DEFAULT_ROUTE_TARGETS: [IpAddr; 2] =
     [IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1))];
 
-/// The addresses this node may call itself by, never a VIP.
+/// The node's own addresses, excluding VIPs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Identity {
     /// Its IPv4 address, where it has one.
@@ -32,7 +32,7 @@ impl Identity {
         source_towards: impl Fn(IpAddr) -> Option<IpAddr>,
     ) -> Self {
         let usable = |a: &IpAddr| !vips.contains(a) && is_global(*a);
-        let destinations = peers.iter().copied().chain(WORLD);
+        let destinations = peers.iter().copied().chain(DEFAULT_ROUTE_TARGETS);
         let towards: Vec<IpAddr> = destinations.filter_map(source_towards).filter(usable).collect();
         let candidates = || towards.iter().chain(addresses.iter().filter(|a| usable(a)));
         Self {

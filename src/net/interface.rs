@@ -1,4 +1,4 @@
-//! The names of this host's interfaces, and the one that leads to the world.
+//! Looks up interfaces by name, subnet and default route.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -115,7 +115,7 @@ pub(super) async fn links() -> Result<Vec<(u32, String)>, Error> {
     dump::links(|link| Some((link.header.index, link_name(link)?.clone()))).await
 }
 
-/// Where a route leads; several ways: the first.
+/// The output interface of a route; for a multipath route, the first.
 fn link_of(attribute: &RouteAttribute) -> Option<u32> {
     match attribute {
         RouteAttribute::Oif(index) => Some(*index),
@@ -148,13 +148,13 @@ pub async fn gateways() -> Result<BTreeSet<IpAddr>, Error> {
     Ok(found)
 }
 
-/// The interfaces with a network that has the first of these virtual IPs, the smallest network first.
+/// The interfaces whose subnet contains the first VIP, longest prefix first.
 pub(super) async fn links_near(vips: &[IpAddr]) -> Result<Vec<u32>, Error> {
     let Some(first) = vips.first() else { return Ok(Vec::new()) };
     let mut all = dump::addresses(family_of(*first)).await?;
     all.sort_by_key(|message| Reverse(message.header.prefix_len));
     let is_near = |message: &&AddressMessage| {
-        // One that is bound already, with its network's mask, may be at the wrong place.
+        // Ignore bound VIPs, which may be on the wrong interface.
         let own = address_of(message).filter(|own| !vips.contains(own));
         let network = own.and_then(|own| IpNetwork::new(own, message.header.prefix_len).ok());
         network.is_some_and(|network| network.contains(*first))
@@ -162,7 +162,7 @@ pub(super) async fn links_near(vips: &[IpAddr]) -> Result<Vec<u32>, Error> {
     Ok(all.iter().filter(is_near).map(|message| message.header.index).collect())
 }
 
-/// Where neighbours are to hear of these virtual IPs, as far as this host's networks say; else the default route's interface.
+/// The interface in the VIPs' subnet, or else the default route's.
 pub(super) async fn usual_link(vips: &[IpAddr]) -> Result<Option<u32>, Error> {
     let near = links_near(vips).await?;
     let default = default_route_link().await?;

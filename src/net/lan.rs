@@ -1,5 +1,5 @@
-//! The neighbours on a link: what they are told of addresses by ARP and NDP, and what they say of them.
-#![expect(unsafe_code, reason = "socket2 has no address of a link; each block says why it is sound")]
+//! Sends and receives ARP and NDP packets on one link.
+#![expect(unsafe_code, reason = "socket2 does not support sockaddr_ll; each block has a safety comment")]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read as _};
@@ -15,37 +15,36 @@ use crate::wire::ndp::{self, Message};
 
 /// ETH_P_ARP.
 const ARP: u16 = 0x0806;
-/// The longest packet that is read; what matters stands at its beginning.
-const LENGTH: usize = 64;
-/// So many packets are read in one go, so that a flood does not keep us from the rest.
+/// Packets are truncated to this length, which covers all fields that are used.
+const READ_LENGTH: usize = 64;
+/// The maximum number of packets per read, so that a flood cannot starve other work.
 const BATCH: usize = 64;
-/// The longest filter that the kernel takes (BPF_MAXINSNS) has room for so many addresses; where there are more it is
-/// looked at all packets.
-const FILTERED: usize = 2000;
+/// The number of addresses that fit in a BPF filter (BPF_MAXINSNS). With more, all ARP packets are received.
+const MAX_FILTER_ADDRESSES: usize = 2000;
 
-/// How a machine shows that it has an address. A later one tells more of who it is.
+/// How a host claims an address, from least to most informative.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Claim {
-    /// It says so when asked.
+    /// It replied to a request.
     Answered,
-    /// It says so unasked, or uses it.
+    /// It sent a gratuitous announcement, or used the address as a sender.
     Announced,
-    /// It says so as kube-vip does, which gives everybody's address as the target's.
+    /// It sent a gratuitous ARP with a broadcast target hardware address, as kube-vip does.
     AnnouncedByKubeVip,
 }
 
-/// Another machine has an address.
+/// Another host's claim to an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Heard {
-    /// Which.
+    /// The claimed address.
     pub address: IpAddr,
-    /// Which machine.
+    /// The host's MAC address.
     pub mac: Mac,
-    /// How it shows.
+    /// The kind of claim.
     pub claim: Claim,
 }
 
-/// Sockets on a link, as it is now: one that is made anew under its name needs others.
+/// ARP and NDP sockets on one link. They must be reopened if the link is recreated.
 #[derive(Debug)]
 pub struct Lan {
     index: u32,
@@ -56,14 +55,14 @@ pub struct Lan {
 }
 
 impl Lan {
-    /// On the link with this name, index and Ethernet address. Must be called inside a tokio runtime.
+    /// Opens sockets on the link with this index and MAC address. Must be called inside a tokio runtime.
     ///
     /// # Errors
     /// Without CAP_NET_RAW, or when the link has gone.
     pub fn open(_name: &str, index: u32, mac: Mac) -> io::Result<Self> {
         let arp = Socket::new(Domain::PACKET, Type::DGRAM.nonblocking().cloexec(), None)?;
-        // Before it is bound it hears nothing.
-        arp.attach_filter(&only(&[]))?;
+        // Attach the filter before binding, so that no unfiltered packet is queued.
+        arp.attach_filter(&sender_filter(&[]))?;
         arp.bind(&link_address(ARP, index, Mac::UNKNOWN))?;
         Ok(Self { index, mac, arp: watched(arp)?, ndp: advertisement_socket(index).ok() })
     }
@@ -73,33 +72,34 @@ impl Lan {
         NdpResponder::open(self.index, self.mac, targets)
     }
 
-    /// Whether it is still that link.
+    /// Whether the sockets belong to the link with this index and MAC address.
     #[must_use]
     pub fn is(&self, index: u32, mac: Mac) -> bool {
         (self.index, self.mac) == (index, mac)
     }
 
-    /// Opens what could not be opened at first: this host may have got its IPv6 since.
+    /// Retries opening the NDP socket, in case IPv6 has become available.
     pub fn complete(&mut self, _name: &str) {
         if self.ndp.is_none() {
             self.ndp = advertisement_socket(self.index).ok();
         }
     }
 
-    /// From now on hears of these addresses, and of no others.
+    /// Restricts received ARP packets to these sender addresses.
     ///
     /// # Errors
-    /// When the kernel does not take the filter.
+    /// If the kernel rejects the filter.
     pub fn listen_for(&self, addresses: &[IpAddr]) -> io::Result<()> {
         let socket = self.arp.get_ref();
-        // Of some hundred addresses it may be too long for the kernel (net.core.optmem_max).
-        socket.attach_filter(&only(addresses)).or_else(|_| socket.attach_filter(&[TAKE]))
+        // A filter for a few hundred addresses may exceed net.core.optmem_max.
+        socket.attach_filter(&sender_filter(addresses)).or_else(|_| socket.attach_filter(&[TAKE]))
     }
 
-    /// Says that each of them is here. In IPv4 as a request and as a reply, as some take only one of them.
+    /// Sends a gratuitous ARP or an unsolicited Neighbor Advertisement. ARP is sent as both request and reply, because
+    /// some devices accept only one form.
     ///
     /// # Errors
-    /// The first that could not be sent.
+    /// If a packet cannot be sent.
     pub fn announce(&self, address: IpAddr) -> io::Result<()> {
         match address {
             IpAddr::V4(v4) => [Operation::Request, Operation::Reply]
@@ -109,10 +109,10 @@ impl Lan {
         }
     }
 
-    /// Asks whether another machine has it.
+    /// Sends an ARP probe or a Neighbor Solicitation.
     ///
     /// # Errors
-    /// When that could not be sent.
+    /// If the packet cannot be sent.
     pub fn ask(&self, address: IpAddr) -> io::Result<()> {
         match address {
             IpAddr::V4(v4) => self.send_arp(Packet::probe(self.mac, v4)),
@@ -126,11 +126,11 @@ impl Lan {
     }
 
     fn send_ndp(&self, message: &[u8], to: Ipv6Addr) -> io::Result<()> {
-        let Some(socket) = &self.ndp else { return Err(io::Error::other("this link has no IPv6")) };
+        let Some(socket) = &self.ndp else { return Err(io::Error::other("IPv6 is unavailable on this interface")) };
         socket.get_ref().send_to(message, &SocketAddrV6::new(to, 0, 0, self.index).into()).map(drop)
     }
 
-    /// Which machines are heard to have which address, until this much time is over.
+    /// Collects the hosts that claim each address during `time`.
     pub async fn heard_within(&self, time: Duration) -> BTreeMap<IpAddr, Vec<Mac>> {
         let mut found: BTreeMap<IpAddr, Vec<Mac>> = BTreeMap::new();
         let listen = async {
@@ -147,28 +147,27 @@ impl Lan {
         found
     }
 
-    /// What other machines show of addresses, once there is something; it may be of addresses that nobody asked about.
-    /// Cancel-safe.
+    /// Waits for claims by other hosts, which may include unrelated addresses. Cancel-safe.
     ///
     /// # Errors
-    /// When the link has gone: it is of no use any more.
+    /// If the link is gone. The sockets must then be reopened.
     pub async fn heard(&self) -> io::Result<Vec<Heard>> {
         let heard = tokio::select! {
-            packets = received(&self.arp, LENGTH) => packets?.iter().filter_map(|packet| of_arp(packet)).collect::<Vec<_>>(),
-            messages = self.received_ndp() => messages?.iter().filter_map(|message| of_ndp(message)).collect(),
+            packets = received(&self.arp, READ_LENGTH) => packets?.iter().filter_map(|packet| arp_claim(packet)).collect::<Vec<_>>(),
+            messages = self.received_ndp() => messages?.iter().filter_map(|message| ndp_claim(message)).collect(),
         };
         Ok(heard.into_iter().filter(|heard| heard.mac != self.mac).collect())
     }
 
     async fn received_ndp(&self) -> io::Result<Vec<Vec<u8>>> {
         match &self.ndp {
-            Some(socket) => received(socket, LENGTH).await,
+            Some(socket) => received(socket, READ_LENGTH).await,
             None => std::future::pending().await,
         }
     }
 }
 
-/// A neighbour that has `vip`: its MAC address, and an IPv4 address of its own where this host knows one.
+/// Formats a neighbor as its MAC address, plus an IPv4 address other than `vip` if the ARP cache has one.
 #[must_use]
 pub fn name_of(mac: Mac, vip: IpAddr) -> String {
     let (table, mac) = (std::fs::read_to_string("/proc/self/net/arp").unwrap_or_default(), mac.to_string());
@@ -178,7 +177,7 @@ pub fn name_of(mac: Mac, vip: IpAddr) -> String {
     own.map_or_else(|| mac.clone(), |own| format!("{mac} ({own})"))
 }
 
-fn of_arp(bytes: &[u8]) -> Option<Heard> {
+fn arp_claim(bytes: &[u8]) -> Option<Heard> {
     let packet = Packet::decode(bytes)?;
     let (mac, address) = packet.sender;
     let claim = match packet.operation {
@@ -189,8 +188,8 @@ fn of_arp(bytes: &[u8]) -> Option<Heard> {
     Some(Heard { address: IpAddr::V4(address), mac, claim })
 }
 
-fn of_ndp(bytes: &[u8]) -> Option<Heard> {
-    // The socket takes nothing with another hop limit.
+fn ndp_claim(bytes: &[u8]) -> Option<Heard> {
+    // The socket filter has checked the hop limit.
     let Message::NeighborAdvertisement { target, mac, is_solicited } = ndp::decode(bytes, Some(u8::MAX))? else {
         return None;
     };
@@ -203,7 +202,7 @@ pub(super) fn watched(socket: Socket) -> io::Result<AsyncFd<Socket>> {
     AsyncFd::new(socket)
 }
 
-/// What arrived, at least one; of each no more octets than these.
+/// Waits for packets and returns a batch, each truncated to `length` bytes.
 pub(super) async fn received(socket: &AsyncFd<Socket>, length: usize) -> io::Result<Vec<Vec<u8>>> {
     let mut ready = socket.readable().await?;
     let mut packets = Vec::new();
@@ -236,12 +235,12 @@ pub(super) fn ndp_socket(index: u32, icmp_type: u8) -> io::Result<Socket> {
     Ok(socket)
 }
 
-/// Operations of the kernel's packet filter (linux/bpf_common.h): load an octet or four of them, go on if it equals, end.
+/// Classic BPF opcodes (linux/bpf_common.h).
 pub(super) const LOAD_BYTE: u16 = 0x30;
 const LOAD_WORD: u16 = 0x20;
 pub(super) const IF_EQUAL: u16 = 0x15;
 const END: u16 = 0x06;
-/// Ends that take the packet whole, or drop it.
+/// Return instructions that accept or drop the packet.
 pub(super) const TAKE: SockFilter = SockFilter::new(END, 0, 0, u32::MAX);
 pub(super) const DROP: SockFilter = SockFilter::new(END, 0, 0, 0);
 
@@ -259,12 +258,12 @@ const fn ndp_filter(icmp_type: u8) -> [SockFilter; 6] {
     ]
 }
 
-/// ARP packets whose sender says that it has one of these.
-fn only(addresses: &[IpAddr]) -> Vec<SockFilter> {
+/// A filter for ARP packets with one of these sender addresses.
+fn sender_filter(addresses: &[IpAddr]) -> Vec<SockFilter> {
     const SENDER: u32 = 14;
     let ipv4 = addresses.iter().filter_map(|address| if let IpAddr::V4(v4) = address { Some(*v4) } else { None });
     let ipv4: Vec<Ipv4Addr> = ipv4.collect();
-    if ipv4.len() > FILTERED {
+    if ipv4.len() > MAX_FILTER_ADDRESSES {
         return vec![TAKE];
     }
     let mut filter = vec![SockFilter::new(LOAD_WORD, 0, 0, SENDER)];
@@ -275,7 +274,7 @@ fn only(addresses: &[IpAddr]) -> Vec<SockFilter> {
     filter
 }
 
-/// Where packets of this kind (ETH_P_…) go to, or are heard, on a link.
+/// The packet socket address for an EtherType, link and destination.
 pub(super) fn link_address(kind: u16, index: u32, to: Mac) -> SockAddr {
     let [a, b, c, d, e, f] = to.0;
     let address = libc::sockaddr_ll {
@@ -302,7 +301,7 @@ mod tests {
     #[test]
     fn a_machine_shows_what_it_has_in_three_ways() {
         let (mac, address) = (Mac([2, 0, 0, 0, 0, 1]), Ipv4Addr::new(192, 0, 2, 7));
-        let claim = |packet: Packet| of_arp(&packet.encode()).map(|heard| (heard.address, heard.mac, heard.claim));
+        let claim = |packet: Packet| arp_claim(&packet.encode()).map(|heard| (heard.address, heard.mac, heard.claim));
         let said = |claim| Some((IpAddr::V4(address), mac, claim));
         let announcement = Packet::announcement(Operation::Request, mac, address);
         assert_eq!(claim(announcement), said(Claim::Announced));

@@ -1,4 +1,4 @@
-//! The host's links, their carrier and their addresses, watched.
+//! Watches the host's links, their carrier state and their addresses.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -24,11 +24,11 @@ use crate::publish;
 use crate::time::Said;
 use crate::wire::arp::Mac;
 
-/// How often everything is listed anew, in case a message was lost without a word.
-const RELIST: Duration = Duration::from_secs(300);
-/// How long the kernel may take to list it.
-const LIMIT: Duration = Duration::from_secs(5);
-/// The pause after it did not.
+/// The interval of full resyncs, in case a notification was lost.
+const RESYNC_INTERVAL: Duration = Duration::from_secs(300);
+/// The timeout for listing links and addresses.
+const LIST_TIMEOUT: Duration = Duration::from_secs(5);
+/// The delay before a failed listing is retried.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// One link.
@@ -36,14 +36,14 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 pub struct Link {
     /// Its name.
     pub name: String,
-    /// Whether it is up, and the cable in it.
+    /// Whether the link is up and has carrier.
     pub has_carrier: bool,
     /// Its Ethernet address, where it has one.
     pub mac: Option<Mac>,
     altnames: Vec<String>,
     /// The oldest first.
     addresses: Vec<Address>,
-    /// The link that it is a port of, a bridge say, where it leads out of the host.
+    /// The bridge or bond that this link is an external port of.
     uplink_of: Option<u32>,
     /// The link that it is a VLAN of.
     vlan_of: Option<u32>,
@@ -52,8 +52,8 @@ pub struct Link {
 /// All links by index.
 pub type Links = BTreeMap<u32, Link>;
 
-/// Whose missing carrier keeps others from hearing what this host says on a link; `None`: they hear it. A bridge has a
-/// carrier for as long as a pod's port has one: there the ports count that lead out of the host.
+/// Names the interface whose missing carrier disconnects this link, if any. A bridge has carrier while any pod's port
+/// does, so only its external ports count.
 #[must_use]
 pub fn without_carrier(links: &Links, index: u32) -> Option<String> {
     let Some(link) = links.get(&index) else { return Some(format!("the link with index {index}")) };
@@ -69,37 +69,37 @@ pub fn without_carrier(links: &Links, index: u32) -> Option<String> {
     Some(format!("{} of {}", names.join(" and "), links.get(&below).unwrap_or(link).name))
 }
 
-/// Where kube-proxy binds the addresses of all Services, for nobody outside.
+/// The dummy interface on which kube-proxy binds Service addresses in IPVS mode.
 const IPVS: &str = "kube-ipvs0";
 
-/// An address of a link. Those that nobody speaks from are left out: the VIPs of ours among them, which may be thousands.
+/// An address of a link. vipcast's VIPs and other addresses that cannot be a source are not tracked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Address {
     network: IpNetwork,
-    standing: Standing,
+    rank: Rank,
     /// Whether it looks like a virtual IP of another program: a host address that is never a source.
     is_vip: bool,
 }
 
-/// How good an address is as the one that others know this host by; the last is the best.
+/// How suitable an address is for identifying this host, from worst to best.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Standing {
-    /// Not taken by the kernel yet, or taken by another host.
+enum Rank {
+    /// Duplicate address detection is pending or has failed.
     Unusable,
     /// A /32 or /128 without a lifetime: another program's, that may move to another host at any time.
     Floating,
-    /// It is going to end.
+    /// Its preferred lifetime has ended.
     Deprecated,
-    /// Beside another one of its network, or made for privacy.
+    /// A secondary IPv4 address or a temporary IPv6 address.
     Secondary,
     Primary,
 }
 
 impl Link {
-    /// One with these addresses, of which the first is the best.
+    /// Creates a link with these addresses, in order of preference.
     #[must_use]
     pub fn new(name: &str, has_carrier: bool, addresses: &[IpNetwork]) -> Self {
-        let primary = |network: &IpNetwork| Address { network: *network, standing: Standing::Primary, is_vip: false };
+        let primary = |network: &IpNetwork| Address { network: *network, rank: Rank::Primary, is_vip: false };
         let addresses = addresses.iter().map(primary).collect();
         Self {
             name: name.to_owned(),
@@ -134,25 +134,24 @@ impl Link {
         own.map(|address| address.network.ip())
     }
 
-    /// Those that another program may have put there for others: host addresses without an end, beside the host's own. Routers'
-    /// and nodes' loopback addresses look the same, and are alone or on `lo`.
+    /// Addresses that may be another program's VIPs: permanent host addresses next to a regular address. Router
+    /// loopback addresses look the same, but are alone on their link or on `lo`.
     pub fn floating(&self) -> impl Iterator<Item = IpAddr> + '_ {
         let is_local = |ip: IpAddr| matches!(ip, IpAddr::V6(v6) if v6.is_unicast_link_local());
         let is_beside = move |one: &Address| {
-            let others = self.addresses.iter().filter(|other| other.standing > Standing::Floating);
+            let others = self.addresses.iter().filter(|other| other.rank > Rank::Floating);
             let mut others = others.map(|other| other.network.ip()).filter(|ip| !is_local(*ip));
             self.name != "lo" && others.any(|ip| ip.is_ipv4() == one.network.ip().is_ipv4())
         };
-        let floating = self.addresses.iter().filter(|address| address.standing == Standing::Floating);
+        let floating = self.addresses.iter().filter(|address| address.rank == Rank::Floating);
         floating.filter(move |address| is_beside(address)).map(|address| address.network.ip())
     }
 
-    /// The addresses that may be used, the one that others should know this host by first.
+    /// The usable addresses, in order of preference.
     #[must_use]
     pub fn addresses(&self) -> Vec<IpNetwork> {
-        let mut usable: Vec<&Address> =
-            self.addresses.iter().filter(|own| own.standing != Standing::Unusable).collect();
-        usable.sort_by_key(|own| Reverse(own.standing));
+        let mut usable: Vec<&Address> = self.addresses.iter().filter(|own| own.rank != Rank::Unusable).collect();
+        usable.sort_by_key(|own| Reverse(own.rank));
         usable.into_iter().map(|own| own.network).collect()
     }
 }
@@ -164,38 +163,38 @@ pub struct LinkWatch {
     links: watch::Sender<Links>,
 }
 
-/// A netlink socket that hears of every change. It is closed with the last of its ends.
+/// A netlink socket subscribed to link and address changes. It closes when both fields are dropped.
 #[derive(Debug)]
 struct Socket {
     /// The library's own queue: without a bound, but emptied at once.
     messages: UnboundedReceiver<(NetlinkMessage<RouteNetlinkMessage>, SocketAddr)>,
-    // Dropped after the messages: that wakes the thread which drives the socket, and it sees that nobody is left.
+    // Must be dropped after `messages`: dropping it wakes the driver thread, which then exits.
     _handle: Handle,
 }
 
 impl LinkWatch {
-    /// All links as they are, and what [`Self::run`] will publish of them. Must be called inside a tokio runtime.
+    /// Lists the links and returns a receiver that [`Self::run`] keeps current. Must be called inside a tokio runtime.
     ///
     /// # Errors
-    /// Without netlink, or when the kernel does not list them.
+    /// If a netlink socket cannot be opened, or if the kernel does not list them.
     pub async fn new() -> Result<(Self, watch::Receiver<Links>), Error> {
         let (socket, links) = Socket::open().await?;
         let (tx, rx) = watch::channel(links);
         Ok((Self { socket, links: tx }, rx))
     }
 
-    /// Publishes each change, for ever. Where the kernel does not list them, what is known holds until it does.
+    /// Publishes changes forever. While listing fails, the last known state is kept.
     pub async fn run(mut self) {
-        let (mut said, mut rest) = (Said::default(), RELIST);
+        let (mut said, mut rest) = (Said::default(), RESYNC_INTERVAL);
         loop {
-            // It ends early when something was missed.
+            // Returns early if notifications were lost.
             let _ = timeout(rest, self.socket.follow(&self.links)).await;
-            // Another socket each time: whatever is wrong with the last one ends with it.
+            // Use a new socket for each resync, in case the old one is broken.
             rest = match Socket::open().await {
                 Ok((socket, all)) => {
                     self.socket = socket;
                     publish::change(&self.links, |links| *links = all);
-                    RELIST
+                    RESYNC_INTERVAL
                 }
                 Err(error) => {
                     let reason = error.to_string();
@@ -203,7 +202,7 @@ impl LinkWatch {
                         tracing::warn!(
                             reason,
                             event = "link_watch_failed",
-                            "failed to see how the links of this host are; trying again each second"
+                            "failed to list network interfaces; retrying every second"
                         );
                     }
                     sleep(RETRY_INTERVAL).await;
@@ -215,17 +214,17 @@ impl LinkWatch {
 }
 
 impl Socket {
-    /// One that hears of everything that comes after these links.
+    /// Subscribes and then lists, so that no change is missed.
     async fn open() -> Result<(Self, Links), Error> {
         let groups = [MulticastGroup::Link, MulticastGroup::Ipv4Ifaddr, MulticastGroup::Ipv6Ifaddr];
         let (connection, handle, messages) = rtnetlink::new_multicast_connection(&groups)?;
         drive(connection);
         let socket = Self { messages, _handle: handle };
-        let links = timeout(LIMIT, list()).await.map_err(|_| Error::Silent(LIMIT))??;
+        let links = timeout(LIST_TIMEOUT, list()).await.map_err(|_| Error::Silent(LIST_TIMEOUT))??;
         Ok((socket, links))
     }
 
-    /// Takes changes in until the kernel had more to say than the socket took, or the socket is closed.
+    /// Applies notifications until the socket overruns or closes.
     async fn follow(&mut self, links: &watch::Sender<Links>) {
         while let Some((message, _)) = futures::StreamExt::next(&mut self.messages).await {
             match message.payload {
@@ -248,8 +247,7 @@ async fn list() -> Result<Links, Error> {
     Ok(links)
 }
 
-/// Takes in what the kernel says of a link or an address. A bridge, say, speaks of its ports in messages of its own
-/// family: one that leaves it is deleted there, and is still a link of the host.
+/// Applies a notification. AF_BRIDGE messages are ignored: a port that leaves a bridge is still a link of the host.
 fn take(links: &mut Links, message: &RouteNetlinkMessage) {
     match message {
         RouteNetlinkMessage::NewLink(link) if is_of_host(link) => {
@@ -285,7 +283,7 @@ fn read(message: &LinkMessage) -> Option<(u32, Link)> {
     let has_carrier = message.header.flags.contains(LinkFlags::Up | LinkFlags::LowerUp);
     let mut link = Link { mac: mac_of(message), ..Link::new(name, has_carrier, &[]) };
     let kind = kind_of(message);
-    // Pods and virtual machines hang on the others.
+    // These link types connect pods and virtual machines.
     let leads_out = !matches!(kind, Some(InfoKind::Veth | InfoKind::Tun | InfoKind::Netkit | InfoKind::Dummy));
     for attribute in &message.attributes {
         match attribute {
@@ -301,7 +299,7 @@ fn read(message: &LinkMessage) -> Option<(u32, Link)> {
     Some((message.header.index, link))
 }
 
-/// What kind of link the kernel made; `None`: it is a device.
+/// The type of a virtual link, or `None` for a physical device.
 fn kind_of(message: &LinkMessage) -> Option<&InfoKind> {
     let infos =
         message.attributes.iter().find_map(|a| if let LinkAttribute::LinkInfo(i) = a { Some(i) } else { None })?;
@@ -320,25 +318,25 @@ fn network(message: &AddressMessage) -> Option<IpNetwork> {
     IpNetwork::new(address_of(message)?, message.header.prefix_len).ok()
 }
 
-/// `None`: nobody speaks from it.
+/// Returns `None` for addresses that are not tracked.
 fn read_address(message: &AddressMessage) -> Option<Address> {
     let flags = message.header.flags;
     let has = |flag| flags.contains(flag);
     let is_hidden = owner_of(message).is_some() || (is_host(message) && is_no_source(message));
     let is_tentative = has(AddressHeaderFlags::Tentative) && !has(AddressHeaderFlags::Optimistic);
-    let standing = if is_tentative || has(AddressHeaderFlags::Dadfailed) {
-        Standing::Unusable
+    let rank = if is_tentative || has(AddressHeaderFlags::Dadfailed) {
+        Rank::Unusable
     } else if is_host(message) && has(AddressHeaderFlags::Permanent) {
-        Standing::Floating
+        Rank::Floating
     } else if has(AddressHeaderFlags::Deprecated) {
-        Standing::Deprecated
+        Rank::Deprecated
     } else if has(AddressHeaderFlags::Secondary) {
-        Standing::Secondary
+        Rank::Secondary
     } else {
-        Standing::Primary
+        Rank::Primary
     };
     let is_vip = is_host(message) && has(AddressHeaderFlags::Deprecated);
-    Some(Address { network: network(message)?, standing, is_vip }).filter(|_| !is_hidden)
+    Some(Address { network: network(message)?, rank, is_vip }).filter(|_| !is_hidden)
 }
 
 #[cfg(test)]

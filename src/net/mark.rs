@@ -1,4 +1,4 @@
-//! What the kernel says of an address, and the mark by which ours are known.
+//! Reads address attributes and writes the mark that identifies vipcast's addresses.
 
 use std::net::IpAddr;
 
@@ -12,7 +12,7 @@ use super::owner::Owner;
 
 /// How our addresses are marked (IFA_PROTO, kernel 5.18 and later: `ip -d address` shows `proto 0x76`). Older kernels
 /// ignore the mark; there only the configured VIPs are ever removed.
-const OURS: u8 = 0x76;
+const ADDRESS_PROTOCOL: u8 = 0x76;
 
 /// IFA_LOCAL where there is one (IPv4), else IFA_ADDRESS.
 pub(super) fn address_of(message: &AddressMessage) -> Option<IpAddr> {
@@ -62,9 +62,9 @@ pub(super) fn is_no_source(message: &AddressMessage) -> bool {
     }
 }
 
-/// The vipcast that bound it; `None`: another program did. Zero: one that did not say which.
+/// The number of the vipcast that bound the address, zero if it is unknown, or `None` for another program's address.
 pub(super) fn owner_of(message: &AddressMessage) -> Option<u32> {
-    let is_ours = |a: &AddressAttribute| matches!(a, AddressAttribute::Protocol(p) if u8::from(*p) == OURS);
+    let is_ours = |a: &AddressAttribute| matches!(a, AddressAttribute::Protocol(p) if u8::from(*p) == ADDRESS_PROTOCOL);
     let owner = message.attributes.iter().find_map(|a| match a {
         AddressAttribute::RoutePriority(owner) => Some(*owner),
         _ => None,
@@ -75,7 +75,7 @@ pub(super) fn owner_of(message: &AddressMessage) -> Option<u32> {
 /// Marks an address as ours, with the owner's number as its metric. The preferred lifetime of zero keeps an IPv6 VIP from
 /// being a source address. The kernel removes the address after `lifetime` seconds.
 pub(super) fn mark(message: &mut AddressMessage, owner: &Owner, lifetime: u32) {
-    message.attributes.push(AddressAttribute::Protocol(AddressProtocol::from(OURS)));
+    message.attributes.push(AddressAttribute::Protocol(AddressProtocol::from(ADDRESS_PROTOCOL)));
     message.attributes.push(AddressAttribute::RoutePriority(owner.number()));
     let mut lifetimes = CacheInfo::default();
     lifetimes.ifa_preferred = 0;

@@ -1,7 +1,7 @@
-//! The kernel's addresses, links and routes, over rtnetlink; and the neighbours on a link.
+//! Host networking: addresses, links and routes over netlink, ARP and NDP sockets, and nftables rules.
 //!
-//! Whose addresses may be removed: those marked as ours, and the configured VIPs where they are host addresses on the
-//! configured interface (a crash, or kube-vip, may have left them there). Nothing else is ever touched.
+//! vipcast removes only addresses that carry its mark, and configured VIPs that a crash or kube-vip left on the
+//! configured interface.
 
 mod address;
 mod connections;
@@ -35,8 +35,8 @@ pub(crate) use ndp_responder::NdpResponder;
 pub use removals::removals;
 pub use routes::Table;
 
-/// Drives a netlink socket in a thread beside the runtime's workers: while another program keeps the kernel's lock, a call
-/// may take seconds, and no session is to wait for it. Ends when the socket's other ends are dropped.
+/// Drives a netlink socket on a blocking thread until its handles are dropped. A request can block for seconds on the
+/// RTNL lock, which must not stall the runtime's workers.
 fn drive(connection: impl Future<Output = ()> + Send + 'static) {
     let runtime = tokio::runtime::Handle::current();
     tokio::task::spawn_blocking(move || runtime.block_on(connection));

@@ -1,12 +1,11 @@
-//! Whose an address with our mark is: this vipcast's, another one's that runs on the host, or nobody's any more.
+//! Tracks which vipcast process owns a marked address, and whether it is still running.
 
 use std::io::{self, ErrorKind};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
-/// A vipcast among those on this host: a number that stands on its addresses, and a socket of that name in the abstract
-/// namespace. The kernel removes the socket with the process, however it ends; and as the namespace is the network's,
-/// two pods on the host's network see each other.
+/// Identifies this process by a number that is stored on its addresses and names an abstract Unix socket. The socket
+/// disappears when the process exits, and is visible to all pods in the host's network namespace.
 #[derive(Debug)]
 pub(super) struct Owner {
     number: u32,
@@ -14,10 +13,10 @@ pub(super) struct Owner {
 }
 
 impl Owner {
-    /// With a number that no other has.
+    /// Allocates an unused number.
     ///
     /// # Errors
-    /// When the kernel gives no socket.
+    /// If a socket cannot be created.
     pub(super) fn new() -> io::Result<Self> {
         loop {
             let number = rand::random_range(1..=u32::MAX);
@@ -37,7 +36,7 @@ impl Owner {
         self.number == number
     }
 
-    /// Whether the vipcast of this number runs. Zero is on no running one's addresses.
+    /// Whether the vipcast with this number is running. Zero is never allocated.
     pub(super) fn lives(number: u32) -> bool {
         let knock = |number| UnixDatagram::unbound()?.connect_addr(&name(number)?);
         number != 0 && knock(number).is_ok()

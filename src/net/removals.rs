@@ -1,4 +1,4 @@
-//! Addresses that go, whoever removes them.
+//! Watches for address changes that affect bound VIPs.
 
 use std::net::IpAddr;
 
@@ -14,7 +14,7 @@ use super::{Error, drive};
 /// or an IPv4 address of the node changed, which affects their scope and order. Must be called inside a tokio runtime.
 ///
 /// # Errors
-/// Without netlink.
+/// If a netlink socket cannot be opened.
 pub fn removals() -> Result<impl Stream<Item = Option<IpAddr>> + Send + Unpin + 'static, Error> {
     let groups = [MulticastGroup::Ipv4Ifaddr, MulticastGroup::Ipv6Ifaddr];
     let (connection, _, messages) = rtnetlink::new_multicast_connection(&groups)?;

@@ -17,19 +17,19 @@ use super::{Error, dump};
 /// ESRCH: there is no such route.
 const ESRCH: i32 = -3;
 
-/// The table, and how our routes in it look.
+/// A kernel routing table and the attributes of vipcast's routes in it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Table {
-    /// Its number.
+    /// The table ID.
     pub id: u32,
-    /// By this protocol they are known.
+    /// The routing protocol number that identifies the routes.
     pub protocol: u8,
-    /// Whether they are of type local, and lead to this host and not to its interface.
+    /// Whether the routes have type `local` instead of `unicast`.
     pub is_local: bool,
 }
 
 impl Table {
-    /// The host routes of our protocol that are there.
+    /// Lists the host routes with our protocol.
     ///
     /// # Errors
     /// When the kernel does not list them.
@@ -57,10 +57,10 @@ impl Table {
             && u8::from(route.header.protocol) == self.protocol
     }
 
-    /// Makes these routes be there, as many as can.
+    /// Adds routes, continuing after errors.
     ///
     /// # Errors
-    /// The first that the kernel refuses, or when the interface is not there.
+    /// The first error from the kernel, or when the interface is not there.
     pub async fn add(&self, host: &Addresses, addresses: &[IpAddr]) -> Result<(), Error> {
         let host = host.reopened()?;
         let index = host.index().await?;
@@ -68,7 +68,7 @@ impl Table {
         let mut outcome = Ok(());
         for address in addresses {
             let route = self.route(*address, Some(index));
-            // What another program has there stays.
+            // Never replace another program's route.
             let added = handle.route().add(route).execute().await.map_err(kernel("add the route to", address));
             outcome = outcome.and(added);
         }
@@ -78,12 +78,12 @@ impl Table {
     /// Removes these routes.
     ///
     /// # Errors
-    /// The first that the kernel refuses.
+    /// The first error from the kernel.
     pub async fn remove(&self, host: &Addresses, addresses: &[IpAddr]) -> Result<(), Error> {
         let handle: Handle = host.reopened()?.into_handle();
         for address in addresses {
             let mut route = self.route(*address, None);
-            // Of any type and scope: kube-vip's have another one.
+            // Match any type and scope, because kube-vip's routes use a different scope.
             (route.header.kind, route.header.scope) = (RouteType::Unspec, RouteScope::NoWhere);
             match handle.route().del(route).execute().await {
                 Err(rtnetlink::Error::NetlinkError(e)) if e.raw_code() == ESRCH => {}

@@ -1,4 +1,4 @@
-//! What an operator says of routes, and what makes routers choose.
+//! BGP path attributes of VIP routes, and peer selectors.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -7,41 +7,41 @@ use std::sync::Arc;
 
 use crate::wire::bgp::Communities;
 
-/// What makes a router choose among the routes of several holders.
+/// The path attributes by which routers choose between nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Preference {
     /// MULTI_EXIT_DISC (RFC 4271 §5.1.4): the lower wins. `None` sends none.
     pub med: Option<u32>,
     /// LOCAL_PREF on iBGP sessions (RFC 4271 §5.1.5): the higher wins. `None` sends 100.
     pub local_pref: Option<u32>,
-    /// How often our AS stands in the AS path besides once and what the operator prepends: the shorter path wins, also
-    /// where MED is not compared. Not to iBGP peers.
+    /// The number of AS path prepends in addition to the configured ones, for routers that do not compare MED. eBGP
+    /// only.
     pub prepend: u8,
 }
 
-/// What an operator gives the routes of a peer, or the route of a VIP, which counts before.
+/// Route attributes configured for a peer or a VIP. The VIP's take precedence.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Attributes {
-    /// Those of the peer and of the VIP are all sent.
+    /// The peer's and the VIP's communities are both sent.
     pub communities: Communities,
     /// MULTI_EXIT_DISC.
     pub med: Option<u32>,
     /// LOCAL_PREF, to iBGP peers only.
     pub local_pref: Option<u32>,
-    /// How often our AS stands in the AS path besides once. Not to iBGP peers.
+    /// The number of AS path prepends. eBGP only.
     pub prepend: Option<u8>,
-    /// The peers that hear of a VIP; `None`: all.
+    /// The peers to which the VIP is advertised, or `None` for all.
     pub peers: Option<Arc<BTreeSet<PeerHost>>>,
 }
 
 impl Attributes {
-    /// Whether this peer is to hear of it.
+    /// Whether the route is advertised to this peer.
     #[must_use]
     pub fn is_for(&self, peer: &PeerHost) -> bool {
         self.peers.as_ref().is_none_or(|peers| peers.contains(peer))
     }
 
-    /// The communities of both, and of the rest what this one says before what `other` does.
+    /// Merges the communities. For other attributes, `self` takes precedence over `other`.
     #[must_use]
     pub fn over(&self, other: &Self) -> Self {
         Self {
@@ -83,7 +83,7 @@ impl PeerHost {
     }
 }
 
-/// As in front of a port: IPv6 in brackets.
+/// Puts an IPv6 address in brackets, so that a port can follow.
 impl fmt::Display for PeerHost {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

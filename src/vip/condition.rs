@@ -1,31 +1,32 @@
-//! Whether a node is fit to serve.
+//! The health of a node.
 
-/// Whether this node should announce, or hold the lease.
+/// The node's health, which decides whether it may advertise VIPs or hold a lease.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Fitness {
-    /// Not checked yet: no candidate, but no reason to let go of anything either.
+    /// Not checked yet. The node neither acquires nor releases anything.
     #[default]
     Unknown,
-    /// Its API server answers, and a router hears it.
+    /// The API server is healthy and a router is connected.
     Fit,
-    /// Its API server answers, but it has only just started, and no router heard it yet: it stands for what is free, and
-    /// takes over from nobody.
+    /// The API server is healthy, but no router has connected yet. The node acquires free leases but accepts no
+    /// handover.
     Starting,
-    /// Its API server answers, but no router hears it, or it cannot serve all VIPs: a candidate where there is no better one.
+    /// The API server is healthy, but no router is connected or some VIP cannot be served. Healthy nodes take
+    /// precedence.
     Unheard,
-    /// Its API server fails its checks: a candidate for what nobody takes for long.
+    /// The API server is unhealthy. The node acquires only a lease that has been free for a long time.
     Unfit,
-    /// Its operator wants it empty, and its API server answers: a candidate for what nobody else takes.
+    /// The node is drained and its API server is healthy. It acquires only a lease that no other node takes.
     Drained,
 }
 
-/// What a node says of itself.
+/// The health that a node reports.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Condition {
-    /// Whether it is fit.
+    /// The health state.
     pub fitness: Fitness,
-    /// Why it is not, in words; empty where it is.
+    /// Why the node is unhealthy; empty if it is healthy.
     pub reason: String,
-    /// How many routers hear it.
+    /// The number of connected routers.
     pub heard_by: usize,
 }

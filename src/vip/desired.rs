@@ -1,4 +1,4 @@
-//! From what is asked for and allowed to the set of VIPs to bind and announce.
+//! Computes the VIPs to bind and advertise from claims and election results.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -6,25 +6,25 @@ use std::time::Duration;
 use super::{Announcement, Claim, Interface, Leftovers, Mandate, Nodes, Owner, Tenure, VipSet, Wish};
 use crate::time::{Instant, Until};
 
-/// All that decides what is bound and announced.
+/// The inputs that determine which VIPs are bound and advertised.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Facts {
-    /// What is asked for.
+    /// The requested VIPs.
     pub claims: Vec<Claim>,
-    /// What is allowed to those who serve them. Of who is not here nothing is known.
+    /// This node's mandate in each election. A missing entry is unknown.
     pub mandates: BTreeMap<Nodes, Mandate>,
-    /// Whether more may be asked for that is not known yet: until it is, what an earlier process left bound stays.
+    /// Whether claims are still loading. Until they are complete, addresses from a previous run stay bound.
     pub is_incomplete: bool,
-    /// Whether this process is about to end: it serves nothing any more, whatever it was allowed.
+    /// Whether the process is shutting down, which overrides its mandates.
     pub is_leaving: bool,
 }
 
-/// How long before the end of an entitlement the withdrawal starts, so that it is acknowledged before that end: one
-/// retransmission (200 ms at least on Linux) or a delayed acknowledgement fits in; what is not acknowledged is cut.
+/// How long before ownership expires the withdrawal starts. It covers one TCP retransmission (at least 200 ms on Linux)
+/// or a delayed ACK. A session with an unacknowledged withdrawal is reset.
 pub const WITHDRAW_LEAD: Duration = Duration::from_millis(250);
 
 impl Facts {
-    /// What this node is allowed to do as one of these.
+    /// This node's mandate for claims served by `nodes`.
     #[must_use]
     pub fn mandate(&self, nodes: &Nodes) -> Mandate {
         match self.mandates.get(nodes).copied().unwrap_or(Mandate::UNKNOWN) {
@@ -34,7 +34,7 @@ impl Facts {
         }
     }
 
-    /// Puts these claims in the place of all that these owners had; whether they are others. The control plane's come first.
+    /// Replaces all claims of these owners, keeping the control plane's first. Returns whether anything changed.
     pub fn replace(&mut self, owners: fn(&Owner) -> bool, claims: Vec<Claim>) -> bool {
         if self.claims.iter().filter(|claim| owners(&claim.owner)).eq(&claims) {
             return false;
@@ -45,25 +45,25 @@ impl Facts {
         true
     }
 
-    /// What becomes of `claim` where it is bound and not wanted.
+    /// What to do with the claim's address if it is bound but not wanted.
     #[must_use]
     pub fn leftovers(&self, claim: &Claim) -> Leftovers {
         match self.mandate(&claim.nodes) {
             Mandate::Silent(leftovers) => leftovers,
-            // It ran out.
+            // The mandate has expired.
             Mandate::Speak { .. } | Mandate::Bind { .. } => Leftovers::Remove,
         }
     }
 }
 
-/// The VIPs to bind and announce at `now`, and the next instant at which the answer changes by itself. Of two claims for
-/// one address the one that is entitled longer counts.
+/// The VIPs to bind and advertise at `now`, and when that next changes. Of two claims for one address, the one that
+/// expires later wins.
 #[must_use]
 pub fn desired(facts: &Facts, now: Instant) -> (VipSet, Option<Instant>) {
     desired_of(facts, |_| true, now)
 }
 
-/// The same of what these owners ask for.
+/// Like [`desired`], for the claims of these owners only.
 #[must_use]
 pub fn desired_of(facts: &Facts, owners: fn(&Owner) -> bool, now: Instant) -> (VipSet, Option<Instant>) {
     let next = facts.mandates.values().filter_map(Mandate::end).filter(|end| now < *end).min();
@@ -78,7 +78,7 @@ pub fn desired_of(facts: &Facts, owners: fn(&Owner) -> bool, now: Instant) -> (V
 }
 
 impl Wish {
-    /// When the entitlement to have the address ends.
+    /// When ownership expires.
     #[must_use]
     pub const fn until(&self) -> Until {
         match self {
@@ -87,7 +87,7 @@ impl Wish {
         }
     }
 
-    /// Which interface has it.
+    /// The interface to bind on.
     #[must_use]
     pub const fn interface(&self) -> &Interface {
         match self {
@@ -102,14 +102,14 @@ impl Wish {
         *self.interface() != Interface::None
     }
 
-    /// What is told to somebody comes before what is not, then what may stand for longer.
+    /// Orders by whether the VIP is advertised, then by expiry.
     const fn rank(&self) -> (bool, Until) {
         (matches!(self, Self::Announce(_)), self.until())
     }
 }
 
 impl Mandate {
-    /// When it is over by itself; what is announced is withdrawn a little before its entitlement ends.
+    /// When the mandate ends. Withdrawal starts shortly before ownership expires.
     fn end(&self) -> Option<Instant> {
         match self {
             Self::Speak { until, .. } => until.end().map(|until| until.saturating_sub(WITHDRAW_LEAD)),

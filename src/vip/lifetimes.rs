@@ -1,4 +1,4 @@
-//! When the kernel lets go of addresses by itself, and when it must hear that it need not.
+//! Tracks kernel address lifetimes and schedules their renewal.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -6,23 +6,23 @@ use std::time::Duration;
 use super::{Vip, VipSet, Wish};
 use crate::time::{Instant, LATE, Until, lifetime};
 
-/// What is not worth a word to the kernel.
-const LITTLE: Duration = Duration::from_millis(200);
-/// So much before it is too late for a whole second the kernel hears of it.
-const AHEAD: Duration = Duration::from_millis(20);
-/// What ends within so much of another address goes together with it.
-const TOGETHER: Duration = Duration::from_millis(20);
-/// Only so many leases are renewed together: with hundreds each renewal would be one of all.
-const FEW: usize = 4;
+/// The smallest extension that is worth a kernel request.
+const MIN_EXTENSION: Duration = Duration::from_millis(200);
+/// The margin before the last moment at which a one-second lifetime still fits.
+const RENEWAL_MARGIN: Duration = Duration::from_millis(20);
+/// Addresses that expire within this time of each other are removed together.
+const EXPIRY_TOLERANCE: Duration = Duration::from_millis(20);
+/// The maximum number of leases whose renewals are aligned. With more, every renewal would update every address.
+const MAX_ALIGNED_LEASES: usize = 4;
 /// The shortest lifetime there is.
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Addresses by when the kernel lets go of them at the earliest.
+/// The earliest time at which the kernel expires each address.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Lifetimes(BTreeMap<Vip, Instant>);
 
 impl Lifetimes {
-    /// The kernel hears of it now.
+    /// Records that the lifetime is being set now.
     pub fn tell(&mut self, vip: Vip, until: Until, now: Instant) {
         match lifetime(until, now) {
             Some(seconds) => self.0.insert(vip, now + SECOND * seconds),
@@ -30,13 +30,13 @@ impl Lifetimes {
         };
     }
 
-    /// It has it no more, or nobody knows for how long.
+    /// Forgets an address that was removed or whose lifetime is unknown.
     pub fn forget(&mut self, vip: &Vip) {
         self.0.remove(vip);
     }
 
-    /// Those that can be had for longer than the kernel knows. With them go those of a few other leases that can, if only for a
-    /// moment: the kernel looks at lifetimes once a second at most, and lets go late of what ends soon after another.
+    /// The addresses whose lifetime can be extended. Those of a few other leases are renewed with them: the kernel
+    /// checks lifetimes at most once a second, so an address that expires just after another is removed late.
     #[must_use]
     pub fn due(&self, wanted: &VipSet, now: Instant) -> Vec<Vip> {
         let longer_by = |least: Duration| -> Vec<Vip> {
@@ -47,17 +47,18 @@ impl Lifetimes {
             wanted.iter().filter(is_longer).map(|(vip, _)| *vip).collect()
         };
         let leases = || wanted.values().map(Wish::until).collect::<BTreeSet<Until>>().len();
-        let due = longer_by(LITTLE);
-        if due.is_empty() || leases() > FEW { due } else { longer_by(TOGETHER) }
+        let due = longer_by(MIN_EXTENSION);
+        if due.is_empty() || leases() > MAX_ALIGNED_LEASES { due } else { longer_by(EXPIRY_TOLERANCE) }
     }
 
-    /// When the next can, unless it is entitled for longer before: a lifetime of whole seconds ends up to one too soon.
+    /// When a final extension is due if the lease is not renewed. Lifetimes are whole seconds and may end up to one
+    /// early.
     #[must_use]
     pub fn next(&self, wanted: &VipSet, now: Instant) -> Option<Instant> {
         let last = |(vip, wish): (&Vip, &Wish)| {
             let end = wish.until().end()?.saturating_sub(LATE);
-            let is_short = self.0.get(vip).is_some_and(|known| *known + LITTLE < end);
-            Some(end.saturating_sub(SECOND + AHEAD)).filter(|at| is_short && *at > now)
+            let is_short = self.0.get(vip).is_some_and(|known| *known + MIN_EXTENSION < end);
+            Some(end.saturating_sub(SECOND + RENEWAL_MARGIN)).filter(|at| is_short && *at > now)
         };
         wanted.iter().filter_map(last).min()
     }

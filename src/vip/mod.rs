@@ -1,5 +1,4 @@
-//! Who asks for which virtual IP, who may serve it, and what follows: what this node should bind and announce now, and until
-//! when. Pure.
+//! The desired state: which VIPs this node should bind and advertise, and until when. Performs no I/O.
 
 mod attributes;
 mod condition;
@@ -50,7 +49,7 @@ impl fmt::Display for Vip {
     }
 }
 
-/// What names an object of Kubernetes, a Lease or a Service: `namespace/name`.
+/// The `namespace/name` of a Lease or Service.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ObjectName(Arc<str>);
 
@@ -67,13 +66,13 @@ impl ObjectName {
         self.0.split_once('/').unwrap_or(("", &self.0))
     }
 
-    /// A number for it and a node, or what else it is put together with; the same everywhere (FNV-1a).
+    /// A hash of this name and `other` (FNV-1a) that is the same on every node.
     #[must_use]
     pub fn hash_with(&self, other: &str) -> u64 {
         let bytes = self.0.bytes().chain(" ".bytes()).chain(other.bytes());
         let hash =
             bytes.fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3));
-        // The last letters alone would decide little else.
+        // Mix the result, because the last bytes affect few of its bits.
         (hash ^ (hash >> 32)).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 8
     }
 }
@@ -84,25 +83,25 @@ impl fmt::Display for ObjectName {
     }
 }
 
-/// An address that somebody wants served.
+/// A request to serve an address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Claim {
-    /// It.
+    /// The address.
     pub vip: Vip,
-    /// Who asks for it.
+    /// The source of the request.
     pub owner: Owner,
     /// Which nodes serve it.
     pub nodes: Nodes,
-    /// Which interface has it.
+    /// The interface to bind on.
     pub interface: Interface,
-    /// What the operator gave it.
+    /// The configured route attributes.
     pub attributes: Attributes,
-    /// Whether no node had it before, whoever held its lease, as far as is known.
+    /// Whether no node is known to have served the address before.
     pub is_new: bool,
 }
 
 impl Claim {
-    /// One of the control plane's, with nothing special about it.
+    /// A control-plane claim with default settings.
     #[must_use]
     pub fn new(vip: Vip, nodes: Nodes) -> Self {
         let (owner, interface, attributes) = (Owner::ControlPlane, Interface::Usual, Attributes::default());
@@ -110,7 +109,7 @@ impl Claim {
     }
 }
 
-/// Who asks for an address.
+/// The source of a claim.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Owner {
     /// The configuration, for the control plane.
@@ -138,9 +137,9 @@ impl Owner {
 pub enum Nodes {
     /// The holder of this lease.
     Holder(ObjectName),
-    /// Each whose API server answers.
+    /// Every node with a healthy API server.
     Fit,
-    /// Each that is not drained.
+    /// Every node that is not drained.
     All,
 }
 
@@ -155,39 +154,38 @@ impl Nodes {
     }
 }
 
-/// Which interface has an address that is served.
+/// The interface on which a VIP is bound.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Interface {
-    /// None: something else answers for it, as kube-proxy does for Services.
+    /// The VIP is not bound; kube-proxy handles its traffic.
     None,
-    /// That of the control plane's virtual IPs, whether the configuration names it or not.
+    /// The default interface, configured or detected.
     #[default]
     Usual,
-    /// This one.
+    /// The named interface.
     Named(Arc<str>),
 }
 
-/// What one election allows this node; without one, its fitness.
+/// What this node may do, according to an election or, without one, its health.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mandate {
-    /// To bind and to announce.
+    /// Bind and advertise.
     Speak {
-        /// When that ends unless it is renewed.
+        /// When the mandate expires unless it is renewed.
         until: Until,
-        /// The holder's term, higher in every later one; `None`: it is no holder's.
+        /// The leader's term, which increases with each new leader; `None` if this node is not an elected leader.
         term: Option<u64>,
-        /// How far the holder is in its time.
+        /// The phase of the leadership.
         tenure: Tenure,
-        /// What makes routers choose this node, or another.
+        /// The path attributes by which routers choose between nodes.
         preference: Preference,
     },
-    /// To bind for this node alone: the API denies this account the lease, as on the first node of a cluster that kubeadm is
-    /// about to make.
+    /// Bind without advertising. Used during `kubeadm init`, while the API still denies access to the Lease.
     Bind {
-        /// When that ends unless it is renewed.
+        /// When the mandate expires unless it is renewed.
         until: Instant,
     },
-    /// Neither.
+    /// Neither bind nor advertise.
     Silent(Leftovers),
 }
 
@@ -195,7 +193,7 @@ impl Mandate {
     /// Before anything is known.
     pub const UNKNOWN: Self = Self::Silent(Leftovers::Keep);
 
-    /// The holder's term, where this node is one.
+    /// The term, if this node is the leader.
     #[must_use]
     pub const fn term(self) -> Option<u64> {
         match self {
@@ -204,7 +202,7 @@ impl Mandate {
         }
     }
 
-    /// The same for a holder who is so far in its time.
+    /// Sets the phase of a leader's mandate.
     #[must_use]
     pub const fn at(self, tenure: Tenure) -> Self {
         match self {
@@ -216,48 +214,48 @@ impl Mandate {
     }
 }
 
-/// How far a holder is in its time. It decides who another machine is that has the same address in the LAN.
+/// The phase of a leadership, which decides how an address conflict on the LAN is handled.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Tenure {
-    /// Nobody had the address before: a stranger, which keeps it.
+    /// The cluster has never owned the address, so a conflicting host keeps it.
     First,
-    /// A former holder, or a stranger: the address is taken from it.
+    /// The address is defended against previous leaders and unknown hosts.
     #[default]
     Settled,
-    /// The next holder, whom it was offered to: the address is left to it.
+    /// A handover is in progress, so the address is yielded to the successor.
     Ending,
 }
 
-/// What becomes of addresses that are bound here and not wanted.
+/// What to do with addresses that are bound but not wanted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Leftovers {
-    /// They go: another node serves them, or none is to.
+    /// Remove them.
     Remove,
-    /// What an earlier process of this node left may stay: nobody else is known to serve it.
+    /// Keep those from a previous run, because no other owner is known.
     Keep,
-    /// All stay: they are a second vipcast's or kube-vip's on this very node.
+    /// Keep all of them, because another vipcast or kube-vip on this node holds the lease.
     Foreign,
 }
 
-/// A VIP as it is told to the world.
+/// The advertisement of a VIP.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Announcement {
-    /// When the entitlement ends: no byte may keep it alive anywhere after that.
+    /// When ownership expires. Nothing may refresh the advertisement after that.
     pub until: Until,
-    /// The term it is announced in; `None`: it is no holder's.
+    /// The leader's term, or `None` if this node is not an elected leader.
     pub term: Option<u64>,
-    /// How far the holder is in its time.
+    /// The phase of the leadership.
     pub tenure: Tenure,
-    /// The metrics where the operator gives no others.
+    /// The path attributes to use unless `attributes` overrides them.
     pub preference: Preference,
-    /// Which interface has it.
+    /// The interface to bind on.
     pub interface: Interface,
-    /// What the operator gave it.
+    /// The configured route attributes.
     pub attributes: Attributes,
 }
 
 impl Announcement {
-    /// One with nothing special about it.
+    /// An advertisement with default settings.
     #[must_use]
     pub fn new(until: Until) -> Self {
         Self {
@@ -274,14 +272,14 @@ impl Announcement {
 /// What this node should do with one VIP.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Wish {
-    /// Bind it, and tell nobody.
+    /// Bind it without advertising it.
     Bind {
-        /// When that is over.
+        /// When the binding expires.
         until: Instant,
     },
     /// Bind it, then announce it.
     Announce(Announcement),
 }
 
-/// Everything this node should bind, and announce where it says so: the whole state, never a change to it.
+/// The complete desired state of this node's VIPs.
 pub type VipSet = BTreeMap<Vip, Wish>;

@@ -143,7 +143,7 @@ type Flaw = fn(Spec) -> Spec;
 
 /// What keeps a node from serving an IPv6 address, and what it says then.
 const FLAWS: [(Flaw, &str); 3] = [
-    (|spec| spec.flag("interface", DEVICE), "is IPv6 off on this interface?"),
+    (|spec| spec.flag("interface", DEVICE), "disable_ipv6)"),
     (|spec| spec.lacks("net_admin"), "CAP_NET_ADMIN"),
     (|spec| spec.flag("bgpPeerOptions", "*;families=ipv4"), "the peer does not carry this address family"),
 ];

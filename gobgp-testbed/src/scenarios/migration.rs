@@ -156,8 +156,8 @@ fn left_elsewhere(cluster: &mut Cluster) -> Result<()> {
     let killed = clock::now();
     let moved = neighbour.wait_answer(2, killed, SOON)?;
     figure("from kube-vip's end to the first answer by vipcast", moved - killed);
-    let other = "another machine has it too: 02:00:00:00:4d:0d (10.77.0.13) answers for it: a node whose kube-vip died, or a \
-                 stranger; remove the address there";
+    let other = "address conflict: 02:00:00:00:4d:0d (10.77.0.13) answers for the VIP (an unknown host, or a node where \
+                 kube-vip crashed); remove the address from that host";
     wait::until("the status to name the other machine", SOON, || {
         let said = of_vip(&second, "why_not")?;
         ensure!(said == other, "{said}");
@@ -178,7 +178,7 @@ fn left_elsewhere(cluster: &mut Cluster) -> Result<()> {
     let _other = kubevip::start(cluster.site.node(1)?, &cached("kube-vip")?, environment)?;
     wait::until("the status to name a live kube-vip", SOON, || {
         let said = of_vip(&second, "why_not")?;
-        let is_named = |said: &str| said.contains("02:00:00:00:4d:0b") && said.contains("announces it as kube-vip");
+        let is_named = |said: &str| said.contains("02:00:00:00:4d:0b") && said.contains("appears to run kube-vip");
         ensure!(said.as_str().is_some_and(is_named), "{said}");
         Ok(())
     })
@@ -194,7 +194,10 @@ fn left_here(cluster: &mut Cluster) -> Result<()> {
     let node = cluster.site.node(1)?;
     wait::until("the address to have a lifetime", SOON, || {
         let said = node.ip(&format!("address show dev {} to {}", Net::Data.device(), lan::vip()))?;
-        ensure!(said.contains("scope host") && !said.contains("valid_lft forever"), "{said}");
+        ensure!(
+            said.contains("scope global") && said.contains("metric") && !said.contains("valid_lft forever"),
+            "{said}"
+        );
         Ok(())
     })?;
     neighbour.wait_answer(1, clock::now(), SOON)?;

@@ -324,7 +324,7 @@ fn thief(cluster: &mut Cluster) -> Result<()> {
     let (host, address) = with_vip(lan.cluster(), "thief", 73, lan::vip())?;
     // Whoever it asks for learns that the address is there.
     let _ = host.exec("ping", &["-c", "1", "-W", "1", "-I", &lan::vip().to_string(), "10.77.0.99"]);
-    let why = "another machine has it too: 02:00:00:00:4d:49";
+    let why = "address conflict: 02:00:00:00:4d:49";
     wait::until("the status to name the other machine", SOON, || {
         let said = of_vip(&node, "why_not")?;
         ensure!(said.as_str().is_some_and(|said| said.starts_with(why)), "{said}");

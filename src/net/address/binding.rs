@@ -8,12 +8,12 @@ use super::{Addresses, Binding, locked};
 use crate::clock;
 use crate::net::error::{Error, kernel};
 use crate::net::interface::Uplinks;
-use crate::net::listed::{Listed, entry};
+use crate::net::listed::{AddressEntry, entry};
 use crate::net::mark::{mark, whole_length};
 use crate::time::{FOREVER, LATE, Until, lifetime};
 
 impl Addresses {
-    pub(super) async fn topology(&self, bindings: &[Binding], all: &BTreeMap<IpAddr, Vec<Listed>>) -> Topology {
+    pub(super) async fn topology(&self, bindings: &[Binding], all: &BTreeMap<IpAddr, Vec<AddressEntry>>) -> Topology {
         let uplinks = Uplinks::find(&self.handle).await;
         // A VIP left by an old kube-vip looks like a node address.
         let vips: BTreeSet<IpAddr> = bindings.iter().map(|binding| binding.address).collect();
@@ -31,7 +31,7 @@ impl Addresses {
         &self,
         binding: &Binding,
         configured: u32,
-        all: &BTreeMap<IpAddr, Vec<Listed>>,
+        all: &BTreeMap<IpAddr, Vec<AddressEntry>>,
         topology: &Topology,
     ) -> Result<bool, Error> {
         let address = binding.address;
@@ -42,10 +42,10 @@ impl Addresses {
         } else {
             topology.place(address, configured, self.length_on(address, configured, all))
         };
-        let was_placed = |entry: &Listed| previous.is_some_and(|previous| previous.index == entry.index);
+        let was_placed = |entry: &AddressEntry| previous.is_some_and(|previous| previous.index == entry.index);
         let existing = entry(listed, placement.index);
         let usable = existing.filter(|entry| {
-            entry.is_anothers
+            entry.has_other_owner
                 || ((entry.is_no_source || previous == Some(placement)) && !topology.is_misplaced(address, entry))
         });
         if !usable.is_some_and(|entry| entry.stays(self.form.expires)) {
@@ -57,7 +57,7 @@ impl Addresses {
         }
         self.relocated.send_if_modified(|all| if is_relocated { all.insert(address) } else { all.remove(&address) });
         for stale in listed.into_iter().flatten().filter(|entry| entry.index != placement.index) {
-            if stale.is_removable(&[configured].into()) || (was_placed(stale) && !stale.is_anothers) {
+            if stale.is_removable(&[configured].into()) || (was_placed(stale) && !stale.has_other_owner) {
                 self.delete(address, stale.index, stale.length).await?;
             }
         }

@@ -14,7 +14,7 @@ use std::net::IpAddr;
 use rtnetlink::packet_route::address::AddressScope;
 
 use crate::net::interface::Uplinks;
-use crate::net::listed::Listed;
+use crate::net::listed::AddressEntry;
 
 /// The index of `lo` in every network namespace.
 pub(super) const LOOPBACK: u32 = 1;
@@ -32,11 +32,11 @@ pub(super) struct Placement {
 pub(super) struct Topology {
     uplinks: Uplinks,
     /// The first node address by interface index and family (`true` for IPv4).
-    first: BTreeMap<(u32, bool), Listed>,
+    first: BTreeMap<(u32, bool), AddressEntry>,
 }
 
 impl Topology {
-    pub(super) fn new(uplinks: Uplinks, addresses: impl IntoIterator<Item = (IpAddr, Listed)>) -> Self {
+    pub(super) fn new(uplinks: Uplinks, addresses: impl IntoIterator<Item = (IpAddr, AddressEntry)>) -> Self {
         let mut first = BTreeMap::new();
         for (address, entry) in addresses.into_iter().filter(|(_, entry)| entry.is_node_address) {
             let known = first.entry((entry.index, address.is_ipv4())).or_insert(entry);
@@ -47,7 +47,7 @@ impl Topology {
         Self { uplinks, first }
     }
 
-    fn node_address(&self, vip: IpAddr, index: u32) -> Option<&Listed> {
+    fn node_address(&self, vip: IpAddr, index: u32) -> Option<&AddressEntry> {
         self.first.get(&(index, vip.is_ipv4()))
     }
 
@@ -85,7 +85,7 @@ impl Topology {
     }
 
     /// Whether a bound VIP must be removed and added again: the kernel cannot change scope or order in place.
-    pub(super) fn is_misplaced(&self, vip: IpAddr, entry: &Listed) -> bool {
+    pub(super) fn is_misplaced(&self, vip: IpAddr, entry: &AddressEntry) -> bool {
         vip.is_ipv4()
             && match self.node_address(vip, entry.index) {
                 Some(node) => entry.position < node.position,
@@ -106,7 +106,7 @@ mod tests {
 
     /// A node with addresses of both families on `index`.
     fn node(index: u32, v4: Option<u32>) -> Topology {
-        let entry = Listed { index, position: 5, is_node_address: true, ..Listed::default() };
+        let entry = AddressEntry { index, position: 5, is_node_address: true, ..AddressEntry::default() };
         Topology::new(Uplinks { v4, v6: Some(ETH) }, [(V4, entry), (V6, entry)])
     }
 
@@ -115,8 +115,9 @@ mod tests {
         use AddressScope::{Host, Universe};
         let node = node(ETH, Some(ETH));
         assert_eq!([ETH, LOOPBACK].map(|index| node.place(V4, index, 32).scope), [Universe, Host]);
-        let misplaced =
-            |(index, position, scope)| node.is_misplaced(V4, &Listed { index, position, scope, ..Listed::default() });
+        let misplaced = |(index, position, scope)| {
+            node.is_misplaced(V4, &AddressEntry { index, position, scope, ..AddressEntry::default() })
+        };
         assert_eq!([(ETH, 4, Host), (ETH, 4, Universe), (LOOPBACK, 1, Universe)].map(misplaced), [true; 3]);
         assert_eq!([(ETH, 6, Universe), (LOOPBACK, 1, Host)].map(misplaced), [false; 2]);
     }

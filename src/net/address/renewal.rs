@@ -1,7 +1,7 @@
-//! Addresses that this node keeps: the kernel has them for some seconds more.
+//! Extends the kernel lifetime of bound VIPs.
 //!
-//! It hears of each every second. So nothing is looked at first, and one thread does it all; where something is not as it was,
-//! they are bound anew ([`Addresses::bind`]).
+//! Renewal runs every second, so it skips the address dump and uses one thread. Any error falls back to
+//! [`Addresses::bind`].
 
 use std::io;
 
@@ -19,10 +19,10 @@ use crate::net::owner::Owner;
 use crate::time::{LATE, Until, lifetime};
 
 impl Addresses {
-    /// Has the kernel keep addresses that are bound; in their order, as [`Self::bind`] says it.
+    /// Extends the lifetime of bound addresses. Results are as for [`Self::bind`].
     ///
     /// # Errors
-    /// As there.
+    /// As for [`Self::bind`].
     pub async fn renew(&self, bindings: &[Binding]) -> Result<Vec<Result<bool, Error>>, Error> {
         let requests = bindings.iter().map(|binding| Some((self.message(binding)?, binding.until)));
         if let Some(requests) = requests.collect::<Option<Vec<_>>>() {
@@ -35,7 +35,7 @@ impl Addresses {
         self.reopened()?.bind(bindings).await
     }
 
-    /// What the kernel is told of an address that is bound, but for our mark; `None`: it is not, or elsewhere.
+    /// The unmarked renewal request, or `None` if the address needs a full bind.
     fn message(&self, binding: &Binding) -> Option<AddressMessage> {
         let (interface, placed) = locked(&self.bound).get(&binding.address)?.clone();
         let mut request = self.handle.address().add(placed.index, binding.address, placed.length);

@@ -7,17 +7,17 @@ use futures::{StreamExt, stream};
 use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::address::{AddressAttribute, AddressMessage};
 
-use super::{AT_ONCE, Addresses, locked};
+use super::{Addresses, MAX_IN_FLIGHT, locked};
 use crate::net::connections;
 use crate::net::error::{EADDRNOTAVAIL, ENODEV, Error, kernel};
-use crate::net::listed::Listed;
+use crate::net::listed::AddressEntry;
 
 impl Addresses {
-    /// Removes each: as a host address on the interface, and wherever it has our mark. Its TCP connections are reset
-    /// before, unless another program has the address on this host as well. In their order, `false`: it was not there.
+    /// Removes VIPs from the configured interfaces and wherever they carry our mark. TCP connections are reset first,
+    /// unless another program also has the address on this host. Each result is `false` if the address was not bound.
     ///
     /// # Errors
-    /// When the kernel does not list its addresses; within, when it refuses one.
+    /// If addresses cannot be listed. An individual result fails if the kernel rejects the request.
     pub async fn unbind(&self, addresses: &[IpAddr]) -> Result<Vec<Result<bool, Error>>, Error> {
         let mut places: BTreeSet<u32> =
             addresses.iter().filter_map(|address| Some(self.placement(*address)?.index)).collect();
@@ -41,8 +41,8 @@ impl Addresses {
             self.relocated.send_if_modified(|all| all.remove(address));
             Ok(found)
         };
-        let outcomes = stream::iter(addresses.iter().map(unbind)).buffered(AT_ONCE).collect().await;
-        // Clients on this very node have both ends here, and may have come back while the address was still there.
+        let outcomes = stream::iter(addresses.iter().map(unbind)).buffered(MAX_IN_FLIGHT).collect().await;
+        // Local clients may have reconnected before the address was removed.
         if works {
             connections::end(going).await;
         }
@@ -53,7 +53,7 @@ impl Addresses {
         &self,
         address: IpAddr,
         places: &BTreeSet<u32>,
-        listed: Option<&Vec<Listed>>,
+        listed: Option<&Vec<AddressEntry>>,
     ) -> Result<bool, Error> {
         let mut found = false;
         for entry in listed.into_iter().flatten().filter(|entry| entry.is_removable(places)) {

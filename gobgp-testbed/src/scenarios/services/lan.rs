@@ -141,8 +141,8 @@ pub(super) fn taken(cluster: &mut Cluster) -> Result<()> {
         })?;
         service.wait_status(&[], SOON)
     };
-    refused(&of_machine, "answers for it")?;
-    refused(&of_plane, "another vipcast on this node has it")?;
+    refused(&of_machine, "--arpTakeAddress")?;
+    refused(&of_plane, "in use by another vipcast on this node")?;
 
     let second = lan_spec(cluster, 2)?.start_as("services", node(2)?)?;
     first.kill();
