@@ -5,6 +5,7 @@
 
 mod flow;
 mod group;
+mod instance;
 mod presence;
 mod state;
 
@@ -18,7 +19,7 @@ use crate::claims;
 use crate::config::{Config, Election, LeaseConfig, ServicesConfig};
 use crate::election::fence::{Fence, standby_prepend};
 use crate::election::store::SharedStore;
-use crate::election::{Neighbour, Releaser, instance, without_election};
+use crate::election::{Neighbour, Releaser, without_election};
 use crate::health::monitor::Conditions;
 use crate::node_state::{NodeState, page_of};
 use crate::tasks::{Error, Tasks};
@@ -75,6 +76,7 @@ impl Standing {
             standing.groups.push(group.start(tasks));
         }
         if let Some(main) = of_services {
+            let node = Node { instance: instance::for_services(config), ..node };
             let (purpose, condition) = (Purpose::Services, conditions.for_services.clone());
             standing.groups.push(Group { main, leases, purpose, condition, node }.start(tasks));
         }
@@ -128,7 +130,7 @@ impl Node {
         let bgp = &config.bgp;
         Self {
             name: config.node_name.clone(),
-            instance: instance(&config.node_name, &format!("{:016x}", rand::random::<u64>())),
+            instance: instance::for_control_plane(config),
             store,
             fence: Fence::new(bgp.local_as, bgp.as_path_fence),
             standby: bgp.standby.then(|| standby_prepend(bgp.as_path_fence)),
