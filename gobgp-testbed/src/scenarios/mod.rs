@@ -13,6 +13,7 @@ mod binding;
 mod bootstrap;
 mod burden;
 mod capabilities;
+mod coexistence;
 mod commandline;
 mod conformance;
 mod contenders;
@@ -487,6 +488,7 @@ fn all() -> impl Iterator<Item = &'static Scenario> {
         .chain(lan::LAN)
         .chain(neighbours::NEIGHBOURS)
         .chain(tables::TABLES)
+        .chain(coexistence::COEXISTENCE)
         .chain(services::SERVICES)
         .chain(monitoring::MONITORING)
 }

@@ -1,0 +1,164 @@
+//! vipcast next to the node's own addresses and next to other instances with the same node name.
+
+use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
+
+use anyhow::{Result, ensure};
+use serde_json::json;
+
+use super::control::Control;
+use super::{Run, SOON, Scenario};
+use crate::cluster::Cluster;
+use crate::host::Host;
+use crate::lab::Net;
+use crate::parts::router::{Conf, Kind};
+use crate::parts::vipcast::Spec;
+use crate::site::{PREFIX, Site};
+use crate::{clock, lan, wait};
+
+pub(super) const COEXISTENCE: &[Scenario] = &[
+    Scenario {
+        name: "03-node-address-first",
+        shows: "the node's IPv4 address stays first after an upgrade and after it is re-added; the VIP is never a source",
+        run: Run::Site(ipv4_order),
+    },
+    Scenario {
+        name: "03-node-address-first-ipv6",
+        shows: "on an IPv6-only node the VIP is bound on lo, and a neighbor still resolves it",
+        run: Run::Site(ipv6_order),
+    },
+    Scenario {
+        name: "03-interface-altname",
+        shows: "short and long altnames work as --interface and as the BGP source interface",
+        run: Run::Site(altnames),
+    },
+    Scenario {
+        name: "08-shared-lease",
+        shows: "IPv4 and IPv6 pods share a lease and hand over together; a second host with the same node name stays passive",
+        run: Run::Cluster(shared_lease),
+    },
+];
+
+/// Host numbers on the data network.
+const NODE: u8 = 83;
+const NEIGHBOR: u8 = 70;
+const VIP: u8 = 75;
+
+fn arp_spec(site: &Site, vip: IpAddr) -> Spec {
+    site.spec(1, &[]).without("bgp").switch("arp").flag("interface", "data0").flag("address", vip)
+}
+
+/// Waits until `data0` lists exactly these IPv4 addresses, in this order.
+fn wait_order(node: &Host, expected: &[IpAddr]) -> Result<()> {
+    wait::until("the address order", SOON, || {
+        let listed: Vec<IpAddr> = node.addresses("data0")?.into_iter().filter(IpAddr::is_ipv4).collect();
+        ensure!(listed == expected, "expected {expected:?}, found {listed:?}");
+        Ok(())
+    })
+}
+
+fn expect_not_source(node: &Host, vip: IpAddr) -> Result<()> {
+    let route = node.ip("route get 198.51.100.1 oif data0")?;
+    ensure!(!route.contains(&format!("src {vip} ")), "the VIP is a source address: {route}");
+    Ok(())
+}
+
+fn ipv4_order(site: &mut Site) -> Result<()> {
+    let (node, own, vip) =
+        (site.lab.host("ordered", &[(Net::Data, NODE)])?, IpAddr::V4(Net::Data.v4(NODE)), lan::vip());
+    node.sysctl(&["net.ipv4.conf.data0.promote_secondaries=1"])?;
+    for spec in [arp_spec(site, vip), arp_spec(site, vip).without("arp").switch("table")] {
+        // As earlier releases bound it.
+        node.ip(&format!("address add {vip}/32 dev data0 scope host preferred_lft 0"))?;
+        wait_order(&node, &[vip, own])?;
+        readd_node_address(&node, &spec, own, vip)?;
+    }
+    readd_node_address(&node, &arp_spec(site, vip).env("vip_subnet", 24), own, vip)
+}
+
+fn readd_node_address(node: &Host, spec: &Spec, own: IpAddr, vip: IpAddr) -> Result<()> {
+    let vipcast = spec.start(node)?;
+    wait_order(node, &[own, vip])?;
+    expect_not_source(node, vip)?;
+    node.ip(&format!("address del {own}/24 dev data0"))?;
+    wait::until("the VIP to get scope host", SOON, || expect_not_source(node, vip))?;
+    wait_order(node, &[vip])?;
+    node.ip(&format!("address add {own}/24 dev data0"))?;
+    wait_order(node, &[own, vip])?;
+    expect_not_source(node, vip)?;
+    vipcast.leave(SOON)?;
+    wait_order(node, &[own])
+}
+
+fn ipv6_order(site: &mut Site) -> Result<()> {
+    let (node, neighbor) = (site.lab.host("v6only", &[(Net::Data, NODE + 1)])?, site.host("neighbour", NEIGHBOR)?);
+    let vip = IpAddr::V6(Net::Data.v6(VIP));
+    node.ip("-4 address flush dev data0")?;
+    node.ip(&format!("-6 route replace default via {}", Net::Data.v6(NEIGHBOR)))?;
+    node.ip(&format!("address add {vip}/128 dev data0 nodad preferred_lft 0"))?;
+    let vipcast = arp_spec(site, vip).start(&node)?;
+    wait::until("the VIP to leave data0", SOON, || node.expect_address("data0", vip, false))?;
+    node.expect_address("lo", vip, true)?;
+    let listener = node.inside(|| Ok(TcpListener::bind("[::]:0")?))?;
+    let server = SocketAddr::new(vip, listener.local_addr()?.port());
+    neighbor.inside(|| Ok(TcpStream::connect_timeout(&server, SOON)?))?;
+    // Only a solicited advertisement makes a probed entry reachable.
+    neighbor.ip(&format!("neighbour change {vip} dev data0 nud probe"))?;
+    wait::until("the unicast probe to be answered", SOON, || {
+        let entry = neighbor.ip(&format!("neighbour show {vip}"))?;
+        ensure!(entry.contains("REACHABLE"), "{entry}");
+        Ok(())
+    })?;
+    let groups = node.ip("-6 maddress show dev data0")?;
+    ensure!(groups.contains(&format!("ff02::1:ff00:{:x}", Net::Data.v6(VIP).segments()[7])), "{groups}");
+    vipcast.leave(SOON)?;
+    node.expect_address("lo", vip, false)
+}
+
+fn altnames(site: &mut Site) -> Result<()> {
+    let router = site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
+    for (number, name) in [(1, "enp0s3"), (2, "uplink-with-a-long-altname")] {
+        let node = site.node(number)?.clone();
+        node.ip(&format!("link property add dev data0 altname {name}"))?;
+        let spec = site.spec(number, &[&router]).flag("interface", name).flag("sourceIF", name);
+        let vipcast = site.vipcast(number, &spec)?;
+        let announced = router.wait_best(PREFIX, crate::lab::node_address(number), SOON);
+        node.ip(&format!("link property del dev data0 altname {name}"))?;
+        announced?;
+        node.expect_address("data0", crate::lab::VIP.into(), true)?;
+        vipcast.leave(SOON)?;
+    }
+    Ok(())
+}
+
+fn shared_lease(cluster: &mut Cluster) -> Result<()> {
+    let began = clock::now();
+    let (v4, v6) = (lan::vip(), IpAddr::V6(Net::Data.v6(VIP)));
+    let start = |name: &str, number, node_name: &str, vip| {
+        let spec = cluster.lan_spec(number, "data0")?.flag("address", vip).flag("nodeName", node_name);
+        spec.start_as(name, cluster.site.node(number)?)
+    };
+    let expect = |number, bound| {
+        [v4, v6].iter().try_for_each(|vip| cluster.site.node(number)?.expect_address("data0", *vip, bound))
+    };
+    let wait_status =
+        |number, pointer: &str, value| Control::of(cluster.site.node(number)?).wait(began, pointer, &value);
+    let first = start("vipcast", 1, "n1", v4)?;
+    cluster.wait_holder("n1", SOON)?;
+    let second = start("ipv6", 1, "n1", v6)?;
+    wait::until("both VIPs on n1", SOON, || expect(1, true))?;
+    let followers = [start("vipcast", 2, "n2", v4)?, start("ipv6", 2, "n2", v6)?];
+    let duplicate = start("vipcast", 3, "n1", v4)?;
+    // Longer than the lifetime of an address that is no longer renewed.
+    wait::holds("only n1 to have the VIPs", std::time::Duration::from_secs(5), || {
+        expect(1, true).and(expect(2, false)).and(expect(3, false))
+    })?;
+    wait_status(3, "/leadership/holder", json!("n1 (another host)"))?;
+    wait_status(1, "/leadership/role", json!("holder"))?;
+    duplicate.leave(SOON)?;
+    wait_status(1, "/leadership/fit_others", json!(["n2"]))?;
+    first.leave(SOON)?;
+    wait::until("both VIPs to move to n2", SOON, || expect(2, true).and(expect(1, false)))?;
+    second.leave(SOON)?;
+    followers.iter().try_for_each(|follower| follower.leave(SOON))?;
+    expect(2, false)
+}
