@@ -46,7 +46,7 @@ pub use redacted::{Redacted, with_password_file, without_passwords};
 pub use reference::{compatibility, reference};
 #[cfg(feature = "daemon")]
 pub(crate) use scalar::{go_bool, split_host_port};
-pub(crate) use scalar::{is_dns_subdomain, is_link_name, listed, shortened};
+pub(crate) use scalar::{is_dns_subdomain, is_interface_name, listed, shortened};
 pub use services::{Class, Election, PoolName, ServicesConfig, attributes};
 pub use types::{
     ArpConfig, BalancerConfig, BgpConfig, Config, DnsMode, EtcdConfig, GRACE_PERIOD, LEAVING, LeaseConfig, LogConfig,

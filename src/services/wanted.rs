@@ -420,7 +420,7 @@ fn interface(text: &str, config: &ServicesConfig, refusals: &mut Vec<String>) ->
     if config.interface == Interface::None || name.is_empty() {
         return None;
     }
-    if name == "auto" || !crate::config::is_link_name(name) {
+    if name == "auto" || !crate::config::is_interface_name(name) {
         refusals.push(format!(
             "{INTERFACE}: {} is not a valid interface name; using the default interface",
             shortened(name)
