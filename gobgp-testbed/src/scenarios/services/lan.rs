@@ -59,7 +59,7 @@ pub(super) fn lan(cluster: &mut Cluster) -> Result<()> {
     let holder = wait_owner(cluster, address)?;
     ensure!(wait_owner(cluster, six)? == holder, "another node has {six}");
     web.wait_status(&[&address.to_string(), &six.to_string()], SOON)?;
-    web.wait_event(&format!("Normal Served: {address}, {six} served by the node n{holder}"), SOON)?;
+    web.wait_event(&format!("Normal Served: {address}, {six} announced by node n{holder}"), SOON)?;
     wait_host(&web, holder)?;
     wait_owner(cluster, plane)?;
     let probe = Probe::start(&neighbour, address, Duration::from_millis(5))?;
@@ -72,8 +72,8 @@ pub(super) fn lan(cluster: &mut Cluster) -> Result<()> {
     wait_owner(cluster, plane)?;
     ensure!(probe.lost(from)? == 0, "{} pings to the Service were lost", probe.lost(from)?);
 
-    let why = "and does not serve it: its traffic policy is Local, and its endpoints are on n9";
-    far.wait_event(&format!("Warning NotServed: the node n{holder} holds its lease, {why}"), SOON)?;
+    let why = "but cannot announce the Service: externalTrafficPolicy is Local and the endpoints are on n9";
+    far.wait_event(&format!("Warning NotServed: node n{holder} holds the lease {why}"), SOON)?;
     far.delete()?;
     let from = clock::now();
     vipcasts.get(usize::from(holder) - 1).context("no vipcast")?.kill();
