@@ -1,7 +1,6 @@
-//! Stands for election by every lease that claims hang on; what each allows flows into the facts.
+//! Runs an election for every lease that a VIP depends on, and publishes the resulting mandates.
 //!
-//! The control plane's leases are one group, those of Services another: each group has its own idea of whether this node is
-//! fit, and neither disturbs the other.
+//! Control-plane leases and Service leases form separate groups, each with its own view of this node's health.
 
 mod flow;
 mod group;
@@ -30,7 +29,7 @@ use group::{Group, Purpose};
 use presence::Presences;
 pub(crate) use state::{ElectionState, Elections};
 
-/// All elections, as the rest of the program sees them. Without any, this node's fitness takes their place.
+/// The daemon's handle on all elections. Without an election, this node's health decides what it advertises.
 pub(crate) struct Standing {
     pub(crate) elections: watch::Receiver<Elections>,
     /// The other nodes.
@@ -39,8 +38,7 @@ pub(crate) struct Standing {
 }
 
 impl Standing {
-    /// Stands for every lease; where there is none, goes by this node's fitness. `store`: where leases are kept.
-    /// `leases`: those that Services hang on.
+    /// Starts the elections. `leases` are those that Services currently require.
     pub(crate) fn begin(
         tasks: &mut Tasks,
         config: &Config,
@@ -83,12 +81,12 @@ impl Standing {
         standing
     }
 
-    /// Stands no more, and hands over what this node holds, where somebody is fit. What nobody takes is renewed on.
+    /// Stops campaigning and hands held leases over. Leases without a successor are still renewed.
     pub(crate) async fn hand_over(&mut self) {
         join_all(self.groups.iter_mut().map(Releaser::hand_over)).await;
     }
 
-    /// Gives back what is still held, until `deadline` at the latest.
+    /// Releases the remaining leases, waiting until `deadline` at most.
     pub(crate) async fn release(self, deadline: Instant) {
         join_all(self.groups.into_iter().map(|group| group.release(deadline))).await;
     }
@@ -102,9 +100,9 @@ pub(crate) struct Node {
     instance: String,
     store: SharedStore,
     fence: Fence,
-    /// How often a standby prepends our AS; `None`: it is none.
+    /// The AS prepend count of standby routes, if they are enabled.
     standby: Option<u8>,
-    /// For how long routers may keep its routes when it falls silent.
+    /// How long routers may keep this node's routes after it fails.
     stale: watch::Receiver<Duration>,
     presences: watch::Receiver<Presences>,
     facts: watch::Sender<Facts>,
@@ -124,7 +122,7 @@ impl Node {
         node_state: &NodeState,
     ) -> Self {
         let (bound, stale) = watch::channel(speaker::stale_bound(Some(config.bgp.hold_time)));
-        tasks.spawn("the watch over stale routes", speaker::follow_stale_bound(node_state.peers.clone(), bound));
+        tasks.spawn("stale route timer", speaker::follow_stale_bound(node_state.peers.clone(), bound));
         let (presences, presences_rx) = watch::channel(Presences::new());
         tokio::spawn(presence::follow(node_state.served.clone(), facts.subscribe(), presences));
         let bgp = &config.bgp;
@@ -144,7 +142,7 @@ impl Node {
     }
 }
 
-/// Without election: who is fit announces what is the control plane's.
+/// Without an election, every healthy node advertises the control-plane VIPs.
 async fn by_fitness(mut condition: watch::Receiver<Condition>, fail_open: bool, facts: watch::Sender<Facts>) {
     loop {
         set(&facts, Nodes::Fit, without_election(condition.borrow_and_update().fitness, fail_open));
@@ -154,7 +152,7 @@ async fn by_fitness(mut condition: watch::Receiver<Condition>, fail_open: bool, 
     }
 }
 
-/// And what is a Service's who is not drained.
+/// Without an election, every node that is not drained advertises Service addresses.
 async fn unless_drained(mut drained: watch::Receiver<bool>, facts: watch::Sender<Facts>) {
     loop {
         let fitness = if *drained.borrow_and_update() { Fitness::Drained } else { Fitness::Fit };
