@@ -52,6 +52,7 @@ mod pair;
 mod parts;
 mod readme;
 mod reload;
+mod resolver;
 mod restarts;
 mod rotation;
 mod runner;
@@ -477,7 +478,7 @@ fn all() -> impl Iterator<Item = &'static Scenario> {
         .chain(migration::MIGRATION)
         .chain(image::IMAGE)
         .chain(nobody_better::NOBODY_BETTER)
-        .chain([&forms::FORMS, &alone::ALONE, &names::NAMES])
+        .chain([&forms::FORMS, &alone::ALONE, &names::NAMES, &resolver::RESOLVER])
         .chain(in_etcd::WITHOUT_KUBERNETES)
         .chain(balancer::BALANCERS)
         .chain(members::MEMBERS)
