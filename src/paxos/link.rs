@@ -24,8 +24,8 @@ use super::secret::MemberTls;
 use super::{Ballot, Numbered, Reply, Request};
 use crate::clock::{now, wall};
 use crate::config::MemberConfig;
+use crate::dns::Directory;
 use crate::listen::{self, everywhere};
-use crate::names::Directory;
 use crate::time::Said;
 
 /// How long a member may take to answer, connecting included.

@@ -17,7 +17,7 @@ use super::secret::MemberTls;
 use super::{Acceptor, Ballot, Numbered, Proposer, Reply, Request, Step, Wish};
 use crate::clock::{now, sleep_until};
 use crate::config::{MemberConfig, MembersConfig};
-use crate::names::Directory;
+use crate::dns::Directory;
 use crate::time::Instant;
 
 /// How often a starting member checks whether all members are new.
