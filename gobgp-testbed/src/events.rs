@@ -30,6 +30,7 @@ enum Condition {
     Equals(&'static str, String),
     Contains(&'static str, String),
     Mentions(String),
+    Vip(String),
 }
 
 impl Pattern {
@@ -43,6 +44,12 @@ impl Pattern {
     #[must_use]
     pub fn field_has(self, key: &'static str, text: impl ToString) -> Self {
         self.and(Condition::Contains(key, text.to_string()))
+    }
+
+    /// Requires the `vip` field to be this address. Some events log it with a prefix length.
+    #[must_use]
+    pub fn vip(self, address: impl ToString) -> Self {
+        self.and(Condition::Vip(address.to_string()))
     }
 
     /// Requires a log level, such as `WARN`.
@@ -69,6 +76,9 @@ impl Pattern {
             Condition::Equals(key, value) => field(line, key).as_ref() == Some(value),
             Condition::Contains(key, text) => field(line, key).is_some_and(|value| value.contains(text)),
             Condition::Mentions(text) => line.contains(text),
+            Condition::Vip(address) => {
+                field(line, "vip").is_some_and(|vip| vip.split('/').next() == Some(address.as_str()))
+            }
         };
         // The substring test avoids parsing most lines.
         line.contains(self.name)
@@ -92,6 +102,7 @@ impl fmt::Display for Pattern {
             Condition::Equals(key, value) => write!(f, ", {key}={value:?}"),
             Condition::Contains(key, text) => write!(f, ", {key} containing {text:?}"),
             Condition::Mentions(text) => write!(f, ", mentioning {text:?}"),
+            Condition::Vip(address) => write!(f, ", vip={address}"),
         })
     }
 }
@@ -240,6 +251,12 @@ mod tests {
             assert_eq!(wrong.map(|pattern| pattern.matches(line)), [false; 4]);
         }
         assert!(!event("healthy").matches(&TEXT.replace("session_state", "unhealthy")));
+    }
+
+    #[test]
+    fn a_vip_matches_with_or_without_a_prefix_length() {
+        let matches = |vip| event("session_state").vip("10.0.0.4").matches(&format!("{TEXT} vip={vip}"));
+        assert_eq!(["10.0.0.4", "10.0.0.4/32", "10.0.0.40/32"].map(matches), [true, true, false]);
     }
 
     fn sources(path: &Path) -> String {

@@ -179,7 +179,9 @@ impl Site {
             text += &format!("{} has on lo: {:?}\n", node.name(), node.addresses("lo"));
         }
         let logs = self.vipcasts.iter().map(|process| process.log().clone());
-        for log in logs.chain(self.routers.iter().filter_map(|router| router.log().ok())) {
+        let logs = logs.chain(self.routers.iter().filter_map(|router| router.log().ok()));
+        // A restarted process appends to the same file.
+        for log in logs.map(|log| (log.path().to_owned(), log)).collect::<BTreeMap<_, _>>().values() {
             text += &format!("--- {}\n{}\n", log.path().display(), log.tail(40));
         }
         text

@@ -208,7 +208,7 @@ fn single(site: &mut Site) -> Result<()> {
     let spec = Spec::start_command().switch("arp").switch("singleNode").flag("address", format!("{four},{six}"));
     mend(&node, net.device(), &spec)?;
     let vipcast = site.vipcast(1, &spec.env("vip_arpRate", 500))?;
-    vipcast.wait_log(&event("address_change_failed").field("vip", four).field_has("reason", "02:00:"), SOON)?;
+    vipcast.wait_log(&event("address_change_failed").vip(four).field_has("reason", "02:00:"), SOON)?;
     node.expect_address(net.device(), four, false)?;
     wait::until("the other address", SOON, || node.expect_address(net.device(), six, true))?;
     let capture = Capture::of(&neighbour, net, &format!("arp host {four} or (icmp6 and ip6[40] == 136)"))?;
@@ -331,14 +331,14 @@ fn thief(cluster: &mut Cluster) -> Result<()> {
         Ok(())
     })?;
     expect_event(lan.cluster(), node.name(), &format!("Warning AddressProblem: {}: {why}", lan::vip()))?;
-    lan.speaker(holder)?.wait_log(&event("address_conflict").field("vip", lan::vip()), SOON)?;
+    lan.speaker(holder)?.wait_log(&event("address_conflict").vip(lan::vip()), SOON)?;
     drop(address);
     probe.wait_answer(holder, clock::now(), SOON)?;
     figure("the longest silence for a neighbour meanwhile", probe.silence(from, clock::now())?);
     let all = probe.answered_by(from)?;
     timing!(probe.silence(from, clock::now())? < Duration::from_secs(1), "answers came from {all:?}");
     let (_host, _address) = with_vip(lan.cluster(), "thief", 73, vip6())?;
-    lan.speaker(holder)?.wait_log(&event("address_conflict").field("vip", vip6()), SOON).map(drop)
+    lan.speaker(holder)?.wait_log(&event("address_conflict").vip(vip6()), SOON).map(drop)
 }
 
 fn drained(cluster: &mut Cluster) -> Result<()> {

@@ -322,7 +322,7 @@ fn vips(site: &mut Site) -> Result<()> {
         || node.map.write(&file(&[VIP2], &peers)),
         || routers.iter().try_for_each(|router| router.wait_gone(PREFIX, None, SOON)),
     )?;
-    node.vipcast.wait_log_since(mark, &event("address_unbound").field("vip", VIP), SOON)?;
+    node.vipcast.wait_log_since(mark, &event("address_unbound").vip(VIP), SOON)?;
     let host = site.node(NODE)?;
     let bound: Vec<IpAddr> = host.addresses("lo")?.into_iter().filter(|address| !address.is_loopback()).collect();
     ensure!(bound == [VIP2.parse::<IpAddr>()?], "{bound:?} are bound");

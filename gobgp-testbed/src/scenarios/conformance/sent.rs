@@ -105,7 +105,7 @@ pub(in super::super) fn end_of_rib(site: &mut Site) -> Result<()> {
     let (vipcast, mut sessions) = start(site, &[AS.into(), AS.into()], NODE_AS)?;
     // It must know so itself: what is bound later is told behind the end.
     for vip in [VIP.to_string(), VIP6.to_string()] {
-        vipcast.wait_log(&event("address_bound").field("vip", vip), SOON)?;
+        vipcast.wait_log(&event("address_bound").vip(vip), SOON)?;
     }
     let [both, four] = sessions.as_mut_slice() else { anyhow::bail!("two sessions are needed") };
     both.establish(&good_open(AS))?;

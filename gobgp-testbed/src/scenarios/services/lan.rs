@@ -147,7 +147,7 @@ pub(super) fn taken(cluster: &mut Cluster) -> Result<()> {
     let second = lan_spec(cluster, 2)?.start_as("services", node(2)?)?;
     first.kill();
     for address in [plane, theirs] {
-        second.wait_log(&event("address_change_failed").field("vip", address).field_has("reason", "02:00:"), SOON)?;
+        second.wait_log(&event("address_change_failed").vip(address).field_has("reason", "02:00:"), SOON)?;
     }
     for vipcast in [&first, &second] {
         vipcast.never_logged(&event("address_bound"))?;

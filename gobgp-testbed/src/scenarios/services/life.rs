@@ -100,7 +100,7 @@ pub(super) fn left(cluster: &mut Cluster) -> Result<()> {
     let web = service("web", address)?;
     [1, 2].into_iter().try_for_each(|number| leave(number, address).map(drop))?;
     let first = lan_spec(cluster, 1)?.start(cluster.site.node(1)?)?;
-    first.wait_log(&event("address_bound").field("vip", address), SOON)?;
+    first.wait_log(&event("address_bound").vip(address), SOON)?;
     let second = lan_spec(cluster, 2)?.start(cluster.site.node(2)?)?;
     ensure!(wait_owner(cluster, address)? == 1, "n1 has it no more");
     for vipcast in [second, first] {
