@@ -145,7 +145,7 @@ type Flaw = fn(Spec) -> Spec;
 const FLAWS: [(Flaw, &str); 3] = [
     (|spec| spec.flag("interface", DEVICE), "disable_ipv6)"),
     (|spec| spec.lacks("net_admin"), "CAP_NET_ADMIN"),
-    (|spec| spec.flag("bgpPeerOptions", "*;families=ipv4"), "the peer does not carry this address family"),
+    (|spec| spec.flag("bgpPeerOptions", "*;families=ipv4"), "the peer did not negotiate this address family"),
 ];
 
 /// Each node takes the lease from the one before, and finds out that it is no better; the last one gives it to one that is.

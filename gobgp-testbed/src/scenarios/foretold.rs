@@ -41,7 +41,7 @@ fn check(site: &mut Site) -> Result<()> {
         modes.flag("address", VIP).flag("interface", "lo").flag("nodeName", "n1").flag("bgppeers", "10.77.0.1:65001")
     };
     let cases = [
-        (good(), 0, "valid"),
+        (good(), 0, "errors 0, warnings 0"),
         (
             good().flag("leaseDuration", 5).flag("leaseRenewDuration", 5),
             1,

@@ -358,9 +358,10 @@ fn drained(cluster: &mut Cluster) -> Result<()> {
         let _ = lan.cluster().site.node(number)?.exec("ping", &["-c", "1", "-W", "1", &node_address(next).to_string()]);
         let finding = who_answers(&mut lan, number)?;
         let expected = match number == next {
-            true => "no other machine answers for it".to_owned(),
+            true => "no address conflict".to_owned(),
             false => format!(
-                "02:00:00:00:4d:{:02x} (10.77.0.{}) answers: the holder of the lease below, or else a stranger",
+                "02:00:00:00:4d:{:02x} (10.77.0.{}) answers: either the leader (see the lease below) or an unknown \
+                 host",
                 10 + next,
                 10 + next
             ),
