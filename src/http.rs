@@ -127,6 +127,12 @@ fn answer<B>(request: &Request<B>, pages: &impl Pages) -> Response<Full<Bytes>> 
     response
 }
 
+#[doc(hidden)]
+#[deprecated(note = "use `serve`")]
+pub async fn healthz(port: u16) {
+    serve(crate::listen::everywhere(port), "--healthCheckPort", Arc::new(Alive)).await;
+}
+
 #[cfg(test)]
 mod tests {
     use std::net::Ipv4Addr;

@@ -53,7 +53,17 @@ pub struct SignalStream(Signal);
 #[deprecated(note = "renamed to `SignalStream`")]
 pub type Wishes = SignalStream;
 
+#[doc(hidden)]
+#[deprecated(note = "use `SignalStream`")]
+pub type HangUps = SignalStream;
+
 impl SignalStream {
+    #[doc(hidden)]
+    #[deprecated(note = "use `to_reload`")]
+    pub fn new() -> io::Result<Self> {
+        Self::to_reload()
+    }
+
     /// SIGHUP: the configuration is to be read again. Must be called inside a tokio runtime.
     ///
     /// # Errors

@@ -23,5 +23,9 @@ pub use mover::{Assignments, Cloud, ElasticIps, Moved, Mover, Moves, Trouble};
 pub use schedule::{Steps, View, orders, steps};
 pub use table::{Installer, Table};
 
+// The deprecated name of `Cloud`. Rust cannot mark a re-export as deprecated.
+#[doc(hidden)]
+pub use Cloud as Elastic;
+
 #[cfg(test)]
 mod tests;

@@ -77,3 +77,25 @@ pub mod backoff {
 pub mod bfd {
     pub use crate::bfd::*;
 }
+
+#[doc(hidden)]
+#[deprecated(note = "use `Announcement`")]
+pub type RouteWish = Announcement;
+
+// Deprecated: `PeerSettings` takes next hops as an `Option`, into which this converts.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum NextHop<A> {
+    #[default]
+    Own,
+    Fixed(A),
+}
+
+impl<A> From<NextHop<A>> for Option<A> {
+    fn from(next_hop: NextHop<A>) -> Self {
+        match next_hop {
+            NextHop::Own => None,
+            NextHop::Fixed(address) => Some(address),
+        }
+    }
+}

@@ -56,5 +56,37 @@ pub use types::{
 pub use crate::bgp::{BfdSettings, Connect, Hops, LocalEnd, PeerSettings};
 pub use crate::vip::PeerHost;
 
+#[doc(hidden)]
+#[deprecated(note = "use `BfdSettings`")]
+pub type BfdConfig = BfdSettings;
+
+#[doc(hidden)]
+#[deprecated(note = "use `PeerSettings`")]
+pub type PeerConfig = PeerSettings;
+
+#[doc(hidden)]
+#[deprecated(note = "use `OutageEstimate`")]
+pub type Prospect = OutageEstimate;
+
+#[doc(hidden)]
+#[deprecated(note = "use `LocalEnd`")]
+pub type Source = LocalEnd;
+
+#[doc(hidden)]
+#[deprecated(note = "use `Redacted`")]
+pub type Withheld = Redacted;
+
+#[doc(hidden)]
+#[deprecated(note = "use `outages`")]
+pub fn outlook(config: &Config) -> Vec<OutageEstimate> {
+    outages(config)
+}
+
+#[doc(hidden)]
+#[deprecated(note = "use `outage_table`")]
+pub fn outlook_table(rows: &[OutageEstimate]) -> String {
+    outage_table(rows, true)
+}
+
 #[cfg(test)]
 mod tests;

@@ -61,3 +61,9 @@ pub mod metrics {
 pub mod page {
     pub use crate::status::page::*;
 }
+
+#[doc(hidden)]
+#[deprecated(note = "use `vipcast::status::timestamps`")]
+pub mod wall {
+    pub use crate::status::timestamps::*;
+}

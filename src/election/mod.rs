@@ -27,7 +27,9 @@ pub use mandate::{Rule, without_election};
 pub use spread::Share;
 
 use crate::time::Instant;
-use crate::vip::Condition;
+// Deprecated paths of types that moved to `vip`.
+#[doc(hidden)]
+pub use crate::vip::{Condition, Fitness};
 
 /// The id of a process: its node's name, lower case, and a random word.
 #[must_use]
@@ -94,4 +96,10 @@ pub enum Leadership {
 impl Leadership {
     /// Before anything is known.
     pub const UNKNOWN: Self = Self::Follower { holder: None, standby_until: None };
+}
+
+#[doc(hidden)]
+#[deprecated(note = "use `history`")]
+pub mod story {
+    pub use super::history::{Former, History as Story};
 }

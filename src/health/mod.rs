@@ -25,7 +25,10 @@ pub use gate::{Failure, Gate, Health, Outcome, Rules, State};
 pub use probe::{Ask, probe};
 pub use serving::{Ability, MOMENT, REMEMBERED, Served, Serving};
 
-use crate::vip::{Condition, Fitness};
+use crate::vip::Condition;
+// The deprecated path of a type that moved to `vip`.
+#[doc(hidden)]
+pub use crate::vip::Fitness;
 
 /// Combines the inputs. In order of precedence: the health check, draining, the ability to serve VIPs, connectivity.
 #[must_use]

@@ -89,3 +89,8 @@ pub(crate) fn watch_with(
     };
     (run, reported)
 }
+
+#[cfg(feature = "daemon")]
+#[doc(hidden)]
+#[deprecated(note = "use `Reported`")]
+pub type Told = Reported;
