@@ -17,8 +17,9 @@ use super::credentials;
 use super::kubeconfig::{CurrentContext, User, pem};
 use super::tls::Identity;
 use super::url::BaseUrl;
+use crate::clock;
+use crate::files;
 use crate::time::Instant;
-use crate::{clock, files};
 
 /// Size limit of a token file. The API server accepts no larger request header.
 const MAX_TOKEN_BYTES: u64 = 1 << 20;
