@@ -12,6 +12,7 @@ use crate::events::event;
 use crate::host::capture;
 use crate::lab::{Net, VIP, node_address};
 use crate::parts::apiserver::PORT;
+use crate::parts::pki::Pair;
 use crate::parts::router::{Conf, Kind};
 use crate::process::Process;
 use crate::scenarios::SOON;
@@ -26,19 +27,14 @@ pub(in crate::scenarios) fn run(cluster: &mut Cluster) -> Result<()> {
     let dir = cluster.site.node(1)?.file("p521");
     create_certificates(&dir, &cluster.pki.authority)?;
     let address = restart_api_server(cluster, &dir)?;
-    let kubeconfig = |server: &str| {
-        let text = format!(
-            "current-context: c\ncontexts: [{{name: c, context: {{cluster: c, user: u}}}}]\n\
-             clusters: [{{name: c, cluster: {{server: '{server}', certificate-authority: bundle.crt}}}}]\n\
-             users: [{{name: u, user: {{client-certificate: client.crt, client-key: client.key}}}}]\n"
-        );
-        let path = dir.join("admin.conf");
-        fs::write(&path, text).map(|()| path.display().to_string())
-    };
-    // Generous timeouts: a slow host must not cause the warnings that this scenario forbids.
-    let spec = cluster.spec(1, &[&bird])?.flag("leaseDuration", 15).flag("leaseRenewDuration", 10);
+    let (kubeconfig, authority) = (dir.join("admin.conf"), cluster.pki.authority.display().to_string());
+    let client = Pair { certificate: "client.crt".into(), key: "client.key".into() };
+    cluster.pki.kubeconfig(&kubeconfig, &format!("https://{VIP}:{PORT}"), &client)?;
+    fs::write(&kubeconfig, fs::read_to_string(&kubeconfig)?.replace(&authority, "bundle.crt"))?;
+    // Generous timeouts: a P-521 handshake in a debug build takes seconds on a busy host.
+    let spec = cluster.spec(1, &[&bird])?.flag("leaseDuration", 40).flag("leaseRenewDuration", 30);
     let spec = spec.flag("controlPlaneHealthCheckPeriodSeconds", 10).flag("controlPlaneHealthCheckTimeoutSeconds", 10);
-    let spec = spec.flag("k8sConfigPath", kubeconfig(&format!("https://{VIP}:{PORT}"))?);
+    let spec = spec.flag("k8sConfigPath", kubeconfig.display()).flag("controlPlaneHealthCheckFailureThreshold", 1);
     let spec = spec.env("kubernetes_addr", format!("https://{address}"));
     for spec in [spec.clone(), spec.flag("controlPlaneHealthCheckAddress", format!("https://127.0.0.1:{PORT}/livez"))] {
         let vipcast = cluster.site.vipcast(1, &spec)?;
@@ -49,8 +45,10 @@ pub(in crate::scenarios) fn run(cluster: &mut Cluster) -> Result<()> {
     }
     // As on a worker, nothing listens on n2's loopback at this port. The kubeconfig's server has no scheme.
     let spec = crate::scenarios::services::spec(cluster, 2, &[&bird])?.flag("port", PORT + 1);
-    let worker = cluster.site.vipcast(2, &spec.flag("k8sConfigPath", kubeconfig(&address)?))?;
-    worker.wait_log(&event("api_endpoints").field_has("endpoints", Net::Management.v4(13)), SOON)?;
+    let (server, admin) = (Net::Management.v4(13), cluster.pki.client("worker", Some("system:masters"))?);
+    cluster.pki.kubeconfig(&kubeconfig, &format!("{server}:{PORT}"), &admin)?;
+    let worker = cluster.site.vipcast(2, &spec.flag("k8sConfigPath", kubeconfig.display()))?;
+    worker.wait_log(&event("api_endpoints").field_has("endpoints", format!("[https://{server}:{PORT}")), SOON)?;
     bird.wait_established(node_address(2), SOON)?;
     wait::holds("the worker to log no warning", Duration::from_secs(2), || expect_no_warning(&worker))
 }
