@@ -60,7 +60,9 @@ pub(crate) async fn watch_links(tasks: &mut Tasks) -> (watch::Receiver<Links>, w
     (all, addresses)
 }
 
-/// Warns once per peer if its hold time outlasts the lease, so that failover depends on the router comparing MED.
+/// Logs once per peer if its hold time outlasts the lease, so that failover depends on the router comparing MED.
+///
+/// With the default lease that is true of every hold time, so it is a warning only if routes never expire (hold time 0).
 pub(crate) fn warn_of_long_holds(
     status: watch::Receiver<BTreeMap<PeerKey, PeerStatus>>,
     lease: LeaseConfig,
@@ -80,7 +82,12 @@ async fn warn_of_holds(
         for (peer, status) in &*status.borrow_and_update() {
             let Some(negotiated) = status.negotiated.as_ref().filter(|_| status.established()) else { continue };
             let Some(text) = wrong(negotiated.hold_time) else { continue };
-            if warned.insert(peer.clone()) {
+            if !warned.insert(peer.clone()) {
+                continue;
+            }
+            if negotiated.hold_time.is_some() {
+                tracing::info!(%peer, event = "hold_time_long", "{text}");
+            } else {
                 tracing::warn!(%peer, event = "hold_time_long", "{text}");
             }
         }
