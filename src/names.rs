@@ -1,3 +1,5 @@
 //! The former path of [`crate::dns::Directory`].
+#![doc(hidden)]
 
-pub use crate::dns::Directory;
+#[deprecated(note = "use vipcast::dns::Directory")]
+pub type Directory = crate::dns::Directory;
