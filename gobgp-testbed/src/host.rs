@@ -73,6 +73,8 @@ impl Host {
     pub fn names(&self, lines: &str) -> Result<()> {
         let directory = Path::new(run::NETNS_FILES).join(self.namespace());
         fs::create_dir_all(&directory)?;
+        // Other names must fail inside the namespace, whatever name servers the machine has.
+        fs::write(directory.join("resolv.conf"), "nameserver 127.0.0.1\n")?;
         Ok(fs::write(directory.join("hosts"), format!("127.0.0.1 localhost\n{lines}"))?)
     }
 

@@ -57,12 +57,13 @@ fn play(site: &mut Site) -> Result<()> {
 
 /// Neighbours reach both addresses.
 fn in_the_lan(site: &mut Site) -> Result<()> {
-    let neighbour = site.host("neighbour", 70)?;
+    // Two probes on one host would write to the same log.
+    let (neighbour, other) = (site.host("neighbour", 70)?, site.host("prober", 231)?);
     let nodes = [(1, site.node(1)?.clone()), (2, site.node(2)?.clone())];
     let resolve_to = |vip| nodes.iter().try_for_each(|(_, node)| node.names(&format!("{vip} {NAME}\n")));
     let [former, next] = [75, 76].map(|number| IpAddr::from(Net::Data.v4(number)));
-    let at = |address| Probe::start(&neighbour, address, Duration::from_millis(10));
-    let (first, second) = (at(former)?, at(next)?);
+    let at = |host, address| Probe::start(host, address, Duration::from_millis(10));
+    let (first, second) = (at(&neighbour, former)?, at(&other, next)?);
     resolve_to(former)?;
     // ARP mode always elects a leader, and two of the three members are a quorum.
     for number in [1, 2] {
