@@ -1,4 +1,4 @@
-//! The command line: clap, fed from the table of options.
+//! Command-line parsing: the clap definition, generated from the option table.
 
 use std::ffi::{OsStr, OsString};
 
@@ -47,10 +47,9 @@ const PAGE: &str = "page";
 const SHELL: &str = "shell";
 /// Collects the positional arguments of the daemon, which kube-vip ignores.
 const POSITIONAL: &str = "positional";
-const PRECEDENCE: &str = "\
-A variable counts before a flag, and a flag before the default, as in kube-vip; a warning says where they differ.
-Booleans take their value by \"=\" only: --bgp=false. Where `default` is not given there is none.
-Every other flag of kube-vip is known too; `vipcast reference compatibility` says what becomes of it.";
+const PRECEDENCE: &str = "As in kube-vip, an environment variable takes precedence over a flag; a conflict is logged as a warning.\nSet a \
+     boolean flag with \"=\", for example --bgp=false.\nAll other kube-vip flags are accepted too; `vipcast \
+     reference compatibility` lists their effects.";
 
 /// Reads a command line, the program's name first. A path to the program is passed over where it follows, because
 /// kube-vip's old manifests say `/kube-vip` twice.
@@ -94,10 +93,9 @@ fn positional_warning(matches: &ArgMatches) -> Option<Finding> {
 fn stray(error: &clap::Error) -> Option<String> {
     let Some(ContextValue::String(word)) = error.get(ContextKind::InvalidArg) else { return None };
     (error.kind() == ErrorKind::UnknownArgument && !word.starts_with('-')).then(|| {
-        "error: a word belongs to no flag (not shown: it may be part of a password)\n\n  \
-         tip: booleans take their value by \"=\": --leaderElection=false\n  \
-         tip: a list has no space behind its commas\n  \
-         tip: where a shell variable is empty the flag before it takes the next word\n"
+        "error: unexpected argument (not shown, in case it is part of a password)\n\n  tip: set booleans with \"=\": \
+         --leaderElection=false\n  tip: write lists without spaces after the commas\n  tip: if a shell variable is \
+         empty, the flag before it consumes the next argument\n"
             .to_owned()
     })
 }
@@ -166,16 +164,13 @@ fn command() -> Clap {
     let page = Arg::new(PAGE).value_parser(["configuration", "compatibility"]).default_value("configuration");
     let shell = Arg::new(SHELL).value_parser(completion::SHELLS).required(true);
     Clap::new("vipcast")
-        .about("Virtual IPs for bare-metal Kubernetes, by ARP and BGP")
+        .about("Virtual IPs for bare-metal Kubernetes, using BGP or ARP")
         .version(env!("CARGO_PKG_VERSION"))
         .args(options("").into_iter().map(|arg| arg.hide(true)))
         .subcommand(run("manager", "Run the daemon"))
-        .subcommand(run("start", "Run the daemon; older name, implies --controlplane"))
-        .subcommand(run("service", "Run the daemon; older name"))
-        .subcommand(check(run(
-            "check",
-            "Read the words of `manager`, look at host, routers and API, and change nothing",
-        )))
+        .subcommand(run("start", "Run the daemon (legacy name; implies --controlplane)"))
+        .subcommand(run("service", "Run the daemon (legacy name)"))
+        .subcommand(check(run("check", "Validate the configuration and run preflight checks")))
         .subcommands(control::commands())
         .subcommands(manifest::commands())
         .subcommand(
@@ -183,9 +178,9 @@ fn command() -> Clap {
                 .about("Print version and commit")
                 .args(options("").into_iter().map(|arg| arg.hide(true))),
         )
-        .subcommand(Clap::new("schema").about("Print the JSON schema of vipcast's own configuration files"))
-        .subcommand(Clap::new("completion").about("Print a script by which a shell completes our words").arg(shell))
-        .subcommand(Clap::new("reference").about("Print a page of docs/").hide(true).arg(page))
+        .subcommand(Clap::new("schema").about("Print the JSON schema of the configuration file"))
+        .subcommand(Clap::new("completion").about("Generate a shell completion script").arg(shell))
+        .subcommand(Clap::new("reference").about("Print a reference page").hide(true).arg(page))
 }
 
 /// The flags that a subcommand knows; with the empty name those that all of them know.
@@ -205,11 +200,12 @@ fn check(command: Clap) -> Clap {
     let switch =
         |name: &'static str, help: &'static str| Arg::new(name).long(name).action(ArgAction::SetTrue).help(help);
     command
-        .arg(switch("json", "print the findings as JSON, and nothing else"))
-        .arg(switch("offline", "look at the words alone, not at host, routers and API"))
-        .arg(switch("fix-hints", "print the commands that mend what is not good, too"))
+        .arg(switch("json", "print the results as JSON"))
+        .arg(switch("offline", "validate the configuration only; skip the host, router and API checks"))
+        .arg(switch("fix-hints", "also print commands that fix the problems found"))
         .after_help(
-            "Exit code 0: it would work; 1: it would not; 2: it would, with warnings or as far as could be seen.",
+            "Takes the same options as `manager`. Exit status: 0 passed, 1 failed, 2 passed with warnings or skipped \
+             checks.",
         )
 }
 

@@ -1,4 +1,4 @@
-//! `vipcast status`, `drain`, `undrain`, `log`: what to ask, and what to print.
+//! The subcommands that use the control socket: `status`, `drain`, `undrain` and `log`.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::text::escape_json;
 /// The argument of `log`.
 const LEVEL: &str = "level";
 /// Below each help text.
-const EXIT: &str = "Exit code 0 when it is so or done; 1 with a sentence on stderr when nobody answers or it is not.";
+const EXIT: &str = "Exit status: 0 on success, 1 if the daemon is unreachable or the request fails.";
 /// What it says where there is none.
 const OFF: &str = "off";
 
@@ -55,28 +55,28 @@ pub enum What {
 pub(super) fn commands() -> [Clap; 4] {
     let socket = || {
         let arg = Arg::new(CONTROL_SOCKET.flag).long(CONTROL_SOCKET.flag).value_name("PATH");
-        arg.help("the socket of the vipcast to ask; without it control_socket counts, else the daemon's default")
+        arg.help("path of the daemon's control socket; defaults to $control_socket, then to the daemon's default")
     };
-    let json = Arg::new("json").long("json").action(ArgAction::SetTrue).help("print the whole document as JSON");
+    let json = Arg::new("json").long("json").action(ArgAction::SetTrue).help("print the full status as JSON");
     let ready = Arg::new("ready").long("ready").action(ArgAction::SetTrue);
     let output = Arg::new("output").short('o').long("output").value_name("FORM").value_parser(["table", "json"]);
     let persistent = Arg::new("persistent").long("persistent").action(ArgAction::SetTrue);
     let timeout = Arg::new("timeout").long("timeout").value_name("SECONDS").default_value("60");
     [
         Clap::new("status")
-            .about("Say what this node's vipcast announces to whom, and why not what it does not")
-            .args([socket(), json, output.help("table, or json as --json").default_value("table")])
-            .arg(ready.help("fail where this node could not serve: unless it is fit, or drained on purpose")),
-        Clap::new("drain")
-            .about("Empty this node: hand the lease over, announce nothing; wait until that is done")
-            .args([
-                socket(),
-                persistent.help("also after a restart of vipcast, until undrain; kept in a file beside the socket"),
-                timeout.value_parser(clap::value_parser!(u32)).help("how long to wait; 0: not at all"),
-            ]),
-        Clap::new("undrain").about("Let this node take part again").arg(socket()),
+            .about("Show this node's VIPs, leases, health and BGP sessions")
+            .args([socket(), json, output.help("output format").default_value("table")])
+            .arg(ready.help("exit with status 1 unless this node is healthy or drained")),
+        Clap::new("drain").about("Move all VIPs off this node and wait for completion").args([
+            socket(),
+            persistent.help("stay drained across restarts until `undrain`; stored in a file next to the socket"),
+            timeout
+                .value_parser(clap::value_parser!(u32))
+                .help("how long to wait for completion; 0 returns immediately"),
+        ]),
+        Clap::new("undrain").about("Allow this node to serve VIPs again").arg(socket()),
         Clap::new("log")
-            .about("Change the lowest level that is logged, until vipcast ends or its configuration has another one")
+            .about("Change the log level of the running daemon")
             .args([socket(), Arg::new(LEVEL).value_parser(["debug", "info", "warn", "error"]).required(true)]),
     ]
     .map(|command| command.after_help(EXIT))
@@ -123,7 +123,7 @@ pub(super) fn ask(ask: &Ask, variable: Option<&str>) -> Result<String, String> {
         What::Status { json: false, .. } => table::render(&status),
         What::Drain { .. } => drained(&status),
         What::Undrain => undrained(&status),
-        What::Log(level) => format!("{} logs from {level} on\n", status.node),
+        What::Log(level) => format!("{}: log level set to {level}\n", status.node),
     })
 }
 
@@ -131,17 +131,17 @@ pub(super) fn ask(ask: &Ask, variable: Option<&str>) -> Result<String, String> {
 fn socket(ask: &Ask, variable: Option<&str>) -> Result<PathBuf, String> {
     let path = ask.socket.clone().unwrap_or_else(|| variable.unwrap_or(CONTROL_SOCKET.default).into());
     if path.as_os_str() == OFF {
-        return Err("failed to ask vipcast: control_socket is off, so it has no control socket".to_owned());
+        return Err("the control socket is disabled (control_socket is off)".to_owned());
     }
     Ok(path)
 }
 
 fn drained(status: &Status) -> String {
-    let lasts = if status.drain.persistent { ", also after a restart" } else { "" };
+    let lasts = if status.drain.persistent { ", persistently" } else { "" };
     if status.drain.done {
         return format!("{} is drained{lasts}: nothing is announced or bound here\n", status.node);
     }
-    format!("{} is being drained{lasts}; vipcast status says how far it is\n", status.node)
+    format!("{} is draining{lasts}; see vipcast status for progress\n", status.node)
 }
 
 fn undrained(status: &Status) -> String {

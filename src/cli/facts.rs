@@ -1,4 +1,4 @@
-//! What the host says, for [`crate::config::check`].
+//! Collects the host facts that [`crate::config::check`] needs.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! The configuration file: read, and laid under the words of the process.
+//! Reads the configuration file and merges it with flags and environment variables.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -29,7 +29,7 @@ pub(super) fn read(path: &Path) -> Result<String, String> {
     let bytes = crate::files::read(path, MAX_FILE_SIZE).map_err(|error| match error.kind() {
         ErrorKind::NotFound => "cannot be read: there is no such file; a hostPath must exist and be mounted".to_owned(),
         ErrorKind::IsADirectory => {
-            "is a directory; the kubelet makes one where a hostPath without a type does not exist".to_owned()
+            "is a directory; the kubelet creates one if a hostPath without a type does not exist".to_owned()
         }
         _ => format!("cannot be read: {error}"),
     })?;

@@ -1,4 +1,4 @@
-//! Subcommands and flags: from the words of the process to a configuration, and on to [`crate::app`].
+//! The command-line interface: turns arguments and the environment into a configuration and runs the subcommand.
 //!
 //! The only place that reads arguments and environment.
 
@@ -96,7 +96,7 @@ fn manifest(wanted: &Wanted, flags: Vec<(&'static Spec, String)>) -> ExitCode {
     }
 }
 
-fn run(words: Result<Words, Mistakes>) -> ExitCode {
+fn run(words: Result<Invocation, Mistakes>) -> ExitCode {
     let read = words.and_then(|words| {
         let checked = words.read(&Learned::default())?;
         Ok((words, checked))
@@ -119,28 +119,32 @@ fn run(words: Result<Words, Mistakes>) -> ExitCode {
             crate::telemetry::flush();
             code
         }
-        Err(mistakes) => complain(&mistakes),
+        Err(mistakes) => report_errors(&mistakes),
     }
 }
 
 /// What the process was given, once: flags and variables.
-struct Words {
+struct Invocation {
     command: Command,
     raw: RawConfig,
 }
 
 /// Those of these flags and the environment.
-fn words(command: Command, flags: Vec<(&'static Spec, String)>, warning: Option<Finding>) -> Result<Words, Mistakes> {
+fn words(
+    command: Command,
+    flags: Vec<(&'static Spec, String)>,
+    warning: Option<Finding>,
+) -> Result<Invocation, Mistakes> {
     #[expect(clippy::disallowed_methods, reason = "this is where the environment is read, once")]
     let environment = std::env::vars_os();
     let mut raw = RawConfig::new(flags, variables(environment)?);
     if let Some(warning) = warning {
         raw.warn(warning);
     }
-    Ok(Words { command, raw: if command == Command::Start { raw.with_file_first() } else { raw } })
+    Ok(Invocation { command, raw: if command == Command::Start { raw.with_file_first() } else { raw } })
 }
 
-impl Words {
+impl Invocation {
     /// The configuration of these words, and of what the host says now.
     fn read(&self, learned: &Learned) -> Result<Checked, Mistakes> {
         let raw = file::lay_under(&self.raw, learned)?;
@@ -163,7 +167,7 @@ fn apply_kubernetes_addr(raw: &RawConfig, mut checked: Checked) -> Checked {
 }
 
 /// `check`: what it finds, and where the words are a configuration, what happens when.
-fn inspect(words: Result<Words, Mistakes>, form: CheckForm) -> ExitCode {
+fn inspect(words: Result<Invocation, Mistakes>, form: CheckForm) -> ExitCode {
     let checked = words.and_then(|words| match form.offline {
         true => words.read_for_elsewhere(),
         false => words.read(&Learned::default()),
@@ -174,7 +178,7 @@ fn inspect(words: Result<Words, Mistakes>, form: CheckForm) -> ExitCode {
             let inspection = if form.offline { words } else { words.look(&config) };
             (inspection, format!("\n{}", outage_table(&outages(&config), !config.bgp.peers.is_empty())))
         }
-        Err(mistakes) if !form.json => return complain(&mistakes),
+        Err(mistakes) if !form.json => return report_errors(&mistakes),
         Err(mistakes) => (Inspection::of_mistakes(&mistakes), String::new()),
     };
     let text = match form {
@@ -185,8 +189,8 @@ fn inspect(words: Result<Words, Mistakes>, form: CheckForm) -> ExitCode {
     if print(&text) == ExitCode::SUCCESS { ExitCode::from(inspection.code()) } else { ExitCode::FAILURE }
 }
 
-fn complain(mistakes: &Mistakes) -> ExitCode {
-    let _ = stderr().write_all(complaint(mistakes).as_bytes());
+fn report_errors(mistakes: &Mistakes) -> ExitCode {
+    let _ = stderr().write_all(error_report(mistakes).as_bytes());
     ExitCode::FAILURE
 }
 
@@ -209,9 +213,9 @@ fn variables(all: impl Iterator<Item = (OsString, OsString)>) -> Result<Vec<(Str
     if mistakes.is_empty() { Ok(variables) } else { Err(Mistakes(mistakes)) }
 }
 
-fn complaint(Mistakes(mistakes): &Mistakes) -> String {
+fn error_report(Mistakes(mistakes): &Mistakes) -> String {
     let mut text: String = mistakes.iter().map(|mistake| format!("vipcast: {mistake}\n")).collect();
-    let count = if mistakes.len() == 1 { "1 mistake".to_owned() } else { format!("{} mistakes", mistakes.len()) };
+    let count = if mistakes.len() == 1 { "1 error".to_owned() } else { format!("{} errors", mistakes.len()) };
     text.push_str(&format!("vipcast: {count} in the configuration, nothing was changed; see vipcast help manager\n"));
     text
 }

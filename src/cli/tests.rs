@@ -3,9 +3,9 @@ use std::os::unix::ffi::OsStringExt as _;
 use super::*;
 
 /// A request as plain values: the subcommand that runs, and flag and text of each option.
-type Words = Result<(Option<Command>, Vec<(&'static str, String)>), String>;
+type Invocation = Result<(Option<Command>, Vec<(&'static str, String)>), String>;
 
-fn words(line: &str) -> Words {
+fn words(line: &str) -> Invocation {
     let words = std::iter::once("vipcast").chain(line.split_whitespace()).map(OsString::from);
     parse(words).map(|request| match request {
         Request::Run(command, flags) => {
@@ -18,7 +18,7 @@ fn words(line: &str) -> Words {
     })
 }
 
-fn run(command: Command, flags: &[(&'static str, &str)]) -> Words {
+fn run(command: Command, flags: &[(&'static str, &str)]) -> Invocation {
     Ok((Some(command), flags.iter().map(|(flag, text)| (*flag, (*text).to_owned())).collect()))
 }
 
@@ -125,10 +125,9 @@ fn completion_scripts_name_every_option() {
 fn wrong_words_are_named_and_values_are_not() {
     let unknown = "error: unexpected argument '--peerpass' found\n\n  tip: a similar argument exists: '--peerPass'\n\n\
                    Usage: vipcast manager --peerPass <PASSWORD>\n\nFor more information, try '--help'.\n";
-    let stray = "error: a word belongs to no flag (not shown: it may be part of a password)\n\n  \
-                 tip: booleans take their value by \"=\": --leaderElection=false\n  \
-                 tip: a list has no space behind its commas\n  \
-                 tip: where a shell variable is empty the flag before it takes the next word\n";
+    let stray = "error: unexpected argument (not shown, in case it is part of a password)\n\n  tip: set booleans with \"=\": \
+         --leaderElection=false\n  tip: write lists without spaces after the commas\n  tip: if a shell variable is \
+         empty, the flag before it consumes the next argument\n";
     assert_eq!(words("manager --peerpass=hunter2"), Err(unknown.to_owned()));
     assert_eq!(words("manager --peerpass hunter2"), Err(unknown.to_owned()));
     assert_eq!(words("manifest pod --peerPass hunter 2"), Err(stray.to_owned()));
@@ -164,9 +163,9 @@ fn variables_are_those_of_the_table() {
 fn the_complaint_ends_with_the_count() {
     let finding = |text: &str| Finding { subject: "--x (y)".to_owned(), text: text.to_owned() };
     let end = "in the configuration, nothing was changed; see vipcast help manager\n";
-    assert_eq!(complaint(&Mistakes(vec![finding("a")])), format!("vipcast: --x (y): a\nvipcast: 1 mistake {end}"));
-    let two = complaint(&Mistakes(vec![finding("a"), finding("b")]));
-    assert_eq!(two, format!("vipcast: --x (y): a\nvipcast: --x (y): b\nvipcast: 2 mistakes {end}"));
+    assert_eq!(error_report(&Mistakes(vec![finding("a")])), format!("vipcast: --x (y): a\nvipcast: 1 error {end}"));
+    let two = error_report(&Mistakes(vec![finding("a"), finding("b")]));
+    assert_eq!(two, format!("vipcast: --x (y): a\nvipcast: --x (y): b\nvipcast: 2 errors {end}"));
 }
 
 #[test]
@@ -180,7 +179,7 @@ fn facts_of_a_password_file() {
     assert!(read("/dev/zero").unwrap().unwrap_err().contains("size limit of 65536 bytes"));
     let absent = "there is no such file; a hostPath must exist and be mounted";
     assert_eq!(read("/nonexistent/file"), Some(Err(absent.to_owned())));
-    let directory = "it is a directory; the kubelet makes one where a hostPath without a type does not exist";
+    let directory = "it is a directory; the kubelet creates one if a hostPath without a type does not exist";
     assert_eq!(read("/"), Some(Err(directory.to_owned())));
 }
 
@@ -208,7 +207,7 @@ fn offline_the_words_of_a_manifest_are_good_on_any_machine() {
     let Ok(Request::Check(flags, CheckForm { offline: true, .. })) = parse(line.split(' ').map(OsString::from)) else {
         panic!("another request");
     };
-    let words = super::Words { command: Command::Manager, raw: RawConfig::new(flags, []) };
+    let words = super::Invocation { command: Command::Manager, raw: RawConfig::new(flags, []) };
     let said =
         |checked: Result<Checked, Mistakes>| checked.map(|checked| checked.warnings).map_err(|found| found.0.len());
     assert_eq!(said(words.read_for_elsewhere()), Ok(vec![]));
@@ -255,6 +254,6 @@ fn nobody_who_answers_is_said_with_the_socket_asked() {
     };
     assert_eq!(said(None, Some("/nonexistent/variable")), absent("/nonexistent/variable"));
     assert_eq!(said(Some("/nonexistent/flag"), Some("/nonexistent/variable")), absent("/nonexistent/flag"));
-    let off = "failed to ask vipcast: control_socket is off, so it has no control socket".to_owned();
+    let off = "the control socket is disabled (control_socket is off)".to_owned();
     assert_eq!(said(None, Some("off")), Err(off));
 }

@@ -1,4 +1,4 @@
-//! BFD of a peer as text: kube-vip's `enabled;rx;tx;multiplier`, and `;strict` behind it, which kube-vip ignores.
+//! Parses a peer's BFD field: kube-vip's `enabled;rx;tx;multiplier`, plus `;strict`, which kube-vip ignores.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -42,7 +42,7 @@ pub(super) fn parse(text: &str, hidden: bool) -> Result<(Option<BfdSettings>, Ve
     let multiplier = self::multiplier(multiplier, hidden);
     let strict = more.contains(&"strict");
     if more.iter().any(|part| !part.is_empty() && *part != "strict") {
-        notes.push("bfd has more than enabled;rx;tx;multiplier;strict: the rest does nothing".to_owned());
+        notes.push("bfd fields after enabled;rx;tx;multiplier;strict are ignored".to_owned());
     }
     match (rx, tx, multiplier) {
         (Ok(rx), Ok(tx), Ok(multiplier)) => Ok((Some(BfdSettings { tx, rx, multiplier, strict }), notes)),
@@ -59,7 +59,7 @@ fn interval(name: &str, text: &str, hidden: bool, notes: &mut Vec<String>) -> Re
         return Ok(BfdSettings::default().rx);
     }
     let shown = shown(text, hidden);
-    let wrong = || format!("bfd {name} {shown} is not one; expected {SHORTEST} to {LONGEST} (milliseconds)");
+    let wrong = || format!("bfd {name} {shown} is out of range; expected {SHORTEST} to {LONGEST} (milliseconds)");
     match decimal(text).ok_or_else(wrong)? {
         milliseconds @ SHORTEST..=LONGEST => Ok(Duration::from_millis(milliseconds)),
         microseconds @ MICROSECONDS_FROM.. if microseconds <= LONGEST * 1000 => {
@@ -68,7 +68,7 @@ fn interval(name: &str, text: &str, hidden: bool, notes: &mut Vec<String>) -> Re
                 true => (String::new(), String::new()),
                 false => (format!("{text} "), format!(", that is {} ms", milliseconds.as_millis())),
             };
-            notes.push(format!("bfd {name} {what}is taken for microseconds{that}; the unit here is milliseconds"));
+            notes.push(format!("bfd {name} {what}is interpreted as microseconds{that}; specify it in milliseconds"));
             Ok(milliseconds)
         }
         _ => Err(wrong()),
@@ -81,7 +81,11 @@ fn multiplier(text: &str, hidden: bool) -> Result<u8, String> {
     }
     match decimal(text).map(u8::try_from) {
         Some(Ok(n)) if MULTIPLIERS.contains(&n) => Ok(n),
-        _ => Err(format!("bfd multiplier {} is not one; expected {} to 255", shown(text, hidden), MULTIPLIERS.start())),
+        _ => Err(format!(
+            "bfd multiplier {} is out of range; expected {} to 255",
+            shown(text, hidden),
+            MULTIPLIERS.start()
+        )),
     }
 }
 
@@ -115,21 +119,21 @@ mod tests {
     #[test]
     fn large_numbers_are_microseconds_and_that_is_said() {
         let note = |name, us, ms| {
-            format!("bfd {name} {us} is taken for microseconds, that is {ms} ms; the unit here is milliseconds")
+            format!("bfd {name} {us} is interpreted as microseconds, that is {ms} ms; specify it in milliseconds")
         };
         assert_eq!(
             parse("true;300000;10000;3", false),
             Ok((Some(bfd(300, 10, 3)), vec![note("rx", "300000", "300"), note("tx", "10000", "10")]))
         );
-        let hidden = "bfd tx is taken for microseconds; the unit here is milliseconds".to_owned();
+        let hidden = "bfd tx is interpreted as microseconds; specify it in milliseconds".to_owned();
         assert_eq!(parse("true;;1000000;3", true), Ok((Some(bfd(300, 1000, 3)), vec![hidden])));
     }
 
     #[test]
     fn each_mistake_says_what_was_expected() {
         let number = "bfd has a value that is not a number; expected true;300;300;3";
-        let interval = |name, text| format!("bfd {name} {text} is not one; expected 10 to 1000 (milliseconds)");
-        let multiplier = |text| format!("bfd multiplier {text} is not one; expected 3 to 255");
+        let interval = |name, text| format!("bfd {name} {text} is out of range; expected 10 to 1000 (milliseconds)");
+        let multiplier = |text| format!("bfd multiplier {text} is out of range; expected 3 to 255");
         let cases = [
             ("x;300;300;3", false, vec![FORM.to_owned()]),
             ("true;300;300", false, vec![FORM.to_owned()]),
@@ -154,7 +158,7 @@ mod tests {
         for (text, hidden, expected) in cases {
             assert_eq!(parse(text, hidden), Err(expected), "{text}");
         }
-        let more = "bfd has more than enabled;rx;tx;multiplier;strict: the rest does nothing";
+        let more = "bfd fields after enabled;rx;tx;multiplier;strict are ignored";
         assert_eq!(parse("true;;;;7;strict", false).map(|(_, notes)| notes), Ok(vec![more.to_owned()]));
     }
 

@@ -1,4 +1,4 @@
-//! What the kernel must let vipcast do.
+//! The Linux capabilities that a configuration needs.
 
 use super::{Config, Connect, PeerHost};
 
@@ -27,12 +27,12 @@ impl Config {
         let by_dhcp = self.names.as_ref().is_some_and(|names| names.by_dhcp);
         let all = [
             (true, 12, "NET_ADMIN", "addresses and TCP-MD5"),
-            (is_dialled && self.bgp.listen_port < 1024, 10, "NET_BIND_SERVICE", "peers that dial us"),
+            (is_dialled && self.bgp.listen_port < 1024, 10, "NET_BIND_SERVICE", "incoming BGP connections"),
             (has_low_port, 10, "NET_BIND_SERVICE", "load balancers at ports below 1024"),
             (is_unnumbered, 13, "NET_RAW", "unnumbered peers"),
             (self.arp.is_some(), 13, "NET_RAW", "ARP and NDP"),
             (by_dhcp, 13, "NET_RAW", "DHCP"),
-            (peers.iter().any(|peer| peer.bfd.is_some()), 23, "SYS_NICE", "BFD in real time"),
+            (peers.iter().any(|peer| peer.bfd.is_some()), 23, "SYS_NICE", "real-time scheduling for BFD"),
         ];
         let needed = all.into_iter().filter(|(is_needed, ..)| *is_needed);
         let of = |(_, bit, name, purpose)| Capability { bit, name, purpose, is_vital: name != "SYS_NICE" };

@@ -1,4 +1,4 @@
-//! What of another configuration a running process takes up.
+//! Splits a configuration change into settings that can be reloaded and settings that need a restart.
 
 use super::options::{
     ADDRESS, AS_PATH_FENCE, CONTROL_SOCKET, DRAIN_ON_CORDON, HEALTH_ADDRESS, HEALTH_PORT, HTTP, INTERFACE, KUBECONFIG,
@@ -56,11 +56,11 @@ impl Config {
         let ways = (&self.arp, &self.table, self.prefix_lengths, self.bgp.is_on);
         wait((&arp, &table, prefix_lengths, bgp.is_on) != ways, "--bgp, --arp, --table and --vipSubnet".to_owned());
         let differs = (&election, &register) != (&self.election, &self.register);
-        wait(differs, format!("{} and what the lease is", name(&LEADER_ELECTION)));
-        wait(vip_leases != self.vip_leases, "which virtual IPs have a lease of their own".to_owned());
+        wait(differs, format!("{} and the lease settings", name(&LEADER_ELECTION)));
+        wait(vip_leases != self.vip_leases, "the assignment of VIPs to leases".to_owned());
         wait(balancers != self.balancers, "load balancers".to_owned());
-        wait(services != self.services, format!("{} and what belongs to it", name(&SERVICES)));
-        wait(health != self.health, format!("{} and how the check is made", name(&HEALTH_ADDRESS)));
+        wait(services != self.services, format!("{} and its related settings", name(&SERVICES)));
+        wait(health != self.health, format!("{} and the other health check settings", name(&HEALTH_ADDRESS)));
         wait(kubeconfig != self.kubeconfig, name(&KUBECONFIG));
         wait(control_socket != self.control_socket, name(&CONTROL_SOCKET));
         wait(health_port != self.health_port, name(&HEALTH_PORT));
@@ -69,7 +69,7 @@ impl Config {
         wait(
             (&provider, &eip, &names, depends_on_labels)
                 != (&self.provider, &self.eip, &self.names, self.depends_on_labels),
-            "--annotations, --metal, names of virtual IPs, and overrides by the labels of nodes".to_owned(),
+            "--annotations, --metal, VIP host names and node label overrides".to_owned(),
         );
         wait(log.format != self.log.format, name(&LOG_FORMAT));
         let bgp = self.taking_up_bgp(bgp, &mut wait);
@@ -93,7 +93,7 @@ impl Config {
         wait(new.as_path_fence != self.bgp.as_path_fence, name(&AS_PATH_FENCE));
         // The lease's record has the holder's AS, and its fence by AS path is made of that.
         let is_stuck = self.election.is_some() && new.local_as != self.bgp.local_as;
-        wait(is_stuck, format!("{}, and with it all of BGP", name(&LOCAL_AS)));
+        wait(is_stuck, format!("{}, and therefore all BGP settings", name(&LOCAL_AS)));
         let BgpConfig { is_on, standby, as_path_fence, .. } = self.bgp;
         // Sessions that there are none of do not begin, nor do all of them end.
         if is_stuck || new.is_on != is_on { self.bgp.clone() } else { BgpConfig { standby, as_path_fence, ..new } }
@@ -123,8 +123,8 @@ mod tests {
             ("interface", "eth1"),
         ];
         let (taken, waits) = before.taking_up(config(&flags, &[]));
-        let lease = "--leaderElection (vip_leaderelection) and what the lease is";
-        assert_eq!(waits, ["--interface (vip_interface)", lease, "--localAS (bgp_as), and with it all of BGP"]);
+        let lease = "--leaderElection (vip_leaderelection) and the lease settings";
+        assert_eq!(waits, ["--interface (vip_interface)", lease, "--localAS (bgp_as), and therefore all BGP settings"]);
         // The lease and its fence hold with the AS that is in its record.
         assert_eq!((taken.bgp.local_as, taken.bgp.peers[0].name()), (65000, "10.0.0.1:179".to_owned()));
         assert_eq!((taken.vips[0].to_string(), taken.interface), ("10.88.0.41/32".to_owned(), None));

@@ -1,4 +1,4 @@
-//! The second pass: from words to a valid [`Config`], or to everything that is wrong with them.
+//! Validation: turns raw options into a [`Config`], or reports all errors at once.
 
 mod balancers;
 mod bgp;
@@ -202,7 +202,7 @@ fn assemble(r: &mut Reader<'_>, command: Command) -> Option<Config> {
 fn node_name(r: &mut Reader<'_>) -> Option<String> {
     let id = r.text(&LOCAL_PEER).and_then(|member| member.split(':').next()).filter(|_| members::are_chosen(r));
     let Some(name) = r.text(&NODE_NAME).or(id).or(r.facts.host_name.as_deref()).map(str::to_lowercase) else {
-        return r.refuse(&NODE_NAME, "not given, and the host has no name; give the node's name in Kubernetes");
+        return r.refuse(&NODE_NAME, "not set, and the host name is empty; set it to the Kubernetes node name");
     };
     if !name.is_empty() && !name.contains(char::is_control) {
         let uses_node = ways::has_services(r) || ways::is_on(r, &NODE_LABELING) || ways::is_on(r, &DRAIN_ON_CORDON);
@@ -216,7 +216,7 @@ fn node_name(r: &mut Reader<'_>) -> Option<String> {
         return Some(name);
     }
     let wrong = "is not a node name; expected printable characters";
-    let whose = if r.text(&NODE_NAME).is_some() { "" } else { "not given, and the host name " };
+    let whose = if r.text(&NODE_NAME).is_some() { "" } else { "not set, and the host name " };
     r.refuse(&NODE_NAME, format!("{whose}{name:?} {wrong}"))
 }
 
@@ -225,7 +225,7 @@ fn log(r: &mut Reader<'_>) -> Option<LogConfig> {
     let format = match r.text(&LOG_FORMAT)? {
         "text" => Some(LogFormat::Text),
         "json" => Some(LogFormat::Json),
-        other => r.refuse(&LOG_FORMAT, format!("{other:?} is not a form of log lines; expected text or json")),
+        other => r.refuse(&LOG_FORMAT, format!("{other:?} is not a log format; expected text or json")),
     };
     Some(LogConfig { level: level?, format: format? })
 }
@@ -246,7 +246,7 @@ fn level(r: &mut Reader<'_>) -> Option<LogLevel> {
         7.. => (LogLevel::Error, "8 (error)"),
     };
     if !matches!(number, -4 | 0 | 4 | 8) {
-        r.warn(&LOG, format!("{number} has no name of its own and is taken as {name}"));
+        r.warn(&LOG, format!("{number} is not a standard level; using {name}"));
     }
     Some(level)
 }

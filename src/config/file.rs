@@ -1,4 +1,4 @@
-//! Configuration files: kube-vip's of every era, and our own form.
+//! Configuration files, in vipcast's format and in all of kube-vip's.
 //!
 //! A file's text becomes a tree in which everything knows its place ([`tree`]), and the tree becomes words by option,
 //! which lie under variables and flags: kube-vip's keys by a table of their own ([`kubevip`]), ours by the table of
@@ -74,7 +74,7 @@ impl File {
         }
         let root = tree::parse(text).map_err(wrong)?;
         if !matches!(root.value, Value::Map(_)) {
-            return Err(wrong(vec![Fault { at: root.at, text: "is no mapping of keys to values".to_owned() }]));
+            return Err(wrong(vec![Fault { at: root.at, text: "is not a mapping of keys to values".to_owned() }]));
         }
         // kube-vip has neither key.
         let is_ours = ["apiVersion", "kind"].iter().any(|key| root.get(key).is_some());
@@ -143,13 +143,13 @@ impl File {
 
     fn check_override(&self, item: &Node, words: &mut FileWords) {
         if item.get("nodes").is_none() && item.get("nodeSelector").is_none() {
-            words.mistake(&self.source.place(item), "is for no node; give nodes, nodeSelector or both");
+            words.mistake(&self.source.place(item), "selects no node; set nodes, nodeSelector or both");
         }
         if let Some(name) = item.get("node").and_then(|node| node.get("name")) {
-            words.mistake(&self.source.place(name), "cannot be overridden: the overrides are chosen by it");
+            words.mistake(&self.source.place(name), "cannot be overridden, because it selects the overrides");
         }
         if words.awaits_labels && item.get("nodeSelector").is_some() {
-            let why = "is for nodes with certain labels, and this node's are not known yet";
+            let why = "selects nodes by label, and this node's labels are not known yet";
             words.warn(&self.source.place(item), why);
         }
     }

@@ -1,4 +1,4 @@
-//! What is wrong, or odd, about a configuration.
+//! Configuration errors and warnings.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! The health check of what stands behind the virtual IPs.
+//! Health check settings.
 
 use std::path::PathBuf;
 use std::time::Duration;

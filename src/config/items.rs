@@ -1,4 +1,4 @@
-//! Lists of `SELECTOR;key=value;key`: which peer or VIP is meant, and what is set for it.
+//! Parses the `SELECTOR;key=value;key` lists of per-peer and per-VIP options.
 //!
 //! A peer of `--bgppeers` may be given here by mistake, password and all, or a password as a key that there is not; with
 //! a comma or a semicolon in it, it is torn, and its end stands where a selector or a key does. What may be one is
@@ -70,7 +70,7 @@ fn parse_item<'a>(n: usize, text: &'a str, of: Of, hidden: &mut bool) -> Result<
         match parse_setting(piece, of, hidden) {
             Ok((key, setting)) => {
                 if settings.insert(key, setting).is_some() {
-                    mistakes.push(format!("{label}: {key} is there twice"));
+                    mistakes.push(format!("{label}: {key} appears twice"));
                 }
             }
             Err(wrong) => mistakes.push(format!("{label}: {wrong}")),
@@ -121,9 +121,11 @@ pub(super) const NEAR: usize = 2;
 fn unknown(name: &str, of: Of, hidden: bool) -> String {
     if KEYS.iter().any(|key| key.name == name) {
         return match of {
-            Of::Services if name == "lease" => "lease is not for a Service: kube-vip.io/leaseName names one".to_owned(),
-            Of::Vips | Of::Services => format!("{name} is for peers: give it in --bgpPeerOptions"),
-            Of::Peers => format!("{name} is for virtual IPs: give it in --vipOptions"),
+            Of::Services if name == "lease" => {
+                "lease does not apply to a Service; use the kube-vip.io/leaseName annotation".to_owned()
+            }
+            Of::Vips | Of::Services => format!("{name} is a peer option; set it in --bgpPeerOptions"),
+            Of::Peers => format!("{name} is a VIP option; set it in --vipOptions"),
         };
     }
     let near = of.keys().map(|key| (distance(name, key.name), key.name)).min().filter(|(far, _)| *far <= NEAR);

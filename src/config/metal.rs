@@ -1,4 +1,4 @@
-//! Equinix Metal: how to ask its API, and about what.
+//! Equinix Metal API settings.
 
 use std::path::PathBuf;
 

@@ -1,4 +1,4 @@
-//! The configuration: one valid value, or all that is wrong with it at once. Pure.
+//! Configuration parsing and validation. Returns a valid [`Config`] or all errors at once. Pure.
 //!
 //! Two passes: words (flags and variables, by the table in [`options`]) become a [`RawConfig`] in which each value
 //! knows where it came from; [`check`] turns that into a [`Config`], or into every mistake in it.

@@ -60,6 +60,6 @@ fn mode(text: &str) -> Result<Mode, Wrong> {
         "fixed" => Ok(Mode::Fixed),
         "auto_sourceip" => Ok(Mode::SourceIp),
         "auto_sourceif" => Ok(Mode::SourceIf),
-        _ => Err(Wrong::Value("is not a mode of next hops; expected fixed, auto_sourceip or auto_sourceif")),
+        _ => Err(Wrong::Value("is not a next hop mode; expected fixed, auto_sourceip or auto_sourceif")),
     }
 }

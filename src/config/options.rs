@@ -1,5 +1,4 @@
-//! The table of options: flags, variables, help, completions and both references derive from these rows and from nothing
-//! else.
+//! The option table. Flags, environment variables, help, completions and the reference pages are generated from it.
 //!
 //! It holds every flag and variable that kube-vip has or had, each with what becomes of it here ([`Class`]).
 
@@ -107,7 +106,7 @@ impl Group {
             Self::Node => "Node and Kubernetes",
             Self::Metal => "Equinix Metal, formerly Packet",
             Self::Log => "Logs",
-            Self::KubeVip => "Of kube-vip, not built yet: refused when on",
+            Self::KubeVip => "Unsupported kube-vip features",
         }
     }
 }

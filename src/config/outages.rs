@@ -1,4 +1,4 @@
-//! What happens when: how long a virtual IP is silent at worst after each failure, by the configuration alone.
+//! Estimates the worst-case VIP outage for each kind of failure from the configuration.
 //!
 //! Each figure is for one failure at a time, with another node that is fit and an API server that answers it, and for
 //! routers that take the timers offered. Of several peers the one that is slowest counts.
@@ -50,10 +50,10 @@ impl fmt::Display for Failure {
             Self::Stopped => "vipcast stopped (SIGTERM)",
             Self::Killed => "vipcast killed",
             Self::Frozen => "vipcast frozen",
-            Self::CutOff => "node cut off or without power",
-            Self::NoCarrier => "uplink without carrier, API in reach",
-            Self::UplinkSilent => "uplink silently lost, API in reach",
-            Self::ApiLost => "API out of the holder's reach",
+            Self::CutOff => "node isolated or powered off",
+            Self::NoCarrier => "uplink carrier lost, API reachable",
+            Self::UplinkSilent => "silent uplink failure, API reachable",
+            Self::ApiLost => "API unreachable from the leader",
             Self::ServerDead => "API server hangs behind the VIP",
         })
     }
@@ -167,7 +167,7 @@ pub fn outages(config: &Config) -> Vec<OutageEstimate> {
     };
     if has_control_plane(config) {
         let (more, then) = match lease {
-            Some(_) => (HAND_OVER, "the lease is handed to a fit node"),
+            Some(_) => (HAND_OVER, "the lease is handed to a healthy node"),
             None => (TURN, "its route is withdrawn"),
         };
         rows.push(server_dead(config.health.as_ref(), more, then));
@@ -197,7 +197,7 @@ pub(super) fn by_check(health: &HealthConfig) -> Duration {
 
 fn server_dead(health: Option<&HealthConfig>, more: Duration, then: &str) -> OutageEstimate {
     let (worst, how) = match health {
-        None => (Outage::Unbounded, "nothing checks it (the health check is off)".to_owned()),
+        None => (Outage::Unbounded, "undetected (the health check is off)".to_owned()),
         Some(health) => {
             let HealthConfig { period, timeout, fall, .. } = health;
             let checks = format!("{fall} checks fail, one every {} for {} each", seconds(*period), seconds(*timeout));
@@ -223,19 +223,19 @@ impl Router {
 
 /// A BGP daemon on the node announces what is in the table, whoever put it there.
 fn of_table() -> Vec<OutageEstimate> {
-    let how = "its route stays, also when what is behind it dies, until vipcast runs again";
+    let how = "its route stays, even if the backend fails, until vipcast restarts";
     let row = |failure| OutageEstimate { failure, worst: Outage::Unbounded, how: how.to_owned() };
     vec![row(Failure::Killed), row(Failure::Frozen)]
 }
 
 fn anycast(slowest: &Router) -> Vec<OutageEstimate> {
-    let gone = format!("the routers notice by {} and go on with the other nodes", slowest.notice.by);
-    let at_once = "the routers go on with the other nodes";
+    let gone = format!("routers detect it by {} and use the other nodes", slowest.notice.by);
+    let at_once = "routers use the other nodes";
     let silent = slowest.alone();
     let row = |failure, worst, how: &str| OutageEstimate { failure, worst, how: how.to_owned() };
     vec![
         row(Failure::Stopped, Outage::AtMost(TURN), "withdrawn while the address still answers"),
-        row(Failure::Killed, Outage::AtMost(TURN), &format!("its sessions close at once; {at_once}")),
+        row(Failure::Killed, Outage::AtMost(TURN), &format!("its sessions close immediately; {at_once}")),
         row(Failure::Frozen, silent, &gone),
         row(Failure::CutOff, silent, &gone),
         row(Failure::NoCarrier, silent, &gone),
@@ -257,13 +257,13 @@ impl Holder<'_> {
         let expiry = Outage::AtMost(self.lease.duration + TAKE_OVER);
         let lease = format!("another node takes the lease {} after its last renewal", seconds(self.lease.duration));
         let unheard = self.ours.after.plus(BLIP + HAND_OVER);
-        let handed = "the lease is handed to a node that routers hear";
+        let handed = "the lease is handed to a node with a BGP session";
         let stopped = OutageEstimate {
             failure: Failure::Stopped,
             worst: Outage::AtMost(TURN),
-            how: "the next node announces before this one withdraws, where another vipcast is fit".to_owned(),
+            how: "make-before-break handover, if another vipcast node is healthy".to_owned(),
         };
-        let noticed = format!("noticed by {}, then {handed}", self.ours.by);
+        let noticed = format!("detected by {}, then {handed}", self.ours.by);
         vec![
             stopped,
             self.killed(expiry, &lease),
@@ -277,16 +277,16 @@ impl Holder<'_> {
 
     fn killed(&self, expiry: Outage, lease: &str) -> OutageEstimate {
         let (worst, next) = match self.standby {
-            true => (Outage::AtMost(TURN), "the routers turn to a standby"),
+            true => (Outage::AtMost(TURN), "routers switch to a standby route"),
             false => (expiry, lease),
         };
-        OutageEstimate { failure: Failure::Killed, worst, how: format!("its sessions close at once; {next}") }
+        OutageEstimate { failure: Failure::Killed, worst, how: format!("its sessions close immediately; {next}") }
     }
 
     fn api_lost(&self, lease: &str) -> OutageEstimate {
         let speaks = self.lease.entitlement(Duration::ZERO);
         let (worst, next) = match self.standby {
-            true => (TURN, "the routers turn to a standby"),
+            true => (TURN, "routers switch to a standby route"),
             false => (self.lease.duration.saturating_sub(speaks) + WITHDRAWN_BEFORE + TAKE_OVER, lease),
         };
         let how = format!("it withdraws {} after its last renewal; {next}", seconds(speaks));
@@ -298,14 +298,14 @@ impl Holder<'_> {
         let of = |router: &Router| {
             let Router { name, is_fenced, notice } = router;
             let (then, next) = match is_fenced {
-                true => (worst, format!("{how}; its route wins over the dead one")),
+                true => (worst, format!("{how}; its route is preferred over the stale one")),
                 false => (
                     worst.max(router.alone()),
-                    format!("{how}; {name} has a fixed MED and keeps the dead route until {} ended it", notice.by),
+                    format!("{how}; {name} has a fixed MED and keeps the stale route until {} clears it", notice.by),
                 ),
             };
             match self.standby && router.alone() <= then {
-                true => (router.alone(), format!("the routers notice by {} and turn to a standby", notice.by)),
+                true => (router.alone(), format!("routers detect it by {} and switch to a standby route", notice.by)),
                 false => (then, next),
             }
         };
@@ -318,19 +318,19 @@ impl Holder<'_> {
 /// The outages as lines of text: failure, worst case, how; and what it stands on, where routers choose too.
 #[must_use]
 pub fn outage_table(rows: &[OutageEstimate], has_routers: bool) -> String {
-    let mut text = format!("{:38} {:>10}  {}\n", "what happens when", "silent for", "how it ends");
+    let mut text = format!("{:38} {:>10}  {}\n", "failure", "max outage", "recovery");
     for OutageEstimate { failure, worst, how } in rows {
         text.push_str(&format!("{failure:38} {worst:>10}  {how}\n"));
     }
     text.push_str(
-        "\nOne failure at a time, another node fit and its API server alive. A holder that is not fit hands over no sooner\n\
-         than 10 s after its take-over.",
+        "\nThese estimates assume a single failure and another healthy node. An unhealthy leader hands over no \
+         sooner\nthan 10 s after its takeover.",
     );
     text.push_str(match has_routers {
         true => {
-            " A later holder's route wins over a dead one by its MED where one router hears both;\n\
-             where they meet behind routers of different ASes (a leaf per rack) it takes --bgpASPathFence, or the dead route\n\
-             stands there until its own router notices.\n"
+            " A router that peers with both nodes prefers the new leader's route by MED.\nIf the nodes are behind \
+             routers in different ASes (a leaf per rack), set --bgpASPathFence; otherwise the stale\nroute stays \
+             until its own router detects the failure.\n"
         }
         false => "\n",
     });

@@ -1,4 +1,4 @@
-//! Passwords in files: what of the content is the password, and what is wrong with it.
+//! Extracts and validates the password in a password file.
 
 use std::path::PathBuf;
 
@@ -21,7 +21,7 @@ pub struct FilePassword {
 
 impl FilePassword {
     /// The notice that goes with [`Self::trimmed`].
-    pub const TRIMMED: &'static str = "the line break at its end is not part of the password";
+    pub const TRIMMED: &'static str = "the trailing line break is not part of the password";
 
     /// A warning if the password contains characters that an editor adds but does not display.
     pub(crate) fn invisible_characters(password: &SecretString) -> Option<String> {

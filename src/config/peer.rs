@@ -76,13 +76,13 @@ fn parse(piece: &str, hidden: bool) -> Result<PeerText, Vec<String>> {
         (None, Vec::new())
     });
     if fields.len() == 2 && go_bool(field(1)).is_some() {
-        notes.push("its password is a word for yes or no; for multihop write one colon more: host:AS::true".to_owned());
+        notes.push("the password looks like a boolean; to enable multihop, add a colon: host:AS::true".to_owned());
     }
     if field(0) == "0" && host.address().is_some() {
         notes.push(ANY_AS.to_owned());
     }
     if matches!(asn, Ok(Some(179))) {
-        notes.push("179 is taken as its AS number; the port is the fifth field".to_owned());
+        notes.push("179 is read as the AS number; the port is the fifth field".to_owned());
     }
     if field(1).starts_with(char::is_whitespace) || field(1).ends_with(char::is_whitespace) {
         notes.push("the password begins or ends with white space, which is part of it".to_owned());
@@ -119,7 +119,7 @@ impl Quote {
     }
 }
 
-const BRACKETS: &str = "an IPv6 address stands in brackets: [2001:db8::1]:65001";
+const BRACKETS: &str = "enclose an IPv6 address in brackets: [2001:db8::1]:65001";
 
 /// The fields behind the host. An IPv6 address among the MP-BGP options has colons of its own, which kube-vip takes for
 /// the ends of fields: there the last field is BFD only if it looks like it.
@@ -153,7 +153,7 @@ fn interface(text: &str, hidden: bool) -> Result<(PeerHost, &str), String> {
     if is_interface_name(name) {
         return Ok((PeerHost::Interface(name.to_owned()), rest));
     }
-    Err(format!("{} is not the name of an interface; expected unnumbered:eth0", Quote { hidden }.of(name)))
+    Err(format!("{} is not a valid interface name; expected unnumbered:eth0", Quote { hidden }.of(name)))
 }
 
 fn address(piece: &str, hidden: bool) -> Result<(IpAddr, &str), String> {
@@ -202,7 +202,7 @@ pub fn asn(text: &str) -> Result<u32, &'static str> {
         Some(Ok(0)) => Err("is reserved (RFC 7607); expected 1 to 4294967295"),
         Some(Ok(23456)) => Err("is AS_TRANS, a stand-in for 4-octet numbers (RFC 6793 §9); give the real number"),
         Some(Ok(n)) => Ok(n),
-        Some(Err(_)) | None => Err("is not one; expected 1 to 4294967295, in plain decimal"),
+        Some(Err(_)) | None => Err("is invalid; expected 1 to 4294967295, in plain decimal"),
     }
 }
 
@@ -228,13 +228,13 @@ fn port(text: &str, quote: &Quote) -> Result<u16, String> {
     }
     match decimal(text).map(u16::try_from) {
         Some(Ok(n)) if n > 0 => Ok(n),
-        _ => Err(format!("port {} is not one; expected 1 to 65535{}", quote.of_field(text), torn(quote))),
+        _ => Err(format!("port {} is invalid; expected 1 to 65535{}", quote.of_field(text), torn(quote))),
     }
 }
 
 /// The remedy where a password may have torn the fields apart.
 fn torn(quote: &Quote) -> &'static str {
-    if quote.hidden { "; a password with a colon or a comma cannot stand here: use --peerPassFile" } else { "" }
+    if quote.hidden { "; for a password with a colon or a comma, use --peerPassFile" } else { "" }
 }
 
 /// `key=value;…` for MP-BGP next hops.
@@ -259,10 +259,10 @@ fn options(text: &str, quote: &Quote, mpbgp: &mut MpBgp) -> Result<(), String> {
 /// What is wrong with it; nothing of it is in the text.
 pub fn password_rules(bytes: &[u8]) -> Result<(), String> {
     if bytes.contains(&0) {
-        return Err("the password has a NUL byte in it".to_owned());
+        return Err("the password contains a NUL byte".to_owned());
     }
     if bytes.len() > 80 {
-        return Err(format!("the password has {} bytes; TCP-MD5 takes 80 at most", bytes.len()));
+        return Err(format!("the password has {} bytes; the TCP-MD5 limit is 80", bytes.len()));
     }
     Ok(())
 }

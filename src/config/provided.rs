@@ -1,4 +1,4 @@
-//! What is learned while running and lies over the words: what a provider says, and this node's labels.
+//! Run-time data that overrides the configured options: provider settings and Node labels.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};

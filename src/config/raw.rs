@@ -1,4 +1,4 @@
-//! The first pass: words by option, each with where it came from.
+//! Raw option values and their origins: flag, environment variable or file.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -203,7 +203,7 @@ impl RawConfig {
     pub(super) fn misspelt(&self) -> impl Iterator<Item = Finding> {
         let finding = |(name, meant): &(String, &str)| Finding {
             subject: name.clone(),
-            text: format!("is not known; did you mean {meant}?"),
+            text: format!("unknown variable; did you mean {meant}?"),
         };
         self.misspelt.iter().map(finding)
     }
@@ -235,10 +235,10 @@ fn hides(spec: &Spec, text: &str) -> bool {
 fn conflict(spec: &'static Spec, winner: &Given<'_>, loser: &Given<'_>) -> Finding {
     let (first, second) = (winner.origin.short(spec), loser.origin.short(spec));
     let rule = match (&winner.origin, &loser.origin) {
-        (Origin::File(_), _) => "of `start` the file counts before a flag, as in kube-vip",
-        (Origin::Variable(_), Origin::Variable(_)) => "the newer name counts",
-        (_, Origin::File(_)) => "variables and flags count before the file",
-        _ => "a variable counts before a flag, as in kube-vip",
+        (Origin::File(_), _) => "with `start`, the file takes precedence over a flag, as in kube-vip",
+        (Origin::Variable(_), Origin::Variable(_)) => "the newer name takes precedence",
+        (_, Origin::File(_)) => "variables and flags take precedence over the file",
+        _ => "a variable takes precedence over a flag, as in kube-vip",
     };
     let text = if hides(spec, winner.text) || hides(spec, loser.text) {
         format!("differs from {second}, which is ignored: {rule}")

@@ -1,4 +1,4 @@
-//! Peers without their passwords: what of `--bgppeers` and `--bgpPeerOptions` may be written where everybody reads it.
+//! Removes passwords from `--bgppeers` and `--bgpPeerOptions`, so that the rest can go into a manifest.
 
 use std::net::IpAddr;
 

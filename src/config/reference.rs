@@ -9,11 +9,11 @@ use super::settings::{KEYS, Key};
 pub fn reference() -> String {
     let groups = Group::ALL.map(|group| {
         let rows = OPTIONS.iter().filter(|spec| spec.group == group && spec.is_shown()).map(|spec| row(spec));
-        (format!("## {}", group.title()), table("| flag | variable | default | |", rows))
+        (format!("## {}", group.title()), table("| flag | variable | default | description |", rows))
     });
-    let keys = table("| key | value | for | |", KEYS.iter().map(key_row));
-    let of_files = table("| key | value | |", file::rows());
-    let others = [("## Options of single peers and virtual IPs", keys), ("### Our form", of_files)];
+    let keys = table("| key | value | applies to | description |", KEYS.iter().map(key_row));
+    let of_files = table("| key | value | description |", file::rows());
+    let others = [("## Per-peer and per-VIP options", keys), ("### vipcast's format", of_files)];
     let others = others.map(|(title, table)| (title.to_owned(), table));
     with_tables(include_str!("../../docs/configuration.md"), groups.into_iter().chain(others))
 }
@@ -23,18 +23,18 @@ pub fn reference() -> String {
 pub fn compatibility() -> String {
     let section = |title: &str, is_in: &dyn Fn(&Spec) -> bool| {
         let rows = OPTIONS.iter().filter(|spec| is_in(spec)).map(|spec| fate(spec));
-        (format!("## {title}"), table("| flag | variable | kube-vip | what it is for | in vipcast |", rows))
+        (format!("## {title}"), table("| flag | variable | kube-vip | purpose | in vipcast |", rows))
     };
-    let works = section("What works", &|spec| spec.class == Class::Works && spec.life != Life::Ours);
+    let works = section("Supported options", &|spec| spec.class == Class::Works && spec.life != Life::Ours);
     let modes = Mode::ALL.map(|mode| {
-        section(&format!("Not built: {}", mode.title()), &|spec| {
+        section(&format!("Not supported: {}", mode.title()), &|spec| {
             [Class::Turns(mode), Class::Of(mode)].contains(&spec.class)
         })
     });
     let others = [
-        section("What is so anyway", &|spec| matches!(spec.class, Class::Anyway(_))),
-        section("What is ignored", &|spec| matches!(spec.class, Class::Ignored(_))),
-        section("vipcast's own", &|spec| spec.life == Life::Ours),
+        section("Built-in behaviour", &|spec| matches!(spec.class, Class::Anyway(_))),
+        section("Ignored options", &|spec| matches!(spec.class, Class::Ignored(_))),
+        section("vipcast extensions", &|spec| spec.life == Life::Ours),
     ];
     with_tables(include_str!("../../docs/compatibility.md"), [works].into_iter().chain(modes).chain(others))
 }
@@ -117,7 +117,7 @@ fn fate(spec: &Spec) -> String {
 fn here(spec: &Spec) -> String {
     let becomes = match spec.class {
         Class::Works | Class::Of(_) => "",
-        Class::Turns(_) => "**refused when on**",
+        Class::Turns(_) => "**rejected if enabled**",
         Class::Anyway(how) | Class::Ignored(how) => how,
     };
     [becomes, spec.differs].into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join("; ")

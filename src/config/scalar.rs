@@ -1,4 +1,4 @@
-//! Single values: Go's booleans, plain numbers, and the names that the kernel and Kubernetes allow.
+//! Parsers for scalar values: Go booleans, numbers, and interface and Kubernetes names.
 
 use std::fmt::Display;
 

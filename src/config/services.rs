@@ -1,4 +1,4 @@
-//! What is to be done with Services of type LoadBalancer.
+//! Settings for LoadBalancer Services.
 
 use std::net::IpAddr;
 

@@ -1,4 +1,4 @@
-//! The keys of `--bgpPeerOptions` and `--vipOptions`: what can be set for one peer or one VIP, from text to meaning.
+//! The keys of `--bgpPeerOptions` and `--vipOptions`, and their parsers.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -84,45 +84,47 @@ pub(super) static KEYS: &[Key] = &[
          digits, `no-export` and the other well-known names",
     ),
     both("med", "0-4294967295", |text| number(text, 0..=u64::from(u32::MAX)).map(Setting::Med))
-        .help("MULTI_EXIT_DISC; under a lease it turns the fence's off"),
+        .help("fixed MULTI_EXIT_DISC; with leader election, disables MED fencing"),
     both("local-pref", "0-4294967295", |text| number(text, 0..=u64::from(u32::MAX)).map(Setting::LocalPref))
-        .help("LOCAL_PREF, to iBGP peers; under a lease it turns the fence's off"),
+        .help("fixed LOCAL_PREF for iBGP peers; with leader election, disables LOCAL_PREF fencing"),
     both("prepend", "0-25", |text| number(text, 0..=25).map(Setting::Prepend))
-        .help("our AS so many times more in the AS path, to eBGP peers"),
+        .help("number of times to prepend the local AS for eBGP peers"),
     peer("ttl-security", "1-254", |text| number(text, 1..=254).map(Setting::TtlSecurity))
         .bare("1")
-        .help("GTSM (RFC 5082): the peer is at most so many hops away; alone 1, the same network"),
+        .help("GTSM (RFC 5082): maximum number of hops to the peer; 1 if no value is given"),
     peer("next-hop", "self or ADDRESS …", next_hop)
-        .help("next hop of the routes, at most one address a family; `self` is our end of the session"),
-    peer("families", "ipv4 ipv6", families).help("the families offered; without it both"),
+        .help("next hop, at most one address per family; `self` is the session's local address"),
+    peer("families", "ipv4 ipv6", families).help("address families to offer; both by default"),
     peer("require-families", "BOOL", |text| switch(text).map(Setting::RequireFamilies))
         .bare("true")
-        .help("refuse a peer that does not carry all of them (RFC 5492)"),
+        .help("reject a peer that does not support all offered families (RFC 5492)"),
     peer("extended-next-hop", "BOOL", |text| switch(text).map(Setting::ExtendedNextHop))
         .bare("true")
         .help("IPv4 routes with an IPv6 next hop over a session over IPv6 (RFC 8950); on for unnumbered peers"),
-    peer("connect", "active, passive or both", connect).help("who makes the connection; without it we do"),
-    peer("description", "TEXT", |text| plain(text).map(Setting::Description)).help("what logs call the peer"),
+    peer("connect", "active, passive or both", connect).help("which side opens the connection; active by default"),
+    peer("description", "TEXT", |text| plain(text).map(Setting::Description))
+        .help("description of the peer in logs and status"),
     peer("shutdown-text", "TEXT", |text| plain(text).map(Setting::ShutdownText))
-        .help("what the peer's operator reads when we leave (RFC 9003), up to 255 bytes"),
+        .help("shutdown communication sent to the peer (RFC 9003), up to 255 bytes"),
     peer("graceful-shutdown", "0-60000", |text| millis(text, 0..=60_000).map(Setting::GracefulShutdown))
-        .help("so many milliseconds before we leave, routes are announced as about to go (RFC 8326)"),
+        .help("milliseconds to advertise routes with GRACEFUL_SHUTDOWN (RFC 8326) before withdrawing them"),
     peer("password-file", "PATH", |text| Ok(Setting::PasswordFile(PathBuf::from(text))))
-        .help("file that holds the TCP-MD5 password; a change of it is taken up"),
-    peer("bfd", "BOOL", |text| switch(text).map(Setting::Bfd)).bare("true").help("BFD (RFC 5880): 300 ms, three times"),
+        .help("file with the TCP-MD5 password; reloaded when it changes"),
+    peer("bfd", "BOOL", |text| switch(text).map(Setting::Bfd))
+        .bare("true")
+        .help("enable BFD (RFC 5880); 300 ms × 3 by default"),
     peer("bfd-rx", "10-1000", |text| millis(text, bfd::INTERVALS).map(Setting::BfdRx))
-        .help("the shortest interval of packets we take, in milliseconds"),
+        .help("minimum receive interval in milliseconds"),
     peer("bfd-tx", "10-1000", |text| millis(text, bfd::INTERVALS).map(Setting::BfdTx))
-        .help("the shortest interval of packets we send, in milliseconds"),
-    peer("bfd-multiplier", "3-255", multiplier).help("so many packets lost in a row are a dead path"),
+        .help("minimum transmit interval in milliseconds"),
+    peer("bfd-multiplier", "3-255", multiplier).help("detection time multiplier"),
     peer("bfd-strict", "BOOL", |text| switch(text).map(Setting::BfdStrict))
         .bare("true")
-        .help("no BGP session before BFD is up"),
-    vip("peers", "PEER …", peers).help(
-        "the only peers that hear of it: addresses, and `unnumbered:eth0` for an unnumbered one; without it all do",
-    ),
+        .help("keep the BGP session down until BFD is up"),
+    vip("peers", "PEER …", peers)
+        .help("advertise only to these peers: addresses, or `unnumbered:eth0`; all peers by default"),
     vip("lease", "NAME", lease)
-        .help("the Lease whose holder serves it, beside the control plane's and like it; without it that one"),
+        .help("name of a separate Lease for this VIP, with the same timers; the control plane's Lease by default"),
 ];
 
 impl Setting {
@@ -150,7 +152,7 @@ fn peers(text: &str) -> Result<Setting, String> {
         let interface = || word.strip_prefix("unnumbered:").filter(|name| is_interface_name(name));
         let host = bracketed(word).map(PeerHost::Address);
         let host = host.or_else(|| interface().map(|name| PeerHost::Interface(name.to_owned())));
-        host.ok_or_else(|| format!("has {word:?}, which is no peer; expected addresses, or unnumbered:eth0"))
+        host.ok_or_else(|| format!("has {word:?}, which is not a peer; expected addresses, or unnumbered:eth0"))
     };
     let peers: BTreeSet<PeerHost> = text.split_whitespace().map(read).collect::<Result<_, _>>()?;
     Ok(Setting::Peers(peers.into()))
@@ -188,7 +190,7 @@ fn switch(text: &str) -> Result<bool, String> {
 fn plain(text: &str) -> Result<String, String> {
     match text {
         _ if text.len() > LONGEST_TEXT => Err(format!("has {} bytes; expected {LONGEST_TEXT} at most", text.len())),
-        _ if text.chars().any(char::is_control) => Err("has a control character in it".to_owned()),
+        _ if text.chars().any(char::is_control) => Err("contains a control character".to_owned()),
         _ => Ok(text.to_owned()),
     }
 }
@@ -198,7 +200,7 @@ fn communities(text: &str) -> Result<Setting, String> {
     let communities: Communities = text.split_whitespace().map(read).collect::<Result<_, _>>()?;
     let len = communities.encoded_len();
     if len > Communities::MAX_LEN {
-        return Err(format!("takes {len} bytes of a message; {} are the most", Communities::MAX_LEN));
+        return Err(format!("takes {len} bytes of a message; {} is the limit", Communities::MAX_LEN));
     }
     Ok(Setting::Communities(communities))
 }
@@ -212,7 +214,7 @@ fn next_hop(text: &str) -> Result<Setting, String> {
         let twice = match word.parse() {
             Ok(IpAddr::V4(address)) => v4.replace(address).is_some(),
             Ok(IpAddr::V6(address)) => v6.replace(address).is_some(),
-            Err(_) => return Err(format!("has {word:?}, which is no IP address; expected self, or addresses")),
+            Err(_) => return Err(format!("has {word:?}, which is not an IP address; expected self, or addresses")),
         };
         if twice {
             return Err("has two addresses of one family; expected one of each at most".to_owned());
@@ -225,7 +227,7 @@ fn families(text: &str) -> Result<Setting, String> {
     let family = |word| match word {
         "ipv4" => Ok(Family::Ipv4Unicast),
         "ipv6" => Ok(Family::Ipv6Unicast),
-        _ => Err(format!("has {word:?}, which is no address family; expected ipv4, ipv6 or both")),
+        _ => Err(format!("has {word:?}, which is not an address family; expected ipv4, ipv6 or both")),
     };
     text.split_whitespace().map(family).collect::<Result<_, _>>().map(Setting::Families)
 }
@@ -235,6 +237,6 @@ fn connect(text: &str) -> Result<Setting, String> {
         "active" => Ok(Setting::Connect(Connect::Active)),
         "passive" => Ok(Setting::Connect(Connect::Passive)),
         "both" => Ok(Setting::Connect(Connect::Both)),
-        _ => Err("is not who makes the connection; expected active, passive or both".to_owned()),
+        _ => Err("is not a connection mode; expected active, passive or both".to_owned()),
     }
 }

@@ -187,8 +187,8 @@ fn virtual_ips_of_a_control_plane_elsewhere_are_no_services() {
     let Config { vips, services, .. } = config(&with("10.88.0.40,fd00::40"), &[]);
     let reserved = ["10.88.0.40", "fd00::40"].map(|text| text.parse::<std::net::IpAddr>().unwrap()).to_vec();
     assert_eq!((vips, services.map(|services| services.reserved)), (vec![], Some(reserved)));
-    let said =
-        "--address (address): has what is no IP address; without --controlplane it says what no Service can have";
+    let said = "--address (address): contains an invalid IP address; without --controlplane, it lists the addresses that \
+         Services cannot use";
     assert!(warnings(&with("vip.example.com"), &[]).contains(&said.to_owned()));
 }
 
@@ -210,11 +210,12 @@ fn a_variable_counts_before_a_flag() {
     assert_eq!(
         lines(&warnings),
         [
-            "bgp_as (--localAS): bgp_as is \"65002\" and --localAS is \"65001\", which is ignored: a variable counts before a \
-         flag, as in kube-vip",
-            "bgp_peers (--bgppeers): differs from --bgppeers, which is ignored: a variable counts before a flag, as in kube-vip",
-            "bgp_sourceip (--sourceIP): bgp_sourceip is \"10.0.0.8\" and bgp_source_ip is \"10.0.0.9\", which is ignored: the \
-         newer name counts",
+            "bgp_as (--localAS): bgp_as is \"65002\" and --localAS is \"65001\", which is ignored: a variable takes \
+             precedence over a flag, as in kube-vip",
+            "bgp_peers (--bgppeers): differs from --bgppeers, which is ignored: a variable takes precedence over a \
+             flag, as in kube-vip",
+            "bgp_sourceip (--sourceIP): bgp_sourceip is \"10.0.0.8\" and bgp_source_ip is \"10.0.0.9\", which is \
+             ignored: the newer name takes precedence",
         ]
     );
 }
@@ -223,9 +224,10 @@ fn a_variable_counts_before_a_flag() {
 fn a_misspelt_variable_is_named_with_the_mistake_that_it_causes() {
     let service = ("LB_PORT", "tcp://10.96.0.1:80");
     let variables = [("vip_adress", "10.88.0.40"), ("VIP_ARP", "true"), ("vip_apr", "true"), ("ADDRES", "x"), service];
-    let odd = ["vip_adress: is not known; did you mean vip_address?", "VIP_ARP: is not known; did you mean vip_arp?"];
+    let odd =
+        ["vip_adress: unknown variable; did you mean vip_address?", "VIP_ARP: unknown variable; did you mean vip_arp?"];
     assert_eq!(warnings(&[], &variables), odd);
-    let missing = "--address (address): no virtual IP is given; expected an IPv4 or IPv6 address";
+    let missing = "--address (address): no VIP is set; expected an IPv4 or IPv6 address";
     assert_eq!(mistakes(&[("address", "")], &variables), [&[missing], &odd[..]].concat());
 }
 
@@ -266,14 +268,13 @@ fn where_the_lease_lives() {
     let quiet = |place: &str| (place.to_owned(), vec![]);
     assert_eq!(place(&[], None), quiet("kube-system/plndr-cp-lock"));
     assert_eq!(place(&[], Some("kube-system")), quiet("kube-system/plndr-cp-lock"));
-    let elsewhere = "--namespace (cp_namespace): as in kube-vip the lease lives in this pod's namespace \"ha\"; static pods \
-                     have theirs in \"kube-system\", so beside any of them two nodes would hold the virtual IP: --leaseName \
-                     kube-system/NAME makes it one lease";
+    let elsewhere = "--namespace (cp_namespace): as in kube-vip, the lease is in this pod's namespace \"ha\", but static pods \
+         use \"kube-system\", so mixing them causes split brain; set --leaseName kube-system/NAME to share one lease";
     assert_eq!(place(&[], Some("ha")), ("ha/plndr-cp-lock".to_owned(), vec![elsewhere.to_owned()]));
     assert_eq!(place(&[("namespace", "x")], None), quiet("x/plndr-cp-lock"));
     assert_eq!(place(&[("namespace", "x"), ("leaseName", "y/z")], Some("ha")), quiet("y/z"));
-    let ignored = "--namespace (cp_namespace): \"x\" is ignored: as in kube-vip the lease lives in this pod's namespace \
-                   \"ha\"; --leaseName x/NAME overrules that";
+    let ignored = "--namespace (cp_namespace): \"x\" is ignored: as in kube-vip, the lease is in this pod's namespace \"ha\"; \
+         set --leaseName x/NAME to override that";
     assert_eq!(place(&[("namespace", "x")], Some("ha")), ("ha/plndr-cp-lock".to_owned(), vec![ignored.to_owned()]));
 }
 
@@ -293,7 +294,7 @@ fn the_password_file() {
     };
     let name = "--peerPassFile (bgp_peerpass_file): \"/p\"";
     let said = |text: &str| vec![format!("{name}{text}")];
-    let trimmed = said(": the line break at its end is not part of the password");
+    let trimmed = said(": the trailing line break is not part of the password");
     assert_eq!(read(Ok(b"a:b, c")), (Some("a:b, c".to_owned()), vec![]));
     for (content, password, cause) in [
         ("\u{feff}pw", "\u{feff}pw", "a byte order mark (BOM)"),
@@ -309,8 +310,8 @@ fn the_password_file() {
     assert_eq!(read(Ok(b"pw\r\n")), (Some("pw".to_owned()), trimmed.clone()));
     assert_eq!(read(Ok(&[&[b'x'; 80][..], b"\n"].concat())), (Some("x".repeat(80)), trimmed));
     assert_eq!(read(Ok(b"\n")), (None, said(": the password is empty; expected 1 to 80 bytes")));
-    assert_eq!(read(Ok(b"GG\0GG")), (None, said(": the password has a NUL byte in it")));
-    assert_eq!(read(Ok(&[b'x'; 81])), (None, said(": the password has 81 bytes; TCP-MD5 takes 80 at most")));
+    assert_eq!(read(Ok(b"GG\0GG")), (None, said(": the password contains a NUL byte")));
+    assert_eq!(read(Ok(&[b'x'; 81])), (None, said(": the password has 81 bytes; the TCP-MD5 limit is 80")));
     assert_eq!(read(Ok(b"G\xff")), (None, said(": the password is not UTF-8")));
     assert_eq!(read(Err("it is a directory")), (None, said(" cannot be read: it is a directory")));
 }

@@ -1,4 +1,4 @@
-//! What a valid configuration is made of.
+//! The types of a validated configuration.
 
 use std::collections::BTreeMap;
 use std::fmt;

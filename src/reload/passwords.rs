@@ -30,7 +30,7 @@ pub fn read_password_file(path: &Path) -> Result<SecretSlice<u8>, String> {
         Err(error) => Err(match error.kind() {
             ErrorKind::NotFound => "there is no such file; a hostPath must exist and be mounted".to_owned(),
             ErrorKind::IsADirectory => {
-                "it is a directory; the kubelet makes one where a hostPath without a type does not exist".to_owned()
+                "it is a directory; the kubelet creates one if a hostPath without a type does not exist".to_owned()
             }
             _ => error.to_string(),
         }),
@@ -206,8 +206,8 @@ mod tests {
         assert_eq!((change(&mut file), said(&file)), (None, absent.to_owned()));
         let cases: [(&[u8], &str); 4] = [
             (b"\n", "the password is empty; expected 1 to 80 bytes"),
-            (b"GG\0", "the password has a NUL byte in it"),
-            (&[b'G'; 81], "the password has 81 bytes; TCP-MD5 takes 80 at most"),
+            (b"GG\0", "the password contains a NUL byte"),
+            (&[b'G'; 81], "the password has 81 bytes; the TCP-MD5 limit is 80"),
             (b"G\xff", "the password is not UTF-8"),
         ];
         for (content, wrong) in cases {

@@ -65,26 +65,29 @@ pub(super) fn mistakes(cluster: &mut Cluster) -> Result<()> {
 
 fn mistake(spec: Spec, said: &[&str]) -> Mistake {
     let mut said: Vec<String> = said.iter().map(|line| format!("vipcast: {line}")).collect();
-    let count = if said.len() == 1 { "1 mistake".to_owned() } else { format!("{} mistakes", said.len()) };
+    let count = if said.len() == 1 { "1 error".to_owned() } else { format!("{} errors", said.len()) };
     said.push(format!("vipcast: {count} in the configuration, nothing was changed; see vipcast help manager"));
     Mistake { spec, said }
 }
 
-const BAD_ADDRESS: &str = "--address (address): \"10.88.0.400\" is not an IP address; expected one like 10.0.0.40 or \
-                           2001:db8::40";
+const BAD_ADDRESS: &str =
+    "--address (address): \"10.88.0.400\" is not an IP address; expected a value such as 10.0.0.40 or 2001:db8::40";
 const RENEW: &str = "--leaseRenewDuration (vip_renewdeadline): 5 s is not shorter than the 5 s of --leaseDuration \
-                     (vip_leaseduration): a holder would announce beyond its lease";
+     (vip_leaseduration): the leader would announce after its lease expires";
 const AS_ZERO: &str = "--localAS (bgp_as): AS number \"0\" is reserved (RFC 7607); expected 1 to 4294967295";
-const BOTH_SOURCES: &str = "--sourceIP (bgp_sourceip): \"10.77.0.11\" is given together with --sourceIF (bgp_sourceif); \
-                            give one of them";
-const BRACKETS: &str = "--bgppeers (bgp_peers): peer 1: an IPv6 address stands in brackets: [2001:db8::1]:65001";
-const LONG_PASSWORD: &str = "--peerPass (bgp_peerpass): the password has 81 bytes; TCP-MD5 takes 80 at most";
+const BOTH_SOURCES: &str =
+    "--sourceIP (bgp_sourceip): \"10.77.0.11\" conflicts with --sourceIF (bgp_sourceif); set only one of them";
+const BRACKETS: &str = "--bgppeers (bgp_peers): peer 1: enclose an IPv6 address in brackets: [2001:db8::1]:65001";
+const LONG_PASSWORD: &str = "--peerPass (bgp_peerpass): the password has 81 bytes; the TCP-MD5 limit is 80";
 
 /// With the names in the kernel's own order; some kernels put devices of their own into every namespace.
 fn no_interface(node: &Host) -> Result<String> {
     let table = node.exec("cat", &["/proc/net/dev"])?;
     let names: Vec<&str> = table.lines().filter_map(|line| Some(line.split_once(':')?.0.trim())).collect();
-    Ok(format!("--interface (vip_interface): \"eth9\" is not an interface of this host; it has {}", names.join(", ")))
+    Ok(format!(
+        "--interface (vip_interface): \"eth9\" is not an interface of this host; available: {}",
+        names.join(", ")
+    ))
 }
 
 fn hold_time(text: &str) -> String {
@@ -92,7 +95,7 @@ fn hold_time(text: &str) -> String {
 }
 
 fn peer_as(text: &str) -> String {
-    format!("--peerAS (bgp_peeras): AS number {text:?} is not one; expected 1 to 4294967295, in plain decimal")
+    format!("--peerAS (bgp_peeras): AS number {text:?} is invalid; expected 1 to 4294967295, in plain decimal")
 }
 
 /// Each mistake alone.
@@ -110,7 +113,7 @@ fn one_by_one(good: &Spec, interface: &str) -> Vec<Mistake> {
         with("interface", "eth9", interface),
         mistake(
             good.clone().without("bgppeers"),
-            &["--bgppeers (bgp_peers): no peer is given; expected host:AS here, or an address by --peerAddress"],
+            &["--bgppeers (bgp_peers): no peer is configured; set host:AS here, or use --peerAddress"],
         ),
         with("bgppeers", "fd77::1:65001", BRACKETS),
         mistake(good.clone().flag("sourceIP", "10.77.0.11").flag("sourceIF", "data0"), &[BOTH_SOURCES]),
@@ -118,8 +121,8 @@ fn one_by_one(good: &Spec, interface: &str) -> Vec<Mistake> {
             good.clone().flag("bgppeers", "10.77.0.1,10.77.0.1:65001:secret:maybe"),
             &[
                 "--bgppeers (bgp_peers): peer 1: AS number is missing; expected host:AS, AS 1 to 4294967295",
-                "--bgppeers (bgp_peers): peer 2: multihop (not shown) is not true or false; a password with a colon \
-                 or a comma cannot stand here: use --peerPassFile",
+                "--bgppeers (bgp_peers): peer 2: multihop (not shown) is not true or false; for a password with a \
+                 colon or a comma, use --peerPassFile",
             ],
         ),
     ]
@@ -246,7 +249,7 @@ fn check_log(said: &str) -> Result<()> {
     }
     let option = |line: &Value| Some((line.get("option")?.clone(), line.get("message")?.clone()));
     let warnings: Vec<(Value, Value)> = lines.iter().filter_map(option).collect();
-    let rule = "which is ignored: a variable counts before a flag, as in kube-vip";
+    let rule = "which is ignored: a variable takes precedence over a flag, as in kube-vip";
     let expected = [
         (
             "vip_leaderelection (--leaderElection)",
@@ -266,6 +269,6 @@ fn help_is_readable(node: &Host) -> Result<()> {
     let help = wait::until("help", SOON, || node.exec(crate::paths::vipcast()?, &["manager", "--help"]))?;
     let wide: Vec<&str> = help.lines().filter(|line| line.chars().count() > 100).collect();
     ensure!(wide.is_empty(), "too wide: {wide:?}");
-    ensure!(help.contains("A variable counts before a flag"), "the precedence is not in:\n{help}");
+    ensure!(help.contains("variable takes precedence over a flag"), "the precedence is not in:\n{help}");
     Ok(())
 }

@@ -211,8 +211,8 @@ fn broken() -> Vec<(&'static str, String, Vec<&'static str>)> {
             "c.yaml",
             format!("enableBGP: true\nenableBGP: false\npassword: {PLAIN}\npassword: {PLAIN}\n"),
             vec![
-                ":2:1: the key enableBGP is there twice, first in line 1",
-                ":4:1: the key password is there twice, first in line 3",
+                ":2:1: the key enableBGP appears twice, first in line 1",
+                ":4:1: the key password appears twice, first in line 3",
             ],
         ),
         (
@@ -226,11 +226,12 @@ fn broken() -> Vec<(&'static str, String, Vec<&'static str>)> {
                 ":5:3 bgp.localAs: unknown key; did you mean localAS?",
                 ":8:30 bgp.peers[0].as: \"0\" is not valid; expected a number, 1 to 4294967295",
                 ":8:33 bgp.peers[0].passwrod: unknown key; did you mean password?",
-                ":3:8 vips[0]: \"10.88.0.400\" is not an IP address; expected one like 10.0.0.40 or 2001:db8::40",
+                ":3:8 vips[0]: \"10.88.0.400\" is not an IP address; expected a value such as 10.0.0.40 or \
+                 2001:db8::40",
                 ":9:15 bgp.peers[1].address: is not an IP address (not shown); host names are not supported",
                 ":10:59 election.renewDeadlineSeconds: 3 s is not shorter than the 3 s of FILE:10:34 \
-                 election.leaseDurationSeconds: a holder would announce beyond its lease",
-                ":6:13 bgp.routerID: \"0.0.0.0\" is not a BGP Identifier; expected an IPv4 address but 0.0.0.0",
+                 election.leaseDurationSeconds: the leader would announce after its lease expires",
+                ":6:13 bgp.routerID: \"0.0.0.0\" is not a BGP Identifier; expected an IPv4 address other than 0.0.0.0",
             ],
         ),
     ]
@@ -243,7 +244,7 @@ fn mistakes(site: &mut Site) -> Result<()> {
         let shown = path.display().to_string();
         let mut lines: Vec<String> =
             expected.iter().map(|line| format!("vipcast: {shown}{}", line.replace("FILE", &shown))).collect();
-        let count = if lines.len() == 1 { "1 mistake".to_owned() } else { format!("{} mistakes", lines.len()) };
+        let count = if lines.len() == 1 { "1 error".to_owned() } else { format!("{} errors", lines.len()) };
         lines.push(format!("vipcast: {count} in the configuration, nothing was changed; see vipcast help manager"));
         refused(&node, &Spec::manager().flag("config-file", shown), &lines)?;
     }
@@ -252,7 +253,7 @@ fn mistakes(site: &mut Site) -> Result<()> {
         "vipcast: --config-file (config_file): {absent:?} cannot be read: there is no such file; a hostPath must exist and \
          be mounted"
     );
-    let count = "vipcast: 1 mistake in the configuration, nothing was changed; see vipcast help manager".to_owned();
+    let count = "vipcast: 1 error in the configuration, nothing was changed; see vipcast help manager".to_owned();
     refused(&node, &Spec::manager().flag("config-file", absent), &[text, count])
 }
 

@@ -50,16 +50,16 @@ fn check(site: &mut Site) -> Result<()> {
         (
             good().flag("bgpHoldTimer", 90),
             2,
-            "10.77.0.1:179: an uplink that dies silently is noticed after 90 s, by the hold time of 90 s, though the lease of \
-             5 s would move sooner: worst case 91.6 s of silence",
+            "10.77.0.1:179: a silent uplink failure is detected after 90 s, by the hold time of 90 s, which exceeds \
+             the lease of 5 s and causes an outage of up to 91.6 s",
         ),
         (
             good().flag("bgpHoldTimer", 9).flag("bgpPeerOptions", "*;bfd;bfd-tx=1000;bfd-multiplier=100"),
             2,
-            "10.77.0.1:179: BFD notices a dead path after 100 s (100 x 1 s), no sooner than the 9 s",
+            "10.77.0.1:179: the BFD detection time of 100 s (100 x 1 s) is not shorter than the 9 s",
         ),
         (good().flag("bgpHoldTimer", 9).flag("bgpKeepAliveInterval", 6), 2, "6 s is more than a third of the 9 s"),
-        (good().switch("bgpStandby"), 2, "without BFD this router turns to a standby only when it notices"),
+        (good().switch("bgpStandby"), 2, "without BFD, this router switches to a standby route only after"),
     ];
     let before = node.addresses("lo")?;
     for (spec, code, words) in cases {
@@ -85,7 +85,7 @@ fn comes_true(cluster: &mut Cluster) -> Result<()> {
     let lost = clock::now();
     cluster.site.lab.cut(&node, Net::Management, Cut::Both)?;
     let moved = pair.wait_moved(cluster)?;
-    silent("API lost", &pair, lost, &moved, worst("API out of the holder's reach")?)?;
+    silent("API lost", &pair, lost, &moved, worst("API unreachable from the leader")?)?;
     drop(pair);
     cluster.reset()?;
     let pair = Pair::start(cluster, &[Kind::Bird], HOLD)?;

@@ -42,7 +42,7 @@ fn power_loss(cluster: &mut Cluster) -> Result<()> {
     let mut pair = Pair::start(cluster, &ROUTERS, HOLD)?;
     let spec = pair::spec(cluster, 1, &pair.routers, HOLD)?;
     let node = cluster.site.node(1)?.clone();
-    let worst = foretold(&node, &spec, "node cut off or without power")?;
+    let worst = foretold(&node, &spec, "node isolated or powered off")?;
     let lost = clock::now();
     // It must not live to see one link go before the other.
     pair.one.freeze()?;
@@ -64,7 +64,7 @@ fn node_frozen(cluster: &mut Cluster) -> Result<()> {
     let pair = Pair::start(cluster, &ROUTERS, HOLD)?;
     let spec = pair::spec(cluster, 1, &pair.routers, HOLD)?;
     let node = cluster.site.node(1)?.clone();
-    let worst = foretold(&node, &spec, "node cut off or without power")?;
+    let worst = foretold(&node, &spec, "node isolated or powered off")?;
     let server = cluster.servers.first().context("no API server")?;
     let frozen = clock::now();
     pair.one.freeze()?;

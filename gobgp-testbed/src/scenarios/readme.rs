@@ -47,8 +47,7 @@ fn static_pod(cluster: &mut Cluster) -> Result<()> {
         let words: Vec<&str> = words.iter().map(String::as_str).collect();
         let (yaml, said) = run(&cluster.site.lab.ops, &words)?;
         // Of a DaemonSet it says what that would replace.
-        let is_fine =
-            said.lines().all(|line| line.starts_with("vipcast: note: where the control plane's virtual IP is a"));
+        let is_fine = said.lines().all(|line| line.starts_with("vipcast: note: if a DaemonSet already serves"));
         ensure!(is_fine, "it says {said}");
         let taken = accepted(&api, &yaml).with_context(|| format!("README's {words:?}"))?;
         if words.contains(&"pod") && words.contains(&"--bgp") {

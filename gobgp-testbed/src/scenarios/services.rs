@@ -379,7 +379,7 @@ fn refused(cluster: &mut Cluster) -> Result<()> {
         (
             "long",
             "x".repeat(200_000),
-            format!("{:?}… is not an IP address; expected one like 10.0.0.40 or 2001:db8::40", "x".repeat(64)),
+            format!("{:?}… is not an IP address; expected a value such as 10.0.0.40 or 2001:db8::40", "x".repeat(64)),
         ),
     ];
     let status: Value = serde_json::from_str(&Control::of(cluster.site.node(1)?).run(&["status", "--json"])?.out)?;

@@ -1,4 +1,4 @@
-//! The subcommands.
+//! Definitions of the `manifest`, `kubeadm` and `sample` subcommands.
 
 use clap::{Arg, ArgAction, ArgMatches, Command as Clap};
 
@@ -18,35 +18,33 @@ const JOIN: &str = "join";
 const OWN: [&str; 7] = [IN_CLUSTER, IMAGE, TAINT, ROLE, ROLE_BINDING, CONFIG, PASSWORD];
 
 /// Below each help text.
-const OUTPUT: &str = "\
-The YAML goes to the standard output, everything else to the standard error; on a mistake there is no YAML, and the exit
-code is 1. Variables of the environment count before flags, as in kube-vip.";
+const OUTPUT: &str = "YAML is written to stdout and messages to stderr. On an error, no YAML is written and the exit status is 1.\nAs \
+     in kube-vip, environment variables take precedence over flags.";
 
 /// `manifest`, `kubeadm`, `sample`.
 pub(in super::super) fn commands() -> [Clap; 3] {
     let pod =
         |name: &'static str, about: &'static str| with_options(name, about).args([in_cluster(), image(), password()]);
-    let config = value(CONFIG, "PATH", "a kubeconfig; not read, nothing is asked of the cluster");
+    let config = value(CONFIG, "PATH", "kubeconfig path; accepted for compatibility and ignored");
     [
-        group("manifest", "Print a manifest that runs vipcast with these flags").subcommands([
-            pod("pod", "A static pod, for /etc/kubernetes/manifests"),
-            pod("daemonset", "A DaemonSet")
-                .arg(switch(TAINT, "on control-plane nodes only, and whatever their taints")),
-            with_options("rbac", "A service account and what it may do").args([
+        group("manifest", "Generate a Kubernetes manifest").subcommands([
+            pod("pod", "Generate a static pod for /etc/kubernetes/manifests"),
+            pod("daemonset", "Generate a DaemonSet")
+                .arg(switch(TAINT, "run only on control-plane nodes, and tolerate their taints")),
+            with_options("rbac", "Generate the service account and its RBAC rules").args([
                 in_cluster(),
                 image(),
-                switch(ROLE, "Roles instead of a ClusterRole, and bindings of them"),
-                switch(
-                    ROLE_BINDING,
-                    "bind the ClusterRole in the namespaces where it is needed, not in the whole cluster",
-                ),
+                switch(ROLE, "generate Roles and RoleBindings instead of a ClusterRole"),
+                switch(ROLE_BINDING, "bind the ClusterRole only in the namespaces that need it"),
             ]),
         ]),
-        group("kubeadm", "Print the static pod of a kubeadm control plane")
-            .subcommands([pod("init", "For the first node"), pod(JOIN, "For the others").arg(config)]),
-        group("sample", "Print the examples of kube-vip 0.1").subcommands([
-            with_options("config", "A configuration file for `start -c`").arg(image()),
-            with_options("manifest", "The pod that reads it").arg(image()),
+        group("kubeadm", "Generate the static pod for a kubeadm control plane").subcommands([
+            pod("init", "Generate the static pod for the first node"),
+            pod(JOIN, "Generate the static pod for a joining node").arg(config),
+        ]),
+        group("sample", "Generate sample files in the format of kube-vip 0.1").subcommands([
+            with_options("config", "Generate a configuration file for `start -c`").arg(image()),
+            with_options("manifest", "Generate a pod that reads that file").arg(image()),
         ]),
     ]
 }
@@ -90,11 +88,11 @@ fn in_cluster() -> Arg {
 }
 
 fn image() -> Arg {
-    value(IMAGE, "IMAGE", "the image; without a tag it is this version's [default: vipcast with its version]")
+    value(IMAGE, "IMAGE", "container image; the tag defaults to this version [default: vipcast]")
 }
 
 fn password() -> Arg {
-    switch(PASSWORD, "print passwords and tokens too; without it the standard error says where to put them")
+    switch(PASSWORD, "include passwords and tokens in the manifest instead of referring to files or a Secret")
 }
 
 /// What one of these commands asks for, and the matches of all its words that may hold options, in their order.

@@ -1,4 +1,4 @@
-//! The pod: one container in the node's network, with what it needs and no more.
+//! The pod spec: one host-network container with only the capabilities and mounts that the configuration needs.
 
 use k8s_openapi::api::core::v1::{
     Affinity, Capabilities, ConfigMapProjection, ConfigMapVolumeSource, Container, ExecAction, HostAlias,
@@ -181,7 +181,7 @@ fn mount(words: &Words<'_>, secrets: &Secrets, mounts: &mut Mounts, notes: &mut 
     }
     configuration(words, mounts, notes);
     if words.is_given(&NODE_NAME) {
-        notes.push("note: --nodeName is left out: each pod has the name of its own node".to_owned());
+        notes.push("note: --nodeName is omitted, because each pod uses the name of its node".to_owned());
     }
     Ok(())
 }
@@ -204,8 +204,8 @@ fn configuration(words: &Words<'_>, mounts: &mut Mounts, notes: &mut Vec<String>
                 mounts.secret("cloud-sa-volume", CLOUD_SECRET, directory);
                 let namespace = words.namespace();
                 notes.push(format!(
-                    "note: the file of --provider-config is from a Secret, which the vendor's cloud controller manager has \
-                     too: kubectl -n {namespace} create secret generic {CLOUD_SECRET} --from-file={path}"
+                    "note: --provider-config is mounted from the Secret that the cloud controller manager also uses: \
+                     kubectl -n {namespace} create secret generic {CLOUD_SECRET} --from-file={path}"
                 ));
             }
             None => mounts.host("cloud-config", path, "File", path),
@@ -219,8 +219,8 @@ fn configuration(words: &Words<'_>, mounts: &mut Mounts, notes: &mut Vec<String>
     );
     if status_command(words).is_some() {
         notes.push(
-            "note: there is no liveness probe, as the file of --config-file may name a provider that is waited for, or have \
-             no control socket"
+            "note: there is no liveness probe, because --config-file may enable a provider that delays start-up, or \
+             disable the control socket"
                 .to_owned(),
         );
     }
@@ -230,7 +230,8 @@ fn configuration(words: &Words<'_>, mounts: &mut Mounts, notes: &mut Vec<String>
             mounts.config_map(directory);
             let namespace = words.namespace();
             notes.push(format!(
-                "note: the file is from a ConfigMap: kubectl -n {namespace} create configmap {NAME} --from-file={path}"
+                "note: the configuration file is mounted from a ConfigMap: kubectl -n {namespace} create configmap \
+                 {NAME} --from-file={path}"
             ));
         }
         // A file that is mounted alone stays the one it was when another takes its place.

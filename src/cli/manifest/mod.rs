@@ -1,4 +1,4 @@
-//! `manifest`, `kubeadm`, `sample`: what a cluster is to run, as YAML, from the same words as `manager`'s.
+//! `manifest`, `kubeadm` and `sample`: generates Kubernetes YAML from the options of `manager`.
 //!
 //! Only flags, variables and the configuration file are read. The host is not inspected, because the pod runs elsewhere.
 
@@ -107,34 +107,31 @@ fn advice(words: &Words<'_>) -> Vec<String> {
     let (wanted, mut notes) = (words.wanted, Vec::new());
     if wanted.what == What::DaemonSet && !words.is_on(&CONTROL_PLANE) && words.is_on(&SERVICES) {
         notes.push(
-            "note: where the control plane's virtual IP is a DaemonSet's too (k3s, RKE2, Talos) this one would replace it: \
-             print one for both, with --controlplane --services"
+            "note: if a DaemonSet already serves the control-plane VIP (k3s, RKE2, Talos), this one replaces it; \
+             generate one for both with --controlplane --services"
                 .to_owned(),
         );
         if words.values(&ADDRESS).is_empty() {
-            notes.push(
-                "note: give the control plane's virtual IP by --address, or a Service may ask for it and get it"
-                    .to_owned(),
-            );
+            notes.push("note: set --address to the control-plane VIP so that no Service can claim it".to_owned());
         }
     } else if wanted.what == What::DaemonSet && !wanted.taint {
         notes.push(
-            "note: nodes with a taint get no pod, as kubeadm's control-plane nodes have one; with --taint these get it, and \
-             no others"
+            "note: pods do not run on tainted nodes, such as kubeadm's control-plane nodes; with --taint they run \
+             only on control-plane nodes"
                 .to_owned(),
         );
     }
     if wanted.what == What::Pod && wanted.in_cluster {
         notes.push(
-            "warning: --inCluster: a static pod may not use a service account, so kubelet refuses this one where it is a \
-             file in /etc/kubernetes/manifests; apply it as a bare pod, or leave --inCluster out"
+            "warning: --inCluster: a static pod may not use a service account, so the kubelet rejects this manifest \
+             in /etc/kubernetes/manifests; apply it as a regular pod, or remove --inCluster"
                 .to_owned(),
         );
     }
     if wanted.config {
         notes.push(
-            "note: --config is not read, as nothing is asked of the cluster; the kubeconfig of the pod is \
-             --k8sConfigPath"
+            "note: --config is ignored, because this command does not contact the cluster; set the pod's kubeconfig \
+             with --k8sConfigPath"
                 .to_owned(),
         );
     }

@@ -1,4 +1,4 @@
-//! The objects around the pod's spec, under kube-vip's names.
+//! The Pod and DaemonSet objects, named as in kube-vip.
 
 use std::collections::BTreeMap;
 

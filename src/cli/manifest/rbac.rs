@@ -1,4 +1,4 @@
-//! What a service account may do: exactly what vipcast asks for, under kube-vip's names.
+//! The service account and the minimal RBAC rules for a configuration, named as in kube-vip.
 
 use k8s_openapi::api::core::v1::ServiceAccount;
 use k8s_openapi::api::rbac::v1::{ClusterRole, ClusterRoleBinding, PolicyRule, Role, RoleBinding, RoleRef, Subject};
@@ -75,12 +75,13 @@ pub(super) fn documents(words: &Words<'_>, role: bool, rolebinding: bool) -> (Ve
     if role {
         documents.extend(in_namespaces(words));
         notes.push(
-            "note: a Role cannot grant anything on nodes: --drainOnCordon, --enableNodeLabeling and node annotations need the ClusterRole, and so do Services, to leave nodes their addresses"
+            "note: a Role cannot grant access to nodes; --drainOnCordon, --enableNodeLabeling, node annotations and \
+             the protection of node addresses from Services need the ClusterRole"
                 .to_owned(),
         );
         if words.is_on_by("svc_enable") && words.text("svc_namespace").is_none() {
-            let note =
-                "note: Services of all namespaces need the ClusterRole; with svc_namespace a Role there is enough";
+            let note = "note: watching Services in all namespaces needs the ClusterRole; with svc_namespace, a Role in that \
+                 namespace is enough";
             notes.push(note.to_owned());
         }
         return (documents, notes);

@@ -1,4 +1,4 @@
-//! `sample config` and `sample manifest`, as the 0.1 documents have them.
+//! `sample config` and `sample manifest`, in the format of kube-vip 0.1.
 
 use k8s_openapi::api::core::v1::{
     Capabilities, Container, HostPathVolumeSource, Pod, PodSpec, SecurityContext, Volume, VolumeMount,

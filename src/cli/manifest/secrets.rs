@@ -1,4 +1,4 @@
-//! What a manifest does not say: passwords and tokens, and where they are put instead.
+//! Keeps passwords and tokens out of manifests, and prints instructions for storing them in files or a Secret.
 //!
 //! A static pod may not reference a Secret, so there they are files in one directory of the node; a DaemonSet has a
 //! Secret mounted at the same place. Either way vipcast reads files, and takes up what changes in them.
@@ -60,8 +60,8 @@ impl Secrets {
         }
         if !words.is_ours() && !secrets.files.is_empty() {
             let spec = if words.is_given(&PEER_PASS) { &PEER_PASS } else { &BGP_PEERS };
-            let text = "kube-vip reads passwords from its environment alone, and a manifest is no place for them: leave them \
-                        out and add them by hand, or give --passwordInManifest";
+            let text = "kube-vip reads passwords only from its environment, which would expose them in the manifest; remove \
+                 them and add them manually, or set --passwordInManifest";
             return Err(mistake(spec, text));
         }
         let is_other =
@@ -87,8 +87,8 @@ impl Secrets {
             let other = self.own.insert(key.clone(), file.clone()).filter(|other| *other != file);
             if is_ours || other.is_some() {
                 let text = format!(
-                    "{file:?}: the Secret {NAME} holds the files of all peers by name, and {key:?} would be two of them; \
-                     give it another name"
+                    "{file:?}: the Secret {NAME} stores password files by name, and two files are named {key:?}; \
+                     rename one"
                 );
                 return Err(mistake(&BGP_PEER_OPTIONS, text));
             }
@@ -155,16 +155,17 @@ impl Secrets {
         let own: String = self.own.values().map(|path| format!(" --from-file={path}")).collect();
         if self.files.is_empty() {
             let create = format!("kubectl -n {namespace} create secret generic {NAME}{own}");
-            let note =
-                format!("note: password files are from a Secret; make it before the manifest is applied: {create}");
+            let note = format!(
+                "note: password files are mounted from a Secret; create it before applying the manifest: {create}"
+            );
             return if own.is_empty() { Vec::new() } else { vec![note] };
         }
         let is_static = words.wanted.what == What::Pod;
         let (sudo, dir) = if is_static { ("sudo ", DIRECTORY) } else { ("", "vipcast-secrets") };
         let head = if is_static {
-            "note: secrets are not in the manifest; put each into its file, on every node, before the pod is to start:"
+            "note: secrets are not in the manifest; write each to its file on every node before the pod starts:"
         } else {
-            "note: secrets are not in the manifest; make a Secret of them before it is applied:"
+            "note: secrets are not in the manifest; create a Secret before applying it:"
         };
         let mut lines = vec![head.to_owned(), format!("  {sudo}install -d -m 0700 {dir}")];
         for (file, content) in &self.files {

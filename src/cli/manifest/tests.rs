@@ -140,22 +140,18 @@ fn where_secrets_go_is_said_in_commands() {
     let line = "manifest pod MAIN --bgppeers 10.77.0.1:65001:a:b,10.77.0.2:65002:Sesame".replace("MAIN", MAIN_JOB);
     assert_eq!(
         refused(&line, &[]),
-        [
-            "--bgppeers (bgp_peers): peer 1: multihop (not shown) is not true or false; a password with a colon or a comma \
-          cannot stand here: use --peerPassFile"
-        ],
+        ["--bgppeers (bgp_peers): peer 1: multihop (not shown) is not true or false; for a password with a colon \
+             or a comma, use --peerPassFile"],
     );
     let line =
         "manifest daemonset MAIN --bgppeers [fd77::1]:65001:Sesame --inCluster --taint".replace("MAIN", MAIN_JOB);
-    let expected = "\
-note: secrets are not in the manifest; make a Secret of them before it is applied:
+    let expected = "note: secrets are not in the manifest; create a Secret before applying it:
   install -d -m 0700 vipcast-secrets
   install -m 0600 /dev/stdin vipcast-secrets/bgp-fd77--1    # type the password of fd77::1, Enter, Ctrl-D
   kubectl -n kube-system create secret generic vipcast --from-file=vipcast-secrets && rm -r vipcast-secrets";
     assert_eq!(printed(&line).notes, [expected]);
     let line = "manifest pod MAIN --peerAddress 10.77.0.4 --peerAS 65004 --peerPass Sesame".replace("MAIN", MAIN_JOB);
-    let expected = "\
-note: secrets are not in the manifest; put each into its file, on every node, before the pod is to start:
+    let expected = "note: secrets are not in the manifest; write each to its file on every node before the pod starts:
   sudo install -d -m 0700 /etc/kubernetes/vipcast
   sudo install -m 0600 /dev/stdin /etc/kubernetes/vipcast/bgp-10.77.0.4    # type the password of 10.77.0.4, Enter, Ctrl-D";
     assert_eq!(printed(&line).notes, [expected]);
@@ -167,7 +163,7 @@ fn variables_of_the_shell_count_before_flags() {
     let Printed { yaml, notes } = generated(&line, &[("address", "10.88.0.40"), ("HOME", "/")]).unwrap();
     assert!(yaml.contains("- name: address\n      value: \"10.88.0.40\"\n"), "{yaml}");
     let warning = "warning: address (--address): address is \"10.88.0.40\" and --address is \"10.88.0.41\", which is ignored: \
-                   a variable counts before a flag, as in kube-vip";
+         a variable takes precedence over a flag, as in kube-vip";
     assert_eq!(notes, [warning]);
 }
 
@@ -175,7 +171,7 @@ fn variables_of_the_shell_count_before_flags() {
 fn what_cannot_run_anywhere_is_refused() {
     assert_eq!(
         refused("manifest pod --bgp", &[]),
-        ["--address (address): no virtual IP is given; expected one like 10.0.0.40 or 2001:db8::40"],
+        ["--address (address): no VIP is set; expected a value such as 10.0.0.40 or 2001:db8::40"],
     );
     assert_eq!(
         refused("manifest daemonset --arp --address 10.88.0.40", &[("svc_enable", "yes")]),
@@ -183,15 +179,16 @@ fn what_cannot_run_anywhere_is_refused() {
     );
     assert_eq!(
         refused("manifest pod --address 10.88.0.400 --bgp --bgppeers 10.77.0.1:65001", &[]),
-        ["--address (address): \"10.88.0.400\" is not an IP address; expected one like 10.0.0.40 or 2001:db8::40"],
+        ["--address (address): \"10.88.0.400\" is not an IP address; expected a value such as 10.0.0.40 or \
+             2001:db8::40"],
     );
 }
 
 #[test]
 fn kube_vip_has_no_password_files() {
     let expected =
-        ["--bgppeers (bgp_peers): kube-vip reads passwords from its environment alone, and a manifest is no place \
-                     for them: leave them out and add them by hand, or give --passwordInManifest"];
+        ["--bgppeers (bgp_peers): kube-vip reads passwords only from its environment, which would expose them in \
+             the manifest; remove them and add them manually, or set --passwordInManifest"];
     let line = "manifest daemonset --address 10.88.0.40 --bgp --bgppeers 10.77.0.1:65001:Sesame --image ghcr.io/kube-vip/kube-vip";
     assert_eq!(refused(line, &[]), expected);
     assert!(printed(&format!("{line} --passwordInManifest")).yaml.contains("value: 10.77.0.1:65001:Sesame\n"));
@@ -204,8 +201,8 @@ fn kubeadm_prints_the_same_pod() {
     assert_eq!(printed(&format!("kubeadm init {rest}")), pod);
     let joined = printed(&format!("kubeadm join {rest} --config /x"));
     assert_eq!(joined.yaml, pod.yaml);
-    let note =
-        "note: --config is not read, as nothing is asked of the cluster; the kubeconfig of the pod is --k8sConfigPath";
+    let note = "note: --config is ignored, because this command does not contact the cluster; set the pod's kubeconfig with \
+         --k8sConfigPath";
     assert_eq!(joined.notes, [note]);
 }
 
@@ -280,8 +277,8 @@ fn how_own_files_come_into_the_secret_is_said() {
     let line = format!(
         "manifest daemonset --taint {MAIN_JOB} --peerAddress 10.77.0.4 --peerAS 65004 --peerPassFile /etc/vipcast/bgp"
     );
-    let expected = "note: password files are from a Secret; make it before the manifest is applied: kubectl -n kube-system \
-                    create secret generic vipcast --from-file=/etc/vipcast/bgp";
+    let expected = "note: password files are mounted from a Secret; create it before applying the manifest: kubectl -n \
+         kube-system create secret generic vipcast --from-file=/etc/vipcast/bgp";
     assert_eq!(printed(&line).notes, [expected]);
     let both = printed(&format!("{line} --bgppeers 10.77.0.1:65001:Sesame")).notes.concat();
     let create = "create secret generic vipcast --from-file=vipcast-secrets --from-file=/etc/vipcast/bgp && rm -r";

@@ -1,4 +1,4 @@
-//! The words of a manifest: what is given, what follows from it, and whether the image could run with it.
+//! The options of a manifest: applies implied settings and validates that the pod could start with them.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -132,7 +132,7 @@ impl<'a> Words<'a> {
             words = Self::unchecked(wanted, flags, variables).with_file(read);
         }
         if words.is_on(&CONTROL_PLANE) && !words.has_address() {
-            return Err(mistake(&ADDRESS, "no virtual IP is given; expected one like 10.0.0.40 or 2001:db8::40"));
+            return Err(mistake(&ADDRESS, "no VIP is set; expected a value such as 10.0.0.40 or 2001:db8::40"));
         }
         if words.is_on_by("vip_arp") || words.is_on_by("vip_ddns") || !words.is_ours() {
             words.needs.capabilities.insert("NET_RAW");
@@ -167,7 +167,7 @@ impl<'a> Words<'a> {
                     }
                     match has_overrides {
                         true => ("the pod would exit on a node whose overrides do not fix this: ", errors),
-                        false => ("the pod would end at once: ", errors),
+                        false => ("the pod would fail to start: ", errors),
                     }
                 }
             };
@@ -231,10 +231,7 @@ impl<'a> Words<'a> {
     /// What is to be said where this image refuses to run what is printed.
     pub fn refusal(&self) -> Option<String> {
         let spec = self.unbuilt().filter(|_| self.is_ours())?;
-        Some(format!(
-            "warning: {}: vipcast does not have this yet, and refuses to start with it",
-            Origin::Flag.name(spec)
-        ))
+        Some(format!("warning: {}: not supported; vipcast will refuse to start with it", Origin::Flag.name(spec)))
     }
 
     fn has_address(&self) -> bool {

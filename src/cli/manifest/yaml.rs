@@ -1,4 +1,4 @@
-//! Objects as YAML that every reader takes alike.
+//! Serializes objects as YAML that all common parsers read identically.
 
 use serde::Serialize;
 

@@ -1,4 +1,4 @@
-//! Load balancers: what our own option lists, and the one that kube-vip's options describe.
+//! Validates `--loadBalancers` and kube-vip's load balancer options.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -12,8 +12,7 @@ use crate::config::scalar::{decimal, host_port, listed, split_host_port};
 use crate::config::{BalancerConfig, Register};
 
 /// What to do where connections would come back for ever.
-const REMEDY: &str =
-    "take connections at the virtual IPs alone (;vip, --lbBindToVip or bindToVip: true), or at another port";
+const REMEDY: &str = "listen only on the VIPs (;vip, --lbBindToVip or bindToVip: true), or use another port";
 
 /// All of them; `None` where anything is wrong with one.
 pub(super) fn balancers(r: &mut Reader<'_>, register: Option<&Register>) -> Option<Vec<BalancerConfig>> {
@@ -37,7 +36,7 @@ pub(super) fn balancers(r: &mut Reader<'_>, register: Option<&Register>) -> Opti
     for balancer in &all {
         let port = balancer.port;
         if !ports.insert(port) {
-            r.mistake(&LOAD_BALANCERS, format!("port {port} is given twice; give each load balancer its own port (--lbPort is that of --enableLoadBalancer)"));
+            r.mistake(&LOAD_BALANCERS, format!("port {port} is used twice; give each load balancer its own port (--enableLoadBalancer uses --lbPort)"));
             is_good = false;
         }
         if let Some(wrong) = backends(r, balancer, register) {
@@ -76,15 +75,17 @@ fn backends(r: &Reader<'_>, balancer: &BalancerConfig, register: Option<&Registe
     let BalancerConfig { port, at_vips, servers, .. } = balancer;
     // Where it is not known who keeps the lease that is wrong, and said.
     if servers.is_empty() && register.is_some() && !has_kubernetes(r, register) {
-        return Some("has no backends, and there is no Kubernetes whose API servers it could take".to_owned());
+        return Some(
+            "has no backends, and API servers cannot be discovered without Kubernetes; list the backends".to_owned(),
+        );
     }
     if servers.is_empty() && !at_vips && decimal(r.raw.get(&PORT).text) == Some(u64::from(*port)) {
-        return Some(format!("is the API servers' own; {REMEDY}"));
+        return Some(format!("conflicts with the API server; {REMEDY}"));
     }
     servers.iter().find_map(|server| {
         let (host, to) = split_host_port(server)?;
         if host.parse::<IpAddr>().is_ok_and(|address| vips::is_one(r, address)) {
-            return Some(format!("has the backend {server}, a virtual IP; give the servers' own addresses"));
+            return Some(format!("has the backend {server}, which is a VIP; use the servers' own addresses"));
         }
         let is_itself = !at_vips && to == *port && is_here(r, host, register);
         is_itself.then(|| format!("has the backend {server}, which is the load balancer itself; {REMEDY}"))
@@ -105,7 +106,7 @@ fn of_kube_vip(r: &mut Reader<'_>) -> Option<BalancerConfig> {
     let bind = r.switch(&LB_BIND)?;
     let servers: Vec<String> = listed(r.text(&LB_BACKENDS).unwrap_or_default()).map(str::to_owned).collect();
     if let Some(wrong) = servers.iter().find(|server| !is_place(server)) {
-        return r.refuse(&LB_BACKENDS, format!("{wrong:?} is no server; expected HOST:PORT"));
+        return r.refuse(&LB_BACKENDS, format!("{wrong:?} is not a valid backend; expected HOST:PORT"));
     }
     let is_http = kind(r.text(&LB_TYPE).unwrap_or_default()).map_err(|why| r.mistake(&LB_TYPE, why)).ok()?;
     Some(BalancerConfig { port: port?, at_vips: bind || servers.is_empty(), servers, is_http })
@@ -125,10 +126,10 @@ fn parse(text: &str) -> Result<BalancerConfig, String> {
             ("backends", list) => {
                 balancer.servers = list.split_whitespace().map(str::to_owned).collect();
                 if let Some(wrong) = balancer.servers.iter().find(|server| !is_place(server)) {
-                    return Err(format!("has {wrong:?}, which is no server; expected HOST:PORT"));
+                    return Err(format!("has {wrong:?}, which is not a valid backend; expected HOST:PORT"));
                 }
             }
-            (key, _) => return Err(format!("has {key:?}, which is not known; expected backends, vip and type")),
+            (key, _) => return Err(format!("has {key:?}, which is an unknown key; expected backends, vip or type")),
         }
     }
     Ok(balancer)
@@ -139,7 +140,7 @@ fn kind(text: &str) -> Result<bool, String> {
     match text.to_ascii_lowercase().as_str() {
         "" | "tcp" => Ok(false),
         "http" => Ok(true),
-        _ => Err(format!("{text:?} cannot be passed on; expected tcp or http")),
+        _ => Err(format!("{text:?} is not a supported protocol; expected tcp or http")),
     }
 }
 

@@ -1,4 +1,4 @@
-//! The speaker and its timers.
+//! Validates the BGP speaker's settings and timers.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -35,7 +35,7 @@ pub(super) fn bgp(r: &mut Reader<'_>, vips: &[Vip], vip_options: Option<&VipOpti
     let (standby, as_path_fence) = (r.switch(&STANDBY), fences::as_path(r));
     let is_alone = ways::has_arp(r);
     if standby == Some(true) && is_alone {
-        r.warn(&STANDBY, format!("has no effect with {}: in a LAN one node alone may have the address", r.name(&ARP)));
+        r.warn(&STANDBY, format!("has no effect with {}: only one node in a LAN can own the address", r.name(&ARP)));
     }
     let (hold_time, keepalive) = timers?;
     let listen_port = listen_port?;
@@ -65,7 +65,10 @@ fn router_id(r: &mut Reader<'_>) -> Option<Option<Ipv4Addr>> {
     match text.parse::<Ipv4Addr>() {
         // RFC 6286 §2.1: any 4-octet number but zero.
         Ok(id) if !id.is_unspecified() => Some(Some(id)),
-        _ => r.refuse(&ROUTER_ID, format!("{text:?} is not a BGP Identifier; expected an IPv4 address but 0.0.0.0")),
+        _ => r.refuse(
+            &ROUTER_ID,
+            format!("{text:?} is not a BGP Identifier; expected an IPv4 address other than 0.0.0.0"),
+        ),
     }
 }
 
@@ -78,7 +81,7 @@ fn timers(r: &mut Reader<'_>) -> Option<(Duration, Duration)> {
         _ if hold == 0 => keepalive,
         _ if r.is_default(&KEEPALIVE) => keepalive.min(hold / 3),
         0 => {
-            let text = format!("0 sends none, so the peer's hold time of {hold} s would end every session");
+            let text = format!("0 disables keepalives, so the peer's hold time of {hold} s would end every session");
             return r.refuse(&KEEPALIVE, text);
         }
         n if n >= hold => {
@@ -97,8 +100,7 @@ fn hold_time(r: &mut Reader<'_>) -> Option<u64> {
         return r.refuse(&HOLD_TIME, format!("{text:?} is not a hold time; {expected}"));
     };
     if hold == 0 && ways::has_bgp(r) && ways::is_elected(r) {
-        let text = "0: no timer at the router ever clears the route of a holder that died or was cut off, so traffic \
-                    may go to it without bound; give 3 or more";
+        let text = "0 disables the hold timer, so routers keep a failed leader's route indefinitely; use 3 or more";
         r.warn(&HOLD_TIME, text);
     }
     Some(hold)

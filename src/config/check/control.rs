@@ -1,4 +1,4 @@
-//! The control socket, and what is answered over HTTP.
+//! Validates the control socket path and the HTTP listen addresses.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -14,7 +14,7 @@ pub(super) fn health_port(r: &mut Reader<'_>) -> Option<Option<u16>> {
     if r.text(&HEALTH_PORT) == Some("0") {
         return Some(None);
     }
-    let port = r.number(&HEALTH_PORT, 1024..=65535, "0 (none) or a port from 1024 on");
+    let port = r.number(&HEALTH_PORT, 1024..=65535, "0 (disabled) or an unprivileged port");
     port.and_then(|port| u16::try_from(port).ok()).map(Some)
 }
 
@@ -29,7 +29,7 @@ pub(super) fn http(r: &mut Reader<'_>) -> Option<Option<SocketAddr>> {
     let full = if text.starts_with(':') { format!("[::]{text}") } else { text.replace("localhost:", "127.0.0.1:") };
     let address = full.parse().ok().filter(|address: &SocketAddr| address.port() > 0);
     if address.is_none() {
-        let expected = "expected one like :2112 or 127.0.0.1:2112, or off";
+        let expected = "expected a value such as :2112 or 127.0.0.1:2112, or off";
         r.warn(
             &HTTP,
             format!("the metrics server is disabled: {text:?} is not an IP address with a fixed port; {expected}"),
@@ -46,9 +46,9 @@ pub(super) fn socket(r: &mut Reader<'_>) -> Option<Option<PathBuf>> {
     }
     let path = PathBuf::from(text);
     let wrong = if !path.is_absolute() || path.file_name().is_none() {
-        "is not the path of a socket"
+        "is not a valid socket path"
     } else if text.len() > LONGEST {
-        "is longer than sockets' paths may be"
+        "is too long for a socket path"
     } else {
         return Some(Some(path));
     };

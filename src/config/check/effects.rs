@@ -1,4 +1,4 @@
-//! What is set for single peers and virtual IPs and does nothing, or does what may not be meant.
+//! Warnings for per-peer and per-VIP settings that have no effect or weaken failover.
 
 use super::reader::Reader;
 use super::tuning::VipOptions;
@@ -52,7 +52,7 @@ pub(super) fn of_vips(r: &mut Reader<'_>, options: &VipOptions, peers: &[PeerSet
             && !peers.iter().any(|peer| chosen.contains(&peer.host))
         {
             let text = format!(
-                "{}peers names none of this node's peers, so it announces this to nobody; name one of them",
+                "{}peers matches none of this node's peers, so the VIP is not advertised; list a configured peer",
                 group.prefix
             );
             r.warn_at(group.subject.clone(), text);
@@ -69,12 +69,12 @@ fn idle(r: &mut Reader<'_>, group: &Group<'_>, peers: &[&PeerSettings], local_as
     let Group { subject, prefix, settings, .. } = group;
     let is_v6 = |peer: &&PeerSettings| peer.host.address().is_none_or(|address| address.is_ipv6());
     let idle = [
-        ("local-pref", peers.iter().any(|peer| is_ibgp(peer, local_as)), "a peer in our own AS"),
-        ("prepend", !peers.iter().all(|peer| is_ibgp(peer, local_as)), "a peer in another AS"),
-        ("extended-next-hop", peers.iter().any(is_v6), "a session over IPv6"),
+        ("local-pref", peers.iter().any(|peer| is_ibgp(peer, local_as)), "an iBGP peer"),
+        ("prepend", !peers.iter().all(|peer| is_ibgp(peer, local_as)), "an eBGP peer"),
+        ("extended-next-hop", peers.iter().any(is_v6), "an IPv6 session"),
     ];
     for (key, _, whom) in idle.into_iter().filter(|(key, works, _)| settings.contains_key(key) && !works) {
-        r.warn_at(subject.clone(), format!("{prefix}{key} has no effect but on {whom}"));
+        r.warn_at(subject.clone(), format!("{prefix}{key} applies only to {whom}"));
     }
 }
 
@@ -85,12 +85,12 @@ fn fence(r: &mut Reader<'_>, group: &Group<'_>, peers: &[&PeerSettings], local_a
         return;
     }
     let twice = decimal(r.raw.get(&HOLD_TIME).text).unwrap_or_default() * u64::from(ROUTER_SLACK);
-    let ended = if twice == 0 { "for good".to_owned() } else { format!("up to {twice} s") };
+    let ended = if twice == 0 { "indefinitely".to_owned() } else { format!("up to {twice} s") };
     let works = [("med", true), ("local-pref", peers.iter().any(|peer| is_ibgp(peer, local_as)))];
     for (key, _) in works.into_iter().filter(|(key, works)| *works && settings.contains_key(key)) {
         let text = format!(
-            "{prefix}{key} is fixed, so a router cannot tell the route of a new holder from that of a dead one, and may \
-             stay with the dead one's {ended}; leave it out"
+            "{prefix}{key} is fixed, so routers cannot prefer a new leader's route and may keep using the failed \
+             leader's {ended}; remove it"
         );
         r.warn_at(subject.clone(), text);
     }
@@ -102,8 +102,8 @@ fn draining(r: &mut Reader<'_>, peers: &[PeerSettings]) {
     if longest + LEAVING > GRACE_PERIOD {
         let (millis, least) = (longest.as_millis(), (longest + LEAVING).as_millis().div_ceil(1000));
         let text = format!(
-            "graceful-shutdown={millis}: in a pod terminationGracePeriodSeconds ({} by default) must be {least} or \
-             more, or the kubelet kills vipcast before it has left",
+            "graceful-shutdown={millis}: set the pod's terminationGracePeriodSeconds ({} by default) to {least} or \
+             more, or the kubelet kills vipcast during shutdown",
             GRACE_PERIOD.as_secs()
         );
         r.warn(&BGP_PEER_OPTIONS, text);

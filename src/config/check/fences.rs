@@ -1,4 +1,4 @@
-//! The AS-path fence and hot standby: what makes a router leave a holder that is gone.
+//! Validates AS-path fencing and standby routes.
 
 use super::reader::Reader;
 use crate::config::options::{AS_PATH_FENCE, LEADER_ELECTION, STANDBY};
@@ -14,7 +14,7 @@ pub(super) fn as_path(r: &mut Reader<'_>) -> Option<Option<u8>> {
     }
     let step = decimal(text).and_then(|step| u8::try_from(step).ok()).filter(|step| (1..=10).contains(step));
     if step.is_none() {
-        let expected = "expected off, or by how many prepends a later holder's path is shorter, 1 to 10";
+        let expected = "expected off, or the number of prepends removed at each takeover, 1 to 10";
         r.mistake(&AS_PATH_FENCE, format!("{text:?} is not a step of the AS-path fence; {expected}"));
     }
     step.map(Some)
@@ -26,7 +26,7 @@ pub(super) fn fences(r: &mut Reader<'_>, config: &Config) {
         let on = [(&STANDBY, config.bgp.standby), (&AS_PATH_FENCE, config.bgp.as_path_fence.is_some())];
         for (spec, _) in on.into_iter().filter(|(_, on)| *on) {
             let election = r.name(&LEADER_ELECTION);
-            r.warn(spec, format!("has no effect without {election}: every node announces, and none before another"));
+            r.warn(spec, format!("has no effect without {election}: all nodes advertise equal routes"));
         }
         return;
     }
@@ -43,7 +43,8 @@ fn inside_the_as(r: &mut Reader<'_>, config: &Config) {
     let inside = config.bgp.peers.iter().filter(|peer| peer.asn == Some(config.bgp.local_as));
     let inside: Vec<String> = inside.map(PeerSettings::name).collect();
     if !inside.is_empty() {
-        let text = "in our own AS, where nothing is prepended; there LOCAL_PREF makes the newest holder's route win";
+        let text =
+            "in the local AS, where paths are not prepended; LOCAL_PREF selects the newest leader's route instead";
         r.warn(&AS_PATH_FENCE, format!("{}: {text}", inside.join(", ")));
     }
 }
@@ -61,8 +62,8 @@ fn is_level(config: &Config, peer: &PeerSettings) -> bool {
 
 fn level(r: &mut Reader<'_>, peer: &PeerSettings) {
     let text = format!(
-        "{}: med and local-pref are given for it, and nothing is prepended in our own AS: a standby's route is as good \
-         as the holder's there, so this router may take either; give one of the two at most",
+        "{}: both med and local-pref are fixed and iBGP paths are not prepended, so this router cannot tell a \
+         standby route from the leader's; set at most one of them",
         peer.name()
     );
     r.warn(&STANDBY, text);
@@ -71,8 +72,8 @@ fn level(r: &mut Reader<'_>, peer: &PeerSettings) {
 fn without_bfd(r: &mut Reader<'_>, config: &Config, peer: &PeerSettings) {
     let notice = by_router(peer, config.bgp.hold_time);
     let text = format!(
-        "{}: without BFD this router turns to a standby only when it notices that a cut-off holder is gone, after {} by \
-         {}; give this peer bfd",
+        "{}: without BFD, this router switches to a standby route only after {}, as set by {}; enable bfd for this \
+         peer",
         peer.name(),
         notice.after,
         notice.by

@@ -1,4 +1,4 @@
-//! The health check.
+//! Validates the health check settings.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -44,7 +44,11 @@ pub(super) fn health(r: &mut Reader<'_>, api_port: Option<u64>, vips: &[Vip]) ->
     }
     let is_alone_in_lan = ways::is_single(r) && ways::has_arp(r) && !ways::has_bgp(r);
     if address.is_none() && (super::register::is_elsewhere(r) || is_alone_in_lan) {
-        idle(r, "there may be no API server where none elects the holder; an address turns the check on");
+        idle(
+            r,
+            "health checks are off by default when the lease is not in Kubernetes; set a health check address to \
+             enable them",
+        );
         return Some(None);
     }
     let target = match address {
@@ -59,7 +63,7 @@ pub(super) fn health(r: &mut Reader<'_>, api_port: Option<u64>, vips: &[Vip]) ->
     let ca = r.text(&HEALTH_CA).map(Into::into);
     warn_of_http(r, address);
     if fail_open == Some(true) && ways::is_elected(r) {
-        let text = "has no effect under a lease: where no candidate is fit the last holder stays anyway";
+        let text = "has no effect with leader election: the leader already keeps the VIP if no candidate is healthy";
         r.warn(&HEALTH_FAIL_OPEN, text);
     }
     let (target, (period, timeout, fall)) = (target?, times?);
@@ -80,8 +84,7 @@ fn times(r: &mut Reader<'_>, defaults: &Defaults) -> Option<(Duration, Duration,
     if timeout > period {
         let name = r.name(&HEALTH_PERIOD);
         let text = format!(
-            "{timeout} s is longer than the {period} s of {name}: a check would be due before the last one is over; \
-             expected 1 to {period}"
+            "{timeout} s is longer than the {period} s of {name}, so checks would overlap; expected 1 to {period}"
         );
         return r.refuse(&HEALTH_TIMEOUT, text);
     }
@@ -95,16 +98,15 @@ fn server_name(r: &mut Reader<'_>, address: Option<&str>) -> Option<Option<Strin
     if is_dns_subdomain(name) || name.parse::<IpAddr>().is_ok() {
         return Some(Some(name.to_owned()));
     }
-    let text = format!(
-        "{name:?} is not a name that a certificate can have; expected one like {SERVER_NAME}, or an IP address"
-    );
+    let text =
+        format!("{name:?} is not a valid TLS server name; expected a DNS name such as {SERVER_NAME}, or an IP address");
     r.refuse(&HEALTH_SERVER_NAME, text)
 }
 
 /// Warns of what is said of certificates where there is none.
 fn warn_of_http(r: &mut Reader<'_>, address: Option<&str>) {
     if address.is_some_and(|address| address.starts_with("http://")) {
-        let text = "has no effect: the address is asked by http, without a certificate";
+        let text = "has no effect: the health check URL uses plain HTTP";
         r.warn_of_given(&[&HEALTH_CA, &HEALTH_SERVER_NAME], text);
     }
 }
@@ -125,28 +127,28 @@ fn url(text: &str, vips: &[Vip]) -> Result<(), String> {
     };
     if text.contains('@') {
         // What stands before it may be a password.
-        return Err("the URL has an \"@\" in it; expected one without a user name and password".to_owned());
+        return Err("the URL contains \"@\"; remove the user name and password".to_owned());
     }
     let Some(rest) = text.strip_prefix("https://").or_else(|| text.strip_prefix("http://")) else {
         return wrong("is not a URL");
     };
     if !text.bytes().all(|b| b.is_ascii_graphic() && !b"\"<>\\^`{|}#".contains(&b)) {
-        return wrong("has a character in it that no URL has");
+        return wrong("contains an invalid character");
     }
     let authority = rest.split(['/', '?']).next().unwrap_or_default();
     let Some((host, port)) = host_and_port(authority) else {
-        return wrong("has no host in it");
+        return wrong("has no host");
     };
     if port.is_some_and(|port| !decimal(port).is_some_and(|port| (1..=65535).contains(&port))) {
-        return wrong("has no good port");
+        return wrong("has an invalid port");
     }
     match host.parse::<IpAddr>() {
         Ok(address) if vips.iter().any(|vip| vip.address() == address) => Err(format!(
-            "{text:?} is the virtual IP itself: whoever holds it would answer; expected this node's own server"
+            "{text:?} points to the VIP, so the leader would answer for every node; use this node's own server"
         )),
         Ok(_) => Ok(()),
         Err(_) if !authority.starts_with('[') && is_host_name(host) => Ok(()),
-        Err(_) => wrong("has no host in it"),
+        Err(_) => wrong("has no host"),
     }
 }
 

@@ -1,4 +1,4 @@
-//! The lease.
+//! Validates the lease's name, namespace and timers.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,8 +23,11 @@ pub(super) fn lease(r: &mut Reader<'_>) -> Option<Option<LeaseConfig>> {
     }
     if asked? != is_on && !r.is_default(&LEADER_ELECTION) {
         let text = match is_on {
-            true => "there is an election all the same, as in kube-vip: in a LAN one node alone may have the address",
-            false => "there is none in routing-table mode, as in kube-vip: every node that is fit has the route",
+            true => "leader election stays enabled, as in kube-vip: only one node in a LAN can own the address",
+            false => {
+                "routing-table mode does not use leader election, as in kube-vip: every healthy node installs the \
+                 route"
+            }
         };
         r.note(&LEADER_ELECTION, text);
     }
@@ -95,7 +98,7 @@ fn completed(r: &mut Reader<'_>, ours: (u64, u64, u64)) -> (u64, u64, u64) {
     if let Some(given) = specs.into_iter().find(|spec| !r.is_default(spec)) {
         let (duration, renew, retry) = theirs;
         let text = format!(
-            "does not fit vipcast's 5, 3 and 1 s, so what is not given is as in kube-vip since v1.1.0: lease \
+            "conflicts with the defaults of 5, 3 and 1 s, so unset timers use the defaults of kube-vip v1.1.0: lease \
              {duration} s, renew deadline {renew} s, retry period {retry} s"
         );
         r.warn(given, text);
@@ -109,7 +112,8 @@ fn timing(r: &mut Reader<'_>, duration: u64, renew: u64, retry: u64) -> bool {
     if renew >= duration {
         let lease = r.name(&LEASE_DURATION);
         let text = format!(
-            "{renew} s is not shorter than the {duration} s of {lease}: a holder would announce beyond its lease"
+            "{renew} s is not shorter than the {duration} s of {lease}: the leader would announce after its lease \
+             expires"
         );
         r.mistake(&RENEW_DEADLINE, text);
         good = false;
@@ -117,7 +121,8 @@ fn timing(r: &mut Reader<'_>, duration: u64, renew: u64, retry: u64) -> bool {
     if renew * 10 <= retry * 12 {
         let retry_name = r.name(&RETRY_PERIOD);
         let text = format!(
-            "{renew} s is not longer than 1.2 times the {retry} s of {retry_name}: no renewal could be tried again"
+            "{renew} s is not longer than 1.2 times the {retry} s of {retry_name}: a failed renewal could not be \
+             retried"
         );
         r.mistake(&RENEW_DEADLINE, text);
         good = false;
@@ -168,12 +173,12 @@ fn namespace<'a>(r: &mut Reader<'a>) -> Option<&'a str> {
     if own != configured {
         let text = match r.is_default(&NAMESPACE) {
             true => format!(
-                "as in kube-vip the lease lives in this pod's namespace {own:?}; static pods have theirs in {configured:?}, \
-                 so beside any of them two nodes would hold the virtual IP: --leaseName {configured}/NAME makes it one lease"
+                "as in kube-vip, the lease is in this pod's namespace {own:?}, but static pods use {configured:?}, \
+                 so mixing them causes split brain; set --leaseName {configured}/NAME to share one lease"
             ),
             false => format!(
-                "{configured:?} is ignored: as in kube-vip the lease lives in this pod's namespace {own:?}; \
-                 --leaseName {configured}/NAME overrules that"
+                "{configured:?} is ignored: as in kube-vip, the lease is in this pod's namespace {own:?}; set \
+                 --leaseName {configured}/NAME to override that"
             ),
         };
         r.warn(&NAMESPACE, text);

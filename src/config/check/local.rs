@@ -1,4 +1,4 @@
-//! The LAN and the routing table.
+//! Validates the ARP and routing-table settings.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -42,16 +42,16 @@ pub(super) fn table(r: &mut Reader<'_>) -> Option<Option<TableConfig>> {
     const LOCAL: u64 = 255;
     /// The table that the kernel uses for table 0.
     const MAIN: u64 = 254;
-    let id = r.number(&TABLE_ID, 0..=u64::from(u32::MAX), "the number of a routing table");
-    let protocol = r.number(&TABLE_PROTOCOL, 0..=255, "the number of a routing protocol");
-    let (kind, clean) = (r.number(&TABLE_TYPE, 0..=2, "a type of routes"), r.switch(&TABLE_CLEAN));
+    let id = r.number(&TABLE_ID, 0..=u64::from(u32::MAX), "a routing table ID");
+    let protocol = r.number(&TABLE_PROTOCOL, 0..=255, "a routing protocol number");
+    let (kind, clean) = (r.number(&TABLE_TYPE, 0..=2, "a route type"), r.switch(&TABLE_CLEAN));
     if !ways::has_table(r) {
         return Some(None);
     }
     // kube-vip replaces protocol 0 with 1.
     let (id, protocol) = (if id? == 0 { MAIN } else { id? }, protocol?.max(1));
     if id == LOCAL {
-        return r.refuse(&TABLE_ID, "255 is the kernel's own table of addresses; expected another, 198 say");
+        return r.refuse(&TABLE_ID, "255 is the kernel's local table; use another ID, such as 198");
     }
     Some(Some(TableConfig {
         id: u32::try_from(id).ok()?,
@@ -68,7 +68,7 @@ pub(super) fn prefix_lengths(r: &mut Reader<'_>) -> Option<PrefixLengths> {
         let length = decimal(mask.strip_prefix('/').unwrap_or(mask)).and_then(|length| u8::try_from(length).ok());
         match length {
             Some(1..=31 | 33..=127) if !ways::has_arp(r) => {
-                r.warn(&VIP_SUBNET, format!("{mask:?}: BGP announces host routes all the same, /32 and /128"));
+                r.warn(&VIP_SUBNET, format!("{mask:?}: BGP always advertises host routes, /32 and /128"));
             }
             Some(length @ 1..=32) => drop(v4.get_or_insert(length)),
             Some(length @ 33..=128) => drop(v6.get_or_insert(length)),
@@ -77,7 +77,7 @@ pub(super) fn prefix_lengths(r: &mut Reader<'_>) -> Option<PrefixLengths> {
                 let bits = mask.parse::<Ipv4Addr>().ok().map(Ipv4Addr::to_bits);
                 let is_mask = |bits: &u32| *bits != 0 && bits.leading_ones() == bits.count_ones();
                 let length = bits.filter(is_mask).map(|bits| bits.leading_ones().to_string());
-                let expected = length.unwrap_or_else(|| "32 or 128, or one of the LAN with --arp".to_owned());
+                let expected = length.unwrap_or_else(|| "32 or 128, or the LAN's prefix length with --arp".to_owned());
                 return r.refuse(&VIP_SUBNET, format!("{mask:?} is not a mask; expected {expected}"));
             }
         }

@@ -1,4 +1,4 @@
-//! The nodes that elect among themselves.
+//! Validates the settings of the member election.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -29,12 +29,12 @@ pub(super) fn are_alone(r: &Reader<'_>) -> bool {
 pub(super) fn idle(r: &mut Reader<'_>) {
     let on = r.name(&ELECTION_TYPE);
     let instead = match ways::is_elected(r) {
-        true => "the lease is kept elsewhere",
+        true => "another lease store is configured",
         false => "without election every node announces",
     };
     let names_others = !r.is_default(&REMOTE_PEERS);
     for spec in [&LOCAL_PEER, &REMOTE_PEERS, &MEMBER_KEY, &START_AS_LEADER] {
-        let text = format!("is ignored: {instead}; {on} members elects among these nodes");
+        let text = format!("is ignored: {instead}; set {on} members to use the member election");
         match !r.is_default(spec) && r.text(spec) != Some("false") {
             // See `are_alone`.
             true if spec.flag == LOCAL_PEER.flag && !names_others => r.note(spec, text),
@@ -50,23 +50,26 @@ pub(super) fn members(r: &mut Reader<'_>) -> Option<MembersConfig> {
     let Some(text) = r.text(&LOCAL_PEER) else {
         return r.refuse(
             &LOCAL_PEER,
-            "is needed where the nodes elect among themselves; expected one like server1:10.0.0.1:10000",
+            "is required for the member election; expected a value such as server1:10.0.0.1:10000",
         );
     };
     let own = member(text);
     if own.is_none() {
-        r.mistake(&LOCAL_PEER, format!("{text:?} is no member; expected one like server1:10.0.0.1:10000"));
+        r.mistake(
+            &LOCAL_PEER,
+            format!("{text:?} is not a valid member; expected a value such as server1:10.0.0.1:10000"),
+        );
     }
     let others = others(r, own.as_ref())?;
     match others.len() {
-        0 => r.warn(&REMOTE_PEERS, "names no other member: this node has the virtual IPs, whatever other nodes do"),
+        0 => r.warn(&REMOTE_PEERS, "lists no other member, so this node always owns the VIPs"),
         1 => r.warn(
             &REMOTE_PEERS,
             "a two-member cluster loses quorum and the VIP if either member fails; add a third member",
         ),
         more if more % 2 == 1 => {
             let text = format!(
-                "with this node there are {}: one more would cost nothing, and one fewer bears as many failures",
+                "the cluster has {} members, which tolerates no more failures than one fewer; use an odd number",
                 more + 1
             );
             r.note(&REMOTE_PEERS, text);
@@ -95,17 +98,17 @@ fn others(r: &mut Reader<'_>, own: Option<&MemberConfig>) -> Option<Vec<MemberCo
                     .chain(own)
                     .any(|known| known.id == other.id || (&known.host, known.port) == (&other.host, other.port)) =>
             {
-                "is there twice, by its name or its address"
+                "duplicates another member's name or address"
             }
             // Each knows the others by their addresses, and could call from none that they know.
             Some(other) if own.is_some_and(|own| is_ipv4(own).is_some_and(|own| is_ipv4(&other) == Some(!own))) => {
-                "and --localPeer are IPv4 and IPv6, and would refuse each other; give all members addresses of one family"
+                "and --localPeer use different address families; use one family for all members"
             }
             Some(other) => {
                 others.push(other);
                 continue;
             }
-            None => "is no member; expected one like server2:10.0.0.2:10000",
+            None => "is not a valid member; expected a value such as server2:10.0.0.2:10000",
         };
         r.mistake(&REMOTE_PEERS, format!("{text:?} {wrong}"));
         is_good = false;

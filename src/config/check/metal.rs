@@ -1,4 +1,4 @@
-//! Equinix Metal: the token, the project, and who this node is.
+//! Validates the Equinix Metal token, project and device.
 
 use std::path::{Path, PathBuf};
 
@@ -44,16 +44,15 @@ pub(super) fn eip(
         return None;
     }
     if go_bool(r.raw.get(&ARP).text) == Some(true) {
-        r.warn(&ARP, "has no effect: Equinix Metal routes each Elastic IP to one device, where nobody hears ARP");
+        r.warn(&ARP, "has no effect: Equinix Metal routes each Elastic IP to a device without ARP");
     }
     if go_bool(r.raw.get(&STANDBY).text) == Some(true) {
-        r.warn(&STANDBY, "has no effect without --bgp: an Elastic IP is at one device");
+        r.warn(&STANDBY, "has no effect without --bgp: an Elastic IP is assigned to one device");
     }
     if election.is_some_and(Option::is_none) {
         let leader_election = r.name(&LEADER_ELECTION);
-        let text = format!(
-            "without --bgp an Elastic IP is moved to one node, and {leader_election} decides which; turn that on"
-        );
+        let text =
+            format!("without --bgp, the Elastic IP is assigned to the leader; enable {leader_election} to elect one");
         r.mistake(&METAL, text);
     }
     metal.cloned().flatten()
@@ -99,7 +98,7 @@ fn api(r: &mut Reader<'_>) -> Option<String> {
     }
     // A password may stand before an @.
     let shown = if text.contains('@') { "it".to_owned() } else { format!("{text:?}") };
-    r.refuse(&METAL_API, format!("{shown} is not the base of an API; expected https://host[:port][/path]"))
+    r.refuse(&METAL_API, format!("{shown} is not a valid base URL; expected https://host[:port][/path]"))
 }
 
 /// `Some(None)`: there is none.
@@ -134,7 +133,7 @@ fn content(r: &mut Reader<'_>, spec: &'static Spec, path: &str) -> Option<Secret
 fn token(r: &mut Reader<'_>, file: Option<&ProviderFile>) -> Option<SecretString> {
     if let (Some(_), Some(path)) = (r.text(&METAL_KEY), r.text(&METAL_KEY_FILE)) {
         let other = r.name(&METAL_KEY_FILE);
-        return r.refuse(&METAL_KEY, format!("is given together with {other} {path:?}; give one of them"));
+        return r.refuse(&METAL_KEY, format!("conflicts with {other} {path:?}; set only one of them"));
     }
     let in_file = match r.text(&METAL_KEY_FILE) {
         Some(path) => Some(content(r, &METAL_KEY_FILE, path)?),
@@ -152,14 +151,14 @@ fn token(r: &mut Reader<'_>, file: Option<&ProviderFile>) -> Option<SecretString
     let Some((spec, token)) = given.next() else {
         return r.refuse(
             &METAL,
-            "no token for the API is given; expected one by --metalKeyFile (metal_key_file), --metalKey, \
-             --provider-config (provider_config) or PACKET_AUTH_TOKEN",
+            "no API token is set; use --metalKeyFile (metal_key_file), --metalKey, --provider-config \
+             (provider_config) or PACKET_AUTH_TOKEN",
         );
     };
     let token: SecretString = token.expose_secret().trim().into();
     for (loser, other) in given {
         if other.expose_secret().trim() != token.expose_secret() {
-            r.warn(loser, format!("its token differs from that of {}, which counts before it", r.name(spec)));
+            r.warn(loser, format!("its token differs from that of {}, which takes precedence", r.name(spec)));
         }
     }
     let text = token.expose_secret();
@@ -167,7 +166,7 @@ fn token(r: &mut Reader<'_>, file: Option<&ProviderFile>) -> Option<SecretString
         return Some(token);
     }
     let what = format!("expected 1 to {LONGEST_TOKEN} printable ASCII characters without spaces");
-    r.refuse(spec, format!("its content is no token (not shown): {what}"))
+    r.refuse(spec, format!("invalid token (not shown): {what}"))
 }
 
 /// The ID where there is one, else the name.
@@ -177,7 +176,7 @@ fn project(r: &mut Reader<'_>, file: Option<&ProviderFile>) -> Option<MetalProje
         (Some(id), other) => {
             if let Some(other) = other.filter(|other| *other != id) {
                 let winner = r.name(&METAL_PROJECT_ID);
-                let text = format!("its projectId {other:?} is ignored: {winner} {id:?} counts before it");
+                let text = format!("its projectId {other:?} is ignored: {winner} {id:?} takes precedence");
                 r.warn(&PROVIDER_CONFIG, text);
             }
             (&METAL_PROJECT_ID, id)
@@ -187,7 +186,7 @@ fn project(r: &mut Reader<'_>, file: Option<&ProviderFile>) -> Option<MetalProje
             let name = r.text(&METAL_PROJECT).map(|name| MetalProject::Name(name.to_owned()));
             if name.is_none() {
                 let wanted = r.name(&METAL_PROJECT_ID);
-                let text = format!("no project is given; expected its ID by {wanted}, or its name by --metalProject");
+                let text = format!("no project is set; set its ID with {wanted}, or its name with --metalProject");
                 r.mistake(&METAL, text);
             }
             return name;
@@ -196,7 +195,7 @@ fn project(r: &mut Reader<'_>, file: Option<&ProviderFile>) -> Option<MetalProje
     if is_uuid(id) {
         return Some(MetalProject::Id(id.to_ascii_lowercase()));
     }
-    r.refuse(spec, format!("{id:?} is not the ID of a project; expected a UUID; a name goes to --metalProject"))
+    r.refuse(spec, format!("{id:?} is not a project ID; expected a UUID (use --metalProject for a name)"))
 }
 
 fn device(r: &mut Reader<'_>, node: Option<&str>) -> Option<MetalDevice> {
@@ -212,7 +211,7 @@ fn device(r: &mut Reader<'_>, node: Option<&str>) -> Option<MetalDevice> {
     if is_dns_subdomain(&text) {
         return Some(MetalDevice::Names(vec![text]));
     }
-    r.refuse(&METAL_DEVICE, format!("{text:?} is no device; expected its host name or its ID, a UUID"))
+    r.refuse(&METAL_DEVICE, format!("{text:?} is not a valid device; expected a host name or a UUID"))
 }
 
 /// 8-4-4-4-12 hexadecimal digits.

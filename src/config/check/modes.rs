@@ -1,4 +1,4 @@
-//! What is on, what is on that cannot be, and what belongs to neither.
+//! Validates which modes and features are enabled, and reports unsupported or unused options.
 
 use super::Command;
 use super::reader::Reader;
@@ -16,7 +16,7 @@ pub(super) fn modes(r: &mut Reader<'_>, command: Command) -> bool {
     let elsewhere = on.contains(&Mode::WireGuard);
     let is_on = bgp != Some(false) || eip || ways::has_arp(r) || ways::has_table(r);
     if !is_on && !elsewhere {
-        r.mistake(&BGP, "no mode is on; add --bgp, --arp or --table");
+        r.mistake(&BGP, "no mode is enabled; add --bgp, --arp or --table");
     }
     let is_meant = command == Command::Start || r.raw.implies_control_plane() || ways::has_services(r);
     if r.switch(&CONTROL_PLANE) == Some(false) && !is_meant {
@@ -40,7 +40,7 @@ fn refused(r: &mut Reader<'_>, spec: &'static Spec) -> Option<Mode> {
         _ if spec.kind == Kind::Switch => "turn it off",
         _ => "leave it out",
     };
-    r.mistake(spec, format!("{}: not built yet; {remedy}", mode.title()));
+    r.mistake(spec, format!("{}: not supported; {remedy}", mode.title()));
     Some(mode)
 }
 

@@ -1,4 +1,4 @@
-//! The next hops of kube-vip's MP-BGP modes.
+//! Validates the next hops of kube-vip's MP-BGP modes.
 
 use std::net::IpAddr;
 
@@ -38,12 +38,12 @@ pub(super) fn unused(r: &mut Reader<'_>, all: MpBgp, peers: &[(&str, &str, MpBgp
     ];
     for (spec, _) in given.into_iter().filter(|(_, is_unused)| *is_unused) {
         let mode = r.name(&MPBGP_NEXTHOP);
-        r.warn(spec, format!("has no effect: no peer takes it, by the mode fixed of {mode} or of its own text"));
+        r.warn(spec, format!("has no effect: no peer uses the fixed mode, through {mode} or its own settings"));
     }
     for (subject, label, own) in peers.iter().filter(|(_, _, own)| !is_fixed(own)) {
         for (key, _) in [("mpbgp_ipv4", own.ipv4.is_some()), ("mpbgp_ipv6", own.ipv6.is_some())].iter().filter(|k| k.1)
         {
-            r.warn_at((*subject).to_owned(), format!("{label}: {key} has no effect but with mpbgp_nexthop=fixed"));
+            r.warn_at((*subject).to_owned(), format!("{label}: {key} applies only with mpbgp_nexthop=fixed"));
         }
     }
 }
@@ -55,7 +55,7 @@ pub(super) fn unused(r: &mut Reader<'_>, all: MpBgp, peers: &[(&str, &str, MpBgp
 pub(super) fn set(r: &Reader<'_>, peer: &mut PeerSettings, given: MpBgp, vips: &[Vip]) -> Result<(), String> {
     match (given.mode, &peer.source) {
         (Some(Mode::Fixed), _) if given.ipv4.is_none() && given.ipv6.is_none() => {
-            return Err("mpbgp_nexthop=fixed has no address; give mpbgp_ipv4, mpbgp_ipv6 or both".to_owned());
+            return Err("mpbgp_nexthop=fixed needs an address; set mpbgp_ipv4, mpbgp_ipv6 or both".to_owned());
         }
         (Some(Mode::SourceIp), LocalEnd::Any | LocalEnd::Interface(_)) if r.text(&SOURCE_IP).is_none() => {
             return Err("mpbgp_nexthop=auto_sourceip needs --sourceIP (bgp_sourceip)".to_owned());
@@ -83,10 +83,10 @@ pub(super) fn set(r: &Reader<'_>, peer: &mut PeerSettings, given: MpBgp, vips: &
 /// What makes an address unfit as a next hop; fits after the address.
 pub(super) fn usable(address: IpAddr, vips: &[Vip]) -> Result<(), String> {
     if vips.iter().any(|vip| vip.address() == address) {
-        return Err("is a virtual IP of ours; expected an address that leads here".to_owned());
+        return Err("is a VIP; expected an address of this node".to_owned());
     }
     match class(address) {
-        Some(class) => Err(format!("is {class}; expected an address that routers can forward to")),
+        Some(class) => Err(format!("is {class}; expected a routable address")),
         None => Ok(()),
     }
 }

@@ -1,4 +1,4 @@
-//! Passwords of peers: given, or in a file.
+//! Validates peer passwords, given inline or in a file.
 
 use std::path::{Path, PathBuf};
 
@@ -22,7 +22,7 @@ pub(super) fn password(r: &mut Reader<'_>) -> Option<Password> {
     match (given, r.text(&PEER_PASS_FILE)) {
         (Some(_), Some(path)) => {
             let other = r.name(&PEER_PASS_FILE);
-            r.refuse(&PEER_PASS, format!("is given together with {other} {path:?}; give one of them"))
+            r.refuse(&PEER_PASS, format!("conflicts with {other} {path:?}; set only one of them"))
         }
         (None, Some(path)) => {
             let subject = r.name(&PEER_PASS_FILE);

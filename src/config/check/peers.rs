@@ -1,4 +1,4 @@
-//! The peers: those of the list, and the one that has options of its own.
+//! Validates the peers from `--bgppeers`, `--peerAddress` and the configuration file.
 
 use std::net::IpAddr;
 
@@ -45,8 +45,8 @@ pub(super) fn peers(r: &mut Reader<'_>, vips: &[Vip]) -> Option<Vec<PeerSettings
     }
     if candidates.is_empty() && good {
         match provided::spec(r) {
-            Some(spec) => r.mistake(spec, "no peer is named"),
-            None => r.mistake(&BGP_PEERS, "no peer is given; expected host:AS here, or an address by --peerAddress"),
+            Some(spec) => r.mistake(spec, "no peer is configured"),
+            None => r.mistake(&BGP_PEERS, "no peer is configured; set host:AS here, or use --peerAddress"),
         }
         return None;
     }
@@ -86,16 +86,16 @@ fn finish(r: &mut Reader<'_>, candidates: Vec<Candidate>, all: MpBgp, vips: &[Vi
 fn wrong(candidate: &Candidate, earlier: &[Candidate], vips: &[Vip], source: Option<&LocalEnd>) -> Option<String> {
     let PeerSettings { host, port, .. } = &candidate.peer;
     if earlier.iter().any(|other| (&other.peer.host, &other.peer.port) == (host, port)) {
-        return Some("is there twice, with this address and port".to_owned());
+        return Some("duplicates another peer's address and port".to_owned());
     }
     let address = host.address()?;
     if vips.iter().any(|vip| vip.address() == address) {
-        return Some("is a virtual IP of ours; expected the router's own address".to_owned());
+        return Some("is a VIP; expected the router's address".to_owned());
     }
     let link_local = matches!(address, IpAddr::V6(ip) if ip.is_unicast_link_local());
     match class(address) {
         Some(_) if link_local && matches!(source, Some(LocalEnd::Interface(_)) | None) => None,
-        Some(_) if link_local => Some("is a link-local address; say by --sourceIF on which interface".to_owned()),
+        Some(_) if link_local => Some("is a link-local address; set its interface with --sourceIF".to_owned()),
         Some(_) if address.is_loopback() => None,
         Some(_) if matches!(address, IpAddr::V4(ip) if ip.is_link_local()) => None,
         Some(class) => Some(format!("is {class}; expected the router's own address")),
@@ -107,7 +107,7 @@ fn wrong(candidate: &Candidate, earlier: &[Candidate], vips: &[Vip], source: Opt
 fn no_interface(facts: &Facts, host: &PeerHost) -> Option<String> {
     let (PeerHost::Interface(name), Some(known)) = (host, &facts.interfaces) else { return None };
     let known = (!known.contains(name)).then(|| known.join(", "))?;
-    Some(format!("there is no such interface on this host yet, and the session waits for it; it has {known}"))
+    Some(format!("the interface does not exist yet, so the session waits for it; available: {known}"))
 }
 
 /// The peers of a file that count: none where the list of a variable or a flag does, or a provider's.
@@ -131,12 +131,18 @@ fn listed(r: &mut Reader<'_>) -> Option<Vec<Candidate>> {
     let mut candidates: Vec<Candidate> = filed(r).into_iter().flat_map(|(_, peers)| peers).map(of_file).collect();
     let ignored = r.raw.file().and_then(|file| file.peers.as_ref()).filter(|_| filed(r).is_none());
     if let (Some((place, _)), None) = (ignored, provided::spec(r)) {
-        r.warn(&BGP_PEERS, format!("the peers of {place} are ignored: variables and flags count before the file"));
+        r.warn(
+            &BGP_PEERS,
+            format!("the peers of {place} are ignored: variables and flags take precedence over the file"),
+        );
     }
     let subject = r.name(&BGP_PEERS);
     let mut text = r.text(&BGP_PEERS).unwrap_or_default();
     if let Some((place, _)) = filed(r).filter(|_| r.raw.is_behind_file(&BGP_PEERS)) {
-        r.warn(&BGP_PEERS, format!("is ignored: of `start` the file counts before a flag, and has peers at {place}"));
+        r.warn(
+            &BGP_PEERS,
+            format!("is ignored: with `start`, the file takes precedence over flags and lists peers at {place}"),
+        );
         text = "";
     }
     for (n, parsed) in (1..).zip(parse_list(text)) {
@@ -166,7 +172,7 @@ fn single(r: &mut Reader<'_>) -> Option<Option<Candidate>> {
     let Some(text) = r.text(&PEER_ADDRESS) else {
         let idle = [(&PEER_PASS, r.text(&PEER_PASS).is_some()), (&PEER_PASS_FILE, r.text(&PEER_PASS_FILE).is_some())];
         for (spec, _) in idle.into_iter().chain([(&MULTIHOP, multihop == Some(true))]).filter(|(_, given)| *given) {
-            r.warn(spec, "has no effect: it is for the peer of --peerAddress, and there is none");
+            r.warn(spec, "has no effect: it applies to the --peerAddress peer, which is not set");
         }
         return Some(None);
     };
@@ -218,7 +224,7 @@ fn source_of_words(r: &mut Reader<'_>, vips: &[Vip]) -> Option<LocalEnd> {
     };
     if r.text(&SOURCE_IF).is_some() {
         let other = r.name(&SOURCE_IF);
-        return r.refuse(&SOURCE_IP, format!("{text:?} is given together with {other}; give one of them"));
+        return r.refuse(&SOURCE_IP, format!("{text:?} conflicts with {other}; set only one of them"));
     }
     let Ok(ip) = text.parse::<IpAddr>() else {
         return r.refuse(&SOURCE_IP, format!("{text:?} is not an IP address; expected one of this node's addresses"));
@@ -258,7 +264,10 @@ fn bind(r: &mut Reader<'_>, mut candidates: Vec<Candidate>, source: &LocalEnd) -
         match (fits(&peer.host), &peer.host) {
             (true, _) => peer.source = source.clone(),
             (false, PeerHost::Address(_)) => {
-                let text = format!("{}is not used for {label}, which is of the other family", provided::source_text(r));
+                let text = format!(
+                    "{}is not used for {label}, which has a different address family",
+                    provided::source_text(r)
+                );
                 r.warn(spec, text);
             }
             (false, PeerHost::Interface(name)) => {

@@ -1,4 +1,4 @@
-//! What a provider says, laid over the words.
+//! Validates provider data and merges it over the configured options.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -47,14 +47,14 @@ pub(super) fn annotations(r: &mut Reader<'_>) -> Option<Option<ProviderConfig>> 
     let Some(prefix) = r.text(&ANNOTATIONS) else { return Some(None) };
     if metal::is_on(r) {
         let metal = r.name(&METAL);
-        return r.refuse(&ANNOTATIONS, format!("{prefix:?} is given together with {metal}; give one of them"));
+        return r.refuse(&ANNOTATIONS, format!("{prefix:?} conflicts with {metal}; set only one of them"));
     }
     // As Kubernetes looks at keys of annotations: in lower case.
     if is_dns_subdomain(&prefix.to_ascii_lowercase()) {
         return Some(Some(ProviderConfig::Annotations { prefix: prefix.to_owned() }));
     }
-    let expected = "expected what stands before the slash in their keys, a DNS name such as metal.equinix.com";
-    r.refuse(&ANNOTATIONS, format!("{prefix:?} is not the prefix of annotations; {expected}"))
+    let expected = "expected the part of the annotation keys before the slash, such as metal.equinix.com";
+    r.refuse(&ANNOTATIONS, format!("{prefix:?} is not an annotation prefix; {expected}"))
 }
 
 /// Our AS number, where `given` is what the words say.
@@ -62,7 +62,7 @@ pub(super) fn local_as(r: &mut Reader<'_>, given: Option<u32>) -> Option<u32> {
     let given = given?;
     let State::Here(Provided { local_as: Some(asn), source, .. }) = state(r) else { return Some(given) };
     if given != *asn && !r.is_default(&LOCAL_AS) {
-        r.warn(&LOCAL_AS, format!("{given} is not used, but {asn} of {source}"));
+        r.warn(&LOCAL_AS, format!("{given} is overridden by {asn} from {source}"));
     }
     Some(*asn)
 }
@@ -71,7 +71,7 @@ pub(super) fn local_as(r: &mut Reader<'_>, given: Option<u32>) -> Option<u32> {
 pub(super) fn router_id(r: &mut Reader<'_>, given: Option<Ipv4Addr>) -> Option<Ipv4Addr> {
     let State::Here(Provided { router_id: Some(id), source, .. }) = state(r) else { return given };
     if let Some(given) = given.filter(|given| given != id) {
-        r.warn(&ROUTER_ID, format!("{given} is not used, but {id} of {source}"));
+        r.warn(&ROUTER_ID, format!("{given} is overridden by {id} from {source}"));
     }
     Some(*id)
 }
@@ -81,7 +81,7 @@ pub(super) fn source_ip(r: &mut Reader<'_>) -> Option<IpAddr> {
     let State::Here(Provided { source_ip: Some(ip), source, .. }) = state(r) else { return None };
     for spec in [&SOURCE_IP, &SOURCE_IF] {
         if let Some(given) = r.text(spec).filter(|given| given.parse() != Ok(*ip)) {
-            r.warn(spec, format!("{given:?} is not used, but {ip} of {source}"));
+            r.warn(spec, format!("{given:?} is overridden by {ip} from {source}"));
         }
     }
     Some(*ip)
@@ -95,13 +95,13 @@ pub(super) fn instead_of_peers(r: &mut Reader<'_>) {
         if r.text(given).is_some() {
             let text = match metal::is_eip(r) {
                 true => format!("has no effect: with {provider} and without --bgp there are no sessions"),
-                false => format!("is not used: the peers are those of {provider}"),
+                false => format!("is ignored: the peers come from {provider}"),
             };
             r.warn(given, text);
         }
     }
     if let Some((place, _)) = r.raw.file().and_then(|file| file.peers.as_ref()) {
-        r.warn_at(place.to_string(), format!("is not used: the peers are those of {provider}"));
+        r.warn_at(place.to_string(), format!("is ignored: the peers come from {provider}"));
     }
 }
 

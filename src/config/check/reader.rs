@@ -1,4 +1,4 @@
-//! Reads values one by one and keeps what is wrong with them.
+//! Parses option values and collects their errors and warnings.
 
 use std::ops::RangeInclusive;
 
@@ -129,11 +129,11 @@ impl<'a> Reader<'a> {
         let Some(name) = self.text(spec) else { return Some(None) };
         if !is_interface_name(name) {
             let expected = "expected 1 to 127 bytes without \"/\", \":\" or white space";
-            return self.refuse(spec, format!("{name:?} is not the name of an interface; {expected}"));
+            return self.refuse(spec, format!("{name:?} is not a valid interface name; {expected}"));
         }
         if let Some(known) = self.facts.interfaces.as_ref().filter(|known| !known.iter().any(|k| k == name)) {
             let known = known.join(", ");
-            return self.refuse(spec, format!("{name:?} is not an interface of this host; it has {known}"));
+            return self.refuse(spec, format!("{name:?} is not an interface of this host; available: {known}"));
         }
         Some(Some(name.to_owned()))
     }

@@ -1,4 +1,4 @@
-//! Where the lease is kept: in Kubernetes, in etcd, or by the nodes themselves.
+//! Validates the lease store: Kubernetes, etcd or the member election.
 
 use std::path::PathBuf;
 
@@ -32,11 +32,11 @@ pub(super) fn register(r: &mut Reader<'_>) -> Option<Register> {
         "kubernetes" => Some(Register::Kubernetes),
         "etcd" if ways::is_elected(r) || ways::has_services(r) => etcd(r).map(Register::Etcd),
         "etcd" => {
-            r.note(&ELECTION_TYPE, "has no effect: there is no election");
+            r.note(&ELECTION_TYPE, "has no effect: leader election is disabled");
             Some(Register::Kubernetes)
         }
         other => {
-            let text = format!("{other:?} is not a kind of election; expected kubernetes, etcd or members");
+            let text = format!("{other:?} is not an election type; expected kubernetes, etcd or members");
             r.refuse(&ELECTION_TYPE, text)
         }
     }
@@ -48,7 +48,7 @@ fn etcd(r: &mut Reader<'_>) -> Option<EtcdConfig> {
     let (is_certificate, is_key) = (certificate.is_some(), key.is_some());
     if is_certificate != is_key {
         let (spec, other) = if is_key { (&ETCD_CERT, &ETCD_KEY) } else { (&ETCD_KEY, &ETCD_CERT) };
-        r.mistake(spec, format!("is needed with {}: a certificate and its key belong together", r.name(other)));
+        r.mistake(spec, format!("is required with {}: set both the certificate and its key", r.name(other)));
     }
     let scheme = if authority.is_some() || is_certificate || is_key { "https" } else { "http" };
     let endpoints = endpoints(r, scheme)?;
@@ -68,14 +68,16 @@ fn endpoints(r: &mut Reader<'_>, scheme: &str) -> Option<Vec<String>> {
     for endpoint in &wrong {
         // A password may stand before an @.
         let shown = if endpoint.contains('@') { "one".to_owned() } else { format!("{endpoint:?}") };
-        r.mistake(&ETCD_ENDPOINTS, format!("{shown} is no address of etcd; expected one like http://10.0.0.1:2379"));
+        r.mistake(
+            &ETCD_ENDPOINTS,
+            format!("{shown} is not an etcd endpoint; expected a value such as http://10.0.0.1:2379"),
+        );
     }
     let host = |endpoint: &str| endpoint.split("://").nth(1)?.rsplit_once(':')?.0.trim_matches(['[', ']']).parse().ok();
     if let Some(vip) = endpoints.iter().filter_map(|endpoint| host(endpoint)).find(|address| vips::is_one(r, *address))
     {
-        let text = format!(
-            "{vip} is the virtual IP itself, which nobody has before there is a lease; expected etcd's own addresses"
-        );
+        let text =
+            format!("{vip} is the VIP, which is unreachable until a leader is elected; use etcd's own addresses");
         return r.refuse(&ETCD_ENDPOINTS, text);
     }
     wrong.is_empty().then_some(endpoints)

@@ -1,4 +1,4 @@
-//! Services of type LoadBalancer.
+//! Validates the settings for LoadBalancer Services.
 
 use std::net::IpAddr;
 
@@ -92,7 +92,7 @@ fn class(r: &mut Reader<'_>) -> Option<Class> {
 
 fn interface(r: &mut Reader<'_>) -> Option<Interface> {
     if r.text(&SERVICES_INTERFACE) == Some("auto") {
-        r.warn(&SERVICES_INTERFACE, "\"auto\" is that of --interface; name it where Services are in another LAN");
+        r.warn(&SERVICES_INTERFACE, "\"auto\" uses --interface; name the interface if Services are on another LAN");
         return Some(Interface::Usual);
     }
     let name = r.interface(&SERVICES_INTERFACE)?;
@@ -102,12 +102,15 @@ fn interface(r: &mut Reader<'_>) -> Option<Interface> {
 fn pool(r: &mut Reader<'_>) -> Option<Option<PoolName>> {
     let Some(text) = r.text(&SERVICES_POOL) else { return Some(None) };
     if text.split([',', '-', '/']).next().is_some_and(|first| first.trim().parse::<IpAddr>().is_ok()) {
-        let remedy = "put it into a ConfigMap, as range-global or cidr-global, and give its name, as kubevip";
-        return r.refuse(&SERVICES_POOL, format!("{text:?} is no name but addresses; {remedy}"));
+        let remedy = "put them in a ConfigMap as range-global or cidr-global, and set its name here, such as kubevip";
+        return r.refuse(&SERVICES_POOL, format!("{text:?} lists addresses instead of a ConfigMap name; {remedy}"));
     }
     let (namespace, name) = text.split_once('/').unwrap_or((NAMESPACE, text));
     if !is_dns_label(namespace) || !is_dns_subdomain(name) {
-        return r.refuse(&SERVICES_POOL, format!("{text:?} is not the name of a ConfigMap; expected one like kubevip"));
+        return r.refuse(
+            &SERVICES_POOL,
+            format!("{text:?} is not the name of a ConfigMap; expected a value such as kubevip"),
+        );
     }
     Some(Some(PoolName { namespace: namespace.to_owned(), name: name.to_owned() }))
 }

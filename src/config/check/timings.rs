@@ -1,4 +1,4 @@
-//! Timers that contradict each other: what comes of them, in seconds.
+//! Warnings for timer combinations that slow down failover.
 
 use std::time::Duration;
 
@@ -27,10 +27,8 @@ pub(super) fn timings(r: &mut Reader<'_>, config: &Config) {
 fn duration(r: &mut Reader<'_>, lease: &LeaseConfig) {
     const LONG: Duration = Duration::from_secs(300);
     if lease.duration > LONG {
-        let text = format!(
-            "is {}: a node that dies keeps the virtual IP for so long; give seconds, 5 say",
-            seconds(lease.duration)
-        );
+        let text =
+            format!("is {}, so failover takes that long; the unit is seconds, for example 5", seconds(lease.duration));
         r.warn(&LEASE_DURATION, text);
     }
 }
@@ -42,8 +40,8 @@ fn checks(r: &mut Reader<'_>, health: &HealthConfig) {
     if longest > LONG {
         let HealthConfig { period, timeout, fall, .. } = health;
         let text = format!(
-            "a server that hangs is noticed after {} only, by {fall} checks every {} of {} each: worst case so long, and \
-             the virtual IP points at it; give a shorter period, or fewer failures",
+            "detecting a hung API server takes up to {} ({fall} checks, period {}, timeout {}), during which the VIP \
+             points to it; reduce the period or the failure threshold",
             seconds(longest),
             seconds(*period),
             seconds(*timeout),
@@ -73,8 +71,8 @@ fn bfd(r: &mut Reader<'_>, peer: &PeerSettings, hold: Duration) {
     if detection >= hold {
         let hold_name = r.name(&HOLD_TIME);
         let text = format!(
-            "{name}: BFD notices a dead path after {} ({multiplier} x {}), no sooner than the {} of {hold_name}: worst \
-             case {} until this router is rid of a dead holder's route; give a shorter interval or a smaller multiplier",
+            "{name}: the BFD detection time of {} ({multiplier} x {}) is not shorter than the {} of {hold_name}, so \
+             this router may keep a failed leader's route for {}; reduce the interval or the multiplier",
             seconds(detection),
             seconds(bfd.tx.max(bfd.rx)),
             seconds(hold),
@@ -106,8 +104,8 @@ fn hold(r: &mut Reader<'_>, config: &Config, lease: &LeaseConfig) {
     let worst = worst.map_or(after, |row| row.worst);
     let duration = lease.duration.as_secs();
     let text = format!(
-        "{name}: an uplink that dies silently is noticed after {after}, by {by}, though the lease of {duration} s would \
-         move sooner: worst case {worst} of silence; give this peer BFD, or a hold time of {} s or less",
+        "{name}: a silent uplink failure is detected after {after}, by {by}, which exceeds the lease of {duration} s \
+         and causes an outage of up to {worst}; enable BFD for this peer, or use a hold time of {} s or less",
         (duration * u64::from(FAR)).max(3),
     );
     r.warn(&HOLD_TIME, text);

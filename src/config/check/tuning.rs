@@ -1,4 +1,4 @@
-//! What is set for single peers and virtual IPs, put upon them.
+//! Applies per-peer and per-VIP options.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -45,7 +45,7 @@ pub(super) fn peers(
         State::Here(_) => present(r, items, &peers),
         State::None => known(r, &BGP_PEER_OPTIONS, items, |selector| {
             let is_one = peers.iter().any(|peer| selects(selector, peer));
-            (is_one, format!("is no peer; the peers are {}", names(&peers)))
+            (is_one, format!("is not a configured peer; the peers are {}", names(&peers)))
         })?,
     };
     let mut good = true;
@@ -81,7 +81,7 @@ fn present<'a>(
     items.retain(|selector, Item { label, .. }| {
         let is_one = peers.iter().any(|peer| selects(selector, peer));
         if !is_one {
-            r.warn(&BGP_PEER_OPTIONS, format!("{label} is no peer at present; the peers are {}", names(peers)));
+            r.warn(&BGP_PEER_OPTIONS, format!("{label} is not currently a peer; the peers are {}", names(peers)));
         }
         is_one
     });
@@ -134,8 +134,8 @@ fn is_bfd_clear(r: &mut Reader<'_>, peers: &[PeerSettings]) -> bool {
         let mut earlier = peers.iter().take(n);
         if let Some(twin) = earlier.find(|other| other.bfd.is_some() && other.host == peer.host) {
             let (host, one, other) = (&peer.host, twin.port, peer.port);
-            let wrong = format!("{host}:{one} and {host}:{other} have one address, and both have BFD");
-            r.mistake(&BGP_PEER_OPTIONS, format!("{wrong}; expected it on one of them"));
+            let wrong = format!("{host}:{one} and {host}:{other} share an address and both use BFD");
+            r.mistake(&BGP_PEER_OPTIONS, format!("{wrong}; enable it for only one of them"));
             good = false;
         }
     }
@@ -159,7 +159,7 @@ pub(super) fn vips(r: &mut Reader<'_>, vips: Option<&[Vip]>) -> Option<VipOption
     let items = known(r, &VIP_OPTIONS, items?, |selector| {
         let names: Vec<String> = vips.iter().map(|vip| vip.address().to_string()).collect();
         let is_one = vips.iter().any(|vip| matches!(selector, Selector::Host(host) if host == vip));
-        (is_one || *selector == Selector::All, format!("is no virtual IP; they are {}", names.join(", ")))
+        (is_one || *selector == Selector::All, format!("is not a configured VIP; the VIPs are {}", names.join(", ")))
     })?;
     // There may be thousands.
     let all: BTreeSet<Vip> = vips.iter().copied().collect();
@@ -199,7 +199,7 @@ pub(super) fn fit(r: &mut Reader<'_>, peers: &[PeerSettings], vips: &BTreeMap<Vi
             if len > Communities::MAX_LEN {
                 let (peer, most) = (peer.name(), Communities::MAX_LEN);
                 let vip = vip.address();
-                let text = format!("{vip}: its communities and those of {peer} take {len} bytes; {most} are the most");
+                let text = format!("{vip}: its communities and those of {peer} take {len} bytes; {most} is the limit");
                 return r.refuse(&VIP_OPTIONS, text);
             }
         }
@@ -225,7 +225,7 @@ fn read<'a, T: Ord>(
             None => "is not a virtual IP; expected its address, or * for all",
             Some(selector) => match selected.insert(selector, item) {
                 None => continue,
-                Some(_) => "is there twice; put all of its settings in one item",
+                Some(_) => "appears twice; put all of its settings in one item",
             },
         };
         r.mistake(spec, format!("{label} {wrong}"));
@@ -303,8 +303,8 @@ fn apply(
         | Setting::Lease(_) => {}
         Setting::TtlSecurity(_) if peer.hops == Hops::Multihop => {
             return Err(
-                "ttl-security and multihop exclude each other; leave multihop out, ttl-security=N says how far \
-                        away the peer may be"
+                "ttl-security and multihop are mutually exclusive; remove multihop and set the maximum distance with \
+                 ttl-security=N"
                     .to_owned(),
             );
         }
@@ -323,7 +323,7 @@ fn apply(
         Setting::ShutdownText(text) => peer.shutdown_text = Some(text),
         Setting::GracefulShutdown(time) => peer.graceful_shutdown = Some(time).filter(|time| !time.is_zero()),
         Setting::PasswordFile(_) if peer.password.is_some() => {
-            return Err("password-file: this peer has a password already; give one of them".to_owned());
+            return Err("password-file: this peer has a password already; set only one of them".to_owned());
         }
         Setting::PasswordFile(path) => {
             let Some(password) = password_in(r, subject, &format!("{label}password-file "), &path) else {
@@ -341,5 +341,5 @@ fn apply(
 }
 
 fn bfd<'a>(peer: &'a mut PeerSettings, key: &str) -> Result<&'a mut BfdSettings, String> {
-    peer.bfd.as_mut().ok_or_else(|| format!("{key} has no effect, as BFD is not on for this peer; add bfd"))
+    peer.bfd.as_mut().ok_or_else(|| format!("{key} has no effect because BFD is disabled for this peer; add bfd"))
 }

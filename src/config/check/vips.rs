@@ -1,4 +1,4 @@
-//! The virtual IPs.
+//! Validates the VIP addresses and host names.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -30,7 +30,7 @@ pub(super) fn vips(r: &mut Reader<'_>) -> (Option<Vec<Vip>>, Option<NamesConfig>
     let vips = read(r, spec, &all, !names.is_empty());
     let asks = if by_dhcp { &DDNS } else { &DNS_MODE };
     if names.is_empty() && !r.is_default(asks) && mode != Some(DnsMode::First) {
-        r.note(asks, "has no effect: no virtual IP is given by its name");
+        r.note(asks, "has no effect: no VIP is a host name");
     }
     let names = mode.filter(|_| !names.is_empty()).map(|mode| NamesConfig { names, mode, by_dhcp });
     (vips.filter(|_| mode.is_some()), names)
@@ -58,7 +58,7 @@ fn read_mode(r: &mut Reader<'_>, spec: &'static Spec) -> Option<DnsMode> {
         "ipv4" => Some(DnsMode::Ipv4),
         "ipv6" => Some(DnsMode::Ipv6),
         "dual" => Some(DnsMode::Dual),
-        other => r.refuse(spec, format!("{other:?} is not a choice of addresses; expected first, ipv4, ipv6 or dual")),
+        other => r.refuse(spec, format!("{other:?} is not a valid mode; expected first, ipv4, ipv6 or dual")),
     }
 }
 
@@ -76,9 +76,11 @@ pub(super) fn of_others(r: &mut Reader<'_>) -> Vec<IpAddr> {
             match vip(entry) {
                 Ok(vip) => addresses.push(vip.address()),
                 // It may be a peer with its password.
-                Err(_) => {
-                    r.warn(spec, "has what is no IP address; without --controlplane it says what no Service can have")
-                }
+                Err(_) => r.warn(
+                    spec,
+                    "contains an invalid IP address; without --controlplane, it lists the addresses that \
+                         Services cannot use",
+                ),
             }
         }
     }
@@ -100,7 +102,7 @@ fn read(r: &mut Reader<'_>, spec: &'static Spec, entries: &[String], has_names: 
             r.warn(spec, format!("{entry:?} is a link-local address; only clients on the same link can reach it"));
         }
         match link_local.map_or_else(|| vip(entry), |address| Ok(Vip::new(address.into()))) {
-            Ok(vip) if !seen.insert(vip) => r.warn(spec, format!("{entry:?} is given twice; leave one out")),
+            Ok(vip) if !seen.insert(vip) => r.warn(spec, format!("{entry:?} is listed twice; remove one")),
             Ok(vip) => vips.push(vip),
             Err(why) => {
                 r.mistake(spec, format!("{} {why}", shown(entry)));
@@ -109,7 +111,7 @@ fn read(r: &mut Reader<'_>, spec: &'static Spec, entries: &[String], has_names: 
         }
     }
     if good && vips.is_empty() && !has_names {
-        r.mistake(spec, "holds no address; give at least one IPv4 or IPv6 address");
+        r.mistake(spec, "is empty; set at least one IPv4 or IPv6 address");
     }
     (good && (has_names || !vips.is_empty())).then_some(vips)
 }
@@ -152,7 +154,7 @@ fn source<'a>(r: &mut Reader<'a>) -> Option<(&'static Spec, &'a str)> {
         }
         (Some(address), None) => Some((&ADDRESS, address)),
         (None, Some(vip)) => Some((&VIP, vip)),
-        (None, None) => r.refuse(&ADDRESS, "no virtual IP is given; expected an IPv4 or IPv6 address"),
+        (None, None) => r.refuse(&ADDRESS, "no VIP is set; expected an IPv4 or IPv6 address"),
     }
 }
 
@@ -164,17 +166,17 @@ fn is_filed(r: &Reader<'_>, spec: &'static Spec) -> bool {
 pub(crate) fn vip(entry: &str) -> Result<Vip, String> {
     let (address, mask) = entry.split_once('/').map_or((entry, None), |(a, m)| (a, Some(m)));
     if let Some(ip) = adorned(address) {
-        return Err(format!("is an address and more; expected {ip} alone (the API server's port is --port)"));
+        return Err(format!("has text after the address; expected {ip} (set the API server's port with --port)"));
     }
     let Ok(ip) = address.parse::<IpAddr>() else {
-        return Err("is not an IP address; expected one like 10.0.0.40 or 2001:db8::40".to_owned());
+        return Err("is not an IP address; expected a value such as 10.0.0.40 or 2001:db8::40".to_owned());
     };
     let host = if ip.is_ipv4() { "32" } else { "128" };
     if mask.is_some_and(|mask| mask != host) {
-        return Err(format!("is more than one address; expected {ip} or {ip}/{host}"));
+        return Err(format!("is a subnet; expected {ip} or {ip}/{host}"));
     }
     match class(ip) {
-        Some(class) => Err(format!("is {class}; expected an address that routers can forward to")),
+        Some(class) => Err(format!("is {class}; expected a routable address")),
         None => Ok(Vip::new(ip)),
     }
 }
@@ -192,7 +194,7 @@ pub(super) fn class(ip: IpAddr) -> Option<&'static str> {
         () if ip.is_multicast() => Some("a multicast address"),
         () if link_local => Some("a link-local address"),
         () if broadcast => Some("the broadcast address"),
-        () if mapped => Some("an IPv4 address written as IPv6"),
+        () if mapped => Some("an IPv4-mapped IPv6 address"),
         () => None,
     }
 }

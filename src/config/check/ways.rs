@@ -1,4 +1,4 @@
-//! The ways to announce that the words ask for, and what follows from them for the election.
+//! The enabled announcement modes, and whether they require leader election.
 
 use super::reader::Reader;
 use super::{members, metal};

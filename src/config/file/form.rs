@@ -1,4 +1,4 @@
-//! What a value of our own form may look like: one description from which the check of a file and the JSON schema come.
+//! Value types of vipcast's file format. File validation and the JSON schema both derive from them.
 
 use super::tree::{Entry, Node, Value};
 use crate::config::items::{NEAR, distance};
@@ -131,7 +131,7 @@ impl Form {
         let expected = || self.expected();
         let unless = |fits: bool| (!fits).then(|| format!("{} is not valid; expected {}", shown(text), expected()));
         match self {
-            Self::Switch if quoted => Some(format!("is text, as it stands in quotes; expected {}", expected())),
+            Self::Switch if quoted => Some(format!("is a quoted string; expected {}", expected())),
             Self::Switch => {
                 (!is_switch(text)).then(|| format!("{} is not a boolean; expected {}", shown(text), expected()))
             }
@@ -141,7 +141,7 @@ impl Form {
             Self::Text | Self::Secret if text.is_empty() => Some(format!("is empty; expected {}", expected())),
             Self::Text | Self::Secret => {
                 let what = if quoted { None } else { not_text(text) };
-                what.map(|what| format!("is {what} as YAML has it; put it in quotes"))
+                what.map(|what| format!("is {what} in YAML; put it in quotes"))
             }
             Self::Keys(_) if is_switch(text) => {
                 Some(format!("is a boolean; expected {}, or {{}} to turn it on", self.expected()))
@@ -161,7 +161,7 @@ impl Form {
             Self::Text | Self::Secret => "text".to_owned(),
             Self::Word([only]) => format!("{only:?}"),
             Self::Word(words) => format!("one of {}", words.join(", ")),
-            Self::List { of, alone: true, .. } => format!("a list, or one alone, of {}", of.expected()),
+            Self::List { of, alone: true, .. } => format!("one or a list of {}", of.expected()),
             Self::List { of, .. } | Self::Patches(of) => format!("a list of {}", of.expected()),
             Self::TextOr(form) => format!("text or {}", form.expected()),
             Self::Keys(_) if self.fields().count() > 8 => "a mapping".to_owned(),

@@ -1,4 +1,4 @@
-//! The keys of our form of file, for people, from the same rows as the check of a file.
+//! The reference table of configuration file keys.
 
 use super::form::{Field, Form, Target};
 use super::typed::ROOT;

@@ -1,4 +1,4 @@
-//! kube-vip's files: the raft era's `start -c`, the 0.3 releases', and `--config-file` of today.
+//! kube-vip's file formats: `start -c` from v0.1 and v0.3, and the current `--config-file`.
 //!
 //! Keys are matched as Go's JSON decoder does, without regard to case. What the oldest releases called otherwise is
 //! known too. Unlike in kube-vip every key counts, and what is not known is said instead of being dropped.
@@ -39,7 +39,7 @@ pub(super) fn words(root: &Node, file: &Source) -> FileWords {
 fn section(node: &Node, keys: &'static [Key], file: &Source, words: &mut FileWords) {
     if !matches!(node.value, Value::Map(_)) {
         if !matches!(node.value, Value::Null) {
-            words.mistake(&file.place(node), "is no mapping; expected one of keys to values");
+            words.mistake(&file.place(node), "is not a mapping of keys to values");
         }
         return;
     }
@@ -48,12 +48,12 @@ fn section(node: &Node, keys: &'static [Key], file: &Source, words: &mut FileWor
         let Some(key) = find(keys, &entry.key) else {
             words.warn(
                 &file.key(entry),
-                format!("is not a key of kube-vip's, and is ignored{}", suggestion(keys, &entry.key)),
+                format!("is not a kube-vip key and is ignored{}", suggestion(keys, &entry.key)),
             );
             continue;
         };
         if let Some((_, line)) = seen.iter().find(|(name, _)| *name == key.name) {
-            let text = format!("is there twice, first in line {line}, as letters count the same in either case");
+            let text = format!("appears twice, first in line {line} (keys are case-insensitive)");
             words.mistake(&file.key(entry), text);
             continue;
         }
@@ -79,13 +79,13 @@ fn take(key: &'static Key, entry: &Entry, file: &Source, words: &mut FileWords) 
     match key.means {
         Means::Option(name) => match named(name) {
             Some(spec) => option(spec, value, file, words),
-            None => words.warn(&file.key(entry), "is known of kube-vip and does nothing here"),
+            None => words.warn(&file.key(entry), "is a kube-vip key that vipcast does not use"),
         },
         Means::Section(keys) => section(value, keys, file, words),
         Means::Peers => {
             let peers = value.items().iter().filter_map(|item| peer(item, file, words)).collect();
             if !matches!(value.value, Value::List(_)) {
-                words.mistake(&file.place(value), "is no list; expected one of peers");
+                words.mistake(&file.place(value), "is not a list; expected a list of peers");
             }
             words.peers = Some((file.place(value), peers));
         }
@@ -108,7 +108,7 @@ fn option(spec: &'static Spec, value: &Node, file: &Source, words: &mut FileWord
                 match &item.value {
                     Value::Scalar { text, .. } => words.push(spec, text, place.clone()),
                     Value::Null => {}
-                    Value::List(_) | Value::Map(_) => words.mistake(&file.place(item), "is no single value"),
+                    Value::List(_) | Value::Map(_) => words.mistake(&file.place(item), "is not a single value"),
                 }
             }
         }
@@ -158,8 +158,8 @@ fn single_node(root: &Node, file: &Source, words: &mut FileWords) {
     words.warn(
         &file.place(node),
         format!(
-            "means no election, as in kube-vip: every node with this file announces; with more than one of them, take it \
-             out{instead}"
+            "disables leader election, as in kube-vip, so every node with this file announces; if there are several \
+             nodes, remove it{instead}"
         ),
     );
     words.set(&LEADER_ELECTION, "false", file.place(node));
@@ -188,7 +188,7 @@ fn raft_peers(variable: &str, value: &Node, file: &Source, words: &mut FileWords
 /// Load balancers, each port as `--loadBalancers` has it. Today's file lists ports, the first releases' had one each.
 fn balancers(list: &Node, file: &Source, words: &mut FileWords) {
     if !matches!(list.value, Value::List(_) | Value::Null) {
-        words.mistake(&file.place(list), "is no list; expected one of load balancers, as [{port: 8443}]");
+        words.mistake(&file.place(list), "is not a list; expected a list of load balancers, such as [{port: 8443}]");
     }
     let text = |node, key| scalar(node, key).map_or("", |(text, _)| text);
     // Where members are the backends.
@@ -236,10 +236,10 @@ fn server(backend: &Node, file: &Source, words: &mut FileWords) -> String {
     let (scheme, rest) = url.split_once("://").unwrap_or(("http", url));
     let (place, path) = rest.split_once('/').unwrap_or((rest, ""));
     if !scheme.eq_ignore_ascii_case("http") {
-        words.mistake(&file.place(node), "is no http:// URL; for other servers give address and port");
+        words.mistake(&file.place(node), "is not an http:// URL; for other backends, set address and port");
     }
     if !path.is_empty() {
-        words.warn(&file.place(node), "has a path, which is ignored: connections are passed on as they are");
+        words.warn(&file.place(node), "has a path, which is ignored because vipcast forwards TCP connections");
     }
     let has_port = place.rsplit_once(':').is_some_and(|(_, port)| !port.ends_with(']'));
     if has_port { place.to_owned() } else { format!("{place}:80") }
@@ -295,7 +295,7 @@ impl PeerReader<'_> {
         let (text, node) = scalar(self.node, key)?;
         let value = read(text);
         if value.is_none() {
-            self.words.mistake(&self.place(node), format!("is not one (not shown); {expected}"));
+            self.words.mistake(&self.place(node), format!("is invalid (not shown); {expected}"));
         }
         value
     }
@@ -314,8 +314,10 @@ impl PeerReader<'_> {
                 Some((PeerHost::Interface(name.to_owned()), BGP_PORT))
             }
             (None, Some((_, node))) => {
-                self.words
-                    .mistake(&self.place(node), "is not the name of an interface (not shown); expected one like eth0");
+                self.words.mistake(
+                    &self.place(node),
+                    "is not a valid interface name (not shown); expected a value such as eth0",
+                );
                 None
             }
             (None, None) => {

@@ -1,4 +1,4 @@
-//! Where something stands in a file.
+//! Source locations in a configuration file.
 
 use std::fmt;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! A YAML document as a tree in which everything knows where it stands.
+//! Parses YAML into a tree with source locations.
 //!
 //! YAML is what the parser takes as YAML 1.2, of which JSON is a part. What is hostile is refused before it costs
 //! anything: by size, by depth, and by the number of nodes and bytes that aliases stand for.
@@ -116,7 +116,7 @@ impl Node {
 /// What is wrong with it: the first thing that ends the reading, or every key that is there twice.
 pub(super) fn parse(text: &str) -> Result<Node, Vec<Fault>> {
     if text.len() > MAX_SIZE {
-        return Err(vec![fault(Position { line: 1, column: 1 }, "is too large: 1 MiB is the most")]);
+        return Err(vec![fault(Position { line: 1, column: 1 }, "exceeds the size limit of 1 MiB")]);
     }
     let mut options = Options::default();
     options.set_emit_comments(false);
@@ -215,7 +215,7 @@ impl Builder {
             },
             Event::Alias(id) => {
                 let named = self.anchors.get(&id).cloned();
-                let node = named.ok_or_else(|| fault(at, "has an alias within what it stands for"))?;
+                let node = named.ok_or_else(|| fault(at, "has a recursive alias"))?;
                 self.count_copy(&node, at)?;
                 self.shallow(node.depth(), at)?;
                 self.add(node, 0)
@@ -280,7 +280,7 @@ impl Builder {
                 match entries.iter().find(|entry| entry.key == name) {
                     Some(first) => {
                         let text =
-                            format!("the key {} is there twice, first in line {}", shown_key(&name), first.at.line);
+                            format!("the key {} appears twice, first in line {}", shown_key(&name), first.at.line);
                         self.faults.push(fault(at, text));
                     }
                     None => entries.push(Entry { key: name, at, value: node }),
@@ -292,7 +292,7 @@ impl Builder {
                     *key = Some((text, node.at));
                     Ok(())
                 }
-                Value::Null | Value::List(_) | Value::Map(_) => Err(fault(node.at, "has a key that is no text")),
+                Value::Null | Value::List(_) | Value::Map(_) => Err(fault(node.at, "has a key that is not a string")),
             },
             (Value::List(items), _) => {
                 items.push(node);
@@ -329,7 +329,7 @@ fn apply_merge_key(mut node: Node) -> Result<Node, Fault> {
 
 fn no_tag(tagged: bool, at: Position) -> Result<(), Fault> {
     if tagged {
-        Err(fault(at, "has a YAML tag (\"!…\"); expected the value alone, in quotes where it is text"))
+        Err(fault(at, "has a YAML tag (\"!…\"); remove the tag, and quote the value if it is a string"))
     } else {
         Ok(())
     }
@@ -341,7 +341,7 @@ fn scalar(text: Cow<'_, str>, style: ScalarStyle, span: &Span) -> Result<Value, 
     if !quoted && span.start.line() != span.end.line() && !text.is_empty() {
         return Err(fault(
             position(span),
-            "goes on in the next line; put it in quotes, or set a space behind the colon",
+            "continues on the next line; put it in quotes, or add a space after the colon",
         ));
     }
     Ok(match text.as_ref() {

@@ -1,4 +1,4 @@
-//! Our own form: the table of its keys, and how they become words.
+//! vipcast's file format: its keys, and their conversion to options.
 
 use secrecy::SecretString;
 
@@ -64,54 +64,49 @@ static OF_BFD: Form = Form::Keys(&[BFD]);
 static OVERRIDE: Form = Form::Keys(&[WHOM, SECTIONS]);
 
 static HEAD: &[Field] = &[
-    required(own("apiVersion", Form::Word(&[API_VERSION]), "the form's version, by which it is recognised")),
-    required(own("kind", Form::Word(&[KIND]), "the only kind there is")),
+    required(own("apiVersion", Form::Word(&[API_VERSION]), "version of the file format")),
+    required(own("kind", Form::Word(&[KIND]), "kind of the document")),
 ];
 
 static OVERRIDES: &[Field] = &[own(
     "overrides",
     Form::Patches(&OVERRIDE),
-    "what differs on some nodes: the ones that are meant are merged over the rest in their order, as JSON merge patches \
-     (RFC 7396): mappings key by key, null takes away, all else is replaced whole",
+    "per-node settings; matching entries are applied in order as JSON merge patches (RFC 7396): mappings are merged, \
+     null deletes a key, and other values are replaced",
 )];
 
 static WHOM: &[Field] = &[
-    own("nodes", TEXTS, "the nodes it is for, by name"),
-    own(
-        "nodeSelector",
-        Form::Labels,
-        "the nodes it is for, by their labels in Kubernetes: each must be there with this value",
-    ),
+    own("nodes", TEXTS, "names of the nodes that the override applies to"),
+    own("nodeSelector", Form::Labels, "Node labels that must all match for the override to apply"),
 ];
 
 static SECTIONS: &[Field] = &[
     own(
         "vips",
         Form::List { of: &Form::TextOr(&Form::Keys(&[VIP, ATTRIBUTES])), least: 1, alone: true },
-        "the virtual IPs of the control plane: addresses, names that lead to them, or mappings with what they are announced with; \
-         look after them, as --controlplane says",
+        "control-plane VIPs: addresses, DNS names, or mappings with route attributes; implies --controlplane",
     ),
     option("interface", Form::Text, "interface"),
     option("apiPort", PORT, "port"),
-    own("bgp", Form::Keys(&[BGP_KEYS]), "the BGP speaker; that it is there turns it on"),
-    own("arp", Form::Keys(&[ARP_KEYS]), "ARP and NDP in the LAN; that it is there turns it on"),
-    own("table", Form::Keys(&[TABLE_KEYS]), "routes in a table of the kernel; that it is there turns it on"),
-    own("services", Form::Keys(&[SERVICES_KEYS]), "Services of type LoadBalancer; that it is there turns them on"),
-    own("provider", Form::Keys(&[PROVIDER]), "who says the peers instead of `bgp`"),
-    own("election", Form::Keys(&[ELECTION]), "the lease; that it is there turns it on"),
+    own("bgp", Form::Keys(&[BGP_KEYS]), "enables BGP mode"),
+    own("arp", Form::Keys(&[ARP_KEYS]), "enables ARP/NDP mode"),
+    own("table", Form::Keys(&[TABLE_KEYS]), "enables routing-table mode"),
+    own("services", Form::Keys(&[SERVICES_KEYS]), "enables LoadBalancer Services"),
+    own("provider", Form::Keys(&[PROVIDER]), "source of the BGP peers, instead of `bgp`"),
+    own("election", Form::Keys(&[ELECTION]), "enables leader election"),
     own(
         "loadBalancers",
         TEXTS,
-        "ports at which connections are taken and passed on, each as --loadBalancers has it: 8443;backends=10.0.0.1:6443 10.0.0.2:6443",
+        "TCP load balancers, in the syntax of --loadBalancers: 8443;backends=10.0.0.1:6443 10.0.0.2:6443",
     ),
-    own("health", Form::Keys(&[HEALTH]), "the check of what is behind the virtual IPs"),
-    own("node", Form::Keys(&[NODE]), "this node and its API"),
-    own("control", Form::Keys(&[CONTROL]), "where this node is asked how it is"),
+    own("health", Form::Keys(&[HEALTH]), "health check of the server behind the VIPs"),
+    own("node", Form::Keys(&[NODE]), "node identity and Kubernetes API access"),
+    own("control", Form::Keys(&[CONTROL]), "control socket and HTTP endpoints"),
     own("log", Form::Keys(&[LOGS]), "logs"),
 ];
 
 static VIP: &[Field] = &[
-    required(own("address", Form::Text, "the address, IPv4 or IPv6")),
+    required(own("address", Form::Text, "IPv4 or IPv6 address")),
     setting("peers", TEXTS, "peers"),
     setting("lease", Form::Text, "lease"),
 ];
@@ -134,8 +129,8 @@ static BGP_KEYS: &[Field] = &[
     option("sourceInterface", Form::Text, "sourceIF"),
     option("standby", Form::Switch, "bgpStandby"),
     option("asPathFence", Form::NumberOr { from: 1, to: 10, word: "off" }, "bgpASPathFence"),
-    own("peerDefaults", Form::Keys(&[PEER, ATTRIBUTES]), "what holds for each peer that does not say it itself"),
-    own("peers", Form::List { of: &Form::Keys(&[WHERE, PEER, ATTRIBUTES]), least: 1, alone: false }, "the peers"),
+    own("peerDefaults", Form::Keys(&[PEER, ATTRIBUTES]), "default settings for all peers"),
+    own("peers", Form::List { of: &Form::Keys(&[WHERE, PEER, ATTRIBUTES]), least: 1, alone: false }, "BGP peers"),
 ];
 
 static ARP_KEYS: &[Field] = &[
@@ -167,19 +162,19 @@ static SERVICES_KEYS: &[Field] = &[
 
 static WHERE: &[Field] = &[
     own("address", Form::Text, "the peer's IP address; or `interface`"),
-    own("interface", Form::Text, "the interface on which the router is found (unnumbered); or `address`"),
+    own("interface", Form::Text, "interface on which to discover an unnumbered peer; or `address`"),
 ];
 
 static PEER: &[Field] = &[
     own(
         "as",
         ASN,
-        "the peer's AS number; the same as ours means iBGP; without it an unnumbered peer may have any but ours",
+        "the peer's AS number; the local AS selects iBGP; if unset, an unnumbered peer may be in any external AS",
     ),
-    own("port", PORT, "the peer's TCP port; 179"),
+    own("port", PORT, "the peer's TCP port (default 179)"),
     own("password", Form::Secret, "the TCP-MD5 password (RFC 2385), 1 to 80 bytes"),
     setting("passwordFile", Form::Text, "password-file"),
-    own("multihop", Form::Switch, "routers stand between us and the peer"),
+    own("multihop", Form::Switch, "allow a peer that is not directly connected"),
     setting("ttlSecurity", number(1, 254), "ttl-security"),
     setting("connect", Form::Word(&["active", "passive", "both"]), "connect"),
     setting("families", FAMILIES, "families"),
@@ -189,7 +184,7 @@ static PEER: &[Field] = &[
     setting("description", Form::Text, "description"),
     setting("shutdownText", Form::Text, "shutdown-text"),
     setting("gracefulShutdownMilliseconds", number(0, 60_000), "graceful-shutdown"),
-    own("bfd", Form::Keys(&[BFD]), "BFD (RFC 5880); that it is there turns it on"),
+    own("bfd", Form::Keys(&[BFD]), "enables BFD (RFC 5880)"),
 ];
 
 static BFD: &[Field] = &[
@@ -202,7 +197,7 @@ static BFD: &[Field] = &[
 
 static PROVIDER: &[Field] = &[
     option("annotations", Form::Text, "annotations"),
-    own("metal", Form::Keys(&[METAL]), "Equinix Metal's API; that it is there turns it on"),
+    own("metal", Form::Keys(&[METAL]), "enables the Equinix Metal provider"),
 ];
 
 static METAL: &[Field] = &[
@@ -231,7 +226,7 @@ static ELECTION: &[Field] = &[
 ];
 
 static HEALTH: &[Field] = &[
-    own("enabled", Form::Switch, "whether it is made; true"),
+    own("enabled", Form::Switch, "whether to run the health check (default true)"),
     option("url", Form::Text, "controlPlaneHealthCheckAddress"),
     option("periodSeconds", number(1, 3600), "controlPlaneHealthCheckPeriodSeconds"),
     option("timeoutSeconds", number(1, 3600), "controlPlaneHealthCheckTimeoutSeconds"),
@@ -251,7 +246,7 @@ static CONTROL: &[Field] =
     &[option("socket", Form::Text, "controlSocket"), option("http", Form::Text, "prometheusHTTPServer")];
 
 static LOGS: &[Field] = &[
-    own("level", Form::Word(&["debug", "info", "warn", "error"]), "lowest level that is logged"),
+    own("level", Form::Word(&["debug", "info", "warn", "error"]), "log level"),
     option("format", Form::Word(&["text", "json"]), "logFormat"),
 ];
 
@@ -333,13 +328,13 @@ fn walk(form: &Form, node: &Node, file: &Source, words: &mut FileWords) {
 fn vip(node: &Node, file: &Source, words: &mut FileWords) {
     let address = node.get("address").unwrap_or(node);
     if text(address).contains(',') {
-        words.mistake(&file.place(address), "has a comma in it; expected one address in each item of the list");
+        words.mistake(&file.place(address), "contains a comma; expected one address per list item");
         return;
     }
     if check::is_name(text(address)) {
         words.push(&ADDRESS, text(address), file.place(address));
         if node.get("address").is_some_and(|_| node.entries().len() > 1) {
-            words.mistake(&file.place(node), "has settings for a name; expected them with an address");
+            words.mistake(&file.place(node), "has per-VIP settings for a host name; they require an IP address");
         }
         return;
     }
@@ -418,7 +413,7 @@ fn peer(node: &Node, file: &Source, words: &mut FileWords) -> Option<FilePeer> {
         SecretString::from(text(password))
     });
     if let (Some(_), Some(path)) = (&password, node.get("passwordFile")) {
-        words.mistake(&file.place(path), "is given together with password; give one of them");
+        words.mistake(&file.place(path), "conflicts with password; set only one of them");
     }
     let mut settings = settings(&OF_PEER, node, file, words);
     if let Some(bfd) = node.get("bfd") {
@@ -451,11 +446,15 @@ fn host(node: &Node, file: &Source, words: &mut FileWords) -> Option<PeerHost> {
         }
         (None, Some(name)) if is_interface_name(text(name)) => Some(PeerHost::Interface(text(name).to_owned())),
         (None, Some(name)) => {
-            words.mistake(&file.place(name), "is not the name of an interface (not shown); expected 1 to 127 bytes without \"/\", \":\" or white space");
+            words.mistake(
+                &file.place(name),
+                "is not a valid interface name (not shown); expected 1 to 127 bytes without \"/\", \":\" or white \
+                 space",
+            );
             None
         }
         (Some(_), Some(_)) => {
-            words.mistake(&file.place(node), "has an address and an interface; give one of them");
+            words.mistake(&file.place(node), "has an address and an interface; set only one of them");
             None
         }
         (None, None) => {

@@ -1,4 +1,4 @@
-//! What a file says, by option.
+//! The option values that a configuration file sets.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

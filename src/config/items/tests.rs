@@ -62,7 +62,8 @@ fn the_peers_that_hear_of_a_vip_are_read() {
         PeerHost::Interface("eth0".to_owned()),
     ];
     let (items, mistakes) = parse("*;peers=10.0.0.1 [2001:db8::1] unnumbered:eth0,10.0.0.4;peers=eth0", Of::Vips);
-    let wrong = "\"10.0.0.4\": peers \"eth0\" has \"eth0\", which is no peer; expected addresses, or unnumbered:eth0";
+    let wrong =
+        "\"10.0.0.4\": peers \"eth0\" has \"eth0\", which is not a peer; expected addresses, or unnumbered:eth0";
     assert_eq!(mistakes, [wrong]);
     let peers = Setting::Peers(hosts.into_iter().collect::<BTreeSet<_>>().into());
     assert_eq!(items[0].settings, [("peers", peers)].into());
@@ -94,7 +95,7 @@ const WRONG: &[(&str, &str)] = &[
     ("*;med=x", "\"*\": med \"x\" is not valid; expected a number, 0 to 4294967295"),
     ("*;med=+1", "\"*\": med \"+1\" is not valid; expected a number, 0 to 4294967295"),
     ("*;local-pref=4294967296", "\"*\": local-pref \"4294967296\" is not valid; expected a number, 0 to 4294967295"),
-    ("*;med=1;med=2", "\"*\": med is there twice"),
+    ("*;med=1;med=2", "\"*\": med appears twice"),
     ("*;prepend=26", "\"*\": prepend \"26\" is not valid; expected a number, 0 to 25"),
     ("*;ttl-security=0", "\"*\": ttl-security \"0\" is not valid; expected a number, 1 to 254"),
     ("*;ttl-security=255", "\"*\": ttl-security \"255\" is not valid; expected a number, 1 to 254"),
@@ -105,19 +106,19 @@ const WRONG: &[(&str, &str)] = &[
     ),
     (
         "*;next-hop=router",
-        "\"*\": next-hop \"router\" has \"router\", which is no IP address; expected self, or addresses",
+        "\"*\": next-hop \"router\" has \"router\", which is not an IP address; expected self, or addresses",
     ),
     (
         "*;next-hop=10.0.0.1 10.0.0.2",
         "\"*\": next-hop \"10.0.0.1 10.0.0.2\" has two addresses of one family; expected one of each at most",
     ),
-    ("*;families=ip", "\"*\": families \"ip\" has \"ip\", which is no address family; expected ipv4, ipv6 or both"),
+    ("*;families=ip", "\"*\": families \"ip\" has \"ip\", which is not an address family; expected ipv4, ipv6 or both"),
     ("*;bfd=yes", "\"*\": bfd \"yes\" is not a boolean; expected true or false, or the key alone"),
-    ("*;connect=dial", "\"*\": connect \"dial\" is not who makes the connection; expected active, passive or both"),
+    ("*;connect=dial", "\"*\": connect \"dial\" is not a connection mode; expected active, passive or both"),
     ("*;bfd-rx=9", "\"*\": bfd-rx \"9\" is not a number of milliseconds; expected 10 to 1000"),
     ("*;bfd-multiplier=2", "\"*\": bfd-multiplier \"2\" is not valid; expected a number, 3 to 255"),
     ("*;graceful-shutdown=1s", "\"*\": graceful-shutdown \"1s\" is not a number of milliseconds; expected 0 to 60000"),
-    ("*;description=a\tb", "\"*\": description \"a\\tb\" has a control character in it"),
+    ("*;description=a\tb", "\"*\": description \"a\\tb\" contains a control character"),
 ];
 
 #[test]
@@ -127,7 +128,7 @@ fn each_mistake_says_what_was_expected() {
     }
     let of_vips = parse("10.0.0.4;bfd;prepent=1;x=1,10.0.0.5", Of::Vips);
     let mistakes = [
-        "\"10.0.0.4\": bfd is for peers: give it in --bgpPeerOptions",
+        "\"10.0.0.4\": bfd is a peer option; set it in --bgpPeerOptions",
         "\"10.0.0.4\": unknown key \"prepent\"; did you mean prepend?",
         "\"10.0.0.4\": unknown key \"x\"; expected one of community, med, local-pref, prepend, peers, lease",
         "\"10.0.0.5\" sets nothing; expected VIP;key=value, and no comma or semicolon in a value",
@@ -169,7 +170,7 @@ fn what_is_too_long_is_refused() {
     );
     assert_eq!(
         wrong(&format!("*;community={many}")),
-        [format!("\"*\": community \"{many}\" takes 3204 bytes of a message; 3072 are the most")]
+        [format!("\"*\": community \"{many}\" takes 3204 bytes of a message; 3072 is the limit")]
     );
 }
 

@@ -1,4 +1,4 @@
-//! What happens when where neighbours are told: the kernel answers for the address for as long as it has it.
+//! Outage estimates for ARP mode, in which the kernel answers for a VIP for as long as it is bound.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ pub(super) fn outages(lease: &LeaseConfig, is_balanced: bool) -> Vec<OutageEstim
     let next = format!("another node takes the lease {} after its last renewal", seconds(lease.duration));
     // It may end between a renewal and the kernel's hearing of it.
     let least = lifetime.saturating_sub(lease.retry_period);
-    let kernel = format!("its kernel answers for {} more at least; {next}", seconds(least));
+    let kernel = format!("its kernel answers for at least {} more; {next}", seconds(least));
     let row = |failure, worst, how: String| OutageEstimate { failure, worst, how };
     let at_most = |time| Outage::AtMost(time);
     let gap = lease.duration.saturating_sub(least) + TAKE_OVER;
@@ -23,22 +23,24 @@ pub(super) fn outages(lease: &LeaseConfig, is_balanced: bool) -> Vec<OutageEstim
         row(
             Failure::Stopped,
             at_most(TURN),
-            "the next node is heard before this one lets go, where another vipcast is fit".to_owned(),
+            "make-before-break handover, if another vipcast node is healthy".to_owned(),
         ),
         match is_balanced {
-            true => {
-                row(Failure::Killed, at_most(lease.duration + TAKE_OVER), format!("its kernel refuses clients; {next}"))
-            }
+            true => row(
+                Failure::Killed,
+                at_most(lease.duration + TAKE_OVER),
+                format!("its kernel refuses connections; {next}"),
+            ),
             false => row(Failure::Killed, at_most(gap), kernel.clone()),
         },
         row(Failure::Frozen, at_most(gap), kernel),
         row(Failure::CutOff, at_most(lease.duration + TAKE_OVER), next.clone()),
-        row(Failure::NoCarrier, at_most(HAND_OVER), "the lease is handed to a node that has its carrier".to_owned()),
-        row(Failure::UplinkSilent, Outage::Unbounded, "nothing notices it: the carrier is there".to_owned()),
+        row(Failure::NoCarrier, at_most(HAND_OVER), "the lease is handed to a node with carrier".to_owned()),
+        row(Failure::UplinkSilent, Outage::Unbounded, "undetected, because the link stays up".to_owned()),
         row(
             Failure::ApiLost,
             at_most(lease.duration.saturating_sub(withdraws) + TAKE_OVER),
-            format!("it lets go {} after its last renewal; {next}", seconds(withdraws)),
+            format!("it releases the VIP {} after its last renewal; {next}", seconds(withdraws)),
         ),
     ]
 }

@@ -19,13 +19,13 @@ fn worst(flags: &[(&str, &str)]) -> Vec<(Failure, Option<u128>)> {
 
 #[test]
 fn without_election_the_routers_notice() {
-    let gone = "the routers notice by twice the hold time of 9 s and go on with the other nodes";
+    let gone = "routers detect it by twice the hold time of 9 s and use the other nodes";
     let row = |failure, worst, how: &str| (failure, Some(worst), how.to_owned());
     assert_eq!(
         rows(&[("bgpHoldTimer", "9")]),
         [
             row(Failure::Stopped, 100, "withdrawn while the address still answers"),
-            row(Failure::Killed, 100, "its sessions close at once; the routers go on with the other nodes"),
+            row(Failure::Killed, 100, "its sessions close immediately; routers use the other nodes"),
             row(Failure::Frozen, 18_100, gone),
             row(Failure::CutOff, 18_100, gone),
             row(Failure::NoCarrier, 18_100, gone),
@@ -39,29 +39,25 @@ fn without_election_the_routers_notice() {
 #[test]
 fn under_a_lease_its_duration_counts_and_the_hold_time_for_a_silent_uplink_alone() {
     let lease = "another node takes the lease 5 s after its last renewal";
-    let wins = "; its route wins over the dead one";
-    let handed = "the lease is handed to a node that routers hear";
-    let checks = "3 checks fail, one every 1 s for 1 s each, then the lease is handed to a fit node".to_owned();
+    let wins = "; its route is preferred over the stale one";
+    let handed = "the lease is handed to a node with a BGP session";
+    let checks = "3 checks fail, one every 1 s for 1 s each, then the lease is handed to a healthy node".to_owned();
     let row = |failure, worst, how: String| (failure, Some(worst), how);
     assert_eq!(
         rows(&[LEASE]),
         [
-            row(
-                Failure::Stopped,
-                100,
-                "the next node announces before this one withdraws, where another vipcast is fit".to_owned()
-            ),
-            row(Failure::Killed, 5_300, format!("its sessions close at once; {lease}")),
+            row(Failure::Stopped, 100, "make-before-break handover, if another vipcast node is healthy".to_owned()),
+            row(Failure::Killed, 5_300, format!("its sessions close immediately; {lease}")),
             row(Failure::Frozen, 5_300, format!("{lease}{wins}")),
             row(Failure::CutOff, 5_300, format!("{lease}{wins}")),
             row(Failure::NoCarrier, 600, format!("{handed}{wins}")),
-            row(Failure::UplinkSilent, 31_600, format!("noticed by the hold time of 30 s, then {handed}{wins}")),
+            row(Failure::UplinkSilent, 31_600, format!("detected by the hold time of 30 s, then {handed}{wins}")),
             row(Failure::ApiLost, 1_550, format!("it withdraws 4 s after its last renewal; {lease}")),
             row(Failure::ServerDead, 4_900, checks),
         ]
     );
     let by_bfd = rows(&[LEASE, BFD]).into_iter().find(|row| row.0 == Failure::UplinkSilent);
-    let how = format!("noticed by BFD (3 x 0.05 s), then {handed}{wins}");
+    let how = format!("detected by BFD (3 x 0.05 s), then {handed}{wins}");
     assert_eq!(by_bfd, Some(row(Failure::UplinkSilent, 1_750, how)));
 }
 
@@ -93,8 +89,8 @@ fn where_the_fence_is_off_the_routers_timers_count() {
     assert_eq!(of("10.0.0.2;med=5;local-pref=7"), exposed);
     let by_path = [LEASE, two, ("bgpHoldTimer", "9"), ("bgpASPathFence", "3"), ("bgpPeerOptions", "10.0.0.1;med=5")];
     assert_eq!(worst(&by_path), fenced);
-    let how = "another node takes the lease 5 s after its last renewal; 10.0.0.1:179 has a fixed MED and keeps the dead \
-               route until twice the hold time of 9 s ended it";
+    let how = "another node takes the lease 5 s after its last renewal; 10.0.0.1:179 has a fixed MED and keeps the stale \
+         route until twice the hold time of 9 s clears it";
     let options = ("bgpPeerOptions", "10.0.0.1;med=5");
     let cut = rows(&[LEASE, two, ("bgpHoldTimer", "9"), options]).into_iter().find(|row| row.0 == Failure::CutOff);
     assert_eq!(cut.map(|row| row.2).as_deref(), Some(how));
@@ -145,11 +141,10 @@ fn the_table_is_one_line_a_failure() {
         },
         OutageEstimate { failure: Failure::UplinkSilent, worst: Outage::Unbounded, how: how("c") },
     ];
-    let expected = "\
-what happens when                      silent for  how it ends
+    let expected = "what happens when                      silent for  how it ends
 vipcast stopped (SIGTERM)                   0.1 s  a
-uplink without carrier, API in reach        5.3 s  b
-uplink silently lost, API in reach      unbounded  c
+uplink carrier lost, API reachable        5.3 s  b
+silent uplink failure, API reachable      unbounded  c
 
 One failure at a time, another node fit and its API server alive. A holder that is not fit hands over no sooner
 than 10 s after its take-over. A later holder's route wins over a dead one by its MED where one router hears both;
@@ -163,18 +158,14 @@ stands there until its own router notices.
 #[test]
 fn a_standby_takes_over_as_soon_as_the_router_notices() {
     let standby = ("bgpStandby", "true");
-    let turn = "the routers turn to a standby";
-    let noticed = "the routers notice by BFD (3 x 0.05 s) and turn to a standby";
+    let turn = "routers switch to a standby route";
+    let noticed = "routers detect it by BFD (3 x 0.05 s) and switch to a standby route";
     let row = |failure, worst, how: &str| (failure, Some(worst), how.to_owned());
     assert_eq!(
         rows(&[LEASE, standby, BFD]),
         [
-            row(
-                Failure::Stopped,
-                100,
-                "the next node announces before this one withdraws, where another vipcast is fit"
-            ),
-            row(Failure::Killed, 100, &format!("its sessions close at once; {turn}")),
+            row(Failure::Stopped, 100, "make-before-break handover, if another vipcast node is healthy"),
+            row(Failure::Killed, 100, &format!("its sessions close immediately; {turn}")),
             row(Failure::Frozen, 250, noticed),
             row(Failure::CutOff, 250, noticed),
             row(Failure::NoCarrier, 250, noticed),
@@ -183,7 +174,7 @@ fn a_standby_takes_over_as_soon_as_the_router_notices() {
             row(
                 Failure::ServerDead,
                 4_900,
-                "3 checks fail, one every 1 s for 1 s each, then the lease is handed to a fit node"
+                "3 checks fail, one every 1 s for 1 s each, then the lease is handed to a healthy node"
             ),
         ]
     );
@@ -197,9 +188,9 @@ fn a_standby_takes_over_as_soon_as_the_router_notices() {
 fn a_server_that_hangs_is_found_by_as_many_checks_as_it_takes() {
     let of = |flags: &[(&str, &str)]| rows(flags).pop();
     let url = ("controlPlaneHealthCheckAddress", "https://127.0.0.1:6443/readyz");
-    let how = "3 checks fail, one every 5 s for 3 s each, then the lease is handed to a fit node".to_owned();
+    let how = "3 checks fail, one every 5 s for 3 s each, then the lease is handed to a healthy node".to_owned();
     assert_eq!(of(&[LEASE, url]), Some((Failure::ServerDead, Some(20_100), how)));
-    let off = "nothing checks it (the health check is off)".to_owned();
+    let off = "undetected (the health check is off)".to_owned();
     assert_eq!(of(&[LEASE, (url.0, "off")]), Some((Failure::ServerDead, None, off)));
 }
 

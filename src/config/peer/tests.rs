@@ -73,7 +73,7 @@ fn next_hops_of_both_families_are_read_in_every_form() {
 
 #[test]
 fn bfd_is_the_last_field_whatever_colons_an_ipv6_address_has() {
-    let note = "bfd rx 300000 is taken for microseconds, that is 300 ms; the unit here is milliseconds";
+    let note = "bfd rx 300000 is interpreted as microseconds, that is 300 ms; specify it in milliseconds";
     for before in ["", "mpbgp_nexthop=fixed;mpbgp_ipv6=2001:db8::1"] {
         let [Ok(peer)] = &parse_list(&format!("10.0.0.1:1::::{before}:true;300000;;"))[..] else { panic!("{before}") };
         assert_eq!(
@@ -105,30 +105,30 @@ fn each_mistake_says_what_was_expected() {
     let torn = "a password with a colon or a comma cannot stand here: use --peerPassFile";
     let cases: &[(&str, &[&str])] = &[
         ("10.0.0.1", &["AS number is missing; expected host:AS, AS 1 to 4294967295"]),
-        ("10.0.0.1:1.1", &["AS number \"1.1\" is not one; expected 1 to 4294967295, in plain decimal"]),
-        ("10.0.0.1:4294967296", &["AS number \"4294967296\" is not one; expected 1 to 4294967295, in plain decimal"]),
+        ("10.0.0.1:1.1", &["AS number \"1.1\" is invalid; expected 1 to 4294967295, in plain decimal"]),
+        ("10.0.0.1:4294967296", &["AS number \"4294967296\" is invalid; expected 1 to 4294967295, in plain decimal"]),
         ("router:1", &["\"router\" is not an IP address; host names are not supported"]),
         ("10.0.0.256:1", &["\"10.0.0.256\" is not an IP address; host names are not supported"]),
-        ("fd00::1:65001", &["an IPv6 address stands in brackets: [2001:db8::1]:65001"]),
-        ("::1:65001", &["an IPv6 address stands in brackets: [2001:db8::1]:65001"]),
-        ("[fd00::1:65001", &["\"[\" without \"]\"; an IPv6 address stands in brackets: [2001:db8::1]:65001"]),
+        ("fd00::1:65001", &["enclose an IPv6 address in brackets: [2001:db8::1]:65001"]),
+        ("::1:65001", &["enclose an IPv6 address in brackets: [2001:db8::1]:65001"]),
+        ("[fd00::1:65001", &["\"[\" without \"]\"; enclose an IPv6 address in brackets: [2001:db8::1]:65001"]),
         (
             "[10.0.0.1]:1",
-            &["has no IPv6 address in the brackets; an IPv6 address stands in brackets: [2001:db8::1]:65001"],
+            &["has no IPv6 address in the brackets; enclose an IPv6 address in brackets: [2001:db8::1]:65001"],
         ),
         ("[fe80::1%eth0]:1", &["has a zone in the brackets; use --sourceIF for a link-local peer"]),
         ("[fd00::1]x:1", &["has something between \"]\" and \":\"; expected [2001:db8::1]:65001"]),
-        ("unnumbered:", &["\"\" is not the name of an interface; expected unnumbered:eth0"]),
-        ("unnumbered:a b:1", &["\"a b\" is not the name of an interface; expected unnumbered:eth0"]),
+        ("unnumbered:", &["\"\" is not a valid interface name; expected unnumbered:eth0"]),
+        ("unnumbered:a b:1", &["\"a b\" is not a valid interface name; expected unnumbered:eth0"]),
         (
             "10.0.0.1:1::yes:65536",
-            &["multihop \"yes\" is not true or false", "port \"65536\" is not one; expected 1 to 65535"],
+            &["multihop \"yes\" is not true or false", "port \"65536\" is invalid; expected 1 to 65535"],
         ),
         (
             "10.0.0.1:1:pa:ss:word",
             &[
                 &format!("multihop (not shown) is not true or false; {torn}"),
-                &format!("port (not shown) is not one; expected 1 to 65535; {torn}"),
+                &format!("port (not shown) is invalid; expected 1 to 65535; {torn}"),
             ],
         ),
         ("10.0.0.1:1:::179:mpbgp_nexthop", &["\"mpbgp_nexthop\" is missing a value (expected key=value)"]),
@@ -138,15 +138,15 @@ fn each_mistake_says_what_was_expected() {
         ),
         (
             "10.0.0.1:1:::179:mpbgp_nexthop=auto",
-            &["mpbgp_nexthop \"auto\" is not a mode of next hops; expected fixed, auto_sourceip or auto_sourceif"],
+            &["mpbgp_nexthop \"auto\" is not a next hop mode; expected fixed, auto_sourceip or auto_sourceif"],
         ),
         ("10.0.0.1:1:::179:mpbgp_ipv4=2001:db8::1", &["mpbgp_ipv4 \"2001:db8::1\" is not an IPv4 address"]),
         ("10.0.0.1:1/mpbgp_ipv6=10.0.0.1", &["mpbgp_ipv6 \"10.0.0.1\" is not an IPv6 address"]),
         ("10.0.0.1:1:::::true;1;1", &["bfd is not \"enabled;rx;tx;multiplier\", as in true;300;300;3"]),
         ("10.0.0.1:1:::::true;a;1;1", &["bfd has a value that is not a number; expected true;300;300;3"]),
         ("10.0.0.1:1:::::::", &["has more than 7 fields; a password cannot hold a colon here: use --peerPassFile"]),
-        ("10.0.0.1:1:a\0b", &["the password has a NUL byte in it"]),
-        (&long, &["the password has 81 bytes; TCP-MD5 takes 80 at most"]),
+        ("10.0.0.1:1:a\0b", &["the password contains a NUL byte"]),
+        (&long, &["the password has 81 bytes; the TCP-MD5 limit is 80"]),
     ];
     for (text, expected) in cases {
         let expected: Vec<String> = expected.iter().map(ToString::to_string).collect();

@@ -30,7 +30,7 @@ fn the_socket_is_somewhere_or_off() {
     let expected = (Some(PathBuf::from("/run/v.sock")), true);
     assert_eq!((by_variables.control_socket, by_variables.drain_on_cordon), expected);
     let long = format!("/{}", "x".repeat(90));
-    let cases = [("v.sock", "is not the path of a socket"), ("/", "is not the path of a socket"), (&long, LONG)];
+    let cases = [("v.sock", "is not a valid socket path"), ("/", "is not a valid socket path"), (&long, LONG)];
     for (text, wrong) in cases {
         let said = format!(
             "--controlSocket (control_socket): {text:?} {wrong}; expected an absolute path of at most 90 bytes, or off"
@@ -39,4 +39,4 @@ fn the_socket_is_somewhere_or_off() {
     }
 }
 
-const LONG: &str = "is longer than sockets' paths may be";
+const LONG: &str = "is too long for a socket path";

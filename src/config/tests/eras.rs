@@ -22,9 +22,9 @@ fn owned(lines: &[&str]) -> Vec<String> {
 /// What is said of kube-vip's default hold time where the lease is given.
 fn slow(peer: &str) -> String {
     format!(
-        "--bgpHoldTimer (bgp_hold_time): {peer}:179: an uplink that dies silently is noticed after 30 s, by the hold time of \
-         30 s, though the lease of 5 s would move sooner: worst case 31.6 s of silence; give this peer BFD, or a hold time \
-         of 10 s or less"
+        "--bgpHoldTimer (bgp_hold_time): {peer}:179: a silent uplink failure is detected after 30 s, by the hold \
+         time of 30 s, which exceeds the lease of 5 s and causes an outage of up to 31.6 s; enable BFD for this \
+         peer, or use a hold time of 10 s or less"
     )
 }
 
@@ -104,19 +104,20 @@ fn todays_extras() {
          withdrawn",
         "vip_interfaceloglobal (--loInterfaceGlobalScope): is ignored: a VIP takes the scope of the node's address and \
          is never a source address",
-        "vip_subnet (--vipSubnet): \"/24\": BGP announces host routes all the same, /32 and /128",
+        "vip_subnet (--vipSubnet): \"/24\": BGP always advertises host routes, /32 and /128",
     ]);
     let notes = owned(&[
         "vip_arpRate: has no effect without --arp",
         "bgp_attach_ip_to_interface (--bgpAttachIPToInterface): has no effect without --services",
-        "debounce_time (--debounceTime): has no effect: changes that come together are taken up together",
-        "egress_withnftables (--egressWithNftables): has no effect: pods leave with their node's address, not with a \
+        "debounce_time (--debounceTime): has no effect: simultaneous changes are always batched",
+        "egress_withnftables (--egressWithNftables): has no effect: egress traffic uses the node's address, not a \
          Service's",
         "lb_port (--lbPort): has no effect without --enableLoadBalancer",
         "lb_fwdmethod (--lbForwardingMethod): has no effect: this process passes each connection on, as masquerade does",
         "vip_allow_interface_not_up (--allowInterfaceNotUp): has no effect: the interface need not be up",
-        "cp_detect (--autodetectcp): has no effect: the node's own API server is asked first, by its certificate's name",
-        "vip_skipdad: has no effect: there is none for virtual IPs",
+        "cp_detect (--autodetectcp): has no effect: the local API server is always tried first, using the name in \
+         its certificate",
+        "vip_skipdad: has no effect: it is always skipped for VIPs",
     ]);
     assert_eq!(outcome(Command::Manager, &all), Ok((2, true, warnings, notes)));
 }
@@ -147,7 +148,8 @@ fn kubesprays_pod_by_arp() {
     let notes = owned(&[
         "svc_leasename (--servicesLeaseName): has no effect without --services",
         "lb_fwdmethod (--lbForwardingMethod): has no effect: this process passes each connection on, as masquerade does",
-        "cp_detect (--autodetectcp): has no effect: the node's own API server is asked first, by its certificate's name",
+        "cp_detect (--autodetectcp): has no effect: the local API server is always tried first, using the name in \
+         its certificate",
     ]);
     assert_eq!(outcome(Command::Manager, &variables), Ok((0, true, vec![], notes)));
 }
@@ -211,7 +213,9 @@ fn manifests_of_0_3_with_leftovers_of_raft() {
     ];
     let members = |why: &str| {
         ["vip_localpeer (--localPeer)", "vip_peers (--remotePeers)"]
-            .map(|name| format!("{name}: is ignored: {why}; --leaderElectionType members elects among these nodes"))
+            .map(|name| {
+                format!("{name}: is ignored: {why}; set --leaderElectionType members to use the member election")
+            })
             .to_vec()
     };
     let notes =
@@ -222,7 +226,7 @@ fn manifests_of_0_3_with_leftovers_of_raft() {
     assert_eq!(outcome(Command::Manager, &variables), Ok(expected));
 
     let elected: Vec<_> = variables.iter().copied().chain([("vip_leaderelection", "1")]).collect();
-    let expected = (1, true, members("the lease is kept elsewhere"), notes);
+    let expected = (1, true, members("another lease store is configured"), notes);
     assert_eq!(outcome(Command::Start, &elected), Ok(expected));
 }
 
@@ -255,8 +259,7 @@ fn start_among_listed_peers() {
         ("member_key_file", "/key"),
     ];
     assert_eq!(outcome(Command::Start, &variables), Ok((0, true, vec![], vec![])));
-    let alone =
-        "--remotePeers (vip_peers): names no other member: this node has the virtual IPs, whatever other nodes do";
+    let alone = "--remotePeers (vip_peers): lists no other member, so this node always owns the VIPs";
     let first = [&variables[..4], &[("vip_startleader", "true")]].concat();
     assert_eq!(outcome(Command::Manager, &first), Ok((0, true, vec![alone.to_owned()], vec![])));
 }

@@ -46,8 +46,11 @@ fn variables_and_flags_count_before_the_file_and_the_file_before_defaults() {
     let Checked { config, warnings, .. } = layered(SMALL, &[("localAS", "65000")], &[("bgp_as", "65003")]);
     let ignored = |first: &str, text: &str| format!("bgp_as (--localAS): bgp_as is \"65003\" and {first} is {text}");
     let expected = vec![
-        ignored("--localAS", "\"65000\", which is ignored: a variable counts before a flag, as in kube-vip"),
-        ignored("/f.yaml:5:12 bgp.localAS", "\"65002\", which is ignored: variables and flags count before the file"),
+        ignored("--localAS", "\"65000\", which is ignored: a variable takes precedence over a flag, as in kube-vip"),
+        ignored(
+            "/f.yaml:5:12 bgp.localAS",
+            "\"65002\", which is ignored: variables and flags take precedence over the file",
+        ),
     ];
     assert_eq!((config.bgp.local_as, lines(&warnings)), (65003, expected));
     // A flag with the default's value is a flag.
@@ -62,15 +65,15 @@ fn of_start_the_file_counts_before_flags() {
             check(&raw(flags, variables).with_file(words).with_file_first(), Command::Start, &files()).unwrap();
         (config.bgp.local_as, config.bgp.hold_time.as_secs(), config.bgp.peers.len(), lines(&warnings))
     };
-    let said = "/f.yaml:5:12 bgp.localAS: /f.yaml:5:12 bgp.localAS is \"65002\" and --localAS is \"65000\", which is ignored: \
-                of `start` the file counts before a flag, as in kube-vip";
+    let said = "/f.yaml:5:12 bgp.localAS: /f.yaml:5:12 bgp.localAS is \"65002\" and --localAS is \"65000\", which is \
+         ignored: with `start`, the file takes precedence over a flag, as in kube-vip";
     let flags = [("localAS", "65000"), ("bgpHoldTimer", "9")];
     assert_eq!(layered(&flags, &[]), (65002, 9, 1, vec![said.to_owned()]));
-    let said = "--bgppeers (bgp_peers): is ignored: of `start` the file counts before a flag, and has peers at /f.yaml:6:10 \
-                bgp.peers";
+    let said = "--bgppeers (bgp_peers): is ignored: with `start`, the file takes precedence over flags and lists peers at \
+         /f.yaml:6:10 bgp.peers";
     assert_eq!(layered(&[("bgppeers", "10.0.0.8:1,10.0.0.9:1")], &[]), (65002, 30, 1, vec![said.to_owned()]));
-    let said = "bgp_peers (--bgppeers): the peers of /f.yaml:6:10 bgp.peers are ignored: variables and flags count before \
-                the file";
+    let said = "bgp_peers (--bgppeers): the peers of /f.yaml:6:10 bgp.peers are ignored: variables and flags take \
+         precedence over the file";
     assert_eq!(layered(&[], &[("bgp_peers", "10.0.0.8:1,10.0.0.9:1")]), (65002, 30, 2, vec![said.to_owned()]));
 }
 
@@ -78,8 +81,8 @@ fn of_start_the_file_counts_before_flags() {
 fn peers_of_a_variable_take_the_place_of_the_files() {
     let Checked { config, warnings, .. } = layered(SMALL, &[("bgppeers", "10.0.0.9:65009")], &[]);
     assert_eq!(peers(&config), vec![at("10.0.0.9:179", 65009)]);
-    let said = "--bgppeers (bgp_peers): the peers of /f.yaml:6:10 bgp.peers are ignored: variables and flags count before \
-                the file";
+    let said = "--bgppeers (bgp_peers): the peers of /f.yaml:6:10 bgp.peers are ignored: variables and flags take \
+         precedence over the file";
     assert_eq!(lines(&warnings), vec![said]);
     // One more peer is one more.
     let flags = [("peerAddress", "10.0.0.9"), ("peerAS", "65009"), ("bgpPeerOptions", "*;med=7")];
@@ -106,12 +109,12 @@ fn passwords_of_a_file_are_nowhere_shown() {
 #[test]
 fn what_is_no_mapping_is_refused() {
     let cases = [
-        ("/f.yaml", "- a\n", "/f.yaml:1:1: is no mapping of keys to values"),
+        ("/f.yaml", "- a\n", "/f.yaml:1:1: is not a mapping of keys to values"),
         ("/f.yaml", "a: [\n", "/f.yaml:1:4: is not YAML: unclosed bracket"),
         ("/f.json", "a: 1", "/f.json:1:1: is not JSON: expected value"),
         ("/f.json", "{\"a\": 1,}", "/f.json:1:9: is not JSON: key must be a string"),
         ("/f.JSON", "{\"password\": \"GGGG\n\"}", "/f.JSON:1:18: is not JSON: control character"),
-        ("/f.conf", "{a: 1, a: 2}", "/f.conf:1:8: the key a is there twice, first in line 1"),
+        ("/f.conf", "{a: 1, a: 2}", "/f.conf:1:8: the key a appears twice, first in line 1"),
     ];
     for (name, text, expected) in cases {
         let said = wrong(name, text);

@@ -89,10 +89,10 @@ fn what_has_no_effect_is_a_warning() {
     assert_eq!(
         warnings(&[(ADDRESS, "http://localhost/"), (CA, "/ca"), (FAIL_OPEN, "1"), ("leaderElection", "1")], &[]),
         [
-            "--controlPlaneHealthCheckCAPath (control_plane_health_check_ca_path): has no effect: the address is asked by \
-             http, without a certificate",
-            "--controlPlaneHealthCheckFailOpen (control_plane_health_check_fail_open): has no effect under a lease: where \
-             no candidate is fit the last holder stays anyway",
+            "--controlPlaneHealthCheckCAPath (control_plane_health_check_ca_path): has no effect: the health check \
+             URL uses plain HTTP",
+            "--controlPlaneHealthCheckFailOpen (control_plane_health_check_fail_open): has no effect with leader \
+             election: the leader already keeps the VIP if no candidate is healthy",
         ]
     );
 }
@@ -111,24 +111,24 @@ fn wrong_addresses() {
         ("localhost:6443", "is not a URL"),
         ("ftp://localhost/", "is not a URL"),
         ("false", "is not a URL"),
-        ("https://", "has no host in it"),
-        ("https:///readyz", "has no host in it"),
-        ("https://[::1/readyz", "has no host in it"),
-        ("https://[::1]6443/readyz", "has no host in it"),
-        ("https://::1/readyz", "has no good port"),
-        ("https://a..b/", "has no host in it"),
-        ("https://[localhost]/", "has no host in it"),
-        ("https://localhost:0/", "has no good port"),
-        ("https://localhost:65536/", "has no good port"),
-        ("https://localhost:/", "has no good port"),
-        ("https://localhost/#x", "has a character in it that no URL has"),
-        ("https://localhost/ü", "has a character in it that no URL has"),
+        ("https://", "has no host"),
+        ("https:///readyz", "has no host"),
+        ("https://[::1/readyz", "has no host"),
+        ("https://[::1]6443/readyz", "has no host"),
+        ("https://::1/readyz", "has an invalid port"),
+        ("https://a..b/", "has no host"),
+        ("https://[localhost]/", "has no host"),
+        ("https://localhost:0/", "has an invalid port"),
+        ("https://localhost:65536/", "has an invalid port"),
+        ("https://localhost:/", "has an invalid port"),
+        ("https://localhost/#x", "contains an invalid character"),
+        ("https://localhost/ü", "contains an invalid character"),
     ];
     for (url, wrong) in cases {
         assert_eq!(said(url), format!("{url:?} {wrong}{else_}"));
     }
     let secret = said("https://user:hunter2@localhost/");
-    assert_eq!(secret, "the URL has an \"@\" in it; expected one without a user name and password");
+    assert_eq!(secret, "the URL contains \"@\"; remove the user name and password");
 }
 
 #[test]
@@ -145,16 +145,14 @@ fn wrong_numbers_and_names() {
              of seconds; expected 1 to 3600",
             "--controlPlaneHealthCheckFailureThreshold (control_plane_health_check_failure_threshold): \"x\" is not a \
              number of checks; expected 1 to 1000",
-            "--controlPlaneHealthCheckServerName (control_plane_health_check_server_name): \"two words\" is not a name that \
-             a certificate can have; expected one like kubernetes, or an IP address",
+            "--controlPlaneHealthCheckServerName (control_plane_health_check_server_name): \"two words\" is not a \
+             valid TLS server name; expected a DNS name such as kubernetes, or an IP address",
         ]
     );
     assert_eq!(
         warnings(&[(TIMEOUT, "2")], &[]),
-        [
-            "--controlPlaneHealthCheckTimeoutSeconds (control_plane_health_check_timeout_seconds): 2 s is longer than the 1 s \
-          of --controlPlaneHealthCheckPeriodSeconds (control_plane_health_check_period_seconds): a check would be due \
-          before the last one is over; expected 1 to 1 (using the default instead)"
-        ]
+        ["--controlPlaneHealthCheckTimeoutSeconds (control_plane_health_check_timeout_seconds): 2 s is longer \
+             than the 1 s of --controlPlaneHealthCheckPeriodSeconds (control_plane_health_check_period_seconds), so \
+             checks would overlap; expected 1 to 1 (using the default instead)"]
     );
 }

@@ -40,15 +40,15 @@ fn what_is_odd_in_a_lan_is_said() {
     assert_eq!(warnings(&with(&[("interface", "lo")]), &[]), [lo]);
     let both = with(&[("bgp", "true"), ("bgppeers", "10.0.0.1:65001"), ("bgpStandby", "true")]);
     let alone =
-        "--bgpStandby (bgp_standby): has no effect with --arp (vip_arp): in a LAN one node alone may have the address";
+        "--bgpStandby (bgp_standby): has no effect with --arp (vip_arp): only one node in a LAN can own the address";
     assert_eq!(warnings(&both, &[]), [alone]);
     let short = with(&[("leaseDuration", "2"), ("leaseRenewDuration", "1"), ("leaseRetry", "0")]);
     assert!(mistakes(&short, &[]).iter().any(|line| line.starts_with("--leaseRetry")));
     let notes = checked(&with(&[("leaderElection", "false"), ("localAS", "65001")]), &[], &facts()).unwrap().notes;
     let expected = [
         "--localAS (bgp_as): has no effect without --bgp",
-        "--leaderElection (vip_leaderelection): there is an election all the same, as in kube-vip: in a LAN one node alone may \
-         have the address",
+        "--leaderElection (vip_leaderelection): leader election stays enabled, as in kube-vip: only one node in a \
+         LAN can own the address",
     ];
     assert_eq!(lines(&notes), expected);
 }
@@ -60,10 +60,10 @@ fn a_routing_table_is_for_every_node() {
     let kind = RouteKind::Local;
     assert_eq!(config.table, Some(TableConfig { id: 198, protocol: 248, kind, clean: false }));
     assert_eq!((config.election, lines(&warnings)), (None, Vec::<String>::new()));
-    let none = "--leaderElection (vip_leaderelection): there is none in routing-table mode, as in kube-vip: every node that is \
-                fit has the route";
+    let none = "--leaderElection (vip_leaderelection): routing-table mode does not use leader election, as in kube-vip: \
+         every healthy node installs the route";
     assert_eq!(lines(&notes), [none]);
-    let own = "--tableID (vip_routingtableid): 255 is the kernel's own table of addresses; expected another, 198 say";
+    let own = "--tableID (vip_routingtableid): 255 is the kernel's local table; use another ID, such as 198";
     assert_eq!(mistakes(&with(&[("table", "true"), ("tableID", "255")]), &[]), [own]);
 }
 

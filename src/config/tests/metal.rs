@@ -54,14 +54,14 @@ fn old_manifests_have_arp_beside_it() {
     assert!(!config.bgp.standby);
     let expected = [
         "--bgppeers (bgp_peers): has no effect: with --metal (vip_packet) and without --bgp there are no sessions",
-        "--arp (vip_arp): has no effect: Equinix Metal routes each Elastic IP to one device, where nobody hears ARP",
-        "--bgpStandby (bgp_standby): has no effect without --bgp: an Elastic IP is at one device",
+        "--arp (vip_arp): has no effect: Equinix Metal routes each Elastic IP to a device without ARP",
+        "--bgpStandby (bgp_standby): has no effect without --bgp: an Elastic IP is assigned to one device",
     ];
     assert_eq!(lines(&warnings), expected);
     assert_eq!(config.arp, None);
     let without = checked(&with(&[("bgp", "false")]), &[], &facts()).unwrap_err();
-    let text = "--metal (vip_packet): without --bgp an Elastic IP is moved to one node, and --leaderElection \
-                (vip_leaderelection) decides which; turn that on";
+    let text = "--metal (vip_packet): without --bgp, the Elastic IP is assigned to the leader; enable --leaderElection \
+         (vip_leaderelection) to elect one";
     assert_eq!(lines(&without.0), [text]);
 }
 
@@ -83,18 +83,19 @@ fn the_token_is_the_flags_then_the_files_then_the_variables() {
     assert_eq!(metal(&config).token.expose_secret(), "in-file");
     assert_eq!(metal(&config).project, MetalProject::Id("6df7ab72-fdc6-4d3a-b7a8-4f1f4a3f2c12".to_owned()));
     let loses = "PACKET_AUTH_TOKEN (--metalAuthToken): its token differs from that of --provider-config (provider_config), \
-                 which counts before it";
+         which takes precedence";
     assert_eq!(lines(&warnings), [loses]);
     let all = [provider.as_slice(), &[("metalKey", "by-flag"), ("metalProjectID", PROJECT)]].concat();
     let Checked { config, warnings, .. } = checked(&all, &[("PACKET_AUTH_TOKEN", "by-flag")], &facts).unwrap();
     assert_eq!(metal(&config).token.expose_secret(), "by-flag");
     assert_eq!(metal(&config).project, MetalProject::Id(PROJECT.to_owned()));
     let expected = [
-        "--provider-config (provider_config): its token differs from that of --metalKey (metal_key), which counts before it"
+        "--provider-config (provider_config): its token differs from that of --metalKey (metal_key), which takes \
+         precedence"
             .to_owned(),
         format!(
             "--provider-config (provider_config): its projectId \"6DF7AB72-fdc6-4d3a-b7a8-4f1f4a3f2c12\" is ignored: \
-             --metalProjectID (vip_packetprojectid) {PROJECT:?} counts before it"
+             --metalProjectID (vip_packetprojectid) {PROJECT:?} takes precedence"
         ),
     ];
     assert_eq!(lines(&warnings), expected);
@@ -110,20 +111,21 @@ fn what_is_wrong_is_named_and_the_token_is_not() {
         lines(&checked(&flags, vars, facts).unwrap_err().0)
     };
     let nothing = [
-        "--metal (vip_packet): no token for the API is given; expected one by --metalKeyFile (metal_key_file), --metalKey, \
+        "--metal (vip_packet): no API token is set; use --metalKeyFile (metal_key_file), --metalKey, \
          --provider-config (provider_config) or PACKET_AUTH_TOKEN",
-        "--metal (vip_packet): no project is given; expected its ID by --metalProjectID (vip_packetprojectid), or its name by \
-         --metalProject",
+        "--metal (vip_packet): no project is set; set its ID with --metalProjectID (vip_packetprojectid), or its \
+         name with --metalProject",
     ];
     assert_eq!(wrong(&[], &[], &facts()), nothing);
     let given =
         [("metalKey", "se cret"), ("metalProjectID", "mine"), ("metalAPI", "http://api"), ("metalDevice", "a_b")];
     let expected = [
-        "--metalAPI (metal_api): \"http://api\" is not the base of an API; expected https://host[:port][/path]",
-        "--metalKey (metal_key): its content is no token (not shown): expected 1 to 1024 printable ASCII characters without spaces",
-        "--metalProjectID (vip_packetprojectid): \"mine\" is not the ID of a project; expected a UUID; a name goes to \
-         --metalProject",
-        "--metalDevice (metal_device): \"a_b\" is no device; expected its host name or its ID, a UUID",
+        "--metalAPI (metal_api): \"http://api\" is not a valid base URL; expected https://host[:port][/path]",
+        "--metalKey (metal_key): invalid token (not shown): expected 1 to 1024 printable ASCII characters without \
+         spaces",
+        "--metalProjectID (vip_packetprojectid): \"mine\" is not a project ID; expected a UUID (use --metalProject \
+         for a name)",
+        "--metalDevice (metal_device): \"a_b\" is not a valid device; expected a host name or a UUID",
     ];
     assert_eq!(wrong(&given, &[], &facts()), expected);
     let broken = file("/p.json", "{\"apiKey\": \"s3cret\" \"x\"}");
@@ -132,7 +134,7 @@ fn what_is_wrong_is_named_and_the_token_is_not() {
     assert_eq!(wrong(&[("provider-config", "/p.json"), ("metalProjectID", PROJECT)], &[], &broken), [expected]);
     let both = [("metalKey", "a"), ("metalKeyFile", "/key"), ("metalProjectID", PROJECT)];
     let expected =
-        "--metalKey (metal_key): is given together with --metalKeyFile (metal_key_file) \"/key\"; give one of them";
+        "--metalKey (metal_key): conflicts with --metalKeyFile (metal_key_file) \"/key\"; set only one of them";
     assert_eq!(wrong(&both, &[], &facts()), [expected]);
     let unread = [("metalKeyFile", "/key"), ("metalProjectID", PROJECT)];
     assert_eq!(wrong(&unread, &[], &facts()), ["--metalKeyFile (metal_key_file): \"/key\" was not read"]);
@@ -150,7 +152,7 @@ fn without_it_its_options_have_no_effect() {
 #[test]
 fn annotations_are_another_provider() {
     let flags = with(&[("annotations", "metal.equinix.com")]);
-    let expected = "--annotations (annotation): \"metal.equinix.com\" is given together with --metal (vip_packet); give one of \
-                    them";
+    let expected =
+        "--annotations (annotation): \"metal.equinix.com\" conflicts with --metal (vip_packet); set only one of them";
     assert_eq!(lines(&checked(&flags, &[], &facts()).unwrap_err().0), [expected]);
 }

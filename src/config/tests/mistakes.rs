@@ -22,20 +22,21 @@ fn all_mistakes_at_once() {
     assert_eq!(
         mistakes(&flags, &[("vip_leaseduration", "x"), ("vip_loglevel", "info")]),
         [
-            "--address (address): \"10.88.0.40/24\" is more than one address; expected 10.88.0.40 or 10.88.0.40/32",
-            "--interface (vip_interface): \"eth/0\" is not the name of an interface; expected 1 to 127 bytes \
-         without \"/\", \":\" or white space",
+            "--address (address): \"10.88.0.40/24\" is a subnet; expected 10.88.0.40 or 10.88.0.40/32",
+            "--interface (vip_interface): \"eth/0\" is not a valid interface name; expected 1 to 127 bytes without \
+             \"/\", \":\" or white space",
             "--port (port): \"65536\" is not a port; expected 1 to 65535",
             "--leaderElection (vip_leaderelection): \"yes\" is not a boolean; expected true or false (1, t, T, 0, f, F)",
             "vip_leaseduration (--leaseDuration): \"x\" is not a number of seconds; expected 1 to 2147483647",
             "--localAS (bgp_as): AS number \"0\" is reserved (RFC 7607); expected 1 to 4294967295",
-            "--bgpRouterID (bgp_routerid): \"0.0.0.0\" is not a BGP Identifier; expected an IPv4 address but 0.0.0.0",
+            "--bgpRouterID (bgp_routerid): \"0.0.0.0\" is not a BGP Identifier; expected an IPv4 address other than \
+             0.0.0.0",
             "--bgpHoldTimer (bgp_hold_time): \"2\" is not a hold time; expected 0, or 3 to 65535 s (RFC 4271 §4.2)",
-            "--sourceIP (bgp_sourceip): \"10.0.0.9\" is given together with --sourceIF (bgp_sourceif); give one of them",
-            "--bgppeers (bgp_peers): peer 1: an IPv6 address stands in brackets: [2001:db8::1]:65001",
+            "--sourceIP (bgp_sourceip): \"10.0.0.9\" conflicts with --sourceIF (bgp_sourceif); set only one of them",
+            "--bgppeers (bgp_peers): peer 1: enclose an IPv6 address in brackets: [2001:db8::1]:65001",
             "--nodeName (vip_nodename): \"a\\tb\" is not a node name; expected printable characters",
             "vip_loglevel (--log): \"info\" is not a log level; expected -4 (debug), 0 (info), 4 (warn) or 8 (error)",
-            "--logFormat (log_format): \"xml\" is not a form of log lines; expected text or json",
+            "--logFormat (log_format): \"xml\" is not a log format; expected text or json",
         ]
     );
 }
@@ -46,15 +47,15 @@ fn nothing_given_at_all() {
     assert_eq!(
         lines(&wrong.0),
         [
-            "--bgp (bgp_enable): no mode is on; add --bgp, --arp or --table",
+            "--bgp (bgp_enable): no mode is enabled; add --bgp, --arp or --table",
             "--controlplane (cp_enable): no features are enabled; add --controlplane or --services",
-            "--address (address): no virtual IP is given; expected an IPv4 or IPv6 address",
-            "--nodeName (vip_nodename): not given, and the host has no name; give the node's name in Kubernetes",
+            "--address (address): no VIP is set; expected an IPv4 or IPv6 address",
+            "--nodeName (vip_nodename): not set, and the host name is empty; set it to the Kubernetes node name",
         ]
     );
     let flags = [("address", "10.0.0.40"), ("bgppeers", "10.0.0.1:1")];
     let wrong = check(&raw(&flags, &[]), Command::Start, &facts()).unwrap_err();
-    assert_eq!(lines(&wrong.0), ["--bgp (bgp_enable): no mode is on; add --bgp, --arp or --table"]);
+    assert_eq!(lines(&wrong.0), ["--bgp (bgp_enable): no mode is enabled; add --bgp, --arp or --table"]);
 }
 
 /// Flags beyond the good ones, and the one line they get.
@@ -62,68 +63,70 @@ type Case = (&'static [(&'static str, &'static str)], &'static str);
 
 /// Each wrong in one thing.
 const WRONG: &[Case] = &[
-    (&[("wireguard", "1")], "--wireguard (vip_wireguard): WireGuard mode: not built yet; turn it off"),
+    (&[("wireguard", "1")], "--wireguard (vip_wireguard): WireGuard mode: not supported; turn it off"),
     (
         &[("services", "1"), ("servicesPool", "Kube Vip")],
-        "--servicesPool (svc_pool): \"Kube Vip\" is not the name of a ConfigMap; expected one like kubevip",
+        "--servicesPool (svc_pool): \"Kube Vip\" is not the name of a ConfigMap; expected a value such as kubevip",
     ),
     (
         &[("address", "10.0.0")],
-        "--address (address): \"10.0.0\" is not an IP address; expected one like 10.0.0.40 or 2001:db8::40",
+        "--address (address): \"10.0.0\" is not an IP address; expected a value such as 10.0.0.40 or 2001:db8::40",
     ),
     // A peer in the wrong place, with its password.
     (
         &[("address", "10.0.0.256:65001:hunter2")],
-        "--address (address): \"10.0.0.256\" and more (not shown) is not an IP address; expected one like 10.0.0.40 or 2001:db8::40",
+        "--address (address): \"10.0.0.256\" and more (not shown) is not an IP address; expected a value such as \
+         10.0.0.40 or 2001:db8::40",
     ),
     (
         &[("address", "tor1:65001:hunter2")],
-        "--address (address): \"tor1\" and more (not shown) is not an IP address; expected one like 10.0.0.40 or 2001:db8::40",
+        "--address (address): \"tor1\" and more (not shown) is not an IP address; expected a value such as 10.0.0.40 \
+         or 2001:db8::40",
     ),
     (
         &[("address", "2001:db8::1:65001:hunter2")],
-        "--address (address): \"2001:db8::\" and more (not shown) is not an IP address; expected one like 10.0.0.40 or 2001:db8::40",
+        "--address (address): \"2001:db8::\" and more (not shown) is not an IP address; expected a value such as \
+         10.0.0.40 or 2001:db8::40",
     ),
     (
         &[("address", "10.0.0.1:100:cafe")],
-        "--address (address): \"10.0.0.1\" and more (not shown) is not an IP address; expected one like 10.0.0.40 or 2001:db8::40",
+        "--address (address): \"10.0.0.1\" and more (not shown) is not an IP address; expected a value such as \
+         10.0.0.40 or 2001:db8::40",
     ),
     (
         &[("address", "2001:db8::g4")],
-        "--address (address): \"2001:db8::\" and more (not shown) is not an IP address; expected one like 10.0.0.40 or 2001:db8::40",
+        "--address (address): \"2001:db8::\" and more (not shown) is not an IP address; expected a value such as \
+         10.0.0.40 or 2001:db8::40",
     ),
-    (&[("address", " , ")], "--address (address): holds no address; give at least one IPv4 or IPv6 address"),
+    (&[("address", " , ")], "--address (address): is empty; set at least one IPv4 or IPv6 address"),
     (
         &[("address", "2001:db8::4/64")],
-        "--address (address): \"2001:db8::4/64\" is more than one address; expected 2001:db8::4 or 2001:db8::4/128",
+        "--address (address): \"2001:db8::4/64\" is a subnet; expected 2001:db8::4 or 2001:db8::4/128",
     ),
     (
         &[("address", "0.0.0.0")],
-        "--address (address): \"0.0.0.0\" is the unspecified address; expected an address that routers can forward to",
+        "--address (address): \"0.0.0.0\" is the unspecified address; expected a routable address",
     ),
-    (
-        &[("address", "::1")],
-        "--address (address): \"::1\" is a loopback address; expected an address that routers can forward to",
-    ),
+    (&[("address", "::1")], "--address (address): \"::1\" is a loopback address; expected a routable address"),
     (
         &[("address", "239.0.0.1")],
-        "--address (address): \"239.0.0.1\" is a multicast address; expected an address that routers can forward to",
+        "--address (address): \"239.0.0.1\" is a multicast address; expected a routable address",
     ),
     (
         &[("address", "fe80::1")],
-        "--address (address): \"fe80::1\" is a link-local address; expected an address that routers can forward to",
+        "--address (address): \"fe80::1\" is a link-local address; expected a routable address",
     ),
     (
         &[("address", "::ffff:10.0.0.1")],
-        "--address (address): \"::ffff:10.0.0.1\" is an IPv4 address written as IPv6; expected an address that routers can forward to",
+        "--address (address): \"::ffff:10.0.0.1\" is an IPv4-mapped IPv6 address; expected a routable address",
     ),
     (
         &[("vipSubnet", "129")],
-        "--vipSubnet (vip_subnet): \"129\" is not a mask; expected 32 or 128, or one of the LAN with --arp",
+        "--vipSubnet (vip_subnet): \"129\" is not a mask; expected 32 or 128, or the LAN's prefix length with --arp",
     ),
     (
         &[("localAS", "4294967296")],
-        "--localAS (bgp_as): AS number \"4294967296\" is not one; expected 1 to 4294967295, in plain decimal",
+        "--localAS (bgp_as): AS number \"4294967296\" is invalid; expected 1 to 4294967295, in plain decimal",
     ),
     (
         &[("localAS", "23456")],
@@ -152,11 +155,11 @@ const WRONG: &[Case] = &[
     ),
     (
         &[("peerAddress", "10.0.0.1")],
-        "--peerAddress (bgp_peeraddress): \"10.0.0.1\": is there twice, with this address and port",
+        "--peerAddress (bgp_peeraddress): \"10.0.0.1\": duplicates another peer's address and port",
     ),
     (
         &[("peerAddress", "10.88.0.40")],
-        "--peerAddress (bgp_peeraddress): \"10.88.0.40\": is a virtual IP of ours; expected the router's own address",
+        "--peerAddress (bgp_peeraddress): \"10.88.0.40\": is a VIP; expected the router's address",
     ),
     (
         &[("peerAddress", "224.0.0.5")],
@@ -164,7 +167,7 @@ const WRONG: &[Case] = &[
     ),
     (
         &[("bgppeers", "[fe80::1]:1")],
-        "--bgppeers (bgp_peers): peer 1 (fe80::1): is a link-local address; say by --sourceIF on which interface",
+        "--bgppeers (bgp_peers): peer 1 (fe80::1): is a link-local address; set its interface with --sourceIF",
     ),
     (
         &[("sourceIP", "eth0")],
@@ -180,15 +183,17 @@ const WRONG: &[Case] = &[
     ),
     (
         &[("peerAddress", "10.0.0.2"), ("peerPass", "GGGG"), ("peerPassFile", "/p")],
-        "--peerPass (bgp_peerpass): is given together with --peerPassFile (bgp_peerpass_file) \"/p\"; give one of them",
+        "--peerPass (bgp_peerpass): conflicts with --peerPassFile (bgp_peerpass_file) \"/p\"; set only one of them",
     ),
     (
         &[("leaderElection", "1"), ("leaseDuration", "3")],
-        "--leaseRenewDuration (vip_renewdeadline): 3 s is not shorter than the 3 s of --leaseDuration (vip_leaseduration): a holder would announce beyond its lease",
+        "--leaseRenewDuration (vip_renewdeadline): 3 s is not shorter than the 3 s of --leaseDuration \
+         (vip_leaseduration): the leader would announce after its lease expires",
     ),
     (
         &[("leaderElection", "1"), ("leaseDuration", "9"), ("leaseRenewDuration", "6"), ("leaseRetry", "5")],
-        "--leaseRenewDuration (vip_renewdeadline): 6 s is not longer than 1.2 times the 5 s of --leaseRetry (vip_retryperiod): no renewal could be tried again",
+        "--leaseRenewDuration (vip_renewdeadline): 6 s is not longer than 1.2 times the 5 s of --leaseRetry \
+         (vip_retryperiod): a failed renewal could not be retried",
     ),
     (
         &[("leaderElection", "1"), ("leaseRetry", "0")],
@@ -205,7 +210,8 @@ const WRONG: &[Case] = &[
     (&[("arp", "yes")], "--arp (vip_arp): \"yes\" is not a boolean; expected true or false (1, t, T, 0, f, F)"),
     (
         &[("services", "true"), ("servicesPool", "192.168.0.50-192.168.0.60")],
-        "--servicesPool (svc_pool): \"192.168.0.50-192.168.0.60\" is no name but addresses; put it into a ConfigMap, as range-global or cidr-global, and give its name, as kubevip",
+        "--servicesPool (svc_pool): \"192.168.0.50-192.168.0.60\" lists addresses instead of a ConfigMap name; put \
+         them in a ConfigMap as range-global or cidr-global, and set its name here, such as kubevip",
     ),
     (&[("vipSubnet", "255.255.255.0")], "--vipSubnet (vip_subnet): \"255.255.255.0\" is not a mask; expected 24"),
     (
@@ -232,37 +238,37 @@ const ODD: &[Case] = &[
         &[("vip", "10.0.0.9:65001:hunter2")],
         "--vip (vip_address): \"10.0.0.9\" and more (not shown) is ignored, because --address (address) is given too",
     ),
-    (
-        &[("vipSubnet", "32,/24")],
-        "--vipSubnet (vip_subnet): \"/24\": BGP announces host routes all the same, /32 and /128",
-    ),
+    (&[("vipSubnet", "32,/24")], "--vipSubnet (vip_subnet): \"/24\": BGP always advertises host routes, /32 and /128"),
     (
         &[("peerPass", "GGGG")],
-        "--peerPass (bgp_peerpass): has no effect: it is for the peer of --peerAddress, and there is none",
+        "--peerPass (bgp_peerpass): has no effect: it applies to the --peerAddress peer, which is not set",
     ),
     (
         &[("multihop", "true")],
-        "--multihop (bgp_multihop): has no effect: it is for the peer of --peerAddress, and there is none",
+        "--multihop (bgp_multihop): has no effect: it applies to the --peerAddress peer, which is not set",
     ),
     (
         &[("bgppeers", "10.0.0.1:1:::::t;300000;;")],
-        "--bgppeers (bgp_peers): peer 1 (10.0.0.1): bfd rx 300000 is taken for microseconds, that is 300 ms; the unit here is milliseconds",
+        "--bgppeers (bgp_peers): peer 1 (10.0.0.1): bfd rx 300000 is interpreted as microseconds, that is 300 ms; \
+         specify it in milliseconds",
     ),
     (
         &[("bgppeers", "10.0.0.1:1,[fd00::1]:1"), ("sourceIP", "10.0.0.9")],
-        "--sourceIP (bgp_sourceip): is not used for peer 2 (fd00::1), which is of the other family",
+        "--sourceIP (bgp_sourceip): is not used for peer 2 (fd00::1), which has a different address family",
     ),
     (
         &[("log", "5")],
-        "--log (vip_loglevel): 5 has no name of its own and is taken as -4 (debug), as in kube-vip before v0.8.10",
+        "--log (vip_loglevel): 5 is not a standard level; using -4 (debug), as in kube-vip before v0.8.10",
     ),
     (
         &[("bgppeers", "10.0.0.1:65001:false")],
-        "--bgppeers (bgp_peers): peer 1 (10.0.0.1): its password is a word for yes or no; for multihop write one colon more: host:AS::true",
+        "--bgppeers (bgp_peers): peer 1 (10.0.0.1): the password looks like a boolean; to enable multihop, add a \
+         colon: host:AS::true",
     ),
     (
         &[("leaderElection", "1"), ("bgpHoldTimer", "0")],
-        "--bgpHoldTimer (bgp_hold_time): 0: no timer at the router ever clears the route of a holder that died or was cut off, so traffic may go to it without bound; give 3 or more",
+        "--bgpHoldTimer (bgp_hold_time): 0 disables the hold timer, so routers keep a failed leader's route \
+         indefinitely; use 3 or more",
     ),
 ];
 
@@ -280,6 +286,6 @@ fn an_interface_the_host_does_not_have() {
     let Err(Mistakes(found)) = checked(&[("interface", "eth1")], &[], &facts) else { panic!("eth1 was taken") };
     assert_eq!(
         lines(&found),
-        ["--interface (vip_interface): \"eth1\" is not an interface of this host; it has lo, eth0"]
+        ["--interface (vip_interface): \"eth1\" is not an interface of this host; available: lo, eth0"]
     );
 }

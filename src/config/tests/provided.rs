@@ -76,14 +76,14 @@ fn what_a_provider_says_lies_over_the_words() {
     assert_eq!(
         lines(&warnings),
         [
-            "--localAS (bgp_as): 65020 is not used, but 65010 of the annotations of n1",
-            "--bgpRouterID (bgp_routerid): 192.0.2.1 is not used, but 10.0.0.11 of the annotations of n1",
-            "--sourceIF (bgp_sourceif): \"eth0\" is not used, but 10.0.0.11 of the annotations of n1",
-            "--bgppeers (bgp_peers): is not used: the peers are those of --annotations (annotation)",
-            "--peerAddress (bgp_peeraddress): is not used: the peers are those of --annotations (annotation)",
-            "--annotations (annotation): the source 10.0.0.11 is not used for peer-ip 2001:db8::2, which is of the other \
-             family",
-            "--bgpPeerOptions (bgp_peer_options): \"10.0.0.9\" is no peer at present; the peers are 10.0.0.1:179, \
+            "--localAS (bgp_as): 65020 is overridden by 65010 from the annotations of n1",
+            "--bgpRouterID (bgp_routerid): 192.0.2.1 is overridden by 10.0.0.11 from the annotations of n1",
+            "--sourceIF (bgp_sourceif): \"eth0\" is overridden by 10.0.0.11 from the annotations of n1",
+            "--bgppeers (bgp_peers): is ignored: the peers come from --annotations (annotation)",
+            "--peerAddress (bgp_peeraddress): is ignored: the peers come from --annotations (annotation)",
+            "--annotations (annotation): the source 10.0.0.11 is not used for peer-ip 2001:db8::2, which has a \
+             different address family",
+            "--bgpPeerOptions (bgp_peer_options): \"10.0.0.9\" is not currently a peer; the peers are 10.0.0.1:179, \
              [2001:db8::1]:179, [2001:db8::2]:179",
         ]
     );
@@ -106,12 +106,12 @@ fn the_words_count_where_a_provider_says_nothing() {
 fn what_a_provider_says_is_checked_as_words_are() {
     let name = "--annotations (annotation): ";
     let said = |text: &str| vec![format!("{name}{text}")];
-    assert_eq!(wrong(provided(vec![]), &[]), said("no peer is named"));
+    assert_eq!(wrong(provided(vec![]), &[]), said("no peer is configured"));
     assert_eq!(
         wrong(provided(vec![peer("10.88.0.40", 1), peer("10.0.0.1", 1), peer("10.0.0.1", 2)]), &[]),
         [
-            said("peer-ip 10.88.0.40: is a virtual IP of ours; expected the router's own address"),
-            said("peer-ip 10.0.0.1: is there twice, with this address and port"),
+            said("peer-ip 10.88.0.40: is a VIP; expected the router's address"),
+            said("peer-ip 10.0.0.1: duplicates another peer's address and port"),
         ]
         .concat()
     );
@@ -137,8 +137,8 @@ fn a_prefix_is_what_kubernetes_takes() {
         assert!(checked(&[("annotations", prefix)], &[], &facts()).is_ok(), "{prefix}");
     }
     for prefix in ["metal.equinix.com/", "bgp/node-asn", "-a", "a..b", "a_b", "é"] {
-        let expected = "expected what stands before the slash in their keys, a DNS name such as metal.equinix.com";
-        let said = format!("--annotations (annotation): {prefix:?} is not the prefix of annotations; {expected}");
+        let expected = "expected the part of the annotation keys before the slash, such as metal.equinix.com";
+        let said = format!("--annotations (annotation): {prefix:?} is not an annotation prefix; {expected}");
         assert_eq!(mistakes(&[("annotations", prefix)], &[]), [said]);
     }
     let both = [("annotation", "a.example"), ("annotations", "b.example")];

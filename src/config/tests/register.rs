@@ -33,13 +33,14 @@ fn what_is_wrong_with_it() {
     assert_eq!(
         wrong(&[("etcdEndpoints", "10.0.0.1"), ("etcdKey", "/k")]),
         [
-            "--etcdCert: is needed with --etcdKey: a certificate and its key belong together",
-            "--etcdEndpoints: \"https://10.0.0.1\" is no address of etcd; expected one like http://10.0.0.1:2379",
+            "--etcdCert: is required with --etcdKey: set both the certificate and its key",
+            "--etcdEndpoints: \"https://10.0.0.1\" is not an etcd endpoint; expected a value such as \
+             http://10.0.0.1:2379",
         ]
     );
     assert_eq!(
         mistakes(&[("leaderElectionType", "raft")], &[]),
-        ["--leaderElectionType: \"raft\" is not a kind of election; expected kubernetes, etcd or members"]
+        ["--leaderElectionType: \"raft\" is not an election type; expected kubernetes, etcd or members"]
     );
 }
 
@@ -67,15 +68,15 @@ fn nodes_that_elect_among_themselves() {
     assert_eq!(
         mistakes(&with(&[("remotePeers", "n2:10.0.0.12:10000,n2:10.0.0.13:10000,n3")]), &[]),
         [
-            "--remotePeers (vip_peers): \"n2:10.0.0.13:10000\" is there twice, by its name or its address",
-            "--remotePeers (vip_peers): \"n3\" is no member; expected one like server2:10.0.0.2:10000",
+            "--remotePeers (vip_peers): \"n2:10.0.0.13:10000\" duplicates another member's name or address",
+            "--remotePeers (vip_peers): \"n3\" is not a valid member; expected a value such as server2:10.0.0.2:10000",
         ]
     );
     assert_eq!(
         mistakes(&with(&[("remotePeers", "n2:[fd00::12]:10000,n3:fd00::13:10000")]), &[]),
         ["n2:[fd00::12]:10000", "n3:fd00::13:10000"].map(|other| format!(
-            "--remotePeers (vip_peers): {other:?} and --localPeer are IPv4 and IPv6, and would refuse each other; give all members \
-             addresses of one family"
+            "--remotePeers (vip_peers): {other:?} and --localPeer use different address families; use one family for \
+             all members"
         ))
     );
 }
@@ -94,8 +95,10 @@ fn load_balancers() {
     assert_eq!(
         mistakes(&[("loadBalancers", "8443;backends=a,80;way=x")], &[]),
         [
-            "--loadBalancers (load_balancers): \"8443;backends=a\" has \"a\", which is no server; expected HOST:PORT",
-            "--loadBalancers (load_balancers): \"80;way=x\" has \"way\", which is not known; expected backends, vip and type",
+            "--loadBalancers (load_balancers): \"8443;backends=a\" has \"a\", which is not a valid backend; expected \
+             HOST:PORT",
+            "--loadBalancers (load_balancers): \"80;way=x\" has \"way\", which is an unknown key; expected backends, \
+             vip or type",
         ]
     );
 }
@@ -108,8 +111,7 @@ fn load_balancers_that_lead_to_themselves() {
         checked(flags, &[], &facts).map(|checked| checked.config.balancers.len()).map_err(|Mistakes(all)| lines(&all))
     };
     let refused = |why: &str| {
-        let remedy =
-            "take connections at the virtual IPs alone (;vip, --lbBindToVip or bindToVip: true), or at another port";
+        let remedy = "listen only on the VIPs (;vip, --lbBindToVip or bindToVip: true), or use another port";
         Err(vec![format!("--loadBalancers (load_balancers): port 6443 {why}; {remedy}")])
     };
     let own = "has the backend 10.0.0.11:6443, which is the load balancer itself";
@@ -126,7 +128,7 @@ fn load_balancers_that_lead_to_themselves() {
     let theirs = "has the backend 10.1.0.2:6443, which is the load balancer itself";
     assert_eq!(with(&[("loadBalancers", "6443"), ("addPeersToLB", "true")]), refused(theirs));
     assert_eq!(with(&[("enableLoadBalancer", "true"), ("addPeersToLB", "true")]), Ok(1));
-    let vip = "--loadBalancers (load_balancers): port 8443 has the backend 10.88.0.40:6443, a virtual IP; give the servers' own \
-               addresses";
+    let vip = "--loadBalancers (load_balancers): port 8443 has the backend 10.88.0.40:6443, which is a VIP; use the \
+         servers' own addresses";
     assert_eq!(wrong(&[("loadBalancers", "8443;backends=10.88.0.40:6443")]), Err(vec![vip.to_owned()]));
 }

@@ -14,9 +14,9 @@ fn a_keepalive_interval_beyond_a_third_of_the_hold_time_does_nothing() {
 
 #[test]
 fn bfd_slower_than_the_hold_time_is_named_with_the_worst_case() {
-    let text = "10.0.0.1:179: BFD notices a dead path after 20 s (20 x 1 s), no sooner than the 9 s of --bgpHoldTimer \
-                (bgp_hold_time): worst case 18 s until this router is rid of a dead holder's route; give a shorter interval or \
-                a smaller multiplier";
+    let text = "10.0.0.1:179: the BFD detection time of 20 s (20 x 1 s) is not shorter than the 9 s of --bgpHoldTimer \
+         (bgp_hold_time), so this router may keep a failed leader's route for 18 s; reduce the interval or the \
+         multiplier";
     let slow = ("bgpPeerOptions", "*;bfd;bfd-tx=1000;bfd-rx=1000;bfd-multiplier=20");
     let of = |name: &str| vec![format!("{name}: {text}")];
     assert_eq!(warnings(&[("bgpHoldTimer", "9"), slow], &[]), of("--bgpPeerOptions (bgp_peer_options)"));
@@ -54,9 +54,9 @@ fn a_hold_time_far_beyond_the_lease_is_named_with_the_worst_case() {
 #[test]
 fn checks_that_take_long_are_named_with_the_worst_case() {
     let failures = |number| warnings(&[("controlPlaneHealthCheckFailureThreshold", number)], &[]);
-    let text = "--controlPlaneHealthCheckPeriodSeconds (control_plane_health_check_period_seconds): a server that hangs is \
-                noticed after 31.8 s only, by 28 checks every 1 s of 1 s each: worst case so long, and the virtual IP points \
-                at it; give a shorter period, or fewer failures";
+    let text = "--controlPlaneHealthCheckPeriodSeconds (control_plane_health_check_period_seconds): detecting a hung API \
+         server takes up to 31.8 s (28 checks, period 1 s, timeout 1 s), during which the VIP points to it; reduce \
+         the period or the failure threshold";
     assert_eq!(failures("28"), [text]);
     assert_eq!(failures("26"), Vec::<String>::new());
 }

@@ -122,8 +122,8 @@ fn an_unnumbered_peer_takes_any_as_and_ipv4_routes_over_ipv6() {
     assert_eq!(lines(&warnings), [unused]);
     let facts = Facts { interfaces: Some(vec!["lo".to_owned(), "eth1".to_owned()]), ..facts() };
     // It may come later.
-    let missing = "--bgppeers (bgp_peers): peer 1 (unnumbered on eth0): there is no such interface on this host yet, and \
-                   the session waits for it; it has lo, eth1";
+    let missing = "--bgppeers (bgp_peers): peer 1 (unnumbered on eth0): the interface does not exist yet, so the session waits \
+         for it; available: lo, eth1";
     assert_eq!(lines(&checked(&flags, &[], &facts).unwrap().warnings), [missing, unused]);
 }
 
@@ -164,16 +164,16 @@ fn what_is_wrong_with_next_hops_is_said() {
     let peer = |options: &str| format!("10.0.0.1:1:::179:{options}");
     let said = |text: &str| vec![format!("--bgppeers (bgp_peers): peer 1 (10.0.0.1): {text}")];
     let cases = [
-        ("mpbgp_nexthop=fixed", "mpbgp_nexthop=fixed has no address; give mpbgp_ipv4, mpbgp_ipv6 or both"),
+        ("mpbgp_nexthop=fixed", "mpbgp_nexthop=fixed needs an address; set mpbgp_ipv4, mpbgp_ipv6 or both"),
         ("mpbgp_nexthop=auto_sourceip", "mpbgp_nexthop=auto_sourceip needs --sourceIP (bgp_sourceip)"),
         ("mpbgp_nexthop=auto_sourceif", "mpbgp_nexthop=auto_sourceif needs --sourceIF (bgp_sourceif)"),
         (
             "mpbgp_nexthop=fixed;mpbgp_ipv4=10.88.0.40",
-            "the next hop 10.88.0.40 is a virtual IP of ours; expected an address that leads here",
+            "the next hop 10.88.0.40 is a VIP; expected an address of this node",
         ),
         (
             "mpbgp_nexthop=fixed;mpbgp_ipv4=127.0.0.1",
-            "the next hop 127.0.0.1 is a loopback address; expected an address that routers can forward to",
+            "the next hop 127.0.0.1 is a loopback address; expected a routable address",
         ),
     ];
     for (options, text) in cases {
@@ -182,7 +182,7 @@ fn what_is_wrong_with_next_hops_is_said() {
     assert_eq!(
         mistakes(&[("mpbgpNexthop", "auto"), ("mpbgpIPv4", "x")], &[("mpbgp_ipv6", "10.0.0.1")]),
         [
-            "--mpbgpNexthop (mpbgp_nexthop): \"auto\" is not a mode of next hops; expected fixed, auto_sourceip or \
+            "--mpbgpNexthop (mpbgp_nexthop): \"auto\" is not a next hop mode; expected fixed, auto_sourceip or \
              auto_sourceif",
             "--mpbgpIPv4 (mpbgp_ipv4): \"x\" is not an IPv4 address",
             "mpbgp_ipv6 (--mpbgpIPv6): \"10.0.0.1\" is not an IPv6 address",
@@ -195,8 +195,8 @@ fn next_hops_that_no_peer_takes_are_said() {
     let said = |list: &str, flags: &[(&str, &str)]| warnings(&[&[("bgppeers", list)], flags].concat(), &[]);
     let unused = |flag: &str| {
         format!(
-            "--mpbgpIPv{flag} (mpbgp_ipv{flag}): has no effect: no peer takes it, by the mode fixed of --mpbgpNexthop \
-             (mpbgp_nexthop) or of its own text"
+            "--mpbgpIPv{flag} (mpbgp_ipv{flag}): has no effect: no peer uses the fixed mode, through --mpbgpNexthop \
+             (mpbgp_nexthop) or its own settings"
         )
     };
     let (four, six) = (("mpbgpIPv4", "10.0.0.9"), ("mpbgpIPv6", "2001:db8::9"));
@@ -210,7 +210,7 @@ fn next_hops_that_no_peer_takes_are_said() {
     let own =
         "10.0.0.1:1:::179:mpbgp_ipv4=10.0.0.8,10.0.0.2:1:::179:mpbgp_nexthop=auto_sourceif;mpbgp_ipv6=2001:db8::8";
     let idle = |peer: &str, family| {
-        format!("--bgppeers (bgp_peers): peer {peer}: mpbgp_ipv{family} has no effect but with mpbgp_nexthop=fixed")
+        format!("--bgppeers (bgp_peers): peer {peer}: mpbgp_ipv{family} applies only with mpbgp_nexthop=fixed")
     };
     assert_eq!(said(own, &[("sourceIF", "eth0")]), [idle("1 (10.0.0.1)", 4), idle("2 (10.0.0.2)", 6)]);
 }
@@ -231,7 +231,7 @@ fn all_mistakes_of_items_at_once() {
             format!("{peers}\"10.0.0.1\": med \"x\" is not valid; expected a number, 0 to 4294967295"),
             format!("{peers}\"10.0.0.1\": unknown key \"foo\"; expected one of {keys}"),
             format!("{peers}item 3 is not a peer; expected its address, its interface, or * for all"),
-            format!("{peers}\"*\" is there twice; put all of its settings in one item"),
+            format!("{peers}\"*\" appears twice; put all of its settings in one item"),
         ]
     );
     assert_eq!(
@@ -240,9 +240,9 @@ fn all_mistakes_of_items_at_once() {
             ("vipOptions", of_vips.split(',').next().unwrap())
         ]),
         [
-            format!("{vips}\"10.0.0.1\" is no virtual IP; they are 10.88.0.40, 2001:db8::40"),
-            format!("{peers}item 1 is no peer; the peers are 10.0.0.1:179, [2001:db8::1]:179"),
-            format!("{peers}\"10.0.0.1:180\" is no peer; the peers are 10.0.0.1:179, [2001:db8::1]:179"),
+            format!("{vips}\"10.0.0.1\" is not a configured VIP; the VIPs are 10.88.0.40, 2001:db8::40"),
+            format!("{peers}item 1 is not a configured peer; the peers are 10.0.0.1:179, [2001:db8::1]:179"),
+            format!("{peers}\"10.0.0.1:180\" is not a configured peer; the peers are 10.0.0.1:179, [2001:db8::1]:179"),
         ]
     );
 }
@@ -256,24 +256,21 @@ fn settings_that_cannot_be_together_are_refused() {
     refused(
         "10.0.0.1:1::true",
         "*;ttl-security=3",
-        "ttl-security and multihop exclude each other; leave multihop out, ttl-security=N says how far away the peer may be",
+        "ttl-security and multihop are mutually exclusive; remove multihop and set the maximum distance with \
+         ttl-security=N",
     );
-    refused("10.0.0.1:1", "*;bfd-rx=50", "bfd-rx has no effect, as BFD is not on for this peer; add bfd");
+    refused("10.0.0.1:1", "*;bfd-rx=50", "bfd-rx has no effect because BFD is disabled for this peer; add bfd");
     refused(
         "10.0.0.1:1:GGGG",
         "*;password-file=/p",
-        "password-file: this peer has a password already; give one of them",
+        "password-file: this peer has a password already; set only one of them",
     );
     refused("10.0.0.1:1", "*;password-file=/p", "password-file \"/p\" was not read");
-    refused(
-        "10.0.0.1:1",
-        "*;next-hop=10.88.0.40",
-        "next-hop 10.88.0.40 is a virtual IP of ours; expected an address that leads here",
-    );
+    refused("10.0.0.1:1", "*;next-hop=10.88.0.40", "next-hop 10.88.0.40 is a VIP; expected an address of this node");
     refused(
         "10.0.0.1:1",
         "*;next-hop=fe80::1",
-        "next-hop fe80::1 is a link-local address; expected an address that routers can forward to",
+        "next-hop fe80::1 is a link-local address; expected a routable address",
     );
 }
 
@@ -282,8 +279,8 @@ fn bfd_is_for_one_of_the_peers_at_an_address() {
     let list = ("bgppeers", "10.0.0.1:1::false:179,10.0.0.1:1::false:180,10.0.0.2:1");
     assert_eq!(
         mistakes(&[list, ("bgpPeerOptions", "*;bfd")], &[]),
-        ["--bgpPeerOptions (bgp_peer_options): 10.0.0.1:179 and 10.0.0.1:180 have one address, and both have BFD; \
-             expected it on one of them"]
+        ["--bgpPeerOptions (bgp_peer_options): 10.0.0.1:179 and 10.0.0.1:180 share an address and both use BFD; \
+             enable it for only one of them"]
     );
     let peers = config(&[list, ("bgpPeerOptions", "*;bfd,10.0.0.1:180;bfd=false")], &[]).bgp.peers;
     assert_eq!(peers.iter().map(|peer| peer.bfd.is_some()).collect::<Vec<_>>(), [true, false, true]);
@@ -302,8 +299,8 @@ fn a_password_file_of_a_peer_is_read_and_kept_for_its_changes() {
         |peer: &PeerSettings| (peer.password.as_ref().unwrap().expose_secret().to_owned(), peer.password_file.clone());
     let expected = [("one".to_owned(), Some("/a".into())), ("two".to_owned(), Some("/b".into()))];
     assert_eq!(config.bgp.peers.iter().map(read).collect::<Vec<_>>(), expected);
-    let trimmed = "--bgpPeerOptions (bgp_peer_options): [2001:db8::1]:179: password-file \"/b\": the line break at its end \
-                   is not part of the password";
+    let trimmed = "--bgpPeerOptions (bgp_peer_options): [2001:db8::1]:179: password-file \"/b\": the trailing line break is \
+         not part of the password";
     assert_eq!(lines(&warnings), [trimmed]);
 }
 
@@ -314,10 +311,8 @@ fn communities_of_a_peer_and_a_virtual_ip_fit_a_message_together() {
     let vips = format!("*;community={}", many(2));
     assert_eq!(
         wrong(&[("bgpPeerOptions", &peers), ("vipOptions", &vips)]),
-        [
-            "--vipOptions (vip_options): 10.88.0.40: its communities and those of 10.0.0.1:179 take 3204 bytes; 3072 are the \
-          most"
-        ]
+        ["--vipOptions (vip_options): 10.88.0.40: its communities and those of 10.0.0.1:179 take 3204 bytes; 3072 \
+             is the limit"]
     );
 }
 
@@ -329,9 +324,9 @@ fn what_has_no_effect_or_turns_the_fence_off_is_said() {
     assert_eq!(
         said("10.0.0.1;local-pref=1;extended-next-hop,2001:db8::1;prepend=1", &[("localAS", "65000")]),
         [
-            format!("{peers}\"10.0.0.1\": local-pref has no effect but on a peer in our own AS"),
-            format!("{peers}\"10.0.0.1\": extended-next-hop has no effect but on a session over IPv6"),
-            format!("{peers}\"2001:db8::1\": prepend has no effect but on a peer in another AS"),
+            format!("{peers}\"10.0.0.1\": local-pref applies only to an iBGP peer"),
+            format!("{peers}\"10.0.0.1\": extended-next-hop applies only to an IPv6 session"),
+            format!("{peers}\"2001:db8::1\": prepend applies only to an eBGP peer"),
         ]
     );
     let fence = "is fixed, so a router cannot tell the route of a new holder from that of a dead one, and may stay with the \
@@ -350,13 +345,13 @@ fn what_has_no_effect_or_turns_the_fence_off_is_said() {
     assert_eq!(
         said("10.0.0.1;local-pref=1", &local_pref),
         [
-            format!("{peers}\"10.0.0.1\": local-pref has no effect but on a peer in our own AS"),
-            format!("{vips}\"*\": local-pref has no effect but on a peer in our own AS"),
+            format!("{peers}\"10.0.0.1\": local-pref applies only to an iBGP peer"),
+            format!("{vips}\"*\": local-pref applies only to an iBGP peer"),
         ]
     );
     assert_eq!(
         warnings(&[("localAS", "65001"), ("vipOptions", "*;local-pref=1;prepend=1")], &[]),
-        [format!("{vips}\"*\": prepend has no effect but on a peer in another AS")]
+        [format!("{vips}\"*\": prepend applies only to an eBGP peer")]
     );
 }
 
@@ -366,9 +361,8 @@ fn a_drain_that_a_pod_has_no_time_for_is_said() {
     assert_eq!(said("*;graceful-shutdown=10000"), Vec::<String>::new());
     assert_eq!(
         said("*;graceful-shutdown=60000,10.0.0.1;graceful-shutdown=0,2001:db8::1;graceful-shutdown=10001"),
-        [
-            "--bgpPeerOptions (bgp_peer_options): graceful-shutdown=10001: in a pod terminationGracePeriodSeconds (30 by \
-             default) must be 31 or more, or the kubelet kills vipcast before it has left"
-        ]
+        ["--bgpPeerOptions (bgp_peer_options): graceful-shutdown=10001: set the pod's \
+             terminationGracePeriodSeconds (30 by default) to 31 or more, or the kubelet kills vipcast during \
+             shutdown"]
     );
 }

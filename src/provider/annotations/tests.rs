@@ -169,13 +169,13 @@ fn all_that_is_wrong_is_said_at_once_and_no_password() {
             "x.io/peer-multi-hop: \"True\" is neither \"true\" nor \"false\"",
             "x.io/peer-ip: address 2 (not shown) is not an IP address; expected a peer address",
             "x.io/peer-ip: address 3 (not shown) is not an IP address; expected a peer address",
-            "x.io/bgp-peers-1-peer-asn: AS number \"x\" is not one; expected 1 to 4294967295, in plain decimal",
-            "x.io/bgp-peers-1-bgp-pass: the password has a NUL byte in it",
+            "x.io/bgp-peers-1-peer-asn: AS number \"x\" is invalid; expected 1 to 4294967295, in plain decimal",
+            "x.io/bgp-peers-1-bgp-pass: the password contains a NUL byte",
             "x.io/bgp-peers-1-src-ip: \"n1\" is not an IP address; expected an address of this node",
         ]
     );
     assert_eq!(wrong(&[("x.io/bgp-pass", "hunter2")]), [base64]);
-    let long = "x.io/bgp-pass: the password has 81 bytes; TCP-MD5 takes 80 at most";
+    let long = "x.io/bgp-pass: the password has 81 bytes; the TCP-MD5 limit is 80";
     assert_eq!(wrong(&[("x.io/bgp-pass", "eHh4".repeat(27).leak())]), [long]);
 }
 
@@ -194,11 +194,13 @@ fn a_password_in_the_wrong_annotation_is_not_shown() {
     assert_eq!(
         said,
         [
-            "x.io/node-asn: AS number \"65010\" and more (not shown) is not one; expected 1 to 4294967295, in plain decimal",
+            "x.io/node-asn: AS number \"65010\" and more (not shown) is invalid; expected 1 to 4294967295, in plain \
+             decimal",
             "x.io/bgp-peers-0-src-ip is \"10.0.0.12\" and more (not shown) and x.io/src-ip is \"10.0.0.1\" and more (not \
              shown); these annotations are aliases, so set only one",
             "x.io/bgp-peers-0-src-ip: \"10.0.0.12\" and more (not shown) is not an IP address; expected an address of this node",
-            "x.io/peer-asn: AS number \"65001\" and more (not shown) is not one; expected 1 to 4294967295, in plain decimal",
+            "x.io/peer-asn: AS number \"65001\" and more (not shown) is invalid; expected 1 to 4294967295, in plain \
+             decimal",
             "x.io/peer-multi-hop: \"true\" and more (not shown) is neither \"true\" nor \"false\"",
             "x.io/peer-ip: address 1 (not shown) is not an IP address; expected a peer address",
             "x.io/peer-ip: address 2 (not shown) is not an IP address; expected a peer address",

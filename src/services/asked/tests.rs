@@ -440,8 +440,8 @@ fn a_service_is_for_the_peers_it_names_and_keeps_its_options_when_new_ones_canno
     services.replace([wrong].into_iter());
     let asked = services.asked(&host);
     assert_eq!(asked.claims[0].attributes, chosen(98));
-    let why = "vipcast.io/options: peers \"10.0.0.980\" has \"10.0.0.980\", which is no peer; expected addresses, or \
-               unnumbered:eth0";
+    let why = "vipcast.io/options: peers \"10.0.0.980\" has \"10.0.0.980\", which is not a peer; expected addresses, or \
+         unnumbered:eth0";
     assert_eq!(asked.verdicts[0].refusals, [why]);
     services.see(&with_options(&plain, "peers=10.0.0.97"));
     let elsewhere = (vec![], vec![Some("annotation vipcast.io/options selects none of this node's peers")]);

@@ -108,7 +108,7 @@ impl Pool {
         let ranges = listed(text).map(|word| {
             read(word).ok_or_else(|| {
                 format!(
-                    "pool {key}: {} is not a valid range; expected one like 10.0.0.0/24 or 10.0.0.10-10.0.0.20",
+                    "pool {key}: {} is not a valid range; expected a value such as 10.0.0.0/24 or 10.0.0.10-10.0.0.20",
                     shortened(word)
                 )
             })
@@ -290,11 +290,13 @@ mod tests {
         );
         assert_eq!(
             wrong(&[("cidr-a", "10.0.0.0/33")]),
-            "pool cidr-a: \"10.0.0.0/33\" is not a valid range; expected one like 10.0.0.0/24 or 10.0.0.10-10.0.0.20"
+            "pool cidr-a: \"10.0.0.0/33\" is not a valid range; expected a value such as 10.0.0.0/24 or \
+             10.0.0.10-10.0.0.20"
         );
         assert_eq!(
             wrong(&[("range-global", "10.0.0.9-10.0.0.1")]),
-            "pool range-global: \"10.0.0.9-10.0.0.1\" is not a valid range; expected one like 10.0.0.0/24 or 10.0.0.10-10.0.0.20"
+            "pool range-global: \"10.0.0.9-10.0.0.1\" is not a valid range; expected a value such as 10.0.0.0/24 or \
+             10.0.0.10-10.0.0.20"
         );
     }
 }

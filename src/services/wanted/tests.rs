@@ -97,9 +97,9 @@ fn what_cannot_be_is_refused_by_name_and_the_rest_counts() {
         "kube-vip.io/egress has no effect: egress from the Service address is not supported".to_owned(),
         "kube-vip.io/leaseName: \"Not a name\" is not a valid lease name; using the default lease".to_owned(),
         "\"fd00::9\" is an IPv6 address, but spec.ipFamilies does not include that family".to_owned(),
-        "\"web.example.com\" is not an IP address; expected one like 10.0.0.40 or 2001:db8::40".to_owned(),
-        "\"127.0.0.1\" is a loopback address; expected an address that routers can forward to".to_owned(),
-        format!("{:?}… is not an IP address; expected one like 10.0.0.40 or 2001:db8::40", &long[..64]),
+        "\"web.example.com\" is not an IP address; expected a value such as 10.0.0.40 or 2001:db8::40".to_owned(),
+        "\"127.0.0.1\" is a loopback address; expected a routable address".to_owned(),
+        format!("{:?}… is not an IP address; expected a value such as 10.0.0.40 or 2001:db8::40", &long[..64]),
         "kube-vip.io/serviceInterface: \"a name that is none\" is not a valid interface name; using the default interface".to_owned(),
         "vipcast.io/options: unknown key \"communty\"; did you mean community?".to_owned(),
     ];

@@ -33,9 +33,9 @@ impl Case {
             Self::Stopped => "vipcast stopped (SIGTERM)",
             Self::Killed => "vipcast killed",
             Self::Frozen => "vipcast frozen",
-            Self::NodeFrozen | Self::CutOff | Self::PowerLoss => "node cut off or without power",
-            Self::NoCarrier => "uplink without carrier, API in reach",
-            Self::UplinkSilent => "uplink silently lost, API in reach",
+            Self::NodeFrozen | Self::CutOff | Self::PowerLoss => "node isolated or powered off",
+            Self::NoCarrier => "uplink carrier lost, API reachable",
+            Self::UplinkSilent => "silent uplink failure, API reachable",
         }
     }
 

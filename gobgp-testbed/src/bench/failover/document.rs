@@ -142,7 +142,7 @@ mod tests {
         ];
         let foretold: Outages = [
             ("vipcast killed".to_owned(), Some(Duration::from_millis(5300))),
-            ("uplink silently lost, API in reach".to_owned(), None),
+            ("silent uplink failure, API reachable".to_owned(), None),
         ]
         .into();
         let expected = "\

@@ -1,4 +1,4 @@
-//! The keys of kube-vip's files, of every era.
+//! The keys of all of kube-vip's file formats.
 
 /// A key.
 pub(super) struct Key {
@@ -159,7 +159,7 @@ pub(super) static TOP: &[Key] = &[
     key("perServiceElectionOnDemand", "perServiceElectionOnDemand"),
     key("instanceName", "instanceName"),
     key("debounceTime", "debounceTime"),
-    nothing("configFile", "a file cannot name another one"),
+    nothing("configFile", "a configuration file cannot include another"),
 ];
 
 static ETCD: &[Key] = &[

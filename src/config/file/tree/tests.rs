@@ -53,7 +53,7 @@ fn every_value_knows_its_way() {
 #[test]
 fn an_alias_stands_for_what_it_names() {
     assert_eq!(tree("a: &x {p: q}\nb: *x\n"), "{a@1:1={p@1:8=q} b@2:1={p@1:8=q}}");
-    assert_eq!(faults("a: &x [*x]\n"), fault(1, 8, "has an alias within what it stands for"));
+    assert_eq!(faults("a: &x [*x]\n"), fault(1, 8, "has a recursive alias"));
 }
 
 #[test]
@@ -62,20 +62,20 @@ fn what_is_no_document_is_refused_with_its_place() {
     assert_eq!(faults("a: 1\n---\nb: 2\n"), fault(2, 1, "begins a second document; expected one in a file"));
     assert_eq!(
         faults("a: !!str 1\n"),
-        fault(1, 10, "has a YAML tag (\"!…\"); expected the value alone, in quotes where it is text")
+        fault(1, 10, "has a YAML tag (\"!…\"); remove the tag, and quote the value if it is a string")
     );
-    let more = "goes on in the next line; put it in quotes, or set a space behind the colon";
+    let more = "continues on the next line; put it in quotes, or add a space after the colon";
     assert_eq!(faults("address: router\n  password:GGGG\n"), fault(1, 10, more));
     assert_eq!(
         faults("a: 1\nb: 2\na: 3\nb: 4\n"),
         vec![
-            (3, 1, "the key a is there twice, first in line 1".to_owned()),
-            (4, 1, "the key b is there twice, first in line 2".to_owned()),
+            (3, 1, "the key a appears twice, first in line 1".to_owned()),
+            (4, 1, "the key b appears twice, first in line 2".to_owned()),
         ]
     );
     assert_eq!(
         faults("{password:GGGG: 1, password:GGGG: 2}"),
-        fault(1, 20, "the key (not shown) is there twice, first in line 1")
+        fault(1, 20, "the key (not shown) appears twice, first in line 1")
     );
     assert_eq!(faults("? [a]\n: b\n"), fault(1, 3, "has a key that is a list or a mapping; expected text"));
 }
@@ -97,7 +97,7 @@ fn hostile_documents_end_early() {
         ladder.push_str(&format!("a{n}: &a{n} [[[[[[[[[[*a{}]]]]]]]]]]\n", n - 1));
     }
     assert_eq!(faults(&ladder), fault(4, 19, "is nested deeper than 32 levels"));
-    assert_eq!(faults(&"a".repeat(MAX_SIZE + 1)), fault(1, 1, "is too large: 1 MiB is the most"));
+    assert_eq!(faults(&"a".repeat(MAX_SIZE + 1)), fault(1, 1, "exceeds the size limit of 1 MiB"));
 }
 
 #[test]

@@ -32,8 +32,8 @@ fn the_raft_era() {
     let (config, warnings) = good("/vip.yaml", RAFT);
     assert_eq!(config.vips.iter().map(ToString::to_string).collect::<Vec<_>>(), ["10.88.0.40/32"]);
     assert_eq!((config.interface.as_deref(), config.election), (Some("eth0"), None));
-    let single = "/vip.yaml:11:13 singleNode: means no election, as in kube-vip: every node with this file announces; with \
-                  more than one of them, take it out and set enableLeaderElection: true";
+    let single = "/vip.yaml:11:13 singleNode: disables leader election, as in kube-vip, so every node with this file \
+         announces; if there are several nodes, remove it and set enableLeaderElection: true";
     assert!(warnings.iter().any(|warning| warning == single), "{warnings:?}");
     let servers = vec!["192.168.0.1:6444".to_owned()];
     assert_eq!(config.balancers, [BalancerConfig { port: 6443, at_vips: false, servers, is_http: false }]);
@@ -111,8 +111,8 @@ fn zeros_of_go_say_nothing() {
     assert_eq!(
         wrong("/f.yaml", quoted),
         [
-            "/f.yaml:3:54 BGPConfig.Peers[0].AS: AS number \"65001\" and more (not shown) is not one; expected 1 to 4294967295, \
-             in plain decimal",
+            "/f.yaml:3:54 BGPConfig.Peers[0].AS: AS number \"65001\" and more (not shown) is invalid; expected 1 to \
+             4294967295, in plain decimal",
             "/f.yaml:3:17 BGPConfig.AS: AS number \"0\" is reserved (RFC 7607); expected 1 to 4294967295",
         ]
     );
@@ -128,9 +128,9 @@ fn what_kube_vip_drops_is_said() {
     assert_eq!(
         warnings,
         [
-            "/f.yaml:4:1 enableBPG: is not a key of kube-vip's, and is ignored; did you mean enableBGP?",
-            "/f.yaml:5:1 foo: is not a key of kube-vip's, and is ignored",
-            "/f.yaml:6:1 configFile: is ignored: a file cannot name another one",
+            "/f.yaml:4:1 enableBPG: is not a kube-vip key and is ignored; did you mean enableBGP?",
+            "/f.yaml:5:1 foo: is not a kube-vip key and is ignored",
+            "/f.yaml:6:1 configFile: is ignored: a configuration file cannot include another",
         ]
     );
 }
@@ -142,14 +142,14 @@ fn mistakes_have_their_places() {
     assert_eq!(
         wrong("/f.yaml", text),
         [
-            "/f.yaml:2:1 enablebgp: is there twice, first in line 1, as letters count the same in either case",
+            "/f.yaml:2:1 enablebgp: appears twice, first in line 1 (keys are case-insensitive)",
             "/f.yaml:3:6 vip: is a mapping; expected one value",
             "/f.yaml:7:15 bgpConfig.peers[0].address: is not an IP address (not shown); host names are not supported",
             "/f.yaml:8:5 bgpConfig.peers[1]: has no as; expected the peer's AS number, 1 to 4294967295",
-            "/f.yaml:8:35 bgpConfig.peers[1].multiHop: is not one (not shown); expected true or false",
-            "/f.yaml:9:44 bgpConfig.peers[2].bfdEnabled: bfd rx 5 is not one; expected 10 to 1000 (milliseconds)",
+            "/f.yaml:8:35 bgpConfig.peers[1].multiHop: is invalid (not shown); expected true or false",
+            "/f.yaml:9:44 bgpConfig.peers[2].bfdEnabled: bfd rx 5 is out of range; expected 10 to 1000 (milliseconds)",
             "/f.yaml:1:12 enableBGP: \"maybe\" is not a boolean; expected true or false (1, t, T, 0, f, F)",
-            "/f.yaml:5:7 bgpConfig.as: AS number \"x\" is not one; expected 1 to 4294967295, in plain decimal",
+            "/f.yaml:5:7 bgpConfig.as: AS number \"x\" is invalid; expected 1 to 4294967295, in plain decimal",
         ]
     );
 }
@@ -193,9 +193,10 @@ fn what_is_wrong_with_a_load_balancer_is_said() {
         mistake("[{port: 8443, backends: [{url: 'https://b:6443'}]}]"),
     ];
     let expected = [
-        "/vip.yaml:5:16 loadBalancers: is no list; expected one of load balancers, as [{port: 8443}]",
+        "/vip.yaml:5:16 loadBalancers: is not a list; expected a list of load balancers, such as [{port: 8443}]",
         "/vip.yaml:5:41 loadBalancers[0].bindToVip: is not a boolean; expected true or false",
-        "/vip.yaml:5:47 loadBalancers[0].backends[0].url: is no http:// URL; for other servers give address and port",
+        "/vip.yaml:5:47 loadBalancers[0].backends[0].url: is not an http:// URL; for other backends, set address and \
+         port",
     ];
     assert_eq!(found, expected);
 }

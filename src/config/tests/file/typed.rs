@@ -67,7 +67,7 @@ fn labels_that_are_not_known_yet_are_waited_for() {
         (config.is_learned(), config.is_complete(&Learned::default()), config.bgp.peers.len()),
         (true, false, 0)
     );
-    let said = "/f.yaml:36:5 overrides[0]: is for nodes with certain labels, and this node's are not known yet";
+    let said = "/f.yaml:36:5 overrides[0]: selects nodes by label, and this node's labels are not known yet";
     assert_eq!(lines(&warnings), vec![said]);
 }
 
@@ -121,9 +121,9 @@ overrides:
     let expected = [
         "/f.yaml:4:1 interfaces: unknown key; did you mean interface?",
         "/f.yaml:6:3 bgp.localAs: unknown key; did you mean localAS?",
-        "/f.yaml:9:12 bgp.standby: is text, as it stands in quotes; expected true or false",
+        "/f.yaml:9:12 bgp.standby: is a quoted string; expected true or false",
         "/f.yaml:12:31 bgp.peers[1].as: \"4294967296\" is not valid; expected a number, 1 to 4294967295",
-        "/f.yaml:12:53 bgp.peers[1].password: is a number as YAML has it; put it in quotes",
+        "/f.yaml:12:53 bgp.peers[1].password: is a number in YAML; put it in quotes",
         "/f.yaml:13:33 bgp.peers[2].port: \"x\" is not valid; expected a number, 1 to 65535",
         "/f.yaml:13:36 bgp.peers[2].(not shown): unknown key; expected one of address, interface, as, port, password, \
          passwordFile, multihop, ttlSecurity, connect, families, requireFamilies, extendedNextHop, nextHop, description, \
@@ -132,17 +132,18 @@ overrides:
         "/f.yaml:17:34 election.leaseDurationSeconds: \"0\" is not valid; expected a number, 1 to 2147483647",
         "/f.yaml:18:14 log.level: \"loud\" is not valid; expected one of debug, info, warn, error",
         "/f.yaml:20:18 overrides[0].bgp.peers: is empty; expected a list of a mapping",
-        "/f.yaml:3:8 vips[0]: \"10.88.0.400\" is not an IP address; expected one like 10.0.0.40 or 2001:db8::40",
+        "/f.yaml:3:8 vips[0]: \"10.88.0.400\" is not an IP address; expected a value such as 10.0.0.40 or \
+         2001:db8::40",
         "/f.yaml:3:56 vips[1].communities: \"x\" has \"x\", which is not a community; expected a value such as \
          65000:1, 65000:1:2, rt:65000:1, soo:65000:1 or no-export",
         "/f.yaml:11:17 bgp.peers[0].address: is not an IP address (not shown); host names are not supported",
-        "/f.yaml:14:7 bgp.peers[3]: has an address and an interface; give one of them",
+        "/f.yaml:14:7 bgp.peers[3]: has an address and an interface; set only one of them",
         "/f.yaml:15:7 bgp.peers[4]: has no address; expected the peer's address, or interface for an unnumbered one",
         "/f.yaml:15:12 bgp.peers[4].as: AS number \"23456\" is AS_TRANS, a stand-in for 4-octet numbers (RFC 6793 §9); give \
          the real number",
-        "/f.yaml:20:5 overrides[0]: is for no node; give nodes, nodeSelector or both",
-        "/f.yaml:22:18 overrides[1].node.name: cannot be overridden: the overrides are chosen by it",
-        "/f.yaml:7:13 bgp.routerID: \"0.0.0.0\" is not a BGP Identifier; expected an IPv4 address but 0.0.0.0",
+        "/f.yaml:20:5 overrides[0]: selects no node; set nodes, nodeSelector or both",
+        "/f.yaml:22:18 overrides[1].node.name: cannot be overridden, because it selects the overrides",
+        "/f.yaml:7:13 bgp.routerID: \"0.0.0.0\" is not a BGP Identifier; expected an IPv4 address other than 0.0.0.0",
         "/f.yaml:8:20 bgp.holdTimeSeconds: \"2\" is not a hold time; expected 0, or 3 to 65535 s (RFC 4271 §4.2)",
     ];
     assert_eq!(wrong("/f.yaml", text), expected);
@@ -154,7 +155,7 @@ fn what_is_wrong_together_has_the_place_too() {
     let said = |text: &str| wrong("/f.yaml", &peers(text));
     assert_eq!(
         said("[{address: 10.0.0.1, as: 1}, {address: 10.0.0.1, as: 2}]"),
-        ["/f.yaml:6:39 bgp.peers[1]: peer 10.0.0.1: is there twice, with this address and port"]
+        ["/f.yaml:6:39 bgp.peers[1]: peer 10.0.0.1: duplicates another peer's address and port"]
     );
     assert_eq!(
         said("[{address: 10.0.0.1, as: 1, passwordFile: /none}]"),
@@ -164,26 +165,23 @@ fn what_is_wrong_together_has_the_place_too() {
         said("[{address: 10.0.0.1, as: 1, bfd: {receiveMilliseconds: 9}, password: a, passwordFile: b}]"),
         [
             "/f.yaml:6:65 bgp.peers[0].bfd.receiveMilliseconds: \"9\" is not valid; expected a number, 10 to 1000",
-            "/f.yaml:6:96 bgp.peers[0].passwordFile: is given together with password; give one of them",
+            "/f.yaml:6:96 bgp.peers[0].passwordFile: conflicts with password; set only one of them",
         ]
     );
     assert_eq!(
         said("[{address: 10.0.0.1, as: 1, multihop: true, ttlSecurity: 2}]"),
-        ["/f.yaml:6:67 bgp.peers[0].ttlSecurity: ttl-security and multihop exclude each other; leave multihop out, \
-             ttl-security=N says how far away the peer may be",]
+        ["/f.yaml:6:67 bgp.peers[0].ttlSecurity: ttl-security and multihop are mutually exclusive; remove \
+             multihop and set the maximum distance with ttl-security=N",]
     );
     let long = format!("bgp:\n  peerDefaults: {{password: {}}}\n", "x".repeat(81));
     let said_once =
         wrong("/f.yaml", &peers("[{address: 10.0.0.1, as: 1}, {address: 10.0.0.2, as: 1}]").replace("bgp:\n", &long));
     assert_eq!(
         said_once,
-        ["/f.yaml:5:28 bgp.peerDefaults.password: the password has 81 bytes; TCP-MD5 takes 80 at most"]
+        ["/f.yaml:5:28 bgp.peerDefaults.password: the password has 81 bytes; the TCP-MD5 limit is 80"]
     );
     let long = format!("[{{address: 10.0.0.1, as: 1, password: {}}}]", "x".repeat(81));
-    assert_eq!(
-        said(&long),
-        ["/f.yaml:6:48 bgp.peers[0].password: the password has 81 bytes; TCP-MD5 takes 80 at most"]
-    );
+    assert_eq!(said(&long), ["/f.yaml:6:48 bgp.peers[0].password: the password has 81 bytes; the TCP-MD5 limit is 80"]);
 }
 
 #[test]
@@ -193,7 +191,7 @@ fn a_key_that_lacks_hides_no_other_mistake() {
         said,
         [
             "/f.yaml:1:1: has no kind; expected \"Config\"",
-            "/f.yaml:2:8 vips[0]: \"1.2.3\" is not an IP address; expected one like 10.0.0.40 or 2001:db8::40",
+            "/f.yaml:2:8 vips[0]: \"1.2.3\" is not an IP address; expected a value such as 10.0.0.40 or 2001:db8::40",
         ]
     );
 }
