@@ -11,6 +11,25 @@ use super::manifest::{self, Wanted};
 use crate::config::options::{Kind, OPTIONS, Spec};
 use crate::config::{Command, Finding, compatibility, distance, reference};
 
+/// The options that `-h` lists, each with a one-line summary.
+const COMMON: &[(&str, &str)] = &[
+    ("address", "control-plane VIPs: IP addresses or DNS names"),
+    ("interface", "interface to bind the VIPs to"),
+    ("bgp", "advertise the VIPs over BGP"),
+    ("localAS", "local AS number"),
+    ("bgppeers", "BGP peers as host:AS, separated by commas"),
+    ("arp", "announce the VIPs with gratuitous ARP and NDP"),
+    ("services", "serve LoadBalancer Services"),
+    ("leaderElection", "announce only from the node that holds the lease"),
+    ("config-file", "configuration file (YAML or JSON)"),
+];
+
+const EXAMPLES: &str = "\
+Examples:
+  vipcast manager --bgp --leaderElection --interface lo --address 10.88.0.40 \\
+      --localAS 65000 --bgppeers 10.77.0.1:65001
+  vipcast manager --arp --leaderElection --interface ens192 --address 192.168.0.75";
+
 /// How the findings of `check` are printed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CheckForm {
@@ -159,7 +178,12 @@ fn flags(matches: &ArgMatches) -> impl Iterator<Item = (&'static Spec, String)> 
 fn command() -> Clap {
     let run = |name: &'static str, about: &'static str| {
         let positional = Arg::new(POSITIONAL).action(ArgAction::Append).hide(true);
-        Clap::new(name).about(about).args(options(name)).arg(positional).after_help(PRECEDENCE)
+        Clap::new(name)
+            .about(about)
+            .args(options(name))
+            .arg(positional)
+            .after_help(EXAMPLES)
+            .after_long_help(format!("{EXAMPLES}\n\n{PRECEDENCE}"))
     };
     let page = Arg::new(PAGE).value_parser(["configuration", "compatibility"]).default_value("configuration");
     let shell = Arg::new(SHELL).value_parser(completion::SHELLS).required(true);
@@ -203,6 +227,7 @@ fn check(command: Clap) -> Clap {
         .arg(switch("json", "print the results as JSON"))
         .arg(switch("offline", "validate the configuration only; skip the host, router and API checks"))
         .arg(switch("fix-hints", "also print commands that fix the problems found"))
+        .after_long_help(None)
         .after_help(
             "Takes the same options as `manager`. Exit status: 0 passed, 1 failed, 2 passed with warnings or skipped \
              checks.",
@@ -210,12 +235,15 @@ fn check(command: Clap) -> Clap {
 }
 
 fn arg(spec: &Spec) -> Arg {
+    let summary = COMMON.iter().find_map(|(flag, summary)| (*flag == spec.flag).then_some(*summary));
     let arg = Arg::new(spec.flag)
         .long(spec.flag)
         .aliases(spec.aliases)
         .value_name(spec.value)
         .action(ArgAction::Append)
-        .help(help(spec))
+        .help(summary.unwrap_or(spec.help))
+        .long_help(help(spec))
+        .hide_short_help(summary.is_none())
         .help_heading(spec.group.title())
         .hide(!spec.is_shown());
     let arg = match spec.kind {

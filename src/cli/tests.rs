@@ -91,6 +91,16 @@ fn what_prints() {
 }
 
 #[test]
+fn short_help_fits_one_screen() {
+    let Ok(Request::Print(help)) = parse(["vipcast", "manager", "-h"].map(OsString::from)) else {
+        panic!("no help");
+    };
+    assert!(help.lines().count() <= 36, "{help}");
+    assert_eq!(help.matches("\n  vipcast manager --").count(), 2, "{help}");
+    assert!(help.contains("--bgppeers <") && !help.contains("--etcdEndpoints"), "{help}");
+}
+
+#[test]
 fn help_shows_every_option_with_its_default_and_variables() {
     let Ok(Request::Print(help)) = parse(["vipcast", "manager", "--help"].map(OsString::from)) else {
         panic!("no help");
