@@ -44,7 +44,7 @@ const NEIGHBOR: u8 = 70;
 const VIP: u8 = 75;
 
 fn arp_spec(site: &Site, vip: IpAddr) -> Spec {
-    site.spec(1, &[]).without("bgp").switch("arp").flag("interface", "data0").flag("address", vip)
+    site.spec(1, &[]).without("bgp").switch("arp").switch("singleNode").flag("interface", "data0").flag("address", vip)
 }
 
 /// Waits until `data0` lists exactly these IPv4 addresses, in this order.
