@@ -5,7 +5,6 @@
 //! EndpointSlice ─► Readiness ┴─► Services::asked(&Host) ─► claims, leases, a Verdict for each
 //! ```
 
-mod asked;
 #[cfg(feature = "daemon")]
 pub(crate) mod controller;
 #[cfg(feature = "daemon")]
@@ -20,17 +19,18 @@ mod metrics;
 #[cfg(feature = "daemon")]
 mod objects;
 mod readiness;
+mod reconcile;
+mod request;
 #[cfg(feature = "daemon")]
 mod status;
-mod wanted;
 #[cfg(feature = "daemon")]
 mod writer;
 
-pub use asked::{Asked, Host, Services, Verdict, Whose};
 #[cfg(feature = "daemon")]
 use objects::{Service, Slice, object, ready_of_endpoints, ready_of_slice};
 pub use readiness::Readiness;
-pub use wanted::{ByDhcp, Condition, Ingress, LoadBalancer, Object, Origin, Port, Spec, Status, Wanted, read};
+pub use reconcile::{Asked, Host, Services, Verdict, Whose};
+pub use request::{ByDhcp, Condition, Ingress, LoadBalancer, Object, Origin, Port, Spec, Status, Wanted, read};
 #[cfg(feature = "daemon")]
 pub use {
     follow::{follow, follow_nodes, follow_pool},

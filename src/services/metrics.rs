@@ -108,7 +108,7 @@ fn by_name(asked: &Asked) -> BTreeMap<&ObjectName, &Verdict> {
 mod tests {
     use prometheus::TextEncoder;
 
-    use super::super::asked::tests::{host, name, object, services};
+    use super::super::reconcile::tests::{host, name, object, services};
     use super::*;
     use crate::config::Election;
 

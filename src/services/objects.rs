@@ -3,7 +3,7 @@
 use kube::api::ObjectMeta;
 use serde::Deserialize;
 
-use super::wanted::or_default;
+use super::request::or_default;
 use super::{Object, Readiness, Spec, Status};
 use crate::kube::partial::{metadata, resource};
 use crate::vip::ObjectName;

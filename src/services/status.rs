@@ -13,7 +13,7 @@ use kube::api::{Api, ApiResource, DynamicObject, PostParams};
 use serde_json::{Value, json};
 
 use super::objects::CLEANUP;
-use super::wanted::{ASSIGNED, HOST};
+use super::request::{ASSIGNED, HOST};
 use super::writer::{self, Terms, Writer};
 use super::{Service, Verdict};
 use crate::clock::{Timer, now};
@@ -24,7 +24,7 @@ use crate::vip::ObjectName;
 /// Maximum number of concurrent writes.
 const CONCURRENCY: usize = 8;
 /// Timeout of one write.
-pub(super) const LIMIT: Duration = Duration::from_secs(5);
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Minimum interval between identical writes, in case another controller reverts them.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// Delay before a failed write is retried on another API server.
@@ -163,7 +163,7 @@ async fn write(
     Verdict { name, wanted, addresses, is_status_wrong, awaits_cleanup, .. }: Verdict,
     host: Option<String>,
 ) -> (Route, (ObjectName, String), Result<(), CallError>) {
-    let written = route.call(LIMIT, |client| {
+    let written = route.call(REQUEST_TIMEOUT, |client| {
         let (object, wanted, addresses, host) = (name.clone(), wanted.clone(), addresses.clone(), host.clone());
         async move {
             let (namespace, name) = object.parts();

@@ -14,8 +14,8 @@ use crate::config::ServicesConfig;
 use crate::kube::events::Notice;
 use crate::kube::follow::list_all;
 use crate::kube::{CallError, Refusal, Route};
-use crate::services::status::{LIMIT, revise};
-use crate::services::wanted::{ADDRESSES, INTERFACE};
+use crate::services::request::{ADDRESSES, INTERFACE};
+use crate::services::status::{REQUEST_TIMEOUT, revise};
 use crate::services::writer::Writer;
 use crate::services::{Asked, Service, Verdict, object, read};
 use crate::time::{Instant, Said, Until};
@@ -178,7 +178,7 @@ impl Assigner {
 
     /// Lists the existing allocations from the API, because the watch may lag.
     async fn list_allocations(&self, route: &mut Route) -> Result<Allocations, CallError> {
-        let listed = list_all::<Service>(route, LIMIT, |client| match &self.config.namespace {
+        let listed = list_all::<Service>(route, REQUEST_TIMEOUT, |client| match &self.config.namespace {
             Some(namespace) => Api::namespaced(client, namespace),
             None => Api::all(client),
         });

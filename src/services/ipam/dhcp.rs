@@ -14,8 +14,8 @@ use crate::clock::{now, sleep_until};
 use crate::dhcp::Keeper;
 use crate::kube::events::{Notice, Subject};
 use crate::kube::{CallError, Refusal, Route};
-use crate::services::status::{LIMIT, revise};
-use crate::services::wanted::LEASED;
+use crate::services::request::LEASED;
+use crate::services::status::{REQUEST_TIMEOUT, revise};
 use crate::services::writer::{self, Writer, terms};
 use crate::services::{ByDhcp, Verdict};
 use crate::vip::{Interface, Nodes, ObjectName};
@@ -165,7 +165,7 @@ fn recorded(writer: &Writer, spec: &LeaseSpec) -> Option<IpAddr> {
 async fn write(route: &mut Route, spec: &LeaseSpec, address: Option<IpAddr>) -> Result<bool, CallError> {
     let [v4, v6] = LEASED;
     let (key, text) = (if spec.is_v6 { v6 } else { v4 }, address.map(|address| address.to_string()));
-    revise(route, LIMIT, (&spec.service, &spec.uid), move |service| {
+    revise(route, REQUEST_TIMEOUT, (&spec.service, &spec.uid), move |service| {
         let annotations = service.metadata.annotations.get_or_insert_default();
         let before = match &text {
             Some(text) => annotations.insert(key.to_owned(), text.clone()),

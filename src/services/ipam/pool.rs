@@ -9,7 +9,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
 use crate::config::{listed, shortened, virtual_ip};
-use crate::services::wanted::Wanted;
+use crate::services::request::Wanted;
 
 /// Maximum number of addresses searched per range. An IPv6 range is too large to search completely.
 const MAX_SEARCH: u128 = 1 << 17;
@@ -184,7 +184,7 @@ fn address(number: u128, is_v6: bool) -> IpAddr {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::services::wanted::Port;
+    use crate::services::request::Port;
 
     fn pool(data: &[(&str, &str)]) -> Pool {
         Pool::new(data.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect())

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use super::Readiness;
-use super::wanted::{ADDRESSES, OPTIONS, Object, Origin, Port, Wanted, read};
+use super::request::{ADDRESSES, OPTIONS, Object, Origin, Port, Wanted, read};
 use crate::config::{Election, ServicesConfig};
 use crate::vip::{Attributes, Claim, Interface, Nodes, ObjectName, Owner, PeerHost, Vip};
 
