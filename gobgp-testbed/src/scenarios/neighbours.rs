@@ -146,11 +146,14 @@ fn both_families(cluster: &mut Cluster) -> Result<()> {
     ensure!(toll.lost == 0 && six.lost(from)? == 0, "pings were lost");
     // Its kernel lets go of both by itself.
     let from = clock::now();
-    println!("    figure: killed, IPv4: {}", lan.fail(Failure::Killed)?);
+    let ipv4 = lan.fail(Failure::Killed)?;
+    println!("    figure: killed, IPv4: {ipv4}");
     let (silence, doubled) = (six.silence(from, clock::now())?, lan.kernels().doubled_of(vip6(), from)?);
     figure("killed: silent by IPv6 for", silence);
     ensure!(doubled.is_zero(), "dual ownership for {doubled:?}");
-    timing!(silence < Duration::from_millis(1500), "the IPv6 outage lasted {silence:?}");
+    // Both families lose 1 s more if the kill falls between a lease renewal and the refresh of the address lifetime, or
+    // if that renewal was slow. So compare with IPv4, whose absolute bound 70-lan-killed checks under less load.
+    timing!(silence < ipv4.near + Duration::from_millis(500), "outage: IPv6 {silence:?}, IPv4 {:?}", ipv4.near);
     Ok(())
 }
 
