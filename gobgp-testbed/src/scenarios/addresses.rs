@@ -29,10 +29,9 @@ pub(super) fn left_behind(cluster: &mut Cluster) -> Result<()> {
     }
     gobgpd.wait_best(PREFIX, node_address(1), SOON)?;
     // On the leader it is bound anew, so that nothing there takes it as a source; the follower's goes.
-    wait::until("n1's VIP to follow the node's address", SOON, || {
+    wait::until("n1's VIP to have scope host", SOON, || {
         let scopes = scopes(cluster.site.node(1)?, "lo")?;
-        let expected = [OPERATORS, PREFIX].map(|address| (address.to_owned(), "global".to_owned()));
-        ensure!(scopes.windows(2).any(|pair| pair == expected), "n1 has {scopes:?}");
+        ensure!(scopes.contains(&(format!("{VIP}/32"), "host".to_owned())), "n1 has {scopes:?}");
         Ok(())
     })?;
     wait::until("n2's VIP to go", SOON, || cluster.site.node(2)?.expect_address("lo", IpAddr::V4(VIP), false))?;

@@ -46,7 +46,8 @@ impl Addresses {
         let existing = entry(listed, placement.index);
         let usable = existing.filter(|entry| {
             entry.has_other_owner
-                || ((entry.is_no_source || previous == Some(placement)) && !topology.is_misplaced(address, entry))
+                || ((entry.is_no_source || previous == Some(placement))
+                    && !topology.is_misplaced(address, entry, placement))
         });
         if !usable.is_some_and(|entry| entry.stays(self.form.expires)) {
             if existing.is_some() && usable.is_none_or(|entry| entry.length != placement.length) {

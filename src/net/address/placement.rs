@@ -74,8 +74,14 @@ impl Topology {
             && unnumbered.is_some_and(|uplink| index == uplink || (index == LOOPBACK && vip.is_ipv6()))
     }
 
+    /// The node address that the VIP must follow. The order on `lo` is irrelevant while the uplink has an address.
+    fn predecessor(&self, vip: IpAddr, index: u32) -> Option<&AddressEntry> {
+        let is_numbered = self.uplink(vip).is_some_and(|uplink| self.node_address(vip, uplink).is_some());
+        self.node_address(vip, index).filter(|_| index != LOOPBACK || !is_numbered)
+    }
+
     pub(super) fn place(&self, vip: IpAddr, index: u32, length: u8) -> Placement {
-        let scope = match self.node_address(vip, index) {
+        let scope = match self.predecessor(vip, index) {
             _ if vip.is_ipv6() || length < 32 => AddressScope::Universe,
             Some(node) => node.scope,
             // With no node address ahead of it, only scope host keeps the VIP from being a source address.
@@ -85,11 +91,11 @@ impl Topology {
     }
 
     /// Whether a bound VIP must be removed and added again: the kernel cannot change scope or order in place.
-    pub(super) fn is_misplaced(&self, vip: IpAddr, entry: &AddressEntry) -> bool {
+    pub(super) fn is_misplaced(&self, vip: IpAddr, entry: &AddressEntry, wanted: Placement) -> bool {
         vip.is_ipv4()
-            && match self.node_address(vip, entry.index) {
+            && match self.predecessor(vip, entry.index) {
                 Some(node) => entry.position < node.position,
-                None => entry.scope != AddressScope::Host,
+                None => entry.scope != wanted.scope,
             }
     }
 }
@@ -116,10 +122,22 @@ mod tests {
         let node = node(ETH, Some(ETH));
         assert_eq!([ETH, LOOPBACK].map(|index| node.place(V4, index, 32).scope), [Universe, Host]);
         let misplaced = |(index, position, scope)| {
-            node.is_misplaced(V4, &AddressEntry { index, position, scope, ..AddressEntry::default() })
+            node.is_misplaced(
+                V4,
+                &AddressEntry { index, position, scope, ..AddressEntry::default() },
+                node.place(V4, index, 32),
+            )
         };
         assert_eq!([(ETH, 4, Host), (ETH, 4, Universe), (LOOPBACK, 1, Universe)].map(misplaced), [true; 3]);
         assert_eq!([(ETH, 6, Universe), (LOOPBACK, 1, Host)].map(misplaced), [false; 2]);
+    }
+
+    #[test]
+    fn a_vip_on_loopback_has_scope_host_unless_the_node_ip_is_there() {
+        let entry = |index| (V4, AddressEntry { index, is_node_address: true, ..AddressEntry::default() });
+        let numbered = Topology::new(Uplinks { v4: Some(ETH), v6: None }, [LOOPBACK, ETH].map(entry));
+        let scopes = [numbered, node(LOOPBACK, Some(ETH))].map(|node| node.place(V4, LOOPBACK, 32).scope);
+        assert_eq!(scopes, [AddressScope::Host, AddressScope::Universe]);
     }
 
     #[test]
