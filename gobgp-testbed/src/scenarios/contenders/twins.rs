@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 
 use super::duel::text;
 use crate::cluster::Cluster;
@@ -15,8 +15,8 @@ use crate::scenarios::SOON;
 use crate::site::PREFIX;
 use crate::wait;
 
-/// A second vipcast with the same node name, on the same node, with another router: it takes the first for its
-/// predecessor and resumes; the first notices, stands down, and never touches the address.
+/// A second vipcast with the same node name and VIP on the same node, with another router. Whichever process first sees
+/// the other's write stands down and never touches the address.
 pub(in crate::scenarios) fn second_vipcast(cluster: &mut Cluster) -> Result<()> {
     let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
@@ -25,31 +25,31 @@ pub(in crate::scenarios) fn second_vipcast(cluster: &mut Cluster) -> Result<()> 
     gobgpd.wait_best(PREFIX, node_address(1), SOON)?;
     let monitor = watch_addresses(cluster)?;
 
-    // Between two renewals: beside one, the second would be the one that notices.
-    let last = cluster.wait_holder("n1", SOON)?.time("renewTime")?;
-    wait::until("the next renewal", SOON, || {
-        let renewed = cluster.lease()?.context("there is no Lease")?.time("renewTime")?;
-        ensure!(renewed > last, "the last one is {last:?}");
-        Ok(())
-    })?;
     let second_spec = cluster.spec(1, &[&bird])?.flag("logFormat", "json");
     let second = second_spec.start_as("twin", cluster.site.node(1)?)?;
-    bird.wait_best(PREFIX, node_address(1), SOON)?;
-    gobgpd.wait_gone(PREFIX, None, SOON)?;
+    let mut pair = [(&*first, &gobgpd), (&second, &bird)];
+    let [(loser, losers_router), (winner, winners_router)] = wait::until("one process to stand down", SOON, || {
+        pair.reverse();
+        ensure!(!pair[0].0.logged(&event("duplicate_identity")).is_empty(), "no duplicate_identity event");
+        Ok(pair)
+    })?;
+    bird.wait_established(node_address(1), SOON)?;
+    winners_router.wait_best(PREFIX, node_address(1), SOON)?;
+    losers_router.wait_gone(PREFIX, None, SOON)?;
     let lease = cluster.wait_holder("n1", SOON)?;
     let instance = lease.annotation("vipcast.io/instance").unwrap_or_default().to_owned();
-    let line = twin_line(&first)?;
+    let line = twin_line(loser)?;
     ensure!(text(&line, "level") == "ERROR" && text(&line, "instance") == instance, "{line} but {:#}", lease.0);
-    first.alive()?;
-    ensure!(gobgpd.session(node_address(1))?.established, "the first vipcast's session is gone");
+    loser.alive()?;
+    ensure!(losers_router.session(node_address(1))?.established, "the loser's session is gone");
 
-    // The first goes: the lease, the route and the address are the second's and stay.
-    first.leave(SOON)?;
+    // The loser exits: the lease, the route and the address are the winner's and stay.
+    loser.leave(SOON)?;
     let lease = cluster.wait_holder("n1", SOON)?;
     ensure!(lease.annotation("vipcast.io/instance") == Some(&instance), "{:#}", lease.0);
-    bird.wait_best(PREFIX, node_address(1), SOON)?;
+    winners_router.wait_best(PREFIX, node_address(1), SOON)?;
     never_removed(cluster, &monitor)?;
-    second.alive()
+    winner.alive()
 }
 
 /// A client-go candidate (so is kube-vip) that holds the lease under the node's name: noticed and named, the route
