@@ -132,7 +132,8 @@ pub(super) fn each_is_named(site: &mut Site) -> Result<()> {
         ensure!(said.starts_with(&expected) && said.len() > expected.len(), "it says {said:?}");
     }
     let said = first_error(site, &metal, &[], |spec| spec.without("metalCA"))?;
-    let expected = "(if a proxy stands between, give its authority by --metalCA; else the name in --metalAPI is wrong)";
+    let expected =
+        "(behind a TLS proxy, set --metalCA to its CA certificate; otherwise check the host name in --metalAPI)";
     ensure!(said.ends_with(expected), "without the authority it says {said:?}");
     Ok(())
 }
