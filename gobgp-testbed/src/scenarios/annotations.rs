@@ -300,7 +300,7 @@ fn api_late(cluster: &mut Cluster) -> Result<()> {
     let spec = anycast(cluster)?.flag("controlPlaneHealthCheckAddress", "off");
     let vipcast = cluster.site.vipcast(1, &spec)?;
     vipcast.wait_log(&event("startup_waiting").mentions("n1").mentions("Connection refused"), SOON)?;
-    let ended = cluster.site.vipcast(2, &spec.clone().flag("nodeName", "n1"))?;
+    let ended = cluster.site.vipcast(2, &spec.clone().flag("nodeName", "unregistered"))?;
     ended.wait_log(&event("startup_waiting"), SOON)?;
     ended.leave(SOON)?;
     cluster.servers.get_mut(0).context("no API server")?.restart()?;
