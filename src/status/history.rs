@@ -380,7 +380,7 @@ mod tests {
         let (none, hand) = (snapshot(None, false), snapshot(Some(Hand { persistent: false }), false));
         assert_eq!(told(&none, &hand), ["drained manually"]);
         assert_eq!(told(&hand, &snapshot(Some(Hand { persistent: true }), true)), Vec::<String>::new());
-        assert_eq!(told(&none, &snapshot(None, true)), ["drained because cordoned"]);
+        assert_eq!(told(&none, &snapshot(None, true)), ["drained because the node is cordoned"]);
         assert_eq!(told(&hand, &none), ["undrained"]);
     }
 }
