@@ -270,7 +270,7 @@ impl Reloader {
                 return false;
             }
             for mistake in &mistakes {
-                tracing::error!(%cause, mistake, event = "reload_invalid", "invalid configuration");
+                tracing::error!(%cause, mistake, event = "reload_invalid", "cannot apply the configuration");
             }
             tracing::error!(
                 count = mistakes.len(),

@@ -323,7 +323,7 @@ mod tests {
         ];
         let news: Vec<String> = scenes.windows(2).flat_map(|pair| told(&pair[0], &pair[1])).collect();
         let expected = [
-            "became the leader, term 7: n3 offered it",
+            "became the leader, term 7: handover from n3",
             "offered the lease to n2",
             "n2 acquired the lease; announcing until it takes over",
             "lost the lease: n2 speaks now",

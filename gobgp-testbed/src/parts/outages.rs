@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 
 /// The heading of the table.
-const HEADING: &str = "what happens when";
+const HEADING: &str = "failure ";
 /// The width of its first column.
 const WIDTH: usize = 38;
 
@@ -42,7 +42,7 @@ mod tests {
     #[test]
     fn reads_the_table_below_the_warnings() {
         let text = "warning: odd\nno mistake, 1 warning; nothing was started\n\n\
-what happens when                      silent for  how it ends
+failure                                max outage  recovery
 vipcast stopped (SIGTERM)                   0.1 s  a
 uplink without carrier, API in reach        5.3 s  b c
 uplink silently lost, API in reach      unbounded  c

@@ -68,7 +68,7 @@ fn check(site: &mut Site) -> Result<()> {
         let said = process.said();
         ensure!(status.code() == Some(code), "{:?} ended with {status}:\n{said}", spec.words());
         ensure!(said.contains(words), "{:?} said\n{said}\nwithout {words:?}", spec.words());
-        let table = said.contains("what happens when");
+        let table = said.contains("max outage");
         ensure!(table == (code != 1), "{:?} said\n{said}", spec.words());
     }
     ensure!(node.addresses("lo")? == before, "an address was bound");

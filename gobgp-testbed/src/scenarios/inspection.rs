@@ -171,7 +171,7 @@ fn would_not(cluster: &mut Cluster) -> Result<()> {
     let node = cluster.site.node(1)?;
     let output = node.command(paths::vipcast()?).args(spec.check().switch("fix-hints").words()).output()?;
     let said = String::from_utf8(output.stdout)?;
-    for words in ["\nvipcast manifest rbac | kubectl apply -f -\n", "what happens when", "→ set --multihop"] {
+    for words in ["\nvipcast manifest rbac | kubectl apply -f -\n", "max outage", "→ set --multihop"] {
         ensure!(said.contains(words), "without {words:?}:\n{said}");
     }
     ensure!(!said.contains("secret"), "the password is shown:\n{said}");

@@ -265,10 +265,13 @@ fn where_a_daemonset_does_not_run_and_what_it_replaces_is_said() {
         let notes = printed(line).notes;
         assert!(notes.len() == 1 && notes.concat().starts_with(words), "{notes:?}");
     };
-    begins(&format!("manifest daemonset {MAIN_JOB} --bgppeers 10.77.0.1:65001"), "note: nodes with a taint get no pod");
+    begins(
+        &format!("manifest daemonset {MAIN_JOB} --bgppeers 10.77.0.1:65001"),
+        "note: pods do not run on tainted nodes",
+    );
     let services = "manifest daemonset --services --arp --interface eth0";
-    begins(&format!("{services} --address 10.0.0.40"), "note: where the control plane's virtual IP is a DaemonSet's");
-    assert!(printed(services).notes.concat().contains("give the control plane's virtual IP by --address"));
+    begins(&format!("{services} --address 10.0.0.40"), "note: if a DaemonSet already serves the control-plane VIP");
+    assert!(printed(services).notes.concat().contains("set --address to the control-plane VIP"));
 }
 
 /// A DaemonSet has the operator's own files from a Secret as well.
@@ -310,7 +313,7 @@ fn with_a_file_nobody_kills_a_pod_for_its_silence() {
     assert!(printed(&line).yaml.contains("livenessProbe"));
     let Printed { yaml, notes } = printed(&format!("{line} --config-file /etc/vipcast/config.yaml"));
     assert!(!yaml.contains("livenessProbe") && yaml.contains("readinessProbe"), "{yaml}");
-    let about = "note: there is no liveness probe, as the file of --config-file may name a provider";
+    let about = "note: there is no liveness probe, because --config-file may enable a provider";
     assert_eq!(notes.iter().filter(|note| note.starts_with(about)).count(), 1, "{notes:?}");
 }
 

@@ -141,18 +141,18 @@ fn the_table_is_one_line_a_failure() {
         },
         OutageEstimate { failure: Failure::UplinkSilent, worst: Outage::Unbounded, how: how("c") },
     ];
-    let expected = "what happens when                      silent for  how it ends
+    let expected = "failure                                max outage  recovery
 vipcast stopped (SIGTERM)                   0.1 s  a
-uplink carrier lost, API reachable        5.3 s  b
-silent uplink failure, API reachable      unbounded  c
+uplink carrier lost, API reachable          5.3 s  b
+silent uplink failure, API reachable    unbounded  c
 
-One failure at a time, another node fit and its API server alive. A holder that is not fit hands over no sooner
-than 10 s after its take-over. A later holder's route wins over a dead one by its MED where one router hears both;
-where they meet behind routers of different ASes (a leaf per rack) it takes --bgpASPathFence, or the dead route
-stands there until its own router notices.
+These estimates assume a single failure and another healthy node. An unhealthy leader hands over no sooner
+than 10 s after its takeover. A router that peers with both nodes prefers the new leader's route by MED.
+If the nodes are behind routers in different ASes (a leaf per rack), set --bgpASPathFence; otherwise the stale
+route stays until its own router detects the failure.
 ";
     assert_eq!(outage_table(&rows, true), expected);
-    assert!(outage_table(&rows, false).ends_with("\nthan 10 s after its take-over.\n"));
+    assert!(outage_table(&rows, false).ends_with("\nthan 10 s after its takeover.\n"));
 }
 
 #[test]

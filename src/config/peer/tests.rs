@@ -102,7 +102,7 @@ fn white_space_around_a_password_is_kept_and_said() {
 #[test]
 fn each_mistake_says_what_was_expected() {
     let long = format!("10.0.0.1:1:{}", "x".repeat(81));
-    let torn = "a password with a colon or a comma cannot stand here: use --peerPassFile";
+    let torn = "for a password with a colon or a comma, use --peerPassFile";
     let cases: &[(&str, &[&str])] = &[
         ("10.0.0.1", &["AS number is missing; expected host:AS, AS 1 to 4294967295"]),
         ("10.0.0.1:1.1", &["AS number \"1.1\" is invalid; expected 1 to 4294967295, in plain decimal"]),

@@ -113,7 +113,8 @@ fn todays_extras() {
         "egress_withnftables (--egressWithNftables): has no effect: egress traffic uses the node's address, not a \
          Service's",
         "lb_port (--lbPort): has no effect without --enableLoadBalancer",
-        "lb_fwdmethod (--lbForwardingMethod): has no effect: this process passes each connection on, as masquerade does",
+        "lb_fwdmethod (--lbForwardingMethod): has no effect: vipcast proxies each connection, which is equivalent to \
+         masquerade",
         "vip_allow_interface_not_up (--allowInterfaceNotUp): has no effect: the interface need not be up",
         "cp_detect (--autodetectcp): has no effect: the local API server is always tried first, using the name in \
          its certificate",
@@ -147,7 +148,8 @@ fn kubesprays_pod_by_arp() {
     ];
     let notes = owned(&[
         "svc_leasename (--servicesLeaseName): has no effect without --services",
-        "lb_fwdmethod (--lbForwardingMethod): has no effect: this process passes each connection on, as masquerade does",
+        "lb_fwdmethod (--lbForwardingMethod): has no effect: vipcast proxies each connection, which is equivalent to \
+         masquerade",
         "cp_detect (--autodetectcp): has no effect: the local API server is always tried first, using the name in \
          its certificate",
     ]);
@@ -311,7 +313,7 @@ fn the_load_balancer_of_0_1_5() {
 fn modes_that_are_not_built() {
     let refused = |name: &str, value: &str, said: &str| {
         let all: Vec<_> = TODAY.iter().copied().chain([(name, value)]).collect();
-        let end = "not built yet";
+        let end = "not supported";
         assert_eq!(outcome(Command::Manager, &all), Err(vec![said.replace("…", end)]));
     };
     refused("zebra_enable", "T", "zebra_enable (--zebra): routes to zebra: …; turn it off");
@@ -323,13 +325,20 @@ fn lease_times_that_are_given_in_part() {
         let Checked { config, warnings, .. } = checked(&[("leaderElection", "true")], variables, &facts()).unwrap();
         let lease = config.election.unwrap();
         let seconds = [lease.duration, lease.renew_deadline, lease.retry_period].map(|time| time.as_secs());
-        (seconds, lines(&warnings).into_iter().filter(|line| line.contains("does not fit")).collect::<Vec<_>>())
+        (
+            seconds,
+            lines(&warnings)
+                .into_iter()
+                .filter(|line| line.contains("conflicts with the defaults"))
+                .collect::<Vec<_>>(),
+        )
     };
     assert_eq!(times(&[("vip_leaseduration", "5")]), ([5, 3, 1], vec![]));
     assert_eq!(times(&[("vip_leaseduration", "15")]), ([15, 3, 1], vec![]));
     let said = |name: &str, theirs: &str| {
         vec![format!(
-            "{name}: does not fit vipcast's 5, 3 and 1 s, so what is not given is as in kube-vip since v1.1.0: {theirs}"
+            "{name}: conflicts with the defaults of 5, 3 and 1 s, so unset timers use the defaults of kube-vip \
+             v1.1.0: {theirs}"
         )]
     };
     assert_eq!(

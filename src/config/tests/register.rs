@@ -118,7 +118,7 @@ fn load_balancers_that_lead_to_themselves() {
     assert_eq!(wrong(&[("loadBalancers", "6443;backends=10.0.0.12:6443 10.0.0.11:6443")]), refused(own));
     assert_eq!(wrong(&[("loadBalancers", "6443;vip;backends=10.0.0.11:6443")]), Ok(1));
     assert_eq!(wrong(&[("loadBalancers", "8443;backends=10.0.0.11:6443")]), Ok(1));
-    assert_eq!(wrong(&[("loadBalancers", "6443")]), refused("is the API servers' own"));
+    assert_eq!(wrong(&[("loadBalancers", "6443")]), refused("conflicts with the API server"));
     let members = [
         ("leaderElectionType", "members"),
         ("localPeer", "n1:10.1.0.1:10000"),

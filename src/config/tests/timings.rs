@@ -22,7 +22,7 @@ fn bfd_slower_than_the_hold_time_is_named_with_the_worst_case() {
     assert_eq!(warnings(&[("bgpHoldTimer", "9"), slow], &[]), of("--bgpPeerOptions (bgp_peer_options)"));
     let listed = ("bgppeers", "10.0.0.1:65001:::179::true;1000;1000;20");
     let text = warnings(&[("bgpHoldTimer", "9"), listed], &[]);
-    assert_eq!(text.first().map(|text| text.starts_with("--bgppeers (bgp_peers): 10.0.0.1:179: BFD")), Some(true));
+    assert_eq!(text.first().map(|text| text.starts_with("--bgppeers (bgp_peers): 10.0.0.1:179: the BFD")), Some(true));
     assert_eq!(warnings(&[("bgpHoldTimer", "21"), slow], &[]), Vec::<String>::new());
     // Nothing is as slow as no timer at all.
     assert_eq!(warnings(&[("bgpHoldTimer", "0"), slow], &[]), Vec::<String>::new());
@@ -32,9 +32,9 @@ fn bfd_slower_than_the_hold_time_is_named_with_the_worst_case() {
 fn a_hold_time_far_beyond_the_lease_is_named_with_the_worst_case() {
     let text = |hold: &str, worst: &str, better: &str, lease: &str| {
         vec![format!(
-            "--bgpHoldTimer (bgp_hold_time): 10.0.0.1:179: an uplink that dies silently is noticed after {hold}, by the hold \
-             time of {hold}, though the lease of {lease} would move sooner: worst case {worst} of silence; give this peer \
-             BFD, or a hold time of {better} or less"
+            "--bgpHoldTimer (bgp_hold_time): 10.0.0.1:179: a silent uplink failure is detected after {hold}, by the \
+             hold time of {hold}, which exceeds the lease of {lease} and causes an outage of up to {worst}; enable \
+             BFD for this peer, or use a hold time of {better} or less"
         )]
     };
     assert_eq!(warnings(&[LEASE, ("bgpHoldTimer", "11")], &[]), text("11 s", "12.6 s", "10 s", "5 s"));

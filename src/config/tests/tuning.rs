@@ -329,8 +329,8 @@ fn what_has_no_effect_or_turns_the_fence_off_is_said() {
             format!("{peers}\"2001:db8::1\": prepend applies only to an eBGP peer"),
         ]
     );
-    let fence = "is fixed, so a router cannot tell the route of a new holder from that of a dead one, and may stay with the \
-                 dead one's up to 60 s; leave it out";
+    let fence = "is fixed, so routers cannot prefer a new leader's route and may keep using the failed leader's up to 60 s; \
+         remove it";
     assert_eq!(said("*;med=1", &[("vipOptions", "*;med=1")]), Vec::<String>::new());
     assert_eq!(
         said("*;med=1", &[("vipOptions", "10.88.0.40;local-pref=1"), ("leaderElection", "true")]),

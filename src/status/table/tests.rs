@@ -52,8 +52,8 @@ fn who_holds_the_lease() {
             leadership.last_holder = Some(LastHolder { node: "n3".to_owned(), fenced: false });
             leadership.handover = Some("offered to n3".to_owned());
         }),
-        "held by n2; this node is its standby, 5.0 s left, for 6 min 39 s before: n3 (not vipcast, so its routes are \
-         not fenced) offered to n3"
+        "held by n2; this node is its standby, 5.0 s left, for 6 min 39 s previous leader: n3 (not vipcast, so its \
+         routes are not fenced) offered to n3"
     );
     assert_eq!(
         said(|leadership| {

@@ -51,7 +51,7 @@ fn a_project_is_found_by_its_name_and_nothing_else() {
     let none = "project \"One\" not found (the token can read one, two); set --metalProjectID (vip_packetprojectid), or use \
          a token with access to it";
     assert_eq!(find_project(&projects, "One"), Err(none.to_owned()));
-    assert!(find_project(&[], "one").unwrap_err().contains("only none"));
+    assert!(find_project(&[], "one").unwrap_err().contains("can read none"));
 }
 
 const FOUR: &str = r#"{"address_family": 4, "customer_as": 65000, "customer_ip": "10.77.0.11", "md5_enabled": true,
