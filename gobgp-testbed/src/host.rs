@@ -37,6 +37,8 @@ impl Host {
         capture(Command::new("ip").args(["netns", "add", &namespace]))?;
         let host = Self(Rc::new(Inner { name: name.to_owned(), namespace, dir: run.dir().to_owned() }));
         host.ip("link set lo up")?;
+        // Lookups must stay inside the namespace, whatever name servers the machine has.
+        host.write_etc("resolv.conf", "nameserver 127.0.0.1\n")?;
         Ok(host)
     }
 
@@ -71,11 +73,14 @@ impl Host {
     /// # Errors
     /// When it cannot be written.
     pub fn names(&self, lines: &str) -> Result<()> {
+        self.write_etc("hosts", &format!("127.0.0.1 localhost\n{lines}"))
+    }
+
+    /// Replaces a file in `/etc` for the programs that are started on this host.
+    pub(crate) fn write_etc(&self, name: &str, content: &str) -> Result<()> {
         let directory = Path::new(run::NETNS_FILES).join(self.namespace());
         fs::create_dir_all(&directory)?;
-        // Other names must fail inside the namespace, whatever name servers the machine has.
-        fs::write(directory.join("resolv.conf"), "nameserver 127.0.0.1\n")?;
-        Ok(fs::write(directory.join("hosts"), format!("127.0.0.1 localhost\n{lines}"))?)
+        Ok(fs::write(directory.join(name), content)?)
     }
 
     /// Runs a program on this host and returns what it printed.

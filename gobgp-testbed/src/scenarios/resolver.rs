@@ -47,6 +47,7 @@ fn run(site: &mut Site) -> Result<()> {
     let advertised = wait_advertised(before);
     // Later scenarios reuse the node. The running process keeps its bind mount of the file.
     fs::remove_file(file)?;
+    node.write_etc("resolv.conf", "nameserver 127.0.0.1\n")?;
     let vipcast = vipcast?;
     advertised?;
     figure("the VIP is advertised after", clock::since(started));
