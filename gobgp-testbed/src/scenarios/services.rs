@@ -307,7 +307,7 @@ fn ask_for_less(web: &Service, routers: &[&Router; 3]) -> Result<()> {
     wait_nodes(gobgpd, ONE, &[])?;
     // What cannot be read changes nothing.
     options("peers=bird")?;
-    let wrong = r#"peers "bird" has "bird", which is no peer; expected addresses, or unnumbered:eth0"#;
+    let wrong = r#"peers "bird" has "bird", which is not a peer; expected addresses, or unnumbered:eth0"#;
     web.wait_event(&format!("Warning Refused: vipcast.io/options: {wrong}"), SOON)?;
     wait_nodes(bird, ONE, &[1, 2, 3])?;
     wait_nodes(frr, ONE, &[1, 2, 3])?;
