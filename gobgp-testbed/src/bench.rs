@@ -1,4 +1,4 @@
-//! The figures: how fast, how small, how long the silence; medians of several runs, gobgpd's own beside them.
+//! Benchmarks of latency, resource use and failover. Reports are written to `target/bench/`.
 //!
 //! Moments are taken where they happen, all on one clock: messages from a capture on the node, changes of the router's
 //! table as gobgpd tells of them, the client's answers as they arrive.
@@ -9,6 +9,7 @@ pub mod failover;
 mod figures;
 mod idle;
 pub mod lan;
+pub(crate) mod report;
 mod services;
 mod start;
 mod table;
@@ -25,10 +26,10 @@ use crate::paths;
 use crate::site::{Site, check_tools};
 use figures::{Figures, SIZE, Who};
 
-/// How often everything is measured.
+/// Default number of runs.
 const RUNS: u32 = 5;
-/// By when anything that is waited for must have happened; gobgpd takes 5-14 s to dial.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Timeout for every wait; gobgpd takes 5-14 s to connect.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// One part of the bench.
 struct Part {
@@ -46,13 +47,9 @@ enum Measure {
 }
 
 const PARTS: [Part; 4] = [
-    Part {
-        name: "start",
-        shows: "from start to route, from SIGTERM to withdrawal",
-        measure: Measure::Cluster(start::measure),
-    },
-    Part { name: "table", shows: "10,000 VIPs, by one and four routers", measure: Measure::Site(table::measure) },
-    Part { name: "idle", shows: "memory, processor time, API calls", measure: Measure::Cluster(idle::measure) },
+    Part { name: "start", shows: "startup and shutdown latency", measure: Measure::Cluster(start::measure) },
+    Part { name: "table", shows: "10,000 VIPs with one and four routers", measure: Measure::Site(table::measure) },
+    Part { name: "idle", shows: "memory, CPU and API requests", measure: Measure::Cluster(idle::measure) },
     Part {
         name: "services",
         shows: "1,000 Services on three nodes with four routers",
@@ -67,7 +64,7 @@ const PARTS: [Part; 4] = [
 pub fn play(names: &[&str]) -> Result<()> {
     let known: Vec<&str> = PARTS.iter().map(|part| part.name).collect();
     for name in names {
-        ensure!(known.contains(name), "the bench has no part {name:?}, only {known:?}");
+        ensure!(known.contains(name), "unknown benchmark {name:?}; expected one of {known:?}");
     }
     check_tools()?;
     describe()?;
@@ -94,7 +91,7 @@ pub fn play(names: &[&str]) -> Result<()> {
             }
         }
     }
-    println!("\n{}\nvipcast's median by gobgpd's:\n{}\n{}", figures.table(), figures.ratios(), figures.csv());
+    println!("\n{}\nRatio of medians, vipcast to gobgpd:\n{}\n{}", figures.table(), figures.ratios(), figures.csv());
     Ok(())
 }
 
@@ -144,13 +141,13 @@ fn sizes(figures: &mut Figures) -> Result<()> {
     Ok(())
 }
 
-/// Of an even number the worse one of the middle, and the worst; `None` of none.
+/// The upper median and the maximum; `None` without samples.
 fn median_and_worst(mut times: Vec<Duration>) -> Option<(Duration, Duration)> {
     times.sort_unstable();
     Some((*times.get(times.len() / 2)?, *times.last()?))
 }
 
-/// From one moment to a later one, in milliseconds; what came before counts as at once.
+/// Elapsed milliseconds, saturating at zero.
 fn millis(from: Duration, to: Duration) -> f64 {
     to.saturating_sub(from).as_secs_f64() * 1000.0
 }

@@ -1,5 +1,4 @@
-//! How fast BFD notices a dead path, what it costs, and whether a full processor makes it see what is not there. Apart
-//! from the other figures, because it needs no Kubernetes and takes its time.
+//! Measures BFD detection time, CPU use, and false positives under CPU load. Needs no Kubernetes.
 
 use std::path::Path;
 use std::process::Command;
@@ -20,11 +19,11 @@ use crate::site::{PREFIX, Site};
 use crate::{clock, paths, wait};
 
 const KINDS: [Kind; 2] = [Kind::Frr, Kind::Bird];
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// How often the path is cut.
 const CUTS: u32 = 20;
-/// So long after the detection time the alarm may come. The median is judged: the machine is shared, and what the
-/// command that cuts takes is in it.
+/// Allowed delay beyond the detection time. It applies to the median, because samples include the time taken to
+/// inject the fault.
 const GRACE: Duration = Duration::from_millis(20);
 /// How long processor time is counted.
 const WINDOW: Duration = Duration::from_secs(10);
@@ -40,7 +39,7 @@ pub fn detection() -> Result<()> {
     let mut site = Site::build()?;
     cuts(&mut site)?;
     site.reset()?;
-    println!("processor time of vipcast's BFD thread, two sessions, {} s:", WINDOW.as_secs());
+    println!("CPU use of the BFD thread, two sessions, {} s:", WINDOW.as_secs());
     for ms in [300, 50, 10] {
         cost(&mut site, ms)?;
         site.reset()?;
@@ -65,7 +64,9 @@ fn cuts(site: &mut Site) -> Result<()> {
         pairs.iter().try_for_each(Pair::wait_up)?;
     }
     let detection = u32::from(FAST.rx.max(FAST.tx)) * u32::from(FAST.multiplier);
-    println!("from a cut without carrier loss to the alarm, {CUTS} cuts, detection time {detection} ms:");
+    println!(
+        "time to detect a link failure without carrier loss, {CUTS} runs, configured detection time {detection} ms:"
+    );
     for (pair, times) in pairs.iter().zip(&mut times) {
         times.sort();
         let [median, worst] = [times.get(times.len() / 2), times.last()].map(|time| time.copied().unwrap_or_default());
@@ -78,7 +79,7 @@ fn cuts(site: &mut Site) -> Result<()> {
             ms(worst) - f64::from(detection)
         );
         let latest = Duration::from_millis(detection.into()) + GRACE;
-        ensure!(median <= latest, "{}: the median is {median:?}, at most {latest:?} was asked", pair.router.kind());
+        ensure!(median <= latest, "{}: the median {median:?} exceeds the limit of {latest:?}", pair.router.kind());
     }
     Ok(())
 }
@@ -121,8 +122,8 @@ pub fn soak() -> Result<()> {
     routers.iter().try_for_each(|router| router.hurry())?;
     let vipcasts = [("with", start(&site, with, true)?), ("without", start(&site, without, false)?)];
     for (router, node) in routers.iter().flat_map(|router| [(router, with), (router, without)]) {
-        router.wait_bfd(node_address(node), "up", PATIENCE, crate::parts::bfd::Session::is_up)?;
-        wait::until("the route", PATIENCE, || {
+        router.wait_bfd(node_address(node), "up", TIMEOUT, crate::parts::bfd::Session::is_up)?;
+        wait::until("the route", TIMEOUT, || {
             let paths = router.paths(PREFIX)?;
             ensure!(paths.iter().any(|path| path.next_hop == node_address(node)), "{paths:?}");
             Ok(())
@@ -133,7 +134,7 @@ pub fn soak() -> Result<()> {
     let loops = (0..2 * cores).map(|number| busy(site.node(3)?, number)).collect::<Result<Vec<Process>>>()?;
     println!("{} s, {} busy loops on {cores} cores, 50 ms x 3, two routers:", SOAK.as_secs(), loops.len());
     let stall = longest_stall()?;
-    println!("  the longest time that a real-time thread with nothing else to do overslept: {} ms", stall.as_millis());
+    println!("  worst wake-up latency of an idle real-time thread: {} ms", stall.as_millis());
     let mut alarms = Vec::new();
     for ((name, process), mark) in vipcasts.iter().zip(marks) {
         process.alive()?;
@@ -148,8 +149,7 @@ pub fn soak() -> Result<()> {
     Ok(())
 }
 
-/// Sleeps through the soak in short naps with a higher priority than all else, and says how late the latest awakening
-/// was: so long the machine itself stood still, and nobody could send.
+/// Measures the worst wake-up latency of a top-priority thread, which reveals stalls of the whole machine.
 fn longest_stall() -> Result<Duration> {
     const NAP: Duration = Duration::from_millis(5);
     let nap = || -> Result<Duration> {
@@ -164,10 +164,10 @@ fn longest_stall() -> Result<Duration> {
         Ok(longest)
     };
     // In a thread of its own, so that nothing inherits the priority.
-    std::thread::scope(|scope| scope.spawn(nap).join()).unwrap_or_else(|_| bail!("the napping thread panicked"))
+    std::thread::scope(|scope| scope.spawn(nap).join()).unwrap_or_else(|_| bail!("the latency probe thread panicked"))
 }
 
-/// What a log says of paths that did not fail.
+/// False positives counted from a log.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Alarms {
     /// vipcast missed the router's packets, or was too late to take them.
@@ -195,7 +195,7 @@ fn start(site: &Site, number: u8, real_time: bool) -> Result<Process> {
         command.arg("--").arg(program).args(spec.words());
     })?;
     let expected = if real_time { event("bfd_realtime") } else { event("bfd_not_realtime") };
-    process.wait_log(&expected, PATIENCE)?;
+    process.wait_log(&expected, TIMEOUT)?;
     Ok(process)
 }
 

@@ -1,4 +1,4 @@
-//! Three nodes: every failure of the leader, and what it costs the client.
+//! Measures the client outage for each kind of leader failure in a three-node BGP cluster.
 //!
 //! What is on the nodes is a program that takes kube-vip's environment, and nothing of it is read but what it does: the
 //! Lease says who leads, the routers' tables and the clients' pings say the rest.
@@ -23,12 +23,12 @@ use case::Case;
 use contestant::Contestant;
 use stage::Stage;
 
-/// How often each case is played, unless told otherwise.
+/// Default number of runs per case.
 const RUNS: u32 = 10;
-/// A silence that has not ended by then is not waited for.
+/// Maximum time to wait for recovery.
 const LIMIT: Duration = Duration::from_secs(30);
 
-/// What is to be tried.
+/// The selected programs and cases.
 #[derive(Debug, PartialEq, Eq)]
 struct Plan {
     speaker: Option<PathBuf>,
@@ -48,15 +48,17 @@ impl Plan {
                 ["--case", name] => {
                     let case = Case::ALL.into_iter().find(|case| case.to_string() == *name);
                     let known = Case::ALL.map(|case| case.to_string()).join(", ");
-                    plan.cases.push(case.with_context(|| format!("there is no case {name:?}, only {known}"))?);
+                    plan.cases.push(case.with_context(|| format!("unknown case {name:?}; expected one of {known}"))?);
                 }
                 ["--only", name] => plan.only = Some((*name).to_owned()),
                 other => {
-                    bail!("bench failover knows --speaker, --runs, --case and --only with a value each, not {other:?}")
+                    bail!(
+                        "invalid arguments {other:?}; expected --speaker, --runs, --case or --only, each with a value"
+                    )
                 }
             }
         }
-        ensure!(plan.runs > 0, "--runs 0 measures nothing");
+        ensure!(plan.runs > 0, "--runs must be at least 1");
         if plan.cases.is_empty() {
             plan.cases.extend(Case::ALL);
         }
@@ -67,7 +69,7 @@ impl Plan {
         self.only.as_ref().is_none_or(|only| only == contestant)
     }
 
-    /// Whether its figures are fit for the documents.
+    /// Whether the run is complete enough to write a report.
     fn is_whole(&self) -> bool {
         let Self { speaker, runs, cases, only } = self;
         speaker.is_none() && *runs >= RUNS && *cases == Case::ALL && only.is_none()
@@ -81,25 +83,29 @@ impl Plan {
             all.push(Contestant { name, program, standby: false });
         }
         let names: Vec<&str> = all.iter().map(|one| one.name.as_str()).chain([keepalived::NAME]).collect();
-        ensure!(names.iter().any(|name| self.wants(name)), "there is no contestant {:?}, only {names:?}", self.only);
+        ensure!(
+            names.iter().any(|name| self.wants(name)),
+            "unknown program {:?}; expected one of {names:?}",
+            self.only
+        );
         all.retain(|one| self.wants(&one.name));
         Ok(all)
     }
 }
 
-/// What vipcast says beforehand, by contestant.
-fn foretold() -> Result<Vec<(String, Outages)>> {
+/// The predicted outages for each program.
+fn predicted() -> Result<Vec<(String, Outages)>> {
     Contestant::vipcasts()?.into_iter().map(|one| Ok((one.name.clone(), one.outages()?))).collect()
 }
 
-/// Plays the cases and prints tables and CSV; writes `docs/failover.*` where everything was tried. `--redraw` alone
-/// plays nothing: it makes document and picture anew of the samples in `docs/failover.csv`.
+/// Runs the cases and prints tables and CSV. A full run writes `target/bench/failover.*`; `--redraw` only
+/// regenerates the report and chart from the stored CSV.
 ///
 /// # Errors
-/// When the words are none of its own, or the nodes do not come to rest between two failures.
+/// If the arguments are invalid or the cluster does not converge.
 pub fn play(words: &[&str]) -> Result<()> {
     if words == ["--redraw"] {
-        return document::redraw(&foretold()?);
+        return document::redraw(&predicted()?);
     }
     let plan = Plan::read(words)?;
     let contestants = plan.contestants()?;
@@ -108,7 +114,7 @@ pub fn play(words: &[&str]) -> Result<()> {
     println!("{description}");
     let mut cluster = Cluster::start(Site::build()?)?;
     let mut samples = Vec::new();
-    let foretold = foretold()?;
+    let predicted = predicted()?;
     if plan.wants(keepalived::NAME) && plan.cases.contains(&Case::CutOff) {
         println!("{}:", keepalived::NAME);
         samples.extend(keepalived::measure(&mut cluster.site, plan.runs).context("failed to measure keepalived")?);
@@ -127,11 +133,11 @@ pub fn play(words: &[&str]) -> Result<()> {
                 samples.extend(taken.with_context(|| format!("failed to measure {case}, run {run}"))?);
             }
             if plan.is_whole() {
-                document::write(&description, &samples, &foretold)?;
+                document::write(&description, &samples, &predicted)?;
             }
         }
     }
-    println!("\n{}\n{}", document::tables(&samples, &foretold), samples::csv(&samples));
+    println!("\n{}\n{}", document::tables(&samples, &predicted), samples::csv(&samples));
     Ok(())
 }
 

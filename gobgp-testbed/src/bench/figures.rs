@@ -1,4 +1,4 @@
-//! The figures by name, their samples, and how they are printed.
+//! Benchmark metrics, their samples and their output formats.
 
 use std::fmt::Write as _;
 
@@ -35,8 +35,8 @@ pub(super) const TERM_WIRE: Figure = figure("SIGTERM to withdrawal on the wire",
 pub(super) const TERM_GONE: Figure = figure("SIGTERM to route gone from the router", "ms", None, "");
 pub(super) const LEADER_MEMORY: Figure = figure("resident memory, leader with one peer", "KiB", Some(10_240), "58000");
 pub(super) const FOLLOWER_MEMORY: Figure = figure("resident memory, follower with one peer", "KiB", Some(10_240), "");
-pub(super) const LEADER_CPU: Figure = figure("processor time idle, leader with one peer", "%", None, "0.13");
-pub(super) const FOLLOWER_CPU: Figure = figure("processor time idle, follower with one peer", "%", None, "");
+pub(super) const LEADER_CPU: Figure = figure("idle CPU, leader with one peer", "%", None, "0.13");
+pub(super) const FOLLOWER_CPU: Figure = figure("idle CPU, follower with one peer", "%", None, "");
 pub(super) const API_CALLS: Figure = figure("API calls of three idle nodes", "1/s", None, "3.1");
 pub(super) const BIND: Figure = figure("10,000 VIPs, start to all bound", "ms", None, "");
 pub(super) const TABLE_ONE: Figure = figure("10,000 VIPs, SYN to the router's table, one peer", "ms", Some(1000), "");
@@ -44,22 +44,22 @@ pub(super) const TABLE_FOUR: Figure = figure("10,000 VIPs, SYN to all tables, fo
 pub(super) const GONE_ONE: Figure = figure("10,000 VIPs, SIGTERM to none in the table, one peer", "ms", Some(1000), "");
 pub(super) const GONE_FOUR: Figure =
     figure("10,000 VIPs, SIGTERM to none in any table, four peers", "ms", Some(1000), "");
-pub(super) const UNBIND: Figure = figure("10,000 VIPs, SIGTERM to all unbound and the end", "ms", None, "");
+pub(super) const UNBIND: Figure = figure("10,000 VIPs, SIGTERM to exit", "ms", None, "");
 // The aim is 30 MB: 30 000 000 bytes, in whole KiB.
 pub(super) const MEMORY_ONE: Figure =
     figure("10,000 VIPs, resident memory (aim 30 * 10^6 B), one peer", "KiB", Some(29_296), "");
 pub(super) const MEMORY_FOUR: Figure =
     figure("10,000 VIPs, resident memory (aim 30 * 10^6 B), four peers", "KiB", Some(29_296), "");
 pub(super) const SERVICES_ROUTES: Figure =
-    figure("1,000 Services, the last one made to all routes in four tables", "ms", Some(2000), "");
+    figure("1,000 Services, last creation to all routes in four tables", "ms", Some(2000), "");
 pub(super) const SERVICE_ROUTE: Figure =
-    figure("one more Service, made to its routes in four tables", "ms", Some(50), "30-50");
+    figure("one more Service, creation to routes in four tables", "ms", Some(50), "30-50");
 pub(super) const SERVICES_RESTART: Figure =
     figure("1,000 Services, start to all routes in four tables", "ms", Some(1000), "");
 // The aim is 25 MB.
 pub(super) const SERVICES_MEMORY: Figure =
     figure("1,000 Services, resident memory (aim 25 * 10^6 B)", "KiB", Some(24_414), "106000 (500)");
-pub(super) const SERVICES_CPU: Figure = figure("1,000 Services, processor time idle", "%", None, "");
+pub(super) const SERVICES_CPU: Figure = figure("1,000 Services, idle CPU", "%", None, "");
 pub(super) const SERVICES_CALLS: Figure = figure("1,000 Services, API calls of three idle nodes", "1/s", Some(1), "");
 pub(super) const LEASES_CALLS: Figure =
     figure("100 Services with a lease each, API calls of three idle nodes", "1/s", Some(10), "224");
@@ -114,7 +114,7 @@ impl Figures {
         summary(taken.map(|sample| sample.2).collect())
     }
 
-    /// One line a figure: median (worst) of both, the aim with a word where it is missed, kube-vip's.
+    /// One row per metric: median (worst) for both programs, the target, and kube-vip's value.
     pub(super) fn table(&self) -> String {
         let mut text = format!(
             "{:58} {:4} {:>20} {:>20} {:>14} {:>10}\n",
@@ -139,7 +139,7 @@ impl Figures {
         text
     }
 
-    /// One line a figure that both have: vipcast's median by gobgpd's.
+    /// The ratio of vipcast's median to gobgpd's, per metric.
     pub(super) fn ratios(&self) -> String {
         let mut text = String::new();
         for figure in ALL {
@@ -164,7 +164,7 @@ impl Figures {
     }
 }
 
-/// Three figures that matter, whatever the size.
+/// Formats a value with three significant digits.
 fn digits(value: f64) -> String {
     match value {
         value if value >= 100.0 => format!("{value:.0}"),
@@ -183,7 +183,7 @@ struct Summary {
     worst: f64,
 }
 
-/// Of an even number the upper one of the middle: never better than it was.
+/// Summarizes the samples, using the upper median.
 fn summary(mut samples: Vec<f64>) -> Option<Summary> {
     samples.sort_by(f64::total_cmp);
     let median = *samples.get(samples.len() / 2)?;

@@ -1,4 +1,4 @@
-//! Three nodes with nothing to do: memory, processor time, what they ask of the API; gobgpd with one peer beside.
+//! Measures memory, CPU and API requests of three idle nodes, with gobgpd as a baseline.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 
 use super::figures::{API_CALLS, FOLLOWER_CPU, FOLLOWER_MEMORY, Figure, Figures, LEADER_CPU, LEADER_MEMORY, Who};
-use super::{PATIENCE, RUNS};
+use super::{RUNS, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::lab::{NODE_AS, Net, node_address};
 use crate::parts::router::{Conf, Kind, Neighbor, Router};
@@ -18,18 +18,18 @@ use crate::{clock, wait};
 
 /// One run.
 const WINDOW: Duration = Duration::from_secs(20);
-/// Often enough to know what a thread has used before it ends: idle ones end after 10 s.
+/// Short enough to sample idle threads, which exit after 10 s.
 const LOOK: Duration = Duration::from_millis(500);
 
 pub(super) fn measure(cluster: &mut Cluster, figures: &mut Figures) -> Result<()> {
     let router = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
     let alone = with_gobgpd(cluster, &router, figures)?;
     let vipcasts = start(cluster, &router)?;
-    let leader = cluster.wait_leader(PATIENCE)?;
+    let leader = cluster.wait_leader(TIMEOUT)?;
     println!("  n{leader} leads");
     let before = Calls::now(cluster)?;
     for run in 1..=RUNS {
-        println!("  three vipcasts, run {run} of {RUNS}: {} s", WINDOW.as_secs());
+        println!("  three nodes, run {run} of {RUNS}: {} s", WINDOW.as_secs());
         let processes: Vec<&Process> = vipcasts.iter().map(Rc::as_ref).collect();
         let used = watch(&processes)?;
         for (number, (process, used)) in (1..=3).zip(vipcasts.iter().zip(used)) {
@@ -40,7 +40,7 @@ pub(super) fn measure(cluster: &mut Cluster, figures: &mut Figures) -> Result<()
     }
     // One mean over all windows: the API servers' own calls come in bursts.
     figures.add(&API_CALLS, Who::Vipcast, before.per_second(cluster)? - alone);
-    ensure!(cluster.wait_leader(PATIENCE)? == leader, "the lease changed hands meanwhile");
+    ensure!(cluster.wait_leader(TIMEOUT)? == leader, "the leader changed during the measurement");
     Ok(())
 }
 
@@ -50,7 +50,7 @@ fn start(cluster: &mut Cluster, router: &Router) -> Result<Vec<Rc<Process>>> {
         let spec = cluster.spec(number, &[router])?;
         vipcasts.push(cluster.site.vipcast(number, &spec)?);
     }
-    (1..=3).try_for_each(|number| router.wait_established(node_address(number), PATIENCE))?;
+    (1..=3).try_for_each(|number| router.wait_established(node_address(number), TIMEOUT))?;
     Ok(vipcasts)
 }
 
@@ -61,9 +61,9 @@ fn with_gobgpd(cluster: &Cluster, router: &Router, figures: &mut Figures) -> Res
     let conf = Conf { asn: NODE_AS, router_id: Net::Data.v4(11), neighbors, ..Conf::new(Kind::Gobgpd) };
     let speaker = Router::start(Kind::Gobgpd, cluster.site.node(1)?, conf)?;
     speaker.originate(PREFIX, node_address(1), 7)?;
-    router.wait_best(PREFIX, node_address(1), PATIENCE)?;
+    router.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     let processes = speaker.processes();
-    let process = processes.first().context("gobgpd does not run")?;
+    let process = processes.first().context("gobgpd is not running")?;
     let before = Calls::now(cluster)?;
     for run in 1..=RUNS {
         println!("  gobgpd alone, run {run} of {RUNS}: {} s", WINDOW.as_secs());
@@ -133,12 +133,12 @@ impl Calls {
     pub(super) fn now(cluster: &Cluster) -> Result<Self> {
         let counts = (1..=3).map(|number| {
             let api = cluster.api(number)?;
-            wait::until("an API server's counters", PATIENCE, || api.requests_answered())
+            wait::until("an API server's counters", TIMEOUT, || api.requests_answered())
         });
         Ok(Self { at: clock::now(), count: counts.sum::<Result<u64>>()? })
     }
 
-    /// Since this moment, our own looks at the counters among them.
+    /// The request rate since this sample, including the benchmark's own requests.
     pub(super) fn per_second(&self, cluster: &Cluster) -> Result<f64> {
         let now = Self::now(cluster)?;
         let more = u32::try_from(now.count - self.count)?;

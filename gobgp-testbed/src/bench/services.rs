@@ -1,5 +1,5 @@
-//! A thousand Services on three nodes with four routers: until all routes are there, after a restart, and at rest; then a
-//! hundred with a lease each.
+//! Measures convergence, restart time and idle cost of 1,000 Services on three nodes with four routers, and the API
+//! load of 100 elected Services.
 
 use std::rc::Rc;
 use std::thread::sleep;
@@ -12,7 +12,7 @@ use super::figures::{
     SERVICES_ROUTES, Who,
 };
 use super::idle::{Calls, watch};
-use super::{PATIENCE, RUNS, millis};
+use super::{RUNS, TIMEOUT, millis};
 use crate::cluster::Cluster;
 use crate::lab::{Net, node_address};
 use crate::parts::api::Api;
@@ -22,7 +22,7 @@ use crate::parts::vipcast::Spec;
 use crate::process::Process;
 use crate::{clock, wait};
 
-/// How many there are.
+/// Number of Services.
 const SERVICES: usize = 1000;
 /// How many have a lease each.
 const WITH_LEASES: usize = 100;
@@ -30,7 +30,7 @@ const WITH_LEASES: usize = 100;
 const NODES: usize = 3;
 /// The first router's number in the lab.
 const ROUTERS: u8 = 201;
-/// For so long calls are counted.
+/// Window for counting API requests.
 const REST: Duration = Duration::from_secs(30);
 
 pub(super) fn measure(cluster: &mut Cluster, figures: &mut Figures) -> Result<()> {
@@ -51,7 +51,7 @@ pub(super) fn measure(cluster: &mut Cluster, figures: &mut Figures) -> Result<()
         until_count(&routers, SERVICES * NODES)?;
         let first = vipcasts.first_mut().context("no vipcast")?;
         first.term()?;
-        first.wait_exit(PATIENCE)?;
+        first.wait_exit(TIMEOUT)?;
         until_count(&routers, SERVICES * (NODES - 1))?;
         let from = clock::now();
         let spec = spec(cluster, 1, &[])?;
@@ -67,7 +67,7 @@ pub(super) fn measure(cluster: &mut Cluster, figures: &mut Figures) -> Result<()
     services.iter().skip(WITH_LEASES).try_for_each(Service::delete)?;
     for vipcast in &vipcasts {
         vipcast.term()?;
-        vipcast.wait_exit(PATIENCE)?;
+        vipcast.wait_exit(TIMEOUT)?;
     }
     println!("  {WITH_LEASES} Services with a lease each");
     start(cluster, &["servicesElection"])?;
@@ -114,7 +114,7 @@ fn start(cluster: &mut Cluster, switches: &[&'static str]) -> Result<Vec<Rc<Proc
         .collect()
 }
 
-/// What the API servers are asked in a second.
+/// API requests per second.
 fn at_rest(cluster: &Cluster) -> Result<f64> {
     let before = Calls::now(cluster)?;
     sleep(REST);
@@ -123,7 +123,7 @@ fn at_rest(cluster: &Cluster) -> Result<f64> {
 
 /// When the last router's table had so many routes.
 fn until_count(routers: &[Router], count: usize) -> Result<Duration> {
-    wait::until(&format!("{count} routes in each router"), PATIENCE, || {
+    wait::until(&format!("{count} routes in each router"), TIMEOUT, || {
         for router in routers {
             let there = router.count()?;
             ensure!(there == count, "{there}");

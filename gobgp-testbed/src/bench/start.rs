@@ -1,4 +1,4 @@
-//! One node and one router: from start to route, from SIGTERM to withdrawal; then gobgpd in vipcast's place.
+//! Measures startup and shutdown latency with one node and one router, with gobgpd as a baseline.
 
 use std::net::IpAddr;
 use std::rc::Rc;
@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 use super::figures::{
     ESTABLISHED, FIRST_UPDATE, Figures, LEASE_ROUTE, LEASE_WIRE, ROUTE_ALONE, ROUTE_LEASE, TERM_GONE, TERM_WIRE, Who,
 };
-use super::{PATIENCE, RUNS, millis};
+use super::{RUNS, TIMEOUT, millis};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::host::Host;
@@ -48,7 +48,7 @@ pub(super) fn measure(cluster: &mut Cluster, figures: &mut Figures) -> Result<()
 }
 
 impl Stage {
-    /// The route is wanted from the first moment on: what delays it is the session alone.
+    /// Measures startup without leader election, so only session setup delays the route.
     fn without_lease(&self, spec: &Spec, figures: &mut Figures) -> Result<()> {
         self.wait_ready()?;
         let start = clock::now();
@@ -56,17 +56,17 @@ impl Stage {
         self.session(start, Who::Vipcast, figures)?;
         vipcast.term()?;
         self.gone(start)?;
-        vipcast.wait_exit(PATIENCE).map(drop)
+        vipcast.wait_exit(TIMEOUT).map(drop)
     }
 
-    /// The main job: nobody else wants the lease.
+    /// Measures startup with an uncontested Lease.
     fn with_lease(&self, spec: &Spec, figures: &mut Figures) -> Result<()> {
         self.wait_ready()?;
         let start = clock::now();
         let vipcast = spec.start(&self.node)?;
         let route = self.route(start)?;
         let announced = self.announced(start)?;
-        let line = vipcast.wait_log(&event("lease_acquired"), PATIENCE)?;
+        let line = vipcast.wait_log(&event("lease_acquired"), TIMEOUT)?;
         let held = line.split_whitespace().next().and_then(|text| clock::from_text(text).ok());
         let held = held.with_context(|| format!("no time stamp in {line:?}"))?;
         figures.add(&ROUTE_LEASE, Who::Vipcast, millis(start, route));
@@ -77,8 +77,8 @@ impl Stage {
         let withdrawn = self.sent("the withdrawal", term, |what| what == What::Withdraw)?;
         figures.add(&TERM_WIRE, Who::Vipcast, millis(term, withdrawn));
         figures.add(&TERM_GONE, Who::Vipcast, millis(term, self.gone(term)?));
-        let status = vipcast.wait_exit(PATIENCE)?;
-        ensure!(status.success(), "vipcast ended with {status}");
+        let status = vipcast.wait_exit(TIMEOUT)?;
+        ensure!(status.success(), "vipcast exited with {status}");
         Ok(())
     }
 
@@ -95,7 +95,7 @@ impl Stage {
         let term = clock::now();
         speaker.stop()?;
         let ends = |what| matches!(what, What::Withdraw | What::Notification(..) | What::Fin | What::Reset);
-        let withdrawn = self.sent("the end", term, ends)?;
+        let withdrawn = self.sent("the process to exit", term, ends)?;
         figures.add(&TERM_WIRE, Who::Gobgpd, millis(term, withdrawn));
         figures.add(&TERM_GONE, Who::Gobgpd, millis(term, self.gone(term)?));
         Ok(())
@@ -115,7 +115,7 @@ impl Stage {
     fn wait_ready(&self) -> Result<()> {
         /// `SessionState` of gobgp's API: waiting to be dialled.
         const ACTIVE: &str = "session_state 3";
-        wait::until("the router to wait for the node", PATIENCE, || {
+        wait::until("the router to wait for the node", TIMEOUT, || {
             let session = self.router.session(self.address)?;
             ensure!(session.state == ACTIVE, "{session:?}");
             Ok(())
@@ -124,12 +124,12 @@ impl Stage {
 
     fn route(&self, from: Duration) -> Result<Duration> {
         let there = |change: &Change| change.prefix == PREFIX && !change.gone;
-        Ok(self.rib.wait("the route", from, PATIENCE, there)?.at)
+        Ok(self.rib.wait("the route", from, TIMEOUT, there)?.at)
     }
 
     fn gone(&self, from: Duration) -> Result<Duration> {
         let gone = |change: &Change| change.prefix == PREFIX && change.gone;
-        Ok(self.rib.wait("the route's end", from, PATIENCE, gone)?.at)
+        Ok(self.rib.wait("the route to be removed", from, TIMEOUT, gone)?.at)
     }
 
     fn announced(&self, from: Duration) -> Result<Duration> {
@@ -137,7 +137,7 @@ impl Stage {
     }
 
     fn sent(&self, name: &str, from: Duration, wanted: impl Fn(What) -> bool) -> Result<Duration> {
-        Ok(self.wire.wait(name, from, PATIENCE, |seen| seen.from == self.address && wanted(seen.what))?.at)
+        Ok(self.wire.wait(name, from, TIMEOUT, |seen| seen.from == self.address && wanted(seen.what))?.at)
     }
 }
 

@@ -1,5 +1,5 @@
-//! Many VIPs, by one node to one router and to four: until they are in the routers' tables, and until they are gone;
-//! then gobgpd in vipcast's place. The routers are BIRD, which writes none of it to its kernel.
+//! Measures the time to advertise and withdraw 10,000 VIPs, with gobgpd as a baseline. The routers run BIRD without
+//! kernel route export.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 use super::figures::{
     BIND, Figure, Figures, GONE_FOUR, GONE_ONE, MEMORY_FOUR, MEMORY_ONE, TABLE_FOUR, TABLE_ONE, UNBIND, Who,
 };
-use super::{PATIENCE, millis};
+use super::{TIMEOUT, millis};
 use crate::events::event;
 use crate::host::Host;
 use crate::lab::{NODE_AS, Net};
@@ -99,7 +99,7 @@ impl Stage {
         for (index, full) in (0..).zip(full) {
             let is_dial = |seen: &&crate::parts::capture::Seen| seen.to == address(index) && seen.at < full;
             let dialled = syns.iter().filter(|seen| seen.what == What::Syn).rfind(is_dial);
-            longest = longest.max(millis(dialled.context("the node did not dial")?.at, full));
+            longest = longest.max(millis(dialled.context("the node did not connect")?.at, full));
         }
         Ok((routers, longest))
     }
@@ -111,7 +111,7 @@ impl Stage {
         let start = clock::now();
         let vipcast = spec.start(&self.node)?;
         // Asking the kernel again and again would slow it down.
-        vipcast.wait_log(&event("address_bound").field_has("count", ""), PATIENCE)?;
+        vipcast.wait_log(&event("address_bound").field_has("count", ""), TIMEOUT)?;
         figures.add(&BIND, Who::Vipcast, millis(start, clock::now()));
         let (routers, table) = self.start_routers()?;
         figures.add(size.table, Who::Vipcast, table);
@@ -119,14 +119,14 @@ impl Stage {
         let term = clock::now();
         vipcast.term()?;
         figures.add(size.gone, Who::Vipcast, last(term, &until_count(&routers, 0)?));
-        let status = vipcast.wait_exit(PATIENCE)?;
+        let status = vipcast.wait_exit(TIMEOUT)?;
         figures.add(&UNBIND, Who::Vipcast, millis(term, clock::now()));
-        ensure!(status.success(), "vipcast ended with {status}");
+        ensure!(status.success(), "vipcast exited with {status}");
         self.wait_bound(0)
     }
 
     fn wait_bound(&self, count: usize) -> Result<()> {
-        wait::until(&format!("{count} addresses on the node"), PATIENCE, || {
+        wait::until(&format!("{count} addresses on the node"), TIMEOUT, || {
             let bound = self.node.addresses("lo")?.into_iter().filter(|address| !address.is_loopback()).count();
             ensure!(bound == count, "{bound}");
             Ok(())
@@ -164,7 +164,7 @@ fn last(from: Duration, moments: &[Duration]) -> f64 {
 /// When each router's table first had so many routes.
 fn until_count(routers: &[Router], count: usize) -> Result<Vec<Duration>> {
     let mut reached: Vec<Option<Duration>> = vec![None; routers.len()];
-    wait::until(&format!("{count} routes"), PATIENCE, || {
+    wait::until(&format!("{count} routes"), TIMEOUT, || {
         for (router, reached) in routers.iter().zip(&mut reached).filter(|(_, reached)| reached.is_none()) {
             *reached = (router.count()? == count).then(clock::now);
         }

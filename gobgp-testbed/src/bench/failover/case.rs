@@ -1,4 +1,4 @@
-//! What happens to the leader.
+//! The faults injected on the leader.
 
 use std::fmt;
 
@@ -28,7 +28,7 @@ impl Case {
     ];
 
     /// What `vipcast check` calls it.
-    pub(super) fn foretold_as(self) -> &'static str {
+    pub(super) fn predicted_as(self) -> &'static str {
         match self {
             Self::Stopped => "vipcast stopped (SIGTERM)",
             Self::Killed => "vipcast killed",
@@ -39,45 +39,45 @@ impl Case {
         }
     }
 
-    /// Whether the leader must have led for a while: it gives the lease away no sooner.
+    /// Whether the handover requires the leader's dwell time to have elapsed.
     pub(super) fn needs_a_settled_leader(self) -> bool {
         matches!(self, Self::NoCarrier | Self::UplinkSilent)
     }
 
-    /// What is done, and what follows from it.
+    /// Describes the fault and its expected effect.
     pub(super) fn explained(self) -> &'static str {
         match self {
             Self::Stopped => {
-                "SIGTERM. The leader hands the lease to a fit node and withdraws after that one has announced; the router \
-                 replaces one route by the other. kube-vip withdraws first."
+                "SIGTERM. The leader hands over to a healthy node and withdraws its route after the successor \
+                 advertises. kube-vip withdraws first."
             }
             Self::Killed => {
-                "SIGKILL; the node lives. Its kernel closes the sessions, so the routers drop the route at once, and nobody \
-                 may announce before the lease is over."
+                "SIGKILL. The kernel closes the sessions, so routers drop the route immediately. The next leader \
+                 waits for the Lease to expire."
             }
             Self::Frozen => {
-                "SIGSTOP of the process; its kernel goes on and answers the client all the while. The next holder's lower MED \
-                 moves the traffic when the lease is over, though the old route still stands until the hold time ends."
+                "SIGSTOP. The kernel keeps serving clients. When the Lease expires, the new leader's lower MED moves \
+                 the traffic; the stale route remains until the hold timer expires."
             }
             Self::NodeFrozen => {
-                "All processes of the node stand still and no packet passes, as in a paused virtual machine; then it goes on \
-                 where it was. The routers still have its route when the next holder announces: the lower MED wins."
+                "All processes are paused and all packets dropped, as in a paused VM; the node later resumes. The \
+                 new leader's lower MED overrides the stale route."
             }
             Self::CutOff => {
-                "Every packet in either network is dropped, the carrier stays. As above; the node itself has withdrawn \
-                 and unbound by the time it is back."
+                "All packets on both networks are dropped without carrier loss. The node removes the VIP before it \
+                 is reconnected."
             }
             Self::PowerLoss => {
-                "The node's links and addresses vanish and all that runs on it is killed, without a word to anybody; later \
-                 it comes up anew."
+                "The node's links and addresses are removed and its processes killed without notifying peers. The \
+                 node later restarts."
             }
             Self::NoCarrier => {
-                "The uplink loses its carrier while the API is in reach of the node. The leader knows at once that no router \
-                 hears it and hands the lease over."
+                "The uplink loses carrier while the API stays reachable. The leader detects this immediately and \
+                 hands over."
             }
             Self::UplinkSilent => {
-                "The uplink drops every packet and keeps its carrier, while the API is in reach. BFD or the hold time finds \
-                 out; then the leader hands the lease over. A program that only looks at the lease never does."
+                "The uplink drops all packets without carrier loss while the API stays reachable. The leader hands \
+                 over when BFD or the hold timer ends its sessions."
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Who is on the nodes, and what it is told.
+//! The programs under test and their configuration.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -19,12 +19,12 @@ pub(super) struct Contestant {
     /// What the tables call it.
     pub name: String,
     pub program: PathBuf,
-    /// Whether those who do not lead announce too, and BFD tells the routers who died.
+    /// Whether standby routes and BFD are enabled.
     pub standby: bool,
 }
 
 impl Contestant {
-    /// vipcast's two ways.
+    /// vipcast with and without standby routes.
     pub(super) fn vipcasts() -> Result<Vec<Self>> {
         let program = paths::vipcast()?;
         let one = |name: &str, standby| Self { name: name.to_owned(), program: program.clone(), standby };
@@ -36,7 +36,7 @@ impl Contestant {
         if self.standby { &[Kind::Bird, Kind::Frr] } else { &[Kind::Gobgpd, Kind::Bird, Kind::Frr] }
     }
 
-    /// What kube-vip would be told on this node.
+    /// The kube-vip environment variables for this node.
     pub(super) fn environment(&self, number: u8, kubeconfig: &Path) -> Vec<(&'static str, String)> {
         let bfd = if self.standby { ":::179::true;50;50;3" } else { "::false" };
         let peer = |router: &Kind| format!("{}:{}{bfd}", router.address(), router.asn());
@@ -68,13 +68,13 @@ impl Contestant {
         all
     }
 
-    /// What vipcast foretells of this configuration.
+    /// The outages that `vipcast check` predicts for this configuration.
     pub(super) fn outages(&self) -> Result<Outages> {
         let mut command = Command::new(&self.program);
         let environment = self.environment(1, Path::new("/etc/kubernetes/admin.conf"));
         let output = command.args(["check", "--offline"]).env_clear().envs(environment).output()?;
         let said = String::from_utf8(output.stdout)?;
-        ensure!(output.status.code() != Some(1), "vipcast check ended with {}:\n{said}", output.status);
+        ensure!(output.status.code() != Some(1), "vipcast check exited with {}:\n{said}", output.status);
         outages::parse(&said)
     }
 }

@@ -1,4 +1,4 @@
-//! keepalived in the same cut: VRRP, an advertisement every 50 ms, no router in the choice of the node.
+//! Measures keepalived with 50 ms VRRP advertisements under the same network partition.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::thread::sleep;
@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 use super::LIMIT;
 use super::case::Case;
 use super::samples::Sample;
-use crate::bench::PATIENCE;
+use crate::bench::TIMEOUT;
 use crate::lab::{Cut, Net};
 use crate::parts::keepalived;
 use crate::parts::probe::Probe;
@@ -22,11 +22,11 @@ pub(super) const NAME: &str = "keepalived, VRRP every 50 ms";
 /// Its address: in the data network, where VRRP is spoken.
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 200);
 const PING: Duration = Duration::from_millis(2);
-/// How long the client is heard after the move.
+/// Observation time after a failover.
 const AFTERWARDS: Duration = Duration::from_secs(1);
 const PHASE: Duration = Duration::from_millis(130);
 
-/// Cuts its master off so many times.
+/// Partitions the VRRP master once per run.
 pub(super) fn measure(site: &mut Site, runs: u32) -> Result<Vec<Sample>> {
     let bird = site.router_host(Kind::Bird)?;
     let _all: Vec<Process> = (1..=3)
@@ -38,13 +38,13 @@ pub(super) fn measure(site: &mut Site, runs: u32) -> Result<Vec<Sample>> {
         sleep(PHASE * run);
         let probe = Probe::start(&site.lab.client, IpAddr::V4(ADDRESS), PING)?;
         probe.hurry()?;
-        probe.wait_answer(master, Duration::ZERO, PATIENCE)?;
+        probe.wait_answer(master, Duration::ZERO, TIMEOUT)?;
         let from = clock::now();
         let node = site.node(master)?.clone();
         for net in [Net::Data, Net::Management] {
             site.lab.cut(&node, net, Cut::Both)?;
         }
-        let next = wait::until("another node's answer", LIMIT, || {
+        let next = wait::until("a reply from another node", LIMIT, || {
             let answers = probe.answers()?;
             let next = answers.iter().find(|one| one.sent >= from && one.node.is_some_and(|node| node != master));
             next.map(|answer| answer.received).context("none yet")
@@ -68,7 +68,7 @@ pub(super) fn measure(site: &mut Site, runs: u32) -> Result<Vec<Sample>> {
 
 /// Waits until one node alone has the address, and says which.
 fn settle(site: &Site) -> Result<u8> {
-    wait::until("one master", PATIENCE, || {
+    wait::until("one master", TIMEOUT, || {
         let owns = |number: &u8| -> Result<bool> {
             Ok(site.node(*number)?.addresses(Net::Data.device())?.contains(&IpAddr::V4(ADDRESS)))
         };

@@ -8,7 +8,7 @@ use super::samples::{Sample, distinct, summary};
 
 /// The scale begins here; what is shorter stands at its left end.
 const SHORTEST_MS: f64 = 1.0;
-/// Its powers of ten: to 100 s, where what did not end stands too.
+/// Decades on the axis. Runs that never recovered are drawn at its end, 100 s.
 const DECADES: u32 = 5;
 const LEFT: f64 = 330.0;
 const WIDTH: f64 = 560.0;
@@ -19,7 +19,7 @@ const GAP: f64 = 12.0;
 /// One colour a program.
 const COLOURS: [&str; 5] = ["#1f6fb2", "#d1701d", "#3a8f4d", "#8450a8", "#666666"];
 
-/// One row: whose, by which router, where.
+/// One row of the chart.
 struct Row<'a> {
     case: Case,
     program: &'a str,

@@ -1,4 +1,4 @@
-//! What was measured, and its summary.
+//! Failover samples, their summary statistics and their CSV form.
 
 use std::fmt::Write as _;
 use std::time::Duration;
@@ -11,18 +11,17 @@ use crate::bench::median_and_worst;
 /// One failure as one router's client saw it.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Sample {
-    /// Who was on the nodes.
+    /// The program under test.
     pub program: String,
     pub case: Case,
     pub router: String,
     pub run: u32,
-    /// The client's longest silence; of a router that carries no traffic the time until another node's route was its
-    /// best. `None`: no other node within [`super::LIMIT`].
+    /// The client outage or, for a router that forwards no traffic, the time until its best path changed. `None` if no
+    /// node took over within [`super::LIMIT`].
     pub silence: Option<Duration>,
-    /// How many of the client's questions the old leader answered after another node's first answer, until it was back
-    /// and all had settled.
+    /// Replies from the old leader after the first reply from the new one.
     pub strays: usize,
-    /// How often the lead changed hands.
+    /// Number of leader changes.
     pub moves: u64,
 }
 
@@ -30,12 +29,12 @@ pub(super) struct Sample {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Summary {
     pub runs: usize,
-    /// Of an even number the worse one of the middle; `None`: it did not end.
+    /// The upper median; `None` if traffic did not recover.
     pub median: Option<Duration>,
     pub worst: Option<Duration>,
 }
 
-/// Of what `chosen` chooses; `None` where that is nothing.
+/// Summarizes the samples that match `chosen`, if any.
 pub(super) fn summary(samples: &[Sample], chosen: impl Fn(&Sample) -> bool) -> Option<Summary> {
     let all: Vec<Duration> =
         samples.iter().filter(|sample| chosen(sample)).map(|sample| sample.silence.unwrap_or(Duration::MAX)).collect();
@@ -45,7 +44,7 @@ pub(super) fn summary(samples: &[Sample], chosen: impl Fn(&Sample) -> bool) -> O
     Some(Summary { runs, median: ended(&median), worst: ended(&worst) })
 }
 
-/// Each of them once, in the order they came.
+/// Removes duplicates, preserving order.
 pub(super) fn distinct<T: PartialEq>(all: impl Iterator<Item = T>) -> Vec<T> {
     all.fold(Vec::new(), |mut known, one| {
         if !known.contains(&one) {
@@ -55,7 +54,7 @@ pub(super) fn distinct<T: PartialEq>(all: impl Iterator<Item = T>) -> Vec<T> {
     })
 }
 
-/// Milliseconds, whole from ten on.
+/// Formats milliseconds, with one decimal below 10.
 pub(super) fn millis(time: Duration) -> String {
     let millis = time.as_secs_f64() * 1000.0;
     if millis < 10.0 { format!("{millis:.1}") } else { format!("{millis:.0}") }
@@ -73,7 +72,7 @@ pub(super) fn csv(samples: &[Sample]) -> String {
 
 /// Reads what [`csv`] wrote.
 pub(super) fn parse(text: &str) -> Result<Vec<Sample>> {
-    text.lines().skip(1).map(|line| sample(line).with_context(|| format!("no sample: {line:?}"))).collect()
+    text.lines().skip(1).map(|line| sample(line).with_context(|| format!("invalid sample: {line:?}"))).collect()
 }
 
 fn sample(line: &str) -> Option<Sample> {

@@ -1,4 +1,4 @@
-//! Nodes, routers and clients: one failure after the other, each from rest to rest.
+//! Injects one fault at a time and waits for the cluster to converge between faults.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -13,7 +13,7 @@ use super::LIMIT;
 use super::case::Case;
 use super::contestant::{Contestant, HOLD};
 use super::samples::Sample;
-use crate::bench::PATIENCE;
+use crate::bench::TIMEOUT;
 use crate::cluster::Cluster;
 use crate::host::Host;
 use crate::lab::{Cut, Net, VIP, node_address};
@@ -26,15 +26,15 @@ use crate::scenarios::bfd::FAST;
 use crate::site::PREFIX;
 use crate::{clock, wait};
 
-/// How often the clients ask.
+/// Ping interval.
 const PING: Duration = Duration::from_millis(2);
-/// How often their answers are looked at meanwhile.
+/// Interval for polling the ping results.
 const LOOK: Duration = Duration::from_millis(100);
-/// How long they are heard after the move.
+/// Observation time after a failover.
 const AFTERWARDS: Duration = Duration::from_secs(1);
 /// Runs differ in when they begin after a renewal; one lease renewal takes place each second.
 const PHASE: Duration = Duration::from_millis(130);
-/// How long a leader must have led where it matters: longer than the 10 s in which it gives the lease to nobody.
+/// Exceeds the 10 s dwell time during which a leader does not hand over.
 const LED: Duration = Duration::from_secs(11);
 
 /// One contestant on three nodes.
@@ -88,7 +88,7 @@ impl<'a> Stage<'a> {
         self.cluster.report() + &logs
     }
 
-    /// Strikes the leader, waits for the next one, brings the old one back and waits until all is at rest again.
+    /// Fails the leader, waits for a successor, restores the node and waits for convergence.
     pub(super) fn play(&mut self, case: Case, run: u32) -> Result<Vec<Sample>> {
         let leader = self.settle(case.needs_a_settled_leader())?;
         sleep(PHASE * run);
@@ -99,7 +99,7 @@ impl<'a> Stage<'a> {
             .collect::<Result<_>>()?;
         for (_, probe) in &probes {
             probe.hurry()?;
-            probe.wait_answer(leader, Duration::ZERO, PATIENCE)?;
+            probe.wait_answer(leader, Duration::ZERO, TIMEOUT)?;
         }
         let from = clock::now();
         self.deal(case, leader)?;
@@ -130,19 +130,19 @@ impl<'a> Stage<'a> {
         Ok(samples)
     }
 
-    /// Waits until all sessions are up and the lease's holder serves, alone or with worse paths beside it; who that is.
+    /// Waits until all sessions are up and the leader has the best path. Returns the leader.
     fn settle(&self, led: bool) -> Result<u8> {
         for router in &self.routers {
-            (1..=3).try_for_each(|number| router.wait_established(node_address(number), PATIENCE))?;
+            (1..=3).try_for_each(|number| router.wait_established(node_address(number), TIMEOUT))?;
         }
         let wanted = if self.contestant.standby { 3 } else { 1 };
         // A session that is up has no BFD yet: until it has, only the next holder moves the traffic.
         for router in self.routers.iter().filter(|_| self.contestant.standby) {
             (1..=3).try_for_each(|number| {
-                router.wait_bfd(node_address(number), "up", PATIENCE, Session::is_up).map(drop)
+                router.wait_bfd(node_address(number), "up", TIMEOUT, Session::is_up).map(drop)
             })?;
         }
-        wait::until("the lease's holder to serve", PATIENCE, || {
+        wait::until("the leader to serve traffic", TIMEOUT, || {
             let lease = self.cluster.lease()?.context("there is no Lease")?;
             let leader: Option<u8> = lease.holder().strip_prefix('n').and_then(|number| number.parse().ok());
             let leader = leader.with_context(|| format!("it is held by {:?}", lease.holder()))?;
@@ -227,7 +227,7 @@ impl<'a> Stage<'a> {
         let node = self.cluster.site.node(leader)?.clone();
         match case {
             Case::Stopped => {
-                self.speaker(leader)?.wait_exit(PATIENCE)?;
+                self.speaker(leader)?.wait_exit(TIMEOUT)?;
                 self.speak(leader)
             }
             Case::Killed => self.speak(leader),
@@ -242,7 +242,7 @@ impl<'a> Stage<'a> {
                 self.cluster.site.lab.power_on(&node, leader)?;
                 let server = self.server(leader)?;
                 server.restart()?;
-                server.wait_ready(PATIENCE)?;
+                server.wait_ready(TIMEOUT)?;
                 self.speak(leader)
             }
             Case::NoCarrier => self.cluster.site.lab.carrier(&node, Net::Data, true),
