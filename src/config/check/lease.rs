@@ -41,8 +41,8 @@ fn times(r: &mut Reader<'_>) -> [Option<u64>; 3] {
         .map(|spec| r.number(spec, 1..=2_147_483_647, "a number of seconds"))
 }
 
-/// Members keep the lease in memory and answer at once, so in a LAN they wait for a dead one no longer than etcd's do. With
-/// routers a majority must not forget a path before these do (decision 036).
+/// Default lease times of the member election in ARP mode; short because members respond from memory. BGP keeps the
+/// longer defaults, so that the AS-path fence record outlives stale routes (see `docs/design/election.md`).
 const OF_MEMBERS: [Duration; 3] = [Duration::from_secs(2), Duration::from_millis(1600), Duration::from_millis(400)];
 
 /// The lease of the name that this option has; all leases have the same times.

@@ -1,5 +1,5 @@
 //! What of a holder's metrics makes one router leave a dead holder, by what that one announced: the table in
-//! `docs/decisions/016-as-path-fence.md`. kube-vip's routes have no MED and no prepends; so have vipcast's without an
+//! `docs/design/bgp.md`. kube-vip's routes have no MED and no prepends; so have vipcast's without an
 //! election.
 
 use std::rc::Rc;
