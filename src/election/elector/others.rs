@@ -24,6 +24,7 @@ impl Elector {
             false if first && ours_by_name && !record.is_resumed() => Past::Predecessor,
             false => Past::Plain,
         };
+        self.shared_until = (past == Past::Sibling).then(|| now + wait);
         let free_at = match holder {
             None => self.outlived(&record, went_back).map_or(now, |free_at| free_at.max(now)),
             Some(_) if past == Past::Predecessor => now,

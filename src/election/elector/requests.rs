@@ -66,10 +66,11 @@ impl Elector {
         let attempt = Attempt(self.last_attempt);
         self.flying = Some((attempt, at.now));
         self.asked_with = self.known_version();
-        let Some((record, kind)) = self.draft(at, want).map(|draft| self.note_routes(at.now, draft)) else {
+        let Some((mut record, kind)) = self.draft(at, want).map(|draft| self.note_routes(at.now, draft)) else {
             self.check = false;
             return self.actions.push_back(Action::Get { attempt });
         };
+        self.keep_shared_duration(at.now, &mut record);
         if self.open.len() >= OPEN {
             self.open.remove(0);
         }

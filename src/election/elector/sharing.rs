@@ -4,6 +4,7 @@
 //! siblings and hold the lease together, as kube-vip pods do. Each renews it and serves on the strength of its own
 //! writes only, so each stops by itself when it loses the API.
 
+use super::types::Holding;
 use super::{Elector, View};
 use crate::election::record::{FROM, Record};
 use crate::time::Instant;
@@ -60,7 +61,7 @@ impl Elector {
         // A sibling that restarts begins a new term.
         held.term = held.term.max(record.term().unwrap_or_default());
         held.renew_at = held.renew_at.max(writable_at);
-        self.shared_until = Some(now + self.config.duration);
+        self.shared_until = Some(now + record.spec.duration().unwrap_or_default().max(self.config.duration));
         true
     }
 
@@ -72,6 +73,14 @@ impl Elector {
     /// Whether a sibling may still be serving under the lease, which must then not be released.
     pub(super) fn is_shared(&self, now: Instant) -> bool {
         self.shared_until.is_some_and(|until| now < until)
+    }
+
+    /// Keeps a sibling's longer lease duration in `draft`. Other nodes would otherwise take over while it still serves.
+    pub(super) fn keep_shared_duration(&self, now: Instant, draft: &mut Record) {
+        let (View::Ours(Holding { record, .. }) | View::Theirs { record, .. }) = &self.view else { return };
+        if self.is_shared(now) && draft.spec.holder().is_some() {
+            draft.spec.duration_seconds = draft.spec.duration_seconds.max(record.spec.duration_seconds);
+        }
     }
 
     /// Whether the holder in `record` accepted an offer that this process or a sibling made in `term`.

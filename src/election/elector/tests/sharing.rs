@@ -46,6 +46,30 @@ fn a_shared_lease_is_not_released() {
 }
 
 #[test]
+fn a_lease_is_shared_from_the_moment_of_joining() {
+    let mut e = started();
+    handle(&mut e, 1000, got(1, Some(written_by(SIBLING, 9, 0))));
+    handle(&mut e, 1200, wrote(2, written_by(OWN, 10, 1000)));
+    e.release(at(1300));
+    assert_eq!(actions(&mut e), [report(Event::Lost(Loss::Released)), report(Event::Released { given_back: false })]);
+}
+
+#[test]
+fn the_longer_duration_of_a_sibling_is_kept_until_it_has_passed() {
+    let long = |instance, version, renewed| marked(record(version, "node-a", 60, renewed), instance, 7);
+    let mut e = started();
+    assert_eq!(handle(&mut e, 1000, got(1, Some(long(SIBLING, 9, 0)))), [update(2, long(OWN, 9, 1000))]);
+    handle(&mut e, 1200, wrote(2, long(OWN, 10, 1000)));
+    handle(&mut e, 2000, seen(long(SIBLING, 11, 2000)));
+    for step in 0..30 {
+        let now = 3000 + step * 2000;
+        assert_eq!(timeout(&mut e, now), [update(3 + step, long(OWN, 11 + step, now))]);
+        handle(&mut e, now, wrote(3 + step, long(OWN, 12 + step, now)));
+    }
+    assert_eq!(timeout(&mut e, 63_000), [update(33, written_by(OWN, 41, 63_000))]);
+}
+
+#[test]
 fn a_handover_by_a_sibling_leaves_no_gap() {
     let mut e = joined();
     let mut offer = written_by(SIBLING, 12, 2900);
