@@ -8,7 +8,7 @@ use clap::{Arg, ArgAction, ArgMatches, Command as Clap};
 use super::completion;
 use super::control::{self, Ask};
 use super::manifest::{self, Wanted};
-use crate::config::options::{Kind, OPTIONS, Spec};
+use crate::config::options::{ARP_TAKE, Kind, OPTIONS, SINGLE_NODE, Spec};
 use crate::config::{Command, Finding, compatibility, distance, reference};
 
 /// The options that `-h` lists, each with a one-line summary.
@@ -91,12 +91,24 @@ pub(super) fn parse_with_warning(
         Ok(matches) if matches.subcommand().is_none() && flags(&matches).next().is_some() => {
             Err("error: flags without a command; did you mean `vipcast manager` with them?\n".to_owned())
         }
-        Ok(matches) => Ok((request(&matches), positional_warning(&matches))),
+        Ok(matches) => match (positional_warning(&matches), unsafe_switch(&matches)) {
+            (Some(_), Some(flag)) => Err(format!(
+                "error: unexpected argument (not shown, in case it is part of a password)\n\n  tip: \"--{flag} false\" \
+                 would enable the flag; write --{flag}=false or --{flag}=true\n"
+            )),
+            (warning, _) => Ok((request(&matches), warning)),
+        },
         Err(error) if matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion) => {
             Ok((Request::Print(error.to_string()), None))
         }
         Err(error) => Err(stray(&error).unwrap_or_else(|| error.to_string() + &slip(&error).unwrap_or_default())),
     }
+}
+
+/// An enabled switch that can give an address two owners, and so must not be enabled by a mistaken `--flag false`.
+fn unsafe_switch(matches: &ArgMatches) -> Option<&'static str> {
+    let enabled = flags(matches.subcommand()?.1).filter(|(_, value)| value == "true");
+    enabled.map(|(spec, _)| spec.flag).find(|flag| [SINGLE_NODE.flag, ARP_TAKE.flag].contains(flag))
 }
 
 fn positional_warning(matches: &ArgMatches) -> Option<Finding> {

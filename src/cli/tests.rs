@@ -159,6 +159,16 @@ fn the_daemon_ignores_positional_arguments_with_a_warning() {
 }
 
 #[test]
+fn a_detached_false_never_disables_ownership_checks() {
+    for flag in ["singleNode", "arpTakeAddress"] {
+        let error = words(&format!("manager --arp --{flag} false")).unwrap_err();
+        assert!(error.contains(&format!("--{flag}=false")), "{error}");
+        assert!(words(&format!("manager --arp --{flag}")).is_ok());
+        assert!(words(&format!("manager --arp --{flag}=false extra")).is_ok());
+    }
+}
+
+#[test]
 fn variables_are_those_of_the_table() {
     let os = |text: &str| OsString::from(text);
     let bad = OsString::from_vec(vec![0xff]);
