@@ -83,11 +83,11 @@ impl Ground {
 pub fn play(has_kubernetes: bool, keep: bool) -> Result<()> {
     check_tools()?;
     let servers = if has_kubernetes { "three API servers, " } else { "" };
-    println!("building three nodes, {servers}a router and a client in network namespaces");
+    println!("creating three nodes, {servers}a router and a client in network namespaces");
     let mut ground = Ground::build(has_kubernetes)?;
     let bird = step("BIRD", || ground.site().router(Kind::Bird, Conf::new(Kind::Bird)))?;
     let probe = Probe::start(&ground.site().lab.client, IpAddr::V4(VIP), Duration::from_millis(2))?;
-    println!("\n  time s  what happens");
+    println!("\n  time s  event");
     let mut timeline = Timeline::new(Rc::clone(&bird), probe);
     let mut vipcasts = Vec::new();
     for number in 1..=3 {
@@ -97,20 +97,17 @@ pub fn play(has_kubernetes: bool, keep: bool) -> Result<()> {
     }
     let leader = timeline.watch_until_served(&ground, None)?;
     timeline.watch(&ground, QUIET)?;
-    timeline.say("kill -9", &format!("the leader's vipcast, n{leader}"));
+    timeline.say("kill -9", &format!("vipcast on the leader, n{leader}"));
     let killed = clock::now();
-    vipcasts.get(usize::from(leader) - 1).context("the leader is no node")?.kill();
+    vipcasts.get(usize::from(leader) - 1).context("the leader is not a known node")?.kill();
     let next = timeline.watch_until_served(&ground, Some(leader))?;
     timeline.watch(&ground, QUIET)?;
     let silence = timeline.probe.silence(killed, clock::now())?;
-    println!(
-        "\nthe VIP {VIP} moved from n{leader} to n{next}; the client's longest silence was {:.2} s",
-        silence.as_secs_f64()
-    );
+    println!("\nVIP {VIP} moved from n{leader} to n{next}; the longest outage was {:.2} s", silence.as_secs_f64());
     if keep {
         leave(ground, timeline, vipcasts, next);
     } else {
-        println!("taking everything down");
+        println!("cleaning up");
     }
     Ok(())
 }
@@ -119,13 +116,13 @@ pub fn play(has_kubernetes: bool, keep: bool) -> Result<()> {
 fn leave(mut ground: Ground, timeline: Timeline, vipcasts: Vec<Rc<Process>>, leader: u8) {
     let run = &mut ground.site().lab.run;
     let dir = run.dir().display().to_string();
-    println!("\nleft running; to look inside:");
+    println!("\nThe demo is still running. To inspect it:");
     println!("  {} status --controlSocket {dir}/n{leader}-vipcast.sock", program());
     println!("  ip netns exec {} curl -s http://127.0.0.1:2112/metrics", run.namespace(&format!("n{leader}")));
     println!("  ip netns exec {} ping {VIP}", run.namespace("client"));
     println!("  birdc -s {dir}/bird-bird.ctl show route for {VIP} all");
     println!("  ls {dir}      the logs: n1-vipcast.log, bird-bird.log ...");
-    println!("to end it: gobgp-testbed/run clean");
+    println!("To stop it: gobgp-testbed/run clean");
     run.leave_running();
     // What owns the processes and namespaces must not be dropped.
     std::mem::forget((ground, timeline, vipcasts));
@@ -172,7 +169,7 @@ impl Timeline {
     fn look(&mut self, ground: &Ground) -> Result<()> {
         let lease = ground.holder()?;
         if lease != self.lease {
-            self.say("lease", &if lease.is_empty() { "held by nobody".to_owned() } else { format!("held by {lease}") });
+            self.say("lease", &if lease.is_empty() { "no holder".to_owned() } else { format!("held by {lease}") });
             self.lease = lease;
         }
         let route = match self.router.best(PREFIX)? {
@@ -180,7 +177,7 @@ impl Timeline {
             Some(path) => format!("via {} AS path {:?} MED {:?}", path.next_hop, path.as_path, path.med.unwrap_or(0)),
         };
         if route != self.route {
-            self.say("BIRD", &format!("{PREFIX} {}", if route.is_empty() { "is gone" } else { &route }));
+            self.say("BIRD", &format!("{PREFIX} {}", if route.is_empty() { "withdrawn" } else { &route }));
             self.route = route;
         }
         self.look_at_ping()
@@ -192,7 +189,7 @@ impl Timeline {
             let [before, after] = pair else { continue };
             let gap = after.received.saturating_sub(before.received);
             if gap >= GAP {
-                self.say_at(after.received, "client", &format!("no answer for {:.2} s until now", gap.as_secs_f64()));
+                self.say_at(after.received, "client", &format!("outage of {:.2} s ended", gap.as_secs_f64()));
             }
         }
         self.answers = answers.len();
@@ -201,7 +198,7 @@ impl Timeline {
             let first = answers.iter().rposition(|answer| answer.node != last.node).map_or(0, |before| before + 1);
             let first = answers.get(first).unwrap_or(last);
             let by = last.node.map_or_else(String::new, |node| format!("n{node}"));
-            self.say_at(first.received, "client", &format!("the ping to {VIP} is answered by {by}"));
+            self.say_at(first.received, "client", &format!("ping {VIP}: reply from {by}"));
             self.server = last.node;
         }
         Ok(())

@@ -26,7 +26,7 @@ impl World {
             before.spec.holder() == holder && before.instance() == object.instance() && before.term() == object.term()
         });
         if !same_process {
-            self.note(|| format!("the record: holder {holder:?}, term {}", object.term().unwrap_or(0)));
+            self.note(|| format!("lease record: holder {holder:?}, term {}", object.term().unwrap_or(0)));
             self.changed_hands(from, before, &object);
         }
         if before.map(|before| &before.spec) != Some(&object.spec) {
@@ -113,7 +113,7 @@ impl World {
         let alone = self.plan.iter().all(|mishap| mishap.whom == Whom::Node(0));
         if unsteady && (since < least || (alone && self.judge.moves > 1)) {
             let moves = self.judge.moves;
-            self.violate(Promise::Still, format!("the lease moves for the {moves}. time, {since} ms after the last"));
+            self.violate(Promise::Still, format!("lease transition {moves}, {since} ms after the previous one"));
         }
     }
 

@@ -188,7 +188,7 @@ impl World {
         if it.decide() {
             let best = it.best.and_then(|slot| it.route(slot));
             self.note(|| match best {
-                Some(best) => format!("router {router}: best is that of node {} in term {}", best.node, best.term),
+                Some(best) => format!("router {router}: best path is from node {} in term {}", best.node, best.term),
                 None => format!("router {router}: no route"),
             });
         } else if self.routers[router].best != Some(slot) {
@@ -274,7 +274,7 @@ impl World {
                 let later = it.frozen_until.max(it.hung_until);
                 return self.at(later, Event::NothingHeard { node, router, session });
             }
-            self.note(|| format!("node-{node} hears nothing from router {router}"));
+            self.note(|| format!("node-{node} receives nothing from router {router}"));
             self.session_ended(node, router);
         }
     }

@@ -143,15 +143,15 @@ impl World {
         let (now, term) = (it.clock.now(self.now), said.term);
         if said.standby {
             if it.standby_grant.is_none_or(|until| now >= until) {
-                self.violate(Promise::Entitled, format!("node-{node} stands by, which nothing entitles it to"));
+                self.violate(
+                    Promise::Entitled,
+                    format!("node-{node} advertises a standby route without an entitlement"),
+                );
             }
             return;
         }
         if it.grant.is_none_or(|grant| now >= grant.until) {
-            self.violate(
-                Promise::Entitled,
-                format!("node-{node} announces in term {term}, which nothing entitles it to"),
-            );
+            self.violate(Promise::Entitled, format!("node-{node} advertises in term {term} without an entitlement"));
         }
     }
 
@@ -189,7 +189,7 @@ impl World {
         let others = self.setting.kube_vip || !self.judge.knows_terms() || self.setting.step.is_none();
         if !others && self.judge.terms <= usize::from(MARGIN) + 1 {
             let terms = self.judge.terms;
-            self.violate(Promise::Newest, format!("node-{node} says in the {terms}. term that its fence is spent"));
+            self.violate(Promise::Newest, format!("node-{node} reports its fence exhausted after {terms} terms"));
         }
     }
 
@@ -217,12 +217,12 @@ impl World {
             let late = |grant: Grant| it.clock.now(self.now) >= grant.until + GRACE + ROUNDING;
             let awake = self.now >= it.frozen_until + THAW;
             if it.leads() && awake && it.grant.is_none_or(late) {
-                self.violate(Promise::Ends, format!("node-{node} still announces after the end of its entitlement"));
+                self.violate(Promise::Ends, format!("node-{node} still advertises after its entitlement expired"));
             }
             let it = &self.nodes[node];
             let late = |until| it.clock.now(self.now) >= until + GRACE + ROUNDING;
             if it.stands_by() && awake && it.standby_grant.is_none_or(late) {
-                self.violate(Promise::Ends, format!("node-{node} stands by after its time"));
+                self.violate(Promise::Ends, format!("node-{node} advertises a standby route after its deadline"));
             }
         }
     }
@@ -241,7 +241,7 @@ impl World {
             return;
         }
         let who: Vec<usize> = announcers().chain(self.kube_vip.announces.then_some(NODES)).collect();
-        self.violate(Promise::One, format!("these announce: {who:?}"));
+        self.violate(Promise::One, format!("several nodes advertise: {who:?}"));
     }
 
     /// In a LAN it is kernels that count, whoever lives. One whose clock stood still lets go that much later.
@@ -253,7 +253,7 @@ impl World {
         };
         let owners: Vec<usize> = (0..NODES).filter(|&node| counts(node)).collect();
         if owners.len() > 1 && !self.is_confused() {
-            self.violate(Promise::Sole, format!("these have the address: {owners:?}"));
+            self.violate(Promise::Sole, format!("dual ownership: {owners:?}"));
         }
     }
 
@@ -292,7 +292,8 @@ impl World {
             let told = || (0..router.neighbours.len()).find_map(|slot| router.route(slot).filter(is_newest));
             let (Some(best), Some(heard)) = (best, direct.or_else(told)) else { continue };
             if self.is_fenced(&heard, direct.is_some(), &best) {
-                let how = format!("router {index} hears node {newest} in term {term}, and forwards to {best:?}");
+                let how =
+                    format!("router {index} has a route from node {newest} in term {term}, but forwards to {best:?}");
                 self.violate(Promise::Newest, how);
             }
         }
@@ -332,19 +333,19 @@ impl World {
 
     fn examine_served(&mut self) {
         let Some((newest, _)) = self.judge.newest else {
-            return self.violate(Promise::Served, "nobody holds the lease".to_owned());
+            return self.violate(Promise::Served, "the lease has no holder".to_owned());
         };
         let holds = match newest {
             NODES => self.kube_vip.candidate.leads(self.now),
             node => matches!(self.leadership(node), Leadership::Held { .. }),
         };
         if !holds {
-            return self.violate(Promise::Served, format!("node {newest} holds the lease, and is not entitled"));
+            return self.violate(Promise::Served, format!("node {newest} holds the lease but has no entitlement"));
         }
         for router in 0..self.setting.fabric.places() {
             let reached = self.probe(router);
             if reached != Reached::Node(newest) {
-                let how = format!("node {newest} holds the lease, and router {router} forwards to {reached:?}");
+                let how = format!("node {newest} holds the lease, but router {router} forwards to {reached:?}");
                 return self.violate(Promise::Served, how);
             }
         }
@@ -357,14 +358,14 @@ impl World {
         let tied = self.setting.fabric == Fabric::LeafSpine && !self.judge.newest.is_some_and(fenced);
         match (lost, self.judge.served && !tied) {
             (Some(router), true) => {
-                self.violate(Promise::Lossless, format!("router {router} forwards to nobody who has the address"));
+                self.violate(Promise::Lossless, format!("router {router} does not forward to an owner of the VIP"));
             }
             (Some(_), false) => {}
             (None, _) => self.judge.served = true,
         }
         let late = self.judge.acknowledged.is_some_and(|at| self.now > at + OVERLAP);
         if let Some(node) = (0..NODES).find(|&node| late && self.has_parted(node) && self.nodes[node].leads()) {
-            self.violate(Promise::Lossless, format!("node-{node} still announces, though its successor does"));
+            self.violate(Promise::Lossless, format!("node-{node} still advertises after its successor took over"));
         }
     }
 }

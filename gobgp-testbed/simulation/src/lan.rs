@@ -116,7 +116,7 @@ impl World {
         if self.cut(node) {
             return;
         }
-        self.note(|| format!("node-{node} says to its neighbours that it has the address, term {}", said.term));
+        self.note(|| format!("node-{node} sends gratuitous ARP, term {}", said.term));
         self.wrote_route(node, said);
         self.after(delay, Event::Turn { to: node });
         for other in 0..NODES {

@@ -23,10 +23,7 @@
 //! event. [`Broken`] makes a defect on purpose, to show that the judge sees it. [`explain`] takes mishaps out of a failing
 //! seed as long as it fails.
 
-#![expect(
-    clippy::indexing_slicing,
-    reason = "all indices are of nodes and routers, made here; a wrong one is to be seen"
-)]
+#![expect(clippy::indexing_slicing, reason = "node and router indices are generated here; an invalid one should panic")]
 
 mod api;
 mod candidacy;
@@ -107,7 +104,9 @@ impl FromStr for Broken {
     fn from_str(text: &str) -> Result<Self, String> {
         let known = Self::ALL.map(|(name, _)| name);
         let found = Self::ALL.into_iter().find(|(name, _)| *name == text);
-        found.map(|(_, broken)| broken).ok_or_else(|| format!("'{text}' is none of {}", known.join(", ")))
+        found
+            .map(|(_, broken)| broken)
+            .ok_or_else(|| format!("invalid value '{text}'; expected one of {}", known.join(", ")))
     }
 }
 
@@ -138,7 +137,7 @@ pub fn tell(seed: u64) -> String {
     let plan = plan::mishaps(seed, &setting);
     let mut world = World::new(seed, &setting, &plan, None, true);
     let outcome = match world.run() {
-        Ok(events) => format!("{events} events: every promise held"),
+        Ok(events) => format!("{events} events: all invariants held"),
         Err(found) => found.to_string(),
     };
     format!("{setting:?}\n{}\n{outcome}", world.history().join("\n"))
@@ -153,7 +152,7 @@ pub fn explain(seed: u64, broken: Option<Broken>) -> Option<String> {
     let (few, found) = shrink::shrink(seed, &setting, &all, broken, found);
     let mut world = World::new(seed, &setting, &few, broken, true);
     let _ = world.run();
-    let mut text = format!("seed {seed}: {found}\n{setting:?}\n{} of {} mishaps are enough:\n", few.len(), all.len());
+    let mut text = format!("seed {seed}: {found}\n{setting:?}\n{} of {} faults reproduce it:\n", few.len(), all.len());
     for mishap in &few {
         let _ = writeln!(text, "  {mishap}");
     }

@@ -31,7 +31,7 @@ fn main() -> ExitCode {
         }
         Ok(Order::Play(seeds, broken)) => match first_failure(&seeds, broken) {
             Ok(events) => {
-                println!("{} seeds, {events} events: every promise held", seeds.end - seeds.start);
+                println!("{} seeds, {events} events: all invariants held", seeds.end - seeds.start);
                 ExitCode::SUCCESS
             }
             Err(seed) => {
@@ -64,7 +64,7 @@ fn parse(words: &[String]) -> Result<Order, String> {
 }
 
 fn number(text: &str) -> Result<u64, String> {
-    text.parse().map_err(|error| format!("'{text}' is no seed: {error}"))
+    text.parse().map_err(|error| format!("invalid seed '{text}': {error}"))
 }
 
 fn range(text: &str) -> Result<Range<u64>, String> {
@@ -73,7 +73,7 @@ fn range(text: &str) -> Result<Range<u64>, String> {
         None => number(text)?..number(text)?.saturating_add(1),
     };
     if seeds.is_empty() {
-        return Err(format!("there is no seed in {text}: expected N..M with N below M"));
+        return Err(format!("empty seed range {text}: expected N..M with N less than M"));
     }
     Ok(seeds)
 }

@@ -289,8 +289,8 @@ impl fmt::Display for Mishap {
         let Self { at, whom, what } = self;
         match whom {
             Whom::Node(node) => write!(f, "at {at} ms, node-{node}: {what:?}"),
-            Whom::Holder => write!(f, "at {at} ms, the holder: {what:?}"),
-            Whom::Others => write!(f, "at {at} ms, all but the holder: {what:?}"),
+            Whom::Holder => write!(f, "at {at} ms, the leader: {what:?}"),
+            Whom::Others => write!(f, "at {at} ms, all followers: {what:?}"),
         }
     }
 }

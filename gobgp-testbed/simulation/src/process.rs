@@ -38,7 +38,7 @@ impl World {
         elector.set_stale(self.setting.stale());
         it.elector = Some(elector);
         (it.started, it.fitness, it.informed) = (self.now, Fitness::Unknown, None);
-        self.note(|| format!("node-{node} starts, life {life}"));
+        self.note(|| format!("node-{node} starts, incarnation {life}"));
         if self.setting.members {
             self.join(node);
         }
@@ -124,7 +124,7 @@ impl World {
             (Leave::Exit, _) => {
                 let back = it.back;
                 it.bound = false;
-                self.note(|| format!("node-{node} has left"));
+                self.note(|| format!("node-{node} exited"));
                 self.kill(node, back);
             }
             (Leave::Begin | Leave::Withdraw | Leave::Release, _) => {}

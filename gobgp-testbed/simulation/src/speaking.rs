@@ -140,7 +140,7 @@ impl World {
         let session = &mut it.sessions[router];
         let Some(number) = session.up else { return };
         if first_end(session).is_some_and(|end| now >= end) {
-            self.note(|| format!("node-{node} cuts its session with router {router}: its time is over"));
+            self.note(|| format!("node-{node} resets its session with router {router}: entitlement expired"));
             return self.hang_up(node, router);
         }
         match (&mut session.sent, target) {
@@ -160,10 +160,10 @@ impl World {
 
     fn write(&mut self, node: usize, router: usize, session: u32, said: Option<Announcement>) {
         self.note(|| match said {
-            Some(said) if said.standby => format!("node-{node} stands by at router {router}"),
+            Some(said) if said.standby => format!("node-{node} advertises a standby route to router {router}"),
             Some(said) => {
                 let Announcement { term, preference, .. } = said;
-                format!("node-{node} announces to router {router}, term {term}, prepends {}", preference.prepend)
+                format!("node-{node} advertises to router {router}, term {term}, prepends {}", preference.prepend)
             }
             None => format!("node-{node} withdraws from router {router}"),
         });
@@ -213,7 +213,7 @@ impl World {
         for router in 0..self.routers.len() {
             let end = first_end(&self.nodes[node].sessions[router]);
             if end.is_some_and(|end| now >= end + GRACE) {
-                self.note(|| format!("the watchdog of node-{node} cuts its session with router {router}"));
+                self.note(|| format!("the watchdog of node-{node} resets its session with router {router}"));
                 self.hang_up(node, router);
             }
         }

@@ -18,7 +18,8 @@ use crate::{clock, wait};
 
 pub(super) const ALONE: Scenario = Scenario {
     name: "42-alone",
-    shows: "the leader's own API server dies, only client-go stands beside it: withdrawn, then released; it stands again",
+    shows: "the leader's API server dies and only client-go candidates remain: it withdraws, releases the lease and \
+         rejoins later",
     run: Run::Cluster(gives_way),
 };
 

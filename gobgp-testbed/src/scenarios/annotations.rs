@@ -24,22 +24,24 @@ use crate::{clock, wait};
 pub(super) const ANNOTATIONS: &[Scenario] = &[
     Scenario {
         name: "53-annotations-awaited",
-        shows: "no node, no annotations, half of them: each is said by log and status, SIGTERM ends the wait; then the lease",
+        shows: "a missing Node or missing annotations appear in the log and status; SIGTERM ends the wait; the election \
+             starts afterwards",
         run: Run::Cluster(awaited),
     },
     Scenario {
         name: "53-annotations-followed",
-        shows: "three routers by index, with passwords; a change restarts one session, a bad one none, a removed peer leaves",
+        shows: "three indexed peers with passwords: a change restarts one session, an invalid change none, and a \
+             removed peer is closed",
         run: Run::Cluster(followed),
     },
     Scenario {
         name: "53-annotations-ipv6",
-        shows: "an IPv6 src-ip, the BGP Identifier derived; the node is found by its hostname label",
+        shows: "an IPv6 src-ip with a derived BGP Identifier; the Node is found by its hostname label",
         run: Run::Cluster(ipv6),
     },
     Scenario {
         name: "53-annotations-api-late",
-        shows: "the API server comes after vipcast",
+        shows: "the API server starts after vipcast",
         run: Run::Cluster(api_late),
     },
 ];

@@ -31,32 +31,32 @@ use crate::{clock, wait};
 pub(super) const BAD_INPUT: &[Scenario] = &[
     Scenario {
         name: "21-advisories-open",
-        shows: "what broke other speakers before a session was up: headers, OPENs, capabilities",
+        shows: "known parser bugs of other speakers in headers, OPEN messages and capabilities",
         run: Run::Site(opens),
     },
     Scenario {
         name: "21-advisories-update",
-        shows: "what broke other speakers in UPDATEs and ROUTE-REFRESHes",
+        shows: "known parser bugs of other speakers in UPDATE and ROUTE-REFRESH messages",
         run: Run::Site(updates),
     },
     Scenario {
         name: "21-cut-off",
-        shows: "each message, ended by FIN after each of its octets: no answer, no harm",
+        shows: "a FIN at any offset of a message causes no reply and no failure",
         run: Run::Site(cut_off),
     },
     Scenario {
         name: "21-shortened",
-        shows: "each message, whole but shorter by each number of octets: exactly what is wrong with it",
+        shows: "a message truncated to any length gets the correct error",
         run: Run::Site(shortened),
     },
     Scenario {
         name: "21-byte-by-byte",
-        shows: "a session whose every octet comes alone is as good as another; a message that never ends is no sign of life",
+        shows: "a session works when octets arrive singly; an incomplete message does not reset the hold timer",
         run: Run::Site(byte_by_byte),
     },
     Scenario {
         name: "21-churn",
-        shows: "ten thousand connections with malformed bytes, at once and without a pause: no memory, no descriptors more",
+        shows: "10,000 connections with malformed data leak no memory or file descriptors",
         run: Run::Site(|site| churn(site, 10_000)),
     },
 ];

@@ -23,13 +23,14 @@ use crate::{clock, wait};
 pub(super) const BALANCERS: &[Scenario] = &[
     Scenario {
         name: "81-balancer",
-        shows: "--enableLoadBalancer at the API servers' own port: all answer but one that was frozen before; a dead one costs \
-                nobody a failure, a frozen one 3 s at most",
+        shows: "--enableLoadBalancer on the API server port: a dead backend fails no request, and a frozen one costs at \
+             most 3 s",
         run: Run::Cluster(play),
     },
     Scenario {
         name: "81-balancer-streams",
-        shows: "--loadBalancers: bytes and closes pass unchanged; a silent server costs one short try; nobody there: told within 1 s",
+        shows: "--loadBalancers forwards data and closes unchanged, skips unresponsive backends, and fails within 1 s \
+             if none is left",
         run: Run::Site(streams::play),
     },
 ];

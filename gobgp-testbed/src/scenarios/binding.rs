@@ -24,52 +24,54 @@ use crate::{clock, wait};
 pub(super) const BINDING: &[Scenario] = &[
     Scenario {
         name: "60-interface-anew",
-        shows: "the VIP's interface deleted and made again under its name: bound and announced there again, no session ends",
+        shows: "the VIP is rebound and advertised after its interface is recreated; sessions stay up",
         run: Run::Site(interface_anew),
     },
     Scenario {
         name: "60-interface-gone",
-        shows: "the VIP's interface gone from the leader: another node takes over, and no move back when it is there again",
+        shows: "deleting the leader's VIP interface causes a failover, with no failback when it returns",
         run: Run::Cluster(interface_gone),
     },
     Scenario {
         name: "60-cannot-serve",
-        shows: "IPv6 off on the interface, no CAP_NET_ADMIN, no session that carries the family: each time another node takes over",
+        shows: "another node takes over if IPv6 is disabled, CAP_NET_ADMIN is missing or no session carries the address \
+             family",
         run: Run::Cluster(cannot_serve),
     },
     Scenario {
         name: "60-rtnl-held",
-        shows: "another program has the kernel's lock over addresses for 3 s: lease, route and session stay, the LAN has answers",
+        shows: "lease, route, session and LAN traffic survive another process holding the RTNL lock for 3 s",
         run: Run::Cluster(rtnl_held),
     },
     Scenario {
         name: "60-flushed",
-        shows: "something takes the VIP from the interface: it is bound again at once, its route stays",
+        shows: "a VIP removed by another program is rebound immediately and stays advertised",
         run: Run::Site(flushed),
     },
     Scenario {
         name: "60-two-vipcasts",
-        shows: "two vipcasts with VIPs of their own on a node: each leaves the other's alone, and cleans up after a dead one",
+        shows: "two instances on one node leave each other's VIPs alone and clean up after a dead instance",
         run: Run::Site(two_vipcasts),
     },
     Scenario {
         name: "60-other-copy",
-        shows: "another program has the address as well: its connections live on when the VIP goes",
+        shows: "connections of another program that shares the address survive removal of the VIP",
         run: Run::Site(other_copy),
     },
     Scenario {
         name: "60-many",
-        shows: "10,000 VIPs under one lease: taken without a session's end, and withdrawn when the API is out of reach",
+        shows: "10,000 VIPs under one lease are advertised without a session reset and withdrawn when the API is \
+             unreachable",
         run: Run::Cluster(many),
     },
     Scenario {
         name: "60-come-and-go",
-        shows: "2,000 VIPs come with the configuration file and go again: no session ends, the first VIP's route stays",
+        shows: "adding and removing 2,000 VIPs by reload affects neither sessions nor the existing route",
         run: Run::Site(come_and_go),
     },
     Scenario {
         name: "60-two-leases",
-        shows: "a VIP with a lease of its own: each held by another node, then one handed over without touching the other",
+        shows: "VIPs with separate leases have different leaders and hand over independently",
         run: Run::Cluster(two_leases),
     },
 ];

@@ -34,44 +34,45 @@ use crate::{clock, wait};
 pub(super) const BOOTSTRAP: &[Scenario] = &[
     Scenario {
         name: "56-before-the-api",
-        shows: "a static pod before its API server, kubeconfig absent, a directory, empty: it waits, and announces when ready",
+        shows: "a static pod waits for its API server and a usable kubeconfig (missing, a directory, empty), then \
+             advertises",
         run: Run::Cluster(before_the_api),
     },
     Scenario {
         name: "56-rights-come-late",
-        shows: "newer kubeadm: the lease is denied for a while, then the binding appears: waited out",
+        shows: "newer kubeadm: vipcast retries the denied lease until the role binding exists",
         run: Run::Cluster(rights::late),
     },
     Scenario {
         name: "56-rights-through-the-vip",
-        shows: "kubeadm 1.29 to 1.33 makes the binding through the VIP: bound for this node alone, announced to nobody before",
+        shows: "kubeadm 1.29 to 1.33 creates the role binding through the VIP, which is bound locally but not \
+             advertised until then",
         run: Run::Cluster(rights::through_the_vip),
     },
     Scenario {
         name: "56-in-the-lan",
-        shows: "the same with --arp, vipcast before the API server: the first node has the address before anybody may write a lease, \
-                and keeps it",
+        shows: "kubeadm bootstrap with --arp: the first node owns the VIP before a lease can be written, and keeps it",
         run: Run::Cluster(rights::in_the_lan),
     },
     Scenario {
         name: "56-super-admin",
-        shows: "super-admin.conf beside admin.conf: used for as long as that one may not write leases",
+        shows: "super-admin.conf is used until admin.conf may write leases",
         run: Run::Cluster(rights::super_admin),
     },
     Scenario {
         name: "56-name-and-port",
-        shows: "a control-plane endpoint by name at port 8443, and 443; without --port a hint",
+        shows: "a named control-plane endpoint on ports 8443 and 443; omitting --port logs a hint",
         run: Run::Cluster(places::name_and_port),
     },
     Scenario {
         name: "56-kubeadm",
-        shows: "docs/getting-started.md on three machines with containerd, kubelet and kubeadm; the holder loses its power",
+        shows: "docs/getting-started.md on three kubeadm nodes, followed by power loss on the leader",
         run: Run::Site(machines::as_documented),
     },
     Scenario {
         name: "56-kubeadm-members",
-        shows: "docs/without-kubernetes.md on three machines: they elect who has the virtual IP, then kubeadm init and join through \
-                its load balancer at port 8443",
+        shows: "docs/without-kubernetes.md on three nodes: member election, then kubeadm init and join through the load \
+             balancer on port 8443",
         run: Run::Site(members::as_documented),
     },
     Scenario {
@@ -82,17 +83,17 @@ pub(super) const BOOTSTRAP: &[Scenario] = &[
     },
     Scenario {
         name: "56-packages",
-        shows: "in a cluster that kubeadm made: helm install, kubectl apply -k, and the DaemonSet for Services, each as documented",
+        shows: "the documented helm install, kubectl apply -k and Services DaemonSet work on a kubeadm cluster",
         run: Run::Site(machines::packages),
     },
     Scenario {
         name: "56-join",
-        shows: "one more node with the same manifest: silent before its join, a candidate after it",
+        shows: "an added node stays passive until it joins, then becomes a candidate",
         run: Run::Cluster(join),
     },
     Scenario {
         name: "56-k3s-rke2",
-        shows: "the kubeconfigs of k3s and RKE2 are found where they write them",
+        shows: "the k3s and RKE2 kubeconfigs are found at their default paths",
         run: Run::Cluster(places::k3s_and_rke2),
     },
 ];

@@ -27,12 +27,13 @@ use crate::{clock, wait};
 pub(super) const BURDENS: &[Scenario] = &[
     Scenario {
         name: "22-full-table",
-        shows: "a million routes and their churn: KEEPALIVEs in time, at most 5 MB more memory, the VIP's route stays",
+        shows: "a million received routes with churn delay no KEEPALIVE, cost at most 5 MB and leave the VIP advertised",
         run: Run::Site(full_table),
     },
     Scenario {
         name: "23-zero-window",
-        shows: "a peer that stops reading while the API is out of reach: reset at the end of the entitlement, VIP unbound",
+        shows: "a peer stops reading during an API outage: the session is reset and the VIP unbound at the renew \
+             deadline",
         run: Run::Cluster(zero_window),
     },
 ];

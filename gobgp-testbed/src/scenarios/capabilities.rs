@@ -15,7 +15,7 @@ use crate::{clock, wait};
 /// The theme's scenarios.
 pub(super) const CAPABILITIES: &[Scenario] = &[Scenario {
     name: "25-without-capabilities",
-    shows: "without NET_RAW and NET_BIND_SERVICE: the unnumbered and the passive peer say why, the others have the route",
+    shows: "without NET_RAW and NET_BIND_SERVICE, unnumbered and passive peers report the cause and other peers work",
     run: Run::Site(lacking),
 }];
 

@@ -27,42 +27,43 @@ use crate::{clock, paths, wait};
 pub(super) const ALL: &[Scenario] = &[
     Scenario {
         name: "44-status",
-        shows: "`vipcast status`: each router's own word of session and routes, a wrong password, an unsendable route",
+        shows: "`vipcast status` agrees with each router, and reports a wrong password and a route that cannot be sent",
         run: Run::Site(status),
     },
     Scenario {
         name: "44-status-last-words",
-        shows: "`status` with BFD, and the text of a router that shuts the session; then `vipcast log debug`",
+        shows: "`status` shows BFD and a router's shutdown message; `vipcast log debug` changes the log level",
         run: Run::Site(last_words),
     },
     Scenario {
         name: "44-drain",
-        shows: "`vipcast drain` of one of two nodes: marked, withdrawn, unbound, no session down, no ping lost; and back",
+        shows: "`vipcast drain` marks, withdraws and unbinds the VIP with no session reset or packet loss; undrain \
+             restores it",
         run: Run::Site(drain::by_hand),
     },
     Scenario {
         name: "44-drain-restart",
-        shows: "only a persistent drain outlasts the process; a node that starts drained announces nothing",
+        shows: "only a persistent drain survives a restart; a node that starts drained advertises nothing",
         run: Run::Site(drain::restart),
     },
     Scenario {
         name: "44-drain-lease",
-        shows: "under a lease: status of leader and follower; a drained leader hands over, stands no more, and comes back",
+        shows: "status of leader and follower; a drained leader hands over and leaves the election until undrained",
         run: Run::Cluster(lease::drain),
     },
     Scenario {
         name: "44-cordon",
-        shows: "--drainOnCordon: a cordoned node is drained, an uncordoned one is not; a node Kubernetes does not know is said",
+        shows: "--drainOnCordon follows cordon and uncordon, and reports a missing Node",
         run: Run::Cluster(lease::cordon),
     },
     Scenario {
         name: "44-socket",
-        shows: "two vipcasts at one socket, a stale one, nobody there, no right to it; each with its sentence",
+        shows: "distinct errors for a control socket that is in use, stale, missing or not permitted",
         run: Run::Site(socket::places),
     },
     Scenario {
         name: "44-socket-garbage",
-        shows: "garbage, silence and a crowd on the socket: the session and the route are not disturbed",
+        shows: "malformed, idle and excess control connections affect neither session nor route",
         run: Run::Site(socket::garbage),
     },
 ];

@@ -18,12 +18,12 @@ use crate::{clock, wait};
 pub(super) const CRASHES: &[Scenario] = &[
     Scenario {
         name: "43-resume",
-        shows: "kill -9 and restart of the leader: it goes on at once, as at a first start; the second time it waits like others",
+        shows: "a killed and restarted leader resumes immediately; after a second crash it waits like any candidate",
         run: Run::Cluster(resume_once),
     },
     Scenario {
         name: "43-crash-loop",
-        shows: "ten crashes of the leader's process in less than a minute: the VIP moves once at most",
+        shows: "ten leader crashes within a minute move the VIP at most once",
         run: Run::Cluster(crash_loop),
     },
 ];

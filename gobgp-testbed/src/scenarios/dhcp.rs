@@ -20,8 +20,8 @@ use crate::wait;
 pub(super) const DHCP: &[Scenario] = &[
     Scenario {
         name: "62-dhcp",
-        shows: "--ddns by dnsmasq and Kea: two nodes have one lease for the name, IPv4 and IPv6; another address where \
-                the server says so; three nodes of a LAN that start at once have one, and keep it when the holder is killed",
+        shows: "--ddns with dnsmasq and Kea, IPv4 and IPv6: nodes share one DHCP lease across an address change, a \
+             simultaneous start and a failover",
         run: Run::Site(names),
     },
     Scenario {
@@ -32,7 +32,7 @@ pub(super) const DHCP: &[Scenario] = &[
     },
     Scenario {
         name: "62-dhcp-service",
-        shows: "a Service that asks for 0.0.0.0: one lease, kept by the next node when that one is killed, given back with the Service",
+        shows: "a Service requesting 0.0.0.0 gets one DHCP lease, which survives failover and is released on deletion",
         run: Run::Cluster(service),
     },
 ];

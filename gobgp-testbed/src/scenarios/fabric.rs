@@ -17,33 +17,35 @@ use crate::{clock, wait};
 pub(super) const FABRIC: &[Scenario] = &[
     Scenario {
         name: "45-fabric-bird",
-        shows: "two leaves and a spine: a lower MED leaves them on a dead node's path, a path 3 shorter takes all off it",
+        shows: "leaf-spine: a lower MED does not displace a dead node's route, but an AS path shorter by 3 does",
         run: Run::Site(|site| paths(site, Kind::Bird)),
     },
-    Scenario { name: "45-fabric-frr", shows: "the same with FRR", run: Run::Site(|site| paths(site, Kind::Frr)) },
+    Scenario { name: "45-fabric-frr", shows: "as above, with FRR", run: Run::Site(|site| paths(site, Kind::Frr)) },
     Scenario {
         name: "45-reach",
-        shows: "a dead holder's route against the next one's, vipcast's and kube-vip's, inside an AS and between two, with ECMP on",
+        shows: "best-path selection between a dead leader (vipcast or kube-vip) and its successor, over iBGP and eBGP \
+             with ECMP",
         run: Run::Site(reach::reach),
     },
     Scenario {
         name: "45-path-fence-bird",
-        shows: "four holders cut off within one hold time: leaves and spine leave each at once; the fifth finds it spent",
+        shows: "four leaders are partitioned within one hold time: the fabric converges each time, and the fifth finds \
+             the fence exhausted",
         run: Run::Cluster(|cluster| holders::fence(cluster, Kind::Bird, 5)),
     },
     Scenario {
         name: "45-path-fence-frr",
-        shows: "the first two of them with FRR",
+        shows: "the first two of those failovers, with FRR",
         run: Run::Cluster(|cluster| holders::fence(cluster, Kind::Frr, 2)),
     },
     Scenario {
         name: "45-margin-restored",
-        shows: "after the stale bound the long path is back on the wire, after another in the record",
+        shows: "the long AS path is advertised again after one stale-route interval, and recorded in the Lease after two",
         run: Run::Cluster(holders::restored),
     },
     Scenario {
         name: "45-other-as",
-        shows: "nodes of different ASes on one router: it stays with the dead one's path, and leaves it with the fence",
+        shows: "with nodes in different ASes, a router leaves the dead node's route only with the AS-path fence",
         run: Run::Cluster(holders::other_as),
     },
 ];

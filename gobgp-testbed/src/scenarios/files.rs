@@ -21,22 +21,24 @@ use crate::site::{PREFIX, Site};
 pub(super) const ALL: &[Scenario] = &[
     Scenario {
         name: "51-files-of-kube-vip",
-        shows: "unchanged files of three eras, two of them for `start -c`: sessions under MD5 with two routers, one route each",
+        shows: "unmodified files from three kube-vip versions (two for `start -c`) establish MD5 sessions with two \
+             routers",
         run: Run::Site(of_kube_vip),
     },
     Scenario {
         name: "51-files-of-our-form",
-        shows: "one file for three nodes, one of which has another VIP and community; passwords with commas and colons",
+        shows: "one file for three nodes, with a per-node VIP and community, and passwords containing commas and colons",
         run: Run::Site(of_our_form),
     },
     Scenario {
         name: "51-files-by-rack",
-        shows: "one file, two racks by the nodes' labels: each its own router and AS; a node waits until it has a label",
+        shows: "one file selects router and AS by rack label; an unlabelled node waits",
         run: Run::Cluster(by_rack),
     },
     Scenario {
         name: "51-files-mistakes",
-        shows: "what is wrong with a file: line, column and key of all of it at once, no password, nothing started",
+        shows: "all errors in a file are reported together with line, column and key; no password is printed and \
+             nothing starts",
         run: Run::Site(mistakes),
     },
 ];

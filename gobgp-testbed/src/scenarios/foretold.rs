@@ -17,12 +17,12 @@ use crate::site::Site;
 pub(super) const FORETOLD: &[Scenario] = &[
     Scenario {
         name: "48-check",
-        shows: "vipcast check: mistakes with exit code 1, timers that contradict each other with their seconds, nothing started",
+        shows: "`vipcast check` exits with 1 on errors, reports conflicting timers and starts nothing",
         run: Run::Site(check),
     },
     Scenario {
         name: "48-outages",
-        shows: "what check foretells of a killed process and of a holder without its API, against what the client sees",
+        shows: "outages predicted by `check` for a killed process and an API partition match what the client measures",
         run: Run::Cluster(comes_true),
     },
 ];

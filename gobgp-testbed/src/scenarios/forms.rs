@@ -22,7 +22,7 @@ use crate::wait;
 
 pub(super) const FORMS: Scenario = Scenario {
     name: "24-wireshark-forms",
-    shows: "rarer forms of all we send (AS_TRANS, link-local next hops, full lists): nothing malformed in Wireshark's eyes",
+    shows: "Wireshark accepts the less common encodings (AS_TRANS, link-local next hops, full lists)",
     run: Run::Site(play),
 };
 

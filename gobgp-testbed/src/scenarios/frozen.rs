@@ -19,22 +19,22 @@ use crate::{clock, wait};
 pub(super) const FROZEN: &[Scenario] = &[
     Scenario {
         name: "05-frozen",
-        shows: "SIGSTOP beyond the lease, within the hold time: no traffic returns to the thawed node",
+        shows: "SIGSTOP for longer than the lease but within the hold time: no traffic returns to the resumed node",
         run: Run::Cluster(within_the_hold_time),
     },
     Scenario {
         name: "05-frozen-long",
-        shows: "SIGSTOP beyond the lease and the hold time: no traffic returns to the thawed node",
+        shows: "SIGSTOP for longer than the lease and the hold time: no traffic returns to the resumed node",
         run: Run::Cluster(beyond_the_hold_time),
     },
     Scenario {
         name: "05-hung",
-        shows: "a hung runtime: the watchdog takes the route away at the end of the entitlement, the VIP moves",
+        shows: "the runtime hangs: the watchdog removes the route at the renew deadline and the VIP fails over",
         run: Run::Cluster(hung),
     },
     Scenario {
         name: "05-systemd",
-        shows: "a service of systemd's: it hears that vipcast runs, is alive, leaves; and nothing of a runtime that hangs",
+        shows: "systemd receives ready, watchdog and stopping notifications, and none from a hung runtime",
         run: Run::Site(supervised),
     },
 ];

@@ -16,48 +16,49 @@ use super::{Run, Scenario};
 pub(super) const HANDOVERS: &[Scenario] = &[
     Scenario {
         name: "42-control",
-        shows: "without vipcast: what BIRD and FRR themselves lose when a better route takes a route's place",
+        shows: "baseline without vipcast: packet loss in BIRD and FRR when the best route changes",
         run: Run::Site(control::replaced_routes),
     },
     Scenario {
         name: "42-sigterm-bird",
-        shows: "the leader leaves, three times: no question is lost, no new connection fails, kept ones are reset (BIRD)",
+        shows: "three graceful leader shutdowns lose no ping or new connection; established connections are reset (BIRD)",
         run: Run::Cluster(moves::sigterm_bird),
     },
-    Scenario { name: "42-sigterm-frr", shows: "the same with FRR", run: Run::Cluster(moves::sigterm_frr) },
+    Scenario { name: "42-sigterm-frr", shows: "as above, with FRR", run: Run::Cluster(moves::sigterm_frr) },
     Scenario {
         name: "42-drain",
-        shows: "vipcast drain on the leader, by BIRD and FRR: the same, and its own Lease says so",
+        shows: "`vipcast drain` on the leader hands over without loss and is recorded in the node's Lease (BIRD and FRR)",
         run: Run::Cluster(causes::drained),
     },
     Scenario {
         name: "42-unfit",
-        shows: "the leader's own API server dies: it renews through another until a fit node has the VIPs, without a gap; both routers",
+        shows: "the leader's API server dies: it renews through another until a healthy node takes over, with no outage \
+             (BIRD and FRR)",
         run: Run::Cluster(causes::own_server_dead),
     },
     Scenario {
         name: "42-dead-candidate",
-        shows: "the first candidate died a moment ago: the second one takes the lease, without a gap",
+        shows: "the first candidate has just died: the second acquires the lease with no outage",
         run: Run::Cluster(faults::dead_candidate),
     },
     Scenario {
         name: "42-half-heard",
-        shows: "one of two routers does not hear the first candidate: the node that both hear takes the lease",
+        shows: "the candidate with sessions to both routers is preferred over one with a single session",
         run: Run::Cluster(faults::half_heard),
     },
     Scenario {
         name: "42-two-offers",
-        shows: "the first candidate stands still and wakes up too late: it takes nothing",
+        shows: "a frozen first candidate that resumes too late does not acquire the lease",
         run: Run::Cluster(faults::two_offers),
     },
     Scenario {
         name: "42-successor-dies",
-        shows: "the successor dies with the lease in its hand: silence shorter than the lease, then the third node",
+        shows: "the successor dies after acquiring the lease: the third node takes over within the lease duration",
         run: Run::Cluster(faults::successor_dies),
     },
     Scenario {
         name: "42-old-offer",
-        shows: "an offer that survived its holder under client-go: nobody takes the lease by it",
+        shows: "a stale handover offer preserved by client-go is ignored",
         run: Run::Cluster(faults::old_offer),
     },
 ];

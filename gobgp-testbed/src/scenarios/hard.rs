@@ -20,12 +20,14 @@ use crate::{clock, wait};
 pub(super) const HARD: &[Scenario] = &[
     Scenario {
         name: "47-power-loss",
-        shows: "the leader's node loses its power: silence as foretold while its route still stands; it comes up anew and follows",
+        shows: "power loss on the leader: the outage is as predicted despite the stale route, and the node returns as a \
+             follower",
         run: Run::Cluster(power_loss),
     },
     Scenario {
         name: "47-node-frozen",
-        shows: "the leader's whole node stands still, no packet passes: the same; on thaw it lets go, nothing moves back",
+        shows: "the leader's node is paused: the outage is as predicted, and the node steps down on resume with no \
+             failback",
         run: Run::Cluster(node_frozen),
     },
 ];

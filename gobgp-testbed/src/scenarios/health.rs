@@ -13,32 +13,33 @@ use super::{Run, Scenario};
 pub(super) const HEALTH: &[Scenario] = &[
     Scenario {
         name: "40-answers",
-        shows: "no election: 500, a redirect or silence takes the route and the address away, 200 brings them back",
+        shows: "no election: a 500, a redirect or a timeout removes route and address; a 200 restores them",
         run: Run::Site(anycast::answers),
     },
     Scenario {
         name: "40-uplink-anew",
-        shows: "no election: the uplink is made anew under the same name: the session stays, and the node is heard again",
+        shows: "no election: the session survives recreating the uplink, and the node is reachable again",
         run: Run::Site(anycast::uplink_anew),
     },
     Scenario {
         name: "40-all-unfit",
-        shows: "no election, no node fit: no route at all; with fail-open one that loses against any fit node's",
+        shows: "no election, all nodes unhealthy: no route, or with fail-open a route less preferred than a healthy \
+             node's",
         run: Run::Site(anycast::all_unfit),
     },
     Scenario {
         name: "40-own-api",
-        shows: "no election: the node's own API server killed, frozen, back; one connection for all checks",
+        shows: "no election: the local API server is killed, frozen and restored; checks reuse one connection",
         run: Run::Cluster(anycast::own_api),
     },
     Scenario {
         name: "40-certificate",
-        shows: "a certificate of another authority or name, or no authority at all: named as a fault, not announced",
+        shows: "a wrong CA, a wrong server name or a missing CA is reported, and the VIP is not advertised",
         run: Run::Cluster(anycast::certificate),
     },
     Scenario {
         name: "40-credentials",
-        shows: "an API server that answers nobody unknown (401), or lets nobody see /readyz (403): the kubeconfig's credentials do",
+        shows: "the health check uses the kubeconfig's credentials if anonymous /readyz returns 401 or 403",
         run: Run::Cluster(credentials::shown),
     },
     Scenario {
@@ -48,37 +49,37 @@ pub(super) const HEALTH: &[Scenario] = &[
     },
     Scenario {
         name: "40-unfit-claims-last",
-        shows: "a free lease is left to others for 30 s by a node whose API server is dead; the first fit one takes it over",
+        shows: "a node with a dead API server leaves a free lease to others for 30 s; the first healthy node takes over",
         run: Run::Cluster(claim::unfit_last),
     },
     Scenario {
         name: "40-start",
-        shows: "from start to route under a free lease: the check costs next to nothing",
+        shows: "the health check adds negligible start-up time",
         run: Run::Cluster(start::to_route),
     },
     Scenario {
         name: "40-unfit-leader",
-        shows: "the leader's own API server dies: handed over, nothing lost, no move back when it is well again",
+        shows: "the leader's API server dies: handover without loss, and no failback on recovery",
         run: Run::Cluster(moves::own_api),
     },
     Scenario {
         name: "40-uplink",
-        shows: "the leader's uplink loses its carrier, its API link lives: handed over, no move back",
+        shows: "the leader's uplink loses carrier while the API is reachable: handover, and no failback",
         run: Run::Cluster(moves::uplink),
     },
     Scenario {
         name: "40-none-fit",
-        shows: "all nodes unfit: the holder stays; the first that is fit again gets the lease",
+        shows: "all nodes unhealthy: the leader keeps the lease until one node recovers",
         run: Run::Cluster(moves::none_fit),
     },
     Scenario {
         name: "40-one-flaps",
-        shows: "the leader's check fails every other time for 25 s, the others' are good: at most one move",
+        shows: "a health check that flaps on the leader for 25 s moves the VIP at most once",
         run: Run::Cluster(moves::one_flaps),
     },
     Scenario {
         name: "40-all-flap",
-        shows: "all checks fail every other time: no more moves than the dwell time allows",
+        shows: "health checks flap on all nodes: the dwell time limits VIP moves",
         run: Run::Cluster(moves::all_flap),
     },
 ];

@@ -20,17 +20,17 @@ use crate::site::PREFIX;
 pub(super) const IMAGE: &[Scenario] = &[
     Scenario {
         name: "59-image-life",
-        shows: "an empty root, a kubeconfig that verifies nothing, a check by http: leads, hands over, ends in good order",
+        shows: "empty root, insecure kubeconfig, HTTP check: vipcast leads, hands over and exits cleanly",
         run: Run::Cluster(life),
     },
     Scenario {
         name: "59-image-https",
-        shows: "an empty root, a check by https without an authority: the web's are believed, the cluster's own is not",
+        shows: "empty root, HTTPS check without a CA: public CAs are trusted and the cluster CA is not",
         run: Run::Cluster(https),
     },
     Scenario {
         name: "59-image-name",
-        shows: "a check of a name that leads to the VIP: never asked, also by the node that holds it, and named as a fault",
+        shows: "a health check whose host name resolves to the VIP is reported and never sent, even by the leader",
         run: Run::Cluster(name_of_the_vip),
     },
 ];

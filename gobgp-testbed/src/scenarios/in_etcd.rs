@@ -22,14 +22,12 @@ use crate::{clock, wait};
 pub(super) const WITHOUT_KUBERNETES: &[Scenario] = &[
     Scenario {
         name: "43-etcd",
-        shows: "no Kubernetes, the lease in an etcd that demands certificates: handed over, taken from a dead holder, let go \
-                without a majority, taken again",
+        shows: "election in etcd with client certificates: handover, failover, quorum loss and recovery",
         run: Run::Site(play),
     },
     Scenario {
         name: "43-members-bgp",
-        shows: "no Kubernetes, three nodes elect among themselves: one whose program answers badly hands over, and \
-                so does a drained one",
+        shows: "member election on three nodes: an unhealthy or drained leader hands over",
         run: Run::Site(among_members),
     },
     lease_stores::MIGRATION,

@@ -21,22 +21,22 @@ use crate::wait;
 pub(super) const INCOMING: &[Scenario] = &[
     Scenario {
         name: "25-passive",
-        shows: "four routers dial us and are never dialled; strangers and second connections are refused",
+        shows: "passive sessions with four routers; unknown peers and duplicate connections are refused",
         run: Run::Site(passive),
     },
     Scenario {
         name: "25-passive-md5",
-        shows: "the same with passwords: the right one finds us, another one and none find silence",
+        shows: "passive sessions with TCP-MD5: only the correct password connects",
         run: Run::Site(passwords),
     },
     Scenario {
         name: "25-other-ports",
-        shows: "two routers dial us at another port than 179, two are dialled at another",
+        shows: "two passive and two active sessions on non-default ports",
         run: Run::Site(other_ports),
     },
     Scenario {
         name: "26-collision",
-        shows: "ten times both ends dial BIRD and FRR at once: one session each time, on the connection the RFC says",
+        shows: "ten connection collisions with BIRD and FRR each leave the one session that RFC 4271 requires",
         run: Run::Site(collision),
     },
 ];

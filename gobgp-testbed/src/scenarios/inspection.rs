@@ -22,24 +22,24 @@ use crate::site::Site;
 pub(super) const INSPECTION: &[Scenario] = &[
     Scenario {
         name: "57-would-work",
-        shows: "vipcast check where all is well: every verdict good, exit code 0, nothing changed; as nobody: what could \
-                not be seen; with Services: their lease, and whether their pool is there",
+        shows: "`vipcast check` passes on a healthy node and changes nothing; it also runs unprivileged and checks the \
+             Services lease and pool",
         run: Run::Cluster(would_work),
     },
     Scenario {
         name: "57-would-not",
-        shows: "peers that refuse, are silent, out of reach; no rights, with Services and without; a VIP in a network \
-                of the host: verdicts, remedies, commands",
+        shows: "`check` reports remedies for refusing, silent and unreachable peers, missing permissions and a VIP in a \
+             local subnet",
         run: Run::Cluster(would_not),
     },
     Scenario {
         name: "57-other-speaker",
-        shows: "a router that has a session with another speaker of the host is not dialled, and the speaker is named",
+        shows: "`check` names another local BGP speaker and does not connect to that speaker's router",
         run: Run::Cluster(other_speaker),
     },
     Scenario {
         name: "57-routers",
-        shows: "what four routers say to vipcast check before a session: their AS, and that they do not know this node",
+        shows: "`check` reports the AS of four routers, and that this node is not configured on them",
         run: Run::Site(routers),
     },
 ];

@@ -16,32 +16,32 @@ use crate::{clock, paths, wait};
 pub(super) const LAN: &[Scenario] = &[
     Scenario {
         name: "70-lan-stopped",
-        shows: "SIGTERM of the holder: no ping of 500 a second is lost, in the LAN or behind a router, and none goes back",
+        shows: "SIGTERM on the leader loses no ping at 500 per second, on the LAN or behind a router; no traffic returns",
         run: Run::Cluster(|cluster| play(cluster, Failure::Stopped, Duration::from_secs(1), 3)),
     },
     Scenario {
         name: "70-lan-killed",
-        shows: "kill -9 of the holder: its kernel lets go by itself, before anybody else has the address",
+        shows: "SIGKILL on the leader: the address expires in its kernel before another node binds it",
         run: Run::Cluster(|cluster| play(cluster, Failure::Killed, Duration::from_millis(1500), 1)),
     },
     Scenario {
         name: "70-lan-frozen",
-        shows: "the holder frozen for 12 s: its kernel lets go, and the thawed process takes nothing back",
+        shows: "the leader is frozen for 12 s: the address expires and the resumed process does not reclaim it",
         run: Run::Cluster(|cluster| play(cluster, Failure::Frozen, Duration::from_millis(1500), 1)),
     },
     Scenario {
         name: "70-lan-resumed",
-        shows: "the holder frozen for 2 s, then killed and started again at once: it keeps the address, and goes on answering",
+        shows: "the leader keeps serving the VIP through a 2 s freeze and an immediate restart after SIGKILL",
         run: Run::Cluster(resumed),
     },
     Scenario {
         name: "70-lan-api-lost",
-        shows: "the API out of the holder's reach: it lets go before another node takes over",
+        shows: "a leader partitioned from the API releases the VIP before another node takes over",
         run: Run::Cluster(|cluster| play(cluster, Failure::ApiLost, Duration::from_millis(1500), 1)),
     },
     Scenario {
         name: "70-lan-no-carrier",
-        shows: "no carrier on the holder's link, the API in reach: another node takes over at once",
+        shows: "carrier loss on the leader with the API reachable: another node takes over immediately",
         run: Run::Cluster(|cluster| play(cluster, Failure::NoCarrier, Duration::from_millis(1500), 1)),
     },
     Scenario {
@@ -56,7 +56,7 @@ pub(super) const LAN: &[Scenario] = &[
     },
     Scenario {
         name: "70-lan-power-loss",
-        shows: "the holder's node is gone at once: another one takes over when the lease has run out",
+        shows: "the leader's node fails: another node takes over when the lease expires",
         run: Run::Cluster(|cluster| play(cluster, Failure::PowerLoss, Duration::from_millis(6000), 1)),
     },
 ];

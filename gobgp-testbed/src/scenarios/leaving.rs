@@ -23,22 +23,23 @@ use crate::{clock, wait};
 pub(super) const LEAVING: &[Scenario] = &[
     Scenario {
         name: "38-texts",
-        shows: "a peer's description in our log, a shutdown text of up to 255 octets in each router's",
+        shows: "vipcast logs the peer description, and each router logs a shutdown message of up to 255 octets",
         run: Run::Site(texts),
     },
     Scenario {
         name: "38-drain-ebgp",
-        shows: "GRACEFUL_SHUTDOWN before the withdrawal: routers turn to the other node while this one still serves",
+        shows: "GRACEFUL_SHUTDOWN moves traffic to the other node before the route is withdrawn",
         run: Run::Site(drain),
     },
     Scenario {
         name: "38-drain-ibgp",
-        shows: "the same inside an AS, with LOCAL_PREF 0",
+        shows: "graceful shutdown over iBGP, with LOCAL_PREF 0",
         run: Run::Site(drain_inside_the_as),
     },
     Scenario {
         name: "38-drain-lease",
-        shows: "the same under a lease: a follower leaves at once, a holder renews, its entitlement bounds the drain",
+        shows: "graceful shutdown with a lease: a follower exits immediately; the leader keeps renewing and drains \
+             until the renew deadline at most",
         run: Run::Cluster(drain_of_a_holder),
     },
 ];

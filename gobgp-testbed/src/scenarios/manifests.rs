@@ -22,32 +22,34 @@ use crate::paths;
 pub(super) const MANIFESTS: &[Scenario] = &[
     Scenario {
         name: "55-posted",
-        shows: "every golden manifest: taken by the API server (dry run, strict); ours over kube-vip's DaemonSets of two eras",
+        shows: "all golden manifests pass a strict server-side dry run, also over the DaemonSets of two kube-vip \
+             versions",
         run: Run::Cluster(posted::posted),
     },
     Scenario {
         name: "55-packages",
-        shows: "the kustomize base and the Helm chart: linted, rendered, taken by the API server (dry run, strict)",
+        shows: "the kustomize base and Helm chart lint, render and pass a strict server-side dry run",
         run: Run::Cluster(posted::packages),
     },
     Scenario {
         name: "55-printed",
-        shows: "the static pod that is printed, run as a kubelet does, with its capabilities and probes, secrets put where it says",
+        shows: "the generated static pod runs with its capabilities, probes and documented secret files",
         run: Run::Cluster(printed::printed),
     },
     Scenario {
         name: "55-arp",
-        shows: "the first command of kube-vip's documents, --arp: what it prints answers in the LAN, with its capabilities alone",
+        shows: "kube-vip's documented --arp command generates a pod that serves the VIP with only its listed \
+             capabilities",
         run: Run::Cluster(printed::in_the_lan),
     },
     Scenario {
         name: "55-eras",
-        shows: "kube-vip's manifests of every era and kubespray's, but for the image unchanged: started, announced, left in good order",
+        shows: "kube-vip and kubespray manifests start, advertise and exit cleanly with only the image changed",
         run: Run::Cluster(eras::eras),
     },
     Scenario {
         name: "55-rights",
-        shows: "the DaemonSet with what `manifest rbac` grants: nothing refused; each right taken away alone: missed, and named",
+        shows: "the permissions from `manifest rbac` are sufficient, and removing any one is reported",
         run: Run::Cluster(rights::rights),
     },
 ];

@@ -32,23 +32,25 @@ use crate::{clock, paths, wait};
 pub(super) const MEMBERS: &[Scenario] = &[
     Scenario {
         name: "43-members",
-        shows: "three nodes of a LAN elect among themselves, each with a load balancer: the one that is to leads; stopped, killed, \
-                cut off, alone: never two owners",
+        shows: "member election with load balancers: the preferred node leads; no dual ownership after stop, kill, \
+             partition or quorum loss",
         run: Run::Site(play),
     },
     Scenario {
         name: "43-members-manifest",
-        shows: "the documents' `sample config` and `sample manifest`, and `manifest pod`, run as kubelets do: the one that is to leads, and another one when it is killed",
+        shows: "member election from `sample config`, `sample manifest` and `manifest pod`: the preferred node leads \
+             and fails over",
         run: Run::Site(by_kubelets),
     },
     Scenario {
         name: "43-members-five",
-        shows: "five members by their names, on IPv6: a stranger is refused, two may die, three may not",
+        shows: "five members by host name over IPv6: an unknown host is refused; two failures are tolerated, three are \
+             not",
         run: Run::Site(five),
     },
     Scenario {
         name: "43-members-replaced",
-        shows: "a member is replaced as the page says, all restarted one after the other, twice: the address stays",
+        shows: "the VIP stays up through the documented member replacement with two rolling restarts",
         run: Run::Site(replaced),
     },
 ];

@@ -13,22 +13,22 @@ use crate::parts::vipcast::Spec;
 pub(super) const METAL: &[Scenario] = &[
     Scenario {
         name: "54-metal-bgp",
-        shows: "Equinix Metal's API names the neighbours: a session with MD5 over two hops to gobgpd, and the /32 there",
+        shows: "peers from the Equinix Metal API: a two-hop MD5 session advertises the /32 to gobgpd",
         run: Run::Site(bgp::discovered),
     },
     Scenario {
         name: "54-metal-faults",
-        shows: "each fault of the API, of the token or of the project: one clear line, and never the token",
+        shows: "each API, token or project error is logged on one line, without the token",
         run: Run::Site(faults::each_is_named),
     },
     Scenario {
         name: "54-metal-eip",
-        shows: "an Elastic IP follows the lease: bound, then assigned; a leaver alone gives up its own assignment",
+        shows: "an Elastic IP follows the lease and is bound before it is assigned; the last node to exit unassigns it",
         run: Run::Cluster(eip::follows_the_lease),
     },
     Scenario {
         name: "54-metal-eip-late",
-        shows: "a late and a frozen old holder never take the Elastic IP from the new one; what others remove comes back",
+        shows: "a slow or frozen former leader never reclaims the Elastic IP; a removed assignment is restored",
         run: Run::Cluster(eip::late_old_holders),
     },
 ];

@@ -27,23 +27,23 @@ use crate::{clock, lan, wait};
 pub(super) const MIGRATION: &[Scenario] = &[
     Scenario {
         name: "58-rolling",
-        shows: "three kube-vips at 15/10/2 replaced by vipcasts at 5/3/1 one by one, and back: the holder of the lease has the route",
+        shows: "rolling migration from kube-vip (15/10/2) to vipcast (5/3/1) and back: the route follows the leader",
         run: Run::Cluster(rolling),
     },
     Scenario {
         name: "58-lan-rolling",
-        shows: "the same in a LAN: the holder of the lease has the address, and no other node",
+        shows: "rolling migration in ARP mode: only the leader has the address",
         run: Run::Cluster(rolling_in_the_lan),
     },
     Scenario {
         name: "58-lan-left-elsewhere",
-        shows: "kube-vip killed in a LAN, its address left: vipcast on another node takes over, names that machine, has the clients; \
-                a live one under another lease is named as kube-vip",
+        shows: "vipcast takes over from a killed kube-vip and reports its leftover address; a running kube-vip with \
+             another lease is identified",
         run: Run::Cluster(left_elsewhere),
     },
     Scenario {
         name: "58-lan-left-here",
-        shows: "the same with vipcast started on that very node: the address is bound anew, with a lifetime",
+        shows: "vipcast on the killed kube-vip's node rebinds the leftover address with a lifetime",
         run: Run::Cluster(left_here),
     },
 ];

@@ -29,19 +29,18 @@ use crate::{paths, wait};
 pub(super) const MONITORING: &[Scenario] = &[
     Scenario {
         name: "90-alerts",
-        shows: "Prometheus with docs/alerts.yaml: silent while all is well, then each alert fires for what it is about",
+        shows: "no alert in docs/alerts.yaml fires on a healthy cluster, and each fires on its fault",
         run: Run::Cluster(alerts),
     },
     Scenario {
         name: "90-pages",
-        shows: "/ (on a phone, too), /metrics, /status and /readyz of a holder and of a drained node, and the links between them; \
-                every expression of docs/dashboard.json has data",
+        shows: "/, /metrics, /status and /readyz on a leader and a drained node, with links and mobile layout; every \
+             query in docs/dashboard.json returns data",
         run: Run::Cluster(pages),
     },
     Scenario {
         name: "90-describe",
-        shows: "Events on the Lease and the Nodes tell of a handover and a lost session, a label who has the address; the metrics \
-                count the same",
+        shows: "Events, the node label and metrics reflect a handover and a lost session",
         run: Run::Cluster(describe),
     },
 ];

@@ -17,8 +17,8 @@ use crate::{clock, wait};
 
 pub(super) const NAMES: Scenario = Scenario {
     name: "61-names",
-    shows: "virtual IPs of both families by their DNS name: awaited, announced, and where the name leads elsewhere the new one \
-            before the old one goes, by BGP and by ARP",
+    shows: "IPv4 and IPv6 VIPs by DNS name, with BGP and ARP: a new address is advertised before the old one is \
+         withdrawn",
     run: Run::Site(play),
 };
 

@@ -32,67 +32,66 @@ use crate::{clock, paths, wait};
 pub(super) const NEIGHBOURS: &[Scenario] = &[
     Scenario {
         name: "71-lan-both-families",
-        shows: "IPv4 and IPv6 in the LAN: from start to both answers, status, check, and a handover without a lost ping",
+        shows: "dual-stack ARP mode: start-up, status, check and a handover without packet loss",
         run: Run::Cluster(both_families),
     },
     Scenario {
         name: "71-lan-stranger",
-        shows: "another machine has the address of a new cluster: vipcast check warns, nobody takes it, nor the next \
-                holder of the lease, and it is named",
+        shows: "address conflict on a new cluster: `check` warns, no leader takes the VIP, and the other host is \
+             reported",
         run: Run::Cluster(stranger),
     },
     Scenario {
         name: "71-lan-taken",
-        shows: "the same with --arpTakeAddress: one node has the address beside the other machine",
+        shows: "with --arpTakeAddress one node takes the VIP despite the conflict",
         run: Run::Cluster(taken),
     },
     Scenario {
         name: "71-lan-single",
-        shows: "--arp --singleNode without Kubernetes: a stranger keeps the address; then all neighbours hear who has it, by the \
-                interface that is in their network, and at once again when its link comes back",
+        shows: "--arp --singleNode yields to a conflicting host, then sends gratuitous ARP on the matching interface, \
+             and again on link-up",
         run: Run::Site(single),
     },
     Scenario {
         name: "71-lan-mute",
-        shows: "a holder that may not speak to the LAN (no NET_RAW): another node takes over, and neighbours hear it",
+        shows: "a leader without NET_RAW hands over to a node that can send gratuitous ARP",
         run: Run::Cluster(mute),
     },
     Scenario {
         name: "71-lan-half-mute",
-        shows: "a holder whose firewall drops what IPv6 neighbours are to hear: said once, and a node that can tell them takes over",
+        shows: "a leader whose firewall drops neighbor advertisements logs it once and hands over",
         run: Run::Cluster(half_mute),
     },
     Scenario {
         name: "71-lan-thief",
-        shows: "another machine uses the address while a node has it, IPv4 or IPv6: it is named, and neighbours learn at once who \
-                is right",
+        shows: "an IPv4 or IPv6 conflict on an owned VIP is reported, and the address is defended immediately",
         run: Run::Cluster(thief),
     },
     Scenario {
         name: "71-lan-interface-anew",
-        shows: "the interface to the LAN deleted and made again: the address is back, on this node or another",
+        shows: "the VIP recovers after the LAN interface is recreated",
         run: Run::Cluster(links::interface_anew),
     },
     Scenario {
         name: "71-lan-bridge",
-        shows: "the address with the LAN's mask on a bridge whose port is the uplink",
+        shows: "a VIP with the LAN's prefix length on a bridge over the uplink",
         run: Run::Cluster(links::bridge),
     },
     Scenario {
         name: "71-lan-vlan-on-bond",
-        shows: "the address on a VLAN of a bridge over a bond, on Debian's kernel: it answers, also when one link of the \
-                bond goes, until SIGTERM; without any link the node knows that nobody hears it",
+        shows: "a VIP on a VLAN over a bridge and bond (Debian kernel) survives the loss of one link; loss of all links \
+             is detected",
         run: Run::Cluster(links::vlan_on_bond),
     },
     Scenario {
         name: "71-lan-drained",
-        shows: "vipcast drain on the holder: no ping is lost; vipcast check on each node says who answers for the address",
+        shows: "draining the leader loses no ping; `check` on each node reports the VIP's owner",
         run: Run::Cluster(drained),
     },
     Scenario {
         name: "71-lan-and-bgp",
-        shows: "--arp and --bgp together: neighbours and routers learn of the same node, and of the next one; a node that only \
-                routers hear keeps the address until another one is fit",
+        shows: "--arp and --bgp follow the same leader; a leader with only BGP connectivity keeps the VIP until another \
+             node is healthy",
         run: Run::Cluster(with_bgp),
     },
 ];

@@ -21,7 +21,7 @@ use crate::{clock, wait};
 pub(super) const NEXT_HOPS: &[Scenario] = &[
     Scenario {
         name: "37-next-hop",
-        shows: "next hops: our own, one family fixed, both fixed, each router another",
+        shows: "next hops: self, fixed for one family, fixed for both, and per peer",
         run: Run::Site(fixed),
     },
     Scenario {
@@ -31,22 +31,22 @@ pub(super) const NEXT_HOPS: &[Scenario] = &[
     },
     Scenario {
         name: "37-renumbered",
-        shows: "our IPv6 address becomes another while sessions stand: next hops follow; another program's /128 is none",
+        shows: "next hops follow an IPv6 address change on established sessions; another program's /128 is ignored",
         run: Run::Site(renumbered),
     },
     Scenario {
         name: "37-one-family",
-        shows: "one family by our choice and by the router's: that VIP alone, and the log says why",
+        shows: "a session limited to one address family by either side carries only that VIP, and the reason is logged",
         run: Run::Site(one_family),
     },
     Scenario {
         name: "37-required-families",
-        shows: "a router without a family we insist on: refused with 2/7 and the family, as its own log shows",
+        shows: "a router that lacks a required address family is refused with NOTIFICATION 2/7",
         run: Run::Site(required_families),
     },
     Scenario {
         name: "37-ipv4-by-ipv6",
-        shows: "IPv4 VIP with an IPv6 next hop (RFC 8950) in three routers, forwarded there by two kernels",
+        shows: "three routers accept an IPv4 VIP with an IPv6 next hop (RFC 8950), and two forward to it",
         run: Run::Site(four_by_six),
     },
 ];

@@ -22,12 +22,12 @@ use crate::{clock, paths, wait};
 pub(super) const NOBODY_BETTER: &[Scenario] = &[
     Scenario {
         name: "60-cluster-of-one",
-        shows: "one control-plane node, the API by its Service: its /readyz fails while writes work, and the VIP stays",
+        shows: "a single control-plane node using the API's Service keeps the VIP while /readyz fails but writes succeed",
         run: Run::Cluster(cluster_of_one),
     },
     Scenario {
         name: "60-all-drained",
-        shows: "all nodes drained from their start on: one takes the VIP all the same, and hands it to the first that is not",
+        shows: "all nodes start drained: one still serves the VIP and hands over to the first undrained node",
         run: Run::Cluster(all_drained),
     },
 ];

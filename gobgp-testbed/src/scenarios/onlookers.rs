@@ -20,12 +20,13 @@ use crate::wait;
 pub(super) const ONLOOKERS: &[Scenario] = &[
     Scenario {
         name: "24-exabgp",
-        shows: "ExaBGP hears both VIPs over both families with TCP-MD5, and their withdrawal; not with a wrong password",
+        shows: "ExaBGP receives advertisements and withdrawals over IPv4 and IPv6 with TCP-MD5, but not with a wrong \
+             password",
         run: Run::Site(exabgp),
     },
     Scenario {
         name: "24-wireshark",
-        shows: "a life from OPEN to Cease, with BFD: nothing malformed in Wireshark's eyes, and all it should say",
+        shows: "Wireshark decodes a complete session with BFD, from OPEN to Cease, as expected",
         run: Run::Site(wireshark),
     },
 ];

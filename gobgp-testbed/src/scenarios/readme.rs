@@ -23,17 +23,18 @@ use crate::site::{PREFIX, Site};
 pub(super) const DOCUMENTED: &[Scenario] = &[
     Scenario {
         name: "10-documented",
-        shows: "the configurations of docs/routers.md as they stand there: both virtual IPs are taken, others are not",
+        shows: "the configurations in docs/routers.md accept both VIPs and reject other prefixes",
         run: Run::Site(routers),
     },
     Scenario {
         name: "10-beside-calico",
-        shows: "docs/routers.md on a node whose own BIRD has a session with the router, as Calico's has: vipcast has another one",
+        shows: "docs/routers.md: vipcast peers with a router that already has a session with the node's BIRD, as with \
+             Calico",
         run: Run::Cluster(beside),
     },
     Scenario {
         name: "14-readme",
-        shows: "README's manifests and those for k3s: taken by the API server, and the words for BGP do the main job",
+        shows: "the API server accepts the README and k3s manifests, and the BGP example works",
         run: Run::Cluster(static_pod),
     },
 ];

@@ -31,32 +31,32 @@ use crate::wait;
 pub(super) const ALL: &[Scenario] = &[
     Scenario {
         name: "52-reload-attributes",
-        shows: "communities, MED and description change with the file while three routers keep their sessions",
+        shows: "a reload changes communities, MED and description without resetting sessions",
         run: Run::Site(attributes),
     },
     Scenario {
         name: "52-reload-peers",
-        shows: "a peer is added, changed and removed (Cease 6/3) while another one's session and BFD stay",
+        shows: "adding, changing and removing a peer (Cease 6/3) does not affect another peer's BGP or BFD session",
         run: Run::Site(peers),
     },
     Scenario {
         name: "52-reload-invalid",
-        shows: "a mounted file that becomes wrong changes nothing and is said; so is what needs a restart; SIGHUP",
+        shows: "an invalid mounted file and changes that need a restart are reported and not applied; SIGHUP reloads",
         run: Run::Site(invalid),
     },
     Scenario {
         name: "52-reload-vips",
-        shows: "a VIP comes and another one goes: withdrawn first, unbound last, no session down",
+        shows: "replacing a VIP withdraws it before unbinding it and resets no session",
         run: Run::Site(vips),
     },
     Scenario {
         name: "52-reload-lan",
-        shows: "in a LAN a VIP comes and another one goes: the new one answers, the old one is unbound, the third loses no ping",
+        shows: "replacing a VIP in ARP mode causes no packet loss on another VIP",
         run: Run::Cluster(in_the_lan),
     },
     Scenario {
         name: "52-reload-often",
-        shows: "300 changes by SIGHUP leave no descriptor and no thread behind",
+        shows: "300 reloads by SIGHUP leak no file descriptors or threads",
         run: Run::Site(often),
     },
 ];

@@ -34,22 +34,24 @@ use crate::{clock, wait};
 pub(super) const SERVICES: &[Scenario] = &[
     Scenario {
         name: "80-services-bgp",
-        shows: "a Service is announced by every node, by its endpoints of each family and its words as they change; no session and no other route is touched",
+        shows: "every node advertises a Service and follows its endpoints and annotations, without affecting sessions \
+             or other routes",
         run: Run::Cluster(bgp),
     },
     Scenario {
         name: "80-services-local",
-        shows: "externalTrafficPolicy Local: announced where a ready endpoint is; one that ends withdraws first, the last one does not",
+        shows: "externalTrafficPolicy Local: nodes with a ready endpoint advertise; a terminating endpoint is withdrawn \
+             unless it is the last",
         run: Run::Cluster(local),
     },
     Scenario {
         name: "80-services-refused",
-        shows: "words that cannot be: each named by an Event and in status; everything else is served",
+        shows: "invalid annotations are reported in Events and status; other Services are unaffected",
         run: Run::Cluster(refused),
     },
     Scenario {
         name: "80-services-chosen",
-        shows: "which Services are served: by class, namespace, Endpoints, kube-vip.io/ignore; and on which interface, by which lease",
+        shows: "Service selection by class, namespace, Endpoints and kube-vip.io/ignore; interface and lease selection",
         run: Run::Cluster(words::chosen),
     },
     Scenario {
@@ -59,65 +61,65 @@ pub(super) const SERVICES: &[Scenario] = &[
     },
     Scenario {
         name: "80-services-traffic",
-        shows: "a client's HTTPS through the router and kube-proxy to what stands behind the Service, on whichever node",
+        shows: "HTTPS reaches a Service's backend on any node through the router and kube-proxy",
         run: Run::Cluster(traffic),
     },
     Scenario {
         name: "80-services-api-gone",
-        shows: "all API servers gone for 15 s: nothing changes; a killed vipcast is back with all routes soon after the API",
+        shows: "Services survive a 15 s API outage; a killed vipcast restores all routes once the API returns",
         run: Run::Cluster(api_gone),
     },
     Scenario {
         name: "80-services-lan",
-        shows: "--arp beside the control plane: one node has a Service's addresses, IPv4 and IPv6; killed, they move, and neither lease disturbs the other",
+        shows: "--arp: one node owns a dual-stack Service, which fails over independently of the control-plane lease",
         run: Run::Cluster(lan::lan),
     },
     Scenario {
         name: "80-services-taken",
-        shows: "--arp: what another machine or the control plane has no Service gets, under any holder, until it is free",
+        shows: "--arp: no leader serves a Service address while another host or the control plane uses it",
         run: Run::Cluster(lan::taken),
     },
     Scenario {
         name: "80-services-leaving",
-        shows: "--arp: one node has the control plane's lease and the Services', taken in the same second, one of them in \
-                another LAN, and leaves: no ping to any is lost; the next one is killed: never two nodes with any of them",
+        shows: "--arp with both leases on one node and two LANs: handover loses no ping, and failover causes no dual \
+             ownership",
         run: Run::Cluster(lan::leaving),
     },
     Scenario {
         name: "80-services-ports",
-        shows: "--onlyAllowTrafficServicePorts: a Service's address answers pings and at its ports; killed, no rule is left",
+        shows: "--onlyAllowTrafficServicePorts allows only ping and the Service's ports; SIGKILL leaves no rule behind",
         run: Run::Cluster(lan::ports),
     },
     Scenario {
         name: "80-services-each",
-        shows: "--servicesElection: Services are spread over the nodes; one with policy Local is served where its endpoint is",
+        shows: "--servicesElection spreads Services over nodes; a Service with policy Local follows its endpoint",
         run: Run::Cluster(lan::each),
     },
     Scenario {
         name: "80-services-pool",
-        shows: "--servicesPool: each Service gets an address of its own, also where the node that gives them leaves or \
-                dies; what kube-vip-cloud-provider gave before stays; used up, it is said",
+        shows: "--servicesPool allocates unique addresses across failovers, keeps kube-vip-cloud-provider's assignments \
+             and reports exhaustion",
         run: Run::Cluster(pool::pool),
     },
     Scenario {
         name: "80-services-rolling",
-        shows: "all nodes restarted one by one, then one killed: a client's pings to a Service go on",
+        shows: "a Service stays reachable through a rolling restart and a killed node",
         run: Run::Cluster(life::rolling),
     },
     Scenario {
         name: "80-services-hybrid",
-        shows: "the control plane's lease is lost: its route goes, a Service's stays on every node, and all sessions",
+        shows: "losing the control-plane lease withdraws its route and keeps Service routes and sessions",
         run: Run::Cluster(life::hybrid),
     },
     Scenario {
         name: "80-services-left",
-        shows: "addresses of Services that a kube-vip 0.8 left on nodes: not taken for the nodes' own, and removed where they are \
-                not served, by ARP and by BGP",
+        shows: "Service addresses left by kube-vip 0.8 are recognised and removed from nodes that do not serve them \
+             (ARP and BGP)",
         run: Run::Cluster(life::left),
     },
     Scenario {
         name: "80-services-beside",
-        shows: "kube-vip has the Services' lease and then leaves; what is of MetalLB's class is left alone",
+        shows: "vipcast takes over the Services lease from kube-vip and ignores Services of MetalLB's class",
         run: Run::Cluster(life::beside),
     },
 ];

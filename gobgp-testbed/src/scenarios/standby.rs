@@ -23,24 +23,24 @@ use crate::{clock, wait};
 pub(super) const STANDBY: &[Scenario] = &[
     Scenario {
         name: "46-standby-bird",
-        shows: "the holder killed, cut off, without its uplink: a standby serves at once, and the returned one stays behind",
+        shows: "a standby serves immediately when the leader is killed, partitioned or loses its uplink; no failback",
         run: Run::Cluster(|cluster| standby(cluster, Kind::Bird)),
     },
     Scenario {
         name: "46-standby-frr",
-        shows: "the same with FRR",
+        shows: "as above, with FRR",
         run: Run::Cluster(|cluster| standby(cluster, Kind::Frr)),
     },
     Scenario {
         name: "46-standby-handover",
-        shows: "the holder leaves and comes back, BIRD and FRR: no ping lost, one route at every moment, status of each node",
+        shows: "a leader restart with standbys loses no ping, always leaves a route and shows in status (BIRD and FRR)",
         run: Run::Cluster(|cluster| {
             [Kind::Bird, Kind::Frr].into_iter().try_for_each(|kind| planned::leave(cluster, kind))
         }),
     },
     Scenario {
         name: "46-standby-fabric",
-        shows: "behind two leaves and a spine, BIRD and FRR: the holder cut off, a standby in the other rack serves at once",
+        shows: "leaf-spine: a standby in the other rack serves immediately when the leader is partitioned (BIRD and FRR)",
         run: Run::Cluster(|cluster| [Kind::Bird, Kind::Frr].into_iter().try_for_each(|kind| fabric(cluster, kind))),
     },
 ];

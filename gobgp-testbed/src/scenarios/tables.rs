@@ -27,18 +27,19 @@ use crate::{clock, wait};
 pub(super) const TABLES: &[Scenario] = &[
     Scenario {
         name: "72-table-bird",
-        shows: "BIRD on the node announces the route of table 198, as long as the API server answers; strange routes stay",
+        shows: "a local BIRD advertises the route in table 198 while the API server is healthy; unrelated routes are \
+             kept",
         run: Run::Cluster(|cluster| play(cluster, bird)),
     },
     Scenario {
         name: "72-table-frr",
-        shows: "the same with FRR, which prefers the address itself to the route, and so announces that",
+        shows: "as above, with FRR, which prefers and advertises the connected address",
         run: Run::Cluster(|cluster| play(cluster, frr)),
     },
     Scenario {
         name: "72-table-local",
-        shows: "--tableID, --tableType 2 and --routingProtocol: routes of that kind, for IPv4 and IPv6, as vipcast status says; \
-                drained, undrained, until SIGTERM",
+        shows: "--tableID, --tableType 2 and --routingProtocol apply to IPv4 and IPv6 routes through status, drain, \
+             undrain and SIGTERM",
         run: Run::Cluster(local),
     },
 ];

@@ -16,7 +16,7 @@ use crate::site::{PREFIX, Site};
 pub(super) const WORDS: &[Scenario] = &[
     Scenario {
         name: "50-old-start",
-        shows: "`/kube-vip /kube-vip start` with a 0.3 manifest's environment: announced, and no leftover is worth a warning",
+        shows: "`/kube-vip /kube-vip start` with a 0.3 manifest's environment advertises without warnings",
         run: Run::Site(old_start),
     },
     Scenario {
@@ -26,7 +26,7 @@ pub(super) const WORDS: &[Scenario] = &[
     },
     Scenario {
         name: "50-healthz",
-        shows: "health_check_port: /healthz answers while the process runs, not while it is frozen, and does not keep it from ending",
+        shows: "health_check_port: /healthz responds unless the process is frozen, and does not block shutdown",
         run: Run::Site(healthz),
     },
 ];
