@@ -1,7 +1,7 @@
-# One static binary in an empty image, under kube-vip's name and its own:
+# A scratch image with one static binary, available as /vipcast and /kube-vip:
 #   podman build -t docker.io/library/vipcast:0.1.0 --build-arg VIPCAST_COMMIT=$(git rev-parse HEAD) .
-# In a kube-vip manifest for the control plane over BGP only `image:` changes.
-# `gobgp-testbed/run image` builds it with this machine's own compiler.
+# To migrate a kube-vip manifest, change `image:`.
+# `gobgp-testbed/run image` builds it with the host toolchain.
 ARG TOOLCHAIN=docker.io/library/rust:1.95-bookworm
 FROM ${TOOLCHAIN} AS build
 WORKDIR /src
@@ -10,11 +10,11 @@ COPY src src
 COPY benches benches
 COPY tests tests
 COPY gobgp-testbed gobgp-testbed
-# `vipcast reference` prints them.
+# Embedded for `vipcast reference`.
 COPY docs/configuration.md docs/compatibility.md docs/
-# glibc rather than musl: the same target that the tests run on. Naming it keeps the flags away from build scripts.
+# glibc rather than musl, to match the tested target. An explicit target keeps the flags from applying to build scripts.
 ARG VIPCAST_COMMIT
-# Another machine's, where the toolchain can compile for it.
+# Set to cross-compile, if the toolchain supports the target.
 ARG TARGET
 ENV RUSTFLAGS="-C target-feature=+crt-static"
 RUN target="${TARGET:-$(rustc -vV | sed -n 's/^host: //p')}" \

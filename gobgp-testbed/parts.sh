@@ -1,11 +1,11 @@
 # shellcheck shell=bash
-# What the testbed stands on and how it comes about: root, namespaces, Debian packages, the pinned Go programs.
-# Read by gobgp-testbed/run, which brings say, die, quiet, $repo, $cargo, $bin and $logs.
+# Testbed prerequisites: root, network namespaces, Debian packages and pinned Go programs.
+# Sourced by gobgp-testbed/run, which defines say, die, quiet, $repo, $cargo, $bin and $logs.
 
 readonly RUST_MIN=1.95 GO_MIN=1.26
 readonly CARGO_DENY=0.20.2 CARGO_FUZZ=0.13.2 CARGO_SBOM=0.10.0 METALLB=0.16.2
 
-# Debian package, then a file or command that proves it is there. What the demo takes:
+# Each line has a Debian package and a file or command that it installs. Packages for the demo:
 readonly BASICS="
 bird2           /usr/sbin/bird
 iproute2        ip
@@ -16,7 +16,7 @@ ca-certificates /etc/ssl/certs/ca-certificates.crt
 gcc             cc
 libc6-dev       /usr/include/unistd.h
 "
-# And all the rest.
+# Packages for the scenarios.
 readonly PACKAGES="$BASICS
 etcd-server     etcd
 etcd-client     etcdctl
@@ -45,18 +45,18 @@ lowdown         lowdown
 shellcheck      shellcheck
 systemd         systemd-analyze
 "
-# The services that packages of the list bring; none of them may run on this machine because of us.
+# Services installed by these packages, which must not be started on the host.
 readonly SERVICES="bird2:bird frr:frr openbgpd:openbgpd exabgp:exabgp etcd-server:etcd nftables:nftables keepalived:keepalived haproxy:haproxy prometheus:prometheus kea-dhcp4-server:kea-dhcp4-server kea-dhcp6-server:kea-dhcp6-server containerd:containerd containernetworking-plugins:cni-dhcp.socket containernetworking-plugins:cni-dhcp"
-# Compared with in benchmarks, and needed by nothing else.
+# Needed only for benchmark comparisons.
 readonly RIVALS="
 keepalived      /usr/sbin/keepalived
 haproxy         /usr/sbin/haproxy
 "
 
-# ---- what must be there --------------------------------------------------------------------------------------------
+# ---- prerequisites -------------------------------------------------------------------------------------------------
 
 require_root() {
-    [ "$(id -u)" -eq 0 ] || die "root is needed to make network namespaces: run it again with sudo, or as root"
+    [ "$(id -u)" -eq 0 ] || die "creating network namespaces requires root; run again with sudo"
 }
 
 require_rust() {
@@ -73,12 +73,12 @@ require_go() {
     at_least "$GO_MIN" "${have#go}" || die "Go $GO_MIN or newer is needed, $(type -P go) is ${have#go}: $hint"
 }
 
-# Tries what the testbed will do: a namespace, a veth pair and a bridge in it.
+# Checks that a namespace with a veth pair and a bridge can be created.
 require_namespaces() {
     local name="vipcast-try-$$" answer able=yes
     answer=$(try_namespace "$name" 2>&1) || able=
     ip netns delete "$name" 2>/dev/null || true
-    [ -n "$able" ] || die "network namespaces with veth pairs and bridges are needed, the kernel says: $answer
+    [ -n "$able" ] || die "failed to create a network namespace with a veth pair and a bridge: $answer
 Run it on the host or in a virtual machine; in a container it takes one started with --privileged."
 }
 
@@ -88,16 +88,16 @@ try_namespace() {
         ip -n "$1" link add name try2 type bridge
 }
 
-# install_packages [LIST]: what of it, of PACKAGES where none is given, is missing.
+# install_packages [LIST]: installs the missing packages of LIST (default: PACKAGES).
 install_packages() {
     local package proof missing=()
     while read -r package proof; do
         [ -z "$package" ] || present "$proof" || missing+=("$package")
     done <<<"${1:-$PACKAGES}"
     [ ${#missing[@]} -gt 0 ] || return 0
-    type -P apt-get >/dev/null || die "these Debian packages, or what they hold, are missing: ${missing[*]}"
+    type -P apt-get >/dev/null || die "apt-get not found; install the equivalents of these Debian packages: ${missing[*]}"
     [ "$(id -u)" -eq 0 ] || die "root is needed to install these Debian packages: ${missing[*]}"
-    quiet "reading Debian's package lists" apt-get update
+    quiet "updating package lists" apt-get update
     forbid_services
     quiet "installing ${missing[*]}" env DEBIAN_FRONTEND=noninteractive \
         apt-get install --yes --no-install-recommends "${missing[@]}"
@@ -111,7 +111,7 @@ present() {
     esac
 }
 
-# Debian starts a service when its package is installed, unless this file says no. One that is there already stays.
+# This policy file stops Debian from starting services on install. An existing file is kept.
 policy=/usr/sbin/policy-rc.d
 forbid_services() {
     [ ! -e $policy ] || return 0
@@ -138,16 +138,16 @@ disable_services() {
     done
 }
 
-# ---- what is built once and kept in the cache ------------------------------------------------------------------------
+# ---- cached builds -------------------------------------------------------------------------------------------------
 
 build_parts() {
     [ -z "${KUBEBUILDER_ASSETS:-}" ] || [ -x "$KUBEBUILDER_ASSETS/kube-apiserver" ] ||
-        die "KUBEBUILDER_ASSETS is set, but $KUBEBUILDER_ASSETS/kube-apiserver is no program: unset it or fill it"
+        die "$KUBEBUILDER_ASSETS/kube-apiserver is not executable; install it or unset KUBEBUILDER_ASSETS"
     build_programs
     build_machine
 }
 
-# What Debian does not have, or only older. One module: most of it is the same, and compiled once.
+# Programs that are missing or too old in Debian. One Go module lets them share compiled dependencies.
 build_programs() {
     local stamp directory=$repo/gobgp-testbed/programs version=k8s.io/component-base/version kubernetes minor name
     stamp=$(cd "$directory" && go env GOVERSION && sha256sum ./*/*.go ./*.mod ./*.sum)
@@ -162,13 +162,13 @@ build_programs() {
     for name in kube-apiserver kube-proxy kubeadm kubectl kubelet; do
         ln -sf kubernetes "$bin/$name"
     done
-    # A candidate for the lease on an old client-go.
+    # A leader election candidate built with an old client-go.
     quiet "building contend-old (half a minute)" \
         "${build[@]}" -modfile=old.mod -ldflags '-s -w' -o "$bin/contend-old" ./contend
     echo "$stamp" >"$bin/.kubernetes.stamp"
 }
 
-# A module of its own: benchmarks alone want it.
+# A separate module, because only benchmarks need it.
 build_metallb() {
     local module=go.universe.tf/metallb directory
     ! up_to_date metallb-speaker "$METALLB" || return 0
@@ -182,7 +182,7 @@ build_metallb() {
     echo "$METALLB" >"$bin/.metallb-speaker.stamp"
 }
 
-# Debian's kernel and a first root for it, for the scenarios that need what this machine's kernel may lack.
+# Debian's kernel and an initramfs, for scenarios that need features the host kernel may lack.
 build_machine() {
     local stamp directory=$TESTBED_CACHE/machine
     [ "$(uname -m)" = x86_64 ] || return 0
@@ -191,7 +191,7 @@ build_machine() {
     rm -rf "$directory"
     mkdir -p "$directory"
     quiet "fetching Debian's kernel" fetch_kernel "$directory"
-    quiet "making the virtual machine's first root" first_root "$directory" "$bin/machine.initrd"
+    quiet "building the initramfs" first_root "$directory" "$bin/machine.initrd"
     cp "$directory"/boot/vmlinuz-* "$bin/machine.kernel"
     rm -r "$directory"
     echo "$stamp" >"$bin/.machine.initrd.stamp"
@@ -204,7 +204,7 @@ fetch_kernel() (
     dpkg-deb -x ./*.deb .
 )
 
-# first_root DIRECTORY INITRD: of the kernel's modules only what the machine loads, and what these need.
+# first_root DIRECTORY INITRD: builds an initramfs with only the modules that the VM loads and their dependencies.
 first_root() (
     cd "$1"
     local release
@@ -213,7 +213,7 @@ first_root() (
     cp /bin/busybox root/bin
     cp "$repo/gobgp-testbed/machine/init" root
     local part modules=lib/modules/$release
-    # Where a kernel has none of a kind, it is built in.
+    # A module that is missing is built into the kernel.
     for part in modules.{order,builtin} kernel/{crypto,lib} kernel/drivers/{virtio,net} \
         kernel/fs/{9p,fscache,netfs} kernel/net/{802,8021q,9p,bridge,core,llc,tls}; do
         [ ! -e "$modules/$part" ] || cp -r --parents "$modules/$part" root

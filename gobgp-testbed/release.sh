@@ -1,19 +1,19 @@
 # shellcheck shell=bash
-# What is shipped. Read by gobgp-testbed/run, which brings say, die, quiet, cargo_tool, $repo, $cargo, $bin and $target.
+# Release artifacts. Sourced by gobgp-testbed/run, which defines say, die, quiet, cargo_tool, $repo, $cargo, $bin and $target.
 
 readonly BUILDERS="
 buildah buildah
 jq      jq
 "
-# Who gets an image: Debian's name, that of containers, Rust's target, the C compiler's.
+# Image architectures: Debian name, container platform, Rust target, GNU triplet.
 readonly ARCHITECTURES="
 amd64 linux/amd64  x86_64-unknown-linux-gnu      x86_64-linux-gnu
 arm64 linux/arm64  aarch64-unknown-linux-gnu     aarch64-linux-gnu
 armhf linux/arm/v7 armv7-unknown-linux-gnueabihf arm-linux-gnueabihf
 "
 
-# An archive for each architecture, as podman, docker and containerd load them. What is in this machine's plays the scenarios of
-# the image: a pod's whole life in an empty root.
+# Builds one archive per architecture for podman, docker and containerd, then runs the image scenarios with the
+# native binary.
 run_image() {
     local architecture
     ready
@@ -23,10 +23,10 @@ run_image() {
         [ "$architecture" = "$(dpkg --print-architecture)" ] || try_elsewhere "$architecture"
     done
     unlock
-    VIPCAST_BIN=$target/image/vipcast loud "scenarios of the image" "$testbed" test 59-image
+    VIPCAST_BIN=$target/image/vipcast loud "image scenarios" "$testbed" test 59-image
 }
 
-# try_elsewhere ARCHITECTURE: an image for another one, whose program prints the same as ours.
+# try_elsewhere ARCHITECTURE: builds a foreign image and compares its output with the native binary's.
 try_elsewhere() {
     local archive directory row gnu
     image_for "$1"
@@ -37,17 +37,17 @@ try_elsewhere() {
     unpack "$archive" "$directory"
     local words=(manifest pod --interface lo --vip 192.0.2.1 --bgp --leaderElection --bgppeers 192.0.2.2:65001)
     [ "$("qemu-${gnu%%-*}-static" "$directory/vipcast" "${words[@]}")" = "$("$target/image/vipcast" "${words[@]}")" ] ||
-        die "the program for $1 prints something else than this machine's"
+        die "the output of the $1 binary differs from that of the native binary"
     rm -r "$directory"
 }
 
-# The program as it is shipped for this machine: target/image/vipcast.
+# Builds the native release binary, target/image/vipcast.
 build_shipped() {
     image_for "$(dpkg --print-architecture)"
     unpack "$target/image/vipcast-$(version)-$(dpkg --print-architecture).tar" "$target/image"
 }
 
-# image_for ARCHITECTURE, as Debian names it.
+# image_for ARCHITECTURE: takes the Debian architecture name.
 image_for() {
     local row platform machine gnu version archive
     row=$(architecture "$1")
@@ -61,30 +61,30 @@ image_for() {
 gcc-$gnu $gnu-gcc
 libc6-dev-$1-cross /usr/$gnu/include/unistd.h
 qemu-user-static qemu-${gnu%%-*}-static"
-        rustup target list --installed | grep -qx "$machine" || quiet "fetching Rust's library for $machine" \
+        rustup target list --installed | grep -qx "$machine" || quiet "installing the Rust target $machine" \
             rustup target add "$machine"
     fi
-    quiet "making the image for $1 (some minutes)" build_image "$platform" "$machine" "$gnu" "$archive" "$version"
+    quiet "building the image for $1 (several minutes)" build_image "$platform" "$machine" "$gnu" "$archive" "$version"
     say "$archive: $(stat -c %s "$archive") bytes, $(digest "$archive")"
 }
 
-# architecture NAME: its row of ARCHITECTURES.
+# architecture NAME: prints the matching row of ARCHITECTURES.
 architecture() {
     grep "^$1 " <<<"$ARCHITECTURES" ||
-        die "images are made for amd64, arm64 and armhf, not for '$1'"
+        die "unsupported architecture '$1'; expected amd64, arm64 or armhf"
 }
 
-# The Containerfile, with this machine's own compiler in place of an image that has one.
+# Builds the Containerfile with the host toolchain instead of a builder image.
 build_image() {
     local platform=$1 machine=$2 gnu=$3 archive=$4 version=$5 toolchain volumes=() directory linker
     toolchain=$(buildah_here from scratch)
-    # As Debian has them.
+    # Follow Debian's layout.
     directory=$(mktemp -d)
     ln -s usr/bin usr/sbin usr/lib usr/lib64 "$directory"
     mkdir "$directory"/{usr,etc,tmp}
     buildah_here copy "$toolchain" "$directory" /
     rm -r "$directory"
-    # Wherever the toolchain is here, there it is root's: the program has the paths of its sources in it.
+    # Mount the toolchain at a fixed path, because the binary embeds source paths.
     linker=CARGO_TARGET_$(tr a-z- A-Z_ <<<"$machine")_LINKER
     buildah_here config --arch "$(cut -d/ -f2 <<<"$platform")" --env "PATH=${PATH//$HOME//root}" --env HOME=/root \
         --env "$linker=$gnu-gcc" "$toolchain"
@@ -93,7 +93,7 @@ build_image() {
         volumes+=(--volume "$directory:${directory/#$HOME//root}")
     done
     rm -f "$archive"
-    # Two builds of one commit are one image: no clock, no name of this machine.
+    # For reproducible images, leave out the build time and host name.
     buildah_here build --isolation chroot --network host --layers=false --timestamp 0 --identity-label=false \
         --platform "$platform" --build-arg TOOLCHAIN=localhost/toolchain --build-arg "TARGET=$machine" \
         --build-arg "VIPCAST_COMMIT=$(git rev-parse HEAD)" "${volumes[@]}" --volume "$target:/src/target" \
@@ -101,7 +101,7 @@ build_image() {
     buildah_here push "localhost/vipcast:$version" "oci-archive:$archive:vipcast:$version"
 }
 
-# Its images stay beside what cargo builds.
+# Image storage is kept in cargo's target directory.
 buildah_here() {
     buildah --root "$target/image/store" --runroot "$target/image/run" --storage-driver vfs "$@"
 }
@@ -114,19 +114,19 @@ digest() {
     tar -xOf "$1" index.json | sed 's/.*"digest":"\([^"]*\)".*/\1/'
 }
 
-# Everything that is shipped with a version, in target/release-VERSION: images, Debian packages, the Helm chart, the kustomize base, a
-# list of all crates.
+# Builds all release artifacts in target/release-VERSION: images, Debian packages, the Helm chart, the kustomize base
+# and the list of crates.
 run_release() {
     no_arguments release "$@"
     local version directory architecture image part
     version=$(version)
     directory=$target/release-$version
-    [ -z "$(git status --porcelain)" ] || die "a release is of what is committed: git status shows changes"
-    [ "$(git tag --points-at HEAD --list "v$version")" ] || say "this is no release yet: give the commit the tag v$version"
-    grep -q "^## $version\b" docs/CHANGELOG.md || die "docs/CHANGELOG.md says nothing of $version"
+    [ -z "$(git status --porcelain)" ] || die "the working tree has uncommitted changes; commit them before a release"
+    [ "$(git tag --points-at HEAD --list "v$version")" ] || say "warning: HEAD is not tagged v$version"
+    grep -q "^## $version\b" docs/CHANGELOG.md || die "docs/CHANGELOG.md has no entry for $version"
     run_image amd64 arm64 armhf
     lock
-    # Two packages of one commit are one: nothing in them is younger than it.
+    # For reproducible packages, clamp timestamps to the commit time.
     SOURCE_DATE_EPOCH=$(git log -1 --format=%ct)
     export SOURCE_DATE_EPOCH
     rm -rf "$directory"
@@ -136,7 +136,7 @@ run_release() {
         image=$target/image/$architecture
         mkdir -p "$image"
         unpack "$directory/vipcast-$version-$architecture.tar" "$image"
-        quiet "packing for Debian on $architecture" pack "$architecture" "$image/vipcast" "$directory"
+        quiet "building the Debian package for $architecture" pack "$architecture" "$image/vipcast" "$directory"
     done
     for part in chart kustomize; do
         tar --create --gzip --file "$directory/vipcast-$part-$version.tgz" --directory docs --transform "s/^$part/vipcast/" \
@@ -147,7 +147,7 @@ run_release() {
     (cd "$directory" && sha256sum -- * >SHA256SUMS && cat SHA256SUMS)
 }
 
-# pack ARCHITECTURE PROGRAM DIRECTORY: a Debian package.
+# pack ARCHITECTURE PROGRAM DIRECTORY: builds a Debian package.
 pack() {
     local version root share
     version=$(version)
@@ -159,7 +159,7 @@ pack() {
     install gobgp-testbed/debian/* "$root/DEBIAN"
     install "$2" "$root/usr/bin/vipcast"
     cp docs/examples/vipcast.service "$root/lib/systemd/system"
-    # Passwords may stand there.
+    # The configuration may contain passwords.
     install -m 600 docs/examples/vipcast.default "$root/etc/default/vipcast"
     echo /etc/default/vipcast >"$root/DEBIAN/conffiles"
     manual | gzip -9n >"$share/man/man8/vipcast.8.gz"
@@ -184,15 +184,15 @@ CONTROL
     rm -r "$root"
 }
 
-# What a release is made of, without the minutes that the image takes: with each run of the tests.
+# Checks release packaging on every test run, without the slow image build.
 try_release() {
     local copied missing root dpkg
     shellcheck --severity=warning --external-sources gobgp-testbed/{run,debian/*,src/parts/*.sh} .ci/run docs/examples/k3s.sh
     copied=$(sed -n 's/^COPY \([[:alpha:]].*\) .*/\1/p' Containerfile | tr ' \n' '||')
     missing=$(tr ' ' '\n' <"$target/debug/vipcast.d" | sed "1d; s,^$repo/,," | grep -vE "^(${copied%|})(/|$)") || true
-    [ -z "$missing" ] || die "the program is built of $missing, which the Containerfile does not copy"
+    [ -z "$missing" ] || die "the build needs $missing, which the Containerfile does not copy"
 
-    # Installed, upgraded and purged in a directory; any program does.
+    # Install, upgrade and purge the package in a scratch root; any binary will do.
     root=$(mktemp -d)
     mkdir -p "$root/var/lib/dpkg"
     pack "$(dpkg --print-architecture)" /bin/true "$root"
@@ -200,28 +200,28 @@ try_release() {
     "${dpkg[@]}" --install "$root"/vipcast_*.deb
     "${dpkg[@]}" --install "$root"/vipcast_*.deb
     missing=$(find "$root"/{etc,lib,usr} -empty)
-    [ -z "$missing" ] || die "nothing is in $missing of the Debian package"
-    # Its mistakes are warnings to systemd.
+    [ -z "$missing" ] || die "$missing is empty in the Debian package"
+    # systemd reports errors in a unit as warnings.
     sed -i 's,/usr/bin/vipcast,/bin/true,' "$root/lib/systemd/system/vipcast.service"
     systemd-analyze verify --man=no "$root/lib/systemd/system/vipcast.service" 2>&1 | { ! grep vipcast.service; }
     "${dpkg[@]}" --purge vipcast
     rm -r "$root"
 }
 
-# The commands, of their help, and the options, of their table.
+# Generates the man page from the command help and the option table.
 manual() {
     echo "'\\\" t"
     {
         printf '# NAME\n\nvipcast - virtual IPs for bare-metal Kubernetes, by ARP and BGP\n\n'
         printf '# SYNOPSIS\n\n**vipcast** COMMAND [OPTION]...\n\n# COMMANDS\n\n'
-        # Indented, so that they stand as they are.
+        # Indented to preserve formatting.
         "$VIPCAST_BIN" --help | sed -n '/^Commands:/,/^$/s/^  /      /p'
         printf '\n**vipcast** COMMAND **--help** has the options of each.\n\n'
         sed '/^The tables come from/d' docs/configuration.md
     } | lowdown -s -tman --out-no-smarty -M title=VIPCAST -M section=8
 }
 
-# unpack ARCHIVE DIRECTORY: the files of an image.
+# unpack ARCHIVE DIRECTORY: extracts an image's files.
 unpack() {
     local manifest layer
     manifest=$(digest "$1")

@@ -17,18 +17,18 @@ Tests:
   interop [NAME...]             Test every router with every session type; a full run writes docs/interop.md
   churn COUNT                   Open COUNT connections with malformed messages and report vipcast's resource use
 
-Benchmarks:
-  bench [PART...]               Print the medians of several runs (parts: start, table, idle)
+Benchmarks (reports go to target/bench/; published figures are in docs/benchmarks.md):
+  bench [PART...]               Print the medians of several runs (parts: start, table, idle, services)
   bench failover [--speaker PROGRAM] [--runs N] [--case NAME] [--only CONTESTANT]
-                                Measure BGP failover with two routers; a full run writes docs/failover.* (1 hour)
-  bench failover --redraw       Regenerate the page and chart from docs/failover.csv
+                                Measure BGP failover with two routers (1 hour)
+  bench failover --redraw       Regenerate the report and chart from target/bench/failover.csv
   bench lan [--speaker PROGRAM] [--runs N]
-                                Compare ARP failover with keepalived; writes docs/lan.md (25 minutes)
-  bench balancer                Compare the load balancer with HAProxy; writes docs/load-balancer.md (4 minutes)
+                                Compare ARP failover with keepalived (25 minutes)
+  bench balancer                Compare the load balancer with HAProxy (4 minutes)
   bench bfd                     Measure BFD detection time and overhead (2 minutes)
   bench bfd-soak                Run BFD under CPU load, with and without real-time scheduling (10 minutes)
   handover [COUNT]              Measure COUNT handovers (default 20) per cause (SIGTERM, drain, unhealthy leader)
-                                with BIRD and FRR; 20 or more writes docs/handover.*
+                                with BIRD and FRR
 
 Other commands:
   demo [--kubernetes] [--keep]  Start three nodes with one VIP and kill the leader. --kubernetes uses a Lease

@@ -11,13 +11,13 @@ use vipcast_simulation::{Broken, explain, play, tell};
 const HELP: &str = "\
 simulate: vipcast's failover on a simulated clock
 
-  simulate N..M [--broken KIND]   plays these seeds on all processors; explains the first that fails
-  simulate N [--broken KIND]      plays this one
-  simulate tell N                 says all that happens in it
+  simulate N..M [--broken KIND]   Run these seeds on all CPUs and explain the first failure
+  simulate N [--broken KIND]      Run one seed
+  simulate tell N                 Print the event trace of one seed
 
-KIND is a defect made on purpose: no-med-fence, no-path-fence, near-standby, no-until-check,
+KIND is a defect to inject: no-med-fence, no-path-fence, near-standby, no-until-check,
 until-from-answer, empty-handover, stale-offer, no-handover, no-dwell, no-lifetime, hasty-member.
-Exit code: 0 all promises held, 1 one was broken, 2 wrong words.";
+Exit code: 0 all invariants held, 1 an invariant was violated, 2 usage error.";
 
 /// Seeds that a thread takes at a time.
 const BATCH: u64 = 50;
