@@ -25,7 +25,7 @@ const NOT_THERE: &str = "timed out waiting for a TCP acknowledgement; ttl-securi
 /// The same where the peer has it, and is farther away than it may be.
 const TOO_FAR: &str = "connection timed out after # s; ttl-security is on: # segments with a TTL below # were dropped: the peer does \
      not use ttl-security, or is not directly connected, or its port is closed (a reset has the default TTL); the \
-     peer is on no network of this node, so it is more than # hop away";
+     peer is not directly connected, so it is more than # hop away";
 
 fn secured(address: IpAddr, hops: u8) -> Neighbor {
     Neighbor { ttl_security: Some(hops), ..Neighbor::new(address) }
