@@ -130,7 +130,7 @@ fn answer<B>(request: &Request<B>, pages: &impl Pages) -> Response<Full<Bytes>> 
 #[doc(hidden)]
 #[deprecated(note = "use `serve`")]
 pub async fn healthz(port: u16) {
-    serve(crate::listen::everywhere(port), "--healthCheckPort", Arc::new(Alive)).await;
+    serve(listen::everywhere(port), "--healthCheckPort", Arc::new(Alive)).await;
 }
 
 #[cfg(test)]
