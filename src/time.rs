@@ -8,10 +8,10 @@ use std::ops::{Add, Sub};
 use std::time::Duration;
 
 pub use lifetime::{FOREVER, LATE, lifetime};
-pub use said::Said;
+pub use throttle::Said;
 
 mod lifetime;
-mod said;
+mod throttle;
 
 /// A point in time: the duration since the machine booted, suspend included (CLOCK_BOOTTIME).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -4,10 +4,12 @@ mod balancers;
 mod bgp;
 mod control;
 mod effects;
+mod enabled;
 mod fallback;
 mod fences;
 mod health;
 mod lease;
+mod lease_store;
 mod local;
 mod members;
 mod metal;
@@ -17,12 +19,10 @@ mod passwords;
 mod peers;
 mod provided;
 mod reader;
-mod register;
 mod services;
 mod timings;
 mod tuning;
 mod vips;
-mod ways;
 
 pub(crate) use vips::{is_name, vip as virtual_ip};
 
@@ -136,17 +136,17 @@ fn check_strictly(raw: &RawConfig, command: Command, facts: &Facts) -> Result<Ch
 }
 
 fn assemble(r: &mut Reader<'_>, command: Command) -> Option<Config> {
-    if !ways::are_known(r) || !modes::modes(r, command) {
+    if !enabled::are_known(r) || !modes::modes(r, command) {
         return None;
     }
-    let has_control_plane = ways::has_control_plane(r, command);
+    let has_control_plane = enabled::has_control_plane(r, command);
     let (vips, names) = if has_control_plane { vips::vips(r) } else { (Some(Vec::new()), None) };
     let prefix_lengths = local::prefix_lengths(r);
     let interface = r.interface(&super::options::INTERFACE);
     let api_port = r.number(&PORT, 1..=65535, "a port");
     let (arp, table) = (local::arp(r), local::table(r));
     let election = if has_control_plane { lease::lease(r) } else { Some(None) };
-    let register = register::register(r);
+    let register = lease_store::register(r);
     let balancers = balancers::balancers(r, register.as_ref());
     let services = services::services(r, election.as_ref().and_then(Option::as_ref), has_control_plane);
     let health = match has_control_plane {
@@ -177,7 +177,7 @@ fn assemble(r: &mut Reader<'_>, command: Command) -> Option<Config> {
         bgp: bgp?,
         arp: arp?,
         table: table?,
-        provider: annotations?.or(metal?.map(ProviderConfig::Metal)).filter(|_| ways::has_bgp(r)),
+        provider: annotations?.or(metal?.map(ProviderConfig::Metal)).filter(|_| enabled::has_bgp(r)),
         eip,
         depends_on_labels: r.raw.file().is_some_and(|file| file.depends_on_labels),
         election: election?,
@@ -205,7 +205,8 @@ fn node_name(r: &mut Reader<'_>) -> Option<String> {
         return r.refuse(&NODE_NAME, "not set, and the host name is empty; set it to the Kubernetes node name");
     };
     if !name.is_empty() && !name.contains(char::is_control) {
-        let uses_node = ways::has_services(r) || ways::is_on(r, &NODE_LABELING) || ways::is_on(r, &DRAIN_ON_CORDON);
+        let uses_node =
+            enabled::has_services(r) || enabled::is_on(r, &NODE_LABELING) || enabled::is_on(r, &DRAIN_ON_CORDON);
         if uses_node && !is_dns_subdomain(&name) {
             let text = format!(
                 "{name:?} cannot be the name of a Kubernetes Node, so node labels, cordons and externalTrafficPolicy Local \

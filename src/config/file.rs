@@ -11,7 +11,7 @@ mod place;
 mod schema;
 mod tree;
 mod typed;
-mod words;
+mod values;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -27,7 +27,7 @@ pub use place::Place;
 use place::Source;
 pub use schema::schema;
 use tree::{Entry, Fault, Node, Position, Value};
-pub use words::FileWords;
+pub use values::FileWords;
 
 /// A setting of a peer or a virtual IP, by its key of `--bgpPeerOptions`, and where it stands.
 pub(super) type PlacedSetting = (Place, &'static str, Setting);

@@ -6,14 +6,14 @@ mod announce;
 mod balancer;
 mod bgp;
 mod control_plane;
-mod gone;
+mod ignored;
 mod services;
 
 pub(crate) use announce::*;
 pub(crate) use balancer::*;
 pub(crate) use bgp::*;
 pub(crate) use control_plane::*;
-pub(crate) use gone::*;
+pub(crate) use ignored::*;
 pub(crate) use services::*;
 
 /// What a value looks like on the command line.

@@ -8,8 +8,8 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
+use super::options::Options;
 use super::secrets::{DIRECTORY, NAME, Secrets, own_directory};
-use super::words::Words;
 use super::{What, environment, mistake};
 use crate::config::Mistakes;
 use crate::config::options::{CONTROL_SOCKET, KUBECONFIG, NODE_NAME};
@@ -27,7 +27,7 @@ const PRIORITY: &str = "system-node-critical";
 ///
 /// # Errors
 /// Where secrets cannot be taken out, or a file is where none can be mounted.
-pub(super) fn pod(words: &Words<'_>) -> Result<(PodSpec, Vec<String>), Mistakes> {
+pub(super) fn pod(words: &Options<'_>) -> Result<(PodSpec, Vec<String>), Mistakes> {
     let mut secrets = Secrets::take(words)?;
     secrets.of_operator(words)?;
     let told = environment::told(words, &secrets);
@@ -74,7 +74,7 @@ pub(super) fn pod(words: &Words<'_>) -> Result<(PodSpec, Vec<String>), Mistakes>
 }
 
 /// The command that probes run; `None` unless all nodes have the same control socket.
-fn status_command<'a>(words: &'a Words<'_>) -> Option<Vec<&'a str>> {
+fn status_command<'a>(words: &'a Options<'_>) -> Option<Vec<&'a str>> {
     let sockets = words.values_or_default(&CONTROL_SOCKET);
     let socket = *sockets.first().filter(|socket| words.is_ours() && sockets.len() == 1 && **socket != "off")?;
     let mut command = vec!["/vipcast", "status"];
@@ -146,7 +146,7 @@ impl Mounts {
 }
 
 /// All that is mounted.
-fn mount(words: &Words<'_>, secrets: &Secrets, mounts: &mut Mounts, notes: &mut Vec<String>) -> Result<(), Mistakes> {
+fn mount(words: &Options<'_>, secrets: &Secrets, mounts: &mut Mounts, notes: &mut Vec<String>) -> Result<(), Mistakes> {
     if !words.wanted.in_cluster && words.needs.kubeconfig {
         for path in words.values_or_default(&KUBECONFIG) {
             mounts.host("kubeconfig", path, "File", if words.is_given(&KUBECONFIG) { ADMIN_CONF } else { path });
@@ -187,7 +187,7 @@ fn mount(words: &Words<'_>, secrets: &Secrets, mounts: &mut Mounts, notes: &mut 
 }
 
 /// A directory of password files: the node's, or a Secret where a pod may have one.
-fn secret_directory(words: &Words<'_>, mounts: &mut Mounts, volume: &str, directory: &str) {
+fn secret_directory(words: &Options<'_>, mounts: &mut Mounts, volume: &str, directory: &str) {
     if words.wanted.what == What::Pod {
         mounts.host(volume, directory, "Directory", directory);
     } else {
@@ -196,7 +196,7 @@ fn secret_directory(words: &Words<'_>, mounts: &mut Mounts, volume: &str, direct
 }
 
 /// The files of `--config-file` and `--provider-config`.
-fn configuration(words: &Words<'_>, mounts: &mut Mounts, notes: &mut Vec<String>) {
+fn configuration(words: &Options<'_>, mounts: &mut Mounts, notes: &mut Vec<String>) {
     let is_static = words.wanted.what == What::Pod;
     if let Some(path) = words.text("provider_config") {
         match own_directory(path).filter(|_| !is_static) {
@@ -240,7 +240,7 @@ fn configuration(words: &Words<'_>, mounts: &mut Mounts, notes: &mut Vec<String>
 }
 
 /// What the kernel lets it do.
-fn security(words: &Words<'_>) -> SecurityContext {
+fn security(words: &Options<'_>) -> SecurityContext {
     if words.needs.privileged {
         return SecurityContext { privileged: Some(true), ..SecurityContext::default() };
     }

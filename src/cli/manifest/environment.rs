@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{EnvVar, EnvVarSource, ObjectFieldSelector};
 
+use super::options::Options;
 use super::secrets::{Kept, Secrets};
-use super::words::Words;
 use crate::config::go_bool;
 use crate::config::options::{CONFIG_FILE, ELECTION_TYPE, Kind, OPTIONS, Spec, named};
 
@@ -123,7 +123,7 @@ pub(super) struct Told {
 }
 
 /// All that was given, and what belongs to it; of secrets what [`Secrets`] leaves.
-pub(super) fn told(words: &Words<'_>, secrets: &Secrets) -> Told {
+pub(super) fn told(words: &Options<'_>, secrets: &Secrets) -> Told {
     let mut told = Told { variables: Vec::new(), arguments: Vec::new() };
     let on = |name: &&str| words.text(name).is_some_and(|text| go_bool(text) != Some(false));
     let with = WITH.iter().filter(|(option, _)| on(option)).flat_map(|(_, companions)| *companions);
@@ -154,7 +154,7 @@ pub(super) fn told(words: &Words<'_>, secrets: &Secrets) -> Told {
 }
 
 /// One option, if it was given or goes without saying.
-fn tell(told: &mut Told, words: &Words<'_>, secrets: &Secrets, spec: &'static Spec, companion: Option<&str>) {
+fn tell(told: &mut Told, words: &Options<'_>, secrets: &Secrets, spec: &'static Spec, companion: Option<&str>) {
     let name = spec.variables.first().copied();
     let text = match secrets.of(spec) {
         Some(Kept::Instead(text)) => text.as_str(),

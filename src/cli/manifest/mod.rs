@@ -7,15 +7,15 @@ mod config_file;
 mod container;
 mod environment;
 mod objects;
+mod options;
 mod rbac;
 mod sample;
 mod secrets;
-mod words;
 mod yaml;
 
 pub(super) use command::{commands, wanted};
 use config_file::ReadFile;
-use words::Words;
+use options::Options;
 
 use crate::config::options::{ADDRESS, CONTROL_PLANE, SERVICES, Spec};
 use crate::config::{Finding, Mistakes};
@@ -77,17 +77,17 @@ pub fn generate(
     read: ReadFile<'_>,
 ) -> Result<Printed, Mistakes> {
     if wanted.what == What::SampleConfig {
-        return sample::config(&Words::unchecked(wanted, flags, variables));
+        return sample::config(&Options::unchecked(wanted, flags, variables));
     }
     if wanted.what == What::SampleManifest {
         return finish(yaml::document(&sample::manifest(wanted)), Vec::new());
     }
     if let What::Rbac { role, rolebinding } = wanted.what {
-        let words = Words::unchecked(wanted, flags, variables).with_file(read);
+        let words = Options::unchecked(wanted, flags, variables).with_file(read);
         let (documents, notes) = rbac::documents(&words, role, rolebinding);
         return finish(documents.join("---\n"), [words.warnings, notes].concat());
     }
-    let words = Words::checked(wanted, flags, variables, read)?;
+    let words = Options::checked(wanted, flags, variables, read)?;
     let (spec, mut notes) = container::pod(&words)?;
     notes.extend(words.refusal());
     notes.extend(advice(&words));
@@ -103,7 +103,7 @@ fn finish(yaml: String, notes: Vec<String>) -> Result<Printed, Mistakes> {
 }
 
 /// What should be said of the words of the command itself.
-fn advice(words: &Words<'_>) -> Vec<String> {
+fn advice(words: &Options<'_>) -> Vec<String> {
     let (wanted, mut notes) = (words.wanted, Vec::new());
     if wanted.what == What::DaemonSet && !words.is_on(&CONTROL_PLANE) && words.is_on(&SERVICES) {
         notes.push(

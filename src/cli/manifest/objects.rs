@@ -6,7 +6,7 @@ use k8s_openapi::api::apps::v1::{DaemonSet, DaemonSetSpec};
 use k8s_openapi::api::core::v1::{Pod, PodSpec, PodTemplateSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
 
-use super::words::Words;
+use super::options::Options;
 
 /// kube-vip's DaemonSet; ours takes its place.
 const DAEMON_SET: &str = "kube-vip-ds";
@@ -14,7 +14,7 @@ const DAEMON_SET: &str = "kube-vip-ds";
 const SELECTED: &str = "app.kubernetes.io/name";
 
 /// A pod of its own.
-pub(super) fn pod(words: &Words<'_>, spec: PodSpec) -> Pod {
+pub(super) fn pod(words: &Options<'_>, spec: PodSpec) -> Pod {
     let metadata = ObjectMeta {
         name: Some("kube-vip".to_owned()),
         namespace: Some(words.namespace().to_owned()),
@@ -24,7 +24,7 @@ pub(super) fn pod(words: &Words<'_>, spec: PodSpec) -> Pod {
 }
 
 /// A pod on each node.
-pub(super) fn daemon_set(words: &Words<'_>, spec: PodSpec) -> DaemonSet {
+pub(super) fn daemon_set(words: &Options<'_>, spec: PodSpec) -> DaemonSet {
     let name = BTreeMap::from([(SELECTED.to_owned(), DAEMON_SET.to_owned())]);
     let mut labels = name.clone();
     labels.insert("app.kubernetes.io/version".to_owned(), version(&words.image));

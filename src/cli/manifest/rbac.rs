@@ -4,7 +4,7 @@ use k8s_openapi::api::core::v1::ServiceAccount;
 use k8s_openapi::api::rbac::v1::{ClusterRole, ClusterRoleBinding, PolicyRule, Role, RoleBinding, RoleRef, Subject};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
-use super::words::Words;
+use super::options::Options;
 use super::yaml;
 
 /// The service account, and the names of what is bound to it in one namespace.
@@ -60,7 +60,7 @@ const OF_KUBE_VIP: [Rule; 7] = [
 ];
 
 /// The YAML documents, and what should be said of them.
-pub(super) fn documents(words: &Words<'_>, role: bool, rolebinding: bool) -> (Vec<String>, Vec<String>) {
+pub(super) fn documents(words: &Options<'_>, role: bool, rolebinding: bool) -> (Vec<String>, Vec<String>) {
     let namespace = words.namespace();
     let rules: Vec<Rule> = if is_vipcasts(words) {
         let more = of_services(words).into_iter().map(|(_, rule)| rule).filter(|rule| ![LEASES, EVENTS].contains(rule));
@@ -106,12 +106,12 @@ pub(super) fn documents(words: &Words<'_>, role: bool, rolebinding: bool) -> (Ve
 }
 
 /// Whether vipcast runs with these words, and in a mode it has.
-fn is_vipcasts(words: &Words<'_>) -> bool {
+fn is_vipcasts(words: &Options<'_>) -> bool {
     words.is_ours() && !words.is_unbuilt()
 }
 
 /// What Services need, where they are looked after: where, and what.
-fn of_services<'a>(words: &'a Words<'_>) -> Vec<(&'a str, Rule)> {
+fn of_services<'a>(words: &'a Options<'_>) -> Vec<(&'a str, Rule)> {
     if !words.is_on_by("svc_enable") {
         return Vec::new();
     }
@@ -125,7 +125,7 @@ fn of_services<'a>(words: &'a Words<'_>) -> Vec<(&'a str, Rule)> {
 
 /// Rules by the namespace they are needed in: the lease's, that of the `kubernetes` Service, and those of Services and of
 /// the pool; what is kube-vip's also in the pod's.
-fn by_namespace<'a>(words: &'a Words<'_>) -> Vec<(&'a str, Vec<Rule>)> {
+fn by_namespace<'a>(words: &'a Options<'_>) -> Vec<(&'a str, Vec<Rule>)> {
     let lease = words.lease_namespace();
     if is_vipcasts(words) {
         let mut places: Vec<(&str, Vec<Rule>)> = Vec::new();
@@ -155,7 +155,7 @@ fn by_namespace<'a>(words: &'a Words<'_>) -> Vec<(&'a str, Vec<Rule>)> {
 }
 
 /// A Role for each of these namespaces with its binding.
-fn in_namespaces(words: &Words<'_>) -> Vec<String> {
+fn in_namespaces(words: &Options<'_>) -> Vec<String> {
     let of = |(place, rules): (&str, Vec<Rule>)| {
         let role = Role { metadata: meta(NAME, Some(place)), rules: Some(policies(words, rules)) };
         [yaml::document(&role), yaml::document(&binding(NAME, place, words.namespace(), "Role", NAME))]
@@ -168,7 +168,7 @@ fn meta(name: &str, namespace: Option<&str>) -> ObjectMeta {
 }
 
 /// Of ConfigMaps only the pool may be read.
-fn policies(words: &Words<'_>, rules: Vec<Rule>) -> Vec<PolicyRule> {
+fn policies(words: &Options<'_>, rules: Vec<Rule>) -> Vec<PolicyRule> {
     let list = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect::<Vec<_>>();
     let pool = words.text("svc_pool").and_then(|name| name.rsplit('/').next());
     let policy = |rule| {

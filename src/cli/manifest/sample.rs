@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde::Serialize;
 
-use super::words::{Words, image};
+use super::options::{Options, image};
 use super::{Printed, Wanted, mistake, yaml};
 use crate::config::options::named;
 use crate::config::{Mistakes, go_bool, listed};
@@ -63,7 +63,7 @@ struct Backend {
 ///
 /// # Errors
 /// What is not of the form it should be.
-pub(super) fn config(words: &Words<'_>) -> Result<Printed, Mistakes> {
+pub(super) fn config(words: &Options<'_>) -> Result<Printed, Mistakes> {
     let port = text(words, "lbPort", "8443");
     let wrong = |flag: &'static str, what: &str| {
         named(flag).map_or_else(
@@ -99,16 +99,16 @@ pub(super) fn config(words: &Words<'_>) -> Result<Printed, Mistakes> {
     Ok(Printed { yaml: yaml::document(&config), notes: Vec::new() })
 }
 
-fn spec_text<'a>(words: &'a Words<'_>, flag: &str) -> &'a str {
+fn spec_text<'a>(words: &'a Options<'_>, flag: &str) -> &'a str {
     named(flag).filter(|spec| words.is_given(spec)).map_or("", |spec| words.raw.get(spec).text)
 }
 
-fn text(words: &Words<'_>, flag: &str, otherwise: &str) -> String {
+fn text(words: &Options<'_>, flag: &str, otherwise: &str) -> String {
     let given = spec_text(words, flag);
     if given.is_empty() { otherwise.to_owned() } else { given.to_owned() }
 }
 
-fn on(words: &Words<'_>, flag: &str) -> bool {
+fn on(words: &Options<'_>, flag: &str) -> bool {
     go_bool(spec_text(words, flag)) == Some(true)
 }
 

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use super::words::Words;
+use super::options::Options;
 use super::{What, mistake};
 use crate::config::options::{
     BGP_PEER_OPTIONS, BGP_PEERS, Kind, METAL_AUTH_TOKEN, METAL_KEY, OPTIONS, PEER_ADDRESS, PEER_PASS, PEER_PASS_FILE,
@@ -47,7 +47,7 @@ impl Secrets {
     ///
     /// # Errors
     /// Where passwords cannot be told from the rest.
-    pub fn take(words: &Words<'_>) -> Result<Self, Mistakes> {
+    pub fn take(words: &Options<'_>) -> Result<Self, Mistakes> {
         let mut secrets = Self::default();
         if words.wanted.password_in_manifest {
             return Ok(secrets);
@@ -75,7 +75,7 @@ impl Secrets {
     ///
     /// # Errors
     /// Where one key would stand for two files.
-    pub fn of_operator(&mut self, words: &Words<'_>) -> Result<(), Mistakes> {
+    pub fn of_operator(&mut self, words: &Options<'_>) -> Result<(), Mistakes> {
         if words.wanted.what == What::Pod {
             return Ok(());
         }
@@ -107,13 +107,13 @@ impl Secrets {
         path
     }
 
-    fn of_single(&mut self, words: &Words<'_>) {
+    fn of_single(&mut self, words: &Options<'_>) {
         let path = self.keep(words.raw.get(&PEER_ADDRESS).text);
         self.options.insert(PEER_PASS.flag, Kept::Out);
         self.options.insert(PEER_PASS_FILE.flag, Kept::Instead(path));
     }
 
-    fn of_listed(&mut self, words: &Words<'_>) -> Result<(), Mistakes> {
+    fn of_listed(&mut self, words: &Options<'_>) -> Result<(), Mistakes> {
         let text = words.raw.get(&BGP_PEERS).text;
         let redacted = without_passwords(text).map_err(|wrong| mistake(&BGP_PEERS, wrong.join("; ")))?;
         if redacted.owners.is_empty() {
@@ -132,7 +132,7 @@ impl Secrets {
     /// A token of the cloud, where that is asked: in a file of its own, or in the one that `--provider-config` names, which
     /// is ours unless one is given. The vendor's variable may be there for other programs, and counts last: no file of
     /// ours is to come before one that is given.
-    fn of_cloud(&mut self, words: &Words<'_>) {
+    fn of_cloud(&mut self, words: &Options<'_>) {
         let is_meant = words.has(&METAL_KEY) && words.text("config_file").is_some();
         let counts = words.has(&METAL_KEY) || words.has(&METAL_AUTH_TOKEN) && words.text("provider_config").is_none();
         if !counts || !(words.is_on_by("vip_packet") || is_meant) {
@@ -150,7 +150,7 @@ impl Secrets {
     }
 
     /// How the files come to where they are read; no secret is in it.
-    pub fn notes(&self, words: &Words<'_>) -> Vec<String> {
+    pub fn notes(&self, words: &Options<'_>) -> Vec<String> {
         let namespace = words.namespace();
         let own: String = self.own.values().map(|path| format!(" --from-file={path}")).collect();
         if self.files.is_empty() {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use super::reader::Reader;
-use super::{vips, ways};
+use super::{enabled, vips};
 use crate::config::options::{
     ADD_PEERS, LB_BACKEND_PORT, LB_BACKENDS, LB_BIND, LB_PORT, LB_TYPE, LOAD_BALANCER, LOAD_BALANCERS, PORT,
 };
@@ -55,12 +55,12 @@ pub(super) fn are_there(r: &Reader<'_>) -> bool {
 /// Whether there is one as kube-vip's options describe it. In v0.1.5 they had no switch: who described one had it.
 fn is_described(r: &Reader<'_>) -> bool {
     let has_words = [&LB_TYPE, &LB_BACKENDS].into_iter().any(|spec| !r.is_default(spec));
-    ways::is_on(r, &LOAD_BALANCER) || (r.is_default(&LOAD_BALANCER) && has_words)
+    enabled::is_on(r, &LOAD_BALANCER) || (r.is_default(&LOAD_BALANCER) && has_words)
 }
 
 /// Whether there is one to be asked for its API servers.
 fn has_kubernetes(r: &Reader<'_>, register: Option<&Register>) -> bool {
-    ways::has_services(r) || register == Some(&Register::Kubernetes)
+    enabled::has_services(r) || register == Some(&Register::Kubernetes)
 }
 
 /// Those that elect among themselves, where they are to be the servers.

@@ -4,12 +4,12 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use super::effects;
+use super::enabled;
 use super::fences;
 use super::peers;
 use super::provided::{self, State};
 use super::reader::Reader;
 use super::tuning::{self, VipOptions};
-use super::ways;
 use crate::config::options::{
     ARP, HOLD_TIME, KEEPALIVE, LISTEN_PORT, LOCAL_AS, ROUTER_ID, ROUTER_INTERFACE, STANDBY, Spec,
 };
@@ -33,21 +33,21 @@ pub(super) fn bgp(r: &mut Reader<'_>, vips: &[Vip], vip_options: Option<&VipOpti
     }
     let listen_port = r.number(&LISTEN_PORT, 1..=65535, "a TCP port").and_then(|port| u16::try_from(port).ok());
     let (standby, as_path_fence) = (r.switch(&STANDBY), fences::as_path(r));
-    let is_alone = ways::has_arp(r);
+    let is_alone = enabled::has_arp(r);
     if standby == Some(true) && is_alone {
         r.warn(&STANDBY, format!("has no effect with {}: only one node in a LAN can own the address", r.name(&ARP)));
     }
     let (hold_time, keepalive) = timers?;
     let listen_port = listen_port?;
     Some(BgpConfig {
-        is_on: ways::has_bgp(r),
+        is_on: enabled::has_bgp(r),
         local_as: local_as?,
         router_id: router_id?,
         router_interface: router_interface?,
         hold_time,
         keepalive,
         listen_port,
-        standby: standby? && ways::has_bgp(r) && !is_alone,
+        standby: standby? && enabled::has_bgp(r) && !is_alone,
         as_path_fence: as_path_fence?,
         peers: peers?,
     })
@@ -99,7 +99,7 @@ fn hold_time(r: &mut Reader<'_>) -> Option<u64> {
         let expected = "expected 0, or 3 to 65535 s (RFC 4271 §4.2)";
         return r.refuse(&HOLD_TIME, format!("{text:?} is not a hold time; {expected}"));
     };
-    if hold == 0 && ways::has_bgp(r) && ways::is_elected(r) {
+    if hold == 0 && enabled::has_bgp(r) && enabled::is_elected(r) {
         let text = "0 disables the hold timer, so routers keep a failed leader's route indefinitely; use 3 or more";
         r.warn(&HOLD_TIME, text);
     }

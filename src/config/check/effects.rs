@@ -1,8 +1,8 @@
 //! Warnings for per-peer and per-VIP settings that have no effect or weaken failover.
 
+use super::enabled;
 use super::reader::Reader;
 use super::tuning::VipOptions;
-use super::ways;
 use crate::config::file::PlacedSetting;
 use crate::config::items::{Item, Settings};
 use crate::config::options::{BGP_PEER_OPTIONS, HOLD_TIME};
@@ -81,7 +81,7 @@ fn idle(r: &mut Reader<'_>, group: &Group<'_>, peers: &[&PeerSettings], local_as
 /// Warns of metrics that take the place of the fence's.
 fn fence(r: &mut Reader<'_>, group: &Group<'_>, peers: &[&PeerSettings], local_as: Option<u32>) {
     let Group { subject, prefix, settings, .. } = group;
-    if !ways::is_elected(r) {
+    if !enabled::is_elected(r) {
         return;
     }
     let twice = decimal(r.raw.get(&HOLD_TIME).text).unwrap_or_default() * u64::from(ROUTER_SLACK);

@@ -4,7 +4,7 @@
 //! safe substitute.
 
 use super::reader::Reader;
-use super::{balancers, metal, provided, vips, ways};
+use super::{balancers, enabled, metal, provided, vips};
 use crate::config::options::{self, Class, Group, Mode, OPTIONS, Spec};
 use crate::config::scalar::{go_bool, split_host_port};
 use crate::config::{Finding, Mistakes, RawConfig};
@@ -49,9 +49,9 @@ fn is_unused(r: &Reader<'_>, spec: &'static Spec) -> bool {
         _ if is(&[&BGP, &ARP, &TABLE, &SERVICES, &LOAD_BALANCER, &METAL]) => false,
         (Class::Of(_) | Class::Anyway(_) | Class::Ignored(_), _) => true,
         (Class::Turns(Mode::Zebra), _) | (_, Group::Bgp) if is_bgp_off(r) => true,
-        (_, Group::Arp) => !ways::has_arp(r),
-        (_, Group::Table) => !ways::has_table(r),
-        (_, Group::Services) => !ways::has_services(r),
+        (_, Group::Arp) => !enabled::has_arp(r),
+        (_, Group::Table) => !enabled::has_table(r),
+        (_, Group::Services) => !enabled::has_services(r),
         (_, Group::Balancer) => !balancers::are_there(r),
         (_, Group::Metal) => !metal::is_on(r),
         _ if is(&[&BGP_PEERS, &PEER_ADDRESS, &LOCAL_AS]) => has_provider,
@@ -80,7 +80,7 @@ fn has_safe_default(r: &Reader<'_>, spec: &'static Spec) -> bool {
         // kube-vip sends no probes in ARP mode. In the other modes it binds the VIP first, and so probes its own node.
         () if is(&[&HEALTH_ADDRESS]) => {
             let host = text.split('/').nth(2).and_then(split_host_port).and_then(|(host, _)| host.parse().ok());
-            !(ways::has_bgp(r) || ways::has_table(r)) || host.is_some_and(|host| vips::is_one(r, host))
+            !(enabled::has_bgp(r) || enabled::has_table(r)) || host.is_some_and(|host| vips::is_one(r, host))
         }
         () => false,
     }

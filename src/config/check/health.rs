@@ -3,8 +3,8 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
+use super::enabled;
 use super::reader::Reader;
-use super::ways;
 use crate::config::options::{
     HEALTH_ADDRESS, HEALTH_CA, HEALTH_FAIL_OPEN, HEALTH_FAILURES, HEALTH_PERIOD, HEALTH_SERVER_NAME, HEALTH_TIMEOUT,
     Spec,
@@ -42,8 +42,8 @@ pub(super) fn health(r: &mut Reader<'_>, api_port: Option<u64>, vips: &[Vip]) ->
         idle(r, "the check is off");
         return Some(None);
     }
-    let is_alone_in_lan = ways::is_single(r) && ways::has_arp(r) && !ways::has_bgp(r);
-    if address.is_none() && (super::register::is_elsewhere(r) || is_alone_in_lan) {
+    let is_alone_in_lan = enabled::is_single(r) && enabled::has_arp(r) && !enabled::has_bgp(r);
+    if address.is_none() && (super::lease_store::is_elsewhere(r) || is_alone_in_lan) {
         idle(
             r,
             "health checks are off by default when the lease is not in Kubernetes; set a health check address to \
@@ -62,7 +62,7 @@ pub(super) fn health(r: &mut Reader<'_>, api_port: Option<u64>, vips: &[Vip]) ->
     let server_name = server_name(r, address);
     let ca = r.text(&HEALTH_CA).map(Into::into);
     warn_of_http(r, address);
-    if fail_open == Some(true) && ways::is_elected(r) {
+    if fail_open == Some(true) && enabled::is_elected(r) {
         let text = "has no effect with leader election: the leader already keeps the VIP if no candidate is healthy";
         r.warn(&HEALTH_FAIL_OPEN, text);
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::reader::Reader;
 use super::tuning::VipOptions;
-use super::{members, ways};
+use super::{enabled, members};
 use crate::config::LeaseConfig;
 use crate::config::options::{
     ARP, LEADER_ELECTION, LEASE_DURATION, LEASE_NAME, NAMESPACE, RENEW_DEADLINE, RETRY_PERIOD, Spec, VIP_OPTIONS,
@@ -17,7 +17,7 @@ use crate::vip::Vip;
 /// from anybody, so there a holder has the address for nearly all of its lease.
 pub(super) fn lease(r: &mut Reader<'_>) -> Option<Option<LeaseConfig>> {
     let asked = r.switch(&LEADER_ELECTION);
-    let is_on = ways::is_elected(r);
+    let is_on = enabled::is_elected(r);
     if is_on {
         let _ = times(r);
     }
@@ -51,7 +51,7 @@ pub(super) fn named(r: &mut Reader<'_>, spec: &'static Spec) -> Option<LeaseConf
     let name = name(r, spec);
     let ((namespace, name), duration, renew, retry) = (name?, duration?, renew?, retry?);
     let are_ours = [&LEASE_DURATION, &RENEW_DEADLINE, &RETRY_PERIOD].into_iter().all(|spec| r.is_default(spec));
-    if are_ours && members::are_chosen(r) && !ways::has_bgp(r) {
+    if are_ours && members::are_chosen(r) && !enabled::has_bgp(r) {
         let [duration, renew_deadline, retry_period] = OF_MEMBERS;
         return Some(LeaseConfig { name, namespace, duration, renew_deadline, retry_period });
     }
@@ -60,7 +60,7 @@ pub(super) fn named(r: &mut Reader<'_>, spec: &'static Spec) -> Option<LeaseConf
         name,
         namespace,
         duration: Duration::from_secs(duration),
-        renew_deadline: Duration::from_secs(if ways::has_arp(r) { renew.max(duration - retry) } else { renew }),
+        renew_deadline: Duration::from_secs(if enabled::has_arp(r) { renew.max(duration - retry) } else { renew }),
         retry_period: Duration::from_secs(retry),
     })
 }
@@ -133,7 +133,7 @@ fn timing(r: &mut Reader<'_>, duration: u64, renew: u64, retry: u64) -> bool {
 /// The kernel counts the lifetime of an address in whole seconds, and not to the tenth.
 fn fits_the_kernel(r: &mut Reader<'_>, duration: u64) -> bool {
     const SHORTEST: u64 = 3;
-    let is_good = !ways::has_arp(r) || duration >= SHORTEST;
+    let is_good = !enabled::has_arp(r) || duration >= SHORTEST;
     if !is_good {
         let arp = r.name(&ARP);
         r.mistake(&LEASE_DURATION, format!("{duration} s is too short with {arp}; expected {SHORTEST} or more"));

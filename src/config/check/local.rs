@@ -3,8 +3,8 @@
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
+use super::enabled;
 use super::reader::Reader;
-use super::ways;
 use crate::config::options::{
     ARP_RATE, ARP_TAKE, INTERFACE, TABLE_CLEAN, TABLE_ID, TABLE_PROTOCOL, TABLE_TYPE, VIP_SUBNET,
 };
@@ -20,7 +20,7 @@ const USUAL: u64 = 3000;
 pub(super) fn arp(r: &mut Reader<'_>) -> Option<Option<ArpConfig>> {
     let take = r.switch(&ARP_TAKE);
     let every = r.number(&ARP_RATE, 0..=3_600_000, "a number of milliseconds");
-    if !ways::has_arp(r) {
+    if !enabled::has_arp(r) {
         return Some(None);
     }
     if r.text(&INTERFACE) == Some("lo") {
@@ -45,7 +45,7 @@ pub(super) fn table(r: &mut Reader<'_>) -> Option<Option<TableConfig>> {
     let id = r.number(&TABLE_ID, 0..=u64::from(u32::MAX), "a routing table ID");
     let protocol = r.number(&TABLE_PROTOCOL, 0..=255, "a routing protocol number");
     let (kind, clean) = (r.number(&TABLE_TYPE, 0..=2, "a route type"), r.switch(&TABLE_CLEAN));
-    if !ways::has_table(r) {
+    if !enabled::has_table(r) {
         return Some(None);
     }
     // kube-vip replaces protocol 0 with 1.
@@ -67,7 +67,7 @@ pub(super) fn prefix_lengths(r: &mut Reader<'_>) -> Option<PrefixLengths> {
     for mask in listed(r.text(&VIP_SUBNET).unwrap_or_default()) {
         let length = decimal(mask.strip_prefix('/').unwrap_or(mask)).and_then(|length| u8::try_from(length).ok());
         match length {
-            Some(1..=31 | 33..=127) if !ways::has_arp(r) => {
+            Some(1..=31 | 33..=127) if !enabled::has_arp(r) => {
                 r.warn(&VIP_SUBNET, format!("{mask:?}: BGP always advertises host routes, /32 and /128"));
             }
             Some(length @ 1..=32) => drop(v4.get_or_insert(length)),

@@ -3,8 +3,8 @@
 use std::net::IpAddr;
 use std::path::PathBuf;
 
+use super::enabled;
 use super::reader::Reader;
-use super::ways;
 use crate::config::options::{ELECTION_TYPE, LEADER_ELECTION, LOCAL_PEER, MEMBER_KEY, REMOTE_PEERS, START_AS_LEADER};
 use crate::config::scalar::{decimal, is_host_name, listed};
 use crate::config::{MemberConfig, MembersConfig, Origin};
@@ -12,23 +12,23 @@ use crate::config::{MemberConfig, MembersConfig, Origin};
 /// Whether the nodes keep the lease themselves: where that is said, and as in kube-vip's first releases.
 pub(super) fn are_chosen(r: &Reader<'_>) -> bool {
     let is_said = !r.is_default(&ELECTION_TYPE);
-    r.text(&ELECTION_TYPE) == Some("members") || (!is_said && are_alone(r) && !ways::is_single(r))
+    r.text(&ELECTION_TYPE) == Some("members") || (!is_said && are_alone(r) && !enabled::is_single(r))
 }
 
 /// Whether nodes are listed, and nothing else says who announces, or to whom: they are in one LAN. kube-vip's generator wrote
 /// `vip_localpeer` by itself, also where Kubernetes has the lease.
 pub(super) fn are_alone(r: &Reader<'_>) -> bool {
     let is_by_itself =
-        matches!(r.raw.get(&LOCAL_PEER).origin, Origin::Variable(_)) && !ways::is_on(r, &START_AS_LEADER);
+        matches!(r.raw.get(&LOCAL_PEER).origin, Origin::Variable(_)) && !enabled::is_on(r, &START_AS_LEADER);
     let are_listed = r.text(&REMOTE_PEERS).is_some() || (r.text(&LOCAL_PEER).is_some() && !is_by_itself);
-    let is_elsewhere = ways::has_bgp(r) || ways::has_table(r) || super::metal::is_eip(r);
-    are_listed && !is_elsewhere && !ways::is_on(r, &LEADER_ELECTION)
+    let is_elsewhere = enabled::has_bgp(r) || enabled::has_table(r) || super::metal::is_eip(r);
+    are_listed && !is_elsewhere && !enabled::is_on(r, &LEADER_ELECTION)
 }
 
 /// Says of what was given about them that it does nothing.
 pub(super) fn idle(r: &mut Reader<'_>) {
     let on = r.name(&ELECTION_TYPE);
-    let instead = match ways::is_elected(r) {
+    let instead = match enabled::is_elected(r) {
         true => "another lease store is configured",
         false => "without election every node announces",
     };

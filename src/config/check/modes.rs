@@ -2,7 +2,7 @@
 
 use super::Command;
 use super::reader::Reader;
-use super::{balancers, metal, ways};
+use super::{balancers, enabled, metal};
 use crate::config::options::{
     ARP, BGP, CONTROL_PLANE, Class, Group, Kind, LOAD_BALANCER, LOAD_BALANCERS, Mode, OPTIONS, SERVICES, Spec, TABLE,
 };
@@ -14,11 +14,11 @@ pub(super) fn modes(r: &mut Reader<'_>, command: Command) -> bool {
     let bgp = r.switch(&BGP);
     let eip = metal::is_eip(r);
     let elsewhere = on.contains(&Mode::WireGuard);
-    let is_on = bgp != Some(false) || eip || ways::has_arp(r) || ways::has_table(r);
+    let is_on = bgp != Some(false) || eip || enabled::has_arp(r) || enabled::has_table(r);
     if !is_on && !elsewhere {
         r.mistake(&BGP, "no mode is enabled; add --bgp, --arp or --table");
     }
-    let is_meant = command == Command::Start || r.raw.implies_control_plane() || ways::has_services(r);
+    let is_meant = command == Command::Start || r.raw.implies_control_plane() || enabled::has_services(r);
     if r.switch(&CONTROL_PLANE) == Some(false) && !is_meant {
         r.mistake(&CONTROL_PLANE, "no features are enabled; add --controlplane or --services");
     }
@@ -64,7 +64,7 @@ fn idle(r: &mut Reader<'_>, spec: &'static Spec, on: &[Mode]) {
     match spec.class {
         Class::Works => {
             let is_used = spec.group == Group::Balancer && balancers::are_there(r);
-            if let Some(switch) = switch_of(spec).filter(|switch| !is_used && !ways::is_on(r, switch)) {
+            if let Some(switch) = switch_of(spec).filter(|switch| !is_used && !enabled::is_on(r, switch)) {
                 let switch = switch.name();
                 r.note(spec, format!("has no effect without {switch}"));
             }

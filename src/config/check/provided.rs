@@ -2,10 +2,10 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
+use super::enabled;
 use super::metal;
 use super::peers::{Candidate, OWN, unfit};
 use super::reader::Reader;
-use super::ways;
 use crate::config::mpbgp::MpBgp;
 use crate::config::options::{
     ANNOTATIONS, BGP_PEERS, LOCAL_AS, METAL, PEER_ADDRESS, ROUTER_ID, SOURCE_IF, SOURCE_IP, Spec,
@@ -34,7 +34,7 @@ pub(super) fn spec(r: &Reader<'_>) -> Option<&'static Spec> {
 pub(super) fn state<'a>(r: &Reader<'a>) -> State<'a> {
     match (spec(r), &r.facts.provided) {
         // No session is wanted at all.
-        _ if !ways::has_bgp(r) => State::Awaited,
+        _ if !enabled::has_bgp(r) => State::Awaited,
         (None, _) if r.raw.file().is_some_and(|file| file.awaits_labels) => State::Awaited,
         (None, _) => State::None,
         (Some(_), None) => State::Awaited,

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use super::reader::Reader;
-use super::{lease, vips, ways};
+use super::{enabled, lease, vips};
 use crate::config::LeaseConfig;
 use crate::config::options::{
     ATTACH_IP, ENDPOINTS, LB_CLASS_LEGACY, LB_CLASS_NAME, LB_CLASS_ONLY, LEADER_ELECTION, ON_DEMAND_ELECTION,
@@ -23,7 +23,7 @@ pub(super) fn services(
     other: Option<&LeaseConfig>,
     has_control_plane: bool,
 ) -> Option<Option<ServicesConfig>> {
-    if !ways::has_services(r) {
+    if !enabled::has_services(r) {
         return Some(None);
     }
     let (namespace, class, interface, pool) = (namespace(r), class(r), interface(r), pool(r));
@@ -34,7 +34,7 @@ pub(super) fn services(
     let lease = if needs_lease { Some(separate_lease(r, other)?) } else { None };
     let (interface, pool, election, leases_on_demand) = (interface?, pool?, election?, on_demand?);
     // In a LAN the kernel answers for what it has; a routing table has routes to it.
-    let is_bound = attach? || !ways::has_bgp(r) || ways::has_arp(r);
+    let is_bound = attach? || !enabled::has_bgp(r) || enabled::has_arp(r);
     Some(Some(ServicesConfig {
         namespace: namespace?,
         class: class?,
@@ -68,7 +68,7 @@ fn separate_lease(r: &mut Reader<'_>, control_plane: Option<&LeaseConfig>) -> Op
 /// As in kube-vip: in a LAN one node has an address, routers may have several ways to it.
 fn election(r: &mut Reader<'_>) -> Option<Election> {
     let (is_asked, each) = (r.switch(&LEADER_ELECTION)?, r.switch(&SERVICES_ELECTION)?);
-    let is_one = ways::has_arp(r) || (ways::has_table(r) && !ways::has_bgp(r) && is_asked);
+    let is_one = enabled::has_arp(r) || (enabled::has_table(r) && !enabled::has_bgp(r) && is_asked);
     Some(match (each, is_one) {
         (true, _) => Election::Each,
         (false, true) => Election::One,

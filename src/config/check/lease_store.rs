@@ -4,14 +4,14 @@ use std::path::PathBuf;
 
 use super::balancers::is_place;
 use super::reader::Reader;
-use super::{members, vips, ways};
+use super::{enabled, members, vips};
 use crate::config::options::{ELECTION_TYPE, ETCD_CA, ETCD_CERT, ETCD_ENDPOINTS, ETCD_KEY, Spec};
 use crate::config::scalar::listed;
 use crate::config::{EtcdConfig, Register};
 
 /// Whether the lease is kept without Kubernetes.
 pub(super) fn is_elsewhere(r: &Reader<'_>) -> bool {
-    ways::is_elected(r) && (r.text(&ELECTION_TYPE) == Some("etcd") || members::are_chosen(r))
+    enabled::is_elected(r) && (r.text(&ELECTION_TYPE) == Some("etcd") || members::are_chosen(r))
 }
 
 /// Where leases are kept; `None` where anything is wrong with it.
@@ -30,7 +30,7 @@ pub(super) fn register(r: &mut Reader<'_>) -> Option<Register> {
     members::idle(r);
     match kind {
         "kubernetes" => Some(Register::Kubernetes),
-        "etcd" if ways::is_elected(r) || ways::has_services(r) => etcd(r).map(Register::Etcd),
+        "etcd" if enabled::is_elected(r) || enabled::has_services(r) => etcd(r).map(Register::Etcd),
         "etcd" => {
             r.note(&ELECTION_TYPE, "has no effect: leader election is disabled");
             Some(Register::Kubernetes)

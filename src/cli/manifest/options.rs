@@ -24,7 +24,7 @@ const ALL_CAPABILITIES: [&str; 4] = ["NET_ADMIN", "NET_BIND_SERVICE", "NET_RAW",
 const MAX_GRACEFUL_SHUTDOWN: Duration = Duration::from_secs(60);
 
 /// All words of one manifest.
-pub(super) struct Words<'a> {
+pub(super) struct Options<'a> {
     pub wanted: &'a Wanted,
     /// Flags and variables, which the manifest passes on.
     pub raw: RawConfig,
@@ -50,8 +50,8 @@ pub(super) struct Needs {
     pub grace: u64,
 }
 
-impl<'a> Words<'a> {
-    /// Words that need not make a configuration.
+impl<'a> Options<'a> {
+    /// Options that need not make a configuration.
     pub fn unchecked(
         wanted: &'a Wanted,
         flags: Vec<(&'static Spec, String)>,
@@ -98,7 +98,7 @@ impl<'a> Words<'a> {
         self.effective().iter().map(|raw| raw.get(spec).text).collect()
     }
 
-    /// Words that a daemon is to run with. One that looks after nothing else is for the control plane, as in kube-vip
+    /// Options that a daemon is to run with. One that looks after nothing else is for the control plane, as in kube-vip
     /// 0.3.
     ///
     /// # Errors
