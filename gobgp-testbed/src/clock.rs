@@ -1,4 +1,4 @@
-//! The testbed's clock: CLOCK_BOOTTIME, as vipcast's own, the same in every namespace and process of the machine.
+//! The testbed's clock. Like vipcast it uses CLOCK_BOOTTIME, which all processes and network namespaces share.
 
 use std::time::Duration;
 

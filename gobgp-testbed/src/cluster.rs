@@ -1,4 +1,4 @@
-//! Three Kubernetes nodes on a site: etcd, an API server per node, kube-vip's role for vipcast.
+//! A three-node Kubernetes control plane: etcd, one API server per node and kube-vip's RBAC role.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;

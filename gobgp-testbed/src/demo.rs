@@ -1,4 +1,4 @@
-//! The main job on one machine, to look at: three nodes, one VIP, the leader killed once.
+//! The demo: three nodes, one VIP and one failover.
 
 use std::net::IpAddr;
 use std::rc::Rc;

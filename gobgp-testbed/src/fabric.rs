@@ -1,4 +1,4 @@
-//! A leaf-spine fabric on the lab, each router an AS of its own, all of one kind:
+//! A leaf-spine fabric of routers of one implementation, each in its own AS:
 //!
 //! ```text
 //!   n1 ─────── leaf1  AS 65101 ── 10.81.1.0/24 ──┐

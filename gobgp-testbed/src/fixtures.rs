@@ -1,4 +1,4 @@
-//! `testbed fixtures`: bytes of real routers for bgp-fixtures/, each with its meaning beside it.
+//! `testbed fixtures`: captures and decodes messages from real routers for bgp-fixtures/.
 //!
 //! vipcast is the routers' peer here, and what *they* send is kept. What the bytes mean is said twice, and never by
 //! vipcast: in Wireshark's words for the reader, and by [`meaning`] for the tests that replay them.

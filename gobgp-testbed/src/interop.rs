@@ -1,4 +1,4 @@
-//! The interop matrix: vipcast against every router program in every form a session can have, as `docs/interop.md`.
+//! Tests every router with every session type and writes the matrix to `docs/interop.md`.
 //!
 //! All sessions of one router run at once, each from an address of its own and with VIPs of its own:
 //!

@@ -1,4 +1,4 @@
-//! The hosts wired together.
+//! The network topology: hosts, links and link faults.
 //!
 //! ```text
 //!   n1 n2 n3 ──┬── management 10.78.0.0/24 ── ops, etcd           (API servers, etcd)

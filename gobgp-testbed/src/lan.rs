@@ -1,5 +1,4 @@
-//! Three nodes that announce a virtual IP to their LAN, and who asks there: one failure after the other, each from rest to
-//! rest.
+//! A three-node ARP cluster with clients. Injects one fault at a time and waits for recovery.
 //!
 //! What is on the nodes is a program that takes kube-vip's environment. Who has the address is read from the kernels: while
 //! one has it, it answers ARP for it.

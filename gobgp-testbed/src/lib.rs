@@ -1,4 +1,4 @@
-//! Real routers, a real API server and nodes in network namespaces: vipcast's scenarios, demo and figures.
+//! Scenarios, benchmarks and the demo for vipcast, using real routers and API servers in network namespaces.
 //!
 //! From the bottom up:
 //! [`run`] is one run of the testbed (its directory, its namespaces, and who takes them down when it dies),

@@ -1,4 +1,4 @@
-//! Where the real parts are. The only place that reads the environment.
+//! Locates external programs. This is the only module that reads the environment.
 
 use std::env;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! A process on a host: its log, its signals, its end.
+//! A child process on a host, with its log, signals and exit status.
 
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};

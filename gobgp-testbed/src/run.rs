@@ -1,4 +1,4 @@
-//! One run of the testbed: its directory, its namespaces, and who takes them down.
+//! The directory and namespaces of one testbed run, and their cleanup.
 //!
 //! Everything a run makes carries its id: the namespaces `vc-<id>-<host>` with all processes in them, and one
 //! directory. A *reaper*, this program once more in a session of its own, holds the other end of a pipe: when

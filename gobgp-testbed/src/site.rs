@@ -1,4 +1,4 @@
-//! The lab with routers and vipcasts on it, and no Kubernetes: what announces without election needs no more.
+//! A lab with routers and vipcast instances but no Kubernetes.
 
 use std::collections::BTreeMap;
 use std::process::Command;

@@ -1,4 +1,4 @@
-//! The API server's side: one object, compare-and-swap, and snapshots.
+//! The simulated API server: one object with compare-and-swap and snapshots.
 
 use vipcast::election::elector::WriteError;
 use vipcast::election::record::{Record, Version};

@@ -1,4 +1,4 @@
-//! What a node says of its own fitness, and what it hears of the others': by `election::candidates`.
+//! Publishes each node's health and tracks the other candidates, using `election::candidates`.
 
 use std::collections::BTreeMap;
 

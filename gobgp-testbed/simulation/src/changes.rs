@@ -1,4 +1,4 @@
-//! What a write to the Lease means, and whether it was due.
+//! Classifies writes to the Lease and checks that each was legitimate.
 
 use vipcast::election::elector::DWELL;
 use vipcast::election::instance;

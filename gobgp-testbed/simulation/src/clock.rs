@@ -1,4 +1,4 @@
-//! A node's clocks against the simulation's: an offset, a drift, and standing still.
+//! Per-node clocks with offset, drift and pauses.
 
 use std::time::Duration;
 

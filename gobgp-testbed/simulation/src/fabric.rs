@@ -1,4 +1,4 @@
-//! Sessions between nodes and routers, routers among each other, and where traffic goes.
+//! BGP sessions between nodes and routers, and the resulting forwarding paths.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;

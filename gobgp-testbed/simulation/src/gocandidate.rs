@@ -1,5 +1,4 @@
-//! A candidate as client-go's `leaderelection` has it: it polls, compares records with times cut to seconds, and
-//! keeps the object's annotations.
+//! A model of client-go's `leaderelection`: it polls, truncates timestamps to seconds and preserves annotations.
 
 use vipcast::election::record::{MicroTime, Record, Spec};
 

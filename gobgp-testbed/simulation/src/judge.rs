@@ -1,4 +1,4 @@
-//! What must hold after every single event.
+//! The invariants checked after every event.
 
 use std::fmt;
 use std::time::Duration;

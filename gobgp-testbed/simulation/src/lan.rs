@@ -1,4 +1,4 @@
-//! A LAN: kernels that answer for an address while they have it, and neighbours that turn to whom they heard last.
+//! The simulated LAN: kernels answer for bound addresses, and neighbors follow the latest gratuitous ARP.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! vipcast's failover on one simulated clock: electors, an API, speakers, routers, and whatever goes wrong.
+//! Deterministic simulation of vipcast's failover: electors, API, BGP speakers, routers and injected faults.
 //!
 //! The electors are vipcast's own with their fence by AS path, and so is what they are to announce (`vip::desired`) and
 //! how that is told a router (`bgp::adj_out`). Simulated are:

@@ -1,5 +1,5 @@
-//! The nodes keep the Lease themselves, by `paxos`, where there is no API. A member is part of its node's process, and forgets
-//! with it; messages take the way that leads to the API elsewhere, and are lost as requests are there.
+//! The member election, in which nodes store the Lease with `paxos`. A member loses its state when its process exits,
+//! and its messages suffer the same network faults as API requests.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

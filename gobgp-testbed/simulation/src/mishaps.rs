@@ -1,4 +1,4 @@
-//! What the mishaps do.
+//! Applies injected faults.
 
 use crate::clock::Ms;
 use crate::plan::{Mishap, NODES, What, Whom};

@@ -1,4 +1,4 @@
-//! A node: its clocks, its process, its links, and what it says to the routers.
+//! The state of a simulated node: clocks, process, links and advertised routes.
 
 use std::time::Duration;
 

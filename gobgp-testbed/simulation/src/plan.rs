@@ -1,5 +1,4 @@
-//! What a seed stands for: a setting, and a list of mishaps. The list is data, so that one can be taken out and the
-//! rest played again.
+//! Expands a seed into a configuration and a list of faults. The list is plain data so that it can be shrunk.
 
 use std::fmt;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! A process with its elector: how it starts and ends, and who it believes may speak.
+//! The lifecycle of a vipcast process and its elector.
 
 use std::time::Duration;
 

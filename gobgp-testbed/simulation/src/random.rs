@@ -1,5 +1,4 @@
-//! Numbers by seed. Everybody has a stream of its own, so that what one does less leaves the others' luck alone: a
-//! history from which a mishap was taken out stays much the same.
+//! Seeded random numbers. Each component has its own stream, so removing a fault barely changes the rest of a run.
 
 /// splitmix64.
 #[derive(Clone, Debug)]

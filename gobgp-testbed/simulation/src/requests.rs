@@ -1,4 +1,4 @@
-//! Between candidates and the API: requests, answers, watches; and kube-vip's turn.
+//! Requests, responses and watches between the API and the candidates, including kube-vip.
 
 use vipcast::election::elector::{Attempt, Input, WriteError};
 use vipcast::election::record::{INSTANCE, OFFER, Record, Version};

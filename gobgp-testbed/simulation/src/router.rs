@@ -1,4 +1,4 @@
-//! A router: what its neighbours told it, and the best of it by the rules of RFC 4271 §9.1.2.2 as routers have them.
+//! A simulated router with best-path selection (RFC 4271 §9.1.2.2).
 
 use crate::clock::Ms;
 

@@ -1,4 +1,4 @@
-//! From a seed that fails to the shortest list of mishaps that fails in the same way.
+//! Shrinks a failing seed to a minimal list of faults that reproduces the failure.
 
 use crate::Broken;
 use crate::judge::{Promise, Violation};

@@ -1,4 +1,4 @@
-//! The speaker: it says what `vip::desired` wants, and nothing beyond its `until`.
+//! The simulated BGP speaker, which advertises the routes from `vip::desired` until their deadline.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The simulated time, what happens in it, and who it happens to.
+//! The simulation's state and event loop.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};

@@ -1,4 +1,4 @@
-//! One session of the matrix: what it is like, and how it is made.
+//! Configures and runs one session of the interop matrix.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 

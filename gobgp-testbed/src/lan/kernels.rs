@@ -1,4 +1,4 @@
-//! What the nodes' kernels say of their addresses: for how long two have the same.
+//! Measures dual ownership from the kernels' address notifications.
 
 use std::net::IpAddr;
 use std::path::Path;

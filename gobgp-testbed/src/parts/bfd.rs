@@ -1,5 +1,5 @@
-//! BFD as routers are told it and show it. FRR (bfdd, a daemon beside bgpd) and BIRD (a protocol) do single hop and
-//! multihop and are the judges. gobgpd 4.8 does single hop alone, and takes microseconds; `OpenBGPD` 7.7 has no BFD.
+//! Configures and reads BFD on routers. FRR (bfdd) and BIRD support single-hop and multihop and serve as references.
+//! gobgpd 4.8 is single-hop only and uses microseconds; `OpenBGPD` 7.7 has no BFD.
 
 use std::fmt::Write;
 use std::net::IpAddr;

@@ -1,4 +1,4 @@
-//! BIRD 2: writes its routes to the kernel, so what is behind it reaches the VIP. Its CLI knows no JSON.
+//! Drives BIRD 2, which installs kernel routes so that clients can reach the VIP. Its CLI has no JSON output.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;

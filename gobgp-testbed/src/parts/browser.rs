@@ -1,4 +1,4 @@
-//! How a page looks in Chromium.
+//! Renders a page in Chromium.
 
 use std::fs;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! What passes a host's device on BGP's port: tcpdump's file, read as BGP messages with their times.
+//! Captures traffic with tcpdump and parses it into timestamped BGP messages.
 
 mod datagram;
 

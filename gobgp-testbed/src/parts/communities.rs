@@ -1,5 +1,5 @@
-//! Communities in one notation, whichever program shows them: `65000:1` (standard, well-known ones by number too),
-//! `65000:1:2` (large), `rt:65000:1` and `soo:65000:1` (extended); anything else in the program's own words.
+//! Normalizes communities across routers: `65000:1` (standard and well-known), `65000:1:2` (large), `rt:65000:1` and
+//! `soo:65000:1` (extended). Other types keep the router's notation.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! A candidate of client-go's own leader election, as kube-vip is one: `programs/contend/main.go`.
+//! Runs a client-go leader election candidate (`programs/contend/main.go`), as used by kube-vip.
 
 use std::path::Path;
 use std::time::Duration;

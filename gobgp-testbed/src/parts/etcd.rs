@@ -1,4 +1,4 @@
-//! etcd: one member beside the nodes, or one on each of several hosts.
+//! Runs etcd as a single external member or as one member per host.
 
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};

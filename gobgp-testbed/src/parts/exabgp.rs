@@ -1,5 +1,5 @@
-//! `ExaBGP` 4: keeps no table. What it hears it tells a helper as JSON, line by line ([`helper`] writes it down); tables
-//! and sessions are read from there. Commands reach it by a file that `tail` follows for it.
+//! Drives `ExaBGP` 4, which has no RIB. Routes and sessions are reconstructed from the JSON lines that [`helper`]
+//! records. Commands are sent through a file followed by `tail`.
 
 use std::fmt::Write as _;
 use std::fs::{File, OpenOptions};

@@ -1,4 +1,4 @@
-//! A web server on a node that answers health checks as the scenario wants: what it says next stands in a file.
+//! An HTTP health endpoint whose response a scenario controls through a file.
 //!
 //! The helper runs inside the node's namespace and prints a line for each connection and for each answer.
 

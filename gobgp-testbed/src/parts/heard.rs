@@ -1,4 +1,4 @@
-//! All that a gobgpd hears about a prefix, in the order it heard it: no moment is missed between two looks.
+//! Records every update that gobgpd receives for a prefix, in order, including those that polling would miss.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

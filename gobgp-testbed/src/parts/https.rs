@@ -1,4 +1,4 @@
-//! One HTTPS request from a host, without a process of its own: scenarios look at an API many times a second.
+//! An in-process HTTPS client, cheap enough to poll an API many times per second.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};

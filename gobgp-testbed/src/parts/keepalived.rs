@@ -1,4 +1,4 @@
-//! keepalived: one node of several has an address, by VRRP.
+//! Runs keepalived (VRRP) for comparison.
 
 use std::net::IpAddr;
 use std::path::Path;

@@ -1,6 +1,5 @@
-//! As much of a kubelet as it takes to run a manifest unchanged: mounts, variables, capabilities, a root file system of
-//! its own. The image is the vipcast under test, as `/vipcast` and `/kube-vip`, and nothing else: there are no certificates,
-//! and no configuration of the system's libraries.
+//! A minimal kubelet that runs unmodified manifests with their mounts, environment and capabilities. The root file
+//! system contains only the binary under test, as `/vipcast` and `/kube-vip`: no CA certificates or libc configuration.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

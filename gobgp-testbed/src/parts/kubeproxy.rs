@@ -1,4 +1,4 @@
-//! A kube-proxy on a node: what answers behind the addresses of Services.
+//! Runs kube-proxy on a node to forward Service traffic.
 
 use std::net::Ipv4Addr;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! kube-vip itself, and the environment that it and vipcast are told what to do by.
+//! Runs kube-vip, and builds the environment that configures both it and vipcast.
 
 use std::fs;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! Load on a port, for the figures of load balancers: a server, and clients of several kinds. Each is a process of its own.
+//! Server and client processes that generate load for the load balancer benchmark.
 
 use std::io::{Read, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream};

@@ -1,5 +1,5 @@
-//! A virtual machine with Debian's own kernel, for what this machine's kernel may lack. It sees this machine's files, and
-//! reaches whom its host reaches.
+//! A virtual machine with Debian's kernel, for features the host kernel may lack. It shares the host's files and
+//! network.
 
 use std::fs;
 

@@ -1,5 +1,5 @@
-//! Equinix Metal's API, as far as vipcast asks it: over TLS, in the shapes that the vendor publishes, with a project whose
-//! addresses are assigned and removed, and with faults on order.
+//! A mock of the Equinix Metal API endpoints that vipcast uses, with TLS, the published response formats, IP
+//! assignments and fault injection.
 //!
 //! The helper runs on a host of its own and prints a line for each request: who, what, the status of the answer.
 

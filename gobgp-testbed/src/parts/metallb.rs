@@ -1,4 +1,4 @@
-//! MetalLB's speaker: one node of several tells the LAN who has a Service's address.
+//! Runs MetalLB's speaker in layer 2 mode for comparison.
 
 use std::fs;
 use std::net::IpAddr;

@@ -1,4 +1,4 @@
-//! What runs on the hosts: routers, etcd, API servers, vipcast, the client's probe.
+//! Drivers for the programs that run on the hosts: routers, etcd, API servers, vipcast and probes.
 
 pub mod api;
 pub mod apiserver;

@@ -1,4 +1,4 @@
-//! A table as an MRT file (RFC 6396, `TABLE_DUMP_V2`), from which gobgpd takes many routes at once.
+//! Writes MRT files (RFC 6396, `TABLE_DUMP_V2`) for bulk route injection into gobgpd.
 
 use std::net::Ipv4Addr;
 

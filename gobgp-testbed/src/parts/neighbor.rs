@@ -1,4 +1,4 @@
-//! What a router is told of one of its peers.
+//! A router's configuration for one neighbor.
 
 use std::net::IpAddr;
 

@@ -1,4 +1,4 @@
-//! A node that is a whole machine to kubeadm: containerd, a kubelet, and files, processes and control groups of its own.
+//! A kubeadm node with containerd, a kubelet, and isolated files, processes and cgroups.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt as _, symlink};

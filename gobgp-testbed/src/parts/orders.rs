@@ -1,4 +1,4 @@
-//! What a router is told while it runs, each in its own tongue: announce, withdraw, ask again, shut a session.
+//! Runtime commands for each router: advertise, withdraw, request a route refresh, shut down a session.
 
 use std::net::IpAddr;
 

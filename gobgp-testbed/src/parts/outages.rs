@@ -1,4 +1,4 @@
-//! What `vipcast check` foretells: the worst case of each failure.
+//! Parses the worst-case outage table printed by `vipcast check`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! What a router shows: the paths in its table, and its sessions.
+//! Paths and sessions as reported by a router.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;

@@ -1,4 +1,4 @@
-//! Keys and certificates as kubeadm makes them, and kubeconfigs.
+//! Generates kubeadm-style keys, certificates and kubeconfigs.
 
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr};

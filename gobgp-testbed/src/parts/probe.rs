@@ -1,4 +1,4 @@
-//! The client's ping: every few milliseconds, each answer with its time and the node that gave it.
+//! A high-rate ping that records the time and responding node of each reply.
 //!
 //! The helper runs inside the client's namespace and prints one line per answer: when the question was sent, when the
 //! answer came (nanoseconds since boot), the TTL it came with, which tells the node (see [`crate::lab`]), and the

@@ -1,4 +1,4 @@
-//! Prometheus, which asks all nodes each second.
+//! Runs Prometheus, scraping all nodes every second.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;

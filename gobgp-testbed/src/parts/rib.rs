@@ -1,4 +1,4 @@
-//! gobgpd's table as it changes: each change of a best path with its time, to the millisecond and without polling.
+//! Streams gobgpd's best-path changes with millisecond timestamps.
 
 use std::io::{BufRead, BufReader, Read};
 use std::net::IpAddr;

@@ -1,4 +1,4 @@
-//! A router under one roof, whichever program it is: configuration in, paths and sessions out.
+//! A common interface to all router implementations.
 
 use std::cell::{Ref, RefCell};
 use std::fmt;

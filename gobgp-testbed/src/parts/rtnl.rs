@@ -1,4 +1,4 @@
-//! The kernel's lock over links, addresses and routes (RTNL), which any program may keep from others for seconds.
+//! Holds the kernel's RTNL lock, which blocks changes to links, addresses and routes.
 
 use std::time::Duration;
 

@@ -1,6 +1,5 @@
-//! A BGP speaker that does exactly what the test says: it sends the bytes it is given and returns the bytes that came,
-//! with their times. It has no state machine, and its [`wire`] is its own: what vipcast takes for right has no part in
-//! it.
+//! A scripted BGP peer that sends given bytes and records timestamped replies. It has no state machine, and its
+//! [`wire`] encoder is independent of vipcast's.
 //!
 //! Its sockets are made inside a host's namespace and stay there; everything else happens in the test's own thread.
 

@@ -1,4 +1,4 @@
-//! Services of type LoadBalancer and who stands behind them, written by hand: there is no controller here that would.
+//! Creates LoadBalancer Services and their endpoints directly, because no controller is running.
 
 use std::net::IpAddr;
 use std::time::Duration;

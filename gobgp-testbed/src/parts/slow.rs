@@ -1,5 +1,4 @@
-//! An API that answers late: whatever a node asks of any API server goes through a proxy that passes on the answer so long
-//! after the request, however long the server took of that. TLS goes through untouched.
+//! A TCP proxy that delays API responses until a fixed time after the request. TLS passes through unchanged.
 //!
 //! The helper runs inside the node's namespace, where nftables send it the connections to port 6443.
 

@@ -1,4 +1,4 @@
-//! TCP through the VIP: a server on every node, and clients that come again and again, or come to stay.
+//! TCP traffic through the VIP: a server on every node, with short-lived and long-lived clients.
 //!
 //! The helpers run inside the namespaces. The server tells whoever comes its node's name, and then, as the first byte
 //! it gets says, closes (`o`), falls silent (`s`), goes on talking (`t`) or repeats all it hears (`e`).

@@ -1,5 +1,4 @@
-//! Commands to an FRR daemon by the socket that vtysh uses: vtysh itself learns the words of all daemons at each start,
-//! which costs more than all that a scenario looks at besides.
+//! Sends commands directly to an FRR daemon's vty socket, avoiding the slow start-up of vtysh.
 
 use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;

@@ -1,4 +1,4 @@
-//! Whose addresses vipcast touches: its own, and what kube-vip or a crash left; never the node's.
+//! Address ownership: vipcast manages its VIPs and leftovers from kube-vip or a crash, never the node's addresses.
 
 use std::net::IpAddr;
 

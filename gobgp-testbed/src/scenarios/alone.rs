@@ -1,5 +1,4 @@
-//! Scenario 42-alone: one vipcast beside client-go candidates, as on a cluster that still has kube-vips, and its own API
-//! server dies.
+//! Scenario 42-alone: the only vipcast among client-go candidates loses its local API server.
 
 use std::net::IpAddr;
 use std::time::Duration;

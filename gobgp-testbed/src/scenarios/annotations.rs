@@ -1,4 +1,4 @@
-//! Scenarios 53: how to speak BGP is what the annotations of this node's Node object say.
+//! Scenarios 53: BGP configuration from Node annotations.
 
 use std::net::IpAddr;
 use std::rc::Rc;

@@ -1,4 +1,4 @@
-//! Scenario 9: no election, no Kubernetes: every node announces, and the routers share the traffic out.
+//! Scenario 9: anycast with ECMP, without an election or Kubernetes.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;

@@ -1,4 +1,4 @@
-//! Scenarios 6 and 11: what happens to the API, and never to the sessions; what all of them share.
+//! Scenarios 6 and 11: shared helpers for API faults, which must not affect BGP sessions.
 
 mod lease;
 mod outage;

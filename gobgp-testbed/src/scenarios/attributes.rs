@@ -1,5 +1,4 @@
-//! Scenario 36, what operators put on routes: communities, metrics, longer paths, per peer and per VIP, as four routers
-//! see it.
+//! Scenario 36: per-peer and per-VIP communities, metrics and prepends, checked on four routers.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::rc::Rc;

@@ -1,5 +1,4 @@
-//! Scenarios 21: bytes from an enemy. What brought other speakers down, each by its advisory; every message cut off at
-//! every octet; bytes that come one by one.
+//! Scenarios 21: malformed BGP input from published advisories, truncation and fragmentation.
 
 mod advisories;
 

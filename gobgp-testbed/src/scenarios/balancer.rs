@@ -1,4 +1,4 @@
-//! Scenario 81: connections to the virtual IP are passed on to whichever API server lives.
+//! Scenario 81: the load balancer forwards VIP connections to healthy API servers.
 
 mod streams;
 

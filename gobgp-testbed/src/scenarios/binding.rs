@@ -1,4 +1,4 @@
-//! Scenarios 60: the virtual IPs on the node's interface, whatever becomes of that, and of the kernel's patience.
+//! Scenarios 60: VIP binding under interface changes, RTNL contention and large numbers of VIPs.
 
 use std::net::IpAddr;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! Scenario 56: kubeadm's first minutes: vipcast's static pod is there before the API server, its credentials before
-//! their rights, and kubeadm itself speaks through the VIP.
+//! Scenario 56: kubeadm bootstrap. The static pod starts before the API server and RBAC exist, while kubeadm already
+//! connects through the VIP.
 
 mod machines;
 mod members;

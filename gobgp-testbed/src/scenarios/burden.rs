@@ -1,4 +1,4 @@
-//! Scenarios 22 and 23: a peer that says very much, and one that takes nothing.
+//! Scenarios 22 and 23: a peer that floods updates, and one that stops reading.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, Ordering};

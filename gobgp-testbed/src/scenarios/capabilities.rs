@@ -1,4 +1,4 @@
-//! Scenario 25, without capabilities: who needs one has no session and says so; the rest works.
+//! Scenario 25: a missing capability is reported and affects only the sessions that need it.
 
 use anyhow::{Result, ensure};
 use serde_json::Value;

@@ -1,4 +1,4 @@
-//! vipcast as the user of its command line meets it: mistakes, precedence, secrets, JSON logs.
+//! Command-line behaviour: errors, precedence, secrets and JSON logs.
 
 use std::net::IpAddr;
 

@@ -1,5 +1,4 @@
-//! Scenarios 20: the rows of the requirements' table of minimum conformance, each by its name: what a peer sends, and
-//! exactly what vipcast answers.
+//! Scenarios 20: BGP conformance. Each case checks vipcast's exact response to a scripted peer.
 //!
 //! Most rows are tables of [`Case`]s. Each case has a peer of its own (a port of the scripted speaker), so that nothing
 //! waits for a back-off; all sessions are open at once and are gone through one after the other.

@@ -1,4 +1,4 @@
-//! Scenario 8: vipcast against client-go's own leader election, current and old, and against twins.
+//! Scenario 8: interoperability with current and old client-go leader election, and duplicate identities.
 
 mod duel;
 mod twins;

@@ -1,5 +1,4 @@
-//! Scenario 44, the control socket: what `vipcast status` says beside what the routers say, draining by hand, and what
-//! the socket bears.
+//! Scenario 44: status, drain and robustness of the control socket.
 
 mod drain;
 mod lease;

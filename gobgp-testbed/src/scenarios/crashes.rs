@@ -1,4 +1,4 @@
-//! Scenario 43: the leader's process crashes and is started again, once and many times.
+//! Scenario 43: single and repeated crashes of the leader.
 
 use std::rc::Rc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Scenarios 62: addresses by DHCP, for the control plane's name and for a Service.
+//! Scenarios 62: DHCP addresses for the control plane and for Services.
 
 use std::net::IpAddr;
 

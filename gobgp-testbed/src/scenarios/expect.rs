@@ -1,4 +1,4 @@
-//! What the scenarios about sessions ask again and again: a router's whole table, and vipcast's account of a session.
+//! Shared assertions on router tables and vipcast's session log.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};

@@ -1,5 +1,5 @@
-//! Scenario 51, configuration files: kube-vip's of three eras, our own form with another word for a node, passwords that
-//! no command line could hold, and every mistake with its place.
+//! Scenario 51: kube-vip and native configuration files, per-node overrides, special characters in passwords, and error
+//! locations.
 
 use std::path::PathBuf;
 use std::rc::Rc;

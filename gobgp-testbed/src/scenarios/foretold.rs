@@ -1,4 +1,4 @@
-//! Scenario 48: what `vipcast check` says, and whether it comes true.
+//! Scenario 48: compares the predictions of `vipcast check` with measured outages.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Scenario 24, the rarer forms of what we send, to peers of many kinds at once: Wireshark has nothing against any.
+//! Scenario 24: validates less common message encodings with Wireshark.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};

@@ -1,4 +1,4 @@
-//! Scenario 5: the leader's process stands still, its kernel goes on.
+//! Scenario 5: the leader's process is frozen while its kernel keeps running.
 
 use std::os::unix::net::UnixDatagram;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Scenario 42: the VIP moves in good order, and who uses it hardly notices.
+//! Scenario 42: graceful handover and its effect on clients.
 
 mod causes;
 mod control;

@@ -1,6 +1,5 @@
-//! Scenario 47: the leader's whole node goes, without a word to anybody, and comes back. What is asked each time: silence
-//! within the bound that `vipcast check` foretold, though the dead route still stands at the routers; no traffic back to the
-//! old leader, no second move.
+//! Scenario 47: the leader's node fails abruptly and returns. The outage must stay within the bound from `vipcast
+//! check` despite the stale route, with no failback.
 
 use std::time::Duration;
 

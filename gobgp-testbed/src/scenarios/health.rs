@@ -1,4 +1,4 @@
-//! Scenarios 40: only a node whose API server answers, and whom a router hears, announces or stands for election.
+//! Scenarios 40: a node needs a healthy API server and a BGP session to advertise or be a candidate.
 
 mod anycast;
 mod claim;

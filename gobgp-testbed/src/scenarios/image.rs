@@ -1,4 +1,4 @@
-//! Scenario 59: vipcast as it is shipped, in a root directory with nothing in it but itself and what a pod mounts.
+//! Scenario 59: vipcast in a root file system with only its binary and the pod's mounts.
 
 use std::fs;
 

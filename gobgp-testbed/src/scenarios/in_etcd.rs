@@ -1,4 +1,4 @@
-//! Scenarios 43 with a router: three nodes elect in an etcd of their own, or among themselves; there is no Kubernetes.
+//! Scenarios 43: etcd and member elections with BGP, without Kubernetes.
 
 mod lease_stores;
 

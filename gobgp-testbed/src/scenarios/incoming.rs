@@ -1,4 +1,4 @@
-//! Scenarios 25 and 26: routers that dial us, and of two connections with one router one.
+//! Scenarios 25 and 26: incoming connections and connection collisions.
 
 use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;

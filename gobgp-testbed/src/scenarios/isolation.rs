@@ -1,4 +1,4 @@
-//! Scenario 4: packets are dropped, the carrier and the processes are there.
+//! Scenario 4: network partitions without carrier loss.
 
 use std::time::Duration;
 

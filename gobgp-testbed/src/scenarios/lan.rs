@@ -1,4 +1,4 @@
-//! Scenarios 70: the virtual IP is an address of the nodes' own LAN, and neighbours learn by ARP and NDP who has it.
+//! Scenarios 70: failover in ARP and NDP mode.
 
 use std::thread::sleep;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Scenario 38, what a peer's operator is told: a name in our log, a text at the end, and time to find other paths.
+//! Scenario 38: peer descriptions, shutdown messages and graceful shutdown.
 
 use std::net::IpAddr;
 use std::rc::Rc;

@@ -1,4 +1,4 @@
-//! Scenarios 1 to 3: acquire, leave in good order, die.
+//! Scenarios 1 to 3: lease acquisition, graceful shutdown and crashes.
 
 use std::net::IpAddr;
 use std::rc::Rc;

@@ -1,5 +1,4 @@
-//! Scenario 55: manifests. Those that vipcast prints, and those of kube-vip that it must run with: read as a kubelet reads
-//! them, and posted to a real API server.
+//! Scenario 55: runs generated and kube-vip manifests, and validates them against a real API server.
 
 mod eras;
 mod posted;

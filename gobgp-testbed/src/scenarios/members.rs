@@ -1,5 +1,4 @@
-//! Scenario 43-members: the first documents' `start -c /vip.yaml` on three nodes. There is no Kubernetes: they elect among
-//! themselves, and their LAN learns who has the virtual IP.
+//! Scenario 43-members: member election in ARP mode without Kubernetes, using early kube-vip's `start -c /vip.yaml`.
 
 use std::collections::BTreeMap;
 use std::io::Read as _;

@@ -1,4 +1,4 @@
-//! Scenarios 54: Equinix Metal, by an API in the testbed: neighbours for BGP, and Elastic IPs in its place.
+//! Scenarios 54: BGP peers and Elastic IPs from a mock Equinix Metal API.
 
 mod bgp;
 mod eip;

@@ -1,4 +1,4 @@
-//! Scenarios 58: a cluster of kube-vips becomes one of vipcasts, node by node, and the way back.
+//! Scenarios 58: rolling migration from kube-vip to vipcast, and rollback.
 
 use std::net::IpAddr;
 use std::rc::Rc;

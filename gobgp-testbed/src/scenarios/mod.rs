@@ -1,4 +1,4 @@
-//! What must hold, against the real thing: named scenarios on one site or cluster, and their runner.
+//! The registry of end-to-end scenarios.
 
 mod addresses;
 mod alone;

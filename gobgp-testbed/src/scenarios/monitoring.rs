@@ -1,4 +1,4 @@
-//! Scenarios 90: what a real Prometheus makes of the metrics.
+//! Scenarios 90: metrics, alerts and the dashboard, checked with Prometheus.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;

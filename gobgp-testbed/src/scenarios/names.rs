@@ -1,4 +1,4 @@
-//! Scenario 61-names: the virtual IP is given by its name, which leads elsewhere one day.
+//! Scenario 61-names: a VIP given as a DNS name whose address changes.
 
 use std::net::IpAddr;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Scenarios 71: who else is in the LAN, and what becomes of the interface to it.
+//! Scenarios 71: address conflicts and interface changes in ARP mode.
 
 mod links;
 

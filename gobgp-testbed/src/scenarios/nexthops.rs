@@ -1,4 +1,4 @@
-//! Scenario 37, next hops and families: own, fixed, kube-vip's modes, one family only, IPv4 by IPv6.
+//! Scenario 37: next-hop selection and address family negotiation.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Scenario 60: where no other node could do better, the virtual IP stays, or comes, whatever is wrong with this one.
+//! Scenario 60: an unhealthy or drained node serves the VIP if there is no better candidate.
 
 use std::fs;
 use std::time::Duration;

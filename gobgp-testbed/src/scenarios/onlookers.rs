@@ -1,4 +1,4 @@
-//! Scenario 24: those who only listen: ExaBGP, which tells what it hears, and Wireshark, which reads along.
+//! Scenario 24: checks vipcast's messages with ExaBGP and Wireshark.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;

@@ -1,4 +1,4 @@
-//! Two nodes, the first leading, and the client's ping: where scenarios 4 and 5 begin, and what must hold at their end.
+//! Shared set-up and final checks for scenarios 4 and 5: a leader, a follower and a pinging client.
 
 use std::net::IpAddr;
 use std::rc::Rc;

@@ -1,5 +1,5 @@
-//! The testbed without vipcast: a gobgpd on a node announces, all four routers learn it, the client reaches the VIP.
-//! Where this fails, no other scenario means anything.
+//! Testbed self-test without vipcast: gobgpd advertises the VIP to four routers and the client reaches it. All other
+//! scenarios depend on this working.
 
 use std::net::IpAddr;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Scenarios 52: the configuration of a running vipcast changes, by its file, a mounted one, and SIGHUP.
+//! Scenarios 52: configuration reload on file changes, volume updates and SIGHUP.
 
 use std::cell::Cell;
 use std::net::IpAddr;

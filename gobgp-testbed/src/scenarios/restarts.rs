@@ -1,4 +1,4 @@
-//! Scenario 10: routers that restart, links that flap, peers that are dead; and a BIRD that forgives no error.
+//! Scenario 10: router restarts, link flaps, dead peers and BIRD's error wait time.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

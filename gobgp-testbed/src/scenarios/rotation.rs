@@ -1,5 +1,4 @@
-//! Scenarios 34 and 35, passwords that change: in a mounted Secret, at the router, in each order; and by a recipe that
-//! never leaves a node without a route.
+//! Scenarios 34 and 35: TCP-MD5 password rotation, including the procedure that avoids an outage.
 
 use std::cell::Cell;
 use std::net::IpAddr;

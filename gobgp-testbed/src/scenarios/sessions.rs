@@ -1,4 +1,4 @@
-//! Scenario 7, the forms a session can have: families, AS numbers, internal, multihop, port, source.
+//! Scenario 7: address families, AS numbers, iBGP, multihop, ports and source addresses.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::rc::Rc;

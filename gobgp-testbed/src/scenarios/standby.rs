@@ -1,4 +1,4 @@
-//! Scenario 46: hot standby with BFD 50 ms × 3: how long the client hears nothing, and who serves it afterwards.
+//! Scenario 46: outage and failover with hot standby and BFD at 50 ms × 3.
 
 mod planned;
 

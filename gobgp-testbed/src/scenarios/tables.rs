@@ -1,4 +1,4 @@
-//! Scenarios 72: routes in a table of the kernel, which BIRD or FRR on the node itself announce.
+//! Scenarios 72: routing table mode, with a local BIRD or FRR advertising the routes.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::os::unix::fs::chown;

@@ -1,4 +1,4 @@
-//! Scenario 28: unnumbered peers: the router that is found on an interface without any address but link-local ones.
+//! Scenario 28: BGP unnumbered, with peer discovery on links that have only link-local addresses.
 
 use std::net::{IpAddr, Ipv6Addr};
 use std::rc::Rc;

@@ -1,5 +1,4 @@
-//! Scenario 33: what vipcast says of a peer that is silent, and what the kernel's MD5 counters on its side do, case by
-//! case against BIRD and FRR. The table of `bgp::md5` is what this prints.
+//! Scenario 33: checks the diagnoses of `bgp::md5` against the kernel's counters, with BIRD and FRR.
 
 use std::net::IpAddr;
 

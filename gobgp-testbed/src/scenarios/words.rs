@@ -1,4 +1,4 @@
-//! Scenario 50, kube-vip's words on a node. What they are answered without one: vipcast's own `tests/words.rs`.
+//! Scenario 50: kube-vip's flags and variables on a running node. `tests/words.rs` covers the cases that need no node.
 
 mod differential;
 

@@ -1,4 +1,4 @@
-//! UDP over IPv4, as it passed.
+//! Captured IPv4 UDP datagrams.
 
 use std::net::IpAddr;
 use std::time::Duration;

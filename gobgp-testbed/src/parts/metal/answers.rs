@@ -1,4 +1,4 @@
-//! What the API answers, and what becomes of its state.
+//! The mock API's state and request handlers.
 
 use anyhow::{Context, Result};
 use serde_json::{Value, json};

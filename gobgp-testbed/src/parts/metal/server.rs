@@ -1,4 +1,4 @@
-//! The helper: HTTP over TLS, one thread a connection, and the faults.
+//! The mock API's HTTPS server, with one thread per connection and fault injection.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -1,4 +1,4 @@
-//! BGP's bytes, made by hand (RFC 4271 §4), right or wrong as the test wants them.
+//! Builds valid and malformed BGP messages (RFC 4271 §4).
 
 use std::fmt;
 use std::net::Ipv4Addr;

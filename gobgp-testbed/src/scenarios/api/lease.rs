@@ -1,4 +1,4 @@
-//! The Lease itself meddled with: deleted, made anew, put back by a restored etcd. Never two who announce.
+//! Deleting, recreating or restoring the Lease must not cause dual ownership.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! All API servers gone for a while: the VIP goes at the deadline, nothing else does, and it comes back at once.
+//! A full API outage: the VIP is withdrawn at the renew deadline and returns promptly.
 
 use std::time::Duration;
 

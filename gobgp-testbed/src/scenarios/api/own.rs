@@ -1,5 +1,5 @@
-//! The leader's own API server gone: the lease is renewed through another one; lease, route and sessions
-//! stay, as nobody checks it here. With the check the leader hands over: scenarios 40.
+//! The leader's API server fails with health checks off, and the lease is renewed through another. Scenarios 40 cover
+//! the handover with health checks on.
 
 use std::time::Duration;
 

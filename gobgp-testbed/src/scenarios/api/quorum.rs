@@ -1,4 +1,4 @@
-//! etcd on the nodes: its leader and ours die together.
+//! Stacked etcd: the etcd leader and the vipcast leader fail together.
 
 use std::time::Duration;
 

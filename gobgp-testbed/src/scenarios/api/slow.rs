@@ -1,4 +1,4 @@
-//! Every API server answers, but late: the holder keeps the lease, as client-go's would.
+//! With slow API servers the leader keeps the lease, as client-go does.
 
 use std::time::Duration;
 

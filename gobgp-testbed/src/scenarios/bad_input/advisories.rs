@@ -1,4 +1,4 @@
-//! The list of known parser bugs, each as its advisory describes it; the bytes are made by hand.
+//! Malformed messages constructed from advisories about other BGP parsers.
 
 use anyhow::Result;
 

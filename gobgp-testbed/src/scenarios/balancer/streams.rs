@@ -1,4 +1,4 @@
-//! What becomes of a connection that is passed on, whoever is behind it: no Kubernetes is needed.
+//! TCP stream handling in the load balancer, without Kubernetes.
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};

@@ -1,4 +1,4 @@
-//! A path that fails, a router that bounces, and packets that come from too far away.
+//! BFD under path failures, router restarts and packets beyond the hop limit.
 
 use std::time::Duration;
 

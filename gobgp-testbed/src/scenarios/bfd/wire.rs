@@ -1,4 +1,4 @@
-//! What passes on BFD's ports: how often, and from how far away; and routers that send nothing there.
+//! BFD packet intervals and TTLs, and routers without BFD.
 
 use std::net::IpAddr;
 use std::thread::sleep;

@@ -1,4 +1,4 @@
-//! Where the API server and its kubeconfig may be.
+//! Non-default API server ports and kubeconfig paths.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! Credentials whose rights come later.
+//! Bootstrap with credentials whose permissions are granted later.
 
 use std::net::IpAddr;
 use std::rc::Rc;

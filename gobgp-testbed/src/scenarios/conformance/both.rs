@@ -1,4 +1,4 @@
-//! Rows for which the operator has to ask: peers that dial us, and families that a peer must have.
+//! Conformance of opt-in features: incoming connections and required address families.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 

@@ -1,4 +1,4 @@
-//! Rows about the message header, and the message that is never answered.
+//! Conformance of message header and NOTIFICATION handling.
 
 use anyhow::Result;
 

@@ -1,4 +1,4 @@
-//! Rows about the OPEN, and messages that come when they should not.
+//! Conformance of OPEN handling and FSM errors.
 
 use std::net::Ipv4Addr;
 

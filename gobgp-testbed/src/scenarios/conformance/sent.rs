@@ -1,4 +1,4 @@
-//! Rows about what vipcast sends of itself.
+//! Conformance of the messages that vipcast originates.
 
 use std::time::Duration;
 

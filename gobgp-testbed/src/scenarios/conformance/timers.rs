@@ -1,4 +1,4 @@
-//! Rows about timers, by a clock on the wall: a few seconds each, all peers of a row at once.
+//! Conformance of timers, measured in real time with all peers of a case in parallel.
 
 use std::thread;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Rows about received UPDATEs.
+//! Conformance of UPDATE handling.
 
 mod attributes;
 

@@ -1,4 +1,4 @@
-//! One vipcast and one client-go contender for one Lease, and who led when.
+//! Runs vipcast and a client-go candidate on one Lease and records leadership.
 
 use std::rc::Rc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Twins: a second candidate under a node's own name.
+//! A second candidate with the same identity as the node.
 
 use std::net::IpAddr;
 

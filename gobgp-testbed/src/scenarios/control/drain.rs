@@ -1,4 +1,4 @@
-//! Draining by hand, without election.
+//! Manual drain without an election.
 
 use std::net::IpAddr;
 use std::rc::Rc;

@@ -1,4 +1,4 @@
-//! Under a lease.
+//! Status and drain with leader election.
 
 use std::net::IpAddr;
 use std::time::Duration;

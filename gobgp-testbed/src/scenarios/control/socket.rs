@@ -1,4 +1,4 @@
-//! The socket itself.
+//! Ownership, permissions and robustness of the control socket.
 
 use std::io::{Read as _, Write as _};
 use std::os::unix::fs::PermissionsExt as _;

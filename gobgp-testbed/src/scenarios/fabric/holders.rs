@@ -1,4 +1,4 @@
-//! The fence as the lease's holders keep it.
+//! The AS-path fence across successive leaders.
 
 use std::rc::Rc;
 use std::time::Duration;

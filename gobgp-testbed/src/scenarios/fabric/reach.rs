@@ -1,6 +1,5 @@
-//! What of a holder's metrics makes one router leave a dead holder, by what that one announced: the table in
-//! `docs/design/bgp.md`. kube-vip's routes have no MED and no prepends; so have vipcast's without an
-//! election.
+//! Checks which metrics make a router prefer the new leader over a dead one. Anycast routes stand in for kube-vip's,
+//! since neither has a MED or prepends.
 
 use std::rc::Rc;
 

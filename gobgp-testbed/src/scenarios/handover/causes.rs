@@ -1,4 +1,4 @@
-//! Why a leader hands over in good order: it is stopped, it is drained, or its own API server is dead.
+//! Handover triggers: shutdown, drain and failure of the local API server.
 
 use std::fmt;
 use std::time::Duration;

@@ -1,5 +1,4 @@
-//! The control run: the router alone replaces a route. gobgpd plays the nodes' part, by hand; the VIPs are bound on
-//! both, and stay so.
+//! Baseline without vipcast: gobgpd moves the route between two nodes that both keep the VIPs bound.
 
 use std::rc::Rc;
 use std::thread::sleep;

@@ -1,4 +1,4 @@
-//! Who uses the VIPs while they move: pings, new connections, and connections that stay; and what each of them felt.
+//! Measures pings, new connections and established connections during a handover.
 
 use std::fmt;
 use std::net::IpAddr;

@@ -1,5 +1,4 @@
-//! What goes wrong in a handover: the successor is dead, wakes up late, dies with the lease in its hand, or finds an offer
-//! that is none any more.
+//! Faults during a handover: a dead or late successor, and a stale offer.
 
 use std::time::Duration;
 

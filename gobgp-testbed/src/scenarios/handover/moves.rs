@@ -1,4 +1,4 @@
-//! The leader leaves or is taken out of service, and another node takes the VIPs without a gap.
+//! Runs a handover and checks that it causes no outage.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;

@@ -1,4 +1,4 @@
-//! `testbed handover`: every planned move many times by each router, and `docs/handover.{md,csv}`.
+//! `testbed handover`: repeats each kind of handover with each router and writes a report.
 
 use anyhow::Result;
 

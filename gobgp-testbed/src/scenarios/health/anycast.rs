@@ -1,4 +1,4 @@
-//! Without election: what the check says is what the routers hear.
+//! In anycast mode, the health check controls route advertisement.
 
 use std::net::IpAddr;
 use std::rc::Rc;

@@ -1,4 +1,4 @@
-//! Under a lease: who is unfit takes it last.
+//! Unhealthy candidates acquire the lease last.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! An API server that wants to know who asks.
+//! Health checks against an API server that requires authentication.
 
 use std::time::Duration;
 

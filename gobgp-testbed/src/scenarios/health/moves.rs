@@ -1,4 +1,4 @@
-//! Under a lease: a leader that is not fit, or not heard, hands over to a node that is.
+//! An unhealthy or disconnected leader hands over to a healthy node.
 
 use std::net::IpAddr;
 use std::rc::Rc;

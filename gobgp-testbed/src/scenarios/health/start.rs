@@ -1,4 +1,4 @@
-//! What the check costs a node that starts.
+//! The start-up delay added by the health check.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! kube-vip's manifests, as they were written for it.
+//! Runs manifests from past kube-vip versions.
 
 use std::fs;
 

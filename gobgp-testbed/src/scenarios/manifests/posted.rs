@@ -1,4 +1,4 @@
-//! Golden manifests at the API server.
+//! Validates the golden manifests against the API server.
 
 use std::fs;
 use std::path::Path;

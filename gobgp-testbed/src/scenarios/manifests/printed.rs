@@ -1,4 +1,4 @@
-//! A static pod from the command line to the route.
+//! Generates a static pod and runs it end to end.
 
 use std::net::IpAddr;
 use std::time::Duration;

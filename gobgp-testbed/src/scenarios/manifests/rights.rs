@@ -1,4 +1,4 @@
-//! What `manifest rbac` grants: enough, and no more.
+//! Checks that the permissions from `manifest rbac` are sufficient and minimal.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Neighbours from the API.
+//! BGP peer discovery through the Equinix Metal API.
 
 use std::net::IpAddr;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Elastic IPs: one device has the address, and that is the holder's.
+//! An Elastic IP is assigned only to the leader's device.
 
 use std::rc::Rc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! What goes wrong with the API, and what vipcast says of it.
+//! Reporting of Equinix Metal API errors.
 
 use std::time::Duration;
 

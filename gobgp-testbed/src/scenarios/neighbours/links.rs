@@ -1,4 +1,4 @@
-//! What the address is bound on: an interface that is made anew, a bridge, a VLAN of a bridge over a bond.
+//! VIPs on recreated interfaces, bridges, VLANs and bonds.
 
 use super::*;
 use crate::outcome::timing;

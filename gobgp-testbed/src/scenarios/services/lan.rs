@@ -1,4 +1,4 @@
-//! Services in the nodes' own LAN, where one node has an address.
+//! Services in ARP mode.
 
 use super::*;
 use crate::lan::Kernels;

@@ -1,4 +1,4 @@
-//! Nodes that are restarted or die, a control plane in the same process, and other programs in the same cluster.
+//! Services across node restarts and failures, and alongside the control plane and other load balancers.
 
 use super::lan::{lan_spec, owners, wait_owner};
 use super::*;

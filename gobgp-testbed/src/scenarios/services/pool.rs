@@ -1,4 +1,4 @@
-//! Addresses from a pool: each is given once, whoever gives it.
+//! Pool allocation stays unique when the allocator moves between nodes.
 
 use super::*;
 

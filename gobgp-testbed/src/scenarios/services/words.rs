@@ -1,4 +1,4 @@
-//! Which Services are served, and how, by which words of the configuration and of their own.
+//! The options and annotations that select and configure Services.
 
 use super::*;
 use crate::parts::api::Lease;

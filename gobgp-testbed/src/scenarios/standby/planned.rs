@@ -1,4 +1,4 @@
-//! The holder leaves in good order among standbys: its route gives way to another that the router knows already.
+//! Graceful handover to a standby whose route the router already has.
 
 use std::path::Path;
 use std::thread::sleep;

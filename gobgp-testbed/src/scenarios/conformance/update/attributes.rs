@@ -1,4 +1,4 @@
-//! What is wrong inside one attribute, and what that costs (RFC 7606 §3, §7).
+//! Error handling for malformed path attributes (RFC 7606 §3, §7).
 
 use anyhow::Result;
 
