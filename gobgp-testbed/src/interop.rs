@@ -137,7 +137,7 @@ fn stay(trials: &mut [Trial]) -> Result<()> {
         let stayed = if ups == usize::from(fits) { Ok(()) } else { Err(anyhow!("came up {ups} times")) };
         trial.check("stays", stayed);
         let silent = fits || said.contains(SILENCE);
-        trial.check("finds silence", if silent { Ok(()) } else { Err(anyhow!("the log does not say so")) });
+        trial.check("finds silence", if silent { Ok(()) } else { Err(anyhow!("the expected log line is missing")) });
     }
     Ok(())
 }

@@ -157,7 +157,8 @@ impl fmt::Display for Toll {
         let Self { near, far, lost, doubled, strays } = self;
         write!(
             f,
-            "silent for {near:.1?} in the LAN, {far:.1?} behind the router; lost {lost}; two owners {doubled:.1?}; strays {strays}"
+            "outage {near:.1?} on the LAN, {far:.1?} behind the router; lost {lost}; dual ownership {doubled:.1?}; \
+             strays {strays}"
         )
     }
 }
@@ -311,7 +312,7 @@ impl<'a> Lan<'a> {
         let probe = self.ask(vip())?;
         wait::until("one node alone to answer", PATIENCE, || {
             let since = clock::now().saturating_sub(CALM);
-            let first = probe.answers()?.first().context("nobody answers")?.sent;
+            let first = probe.answers()?.first().context("no reply")?.sent;
             let nodes = probe.answered_by(since)?;
             match nodes.keys().collect::<Vec<_>>()[..] {
                 [Some(node)] if first < since => Ok(*node),
@@ -323,7 +324,7 @@ impl<'a> Lan<'a> {
     /// Waits until the holder knows both others as fit, where the program is vipcast.
     fn wait_others(&self, holder: u8) -> Result<()> {
         let speaker = self.speaker(holder)?;
-        wait::until("the holder to know two others that are fit", PATIENCE, || {
+        wait::until("the leader to see two healthy candidates", PATIENCE, || {
             let nodes = speaker.candidates();
             ensure!(nodes.len() >= 2, "it knows {nodes:?}");
             Ok(())

@@ -34,7 +34,7 @@ pub(super) fn from_gobgp(attribute: impl Fn(u64, &str) -> Option<Value>) -> Resu
     };
     let mut all = BTreeSet::new();
     for value in list(8, "communities") {
-        let value = value.as_u64().with_context(|| format!("the community {value} is no number"))?;
+        let value = value.as_u64().with_context(|| format!("the community {value} is not a number"))?;
         all.insert(format!("{}:{}", value >> 16, value & 0xffff));
     }
     for entry in list(16, "value") {

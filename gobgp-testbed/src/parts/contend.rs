@@ -106,7 +106,7 @@ impl Contender {
     /// # Errors
     /// When it does not in time; with all it said.
     pub fn wait_said(&self, what: &str, within: Duration) -> Result<Duration> {
-        wait::until(&format!("client-go to say {what:?}"), within, || {
+        wait::until(&format!("client-go to log {what:?}"), within, || {
             self.process.alive()?;
             let said = self.said();
             let found = said.iter().find(|(_, words)| words == what);

@@ -35,13 +35,13 @@ impl Heard {
     /// # Errors
     /// When the router is not gobgpd, or does not answer.
     pub fn start(router: &Router, prefix: &str) -> Result<Self> {
-        ensure!(router.kind() == Kind::Gobgpd, "only gobgpd tells what it hears");
+        ensure!(router.kind() == Kind::Gobgpd, "only gobgpd can stream received updates");
         let standing = router.paths(prefix)?.len();
         let process = router.host().spawn("heard", &cached("gobgp")?, |command| {
             command.args(["-j", "-p", API_PORT, "monitor", "adj-in", "--current"]);
         })?;
         let heard = Self { process, prefix: prefix.to_owned() };
-        wait::until("what stands in the table", Duration::from_secs(10), || {
+        wait::until("the initial table dump", Duration::from_secs(10), || {
             let words = heard.words()?;
             ensure!(words.len() >= standing, "{words:?}");
             Ok(())

@@ -162,7 +162,7 @@ impl Kubelet {
         let list = |key: &str| container.get(key).and_then(Value::as_array).cloned();
         let mut words = list("command").unwrap_or_else(|| vec!["/kube-vip".into()]);
         words.extend(list("args").unwrap_or_default());
-        let words = words.iter().map(|word| word.as_str().map(quoted).context("a word is no text"));
+        let words = words.iter().map(|word| word.as_str().map(quoted).context("an argument is not a string"));
         Ok(words.collect::<Result<Vec<_>>>()?.join(" "))
     }
 

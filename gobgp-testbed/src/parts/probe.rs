@@ -86,7 +86,7 @@ impl Probe {
     pub fn lost(&self, from: Duration) -> Result<usize> {
         let to = clock::now();
         // Who was asked a moment ago may answer still, and later than who was asked after him.
-        wait::promptly("answers to later questions", LATEST * 10, || {
+        wait::promptly("replies to later pings", LATEST * 10, || {
             let is_late = |answer: &Answer| answer.sent > to + LATEST;
             self.answers()?.iter().any(is_late).then_some(()).context("none yet")
         })?;

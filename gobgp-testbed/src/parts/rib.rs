@@ -57,11 +57,11 @@ impl Rib {
 
     fn wait_ready(&self, host: &Host) -> Result<()> {
         let gobgp = paths::cached("gobgp")?;
-        wait::until("gobgp monitor to tell of changes", Duration::from_secs(10), || {
+        wait::until("gobgp monitor to report changes", Duration::from_secs(10), || {
             host.exec(&gobgp, &["global", "rib", "add", MARKER])?;
             host.exec(&gobgp, &["global", "rib", "del", MARKER])?;
             let told = self.changes().iter().any(|change| change.prefix == MARKER && change.gone);
-            told.then_some(()).context("nothing told yet")
+            told.then_some(()).context("no update yet")
         })
     }
 

@@ -358,7 +358,7 @@ impl Router {
             Kind::Gobgpd => gobgpd::up_mark(&self.host, peer),
             Kind::Bird => bird::up_mark(&self.host, peer),
             Kind::Frr => frr::up_mark(&self.host, peer),
-            Kind::Openbgpd | Kind::Exabgp => bail!("{} does not say it", self.kind),
+            Kind::Openbgpd | Kind::Exabgp => bail!("{} does not report it", self.kind),
         }
     }
 

@@ -55,7 +55,7 @@ pub(super) fn the_nodes_own(cluster: &mut Cluster) -> Result<()> {
     ensure!(status.code() == Some(1), "it ended with {status}");
     let said = vipcast.said();
     let expected = [&own.to_string(), "data0", "/24"];
-    ensure!(said.lines().any(|line| expected.iter().all(|value| line.contains(value))), "it said {said:?}");
+    ensure!(said.lines().any(|line| expected.iter().all(|value| line.contains(value))), "unexpected output: {said:?}");
     ensure!(scopes(cluster.site.node(3)?, Net::Data.device())? == before, "the node's addresses changed");
     Ok(())
 }

@@ -49,7 +49,7 @@ fn gives_way(cluster: &mut Cluster) -> Result<()> {
 
     let killed = clock::now();
     cluster.servers.get_mut(0).context("no API server")?.kill();
-    wait::until("n1 to let go of the lease", SOON, || {
+    wait::until("n1 to release the lease", SOON, || {
         let holder = holder()?;
         ensure!(holder != "n1", "it holds it");
         Ok(())
@@ -58,14 +58,14 @@ fn gives_way(cluster: &mut Cluster) -> Result<()> {
     let paths = bird.paths(PREFIX)?;
     ensure!(paths.is_empty(), "the lease is given back, and BIRD has {paths:?}");
     cluster.site.node(1)?.expect_address("lo", IpAddr::V4(VIP), false)?;
-    figure("own API server killed to the lease given back", clock::since(killed));
+    figure("local API server killed to lease release", clock::since(killed));
     wait::until("client-go to hold the lease", SOON, || {
         let holder = holder()?;
         ensure!(holder == GO, "{holder:?} holds it");
         Ok(())
     })?;
     let took = clock::since(killed);
-    figure("own API server killed to client-go's hold on the lease", took);
+    figure("local API server killed to takeover by client-go", took);
     timing!(took < WITHIN, "client-go acquired the lease after {took:?}");
 
     // It is a candidate still, and fit again.

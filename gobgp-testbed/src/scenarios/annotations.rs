@@ -148,7 +148,7 @@ fn awaited(cluster: &mut Cluster) -> Result<()> {
     wait_waiting(&vipcast, &wrong.join("; "))?;
     ensure!(cluster.lease()?.is_none(), "there is a Lease");
     timed(
-        "SIGTERM to the end of a vipcast that waits",
+        "SIGTERM to exit while waiting for annotations",
         || vipcast.term(),
         || {
             let status = vipcast.wait_exit(SOON)?;
@@ -239,7 +239,7 @@ fn followed(cluster: &mut Cluster) -> Result<()> {
     let touched = Watch::new(&vipcast, frr.kind().address());
     let multihop = [("bgp-peers-1-peer-multi-hop", json!("true"))];
     timed(
-        "an annotation to FRR's session made anew",
+        "annotation change to FRR session re-established",
         || annotate(cluster, "n1", &multihop),
         || touched.wait_words(&["to=Established"]).map(drop),
     )?;

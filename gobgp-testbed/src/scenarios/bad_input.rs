@@ -141,9 +141,9 @@ fn byte_by_byte(site: &mut Site) -> Result<()> {
             Event::Message(_) | Event::Silence => {}
             Event::End(end) => anyhow::bail!("the connection ended by {end:?}"),
         }
-        ensure!(clock::since(start) < SOON * 2, "the session still stands");
+        ensure!(clock::since(start) < SOON * 2, "the session is still up");
     };
-    figure("hold time 3, a message that never ends: 4/0 after", clock::since(start));
+    figure("incomplete message to NOTIFICATION 4/0 (hold time 3)", clock::since(start));
     ensure!(goodbye.bytes == wire::notification(4, 0, &[]), "{goodbye}");
     ensure!(endless.rest(SOON)?.1 == End::Closed, "the connection was reset");
     vipcast.alive()

@@ -68,7 +68,7 @@ fn play(cluster: &mut Cluster) -> Result<()> {
     })?;
     cluster.servers.get(1).context("no API server")?.process()?.thaw()?;
     all(&[1, 2, 3])?;
-    figure("a connection takes", {
+    figure("connection latency", {
         let began = clock::now();
         cluster.https(VIP.into())?;
         clock::since(began)
@@ -85,7 +85,7 @@ fn play(cluster: &mut Cluster) -> Result<()> {
         let _ = cluster.https(VIP.into());
         longest = longest.max(clock::since(asked));
     }
-    figure("a client of a frozen API server waits for", longest);
+    figure("client delay with a frozen API server", longest);
     timing!(longest < FROZEN, "a client waited for {longest:?}");
     let after = answers(cluster)?;
     ensure!(after == BTreeSet::from([3]), "{after:?} answer while one is frozen");

@@ -196,7 +196,7 @@ pub(super) fn admin_down(site: &mut Site) -> Result<()> {
     let text = pair.router.log()?.of_last_start();
     let told: Vec<&str> = text.lines().filter(|line| line.contains("%NOTIFICATION")).collect();
     let read = matches!(told.as_slice(), [line] if line.contains("received") && line.contains("6/2"));
-    ensure!(read, "frr says {told:?}");
+    ensure!(read, "FRR reports {told:?}");
     Ok(())
 }
 

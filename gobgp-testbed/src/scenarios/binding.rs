@@ -104,7 +104,7 @@ fn interface_anew(site: &mut Site) -> Result<()> {
     make(&node)?;
     let start = clock::now();
     gobgpd.wait_best(PREFIX, node_address(1), SOON)?;
-    figure("the interface is there again; announced after", clock::since(start));
+    figure("interface recreated to advertisement", clock::since(start));
     node.expect_address(DEVICE, IpAddr::V4(VIP), true)?;
     remove(&node)?;
     let said = vipcast.said();
@@ -127,7 +127,7 @@ fn interface_gone(cluster: &mut Cluster) -> Result<()> {
     remove(&nodes[0])?;
     cluster.wait_holder("n2", SOON * 2)?;
     gobgpd.wait_best(PREFIX, node_address(2), SOON)?;
-    figure("the leader's interface is gone; another node announces after", clock::since(start));
+    figure("leader's interface deleted to takeover", clock::since(start));
     // It tried more often than it said so.
     let failures = vipcasts.first().context("no vipcast")?.logged(&event("address_change_failed"));
     ensure!(failures.len() == 1, "expected one failed bind in the log: {failures:#?}");
@@ -161,10 +161,10 @@ fn cannot_serve(cluster: &mut Cluster) -> Result<()> {
         let spec = flaw(cluster.spec(number, &[&gobgpd])?.flag("address", VIP6));
         vipcasts.push(cluster.site.vipcast(number, &spec)?);
         cluster.wait_holder(&format!("n{number}"), SOON)?;
-        wait::until(&format!("n{number} to say what it cannot"), SOON, || {
-            let note = cluster.api(1)?.lease_at(&format!("{LEASE}.n{number}"))?.context("it says nothing")?;
+        wait::until(&format!("n{number} to report the failure"), SOON, || {
+            let note = cluster.api(1)?.lease_at(&format!("{LEASE}.n{number}"))?.context("nothing was reported")?;
             let reason = note.annotation("vipcast.io/reason").unwrap_or_default();
-            ensure!(reason.contains(why), "it says {reason:?}");
+            ensure!(reason.contains(why), "unexpected reason: {reason:?}");
             Ok(())
         })?;
     }
@@ -204,8 +204,8 @@ fn rtnl_held(cluster: &mut Cluster) -> Result<()> {
     ensure!(lock.wait_exit(SOON)?.success(), "the lock was not held to the end: {}", lock.said());
     session.undisturbed()?;
     let silence = probe.silence(start, clock::now())?;
-    figure("nobody could change an address for 3 s; the longest silence for a neighbour", silence);
-    timing!(silence < UNNOTICED, "silent for {silence:?}");
+    figure("longest LAN outage with RTNL locked for 3 s", silence);
+    timing!(silence < UNNOTICED, "the outage lasted {silence:?}");
     Ok(())
 }
 
@@ -247,13 +247,13 @@ fn many(cluster: &mut Cluster) -> Result<()> {
     let cut = clock::now();
     cluster.site.lab.cut(&node, Net::Management, Cut::Both)?;
     has(0)?;
-    figure("all are withdrawn, from the cut of the API on, after", clock::since(cut));
+    figure("API partition to all VIPs withdrawn", clock::since(cut));
     wait::until("all to be unbound", SOON * 2, || {
         let left = node.addresses("lo")?.len();
         ensure!(left <= 2, "{left} are left");
         Ok(())
     })?;
-    figure("and unbound after", clock::since(cut));
+    figure("API partition to all VIPs unbound", clock::since(cut));
     Ok(())
 }
 
@@ -371,6 +371,6 @@ fn other_copy(site: &mut Site) -> Result<()> {
     std::io::Write::write_all(&mut client, b"still here")?;
     let mut heard = [0; 10];
     std::io::Read::read_exact(&mut server, &mut heard).context("the connection was reset")?;
-    ensure!(&heard == b"still here", "{heard:?} came");
+    ensure!(&heard == b"still here", "received {heard:?}");
     remove(&node)
 }

@@ -255,10 +255,10 @@ fn join(cluster: &mut Cluster) -> Result<()> {
 /// Waits until a node says in its own Lease that it is fit.
 fn wait_fit(cluster: &Cluster, number: u8) -> Result<()> {
     let path = format!("{}.n{number}", crate::parts::api::LEASE);
-    wait::until(&format!("n{number} to be a fit candidate"), SOON, || {
-        let lease = cluster.api(1)?.lease_at(&path)?.context("it says nothing")?;
+    wait::until(&format!("n{number} to be a healthy candidate"), SOON, || {
+        let lease = cluster.api(1)?.lease_at(&path)?.context("nothing was reported")?;
         let fitness = lease.annotation("vipcast.io/fitness").unwrap_or_default();
-        ensure!(fitness == "fit", "it says {fitness:?}");
+        ensure!(fitness == "fit", "the reported health is {fitness:?}");
         Ok(())
     })
 }

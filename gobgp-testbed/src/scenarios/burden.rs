@@ -167,7 +167,7 @@ fn full_table(site: &mut Site) -> Result<()> {
         "    figure: memory before {} KiB (at most {}), after {} KiB (at most {})",
         before.0, before.1, after.0, after.1
     );
-    pulse.check("the peer that tells them")?;
+    pulse.check("the flooding peer")?;
     other_pulse.check("another peer")?;
     let more = after.1.saturating_sub(before.0);
     ensure!(more <= MORE_KIB, "the memory grew by {more} KiB");
@@ -248,10 +248,10 @@ fn zero_window(cluster: &mut Cluster) -> Result<()> {
     cluster.site.lab.cut(&node, Net::Management, Cut::Both)?;
     // The peer goes on speaking, and reads nothing: only a reset ends this.
     let reset = wait::until("the reset", SPEAKS * 3, || match session.send(KEEPALIVE) {
-        Ok(()) => Err(anyhow!("the connection stands")),
+        Ok(()) => Err(anyhow!("the connection is still open")),
         Err(_) => Ok(clock::since(cut)),
     })?;
-    figure("a peer with a zero window is reset, from the cut of the API on, after", reset);
+    figure("API partition to reset of a zero-window peer", reset);
     wait::until("the VIPs to be unbound", Duration::from_secs(2), || {
         node.expect_address("lo", IpAddr::V4(VIP), false)?;
         node.expect_address("lo", IpAddr::V6(VIP6), false)
@@ -273,7 +273,7 @@ fn told_in_time(capture: &Capture, cut: Duration) -> Result<()> {
     let withdrawal =
         capture.wait("a withdrawal to gobgpd", cut, SOON, |seen| seen.to == healthy && seen.what == What::Withdraw)?;
     let took = withdrawal.at.saturating_sub(cut);
-    figure("a healthy peer is told the withdrawal after", took);
+    figure("withdrawal reaches a healthy peer after", took);
     ensure!(took < SPEAKS + SLACK, "the withdrawal came after the entitlement");
     Ok(())
 }

@@ -36,7 +36,7 @@ fn lacking(site: &mut Site) -> Result<()> {
     let failure = event("bgp_passive_failed").field("peer", format!("{awaited}:179"));
     vipcast.wait_log(&failure.mentions("0.0.0.0:179").mentions(denied), SOON)?;
     let control = Control::of(site.node(1)?);
-    wait::until("the status to say both", SOON, || {
+    wait::until("the status to report both errors", SOON, || {
         let status = control.status(began)?;
         let peers = status.pointer("/peers").and_then(Value::as_array).cloned().unwrap_or_default();
         let errors: Vec<&str> =

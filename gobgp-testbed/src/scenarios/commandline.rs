@@ -167,7 +167,7 @@ fn refused(node: &Host, spec: &Spec, expected: &[String]) -> Result<()> {
     let said = process.said();
     ensure!(status.code() == Some(1), "{:?} ended with {status}:\n{said}", spec.words());
     let lines: Vec<&str> = said.lines().collect();
-    ensure!(lines == expected, "{:?} said\n{said}\ninstead of\n{}", spec.words(), expected.join("\n"));
+    ensure!(lines == expected, "{:?} printed\n{said}\ninstead of\n{}", spec.words(), expected.join("\n"));
     Ok(())
 }
 

@@ -43,7 +43,7 @@ pub(super) const ROWS: &[Scenario] = &[
     },
     Scenario {
         name: "20-identifier",
-        shows: "RFC 6286: any Identifier but 0, and but ours inside an AS, or 2/3",
+        shows: "RFC 6286: a BGP Identifier of 0, or the local one over iBGP, gets 2/3",
         run: Run::Site(open::identifier),
     },
     Scenario {
@@ -51,10 +51,14 @@ pub(super) const ROWS: &[Scenario] = &[
         shows: "RFC 4271 6.2, RFC 5492: unknown parameters 2/4, broken lengths 2/0, unknown capabilities ignored",
         run: Run::Site(open::parameters),
     },
-    Scenario { name: "20-hold-time", shows: "RFC 4271 6.2: 0, or 3 and more, or 2/6", run: Run::Site(open::hold_time) },
+    Scenario {
+        name: "20-hold-time",
+        shows: "RFC 4271 6.2: a hold time of 1 or 2 gets 2/6",
+        run: Run::Site(open::hold_time),
+    },
     Scenario {
         name: "20-required-capability",
-        shows: "RFC 5492 5: 2/7 with what is missing, only where asked for",
+        shows: "RFC 5492 5: 2/7 lists missing capabilities, only if they are required",
         run: Run::Site(both::required_capability),
     },
     Scenario {
@@ -64,12 +68,12 @@ pub(super) const ROWS: &[Scenario] = &[
     },
     Scenario {
         name: "20-unexpected-message",
-        shows: "RFC 6608: 5/1, 5/2, 5/3 with the type of the message, whatever is in it",
+        shows: "RFC 6608: an unexpected message gets 5/1, 5/2 or 5/3 with its type",
         run: Run::Site(open::unexpected),
     },
     Scenario {
         name: "20-hold-timer",
-        shows: "RFC 4271 6.5: silent for the hold time: 4/0, and dialled again",
+        shows: "RFC 4271 6.5: hold timer expiry sends 4/0 and reconnects",
         run: Run::Site(timers::hold_timer),
     },
     Scenario {
@@ -84,7 +88,8 @@ pub(super) const ROWS: &[Scenario] = &[
     },
     Scenario {
         name: "20-collision",
-        shows: "RFC 4271 6.8, RFC 6286: the higher Identifier's connection stays, the other gets 6/7; strangers 6/5",
+        shows: "RFC 4271 6.8, RFC 6286: the higher Identifier wins a collision, the loser gets 6/7; unknown peers get \
+             6/5",
         run: Run::Site(both::collision),
     },
     Scenario {
@@ -94,12 +99,12 @@ pub(super) const ROWS: &[Scenario] = &[
     },
     Scenario {
         name: "20-jitter",
-        shows: "RFC 4271 10: twelve sessions cut at once do not come back at once",
+        shows: "RFC 4271 10: jitter spreads the reconnects of twelve sessions",
         run: Run::Site(timers::jitter),
     },
     Scenario {
         name: "20-connect-retry",
-        shows: "RFC 4271 8.1.1: delays that double for a peer that refuses, none after a session that lasted",
+        shows: "RFC 4271 8.1.1: exponential backoff for a refusing peer, reset by a stable session",
         run: Run::Site(timers::connect_retry),
     },
     Scenario {
@@ -119,7 +124,7 @@ pub(super) const ROWS: &[Scenario] = &[
     },
     Scenario {
         name: "20-duplicate-attributes",
-        shows: "RFC 7606 3(g): the first one counts; multiprotocol ones 3/1",
+        shows: "RFC 7606 3(g): the first duplicate attribute is used; duplicate multiprotocol attributes get 3/1",
         run: Run::Site(update::duplicates),
     },
     Scenario {
@@ -139,12 +144,12 @@ pub(super) const ROWS: &[Scenario] = &[
     },
     Scenario {
         name: "20-withdrawal-at-once",
-        shows: "RFC 4271 9.2.1.1: a withdrawal waits for nothing",
+        shows: "RFC 4271 9.2.1.1: withdrawals are not delayed",
         run: Run::Site(sent::withdrawal),
     },
     Scenario {
         name: "20-end-of-rib",
-        shows: "RFC 4724 2: routes, then the end of each family that was agreed on",
+        shows: "RFC 4724 2: End-of-RIB follows the routes of each negotiated family",
         run: Run::Site(sent::end_of_rib),
     },
     Scenario {
@@ -154,19 +159,15 @@ pub(super) const ROWS: &[Scenario] = &[
     },
     Scenario {
         name: "20-send-hold",
-        shows: "RFC 9687: a peer that reads nothing is given up, though it speaks",
+        shows: "RFC 9687: the send hold timer closes a session whose peer sends but does not read",
         run: Run::Site(timers::send_hold),
     },
     Scenario {
         name: "20-import-nothing",
-        shows: "RFC 8212: what a peer tells goes to no other peer and into no table",
+        shows: "RFC 8212: received routes are neither propagated nor installed",
         run: Run::Site(sent::import_nothing),
     },
-    Scenario {
-        name: "20-ttl",
-        shows: "RFC 4271 5.1.3: TTL 1 to another AS, not to our own or a multihop peer",
-        run: Run::Site(sent::ttl),
-    },
+    Scenario { name: "20-ttl", shows: "RFC 4271 5.1.3: TTL 1 for single-hop eBGP only", run: Run::Site(sent::ttl) },
 ];
 
 /// The scripted speaker's number on the data network.

@@ -73,7 +73,7 @@ fn vipcast_leaves(cluster: &mut Cluster, duels: &mut [Duel]) -> Result<()> {
     for duel in &mut *duels {
         let given = duel.vipcast_left()?;
         let took = duel.contender()?.wait_said("started leading", SOON)?.saturating_sub(given);
-        duel.figure("vipcast gives the lease back -> contender leads (it looks every 1 to 2.2 retry periods)", took);
+        duel.figure("vipcast releases the lease -> contender leads (polling every 1 to 2.2 retry periods)", took);
         timing!(took < duel.timing.look() + AT_ONCE, "the contender took {took:?}");
         duel.silent()?;
     }

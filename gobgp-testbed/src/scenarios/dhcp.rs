@@ -230,7 +230,7 @@ fn service(cluster: &mut Cluster) -> Result<()> {
         Ok(())
     })?;
     timed(
-        "the Service is deleted; the server has its address back",
+        "Service deletion to DHCP release",
         || web.delete(),
         || {
             wait::until("the lease to end", SOON * 2, || {

@@ -67,9 +67,9 @@ fn check(site: &mut Site) -> Result<()> {
         let status = process.wait_exit(SOON)?;
         let said = process.said();
         ensure!(status.code() == Some(code), "{:?} ended with {status}:\n{said}", spec.words());
-        ensure!(said.contains(words), "{:?} said\n{said}\nwithout {words:?}", spec.words());
+        ensure!(said.contains(words), "{:?} printed\n{said}\nwithout {words:?}", spec.words());
         let table = said.contains("max outage");
-        ensure!(table == (code != 1), "{:?} said\n{said}", spec.words());
+        ensure!(table == (code != 1), "{:?} printed\n{said}", spec.words());
     }
     ensure!(node.addresses("lo")? == before, "an address was bound");
     Ok(())

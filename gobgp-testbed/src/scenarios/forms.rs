@@ -71,7 +71,7 @@ fn play(site: &mut Site) -> Result<()> {
     vipcast.term()?;
     vipcast.wait_exit(SOON)?;
     let bad = read(capture.file(), BAD, &["frame.number", "_ws.expert.message"])?;
-    ensure!(bad.is_empty(), "Wireshark says {bad:?}");
+    ensure!(bad.is_empty(), "Wireshark reports {bad:?}");
     Ok(())
 }
 

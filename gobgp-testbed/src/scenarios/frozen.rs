@@ -84,7 +84,7 @@ fn thaw(cluster: &Cluster, pair: &Pair, moved: &Moved, frozen: Duration) -> Resu
     let answers = pair.probe.answers()?;
     let last = answers.iter().rfind(|answer| answer.node == Some(1)).context("n1 never answered")?;
     println!(
-        "    figure: n1's last answer {:.1?} after the freeze, n2's first {:.1?} after it, longest silence {:.1?}",
+        "    figure: freeze to n1's last reply {:.1?}, to n2's first reply {:.1?}; longest outage {:.1?}",
         last.received.saturating_sub(frozen),
         moved.first_answer.saturating_sub(frozen),
         pair.probe.silence(frozen, clock::now())?
@@ -100,7 +100,7 @@ fn supervised(site: &mut Site) -> Result<()> {
     socket.set_read_timeout(Some(SOON))?;
     let hear = || -> Result<String> {
         let mut message = [0; 64];
-        let length = socket.recv(&mut message).context("systemd hears nothing")?;
+        let length = socket.recv(&mut message).context("systemd received no notification")?;
         Ok(String::from_utf8_lossy(message.get(..length).unwrap_or_default()).trim_end().to_owned())
     };
     let spec = site.spec(1, &[&gobgpd]).env("NOTIFY_SOCKET", path.display()).env("WATCHDOG_USEC", 300_000);
@@ -112,14 +112,14 @@ fn supervised(site: &mut Site) -> Result<()> {
     vipcast.wait_log(&event("fault_hang"), SOON)?;
     socket.set_read_timeout(Some(Duration::from_millis(600)))?;
     // What was said before is heard still.
-    wait::until("systemd to hear nothing", SOON, || match hear() {
+    wait::until("notifications to systemd to stop", SOON, || match hear() {
         Ok(said) => anyhow::bail!("{said}"),
         Err(_) => vipcast.alive(),
     })?;
     vipcast.kill();
     let vipcast = site.vipcast(1, &spec)?;
     let hears = |expected: &str| {
-        wait::until(&format!("systemd to hear {expected}"), SOON, || {
+        wait::until(&format!("systemd to receive {expected}"), SOON, || {
             let said = hear()?;
             ensure!(said == expected, "{said}");
             Ok(())
@@ -145,7 +145,7 @@ fn hung(cluster: &mut Cluster) -> Result<()> {
         offset.expect("a route was gone", Duration::from_secs(1), BOUND + NOISE)?;
     }
     let moved = pair.wait_moved(cluster)?;
-    println!("    figure: silence {:.2?}", pair.probe.silence(hang, moved.first_answer)?);
+    println!("    figure: outage {:.2?}", pair.probe.silence(hang, moved.first_answer)?);
     pair.expect_tables(&[moved.route()])?;
     pair.one.never_logged_since(mark, &event("session_state")).context("the runtime was not hung")?;
     pair.expect_no_return(&moved)?;

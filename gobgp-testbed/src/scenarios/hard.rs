@@ -107,7 +107,7 @@ pub(super) fn silent(what: &str, pair: &Pair, from: Duration, moved: &Moved, wor
         Ok(())
     })?;
     let silence = pair.probe.silence(from, clock::now())?;
-    println!("    figure: {what}: silent for {} ms, foretold {} ms", silence.as_millis(), worst.as_millis());
-    timing!(silence <= worst + NOISE, "{what}: silent for {silence:?}, foretold {worst:?}");
+    println!("    figure: {what}: outage {} ms, predicted {} ms", silence.as_millis(), worst.as_millis());
+    timing!(silence <= worst + NOISE, "{what}: outage {silence:?}, predicted {worst:?}");
     Ok(())
 }

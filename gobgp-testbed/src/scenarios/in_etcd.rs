@@ -36,7 +36,7 @@ pub(super) const WITHOUT_KUBERNETES: &[Scenario] = &[
 
 /// The node whose route the router takes.
 fn holder(router: &Router) -> Result<u8> {
-    let best = router.best(PREFIX)?.context("nobody announces")?.next_hop;
+    let best = router.best(PREFIX)?.context("no node advertises")?.next_hop;
     (1..=3).find(|number| node_address(*number) == best).with_context(|| format!("{best} announces"))
 }
 
@@ -58,14 +58,14 @@ fn play(site: &mut Site) -> Result<()> {
     let status = first.wait_exit(SOON)?;
     ensure!(status.code() == Some(0), "{}", first.said());
     first.wait_log(&event("handover_complete"), Duration::ZERO)?;
-    figure("handed over and gone after", clock::since(stopped));
+    figure("handover and exit", clock::since(stopped));
     let number = holder(&gobgpd)?;
     let (next, _) = others.iter().zip(2..).find(|(_, other)| *other == number).context("n1 announces still")?;
     let killed = clock::now();
     next.kill();
     let last = 5 - number;
     gobgpd.wait_best(PREFIX, node_address(last), SOON)?;
-    figure("a killed holder is followed after", clock::since(killed));
+    figure("leader killed to takeover", clock::since(killed));
     // One member of three left is no majority.
     let members = &etcd.members;
     for member in members.iter().take(2) {

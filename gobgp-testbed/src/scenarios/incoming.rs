@@ -96,7 +96,7 @@ fn passive(site: &mut Site) -> Result<()> {
     }
     for session in &sessions {
         let dialled = session.changes().into_iter().find(|line| line.contains("to=Connect"));
-        ensure!(dialled.is_none(), "vipcast dialled a router that it is to wait for: {dialled:?}");
+        ensure!(dialled.is_none(), "vipcast connected to a passive peer: {dialled:?}");
     }
     Ok(())
 }
@@ -107,7 +107,7 @@ fn a_stranger_is_refused(site: &mut Site, vipcast: &Process) -> Result<()> {
     let mut session = Session::dial(&stranger, SocketAddr::new(IpAddr::V4(Net::Data.v4(60)), 0), node_port(179))?;
     session.expect(&wire::notification(6, 5, &[]))?;
     let end = session.next(SOON)?;
-    ensure!(end == Event::End(End::Closed), "the stranger's connection ended with {end:?}");
+    ensure!(end == Event::End(End::Closed), "the unknown peer's connection ended with {end:?}");
     vipcast.alive()
 }
 
@@ -182,7 +182,7 @@ fn other_ports(site: &mut Site) -> Result<()> {
     let from = SocketAddr::new(Kind::Bird.address(), 0);
     let bird = site.router_host(Kind::Bird)?;
     let closed = Session::dial(&bird, from, node_port(179));
-    ensure!(closed.is_err(), "somebody listens at port 179");
+    ensure!(closed.is_err(), "port 179 has a listener");
     vipcast.alive()
 }
 

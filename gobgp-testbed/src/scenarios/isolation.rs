@@ -46,7 +46,7 @@ pub(super) fn cut_off(cluster: &mut Cluster) -> Result<()> {
     }
     node.expect_address(LO, VIP_ADDRESS, false)?;
     let moved = pair.wait_moved(cluster)?;
-    println!("    figure: silence {:.2?}", pair.probe.silence(cut, moved.first_answer)?);
+    println!("    figure: outage {:.2?}", pair.probe.silence(cut, moved.first_answer)?);
     // The fence: the dead holder's route still stands in all four, and loses.
     pair.expect_tables(&[pair.before(false), moved.route()])?;
     let mark = pair.one.log().mark();
@@ -68,7 +68,7 @@ pub(super) fn management_cut(cluster: &mut Cluster) -> Result<()> {
     }
     wait::until("n1 to unbind the VIP", SOON, || node.expect_address(LO, VIP_ADDRESS, false))?;
     let moved = pair.wait_moved(cluster)?;
-    println!("    figure: silence {:.2?}", pair.probe.silence(cut, moved.first_answer)?);
+    println!("    figure: outage {:.2?}", pair.probe.silence(cut, moved.first_answer)?);
     let healed = pair.one.log().mark();
     cluster.site.lab.heal_all()?;
     pair.one.wait_log_since(healed, &event("leader_changed").field("holder", "n2"), SOON)?;
@@ -118,7 +118,7 @@ fn one_way(cluster: &mut Cluster, cut: Cut) -> Result<()> {
     cluster.site.lab.cut(&node, Net::Data, cut)?;
     pair.one.wait_log_since(mark, &event("serving_degraded").field_has("reason", "no BGP session"), SOON)?;
     let moved = pair.wait_moved(cluster)?;
-    println!("    figure: {cut:?}: silence {:.2?}", pair.probe.silence(start, moved.first_answer)?);
+    println!("    figure: {cut:?}: outage {:.2?}", pair.probe.silence(start, moved.first_answer)?);
     cluster.site.lab.heal_all()?;
     pair.one.wait_log_since(mark, &event("serving_recovered"), SOON * 2)?;
     pair.expect_settled(cluster, &moved)

@@ -71,13 +71,13 @@ fn play(cluster: &mut Cluster, failure: Failure, most: Duration, times: usize) -
         let toll = lan.fail(failure)?;
         println!("    figure: {failure}: {toll}");
         let Toll { near, far, lost, doubled, strays } = toll;
-        timing!(near < most && far < most, "silent for longer than {most:?}");
+        timing!(near < most && far < most, "the outage exceeded {most:?}");
         let is_lossless = matches!(failure, Failure::Stopped | Failure::ServerDead | Failure::ServerKilled);
         let is_handover = is_lossless || failure == Failure::NoCarrier;
         let overlap = if is_handover { Duration::from_millis(100) } else { Duration::ZERO };
         ensure!(!is_lossless || lost == 0, "{lost} pings were lost");
         ensure!(doubled <= overlap, "two owners for {doubled:?}");
-        ensure!(strays == 0, "{strays} questions went back to the old holder");
+        ensure!(strays == 0, "{strays} pings returned to the former leader");
     }
     Ok(())
 }
@@ -102,7 +102,7 @@ fn resumed(cluster: &mut Cluster) -> Result<()> {
     lan.speak(holder)?;
     goes_on(killed)?;
     let (next, silence) = (lan.settle(Duration::ZERO)?, probe.silence(from, clock::now())?);
-    figure("the longest silence for a neighbour", silence);
+    figure("longest LAN outage", silence);
     let (answered, doubled) = (probe.answered_by(from)?, lan.kernels().doubled(from)?);
     ensure!(next == holder && answered.keys().eq([&Some(holder)]), "n{next} has it; answers came from {answered:?}");
     ensure!(doubled.is_zero(), "dual ownership for {doubled:?}");

@@ -153,8 +153,8 @@ fn drain(site: &mut Site) -> Result<()> {
         wait_paths(router, PREFIX, &expected)?;
     }
     let told = clock::since(asked);
-    timing!(told < DRAIN, "the routers were looked at only after {told:?}");
-    figure("SIGTERM to what it changes in four routers", told);
+    timing!(told < DRAIN, "the routers were checked only after {told:?}");
+    figure("SIGTERM to updated attributes on four routers", told);
     let moved = probe.wait_answer(2, asked, SOON)?;
     timing!(moved < asked + DRAIN, "the traffic moved only after the withdrawal");
     figure("SIGTERM to the first answer of the other node", moved.saturating_sub(asked));
@@ -162,14 +162,14 @@ fn drain(site: &mut Site) -> Result<()> {
     wait_exit(&one)?;
     let left = clock::since(asked);
     ensure!(left >= DRAIN, "vipcast left after {left:?}");
-    figure("SIGTERM to the end, with 2000 ms for the routers", left);
+    figure("SIGTERM to exit, with a 2000 ms drain delay", left);
     for (router, mark) in routers.iter().zip(marks) {
         wait_paths(router, PREFIX, std::slice::from_ref(&second))?;
         router.log()?.wait_line(mark, &[&received(router.kind(), "bye")], SOON)?;
     }
     let silence = probe.silence(asked, clock::now())?;
-    figure("longest time without an answer meanwhile", silence);
-    timing!(silence < DRAIN / 4, "the client heard nothing for {silence:?}");
+    figure("longest outage", silence);
+    timing!(silence < DRAIN / 4, "the outage lasted {silence:?}");
     site.node(1)?.expect_address("lo", IpAddr::V4(VIP), false)
 }
 
@@ -231,7 +231,7 @@ fn drain_of_a_holder(cluster: &mut Cluster) -> Result<()> {
     let asked = clock::now();
     follower.term()?;
     wait_exit(follower)?;
-    figure("SIGTERM to the end of a follower", clock::since(asked));
+    figure("SIGTERM to follower exit", clock::since(asked));
     ensure!(clock::since(asked) < LONG / 2, "a node that announces nothing drained all the same");
     let asked = clock::now();
     holder.term()?;
@@ -252,7 +252,7 @@ fn drain_of_a_holder(cluster: &mut Cluster) -> Result<()> {
     for router in [&gobgpd, &bird] {
         router.wait_gone(PREFIX, None, SOON)?;
     }
-    figure("API cut to the withdrawal of a holder that drains", clock::since(cut));
+    figure("API partition to withdrawal by a draining leader", clock::since(cut));
     ensure!(clock::since(asked) < LONG, "the drain ended by itself");
     wait_exit(holder)
 }

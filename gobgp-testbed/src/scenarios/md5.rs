@@ -141,14 +141,14 @@ pub(super) fn closed_port(site: &mut Site) -> Result<()> {
         &site.router_host(kinds[0])?,
         "chain input { type filter hook input priority 0; tcp dport 179 reject with tcp reset; }",
     )?;
-    wait::until("the log to tell of unsigned resets", SOON, || {
+    wait::until("the log to report unsigned resets", SOON, || {
         let told = session
             .changes()
             .into_iter()
             .find_map(|line| Some(field(&line, "reason")?.split_once("; MD5: ")?.1.to_owned()));
-        let told = told.context("nothing is said")?;
+        let told = told.context("nothing was logged")?;
         let digits = told.trim_start_matches(|c: char| c.is_ascii_digit());
-        ensure!(digits.len() < told.len() && digits == UNSIGNED, "it says {told:?}");
+        ensure!(digits.len() < told.len() && digits == UNSIGNED, "got {told:?}");
         Ok(())
     })?;
     drop(wall);

@@ -132,7 +132,7 @@ fn play(site: &mut Site) -> Result<()> {
     second.term()?;
     ensure!(second.wait_exit(SOON)?.code() == Some(0), "{}", second.said());
     let holder = other_than(&probe, 2, stopped)?;
-    figure("stopped: silent for", probe.silence(stopped, clock::now())?);
+    figure("outage after SIGTERM", probe.silence(stopped, clock::now())?);
     ensure!(probe.lost(stopped)? == 0, "{} pings were lost", probe.lost(stopped)?);
     replace(site, &mut nodes, 2)?;
     wait_others(site, &nodes, holder)?;
@@ -142,8 +142,8 @@ fn play(site: &mut Site) -> Result<()> {
     node(&nodes, holder)?.kill();
     let next = other_than(&probe, holder, killed)?;
     let silence = probe.silence(killed, clock::now())?;
-    figure("killed: silent for", silence);
-    timing!(silence < DEAD, "silent for {silence:?}");
+    figure("outage after SIGKILL", silence);
+    timing!(silence < DEAD, "the outage lasted {silence:?}");
     replace(site, &mut nodes, holder)?;
     wait_others(site, &nodes, next)?;
     served(&visitors, "killed", killed, DEAD)?;
@@ -153,7 +153,7 @@ fn play(site: &mut Site) -> Result<()> {
     start_again(site, &mut nodes, (&probe, &visitors), last)?;
 
     let doubled = kernels.doubled(began)?;
-    figure("two owners for", doubled);
+    figure("dual ownership", doubled);
     // The handover at SIGTERM is one.
     ensure!(doubled <= HANDOVER, "two owners for {doubled:?}");
     nodes.iter().try_for_each(|process| {
@@ -166,7 +166,7 @@ fn play(site: &mut Site) -> Result<()> {
 fn look_at_secrets(node: &Host) -> Result<()> {
     let look = |path: &Path| -> Result<(String, String)> {
         let (_, mut findings) = inspect(node, &Spec::start_command().flag("config", path.display()), false)?;
-        findings.remove("members").context("nothing is said of members")
+        findings.remove("members").context("the status has no members")
     };
     let (path, other) = (node.file("vip.yaml"), node.file("other.yaml"));
     ensure!(look(&path)? == ("good".to_owned(), "all 3 members are reachable".to_owned()), "{:?}", look(&path)?);
@@ -186,7 +186,7 @@ fn look_at_secrets(node: &Host) -> Result<()> {
 fn served(visitors: &Visitors, what: &str, from: Duration, limit: Duration) -> Result<()> {
     visitors.wait_met(SERVER, clock::now(), SOON)?;
     let (failed, silence) = visitors.unserved(from, clock::now())?;
-    figure(&format!("{what}: {failed} clients of the load balancer failed, nobody was served for"), silence);
+    figure(&format!("{what}: {failed} load balancer connections failed; outage"), silence);
     timing!(silence < limit, "{what}: no client was served for {silence:?}");
     Ok(())
 }
@@ -246,8 +246,8 @@ fn cut_off(site: &Site, probe: &Probe, visitors: &Visitors, holder: u8) -> Resul
     site.lab.cut(site.node(holder)?, Net::Management, Cut::Both)?;
     let next = other_than(probe, holder, cut)?;
     let silence = probe.silence(cut, clock::now())?;
-    figure("cut off: silent for", silence);
-    timing!(silence < KILLED, "cut off: silent for {silence:?}");
+    figure("outage after partition", silence);
+    timing!(silence < KILLED, "the outage after the partition lasted {silence:?}");
     let stays = || -> Result<()> {
         let by = probe.answered_by(clock::now().saturating_sub(Duration::from_millis(200)))?;
         ensure!(by.keys().copied().eq([Some(next)]), "it is answered by {by:?}");
@@ -332,7 +332,7 @@ fn five(site: &mut Site) -> Result<()> {
         stream.set_read_timeout(Some(SOON))?;
         Ok(stream.read(&mut [0])?)
     })?;
-    ensure!(read == 0, "a stranger is answered");
+    ensure!(read == 0, "an unknown host got a response");
     let asked = members.running.get(&1).context("n1 does not run")?;
     asked.wait_log(&event("member_unknown").field_has("address", Net::Data.v6(70)), SOON)?;
 
@@ -343,7 +343,7 @@ fn five(site: &mut Site) -> Result<()> {
     members.wait_owner()?;
     members.running.pop_first();
     wait_nobody(&members.hosts)?;
-    wait::holds("nobody to have the address", Duration::from_secs(3), || nobody(&members.hosts))
+    wait::holds("all nodes to unbind the VIP", Duration::from_secs(3), || nobody(&members.hosts))
 }
 
 fn replaced(site: &mut Site) -> Result<()> {
@@ -358,7 +358,7 @@ fn replaced(site: &mut Site) -> Result<()> {
     members.stop(3)?;
     members.wait_owner()?;
     let (lost, doubled) = (probe.lost(began)?, kernels.doubled(began)?);
-    figure("replaced: silent for", probe.silence(began, clock::now())?);
+    figure("outage during member replacement", probe.silence(began, clock::now())?);
     // There are some handovers.
     ensure!(doubled <= HANDOVER * 3, "dual ownership for {doubled:?}");
     timing!(lost <= FEW, "{lost} pings were lost");
@@ -384,7 +384,7 @@ fn nobody(hosts: &[Host]) -> Result<()> {
 }
 
 fn wait_nobody(hosts: &[Host]) -> Result<()> {
-    wait::until("nobody to have the address", SOON, || nobody(hosts))
+    wait::until("all nodes to unbind the VIP", SOON, || nobody(hosts))
 }
 
 /// Waits until the member there votes.
@@ -447,7 +447,7 @@ fn replace(site: &mut Site, nodes: &mut [Rc<Process>], number: u8) -> Result<()>
 fn wait_others(site: &Site, nodes: &[Rc<Process>], holder: u8) -> Result<()> {
     site.lab.nodes.iter().try_for_each(wait_ready)?;
     let process = node(nodes, holder)?;
-    wait::until("the holder to know two others that are fit", SOON * 4, || {
+    wait::until("the leader to see two healthy candidates", SOON * 4, || {
         let known = process.candidates();
         ensure!((1..=3).all(|number| number == holder || known.contains(&format!("n{number}"))), "it knows {known:?}");
         Ok(())

@@ -87,7 +87,7 @@ fn rolling_in_the_lan(cluster: &mut Cluster) -> Result<()> {
         Ok(own.collect::<Result<Vec<_>>>()?.into_iter().flatten().collect())
     })?;
     let doubled = kernels.doubled(start)?;
-    figure("two nodes had the address for", doubled);
+    figure("dual ownership", doubled);
     ensure!(doubled < TOGETHER, "two nodes had it for {doubled:?}");
     Ok(())
 }
@@ -120,8 +120,8 @@ fn roll(
             settled(cluster)?;
             longest = longest.max(probe.silence(began, clock::now())?);
         }
-        figure(if to_vipcast { "to vipcast, the client's longest silence" } else { "and back" }, longest);
-        timing!(longest < MOVE, "the client heard nothing for {longest:?}");
+        figure(if to_vipcast { "longest outage during migration" } else { "longest outage during rollback" }, longest);
+        timing!(longest < MOVE, "the outage lasted {longest:?}");
     }
     programs.iter().try_for_each(|program| program.alive())
 }
@@ -155,7 +155,7 @@ fn left_elsewhere(cluster: &mut Cluster) -> Result<()> {
     kube_vip.kill();
     let killed = clock::now();
     let moved = neighbour.wait_answer(2, killed, SOON)?;
-    figure("from kube-vip's end to the first answer by vipcast", moved - killed);
+    figure("kube-vip exit to first reply from vipcast", moved - killed);
     let other = "address conflict: 02:00:00:00:4d:0d (10.77.0.13) answers for the VIP (an unknown host, or a node where \
                  kube-vip crashed); remove the address from that host";
     wait::until("the status to name the other machine", SOON, || {
@@ -202,7 +202,7 @@ fn left_here(cluster: &mut Cluster) -> Result<()> {
     })?;
     neighbour.wait_answer(1, clock::now(), SOON)?;
     let silence = neighbour.silence(killed, clock::now())?;
-    figure("the longest silence meanwhile", silence);
-    timing!(silence < Duration::from_millis(500), "silent for {silence:?}");
+    figure("longest outage", silence);
+    timing!(silence < Duration::from_millis(500), "the outage lasted {silence:?}");
     Ok(())
 }

@@ -166,7 +166,7 @@ impl Stage {
         }
         bird.wait_best(PREFIX, node_address(1), SOON)?;
         // Each knows those that could take the lease: the holder two, the others one.
-        wait::until("Prometheus to hear that all nodes are fit", SOON * 2, || {
+        wait::until("Prometheus to see all nodes healthy", SOON * 2, || {
             let heard = prometheus.query("sum(vipcast_lease_fit_others) == 4")?.len();
             ensure!(heard == 1, "not yet");
             Ok(())

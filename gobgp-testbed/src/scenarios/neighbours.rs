@@ -148,7 +148,7 @@ fn both_families(cluster: &mut Cluster) -> Result<()> {
     let ipv4 = lan.fail(Failure::Killed)?;
     println!("    figure: killed, IPv4: {ipv4}");
     let (silence, doubled) = (six.silence(from, clock::now())?, lan.kernels().doubled_of(vip6(), from)?);
-    figure("killed: silent by IPv6 for", silence);
+    figure("IPv6 outage after SIGKILL", silence);
     ensure!(doubled.is_zero(), "dual ownership for {doubled:?}");
     // Both families lose 1 s more if the kill falls between a lease renewal and the refresh of the address lifetime, or
     // if that renewal was slow. So compare with IPv4, whose absolute bound 70-lan-killed checks under less load.
@@ -172,7 +172,7 @@ fn stranger(cluster: &mut Cluster) -> Result<()> {
     let mut command = cluster.site.node(1)?.command(paths::vipcast()?);
     command.args(spec.check().switch("json").words());
     let found = found_by(command, |name| name == format!("{} in the LAN", lan::vip()))?;
-    ensure!(found.get("verdict") == Some(&json!("warning")), "nobody holds the lease: {found}");
+    ensure!(found.get("verdict") == Some(&json!("warning")), "the lease has no holder: {found}");
     let mut lan = start(cluster, Vec::new())?;
     let refusal = event("address_change_failed").field_has("reason", "02:00:00:00:4d:48");
     // Nor is it a former holder for whoever takes the lease next.
@@ -182,14 +182,14 @@ fn stranger(cluster: &mut Cluster) -> Result<()> {
         }
         let holder = if next { lan.cluster().wait_holder_other_than(1, SOON * 2)? } else { 1 };
         lan.speaker(holder)?.wait_log(&refusal, SOON)?;
-        wait::holds("nobody to take it", Duration::from_secs(13), || {
+        wait::holds("the VIP to stay unbound", Duration::from_secs(13), || {
             let nodes = &lan.cluster().site.lab.nodes;
             nodes.iter().try_for_each(|node| node.expect_address(Net::Data.device(), lan::vip(), false))
         })?;
     }
     drop(address);
     let holder = lan.settle(Duration::ZERO)?;
-    println!("    n{holder} has it once the stranger is gone");
+    println!("    n{holder} owns the VIP after the conflict ends");
     Ok(())
 }
 
@@ -197,7 +197,7 @@ fn taken(cluster: &mut Cluster) -> Result<()> {
     let (_host, _address) = with_vip(cluster, "stranger2", 72, lan::vip())?;
     let lan = start(cluster, vec![environment("vip_arp_take_address", true)])?;
     let holder = lan.settle(Duration::ZERO)?;
-    println!("    n{holder} has it beside the stranger");
+    println!("    n{holder} owns the VIP despite the conflict");
     Ok(())
 }
 
@@ -218,7 +218,7 @@ fn single(site: &mut Site) -> Result<()> {
     let probe = Probe::start(&neighbour, four, Duration::from_millis(10))?;
     probe.wait_answer(1, Duration::ZERO, SOON)?;
     let file = capture.file().display().to_string();
-    wait::until("all to be said again and again", SOON, || {
+    wait::until("repeated announcements of all VIPs", SOON, || {
         let text = neighbour.exec("tcpdump", &["-vntr", &file])?;
         let of = |what: &str| text.lines().filter(|line| line.contains(what)).count();
         let all = [
@@ -247,7 +247,7 @@ fn told_anew(site: &Site, net: Net, capture: &Capture, vip: IpAddr) -> Result<()
     let back = clock::wall().as_secs_f64();
     site.lab.carrier(node, net, true)?;
     let (file, request) = (capture.file().display().to_string(), format!("Request who-has {vip} tell {vip}"));
-    wait::until("neighbours to be told three times at once", SOON, || {
+    wait::until("a burst of three announcements", SOON, || {
         let text = neighbour.exec("tcpdump", &["-ttnr", &file])?;
         let requests = text.lines().filter(|line| line.contains(&request));
         let times = requests.filter_map(|line| line.split(' ').next()?.parse::<f64>().ok());
@@ -336,7 +336,7 @@ fn thief(cluster: &mut Cluster) -> Result<()> {
     lan.speaker(holder)?.wait_log(&event("address_conflict").vip(lan::vip()), SOON)?;
     drop(address);
     probe.wait_answer(holder, clock::now(), SOON)?;
-    figure("the longest silence for a neighbour meanwhile", probe.silence(from, clock::now())?);
+    figure("longest LAN outage", probe.silence(from, clock::now())?);
     let all = probe.answered_by(from)?;
     timing!(probe.silence(from, clock::now())? < Duration::from_secs(1), "answers came from {all:?}");
     let (_host, _address) = with_vip(lan.cluster(), "thief", 73, vip6())?;
@@ -387,7 +387,7 @@ fn found_by(mut command: Command, is_it: impl Fn(&str) -> bool) -> Result<Value>
     let document: Value = serde_json::from_slice(&command.output()?.stdout).context("check prints no document")?;
     let checks = document.get("checks").and_then(Value::as_array).context("no checks")?;
     let is_meant = |check: &&Value| check.get("check").and_then(Value::as_str).is_some_and(&is_it);
-    checks.iter().find(is_meant).cloned().with_context(|| format!("nothing is said of it in {document:#}"))
+    checks.iter().find(is_meant).cloned().with_context(|| format!("not reported in {document:#}"))
 }
 
 /// The words of a node that tells neighbours and this router.

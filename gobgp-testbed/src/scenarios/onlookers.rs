@@ -79,13 +79,13 @@ fn wireshark(site: &mut Site) -> Result<()> {
     router.ask_again(node)?;
     vipcast.term()?;
     vipcast.wait_exit(SOON)?;
-    wait::until("BFD's last word in the capture", SOON, || {
+    wait::until("the last BFD packet in the capture", SOON, || {
         let said = read(capture.file(), "bfd.sta == 0", &["bfd.diag"])?;
         ensure!(!said.is_empty(), "none yet");
         Ok(())
     })?;
     let bad = read(capture.file(), &format!("{BAD} && ip.src == {node}"), &["frame.number", "_ws.expert.message"])?;
-    ensure!(bad.is_empty(), "Wireshark says {bad:?}");
+    ensure!(bad.is_empty(), "Wireshark reports {bad:?}");
     for filter in ["bgp", "bfd"] {
         says(capture.file(), filter, node)?;
     }

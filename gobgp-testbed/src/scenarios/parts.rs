@@ -61,7 +61,7 @@ fn client_gets_through(cluster: &Cluster) -> Result<()> {
     probe.wait_answer(1, Duration::ZERO, SOON)?;
     cluster.site.lab.cut(node, Net::Data, Cut::Both)?;
     let cut = clock::now();
-    wait::until("100 ms of silence", SOON, || {
+    wait::until("a 100 ms outage", SOON, || {
         let silence = probe.silence(cut, clock::now())?;
         ensure!(silence > Duration::from_millis(100), "{silence:?}");
         Ok(())

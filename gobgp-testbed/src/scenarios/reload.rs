@@ -168,14 +168,14 @@ fn attributes(site: &mut Site) -> Result<()> {
     let (before, watches) = (marks(&routers)?, KINDS.map(|kind| node.watch(kind)));
     let second = all(", communities: [\"65000:2\", \"65000:3\"], med: 7, description: leaf");
     timed(
-        "file changed to the route with it at three routers",
+        "file change to updated route on three routers",
         || node.map.write(&second),
         || have(&with(&["65000:2", "65000:3"], Some(7))),
     )?;
     node.wait_part("/peers/0/description", &json!("leaf"))?;
     let third = all("");
     timed(
-        "file changed and SIGHUP to the same",
+        "SIGHUP to updated route on three routers",
         || node.map.write(&third).and_then(|()| node.hang_up()),
         || have(&with(&[], None)),
     )?;
@@ -207,11 +207,7 @@ fn peers(site: &mut Site) -> Result<()> {
     let (before, bfd_before, watch) = (marks(std::slice::from_ref(&stays))?, of(&frr)?, node.watch(Kind::Frr));
 
     let added = file(&[VIP], &[(Kind::Frr, BFD), (Kind::Bird, "")]);
-    timed(
-        "file with another peer to its route there",
-        || node.map.write(&added),
-        || comes.wait_best(PREFIX, address, SOON).map(drop),
-    )?;
+    timed("peer added to route", || node.map.write(&added), || comes.wait_best(PREFIX, address, SOON).map(drop))?;
     let new = node.watch(Kind::Bird);
     let changed = file(&[VIP], &[(Kind::Frr, BFD), (Kind::Bird, ", families: [ipv4]")]);
     timed(
@@ -226,9 +222,9 @@ fn peers(site: &mut Site) -> Result<()> {
     let start = clock::now();
     node.map.write(&file(&[VIP], &[(Kind::Frr, BFD)]))?;
     comes.wait_gone(PREFIX, None, SOON)?;
-    figure("file without the peer to its route gone", clock::since(start));
+    figure("peer removed to withdrawal", clock::since(start));
     let told = "Peer de-configured";
-    wait::until("BIRD to have been told why", SOON, || {
+    wait::until("BIRD to receive the reason", SOON, || {
         let said = comes.session(address)?.last_error;
         ensure!(said.contains(told), "{said:?}");
         Ok(())
@@ -259,10 +255,10 @@ fn invalid(site: &mut Site) -> Result<()> {
     node.vipcast.wait_log_since(mark, &event("reload_failed").field_has("count", ""), SOON)?;
     let refused = node.part("/configuration/refused/mistakes")?;
     let refused = refused.as_array().context("no list")?.clone();
-    ensure!(!refused.is_empty(), "no mistake is named");
+    ensure!(!refused.is_empty(), "no error is reported");
     for mistake in &refused {
         let text = mistake.as_str().unwrap_or_default();
-        println!("    said: {text}");
+        println!("    reported: {text}");
         ensure!(text.contains("vipcast.yaml"), "{text:?} does not name the file");
     }
     let again = node.vipcast.log().mark();
@@ -312,13 +308,13 @@ fn vips(site: &mut Site) -> Result<()> {
     routers.iter().try_for_each(|router| router.wait_best(PREFIX, address, SOON).map(drop))?;
     let watches = [Kind::Frr, Kind::Bird].map(|kind| node.watch(kind));
     timed(
-        "file with another VIP to its route",
+        "VIP added to route",
         || node.map.write(&file(&[VIP, VIP2], &peers)),
         || routers.iter().try_for_each(|router| router.wait_best(PREFIX2, address, SOON).map(drop)),
     )?;
     let mark = node.vipcast.log().mark();
     timed(
-        "file without the first VIP to its route gone",
+        "VIP removed to withdrawal",
         || node.map.write(&file(&[VIP2], &peers)),
         || routers.iter().try_for_each(|router| router.wait_gone(PREFIX, None, SOON)),
     )?;
@@ -357,7 +353,7 @@ fn in_the_lan(cluster: &mut Cluster) -> Result<()> {
     map.write(&file(comes))?;
     vipcast.signal(Signal::HUP)?;
     let answered = new.wait_answer(NODE, from, SOON)?;
-    figure("from the file with another VIP to its first answer", answered - from);
+    figure("VIP added to first reply", answered - from);
     wait::until("the old VIP to be unbound", SOON, || node.expect_address(device, goes, false))?;
     // Longer than an address lives that is not renewed.
     wait::holds("both to be there", Duration::from_secs(6), || {
@@ -399,7 +395,7 @@ fn often(site: &mut Site) -> Result<()> {
     let before = open(&node.vipcast)?;
     let start = clock::now();
     (0..ROUNDS).try_for_each(|_| round())?;
-    figure("one change, of 300", clock::since(start) / (4 * ROUNDS));
+    figure("time per reload, over 300", clock::since(start) / (4 * ROUNDS));
     is_up()?;
     wait::until("descriptors and threads to be as before", SOON, || {
         let after = open(&node.vipcast)?;

@@ -54,7 +54,7 @@ pub(super) fn router_restarts(cluster: &mut Cluster) -> Result<()> {
             let reason = lost.wait_failure()?;
             println!("    {} {how}: {reason}", router.kind());
             router.restart()?;
-            let what = format!("{} up again after it was {how} to the route in it", router.kind());
+            let what = format!("{} {how}: restart to route", router.kind());
             timed(&what, || Ok(()), || router.wait_best(PREFIX, node_address(1), BACK).map(drop))?;
             expect_n1(cluster, router)?;
             others.iter().try_for_each(Watch::undisturbed)?;
@@ -104,7 +104,7 @@ fn short_flaps(cluster: &Cluster, vipcast: &Process, probe: &Probe) -> Result<()
     for _ in 0..FLAPS {
         cluster.site.lab.carrier(node, Net::Data, false)?;
         let down = clock::now();
-        wait::until("300 ms of silence", SOON, || {
+        wait::until("a 300 ms outage", SOON, || {
             let silence = probe.silence(down, clock::now())?;
             ensure!(silence > Duration::from_millis(300), "{silence:?}");
             Ok(())

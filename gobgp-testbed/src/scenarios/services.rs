@@ -475,7 +475,7 @@ fn api_gone(cluster: &mut Cluster) -> Result<()> {
     vipcasts.last().context("no vipcast")?.kill();
     wait_nodes(&bird, TWO, &[1])?;
     timed(
-        "started anew, both routes are back",
+        "restart to both routes restored",
         || start(cluster, &[2], &[&bird]).map(drop),
         || [ONE, TWO].iter().try_for_each(|address| wait_nodes(&bird, address, &[1, 2])),
     )?;

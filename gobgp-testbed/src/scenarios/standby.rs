@@ -117,11 +117,11 @@ impl<'a> Field<'a> {
         std::thread::sleep(AFTERWARDS);
         let silence = probe.silence(from, clock::now())?;
         println!(
-            "    figure: n{holder} {blow:?}, {}: silence {:.0} ms; n{next} has the lease",
+            "    figure: n{holder} {blow:?}, {}: outage {:.0} ms; n{next} holds the lease",
             self.router.kind(),
             silence.as_secs_f64() * 1000.0
         );
-        timing!(silence < AT_ONCE, "{blow:?}: {silence:?} of silence");
+        timing!(silence < AT_ONCE, "{blow:?}: the outage lasted {silence:?}");
 
         let returned = clock::now();
         self.undo(blow, holder)?;
@@ -210,8 +210,8 @@ fn fabric(cluster: &mut Cluster, kind: Kind) -> Result<()> {
     probe.wait_answer(next, clock::now(), SOON)?;
     std::thread::sleep(AFTERWARDS);
     let silence = probe.silence(from, clock::now())?;
-    println!("    figure: a fabric of {kind}: silence {:.0} ms", silence.as_secs_f64() * 1000.0);
-    timing!(silence < AT_ONCE, "{silence:?} of silence");
+    println!("    figure: {kind} fabric: outage {:.0} ms", silence.as_secs_f64() * 1000.0);
+    timing!(silence < AT_ONCE, "the outage lasted {silence:?}");
     fabric.expect_all_toward(next).map(drop)
 }
 

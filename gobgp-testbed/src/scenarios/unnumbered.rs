@@ -95,7 +95,7 @@ fn routes_are_there(site: &Site, router: &Router, node: &Host, ours: Ipv6Addr) -
         let expected = format!("{words} {ours} dev {CABLE} ");
         wait::until(&format!("{}'s kernel to send {vip} to {ours}", router.kind()), SOON, || {
             let said = router.host().ip(&format!("route get {vip}"))?;
-            ensure!(said.contains(&expected), "it says {said:?}");
+            ensure!(said.contains(&expected), "got {said:?}");
             Ok(())
         })?;
     }

@@ -51,7 +51,11 @@ pub(in crate::scenarios) fn taken_by_admin(cluster: &mut Cluster) -> Result<()> 
     replace(&cluster.api(2)?, "stranger")?;
     stage.vipcast(1)?.wait_log(&event("lease_lost"), SOON)?;
     let back = recovered(cluster, &stage, med)?;
-    ensure!(back >= start + DURATION, "the stranger had the lease for {:?} only", back.saturating_sub(start));
+    ensure!(
+        back >= start + DURATION,
+        "the unknown holder's lease was taken after only {:?}",
+        back.saturating_sub(start)
+    );
     stage.expect_same_sessions()
 }
 
@@ -122,7 +126,7 @@ pub(in crate::scenarios) fn restored_to_nothing(cluster: &mut Cluster) -> Result
 /// Plays what ends in a restored etcd, and what must follow.
 fn restore(cluster: &mut Cluster, play: impl FnOnce(&mut Cluster) -> Result<Stage>) -> Result<()> {
     let outcome = play(cluster).and_then(|stage| {
-        let med = stage.heard.words()?.iter().filter_map(|word| word.med).min().context("nobody announced")?;
+        let med = stage.heard.words()?.iter().filter_map(|word| word.med).min().context("no node advertised")?;
         recovered(cluster, &stage, med)?;
         stage.expect_same_sessions()
     });
@@ -137,13 +141,14 @@ fn recovered(cluster: &Cluster, stage: &Stage, med: u32) -> Result<Duration> {
     let newer = crate::wait::until("a newer announcement", RECOVERY, || {
         let words = stage.heard.words()?;
         let newer = words.iter().find(|word| word.med.is_some_and(|newer| newer < med)).copied();
-        newer.with_context(|| format!("gobgpd heard {words:?}"))
+        newer.with_context(|| format!("gobgpd received {words:?}"))
     })?;
-    let holder = (1..=3).find(|&number| node_address(number) == newer.peer).context("a stranger announces")?;
+    let holder =
+        (1..=3).find(|&number| node_address(number) == newer.peer).context("an unknown host advertises the VIP")?;
     let now = clock::now();
     let back = stage.probe.wait_answer(holder, now.saturating_sub(EVERY), SOON)?;
     let silence = stage.probe.silence(stage.since, clock::now())?;
-    figure(&format!("n{holder} holds it; the longest silence"), silence);
+    figure(&format!("n{holder} leads; longest outage"), silence);
     stage.expect_only(holder)?;
     ensure!(cluster.wait_leader(SOON)? == holder, "another one than n{holder} holds the Lease");
     stage.heard.expect_one_at_a_time()?;

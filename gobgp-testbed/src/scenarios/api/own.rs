@@ -46,9 +46,9 @@ fn without_own(cluster: &mut Cluster, stop: fn(&mut ApiServer) -> Result<()>) ->
         Ok(())
     })?;
     let silence = stage.probe.silence(start, clock::now())?;
-    figure("the longest silence", silence);
-    timing!(silence < UNNOTICED, "the VIP was silent for {silence:?}");
+    figure("longest outage", silence);
+    timing!(silence < UNNOTICED, "the outage lasted {silence:?}");
     let words = stage.heard.words()?;
-    ensure!(words == [Word { peer: node_address(1), med: Some(med) }], "gobgpd heard {words:?}");
+    ensure!(words == [Word { peer: node_address(1), med: Some(med) }], "gobgpd received {words:?}");
     stage.expect_same_sessions()
 }

@@ -35,16 +35,16 @@ pub(in crate::scenarios) fn quorum(cluster: &mut Cluster) -> Result<()> {
     let next = wait::until("another node to announce", SOON, || {
         let words = stage.heard.words()?;
         let newer = words.iter().find(|word| word.med.is_some_and(|newer| newer < med));
-        let peer = newer.with_context(|| format!("gobgpd heard {words:?}"))?.peer;
+        let peer = newer.with_context(|| format!("gobgpd received {words:?}"))?.peer;
         (1..=3).find(|&number| number != leader && node_address(number) == peer).context("the dead node announces")
     })?;
     let announced = clock::since(start);
     let back = stage.probe.wait_answer(next, start, SOON)?;
     let silence = stage.probe.silence(start, clock::now())?;
-    figure("from the death to the next node's announcement", announced);
-    figure("from the death to its first answer", back.saturating_sub(start));
-    figure("the longest silence", silence);
-    timing!(silence <= BOUND, "the VIP was silent for {silence:?}");
+    figure("node failure to the successor's advertisement", announced);
+    figure("node failure to the successor's first reply", back.saturating_sub(start));
+    figure("longest outage", silence);
+    timing!(silence <= BOUND, "the outage lasted {silence:?}");
     // The dead node's route stands until its hold time is over; then only the new one is left.
     stage.gobgpd.wait_gone(crate::site::PREFIX, Some(node_address(leader)), BOUND * 2)?;
     stage.bird.wait_gone(crate::site::PREFIX, Some(node_address(leader)), BOUND * 2)?;

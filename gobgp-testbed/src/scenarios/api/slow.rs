@@ -46,11 +46,11 @@ pub(in crate::scenarios) fn slow(cluster: &mut Cluster) -> Result<()> {
             Ok(())
         })?;
         let silence = stage.probe.silence(start, clock::now())?;
-        figure(&format!("each answer {late:?} late: the longest silence"), silence);
-        timing!(silence < UNNOTICED, "the VIP was silent for {silence:?}");
+        figure(&format!("longest outage with an API latency of {late:?}"), silence);
+        timing!(silence < UNNOTICED, "the outage lasted {silence:?}");
     }
     let words = stage.heard.words()?;
-    ensure!(words == [Word { peer: node_address(1), med: Some(med) }], "gobgpd heard {words:?}");
+    ensure!(words == [Word { peer: node_address(1), med: Some(med) }], "gobgpd received {words:?}");
     stage.expect_same_sessions()
 }
 
@@ -65,6 +65,6 @@ pub(in crate::scenarios) fn slow_from_the_start(cluster: &mut Cluster) -> Result
     stage.vipcast(1)?.kill();
     let heir = cluster.wait_holder_other_than(1, SOON)?;
     stage.gobgpd.wait_best(PREFIX, node_address(heir), SOON)?;
-    figure("leader killed to the next one's route", clock::since(killed));
+    figure("leader killed to the successor's route", clock::since(killed));
     Ok(())
 }

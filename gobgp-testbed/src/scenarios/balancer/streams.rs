@@ -80,8 +80,8 @@ fn virtual_ip() -> SocketAddr {
 fn all_is_well(holder: &Host, client: &Host, began: Duration) -> Result<()> {
     wait::until("a server to answer at the virtual IP", SOON, || visit(client, virtual_ip()).map(drop))?;
     let others = (3..VISITS).map(|_| Ok(visit(client, virtual_ip())?.1)).collect::<Result<Vec<_>>>()?;
-    let fastest = others.into_iter().min().context("nobody came")?;
-    figure("to come, hear a name and the end takes", fastest);
+    let fastest = others.into_iter().min().context("no connections")?;
+    figure("time to connect, read and close", fastest);
     timing!(fastest < TOLD / 10, "it takes {fastest:?} until an end is passed on");
     visit(holder, virtual_ip()).context("the holder itself finds no server")?;
 
@@ -116,9 +116,9 @@ fn silence(site: &Site, vipcast: &Process, began: Duration) -> Result<()> {
     let client = &site.lab.client;
     site.lab.cut(site.node(2)?, Net::Data, Cut::Both)?;
     let visits = (0..VISITS).map(|_| visit(client, virtual_ip())).collect::<Result<Vec<_>>>()?;
-    ensure!(visits.iter().all(|(name, _)| name == "n3\n"), "{visits:?} while n2 is silent");
-    let slowest = visits.iter().map(|(_, took)| *took).max().context("nobody came")?;
-    figure("a silent server costs", slowest);
+    ensure!(visits.iter().all(|(name, _)| name == "n3\n"), "{visits:?} while n2 is unresponsive");
+    let slowest = visits.iter().map(|(_, took)| *took).max().context("no connections")?;
+    figure("delay caused by an unresponsive backend", slowest);
     timing!(slowest < TOLD, "a client waited for {slowest:?}");
     // Only the first one was sent there.
     Control::of(site.node(1)?).wait(began, "/balancers/0/servers/0/failures", &json!(1))?;
@@ -126,9 +126,9 @@ fn silence(site: &Site, vipcast: &Process, began: Duration) -> Result<()> {
     site.lab.cut(site.node(3)?, Net::Data, Cut::Both)?;
     let cpu = || Ok::<Duration, anyhow::Error>(vipcast.cpu_by_thread()?.into_values().sum());
     let before = cpu()?;
-    wait::holds("clients to be told", TOLD, || told(client, virtual_ip(), TOLD))?;
+    wait::holds("clients to be rejected", TOLD, || told(client, virtual_ip(), TOLD))?;
     let spent = cpu()?.saturating_sub(before);
-    figure("telling clients for a second costs the processor", spent);
+    figure("CPU time to reject clients for one second", spent);
     timing!(spent < TOLD / 4, "telling clients costs {spent:?} of a processor in a second");
     Ok(())
 }

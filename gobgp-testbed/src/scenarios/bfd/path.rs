@@ -34,7 +34,7 @@ pub(in super::super) fn cut(site: &mut Site) -> Result<()> {
         for (pair, watch) in pairs.iter().zip(&watches) {
             let said = pair.wait_log(mark, event("bfd_down").field_has("reason", cause))?;
             let noticed = moment(&said)?.saturating_sub(start);
-            figure(&format!("{cut:?} cut, {}: from the cut to the alarm", pair.router.kind()), noticed);
+            figure(&format!("{cut:?} partition, {}: detection time", pair.router.kind()), noticed);
             let reason = watch.wait_failure()?;
             // Its own Cease may overtake what its BFD says.
             if cut != Cut::FromHost || !reason.contains("received NOTIFICATION: Cease") {
@@ -49,7 +49,7 @@ pub(in super::super) fn cut(site: &mut Site) -> Result<()> {
         let healed = clock::now();
         for pair in &pairs {
             pair.wait_up()?;
-            figure(&format!("{}: from the heal to the route", pair.router.kind()), clock::since(healed));
+            figure(&format!("{}: link recovery to route", pair.router.kind()), clock::since(healed));
         }
     }
     Ok(())
@@ -77,7 +77,7 @@ pub(in super::super) fn bounces(site: &mut Site) -> Result<()> {
         up.with_context(|| format!("bounce {bounce}"))?;
     }
     let each = clock::since(start) / u32::try_from(BOUNCES)?;
-    figure("from the router's death to BFD being up again, on average", each);
+    figure("router killed to BFD up, mean", each);
     // The session waits for the back-off of a path that comes and goes.
     pair.wait_up()?;
     let seen = [count(event("bfd_down")), count(event("bfd_state").field("to", "Up"))];

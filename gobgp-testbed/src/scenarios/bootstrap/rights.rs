@@ -72,7 +72,7 @@ pub(super) fn through_the_vip(cluster: &mut Cluster) -> Result<()> {
     }]);
     ensure!(document.get("vips") == Some(&expected), "{document:#}");
     // It stays so, for as long as the API denies the lease: nobody is told.
-    wait::holds("the VIP to be bound and announced to nobody", Duration::from_secs(5), || {
+    wait::holds("the VIP to be bound but not advertised", Duration::from_secs(5), || {
         node.expect_address("lo", IpAddr::V4(VIP), true)?;
         let paths = bird.paths(PREFIX)?;
         ensure!(paths.is_empty(), "BIRD has {paths:?}");
@@ -116,7 +116,7 @@ pub(super) fn in_the_lan(cluster: &mut Cluster) -> Result<()> {
     server(cluster, 1)?.wait_ready(START)?;
     let ready = clock::now();
     wait::until("the VIP to be bound", SOON, || node.expect_address(device, IpAddr::V4(VIP), true))?;
-    figure("from the API server's first answer to the address, without any rights", clock::since(ready));
+    figure("first API response to VIP bound, without permissions", clock::since(ready));
     let server = format!("https://{VIP}:{}", apiserver::PORT);
     let authority = cluster.pki.authority.clone();
     bind(&Api { host: node.clone(), server, authority, client: kubeadm.super_admin })?;

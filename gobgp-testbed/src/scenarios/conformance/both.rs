@@ -78,7 +78,7 @@ fn collide(site: &mut Site, id: Ipv4Addr, ours_stays: bool, ours_first: bool) ->
     let device = Net::Data.device();
     let change = |verb: &str| format!("address {verb} {STRANGER}/24 dev {device}");
     let _address = Undo::ip(&host, &change("add"), &change("del"))?;
-    ends_with(&mut dial(&host, STRANGER)?, REJECTED).context("a stranger")
+    ends_with(&mut dial(&host, STRANGER)?, REJECTED).context("an unknown peer")
 }
 
 /// Only where the operator asked for it, and with what is missing.

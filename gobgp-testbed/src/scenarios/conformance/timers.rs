@@ -74,7 +74,7 @@ pub(in super::super) fn hold_timer(site: &mut Site) -> Result<()> {
         }
         let (messages, end) = session.rest(SOON * 2)?;
         let Some(goodbye) = messages.last().filter(|message| message.bytes == expired()) else {
-            bail!("the last words are {messages:?}");
+            bail!("the last messages are {messages:?}");
         };
         ensure!(end == End::Closed, "the connection ended by {end:?}");
         let took = goodbye.at.saturating_sub(last);
@@ -193,7 +193,7 @@ pub(in super::super) fn connect_retry(site: &mut Site) -> Result<()> {
     })?;
     let [refused, lasted] = delays.as_slice() else { bail!("two peers are needed") };
     println!(
-        "    figure: a peer that refuses is dialled after {:?} ms",
+        "    figure: reconnect delays for a refusing peer: {:?} ms",
         refused.iter().map(Duration::as_millis).collect::<Vec<_>>()
     );
     for (delay, full) in refused.iter().zip(DELAYS.map(millis)) {
@@ -203,7 +203,7 @@ pub(in super::super) fn connect_retry(site: &mut Site) -> Result<()> {
         );
     }
     for delay in lasted {
-        figure("a session that lasted 10 s is dialled after", *delay);
+        figure("reconnect delay after a 10 s session", *delay);
         timing!(*delay < millis(250) + SLACK, "{delay:?}");
     }
     Ok(())
@@ -227,9 +227,9 @@ pub(in super::super) fn send_hold(site: &mut Site) -> Result<()> {
             Ok(()) => thread::sleep(millis(2)),
             Err(_) => break clock::since(start),
         }
-        ensure!(clock::since(start) < SOON * 4, "the session still stands");
+        ensure!(clock::since(start) < SOON * 4, "the session is still up");
     };
-    figure("hold time 3, a peer that reads nothing is given up, with the filling of buffers, after", took);
+    figure("time to fill buffers and close a peer that does not read (hold time 3)", took);
     ensure!(took + EARLY > Duration::from_secs(3), "given up after {took:?}");
     let line = vipcast.wait_log(&event("session_state").field("from", "Established").field("to", "Idle"), SOON)?;
     let reason = field(&line, "reason").unwrap_or_default();

@@ -28,7 +28,7 @@ pub(in crate::scenarios) fn second_vipcast(cluster: &mut Cluster) -> Result<()> 
     let second_spec = cluster.spec(1, &[&bird])?.flag("logFormat", "json");
     let second = second_spec.start_as("twin", cluster.site.node(1)?)?;
     let mut pair = [(&*first, &gobgpd), (&second, &bird)];
-    let [(loser, losers_router), (winner, winners_router)] = wait::until("one process to stand down", SOON, || {
+    let [(loser, losers_router), (winner, winners_router)] = wait::until("one process to step down", SOON, || {
         pair.reverse();
         ensure!(!pair[0].0.logged(&event("duplicate_identity")).is_empty(), "no duplicate_identity event");
         Ok(pair)
@@ -92,7 +92,7 @@ fn watch_addresses(cluster: &Cluster) -> Result<Process> {
     wait::until("`ip monitor` to listen", SOON, || {
         node.ip("address del 192.0.2.1/32 dev lo")?;
         node.ip("address add 192.0.2.1/32 dev lo")?;
-        ensure!(monitor.said().contains("192.0.2.1"), "it says nothing");
+        ensure!(monitor.said().contains("192.0.2.1"), "nothing was reported");
         Ok(())
     })?;
     node.ip("address del 192.0.2.1/32 dev lo")?;

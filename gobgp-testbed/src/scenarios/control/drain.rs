@@ -52,7 +52,7 @@ pub(super) fn by_hand(site: &mut Site) -> Result<()> {
     // Asked again it waits for the end.
     control.drain()?;
     let took = clock::since(asked);
-    figure("vipcast drain to its end, with 2000 ms for one of the routers", took);
+    figure("drain duration, with a 2000 ms delay for one router", took);
     ensure!(took >= MARKED, "it was drained after {took:?}");
     [&frr, &bird].iter().try_for_each(|router| wait_paths(router, PREFIX, std::slice::from_ref(&two)))?;
     site.node(1)?.expect_address("lo", IpAddr::V4(VIP), false)?;
@@ -81,8 +81,8 @@ pub(super) fn by_hand(site: &mut Site) -> Result<()> {
     control.wait(began, "/vips/0", &vip("10.88.0.40", &[Kind::Bird, Kind::Frr]))?;
     watches.iter().try_for_each(Watch::undisturbed)?;
     let silence = probe.silence(asked - MARKED, clock::now())?;
-    figure("longest time without an answer meanwhile", silence);
-    timing!(silence < MARKED / 4, "the client heard nothing for {silence:?}");
+    figure("longest outage", silence);
+    timing!(silence < MARKED / 4, "the outage lasted {silence:?}");
     Ok(())
 }
 

@@ -51,7 +51,7 @@ pub(super) fn drain(cluster: &mut Cluster) -> Result<()> {
 
     let asked = clock::now();
     one.drain()?;
-    figure("vipcast drain of a leader to its end", clock::since(asked));
+    figure("drain duration on the leader", clock::since(asked));
     cluster.wait_holder("n2", SOON)?;
     wait_paths(&bird, PREFIX, &[external(node_address(2), Some(fence(cluster)?.med))])?;
     cluster.site.node(1)?.expect_address("lo", IpAddr::V4(VIP), false)?;

@@ -66,7 +66,7 @@ pub(super) fn places(site: &mut Site) -> Result<()> {
     ensure!(said.code == 0 || said == refused(&deserted), "{said:?}");
     let asked = clock::now();
     control.wait(began, "/node", &json!("n2"))?;
-    figure("the first one's death to the second one's answer", clock::since(asked));
+    figure("first process killed to the second serving the socket", clock::since(asked));
     second.freeze()?;
     let silent = format!("request to {path} timed out after 5 s; vipcast may be hung or stopped");
     expect(control.run(&["status"])?, &refused(&silent))?;
@@ -132,7 +132,7 @@ pub(super) fn garbage(site: &mut Site) -> Result<()> {
         ensure!(said.code == 0, "{said:?}");
         Ok(())
     })?;
-    figure(&format!("an answer beside {} who say nothing", crowd.len()), clock::since(asked));
+    figure(&format!("response time with {} idle clients", crowd.len()), clock::since(asked));
     drop(crowd);
     control.wait(began, "/drain/drained", &json!(false))?;
     watch.undisturbed()?;

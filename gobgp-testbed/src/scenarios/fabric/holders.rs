@@ -46,7 +46,7 @@ pub(super) fn fence(cluster: &mut Cluster, kind: Kind, take_overs: u8) -> Result
         println!("    take-over {count}: n{holder} -> n{next}, {:.1?} since the first began", clock::since(began));
         let vipcast = vipcasts.get(usize::from(next - 1)).context("a vipcast")?;
         let said = !vipcast.logged(&event("path_fence_exhausted")).is_empty();
-        ensure!(said == is_spent, "take-over {count}: whether n{next} says that the fence is spent: {said}");
+        ensure!(said == is_spent, "takeover {count}: n{next} reported an exhausted fence: {said}");
         holder = next;
     }
     timing!(clock::since(began) < Duration::from_secs(LONG_HOLD.into()), "that took longer than one hold time");
@@ -126,7 +126,7 @@ pub(super) fn restored(cluster: &mut Cluster) -> Result<()> {
     wait_length(&router, 2, 13)?;
     figure("from the take-over to the long path", clock::since(taken));
     let before = noted(cluster)?;
-    ensure!(before.as_deref() == Some("9"), "the Lease notes {before:?} while the short path may stand");
+    ensure!(before.as_deref() == Some("9"), "the Lease records {before:?} while the short path may still be installed");
     wait::until("the Lease to note the long path", SOON, || {
         let noted = noted(cluster)?;
         ensure!(noted.as_deref() == Some("12"), "it notes {noted:?}");

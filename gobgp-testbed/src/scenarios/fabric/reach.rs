@@ -49,7 +49,7 @@ pub(super) fn reach(site: &mut Site) -> Result<()> {
         }
         let best = if turns { 2 } else { 1 };
         let expect = || routers.iter().try_for_each(|router| expect_only_way(router, best));
-        let what = format!("internal {internal}, {second:?} after {first:?}: the way to n{best} alone");
+        let what = format!("internal {internal}, {second:?} after {first:?}: a single path through n{best}");
         wait::until(&what, SOON, expect)?;
         if !turns {
             wait::holds(&what, UNMOVED, expect)?;

@@ -86,7 +86,7 @@ fn stop(stage: &Stage<'_>, leader: u8) -> Result<()> {
     let asked = clock::now();
     vipcast.term()?;
     let status = vipcast.wait_exit(SOON)?;
-    figure("SIGTERM to the end of the process", clock::since(asked));
+    figure("SIGTERM to exit", clock::since(asked));
     ensure!(status.code() == Some(0), "vipcast on n{leader} ended with {status}");
     [event("lease_released"), event("lease_yielded")]
         .iter()
@@ -112,14 +112,14 @@ fn expect_at_rest(stage: &Stage<'_>, old: u8, why: &str) -> Result<()> {
 /// Waits until a node's own Lease says this of it, with a reason.
 fn expect_note(cluster: &Cluster, number: u8, word: &str) -> Result<()> {
     let witness = if number == 2 { 3 } else { 2 };
-    wait::until(&format!("n{number}'s own Lease to say {word}"), SOON, || {
+    wait::until(&format!("n{number}'s candidate Lease to report {word}"), SOON, || {
         let lease = cluster.api(witness)?.lease_at(&format!("{LEASES}/plndr-cp-lock.n{number}"))?;
         let lease = lease.context("there is none")?;
         let said =
             ["vipcast.io/fitness", "vipcast.io/reason", "vipcast.io/instance"].map(|name| lease.annotation(name));
-        let [Some(fitness), Some(reason), Some(instance)] = said else { anyhow::bail!("it says {said:?}") };
+        let [Some(fitness), Some(reason), Some(instance)] = said else { anyhow::bail!("got {said:?}") };
         let fine = fitness == word && !reason.is_empty() && instance.starts_with(&format!("n{number}/"));
-        ensure!(fine && lease.holder().is_empty(), "it says {said:?}, held by {:?}", lease.holder());
+        ensure!(fine && lease.holder().is_empty(), "got {said:?}, held by {:?}", lease.holder());
         Ok(())
     })
 }

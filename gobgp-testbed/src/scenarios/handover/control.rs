@@ -115,7 +115,8 @@ fn report(kind: Kind, tolls: &[Toll]) {
         let lost: Vec<usize> = of().map(|toll| toll.lost).collect();
         let (failed, cut): (Vec<usize>, Vec<usize>) = of().map(|toll| (toll.failed.len(), toll.cut.len())).unzip();
         println!(
-            "    figure: {kind} {family}: lost questions {lost:?}, failed {failed:?}, reset {cut:?} connections a change"
+            "    figure: {kind} {family}, per change: lost pings {lost:?}, failed connections {failed:?}, resets \
+             {cut:?}"
         );
     }
     for toll in tolls {

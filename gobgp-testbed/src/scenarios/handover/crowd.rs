@@ -150,7 +150,7 @@ impl Toll {
         let excused = router == Kind::Frr && self.family == "IPv6";
         let failed: Vec<&Visit> = self.failed.iter().filter(|visit| !(excused && is_unreachable(visit))).collect();
         ensure!(failed.is_empty(), "{}: new connections failed: {failed:?}", self.family);
-        timing!(self.lost <= LOST, "{}: {} of 500 questions a second were lost", self.family, self.lost);
+        timing!(self.lost <= LOST, "{}: {} pings lost at 500 per second", self.family, self.lost);
         Ok(())
     }
 }
@@ -164,7 +164,7 @@ impl fmt::Display for Toll {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let millis = |time: Duration| time.as_secs_f64() * 1000.0;
         let Self { family, lost, came, .. } = self;
-        write!(f, "{family}: {lost} of 500/s questions lost, longest silence {:.0} ms; ", millis(self.silence))?;
+        write!(f, "{family}: {lost} pings lost at 500/s, longest outage {:.0} ms; ", millis(self.silence))?;
         let (failed, cut) = (self.failed.len(), self.cut.len());
         write!(f, "{came} new connections: {failed} failed, {cut} reset, slowest {:.1} ms", millis(self.slowest))?;
         for (manner, out, back) in &self.stayed {

@@ -26,7 +26,7 @@ const OFFER: &str = "vipcast.io/offer";
 fn leave(vipcast: &Process) -> Result<()> {
     let asked = clock::now();
     vipcast.leave(SOON)?;
-    figure("SIGTERM to the end of the process", clock::since(asked));
+    figure("SIGTERM to exit", clock::since(asked));
     Ok(())
 }
 
@@ -34,9 +34,9 @@ fn leave(vipcast: &Process) -> Result<()> {
 pub(super) fn dead_candidate(cluster: &mut Cluster) -> Result<()> {
     let mut stage = Stage::build(cluster, Kind::Bird)?;
     stage.vipcast(2)?.kill();
-    let tolls = stage.move_by("SIGTERM beside a dead candidate", |stage| leave(stage.vipcast(1)?))?;
+    let tolls = stage.move_by("SIGTERM with a dead candidate", |stage| leave(stage.vipcast(1)?))?;
     let said = stage.vipcast(1)?.said();
-    ensure!(stage.leader == 3 && said.contains("n2"), "n{} leads; n1 said {said}", stage.leader);
+    ensure!(stage.leader == 3 && said.contains("n2"), "n{} leads; n1 logged {said}", stage.leader);
     tolls.iter().try_for_each(|toll| toll.expect_none(Kind::Bird))
 }
 
@@ -55,12 +55,12 @@ pub(super) fn half_heard(cluster: &mut Cluster) -> Result<()> {
         if number != 2 {
             bird.wait_established(node_address(number), SOON)?;
         }
-        wait::until("the node to be known as fit", SOON, || {
+        wait::until("the node to be reported healthy", SOON, || {
             let lease = cluster.api(1)?.lease_at(&format!("{LEASES}/plndr-cp-lock.n{number}"))?.context("no Lease")?;
             let heard_by = lease.annotation("vipcast.io/heard-by").map(str::to_owned);
             let expected = if number == 2 { "1" } else { "2" };
-            ensure!(heard_by.as_deref() == Some(expected), "it is heard by {heard_by:?}");
-            ensure!(lease.annotation("vipcast.io/fitness") == Some("fit"), "it is not fit");
+            ensure!(heard_by.as_deref() == Some(expected), "its session count is {heard_by:?}");
+            ensure!(lease.annotation("vipcast.io/fitness") == Some("fit"), "the node is unhealthy");
             Ok(())
         })?;
         first.get_or_insert(vipcast);
@@ -75,7 +75,7 @@ pub(super) fn half_heard(cluster: &mut Cluster) -> Result<()> {
 pub(super) fn two_offers(cluster: &mut Cluster) -> Result<()> {
     let mut stage = Stage::build(cluster, Kind::Bird)?;
     stage.vipcast(2)?.freeze()?;
-    let tolls = stage.move_by("SIGTERM beside a frozen candidate", |stage| leave(stage.vipcast(1)?))?;
+    let tolls = stage.move_by("SIGTERM with a frozen candidate", |stage| leave(stage.vipcast(1)?))?;
     ensure!(stage.leader == 3, "n{} leads", stage.leader);
     tolls.iter().try_for_each(|toll| toll.expect_none(Kind::Bird))?;
     let transitions = lease(stage.cluster)?.transitions();
@@ -102,8 +102,8 @@ pub(super) fn successor_dies(cluster: &mut Cluster) -> Result<()> {
     doomed.wait_exit(SOON)?;
     let toll = stage.crowd.toll(from, clock::now())?;
     for toll in &toll {
-        println!("    figure: the successor dies: {}, silence {} ms", toll.family, toll.silence.as_millis());
-        timing!(toll.silence < LEASE + SLACK, "{}: silent for {:?}", toll.family, toll.silence);
+        println!("    figure: the successor dies: {}, outage {} ms", toll.family, toll.silence.as_millis());
+        timing!(toll.silence < LEASE + SLACK, "{}: the outage lasted {:?}", toll.family, toll.silence);
     }
     Ok(())
 }

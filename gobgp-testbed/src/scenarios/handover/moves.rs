@@ -128,7 +128,7 @@ impl<'a> Stage<'a> {
 }
 
 fn wait_known(vipcast: &Process, count: usize) -> Result<()> {
-    wait::until(&format!("vipcast to know {count} others that are fit"), SOON, || {
+    wait::until(&format!("vipcast to see {count} healthy candidates"), SOON, || {
         let nodes = vipcast.candidates();
         ensure!(nodes.len() == count, "it knows {nodes:?}");
         Ok(())

@@ -45,13 +45,9 @@ pub(in crate::scenarios) fn answers(site: &mut Site) -> Result<()> {
         &event("unhealthy").field_has("reason", "500 Internal Server Error: etcd failed: reason withheld"),
         SOON,
     )?;
-    ensure!(bird.paths(PREFIX)?.is_empty(), "an unfit node announces");
+    ensure!(bird.paths(PREFIX)?.is_empty(), "an unhealthy node advertises");
     let session = Watch::new(&vipcast, bird.kind().address());
-    timed(
-        "at start, from the first good answer to the route",
-        || server.set(Answer::Good),
-        || wait_equal(&bird, &[1]),
-    )?;
+    timed("first successful check to route", || server.set(Answer::Good), || wait_equal(&bird, &[1]))?;
     for (answer, words) in [
         (Answer::Bad, "500 Internal Server Error"),
         (Answer::Redirect, "302 Found: redirects are not followed"),
@@ -61,7 +57,7 @@ pub(in crate::scenarios) fn answers(site: &mut Site) -> Result<()> {
         timed(&format!("{answer:?} to no route"), || server.set(answer), || bird.wait_gone(PREFIX, None, SOON))?;
         vipcast.wait_log_since(mark, &event("unhealthy").field_has("reason", words), SOON)?;
         wait::until("the address to go", SOON, || node.expect_address(LO, VIP_ADDRESS, false))?;
-        timed(&format!("{answer:?} over to the route"), || server.set(Answer::Good), || wait_equal(&bird, &[1]))?;
+        timed(&format!("recovery from {answer:?} to route"), || server.set(Answer::Good), || wait_equal(&bird, &[1]))?;
         node.expect_address(LO, VIP_ADDRESS, true)?;
     }
     session.undisturbed()?;

@@ -26,7 +26,7 @@ pub(in crate::scenarios) fn unfit_last(cluster: &mut Cluster) -> Result<()> {
     let unfit = cluster.site.vipcast(1, &spec)?;
     bird.wait_established(node_address(1), SOON)?;
     unfit.wait_log(&event("unhealthy").field_has("reason", "Connection refused"), SOON)?;
-    wait::holds("a lease that nobody holds", LEFT.saturating_sub(clock::since(began)), || {
+    wait::holds("the lease to have no holder", LEFT.saturating_sub(clock::since(began)), || {
         let lease = cluster.lease()?;
         ensure!(lease.is_none(), "{lease:?}");
         let paths = bird.paths(PREFIX)?;
@@ -34,7 +34,7 @@ pub(in crate::scenarios) fn unfit_last(cluster: &mut Cluster) -> Result<()> {
         Ok(())
     })?;
     bird.wait_best(PREFIX, node_address(1), SOON)?;
-    figure("from the start to the route of a node that nobody else is better than", clock::since(began));
+    figure("start to route with no healthier candidate", clock::since(began));
     let fit = cluster.site.vipcast(2, &cluster.spec(2, &[&bird])?)?;
     cluster.wait_holder("n2", SOON * 2)?;
     bird.wait_best(PREFIX, node_address(2), SOON)?;

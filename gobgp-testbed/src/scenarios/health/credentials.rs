@@ -41,7 +41,7 @@ fn serve(cluster: &mut Cluster, bird: &Router) -> Result<()> {
         let ask = ["-sk", "-o", "/dev/null", "-w", "%{http_code}", &format!("https://127.0.0.1:{PORT}/readyz")];
         wait::until(&format!("{code} for whoever asks n{number}'s API server"), START, || {
             let said = cluster.site.node(number)?.exec("curl", &ask)?;
-            ensure!(said == code, "it says {said}");
+            ensure!(said == code, "got {said}");
             Ok(())
         })?;
         // Without credentials it is unfit, and the fault is named.

@@ -65,7 +65,7 @@ fn stage(cluster: &mut Cluster, dress: impl Fn(Spec) -> Spec) -> Result<Stage> {
 /// Waits until a node says so of itself, in a Lease of its own.
 fn fitness(cluster: &Cluster, number: u8, expected: &str) -> Result<()> {
     let path = format!("{LEASES}/plndr-cp-lock.n{number}");
-    wait::until(&format!("n{number} to say that it is {expected}"), SOON, || {
+    wait::until(&format!("n{number} to report {expected}"), SOON, || {
         let (code, note) = cluster.api(2)?.request("GET", &path, None)?;
         let fitness = note.pointer("/metadata/annotations/vipcast.io~1fitness").and_then(Value::as_str);
         ensure!(code == 200 && fitness == Some(expected), "{code} {fitness:?}");
@@ -117,8 +117,8 @@ impl Stage {
     fn stood(&self, cluster: &Cluster, start: Duration, before: u64) -> Result<()> {
         let moves = Self::moves(cluster)?.saturating_sub(before);
         let silence = self.probe.silence(start, clock::now())?;
-        println!("    figure: {moves} moves in {FLAPPING:?}, the longest silence {silence:.2?}");
-        timing!(silence < UNNOTICED, "the VIP was silent for {silence:?}");
+        println!("    figure: {moves} moves in {FLAPPING:?}, longest outage {silence:.2?}");
+        timing!(silence < UNNOTICED, "the outage lasted {silence:?}");
         self.vipcasts.iter().try_for_each(|vipcast| vipcast.alive())
     }
 }
@@ -132,8 +132,8 @@ pub(in crate::scenarios) fn own_api(cluster: &mut Cluster) -> Result<()> {
     println!("    figure: API server killed to the VIP on n{leader} alone: {:.2?}", clock::since(start));
     stage.stays(cluster, leader)?;
     let silence = stage.probe.silence(start, clock::now())?;
-    println!("    figure: the longest silence: {silence:.2?}");
-    timing!(silence < UNNOTICED, "the VIP was silent for {silence:?}");
+    println!("    figure: longest outage: {silence:.2?}");
+    timing!(silence < UNNOTICED, "the outage lasted {silence:?}");
     cluster.site.node(1)?.expect_address("lo", IpAddr::V4(VIP), false)?;
     // Healthy again it stands behind the others: no second move.
     cluster.servers.get_mut(0).context("no API server")?.restart()?;
@@ -218,8 +218,8 @@ pub(in crate::scenarios) fn none_fit(cluster: &mut Cluster) -> Result<()> {
     let leader = stage.moved(cluster)?;
     ensure!(leader == 3 && Stage::moves(cluster)? == before + 1, "n{leader} leads");
     let silence = stage.probe.silence(start, clock::now())?;
-    println!("    figure: the longest silence: {silence:.2?}");
-    timing!(silence < UNNOTICED, "the VIP was silent for {silence:?}");
+    println!("    figure: longest outage: {silence:.2?}");
+    timing!(silence < UNNOTICED, "the outage lasted {silence:?}");
     Ok(())
 }
 

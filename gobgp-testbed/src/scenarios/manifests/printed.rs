@@ -51,7 +51,10 @@ pub(super) fn printed(cluster: &mut Cluster) -> Result<()> {
         ],
     )?;
     ensure!(!(yaml.clone() + &said).contains("Sesame"), "a password is printed:\n{yaml}\n{said}");
-    ensure!(said.contains(&format!("sudo install -m 0600 /dev/stdin {FILE} ")), "it does not say where to:\n{said}");
+    ensure!(
+        said.contains(&format!("sudo install -m 0600 /dev/stdin {FILE} ")),
+        "the output does not name the secret file:\n{said}"
+    );
     let pod = documents(&yaml)?.into_iter().next().context("nothing printed")?;
 
     let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
@@ -88,7 +91,7 @@ pub(super) fn in_the_lan(cluster: &mut Cluster) -> Result<()> {
     let (vip, device) = (lan::vip().to_string(), Net::Data.device());
     let line = ["manifest", "pod", "--interface", device, "--vip", &vip, "--arp", "--leaderElection"];
     let (yaml, said) = run(&cluster.site.lab.ops, &line)?;
-    ensure!(said.is_empty(), "there is something to be said: {said}");
+    ensure!(said.is_empty(), "unexpected output: {said}");
     let pod = documents(&yaml)?.into_iter().next().context("nothing printed")?;
     let neighbour = cluster.site.host("neighbour", 70)?;
     let probe = Probe::start(&neighbour, lan::vip(), Duration::from_millis(10))?;

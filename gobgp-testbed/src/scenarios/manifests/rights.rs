@@ -149,7 +149,7 @@ fn no_more(cluster: &mut Cluster, api: &Api, role: &Value) -> Result<()> {
             })?;
         }
     }
-    println!("    figure: {} rights granted, each of them missed when it is taken away", rights.len());
+    println!("    figure: {} permissions granted, all required", rights.len());
     Ok(())
 }
 
@@ -159,7 +159,7 @@ fn all(role: &Value) -> Result<Vec<Right>> {
     for (rule, value) in role.get("rules").and_then(Value::as_array).context("no rules")?.iter().enumerate() {
         let resource = value.pointer("/resources/0").and_then(Value::as_str).context("no resource")?;
         for (verb, word) in value.get("verbs").and_then(Value::as_array).context("no verbs")?.iter().enumerate() {
-            let denial = format!("cannot {} resource \"{resource}\"", word.as_str().context("a verb is no text")?);
+            let denial = format!("cannot {} resource \"{resource}\"", word.as_str().context("a verb is not a string")?);
             rights.push(Right { rule, verb, denial });
         }
     }

@@ -32,7 +32,7 @@ pub(super) fn discovered(site: &mut Site) -> Result<()> {
     let vipcast = site.vipcast(1, &spec)?;
     // BGP is not enabled yet: said, and asked again.
     vipcast.wait_log(&event("startup_waiting").mentions("N1.example.com").mentions("BGP is not enabled"), SOON)?;
-    figure("from the start to the word that BGP is not enabled", clock::since(begin));
+    figure("start to the report that BGP is disabled", clock::since(begin));
     metal.set_neighbors(1, &[neighbor(node_address(1), NODE_AS, &[peer], kind.asn(), Some(PASSWORD), true)])?;
     let begin = clock::now();
     router.wait_best(PREFIX, node_address(1), ASKED_AGAIN + SOON)?;

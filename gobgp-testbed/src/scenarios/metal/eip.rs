@@ -134,7 +134,7 @@ pub(super) fn late_old_holders(cluster: &mut Cluster) -> Result<()> {
     let (status, _) = metal.ask("DELETE", &format!("/ips/{third}"), None)?;
     ensure!(status == 204, "{status}");
     wait_at(cluster, &metal, 1, LOOKS)?;
-    figure("from somebody's removal to the next assignment", clock::since(begin));
+    figure("external removal to reassignment", clock::since(begin));
     one.alive()
 }
 

@@ -123,18 +123,18 @@ pub(super) fn each_is_named(site: &mut Site) -> Result<()> {
         // What the answer is long and where it ends is no matter.
         let said = if line.contains('#') { without_numbers(&said, PROJECT) } else { said };
         let expected = if line.contains('#') { without_numbers(&expected, PROJECT) } else { expected };
-        ensure!(said == expected, "it says\n{said:?}\ninstead of\n{expected:?}");
+        ensure!(said == expected, "got\n{said:?}\ninstead of\n{expected:?}");
     }
     for (what, beginning) in CUTS {
         let expected = beginning.replace(" P:", &format!(" {PROJECT}:"));
         let said = first_error(site, &metal, &[Fault::always(DEVICES, *what)], |spec| spec)?;
         println!("    cut off: {}", said.trim_start_matches("failed to list the devices of project "));
-        ensure!(said.starts_with(&expected) && said.len() > expected.len(), "it says {said:?}");
+        ensure!(said.starts_with(&expected) && said.len() > expected.len(), "got {said:?}");
     }
     let said = first_error(site, &metal, &[], |spec| spec.without("metalCA"))?;
     let expected =
         "(behind a TLS proxy, set --metalCA to its CA certificate; otherwise check the host name in --metalAPI)";
-    ensure!(said.ends_with(expected), "without the authority it says {said:?}");
+    ensure!(said.ends_with(expected), "unexpected error without the CA: {said:?}");
     Ok(())
 }
 

@@ -18,7 +18,7 @@ pub(super) fn interface_anew(cluster: &mut Cluster) -> Result<()> {
         let answers = probe.answers()?;
         answers.iter().find(|answer| answer.sent > from).copied().context("none yet")
     })?;
-    figure("the interface is there again; answered after", next.received - from);
+    figure("interface recreated to first reply", next.received - from);
     lan.settle(Duration::ZERO).map(drop)
 }
 
@@ -54,7 +54,7 @@ fn on_bridge(cluster: &mut Cluster, node: &Host, port: &str) -> Result<()> {
     let from = clock::now();
     wait::holds("it to answer", Duration::from_secs(6), || probe.wait_answer(1, clock::now(), SOON).map(drop))?;
     let silence = probe.silence(from, clock::now())?;
-    timing!(silence < Duration::from_millis(200), "silent for {silence:?}");
+    timing!(silence < Duration::from_millis(200), "the outage lasted {silence:?}");
     // The node's own address goes and comes, as with DHCP: it is the first one of its network again, and outlives ours.
     let own = Net::Data.v4(11);
     node.ip(&format!("address del {own}/24 dev {port}"))?;
@@ -135,6 +135,6 @@ pub(super) fn vlan_on_bond(cluster: &mut Cluster) -> Result<()> {
         "nobody answers",
     ];
     let seen = machine::seen(&machine);
-    ensure!(seen == expected, "{seen:?}; all it said: {}", machine.said());
+    ensure!(seen == expected, "{seen:?}; full output: {}", machine.said());
     Ok(())
 }

@@ -33,7 +33,7 @@ pub(super) fn wait_host(service: &Service, number: u8) -> Result<()> {
     wait::until(&format!("the Service to name n{number}"), SOON, || {
         let object = service.object()?;
         let host = object.pointer("/metadata/annotations/kube-vip.io~1vipHost").and_then(Value::as_str);
-        ensure!(host == Some(&format!("n{number}")), "it says {host:?}");
+        ensure!(host == Some(&format!("n{number}")), "got {host:?}");
         Ok(())
     })
 }
@@ -86,7 +86,7 @@ pub(super) fn lan(cluster: &mut Cluster) -> Result<()> {
     wait_host(&web, next)?;
     let by_six = Probe::start(&neighbour, six, Duration::from_millis(20))?;
     wait::until("an answer by IPv6", SOON, || by_six.answers()?.first().copied().context("none yet"))?;
-    figure("killed: the Service's address was silent for", probe.silence(from, clock::now())?);
+    figure("Service outage after SIGKILL", probe.silence(from, clock::now())?);
     let other = IpAddr::V4(Net::Data.v4(79));
     web.set_address(Some(&format!("{other},{six}")))?;
     wait_gone(cluster, address)?;
@@ -133,7 +133,7 @@ pub(super) fn taken(cluster: &mut Cluster) -> Result<()> {
     };
     let (of_machine, of_plane) = (service("theirs", theirs)?, service("plane", plane)?);
     let refused = |service: &Service, why: &str| {
-        wait::until("an Event that says who has the address", SOON, || {
+        wait::until("an Event that names the address owner", SOON, || {
             let events = service.events()?;
             let is_it = |event: &String| event.starts_with("Warning Refused: ") && event.contains(why);
             ensure!(events.iter().any(is_it), "there are {events:#?}");
@@ -192,7 +192,7 @@ pub(super) fn leaving(cluster: &mut Cluster) -> Result<()> {
     first.wait_exit(SOON)?;
     for (probe, address) in probes.iter().zip(all) {
         probe.wait_answer(2, from, SOON)?;
-        figure(&format!("{address}: silent for"), probe.silence(from, clock::now())?);
+        figure(&format!("{address}: outage"), probe.silence(from, clock::now())?);
         ensure!(probe.lost(from)? == 0, "{} pings to {address} were lost", probe.lost(from)?);
     }
     // Its kernel lets go of what hangs on either lease before the next holder has it.
@@ -203,7 +203,7 @@ pub(super) fn leaving(cluster: &mut Cluster) -> Result<()> {
     second.kill();
     for (probe, address) in probes.iter().zip(all) {
         probe.wait_answer(1, killed, SOON)?;
-        figure(&format!("{address}: n2 killed, silent for"), probe.silence(killed, clock::now())?);
+        figure(&format!("{address}: outage after killing n2"), probe.silence(killed, clock::now())?);
         let doubled = kernels.doubled_of(address, killed)?;
         ensure!(doubled.is_zero(), "two nodes had {address} for {doubled:?}");
     }
@@ -212,7 +212,7 @@ pub(super) fn leaving(cluster: &mut Cluster) -> Result<()> {
 
 /// Waits until a holder says that it knows this node as fit for both leases, in its log after `mark`.
 fn wait_known(holder: &Process, mark: u64, node: &str) -> Result<()> {
-    wait::until(&format!("{node} to be known as fit for both leases"), SOON, || {
+    wait::until(&format!("{node} to be reported healthy for both leases"), SOON, || {
         let known = holder.logged_since(mark, &event("candidates_changed").field_has("nodes", node));
         ensure!(known.len() >= 2, "not yet");
         Ok(())
@@ -291,7 +291,7 @@ pub(super) fn ports(cluster: &mut Cluster) -> Result<()> {
     let ports = [80, 2112].map(|port| json!({"name": format!("p{port}"), "protocol": "TCP", "port": port}));
     web.patch(&json!({"spec": {"ports": ports}}))?;
     wait::until("the port to answer that is the Service's now", SOON, || {
-        ensure!(ask(address)? == "OK\n", "it says something else");
+        ensure!(ask(address)? == "OK\n", "unexpected message");
         Ok(())
     })?;
     vipcast.kill();

@@ -28,8 +28,8 @@ pub(super) fn rolling(cluster: &mut Cluster) -> Result<()> {
         wait_nodes(&bird, &address.to_string(), &[1, 2, 3])?;
     }
     let silence = probe.silence(from, clock::now())?;
-    figure("all nodes restarted one by one: the longest silence", silence);
-    timing!(silence < Duration::from_millis(500), "silent for {silence:?}");
+    figure("longest outage during a rolling restart", silence);
+    timing!(silence < Duration::from_millis(500), "the outage lasted {silence:?}");
     let from = clock::now();
     vipcasts.first().context("no vipcast")?.kill();
     wait_nodes(&bird, &address.to_string(), &[2, 3])?;
@@ -38,7 +38,7 @@ pub(super) fn rolling(cluster: &mut Cluster) -> Result<()> {
         ensure!(answered.keys().any(|node| *node != Some(1)), "{answered:?}");
         Ok(())
     })?;
-    figure("one killed: the longest silence", probe.silence(from, clock::now())?);
+    figure("longest outage after killing one node", probe.silence(from, clock::now())?);
     web.delete()
 }
 

@@ -43,7 +43,7 @@ pub(super) fn leave(cluster: &mut Cluster, kind: Kind) -> Result<()> {
     })?;
     let left = field.vipcasts.get(&1).context("a vipcast")?.wait_exit(SOON)?;
     ensure!(left.code() == Some(0), "vipcast on n1 ended with {left}");
-    figure("SIGTERM to the end of the process", clock::since(from));
+    figure("SIGTERM to exit", clock::since(from));
     let moved = probe.wait_answer(next, clock::now(), SOON)?;
 
     // It comes back, and stands by.
@@ -53,11 +53,8 @@ pub(super) fn leave(cluster: &mut Cluster, kind: Kind) -> Result<()> {
     expect_status(&field, returned, 1, next, &[if next == 2 { "n3" } else { "n2" }])?;
     sleep(AFTERWARDS);
     let (lost, silence) = (probe.lost(from)?, probe.silence(from, clock::now())?);
-    println!(
-        "    figure: {kind}: n1 leaves and comes back: {lost} of 500/s questions lost, silence {} ms",
-        silence.as_millis()
-    );
-    ensure!(lost == 0, "{lost} questions were lost");
+    println!("    figure: {kind}: n1 restarts: {lost} pings lost at 500 per second, outage {} ms", silence.as_millis());
+    ensure!(lost == 0, "{lost} pings were lost");
     let by: Vec<_> = probe.answered_by(moved)?.into_keys().collect();
     ensure!(by == [Some(next)], "after the move, answers came from {by:?}");
     let moves = field.transitions(2)? - before;
