@@ -124,7 +124,7 @@ const OWN: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 111);
 
 fn beside(cluster: &mut Cluster) -> Result<()> {
     let commands =
-        blocks("docs/routers.md", "Beside Calico", "sh")?.into_iter().next().context("it has no commands")?;
+        blocks("docs/routers.md", "Calico, Cilium", "sh")?.into_iter().next().context("it has no commands")?;
     let commands = commands.replace("ens192", Net::Data.device());
     let (address, manifest) = commands.split_once("\nvipcast ").context("it has other commands")?;
     let node = cluster.site.node(1)?.clone();

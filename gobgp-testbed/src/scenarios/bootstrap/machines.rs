@@ -67,7 +67,7 @@ pub(super) fn packages(site: &mut Site) -> Result<()> {
     let machines = machines(site, 1)?;
     let [machine] = &machines[..] else { bail!("there is no machine") };
     machine.run(&format!("kubeadm init {PREFLIGHT}"))?;
-    let [chart, base, names, certificate] = &blocks(PAGE, "By Helm or kustomize", "sh")?[..] else {
+    let [chart, base, names, certificate] = &blocks(PAGE, "Helm or kustomize", "sh")?[..] else {
         bail!("the page has other commands")
     };
     let repository = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
@@ -111,7 +111,7 @@ fn service(machine: &Node, probe: &Probe) -> Result<()> {
         Ok::<_, Error>(block.replace("192.168.0.80", &lan::vip().to_string()))
     };
     let (commands, service) = (block("sh")?, block("yaml")?);
-    let (commands, _) = commands.split_once("# Or with routers").context("the page has other commands")?;
+    let (commands, _) = commands.split_once("# Or with BGP").context("the page has other commands")?;
     // The control plane has no address of its own any more, and this lab but one.
     let commands = commands.replace(&format!(" --address {}", lan::vip()), "");
     machine.run(NETWORK)?;

@@ -28,11 +28,11 @@ pub(super) fn as_documented(site: &mut Site) -> Result<()> {
     let [first, second, _] = &machines[..] else { bail!("there are no machines") };
     elect(site, &machines, &probe)?;
 
-    let ([balancer], [init]) = (&blocks(PAGE, "Then kubeadm", "yaml")?[..], &blocks(PAGE, "Then kubeadm", "sh")?[..])
+    let ([balancer], [init]) = (&blocks(PAGE, "Bootstrapping", "yaml")?[..], &blocks(PAGE, "Bootstrapping", "sh")?[..])
     else {
         bail!("the page has other parts")
     };
-    let [restart] = &blocks(PAGE, "What to know", "sh")?[..] else { bail!("the page has another restart") };
+    let [restart] = &blocks(PAGE, "Restarting members", "sh")?[..] else { bail!("the page has another restart") };
     // So that the first machine has not the address afterwards either.
     for machine in machines.iter().rev() {
         machine.run(&format!("cat >>/etc/vipcast.yaml <<'EOF'\n{balancer}EOF\n{restart}"))?;
@@ -47,7 +47,7 @@ pub(super) fn as_documented(site: &mut Site) -> Result<()> {
 
 /// The page's first part. The last two machines begin: the first one makes the cluster later, and is not to have the address.
 fn elect(site: &Site, machines: &[Node], probe: &Probe) -> Result<()> {
-    const PART: &str = "Three nodes that elect among themselves";
+    const PART: &str = "Member election";
     let ([file], [copy, start]) = (&blocks(PAGE, PART, "yaml")?[..], &blocks(PAGE, PART, "sh")?[..]) else {
         bail!("the page has other parts")
     };
