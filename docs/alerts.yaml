@@ -1,6 +1,5 @@
-# Rules for Prometheus. The scrape job is called vipcast and asks every node at :2112/metrics; where there are several clusters
-# each has a label of that name.
-# What to do on each: docs/monitoring.md.
+# Prometheus alert rules; see docs/monitoring.md. They expect a job named vipcast that scrapes every node,
+# and a cluster label if Prometheus monitors several clusters.
 groups:
   - name: vipcast
     rules:
@@ -9,10 +8,10 @@ groups:
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "vipcast on {{ $labels.instance }} does not answer"
-          description: 'Is the node up? `kubectl -n kube-system get pods -o wide`, then the log of the pod.'
+          summary: "vipcast on {{ $labels.instance }} is unreachable"
+          description: 'Check that the node is up, then check the pod and its log: `kubectl -n kube-system get pods -o wide`.'
       - alert: VipcastVirtualIPDown
-        # Not while others see a holder that only Prometheus does not reach.
+        # Suppressed if the followers report a leader that Prometheus cannot scrape.
         expr: >-
           max by (cluster, address) (vipcast_virtual_ip_served) == 0
           unless on (cluster, address) (
@@ -22,7 +21,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "no node serves {{ $labels.address }}"
-          description: 'No node announces the address. `sudo vipcast status` on each node says why.'
+          description: 'The VIP is down. Run `sudo vipcast status` on each node to find the cause.'
       - alert: VipcastNoHolder
         expr: >-
           count by (cluster, lease) (vipcast_lease_fit_others) unless on (cluster, lease) (vipcast_lease_term or vipcast_lease_holder)
@@ -31,37 +30,37 @@ groups:
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "{{ with $labels.lease }}no node holds the lease {{ . }}: its virtual IPs are down{{ else }}no vipcast answers{{ with $labels.port }} at port {{ . }}{{ end }}{{ end }}"
-          description: 'No node may have the address, or no vipcast runs. `vipcast check` on one of them says why: rights, the API, or no node is fit.'
+          summary: "{{ with $labels.lease }}no node holds the lease {{ . }}: its virtual IPs are down{{ else }}no vipcast instance is reachable{{ with $labels.port }} on port {{ . }}{{ end }}{{ end }}"
+          description: 'No leader is elected, or vipcast is not running. Run `vipcast check` in a pod to verify permissions, API access and node health.'
       - alert: VipcastVirtualIPIncomplete
         expr: vipcast_virtual_ip_incomplete == 1
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} does not announce {{ $labels.address }} to all, or another machine has it too"
-          description: '`sudo vipcast status` there says which router does not have it and why, or which other machine has it too.'
+          summary: "{{ $labels.instance }} does not announce {{ $labels.address }} to all peers, or has an address conflict"
+          description: 'Run `sudo vipcast status` on the node to identify the peer or the conflicting host.'
       - alert: VipcastSessionDown
         expr: kube_vip_manager_bgp_session_info{state="ESTABLISHED"} == 0
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: "no BGP session between {{ $labels.instance }} and {{ $labels.peer }}"
-          description: 'The line below the router in `sudo vipcast status` says why.'
+          description: 'Run `sudo vipcast status` on the node to see the last error for this peer.'
       - alert: VipcastSessionFlaps
         expr: increase(vipcast_bgp_sessions_total[15m]) > 3
         labels: {severity: warning}
         annotations:
-          summary: "the BGP session between {{ $labels.instance }} and {{ $labels.peer }} comes and goes"
-          description: 'The words "was up until" in `sudo vipcast status` say why the session ended last.'
+          summary: "the BGP session between {{ $labels.instance }} and {{ $labels.peer }} is flapping"
+          description: 'Run `sudo vipcast status` on the node and read the "last down" line for this peer.'
       - alert: VipcastNodeUnfit
         expr: vipcast_node_state{state!~"fit|unchecked|services-only|drained"} == 1
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} is {{ $labels.state }}: it could not serve a virtual IP"
-          description: 'Its API server does not answer, no router hears it, or it waits for something: the line health of `sudo vipcast status` says for what.'
+          summary: "{{ $labels.instance }} is {{ $labels.state }} and cannot serve VIPs"
+          description: 'The health check fails, no BGP session is established, or startup is blocked. See the health line of `sudo vipcast status`.'
       - alert: VipcastNoSuccessor
-        # A Service's own lease may have one node by nature.
+        # Per-Service leases are excluded, because they often have only one candidate.
         expr: >-
           label_replace(vipcast_lease_fit_others{lease!~".*/kubevip-.*"} == 0 and on (cluster, instance, lease) vipcast_lease_term,
             "port", "$1", "instance", ".*:(.+)")
@@ -69,12 +68,12 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "no other node could take the lease {{ $labels.lease }} from {{ $labels.instance }}"
-          description: 'If this node dies the virtual IPs are down. Look at the other nodes, also for a forgotten `vipcast drain`.'
+          summary: "no other node can take over the lease {{ $labels.lease }} from {{ $labels.instance }}"
+          description: 'The VIPs have no failover target. Check whether the other nodes are down, unhealthy or drained.'
       - alert: VipcastConfigurationRefused
         expr: vipcast_configuration_refused == 1
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "a new configuration is wrong on {{ $labels.instance }}; the former one stays"
-          description: '`sudo vipcast status` has the mistakes. The former configuration stays in use until they are mended.'
+          summary: "configuration reload failed on {{ $labels.instance }}"
+          description: 'The previous configuration is still active. Run `sudo vipcast status` on the node to list the errors.'

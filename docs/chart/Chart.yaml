@@ -1,6 +1,6 @@
 apiVersion: v2
 name: vipcast
-description: Virtual IPs for a bare-metal Kubernetes cluster, by ARP and BGP
+description: Virtual IPs for bare-metal Kubernetes, using BGP or ARP
 type: application
 version: 0.1.0
 appVersion: 0.1.0

@@ -1,10 +1,10 @@
-# The image; empty: vipcast:VERSION.
+# Container image. Defaults to vipcast:VERSION.
 image: ""
 
-# vipcast's own configuration: all keys are in docs/config.schema.json and docs/configuration.md. Running pods take up a change of it.
+# vipcast configuration; see docs/configuration.md. Running pods reload it when it changes.
 config:
-  # Addresses of Services of type LoadBalancer, told to the LAN by ARP and NDP. Helm adds your values to these: what you do not want
-  # is turned off by `services: null` or `arp: null`.
+  # Announce Services of type LoadBalancer with ARP and NDP. Helm merges your values with these defaults;
+  # set `services: null` or `arp: null` to disable one.
   services: {}
   arp: {}
 

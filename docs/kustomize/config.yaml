@@ -1,7 +1,7 @@
-# All keys: docs/config.schema.json and docs/configuration.md.
+# See docs/configuration.md for all keys.
 apiVersion: vipcast.io/v1alpha1
 kind: Config
 
-# Addresses of Services of type LoadBalancer, told to the LAN by ARP and NDP.
+# Announce Services of type LoadBalancer with ARP and NDP.
 services: {}
 arp: {}

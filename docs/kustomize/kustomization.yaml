@@ -1,4 +1,4 @@
-# kubectl apply -k DIRECTORY, with a config.yaml of yours beside this file; or name this directory among your own resources.
+# Edit config.yaml and run `kubectl apply -k DIRECTORY`, or use this directory as a base.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: kube-system
@@ -10,5 +10,5 @@ configMapGenerator:
   files:
   - config.yaml
 generatorOptions:
-  # A running vipcast takes up another configuration: its pods need not be made anew.
+  # vipcast reloads its configuration, so a change need not recreate the pods.
   disableNameSuffixHash: true

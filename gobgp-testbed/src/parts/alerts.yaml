@@ -1,4 +1,4 @@
-# Three clusters in one Prometheus: all is well in the first but for a router, nobody serves in the second, nobody answers in the third; then what happens in real clusters.
+# promtool tests for docs/alerts.yaml. The first has three clusters: one with a peer down, one with no leader, one unreachable.
 evaluation_interval: 15s
 tests:
   - interval: 15s
@@ -20,29 +20,29 @@ tests:
           - exp_labels: {severity: critical, cluster: b, address: 10.88.0.40}
             exp_annotations:
               summary: no node serves 10.88.0.40
-              description: 'No node announces the address. `sudo vipcast status` on each node says why.'
+              description: 'The VIP is down. Run `sudo vipcast status` on each node to find the cause.'
       - eval_time: 2m
         alertname: VipcastNoHolder
         exp_alerts:
           - exp_labels: {severity: critical, cluster: b, lease: kube-system/lock}
             exp_annotations:
               summary: "no node holds the lease kube-system/lock: its virtual IPs are down"
-              description: 'No node may have the address, or no vipcast runs. `vipcast check` on one of them says why: rights, the API, or no node is fit.'
+              description: 'No leader is elected, or vipcast is not running. Run `vipcast check` in a pod to verify permissions, API access and node health.'
           - exp_labels: {severity: critical, cluster: c}
             exp_annotations:
-              summary: no vipcast answers
-              description: 'No node may have the address, or no vipcast runs. `vipcast check` on one of them says why: rights, the API, or no node is fit.'
+              summary: no vipcast instance is reachable
+              description: 'No leader is elected, or vipcast is not running. Run `vipcast check` in a pod to verify permissions, API access and node health.'
       - eval_time: 2m
         alertname: VipcastVirtualIPIncomplete
         exp_alerts:
           - exp_labels: {severity: warning, cluster: a, instance: n1, address: 10.88.0.40}
             exp_annotations:
-              summary: "n1 does not announce 10.88.0.40 to all, or another machine has it too"
-              description: '`sudo vipcast status` there says which router does not have it and why, or which other machine has it too.'
+              summary: "n1 does not announce 10.88.0.40 to all peers, or has an address conflict"
+              description: 'Run `sudo vipcast status` on the node to identify the peer or the conflicting host.'
       - eval_time: 2m
         alertname: VipcastNoSuccessor
         exp_alerts: []
-  # control plane's vipcasts gone, Services' one lives
+  # The control-plane instances are down; the Services instance is up.
   - interval: 15s
     input_series:
       - {series: 'up{job="vipcast", cluster="a", instance="n1:2112"}', values: '1+0x8 0+0x60'}
@@ -54,7 +54,7 @@ tests:
       - {series: 'vipcast_lease_term{cluster="a", instance="n1:2112", lease="kube-system/lock"}', values: '7+0x8 stale'}
     promql_expr_test:
       - {expr: 'count(ALERTS{alertstate="firing",severity="critical"}) or vector(0)', eval_time: 15m, exp_samples: [{labels: '{}', value: 1}]}
-  # only the scrape of the holder fails
+  # Only the scrape of the leader fails.
   - interval: 15s
     input_series:
       - {series: 'up{job="vipcast", instance="n1:2112"}', values: '1+0x8 0+0x60'}
@@ -71,7 +71,7 @@ tests:
       - {series: 'vipcast_lease_term{instance="n1:2112", lease="kube-system/lock"}', values: '7+0x8 stale'}
     promql_expr_test:
       - {expr: 'count(ALERTS{alertstate="firing",severity="critical"}) or vector(0)', eval_time: 15m, exp_samples: [{labels: '{}', value: 0}]}
-  # holder is scraped and announces to nobody: fires
+  # The leader is scraped but announces to no peer.
   - interval: 15s
     input_series:
       - {series: 'up{job="vipcast", instance="n1:2112"}', values: '1+0x70'}
@@ -84,14 +84,14 @@ tests:
       - {series: 'kube_vip_build_info{instance="n1:2112", node="n1"}', values: '1+0x70'}
     promql_expr_test:
       - {expr: 'count(ALERTS{alertstate="firing",alertname="VipcastVirtualIPDown"}) or vector(0)', eval_time: 15m, exp_samples: [{labels: '{}', value: 1}]}
-  # Services without election, all pods restarted while the API is away
+  # Services without an election; all pods restarted during an API outage.
   - interval: 15s
     input_series:
       - {series: 'up{job="vipcast", instance="w1:2113"}', values: '1+0x70'}
       - {series: 'vipcast_node_state{instance="w1:2113", state="unknown"}', values: '1+0x70'}
     promql_expr_test:
       - {expr: 'count(ALERTS{alertstate="firing"}) or vector(0)', eval_time: 15m, exp_samples: [{labels: '{}', value: 1}]}
-  # one control-plane node, workers with Services
+  # One control-plane node, and workers that serve Services.
   - interval: 15s
     input_series:
       - {series: 'up{job="vipcast", instance="n1:2112"}', values: '1+0x70'}
@@ -101,7 +101,7 @@ tests:
       - {series: 'vipcast_lease_term{instance="n1:2112", lease="kube-system/lock"}', values: '7+0x70'}
     promql_expr_test:
       - {expr: 'count(ALERTS{alertstate="firing"}) or vector(0)', eval_time: 15m, exp_samples: [{labels: '{}', value: 0}]}
-  # two nodes, the other is dead: still told
+  # Two nodes, one of which is down.
   - interval: 15s
     input_series:
       - {series: 'up{job="vipcast", instance="n1:2112"}', values: '1+0x70'}
