@@ -214,7 +214,7 @@ fn of_peers(page: &Page, peers: &[Peer]) {
         let hold = peer.hold_time_seconds.filter(|seconds| *seconds > 0)?;
         Some((total(hold) - peer.heard.as_ref()?.seconds_ago).max(0.0))
     });
-    page.gauge("vipcast_bgp_hold_left_seconds", "The negotiated hold time in seconds.", &["peer"], left);
+    page.gauge("vipcast_bgp_hold_left_seconds", "Seconds until the hold timer expires.", &["peer"], left);
     let is_up = each(|peer| Some(yes(peer.bfd.as_ref()?.state == "Up")));
     page.gauge("vipcast_bfd_up", "Whether the BFD session is up.", &["peer"], is_up);
     let failures = each(|peer| Some(total(peer.bfd.as_ref()?.failures)));
