@@ -77,13 +77,14 @@ enum Error {
     Task(#[from] crate::tasks::Error),
 }
 
-/// Runs the daemon until a signal ends it. `remake`: how the configuration is made anew while it runs.
+/// Runs the daemon until a signal stops it. `remake` rebuilds the configuration on reload.
 #[must_use]
 pub fn run(config: Config, remake: Remake) -> ExitCode {
-    // The image starts it as /kube-vip: by this name `ps` and `vipcast check` know it.
+    // The image runs the binary as /kube-vip. Set the name by which `ps` and `vipcast check` identify the process.
     let _ = rustix::thread::set_name(c"vipcast");
     rlimit::raise();
-    // Two workers: one task that hangs leaves the other to withdraw; should both hang, the watchdog thread cuts.
+    // With two workers, routes can still be withdrawn if one hangs. If both hang, the watchdog thread closes the
+    // sessions.
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
     let result = runtime.map_err(Error::Io).and_then(|runtime| {
         let result = runtime.block_on(daemon(config, remake));
@@ -142,8 +143,8 @@ async fn daemon(config: Config, remake: Remake) -> Result<(), Error> {
     ended
 }
 
-/// The configuration to begin with: where something of it is learned while running, once that is there; and where more
-/// of that will be. Meanwhile the control socket says what is waited for.
+/// Waits for providers to complete the initial configuration, and returns it with a channel of their updates. Meanwhile
+/// the control socket reports what is missing.
 async fn learn(
     config: Config,
     remake: &Remake,
@@ -165,7 +166,7 @@ async fn learn(
     (config, reported)
 }
 
-/// Test builds: once that is demanded, the process is gone the moment it becomes the holder.
+/// Fault injection for test builds: once armed, exits as soon as this node is the leader.
 async fn die_as_holder(mut facts: watch::Receiver<Facts>) {
     crate::shutdown::death_on_demand().await;
     let leads = |mandate: &Mandate| matches!(mandate, Mandate::Speak { term: Some(_), .. });
@@ -173,7 +174,7 @@ async fn die_as_holder(mut facts: watch::Receiver<Facts>) {
     crate::shutdown::die()
 }
 
-/// What this node is about to do, in one line.
+/// Logs a one-line summary of the configuration.
 fn log_start(config: &Config, interface: &str, router_id: Ipv4Addr) {
     let list = |items: Vec<String>| items.join(",");
     let election = match &config.election {
@@ -208,12 +209,12 @@ fn log_start(config: &Config, interface: &str, router_id: Ipv4Addr) {
     );
 }
 
-/// Where another configuration comes from.
+/// The inputs of a configuration reload.
 struct Source {
     remake: Remake,
     reported: watch::Receiver<Reported>,
     hang_ups: SignalStream,
-    /// The VIPs, for those that must not call through them.
+    /// Publishes the VIPs to clients that must not connect through them.
     vips: watch::Sender<Vec<IpAddr>>,
 }
 
@@ -223,7 +224,7 @@ async fn router_interface(addresses: &Addresses, name: &str, vips: &[IpAddr]) ->
     found.ok_or_else(|| Error::NoRouterInterface { name: name.to_owned() })
 }
 
-/// What announces, as the rest of the program sees it.
+/// Handles to the announcer and its backends.
 struct Outlet {
     /// Our BGP Identifier.
     id: Ipv4Addr,
@@ -237,7 +238,7 @@ struct Outlet {
     is_clean: bool,
 }
 
-/// Starts what binds and announces as the facts say.
+/// Starts the tasks that bind and announce VIPs according to `facts`.
 async fn announce(
     tasks: &mut Tasks,
     config: &Config,
@@ -268,7 +269,7 @@ async fn announce(
     Ok(Outlet { id, interface, speaker: handle, links, served, moves, is_clean })
 }
 
-/// What is known before anything runs: of Services nothing.
+/// The initial facts, before any Service has been listed.
 fn first_facts(config: &Config) -> Facts {
     let is_incomplete = config.services.is_some();
     Facts { claims: claims::of_control_plane(config), is_incomplete, ..Facts::default() }
@@ -328,7 +329,7 @@ async fn build(config: Config, source: Source, nodes: &NodeWatch, tasks: &mut Ta
     Ok(Node { facts, served, speaker: handle, live, standing, moves, unlabelled })
 }
 
-/// Keeps the events, and answers who asks how this node is.
+/// Starts the event history and the status endpoints.
 fn serve_status(
     tasks: &mut Tasks,
     config: &Config,
@@ -349,7 +350,7 @@ fn serve_status(
 async fn identify(config: &Config, addresses: &Addresses, vips: &[IpAddr]) -> Result<Ipv4Addr, Error> {
     let peers: Vec<IpAddr> = config.bgp.peers.iter().filter_map(|peer| peer.host.address()).collect();
     let identity = Identity::find(&peers, &addresses.all().await?, vips);
-    // Where there are no sessions nobody sees it.
+    // Without BGP the router ID is never sent, so a placeholder is enough.
     let unseen = (!config.bgp.is_on).then_some(Ipv4Addr::LOCALHOST);
     let named = match &config.bgp.router_interface {
         Some(name) if config.bgp.router_id.is_none() => Some(router_interface(addresses, name, vips).await?),

@@ -1,17 +1,17 @@
 //! vipcast provides virtual IPs for the control plane and LoadBalancer Services of a bare-metal Kubernetes cluster.
 //!
-//! Each node runs one vipcast. The node that holds the lease binds the VIP and tells its routers or its neighbours; when its
-//! entitlement runs out it stops by itself. The way of the data:
+//! Each node runs one vipcast. The leader binds the VIP and announces it by BGP or ARP. It withdraws the VIP on its own
+//! if it cannot renew the lease in time. Data flows as follows:
 //!
 //! ```text
-//! who asks                     who may                                          who is told
+//! inputs                       desired state                                    backends
 //! claims ── Claims ───┐                                                          ┌─► Bgp ────────► bgp ─► wire
 //!                     ├─► vip::desired(&Facts, now) ─► VipSet ─► announce: bind ─┼─► Arp, Table ─► net
 //! election ─ Mandates ┘        (pure)         each with `until`                  └─► ElasticIps ─► provider
 //! ```
 //!
-//! Whoever reads this page, `app.rs` and `vip/` knows how it works. Without the feature `daemon` only the
-//! pure part compiles: no clock, no socket, no async.
+//! Start reading at `app.rs` and `vip/`. Without the `daemon` feature only the pure modules compile: they use no clock,
+//! sockets or async code.
 
 pub mod backoff;
 pub mod bfd;

@@ -11,21 +11,21 @@ use crate::config::Config;
 use crate::net::{Identity, Links};
 use crate::vip::Facts;
 
-/// What most parts of this node go by.
+/// Subscriptions to the node-wide state.
 #[derive(Clone, Debug)]
 pub(crate) struct NodeState {
     pub(crate) facts: watch::Receiver<Facts>,
-    /// What is bound, and what is out.
+    /// The bound and advertised VIPs.
     pub(crate) served: watch::Receiver<State>,
     pub(crate) links: watch::Receiver<Links>,
     pub(crate) peers: watch::Receiver<BTreeMap<PeerKey, PeerStatus>>,
     /// The virtual IPs of the control plane.
     pub(crate) vips: watch::Receiver<Vec<IpAddr>>,
-    /// Whether its operator wants this node empty.
+    /// Whether the node is drained.
     pub(crate) drained: watch::Receiver<bool>,
 }
 
-/// Where other nodes' people read the page of this one, if they can.
+/// The URL of this node's status page, if other hosts can reach it.
 pub(crate) fn page_of(config: &Config) -> Option<String> {
     let address = config.http?;
     let own = || Identity::find(&[], &BTreeSet::new(), &config.vip_addresses());
@@ -37,7 +37,7 @@ pub(crate) fn page_of(config: &Config) -> Option<String> {
     Some(page_at(SocketAddr::new(ip, address.port())))
 }
 
-/// The URL of the page there.
+/// The URL of the status page served at `address`.
 pub(crate) fn page_at(address: SocketAddr) -> String {
     format!("http://{address}/")
 }

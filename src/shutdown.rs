@@ -31,8 +31,8 @@ impl Signals {
         }
     }
 
-    /// Ends the process at the next signal, whatever it is doing: the kernel closes the sessions, routers drop the
-    /// routes; addresses and the lease stay behind.
+    /// Exits immediately on the next signal. The kernel closes the sessions, so routers drop the routes, but the VIPs
+    /// stay bound and the lease is not released.
     pub async fn exit_at_next(mut self) {
         let name = self.next().await;
         tracing::warn!(
@@ -45,7 +45,7 @@ impl Signals {
     }
 }
 
-/// A signal that asks for something and leaves the process running.
+/// A signal that triggers an action without terminating the process.
 #[derive(Debug)]
 pub struct SignalStream(Signal);
 
@@ -64,7 +64,7 @@ impl SignalStream {
         Self::to_reload()
     }
 
-    /// SIGHUP: the configuration is to be read again. Must be called inside a tokio runtime.
+    /// SIGHUP, which reloads the configuration. Must be called inside a tokio runtime.
     ///
     /// # Errors
     /// When the kernel refuses the handler.
@@ -72,7 +72,7 @@ impl SignalStream {
         Ok(Self(signal(SignalKind::hangup())?))
     }
 
-    /// SIGUSR1: the status is to be printed. Must be called inside a tokio runtime.
+    /// SIGUSR1, which prints the status. Must be called inside a tokio runtime.
     ///
     /// # Errors
     /// When the kernel refuses the handler.
@@ -80,7 +80,7 @@ impl SignalStream {
         Ok(Self(signal(SignalKind::user_defined1())?))
     }
 
-    /// Returns at the next one. Cancel-safe.
+    /// Waits for the next signal. Cancel-safe.
     pub async fn next(&mut self) {
         if self.0.recv().await.is_none() {
             std::future::pending().await
@@ -88,7 +88,7 @@ impl SignalStream {
     }
 }
 
-/// Returns at the first such signal where this is a test build (feature `test-faults`), else never.
+/// Waits for the signal in test builds (feature `test-faults`). Never returns in other builds.
 async fn demand(kind: SignalKind) {
     if cfg!(feature = "test-faults")
         && let Ok(mut signal) = signal(kind)
@@ -99,7 +99,7 @@ async fn demand(kind: SignalKind) {
     }
 }
 
-/// Never returns. Test builds hang the whole runtime at SIGUSR2, as a defect might: no thread of it does anything more.
+/// Fault injection for test builds: blocks every runtime thread on SIGUSR2. Never returns.
 pub async fn hang_on_demand() {
     demand(SignalKind::user_defined2()).await;
     tracing::warn!(event = "fault_hang", "fault injection: hanging the runtime");
@@ -112,7 +112,8 @@ pub async fn hang_on_demand() {
     hang()
 }
 
-/// Never returns. Test builds: at SIGALRM this process is to die when it next becomes the holder.
+/// Fault injection for test builds: returns on SIGALRM, which requests an exit when this node next leads. Never returns
+/// in other builds.
 pub async fn death_on_demand() {
     demand(SignalKind::alarm()).await;
     tracing::warn!(event = "fault_exit", "fault injection: exiting at the next term");

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::task::{AbortHandle, JoinSet};
 
-/// How long the tasks may take to end after all that.
+/// How long to wait for aborted tasks to exit.
 const ABORT_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Why a task exited.
@@ -20,7 +20,7 @@ pub(crate) enum Error {
     TaskEnded(&'static str),
 }
 
-/// What a task leaves that should never have ended.
+/// Converts a task's return value into a result.
 pub(crate) trait TaskOutput {
     fn outcome(self) -> Result<(), Error>;
 }
@@ -43,7 +43,7 @@ impl<E: Into<Error>> TaskOutput for Result<(), E> {
     }
 }
 
-/// Tasks that never end before the process does; one that does is an error with its name.
+/// Named tasks that must run until shutdown. An early exit is an error.
 #[derive(Default)]
 pub(crate) struct Tasks(JoinSet<(&'static str, Result<(), Error>)>);
 
@@ -56,7 +56,7 @@ impl Tasks {
         self.0.spawn(async move { (name, task.await.outcome()) })
     }
 
-    /// Waits until one of them ends, which none should.
+    /// Waits for a task to exit unexpectedly.
     pub(crate) async fn ended(&mut self) -> Error {
         match self.0.join_next().await {
             Some(Ok((name, Ok(())))) => Error::TaskEnded(name),
@@ -66,9 +66,9 @@ impl Tasks {
         }
     }
 
-    /// Ends all: what they hold, the control socket's file among it, is given up.
+    /// Aborts all tasks, which releases their resources, including the control socket file.
     pub(crate) async fn end(mut self) {
-        // One that hangs does not keep the process.
+        // A hung task must not block process exit.
         let _ = tokio::time::timeout(ABORT_TIMEOUT, self.0.shutdown()).await;
     }
 

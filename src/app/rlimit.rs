@@ -2,8 +2,8 @@
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Lets this process open as many as it may ask for. Nothing here compares descriptors by `select`, which is why the limit
-/// of others is low.
+/// Raises the soft limit to the hard limit. The low default protects programs that use `select`, which vipcast does
+/// not.
 pub(crate) fn raise() {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     if current == maximum {

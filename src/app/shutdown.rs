@@ -13,44 +13,44 @@ use crate::election::groups::Standing;
 use crate::tasks::Tasks;
 use crate::vip::{Facts, Leftovers, Vip};
 
-/// What peers are told when this node leaves in good order (RFC 9003).
+/// The Shutdown Communication sent to peers (RFC 9003).
 const SHUTDOWN_MESSAGE: &str = "vipcast is shutting down on this node";
-/// How long handing over the lease may take: a pod has 30 s to end, and what follows needs some of them.
+/// The handover timeout. It leaves part of the pod's 30 s grace period for the remaining steps.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long ending the sessions in good order may take: delivering withdrawals, saying goodbye. A router that does
-/// not close its side keeps us for all of it, so it is short: the next node waits for the lease.
+/// The timeout for sending withdrawals and closing the sessions. It is short because a router that does not close its
+/// side uses all of it, while the next leader waits for the lease.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(1500);
-/// How long unbinding may take after that, whatever the number of addresses.
+/// The base timeout for unbinding the VIPs.
 const UNBIND_TIMEOUT: Duration = Duration::from_millis(500);
-/// And for each of them: the kernel goes through all that are there.
+/// The additional time per VIP, because the kernel scans all addresses on each removal.
 const UNBIND_EACH: Duration = Duration::from_millis(2);
-/// How long giving up Elastic IPs may take after the lease is released, where no successor has taken them already.
+/// The timeout for unassigning the Elastic IPs that no successor has taken, after the lease is released.
 const DETACH_TIMEOUT: Duration = Duration::from_secs(4);
-/// How long releasing the lease may take after that; a lease not released expires by itself.
+/// The timeout for releasing the leases. An unreleased lease expires.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long removing the node's labels may take after that.
+/// The timeout for removing the Node labels.
 const UNLABEL_TIMEOUT: Duration = Duration::from_secs(1);
-/// The task that ends by itself when it is told to stop.
+/// The name of the speaker task, which exits on request.
 pub(super) const SPEAKER: &str = "BGP speaker";
 
-/// What it takes to leave.
+/// The handles needed for shutdown.
 pub(super) struct Node {
     pub(super) facts: watch::Sender<Facts>,
     pub(super) served: watch::Receiver<State>,
     pub(super) speaker: SpeakerHandle,
-    /// Aborting it ends the changes of the configuration.
+    /// Stops configuration reloads.
     pub(super) live: AbortHandle,
     pub(super) standing: Standing,
-    /// Where Elastic IPs take the place of BGP: what is known of them.
+    /// The state of the Elastic IPs, if they replace BGP.
     pub(super) moves: Option<watch::Receiver<Moves>>,
-    /// Where the node is labelled: whether it has no label any more.
+    /// Whether all Node labels have been removed, if labelling is enabled.
     pub(super) unlabelled: Option<watch::Receiver<bool>>,
 }
 
 impl Node {
-    /// Hand leases over where somebody is fit → graceful shutdown where it is set → withdraw → delivered → Cease →
-    /// unbind → release the leases that are still ours. Until the sessions end, leases are renewed and the routes follow
-    /// them: when one is lost, they go at once.
+    /// Shuts down in order: hands leases over to healthy nodes, signals BGP graceful shutdown if configured, delivers
+    /// the withdrawals, sends Cease, unbinds, and releases the remaining leases. Leases are renewed until the sessions
+    /// close, and losing one withdraws its routes immediately.
     pub(super) async fn drain(mut self, tasks: &mut Tasks) {
         self.live.abort();
         tokio::select! {
@@ -61,13 +61,13 @@ impl Node {
         self.speaker.stop(SHUTDOWN_MESSAGE, deadline);
         tokio::select! {
             () = tasks.end_of(SPEAKER) => {}
-            // It cuts what is left at its deadline by itself; should it not, the end of this process does.
+            // The speaker aborts the remaining sessions at its deadline. Failing that, process exit closes them.
             () = sleep_until(deadline + self.speaker.graceful_shutdown() + UNBIND_TIMEOUT) => tracing::warn!(event = "shutdown_sessions_timeout", "timed out closing BGP sessions"),
         }
         self.facts.send_modify(|facts| facts.is_leaving = true);
         self.unbound().await;
         self.standing.release(now() + RELEASE_TIMEOUT).await;
-        // The next holder need not wait for it: it takes the address from whoever has it.
+        // The next leader does not depend on this step: it reassigns the address from any device.
         if let Some(moves) = &mut self.moves {
             tokio::select! {
                 _ = moves.wait_for(|moves| moves.values().all(|moved| moved.here == Some(false))) => {}
@@ -82,7 +82,7 @@ impl Node {
         }
     }
 
-    /// Waits until nothing of ours is bound.
+    /// Waits until this process's VIPs are unbound.
     async fn unbound(&mut self) {
         let foreign: BTreeSet<Vip> = {
             let facts = self.facts.borrow();

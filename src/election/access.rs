@@ -23,9 +23,9 @@ pub enum Access {
     Unknown,
     /// Every read was forbidden (403).
     Denied {
-        /// When the first such question was sent.
+        /// When the first denied request was sent.
         first: Instant,
-        /// When the last was.
+        /// When the latest denied request was sent.
         last: Instant,
     },
     /// A read succeeded. Later denials do not change this state.
@@ -42,8 +42,8 @@ impl Access {
         };
     }
 
-    /// Until when the bootstrap rule applies to a node that is fit since `fit_since`: as long after the last denial as a
-    /// holder may speak after its last renewal, `renew_deadline`.
+    /// When the bootstrap rule expires for a node that has been healthy since `fit_since`. A denial is valid for
+    /// `renew_deadline`, like a lease renewal.
     #[must_use]
     pub fn bootstrap(self, fit_since: Instant, renew_deadline: Duration) -> Option<Instant> {
         let Self::Denied { first, last } = self else { return None };

@@ -15,26 +15,26 @@ use crate::vip::{Condition, Fitness};
 
 /// The label on a candidate's own Lease: the name of the Lease it is a candidate for.
 pub const LEASE: &str = "vipcast.io/lease";
-/// The annotation with the candidate's fitness, a [`word`].
+/// The annotation with the candidate's health, encoded by [`word`].
 pub const FITNESS: &str = "vipcast.io/fitness";
-/// The annotation that says in words why it is not fit; empty where it is.
+/// The annotation with the reason why the candidate is unhealthy. Empty if it is healthy.
 pub const REASON: &str = "vipcast.io/reason";
 
-/// The annotation that says how many routers hear it.
+/// The annotation with the number of routers that the candidate has a session with.
 pub const HEARD_BY: &str = "vipcast.io/heard-by";
-/// The annotation with the URL of its page for people.
+/// The annotation with the URL of the candidate's status page.
 pub const PAGE: &str = "vipcast.io/page";
 
-/// How often a candidate says that it lives, at the latest.
+/// The maximum interval between heartbeats.
 pub const PERIOD: Duration = Duration::from_secs(12);
-/// A candidate that was not seen to change for this long is gone: one note may be lost.
+/// A candidate expires after this long without an update, which tolerates one lost heartbeat.
 pub const GONE_AFTER: Duration = Duration::from_secs(25);
 
-/// All of them, for their words.
+/// All health states, for parsing.
 const ALL: [Fitness; 6] =
     [Fitness::Unknown, Fitness::Fit, Fitness::Starting, Fitness::Unheard, Fitness::Unfit, Fitness::Drained];
 
-/// The word for it in the annotation [`FITNESS`].
+/// Encodes a health state for the [`FITNESS`] annotation.
 #[must_use]
 pub const fn word(fitness: Fitness) -> &'static str {
     match fitness {
@@ -47,7 +47,7 @@ pub const fn word(fitness: Fitness) -> &'static str {
     }
 }
 
-/// What a word means; one that we do not know: nothing is known.
+/// Parses a health state. An unrecognized value means `Unknown`.
 #[must_use]
 pub fn of_word(text: &str) -> Fitness {
     ALL.into_iter().find(|fitness| word(*fitness) == text).unwrap_or_default()
@@ -56,44 +56,44 @@ pub fn of_word(text: &str) -> Fitness {
 /// A candidate's own Lease, as read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Note {
-    /// Who it is.
+    /// The candidate's identity.
     pub candidate: Candidate,
-    /// How it is.
+    /// The candidate's health.
     pub fitness: Fitness,
-    /// Why it is not fit.
+    /// Why the candidate is unhealthy.
     pub reason: String,
-    /// How many routers hear it.
+    /// The number of routers that it has a session with.
     pub heard_by: usize,
-    /// Its page for people.
+    /// The URL of its status page.
     pub page: Option<String>,
-    /// When it wrote this, on its own wall clock: never compared with a clock.
+    /// The write time on the candidate's wall clock. Never compared with the local clock.
     pub renewed: Option<MicroTime>,
     /// The Lease's `metadata.resourceVersion`.
     pub version: Version,
 }
 
 impl Note {
-    /// Whether both say the same, whatever others annotated in between.
+    /// Compares the contents, ignoring the version, which foreign annotations also change.
     fn says_what(&self, other: &Self) -> bool {
         *self == Self { version: self.version.clone(), ..other.clone() }
     }
 
-    /// Whether it was written before `other`, of the same node. By its version, as clocks may be set back; and by the
-    /// writer's clock, as a restored etcd counts from its snapshot again.
+    /// Whether this note predates `other` from the same node. Version and timestamp must agree, because a clock can be
+    /// set back and an etcd restore rewinds versions.
     fn is_before(&self, other: &Self) -> bool {
         self.version.is_before(&other.version) == Some(true) && self.renewed <= other.renewed
     }
 }
 
-/// All notes but our own node's.
+/// The candidate Leases of all other nodes.
 #[derive(Debug)]
 pub struct Table {
     own: String,
     /// By node.
     entries: BTreeMap<String, Entry>,
-    /// When any of them was seen to come or change last, or we began.
+    /// When an entry was last added or changed, initially the creation time of the table.
     heard_at: Instant,
-    /// Whether there was a list of all notes: what comes after it is new.
+    /// Whether the initial list has been received. Later events are live updates.
     complete: bool,
 }
 
@@ -102,9 +102,9 @@ struct Entry {
     note: Note,
     /// When we saw it change last, or saw it first.
     changed: Instant,
-    /// Whether we saw it come or change. A note that was there when we began, or is only listed, may be a dead node's.
+    /// Whether a live update was observed. An entry known only from a list may belong to a failed node.
     alive: bool,
-    /// Since when it has been fit without a break, under one instance, as we saw it.
+    /// Since when the same instance has been continuously observed as healthy.
     fit_since: Option<Instant>,
 }
 
@@ -115,14 +115,14 @@ impl Entry {
 }
 
 impl Table {
-    /// Nobody is known yet at `now`; what `own` (this node's name) says is left out.
+    /// Creates an empty table that ignores the node named `own`.
     #[must_use]
     pub fn new(now: Instant, own: &str) -> Self {
         Self { own: own.to_owned(), entries: BTreeMap::new(), heard_at: now, complete: false }
     }
 
-    /// Takes in all notes there are at `version`: others are gone, but for those that are newer than the list, which
-    /// is from a server that lags. What it has that we did not know may be as old as a dead node's.
+    /// Applies a full list taken at `version`. Unlisted entries are removed unless they are newer than the list, which
+    /// may come from a lagging server. Being listed does not prove that a node is alive.
     pub fn replace(&mut self, now: Instant, version: &Version, notes: Vec<Note>) {
         self.entries.retain(|node, entry| {
             let is_listed = notes.iter().any(|note| note.candidate.node == *node);
@@ -132,12 +132,12 @@ impl Table {
         self.complete = true;
     }
 
-    /// Takes in one note that came or changed.
+    /// Adds or updates one candidate.
     pub fn set(&mut self, now: Instant, note: Note) {
         self.take(now, note, self.complete);
     }
 
-    /// `is_life`: that it is there means that its node lives.
+    /// `is_life` is true if the update proves that the node is alive.
     fn take(&mut self, now: Instant, note: Note, is_life: bool) {
         if note.candidate.node == self.own {
             return;
@@ -149,7 +149,7 @@ impl Table {
                 let since = entry.fit_since.filter(|_| !entry.is_gone(now));
                 let since = since.filter(|_| entry.note.candidate.instance == note.candidate.instance);
                 entry.fit_since = fit.then(|| since.unwrap_or(now));
-                // One that was dead for us, and is known by a list, may have been changed before it died.
+                // A list does not prove an expired candidate alive: the change may predate its failure.
                 let alive = is_life || (entry.alive && !entry.is_gone(now));
                 (entry.changed, entry.alive, entry.note) = (now, alive, note);
                 self.heard_at = now;
@@ -163,13 +163,13 @@ impl Table {
         }
     }
 
-    /// This node's note was deleted.
+    /// Removes `node` after its Lease was deleted.
     pub fn remove(&mut self, node: &str) {
         self.entries.remove(node);
     }
 
-    /// The others at `now`, whoever most routers hear first, then whoever has been fit for longest. Who was only read in
-    /// the first list, and may be long dead, comes after those who were seen to live.
+    /// The healthy candidates, ordered by most routers, then by longest time healthy. Candidates known only from a list
+    /// may have failed long ago and come last.
     #[must_use]
     pub fn others(&self, now: Instant) -> Others {
         let living = self.entries.values().filter(|entry| entry.fit_since.is_some() && !entry.is_gone(now));
@@ -179,7 +179,7 @@ impl Table {
         Others { fit, are_unknown: now >= self.unknown_at() }
     }
 
-    /// All others that are not gone, as they say they are.
+    /// All unexpired candidates, with the health that they report.
     #[must_use]
     pub fn neighbours(&self, now: Instant) -> Vec<Neighbour> {
         let living = self.entries.values().filter(|entry| !entry.is_gone(now));
@@ -191,12 +191,12 @@ impl Table {
         said.collect()
     }
 
-    /// When nobody else was heard of for as long as it takes to be gone: no other vipcast stands, or none that says so.
+    /// When to conclude that no other vipcast publishes a candidate Lease.
     fn unknown_at(&self) -> Instant {
         self.heard_at + GONE_AFTER
     }
 
-    /// When [`Table::others`] changes by itself next.
+    /// When an expiry next changes the result of [`Table::others`].
     #[must_use]
     pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
         let living = self.entries.values().filter(|entry| !entry.is_gone(now));

@@ -1,19 +1,19 @@
 //! The leader election state machine. Pure: it takes observations, responses and `now`, and returns requests and the
 //! next deadline.
 //!
-//! - We are entitled for a time that counts from the moment *before* the last successful write was sent
-//!   ([`LeaseConfig::entitlement`]).
-//! - We take a lease only when it was released, or when its spec did not change for max(its duration, ours) on our
-//!   own clock; and always by compare-and-swap on the resourceVersion.
-//! - At most one request is on its way. A write whose answer was lost stays in mind: if the record shows up as we
-//!   wrote it, that write succeeded, and counts from when it was sent.
-//! - What contradicts our holding ends it. Only what may be old news from the watch is asked for again first.
-//! - Who leaves in good order, or is not fit any more, offers the lease to a fit candidate (`handover`) and speaks until
-//!   that one's routes are out.
-//! - Who is not fit and knows no other vipcast falls silent, and gives the lease back (`yielding`).
+//! - The leader may announce for a limited time, its *entitlement*, measured from just *before* the last successful
+//!   write was sent ([`LeaseConfig::entitlement`]).
+//! - A candidate claims a lease only if it was released, or if its spec has not changed for the longer of the stored
+//!   and the configured duration on the local clock. Every write is a compare-and-swap on the resourceVersion.
+//! - At most one request is in flight. A write without a response is remembered: if its record appears later, the write
+//!   succeeded and counts from its send time.
+//! - A conflicting record ends the leadership. A watch event that may be stale is first confirmed by a read.
+//! - A leader that shuts down or becomes unhealthy offers the lease to a healthy candidate (`handover`), and keeps
+//!   announcing until the successor has advertised its routes.
+//! - An unhealthy leader that knows no other vipcast withdraws and releases the lease (`yielding`).
 //!
-//! It does no I/O, reads no clock and never ends: who lost the lease stands again. Calls that come early or twice do
-//! nothing.
+//! The elector does no I/O and reads no clock. After losing the lease it campaigns again. Early or repeated calls have
+//! no effect.
 
 mod draft;
 mod fencing;
@@ -42,80 +42,81 @@ use sharing::Relation;
 pub use types::{Action, Attempt, Event, Input, Loss, Moment, WriteError};
 use types::{Freshness, Holding, Kind, Write};
 
-/// Requests that may follow a refused one at once (conflict, read, write …) before pacing sets in.
+/// The number of immediate retries after rejected requests before rate limiting starts.
 const BURST: u8 = 4;
 
-/// Writes without an answer that are remembered; the oldest is forgotten beyond, which can only cost us the lease.
+/// The maximum number of unconfirmed writes to track. Dropping the oldest is safe: at worst the lease is lost.
 const OPEN: usize = 64;
 
-/// What we know of the object.
+/// The last known state of the Lease.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum View {
     /// Nothing yet.
     Unknown,
-    /// There is none; what stood there before is waited out until `free_at`.
+    /// The Lease does not exist. Its previous holder expires at `free_at`.
     Gone { version: Version, free_at: Instant },
-    /// Somebody else's, nobody's (`free_at` is past then), or our predecessor's on this node.
+    /// Held by another process, possibly a previous one on this node, or vacant.
     Theirs { record: Record, free_at: Instant, past: Past },
     /// As this process wrote it.
     Ours(Holding),
 }
 
-/// What is special about a record that is not ours.
+/// Classifies a record that this process does not hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Past {
     Plain,
-    /// It went back: etcd was restored. What it offers is over.
+    /// Rolled back by an etcd restore. Any offer in it is invalid.
     WentBack,
-    /// An earlier process of this node held it, and we go on in its place.
+    /// Held by a previous process on this node, whose lease this process resumes.
     Predecessor,
     /// A sibling holds it, and this process may join: see [`sharing`].
     Sibling,
 }
 
-/// Whether we are about to go.
+/// The shutdown phase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Leaving {
     No,
-    /// Another is to take the lease; until one did, we hold it.
+    /// Holding the lease until a successor accepts it.
     HandingOver,
-    /// Nobody is left to hand it to, or somebody has it.
+    /// The handover succeeded, or no candidate is left.
     HandedOver,
     Asked,
     Done,
 }
 
-/// The machine of one candidate for one lease.
+/// The state machine of one candidate for one lease.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Elector {
     config: LeaseConfig,
     author: Author,
     view: View,
-    /// Whether `BecameHolder` was reported and its end not yet.
+    /// Whether `BecameHolder` has been reported without a subsequent `Lost`.
     live: bool,
     leaving: Leaving,
     fitness: Fitness,
     others: Others,
-    /// To whom of them the lease was offered.
+    /// The handover offers made so far.
     offers: Offers,
-    /// We let go of the lease, and speak until the next holder does.
+    /// Set while this node keeps announcing after a successor has acquired the lease.
     parting: Option<Parting>,
     fence: Fence,
-    /// Until when a standby may speak: see [`Leadership::Follower`].
+    /// When standby routes expire: see [`Leadership::Follower`].
     standby_until: Option<Instant>,
     /// Until when a sibling may be serving under the lease.
     shared_until: Option<Instant>,
     /// Writes that were sent and are not known to have failed.
     open: Vec<Write>,
     flying: Option<(Attempt, Instant)>,
-    /// What was known of the object when that was sent.
+    /// The known version when the request in flight was sent.
     asked_with: Version,
-    /// A consistent read comes before anything else.
+    /// Whether the next request must be a consistent read.
     check: bool,
     not_before: Instant,
     burst: u8,
     highest_term: u64,
-    /// The highest version from before etcd was restored: API servers' caches may show what stood there for long.
+    /// The highest version seen before an etcd restore. API server caches may keep serving such records for a long
+    /// time.
     ghost: Option<Version>,
     last_attempt: u64,
     last_holder: Option<String>,
@@ -157,7 +158,7 @@ impl Elector {
         }
     }
 
-    /// Takes in what happened.
+    /// Processes a watch event or a response.
     pub fn handle(&mut self, at: Moment, input: Input) {
         self.expire(at.now);
         match input {
@@ -168,14 +169,13 @@ impl Elector {
         self.plan(at);
     }
 
-    /// Does what is due at `at`.
+    /// Processes the deadlines that have passed at `at`.
     pub fn handle_timeout(&mut self, at: Moment) {
         self.expire(at.now);
         self.plan(at);
     }
 
-    /// Gives the lease back, if it is ours; from now on we are no candidate and not entitled. It is over when
-    /// [`Event::Released`] was reported.
+    /// Stops campaigning and announcing, and releases the lease if it is held. Reports [`Event::Released`] when done.
     pub fn release(&mut self, at: Moment) {
         self.expire(at.now);
         if !matches!(self.leaving, Leaving::Asked | Leaving::Done) {
@@ -186,7 +186,7 @@ impl Elector {
         self.plan(at);
     }
 
-    /// When [`Elector::handle_timeout`] has something to do; `None`: an answer is awaited, or nothing is left.
+    /// When to call [`Elector::handle_timeout`] next. `None` if only an input can cause progress.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
         let expiry = match (&self.view, &self.parting) {
@@ -201,7 +201,7 @@ impl Elector {
         expiry.into_iter().chain(request).chain(self.fence_deadline()).min()
     }
 
-    /// What is to be done, in order.
+    /// Returns the next queued action.
     pub fn poll_action(&mut self) -> Option<Action> {
         self.actions.pop_front()
     }
@@ -211,7 +211,7 @@ impl Elector {
         match result {
             Ok(record) => {
                 let version = record.as_ref().map(|record| record.version.clone());
-                // The watch was faster than this answer: that is no record which went back.
+                // A watch event overtook this response, so the older version does not indicate a rollback.
                 if version.as_ref().is_some_and(|v| self.is_late(v)) && self.known_version() != self.asked_with {
                     self.check = true;
                     return self.hurry(now, sent);
@@ -229,7 +229,7 @@ impl Elector {
         let Some(sent) = self.landed(attempt) else { return };
         let write = self.open.iter().find(|write| write.attempt == attempt).cloned();
         match (result, write) {
-            // Done, but we know of something newer already: ask what holds.
+            // The write succeeded, but a newer version is already known. Read the current one.
             (Ok(record), Some(_)) if self.is_late(&record.version) => self.check = true,
             (Ok(record), Some(write)) => self.settle(now, &write, record),
             (Ok(_), None) => self.check = true,
@@ -238,7 +238,7 @@ impl Elector {
                 self.check = true;
                 self.hurry(now, sent);
             }
-            // What stands there tells whether it was done.
+            // Only a read can show whether the write was applied.
             (Err(WriteError::Doubled), _) => {
                 self.check = true;
                 self.hurry(now, sent);
@@ -252,7 +252,7 @@ impl Elector {
         }
     }
 
-    /// The request has its answer. `None`: it is not the one on its way.
+    /// Completes the request in flight and returns its send time. Returns `None` for any other attempt.
     fn landed(&mut self, attempt: Attempt) -> Option<Instant> {
         let (flying, sent) = self.flying?;
         if flying != attempt {
@@ -262,12 +262,12 @@ impl Elector {
         Some(sent)
     }
 
-    /// After a failure: another request, but not more often than four times a retry period.
+    /// Limits retries after a failure to four per retry period.
     fn pause(&mut self, now: Instant, sent: Instant) {
         self.not_before = now.max(sent + self.config.retry_period / 4);
     }
 
-    /// After a refusal, which is an answer: at once, for a few times.
+    /// Retries immediately after a rejection, until the burst allowance is used up.
     fn hurry(&mut self, now: Instant, sent: Instant) {
         match self.burst.checked_sub(1) {
             Some(left) => self.burst = left,
@@ -275,8 +275,7 @@ impl Elector {
         }
     }
 
-    /// Whether `version` is older than what we know. Deletion has no version of its own for us: what equals the
-    /// deleted object's is older.
+    /// Whether `version` is older than the known state. A deleted object's version counts as older than the deletion.
     fn is_late(&self, version: &Version) -> bool {
         match &self.view {
             View::Unknown => false,
@@ -295,12 +294,12 @@ impl Elector {
         }
     }
 
-    /// Takes in what the object is; `version` is `None` where a consistent read found none.
+    /// Applies an observed state of the Lease. `version` is `None` if a consistent read found no object.
     fn learn(&mut self, now: Instant, version: Option<Version>, record: Option<Record>, freshness: Freshness) {
         let late = version.as_ref().is_some_and(|version| self.is_late(version));
         let ghost = version.as_ref().zip(self.ghost.as_ref()).is_some_and(|(v, g)| g.is_before(v) != Some(true));
         if (late || ghost) && freshness == Freshness::PerhapsLate {
-            // An event that was overtaken, or a restored etcd: only a consistent read can tell.
+            // Only a consistent read can distinguish a stale event from an etcd restore.
             self.check = true;
             return;
         }
@@ -335,8 +334,8 @@ impl Elector {
         }
     }
 
-    /// A record newer than what our unanswered writes were based on, and none of them: they cannot be done any more.
-    /// Who leaves waits no longer than for one consistent read.
+    /// Drops the unconfirmed writes that a newer, different record has made impossible. During release, any consistent
+    /// read drops them.
     fn forget_dead_writes(&mut self, version: Option<&Version>, record: Option<&Record>, freshness: Freshness) {
         let same = match (&self.view, record) {
             (View::Ours(Holding { record: known, .. }) | View::Theirs { record: known, .. }, Some(record)) => {
@@ -353,7 +352,7 @@ impl Elector {
         }
     }
 
-    /// One of our writes was done.
+    /// Applies a confirmed write.
     fn settle(&mut self, now: Instant, write: &Write, record: Record) {
         let flying = self.flying.map(|(attempt, _)| attempt);
         self.open.retain(|open| Some(open.attempt) == flying);
@@ -367,7 +366,7 @@ impl Elector {
                 Leaving::No | Leaving::HandingOver | Leaving::HandedOver => self.gave_way(),
             };
         };
-        // The watch was faster than the answer, and all of this was done then; more may have happened since.
+        // If the watch confirmed this write before the response, keep the state, which may have advanced since.
         let until = write.sent + self.config.entitlement(now.saturating_since(write.sent));
         if let View::Ours(held) = &mut self.view
             && held.record.is_write(&write.record)
@@ -382,7 +381,7 @@ impl Elector {
             self.note_offer(now, to);
         }
         if matches!(write.kind, Kind::Claim { .. }) {
-            // What we handed over came back at once.
+            // The lease may have returned to this node before its handover finished.
             self.end_parting();
         }
         self.fence_by(now, term, &record);
@@ -398,12 +397,12 @@ impl Elector {
         }
     }
 
-    /// When something ends that no request is needed for.
+    /// The next deadline for abandoning a handover or for yielding.
     fn ends_at(&self) -> Option<Instant> {
         self.give_up_at().into_iter().chain(self.give_way_at()).min()
     }
 
-    /// What we hold after `write` was done.
+    /// The leader state after `write` succeeded.
     fn holding(&self, now: Instant, write: &Write, record: Record, term: u64) -> Holding {
         let until = write.sent + self.config.entitlement(now.saturating_since(write.sent));
         let before = match &self.view {
@@ -441,12 +440,12 @@ impl Elector {
         }
     }
 
-    /// The record is not what we wrote: whatever it is, we hold nothing any more.
+    /// Handles a held lease that was overwritten or deleted.
     fn lose(&mut self, now: Instant, version: Version, record: Option<Record>, went_back: bool, held: &Holding) {
         let until = held.until;
         let Some(record) = record else {
             self.end(Loss::Deleted);
-            // Nobody can have taken what we held until now; others who know our record wait it out, and so do we.
+            // Candidates that saw the deleted record wait for it to expire, so this node waits too.
             self.view = View::Gone { version, free_at: until.max(now) };
             return;
         };

@@ -1,13 +1,13 @@
 //! AS path fencing: chooses the prepend count so that routers prefer a new leader over a failed leader's stale route
 //! even if they do not compare MED, as between leaves or different ASes. Pure.
 //!
-//! Each holder's path is one *step* shorter than the shortest that a router may still have from those before it. A
-//! step is 3, because in a fabric a route that came by another leaf and the spine is 2 ASes longer than one's own. The
-//! first holder prepends [`MARGIN`] steps; when nothing of earlier holders can stand any more, a holder goes back to
-//! that. The record says how short a path may stand, from before it is announced until after it is not: a holder that
-//! crashes at any moment leaves the truth behind, or less.
+//! Each leader advertises a path one *step* shorter than the shortest stale path that a router may still have. The
+//! default step is 3, because a route through another leaf and a spine is 2 ASes longer than a direct one. The first
+//! leader prepends [`MARGIN`] steps, and later leaders return to that length once all stale routes have expired. The
+//! record stores a lower bound on the path length from before a route is advertised until after it is gone, so the
+//! bound holds whenever a leader crashes.
 //!
-//! It knows no router: it has to be told for how long they keep a route (the *stale bound*).
+//! The caller supplies the *stale bound*: how long routers keep the routes of a failed node.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,84 +15,82 @@ use std::time::Duration;
 use crate::election::record::{Notes, Record};
 use crate::time::Instant;
 
-/// How many steps the first holder's path is longer than it need be: so many take-overs may follow at once.
+/// The number of steps that the first leader prepends, and thus of rapid failovers that can be fenced.
 pub const MARGIN: u8 = 4;
-/// A step where none is configured and the fence is needed: see the module.
+/// The step used if fencing is needed but not configured. See the module documentation.
 pub const DEFAULT_STEP: u8 = 3;
 /// The longest step: standbys prepend five of them.
 pub const LONGEST_STEP: u8 = 10;
-/// For how long routers keep the route of a holder that notes nothing: kube-vip's hold time by default, and its double
-/// as BIRD needs it.
+/// The stale bound for a holder that records none: kube-vip's default hold time, doubled for BIRD.
 const STRANGER: Duration = Duration::from_secs(60);
 
-/// How often our AS is prepended in the route of a standby: one step more than in any holder's. The same whether the
-/// fence is on or not, as it may come on with any holder.
+/// The prepend count of standby routes: one step more than any leader's. It also applies while fencing is off, because
+/// any leader may enable it.
 #[must_use]
 pub fn standby_prepend(step: Option<u8>) -> u8 {
     step.unwrap_or(DEFAULT_STEP).saturating_mul(MARGIN + 1)
 }
 
-/// What people should know.
+/// A fencing event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Notice {
-    /// A path as short as can be may stand, so ours is no shorter: routers may stay with it.
+    /// The margin is exhausted: a stale route may have the shortest possible path, so routers may keep using it.
     Spent {
-        /// For that long.
+        /// The time until the stale routes expire.
         clear_in: Duration,
     },
-    /// The last holder is in another AS: the fence is on, whatever is configured.
+    /// The previous holder is in another AS, which enables fencing automatically.
     OtherAs {
         /// Its AS.
         theirs: u32,
-        /// Ours.
+        /// The local AS.
         ours: u32,
     },
-    /// Nothing of earlier holders stands any more: the path is as long as the first holder's again.
+    /// All stale routes have expired, and the full margin is restored.
     Restored,
 }
 
-/// The fence as one candidate keeps it.
+/// One candidate's fencing state.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Fence {
-    /// `None`: nothing is noted.
+    /// The local AS. `None` disables the annotations.
     asn: Option<u32>,
-    /// What is configured; `None`: off, unless ASes differ.
+    /// The configured step. If `None`, fencing is enabled only when needed.
     step: Option<u8>,
-    /// How long routers keep our routes when we fall silent; `None`: not known.
+    /// How long routers keep this node's routes after it fails, if known.
     stale: Option<Duration>,
-    /// Until when paths of a length (in extra prepends) may stand, as far as this process saw.
+    /// For each observed prepend count, when the routes with that count expire.
     standing: BTreeMap<u8, Instant>,
-    /// Of the last holder that was seen.
+    /// The annotations of the last observed holder.
     last: Option<Notes>,
-    /// The last term of ours; who hands over speaks as in that after another's record came.
+    /// This node's latest term. It still applies during a handover, after the successor's record arrives.
     held: Option<Held>,
 }
 
-/// A term of ours.
+/// The fencing state of one term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Held {
     term: u64,
-    /// What we prepend. `None`: no fence.
+    /// The prepend count. `None` if fencing is off.
     path: Option<u8>,
-    /// When nothing of earlier holders stands any more; `None`: it is so, and the path is as long as the first's.
+    /// When earlier leaders' routes expire. `None` if the full margin already applies.
     clear_at: Option<Instant>,
 }
 
 impl Fence {
-    /// Of a node in this AS, with this step where the fence is configured; it is on all the same behind a holder that
-    /// has it or is in another AS.
+    /// Creates the fence for a node in `asn`. Without a `step`, fencing is enabled only if the previous holder used it
+    /// or is in another AS.
     #[must_use]
     pub fn new(asn: u32, step: Option<u8>) -> Self {
         Self { asn: Some(asn), step, ..Self::default() }
     }
 
-    /// For how long routers may keep our routes when we fall silent: the longest of all sessions so far.
+    /// Sets how long routers may keep this node's routes after it fails: the maximum over all sessions so far.
     pub const fn set_stale(&mut self, stale: Duration) {
         self.stale = Some(stale);
     }
 
-    /// Takes in another's record. Its holder may speak for as long as its lease lasts, and routers may keep what it said
-    /// for its stale bound after that.
+    /// Applies another holder's record. Its routes may persist for its lease duration plus its stale bound.
     pub fn observe(&mut self, now: Instant, record: &Record) {
         let of_vipcast = record.is_of_vipcast() || (record.spec.holder().is_none() && record.instance().is_some());
         let notes = if of_vipcast { record.notes() } else { Notes::default() };
@@ -102,13 +100,13 @@ impl Fence {
         self.last = Some(notes);
     }
 
-    /// What the record of a claim is to note.
+    /// The annotations for a claim.
     #[must_use]
     pub fn claim(&self, now: Instant) -> Notes {
         self.noted(now, self.is_on().then(|| self.shorter(now)), self.clear_at(now))
     }
 
-    /// What a renewal is to note: not a longer path than may stand.
+    /// The annotations for a renewal. They record the shortest path that a router may still have.
     #[must_use]
     pub fn renewal(&self, now: Instant) -> Notes {
         let Some(held) = self.held else { return self.claim(now) };
@@ -116,7 +114,7 @@ impl Fence {
         self.noted(now, path, held.clear_at)
     }
 
-    /// A record of ours stands, in this term.
+    /// Applies a confirmed write by this node in `term`.
     pub fn took(&mut self, now: Instant, term: u64, record: &Record) -> Vec<Notice> {
         let mut notices = Vec::new();
         if self.held.is_none_or(|held| held.term != term) {
@@ -138,7 +136,7 @@ impl Fence {
         differs.map(|(theirs, ours)| Notice::OtherAs { theirs, ours }).into_iter().chain(spent).collect()
     }
 
-    /// Goes back to the longest path when nothing else stands any more.
+    /// Restores the full margin once all stale routes have expired.
     pub fn handle_timeout(&mut self, now: Instant) -> Option<Notice> {
         let full = self.full();
         let held = self.held.as_mut().filter(|held| held.clear_at.is_some_and(|at| now >= at))?;
@@ -152,7 +150,7 @@ impl Fence {
         self.held.and_then(|held| held.clear_at)
     }
 
-    /// How often our AS is prepended while we hold the lease.
+    /// The prepend count while this node leads.
     #[must_use]
     pub fn prepend(&self) -> u8 {
         self.held.and_then(|held| held.path).unwrap_or(0)
@@ -176,7 +174,7 @@ impl Fence {
         Some((theirs, self.asn?)).filter(|(theirs, ours)| theirs != ours)
     }
 
-    /// One step less than what may stand.
+    /// One step less than the shortest path that a router may still have.
     fn shorter(&self, now: Instant) -> u8 {
         self.shortest(now).map_or(self.full(), |shortest| shortest.saturating_sub(self.step()).min(self.full()))
     }
@@ -204,7 +202,7 @@ impl Fence {
     }
 }
 
-/// Rounded up, and no more than the annotation is read as.
+/// Rounds up to whole seconds, within the range of the annotation.
 fn whole_seconds(time: Duration) -> Duration {
     let seconds = time.as_secs() + u64::from(time.subsec_nanos() > 0);
     Duration::from_secs(seconds.min(u32::MAX.into()))

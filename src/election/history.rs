@@ -6,32 +6,32 @@ use super::elector::{Event, Loss};
 use super::record::{MicroTime, Record};
 use crate::time::Instant;
 
-/// What this process saw of it.
+/// What this process has observed of a lease.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct History {
     /// The Lease object's `metadata.uid`; empty: none was seen.
     pub uid: String,
-    /// Who holds it, or held it last.
+    /// The current or most recent holder.
     pub holder: Option<Former>,
-    /// Who held it before whoever holds it, or held it last.
+    /// The holder before that.
     pub former: Option<Former>,
-    /// Whether no holder ever had what hangs on it.
+    /// Whether no holder has served the lease's VIPs yet.
     pub is_first: bool,
-    /// Whether another node may have it at any moment, by our offer.
+    /// Whether this node is handing the lease over.
     pub is_ending: bool,
-    /// Whom we offer it to.
+    /// The recipient of this node's current offer.
     pub offered_to: Option<String>,
-    /// Whose offer we took, while it is ours.
+    /// The node that handed the lease over, while this node holds it.
     pub taken_from: Option<String>,
-    /// Why we lost it, until it is ours again.
+    /// Why this node lost the lease. Cleared when it is reacquired.
     pub lost: Option<String>,
-    /// Whether that was our own will.
+    /// Whether the loss was voluntary.
     pub is_given_up: bool,
-    /// How often another node took it than had it before.
+    /// The number of leader changes.
     pub changes: u64,
-    /// How often this node took it from a holder that offered it.
+    /// The number of handovers that this node accepted.
     pub handovers: u64,
-    /// Its last renewal, whoever holds it.
+    /// The latest renewal by any holder.
     pub renewed: Option<Renewal>,
 }
 
@@ -40,9 +40,9 @@ pub struct History {
 pub struct Renewal {
     /// When, on our clock.
     pub at: Instant,
-    /// What the record says of it.
+    /// The record's `renewTime`.
     said: Option<MicroTime>,
-    /// For how long it counts, where that is said.
+    /// The record's lease duration, if set.
     lasts: Option<Duration>,
 }
 
@@ -51,12 +51,12 @@ pub struct Renewal {
 pub struct Former {
     /// Its node.
     pub node: String,
-    /// Whether it was a vipcast: routes of later holders are better than its own.
+    /// Whether it was a vipcast, so that routers prefer the routes of later holders.
     pub fenced: bool,
 }
 
 impl History {
-    /// The record is this now. One without a holder tells nothing new: whoever held it last did.
+    /// Applies an observed record. A vacant record keeps the last known holder.
     pub fn see(&mut self, now: Instant, record: &Record) {
         self.uid.clone_from(&record.uid);
         let Some(node) = record.spec.holder() else { return };
@@ -73,17 +73,18 @@ impl History {
         self.is_first = record.is_unserved();
     }
 
-    /// Whether nobody renewed it for twice its duration: a node that can write to it would have taken it by then.
+    /// Whether the lease has not been renewed for twice its duration. Any node with write access would have acquired
+    /// it.
     #[must_use]
     pub fn is_old(&self, now: Instant) -> bool {
         self.renewed.as_ref().and_then(|it| Some(it.at + it.lasts? * 2)).is_some_and(|end| now >= end)
     }
 
-    /// The elector says this.
+    /// Applies an elector event.
     pub fn hear(&mut self, event: &Event) {
         match event {
             Event::Offered { to } => self.offered_to = Some(to.clone()),
-            // A process is known by its node's name and more.
+            // The instance ID starts with the node name.
             Event::TookOver { from } => {
                 self.taken_from = from.split('/').next().map(str::to_owned);
                 self.handovers += 1;

@@ -8,34 +8,34 @@ use super::access::Access;
 use crate::time::{Instant, Until};
 use crate::vip::{Fitness, Leftovers, Mandate, Preference, Tenure};
 
-/// How many more times our AS stands in the path of a last resort: more than the ways of a fabric to two nodes differ.
+/// The prepend count of last-resort routes. It exceeds the difference in path length between two nodes of a fabric.
 const LAST_RESORT: u8 = 6;
 
-/// What of this node decides what leadership means to it.
+/// The node's settings and state for converting leadership into a mandate.
 #[derive(Clone, Debug)]
 pub struct Rule {
-    /// Its name in the lease.
+    /// The node's identity in the lease.
     node: String,
-    /// How often a standby prepends our AS; `None`: it is none.
+    /// The prepend count of standby routes, if they are enabled.
     standby: Option<u8>,
-    /// The lease's.
+    /// The lease's renew deadline.
     renew_deadline: Duration,
-    /// Since when what is behind the VIPs serves.
+    /// Since when the backend of the VIPs has been serving.
     serves_since: Option<Instant>,
-    /// Until when the bootstrap rule applied last.
+    /// The latest expiry of the bootstrap rule.
     bootstrap: Option<Instant>,
-    /// Whether it may apply at all.
+    /// Whether the bootstrap rule is enabled.
     has_bootstrap: bool,
 }
 
 impl Rule {
-    /// For the node of this name. `standby`: how often one prepends our AS, where this node is one.
+    /// Creates the rule for `node`. `standby` is the prepend count of standby routes, if they are enabled.
     #[must_use]
     pub const fn new(node: String, standby: Option<u8>, renew_deadline: Duration) -> Self {
         Self { node, standby, renew_deadline, serves_since: None, bootstrap: None, has_bootstrap: true }
     }
 
-    /// The same for what is not needed to make a cluster: nothing is bound where the API denies the lease.
+    /// Disables the bootstrap rule, for VIPs that are not needed to create a cluster.
     #[must_use]
     pub fn without_bootstrap(self) -> Self {
         Self { has_bootstrap: false, ..self }
@@ -69,8 +69,8 @@ impl Rule {
         }
     }
 
-    /// Until when the bootstrap rule applies here: once the lease can be read, for as long as was granted before, in which
-    /// it can be taken. Whether routers hear this node does not matter to it.
+    /// When the bootstrap rule expires. Once the lease is readable the last expiry is kept, which leaves time to
+    /// acquire it. The rule does not depend on BGP sessions.
     fn bootstrap(&mut self, now: Instant, fitness: Fitness, access: Access) -> Option<Instant> {
         let serves = matches!(fitness, Fitness::Fit | Fitness::Starting | Fitness::Unheard);
         self.serves_since = serves.then(|| self.serves_since.unwrap_or(now));
@@ -82,9 +82,8 @@ impl Rule {
     }
 }
 
-/// Without election who is fit announces, with equal routes: routers spread the traffic (anycast, ECMP). Nobody else needs
-/// to hear that no router hears us; and before the first check what an earlier process left may stay. `fail_open`: an unfit
-/// node announces what is taken only where no other does.
+/// Without an election, all healthy nodes advertise equal routes (anycast, ECMP), regardless of session state. Leftover
+/// VIPs are kept until the first health check. With `fail_open`, an unhealthy node advertises a last-resort route.
 #[must_use]
 pub const fn without_election(fitness: Fitness, fail_open: bool) -> Mandate {
     let preference = match fitness {
@@ -97,15 +96,15 @@ pub const fn without_election(fitness: Fitness, fail_open: bool) -> Mandate {
     Mandate::Speak { until: Until::Forever, term: None, tenure: Tenure::First, preference }
 }
 
-/// The metrics that make routers prefer the newest holder over a stale route of an earlier one: a MED that is lower
-/// in every later term, and on iBGP a LOCAL_PREF that is higher. Terms are unix seconds or just above: both fit 32
-/// bits until 2106, and stay at the edge after. The path is as long as the AS-path fence has it.
+/// The attributes that make routers prefer the newest leader over a stale route: each term has a lower MED and, for
+/// iBGP, a higher LOCAL_PREF. Terms are roughly Unix seconds, which fit in 32 bits until 2106 and then saturate.
+/// `prepend` comes from the AS path fence.
 fn fence(term: u64, prepend: u8) -> Preference {
     let term = u32::try_from(term).unwrap_or(u32::MAX);
     Preference { med: Some(u32::MAX - term), local_pref: Some(term), prepend }
 }
 
-/// The metrics of a route that is taken only where there is no holder's: worse than those in each of the three.
+/// Attributes that lose to any leader's route on MED, LOCAL_PREF and AS path length.
 const fn last_choice(prepend: u8) -> Preference {
     Preference { med: Some(u32::MAX), local_pref: Some(0), prepend }
 }

@@ -31,64 +31,63 @@ use crate::time::Instant;
 #[doc(hidden)]
 pub use crate::vip::{Condition, Fitness};
 
-/// The id of a process: its node's name, lower case, and a random word.
+/// Builds an instance ID from the lowercase node name and a random nonce.
 #[must_use]
 pub fn instance(node: &str, nonce: &str) -> String {
     format!("{}/{nonce}", node.to_lowercase())
 }
 
-/// Another node that is fit to take the lease.
+/// Another node that is eligible for the lease.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Candidate {
     /// Its name.
     pub node: String,
-    /// The id of its process, "node/nonce": a process that was restarted has another.
+    /// Its instance ID, "node/nonce", which changes on restart.
     pub instance: String,
 }
 
-/// What is known of the other nodes that stand for the lease.
+/// The other candidates for the lease.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Others {
-    /// Who is fit to hold it, best first.
+    /// The healthy candidates, most preferred first.
     pub fit: Vec<Candidate>,
-    /// Nobody was heard of for a while: who stands all the same takes the lease only when it is given back.
+    /// No candidate has sent a heartbeat recently. Any that exist can take over only after a release.
     pub are_unknown: bool,
 }
 
-/// Another node, as it says of itself.
+/// The self-reported state of another node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Neighbour {
     /// Its name.
     pub node: String,
-    /// How it is.
+    /// Its health.
     pub condition: Condition,
-    /// The URL of its page for people, where it has one.
+    /// The URL of its status page, if any.
     pub page: Option<String>,
 }
 
 /// Leadership is a value with an expiry, not an event.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Leadership {
-    /// Not (or no longer) ours.
+    /// This node is not the leader.
     Follower {
-        /// Who else holds the lease as far as we know; our own name: a twin on this node. `None`: nobody, or unknown,
-        /// which includes what we held ourselves until it ran out.
+        /// The known holder. This node's own name means another process on this node. `None` if the lease is vacant or
+        /// unknown, or if this node's term has expired.
         holder: Option<String>,
-        /// Until when a standby may speak: the last change of the record that named another, live holder + the lease
-        /// duration + the time of one attempt to take it, also where the record names nobody since, or is gone. `None`:
-        /// no such holder is known.
+        /// When standby routes expire: the last observed renewal by another holder, plus the lease duration and one
+        /// retry period. A release or deletion does not change it. `None` if no such holder is known.
         standby_until: Option<Instant>,
     },
-    /// Ours.
+    /// This node is the leader.
     Held {
         /// When it ends unless renewed; it counts from the moment before the last successful renewal was sent
         /// ([`crate::config::LeaseConfig::entitlement`]). Sooner at the end of a handover.
         until: Instant,
         /// Higher in every later term, across nodes.
         term: u64,
-        /// How often our AS is prepended: see [`fence`].
+        /// The AS prepend count: see [`fence`].
         prepend: u8,
-        /// The node that took it from us: we speak until it does.
+        /// The successor during a handover. This node announces until the successor does.
         successor: Option<String>,
     },
 }

@@ -6,33 +6,31 @@ use std::time::Duration;
 
 /// The annotation with the holder's term, a decimal number. Under another holder it is only a floor.
 pub const TERM: &str = "vipcast.io/term";
-/// Terms are metrics of routes, which have 32 bits: a higher one is none.
+/// The highest valid term. Terms are encoded in 32-bit route attributes.
 pub const LAST_TERM: u64 = u32::MAX as u64;
 /// The annotation with the random id of the process that holds the lease.
 pub const INSTANCE: &str = "vipcast.io/instance";
-/// The annotation with which a holder lets another process take the lease: "term renewTime instance", the renewTime in
-/// microseconds since 1970. It stands for this very record: client-go keeps annotations, but not the time.
+/// The annotation with a handover offer: "term renewTime instance", with renewTime in Unix microseconds. The timestamp
+/// ties the offer to one record, because client-go preserves annotations but changes renewTime.
 pub const OFFER: &str = "vipcast.io/offer";
 /// The annotation of a holder that took an offer: "term instance" of the holder before it.
 pub const FROM: &str = "vipcast.io/from";
-/// The annotation with the term whose routes are out: who let go of the lease may fall silent.
+/// The annotation with the term whose routes are advertised. It lets the previous leader withdraw.
 pub const ACKNOWLEDGED: &str = "vipcast.io/acknowledged";
-/// The annotation of a new Lease until a holder's routes are out: nobody had the virtual IPs before.
+/// The annotation that marks a new Lease until a holder first advertises its VIPs.
 pub const UNSERVED: &str = "vipcast.io/unserved";
-/// The annotation of a holder that went on after a crash within its own lease: it does that once.
+/// The annotation that marks a lease resumed after a crash. It prevents a second resumption.
 pub const RESUMED: &str = "vipcast.io/resumed";
 
-/// The annotation with the AS number of the holder's routers' sessions.
+/// The annotation with the holder's local AS number.
 pub const AS: &str = "vipcast.io/as";
-/// The annotation of a holder with the AS-path fence: how often its AS stands besides once in the shortest path that a
-/// router may still have from it.
+/// The annotation with the lowest prepend count that a router may still have, if AS path fencing is on.
 pub const PREPEND: &str = "vipcast.io/prepend";
-/// The annotation with the seconds for which a router may keep a route of the holder, or one that stood before it, when
-/// the holder has fallen silent.
+/// The annotation with the number of seconds that routers may keep this or an earlier holder's routes after a failure.
 pub const STALE: &str = "vipcast.io/stale";
 
-/// A wall-clock time in the record: microseconds since 1970-01-01T00:00:00Z. Written for people and for client-go,
-/// which only asks whether it changed; never compared with a clock.
+/// A record timestamp in Unix microseconds. It is written for operators and for client-go, which only checks whether it
+/// changed, and is never used for expiry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MicroTime(pub i64);
 
@@ -47,7 +45,7 @@ impl MicroTime {
 /// The Lease's `spec`: the fields that client-go compares to see whether a record changed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Spec {
-    /// Who holds it; absent or empty: nobody.
+    /// The holder's identity. Absent or empty if the lease is vacant.
     pub holder: Option<String>,
     /// For how many seconds after the last change others must wait.
     pub duration_seconds: Option<i32>,
@@ -55,16 +53,16 @@ pub struct Spec {
     pub acquire_time: Option<MicroTime>,
     /// When the holder last renewed it.
     pub renew_time: Option<MicroTime>,
-    /// How often it changed hands.
+    /// The number of holder changes.
     pub transitions: Option<i32>,
     /// Coordinated election's strategy: compared, otherwise ignored.
     pub strategy: Option<String>,
-    /// Coordinated election's better holder: compared, otherwise ignored.
+    /// Coordinated election's preferred holder: compared, otherwise ignored.
     pub preferred_holder: Option<String>,
 }
 
 impl Spec {
-    /// Who holds it: `None` where it was released (client-go writes an empty name) or never taken.
+    /// The holder. `None` if the lease was released (client-go writes an empty name) or never acquired.
     #[must_use]
     pub fn holder(&self) -> Option<&str> {
         self.holder.as_deref().filter(|name| !name.is_empty())
@@ -78,7 +76,7 @@ impl Spec {
     }
 }
 
-/// What a holder notes of its routes, for whoever holds the lease after it.
+/// The fencing annotations that a holder leaves for its successor.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Notes {
     /// See [`AS`].
@@ -90,7 +88,7 @@ pub struct Notes {
 }
 
 impl Notes {
-    /// Makes a record's annotations say this, and nothing else about it.
+    /// Sets the fencing annotations and removes those without a value.
     pub fn write(self, annotations: &mut BTreeMap<String, String>) {
         let words = [
             (AS, self.asn.map(|asn| asn.to_string())),
@@ -111,18 +109,18 @@ impl Notes {
 pub struct Record {
     /// `metadata.resourceVersion`; empty in a record that is to be created.
     pub version: Version,
-    /// `metadata.uid`: another one is another object of the same name. Empty in a record that is to be created.
+    /// `metadata.uid`, which changes if the Lease is recreated. Empty in a record that is to be created.
     pub uid: String,
-    /// What the election is about.
+    /// The Lease's `spec`.
     pub spec: Spec,
-    /// All annotations: ours, and others' which are kept.
+    /// All annotations, including foreign ones, which are preserved.
     pub annotations: BTreeMap<String, String>,
-    /// The rest of the object's metadata as JSON, handed back unread with an update.
+    /// The remaining metadata as JSON, sent back unchanged in updates.
     pub metadata: String,
 }
 
 impl Record {
-    /// The term in the annotations; nothing where it is none that routes can tell from others.
+    /// The annotated term. `None` if it is missing, invalid or too large for a route attribute.
     #[must_use]
     pub fn term(&self) -> Option<u64> {
         self.annotations.get(TERM)?.parse().ok().filter(|term| *term <= LAST_TERM)
@@ -134,7 +132,7 @@ impl Record {
         self.annotations.get(INSTANCE).map(String::as_str)
     }
 
-    /// What is noted of the routes of the vipcast that wrote it last; what is no number counts as absent.
+    /// The fencing annotations of the last vipcast that wrote the record. Invalid numbers count as absent.
     #[must_use]
     pub fn notes(&self) -> Notes {
         fn number<N: FromStr>(record: &Record, key: &str) -> Option<N> {
@@ -144,20 +142,20 @@ impl Record {
         Notes { asn: number(self, AS), prepend: number(self, PREPEND), stale }
     }
 
-    /// Whether its holder is a vipcast, whose annotations these are: others keep them as they are, or have none.
+    /// Whether the holder is the vipcast that wrote the annotations. Other clients leave them unchanged.
     #[must_use]
     pub fn is_of_vipcast(&self) -> bool {
         let node = self.instance().and_then(|id| id.rsplit_once('/')).map(|(node, _)| node);
         node.is_some() && node == self.spec.holder()
     }
 
-    /// The process that the holder lets take the lease: what stands in the annotations for this very record.
+    /// The instance that the lease is offered to, if the offer belongs to this exact record.
     #[must_use]
     pub fn offered_to(&self) -> Option<&str> {
         let (term, rest) = self.annotations.get(OFFER)?.split_once(' ')?;
         let (renewed, instance) = rest.split_once(' ')?;
         let stands = term.parse().ok() == self.term() && renewed.parse().ok().map(MicroTime) == self.spec.renew_time;
-        // Annotations outlive their holder where client-go takes the lease, and times may come again.
+        // Annotations survive a takeover by client-go, and timestamps can repeat.
         let wrote = self.instance().and_then(|id| id.rsplit_once('/')).map(|(node, _)| node);
         let of_holder = self.spec.holder().is_some_and(|holder| wrote.is_none_or(|node| node == holder));
         (stands && of_holder).then_some(instance)
@@ -169,7 +167,7 @@ impl Record {
         self.annotations.get(FROM).is_some_and(|from| *from == format!("{term} {instance}"))
     }
 
-    /// Whether the holder's routes are out, as it says.
+    /// Whether the holder has confirmed that its routes are advertised.
     #[must_use]
     pub fn is_acknowledged(&self) -> bool {
         let said = self.annotations.get(ACKNOWLEDGED).and_then(|text| text.parse().ok());
@@ -182,13 +180,13 @@ impl Record {
         self.annotations.contains_key(UNSERVED)
     }
 
-    /// Whether the holder went on after a crash within its own lease, and did not hold for long since.
+    /// Whether the holder recently resumed the lease after a crash.
     #[must_use]
     pub fn is_resumed(&self) -> bool {
         self.annotations.contains_key(RESUMED)
     }
 
-    /// Whether `self` is the write `written`, whatever version it got and whatever others annotated since.
+    /// Whether this record is the result of `written`, ignoring the version and foreign annotations.
     #[must_use]
     pub fn is_write(&self, written: &Self) -> bool {
         self.spec == written.spec && self.term() == written.term() && self.instance() == written.instance()

@@ -11,9 +11,9 @@ const NO_ENDPOINT: &str = "the Services of this lease have no endpoint on this n
 /// One of several leases, as this node sees it.
 #[derive(Clone, Copy, Debug)]
 pub struct Share<'a> {
-    /// It.
+    /// The lease's name.
     pub lease: &'a ObjectName,
-    /// The nodes that have something to serve by it; `None`: all have.
+    /// The eligible nodes. `None` means all nodes.
     pub able: Option<&'a BTreeSet<String>>,
     /// This node's name.
     pub node: &'a str,
@@ -22,8 +22,8 @@ pub struct Share<'a> {
 }
 
 impl Share<'_> {
-    /// How this node stands for it, where `condition` says how it is otherwise; and which of the others could hold it, the one
-    /// that is to have it first. What is free each takes at once; only a holder gives it to who is to have it.
+    /// Adjusts this node's `condition` for the lease, and ranks the other eligible candidates. Any eligible node claims
+    /// a vacant lease immediately; the holder then hands it over to the preferred node.
     #[must_use]
     pub fn stand(&self, condition: &Condition, others: &Others) -> (Condition, Others) {
         let is_able = |node: &str| self.able.is_none_or(|able| able.contains(node));
@@ -35,13 +35,13 @@ impl Share<'_> {
         let condition = match (condition.fitness, others.fit.first()) {
             // A node without an endpoint never claims the lease.
             _ if !is_able(self.node) && !self.is_held => worse(Fitness::Unknown, NO_ENDPOINT.to_owned()),
-            // A holder gives it away at once, as one that is drained.
+            // A holder without an endpoint hands over immediately, like a drained node.
             (Fitness::Fit | Fitness::Starting | Fitness::Unheard, _) if !is_able(self.node) => {
                 worse(Fitness::Drained, NO_ENDPOINT.to_owned())
             }
             (Fitness::Fit, Some(first)) if self.is_held && self.rank(&first.node) > own => {
                 let reason = format!("{} is the preferred holder of this lease", first.node);
-                // To nobody else: that one may have died a moment ago.
+                // Do not fall back to a lower-ranked node if the preferred one has just failed.
                 others.fit.retain(|other| self.rank(&other.node) > own);
                 worse(Fitness::Unheard, reason)
             }
@@ -50,7 +50,8 @@ impl Share<'_> {
         (condition, others)
     }
 
-    /// The highest of all that are fit is to have it (rendezvous hashing): where one goes or comes the others keep theirs.
+    /// The rendezvous hash. The healthy node with the highest rank is preferred, so adding or removing a node moves
+    /// only that node's leases.
     fn rank(&self, node: &str) -> u64 {
         self.lease.hash_with(node)
     }

@@ -6,12 +6,12 @@ use super::types::{Holding, Kind, Moment};
 use crate::config::LeaseConfig;
 use crate::election::record::{ACKNOWLEDGED, FROM, INSTANCE, MicroTime, OFFER, RESUMED, Record, Spec, TERM, UNSERVED};
 
-/// How a claim comes about.
+/// The basis of a claim.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Origin {
-    /// The lease was free, or waited out.
+    /// The lease was vacant or had expired.
     Free,
-    /// An earlier process of this node held it, and we go on within its lease.
+    /// This process resumes the lease of a previous process on this node.
     Resumed,
     /// A sibling holds it, and this process joins its term.
     Joined,
@@ -25,17 +25,17 @@ pub(super) enum Origin {
 }
 
 impl Origin {
-    /// The origin of a claim of what stands under offer.
+    /// The origin of a claim that accepts the offer in `record`.
     pub(super) fn of_offer(record: &Record) -> Self {
         let instance = record.instance().unwrap_or_default().to_owned();
         Self::Offer { term: record.term().unwrap_or_default(), instance }
     }
 }
 
-/// How long a holder that went on after a crash must hold before it may do so again.
+/// How long a lease resumed after a crash must be held before it can be resumed again.
 const RESUMED_FOR: Duration = Duration::from_secs(60);
 
-/// What is the same in every record of this process.
+/// The fields common to all records that this process writes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Author {
     /// The node's name.
@@ -52,8 +52,8 @@ impl Author {
         Self { identity: identity.to_lowercase(), instance, duration_seconds }
     }
 
-    /// Takes the lease: over `known`, or as a new object. Transitions and acquire time change only with the holder's
-    /// name, as client-go has it.
+    /// Builds a claim that replaces `known` or creates the Lease. As in client-go, the transition count and acquire
+    /// time change only with the holder's name.
     pub(super) fn claim(&self, known: Option<&Record>, term: u64, wall: MicroTime, origin: &Origin) -> Record {
         let old = known.map(|record| &record.spec);
         let same_holder = old.and_then(Spec::holder) == Some(&self.identity);
@@ -81,7 +81,7 @@ impl Author {
         record
     }
 
-    /// Renews what we hold.
+    /// Builds a renewal.
     pub(super) fn renewal(&self, held: &Holding, kind: &Kind, at: Moment) -> Record {
         let spec = Spec {
             transitions: Some(held.record.spec.transitions.unwrap_or(0)),
@@ -120,7 +120,8 @@ impl Author {
         record
     }
 
-    /// Gives back what we hold, as client-go does: nobody, for one second. The annotations stay: the term is a floor.
+    /// Builds a release as client-go does: an empty holder and a duration of one second. The term annotation remains as
+    /// a lower bound for the next term.
     pub(super) fn release(held: &Record, wall: MicroTime) -> Record {
         let at = later(held.spec.renew_time, wall);
         let mut free = Record {
@@ -143,23 +144,21 @@ fn note(record: &mut Record, key: &str, text: String) {
     record.annotations.insert(key.to_owned(), text);
 }
 
-/// What a former holder said of its own term, and how it came to it.
+/// Removes the annotations that apply only to the previous term.
 fn forget_handover(record: &mut Record) {
     for key in [OFFER, FROM, ACKNOWLEDGED, RESUMED] {
         record.annotations.remove(key);
     }
 }
 
-/// The wall clock, but in a later second than what stands there: client-go sees whole seconds only, and takes a value
-/// that it has seen before for a holder that does not renew. What is far ahead is some node's mistake, and need not stand
-/// for ever.
+/// The wall-clock time, advanced if necessary to a later second than `last`. client-go compares whole seconds and
+/// treats a repeated value as a missed renewal. A timestamp far in the future comes from a wrong clock and is ignored.
 pub(super) fn later(last: Option<MicroTime>, wall: MicroTime) -> MicroTime {
     const FAR: u64 = 3600;
     const SECOND: i64 = 1_000_000;
     let Some(last) = last else { return wall };
     match last.seconds().checked_sub(wall.seconds()) {
-        // The fraction is the clock's own: when etcd goes back, times are counted from there again, and none may be one
-        // that somebody saw before.
+        // Keep the clock's fraction of a second, so that timestamps do not repeat after an etcd restore.
         Some(ahead) if ahead < FAR => {
             let next = last.0.div_euclid(SECOND).saturating_add(1);
             MicroTime(next.saturating_mul(SECOND).saturating_add(wall.0.rem_euclid(SECOND)))

@@ -9,17 +9,17 @@ use crate::election::record::{Notes, Record};
 use crate::time::Instant;
 
 impl Elector {
-    /// Takes up the fence of this node; without it nothing is noted and nothing prepended. Before the first input.
+    /// Sets the fence. Call it before the first input; otherwise no fencing state is recorded and nothing is prepended.
     pub fn set_fence(&mut self, fence: Fence) {
         self.fence = fence;
     }
 
-    /// For how long routers may keep our routes when we fall silent; noted with the next record.
+    /// Sets how long routers may keep this node's routes after it fails. The next write records the value.
     pub const fn set_stale(&mut self, stale: Duration) {
         self.fence.set_stale(stale);
     }
 
-    /// Makes a record note what is true of our routes from before it is written until after it.
+    /// Adds fencing annotations that are valid both before and after the write.
     pub(super) fn note_routes(&self, now: Instant, (mut record, kind): (Record, Kind)) -> (Record, Kind) {
         let notes: Option<Notes> = match kind {
             Kind::Claim { .. } => Some(self.fence.claim(now)),
@@ -32,13 +32,13 @@ impl Elector {
         (record, kind)
     }
 
-    /// A record of ours stands.
+    /// Updates the fence after a confirmed write.
     pub(super) fn fence_by(&mut self, now: Instant, term: u64, record: &Record) {
         let notices = self.fence.took(now, term, record);
         notices.into_iter().for_each(|notice| self.report(Event::Fence(notice)));
     }
 
-    /// Does what is due of the fence.
+    /// Processes the fence's deadline.
     pub(super) fn tend_fence(&mut self, now: Instant) {
         if let Some(notice @ Notice::Restored) = self.fence.handle_timeout(now)
             && self.live
@@ -47,7 +47,7 @@ impl Elector {
         }
     }
 
-    /// When that is.
+    /// The fence's next deadline, while this node holds the lease.
     pub(super) fn fence_deadline(&self) -> Option<Instant> {
         self.fence.next_deadline().filter(|_| matches!(self.view, View::Ours(_)))
     }

@@ -1,8 +1,8 @@
 //! Planned handover: the leader offers the lease, the successor acquires it, and the old leader keeps announcing until
 //! the new one does. The lease always has a holder.
 //!
-//! An offer stands for one retry period; then it is taken back, and made to the next candidate. It names a process and
-//! the very record it stands in: no restarted process and no other holder can take it up.
+//! An offer is valid for one retry period and then passes to the next candidate. It names one process and one record,
+//! so it does not survive a restart of the successor or a change of holder.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,56 +15,56 @@ use crate::election::{Candidate, Others};
 use crate::time::Instant;
 use crate::vip::Fitness;
 
-/// How long the old holder stays entitled when it hears that the successor's routes are out: routers may take half a
-/// second to choose them, and the withdrawal begins a quarter of a second before the end.
+/// How long the old leader stays entitled after the successor's acknowledgement. Routers may need 500 ms to select the
+/// new routes, and withdrawal starts 250 ms before expiry.
 const OVERLAP: Duration = Duration::from_millis(750);
 
-/// For how many retry periods who leaves tries to write an offer.
+/// The number of retry periods allowed for writing an offer during shutdown.
 const WRITING: u32 = 2;
 
-/// How long a holder keeps the lease before it hands over because it is not fit any more: where every node is unsteady
-/// the lease does not go round in a circle.
+/// The minimum time that a leader holds the lease before a health-related handover. It damps flapping when all nodes
+/// are unstable.
 pub const DWELL: Duration = Duration::from_secs(10);
 
-/// To whom the lease was offered.
+/// The handover offers made so far.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Offers {
-    /// The processes that did not take it.
+    /// The instances that have already received an offer.
     tried: BTreeSet<String>,
     /// When those may be tried again.
     again_at: Option<Instant>,
-    /// When who leaves waits no longer for an offer to be written.
+    /// The deadline for writing an offer during shutdown.
     give_up_at: Option<Instant>,
 }
 
-/// The end of our term, after another took our offer.
+/// The remainder of a term after a successor accepted the offer.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Parting {
     pub term: u64,
     pub until: Instant,
-    /// Who took it: the node and its process.
+    /// The successor.
     pub to: Candidate,
     acknowledged: bool,
 }
 
 impl Elector {
-    /// How the others are. Unknown ones matter only where there are API servers besides this node's own.
+    /// Updates the other candidates. Unknown candidates matter only if other nodes run API servers.
     pub fn set_others(&mut self, at: Moment, others: Others) {
         self.expire(at.now);
         if self.others != others {
             self.others = others;
-            // Who did not take it is not asked again because of somebody else.
+            // A change to one candidate must not repeat the offers to the others.
             self.offers.tried.retain(|tried| self.others.fit.iter().any(|other| other.instance == *tried));
         }
         self.plan(at);
     }
 
-    /// The best of them that is fit and was not asked yet.
+    /// The most preferred healthy candidate that has not received an offer.
     fn next_successor(&self) -> Option<&Candidate> {
         self.others.fit.iter().find(|successor| !self.offers.tried.contains(&successor.instance))
     }
 
-    /// Whether another node may hold the lease at any moment, or does, because we offered it.
+    /// Whether a handover offer is outstanding or has just been accepted.
     #[must_use]
     pub fn is_ending(&self) -> bool {
         let offers = |write: &Write| matches!(write.kind, Kind::Renewal { offer: Some(_), .. });
@@ -73,8 +73,8 @@ impl Elector {
         self.parting.is_some() || is_offered || self.open.iter().any(offers)
     }
 
-    /// Our routes are out: bound, and told to every peer whose session is up. Who handed the lease to us in `term` may
-    /// fall silent.
+    /// Records that the VIPs are bound and advertised to every established peer in `term`, so that the previous leader
+    /// can withdraw.
     pub fn announced(&mut self, at: Moment, term: u64) {
         self.expire(at.now);
         if let View::Ours(held) = &mut self.view
@@ -85,8 +85,8 @@ impl Elector {
         self.plan(at);
     }
 
-    /// We are about to go: offers the lease, if it is ours, to whoever is fit. [`Event::HandedOver`] says that another
-    /// has it and speaks, or that there is nobody; until then a held lease is renewed. From now on we claim nothing.
+    /// Stops campaigning and offers a held lease to a healthy candidate, renewing it meanwhile. Reports
+    /// [`Event::HandedOver`] when the successor is announcing or no candidate is left.
     pub fn hand_over(&mut self, at: Moment) {
         self.expire(at.now);
         if self.leaving == Leaving::No {
@@ -105,14 +105,14 @@ impl Elector {
         }
     }
 
-    /// When to renew: at once, where there is something to say.
+    /// When to renew. A pending acknowledgement or offer brings the renewal forward.
     pub(super) fn renew_at(&self, held: &Holding) -> Instant {
         let word = (held.owes_word && held.announced).then_some(self.not_before);
         let offer = held.offer.is_none().then(|| self.offer_at(held)).flatten();
         word.into_iter().chain(offer).fold(held.renew_at, Instant::min)
     }
 
-    /// From when on we want another to take the lease, if there is one who may.
+    /// When to make the next offer, if a handover is needed and a candidate exists.
     fn offer_at(&self, held: &Holding) -> Option<Instant> {
         let from = match (self.leaving, self.fitness) {
             (Leaving::HandingOver, _) | (Leaving::No, Fitness::Drained) => held.taken_at,
@@ -127,16 +127,16 @@ impl Elector {
         }
     }
 
-    /// To whom the lease is offered in the renewal that is sent now.
+    /// The candidate to offer the lease to in a renewal sent at `now`.
     pub(super) fn next_offer(&self, now: Instant) -> Option<Candidate> {
         let View::Ours(held) = &self.view else { return None };
         let is_due = self.live && self.offer_at(held).is_some_and(|at| now >= at);
-        // Where all were tried it is the first one's turn again.
+        // Start over once all candidates have been tried.
         let to = self.next_successor().or_else(|| self.others.fit.first());
         to.filter(|_| is_due).cloned()
     }
 
-    /// The lease stands under offer now.
+    /// Records that an offer was stored.
     pub(super) fn note_offer(&mut self, now: Instant, to: &Candidate) {
         if self.next_successor().is_none() {
             self.offers.tried.clear();
@@ -146,7 +146,7 @@ impl Elector {
         self.report(Event::Offered { to: to.node.clone() });
     }
 
-    /// Whether the record that we see lets us take it.
+    /// Whether the current record has an offer that this process can accept.
     pub(super) fn is_offered(&self) -> bool {
         match &self.view {
             View::Theirs { past: Past::WentBack, .. } => false,
@@ -157,8 +157,8 @@ impl Elector {
         }
     }
 
-    /// Whether `record` is that of a process that took our offer: then we speak on, until its routes are out or our
-    /// last entitlement ends.
+    /// Returns whether `record` accepts this node's offer. If so, the node keeps announcing until the successor
+    /// advertises or the entitlement expires.
     pub(super) fn part(&mut self, now: Instant, record: &Record, held: &Holding) -> bool {
         let by_offer = self.live && self.is_successor(record, held.term);
         let (Some(node), Some(instance)) = (record.spec.holder(), record.instance()) else { return false };
@@ -172,7 +172,7 @@ impl Elector {
         true
     }
 
-    /// What a newer record means for the end of our term: anything but the successor's own ends it at once.
+    /// Applies a newer record during a handover. Any record but the successor's ends the old term immediately.
     pub(super) fn follow_parting(&mut self, now: Instant, record: Option<&Record>) {
         let Some(parting) = &mut self.parting else { return };
         let successor = |record: &&Record| {
@@ -195,7 +195,7 @@ impl Elector {
         }
     }
 
-    /// Our last term is over, in which we only waited for the next holder's routes.
+    /// Ends the old term at the end of a handover.
     pub(super) fn end_parting(&mut self) {
         if let Some(parting) = self.parting.take() {
             self.end(Loss::HandedOver { to: parting.to.node.clone(), acknowledged: parting.acknowledged });
@@ -203,7 +203,7 @@ impl Elector {
         }
     }
 
-    /// Who is about to go waits no longer where there is nobody to hand over to: after the last offer was taken back.
+    /// Ends the shutdown handover if it timed out, or if the last offer was retracted and no candidate is left.
     pub(super) fn finish_handover(&mut self, now: Instant) {
         let waits = match &self.view {
             _ if self.parting.is_some() => true,

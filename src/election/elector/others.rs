@@ -6,16 +6,16 @@ use crate::election::record::Record;
 use crate::time::Instant;
 
 impl Elector {
-    /// Another record than before, and not ours. One that went back and has our name is an earlier one of this node
-    /// in a restored etcd, no twin's.
+    /// Applies a changed record that this process does not hold. A rolled-back record with this node's name results
+    /// from an etcd restore, not from a duplicate identity.
     pub(super) fn observe(&mut self, now: Instant, record: Record, went_back: bool) {
         self.fence.observe(now, &record);
         let first = matches!(self.view, View::Unknown);
         let holder = record.spec.holder();
         let ours_by_name = holder == Some(&self.author.identity);
         let wait = record.spec.duration().unwrap_or_default().max(self.config.duration);
-        // At the start a record under our name is that of our predecessor, killed within its lease: resume, unless that
-        // one had done so itself within a minute.
+        // At startup, a record with this node's name was left by a crashed process. Resume its lease, unless that
+        // process had itself resumed it less than a minute before.
         let relation = self.relation(&record);
         let past = match went_back {
             true => Past::WentBack,
@@ -31,15 +31,15 @@ impl Elector {
             Some(_) if past == Past::Sibling => self.writable_at(now, &record),
             Some(_) => now + wait,
         };
-        // Who takes the lease asks for it when it is free: until that is answered somebody must speak. One that was given
-        // back or deleted changes nothing about that.
+        // Standby routes must last until a claim sent at expiry has completed. A release or deletion keeps the
+        // deadline.
         self.standby_until = match holder {
             None => self.standby_until,
             Some(_) if ours_by_name => None,
             Some(_) => Some(now + wait + self.config.retry_period),
         };
         let holder = holder.map(str::to_owned);
-        // Under our name and gone back: what we, or our predecessor, wrote before the restore.
+        // A rolled-back record is not a duplicate: this node wrote it before the restore.
         if ours_by_name && !first && past == Past::Plain {
             self.report_twin(record.instance().map(str::to_owned));
         } else if !ours_by_name {
@@ -51,7 +51,7 @@ impl Elector {
         self.view = View::Theirs { record, free_at, past };
     }
 
-    /// When the holder we knew is past its time, where an empty record is no release of its: another object, or older.
+    /// The previous holder's expiry, if the vacant `record` results from recreation or rollback rather than a release.
     fn outlived(&self, record: &Record, went_back: bool) -> Option<Instant> {
         match &self.view {
             View::Gone { free_at, .. } => Some(*free_at),

@@ -7,19 +7,19 @@ use crate::election::record::{LAST_TERM, Record};
 use crate::time::Instant;
 use crate::vip::Fitness;
 
-/// What to ask of the API.
+/// The kind of request to send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Want {
     Read,
     Claim,
-    /// Take what was offered to us.
+    /// Accept a handover offer.
     Take,
     Renew,
     Release,
 }
 
 impl Elector {
-    /// What to ask next, and from when on.
+    /// The next request and the earliest time to send it.
     pub(super) fn want(&self) -> Option<(Instant, Want)> {
         let at_once = self.not_before;
         match (self.leaving, &self.view) {
@@ -84,7 +84,7 @@ impl Elector {
     /// What to write, if `want` is a write.
     fn draft(&self, at: Moment, want: Want) -> Option<(Record, Kind)> {
         let term = self.next_term(at);
-        // A write is known by its time: one that is not answered yet must not look like the next.
+        // Writes are identified by their timestamp, which must differ from that of every unconfirmed write.
         let unanswered = self.open.iter().filter_map(|write| write.record.spec.renew_time).max();
         let at = Moment { wall: later(unanswered.filter(|written| at.wall <= *written), at.wall), ..at };
         match (want, &self.view) {
@@ -114,8 +114,8 @@ impl Elector {
         }
     }
 
-    /// Higher than any term that was seen, here or in the record; the clock is a floor that survives deletion. One that
-    /// would leave no room for later terms is wrong.
+    /// A term higher than any seen so far. The wall clock provides a lower bound that survives deletion of the Lease,
+    /// and is ignored if it leaves no room for later terms.
     fn next_term(&self, at: Moment) -> u64 {
         const ROOM: u64 = 1 << 24;
         let floor = Some(at.wall.seconds()).filter(|seconds| *seconds <= LAST_TERM - ROOM);

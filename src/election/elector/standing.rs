@@ -9,15 +9,15 @@ use crate::election::record::Record;
 use crate::time::Instant;
 use crate::vip::Fitness;
 
-/// A node that no router hears stands only for what nobody took for so many retry periods.
+/// The number of retry periods that a node without a BGP session waits before it claims a vacant lease.
 const UNHEARD_WAITS: u32 = 2;
-/// And a drained one for what such a node did not take either.
+/// The same delay for a drained node, which ranks lower.
 const DRAINED_WAITS: u32 = 4;
-/// And an unfit one for what nobody else wants: where every API server is slow one of them serves all the same.
+/// The delay for an unhealthy node. As a last resort, one node serves even if all API servers are slow.
 const UNFIT_WAITS: Duration = Duration::from_secs(30);
 
 impl Elector {
-    /// Whether this node should hold the lease; nothing is claimed before it was said.
+    /// Updates this node's health. The elector claims nothing before the first call.
     pub fn set_fitness(&mut self, at: Moment, fitness: Fitness) {
         self.expire(at.now);
         self.fitness = fitness;
@@ -27,7 +27,7 @@ impl Elector {
         self.plan(at);
     }
 
-    /// Whether we may speak at `now`.
+    /// This node's leadership state at `now`.
     #[must_use]
     pub fn leadership(&self, now: Instant) -> Leadership {
         if let Some(parting) = self.parting.as_ref().filter(|parting| now < parting.until) {
@@ -50,17 +50,17 @@ impl Elector {
         }
     }
 
-    /// Whether a record under our name is an earlier one of this node, not a twin's.
+    /// Whether the record was left by this node, rather than by a running process with the same name.
     fn is_our_trace(&self, record: &Record) -> bool {
         self.last_twin.is_none() && record.spec.holder() == Some(&self.author.identity)
     }
 
-    /// Whether what we write, or wrote, entitles us: not when the lease is being given back.
+    /// Whether a successful write confers leadership. False once the release has started.
     pub(super) const fn is_candidate_or_holder(&self) -> bool {
         matches!(self.leaving, Leaving::No | Leaving::HandingOver | Leaving::HandedOver)
     }
 
-    /// When we may claim what is free from `free_at` on; `None`: we may not.
+    /// When this node may claim a lease that is vacant from `free_at`. `None` if it is not eligible.
     pub(super) fn claim_at(&self, free_at: Instant) -> Option<Instant> {
         let nobody_is_fit = self.others.fit.is_empty();
         let after = |waits| Some(free_at + self.config.retry_period * waits);

@@ -8,153 +8,152 @@ use crate::election::fence::Notice;
 use crate::election::record::{MicroTime, Record, Version};
 use crate::time::Instant;
 
-/// Now, on both clocks.
+/// The current monotonic and wall-clock time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Moment {
-    /// The clock that entitlements are measured by.
+    /// The monotonic time, used for all deadlines.
     pub now: Instant,
-    /// The wall clock: written into the record and the term's floor, never compared.
+    /// The wall-clock time, used for record timestamps and as the term's lower bound, never for expiry.
     pub wall: MicroTime,
 }
 
-/// Names one request to the API.
+/// A request ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Attempt(pub u64);
 
-/// What happened.
+/// A watch event or a response.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Input {
-    /// The watch (or the list it began with) showed the object, or that there is none. It may be late: a watch lags
-    /// behind writes, so what contradicts us here is asked for again before it is believed.
+    /// A watch event or the initial list. Watches lag behind writes, so an outdated version is verified by a read.
     Seen {
-        /// The version at which this was so: the object's, or the list's or deletion's where it is gone.
+        /// The version of the object or, if it is absent, of the list or deletion.
         version: Version,
         /// The object; `None`: there is none.
         record: Option<Record>,
     },
     /// The answer to [`Action::Get`], a consistent read.
     Got {
-        /// Which request.
+        /// The request ID.
         attempt: Attempt,
-        /// The object, `None` where there is none, or why there was no answer.
+        /// The object, `None` if it does not exist, or the error.
         result: Result<Option<Record>, String>,
     },
     /// The answer to [`Action::Create`] or [`Action::Update`].
     Wrote {
-        /// Which request.
+        /// The request ID.
         attempt: Attempt,
         /// The object as stored.
         result: Result<Record, WriteError>,
     },
 }
 
-/// Why a write was not done, or not known to be.
+/// Why a write failed or has an unknown outcome.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum WriteError {
-    /// Somebody wrote since the version we know (409).
+    /// The object was modified concurrently (409).
     Conflict,
     /// There is no such object (404).
     NotFound,
-    /// There is one already (409).
+    /// The object already exists (409).
     AlreadyExists,
-    /// Either of these, where two servers were asked the same: it may be this write that changed the object.
+    /// A conflict after the request was sent to two servers. The other copy may have been applied.
     Doubled,
-    /// Anything else; the write may have been done all the same.
+    /// Any other error. The write may have been applied.
     Failed(String),
 }
 
-/// What is to be done.
+/// An action for the driver to execute.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Action {
     /// Read the object consistently (no resourceVersion), answer with [`Input::Got`].
     Get {
-        /// Names the request.
+        /// The request ID.
         attempt: Attempt,
     },
     /// Create the object, answer with [`Input::Wrote`].
     Create {
-        /// Names the request.
+        /// The request ID.
         attempt: Attempt,
         /// What to write.
         record: Record,
     },
     /// Replace the object if it still has the record's version, answer with [`Input::Wrote`].
     Update {
-        /// Names the request.
+        /// The request ID.
         attempt: Attempt,
         /// What to write.
         record: Record,
     },
-    /// Tell people.
+    /// Report an event.
     Report(Event),
 }
 
-/// What people want to know.
+/// An election event, for logs and status.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Event {
-    /// We hold the lease and are entitled to speak.
+    /// This node became the leader and may announce.
     BecameHolder {
         /// Our term.
         term: u64,
     },
-    /// The holder before us, a process by its instance id, offered it to us: it speaks until our routes are out.
+    /// This node accepted an offer. The previous leader announces until this node's routes are advertised.
     TookOver {
-        /// Which.
+        /// The previous leader's instance ID.
         from: String,
     },
-    /// We offer the lease.
+    /// This node offered the lease.
     Offered {
-        /// To this node.
+        /// The candidate's node name.
         to: String,
     },
-    /// A node that took our offer holds the lease; we speak until its routes are out.
+    /// A successor accepted the offer. This node announces until the successor's routes are advertised.
     HandingOver {
-        /// Its name.
+        /// The successor's node name.
         to: String,
     },
-    /// The answer to [`super::Elector::hand_over`]: there is nothing more to wait for.
+    /// [`super::Elector::hand_over`] has finished.
     HandedOver {
-        /// Who has the lease; `None`: nobody took it, or it was not ours.
+        /// The successor. `None` if no candidate accepted or the lease was not held.
         to: Option<String>,
     },
-    /// Of the fence by AS path.
+    /// An AS path fencing event.
     Fence(Notice),
-    /// We are not entitled any more.
+    /// This node is no longer the leader.
     Lost(Loss),
-    /// Somebody on this node who is not this process uses our name.
+    /// Another process uses this node's name.
     Twin {
         /// The instance id the record carries; kube-vip leaves ours or none.
         instance: Option<String>,
     },
-    /// Another holder's lease duration is not ours: each waits for the longer.
+    /// The holder uses a different lease duration. The longer one applies.
     ConfigDiffers {
         /// Seconds in the record.
         record: i32,
         /// Seconds in our configuration.
         ours: i32,
     },
-    /// Another holder than before was seen; `None`: nobody.
+    /// The holder changed.
     NewHolder {
-        /// Its name.
+        /// The new holder, or `None` if the lease is vacant.
         holder: Option<String>,
     },
-    /// The lease is given back, and we stand again: see [`Loss::GivesWay`].
+    /// This node released the lease and remains a candidate: see [`Loss::GivesWay`].
     GaveWay,
-    /// The lease is given back, or was not ours (any more).
+    /// The election has ended.
     Released {
-        /// Whether it was given back.
+        /// Whether the lease was held and has been released.
         given_back: bool,
     },
 }
 
-/// How an entitlement ended.
+/// Why the leadership ended.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Loss {
     /// No renewal was confirmed within the renew deadline.
     Expired,
-    /// Somebody else holds it (`None`: somebody emptied it).
+    /// Another client changed the holder.
     Taken {
-        /// Who.
+        /// The new holder, or `None` if the field was cleared.
         by: Option<String>,
     },
     /// The object was deleted.
@@ -163,15 +162,15 @@ pub enum Loss {
     WentBack,
     /// A second process under our name renews it.
     Twin,
-    /// We give it back ourselves.
+    /// This node is releasing the lease.
     Released,
-    /// We are not fit, and know nobody to hand it to, but others may stand that we do not know.
+    /// This node is unhealthy and knows no successor, so it yields to candidates that it cannot see.
     GivesWay,
-    /// The node that we handed it to speaks.
+    /// The lease was handed over.
     HandedOver {
-        /// Its name.
+        /// The successor's node name.
         to: String,
-        /// Whether it said that its routes are out.
+        /// Whether the successor confirmed that its routes are advertised.
         acknowledged: bool,
     },
 }
@@ -195,12 +194,12 @@ impl fmt::Display for Loss {
     }
 }
 
-/// When what we know came about.
+/// Whether an observation can be stale.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Freshness {
-    /// A consistent answer that came after everything of ours that was answered.
+    /// A consistent response, ordered after all completed requests.
     Certain,
-    /// From the watch: perhaps late.
+    /// A watch event, which may be stale.
     PerhapsLate,
 }
 
@@ -220,12 +219,12 @@ pub(super) enum Kind {
     Claim {
         term: u64,
         origin: Origin,
-        /// Whether this node was unfit, and nobody else wanted the lease.
+        /// Whether this node was unhealthy and no other node claimed the lease.
         is_last_resort: bool,
     },
     Renewal {
         term: u64,
-        /// Tells the holder before us that our routes are out.
+        /// Confirms to the previous leader that the routes are advertised.
         acknowledges: bool,
         /// To whom the lease is offered.
         offer: Option<Candidate>,
@@ -234,7 +233,7 @@ pub(super) enum Kind {
 }
 
 impl Kind {
-    /// The term in which we hold the lease after it; `None`: we do not.
+    /// The term held after this write. `None` for a release.
     pub(super) const fn term(&self) -> Option<u64> {
         match self {
             Self::Claim { term, .. } | Self::Renewal { term, .. } => Some(*term),
@@ -243,7 +242,7 @@ impl Kind {
     }
 }
 
-/// The lease in our hands.
+/// The state of a held lease.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Holding {
     pub record: Record,
@@ -252,14 +251,14 @@ pub(super) struct Holding {
     pub renew_at: Instant,
     /// When we took it.
     pub taken_at: Instant,
-    /// Whether we were unfit then and have been since: nobody else wanted it.
+    /// Whether this node acquired the lease as a last resort and is still unhealthy.
     pub is_last_resort: bool,
-    /// Who offered it to us speaks until we say that our routes are out.
+    /// Whether the previous leader is waiting for an acknowledgement.
     pub owes_word: bool,
-    /// Whether they are.
+    /// Whether this term's routes are advertised.
     pub announced: bool,
     /// To whom it is offered.
     pub offer: Option<Candidate>,
-    /// We are not entitled any more, and give it back then.
+    /// When to release the lease, if this node is yielding.
     pub gives_way: Option<Instant>,
 }

@@ -8,11 +8,11 @@ use super::{DWELL, Elector, Leaving, View};
 use crate::time::Instant;
 use crate::vip::Fitness;
 
-/// How long withdrawing and unbinding may take: then the lease is given back all the same.
+/// How long to wait for withdrawal and unbinding before releasing the lease anyway.
 const SILENCE: Duration = Duration::from_secs(1);
 
 impl Elector {
-    /// Nothing is bound here, so no router has a route of ours any more.
+    /// Records that all VIPs are withdrawn and unbound.
     pub fn silent(&mut self, at: Moment) {
         self.expire(at.now);
         if let View::Ours(Holding { gives_way: Some(by), .. }) = &mut self.view {
@@ -29,7 +29,7 @@ impl Elector {
         (is_in_the_way && stands).then_some(held.taken_at + DWELL)
     }
 
-    /// Ends the entitlement of a holder that stands in the way: the lease is given back when it is silent.
+    /// Steps down if this node must yield. The lease is released after the VIPs are withdrawn.
     pub(super) fn give_way(&mut self, now: Instant) {
         if self.give_way_at().is_none_or(|at| now < at) {
             return;
@@ -40,7 +40,7 @@ impl Elector {
         }
     }
 
-    /// The lease was given back by who stays.
+    /// Records a release after which this node remains a candidate.
     pub(super) fn gave_way(&mut self) {
         self.last_holder = None;
         self.report(Event::GaveWay);
