@@ -1,6 +1,7 @@
 //! `vipcast check`: preflight checks of the configuration against the host, the routers and the API.
 //!
-//! Nothing is changed: no address, no lease, no session. A peer that has a session with this host already is not dialled.
+//! The checks modify no address, lease or session, and do not connect to a peer that already has a session with this
+//! host.
 
 mod api;
 mod document;
@@ -17,17 +18,17 @@ use serde::Serialize;
 
 use crate::config::{Config, Finding, Mistakes};
 
-/// What a check came to.
+/// The outcome of a check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Verdict {
-    /// As it should be.
+    /// The check passed.
     Good,
-    /// It could not be looked at.
+    /// The check could not be performed.
     Unknown,
-    /// It would work, but not as well as it should.
+    /// vipcast would run with limitations.
     Warning,
-    /// It would not work.
+    /// vipcast would not work.
     Wrong,
 }
 
@@ -42,18 +43,18 @@ impl fmt::Display for Verdict {
     }
 }
 
-/// One thing that was looked at.
+/// The result of one check.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Check {
-    /// What, as "peer 10.0.0.1:179".
+    /// The subject, such as "peer 10.0.0.1:179".
     pub check: String,
-    /// What it came to.
+    /// The outcome.
     pub verdict: Verdict,
     /// What was found, one sentence.
     pub finding: String,
-    /// What to do about it.
+    /// The suggested fix.
     pub remedy: Option<String>,
-    /// A command that does it.
+    /// A command that applies the fix.
     pub command: Option<String>,
 }
 
@@ -89,20 +90,20 @@ impl Check {
     }
 }
 
-/// Everything that was looked at.
+/// The results of all checks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Inspection {
     checks: Vec<Check>,
 }
 
 impl Inspection {
-    /// The words themselves are wrong: nothing else was looked at.
+    /// The results for an invalid configuration, for which no other checks run.
     #[must_use]
     pub fn of_mistakes(Mistakes(mistakes): &Mistakes) -> Self {
         Self { checks: mistakes.iter().map(|mistake| finding(Verdict::Wrong, mistake)).collect() }
     }
 
-    /// The words are a configuration; `warnings` are odd about them, `notes` are words without effect.
+    /// The initial results for a valid configuration. `notes` describe options that have no effect.
     #[must_use]
     pub fn of_words(warnings: &[Finding], notes: &[Finding]) -> Self {
         let mut checks: Vec<Check> = warnings.iter().map(|warning| finding(Verdict::Warning, warning)).collect();
@@ -113,7 +114,7 @@ impl Inspection {
         Self { checks }
     }
 
-    /// Looks at everything that the configuration needs.
+    /// Runs all checks that apply to `config`.
     #[must_use]
     pub fn look(self, config: &Config) -> Self {
         let Self { mut checks } = self;
@@ -121,7 +122,7 @@ impl Inspection {
         match runtime {
             Ok(runtime) => {
                 checks.extend(runtime.block_on(look(config)));
-                // A name server that hangs must not keep us.
+                // A hung DNS query must not block exit.
                 runtime.shutdown_background();
             }
             Err(error) => checks.push(Check::wrong("this host", format!("failed to start: {error}"))),
@@ -129,7 +130,7 @@ impl Inspection {
         Self { checks }
     }
 
-    /// 0: it would work; 1: it would not; 2: with warnings, or something could not be looked at.
+    /// The exit code: 0 if all checks passed, 1 for errors, 2 for warnings or unknown results.
     #[must_use]
     pub fn code(&self) -> u8 {
         match self.checks.iter().map(|check| check.verdict).max() {

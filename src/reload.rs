@@ -1,13 +1,14 @@
 //! Configuration reload: re-reads files and provider data, validates them and applies the differences.
 //!
 //! ```text
-//! another content of the file, SIGHUP, another word of a provider
-//!   ─► Remake ─► mistakes: nothing changes, and it is said
-//!             └► Config ─► speaker: peers, each by itself ─► facts: VIPs and attributes ─► password files, log level
+//! file change, SIGHUP or provider update
+//!   ─► Remake ─► errors: report them and keep the running configuration
+//!             └► Config ─► speaker: per-peer changes ─► facts: VIPs and attributes ─► password files, log level
 //! ```
 //!
-//! The speaker comes first: it may refuse, and then nothing was changed. VIPs that come must not be the end of a
-//! session, so peers hear of them before they are bound; those that go are avoided until they are unbound.
+//! The speaker is updated first, so nothing has changed if it rejects the configuration. A VIP must never be a
+//! session's source address: the speaker avoids new VIPs before they are bound, and removed ones until they are
+//! unbound.
 
 mod file;
 pub(crate) mod passwords;
@@ -36,37 +37,37 @@ use crate::time::Instant;
 use crate::vip::{Facts, Owner, Vip};
 use file::Watched;
 
-/// How often the configuration file is looked at.
+/// The interval between reads of the configuration file.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// When a configuration that was refused is tried again: what was wrong may be mended on this host, and no file changes.
+/// The delay before a rejected configuration is retried. The cause may be fixed on the host without a file change.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
-/// How the configuration is made anew: the words of the process stay, what they point at is read again.
+/// Rebuilds the configuration from the original flags and environment, re-reading the files that they name.
 pub struct Remake {
     make: Box<Make>,
-    /// The file that is read with it, if there is one: another content of it is a reason to.
+    /// The configuration file to watch, if any.
     file: Option<PathBuf>,
 }
 
 type Make = dyn Fn(&Learned) -> Result<Checked, Mistakes> + Send + Sync;
 
 impl Remake {
-    /// By this function, which reads files and so may block.
+    /// Wraps `make`, which reads files and may block.
     #[must_use]
     pub fn new(make: impl Fn(&Learned) -> Result<Checked, Mistakes> + Send + Sync + 'static) -> Self {
         Self { make: Box::new(make), file: None }
     }
 
-    /// With this configuration file: when its content changes, the configuration is made anew.
+    /// Sets the configuration file whose changes trigger a reload.
     #[must_use]
     pub fn with_file(self, file: Option<PathBuf>) -> Self {
         Self { file, ..self }
     }
 
-    /// The configuration as it would be now.
+    /// Builds the configuration from the current inputs.
     ///
     /// # Errors
-    /// All that is wrong with it.
+    /// All validation errors.
     pub fn make(&self, learned: &Learned) -> Result<Checked, Mistakes> {
         (self.make)(learned)
     }
@@ -78,21 +79,21 @@ impl fmt::Debug for Remake {
     }
 }
 
-/// Which configuration this process runs with, for people.
+/// The reload state, for status output.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Loaded {
-    /// Since when it is what it is.
+    /// When the running configuration last changed.
     pub(crate) since: Instant,
-    /// What was last made of a new one, and how often that was.
+    /// The sequence number and message of the latest reload event.
     pub(crate) news: (u64, String),
-    /// A newer one that is not taken up, since when, and everything that is wrong with it.
+    /// The time and errors of a rejected configuration.
     pub(crate) refused: Option<(Instant, Vec<String>)>,
-    /// What of the last one counts after a restart only.
+    /// The changed settings that require a restart.
     pub(crate) waits: Vec<String>,
 }
 
 impl Loaded {
-    /// The one the process began with.
+    /// The state at startup.
     pub(crate) const fn first(now: Instant) -> Self {
         Self { since: now, news: (0, String::new()), refused: None, waits: Vec::new() }
     }
@@ -102,19 +103,19 @@ impl Loaded {
     }
 }
 
-/// The ends by which the rest of the program takes changes up.
+/// The channels through which other components receive changes.
 pub(crate) struct Ends {
     pub(crate) speaker: SpeakerHandle,
     pub(crate) facts: watch::Sender<Facts>,
-    /// The VIPs, for those that must not call through them.
+    /// Publishes the VIPs to clients that must not connect through them.
     pub(crate) vips: watch::Sender<Vec<IpAddr>>,
     pub(crate) served: watch::Receiver<State>,
-    /// The configuration whose password files are followed.
+    /// The configuration whose password files are watched.
     pub(crate) current: watch::Sender<Config>,
     pub(crate) loaded: watch::Sender<Loaded>,
 }
 
-/// Follows all that may change the configuration.
+/// Watches all configuration sources and applies their changes.
 pub(crate) struct Reloader {
     remake: Arc<Remake>,
     file: Option<Watched>,
@@ -123,16 +124,16 @@ pub(crate) struct Reloader {
     running: Config,
     router_id: Ipv4Addr,
     ends: Ends,
-    /// What was last said to be odd.
+    /// The previous warnings, to log each only once.
     odd: Vec<Finding>,
-    /// Former VIPs that are still bound: no end of a session until they are not.
+    /// Removed VIPs that are still bound and must not become source addresses.
     former: BTreeSet<Vip>,
 }
 
-/// Why the configuration is made anew.
+/// What triggered a reload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Cause {
-    /// What changed before anybody followed it.
+    /// Picks up changes made before the reloader started.
     Start,
     File,
     HangUp,
@@ -153,7 +154,7 @@ impl fmt::Display for Cause {
 }
 
 impl Reloader {
-    /// `running` is what the process was built with, and `odd` what was said of it.
+    /// `running` is the configuration that the process started with.
     pub(crate) fn new(
         remake: Remake,
         reported: watch::Receiver<Reported>,
@@ -166,7 +167,7 @@ impl Reloader {
         Self { remake, file, reported, hang_ups, running, router_id, ends, odd: Vec::new(), former: BTreeSet::new() }
     }
 
-    /// Follows all causes for as long as the process runs.
+    /// Handles reload triggers until the process exits.
     pub(crate) async fn run(mut self) -> Result<(), Error> {
         let mut timer = Timer::new()?;
         let mut is_gone = false;
@@ -202,7 +203,7 @@ impl Reloader {
 
     async fn has_file_changed(&mut self) -> bool {
         let Some(mut file) = self.file.take() else { return false };
-        // A file on a share that hangs must not hold a worker of the runtime.
+        // A hung network file system must not block a runtime worker.
         let looked = tokio::task::spawn_blocking(move || {
             let has_changed = file.has_changed();
             (file, has_changed)
@@ -212,7 +213,7 @@ impl Reloader {
         has_changed
     }
 
-    /// Makes the configuration anew and true; returns when to try again where that is refused.
+    /// Reloads the configuration. Returns the retry time if it was rejected.
     async fn take_up(&mut self, cause: Cause) -> Option<Instant> {
         self.remake(cause).await;
         self.ends.loaded.borrow().refused.is_some().then(|| now() + RETRY_INTERVAL)
@@ -223,7 +224,7 @@ impl Reloader {
         let (learned, troubles) = (reported.learned.clone(), reported.troubles());
         let (remake, mut file) = (self.remake.clone(), self.file.take());
         let made = tokio::task::spawn_blocking(move || {
-            // First, so that what is written meanwhile is a change.
+            // Record the content first, so that a concurrent write is detected as a change.
             if let (Some(file), Cause::HangUp) = (&mut file, cause) {
                 file.take_up();
             }
@@ -246,7 +247,7 @@ impl Reloader {
                     ],
                 );
             }
-            // What was learned before stays.
+            // Provider data is incomplete, so keep the running configuration.
             Ok((false, _)) => {}
             Err(Mistakes(mistakes)) => {
                 let mistakes = mistakes.iter().map(ToString::to_string);
@@ -255,7 +256,7 @@ impl Reloader {
         }
     }
 
-    /// Says once what is wrong; everything stays as it is.
+    /// Reports new errors and keeps the running configuration.
     fn refuse(&self, cause: Cause, mistakes: Vec<String>) {
         self.ends.loaded.send_if_modified(|loaded| {
             if loaded.refused.as_ref().is_some_and(|(_, known)| *known == mistakes) {
@@ -288,7 +289,7 @@ impl Reloader {
         });
     }
 
-    /// `troubles`: what this node is told is wrong, and the last good word is in `config`.
+    /// Applies a valid configuration. `troubles` are provider errors; `config` then has the last valid provider data.
     async fn make_true(&mut self, cause: Cause, Checked { config, warnings, .. }: Checked, troubles: Vec<String>) {
         let (next, waits) = self.running.taking_up(config);
         if let Err(why) = self.look_at_new_vips(&next).await {
@@ -305,7 +306,7 @@ impl Reloader {
         let claims = claims::of_control_plane(&next);
         self.ends.facts.send_if_modified(|facts| facts.replace(Owner::is_control_plane, claims));
         publish::set(&self.ends.vips, next.vip_addresses());
-        // Another one may have been asked for by hand.
+        // Preserve a level set through the control socket unless the configured one changed.
         if next.log.level != self.running.log.level {
             telemetry::set_level(next.log.level);
         }
@@ -317,7 +318,7 @@ impl Reloader {
         }
     }
 
-    /// A VIP that is the node's own address would be taken from it.
+    /// Rejects a new VIP that is one of the node's own addresses, which vipcast would later remove.
     async fn look_at_new_vips(&self, next: &Config) -> Result<(), String> {
         let new: BTreeSet<IpAddr> = without(&next.vips, &self.running.vips).map(Vip::address).collect();
         if new.is_empty() {
@@ -328,7 +329,7 @@ impl Reloader {
         host.leftovers(&new).await.map(|_| ()).map_err(failed)
     }
 
-    /// What the speaker is to do: it avoids what is bound too.
+    /// The speaker configuration. Bound VIPs are also excluded as source addresses.
     fn settings(&self, next: &Config) -> SpeakerConfig {
         let mut settings = speaker::settings(next, next.bgp.router_id.unwrap_or(self.router_id));
         let bound: Vec<Vip> = self.ends.served.borrow().bound.iter().copied().collect();
@@ -339,8 +340,8 @@ impl Reloader {
         settings
     }
 
-    /// Former VIPs that are unbound are addresses like any other. Passwords are left as they are: those of files may be
-    /// newer than the configuration.
+    /// Allows removed VIPs as source addresses once they are unbound. Keeps the current passwords, because password
+    /// files may be newer than the configuration.
     async fn let_go(&mut self) {
         let served = self.ends.served.borrow_and_update().clone();
         self.former.retain(|vip| served.bound.contains(vip));
@@ -351,11 +352,11 @@ impl Reloader {
         if let Err(error) = self.ends.speaker.set_peers(settings).await {
             tracing::debug!(reason = %error, event = "reload_speaker_failed", "failed to notify the BGP speaker of removed VIPs");
         }
-        // A password that changed in this very moment is seen again.
+        // Make the password watcher reapply any change that raced with this update.
         self.ends.current.send_replace(self.running.clone());
     }
 
-    /// What is odd is said when it is not what was said before.
+    /// Logs new warnings.
     fn warn(&mut self, cause: Cause, warnings: Vec<Finding>) {
         if cause != Cause::Start {
             for Finding { subject, text } in warnings.iter().filter(|warning| !self.odd.contains(warning)) {
@@ -396,7 +397,7 @@ impl Reloader {
     }
 }
 
-/// What changed, a phrase each; empty: nothing.
+/// Describes each change. Empty if nothing changed.
 fn difference(before: &Config, after: &Config, changes: &Changes) -> Vec<String> {
     let peers = |what: &str, keys: &[PeerKey]| phrase(what, keys.iter().map(ToString::to_string));
     let (come, gone) = (without(&after.vips, &before.vips), without(&before.vips, &after.vips));
@@ -417,7 +418,7 @@ fn difference(before: &Config, after: &Config, changes: &Changes) -> Vec<String>
     phrases.into_iter().flatten().collect()
 }
 
-/// Those of `vips` that are not in `others`; there may be thousands of both.
+/// The `vips` that are not in `others`. Both lists may have thousands of entries.
 fn without<'a>(vips: &'a [Vip], others: &[Vip]) -> impl Iterator<Item = Vip> + use<'a> {
     let others: BTreeSet<Vip> = others.iter().copied().collect();
     vips.iter().copied().filter(move |vip| !others.contains(vip))

@@ -13,12 +13,12 @@ use super::protocol::{Answer, Command, LONGEST_ANSWER, Request};
 use crate::clock::now;
 use crate::status::document::{Role, Status, VERSION};
 
-/// How long an answer may take.
+/// The timeout of a request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// How often it is asked whether a drain is done.
+/// The interval between status requests while waiting for a drain.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Why nothing came of it.
+/// Why a request failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// There is no socket.
@@ -27,37 +27,37 @@ pub enum Error {
         .0.display()
     )]
     Absent(PathBuf),
-    /// Nobody listens at it.
+    /// The connection was refused.
     #[error("failed to connect to {}: connection refused; check that vipcast is running", .0.display())]
     Deserted(PathBuf),
-    /// It is not for this user.
+    /// Permission was denied.
     #[error("failed to connect to {}: permission denied; run this command as root", .0.display())]
     Forbidden(PathBuf),
-    /// It takes too long.
+    /// The request timed out.
     #[error(
         "request to {} timed out after {} s; vipcast may be hung or stopped",
         .0.display(),
         REQUEST_TIMEOUT.as_secs()
     )]
     Silent(PathBuf),
-    /// Anything else about the connection.
+    /// Any other I/O error.
     #[error("request to {} failed: {}", .0.display(), .1)]
     Io(PathBuf, io::Error),
-    /// The answer is no answer.
+    /// The response is invalid.
     #[error("invalid response from {}: {}; check that the daemon is version {}, like this client", .0.display(), .1, env!("CARGO_PKG_VERSION"))]
     Answer(PathBuf, String),
-    /// It says no.
+    /// The daemon rejected the request.
     #[error("failed to {0}")]
     Refused(String),
-    /// A drain that takes too long.
+    /// The drain timed out.
     #[error("drain timed out after {} s: {}; the drain continues, see vipcast status", .0.as_secs(), .1)]
     NotDrained(Duration, String),
 }
 
-/// Sends a request and reads the answer.
+/// Sends a request and reads the response.
 ///
 /// # Errors
-/// Any but the last kind.
+/// If the connection fails, the response is invalid, or the daemon rejects the request.
 pub fn ask(path: &Path, request: &Request) -> Result<Status, Error> {
     let answer = exchange(path, request).map_err(|why| named(path, why))?;
     let wrong = |why: String| Error::Answer(path.to_owned(), why);
@@ -70,10 +70,10 @@ pub fn ask(path: &Path, request: &Request) -> Result<Status, Error> {
     }
 }
 
-/// Drains, and waits until nothing is announced or bound; with no time at all it only asks.
+/// Requests a drain and waits until nothing is announced or bound. A zero `timeout` skips the wait.
 ///
 /// # Errors
-/// As [`ask`]; and when it is not done in time.
+/// As for [`ask`], or if the drain times out.
 pub fn drain(path: &Path, persistent: bool, timeout: Duration) -> Result<Status, Error> {
     let deadline = now() + timeout;
     let mut status = ask(path, &Request { persistent, ..Request::new(Command::Drain) })?;
@@ -87,7 +87,7 @@ pub fn drain(path: &Path, persistent: bool, timeout: Duration) -> Result<Status,
     Ok(status)
 }
 
-/// What a node that is to be empty still has.
+/// Why the drain has not finished.
 fn left(status: &Status) -> String {
     let announced = status.vips.iter().find_map(|vip| {
         let told = vip.announced_to.iter().map(|told| &told.peer).chain(&vip.withdrawing_from).next()?;
@@ -108,7 +108,7 @@ fn left(status: &Status) -> String {
 fn exchange(path: &Path, request: &Request) -> io::Result<Vec<u8>> {
     let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
     socket.set_read_timeout(Some(REQUEST_TIMEOUT))?;
-    // Also for the connection: with whoever hangs others may wait already.
+    // This also bounds `connect`, which blocks if a hung daemon's backlog is full.
     socket.set_write_timeout(Some(REQUEST_TIMEOUT))?;
     socket.connect(&SockAddr::unix(location::find(path))?)?;
     let mut stream = UnixStream::from(socket);

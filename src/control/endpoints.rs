@@ -18,10 +18,10 @@ use crate::status::{metrics, page, table};
 use crate::text::{escape, escape_json};
 use crate::time::Instant;
 
-/// A page is made anew at most so often: anybody may ask, and this node has more to do.
+/// How long a rendered page is cached. Requests are unauthenticated and must not monopolize the CPU.
 const CACHE_TTL: Duration = Duration::from_millis(500);
 
-/// What makes a page.
+/// A page renderer.
 type Make = fn(&Status) -> Page;
 
 /// All pages, by path.
@@ -34,7 +34,7 @@ const PAGES: [(&str, Make); 4] = [
     ("/readyz", ready),
 ];
 
-/// Answers for ever who asks how this node is, over HTTP and on the control socket.
+/// Serves the status over HTTP, on the control socket and on SIGUSR1. Never returns.
 pub(crate) fn answer<N: Node>(config: &Config, node: Arc<N>) -> impl Future<Output = Infallible> + Send + use<N> {
     let (address, path) = (config.http, config.control_socket.clone());
     let (pages, dumped) = (Arc::new(Monitor::new(node.clone())), node.clone());
@@ -54,7 +54,7 @@ pub(crate) fn answer<N: Node>(config: &Config, node: Arc<N>) -> impl Future<Outp
     }
 }
 
-/// Prints at each SIGUSR1 what `vipcast status` would.
+/// Prints the output of `vipcast status` on each SIGUSR1.
 async fn print_on_demand<N: Node>(node: Arc<N>) {
     let mut signals = match SignalStream::to_print() {
         Ok(signals) => signals,
@@ -70,7 +70,7 @@ async fn print_on_demand<N: Node>(node: Arc<N>) {
     }
 }
 
-/// Who answers over HTTP.
+/// The HTTP handler and its page cache.
 #[derive(Debug)]
 struct Monitor<N> {
     node: Arc<N>,
@@ -86,7 +86,7 @@ impl<N> Monitor<N> {
 impl<N: Node> Pages for Monitor<N> {
     fn page(&self, path: &str) -> Option<Page> {
         let Some((path, make)) = PAGES.iter().find(|(known, _)| *known == path) else { return Alive.page(path) };
-        // Of thousands of addresses it takes a while, in which the rest of this process goes on.
+        // Rendering thousands of addresses is slow and must not stall other tasks.
         Some(tokio::task::block_in_place(|| {
             let (now, mut made) = (now(), self.made.lock().unwrap_or_else(PoisonError::into_inner));
             if let Some((_, page)) = made.get(path).filter(|(at, _)| now < *at + CACHE_TTL) {

@@ -4,8 +4,7 @@
 //! vipcast status ─► one JSON line ─► /run/vipcast/vipcast.sock ─► Server ─► Node (app) ─► one JSON line ─► table
 //! ```
 //!
-//! What this does not do: it decides nothing. `app` joins the document from what the parts publish, and carries
-//! out what is asked for.
+//! This module makes no decisions. `status` builds the document, and the other components execute the requests.
 
 #[cfg(feature = "daemon")]
 pub mod client;

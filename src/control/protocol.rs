@@ -4,9 +4,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::status::document::{Status, VERSION};
 
-/// A request line is no longer than this, in bytes, its end included.
+/// The maximum request size in bytes, including the newline.
 pub const LONGEST_REQUEST: usize = 1024;
-/// Nor an answer: thousands of addresses with dozens of peers each fit.
+/// The maximum response size in bytes: enough for thousands of addresses with dozens of peers each.
 pub const LONGEST_ANSWER: usize = 64 << 20;
 
 /// A request.
@@ -15,44 +15,44 @@ pub const LONGEST_ANSWER: usize = 64 << 20;
 pub struct Request {
     /// [`VERSION`].
     pub version: u32,
-    /// What is wanted.
+    /// The operation.
     pub command: Command,
-    /// Of a drain: whether it outlasts this process.
+    /// For `drain`: whether the drain survives a restart.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub persistent: bool,
-    /// Of the log: the lowest level that is written, by its name in configuration files.
+    /// For `log`: the minimum level, named as in configuration files.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub level: Option<String>,
 }
 
-/// What is wanted.
+/// An operation on the daemon.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Command {
-    /// The document.
+    /// Return the status document.
     Status,
-    /// Announce nothing, hand the lease over, and stand for no election. The answer comes before that is done.
+    /// Hand leases over, withdraw the VIPs and stop campaigning. The response does not wait for completion.
     Drain,
-    /// The opposite.
+    /// Cancel a drain.
     Undrain,
-    /// Log from another level on.
+    /// Change the log level.
     Log,
 }
 
 impl Request {
-    /// A request in this version.
+    /// Creates a request with the current protocol version.
     #[must_use]
     pub const fn new(command: Command) -> Self {
         Self { version: VERSION, command, persistent: false, level: None }
     }
 }
 
-/// An answer.
+/// A response.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Answer {
-    /// The document; after a change too, as things stood then.
+    /// The status immediately after the command.
     Status(Box<Status>),
-    /// Why nothing was done: a fragment that fits after "failed to ...".
+    /// Why the request failed. The text completes "failed to ".
     Error(String),
 }

@@ -15,7 +15,7 @@ use crate::status::snapshot::Sources;
 use crate::telemetry;
 use crate::time::Instant;
 
-/// Whoever asks for the status is answered by this.
+/// Implements the control requests of a running node.
 #[derive(Debug)]
 pub(crate) struct StatusSource {
     pub(crate) node: String,
@@ -55,7 +55,7 @@ impl Node for StatusSource {
     }
 }
 
-/// What their operator calls the peers.
+/// The configured peer descriptions.
 fn descriptions(config: &SpeakerConfig) -> BTreeMap<PeerKey, String> {
     config.peers.iter().filter_map(|peer| Some((peer.key(), peer.description.clone()?))).collect()
 }

@@ -18,52 +18,52 @@ use super::location;
 use super::protocol::{Answer, Command, LONGEST_REQUEST, Request};
 use crate::status::document::{Status, VERSION};
 
-/// So many are served at once. More wait in the kernel until one is done, which takes no longer than [`DEADLINE`].
+/// The maximum number of concurrent connections. Others wait in the backlog; a slot is freed within [`DEADLINE`].
 const MAX_CONNECTIONS: usize = 8;
-/// So many wait in the kernel; more are refused.
+/// The listen backlog.
 const BACKLOG: i32 = 16;
-/// How long one may take from the connection to the end of its answer.
+/// The timeout of a whole connection, including the response.
 const DEADLINE: Duration = Duration::from_secs(5);
-/// And to the end of its request: who says nothing keeps a place from others for no longer.
+/// The timeout for reading the request, so that an idle client does not occupy a slot.
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
-/// How soon the socket is tried again where it could not be had.
+/// The delay after a failure to open the socket.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
-/// How often it is seen to be still in its place.
+/// The interval between checks that the socket file still exists.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
-/// The node, as far as the socket is concerned.
+/// The operations that the control socket exposes.
 pub trait Node: Send + Sync + 'static {
-    /// Everything about it.
+    /// The node's current status.
     fn status(&self) -> Status;
-    /// Drains it; a persistent drain outlasts the process. May block.
+    /// Drains the node. A persistent drain survives a restart. May block.
     ///
     /// # Errors
-    /// Why not; after "failed to ".
+    /// A message that completes "failed to ".
     fn drain(&self, persistent: bool) -> Result<(), String>;
-    /// Ends the drain, also one that outlasts the process. May block.
+    /// Cancels the drain, even a persistent one. May block.
     ///
     /// # Errors
-    /// Why not; after "failed to ".
+    /// A message that completes "failed to ".
     fn undrain(&self) -> Result<(), String>;
-    /// Logs from this level on.
+    /// Sets the log level.
     ///
     /// # Errors
-    /// Why not; after "failed to ".
+    /// A message that completes "failed to ".
     fn log(&self, level: &str) -> Result<(), String>;
 }
 
-/// Answers on the control socket.
+/// The control socket server.
 #[derive(Debug)]
 pub struct Server<N> {
     path: PathBuf,
     node: Arc<N>,
-    /// One change at a time: each may wait for the disk.
+    /// Serializes changes, which may block on disk I/O.
     changes: Changes,
 }
 
 type Changes = Arc<Mutex<()>>;
 
-/// Why there is no socket.
+/// Why the socket could not be opened.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 enum Error {
     #[error("another vipcast is listening on {}; give each instance its own --controlSocket (control_socket)", .0.display())]
@@ -77,12 +77,12 @@ enum Error {
 }
 
 impl<N: Node> Server<N> {
-    /// Will answer at `path` about `node`.
+    /// Creates a server for `node` that will listen at `path`.
     pub fn new(path: PathBuf, node: Arc<N>) -> Self {
         Self { path, node, changes: Changes::default() }
     }
 
-    /// Serves for ever. What stands in the way is said once and tried again: no address depends on this.
+    /// Serves forever. Failures are logged once and retried, because no VIP depends on the socket.
     pub async fn run(self) {
         let mut said = None;
         loop {
@@ -105,7 +105,7 @@ impl<N: Node> Server<N> {
         }
     }
 
-    /// Serves until the socket is not in its place any more.
+    /// Serves until the socket file is removed or replaced.
     async fn serve(&self, bound: &Bound, listener: &UnixListener) {
         let mut connections = JoinSet::new();
         loop {
@@ -115,7 +115,7 @@ impl<N: Node> Server<N> {
                         let answer = answer(stream, self.node.clone(), self.changes.clone());
                         connections.spawn(tokio::time::timeout(DEADLINE, answer));
                     }
-                    // Out of file descriptors, say: not asked in a circle.
+                    // Avoid a busy loop, for example when out of file descriptors.
                     Err(_) => tokio::time::sleep(Duration::from_millis(100)).await,
                 },
                 Some(_) = connections.join_next() => {}
@@ -125,7 +125,7 @@ impl<N: Node> Server<N> {
     }
 }
 
-/// One request, one answer.
+/// Handles one connection.
 async fn answer<N: Node>(mut stream: UnixStream, node: Arc<N>, changes: Changes) -> io::Result<()> {
     let Ok(line) = tokio::time::timeout(READ_TIMEOUT, read_line(&mut stream)).await else { return Ok(()) };
     let Some(line) = line? else { return Ok(()) };
@@ -136,13 +136,13 @@ async fn answer<N: Node>(mut stream: UnixStream, node: Arc<N>, changes: Changes)
     stream.shutdown().await
 }
 
-/// The first line, its end left out; `None` where none comes.
+/// Reads the first line, without its newline. `None` if the client sent nothing.
 async fn read_line(stream: &mut UnixStream) -> io::Result<Option<Vec<u8>>> {
     let mut line = Vec::new();
     let mut limited = stream.take(LONGEST_REQUEST as u64);
     loop {
         if limited.read_buf(&mut line).await? == 0 {
-            // Too long, or ended early: whatever it is, it is not a request, which the answer says.
+            // The line is too long or unterminated. The parser reports an incomplete request.
             return Ok((!line.is_empty()).then_some(line));
         }
         if let Some(end) = line.iter().position(|byte| *byte == b'\n') {
@@ -174,8 +174,8 @@ async fn execute<N: Node>(line: &[u8], node: Arc<N>, changes: Changes) -> Answer
     }
 }
 
-/// Beside the runtime: a disk that hangs must not keep the sessions from their work, nor, asked again and again, take
-/// all threads. What was begun goes on, also after whoever asked has gone.
+/// Applies changes one at a time on a blocking thread, so that a hung disk neither stalls the BGP sessions nor exhausts
+/// the thread pool. A started change completes even if the client disconnects.
 async fn change<N: Node>(request: Request, node: Arc<N>, changes: Changes) -> Result<(), String> {
     let turn = changes.lock_owned().await;
     let changing = tokio::task::spawn_blocking(move || {
@@ -190,7 +190,7 @@ async fn change<N: Node>(request: Request, node: Arc<N>, changes: Changes) -> Re
     changing.await.unwrap_or_else(|error| Err(format!("apply the request: {error}")))
 }
 
-/// A socket file of ours, removed with this.
+/// A bound socket whose file is removed on drop.
 #[derive(Debug)]
 struct Bound {
     path: PathBuf,
@@ -214,8 +214,8 @@ impl Bound {
         }
     }
 
-    /// Binds beside the place and moves it there once only its owner can open it: at no moment anybody else can, and
-    /// what an earlier process left is replaced.
+    /// Binds to a temporary path, restricts access to the owner, and renames the file. Other users can never connect,
+    /// and a stale socket is replaced.
     fn new(path: &Path) -> Result<Self, Error> {
         let error = |what: &'static str| {
             move |why: io::Error| match why.kind() {
@@ -229,7 +229,7 @@ impl Bound {
         }
         check_place(path)?;
         let beside = path.with_extension(format!("{}.new", std::process::id()));
-        // Left by a process that had our number.
+        // An earlier process with the same PID may have left this file.
         let _ = fs::remove_file(&beside);
         let bind = || {
             let socket = Socket::new(Domain::UNIX, Type::STREAM.cloexec().nonblocking(), None)?;
@@ -259,13 +259,13 @@ impl Bound {
 impl Drop for Bound {
     fn drop(&mut self) {
         if self.is_in_place() {
-            // What stays is stale, and replaced by the next process.
+            // If this fails, the next process replaces the stale file.
             let _ = fs::remove_file(&self.path);
         }
     }
 }
 
-/// Whether the place is free, or has a socket at which nobody answers.
+/// Checks that `path` is unused or is a socket without a listener.
 fn check_place(path: &Path) -> Result<(), Error> {
     let file = match fs::symlink_metadata(path) {
         Ok(file) => file,
@@ -284,7 +284,7 @@ fn check_place(path: &Path) -> Result<(), Error> {
     match connect() {
         Err(error) if error.kind() == ErrorKind::ConnectionRefused => Ok(()),
         Ok(()) => Err(Error::Taken(path.to_owned())),
-        // Its queue is full: somebody has it.
+        // A full backlog means that a process is listening.
         Err(error) if error.kind() == ErrorKind::WouldBlock => Err(Error::Taken(path.to_owned())),
         Err(error) => Err(Error::Io { what: "failed to probe", path: path.to_owned(), why: error.to_string() }),
     }

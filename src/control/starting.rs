@@ -11,7 +11,7 @@ use crate::status::timestamps::Utc;
 use crate::telemetry;
 use crate::time::Instant;
 
-/// A node that waits.
+/// A node whose configuration is not complete yet.
 #[derive(Debug)]
 pub(crate) struct WaitingNode {
     node: String,

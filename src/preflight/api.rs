@@ -10,12 +10,12 @@ use crate::config::{Config, Election, Register};
 use crate::health::monitor;
 use crate::kube::{Asker, Endpoint, Settings, Trouble, Validity, Vips, endpoints_now, validity};
 
-/// How long an API server may take to answer.
+/// The timeout of an API request.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// A certificate that runs out sooner is spoken of.
+/// A certificate that expires within this time causes a warning.
 const EXPIRY_WARNING: Duration = Duration::from_secs(30 * 24 * 3600);
 
-/// Also whether another node holds the control plane's lease; `None`: nobody says.
+/// Runs the checks. Also returns whether the control-plane lease has a holder, if known.
 pub(super) async fn look(config: &Config) -> (Vec<Check>, Option<bool>) {
     let mut checks: Vec<Check> = health(config).await.into_iter().collect();
     match &config.register {
@@ -38,7 +38,7 @@ pub(super) async fn look(config: &Config) -> (Vec<Check>, Option<bool>) {
     checks.push(credentials(config));
     let endpoints = match endpoints_now(settings).await {
         Ok(endpoints) => endpoints,
-        // The credentials' own fault stands above.
+        // The credentials check has already reported the error.
         Err(_) => return (checks, None),
     };
     let Some(endpoint) = ready(&endpoints).await else {
@@ -71,7 +71,7 @@ fn vips(config: &Config) -> Vips {
     watch::channel(config.vip_addresses()).1
 }
 
-/// Asks this node's API server as the health check will.
+/// Runs the configured health check once.
 async fn health(config: &Config) -> Option<Check> {
     let check = config.health.as_ref()?;
     let name = "health check";
@@ -80,7 +80,7 @@ async fn health(config: &Config) -> Option<Check> {
     Some(match tokio::time::timeout(check.timeout, asker.ask()).await {
         Ok(Ok(())) => Check::good(name, format!("{url} returns 200")),
         Ok(Err(Trouble::Fault(why))) => {
-            // What is missing may come; what is there and does not do will not mend itself.
+            // Missing credentials may still appear, but invalid ones must be fixed.
             let is_awaited = config.election.is_some() && validity(&config.kubeconfig).is_err();
             let verdict = match is_root() {
                 false => Verdict::Unknown,
@@ -97,7 +97,7 @@ async fn health(config: &Config) -> Option<Check> {
     })
 }
 
-/// The file, and for how long its certificate is good.
+/// Checks the kubeconfig and the validity period of its client certificate.
 fn credentials(config: &Config) -> Check {
     let (name, subject) = ("credentials", format!("the client certificate of {}", config.kubeconfig.display()));
     match validity(&config.kubeconfig) {

@@ -17,7 +17,7 @@ struct Document<'a> {
 }
 
 impl Inspection {
-    /// A table, and below what is not good what to do about it.
+    /// Renders a table, with each remedy below its finding.
     #[must_use]
     pub fn table(&self) -> String {
         let width = |len: fn(&Check) -> usize| self.checks.iter().map(len).max().unwrap_or_default();
@@ -34,7 +34,7 @@ impl Inspection {
         text
     }
 
-    /// The commands that mend what is not good, a line each.
+    /// Renders the suggested commands, one per line.
     #[must_use]
     pub fn hints(&self) -> String {
         let commands: Vec<String> =
@@ -45,7 +45,7 @@ impl Inspection {
         }
     }
 
-    /// The whole as JSON.
+    /// Renders all results as JSON.
     #[must_use]
     pub fn json(&self) -> String {
         let document = Document { version: VERSION, exit_code: self.code(), checks: &self.checks };

@@ -8,7 +8,7 @@ use super::{Check, Verdict};
 use crate::config::{Capability, Config};
 use crate::control::location;
 
-/// From when the kernel keeps the mark of addresses (IFA_PROTO).
+/// The first kernel version that supports address marks (IFA_PROTO).
 const MARKS: (u32, u32) = (5, 18);
 
 pub(super) fn look(config: &Config) -> Vec<Check> {
@@ -31,7 +31,7 @@ pub(super) fn look(config: &Config) -> Vec<Check> {
     checks
 }
 
-/// Whether this process may see everything on this host.
+/// Whether the effective user is root.
 pub(super) fn is_root() -> bool {
     user(&status()) == Some(0)
 }
@@ -59,7 +59,7 @@ fn capabilities(config: &Config, status: &str, is_root: bool) -> Check {
         .remedy(format!("set capabilities.add: [{}] in the container's securityContext", names(&missing)))
 }
 
-/// Each once.
+/// Joins the names without duplicates.
 fn names(capabilities: &[Capability]) -> String {
     let names: BTreeSet<&str> = capabilities.iter().map(|one| one.name).collect();
     names.into_iter().collect::<Vec<_>>().join(", ")

@@ -12,15 +12,15 @@ use crate::config::Config;
 use crate::net::lan::name_of;
 use crate::net::{Lan, LinkWatch, Mac};
 
-/// How long another machine may take to say that it has an address.
+/// How long to wait for replies to address probes.
 const TIMEOUT: Duration = Duration::from_millis(200);
 
-/// `is_held`: whether a node holds the lease, and so has the virtual IPs by right; `None`: nobody says.
+/// `is_held` is whether the lease has a holder, if known. A holder is expected to answer for the VIPs.
 pub(super) async fn look(config: &Config, is_held: Option<bool>) -> Vec<Check> {
     if config.arp.is_none() {
         return Vec::new();
     }
-    // What fails is said with the addresses.
+    // The VIP checks report this error.
     let Ok(addresses) = backends::addresses(config).await else { return Vec::new() };
     let interface = addresses.interface();
     if interface == "lo" {
@@ -33,7 +33,7 @@ pub(super) async fn look(config: &Config, is_held: Option<bool>) -> Vec<Check> {
     checks
 }
 
-/// What the kernel is told of this interface; the greater of its own value and that of all counts.
+/// Checks the interface's sysctls. The kernel uses the greater of the per-interface and `all` values.
 fn kernel(interface: &str) -> Vec<Check> {
     let value = |name: &str| {
         let of = |which: &str| {
@@ -44,7 +44,7 @@ fn kernel(interface: &str) -> Vec<Check> {
     };
     let mut checks = Vec::new();
     let mut set = |verdict, finding: &str, to: &[(&str, u32)]| {
-        // A point in a name, as a VLAN's has one, is written as a slash there.
+        // sysctl keys use a slash for a dot in an interface name, such as a VLAN's.
         let path = interface.replace('.', "/");
         let both = |(name, to): &(&str, u32)| ["all", &path].map(|which| format!("net.ipv4.conf.{which}.{name}={to}"));
         let all: Vec<String> = to.iter().flat_map(both).collect();
@@ -76,7 +76,7 @@ fn kernel(interface: &str) -> Vec<Check> {
     checks
 }
 
-/// Whether an IPv4 default route leads by this interface, or there is none at all.
+/// Whether an IPv4 default route uses this interface, or none exists.
 fn is_default(interface: &str) -> bool {
     let table = fs::read_to_string("/proc/self/net/route").unwrap_or_default();
     let routes = table.lines().skip(1).map(|line| line.split_whitespace().take(2).collect::<Vec<_>>());
@@ -84,7 +84,7 @@ fn is_default(interface: &str) -> bool {
     defaults.peek().is_none() || defaults.any(|route| route.first() == Some(&interface))
 }
 
-/// Asks who has each virtual IP.
+/// Probes each VIP for address conflicts.
 async fn holders(config: &Config, interface: &str, here: &BTreeSet<IpAddr>, is_held: Option<bool>) -> Vec<Check> {
     let name = |vip: &IpAddr| format!("{vip} in the LAN");
     let addresses = config.vip_addresses();

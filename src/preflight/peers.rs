@@ -18,7 +18,7 @@ use crate::net::{Identity, router_id};
 
 /// How long a router may take to answer a SYN.
 const TIMEOUT: Duration = Duration::from_secs(3);
-/// For so long GoBGP takes none after a connection that came to nothing, as that of an earlier check.
+/// How long GoBGP rejects connections after an aborted one, such as that of a previous check.
 const IDLE: Duration = Duration::from_secs(5);
 
 pub(super) async fn look(config: &Config) -> Vec<Check> {
@@ -39,7 +39,7 @@ pub(super) async fn look(config: &Config) -> Vec<Check> {
         async move {
             let check = format!("peer {}", peer.name());
             let at = peer.host.address().map(|address| SocketAddr::new(address, peer.port));
-            // Or the router dialled us.
+            // Match both outgoing and incoming connections.
             let is_it = |session: &&Session| {
                 let is_ours = session.local == speaker.listen_port;
                 at.is_some_and(|at| session.remote == at || (is_ours && session.remote.ip() == at.ip()))
@@ -131,7 +131,7 @@ async fn dial(check: String, peer: &PeerSettings, speaker: &SpeakerConfig) -> Ch
 
 /// An established TCP connection of this host.
 struct Session {
-    /// Our port.
+    /// The local port.
     local: u16,
     remote: SocketAddr,
     /// The process's name.
@@ -150,7 +150,7 @@ fn sessions() -> Vec<Session> {
     established.into_iter().map(|(local, remote, inode)| Session { local, remote, owner: owner(inode) }).collect()
 }
 
-/// An established connection of `/proc/net/tcp`: our port, the other end, and the socket's inode.
+/// Parses an established connection in `/proc/net/tcp` into local port, remote address and socket inode.
 fn connection(line: &str) -> Option<(u16, SocketAddr, u64)> {
     const ESTABLISHED: &str = "01";
     let words: Vec<&str> = line.split_whitespace().collect();
@@ -177,7 +177,7 @@ fn in_hex(text: &str) -> Option<IpAddr> {
     }
 }
 
-/// The names of processes by the inodes of their sockets; only of those that we may look at.
+/// Maps socket inodes to process names, for the processes that this user may inspect.
 fn owners() -> BTreeMap<u64, String> {
     let mut owners = BTreeMap::new();
     for process in fs::read_dir("/proc").into_iter().flatten().flatten() {

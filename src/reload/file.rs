@@ -7,9 +7,8 @@ use secrecy::{ExposeSecret, SecretSlice};
 /// A larger file counts as unreadable; the reload then reports the size limit of configuration files.
 const MAX_FILE_SIZE: u64 = 4 << 20;
 
-/// A file, what it had when it was last looked at, and what was last taken up. A mounted ConfigMap is a chain of links
-/// of which the kubelet changes one in the middle, and editors write files in several steps: so it is the content that
-/// is compared, and one counts when it is found twice.
+/// A file with its last read and last loaded content. Content is compared because the kubelet updates a ConfigMap by
+/// swapping an intermediate symlink. A change must be read twice because editors write in several steps.
 #[derive(Debug)]
 pub(super) struct Watched {
     path: PathBuf,
@@ -17,17 +16,17 @@ pub(super) struct Watched {
     taken_up: Content,
 }
 
-/// A file's content, which may have passwords; `None`: it cannot be read.
+/// A file's content, which may contain passwords. `None` if it is unreadable.
 type Content = Option<SecretSlice<u8>>;
 
 impl Watched {
-    /// The file as it is now, which counts as taken up.
+    /// Reads the file and treats its content as loaded.
     pub(super) fn new(path: PathBuf) -> Self {
         let content = read(&path);
         Self { path, last: content.clone(), taken_up: content }
     }
 
-    /// Looks at it; whether it has other content than was taken up, for the second time. Then it counts as taken up.
+    /// Returns `true` if this read and the previous one found the same new content, and marks that content as loaded.
     pub(super) fn has_changed(&mut self) -> bool {
         let now = read(&self.path);
         let is_settled = is_same(&now, &self.last);
@@ -39,12 +38,12 @@ impl Watched {
         is_news
     }
 
-    /// Whether it has other content than was taken up, seen once.
+    /// Whether new content has been read only once so far.
     pub(super) fn is_being_written(&self) -> bool {
         !is_same(&self.last, &self.taken_up)
     }
 
-    /// What is there now is taken up, whoever asked for it.
+    /// Marks the current content as loaded.
     pub(super) fn take_up(&mut self) {
         self.last = read(&self.path);
         self.taken_up.clone_from(&self.last);

@@ -13,8 +13,8 @@ use crate::clock::{Timer, now};
 use crate::config::{Config, FilePassword};
 use crate::tasks::Error;
 
-/// How often the files are read. A mounted Secret is a chain of links of which the kubelet changes one in the middle,
-/// so it is the content that is watched; it is a few bytes.
+/// The interval between reads. The content is small, and is polled because the kubelet updates a Secret by swapping an
+/// intermediate symlink.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The size limit of password, token and provider files.
@@ -23,7 +23,7 @@ const MAX_FILE_SIZE: u64 = 64 << 10;
 /// Reads a password, token or provider file of at most 64 KiB.
 ///
 /// # Errors
-/// Why it cannot be read.
+/// If the file is unreadable or too large.
 pub fn read_password_file(path: &Path) -> Result<SecretSlice<u8>, String> {
     match crate::files::read(path, MAX_FILE_SIZE) {
         Ok(content) => Ok(content.into()),
@@ -37,15 +37,15 @@ pub fn read_password_file(path: &Path) -> Result<SecretSlice<u8>, String> {
     }
 }
 
-/// A file, the peers whose password it has, and what was seen of it last.
+/// A password file, the peers that use it, and the result of the last read.
 struct Watched {
     path: PathBuf,
     peers: Vec<PeerKey>,
     seen: Result<SecretString, String>,
 }
 
-/// Gives the speaker the passwords of files that change, for as long as it runs: of the files of the configuration that
-/// is in force. What is no password changes nothing, and is said once.
+/// Watches the running configuration's password files and passes changes to the speaker. Invalid content is logged once
+/// and ignored.
 pub(crate) async fn follow(mut current: watch::Receiver<Config>, speaker: SpeakerHandle) -> Result<(), Error> {
     let mut timer = Timer::new()?;
     let mut files = Files::of(&current.borrow_and_update());
@@ -61,7 +61,7 @@ pub(crate) async fn follow(mut current: watch::Receiver<Config>, speaker: Speake
             }
             () = timer.until(look) => {}
         }
-        // A file on a share that hangs must not hold a worker of the runtime.
+        // A hung network file system must not block a runtime worker.
         let read = tokio::task::spawn_blocking(move || {
             let changes = files.changes();
             (files, changes)
@@ -78,7 +78,7 @@ pub(crate) async fn follow(mut current: watch::Receiver<Config>, speaker: Speake
 struct Files(Vec<Watched>);
 
 impl Files {
-    /// Those of a configuration, as they were when it was made.
+    /// The files of `config`, with the passwords read when it was built.
     fn of(config: &Config) -> Self {
         let mut files: BTreeMap<&Path, Watched> = BTreeMap::new();
         for peer in &config.bgp.peers {
@@ -106,7 +106,7 @@ impl Files {
 }
 
 impl Watched {
-    /// The password, if the file was changed and has one.
+    /// The new password, if the file changed and is valid.
     fn change(&mut self) -> Option<SecretString> {
         let content = read_password_file(&self.path).map_err(|why| format!("it cannot be read: {why}"));
         let (trimmed, found) = match content.and_then(|content| FilePassword::read(content.expose_secret())) {

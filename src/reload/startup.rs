@@ -10,16 +10,16 @@ use crate::provider::Reported;
 use crate::reload::Remake;
 use crate::time::Instant;
 
-/// How often it is looked: files may have changed.
+/// The interval between attempts, which picks up file changes.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// How often it is said what is waited for.
+/// The interval at which an unchanged message is repeated.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
-/// How soon at the earliest something else is said: a server that fails each time in another way is not news each time.
+/// The minimum interval between different messages, in case a server returns a new error each time.
 const MIN_LOG_INTERVAL: Duration = Duration::from_secs(5);
 /// How long providers may take for their first response before the wait is worth a warning.
 const GRACE: Duration = Duration::from_secs(2);
 
-/// Waits until what is learned makes a configuration that lacks nothing. `lacks` is told what is missing or wrong.
+/// Waits until provider data completes the configuration. Publishes what is missing or invalid to `lacks`.
 pub(crate) async fn complete(
     remake: &Remake,
     reported: &mut watch::Receiver<Reported>,
@@ -29,7 +29,7 @@ pub(crate) async fn complete(
     let warn_from = now() + GRACE;
     loop {
         let now_told = reported.borrow_and_update().clone();
-        // Files are read.
+        // This reads files and may block.
         match tokio::task::block_in_place(|| attempt(remake, &now_told)) {
             Ok(Checked { config, warnings, .. }) => {
                 for Finding { subject, text } in warnings {
@@ -51,11 +51,11 @@ pub(crate) async fn complete(
     }
 }
 
-/// The configuration, or what it lacks.
+/// Builds the configuration, or describes what is missing.
 fn attempt(remake: &Remake, reported: &Reported) -> Result<Checked, String> {
     let mut wrong = reported.troubles();
     match remake.make(&reported.learned) {
-        // A name may lead to nothing that can be a virtual IP.
+        // A host name may resolve to no usable VIP.
         Ok(Checked { config, .. }) if config.names.is_some() && config.vips.is_empty() => {}
         Ok(checked) if checked.config.is_complete(&reported.learned) => return Ok(checked),
         Ok(_) => {}
@@ -67,14 +67,14 @@ fn attempt(remake: &Remake, reported: &Reported) -> Result<Checked, String> {
     Err(wrong.join("; "))
 }
 
-/// A line of the log that is written again.
+/// Rate-limits a repeated log message.
 #[derive(Debug, Default)]
 struct Line {
     last: Option<(Instant, String)>,
 }
 
 impl Line {
-    /// Whether `text` is to be written at `now`; then it counts as written.
+    /// Returns whether to log `text` at `now`, and records it if so.
     fn is_due(&mut self, now: Instant, text: &str) -> bool {
         let pause = |said: &String| if said == text { LOG_INTERVAL } else { MIN_LOG_INTERVAL };
         let is_due = self.last.as_ref().is_none_or(|(at, said)| *at + pause(said) <= now);

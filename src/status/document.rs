@@ -9,16 +9,15 @@ use super::events::Kind;
 use super::timestamps::{Moment, Utc};
 use crate::time::Instant;
 
-/// Of the document and of the requests. It rises when a reader of the former one would go wrong; new fields alone do
-/// not do that.
+/// The version of the document and the control protocol. It increases on incompatible changes, but not for new fields.
 pub const VERSION: u32 = 1;
-/// The commit that it was built from, where the build was told it.
+/// The source commit, if it was provided at build time.
 pub const BUILD: &str = match option_env!("VIPCAST_COMMIT") {
     Some(commit) if !commit.is_empty() => commit,
     Some(_) | None => "unknown",
 };
 
-/// Everything about this node.
+/// The status of one node.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Status {
     /// [`VERSION`].
@@ -27,54 +26,54 @@ pub struct Status {
     pub vipcast: String,
     /// This node's name.
     pub node: String,
-    /// When this was so: RFC 3339, UTC.
+    /// When the status was taken: RFC 3339, UTC.
     pub time: String,
     /// When the program started.
     pub started: Since,
-    /// Who announces.
+    /// Which nodes announce the VIPs.
     pub mode: Mode,
-    /// Which configuration it runs with.
+    /// The state of the configuration.
     pub configuration: Configuration,
-    /// The virtual IPs of the configuration, and those of Services that this node is to serve.
+    /// The configured VIPs, and the Service VIPs that this node should serve.
     pub vips: Vec<Vip>,
-    /// Services of type LoadBalancer that this node does not serve, or not as they ask; left out where there are none.
+    /// LoadBalancer Services that this node does not serve, or serves only in part. Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub services: Vec<Service>,
     /// The election; `null` without one.
     pub leadership: Option<Leadership>,
-    /// The same of leases that single virtual IPs have for themselves; left out where there are none.
+    /// The elections for other leases, such as per-Service leases. Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub other_leases: Vec<Leadership>,
-    /// The other nodes that stand for the same lease, as each says of itself; left out where none is known.
+    /// The self-reported state of the other candidates. Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub other_nodes: Vec<OtherNode>,
-    /// What passes connections on; left out where nothing does.
+    /// The load balancers. Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub balancers: Vec<Balancer>,
-    /// Whether this node should announce.
+    /// The node's health.
     pub fitness: Fitness,
-    /// Whether its operator wants it empty.
+    /// The drain state.
     pub drain: Drain,
     /// The BGP peers.
     pub peers: Vec<Peer>,
     /// The last events, oldest first.
     pub events: Vec<Event>,
-    /// How many events there were since the start, by kind.
+    /// The number of events since startup, by kind.
     #[serde(default)]
     pub event_counts: BTreeMap<Kind, u64>,
-    /// How often the kernel refused to change or to tell its addresses, links and routes.
+    /// The number of failed netlink requests.
     #[serde(default)]
     pub netlink_failures: u64,
 }
 
 impl Status {
-    /// Whether this node could serve something, or is not to: who waits for a node that is drained waits in vain.
+    /// Whether the node is ready. A drained node counts as ready, because waiting for it would never end.
     #[must_use]
     pub fn is_ready(&self) -> bool {
         matches!(self.fitness.state.as_str(), "fit" | "unchecked" | "services-only" | "drained")
     }
 
-    /// Why it is not, as a sentence.
+    /// A message that explains why the node is not ready.
     #[must_use]
     pub fn unready(&self) -> String {
         let why = self.fitness.reason.as_deref().map(|why| format!(": {why}")).unwrap_or_default();
@@ -92,51 +91,51 @@ pub(super) fn state_label(state: &str) -> &str {
     }
 }
 
-/// Another node, as it says of itself.
+/// The self-reported state of another node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OtherNode {
     /// Its name.
     pub node: String,
     /// As in [`Fitness::state`].
     pub state: String,
-    /// Why it is not fit, where it is not.
+    /// Why the node is unhealthy, if it is.
     pub reason: Option<String>,
-    /// The URL of its page for people.
+    /// The URL of its status page.
     pub page: Option<String>,
 }
 
 /// A load balancer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Balancer {
-    /// Where it takes connections.
+    /// The listening port.
     pub port: u16,
-    /// Whom it passes them on to.
+    /// The backends.
     pub servers: Vec<BalancerServer>,
 }
 
-/// One of its servers.
+/// A load balancer backend.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BalancerServer {
     /// `HOST:PORT`.
     pub address: String,
-    /// Whether it is sent connections.
+    /// Whether the backend receives new connections.
     pub ready: bool,
-    /// Why its last check failed, where it is not.
+    /// The last health check error, if the backend is not ready.
     pub reason: Option<String>,
-    /// How many connections it has.
+    /// The number of open connections.
     pub open: u64,
-    /// How many it had in all.
+    /// The total number of connections.
     pub total: u64,
-    /// How many it did not take.
+    /// The number of failed connection attempts.
     pub failures: u64,
 }
 
 /// A moment in the past.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Since {
-    /// RFC 3339, UTC, by the wall clock as it goes now.
+    /// RFC 3339, UTC, derived from the current wall-clock time.
     pub time: String,
-    /// How long ago, by a clock that nobody sets.
+    /// The elapsed time on the monotonic clock.
     pub seconds_ago: f64,
 }
 
@@ -148,13 +147,13 @@ impl Since {
     }
 }
 
-/// Seconds to the millisecond.
+/// Converts to seconds with millisecond precision.
 #[must_use]
 pub fn seconds(duration: Duration) -> f64 {
     Duration::from_millis(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)).as_secs_f64()
 }
 
-/// Who announces.
+/// Which nodes announce the VIPs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Mode {
@@ -165,54 +164,54 @@ pub enum Mode {
     Anycast,
 }
 
-/// The configuration in force, and a newer one that is not.
+/// The running configuration and any changes that were not applied.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Configuration {
-    /// Since when it is what it is.
+    /// When the running configuration last changed.
     pub since: Since,
-    /// What the words, the file or a provider say now, where that is wrong and so not taken up.
+    /// The latest configuration from flags, file and providers, if it was rejected.
     pub refused: Option<Refused>,
-    /// What differs now, and counts after a restart only: a phrase each.
+    /// The changed settings that require a restart.
     pub needs_restart: Vec<String>,
 }
 
-/// A configuration that is not taken up.
+/// A rejected configuration.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Refused {
-    /// Since when.
+    /// When it was rejected.
     pub since: Since,
-    /// Everything that is wrong with it.
+    /// All validation errors.
     pub mistakes: Vec<String>,
 }
 
 /// One virtual IP.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Vip {
-    /// It.
+    /// The IP address.
     pub address: String,
-    /// The Services that have it; left out where it is the control plane's.
+    /// The Services that use the VIP. Omitted for a control-plane VIP.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub services: Vec<String>,
-    /// Whether this node is to announce it now.
+    /// Whether this node should currently announce the VIP.
     pub wanted: bool,
     /// Whether it is bound here.
     pub bound: bool,
-    /// The peers that have it from this node, and "LAN of INTERFACE" or "table NUMBER" where these do.
+    /// Where the VIP is announced: BGP peers, "LAN of INTERFACE" or "table NUMBER".
     pub announced_to: Vec<Announced>,
-    /// The peers that were told to forget it and may not have heard it yet.
+    /// The peers that may not have received the withdrawal yet.
     pub withdrawing_from: Vec<String>,
-    /// Why not all who are to have it do, or who else has it, in one sentence; `null` where all is as it should be.
+    /// Why the VIP is not fully announced, or which other host owns it. `null` if there is nothing to report.
     pub why_not: Option<String>,
 }
 
 impl Vip {
-    /// Whether this node is to announce it, and not all have it who are to.
+    /// Whether this node should announce the VIP but has not fully done so.
     #[must_use]
     pub const fn is_incomplete(&self) -> bool {
         self.wanted && self.why_not.is_some()
     }
 
-    /// Whether anybody has it from this node. Of an Elastic IP the cloud has it, which is nobody's name.
+    /// Whether this node serves the VIP. An Elastic IP is served without an entry in `announced_to`.
     #[must_use]
     pub const fn is_served(&self) -> bool {
         !self.announced_to.is_empty() || (self.wanted && self.why_not.is_none())
@@ -224,64 +223,64 @@ impl Vip {
 pub struct Service {
     /// Namespace and name.
     pub name: String,
-    /// The addresses it has.
+    /// The Service's addresses.
     pub addresses: Vec<String>,
-    /// Why this node does not serve it, in one sentence; `null` where it does, or may once it holds a lease.
+    /// Why this node does not serve the Service. `null` if it does, or would as the leader.
     pub why_not: Option<String>,
-    /// What it asks for and does not get, a sentence each.
+    /// One message for each rejected address or setting.
     pub refused: Vec<String>,
 }
 
-/// A peer that has a route.
+/// A recipient of an announcement.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Announced {
     /// As in [`Peer::peer`].
     pub peer: String,
-    /// Since when without a break.
+    /// Since when the VIP has been announced continuously.
     pub since: Since,
 }
 
-/// How this node stands in the election.
+/// This node's view of an election.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Leadership {
     /// Namespace and name of the Lease.
     pub lease: String,
-    /// This node's part.
+    /// This node's role.
     pub role: Role,
-    /// Who holds it; `null`: nobody, or it is not known.
+    /// The leader. `null` if the lease is vacant or its holder is unknown.
     pub holder: Option<String>,
-    /// The holder's term, where that is this node.
+    /// The term, if this node is the leader.
     pub term: Option<u64>,
-    /// For so long this node may announce unless the lease is renewed, or a standby unless a holder is seen.
+    /// The time until this node, as leader or standby, stops announcing unless the lease is renewed.
     pub seconds_left: Option<f64>,
-    /// Since when role and holder are these.
+    /// When the role or the holder last changed.
     pub since: Since,
-    /// Who held it before, of what this process saw.
+    /// The previous holder, if this process observed one.
     pub last_holder: Option<LastHolder>,
-    /// Nodes other than this one and the holder that are known to be fit to hold it, best first.
+    /// The healthy candidates other than this node and the holder, most preferred first.
     pub fit_others: Vec<String>,
-    /// A handover under way, as a sentence.
+    /// A description of the handover in progress.
     pub handover: Option<String>,
-    /// When this node last renewed it, where it holds it.
+    /// The last renewal, if this node is the leader.
     #[serde(default)]
     pub renewed: Option<Since>,
-    /// How often another node took it than had it before, of what this process saw.
+    /// The number of leader changes that this process has observed.
     #[serde(default)]
     pub changes: u64,
-    /// How often this node took it from a holder that offered it.
+    /// The number of handovers that this node accepted.
     #[serde(default)]
     pub handovers: u64,
 }
 
-/// A node's part in the election.
+/// A node's role in the election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
-    /// It announces.
+    /// The leader, which announces the VIPs.
     Holder,
-    /// It announces nothing.
+    /// A node that announces nothing.
     Follower,
-    /// It announces a route that is worse than the holder's.
+    /// A node that advertises less preferred routes than the leader.
     Standby,
     /// It announces nothing because another process on this node uses its name.
     Twin,
@@ -292,40 +291,48 @@ pub enum Role {
 pub struct LastHolder {
     /// Its name.
     pub node: String,
-    /// Whether its routes are worse than those of later holders (vipcast's are; a stranger's, kube-vip's say, are not).
+    /// Whether routers prefer later holders' routes over this one's. True for vipcast, false for others such as
+    /// kube-vip.
     pub fenced: bool,
 }
 
-/// Whether this node should announce.
+/// The node's health, which decides whether it should announce.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Fitness {
-    /// `waiting` (not started, for want of what `reason` says, or no vote yet in an election among the nodes), `unchecked` (there
-    /// is no health check), `unknown` (not checked yet), `fit`, `unheard` (any fit node is the better holder, for the reason
-    /// given), `unfit`, `services-only` (unfit for the control plane, as a node without an API server is, and fit for Services)
-    /// or `drained`.
+    /// One of:
+    ///
+    /// - `waiting`: not started (see `reason`), or not yet voting in the member election
+    /// - `unchecked`: no health check is configured
+    /// - `unknown`: not checked yet
+    /// - `starting`: still starting up, but eligible for the lease
+    /// - `fit`: healthy
+    /// - `unheard`: degraded, so any healthy node is preferred
+    /// - `unfit`: unhealthy
+    /// - `services-only`: healthy for Services but not for the control plane, like a worker node
+    /// - `drained`: taken out of service
     pub state: String,
-    /// Since when.
+    /// When the state last changed.
     pub since: Since,
-    /// Why it is not fit, if it is not.
+    /// Why the node is unhealthy, followed by any problem with its leases.
     pub reason: Option<String>,
     /// The last failed check, if there was one.
     pub last_error: Option<Said>,
 }
 
-/// Whether the node is to be empty.
+/// The node's drain state.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Drain {
-    /// Whether that is wanted.
+    /// Whether a drain is requested.
     pub drained: bool,
-    /// Whether somebody asked for it by `vipcast drain`.
+    /// Whether `vipcast drain` requested it.
     pub by_hand: bool,
-    /// Whether that outlasts a restart of vipcast.
+    /// Whether the manual drain survives a restart.
     pub persistent: bool,
-    /// Whether it follows from the node being cordoned.
+    /// Whether a cordon requested it.
     pub cordoned: bool,
-    /// Since when it is wanted.
+    /// When the drain was requested.
     pub since: Option<Since>,
-    /// Whether it is done: nothing is bound here, and no peer has anything from here.
+    /// Whether all VIPs are withdrawn and unbound.
     pub done: bool,
 }
 
@@ -334,77 +341,77 @@ pub struct Drain {
 pub struct Peer {
     /// Address or interface, and port.
     pub peer: String,
-    /// What its operator calls it.
+    /// The configured description.
     pub description: Option<String>,
-    /// The address of the router that was found, where the peer is an interface.
+    /// The discovered router address of an unnumbered peer.
     pub router: Option<String>,
-    /// RFC 4271 §8.2.2.
+    /// The session state (RFC 4271 §8.2.2).
     pub state: String,
-    /// Since when.
+    /// When the state last changed.
     pub since: Since,
-    /// Our end of the connection.
+    /// The local end of the connection.
     pub local: Option<String>,
-    /// How often the session came up.
+    /// The number of times that the session was established.
     pub times_up: u64,
-    /// What was negotiated: 0 is none. `null` where no session is up.
+    /// The negotiated hold time; 0 disables the timer. `null` if the session is down.
     pub hold_time_seconds: Option<u64>,
-    /// Where the peer has BFD.
+    /// The BFD session, if enabled.
     pub bfd: Option<Bfd>,
     /// Why the last attempt or session failed.
     pub last_error: Option<String>,
-    /// Why the last session that was up ended.
+    /// Why the last established session ended.
     pub last_down: Option<Said>,
-    /// The last NOTIFICATION we sent.
+    /// The last NOTIFICATION sent.
     pub last_sent: Option<Said>,
-    /// The last NOTIFICATION we got.
+    /// The last NOTIFICATION received.
     pub last_received: Option<Said>,
-    /// The routes it has from us.
+    /// The routes advertised to the peer.
     pub announced: Vec<String>,
-    /// The routes that are wanted and cannot be sent to it.
+    /// The desired routes that cannot be advertised to the peer.
     pub unsendable: Vec<Unsendable>,
-    /// When it said anything last.
+    /// When the last message was received.
     #[serde(default)]
     pub heard: Option<Since>,
-    /// Messages of all its sessions, by type.
+    /// Message counts across all sessions, by type.
     #[serde(default)]
     pub messages: Counts,
-    /// NOTIFICATIONs among them, by code and subcode.
+    /// NOTIFICATION counts, by code and subcode.
     #[serde(default)]
     pub notifications: Counts,
 }
 
-/// How often what was said.
+/// Message counters.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Counts {
-    /// By us.
+    /// Messages sent to the peer.
     pub sent: BTreeMap<String, u64>,
-    /// By the peer.
+    /// Messages received from the peer.
     pub received: BTreeMap<String, u64>,
 }
 
 /// A BFD session.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Bfd {
-    /// RFC 5880 §6.2.
+    /// The session state (RFC 5880 §6.2).
     pub state: String,
-    /// Since when.
+    /// When the state last changed.
     pub since: Since,
-    /// After so long a silence the peer counts as gone; `null`: it is not heard.
+    /// The detection time. `null` if no packets are being received.
     pub detection_ms: Option<f64>,
-    /// How often the path failed.
+    /// The number of path failures.
     pub failures: u64,
-    /// Why it last did.
+    /// The reason for the last failure.
     pub last_failure: Option<String>,
-    /// Why packets cannot be sent or taken, where they cannot.
+    /// The current send or receive error, if any.
     pub trouble: Option<String>,
 }
 
-/// Something that was said once.
+/// A timestamped message.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Said {
-    /// When.
+    /// The timestamp.
     pub at: Since,
-    /// What.
+    /// The message.
     pub text: String,
 }
 
@@ -413,18 +420,18 @@ pub struct Said {
 pub struct Unsendable {
     /// The route.
     pub route: String,
-    /// Why.
+    /// The reason.
     pub why: String,
 }
 
-/// Something that happened.
+/// An entry in the event history.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Event {
-    /// When.
+    /// When the event occurred.
     pub at: Since,
-    /// What it is about.
+    /// The category.
     pub kind: Kind,
-    /// What.
+    /// The message.
     pub text: String,
 }
 

@@ -4,46 +4,46 @@ use std::collections::{BTreeMap, VecDeque};
 
 use crate::time::Instant;
 
-/// So many are kept; the oldest goes first.
+/// The buffer's capacity. The oldest event is dropped first.
 pub const KEPT: usize = 50;
 
-/// Something that happened.
+/// An entry in the event history.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
-    /// When.
+    /// When the event occurred.
     pub at: Instant,
-    /// What it is about.
+    /// The category.
     pub kind: Kind,
-    /// What, as a sentence without its full stop.
+    /// The message, without a final period.
     pub text: String,
 }
 
-/// What an event is about.
+/// An event category.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Kind {
-    /// Who holds the lease.
+    /// A leadership change.
     Lease,
     /// A session with a peer.
     Peer,
-    /// An address that is bound, or not any more.
+    /// An address was bound or unbound.
     Address,
-    /// A route that a peer was told, or not any more.
+    /// A route was advertised or withdrawn.
     Route,
-    /// Whether this node is fit.
+    /// The node's health changed.
     Fitness,
-    /// Whether it is drained.
+    /// The node was drained or undrained.
     Drain,
     /// The configuration.
     Configuration,
 }
 
 impl Kind {
-    /// Each of them.
+    /// All categories.
     pub const ALL: [Self; 7] =
         [Self::Lease, Self::Peer, Self::Address, Self::Route, Self::Fitness, Self::Drain, Self::Configuration];
 
-    /// As the document has it.
+    /// The name used in the JSON document.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -66,7 +66,7 @@ pub struct Events {
 }
 
 impl Events {
-    /// Adds one.
+    /// Appends an event.
     pub fn push(&mut self, event: Event) {
         *self.counts.entry(event.kind).or_default() += 1;
         if self.last.len() == KEPT {
@@ -75,12 +75,12 @@ impl Events {
         self.last.push_back(event);
     }
 
-    /// All that are kept, oldest first.
+    /// The retained events, oldest first.
     pub fn iter(&self) -> impl Iterator<Item = &Event> {
         self.last.iter()
     }
 
-    /// How many there were, those that are not kept too.
+    /// The number of events of each kind, including dropped ones.
     #[must_use]
     pub const fn counts(&self) -> &BTreeMap<Kind, u64> {
         &self.counts

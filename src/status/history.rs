@@ -18,25 +18,25 @@ use crate::tasks::Error;
 use crate::time::Instant;
 use crate::vip::{Condition, Fitness, ObjectName, Vip};
 
-/// More routes of one peer at once are only counted.
+/// The maximum number of items listed in an event. Longer lists are summarized.
 const LISTED: usize = 3;
 
-/// What happened so far.
+/// The event history and the times of the last state changes.
 #[derive(Clone, Debug)]
 pub(crate) struct EventLog {
     pub(crate) events: Events,
-    /// Since when role and holder are what they are, where that is not since the start.
+    /// When the role or holder of each lease last changed. A missing entry means at startup.
     pub(crate) leadership_since: BTreeMap<ObjectName, Instant>,
-    /// Since when the node's fitness is what it is.
+    /// When the node's health last changed.
     pub(crate) fitness_since: Instant,
 }
 
-/// Nothing yet.
+/// Creates an empty log.
 pub(crate) fn begin() -> (watch::Sender<EventLog>, watch::Receiver<EventLog>) {
     watch::channel(EventLog { events: Events::default(), leadership_since: BTreeMap::new(), fitness_since: now() })
 }
 
-/// Keeps the events for as long as all parts run. `recorder`: where Kubernetes is told of them.
+/// Records events until all sources close. `recorder` also publishes them as Kubernetes Events.
 pub(crate) async fn keep(
     mut sources: Sources,
     log: watch::Sender<EventLog>,
@@ -74,7 +74,7 @@ pub(crate) async fn keep(
     }
 }
 
-/// Whose the lease is, whatever its term.
+/// The holder, ignoring the term. `Ok` means this node.
 fn holder(election: &ElectionState) -> Result<(), Option<&str>> {
     match &election.leadership {
         Leadership::Held { .. } => Ok(()),
@@ -82,7 +82,7 @@ fn holder(election: &ElectionState) -> Result<(), Option<&str>> {
     }
 }
 
-/// What came about between two moments, in the order it mostly happens in.
+/// The events between two snapshots, in their typical order.
 fn news(before: &Snapshot, after: &Snapshot) -> Vec<(Kind, String)> {
     let mut news = Vec::new();
     let configuration = &after.loaded.news;
@@ -92,7 +92,7 @@ fn news(before: &Snapshot, after: &Snapshot) -> Vec<(Kind, String)> {
     let unknown = ElectionState::default();
     for (lease, election) in &after.elections.all {
         let before = before.elections.all.get(lease).unwrap_or(&unknown);
-        // The control plane's needs no name.
+        // Events of the main lease omit its name.
         let name = |text| if after.elections.main.as_ref() == Some(lease) { text } else { format!("{lease}: {text}") };
         let texts = handover(before, election).into_iter().chain(lead(before, election));
         news.extend(texts.map(|text| (Kind::Lease, name(text))));
@@ -128,7 +128,7 @@ pub(crate) fn fitness(before: &Condition, after: &Condition) -> Option<String> {
         Fitness::Fit => Some("this node is healthy".to_owned()),
         Fitness::Unheard => Some(format!("this node is degraded and yields to any healthy node: {reason}")),
         Fitness::Unfit => Some(format!("this node is unhealthy: {reason}")),
-        // With the first two everything begins, the last is told as a drain.
+        // The first two are initial states, and a drain has its own event.
         Fitness::Unknown | Fitness::Starting | Fitness::Drained => None,
     }
 }
@@ -175,7 +175,7 @@ fn addresses<'a>(news: &mut Vec<(Kind, String)>, what: &str, vips: impl Iterator
     news.extend(listed(&vips).map(|vips| (Kind::Address, format!("{what} {vips}"))));
 }
 
-/// That a session went down, and that one came up: between two moments it can be both.
+/// The session-down and session-up messages. Both can occur between two snapshots.
 pub(crate) fn session(
     key: &PeerKey,
     before: Option<&PeerStatus>,
@@ -192,19 +192,19 @@ fn of_peer(news: &mut Vec<(Kind, String)>, key: &PeerKey, before: Option<&PeerSt
     let (down, up) = session(key, before, after);
     let is_down = down.is_some();
     news.extend(down.into_iter().chain(up).map(|text| (Kind::Peer, text)));
-    // Those that one has and the other has not.
+    // The routes in `of` that are missing from `not`.
     let routes = |of: Option<&PeerStatus>, not: Option<&PeerStatus>| -> Vec<String> {
         let has = |peer: Option<&PeerStatus>, route| peer.is_some_and(|peer| peer.announced.contains_key(route));
         let all = of.into_iter().flat_map(|peer| peer.announced.keys());
         all.filter(|route| !has(not, *route)).map(IpNetwork::to_string).collect()
     };
     news.extend(listed(&routes(Some(after), before)).map(|told| (Kind::Route, format!("announced {told} to {key}"))));
-    // What went with the session is said with it.
+    // A session-down event already implies the withdrawals.
     let withdrawn = if is_down { Vec::new() } else { routes(before, Some(after)) };
     news.extend(listed(&withdrawn).map(|routes| (Kind::Route, format!("withdrew {routes} from {key}"))));
 }
 
-/// A few by name, more by their number; `None` of none.
+/// Lists a few items, or summarizes many. `None` if there are none.
 fn listed(items: &[String]) -> Option<String> {
     match items {
         [] => None,

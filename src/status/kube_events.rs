@@ -16,13 +16,13 @@ use crate::status::snapshot::Snapshot;
 use crate::time::Instant;
 use crate::vip::{Fitness, ObjectName, Vip};
 
-/// So many of one topic are told at once within a window. Of those that follow the last one is told when nothing came after it for
-/// a while, or at the window's end: a session that flaps is no flood, and how it stands in the end is known.
+/// The number of Events per topic and window that are sent immediately. After that only the latest is sent, following a
+/// quiet period or at the end of the window. A flapping session thus reports its final state without a flood.
 const BURST: u32 = 5;
 const WINDOW: Duration = Duration::from_secs(600);
 const QUIET_PERIOD: Duration = Duration::from_secs(30);
 
-/// What a notice is about.
+/// The key for rate limiting.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Topic {
     Lease(ObjectName),
@@ -31,7 +31,7 @@ enum Topic {
     Address(Vip),
 }
 
-/// Tells what comes about between two moments.
+/// Converts snapshot changes into rate-limited Events.
 #[derive(Debug)]
 pub(crate) struct EventRecorder {
     node: String,
@@ -44,7 +44,7 @@ impl EventRecorder {
         Self { node, out, windows: Windows::default() }
     }
 
-    /// Tells what is new, and what waited long enough.
+    /// Sends new Events, and deferred ones that are due.
     pub(crate) fn see(&mut self, before: &Snapshot, after: &Snapshot) {
         let at = now();
         let mut due = self.windows.over(at);
@@ -52,18 +52,18 @@ impl EventRecorder {
         due.extend(news.into_iter().filter_map(|(topic, notice)| self.windows.hear(at, topic, notice)));
         let occasion = u64::try_from(Timestamp::now().as_millisecond()).unwrap_or_default();
         for notice in due {
-            // Where too much waits there is the log.
+            // Drop the Event if the queue is full. The change is also logged.
             let _ = self.out.try_send(Notice { occasion, ..notice });
         }
     }
 
-    /// When there is something to tell though nothing is new.
+    /// When the next deferred Event is due.
     pub(crate) fn next(&self) -> Option<Instant> {
         self.windows.0.values().filter_map(|window| Some(window.last.as_ref()?.0)).min()
     }
 }
 
-/// What came about between two moments that concerns more than this node.
+/// The changes between two snapshots that are relevant to the cluster.
 fn notices(before: &Snapshot, after: &Snapshot, node: &str) -> Vec<(Topic, Notice)> {
     let mut notices = Vec::new();
     let unknown = ElectionState::default();
@@ -72,7 +72,7 @@ fn notices(before: &Snapshot, after: &Snapshot, node: &str) -> Vec<(Topic, Notic
         let is_lost = match (&before.leadership, &election.leadership) {
             (_, Leadership::Held { .. }) => false,
             (Leadership::Held { successor: None, .. }, Leadership::Follower { .. }) => !election.history.is_given_up,
-            // What other nodes do with it they say themselves, the one that took it over too.
+            // Other nodes, including a handover successor, report their own transitions.
             (_, Leadership::Follower { .. }) => continue,
         };
         let (namespace, name) = lease.parts();
@@ -102,7 +102,7 @@ fn notices(before: &Snapshot, after: &Snapshot, node: &str) -> Vec<(Topic, Notic
     notices
 }
 
-/// What was told lately of each topic.
+/// The rate limit state of each topic.
 #[derive(Debug, Default)]
 struct Windows(BTreeMap<Topic, Window>);
 
@@ -110,12 +110,12 @@ struct Windows(BTreeMap<Topic, Window>);
 struct Window {
     end: Instant,
     count: u32,
-    /// The last one that was not told, and when it is to be.
+    /// The latest deferred notice and its due time.
     last: Option<(Instant, Notice)>,
 }
 
 impl Windows {
-    /// The notice, where it is to be told now.
+    /// Returns the notice if the rate limit allows it, and defers it otherwise.
     fn hear(&mut self, at: Instant, topic: Topic, notice: Notice) -> Option<Notice> {
         let window = self.0.entry(topic).or_insert(Window { end: at + WINDOW, count: 0, last: None });
         window.count += 1;
@@ -126,7 +126,7 @@ impl Windows {
         None
     }
 
-    /// What waited long enough; windows that are over end.
+    /// Returns the deferred notices that are due, and removes expired windows.
     fn over(&mut self, at: Instant) -> Vec<Notice> {
         let mut told = Vec::new();
         self.0.retain(|_, Window { end, count, last }| {

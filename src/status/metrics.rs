@@ -8,14 +8,13 @@ use super::document::{BUILD, Balancer, BalancerServer, Counts, Leadership, Peer,
 use super::events::Kind;
 use super::process;
 
-/// So many virtual IPs have series of their own, the control plane's before those of Services; all are counted. And so many
-/// leases.
+/// The maximum number of VIPs, and of leases, with their own series. Control-plane VIPs come first; totals include all.
 const MAX_SERIES: usize = 1000;
-/// The states of a session, as kube-vip writes them: older ones have no prefix.
+/// The prefixes of kube-vip's session state labels. Older releases use none.
 const PREFIXES: [&str; 2] = ["", "SESSION_STATE_"];
 const STATES: [&str; 6] = ["IDLE", "CONNECT", "ACTIVE", "OPENSENT", "OPENCONFIRM", "ESTABLISHED"];
 
-/// The text.
+/// Renders the Prometheus text format.
 #[must_use]
 pub fn render(status: &Status) -> String {
     let page = Page(Registry::new());
@@ -24,14 +23,14 @@ pub fn render(status: &Status) -> String {
     page.counter("vipcast_log_lines_dropped_total", "Log lines dropped because stderr was not writable.", &[], dropped);
     of_node(&page, status);
     let mut leases: Vec<&Leadership> = status.leadership.iter().chain(&status.other_leases).collect();
-    // Of those that it holds no other node has the term.
+    // Held leases come first, because only the leader reports the term.
     leases.sort_by_key(|lease| lease.role != Role::Holder);
     leases.truncate(MAX_SERIES);
     of_leases(&page, &leases, &status.node);
     of_vips(&page, &status.vips);
     of_balancers(&page, &status.balancers);
     of_peers(&page, &status.peers);
-    // And what is counted as it happens.
+    // Include the metrics that are recorded directly in the global registry.
     let all = [page.0.gather(), prometheus::gather()].concat();
     TextEncoder::new().encode_to_string(&all).unwrap_or_default()
 }
@@ -39,14 +38,14 @@ pub fn render(status: &Status) -> String {
 /// A value with its labels.
 type Sample = (Vec<String>, f64);
 
-/// What is gathered for one answer.
+/// The metrics of one scrape.
 pub(super) struct Page(Registry);
 
 impl Page {
     pub(super) fn gauge(&self, name: &str, help: &str, labels: &[&str], samples: impl IntoIterator<Item = Sample>) {
         let gauge = GaugeVec::new(Opts::new(name, help), labels).and_then(|gauge| {
             for (labels, value) in samples {
-                // kube-vip's labels do not tell all things apart: then one of them is enough.
+                // kube-vip's label sets are not always unique, so keep the highest value.
                 let one = gauge.with_label_values(&labels);
                 one.set(one.get().max(value));
             }
@@ -63,13 +62,13 @@ impl Page {
         complain(name, counter);
     }
 
-    /// One that does not depend on anything.
+    /// Adds a gauge without labels.
     pub(super) fn one(&self, name: &str, help: &str, value: f64) {
         self.gauge(name, help, &[], [(vec![], value)]);
     }
 }
 
-/// Names are ours, so it cannot fail but by a defect.
+/// Logs a registration error. Metric names are static, so it indicates a bug.
 fn complain(name: &str, made: Result<()>) {
     if let Err(error) = made {
         tracing::error!(purpose = name, reason = %error, event = "metric_failed", "failed to register a metric; please report this bug");
@@ -87,7 +86,7 @@ fn of_node(page: &Page, status: &Status) {
     page.one("vipcast_configuration_refused", "Whether the last configuration reload failed.", refused);
     let refused = services.iter().filter(|service| !service.refused.is_empty()).count();
     page.one("vipcast_services_refused", "Number of Services with a rejected address or setting.", count(refused));
-    // From the start: the first of a kind is an increase, too.
+    // Export zeros from the start, so that the first event of each kind shows as an increase.
     let number = |kind: Kind| total(event_counts.get(&kind).copied().unwrap_or_default());
     let events = Kind::ALL.map(|kind| (vec![kind.name().to_owned()], number(kind)));
     let failures = [(vec![], total(*netlink_failures))];
@@ -173,12 +172,12 @@ fn of_vips(page: &Page, vips: &[Vip]) {
     let incomplete = shown().filter(|vip| vip.wanted).map(|vip| (vec![vip.address.clone()], yes(vip.is_incomplete())));
     let help = "Whether a VIP that this node should announce is missing from a peer or LAN.";
     page.gauge("vipcast_virtual_ip_incomplete", help, &["address"], incomplete);
-    // Of a Service's only who is to announce it tells: not all nodes know it.
+    // Not all nodes know a Service's VIP, so only those that should announce it report it.
     let known = shown().filter(|vip| vip.wanted || vip.services.is_empty());
     let served = known.map(|vip| (vec![vip.address.clone()], yes(vip.is_served())));
     let help = "Whether this node announces the VIP. 0 on all nodes is an outage.";
     page.gauge("vipcast_virtual_ip_served", help, &["address"], served);
-    // There are few of these, so that reasons may change often.
+    // Control-plane VIPs are few, so a frequently changing label is affordable.
     let of_control_plane = vips.iter().filter(|vip| vip.services.is_empty());
     let why_not = of_control_plane.filter_map(|vip| Some((vec![vip.address.clone(), vip.why_not.clone()?], 1.0)));
     let help = "The reason why this node does not fully announce a control-plane VIP.";

@@ -120,7 +120,7 @@ fn label(service: &ObjectName) -> Option<String> {
     (name.len() <= MAX_LENGTH).then(|| format!("{SERVICE}{name}"))
 }
 
-/// As many of these addresses as a label can have. Colons are not allowed in it: an IPv6 address is its 32 digits.
+/// Joins as many addresses as fit in a label value. Colons are not allowed, so IPv6 uses 32 hex digits.
 fn value<'a>(addresses: impl Iterator<Item = &'a IpAddr>) -> String {
     let mut value = String::new();
     for address in addresses {

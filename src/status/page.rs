@@ -7,10 +7,10 @@ use super::table::{age, drain, held};
 use crate::text::escape;
 
 const STYLE: &str = include_str!("page.css");
-/// How often a browser asks again, in seconds.
+/// The browser's refresh interval.
 const REFRESH_SECONDS: u8 = 5;
 
-/// The page.
+/// Renders the HTML page.
 #[must_use]
 pub fn render(status: &Status) -> String {
     let Status {
@@ -56,7 +56,7 @@ pub fn render(status: &Status) -> String {
     page
 }
 
-/// What an operator wants to know first.
+/// The CSS class and text of the headline.
 fn verdict(status: &Status) -> (&'static str, String) {
     let Status { vips, fitness, .. } = status;
     if let Some(vip) = vips.iter().find(|vip| vip.is_incomplete()) {
@@ -103,7 +103,7 @@ fn of_neighbour(other: &OtherNode) -> String {
     let OtherNode { node, state, reason, page } = other;
     let mark = if state == "fit" { "good" } else { "" };
     let text = item(mark, node, std::iter::once(state_label(state)).chain(reason.as_deref()));
-    // Whoever may write Leases chose it: a link leads to a page, and does nothing else.
+    // Anyone with write access to Leases controls this URL, so allow only plain HTTP links.
     match page.as_ref().filter(|page| page.starts_with("http://")) {
         Some(page) => {
             let (name, link) = (safe(node), safe(page));
@@ -149,7 +149,7 @@ fn of_node(status: &Status) -> String {
     item("", state, reason.into_iter().chain(error).chain([drained]).chain(refused).chain(restart))
 }
 
-/// Nothing where there are none.
+/// Appends a section unless it is empty.
 fn section(page: &mut String, name: &str, items: impl IntoIterator<Item = String>) {
     let items: String = items.into_iter().collect();
     if !items.is_empty() {
@@ -157,13 +157,13 @@ fn section(page: &mut String, name: &str, items: impl IntoIterator<Item = String
     }
 }
 
-/// A name, and what there is to say of it.
+/// Renders a list item with a name and detail lines.
 fn item(mark: &str, name: impl Display, lines: impl IntoIterator<Item = impl Display>) -> String {
     let lines: String = lines.into_iter().map(|line| format!("<small>{}</small>", safe(&line.to_string()))).collect();
     format!("<li><b class=\"{mark}\">{}</b>{lines}\n", safe(&name.to_string()))
 }
 
-/// Routers, API servers and other nodes had a say in most of it.
+/// Escapes text for HTML. Much of it comes from routers, API servers and other nodes.
 fn safe(text: &str) -> String {
     escape(text).replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }

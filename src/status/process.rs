@@ -9,7 +9,7 @@ use rustix::process::{Resource, getrlimit};
 use super::metrics::{Page, count, total};
 use crate::clock::{now, wall};
 
-/// Adds it; nothing where there is no `/proc`.
+/// Adds the process metrics, if `/proc` is available.
 pub(super) fn add(page: &Page) {
     let stat = fs::read_to_string("/proc/self/stat").unwrap_or_default();
     let Some([user, system, threads, started, size, pages]) = read(&stat) else { return };
@@ -18,7 +18,8 @@ pub(super) fn add(page: &Page) {
     page.counter("process_cpu_seconds_total", "Total user and system CPU time spent in seconds.", &[], spent);
     let open = fs::read_dir("/proc/self/fd").map_or(0, Iterator::count);
     let most = getrlimit(Resource::Nofile).current.map_or(f64::INFINITY, total);
-    // The kernel counts from the boot. Once, as it must not seem to have been restarted when somebody sets the clock.
+    // The start time is relative to boot. Compute the boot time once, so that a clock step does not look like a
+    // restart.
     static BOOTED: LazyLock<f64> = LazyLock::new(|| wall().as_secs_f64() - now().since_boot().as_secs_f64());
     page.one("process_open_fds", "Number of open file descriptors.", count(open));
     page.one("process_max_fds", "Maximum number of open file descriptors.", most);
@@ -29,7 +30,7 @@ pub(super) fn add(page: &Page) {
     page.one("process_start_time_seconds", help, *BOOTED + started / second);
 }
 
-/// Of proc_pid_stat(5) the fields 14, 15, 20, 22, 23 and 24. The second, a name, may have anything in it.
+/// Parses fields 14, 15, 20, 22, 23 and 24 of proc_pid_stat(5). Field 2, the name, may contain any character.
 fn read(stat: &str) -> Option<[f64; 6]> {
     let fields: Vec<&str> = stat.rsplit_once(") ")?.1.split_whitespace().collect();
     let all: Option<Vec<f64>> =

@@ -24,7 +24,7 @@ use crate::vip::{
     Announcement, Claim, Condition, Fitness, Leftovers, Mandate, Nodes, ObjectName, Owner, Vip, VipSet, Wish, desired,
 };
 
-/// Why nobody hears of a VIP under the bootstrap rule.
+/// Why a VIP is not announced under the bootstrap rule.
 const BOOTSTRAP: &str = "access to the lease is forbidden, so the VIP is bound for local use only (bootstrap)";
 /// Why a member of the election is not ready.
 const NOT_VOTING: &str = "this election member is not voting yet";
@@ -56,13 +56,13 @@ pub(crate) fn moment() -> Moment {
     Moment { now: now(), wall: wall() }
 }
 
-/// What the document is made of.
+/// The inputs of the status document.
 pub(crate) struct Report<'a> {
     pub(crate) node: &'a str,
     pub(crate) started: Instant,
     pub(crate) snapshot: &'a Snapshot,
     pub(crate) log: &'a EventLog,
-    /// What their operator calls the peers.
+    /// The configured peer descriptions.
     pub(crate) descriptions: &'a BTreeMap<PeerKey, String>,
     pub(crate) netlink_failures: u64,
     pub(crate) moment: Moment,
@@ -99,7 +99,7 @@ impl Report<'_> {
     fn vips(&self) -> Vec<document::Vip> {
         let (wanted, _) = desired(&self.snapshot.facts, self.moment.now);
         let claims = &self.snapshot.facts.claims;
-        // Several Services may have one.
+        // Several Services may share a VIP.
         let mut seen = BTreeSet::new();
         let first: Vec<&Claim> = claims.iter().filter(|claim| seen.insert(claim.vip)).collect();
         let former = self.snapshot.served.bound.iter().filter(|vip| !seen.contains(vip)).map(|vip| (*vip, None));
@@ -117,7 +117,7 @@ impl Report<'_> {
         all.map(of).collect()
     }
 
-    /// Those of which there is something to say beside their virtual IPs.
+    /// The Services that are not served or have rejected settings.
     fn services(&self) -> Vec<document::Service> {
         let of = |verdict: &Verdict| document::Service {
             name: verdict.name.to_string(),
@@ -129,7 +129,7 @@ impl Report<'_> {
         services.filter(|service| service.why_not.is_some() || !service.refused.is_empty()).collect()
     }
 
-    /// But for its Services. `claim`: `None` where it is not in the configuration any more.
+    /// A VIP's status, without its Services. `claim` is `None` if the VIP is no longer configured.
     fn vip(&self, vip: Vip, claim: Option<&Claim>, wanted: &VipSet) -> document::Vip {
         let (peers, route, wish) = (&self.snapshot.peers, vip.network(), wanted.get(&vip));
         let bound = self.snapshot.served.bound.contains(&vip);
@@ -163,7 +163,7 @@ impl Report<'_> {
         }
     }
 
-    /// Why this node is to announce nothing.
+    /// Why this node should not announce the VIP.
     fn unwanted(&self, claim: &Claim) -> String {
         let snapshot = self.snapshot;
         let election = claim.nodes.lease().and_then(|lease| snapshot.elections.all.get(lease));
@@ -195,7 +195,7 @@ impl Report<'_> {
         }
     }
 
-    /// Why peers do not have what they are to have; `None` if all have it.
+    /// Why the VIP is not fully announced. `None` if it is.
     fn missing(&self, vip: Vip, Announcement { term, attributes, .. }: &Announcement, bound: bool) -> Option<String> {
         if !bound {
             return Some(match self.snapshot.served.failures.get(&vip) {
@@ -235,7 +235,7 @@ impl Report<'_> {
         let now = self.moment.now;
         let is_old = election.is_old(now);
         let standby = match self.snapshot.facts.mandate(&Nodes::Holder(lease.clone())) {
-            // When its time is over it is silent, whatever it stood by for.
+            // A standby whose mandate has expired announces nothing.
             Mandate::Speak { until, term: None, .. } => until.end().filter(|until| now < *until),
             Mandate::Speak { .. } | Mandate::Bind { .. } | Mandate::Silent(_) => None,
         };
@@ -274,12 +274,12 @@ impl Report<'_> {
 
     fn fitness(&self) -> document::Fitness {
         let (Condition { fitness, reason, .. }, health) = (&self.snapshot.condition, &self.snapshot.health);
-        // Without an API server, and none has been there since the start: a worker.
+        // A node on which no API server has run since startup is a worker.
         let is_worker = !health.was_good && health.last_error.as_ref().is_some_and(|error| error.is_refused);
         let serves_services = self.snapshot.for_services.fitness == Fitness::Fit;
         let is_mute = self.snapshot.is_mute;
         let state = match (fitness, health.state) {
-            // While another one is restarted there may be no majority.
+            // Not ready, because restarting another member now could break the quorum.
             _ if is_mute => "waiting",
             (Fitness::Fit, State::Off) => "unchecked",
             (Fitness::Unfit, _) if is_worker && serves_services => "services-only",

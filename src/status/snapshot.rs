@@ -19,28 +19,28 @@ use crate::services::Asked;
 use crate::time::Instant;
 use crate::vip::{Condition, Facts};
 
-/// The values.
+/// The state of all components at one point in time.
 #[derive(Clone, Debug)]
 pub(crate) struct Snapshot {
     pub(crate) facts: Facts,
-    /// What is bound, and what is out.
+    /// The bound and advertised VIPs.
     pub(crate) served: State,
     pub(crate) elections: Elections,
     /// The other nodes.
     pub(crate) neighbours: Vec<Neighbour>,
-    /// Whether it is a member of the election that does not vote yet.
+    /// Whether this node is an election member that is not voting yet.
     pub(crate) is_mute: bool,
-    /// Why nobody can hold a lease, where the nodes keep them.
+    /// Why the member election cannot elect a leader, if it cannot.
     pub(crate) lacks: Option<String>,
     pub(crate) balancers: Arc<[Balancer]>,
-    /// What Services ask for.
+    /// The desired state of the Services.
     pub(crate) services: Arc<Asked>,
     pub(crate) condition: Condition,
-    /// Where Services are on: how far this node could serve them.
+    /// This node's health for Services, if they are enabled.
     pub(crate) for_services: Condition,
     pub(crate) health: Health,
     pub(crate) peers: BTreeMap<PeerKey, PeerStatus>,
-    /// Where Elastic IPs take the place of peers: what is known of them.
+    /// The state of the Elastic IPs, if they replace BGP.
     pub(crate) moves: Option<Moves>,
     pub(crate) drains: Drains,
     pub(crate) loaded: Loaded,
@@ -52,7 +52,7 @@ pub(crate) struct Sources {
     pub(crate) node_state: NodeState,
     pub(crate) elections: watch::Receiver<Elections>,
     pub(crate) neighbours: watch::Receiver<Vec<Neighbour>>,
-    /// Where the nodes keep leases themselves.
+    /// The local member, if the member election is used.
     pub(crate) member: Option<Member>,
     pub(crate) balancers: Arc<[Balancer]>,
     pub(crate) services: watch::Receiver<Arc<Asked>>,
@@ -65,12 +65,12 @@ pub(crate) struct Sources {
 }
 
 impl Sources {
-    /// All values as they are now: copies, so that nobody waits for who reads them.
+    /// Copies the current values, so that readers do not block publishers.
     pub(crate) fn snapshot(&self) -> Snapshot {
         Snapshot { facts: self.node_state.facts.borrow().clone(), ..self.without_facts() }
     }
 
-    /// All but what is asked for and allowed, of which no event tells: it is the largest part, and changes with each renewal.
+    /// A snapshot without the facts, which are large, change with every renewal and produce no events.
     pub(crate) fn without_facts(&self) -> Snapshot {
         Snapshot {
             facts: Facts::default(),
@@ -91,9 +91,9 @@ impl Sources {
         }
     }
 
-    /// Waits until something happened that is an event; `false`: nothing ever will again.
+    /// Waits for a change that can produce an event. Returns `false` once all sources have closed.
     pub(crate) async fn changed(&mut self) -> bool {
-        // Where there is no election, say, nobody publishes any.
+        // Ignore closed channels: a disabled component, such as the election, has no sender.
         tokio::select! {
             Ok(()) = self.node_state.served.changed() => true,
             Ok(()) = self.elections.changed() => true,
@@ -107,7 +107,7 @@ impl Sources {
 }
 
 impl Snapshot {
-    /// Of a node that does nothing and knows nothing, since then.
+    /// The snapshot of an idle node that started at `at`.
     pub(crate) fn empty(at: Instant) -> Self {
         Self {
             facts: Facts::default(),

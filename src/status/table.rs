@@ -6,12 +6,12 @@ use super::document::{
 };
 use crate::text::escape;
 
-/// Longer lines are broken.
+/// The column at which lines wrap.
 const WIDTH: usize = 100;
-/// So many events are shown; the document has all.
+/// The number of events shown. The JSON document has all of them.
 const EVENTS: usize = 12;
 
-/// The whole text.
+/// Renders the output of `vipcast status`.
 #[must_use]
 pub fn render(status: &Status) -> String {
     let mut text = Text::default();
@@ -75,7 +75,7 @@ fn head(text: &mut Text, status: &Status) {
     text.blank();
 }
 
-/// Nothing where all is as it should be.
+/// Reports a failed reload or a required restart, if any.
 fn configuration(text: &mut Text, configuration: &Configuration) {
     let Configuration { since, refused, needs_restart } = configuration;
     let mut name = "config";
@@ -115,7 +115,7 @@ fn leads(text: &mut Text, leadership: &Leadership, Status { node, peers, .. }: &
     }
 }
 
-/// A lease, and who holds it.
+/// The name of a lease and a description of its holder.
 pub(super) fn held(leadership: &Leadership, node: &str) -> (String, String) {
     let Leadership { lease, role, holder, term, seconds_left, since, .. } = leadership;
     let left = seconds_left.map(|left| format!(", {left:.1} s left")).unwrap_or_default();
@@ -194,7 +194,7 @@ fn peer_row(peer: &Peer) -> Vec<String> {
     vec![peer.peer.clone(), peer.state.clone(), since, hold, bfd, peer.announced.len().to_string(), name]
 }
 
-/// What there is to say about a peer beside its row.
+/// Adds the peer details that are not in its table row.
 fn remarks(text: &mut Text, peer: &Peer) {
     let is_up = peer.state == "Established";
     let mut remarks: Vec<String> = Vec::new();
@@ -223,7 +223,7 @@ fn events(text: &mut Text, events: &[Event]) {
     let more = if shown.len() < events.len() { format!(" (last {EVENTS}; use --json for all)") } else { String::new() };
     text.line("", &format!("EVENTS{more}"));
     for event in shown {
-        // The date is in the head, or not worth its room.
+        // Omit the date to save space. The header shows the current one.
         let time = event.at.time.split_once('T').map_or(event.at.time.as_str(), |(_, time)| time);
         text.hanging(&format!("  {} ", time.trim_end_matches('Z')), &event.text);
     }
@@ -272,17 +272,17 @@ impl Text {
         }
     }
 
-    /// A name of at most eight letters and what it stands for.
+    /// Adds a value with a label of at most eight characters.
     fn field(&mut self, name: &str, value: &str) {
         self.hanging(&format!("{name:8}"), value);
     }
 
-    /// A sentence; its further lines are indented by two more.
+    /// Adds wrapped text, indenting continuation lines by two more spaces.
     fn line(&mut self, indent: &str, sentence: &str) {
         self.broken(indent, &format!("{indent}  "), sentence);
     }
 
-    /// A sentence behind a head; its further lines stand below its first word.
+    /// Adds wrapped text after `head`, with a hanging indent.
     fn hanging(&mut self, head: &str, sentence: &str) {
         self.broken(head, &" ".repeat(head.chars().count()), sentence);
     }
@@ -308,7 +308,7 @@ impl Text {
     }
 }
 
-/// The words of a sentence; a number and its unit are one.
+/// Splits text into words, keeping each number with its unit.
 fn unbroken(sentence: &str) -> Vec<String> {
     let mut words: Vec<String> = Vec::new();
     for word in sentence.split(' ') {

@@ -7,24 +7,24 @@ use jiff::Timestamp;
 
 use crate::time::Instant;
 
-/// Now, on both clocks.
+/// The current monotonic and wall-clock time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Moment {
-    /// The clock everything happens by.
+    /// The monotonic time.
     pub now: Instant,
     /// Since 1970-01-01 UTC.
     pub wall: Duration,
 }
 
 impl Moment {
-    /// What the wall clock would have said at `at` had nobody set it since.
+    /// Converts `at` to wall-clock time, using the current offset between the clocks.
     #[must_use]
     pub fn wall_at(&self, at: Instant) -> Duration {
         self.wall.saturating_sub(self.now - at)
     }
 }
 
-/// A time in UTC to the millisecond as RFC 3339 has it: `2026-11-21T16:10:54.000Z`.
+/// Displays a UTC time in RFC 3339 format with milliseconds: `2026-11-21T16:10:54.000Z`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Utc(pub Duration);
 
