@@ -5,7 +5,7 @@ use std::time::Duration;
 /// The first delay.
 pub const FIRST: Duration = Duration::from_millis(250);
 
-/// No delay is longer than this.
+/// The maximum delay.
 pub const LONGEST: Duration = Duration::from_secs(10);
 
 /// A sequence of factors between 0.75 and 1.0 (RFC 4271 §10), the same for the same seed.
@@ -13,7 +13,7 @@ pub const LONGEST: Duration = Duration::from_secs(10);
 pub struct Jitter(u64);
 
 impl Jitter {
-    /// The sequence of this seed.
+    /// Creates the sequence for `seed`.
     #[must_use]
     pub const fn new(seed: u64) -> Self {
         Self(seed)
@@ -30,7 +30,7 @@ impl Jitter {
         750 + u16::try_from(self.next() % span).unwrap_or(0)
     }
 
-    /// SplitMix64 (Steele, Lea, Flood 2014): every seed is a good one, and a spread of reconnects needs no more.
+    /// SplitMix64 (Steele, Lea, Flood 2014). It has no weak seeds and is sufficient for spreading reconnects.
     fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let z = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -39,7 +39,7 @@ impl Jitter {
     }
 }
 
-/// So many thousandths of `d`.
+/// Scales `d` by `per_mille / 1000`.
 #[must_use]
 pub fn part(d: Duration, per_mille: u16) -> Duration {
     let nanos = d.as_nanos() * u128::from(per_mille) / 1000;

@@ -6,10 +6,10 @@
 //!   └──────────────────────── watch<Status> ◄───────────────┘
 //! ```
 //!
-//! The thread shares no runtime with the BGP sessions: a busy runtime makes no false alarm. A frozen process sends
-//! nothing, so the routers notice it.
+//! The thread does not share the runtime of the BGP sessions, so a busy runtime causes no false failures. A frozen
+//! process stops transmitting, which the routers detect.
 //!
-//! What this does not do: demand mode of our own, the echo function, authentication.
+//! Not implemented: local Demand mode, the Echo function and authentication.
 
 pub mod session;
 mod settings;

@@ -19,32 +19,32 @@ use crate::sockopt::scheduling;
 use crate::time::Instant;
 use crate::wire::bfd::{Diagnostic, State};
 
-/// How exact the thread's timers are: the kernel may otherwise wake it 50 µs late, to save power.
+/// The thread's timer slack. By default the kernel may delay wakeups by 50 µs to save power.
 const TIMER_SLACK: Duration = Duration::from_micros(1);
 
-/// How a BFD session stands.
+/// The status of a BFD session.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
-    /// The session's own view.
+    /// The current state and timers.
     pub view: View,
-    /// Since when it is in this state.
+    /// When the session entered its current state.
     pub since: Instant,
-    /// How often it came up.
+    /// The number of transitions to Up.
     pub ups: u64,
-    /// How often the path failed: it was Up, and neither end took it down on purpose.
+    /// The number of path failures: transitions out of Up that were not administrative on either side.
     pub failures: u64,
     /// Why the path last failed.
     pub last_failure: Option<Cause>,
     /// Why the state last changed.
     pub last_cause: Option<Cause>,
-    /// Why packets cannot be sent or taken, where they cannot.
+    /// The error that prevents sending or receiving packets, if any.
     pub trouble: Option<String>,
-    /// The first packet since the last change of the state that was ignored, and why.
+    /// The reason for the first packet discard since the last state change.
     pub ignored: Option<String>,
 }
 
 impl Status {
-    /// That of a session which has not begun.
+    /// The status of a session that has not started.
     pub(super) const fn new(now: Instant) -> Self {
         Self {
             view: View {
@@ -65,44 +65,44 @@ impl Status {
     }
 }
 
-/// What is wanted of a session.
+/// The desired state of a session.
 #[derive(Clone, Debug)]
 pub(super) struct Wanted {
     pub(super) settings: BfdSettings,
     /// `None`: not known yet.
     pub(super) path: Option<Path>,
-    /// It is over: the peer is told so, then it is forgotten.
+    /// Shutdown was requested: signal AdminDown to the peer, then remove the session.
     pub(super) is_over: bool,
     pub(super) status: watch::Sender<Status>,
 }
 
-/// What the thread and those who want something of it share.
+/// State shared between the thread and its handles.
 #[derive(Debug)]
 pub(super) struct Shared {
     wanted: Mutex<Table>,
     pub(super) bell: OwnedFd,
 }
 
-/// All that is wanted, by the number of the handle.
+/// The desired state of all sessions, keyed by handle number.
 #[derive(Debug, Default)]
 pub(super) struct Table {
     pub(super) sessions: BTreeMap<u64, Wanted>,
     next: u64,
-    /// Nobody can want anything any more.
+    /// The service and all handles have been dropped.
     pub(super) is_closed: bool,
 }
 
 impl Shared {
-    /// Changes what is wanted, and wakes the thread.
+    /// Updates the desired state and wakes the thread.
     fn want<R>(&self, change: impl FnOnce(&mut Table) -> R) -> R {
         let result = self.look(change);
         self.ring();
         result
     }
 
-    /// Wakes the thread, and has it make true what is wanted.
+    /// Wakes the thread to apply the desired state.
     pub(super) fn ring(&self) {
-        // It fails only when the counter is full: then the thread is awake already.
+        // Fails only if the counter is full, in which case a wakeup is already pending.
         let _ = rustix::io::write(&self.bell, &1_u64.to_ne_bytes());
     }
 
@@ -111,7 +111,8 @@ impl Shared {
     }
 }
 
-/// The running thread. It ends when the last of these and of the handles is gone and all sessions are over.
+/// A handle to the BFD thread. The thread exits once all clones and session handles are dropped and all sessions have
+/// shut down.
 #[derive(Clone, Debug)]
 pub struct Service(Arc<Owner>);
 
@@ -125,17 +126,17 @@ impl Drop for Owner {
 }
 
 impl Service {
-    /// Starts the thread, with real-time scheduling where the process may have it.
+    /// Starts the thread, with real-time scheduling if permitted.
     ///
     /// # Errors
-    /// When the kernel gives no descriptor or no thread.
+    /// Fails if the eventfd or the thread cannot be created.
     pub fn start() -> io::Result<Self> {
         let bell = eventfd(0, EventfdFlags::NONBLOCK | EventfdFlags::CLOEXEC)?;
         let shared = Arc::new(Shared { wanted: Mutex::default(), bell });
         let thread = Thread::new(shared.clone());
         let (scheduled, outcome) = sync_channel(1);
         thread::Builder::new().name("bfd".into()).spawn(move || {
-            // Nobody waits for this where it fails, and the session works without it.
+            // Best effort: sessions also work with the default timer slack.
             let _ = rustix::thread::set_current_timer_slack(
                 u64::try_from(TIMER_SLACK.as_nanos()).ok().and_then(std::num::NonZeroU64::new),
             );
@@ -154,7 +155,7 @@ impl Service {
         Ok(Self(Arc::new(Owner(shared))))
     }
 
-    /// A session that begins when it is told its path.
+    /// Creates a session, which starts once its path is set.
     #[must_use]
     pub fn session(&self, settings: BfdSettings, now: Instant) -> Handle {
         let (status, receiver) = watch::channel(Status::new(now));
@@ -168,7 +169,7 @@ impl Service {
     }
 }
 
-/// One peer's session. When it is dropped the session is taken down on purpose and forgotten.
+/// A handle to one peer's session. Dropping it moves the session to AdminDown and then removes it.
 #[derive(Debug)]
 pub struct Handle {
     service: Service,
@@ -177,17 +178,17 @@ pub struct Handle {
 }
 
 impl Handle {
-    /// Says between which ends the session runs. The same again does nothing; another path is another session.
+    /// Sets the session's endpoints. The same path has no effect; a different path replaces the session.
     pub fn aim(&self, path: Path) {
         self.change(|wanted| wanted.path = Some(path));
     }
 
-    /// Takes the session down on purpose, for good: the peer is told so at once.
+    /// Moves the session to AdminDown permanently and notifies the peer immediately.
     pub fn take_down(&self) {
         self.change(|wanted| wanted.is_over = true);
     }
 
-    /// How it stands.
+    /// Returns the current status and marks it as seen.
     #[must_use]
     pub fn status(&mut self) -> Status {
         self.status.borrow_and_update().clone()
@@ -199,13 +200,14 @@ impl Handle {
         self.status.borrow().view.state == State::Up
     }
 
-    /// Whether it was taken down, and said so.
+    /// Whether the session has entered AdminDown.
     #[must_use]
     pub fn is_over(&self) -> bool {
         self.status.borrow().view.state == State::AdminDown
     }
 
-    /// Returns when the status changed since it was last taken; never, when the thread is gone. Cancel-safe.
+    /// Waits until the status has changed since it was last read. Never completes if the thread has exited.
+    /// Cancel-safe.
     pub async fn changed(&mut self) {
         if self.status.changed().await.is_err() {
             std::future::pending().await

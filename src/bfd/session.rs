@@ -1,10 +1,10 @@
 //! One BFD session in asynchronous mode (RFC 5880 §6.8), without echo and authentication. Pure: `now` and inputs go
 //! in, the next deadline and actions come out.
 //!
-//! The contract is that of [`crate::bgp::fsm`]: after every call take all actions and carry them out in order; call
-//! [`Session::handle_timeout`] at the deadline. An early or repeated call does nothing.
+//! The contract matches [`crate::bgp::fsm`]: after every call, drain the actions and execute them in order, and call
+//! [`Session::handle_timeout`] at the deadline. Early or repeated calls have no effect.
 //!
-//! We always take the active role (§6.1), and never ask for demand mode (§6.6); the remote system may.
+//! The session always takes the Active role (§6.1). It never requests Demand mode (§6.6), but the remote system may.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -15,37 +15,37 @@ use crate::backoff::{Jitter, part};
 use crate::time::Instant;
 use crate::wire::bfd::{Diagnostic, Packet, State};
 
-/// While a session is not Up, its packets come no faster than that (§6.8.3).
+/// The minimum transmit interval while a session is not Up (§6.8.3).
 pub const SLOW: Duration = Duration::from_secs(1);
 
-/// What the session must know about itself.
+/// Local session parameters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// The shortest interval of our packets once Up.
+    /// Desired Min TX Interval while Up.
     pub tx: Duration,
-    /// The shortest interval of packets we take.
+    /// Required Min RX Interval.
     pub rx: Duration,
-    /// After so many of our intervals without a packet of ours the remote system gives us up; not 0.
+    /// Detect Mult: the number of missed packets after which the remote system declares the session down. Nonzero.
     pub multiplier: u8,
-    /// Our number for this session: no other one of this system has it.
+    /// The local discriminator, unique on this system.
     pub discriminator: NonZeroU32,
-    /// What the jitter is made from.
+    /// The seed for timer jitter.
     pub seed: u64,
 }
 
-/// What happens to the session. Timers are no inputs.
+/// An event for the session, other than timer expiry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Input {
-    /// A packet that is this session's (§6.8.6: by its discriminator, or by its addresses).
+    /// A packet demultiplexed to this session by discriminator or by address (§6.8.6).
     Received(Packet),
-    /// An operator ends it, or the program does: the remote system is told that this says nothing about the path.
+    /// Administrative shutdown, which signals to the remote system that no path failure is implied.
     AdminDown,
 }
 
-/// What the driver has to do.
+/// An action for the driver to execute.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Send this, now.
+    /// Send this packet immediately.
     Send(Packet),
     /// The state changed.
     Changed(Change),
@@ -54,17 +54,17 @@ pub enum Action {
 /// A change of the session's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Change {
-    /// From.
+    /// The previous state.
     pub from: State,
-    /// To.
+    /// The new state.
     pub to: State,
-    /// Why.
+    /// The cause of the transition.
     pub cause: Cause,
 }
 
 impl Change {
-    /// Whether the path is dead, or what is behind it: the session was Up, and nobody took it down on purpose
-    /// (RFC 5882 §3.2, §4).
+    /// Whether the path or the remote system failed: the session left Up for a reason other than administrative
+    /// shutdown (RFC 5882 §3.2, §4).
     #[must_use]
     pub const fn is_failure(&self) -> bool {
         matches!((self.from, self.cause), (State::Up, Cause::Expired(_) | Cause::Signaled(_)))
@@ -74,15 +74,15 @@ impl Change {
 /// Why a session's state changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
-    /// The remote system's packets carried the handshake on.
+    /// A received packet advanced the three-way handshake.
     Handshake,
-    /// No packet for the detection time, which is this.
+    /// No packet was received within the given Detection Time.
     Expired(Duration),
-    /// The remote system says Down, and this is why.
+    /// The remote system signaled Down with this diagnostic.
     Signaled(Diagnostic),
-    /// The remote system's operator took it down.
+    /// The remote system signaled AdminDown.
     RemoteAdminDown,
-    /// We did.
+    /// Local administrative shutdown.
     AdminDown,
 }
 
@@ -98,25 +98,25 @@ impl fmt::Display for Cause {
     }
 }
 
-/// How a session stands.
+/// A snapshot of a session's state and timers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct View {
-    /// Our state.
+    /// The local session state.
     pub state: State,
-    /// Why it last left Up, as the remote system is told.
+    /// The local diagnostic sent to the remote system: why the session last went down.
     pub diagnostic: Diagnostic,
-    /// The state of the remote system; Down where it is not heard.
+    /// The remote session state, or Down if no packets are being received.
     pub remote_state: State,
-    /// The interval of our packets, before jitter; `None`: the remote system wants none.
+    /// The transmit interval before jitter, or `None` if the remote system has disabled periodic packets.
     pub interval: Option<Duration>,
-    /// After so long a silence the remote system counts as gone; `None`: it is not heard.
+    /// The Detection Time, or `None` if no packets are being received.
     pub detection_time: Option<Duration>,
 }
 
-/// What the remote system says in its packets: the variables of §6.8.1 that begin with `Remote`.
+/// Values from the last received packet: the `Remote` state variables of §6.8.1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Remote {
-    /// When it was heard last; `None`: not within a detection time.
+    /// When the last packet was received, or `None` if none arrived within the Detection Time.
     last_received: Option<Instant>,
     discriminator: Option<NonZeroU32>,
     state: State,
@@ -128,7 +128,7 @@ struct Remote {
 }
 
 impl Remote {
-    /// One that was not heard. Of an interval it takes none is known: 1 µs is no limit (§6.8.1).
+    /// The initial values. RemoteMinRxInterval starts at 1 µs, which imposes no limit (§6.8.1).
     const INITIAL: Self = Self {
         last_received: None,
         discriminator: None,
@@ -154,7 +154,7 @@ impl Remote {
     }
 }
 
-/// The session.
+/// The state machine of a BFD session.
 #[derive(Clone, Debug)]
 pub struct Session {
     config: Config,
@@ -163,10 +163,10 @@ pub struct Session {
     remote: Remote,
     /// A Poll Sequence is under way (§6.5).
     polling: bool,
-    /// When the last periodic packet was sent, and the part of the interval until the next, in thousandths. The
-    /// interval itself is what holds *now*: a change counts at once (§6.8.3).
+    /// When the last periodic packet was sent, and the jitter factor for the next one in thousandths. The interval is
+    /// not stored, so that a change takes effect immediately (§6.8.3).
     sent: Option<(Instant, u16)>,
-    /// When the remote system has had time to hear that we are down on purpose.
+    /// When AdminDown will have been signaled for one remote Detection Time.
     told_by: Option<Instant>,
     jitter: Jitter,
     actions: VecDeque<Action>,
@@ -189,19 +189,19 @@ impl Session {
         }
     }
 
-    /// The state.
+    /// The local session state.
     #[must_use]
     pub const fn state(&self) -> State {
         self.state
     }
 
-    /// Our number for it.
+    /// The local discriminator.
     #[must_use]
     pub const fn discriminator(&self) -> NonZeroU32 {
         self.config.discriminator
     }
 
-    /// How it stands.
+    /// Returns a snapshot of the state and timers.
     #[must_use]
     pub fn view(&self) -> View {
         View {
@@ -213,25 +213,24 @@ impl Session {
         }
     }
 
-    /// When the session may be forgotten: it is down on purpose, and the remote system was told for as long as it
-    /// takes it to notice a silence.
+    /// When the session may be removed, having signaled AdminDown for one remote Detection Time.
     #[must_use]
     pub const fn told_by(&self) -> Option<Instant> {
         self.told_by
     }
 
-    /// The next thing to do.
+    /// Returns the next pending action.
     pub fn poll_action(&mut self) -> Option<Action> {
         self.actions.pop_front()
     }
 
-    /// When [`Self::handle_timeout`] is due next; the boot, where it is due already.
+    /// When [`Self::handle_timeout`] is next due. For the first packet, which is due immediately, this is boot time.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
         [self.detect_at(), self.send_at()].into_iter().flatten().min()
     }
 
-    /// Tells the session what happened.
+    /// Processes an input event.
     pub fn handle(&mut self, now: Instant, input: Input) {
         match input {
             Input::Received(packet) => self.received(now, &packet),
@@ -246,7 +245,7 @@ impl Session {
         }
     }
 
-    /// Tells the session what time it is. Before the deadline this does nothing.
+    /// Processes expired timers. Has no effect before the deadline.
     pub fn handle_timeout(&mut self, now: Instant) {
         if self.detect_at().is_some_and(|at| now >= at) {
             self.expire(now);
@@ -256,8 +255,8 @@ impl Session {
         }
     }
 
-    /// Nothing was heard for the detection time (§6.8.4). Also in Down the remote system is forgotten then (§6.8.1,
-    /// RemoteDiscr), and with it what it asked of us: what is heard next may be another.
+    /// Handles expiry of the Detection Time (§6.8.4). The remote variables are reset even in Down (§6.8.1,
+    /// RemoteDiscr), because the next packet may come from a different system.
     fn expire(&mut self, now: Instant) {
         let time = self.detection_time();
         let was_heard = matches!(self.state, State::Init | State::Up);
@@ -266,14 +265,14 @@ impl Session {
             self.diagnostic = Diagnostic::DETECTION_TIME_EXPIRED;
             self.change(State::Down, Cause::Expired(time));
         }
-        // There is nobody to confirm anything.
+        // No remote system is left to complete a Poll Sequence.
         self.polling = false;
         if was_heard {
             self.send(now);
         }
     }
 
-    /// §6.8.6, from where the session is found.
+    /// The reception procedure of §6.8.6, after demultiplexing.
     fn received(&mut self, now: Instant, packet: &Packet) {
         self.remote = Remote::from(now, packet);
         if packet.is_final {
@@ -290,7 +289,7 @@ impl Session {
             self.change(state, cause);
         }
         match (packet.poll, next) {
-            // A Final says the new state too; if we poll ourselves, the next packet does that (§6.5).
+            // The Final packet also carries the new state. A local Poll is deferred to the next packet (§6.5).
             (true, _) => self.answer(),
             // "… SHOULD be transmitted … in order to more rapidly communicate a change in state" (§6.8.7).
             (false, Some(_)) => self.send(now),
@@ -298,7 +297,7 @@ impl Session {
         }
     }
 
-    /// The next state, and why; `None` where it stays. Every pair is written out.
+    /// Returns the next state and its cause, or `None` if unchanged. Every pair of states is listed explicitly.
     const fn after(&self, packet: &Packet) -> Option<(State, Cause)> {
         match (self.state, packet.state) {
             (State::AdminDown, _) => None,
@@ -315,7 +314,7 @@ impl Session {
         let (from, before) = (self.state, self.desired_min_tx());
         self.state = to;
         self.actions.push_back(Action::Changed(Change { from, to, cause }));
-        // §6.8.3: a new interval is confirmed by a Poll Sequence; in AdminDown there is nobody to confirm it to.
+        // §6.8.3: an interval change starts a Poll Sequence. AdminDown needs no confirmation.
         let is_new = self.desired_min_tx() != before;
         self.polling = to != State::AdminDown && (self.polling || is_new);
     }
@@ -328,7 +327,7 @@ impl Session {
         }
     }
 
-    /// The interval of our periodic packets (§6.8.2); `None`: the remote system wants none (§6.8.7).
+    /// The transmit interval (§6.8.2), or `None` if the remote system has disabled periodic packets (§6.8.7).
     fn interval(&self) -> Option<Duration> {
         let both_up = self.state == State::Up && self.remote.state == State::Up;
         let silenced = self.remote.demand && both_up && !self.polling;
@@ -341,7 +340,7 @@ impl Session {
         Some(self.sent.map_or(Instant::from_boot(Duration::ZERO), |(at, per_mille)| at + part(interval, per_mille)))
     }
 
-    /// §6.8.4. Our own interval never changes, so nothing here waits for a Poll Sequence.
+    /// §6.8.4. The local receive interval is constant, so no change has to wait for a Poll Sequence.
     fn detection_time(&self) -> Duration {
         self.config.rx.max(self.remote.desired_min_tx) * self.remote.multiplier.into()
     }
@@ -351,7 +350,7 @@ impl Session {
         Some(last_received + self.detection_time())
     }
 
-    /// A periodic packet, or one out of turn in its place.
+    /// Sends a periodic or triggered packet and restarts the transmit timer.
     fn send(&mut self, now: Instant) {
         // §6.8.7: with a multiplier of 1 the next packet must come before the interval is over.
         let highest = if self.config.multiplier == 1 { 900 } else { 1000 };
@@ -360,7 +359,7 @@ impl Session {
         self.actions.push_back(Action::Send(packet));
     }
 
-    /// The answer to a Poll, which waits for no timer and moves none (§6.8.7).
+    /// Responds to a Poll immediately, without affecting the transmit timer (§6.8.7).
     fn answer(&mut self) {
         let packet = Packet { is_final: true, ..self.packet() };
         self.actions.push_back(Action::Send(packet));

@@ -5,18 +5,18 @@ use std::time::Duration;
 /// Bidirectional Forwarding Detection with a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BfdSettings {
-    /// The shortest interval of packets we send, once Up: 10 ms to 1 s.
+    /// Desired Min TX Interval while Up: 10 ms to 1 s.
     pub tx: Duration,
-    /// The shortest interval of packets we take: 10 ms to 1 s.
+    /// Required Min RX Interval: 10 ms to 1 s.
     pub rx: Duration,
-    /// After so many of our intervals without a packet of ours the peer gives us up: 3 to 255.
+    /// Detect Mult, the number of missed packets after which the peer declares the session down: 3 to 255.
     pub multiplier: u8,
-    /// Whether there is no BGP session before BFD is Up.
+    /// Strict mode: BGP is not established until BFD is Up.
     pub strict: bool,
 }
 
 impl Default for BfdSettings {
-    /// As kube-vip documents it: 300 ms, three times.
+    /// The defaults that kube-vip documents: 300 ms with a multiplier of 3.
     fn default() -> Self {
         let interval = Duration::from_millis(300);
         Self { tx: interval, rx: interval, multiplier: 3, strict: false }

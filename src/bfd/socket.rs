@@ -12,26 +12,26 @@ use crate::sockopt::datagram;
 const SINGLE_HOP: u16 = 3784;
 /// RFC 5883 §5.
 const MULTIHOP: u16 = 4784;
-/// RFC 5881 §4: the source port, the same for all packets of a session and no other session's.
+/// RFC 5881 §4: each session uses one fixed, unique source port from this range.
 const SOURCE_PORTS: RangeInclusive<u16> = 49152..=65535;
-/// How many ports are tried; each of them is taken with a probability of next to nothing.
+/// The number of random source ports to try. Each is very unlikely to be in use.
 const TRIES: u8 = 32;
-/// Internet control, CS6: what routers give BFD.
+/// DSCP CS6 (internetwork control), which routers use for BFD.
 const TRAFFIC_CLASS: u32 = 0xc0;
-/// RFC 5881 §5, RFC 5082: what was forwarded by anybody has less.
+/// RFC 5881 §5, RFC 5082: any forwarded packet has a lower TTL.
 pub(super) const FULL_TTL: u8 = u8::MAX;
 
-/// How far away the peer may be.
+/// Whether a session is single hop or multihop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Reach {
     /// On the same link (RFC 5881): packets arrive with TTL 255.
     Single,
-    /// Routers may stand between (RFC 5883): packets arrive with this TTL or more.
+    /// Multihop (RFC 5883), with the minimum TTL of received packets.
     Multihop(u8),
 }
 
 impl Reach {
-    /// The least TTL or hop limit a packet may arrive with.
+    /// The minimum TTL or hop limit of received packets.
     pub(super) const fn least_ttl(self) -> u8 {
         match self {
             Self::Single => FULL_TTL,
@@ -47,29 +47,29 @@ impl Reach {
     }
 }
 
-/// Between which ends a session runs.
+/// The endpoints of a session.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Path {
-    /// Our address.
+    /// The local address.
     pub local: IpAddr,
-    /// The peer's.
+    /// The peer's address.
     pub remote: IpAddr,
-    /// The index of the interface where the addresses are link-local; else 0.
+    /// The interface index for link-local addresses, otherwise 0.
     pub scope: u32,
-    /// The interface, where the BGP session is tied to one.
+    /// The interface that the BGP session is bound to, if any.
     pub interface: Option<String>,
-    /// How far away it is.
+    /// Single hop or multihop.
     pub reach: Reach,
 }
 
 impl Path {
-    /// Where its packets arrive.
+    /// The local endpoint that receives the session's packets.
     pub(super) fn endpoint(&self) -> Endpoint {
         let (local, scope, interface) = (self.local, self.scope, self.interface.clone());
         Endpoint { local, scope, interface, port: self.reach.port() }
     }
 
-    /// A socket that sends to the peer, from a port of its own.
+    /// Opens a transmit socket with a unique source port.
     pub(super) fn sender(&self) -> io::Result<Sender> {
         let endpoint = self.endpoint();
         let socket = endpoint.open()?;
@@ -105,7 +105,7 @@ impl Sender {
     }
 }
 
-/// Where packets arrive. Sessions that have this in common share a socket.
+/// A local receive endpoint. Sessions with the same endpoint share a socket.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Endpoint {
     local: IpAddr,
@@ -118,7 +118,7 @@ impl Endpoint {
     pub(super) fn listener(&self) -> io::Result<Listener> {
         let socket = self.open()?;
         datagram::tell_hops(&socket, self.local.is_ipv4())?;
-        // No SO_REUSEADDR: another BFD daemon on this port would take packets that are ours, or we its own.
+        // No SO_REUSEADDR: two BFD daemons on one port would receive each other's packets.
         socket.bind(&address(self.local, self.port, self.scope))?;
         Ok(Listener { socket, is_ipv4: self.local.is_ipv4() })
     }
@@ -136,7 +136,7 @@ impl Endpoint {
     }
 }
 
-/// Takes packets.
+/// A receive socket.
 #[derive(Debug)]
 pub(super) struct Listener {
     socket: Socket,
@@ -148,7 +148,7 @@ impl Listener {
         &self.socket
     }
 
-    /// The next packet that has arrived.
+    /// Receives the next queued packet.
     pub(super) fn receive(&self) -> io::Result<datagram::Datagram> {
         datagram::receive(&self.socket, self.is_ipv4)
     }

@@ -1,11 +1,11 @@
 //! The BFD thread: receives packets, runs the timers and transmits.
 //!
 //! ```text
-//! loop { what is wanted ─► packets that arrived ─► timers ─► sleep until a packet, a timer, or the bell }
+//! loop { desired state ─► received packets ─► timers ─► sleep until a packet, a timer or a wakeup }
 //! ```
 //!
-//! Packets come before timers: what waited while this thread did not run was heard in time. Nothing here logs, because
-//! a log may block; each session's status says what happened.
+//! Packets are processed before timers, so those queued while the thread was descheduled count as on time. The thread
+//! never logs, because logging may block; it reports through each session's status.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -26,13 +26,13 @@ use crate::sockopt::datagram::Datagram;
 use crate::time::Instant;
 use crate::wire::bfd::{Packet, State, decode};
 
-/// Packets taken from one socket before timers are minded again. 255 sessions at 10 ms are less than that a turn.
+/// The maximum number of packets read from one socket between timer checks. Enough for 255 sessions at 10 ms.
 const BURST: usize = 256;
 
-/// The pause after a full [`BURST`]. It bounds what a flood costs: real-time scheduling would let it have a processor.
+/// The pause after a full [`BURST`]. Without it, a flood would let the real-time thread monopolize a CPU.
 const FLOOD_PAUSE: Duration = Duration::from_millis(1);
 
-/// Wherever an instant is wanted and there is none.
+/// The poll timeout when no timer is running.
 const IDLE_WAIT: Duration = Duration::from_secs(3600);
 
 /// All sessions and their sockets.
@@ -69,10 +69,10 @@ impl Thread {
         }
     }
 
-    /// Makes what is wanted true; false when nothing ever will be again.
+    /// Applies the desired state. Returns false when the thread should exit.
     fn obey(&mut self) -> bool {
         let now = clock::now();
-        // Before the table is read, so that whatever comes after rings again.
+        // Clear the eventfd before reading the table, so that any later change triggers another wakeup.
         let mut counter = [0; 8];
         let rung = rustix::io::read(&self.shared.bell, &mut counter).is_ok();
         if rung {
@@ -86,7 +86,7 @@ impl Thread {
         for number in told {
             self.sessions.remove(&number);
             self.shared.look(|table| table.sessions.remove(&number));
-            // Another may have waited for its ends.
+            // Another session may be waiting for these endpoints.
             self.shared.ring();
         }
         let sessions = &self.sessions;
@@ -96,14 +96,14 @@ impl Thread {
 
     fn make_true(&mut self, now: Instant, number: u64, wanted: Wanted) {
         if self.sessions.get(&number).is_some_and(|running| wanted.path.as_ref() != Some(&running.path)) {
-            // The old path's peer, if it is there, hears no more and notices by itself.
+            // The peer on the old path, if any, will time out.
             self.sessions.remove(&number);
             self.shared.ring();
         }
         match (wanted.path, wanted.is_over) {
             (Some(path), false) if !self.sessions.contains_key(&number) => {
                 let endpoint = path.endpoint();
-                // Whose a packet were that arrived there, nobody could tell (RFC 5881 §3).
+                // Packets of two sessions with the same endpoints could not be demultiplexed (RFC 5881 §3).
                 if self.sessions.values().any(|other| other.endpoint == endpoint && other.path.remote == path.remote) {
                     return refuse(&wanted.status, &path);
                 }
@@ -117,7 +117,7 @@ impl Thread {
                     running.act(now, &mut self.listeners);
                 }
                 None => {
-                    // It never began: there is nobody to tell, and who waits for the end must not wait for ever.
+                    // The session never started, so there is no peer to notify. Report AdminDown to release waiters.
                     wanted.status.send_modify(|status| {
                         status.view.state = State::AdminDown;
                         status.since = now;
@@ -134,7 +134,7 @@ impl Thread {
         Config { tx, rx, multiplier, discriminator: self.discriminator(), seed: rand::random() }
     }
 
-    /// A number that no session has.
+    /// Picks a random unused discriminator.
     fn discriminator(&self) -> NonZeroU32 {
         loop {
             let Some(number) = NonZeroU32::new(rand::random()) else { continue };
@@ -144,13 +144,13 @@ impl Thread {
         }
     }
 
-    /// Takes what arrived; true when there may be more.
+    /// Processes received packets. Returns true if more may be queued.
     fn receive(&mut self, now: Instant) -> bool {
         let mut is_flooded = false;
         let mut arrived = Vec::new();
         for (endpoint, listener) in &self.listeners {
             for count in 1..=BURST {
-                // Whatever else the error is, the next turn meets it again.
+                // A persistent error will recur in the next iteration.
                 let Ok(datagram) = listener.receive() else { break };
                 arrived.push((endpoint.clone(), datagram));
                 is_flooded |= count == BURST;
@@ -162,8 +162,8 @@ impl Thread {
         is_flooded
     }
 
-    /// Hands a packet to its session (RFC 5880 §6.8.6): the one with its Your Discriminator, or else the one with the
-    /// peer's address; on a path that it may have come by.
+    /// Demultiplexes a packet (RFC 5880 §6.8.6). The session is selected by endpoint and source address; the TTL and
+    /// any nonzero Your Discriminator are then checked against it.
     fn take(&mut self, now: Instant, endpoint: &Endpoint, datagram: &Datagram) {
         let from: IpAddr = datagram.from.ip();
         let here = |running: &&mut Running| running.endpoint == *endpoint && running.path.remote == from;
@@ -218,12 +218,12 @@ impl Thread {
 }
 
 impl Running {
-    /// Whether the session is over and the peer was told.
+    /// Whether AdminDown has been signaled long enough to remove the session.
     fn is_told(&self, now: Instant) -> bool {
         self.session.told_by().is_some_and(|at| now >= at)
     }
 
-    /// Carries out what the session wants, and says how it stands.
+    /// Executes the session's actions and publishes its status.
     fn act(&mut self, now: Instant, listeners: &mut BTreeMap<Endpoint, Listener>) {
         let mut changes = Vec::new();
         let mut trouble = None;
@@ -250,8 +250,7 @@ impl Running {
         });
     }
 
-    /// Sends a packet, after making the sockets where they are missing. What does not go out is not sent again: the
-    /// next packet is due soon.
+    /// Sends a packet, opening the sockets if needed. A failed send is not retried, as the next packet is due soon.
     fn send(&mut self, packet: &Packet, listeners: &mut BTreeMap<Endpoint, Listener>) -> Result<(), String> {
         if !listeners.contains_key(&self.endpoint) {
             let listener = self.endpoint.listener().map_err(|error| self.no_listener(&error))?;
@@ -264,10 +263,10 @@ impl Running {
         }
         let sent = self.sender.as_ref().map_or(Ok(()), |sender| sender.send(&packet.encode()));
         sent.map_err(|error| {
-            // The interface may be another one by now. While Up, the timers decide first.
+            // The interface may have been recreated. While Up, leave failure detection to the timers.
             if self.session.state() == State::Down {
                 self.sender = None;
-                // Other peers may be heard there. Where there is no way to this one that is no fault of the socket.
+                // Other sessions may share the receive socket. Keep it if this peer is merely unreachable.
                 if !matches!(
                     error.kind(),
                     io::ErrorKind::NetworkUnreachable
@@ -302,7 +301,7 @@ impl Running {
     }
 }
 
-/// There is a session between these ends already.
+/// Reports that another session already uses these endpoints.
 fn refuse(status: &watch::Sender<Status>, path: &Path) {
     let trouble = format!(
         "another peer already uses BFD between {} and {}; enable BFD for only one of them",

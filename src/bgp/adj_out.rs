@@ -1,6 +1,6 @@
 //! The Adj-RIB-Out (RFC 4271 §3.2): the routes that a peer should have, compared with those sent in this session. Pure.
 //!
-//! Every route sent keeps the end of its entitlement: whoever writes to the peer first asks [`AdjOut::end`].
+//! Each advertised route records when its lease expires. The caller must check [`AdjOut::end`] before every write.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -15,42 +15,42 @@ use crate::time::{Instant, Until};
 use crate::vip::{Announcement, Attributes, PeerHost, Preference};
 use crate::wire::bgp::{Communities, Community, Family, NextHop, Route, Update};
 
-/// LOCAL_PREF where none is asked for: what routers take by default.
+/// The default LOCAL_PREF, as on most routers.
 const DEFAULT_LOCAL_PREF: u32 = 100;
 
-/// What of the session decides the attributes of a route.
+/// The session properties that determine path attributes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Profile {
-    /// Where the peer is.
+    /// The peer's address, or its interface if unnumbered.
     pub peer: PeerHost,
-    /// Our AS.
+    /// The local AS number.
     pub local_as: u32,
-    /// Whether the peer is in it.
+    /// Whether the session is iBGP.
     pub ibgp: bool,
-    /// The families negotiated.
+    /// The negotiated address families.
     pub families: BTreeSet<Family>,
-    /// The next hop of IPv4 routes, if this session has one; an IPv6 one only where that was negotiated (RFC 8950).
+    /// The next hop of IPv4 routes, if any. It is an IPv6 address only if that was negotiated (RFC 8950).
     pub next_hop_v4: Option<NextHop>,
     /// The next hop of IPv6 routes, if this session has one.
     pub next_hop_v6: Option<NextHop>,
-    /// What the operator gave the peer.
+    /// The path attributes configured for the peer.
     pub attributes: Attributes,
-    /// Whether a loopback address may be a next hop: only where all peers are on this host, as in tests.
+    /// Allows a loopback next hop. Only useful for peers on this host, as in tests.
     pub loopback_next_hop: bool,
 }
 
-/// Why a route that is wanted cannot be sent to this peer.
+/// Why a desired route cannot be advertised to this peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unsendable {
-    /// It is for other peers.
+    /// The route is restricted to other peers.
     OtherPeers,
-    /// The peer does not carry its family.
+    /// The address family was not negotiated.
     FamilyNotNegotiated,
     /// The session runs over the other family, or a link-local address, and no other next hop is known.
     NoNextHop,
-    /// The next hop would be an address that we announce: a loop (RFC 4271 §5.1.3).
+    /// The next hop would be an advertised VIP, creating a loop (RFC 4271 §5.1.3).
     NextHopIsVip,
-    /// The next hop would be an address that no router forwards to: 0/8, 127/8, 224/3, or the like in IPv6.
+    /// The next hop would be a martian address: 0/8, 127/8, 224/3 or an IPv6 equivalent.
     MartianNextHop,
 }
 
@@ -68,17 +68,17 @@ impl fmt::Display for Unsendable {
     }
 }
 
-/// Something to tell the peer.
+/// An update to send to the peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Told {
-    /// What.
+    /// The advertisement, withdrawal or End-of-RIB marker.
     pub update: Update,
-    /// Whether it was told exactly this before: it asked again (RFC 2918).
+    /// Whether this re-advertises an unchanged route after a ROUTE-REFRESH (RFC 2918).
     pub is_repeated: bool,
 }
 
 impl Told {
-    /// Whether it changes anything for the peer.
+    /// Whether the update changes the peer's routes.
     #[must_use]
     pub const fn is_news(&self) -> bool {
         !self.is_repeated && !matches!(self.update, Update::EndOfRib(_))
@@ -91,7 +91,7 @@ impl From<Update> for Told {
     }
 }
 
-/// All of a route but its prefix. Thousands of routes have the same.
+/// Path attributes, which thousands of routes may share.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Path {
     next_hop: NextHop,
@@ -105,17 +105,17 @@ struct Path {
 struct Sent {
     path: Arc<Path>,
     until: Until,
-    /// The term in which it is wanted so.
+    /// The leadership term that requested these attributes.
     term: Option<u64>,
-    /// The position in the stream behind its announcement, once that is known.
+    /// The stream offset just past the advertisement, once known.
     position: Option<u64>,
 }
 
-/// A route that the peer was told to forget.
+/// A withdrawn route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Withdrawn {
     until: Until,
-    /// The position in the stream behind the withdrawal, once that is known.
+    /// The stream offset just past the withdrawal, once known.
     position: Option<u64>,
 }
 
@@ -123,37 +123,37 @@ struct Withdrawn {
 #[derive(Clone, Debug)]
 pub struct AdjOut {
     profile: Profile,
-    /// Whether the routes are about to go: see [`Self::set_about_to_go`].
+    /// Whether graceful shutdown is active: see [`Self::set_about_to_go`].
     about_to_go: bool,
-    /// What is wanted and can be sent.
+    /// The desired routes that can be advertised.
     wanted: BTreeMap<IpNetwork, Sent>,
     unsendable: BTreeMap<IpNetwork, Unsendable>,
-    /// What the peer was told and holds.
+    /// The routes advertised to the peer.
     sent: BTreeMap<IpNetwork, Sent>,
-    /// What it was told to forget, but may not have heard yet.
+    /// Withdrawals that the peer may not have received yet.
     withdrawn: BTreeMap<IpNetwork, Withdrawn>,
-    /// Those of `withdrawn` without a position.
+    /// Entries of `withdrawn` without a stream offset.
     unplaced: Vec<IpNetwork>,
-    /// Those of `sent` without one.
+    /// Entries of `sent` without a stream offset.
     unplaced_announcements: Vec<IpNetwork>,
-    /// The positions of the first and the last announcement that are not known to be delivered.
+    /// The stream offsets of the first and last unacknowledged advertisement.
     undelivered: Option<(u64, u64)>,
-    /// The peer's kernel has all before this position.
+    /// The stream offset that the peer has acknowledged at the TCP level.
     acknowledged: u64,
-    /// No position in `withdrawn` is before this one: what is acknowledged is asked for often.
+    /// A lower bound on the offsets in `withdrawn`, cached because acknowledgements are polled often.
     first_position: Option<u64>,
-    /// What is still to be told.
+    /// Pending updates.
     to_withdraw: BTreeSet<IpNetwork>,
     to_announce: BTreeSet<IpNetwork>,
     to_end: BTreeSet<Family>,
-    /// The families that the peer asked for again: however often it does, they are gathered once.
+    /// Families with a pending route refresh. Repeated requests are coalesced.
     to_resend: BTreeSet<Family>,
-    /// The first end among `sent` and `withdrawn`: it is asked for before every write.
+    /// The earliest lease expiry in `sent` and `withdrawn`, cached because every write checks it.
     end: Option<Instant>,
 }
 
 impl AdjOut {
-    /// The routes of a session that has just come up: none is sent, the End-of-RIB of each family is owed.
+    /// Creates an empty Adj-RIB-Out for a new session, with an End-of-RIB pending for each family.
     #[must_use]
     pub fn new(profile: Profile) -> Self {
         let to_end = profile.families.clone();
@@ -177,18 +177,18 @@ impl AdjOut {
         }
     }
 
-    /// Whether from the next set of routes on they are announced as about to go (RFC 8326 §4.1): the peer is to prefer
-    /// any other path while this one still works.
+    /// Sets whether subsequent route sets carry GRACEFUL_SHUTDOWN (RFC 8326 §4.1), so that the peer moves to another
+    /// path while this one still works.
     pub const fn set_about_to_go(&mut self, about_to_go: bool) {
         self.about_to_go = about_to_go;
     }
 
-    /// What the operator gives the peer, from the next set of routes on.
+    /// Sets the peer's configured attributes for subsequent route sets.
     pub fn set_attributes(&mut self, attributes: Attributes) {
         self.profile.attributes = attributes;
     }
 
-    /// Gives the session other next hops, from the next set of routes on; whether they are others.
+    /// Sets the next hops for subsequent route sets. Returns whether they changed.
     pub fn set_next_hops(&mut self, NextHops { v4, v6 }: NextHops) -> bool {
         let Profile { next_hop_v4, next_hop_v6, .. } = &mut self.profile;
         let is_other = (*next_hop_v4, *next_hop_v6) != (v4, v6);
@@ -196,12 +196,12 @@ impl AdjOut {
         is_other
     }
 
-    /// Sets the whole of what is wanted. A wish that is over counts as absent. An `until` that moved needs no
-    /// UPDATE: it is the entitlement to the prefix, whatever its metrics are at the moment.
+    /// Replaces the desired routes, ignoring expired ones. A changed `until` needs no UPDATE: the lease covers the
+    /// prefix regardless of its current attributes.
     pub fn want(&mut self, now: Instant, routes: &RouteSet) {
         self.wanted.clear();
         self.unsendable.clear();
-        // Neighbours are alike, mostly.
+        // Consecutive routes usually share their attributes.
         let mut last: Option<Arc<Path>> = None;
         for (&prefix, wish) in routes {
             if wish.until.is_over(now) {
@@ -223,7 +223,7 @@ impl AdjOut {
         for (prefix, sent) in &mut self.sent {
             if let Some(wanted) = self.wanted.get(prefix) {
                 sent.until = wanted.until;
-                // Of another path the peer does not know yet.
+                // Keep the old term until the changed attributes are advertised.
                 sent.term = if sent.path == wanted.path { wanted.term } else { sent.term };
             }
         }
@@ -235,16 +235,16 @@ impl AdjOut {
             self.wanted.iter().filter(|(p, w)| is_new(p, w) || again(p)).map(|(&prefix, _)| prefix).collect();
     }
 
-    /// The peer asks for the routes of a family again (RFC 2918): they follow, then an End-of-RIB.
+    /// Handles a ROUTE-REFRESH (RFC 2918): queues the family's routes, followed by an End-of-RIB.
     pub fn resend(&mut self, family: Family) {
         if self.profile.families.contains(&family) {
             self.to_resend.insert(family);
         }
     }
 
-    /// The next thing to tell the peer: withdrawals (RFC 4271 §9.2.1.1: never delayed), then routes, then the
-    /// End-of-RIB of the families of which everything is told (RFC 4724 §2). Everything is what is wanted now: when the
-    /// session comes up before the addresses are bound, the first set is empty, and its End-of-RIB precedes the routes.
+    /// Returns the next update: withdrawals first (never delayed, RFC 4271 §9.2.1.1), then advertisements, then
+    /// End-of-RIB markers (RFC 4724 §2). A marker covers the routes desired at that moment. If the session comes up
+    /// before the addresses are bound, the initial set is empty and the marker precedes the routes.
     pub fn poll(&mut self, now: Instant) -> Option<Told> {
         while let Some(family) = self.to_resend.pop_first() {
             self.to_announce.extend(self.wanted.keys().filter(|prefix| Family::of(**prefix) == family));
@@ -269,19 +269,19 @@ impl AdjOut {
         self.to_end.pop_first().map(|family| Update::EndOfRib(family).into())
     }
 
-    /// Whether all is polled that is to be withdrawn.
+    /// Whether all pending withdrawals have been polled.
     #[must_use]
     pub fn is_withdrawn(&self) -> bool {
         self.to_withdraw.is_empty()
     }
 
-    /// Whether withdrawals were polled of which [`Self::told_at`] did not hear yet.
+    /// Whether any polled withdrawal still needs an offset from [`Self::told_at`].
     #[must_use]
     pub const fn has_unplaced(&self) -> bool {
         !self.unplaced.is_empty()
     }
 
-    /// All that was polled so far ends before this position in the stream to the peer, which never goes back.
+    /// Records the stream offset just past all updates polled so far. The offset must not decrease.
     pub fn told_at(&mut self, position: u64) {
         for prefix in self.unplaced_announcements.drain(..) {
             if let Some(sent) = self.sent.get_mut(&prefix) {
@@ -297,7 +297,7 @@ impl AdjOut {
         }
     }
 
-    /// The peer's kernel has acknowledged the stream up to this position. Whether that delivered anything.
+    /// Records the stream offset acknowledged by the peer's TCP. Returns whether any update was newly delivered.
     pub fn delivered(&mut self, acknowledged: u64) -> bool {
         let has_come = |position: Option<u64>| position.is_some_and(|position| position <= acknowledged);
         self.acknowledged = self.acknowledged.max(acknowledged);
@@ -314,20 +314,20 @@ impl AdjOut {
         true
     }
 
-    /// Whether there is nothing to tell: [`Self::poll`] has nothing.
+    /// Whether [`Self::poll`] has no pending updates.
     #[must_use]
     pub fn is_told(&self) -> bool {
         let is_announced = self.to_announce.is_empty() && self.to_resend.is_empty();
         self.to_withdraw.is_empty() && is_announced && self.to_end.is_empty()
     }
 
-    /// Whether anything is told, but not known to be delivered.
+    /// Whether any sent update is unacknowledged.
     #[must_use]
     pub fn awaits_delivery(&self) -> bool {
         !self.withdrawn.is_empty() || self.undelivered.is_some()
     }
 
-    /// The first end of an entitlement among what the peer may hold: from then on no byte may go out.
+    /// The earliest lease expiry among routes that the peer may hold. Nothing may be written from then on.
     #[must_use]
     pub const fn end(&self) -> Option<Instant> {
         self.end
@@ -338,13 +338,13 @@ impl AdjOut {
         sent.chain(self.withdrawn.values().map(|withdrawn| withdrawn.until)).filter_map(Until::end).min()
     }
 
-    /// What the peer holds from us, may still hold, or is about to be told.
+    /// The prefixes that the peer holds, may still hold, or is about to receive.
     #[must_use]
     pub fn outstanding(&self) -> BTreeSet<IpNetwork> {
         self.sent.keys().chain(self.withdrawn.keys()).chain(&self.to_announce).copied().collect()
     }
 
-    /// What the peer was told and is not to forget; with the term in which it is known to have it as it is wanted.
+    /// The advertised prefixes not pending withdrawal, each with its term once the desired attributes are delivered.
     #[must_use]
     pub fn announced(&self) -> BTreeMap<IpNetwork, Option<u64>> {
         let is_known = |sent: &Sent| sent.position.is_some_and(|position| position <= self.acknowledged);
@@ -353,7 +353,7 @@ impl AdjOut {
         kept.map(|(prefix, sent)| (*prefix, term(prefix, sent))).collect()
     }
 
-    /// What is wanted and cannot be sent, and why.
+    /// The desired routes that cannot be advertised to this peer, with the reasons.
     #[must_use]
     pub const fn unsendable(&self) -> &BTreeMap<IpNetwork, Unsendable> {
         &self.unsendable
@@ -400,22 +400,22 @@ impl Profile {
         })
     }
 
-    /// RFC 4271 §5.1.2: our AS in front on the way out, and none within it. More of it in front is a longer path: as the
-    /// operator wants it, and as the route's preference does.
+    /// Builds the AS_PATH (RFC 4271 §5.1.2): empty for iBGP, the local AS for eBGP. The prepend counts of the
+    /// configuration and of the route's preference are added together.
     fn as_path(&self, of_operator: u8, of_preference: u8) -> Vec<u32> {
         let times = if self.ibgp { 0 } else { 1 + usize::from(of_operator) + usize::from(of_preference) };
         vec![self.local_as; times]
     }
 }
 
-/// RFC 8326 §4.1: the community GRACEFUL_SHUTDOWN. Inside an AS the lowest LOCAL_PREF is sent as well, so that it works
-/// without a policy there.
+/// Adds the GRACEFUL_SHUTDOWN community (RFC 8326 §4.1). For iBGP it also sets LOCAL_PREF to 0, so that the peer needs
+/// no policy.
 fn about_to_go(path: Path) -> Path {
     let communities = path.communities.with(Community::GRACEFUL_SHUTDOWN);
     Path { local_pref: path.local_pref.map(|_| 0), communities, ..path }
 }
 
-/// RFC 4271 §6.3, RFC 1812 §5.3.7: what is no host's address on a network.
+/// Whether the address is invalid as a unicast host address (RFC 4271 §6.3, RFC 1812 §5.3.7).
 const fn is_martian(address: IpAddr) -> bool {
     match address {
         IpAddr::V4(v4) => matches!(v4.octets(), [0 | 127 | 224..=255, ..]),

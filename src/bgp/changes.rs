@@ -1,24 +1,24 @@
 //! Computes which peers a configuration change adds, removes, updates or resets. Pure.
 //!
-//! A peer is the same one as long as its key is. Whatever was negotiated, dialled or bound with makes another session
-//! of it; the rest it takes up as it goes.
+//! Peers are identified by key. Changing a setting used to bind, connect or negotiate resets the session; other
+//! settings are applied to the running session.
 
 use super::settings::{PeerKey, PeerSettings, SpeakerConfig};
 
-/// The peers by what becomes of them, each in the order of their keys. Those that are in no list stay as they are.
+/// The affected peers by kind of change, sorted by key. Unlisted peers are unchanged.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Changes {
-    /// New: they are dialled, or waited for.
+    /// New peers, which are started.
     pub added: Vec<PeerKey>,
-    /// Gone: withdraw, deliver, Cease 6/3 (Peer De-configured).
+    /// Removed peers, which receive withdrawals and then Cease 6/3 (Peer De-configured).
     pub removed: Vec<PeerKey>,
-    /// Made anew: Cease 6/6 (Other Configuration Change), and again.
+    /// Peers whose session is reset with Cease 6/6 (Other Configuration Change).
     pub restarted: Vec<PeerKey>,
-    /// Other attributes, texts or times, taken up in the running session; or another password, which has its own way.
+    /// Peers updated in place (attributes, texts or timeouts), or whose password is rotated.
     pub adjusted: Vec<PeerKey>,
 }
 
-/// What becomes of one that stays.
+/// The effect of a configuration change on an existing peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Effect {
     Nothing,
@@ -27,7 +27,7 @@ pub(super) enum Effect {
 }
 
 impl Changes {
-    /// From one configuration to the next; both name each peer once.
+    /// Compares two configurations, neither of which may contain duplicate peers.
     #[must_use]
     pub fn between(before: &SpeakerConfig, after: &SpeakerConfig) -> Self {
         let mut changes = Self::default();
@@ -48,7 +48,7 @@ impl Changes {
         changes
     }
 
-    /// Whether every peer stays as it is.
+    /// Whether no peer is affected.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         let Self { added, removed, restarted, adjusted } = self;
@@ -56,7 +56,7 @@ impl Changes {
     }
 }
 
-/// What becomes of a peer, each time with the configuration it is in.
+/// Classifies the change to one peer, given its old and new speaker and peer settings.
 pub(super) fn effect(before: (&SpeakerConfig, &PeerSettings), after: (&SpeakerConfig, &PeerSettings)) -> Effect {
     let is_same_session = own(before.0) == own(after.0) && before.1.makes_same_session_as(after.1);
     match is_same_session {
@@ -66,7 +66,7 @@ pub(super) fn effect(before: (&SpeakerConfig, &PeerSettings), after: (&SpeakerCo
     }
 }
 
-/// What every session is made with. Where peers dial us is no part of a session.
+/// The speaker settings that every session depends on. The listen port is not among them.
 fn own(config: &SpeakerConfig) -> impl PartialEq + use<> {
     let SpeakerConfig { local_as, router_id, hold_time, keepalive, listen_port: _, peers: _ } = config;
     (*local_as, *router_id, *hold_time, *keepalive)

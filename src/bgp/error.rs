@@ -11,40 +11,40 @@ pub enum Error {
     /// A hold time BGP cannot express.
     #[error("invalid hold time {0} s: expected 0, or 3 to 65535 whole seconds")]
     HoldTime(u64),
-    /// The same peer twice.
+    /// A peer is configured twice.
     #[error("peer {0} is configured twice: remove one of them")]
     Duplicate(PeerKey),
-    /// The password does not fit.
+    /// The password length is invalid.
     #[error("the password of peer {0} has {1} bytes; TCP-MD5 requires 1 to 80")]
     PasswordLength(PeerKey, usize),
-    /// The kernel does not do TCP-MD5.
+    /// The kernel rejected the TCP-MD5 key.
     #[error(
         "the kernel rejected the TCP-MD5 key for peer {0} ({1}), so the session stays down; use a kernel with \
          CONFIG_TCP_MD5SIG"
     )]
     Md5Refused(PeerKey, io::Error),
-    /// The kernel does not check the TTL of what arrives.
+    /// The kernel rejected the minimum TTL option.
     #[error(
         "the kernel rejected ttl-security for peer {0} ({1}), so the session stays down; use a kernel with IP_MINTTL \
          and IPV6_MINHOPCOUNT"
     )]
     TtlRefused(PeerKey, io::Error),
-    /// The source address asked for is a VIP.
+    /// The configured source address is a VIP.
     #[error("source address {1} for peer {0} is a VIP, which moves on failover; use one of the node's own addresses")]
     SourceIsVip(PeerKey, IpAddr),
-    /// Only a VIP would do as source.
+    /// The only usable source address is a VIP.
     #[error(
         "no source address for peer {0}: only the VIP {1} can reach it; add an address to the node, or set sourceIP"
     )]
     NoSource(PeerKey, IpAddr),
-    /// A step on the way to a connection.
+    /// A socket operation failed during connection setup.
     #[error("{step} for peer {peer}: {source}")]
     Socket {
-        /// Whose session.
+        /// The affected peer.
         peer: PeerKey,
-        /// What was tried.
+        /// The operation that failed.
         step: &'static str,
-        /// What the kernel says.
+        /// The underlying OS error.
         source: io::Error,
     },
     /// The watchdog could not be started: without it nothing is announced.
@@ -53,49 +53,49 @@ pub enum Error {
     /// BFD could not be started.
     #[error("start the BFD thread: {0}")]
     Bfd(io::Error),
-    /// No timer for a peer.
+    /// A peer's timer could not be created.
     #[error("create a timer for peer {0}: {1}")]
     Timer(PeerKey, io::Error),
-    /// Nobody knows from where it would come.
+    /// An unnumbered peer with a password accepts incoming connections, but TCP-MD5 needs its address in advance.
     #[error(
         "unnumbered peer {0} cannot use a password for incoming connections, because TCP-MD5 needs its address; \
          configure the address, or set connect=active"
     )]
     AwaitedUnnumbered(PeerKey),
-    /// Which of them a connection belongs to cannot be known.
+    /// Two peers share an address, so their incoming connections cannot be distinguished.
     #[error(
         "peers {0} and {1} share an address and both accept incoming connections; set connect=active for one of them"
     )]
     SameHost(PeerKey, PeerKey),
-    /// BFD knows them by the address alone.
+    /// Two BFD peers share an address, which is all that identifies them to BFD.
     #[error("peers {0} and {1} share an address and both use BFD; enable it for only one of them")]
     SameHostBfd(PeerKey, PeerKey),
-    /// Somebody else listens there.
+    /// The listen address is in use.
     #[error(
         "cannot listen for peers at {0}: the address is in use, probably by another BGP daemon; stop it, change \
          --bgpListenPort, or set connect=active for all peers"
     )]
     PortInUse(SocketAddr),
-    /// Low ports are for the privileged.
+    /// The process may not bind a privileged port.
     #[error(
         "cannot listen for peers at {0}: permission denied; grant CAP_NET_BIND_SERVICE, set --bgpListenPort to 1024 \
          or higher, or set connect=active for all peers"
     )]
     PortDenied(SocketAddr),
-    /// A step on the way to listening.
+    /// A socket operation failed during listener setup.
     #[error("{step} at {at}: {source}")]
     Listen {
-        /// Where.
+        /// The listen address.
         at: SocketAddr,
-        /// What was tried.
+        /// The operation that failed.
         step: &'static str,
-        /// What the kernel says.
+        /// The underlying OS error.
         source: io::Error,
     },
-    /// It cannot be changed any more.
+    /// The speaker is shutting down and cannot be reconfigured.
     #[error("the BGP speaker is shutting down")]
     Ending,
-    /// The runtime does not take the sockets.
+    /// The listening sockets could not be registered with the runtime.
     #[error("accept connections: {0}")]
     Accept(io::Error),
 }

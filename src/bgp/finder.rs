@@ -1,8 +1,8 @@
 //! Router discovery for unnumbered peers: drives [`Lookup`] over a raw ICMPv6 socket and sends router advertisements.
 //!
-//! A router that has an interface for a neighbour, as FRR does, takes a connection only from whom it has heard a router
-//! advertisement. So we send one before each look-up and every ten seconds, as a router that is nobody's default
-//! router: a host that hears it changes nothing.
+//! A router with an interface neighbour, such as FRR, accepts connections only after receiving a router advertisement
+//! from that neighbour. One is therefore sent before each lookup and every ten seconds. Its Router Lifetime is zero, so
+//! it does not affect hosts on the link.
 
 use std::io;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr, SocketAddrV6};
@@ -21,33 +21,33 @@ use crate::sockopt::datagram::{self, Datagram};
 use crate::time::Instant;
 use crate::wire::ndp::{self, Message};
 
-/// As often as FRR advertises itself to such a neighbour.
+/// Matches FRR's advertisement interval for unnumbered neighbours.
 const ADVERTISE_INTERVAL: Duration = Duration::from_secs(10);
 /// The shortest time between two advertisements.
 const MIN_DELAY_BETWEEN_RAS: Duration = Duration::from_secs(1);
-/// Echo requests carry this, and one of the sequence numbers below.
+/// The identifier of echo requests, followed by their sequence numbers.
 const ECHO: u16 = 0x7670;
 const TO_ROUTERS: u16 = 1;
 const TO_NODES: u16 = 2;
-/// How many messages are read in one go, so that a flood does not keep us from the rest.
+/// The maximum number of messages read at once, so that a flood cannot starve other work.
 const BATCH: usize = 64;
 
 /// Why the router of an unnumbered peer is not found; the text fits after "connect: ".
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The interface is not there.
+    /// The interface does not exist.
     #[error("interface {0} does not exist; waiting for it")]
     NoInterface(String),
-    /// It has no address to speak from.
+    /// The interface has no link-local address.
     #[error("{0} has no link-local address; bring it up and enable IPv6")]
     NoAddress(String),
-    /// Nobody is there, or too many are.
+    /// There is no candidate router, or more than one.
     #[error("on {0} {1}")]
     Unfound(String, Unfound),
-    /// The kernel refuses the socket.
+    /// A socket operation failed.
     #[error("discover the router on {}: {}{}", .0, .1, hint(.1))]
     Socket(String, io::Error),
-    /// The task that looks is gone.
+    /// The discovery task dropped the request.
     #[error("discover the router on {0}: cancelled")]
     Ended(String),
 }
@@ -58,7 +58,7 @@ fn hint(error: &io::Error) -> &'static str {
 
 type Answer = oneshot::Sender<Result<Ipv6Addr, Error>>;
 
-/// A look-up under way.
+/// A lookup in progress.
 #[derive(Debug)]
 pub(super) struct Search {
     interface: String,
@@ -66,7 +66,7 @@ pub(super) struct Search {
 }
 
 impl Search {
-    /// Waits for the outcome. Cancel-safe; after it, never.
+    /// Waits for the result. Cancel-safe, but must not be called again after it completes.
     pub(super) async fn outcome(&mut self) -> Result<Ipv6Addr, Error> {
         match (&mut self.answer).await {
             Ok(found) => found,
@@ -75,7 +75,7 @@ impl Search {
     }
 }
 
-/// Looks for the router of one unnumbered peer; ends when this is dropped.
+/// Discovers the router of one unnumbered peer. Dropping it stops the task.
 #[derive(Debug)]
 pub(super) struct Finder {
     interface: String,
@@ -84,12 +84,12 @@ pub(super) struct Finder {
 }
 
 impl Finder {
-    /// One for this interface, which may not be there yet. Must be called inside a tokio runtime.
+    /// Starts discovery on an interface, which need not exist yet. Must be called inside a tokio runtime.
     ///
     /// # Errors
-    /// When there is no timer left.
+    /// Fails if the timer cannot be created.
     pub(super) fn start(interface: &str) -> io::Result<Self> {
-        // One at a time is asked for; who asks again has given up the one before.
+        // Only one request is active at a time; a new one supersedes it.
         let (requests, asked) = mpsc::channel(1);
         let watch = Watch::new(interface.to_owned())?;
         let mut task = JoinSet::new();
@@ -97,21 +97,21 @@ impl Finder {
         Ok(Self { interface: interface.to_owned(), requests, _task: task })
     }
 
-    /// Begins a look-up; one under way is given up.
+    /// Starts a lookup, cancelling any in progress.
     pub(super) fn find(&self) -> Search {
         let (answer, outcome) = oneshot::channel();
-        // Full only while the task has not run since the last one: that look-up is as good, but nobody waits for it
-        // any more, so this one fails and the next attempt asks again.
+        // The queue is full only if the task has not run since the previous, now abandoned, request. This request then
+        // fails, and the next connection attempt retries it.
         let _ = self.requests.try_send(answer);
         Search { interface: self.interface.clone(), answer: outcome }
     }
 }
 
-/// The interface and what is heard on it.
+/// The discovery state of one interface.
 #[derive(Debug)]
 struct Watch {
     interface: String,
-    /// While the interface is there.
+    /// Open while the interface exists.
     socket: Option<Open>,
     lookup: Lookup,
     answer: Option<Answer>,
@@ -156,13 +156,13 @@ impl Watch {
                 self.advertise_soon(now);
             }
             Err(error) => {
-                // Who asked may have given up.
+                // The requester may have been cancelled.
                 let _ = answer.send(Err(error));
             }
         }
     }
 
-    /// Sees that the socket is one on the interface as it is now: it may be another one of the same name.
+    /// Opens the socket, or reopens it if the interface was recreated under the same name.
     fn open(&mut self) -> Result<(), Error> {
         let failed = |error| Error::Socket(self.interface.clone(), error);
         let socket = Socket::new(Domain::IPV6, Type::RAW.nonblocking().cloexec(), Some(Protocol::ICMPV6));
@@ -189,13 +189,13 @@ impl Watch {
     fn hear(&mut self, heard: io::Result<Vec<Datagram>>) {
         let now = now();
         let Ok(heard) = heard else {
-            // It is opened anew with the next look-up or advertisement.
+            // The next lookup or advertisement reopens the socket.
             self.socket = None;
             return;
         };
         for datagram in heard {
             let SocketAddr::V6(from) = datagram.from else { continue };
-            // RFC 4861 §6.1.2. What comes from beyond the link is no neighbour.
+            // RFC 4861 §6.1.2: only link-local sources are accepted as neighbours.
             let from = *from.ip();
             if !from.is_unicast_link_local() {
                 continue;
@@ -225,7 +225,7 @@ impl Watch {
         if now >= self.advertise_at {
             self.advertise_at = now + ADVERTISE_INTERVAL;
             self.advertised_at = Some(now);
-            // Where there is no interface, an attempt to connect says so.
+            // A missing interface is reported by the connection attempt.
             if self.open().is_ok() {
                 self.send(&ndp::router_advertisement(), ndp::ALL_NODES);
             }
@@ -239,12 +239,12 @@ impl Watch {
             && let Some(answer) = self.answer.take()
         {
             let interface = self.interface.clone();
-            // Who asked may have given up.
+            // The requester may have been cancelled.
             let _ = answer.send(found.map_err(|unfound| Error::Unfound(interface, unfound)));
         }
     }
 
-    /// Sends, or does not: whatever is wrong with the link shows as silence, and the next round asks again.
+    /// Sends a packet, ignoring errors: a link fault shows up as a missing reply, and the next round retries.
     fn send(&self, bytes: &[u8], to: Ipv6Addr) {
         let Some(open) = &self.socket else { return };
         let to = SocketAddrV6::new(to, 0, 0, open.index);
@@ -253,7 +253,7 @@ impl Watch {
 }
 
 impl Open {
-    /// What arrived, at least one; never, where there is no socket.
+    /// Waits until the socket is readable and returns a batch of datagrams. Never completes without a socket.
     async fn heard(open: Option<&Self>) -> io::Result<Vec<Datagram>> {
         let Some(open) = open else { return std::future::pending().await };
         let mut ready = open.socket.readable().await?;
@@ -268,8 +268,8 @@ impl Open {
     }
 }
 
-/// Everything about the socket: it hears what it has to on this interface and no more, and what it sends is of the
-/// link (hop limit 255, RFC 4861 §4.1) and not for ourselves.
+/// Configures the socket to receive only the required ICMPv6 types on this interface, and to send with hop limit 255
+/// (RFC 4861 §4.1) without multicast loopback.
 fn prepare(socket: &Socket, interface: &str, index: u32) -> io::Result<()> {
     sockopt::pass_icmpv6(socket, &[ndp::ECHO_REPLY, ndp::ROUTER_SOLICITATION, ndp::ROUTER_ADVERTISEMENT])?;
     socket.bind_device(Some(interface.as_bytes()))?;

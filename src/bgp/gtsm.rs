@@ -1,21 +1,19 @@
 //! The Generalized TTL Security Mechanism (RFC 5082): the minimum TTL, and diagnosis of failed connections. Pure.
 //!
-//! We send with 255 and take only what arrives with 256 - hops or more; a packet from farther away cannot have that.
-//! Errors by ICMP come with any TTL (§2.2, §3): Linux takes one for such a socket only where the packet quoted in it
-//! had not come farther than that either, and none ends a session that is up.
+//! Packets are sent with TTL 255 and accepted only with a TTL of at least 256 - hops, which a more distant sender
+//! cannot achieve. ICMP errors may arrive with any TTL (§2.2, §3). Linux applies the limit to the packet quoted in the
+//! error, and no ICMP error terminates an established session.
 
 use std::fmt;
 
-/// The lowest TTL or hop limit with which a packet may arrive that comes over at most `hops` hops, 1 being the same
-/// network.
+/// The minimum TTL or hop limit for a peer at most `hops` hops away, where 1 means directly connected.
 #[must_use]
 pub const fn lowest_ttl(hops: u8) -> u8 {
-    // 256 - hops, which for the lowest value that makes sense, 1, is 255.
+    // Computes 256 - hops, which is 255 for the smallest valid value, 1.
     u8::MAX - hops.saturating_sub(1)
 }
 
-/// How many segments this network namespace dropped for their TTL, from the text of `/proc/net/netstat`; `None` where
-/// the kernel does not count them.
+/// Parses this network namespace's TCPMinTTLDrop counter from `/proc/net/netstat`. Returns `None` if it is missing.
 #[must_use]
 pub fn dropped(netstat: &str) -> Option<u64> {
     let mut lines = netstat.lines().filter_map(|line| line.strip_prefix("TcpExt: "));
@@ -24,16 +22,16 @@ pub fn dropped(netstat: &str) -> Option<u64> {
     counters.find(|(name, _)| *name == "TCPMinTTLDrop")?.1.parse().ok()
 }
 
-/// What is known about an attempt to connect that found only silence.
+/// Diagnostic data for a connection attempt that got no response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Evidence {
-    /// How far away the peer may be.
+    /// The configured maximum hop count.
     pub hops: u8,
-    /// How many segments were dropped for their TTL meanwhile, if that is known.
+    /// The number of segments dropped for a low TTL during the attempt, if known.
     pub dropped: Option<u64>,
 }
 
-/// What that means, for the operator.
+/// Formats the diagnosis for the operator.
 impl fmt::Display for Evidence {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let lowest = lowest_ttl(self.hops);

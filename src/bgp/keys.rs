@@ -1,22 +1,22 @@
 //! TCP-MD5 password rotation for one peer. Pure.
 //!
-//! A router has one password for a neighbour, and the two ends never change theirs in the same moment. A connection
-//! keeps the key it was made with, so a session lives on under the former password until there is proof that the peer
-//! takes the new one; and where there is no session, both are tried in turn until one has made one.
+//! A router has one password per neighbour, and the two ends never change it simultaneously. A connection keeps its
+//! original key, so a session continues with the old password until the peer is known to accept the new one. Without a
+//! session, attempts alternate between both passwords until one succeeds.
 
 use secrecy::{ExposeSecret, SecretString};
 
-/// The password that is wanted, and the last one that made a connection.
+/// The configured password, and the last one that connected successfully.
 #[derive(Clone, Debug, Default)]
 pub struct Keys {
     wanted: Option<SecretString>,
     proven: Option<SecretString>,
-    /// Use the proven one though another is wanted.
+    /// Use `proven` instead of `wanted`.
     former: bool,
 }
 
 impl Keys {
-    /// Nothing is proven yet.
+    /// Starts with a password that has not been verified yet.
     #[must_use]
     pub const fn new(password: Option<SecretString>) -> Self {
         Self { wanted: password, proven: None, former: false }
@@ -28,14 +28,14 @@ impl Keys {
         if self.former { self.proven.as_ref() } else { self.wanted.as_ref() }
     }
 
-    /// The password that is wanted.
+    /// The configured password.
     #[must_use]
     pub const fn wanted(&self) -> Option<&SecretString> {
         self.wanted.as_ref()
     }
 
-    /// Another password is wanted; whether that is news, which it never is where there was none. `connected`: there is a connection, which goes on with the
-    /// one it has.
+    /// Sets a new password and returns whether it changed. Has no effect if no password was configured. If `connected`,
+    /// the existing connection keeps its password.
     pub fn change(&mut self, password: &SecretString, connected: bool) -> bool {
         if self.wanted.is_none() || is_same(self.wanted.as_ref(), Some(password)) {
             return false;
@@ -45,31 +45,31 @@ impl Keys {
         true
     }
 
-    /// Whether the connection has another password than the one that is wanted.
+    /// Whether the previous password is in use instead of the configured one.
     #[must_use]
     pub const fn is_former(&self) -> bool {
         self.former
     }
 
-    /// A connection was made with [`Self::in_use`].
+    /// Records a successful connection with [`Self::in_use`].
     pub fn connected(&mut self) {
         if !self.former {
             self.proven = self.wanted.clone();
         }
     }
 
-    /// The peer made a connection: with the wanted password, as no other is taken where we listen.
+    /// Records an incoming connection. It used the configured password, the only one that the listener accepts.
     pub fn dialled_by_peer(&mut self) {
         self.former = false;
         self.proven = self.wanted.clone();
     }
 
-    /// The connection is over, or is to be made anew: the wanted password is next.
+    /// Selects the configured password for the next attempt, after a connection closes or is reset.
     pub const fn renew(&mut self) {
         self.former = false;
     }
 
-    /// An attempt with [`Self::in_use`] met only silence: the other one is next, if there are two.
+    /// Records a timeout with [`Self::in_use`] and switches to the other password, if any.
     pub fn silent(&mut self) {
         self.former = !self.former && self.differs();
     }

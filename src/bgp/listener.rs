@@ -1,8 +1,8 @@
 //! Listening sockets for incoming BGP connections.
 //!
-//! They are bound and hold the TCP-MD5 keys of all peers before they listen: a connection that comes to a listener
-//! without the key is taken unsigned, and one that comes to a wrong key finds silence. Who is no peer that we wait for
-//! gets a Cease, Connection Rejected (RFC 4486 §4), and nothing of it reaches a peer's machine.
+//! All TCP-MD5 keys are installed before `listen`, because a listener without the key accepts unsigned connections; one
+//! with a wrong key drops them silently. Connections from unexpected sources receive Cease, Connection Rejected
+//! (RFC 4486 §4), and never reach a state machine.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -27,35 +27,35 @@ use crate::sockopt;
 use crate::vip::PeerHost;
 use crate::wire::bgp::{Notification, Outgoing, Session, encode, error};
 
-/// Connections of one peer that wait for its machine. It takes the last of them, and a peer that dials anew has given
-/// up the former ones; there is no room for more.
+/// The maximum number of queued connections per peer. Only the newest is used, because a peer that reconnects has
+/// abandoned the earlier ones.
 const MAX_PENDING: usize = 2;
 
-/// Connections that wait for us in the kernel.
+/// The kernel's accept backlog.
 const BACKLOG: i32 = 32;
 
-/// The pause after an accept that failed, for want of descriptors say.
+/// The delay after a failed accept, for example when file descriptors run out.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
-/// All sockets, bound and listening, by the address that was asked for.
+/// The listening sockets, keyed by requested address.
 type Sockets = Arc<Mutex<BTreeMap<SocketAddr, Socket>>>;
 
-/// Where peers may dial us.
+/// Accepts incoming connections and dispatches them to peers.
 #[derive(Debug)]
 pub(super) struct Listener {
     sockets: Sockets,
     queues: watch::Sender<Doors>,
-    /// The task of each socket; it ends when this is dropped.
+    /// The accept task of each socket, aborted on drop.
     accepting: BTreeMap<SocketAddr, JoinSet<()>>,
     addresses: watch::Sender<Vec<SocketAddr>>,
-    /// Why nobody can dial us, where this program may not have the port.
+    /// The error message if permission to bind the port was denied.
     denied: Option<String>,
 }
 
-/// The queues of the peers that may dial us.
+/// The queues of the peers that accept incoming connections.
 type Doors = BTreeMap<PeerKey, PeerQueue>;
 
-/// Where a peer's connections go.
+/// The queue of one peer's incoming connections.
 #[derive(Debug)]
 struct PeerQueue {
     peer: PeerKey,
@@ -64,7 +64,7 @@ struct PeerQueue {
 }
 
 impl PeerQueue {
-    /// Whether a connection is this peer's, and came to the end it is to come to.
+    /// Whether a connection matches this peer's address and configured local endpoint.
     fn is_for(&self, remote: SocketAddr, local: SocketAddr) -> bool {
         let from = match &self.peer.host {
             PeerHost::Address(address) => *address == remote.ip(),
@@ -89,7 +89,7 @@ fn is_scope(remote: SocketAddr, name: &str) -> bool {
 }
 
 impl PeerSettings {
-    /// Whether it may dial us.
+    /// Whether incoming connections from this peer are accepted.
     pub(super) const fn is_awaited(&self) -> bool {
         match self.connect {
             Connect::Active => false,
@@ -99,11 +99,11 @@ impl PeerSettings {
 }
 
 impl Listener {
-    /// Binds what the peers that may dial us need; nothing, where there is none.
+    /// Binds the sockets needed by peers that accept incoming connections, if any.
     ///
     /// # Errors
-    /// The first thing that is wrong. That this program may not have the port is [`Self::denied`]: peers that we dial need
-    /// none.
+    /// Returns the first error. A permission error is reported by [`Self::denied`] instead, because outgoing
+    /// connections still work.
     pub(super) fn bind(config: &SpeakerConfig) -> Result<Self, Error> {
         let mut listener = Self {
             sockets: Arc::default(),
@@ -119,7 +119,7 @@ impl Listener {
         Ok(listener)
     }
 
-    /// Sockets that listen at these places; none where this program may have none.
+    /// Listens on these addresses, skipping those for which permission is denied.
     fn listen_at<'a>(
         &mut self,
         places: impl Iterator<Item = (&'a SocketAddr, &'a Vec<&'a PeerSettings>)>,
@@ -136,12 +136,12 @@ impl Listener {
         Ok(bound)
     }
 
-    /// Why no peer can dial us, if that is so.
+    /// The error message if permission to bind the port was denied.
     pub(super) fn denied(&self) -> Option<&str> {
         self.denied.as_deref()
     }
 
-    /// Where it listens.
+    /// Subscribes to the listen addresses.
     pub(super) fn addresses(&self) -> watch::Receiver<Vec<SocketAddr>> {
         self.addresses.subscribe()
     }
@@ -152,12 +152,12 @@ impl Listener {
             .send_replace(sockets.values().filter_map(|socket| socket.local_addr().ok()?.as_socket()).collect());
     }
 
-    /// The keys of the sockets, to be changed.
+    /// Returns a handle for updating the TCP-MD5 keys.
     pub(super) fn keys(&self) -> ListenerKeys {
         ListenerKeys(self.sockets.clone())
     }
 
-    /// From now on a peer's connections wait here.
+    /// Registers a peer and returns its queue of incoming connections.
     pub(super) fn open(&self, peer: &PeerSettings) -> mpsc::Receiver<TcpStream> {
         let (queue, waiting) = mpsc::channel(MAX_PENDING);
         self.queues.send_modify(|queues| {
@@ -166,17 +166,17 @@ impl Listener {
         waiting
     }
 
-    /// From now on a peer's connections are refused.
+    /// Unregisters a peer, so that its connections are rejected.
     pub(super) fn shut(&self, peer: &PeerKey) {
         self.queues.send_modify(|queues| {
             queues.remove(peer);
         });
     }
 
-    /// Takes connections from all sockets until this is dropped. Must be called inside a tokio runtime.
+    /// Accepts connections on all sockets until the listener is dropped. Must be called inside a tokio runtime.
     ///
     /// # Errors
-    /// When the runtime does not take the sockets.
+    /// Fails if a socket cannot be registered with the runtime.
     pub(super) fn accept(&mut self) -> io::Result<()> {
         for (at, socket) in &*lock(&self.sockets) {
             if self.accepting.contains_key(at) {
@@ -190,16 +190,16 @@ impl Listener {
         Ok(())
     }
 
-    /// Listens where the peers of another configuration are to dial us, and no more where only former ones were; keys
-    /// come and go with the peers. Connections that were accepted are not touched. `before` has the passwords of now.
+    /// Updates the sockets and keys for a new configuration. Accepted connections are unaffected. `before` must contain
+    /// the current passwords.
     ///
     /// # Errors
-    /// The first thing that is wrong: it listens where it did, with the keys that were there.
+    /// Returns the first error, after restoring the previous sockets and keys.
     pub(super) async fn reshape(&mut self, before: &SpeakerConfig, after: &SpeakerConfig) -> Result<(), Error> {
         let (former, wanted) = (places(before)?, places(after)?);
         let new: Vec<SocketAddr> = wanted.keys().filter(|at| !former.contains_key(at)).copied().collect();
         let gone: Vec<SocketAddr> = former.keys().filter(|at| !wanted.contains_key(at)).copied().collect();
-        // One address and all of them cannot be listened at together.
+        // A wildcard and a specific address cannot listen on the same port.
         let in_the_way: Vec<_> = gone.iter().filter(|at| new.iter().any(|new| overlap(at, new))).copied().collect();
         self.close(&in_the_way).await;
         let bound = match new.is_empty() {
@@ -221,7 +221,7 @@ impl Listener {
         result
     }
 
-    /// Takes connections from these sockets too, and has all of them know the wanted keys.
+    /// Updates the keys of existing sockets and starts accepting on the new ones.
     fn take_in(
         &mut self,
         bound: Vec<(SocketAddr, Socket)>,
@@ -233,7 +233,7 @@ impl Listener {
         self.accept().map_err(Error::Accept)
     }
 
-    /// Has the sockets at these places know the keys of their peers, and no more those of the others.
+    /// Installs the peers' keys on each socket and removes the obsolete keys among `others`.
     fn set_keys(&self, places: &Places<'_>, others: &BTreeSet<IpAddr>) -> Result<(), Error> {
         let sockets = lock(&self.sockets);
         for (at, peers) in places {
@@ -244,7 +244,7 @@ impl Listener {
                 peers.iter().any(|peer| peer.host == host && peer.password.is_some())
             };
             for address in others.iter().filter(|address| address.is_ipv4() == at.is_ipv4() && !is_keyed(address)) {
-                // Not every socket has each of them.
+                // The key may not be installed on this socket.
                 let _ = sockopt::remove_md5_key(socket, *address);
             }
         }
@@ -254,14 +254,14 @@ impl Listener {
     async fn close(&mut self, places: &[SocketAddr]) {
         for at in places {
             if let Some(mut task) = self.accepting.remove(at) {
-                // Its descriptor is closed by then.
+                // Wait until the task has closed its descriptor.
                 task.shutdown().await;
             }
             lock(&self.sockets).remove(at);
         }
     }
 
-    /// What was closed for another socket that then was not to be had.
+    /// Reopens sockets that were closed for a replacement that failed.
     fn listen_again(&mut self, places: &[SocketAddr], former: &Places<'_>) {
         for (at, peers) in former.iter().filter(|(at, _)| places.contains(at)) {
             match listen(*at, peers) {
@@ -283,7 +283,7 @@ fn lock(sockets: &Sockets) -> MutexGuard<'_, BTreeMap<SocketAddr, Socket>> {
     sockets.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Where to listen, and for whom.
+/// The listen addresses and the peers that each serves.
 type Places<'a> = BTreeMap<SocketAddr, Vec<&'a PeerSettings>>;
 
 fn places(config: &SpeakerConfig) -> Result<Places<'_>, Error> {
@@ -293,7 +293,7 @@ fn places(config: &SpeakerConfig) -> Result<Places<'_>, Error> {
         if let Some(twin) = twin {
             return Err(Error::SameHost(twin.key(), peer.key()));
         }
-        // Before any socket is touched.
+        // Validate before modifying any socket.
         key_of(peer)?;
     }
     let mut places = Places::new();
@@ -306,13 +306,13 @@ fn places(config: &SpeakerConfig) -> Result<Places<'_>, Error> {
     Ok(places)
 }
 
-/// The addresses that have a key where we listen.
+/// The peer addresses that have a TCP-MD5 key on the listener.
 fn keyed(config: &SpeakerConfig) -> BTreeSet<IpAddr> {
     let keyed = config.peers.iter().filter(|peer| peer.is_awaited() && peer.password.is_some());
     keyed.filter_map(|peer| if let PeerHost::Address(address) = peer.host { Some(address) } else { None }).collect()
 }
 
-/// Whether only one of them can be listened at. Port 0 is another one each time.
+/// Whether two listen addresses conflict. Port 0 never does, as each bind allocates a new port.
 fn overlap(one: &SocketAddr, other: &SocketAddr) -> bool {
     let is_same_end = one.port() == other.port() && one.port() != 0 && one.is_ipv4() == other.is_ipv4();
     is_same_end && (one.ip().is_unspecified() || other.ip().is_unspecified())
@@ -323,10 +323,10 @@ fn overlap(one: &SocketAddr, other: &SocketAddr) -> bool {
 pub(super) struct ListenerKeys(Sockets);
 
 impl ListenerKeys {
-    /// From now on connections of this peer must be signed with this key; those that are made keep theirs.
+    /// Sets the key for new connections from this peer. Existing connections keep their key.
     ///
     /// # Errors
-    /// What the kernel answers.
+    /// Returns the error from `setsockopt`.
     pub(super) fn set(&self, peer: IpAddr, password: &SecretString) -> io::Result<()> {
         let sockets = lock(&self.0);
         let mut of_family = sockets.iter().filter(|(at, _)| at.is_ipv4() == peer.is_ipv4());
@@ -334,7 +334,7 @@ impl ListenerKeys {
     }
 }
 
-/// An unnumbered peer is found by IPv6.
+/// Whether the peer connects over the given IP version. Unnumbered peers use IPv6.
 const fn is_of(peer: &PeerSettings, is_v4: bool) -> bool {
     match peer.host {
         PeerHost::Address(address) => address.is_ipv4() == is_v4,
@@ -342,7 +342,7 @@ const fn is_of(peer: &PeerSettings, is_v4: bool) -> bool {
     }
 }
 
-/// Where to listen for these peers: at the addresses that are their source, if each has one.
+/// The listen addresses for these peers: their source addresses if all have one, otherwise the wildcard address.
 fn ends(peers: &[&PeerSettings], is_v4: bool) -> BTreeSet<IpAddr> {
     let named = |peer: &&PeerSettings| match peer.source {
         LocalEnd::Address(address) => Some(address),
@@ -361,11 +361,11 @@ fn listen(at: SocketAddr, peers: &[&PeerSettings]) -> Result<Socket, Error> {
         .map_err(failed("open the listening socket"))?;
     let prepare = || -> io::Result<()> {
         socket.set_reuse_address(true)?;
-        // RFC 5082 §3: whatever is answered before we know who it is goes with the TTL that every peer takes.
+        // RFC 5082 §3: segments sent before the peer is identified use TTL 255, which every peer accepts.
         if at.is_ipv4() {
             socket.set_ttl_v4(u8::MAX.into())?;
             socket.set_tos_v4(socket::TRAFFIC_CLASS)?;
-            // An address that comes later, by DHCP say, is no reason not to start.
+            // The address may be assigned later, for example by DHCP; that must not prevent startup.
             socket.set_freebind_v4(true)
         } else {
             socket.set_only_v6(true)?;
@@ -384,7 +384,7 @@ fn listen(at: SocketAddr, peers: &[&PeerSettings]) -> Result<Socket, Error> {
         _ => failed("bind the listening socket")(source),
     })?;
     socket.listen(BACKLOG).map_err(|source| match source.kind() {
-        // Two sockets may be bound there while neither listens.
+        // SO_REUSEADDR lets two sockets bind the address, so the conflict may only appear here.
         io::ErrorKind::AddrInUse => Error::PortInUse(at),
         _ => failed("listen")(source),
     })?;
@@ -420,7 +420,7 @@ async fn accept(listener: TcpListener, queues: watch::Receiver<Doors>) {
             }
             Err(error) if is_the_connections(&error) => {}
             Err(error) => {
-                // What is missing (descriptors, memory) comes back; the port does not, if we gave it up.
+                // Keep the socket: descriptor or memory exhaustion is transient, but a released port may be lost.
                 if !std::mem::replace(&mut failing, true) {
                     tracing::warn!(reason = %error, event = "bgp_accept_failed", "failed to accept a BGP connection; retrying");
                 }
@@ -430,7 +430,7 @@ async fn accept(listener: TcpListener, queues: watch::Receiver<Doors>) {
     }
 }
 
-/// accept(2): errors of the network that are those of one connection.
+/// Whether an accept(2) error affects only one connection.
 fn is_the_connections(error: &io::Error) -> bool {
     use io::ErrorKind::{ConnectionAborted, ConnectionReset, HostUnreachable, Interrupted, NetworkDown};
     matches!(error.kind(), ConnectionAborted | ConnectionReset | HostUnreachable | Interrupted | NetworkDown)
@@ -449,12 +449,12 @@ fn show_in(stream: TcpStream, remote: SocketAddr, queues: &Doors) -> Result<(), 
     Err(why)
 }
 
-/// Ends a connection that nothing was said on with this, as far as it can be sent at once.
+/// Rejects a new connection with a NOTIFICATION, without blocking.
 pub(super) fn refuse(stream: &TcpStream, why: &Notification) {
     let bytes = encode(&Outgoing::Notification(why.clone()), &Session::default());
-    // An empty socket has room for it; whether it arrives is the peer's business.
+    // The empty send buffer has room for the message. Delivery is best effort.
     let _ = rustix::net::send(stream, &bytes, rustix::net::SendFlags::DONTWAIT | rustix::net::SendFlags::NOSIGNAL);
     let _ = rustix::net::shutdown(stream, rustix::net::Shutdown::Write);
-    // What was not read when a socket is closed makes the end of it a reset, which may overtake what was said.
+    // Closing a socket with unread data sends a RST, which could discard the NOTIFICATION.
     let _ = rustix::net::recv(stream, &mut [0_u8; 4096], RecvFlags::DONTWAIT);
 }

@@ -1,9 +1,9 @@
 //! Selects the router of an unnumbered peer from the neighbours on a link. Pure; early or repeated calls have no
 //! effect.
 //!
-//! A look-up asks who is there *now*, so that a router that was replaced is found by its new address. It asks thrice:
-//! for router advertisements, for an echo of all routers, for an echo of all nodes. The best kind of answer counts,
-//! and within it there must be one neighbour: whom to peer with is not for us to choose.
+//! Each lookup probes the link again, so that a replaced router is found at its new address. It sends a router
+//! solicitation and echo requests to all routers and all nodes. Responses are ranked, and exactly one neighbour must
+//! have the highest rank; the lookup never picks a peer arbitrarily.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,22 +12,21 @@ use std::time::Duration;
 
 use crate::time::Instant;
 
-/// How long others are waited for after a router has answered.
+/// How long to wait for further responses after the first router responds.
 const SETTLE_TIME: Duration = Duration::from_millis(200);
-/// How long a look-up takes at most: a router answers a solicitation 3.5 s after its last advertisement at the latest
-/// (RFC 4861 §6.2.6).
+/// The lookup timeout. A router answers a solicitation within 3.5 s, including rate limiting (RFC 4861 §6.2.6).
 pub const LIMIT: Duration = Duration::from_millis(3600);
-/// When it is asked again.
+/// The interval between probes.
 const SOLICIT_INTERVAL: Duration = Duration::from_secs(1);
-/// How many neighbours are told apart; others beyond are not heard.
+/// The maximum number of neighbours tracked. Further ones are ignored.
 const MAX_NEIGHBOURS: usize = 32;
 
-/// What was heard of a neighbour.
+/// A message received from a neighbour.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sign {
-    /// It advertises itself as a router, and is a default router for so long.
+    /// A router advertisement.
     Advertisement {
-        /// Zero: it is none.
+        /// The Router Lifetime; zero if the sender is not a default router.
         lifetime: Duration,
     },
     /// It answered an echo request to all routers.
@@ -36,7 +35,7 @@ pub enum Sign {
     NodeEcho,
 }
 
-/// How good an answer is.
+/// The rank of a neighbour, in increasing order of preference.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Rank {
     Node,
@@ -44,12 +43,12 @@ enum Rank {
     DefaultRouter,
 }
 
-/// Why there is no neighbour to talk to.
+/// Why no router was selected.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Unfound {
-    /// Nobody answered.
+    /// No neighbour responded.
     Nobody,
-    /// These did, none better than the others.
+    /// These neighbours share the highest rank.
     Several(Vec<Ipv6Addr>),
 }
 
@@ -75,7 +74,7 @@ impl fmt::Display for Unfound {
 /// The neighbours of one interface, and the look-up under way.
 #[derive(Clone, Debug, Default)]
 pub struct Lookup {
-    /// The default routers that advertised themselves, and until when that holds.
+    /// The advertised default routers and their expiry times.
     advertised: BTreeMap<Ipv6Addr, Instant>,
     search: Option<Search>,
 }
@@ -89,13 +88,13 @@ struct Search {
 }
 
 impl Lookup {
-    /// Begins a look-up; one under way is forgotten.
+    /// Starts a lookup, cancelling any in progress.
     pub fn begin(&mut self, now: Instant) {
         self.advertised.retain(|_, until| *until > now);
         self.search = Some(Search { ask_at: now, settled_at: None, ends_at: now + LIMIT, heard: BTreeMap::new() });
     }
 
-    /// A neighbour was heard. `true`: it advertises itself and was not known to: it may not know us either.
+    /// Records a message. Returns true for a new default router, which may not have discovered this node yet.
     pub fn hear(&mut self, now: Instant, from: Ipv6Addr, sign: Sign) -> bool {
         let is_new = match sign {
             Sign::Advertisement { lifetime } => self.advertised(now, from, lifetime),
@@ -126,25 +125,25 @@ impl Lookup {
         self.advertised.insert(from, now + lifetime).is_none_or(|until| until <= now)
     }
 
-    /// Whether it is time to ask.
+    /// Returns whether probes are due, and if so schedules the next round.
     pub fn ask(&mut self, now: Instant) -> bool {
         let Some(search) = self.search.as_mut().filter(|search| now >= search.ask_at) else { return false };
         search.ask_at = now + SOLICIT_INTERVAL;
         true
     }
 
-    /// What the look-up found, once; then it is over.
+    /// Returns the result once it is available, and ends the lookup.
     pub fn outcome(&mut self, now: Instant) -> Option<Result<Ipv6Addr, Unfound>> {
         let found = self.search.as_ref()?.outcome(now)?;
         self.search = None;
         Some(found)
     }
 
-    /// When to ask, or for the outcome.
+    /// When the next probe or the result is due.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
         let search = self.search.as_ref()?;
-        // Where several have answered nothing is settled before the end.
+        // With several candidates, the lookup runs until its timeout.
         let settled_at = search.settled_at.filter(|_| search.best().1.len() == 1);
         [Some(search.ask_at), settled_at, Some(search.ends_at)].into_iter().flatten().min()
     }
@@ -162,7 +161,7 @@ impl Search {
         }
     }
 
-    /// The best kind of answer, and who gave it.
+    /// The highest rank and the neighbours that have it.
     fn best(&self) -> (Option<Rank>, Vec<Ipv6Addr>) {
         let best = self.heard.values().max().copied();
         (best, self.heard.iter().filter(|(_, standing)| Some(**standing) == best).map(|(&from, _)| from).collect())

@@ -1,35 +1,34 @@
 //! Diagnoses connection timeouts caused by TCP-MD5 (RFC 2385), because the kernel drops segments with a wrong key
 //! silently. Pure.
 //!
-//! The kernel drops a segment whose signature is not what the socket expects where that *arrives*, and counts it
-//! there. What a Linux router (BIRD, FRR) lets this side see, by the scenario `33-md5-verdicts`:
+//! The *receiving* kernel drops and counts segments with an unexpected signature. The table shows the local symptoms
+//! with a Linux router (BIRD, FRR), as verified by the scenario `33-md5-verdicts`:
 //!
-//! | case | connect | our counters | SYN without a key |
+//! | case | connect | local counters | unsigned SYN |
 //! |---|---|---|---|
-//! | the peer has another password | silence | none | silence |
-//! | the peer has none | silence | none | answered |
-//! | the peer has one, we have none | silence | none | (is the attempt itself) |
-//! | nothing listens there | silence: Linux answers no signed SYN | none | refused |
-//! | a firewall drops | silence | none | silence |
-//! | a firewall resets | silence: its RST has no signature | NotFound | refused |
-//! | a firewall refuses by ICMP | refused, or no route to host | none | – |
-//! | down, on our network | no route to host after 3 s (no answer to ARP) | none | – |
-//! | down, behind a router | silence, or what that router says by ICMP | none | silence |
-//! | dials us with another password | (is its attempt) | Failure | silence |
-//! | dials us without one | (is its attempt) | NotFound | answered |
-//! | dials us, who have none, with one | (is its attempt) | Unexpected | – |
+//! | password mismatch | timeout | none | timeout |
+//! | only this node has a password | timeout | none | accepted |
+//! | only the peer has a password | timeout | none | (the attempt itself) |
+//! | port closed | timeout: Linux ignores the signed SYN | none | refused |
+//! | firewall drops | timeout | none | timeout |
+//! | firewall resets | timeout: its RST is unsigned | NotFound | refused |
+//! | firewall rejects with ICMP | refused, or no route to host | none | – |
+//! | peer down, directly connected | no route to host after 3 s (no ARP reply) | none | – |
+//! | peer down, behind a router | timeout, or that router's ICMP error | none | timeout |
+//! | incoming, password mismatch | (the peer's attempt) | Failure | timeout |
+//! | incoming, only this node has a password | (the peer's attempt) | NotFound | accepted |
+//! | incoming, only the peer has a password | (the peer's attempt) | Unexpected | – |
 //!
-//! The last three rows, where the peer dials us, follow from the kernel's rules: the scenario does not try them.
+//! The three incoming cases are derived from the kernel's rules and are not covered by the scenario.
 //!
-//! The counters alone tell little apart where we dial: a second SYN without a signature does. It is sent late in an
-//! attempt that met only silence, says nothing, and is reset as soon as it is answered: no session without its key.
+//! The counters reveal little about outgoing attempts, so an unsigned SYN is sent shortly before an attempt times out.
+//! This probe carries no data and is reset as soon as it connects, so it never yields an unauthenticated session.
 
 use std::fmt;
 
 use super::settings::PeerKey;
 
-/// The TcpExt counters of segments whose signature was not what the socket expects. They count where the bad segment
-/// arrives, for the whole network namespace.
+/// The TcpExt counters of received segments that failed the TCP-MD5 check, for the whole network namespace.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counters {
     /// TCPMD5Failure: signed with another key.
@@ -41,8 +40,7 @@ pub struct Counters {
 }
 
 impl Counters {
-    /// Reads them from the text of `/proc/net/netstat`; one that the kernel does not have counts as 0, and `None` is a
-    /// text without the line.
+    /// Parses `/proc/net/netstat`. Missing counters are 0. Returns `None` if the TcpExt lines are missing or invalid.
     #[must_use]
     pub fn parse(netstat: &str) -> Option<Self> {
         let mut lines = netstat.lines().filter_map(|line| line.strip_prefix("TcpExt: "));
@@ -60,7 +58,7 @@ impl Counters {
         Some(counters)
     }
 
-    /// How far they went since `earlier`.
+    /// The increase since `earlier`.
     #[must_use]
     pub const fn since(self, earlier: Self) -> Self {
         Self {
@@ -71,32 +69,31 @@ impl Counters {
     }
 }
 
-/// How the peer took a SYN that asked for nothing but an answer.
+/// The response to a probe SYN.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// With a SYN of its own.
+    /// A SYN-ACK.
     Accepted,
-    /// With a reset, or a firewall did.
+    /// A RST from the peer or a firewall.
     Refused,
-    /// With nothing.
+    /// No response before the timeout.
     Silence,
 }
 
-/// What is known about an attempt to connect that found only silence.
+/// Diagnostic data for a connection attempt that got no response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Evidence {
     /// Whether there is a password for the peer.
     pub has_password: bool,
-    /// How far the counters went during the attempt.
+    /// The increase of the counters during the attempt.
     pub counters: Counters,
-    /// What became of a SYN without a signature; `None`: none was sent, or nothing is known.
+    /// The response to an unsigned SYN, or `None` if none was sent or the result is unknown.
     pub unsigned: Option<Answer>,
-    /// Other peers, with a password as this one or without as this one, of whom nothing was heard at the same time:
-    /// the counters may be theirs.
+    /// Other peers with the same `has_password` that were also unresponsive and may account for the counters.
     pub others: Vec<PeerKey>,
 }
 
-/// What that means, for the operator.
+/// Formats the diagnosis for the operator.
 impl fmt::Display for Evidence {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("MD5: ")?;
@@ -120,7 +117,7 @@ impl fmt::Display for Evidence {
 impl Evidence {
     fn counted(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Counters { failure, not_found, unexpected } = self.counters;
-        // What cannot be this peer's is not told of it.
+        // Omit counters that cannot apply to this peer.
         let seen = match self.has_password {
             true => [(failure, "signed with another password"), (not_found, "without a signature")],
             false => [(unexpected, "with a signature"), (0, "")],
@@ -134,7 +131,7 @@ impl Evidence {
         Ok(())
     }
 
-    /// The counters are those of the whole network namespace.
+    /// Lists all possible senders, because the counters cover the whole network namespace.
     fn suspects(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.others.is_empty() {
             return f.write_str("the peer");

@@ -6,8 +6,8 @@
 //!                                           └─► watchdog               one plain thread, resets what is over
 //! ```
 //!
-//! What this does not do: it keeps no received route, and it knows nothing of leases: a route
-//! comes with the end of its entitlement, and no byte keeps it alive beyond that.
+//! The speaker stores no received routes and does not manage leases. Each route carries an expiry time, after which
+//! nothing is sent that would keep the route alive.
 
 use std::collections::BTreeMap;
 
@@ -63,7 +63,7 @@ pub use socket::is_on_our_link;
 #[cfg(feature = "daemon")]
 pub use speaker::{Speaker, SpeakerHandle};
 
-/// Everything the speaker should announce to every peer: the whole state.
+/// The complete set of routes to advertise.
 pub type RouteSet = BTreeMap<IpNetwork, Announcement>;
 
 #[doc(hidden)]

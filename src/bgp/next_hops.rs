@@ -9,24 +9,23 @@ use super::PeerSettings;
 use super::fsm::Negotiated;
 use crate::wire::bgp::NextHop;
 
-/// The addresses of this host by interface, each with its network: first the one that others should know the host by.
+/// This host's addresses and prefix lengths by interface, with the preferred address first.
 pub type HostAddresses = BTreeMap<String, Vec<IpNetwork>>;
 
-/// Our addresses on the network of a session.
+/// The local addresses on a session's link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OwnAddresses {
-    /// Our end.
+    /// The local address of the session.
     pub session: IpAddr,
-    /// One of the other family on the same interface, if there is one.
+    /// An address of the other family on the same interface, if any.
     pub beside: Option<IpAddr>,
-    /// Our link-local one there, where the session is one over IPv6 and the peer on the same link.
+    /// The local link-local address, if the session uses IPv6 and the peer is on-link.
     pub link_local: Option<Ipv6Addr>,
 }
 
 impl OwnAddresses {
-    /// Those on the interface of a session between these ends, so that they are on the network the peer knows us by, and
-    /// no other ones of this host (a container bridge, say). `interface`: the one that the session is bound to, if it is.
-    /// `may_be`: whether an address may be a next hop at all.
+    /// Collects addresses from the session's interface only, because the peer may be unable to reach others, such as a
+    /// container bridge. `interface` is the bound interface, if any; `may_be` selects eligible next hops.
     pub fn beside(
         (local, peer): (IpAddr, IpAddr),
         interface: Option<&str>,
@@ -46,9 +45,8 @@ impl OwnAddresses {
         [Some(self.session), self.beside].into_iter().flatten().find_map(of_family)
     }
 
-    /// RFC 2545 §3: the global address, and behind it the link-local one of a link that is shared with the peer. Where
-    /// the session itself is one of link-local addresses there is only that: a global address of ours may be on no
-    /// network of the peer's, and preferred by it all the same.
+    /// The IPv6 next hop (RFC 2545 §3): the global address, followed by the link-local one if the peer is on-link. A
+    /// link-local session uses only its own address, because the peer might prefer an unreachable global one.
     fn v6(&self) -> Option<NextHop> {
         match (self.find(global), self.link_local) {
             (Some(global), link_local) => Some(NextHop::V6 { global, link_local }),
@@ -58,7 +56,7 @@ impl OwnAddresses {
     }
 }
 
-/// Our link-local address on the link of a session from `local`, if that is one over IPv6 and `peer` is on it too.
+/// The link-local address on the link of `local`, if the session uses IPv6 and `peer` is on-link.
 fn link_local_beside(local: IpAddr, peer: IpAddr, own: &[IpNetwork]) -> Option<Ipv6Addr> {
     let IpAddr::V6(v6) = local else { return None };
     if v6.is_unicast_link_local() {
@@ -81,15 +79,15 @@ pub(super) const fn is_link_local(address: IpAddr) -> bool {
 /// The next hops of a session's routes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NextHops {
-    /// Of IPv4 routes.
+    /// The next hop of IPv4 routes.
     pub v4: Option<NextHop>,
-    /// Of IPv6 routes.
+    /// The next hop of IPv6 routes.
     pub v6: Option<NextHop>,
 }
 
 impl NextHops {
-    /// What the operator says counts before our own addresses. IPv4 routes have an IPv6 next hop where that was agreed
-    /// (RFC 8950), the session runs over IPv6, and the operator gives no IPv4 one.
+    /// Selects the next hops. Configured ones take precedence over local addresses. IPv4 routes use an IPv6 next hop if
+    /// that was negotiated (RFC 8950), the session runs over IPv6, and no IPv4 next hop is configured.
     #[must_use]
     pub fn choose(own: &OwnAddresses, settings: &PeerSettings, negotiated: &Negotiated) -> Self {
         let v6 = match settings.next_hop_v6 {
@@ -109,7 +107,7 @@ impl NextHops {
     }
 }
 
-/// A link-local address means nothing beyond the link.
+/// Returns the address if it is IPv6 and valid beyond the link.
 fn global(address: IpAddr) -> Option<Ipv6Addr> {
     match address {
         IpAddr::V6(v6) => Some(v6).filter(|v6| !v6.is_unicast_link_local()),

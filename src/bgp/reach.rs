@@ -12,37 +12,37 @@ use super::error::Error;
 use super::settings::{PeerSettings, SpeakerConfig};
 use crate::wire::bgp::{Inbox, MAX_LEN, Message, Session, decode};
 
-/// What it came to.
+/// The result of a connection attempt.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Reach {
-    /// The connection was made, and closed without a word.
+    /// The connection succeeded and was closed without sending data.
     Answers {
-        /// Our end.
+        /// The local address of the connection.
         from: SocketAddr,
-        /// The peer's AS, by its OPEN: most do not wait for ours.
+        /// The AS number from the peer's OPEN, which most routers send without waiting.
         asn: Option<u32>,
     },
     /// The peer closed the connection at once.
     Closes,
-    /// It said why: the NOTIFICATION in words.
+    /// The peer sent a NOTIFICATION, given as text.
     Rejects(String),
-    /// It was refused.
+    /// The connection was refused.
     Refused,
-    /// Nobody answered in time.
+    /// No response before the timeout.
     Silent,
-    /// Nobody can: the peer is on no network of this node, and our packets pass no router.
+    /// The peer is not directly connected, and the TTL settings allow only one hop.
     OutOfReach,
-    /// The kernel found no way, in its words.
+    /// The connection failed with this OS error.
     Failed(String),
 }
 
-/// How long a peer may take for its first word.
+/// How long to wait for the peer's first message.
 const FIRST_MESSAGE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Connects to a peer at an address as a session would: from the same end, with the same key and TTL.
+/// Connects to a peer with the same source address, key and TTL as a session.
 ///
 /// # Errors
-/// When the socket cannot be made so: no such source, a kernel without TCP-MD5.
+/// Fails if the socket cannot be configured, for example if the source address or TCP-MD5 is unavailable.
 pub async fn reach(peer: &PeerSettings, config: &SpeakerConfig, limit: Duration) -> Result<Reach, Error> {
     let target = peer.target(config);
     if target.is_out_of_reach() {

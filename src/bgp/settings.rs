@@ -12,74 +12,75 @@ use crate::bfd::BfdSettings;
 use crate::vip::{Attributes, PeerHost};
 use crate::wire::bgp::Family;
 
-/// What the speaker must know.
+/// The configuration of the speaker.
 #[derive(Clone, Debug)]
 pub struct SpeakerConfig {
-    /// Our AS.
+    /// The local AS number.
     pub local_as: u32,
-    /// Our BGP Identifier.
+    /// The local BGP Identifier.
     pub router_id: Ipv4Addr,
-    /// The hold time we propose: 0, or 3 s and more, in whole seconds.
+    /// The proposed hold time in whole seconds: 0 or at least 3.
     pub hold_time: Duration,
-    /// The longest interval of KEEPALIVEs.
+    /// The maximum interval between KEEPALIVEs.
     pub keepalive: Duration,
-    /// The port at which peers may dial us; 0: any that is free.
+    /// The port for incoming connections. Zero selects a free port.
     pub listen_port: u16,
-    /// Whom to talk to.
+    /// The configured peers.
     pub peers: Vec<PeerSettings>,
 }
 
 /// The passwords that changed since the start, by peer.
 pub type Passwords = BTreeMap<PeerKey, SecretString>;
 
-/// One peer.
+/// The configuration of a peer.
 #[derive(Clone, Debug)]
 pub struct PeerSettings {
-    /// Where it is.
+    /// The peer's address, or its interface if unnumbered.
     pub host: PeerHost,
-    /// Its port.
+    /// The peer's TCP port.
     pub port: u16,
-    /// Its AS; `None`: any but ours.
+    /// The expected peer AS. `None` accepts any external AS.
     pub asn: Option<u32>,
-    /// What the operator calls it, for logs and status.
+    /// A description for logs and status.
     pub description: Option<String>,
-    /// The TCP-MD5 key (RFC 2385) at first, 1 to 80 bytes.
+    /// The initial TCP-MD5 key (RFC 2385), 1 to 80 bytes.
     pub password: Option<SecretString>,
-    /// The file it is from. Whoever follows that says when the password changes.
+    /// The file that the password was read from. The caller watches it and reports changes.
     pub password_file: Option<PathBuf>,
-    /// How far away it is.
+    /// The TTL policy: default, multihop or GTSM.
     pub hops: Hops,
-    /// Who dials.
+    /// Which side initiates the connection.
     pub connect: Connect,
-    /// Our end of the connection.
+    /// The source address or interface.
     pub source: LocalEnd,
-    /// Addresses that are never our end nor a next hop: the VIPs. Those announced are avoided anyway.
+    /// VIPs, which are never used as source address or next hop. Advertised addresses are always excluded.
     pub avoid_source: Vec<IpAddr>,
-    /// The families we offer.
+    /// The address families advertised in the OPEN.
     pub families: BTreeSet<Family>,
-    /// Whether a peer that does not carry all of them is refused (RFC 5492 §5).
+    /// Whether to reject a peer that does not support all of `families` (RFC 5492 §5).
     pub require_families: bool,
     /// Whether we offer IPv4 routes with an IPv6 next hop (RFC 8950).
     pub extended_next_hop: bool,
-    /// The next hop of IPv4 routes, whatever the session runs over; `None`: our end of it, or the address beside it.
+    /// The next hop of IPv4 routes, regardless of transport. `None` uses the session's local address or another address
+    /// on its interface.
     pub next_hop_v4: Option<Ipv4Addr>,
     /// The next hop of IPv6 routes, as above.
     pub next_hop_v6: Option<Ipv6Addr>,
-    /// What its routes carry besides; what a VIP says itself counts before this.
+    /// Additional path attributes. Those of a VIP take precedence.
     pub attributes: Attributes,
-    /// Detection of a dead path (RFC 5880); `None`: the hold time alone.
+    /// BFD parameters (RFC 5880). With `None`, failure detection relies on the hold timer.
     pub bfd: Option<BfdSettings>,
-    /// What the peer's operator reads when we leave (RFC 9003); `None`: the text of the order to stop.
+    /// The Shutdown Communication (RFC 9003). `None` uses the text of the stop request.
     pub shutdown_text: Option<String>,
-    /// How long routes carry the community GRACEFUL_SHUTDOWN (RFC 8326) before they are withdrawn when we leave.
+    /// How long routes carry the GRACEFUL_SHUTDOWN community (RFC 8326) before they are withdrawn on shutdown.
     pub graceful_shutdown: Option<Duration>,
-    /// Whether a loopback address may be a next hop: only where the peer is on this host, as in tests.
+    /// Allows a loopback next hop. Only useful for peers on this host, as in tests.
     pub loopback_next_hop: bool,
 }
 
 impl PeerSettings {
-    /// A peer that we dial, with nothing special about it. A session with an unnumbered one runs over IPv6, so its IPv4
-    /// routes have an IPv6 next hop.
+    /// Creates an active peer with default settings. Unnumbered sessions run over IPv6, so they enable extended next
+    /// hop encoding for IPv4 routes.
     #[must_use]
     pub fn new(host: PeerHost, port: u16, asn: Option<u32>) -> Self {
         let extended_next_hop = matches!(host, PeerHost::Interface(_));
@@ -107,8 +108,8 @@ impl PeerSettings {
         }
     }
 
-    /// Whether a session made with these would be the same one: all but what is taken up as it goes. Passwords are, from
-    /// one to another.
+    /// Whether all settings that require a session reset are equal. Adding or removing a password requires a reset;
+    /// changing one is handled by rotation.
     pub(super) fn makes_same_session_as(&self, other: &Self) -> bool {
         let parts = |peer: &Self| {
             let Self {
@@ -140,7 +141,7 @@ impl PeerSettings {
         parts(self) == parts(other)
     }
 
-    /// Whether what is taken up as a session goes is the same; which addresses it must not use shows nowhere.
+    /// Whether the settings applied in place are equal. `avoid_source` is ignored, as it is not externally visible.
     pub(super) fn goes_on_as(&self, other: &Self) -> bool {
         let parts = |peer: &Self| {
             let Self { description, attributes, shutdown_text, graceful_shutdown, .. } = peer.clone();
@@ -150,31 +151,31 @@ impl PeerSettings {
         parts(self) == parts(other) && password(self) == password(other)
     }
 
-    /// What names this peer.
+    /// The key that identifies this peer.
     #[must_use]
     pub fn key(&self) -> PeerKey {
         PeerKey { host: self.host.clone(), port: self.port }
     }
 
-    /// What messages call it.
+    /// The peer's name in messages.
     #[must_use]
     pub fn name(&self) -> String {
         self.key().to_string()
     }
 
-    /// What the operator calls it, as a field of log lines.
+    /// The configured description, for use as a log field.
     #[must_use]
     pub fn description(&self) -> Option<&str> {
         self.description.as_deref()
     }
 }
 
-/// What names a peer: where it is, and its port.
+/// Identifies a peer by host and port.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PeerKey {
-    /// Where it is.
+    /// The peer's address, or its interface if unnumbered.
     pub host: PeerHost,
-    /// Its port.
+    /// The peer's TCP port.
     pub port: u16,
 }
 
@@ -190,43 +191,43 @@ impl fmt::Display for PeerKey {
     }
 }
 
-/// How far away a peer is.
+/// The TTL policy: default, multihop or GTSM.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Hops {
-    /// TTL 1 to other ASes (RFC 4271 §5.1.3), 64 within our own.
+    /// TTL 1 for eBGP (RFC 4271 §5.1.3) and 64 for iBGP.
     #[default]
     Default,
-    /// Routers stand between us and another AS.
+    /// Multihop eBGP.
     Multihop,
-    /// GTSM (RFC 5082): at most so many hops, 1 is the same network. We send 255, and what arrives with less than
-    /// 256 - hops is dropped.
+    /// GTSM (RFC 5082) with this maximum hop count, where 1 means directly connected. Packets are sent with TTL 255,
+    /// and those received with less than 256 - hops are dropped.
     Security(u8),
 }
 
 impl Hops {
-    /// As a word for yes or no has it.
+    /// Converts a boolean multihop option.
     #[must_use]
     pub const fn multihop(is_on: bool) -> Self {
         if is_on { Self::Multihop } else { Self::Default }
     }
 }
 
-/// Who makes the connection.
+/// Which side initiates the connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Connect {
-    /// We dial.
+    /// Only initiate connections.
     #[default]
     Active,
-    /// The peer dials.
+    /// Only accept connections.
     Passive,
-    /// Either; of two connections one stays (RFC 4271 §6.8).
+    /// Initiate and accept connections, resolving collisions (RFC 4271 §6.8).
     Both,
 }
 
 /// The local end of a session.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum LocalEnd {
-    /// Whatever the kernel takes, but never a VIP.
+    /// The source address that the kernel selects, but never a VIP.
     #[default]
     Any,
     /// This address.

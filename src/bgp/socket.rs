@@ -1,7 +1,7 @@
 //! Creates, configures and connects the TCP socket of a session.
 //!
-//! Every option is set before the SYN goes out, and any that fails ends the attempt: a session without its key, its
-//! TTL or its source would be another session than the one asked for.
+//! All options are set before the SYN is sent, and any failure aborts the attempt, so that a session never runs without
+//! its configured key, TTL or source address.
 
 use std::io;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr, SocketAddrV6, UdpSocket};
@@ -17,12 +17,11 @@ use super::settings::{LocalEnd, PeerKey};
 use crate::net::primary_name;
 use crate::sockopt::{self, LocalAddress};
 
-/// Internet control, CS6: what routers give BGP.
+/// DSCP CS6 (internetwork control), which routers use for BGP.
 pub(super) const TRAFFIC_CLASS: u32 = 0xc0;
 
-/// TCP keepalive (RFC 9293 §3.8.4): after this silence the peer's kernel is asked whether it is there, and again at the
-/// interval. Nothing else asks with hold time 0, or while the peer's OPEN is awaited. How long it may stay silent is
-/// what [`set_user_timeout`] says: with that set, Linux counts the time instead of the probes.
+/// TCP keepalive (RFC 9293 §3.8.4), the only liveness probe with a zero hold time or in OpenSent. The limit comes from
+/// [`set_user_timeout`], which Linux applies instead of the probe count.
 const KEEPALIVE: TcpKeepalive =
     TcpKeepalive::new().with_time(Duration::from_secs(10)).with_interval(Duration::from_secs(5));
 
@@ -33,19 +32,19 @@ pub struct Target {
     pub peer: SocketAddr,
     /// The TCP-MD5 key.
     pub password: Option<SecretString>,
-    /// TTL or hop limit of what we send.
+    /// The TTL or hop limit of sent packets.
     pub ttl: u8,
-    /// The lowest with which anything may arrive (GTSM, RFC 5082).
+    /// The minimum TTL of received packets (GTSM, RFC 5082).
     pub lowest_ttl: Option<u8>,
-    /// Our end.
+    /// The source address or interface.
     pub source: LocalEnd,
 }
 
 impl Target {
-    /// A connection under way: writable once it is made or has failed. Must be called inside a tokio runtime.
+    /// Starts connecting. The stream becomes writable on success or failure. Must be called inside a tokio runtime.
     ///
     /// # Errors
-    /// The step that failed.
+    /// Returns an error that names the failed operation.
     pub fn connect(&self, is_vip: &dyn Fn(IpAddr) -> bool) -> Result<TcpStream, Error> {
         let socket = self.socket()?;
         if let LocalEnd::Interface(name) = &self.source {
@@ -66,10 +65,10 @@ impl Target {
         TcpStream::from_std(socket.into()).map_err(|e| self.failed("register the socket", e))
     }
 
-    /// The two ends that a connection made now would have; their ports mean nothing.
+    /// The local and remote addresses that a new connection would use. The ports are not meaningful.
     ///
     /// # Errors
-    /// The step that failed.
+    /// Returns an error that names the failed operation.
     pub fn ends(&self, is_vip: &dyn Fn(IpAddr) -> bool) -> Result<(SocketAddr, SocketAddr), Error> {
         let local = match self.source_address(is_vip)? {
             Some(address) => address,
@@ -83,37 +82,36 @@ impl Target {
         Ok((local, remote))
     }
 
-    /// Checks that the kernel takes the key of this peer, if there is one (fail closed).
+    /// Checks that the kernel accepts the peer's TCP-MD5 key, if any (fail closed).
     ///
     /// # Errors
-    /// When it does not.
+    /// Fails if the socket cannot be configured with the key.
     pub fn probe(&self) -> Result<(), Error> {
         if self.password.is_some() { self.socket().map(|_| ()) } else { Ok(()) }
     }
 
-    /// Whether the peer is on no network of this node, while our packets get past no router (TTL 1), or its must not.
+    /// Whether the peer is not directly connected although TTL 1 or GTSM limits the session to one hop.
     #[must_use]
     pub fn is_out_of_reach(&self) -> bool {
         (self.ttl == 1 || self.lowest_ttl == Some(u8::MAX)) && is_on_our_link(self.peer.ip()).is_ok_and(|is| !is)
     }
 
-    /// Gives a connection that the peer made the options of one that we make. Its key, if there is one, it has from
-    /// the socket that listened.
+    /// Applies the session's socket options to an accepted connection, which inherits its key from the listener.
     ///
     /// # Errors
-    /// The step that failed.
+    /// Returns an error that names the failed operation.
     pub fn adopt(&self, stream: &TcpStream) -> Result<(), Error> {
         let socket = SockRef::from(stream);
         self.set_options(&socket)
     }
 
-    /// A socket of the peer's family with all its options, bound to nothing.
+    /// Creates an unbound socket of the peer's address family, with all options set.
     fn socket(&self) -> Result<Socket, Error> {
         let domain = Domain::for_address(self.peer);
         let socket = Socket::new(domain, Type::STREAM.nonblocking().cloexec(), Some(Protocol::TCP))
             .map_err(|e| self.failed("open a socket", e))?;
         if self.peer.is_ipv6() {
-            // A v4-mapped peer would slip past the key, which is set for the pure address.
+            // An IPv4-mapped peer address would bypass the key, which is set for the native address.
             socket.set_only_v6(true).map_err(|e| self.failed("set IPv6 only", e))?;
         }
         self.set_options(&socket)?;
@@ -160,7 +158,7 @@ impl Target {
         Ok(SocketAddrV6::new(*v6.ip(), v6.port(), 0, scope).into())
     }
 
-    /// The address to bind to; `None` leaves it to the kernel, which then takes no VIP.
+    /// The address to bind to, or `None` if the kernel's choice is not a VIP.
     fn source_address(&self, is_vip: &dyn Fn(IpAddr) -> bool) -> Result<Option<IpAddr>, Error> {
         let peer = self.peer.ip();
         if let LocalEnd::Address(address) = self.source {
@@ -177,7 +175,7 @@ impl Target {
         };
         let addresses = sockopt::local_addresses().map_err(|e| self.failed("list the addresses of this node", e))?;
         let mut others: Vec<_> = addresses.into_iter().filter(|local| self.may_use(local, is_vip)).collect();
-        // On the peer's own subnet first, where the peer needs no route to our next hop; those of `lo` last.
+        // Prefer the peer's subnet, where it needs no route to the next hop. Addresses on `lo` come last.
         others.sort_by_key(|local| (!is_on_link(local, peer), local.interface == "lo"));
         let reaches = |local: &LocalAddress| self.route_from(Some(local.address)).is_ok();
         match others.iter().find(|local| reaches(local)) {
@@ -198,7 +196,7 @@ impl Target {
         scope && on_interface && local.address.is_ipv4() == self.peer.is_ipv4() && !is_vip(local.address)
     }
 
-    /// The source the kernel takes towards the peer, from `source` if given. Connecting a UDP socket sends nothing.
+    /// The kernel's source address for the peer, bound to `source` if given. Connecting a UDP socket sends nothing.
     fn route_from(&self, source: Option<IpAddr>) -> io::Result<IpAddr> {
         let udp = Socket::new(Domain::for_address(self.peer), Type::DGRAM.cloexec(), Some(Protocol::UDP))?;
         if let LocalEnd::Interface(name) = &self.source {
@@ -217,10 +215,10 @@ impl Target {
     }
 }
 
-/// Whether an address is on a network of this node.
+/// Whether the address is on a directly connected network.
 ///
 /// # Errors
-/// When the kernel does not list its addresses.
+/// Fails if the local addresses cannot be listed.
 pub fn is_on_our_link(address: IpAddr) -> io::Result<bool> {
     Ok(sockopt::local_addresses()?.iter().any(|local| is_on_link(local, address)))
 }
@@ -235,12 +233,11 @@ pub(super) fn interface_index(name: &str) -> io::Result<u32> {
     Ok(rustix::net::netdevice::name_to_index(&udp, &primary_name(name))?)
 }
 
-/// Sets how long the peer may leave bytes unacknowledged before the kernel gives the connection up. Only for one that
-/// is made: Linux takes the time for that of the SYN too, and a silent peer would end as an error of the kernel's
-/// instead of our own limit, after which the MD5 counters are asked.
+/// Sets TCP_USER_TIMEOUT, the time that data may stay unacknowledged. Call this only once connected: Linux also applies
+/// it to the SYN, which would preempt the connect timeout and its TCP-MD5 diagnostics.
 ///
 /// # Errors
-/// What the kernel answers.
+/// Returns the error from `setsockopt`.
 pub fn set_user_timeout(stream: &TcpStream, timeout: Duration) -> io::Result<()> {
     SockRef::from(stream).set_tcp_user_timeout(Some(timeout))
 }

@@ -25,17 +25,16 @@ use crate::time::Instant;
 use crate::vip::PeerHost;
 use supervisor::Supervisor;
 
-/// TTL where none is asked for: an eBGP peer is one hop away (RFC 4271 §5.1.3), one in our own AS may be anywhere.
+/// Default TTLs: an eBGP peer is one hop away (RFC 4271 §5.1.3), while an iBGP peer may be at any distance.
 const TTL_EBGP: u8 = 1;
 const TTL_IBGP: u8 = 64;
-/// kube-vip's.
+/// The multihop TTL, as in kube-vip.
 pub(super) const TTL_MULTIHOP: u8 = 50;
 
-/// Changes of the configuration that wait for the speaker. Whoever asks for one waits for its answer, so there is room
-/// for one; a second asker waits for the first.
+/// The capacity of the reconfiguration queue. One slot suffices, as callers await the result; others wait their turn.
 const COMMAND_QUEUE: usize = 1;
 
-/// All peers, ready to be dialled or waited for.
+/// A configured BGP speaker, ready to run.
 #[derive(Debug)]
 pub struct Speaker {
     supervisor: Supervisor,
@@ -43,14 +42,14 @@ pub struct Speaker {
     stop: watch::Receiver<Option<StopOrder>>,
 }
 
-/// Another configuration, and who waits for what becomes of it.
+/// A reconfiguration request and its reply channel.
 #[derive(Debug)]
 struct Command {
     config: SpeakerConfig,
     answer: oneshot::Sender<Result<Changes, Error>>,
 }
 
-/// What the rest of the program holds of a running speaker. When the last one is dropped the speaker stops.
+/// A handle to a running speaker. The speaker stops when the last handle is dropped.
 #[derive(Clone, Debug)]
 pub struct SpeakerHandle {
     config: watch::Receiver<SpeakerConfig>,
@@ -63,80 +62,79 @@ pub struct SpeakerHandle {
 }
 
 impl SpeakerHandle {
-    /// How each peer stands: those of the configuration, and removed ones until they are gone. Hold no borrow of it
-    /// while sending a set of routes: a peer that takes routes up writes its status in between.
+    /// Subscribes to the status of all peers, including removed ones that are still shutting down. Do not hold a borrow
+    /// while publishing routes: peers write their status while borrowing the routes, so this could deadlock.
     #[must_use]
     pub fn status(&self) -> watch::Receiver<BTreeMap<PeerKey, PeerStatus>> {
         self.statuses.subscribe()
     }
 
-    /// The configuration that is in force.
+    /// Subscribes to the active configuration.
     #[must_use]
     pub fn config(&self) -> watch::Receiver<SpeakerConfig> {
         self.config.clone()
     }
 
-    /// The longest graceful shutdown of all peers: sessions end that much later.
+    /// The longest graceful shutdown period of any peer, which adds to the shutdown time.
     #[must_use]
     pub fn graceful_shutdown(&self) -> Duration {
         self.config.borrow().peers.iter().filter_map(|peer| peer.graceful_shutdown).max().unwrap_or_default()
     }
 
-    /// Where peers may dial us; nowhere, unless one of them is to.
+    /// The listen addresses. Empty if no peer accepts incoming connections.
     #[must_use]
     pub fn listens_at(&self) -> Vec<SocketAddr> {
         self.listens_at.borrow().clone()
     }
 
-    /// Gives a peer another password, 1 to 80 bytes. An attempt to connect gives way to one with it. A session goes on
-    /// until the peer takes the new password, which it is asked by a connection that is reset at once, and is then made
-    /// anew (Cease 6/6). A peer that had no password keeps none.
+    /// Changes a peer's password (1 to 80 bytes). A connection attempt is restarted with it. An existing session
+    /// continues until a TCP probe shows that the peer accepts the new password, and is then reset (Cease 6/6). Has no
+    /// effect on a peer without a password.
     pub fn change_password(&self, peer: &PeerKey, password: SecretString) {
         self.passwords.send_modify(|passwords| {
             passwords.insert(peer.clone(), password);
         });
     }
 
-    /// A configuration with the passwords that [`SpeakerHandle::change_password`] gave its peers since it was made, for one
-    /// that is not to change them.
+    /// Copies the passwords set by [`SpeakerHandle::change_password`] into `config`, so that applying it keeps them.
     #[must_use]
     pub fn with_passwords_of_now(&self, config: SpeakerConfig) -> SpeakerConfig {
         supervisor::with_passwords(config, &self.passwords.borrow())
     }
 
-    /// Changes the peers of the running speaker to those of `config`, and what else is in it. Peers are told apart by
-    /// their keys; what becomes of each is in the answer, and begins with it. One that is equal is not touched, nor its
-    /// BFD session. A removed one has its routes withdrawn and is told Cease 6/3, after its graceful shutdown where it
-    /// has one; another local AS, router ID, hold time or keepalive makes all sessions anew.
+    /// Applies `config` to the running speaker and returns the changes, which complete asynchronously. Peers are
+    /// matched by key. Unchanged peers keep their BGP and BFD sessions. Removed peers receive withdrawals and Cease
+    /// 6/3, after any graceful shutdown period. Changing the local AS, router ID, hold time or keepalive interval
+    /// resets all sessions.
     ///
     /// # Errors
-    /// What is wrong with it: nothing was changed then.
+    /// Fails if the configuration cannot be applied, in which case nothing changes.
     pub async fn set_peers(&self, config: SpeakerConfig) -> Result<Changes, Error> {
         let (answer, answered) = oneshot::channel();
         self.orders.send(Command { config, answer }).await.map_err(|_| Error::Ending)?;
         answered.await.map_err(|_| Error::Ending)?
     }
 
-    /// Whether routes are announced as about to go (RFC 8326) to the peers that have a graceful shutdown, for as long as
-    /// this holds: they are to take any other path while this one still works. The sessions stay.
+    /// Sets whether routes carry GRACEFUL_SHUTDOWN (RFC 8326) for peers that have it enabled, so that they move to
+    /// another path while this one still works. The sessions stay up.
     pub fn mark_about_to_go(&self, marked: bool) {
         publish::set(&self.marked, marked);
     }
 
-    /// Ends all sessions in good order: withdraw, deliver, Cease 6/2 with this text (RFC 9003), close. What is not
-    /// done by `deadline` is cut. [`Speaker::run`] returns then. Peers with a graceful shutdown
-    /// ([`PeerSettings::graceful_shutdown`]) have that first, and so much more time.
+    /// Shuts down all sessions: delivers withdrawals, sends Cease 6/2 with `text` (RFC 9003) and closes. Connections
+    /// still open at `deadline` are dropped, and [`Speaker::run`] returns. A peer's [`PeerSettings::graceful_shutdown`]
+    /// period runs first and extends its deadline.
     pub fn stop(&self, text: impl Into<String>, deadline: Instant) {
         self.stop.send_replace(Some(StopOrder { text: text.into(), deadline }));
     }
 }
 
 impl Speaker {
-    /// Checks what can be checked without a peer: the timers, the source addresses, that the kernel takes every
-    /// password. Listens, where a peer may dial us. Starts the watchdog's thread, and BFD's where a peer has it.
+    /// Validates the timers, source addresses and TCP-MD5 keys, and starts the watchdog thread. Also binds the listener
+    /// and starts the BFD thread if any peer needs them.
     ///
     /// # Errors
-    /// The first thing that is wrong.
+    /// Returns the first validation or setup error.
     pub fn new(mut config: SpeakerConfig) -> Result<(Self, SpeakerHandle), Error> {
         config.check()?;
         let listener = Listener::bind(&config)?;
@@ -157,12 +155,11 @@ impl Speaker {
         Ok((Self { supervisor, orders: ordered, stop: stopped }, handle))
     }
 
-    /// Dials all peers and tells them `routes` until it is told to stop. If the sender of `routes` is dropped nobody
-    /// vouches for them any more: they are withdrawn. Next hops follow `addresses`, those of this host, while sessions
-    /// stand.
+    /// Runs all peers and advertises `routes` until stopped. If the sender of `routes` is dropped, the routes are no
+    /// longer maintained and are withdrawn. Next hops track the host's `addresses` without session resets.
     ///
     /// # Errors
-    /// When the kernel gives no timer for a peer, or the runtime does not take the sockets; no peer was dialled then.
+    /// Fails, before connecting to any peer, if a timer cannot be created or a socket cannot be registered.
     pub async fn run(
         self,
         routes: watch::Receiver<RouteSet>,
@@ -174,11 +171,11 @@ impl Speaker {
         while !(leaving && supervisor.is_idle()) {
             tokio::select! {
                 biased;
-                // Ordered, or nobody is left who could: the peers see it themselves.
+                // A stop was requested or all handles were dropped. The peers watch the same channel.
                 _ = stop.changed(), if !leaving => leaving = true,
                 ended = supervisor.ended() => supervisor.take_over(ended, leaving),
                 Some(Command { config, answer }) = orders.recv(), if !leaving => {
-                    // Who asked may have given up.
+                    // The requester may have been cancelled.
                     let _ = answer.send(supervisor.change(config).await);
                 }
             }
@@ -188,14 +185,14 @@ impl Speaker {
 }
 
 impl SpeakerConfig {
-    /// Settles what follows from something else, and checks what can be checked without a peer.
+    /// Fills in derived settings and validates the configuration locally.
     fn check(&mut self) -> Result<(), Error> {
         let seconds = self.hold_time.as_secs();
         if matches!(seconds, 1 | 2) || seconds > u16::MAX.into() || self.hold_time.subsec_nanos() != 0 {
             return Err(Error::HoldTime(seconds));
         }
         for peer in &mut self.peers {
-            // An unnumbered peer is on its interface, and so is our end.
+            // An unnumbered peer's interface is also the source interface.
             if let PeerHost::Interface(name) = &peer.host {
                 peer.source = LocalEnd::Interface(name.clone());
             }
@@ -229,7 +226,7 @@ impl PeerSettings {
     pub(super) fn target(&self, config: &SpeakerConfig) -> Target {
         let address = match self.host {
             PeerHost::Address(address) => address,
-            // Until its own is found; of the right family and scope for what is checked before.
+            // A placeholder until discovery, with the right family and scope for validation.
             PeerHost::Interface(_) => IpAddr::V6(Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0)),
         };
         let ttl = match self.hops {

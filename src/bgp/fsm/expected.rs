@@ -4,8 +4,8 @@ use super::StateName;
 use crate::wire::bgp::{MessageType, Notification, error};
 
 impl StateName {
-    /// What a peer is told that sends a message of this type in this state, whatever is in it (RFC 4271 §8.2.2, RFC
-    /// 6608 §4); `None`: the message is expected, or there is nobody to tell.
+    /// Returns the FSM Error for a message type that is unexpected in this state, regardless of content (RFC 4271
+    /// §8.2.2, RFC 6608 §4). Returns `None` if the type is expected or there is no connection.
     #[must_use]
     pub fn refusal(self, kind: MessageType) -> Option<Notification> {
         use MessageType::{Keepalive, Notification as Goodbye, Open, RouteRefresh, Update};

@@ -7,14 +7,15 @@
 //!                                └───────────────────────────┘
 //! ```
 //!
-//! [`Fsm`] is the machine of one connection; [`Peering`] has the two that a peer may have, and alone decides which of
-//! them stays (RFC 4271 §6.8).
+//! [`Fsm`] is the state machine of one connection. [`Peering`] holds one for each direction and resolves connection
+//! collisions (RFC 4271 §6.8).
 //!
-//! The contract: after every call take all actions and carry them out in order; call `handle_timeout` at the deadline.
-//! An early or repeated call does nothing. A side has at most one connection: [`Action::Dial`] asks for it, or it is
-//! admitted ([`Peering::admission`]); [`Action::Close`] ends it, and no input of an ended connection may come after.
+//! After every call, the driver must drain the actions and execute them in order. It calls `handle_timeout` at the
+//! deadline; early or repeated calls have no effect. Each side has at most one connection, requested by
+//! [`Action::Dial`] or accepted through [`Peering::admission`]. After [`Action::Close`], the driver must not deliver
+//! further input from that connection.
 //!
-//! What this does not do: it knows no route.
+//! The state machine does not handle routes.
 
 mod expected;
 mod negotiation;
@@ -38,45 +39,45 @@ use crate::backoff::{Backoff, Jitter};
 use crate::time::Instant;
 use crate::wire::bgp::{Family, Message, Notification, Outgoing, Session};
 
-/// How long an attempt to connect may last. A lost SYN is sent again after 1 s and 3 s: two losses are survived.
+/// The TCP connect timeout. SYNs are retransmitted after 1 s and 3 s, so this tolerates two losses.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long the peer may take for its OPEN (RFC 4271 §8.2.2: "4 minutes is suggested"); and, without a hold time, to
-/// confirm ours, or one that sends its OPEN and nothing else would hold us for ever.
+/// The hold timer in OpenSent (RFC 4271 §8.2.2: "4 minutes is suggested"). It also applies in OpenConfirm with a zero
+/// hold time, where a peer that sends only an OPEN would otherwise stall the session indefinitely.
 pub const OPEN_TIMEOUT: Duration = Duration::from_secs(240);
 
-/// A session that lasted this long starts the back-off anew. A shorter one does not, or a peer that refuses us just
-/// after Established would be dialled without a pause.
+/// The session uptime that resets the backoff. Resetting it earlier would cause a tight reconnect loop with a peer that
+/// closes the session right after Established.
 pub const STABLE_AFTER: Duration = Duration::from_secs(10);
 
-/// How long a peer without a hold time may take no byte (RFC 9687). With a hold time it is that: a peer that read
-/// nothing for so long has heard none of our KEEPALIVEs.
+/// The SendHoldTime (RFC 9687) if the hold time is zero. Otherwise the hold time is used, because a peer that has not
+/// read for that long has missed every KEEPALIVE.
 pub const SEND_HOLD_WITHOUT_HOLD: Duration = Duration::from_secs(90);
 
-/// What this machine must know about itself and its peer.
+/// The session parameters of the state machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// Our AS.
+    /// The local AS number.
     pub local_as: u32,
-    /// Our BGP Identifier.
+    /// The local BGP Identifier.
     pub router_id: Ipv4Addr,
-    /// The AS the peer must have; `None`: any but ours.
+    /// The expected peer AS. `None` accepts any external AS.
     pub peer_as: Option<u32>,
-    /// The hold time we propose, in seconds: 0 (none), or 3 and more.
+    /// The proposed hold time in seconds: 0 (disabled) or at least 3.
     pub hold_time: u16,
     /// The longest interval between two KEEPALIVEs; a third of the negotiated hold time if that is shorter.
     pub keepalive: Duration,
-    /// The families we offer.
+    /// The address families advertised in the OPEN.
     pub families: BTreeSet<Family>,
-    /// Whether the peer must carry all of them (RFC 5492 §5).
+    /// Whether to reject a peer that does not support all of `families` (RFC 5492 §5).
     pub require_families: bool,
     /// Whether we offer IPv4 routes with an IPv6 next hop (RFC 8950).
     pub extended_next_hop: bool,
-    /// What the jitter is made from.
+    /// The seed for timer jitter.
     pub seed: u64,
 }
 
-/// Where the session stands, with the timers that run there.
+/// The session state and its timers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum State {
     /// No connection.
@@ -84,32 +85,32 @@ pub enum State {
         /// When the next attempt is due; `None` until started, and after a stop.
         retry_at: Option<Instant>,
     },
-    /// The peer may make a connection.
+    /// Waiting for an incoming connection.
     Active,
-    /// A connection is being made.
+    /// An outgoing connection attempt is in progress.
     Connect {
-        /// When the attempt is given up.
+        /// When the attempt times out.
         deadline: Instant,
     },
-    /// Connected, our OPEN is sent.
+    /// The local OPEN was sent; waiting for the peer's OPEN.
     OpenSent {
         /// When the peer's OPEN is overdue.
         hold: Instant,
     },
-    /// The peer's OPEN is good, ours is not confirmed yet.
+    /// The peer's OPEN was accepted; waiting for its KEEPALIVE.
     OpenConfirm {
-        /// What both OPENs amount to.
+        /// The session parameters negotiated in the OPEN exchange.
         negotiated: Negotiated,
-        /// What runs.
+        /// The session timers.
         timers: Timers,
     },
     /// The session is up.
     Established {
-        /// What both OPENs amount to.
+        /// The session parameters negotiated in the OPEN exchange.
         negotiated: Negotiated,
-        /// What runs.
+        /// The session timers.
         timers: Timers,
-        /// Since when.
+        /// When the session was established.
         since: Instant,
     },
 }
@@ -117,11 +118,11 @@ pub enum State {
 /// The timers of a negotiated session; `None` is a timer that does not run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Timers {
-    /// When the peer counts as dead unless it says something; `None`: hold time 0, and the session is up.
+    /// When the HoldTimer expires. `None` in Established with a zero hold time.
     pub hold: Option<Instant>,
     /// When the next KEEPALIVE is due; `None`: hold time 0.
     pub keepalive: Option<Instant>,
-    /// When a peer that takes no bytes is given up (RFC 9687); `None`: it takes them.
+    /// When the SendHoldTimer expires (RFC 9687). `None` unless writes are blocked.
     pub send: Option<Instant>,
 }
 
@@ -131,18 +132,18 @@ impl Timers {
     }
 }
 
-/// A state without what is in it, in the order of how near it is to a session.
+/// A state of RFC 4271 §8.2.2 without its data, ordered by progress towards Established.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum StateName {
-    /// RFC 4271 §8.2.2, as the others.
+    /// No connection; stopped or waiting to retry (RFC 4271 §8.2.2).
     Idle,
-    /// We wait for the peer to make a connection.
+    /// Waiting for an incoming connection.
     Active,
-    /// A connection is being made.
+    /// An outgoing connection attempt is in progress.
     Connect,
-    /// Our OPEN is sent.
+    /// The local OPEN was sent; waiting for the peer's OPEN.
     OpenSent,
-    /// The peer's OPEN is good.
+    /// The peer's OPEN was accepted; waiting for its KEEPALIVE.
     OpenConfirm,
     /// The session is up.
     Established,
@@ -162,7 +163,7 @@ impl fmt::Display for StateName {
 }
 
 impl State {
-    /// Which state it is.
+    /// The name of the state.
     #[must_use]
     pub const fn name(&self) -> StateName {
         match self {
@@ -176,103 +177,103 @@ impl State {
     }
 }
 
-/// What happens to the machine. Timers are no inputs: they are in [`State`].
+/// An event for the state machine. Timers are not inputs; they are part of [`State`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Input {
-    /// Begin, at once.
+    /// Start immediately.
     Start,
-    /// End the session in good order, with this Cease (RFC 4486), and do not dial again.
+    /// Close the session with this Cease (RFC 4486) and do not reconnect.
     Stop(Notification),
-    /// End the session in good order and make another.
+    /// Close the session with a Cease and reconnect.
     Reset(Reset),
     /// The peer's other connection is kept instead of this one (RFC 4271 §6.8).
     Yield,
-    /// The connection asked for is made, or the peer made one.
+    /// An outgoing or incoming TCP connection was established.
     Connected,
-    /// The connection could not be made, or is lost; the text says why.
+    /// The TCP connection failed or was lost, for the given reason.
     Down(String),
-    /// The peer said this.
+    /// A message was received.
     Received(Message),
-    /// The peer sent bytes that are no valid message, and this is what it is told.
+    /// A malformed message was received; respond with this NOTIFICATION.
     Malformed(Notification),
-    /// Bytes wait for the peer to take them.
+    /// A write would block.
     Blocked,
-    /// The peer took bytes.
+    /// A write made progress.
     Unblocked,
 }
 
-/// Why a session is ended by us to be made again.
+/// The reason for a local session reset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reset {
-    /// Cease, BFD Down (RFC 9384): the path is dead. The next attempt waits for the back-off, and what is not more than
-    /// an attempt yet goes on.
+    /// Cease, BFD Down (RFC 9384): the path failed. Reconnects after the backoff. A TCP connection attempt in progress
+    /// continues.
     BfdDown,
-    /// Cease, Other Configuration Change (RFC 4486): what the session was made with (its key, say) holds no more. The
-    /// next attempt comes at once, and one under way, or a wait for one, gives way to it.
+    /// Cease, Other Configuration Change (RFC 4486): a session parameter, such as the key, changed. Reconnects
+    /// immediately, cancelling any attempt in progress or pending backoff.
     ConfigChange,
 }
 
-/// What the driver has to do.
+/// An action for the driver to execute.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Make a connection.
+    /// Initiate a TCP connection.
     Dial,
-    /// Send this.
+    /// Send this message.
     Send(Outgoing),
     /// The session is up: routes may be sent.
     Up(Negotiated),
     /// Send the routes of this family again (RFC 2918).
     Resend(Family),
-    /// End the connection.
+    /// Close the connection.
     Close(Close),
     /// The state changed: for the log and the status.
     Changed {
-        /// From.
+        /// The previous state.
         from: StateName,
-        /// To.
+        /// The new state.
         to: StateName,
-        /// Why.
+        /// The cause of the transition.
         reason: Reason,
     },
 }
 
-/// How a connection is ended.
+/// How to close a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Close {
-    /// What is sent is to arrive first: write it, end our side, read until the peer ends its own.
+    /// Gracefully: flush pending data, shut down the write half and read until EOF.
     Deliver,
-    /// At once: there is nothing to say, or nobody to hear it.
+    /// Immediately: there is nothing to send, or the peer cannot receive it.
     Drop,
 }
 
 /// Why a state changed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reason {
-    /// We were told to start.
+    /// The session was started.
     Started,
-    /// The wait between two attempts is over.
+    /// The retry delay elapsed.
     RetryDue,
-    /// The connection is made.
+    /// The TCP connection was established.
     Connected,
-    /// The peer's OPEN is good.
+    /// An acceptable OPEN was received.
     OpenReceived,
     /// The peer confirmed our OPEN.
     KeepaliveReceived,
     /// No connection within [`CONNECT_TIMEOUT`].
     ConnectTimeout,
-    /// The connection could not be made, or is lost.
+    /// The TCP connection failed or was lost, for the given reason.
     Down(String),
-    /// We ended the session with this.
+    /// This NOTIFICATION was sent.
     Sent(Notification),
-    /// The peer ended the session with this.
+    /// This NOTIFICATION was received.
     Received(Notification),
-    /// The peer took no byte for too long (RFC 9687).
+    /// The SendHoldTimer expired (RFC 9687).
     SendHoldExpired,
-    /// We were told to stop before there was a session to end.
+    /// A stop was requested before a connection was established.
     Stopped,
-    /// The configuration changed before there was a session to end.
+    /// The configuration changed before a connection was established.
     ConfigChanged,
-    /// The peer's other connection was further before this one was made.
+    /// The connection attempt was abandoned in favour of an incoming connection.
     Yielded,
 }
 
@@ -296,7 +297,7 @@ impl fmt::Display for Reason {
     }
 }
 
-/// The machine of one connection.
+/// The state machine of one connection.
 #[derive(Clone, Debug)]
 pub struct Fsm {
     config: Config,
@@ -308,7 +309,8 @@ pub struct Fsm {
 }
 
 impl Fsm {
-    /// A machine in Idle that waits for [`Input::Start`]. The side says whether it makes connections or waits for them.
+    /// Creates a state machine in Idle, waiting for [`Input::Start`]. `side` selects whether it initiates or accepts
+    /// connections.
     #[must_use]
     pub fn new(config: Config, side: Side) -> Self {
         let jitter = Jitter::new(config.seed);
@@ -316,7 +318,7 @@ impl Fsm {
         Self { config, side, state, backoff: Backoff::default(), jitter, actions: VecDeque::new() }
     }
 
-    /// Where the session stands.
+    /// The current state.
     #[must_use]
     pub const fn state(&self) -> &State {
         &self.state
@@ -334,18 +336,18 @@ impl Fsm {
         }
     }
 
-    /// The next thing to do.
+    /// Returns the next pending action.
     pub fn poll_action(&mut self) -> Option<Action> {
         self.actions.pop_front()
     }
 
-    /// Whether [`Self::poll_action`] has something.
+    /// Whether [`Self::poll_action`] has a pending action.
     #[must_use]
     pub fn has_actions(&self) -> bool {
         !self.actions.is_empty()
     }
 
-    /// The form that messages to and from the peer have now.
+    /// The current parameters for encoding and decoding messages.
     #[must_use]
     pub fn session(&self) -> Session {
         match &self.state {
@@ -358,7 +360,7 @@ impl Fsm {
 }
 
 impl Config {
-    /// Whether the peer is in our own AS.
+    /// Whether the session is iBGP.
     #[must_use]
     pub const fn is_ibgp(&self) -> bool {
         matches!(self.peer_as, Some(asn) if asn == self.local_as)

@@ -9,23 +9,23 @@ use crate::wire::bgp::{Capability, Family, Notification, Open, Session, error};
 /// KEEPALIVEs are never sent more often than this (RFC 4271 §4.4), jitter included.
 pub(super) const SHORTEST_KEEPALIVE: Duration = Duration::from_secs(1);
 
-/// What both OPENs amount to.
+/// The session parameters negotiated in the OPEN exchange.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Negotiated {
     /// The shorter of both hold times; `None` is 0: no KEEPALIVEs and no hold timer.
     pub hold_time: Option<Duration>,
-    /// The interval of our KEEPALIVEs before jitter; `None` as above.
+    /// The KEEPALIVE interval before jitter, or `None` if the hold time is zero.
     pub keepalive: Option<Duration>,
-    /// The families both sides carry.
+    /// The negotiated address families.
     pub families: BTreeSet<Family>,
     /// Whether IPv4 routes may have an IPv6 next hop (RFC 8950).
     pub extended_next_hop: bool,
-    /// The form of the messages.
+    /// The parameters for encoding and decoding messages.
     pub session: Session,
 }
 
 impl Negotiated {
-    /// How long the peer may take no byte.
+    /// The SendHoldTime: how long writes may stay blocked.
     pub(super) fn send_hold(&self) -> Duration {
         self.hold_time.unwrap_or(SEND_HOLD_WITHOUT_HOLD)
     }
@@ -43,7 +43,7 @@ impl Config {
         Open { asn: self.local_as, hold_time: self.hold_time, id: self.router_id, capabilities }
     }
 
-    /// What our OPEN and this one of the peer amount to, or what the peer is told about its own.
+    /// Negotiates the session parameters, or returns the NOTIFICATION that rejects the peer's OPEN.
     pub(super) fn negotiate(&self, open: &Open) -> Result<Negotiated, Notification> {
         self.check(open)?;
         let hold_time = self.hold_time.min(open.hold_time);
@@ -65,7 +65,7 @@ impl Config {
         if self.peer_as.map_or(open.asn == self.local_as, |asn| open.asn != asn) {
             return Err(Notification::plain(error::BAD_PEER_AS));
         }
-        // RFC 6286 §2.2: an Identifier like our own is an error inside an AS only.
+        // RFC 6286 §2.2: a BGP Identifier equal to the local one is an error only for iBGP.
         if open.id.is_unspecified() || (self.is_ibgp() && open.id == self.router_id) {
             return Err(Notification::plain(error::BAD_IDENTIFIER));
         }
@@ -76,7 +76,7 @@ impl Config {
         self.check_families(open)
     }
 
-    /// RFC 5492 §5: only where the operator asks for it; the data is what the peer lacks.
+    /// Rejects a peer that lacks a family, if so configured. The Data field lists what is missing (RFC 5492 §5).
     fn check_families(&self, open: &Open) -> Result<(), Notification> {
         let carried = families(open);
         let missing = self.families.difference(&carried).copied().map(Capability::Multiprotocol);
@@ -89,7 +89,7 @@ impl Config {
     }
 }
 
-/// The families the peer carries. RFC 4760 §8: one without the capability speaks IPv4 unicast only.
+/// The families that the peer supports: only IPv4 unicast if it sent no Multiprotocol capability (RFC 4760 §8).
 fn families(open: &Open) -> BTreeSet<Family> {
     let is_multiprotocol = |c: &Capability| match c {
         Capability::Multiprotocol(_) => true,
@@ -109,5 +109,5 @@ fn families(open: &Open) -> BTreeSet<Family> {
     carried.collect()
 }
 
-/// The capability's code, where its family is one we do not carry.
+/// The Multiprotocol capability code, used to recognize the capability for unsupported families.
 const MULTIPROTOCOL: u8 = 1;

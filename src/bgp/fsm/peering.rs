@@ -1,7 +1,7 @@
 //! Connection collision detection for one peer (RFC 4271 §6.8, RFC 6286 §2.3).
 //!
-//! What the machines of the two connections cannot know of each other is here: the collision; that we do not dial a
-//! peer which has made a connection; and that a session which was stable counts for both.
+//! This module coordinates the two per-connection state machines. It resolves collisions, suspends outgoing attempts
+//! while an incoming connection is in use, and resets both backoffs after a stable session.
 
 use std::collections::VecDeque;
 
@@ -10,21 +10,21 @@ use crate::bgp::settings::Connect;
 use crate::time::Instant;
 use crate::wire::bgp::{Message, Notification, Open, Session, error};
 
-/// What is to be done with a connection that the peer made.
+/// How to handle an incoming connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Admission {
-    /// Take it: [`Input::Connected`] on [`Side::Incoming`].
+    /// Accept it: [`Input::Connected`] on [`Side::Incoming`].
     Take,
-    /// Take it in place of the last one, on which the peer never said a word: it has given that up. [`Input::Yield`] and
+    /// Accept it in place of the previous one, which the peer abandoned without sending an OPEN: [`Input::Yield`] and
     /// then [`Input::Connected`] on [`Side::Incoming`].
     Replace,
-    /// Leave it waiting: the last one is not over yet, or failed so recently that the peer has to wait.
+    /// Leave it queued: the previous connection is still open, or its backoff has not elapsed.
     Wait,
-    /// Close it with this.
+    /// Reject it with this NOTIFICATION.
     Refuse(Notification),
 }
 
-/// The machines of one peer's connections.
+/// The state machines of a peer's outgoing and incoming connections.
 #[derive(Clone, Debug)]
 pub struct Peering {
     config: Config,
@@ -33,17 +33,17 @@ pub struct Peering {
     actions: VecDeque<(Side, Action)>,
 }
 
-/// Which of two connections stays.
+/// The result of collision detection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Verdict {
-    /// No decision is due.
+    /// Keep both connections for now.
     Both,
-    /// Only the one of this side.
+    /// Keep only this connection.
     Only(Side),
 }
 
 impl Peering {
-    /// Machines in Idle that wait for [`Input::Start`].
+    /// Creates both state machines in Idle, waiting for [`Input::Start`].
     #[must_use]
     pub fn new(config: Config, connect: Connect) -> Self {
         let other = Config { seed: config.seed.wrapping_add(1), ..config.clone() };
@@ -52,8 +52,7 @@ impl Peering {
         Self { config, connect, machines, actions: VecDeque::new() }
     }
 
-    /// Tells the machines what concerns the peer and no one connection: [`Input::Start`], [`Input::Stop`],
-    /// [`Input::Reset`].
+    /// Delivers a peer-wide event to both state machines: [`Input::Start`], [`Input::Stop`] or [`Input::Reset`].
     pub fn tell(&mut self, now: Instant, input: &Input) {
         for side in Side::ALL {
             let starts = match (self.connect, side) {
@@ -67,7 +66,7 @@ impl Peering {
         }
     }
 
-    /// Tells the machine of one connection what happened there.
+    /// Delivers an event to the state machine of one connection.
     pub fn handle(&mut self, now: Instant, side: Side, input: Input) {
         if let Input::Received(Message::Open(open)) = &input {
             match self.verdict(side, open) {
@@ -76,19 +75,19 @@ impl Peering {
                 Verdict::Only(_) => return self.yield_side(now, side),
             }
         }
-        // The peer has chosen this connection, and the session of the other one is over for it.
+        // The peer has chosen this connection and abandoned the session on the other one.
         let confirms = input == Input::Received(Message::Keepalive) && self.side(side).name() == StateName::OpenConfirm;
         if confirms && self.side(side.other()).name() == StateName::Established {
             self.yield_side(now, side.other());
         }
-        // It would dial a peer that has made a connection; the retry does when that one ends.
+        // Do not connect while the incoming connection is in use. The retry timer resumes when it closes.
         if input == Input::Start && self.is_held(side) {
             return;
         }
         self.step(now, side, |fsm| fsm.handle(now, input));
     }
 
-    /// Tells the machines what time it is. Before the deadline this does nothing.
+    /// Processes expired timers. Has no effect before the deadline.
     pub fn handle_timeout(&mut self, now: Instant) {
         for side in Side::ALL {
             if !self.is_held(side) {
@@ -104,52 +103,52 @@ impl Peering {
         running.filter_map(|side| self.machines[side].next_deadline()).min()
     }
 
-    /// The next thing to do, and on which connection.
+    /// Returns the next pending action and the connection it applies to.
     pub fn poll_action(&mut self) -> Option<(Side, Action)> {
         self.actions.pop_front()
     }
 
-    /// Whether [`Self::poll_action`] has something.
+    /// Whether [`Self::poll_action`] has a pending action.
     #[must_use]
     pub fn has_actions(&self) -> bool {
         !self.actions.is_empty()
     }
 
-    /// Where the peer stands: the state of the connection that is nearest to a session.
+    /// The state of the connection that is closest to Established.
     #[must_use]
     pub fn state(&self) -> &State {
         self.side(self.furthest())
     }
 
-    /// The connection that is nearest to a session.
+    /// The connection that is closest to Established.
     #[must_use]
     pub fn furthest(&self) -> Side {
         let BySide { outgoing, incoming } = &self.machines;
         if incoming.state().name() > outgoing.state().name() { Side::Incoming } else { Side::Outgoing }
     }
 
-    /// Where one connection stands.
+    /// The state of one connection.
     #[must_use]
     pub fn side(&self, side: Side) -> &State {
         self.machines[side].state()
     }
 
-    /// The form that messages on one connection have now.
+    /// The current encoding parameters of one connection.
     #[must_use]
     pub fn session(&self, side: Side) -> Session {
         self.machines[side].session()
     }
 
-    /// Whether nothing goes on, nor will before the next [`Input::Start`].
+    /// Whether both state machines are idle until the next [`Input::Start`].
     #[must_use]
     pub fn is_stopped(&self) -> bool {
         self.machines.iter().all(|fsm| matches!(fsm.state(), State::Idle { retry_at: None }))
     }
 
-    /// What becomes of a connection that the peer has made.
+    /// Decides how to handle a new incoming connection.
     #[must_use]
     pub fn admission(&self) -> Admission {
-        // RFC 4271 §6.8: the session that is up stays. Whatever the peer would say in its OPEN changes nothing.
+        // RFC 4271 §6.8: an Established session is kept, regardless of the OPEN on the new connection.
         if self.state().name() == StateName::Established {
             return Admission::Refuse(Notification::plain(error::CEASE_COLLISION));
         }
@@ -161,7 +160,7 @@ impl Peering {
         }
     }
 
-    /// What an OPEN on one connection means for the other. One that is refused for what is in it means nothing.
+    /// Runs collision detection for a received OPEN. An unacceptable OPEN does not affect the other connection.
     fn verdict(&self, side: Side, open: &Open) -> Verdict {
         if self.side(side).name() != StateName::OpenSent || self.config.negotiate(open).is_err() {
             return Verdict::Both;
@@ -169,23 +168,23 @@ impl Peering {
         let preferred = self.preferred(open);
         match self.side(side.other()) {
             State::Idle { .. } | State::Active => Verdict::Both,
-            // Not made yet: there is nothing that could collide, and is not going to be.
+            // The other side is not connected yet. Cancelling it avoids a collision.
             State::Connect { .. } => Verdict::Only(side),
-            // The RFC lets us decide here too, as we know now who the peer is. Only in favour of the connection which
-            // the peer has spoken on: on the other one it may never.
+            // The RFC allows resolution in OpenSent once the peer's identifier is known. Resolve only in favour of the
+            // connection that received the OPEN, because the other may never receive one.
             State::OpenSent { .. } if preferred == side => Verdict::Only(side),
             State::OpenSent { .. } => Verdict::Both,
             State::OpenConfirm { .. } => Verdict::Only(preferred),
-            // Both were made before the session came up: later ones are not admitted. Perhaps the peer decided before
-            // it knew of the session, for this connection; perhaps after, and will end this one. If we ended it at once,
-            // both would be gone; the peer's KEEPALIVE or its Cease will tell.
+            // Both connections predate the session, as later ones are rejected. The peer may have chosen this one
+            // before reaching Established, or may be about to close it. Closing it now could lose both connections, so
+            // wait for the peer's KEEPALIVE or Cease.
             State::Established { .. } if preferred == side => Verdict::Both,
             State::Established { .. } => Verdict::Only(side.other()),
         }
     }
 
-    /// RFC 4271 §6.8: the connection made by the one with the higher BGP Identifier stays; RFC 6286 §2.3: between equal
-    /// ones, that with the higher AS.
+    /// Prefers the connection initiated by the speaker with the higher BGP Identifier (RFC 4271 §6.8), or with the
+    /// higher AS number if the identifiers are equal (RFC 6286 §2.3).
     fn preferred(&self, open: &Open) -> Side {
         let (ours, theirs) = ((self.config.router_id, self.config.local_as), (open.id, open.asn));
         if ours > theirs { Side::Outgoing } else { Side::Incoming }
@@ -195,7 +194,7 @@ impl Peering {
         self.step(now, side, |fsm| fsm.handle(now, Input::Yield));
     }
 
-    /// Whether the next attempt has to wait: for the connection that the peer has made.
+    /// Whether outgoing attempts are suspended because the incoming connection is in use.
     fn is_held(&self, side: Side) -> bool {
         side == Side::Outgoing
             && self.side(Side::Outgoing).name() == StateName::Idle
@@ -211,7 +210,7 @@ impl Peering {
             self.machines[side.other()].forgive();
         }
         if was_held && !self.is_held(Side::Outgoing) {
-            // What became due while it was held back.
+            // Process a retry that became due while attempts were suspended.
             self.machines.outgoing.handle_timeout(now);
             self.collect(Side::Outgoing);
         }

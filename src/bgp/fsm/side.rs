@@ -3,20 +3,20 @@
 use std::fmt;
 use std::ops::{Index, IndexMut};
 
-/// Who made a connection.
+/// The direction of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Side {
-    /// We did.
+    /// Initiated locally.
     Outgoing,
-    /// The peer did.
+    /// Initiated by the peer.
     Incoming,
 }
 
 impl Side {
-    /// Both.
+    /// Both directions.
     pub const ALL: [Self; 2] = [Self::Outgoing, Self::Incoming];
 
-    /// The other one.
+    /// The opposite direction.
     #[must_use]
     pub const fn other(self) -> Self {
         match self {
@@ -35,17 +35,17 @@ impl fmt::Display for Side {
     }
 }
 
-/// Something for each connection.
+/// One value per connection direction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BySide<T> {
-    /// Of the one we make.
+    /// The value for the outgoing connection.
     pub outgoing: T,
-    /// Of the one the peer makes.
+    /// The value for the incoming connection.
     pub incoming: T,
 }
 
 impl<T> BySide<T> {
-    /// Both.
+    /// Iterates over both values, outgoing first.
     pub fn iter(&self) -> impl Iterator<Item = &T> {
         [&self.outgoing, &self.incoming].into_iter()
     }

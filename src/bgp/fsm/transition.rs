@@ -12,7 +12,7 @@ use crate::time::Instant;
 use crate::wire::bgp::{ErrorCode, Message, Notification, Open, Outgoing, error};
 
 impl Fsm {
-    /// Tells the machine what happened.
+    /// Processes an input event.
     pub fn handle(&mut self, now: Instant, input: Input) {
         self.step(|fsm, state| match state {
             State::Idle { retry_at } => fsm.idle(now, retry_at, input),
@@ -26,7 +26,7 @@ impl Fsm {
         });
     }
 
-    /// Tells the machine what time it is. Before the deadline this does nothing.
+    /// Processes expired timers. Has no effect before the deadline.
     pub fn handle_timeout(&mut self, now: Instant) {
         if self.next_deadline().is_none_or(|deadline| now < deadline) {
             return;
@@ -63,9 +63,9 @@ impl Fsm {
         match input {
             Input::Start => self.begin(now, Reason::Started),
             Input::Stop(_) => State::Idle { retry_at: None },
-            // The wait was for what failed before the change.
+            // Skip the backoff: the failure occurred with the old configuration.
             Input::Reset(Reset::ConfigChange) if retry_at.is_some() => self.begin(now, Reason::ConfigChanged),
-            // There is no connection these could be about: one that we gave up had them to say.
+            // There is no connection, so these events are stale.
             Input::Reset(Reset::BfdDown | Reset::ConfigChange)
             | Input::Yield
             | Input::Connected
@@ -81,7 +81,7 @@ impl Fsm {
         match input {
             Input::Stop(_) => self.enter(StateName::Active, State::Idle { retry_at: None }, Reason::Stopped),
             Input::Connected => self.open(now, StateName::Active),
-            // Already started; and there is no connection that the rest could be about.
+            // Already started, and the other events require a connection.
             Input::Start
             | Input::Reset(Reset::BfdDown | Reset::ConfigChange)
             | Input::Yield
@@ -113,7 +113,7 @@ impl Fsm {
                 self.act(Action::Close(Close::Drop));
                 self.retry(now, StateName::Connect, Reason::Down(why))
             }
-            // Already started; nobody speaks before the connection is made, and BFD shows where it leads.
+            // Already started, and no I/O occurs before the connection is up. BFD Down lets the attempt continue.
             Input::Start
             | Input::Reset(Reset::BfdDown)
             | Input::Received(_)
@@ -136,7 +136,7 @@ impl Fsm {
             Input::Received(message @ (Message::Update(_) | Message::Keepalive | Message::RouteRefresh(_))) => {
                 self.refuse(now, FROM, unexpected(error::UNEXPECTED_IN_OPEN_SENT, &message))
             }
-            // An OPEN that the peer does not take is covered by the wait for its own.
+            // The timeout for the peer's OPEN also covers a blocked write of the local OPEN.
             Input::Start | Input::Connected | Input::Blocked | Input::Unblocked => State::OpenSent { hold },
         }
     }
@@ -183,7 +183,7 @@ impl Fsm {
             Input::Malformed(notification) => self.settle(now, up.since).refuse(now, FROM, notification),
             Input::Received(Message::Keepalive | Message::Update(_)) => up.heard(now),
             Input::Received(Message::RouteRefresh(family)) => {
-                // RFC 2918 §4: one about a family that was not negotiated is ignored.
+                // RFC 2918 §4: ignore a request for a family that was not negotiated.
                 if let Some(family) = family.filter(|family| up.negotiated.families.contains(family)) {
                     self.act(Action::Resend(family));
                 }
@@ -207,7 +207,7 @@ impl Fsm {
         }
     }
 
-    /// Out of Idle: we make a connection, or wait for the peer to make one.
+    /// Leaves Idle, either to connect or to wait for an incoming connection.
     fn begin(&mut self, now: Instant, reason: Reason) -> State {
         let state = match self.side {
             Side::Outgoing => {
@@ -219,13 +219,13 @@ impl Fsm {
         self.enter(StateName::Idle, state, reason)
     }
 
-    /// The connection is made.
+    /// Sends the OPEN on a new connection.
     fn open(&mut self, now: Instant, from: StateName) -> State {
         self.act(Action::Send(Outgoing::Open(self.config.open())));
         self.enter(from, State::OpenSent { hold: now + OPEN_TIMEOUT }, Reason::Connected)
     }
 
-    /// The peer's OPEN came.
+    /// Handles the peer's OPEN.
     fn opened(&mut self, now: Instant, open: &Open) -> State {
         let negotiated = match self.config.negotiate(open) {
             Ok(negotiated) => negotiated,
@@ -240,7 +240,7 @@ impl Fsm {
         self.enter(StateName::OpenSent, State::OpenConfirm { negotiated, timers }, Reason::OpenReceived)
     }
 
-    /// What is due of the timers of a negotiated session. The dead go first: nothing is sent to them.
+    /// Processes the session timers. The hold timers are checked first, so that a dead peer gets no KEEPALIVE.
     fn tick(&mut self, now: Instant, negotiated: &Negotiated, mut timers: Timers) -> Tick {
         let due = |timer: Option<Instant>| timer.is_some_and(|at| at <= now);
         if due(timers.hold) {
@@ -260,14 +260,14 @@ impl Fsm {
         negotiated.keepalive.map(|interval| now + self.jitter.of(interval).max(SHORTEST_KEEPALIVE))
     }
 
-    /// We end the session in good order.
+    /// Closes the session with a Cease and stays in Idle.
     fn stop(&mut self, from: StateName, cease: Notification) -> State {
         self.act(Action::Send(Outgoing::Notification(cease.clone())));
         self.act(Action::Close(Close::Deliver));
         self.enter(from, State::Idle { retry_at: None }, Reason::Sent(cease))
     }
 
-    /// We end the session in good order, to make another.
+    /// Closes the session with a Cease and reconnects.
     fn reset(&mut self, now: Instant, from: StateName, reset: Reset) -> State {
         match reset {
             Reset::BfdDown => self.refuse(now, from, Notification::plain(error::CEASE_BFD_DOWN)),
@@ -281,7 +281,7 @@ impl Fsm {
         }
     }
 
-    /// The peer's other connection is kept (§6.8).
+    /// Closes the connection that lost collision resolution (§6.8).
     fn give_way(&mut self, now: Instant, from: StateName) -> State {
         let cease = Notification::plain(error::CEASE_COLLISION);
         self.act(Action::Send(Outgoing::Notification(cease.clone())));
@@ -289,14 +289,14 @@ impl Fsm {
         self.pause(now, from, Reason::Sent(cease))
     }
 
-    /// We end the session because of an error.
+    /// Closes the session with an error NOTIFICATION.
     fn refuse(&mut self, now: Instant, from: StateName, notification: Notification) -> State {
         self.act(Action::Send(Outgoing::Notification(notification.clone())));
         self.act(Action::Close(Close::Deliver));
         self.retry(now, from, Reason::Sent(notification))
     }
 
-    /// The peer ended the session. RFC 4271 §6.4: a NOTIFICATION, even a wrong one, is never answered.
+    /// Handles a received NOTIFICATION, which is never answered, even if invalid (RFC 4271 §6.4).
     fn refused(&mut self, now: Instant, from: StateName, notification: Notification) -> State {
         self.act(Action::Close(Close::Drop));
         self.retry(now, from, Reason::Received(notification))
@@ -307,13 +307,13 @@ impl Fsm {
         self.retry(now, from, Reason::Down(why))
     }
 
-    /// The peer reads nothing. RFC 9687 §3.2: a NOTIFICATION could not reach it either.
+    /// Handles SendHoldTimer expiry. No NOTIFICATION is sent, as the peer is not reading (RFC 9687 §3.2).
     fn give_up(&mut self, now: Instant, from: StateName) -> State {
         self.act(Action::Close(Close::Drop));
         self.retry(now, from, Reason::SendHoldExpired)
     }
 
-    /// A session that was stable makes the next attempt a first one (RFC 4271 §8.1.1, DampPeerOscillations).
+    /// Resets the backoff if the session was stable (RFC 4271 §8.1.1, DampPeerOscillations).
     fn settle(&mut self, now: Instant, since: Instant) -> &mut Self {
         if now - since >= STABLE_AFTER {
             self.forgive();
@@ -321,12 +321,12 @@ impl Fsm {
         self
     }
 
-    /// The peer's other connection was a stable session.
+    /// Resets the backoff after a stable session on either connection.
     pub(super) fn forgive(&mut self) {
         self.backoff.reset();
     }
 
-    /// Nothing failed: as at the start, so the back-off does not grow.
+    /// Restarts without increasing the backoff, because nothing failed.
     fn pause(&mut self, now: Instant, from: StateName, reason: Reason) -> State {
         let state = match self.side {
             Side::Outgoing => State::Idle { retry_at: Some(now + self.jitter.of(backoff::FIRST)) },
@@ -354,7 +354,7 @@ impl Fsm {
     }
 }
 
-/// What is in [`State::Established`].
+/// The fields of [`State::Established`].
 struct Up {
     negotiated: Negotiated,
     timers: Timers,
@@ -362,7 +362,7 @@ struct Up {
 }
 
 impl Up {
-    /// The peer is alive.
+    /// Restarts the HoldTimer.
     fn heard(mut self, now: Instant) -> State {
         self.timers.hold = self.negotiated.hold_time.map(|hold| now + hold);
         self.into()
@@ -381,8 +381,8 @@ enum Tick {
     SendHoldExpired,
 }
 
-/// RFC 6608 §4: which state it was, and the type of the message. The driver asks [`StateName::refusal`] before it
-/// looks into a message, so that one with errors in it is answered the same.
+/// Builds an FSM Error with the state and message type (RFC 6608 §4). The driver calls [`StateName::refusal`] before
+/// decoding, so an unexpected message gets the same response if it is also malformed.
 fn unexpected(state: ErrorCode, message: &Message) -> Notification {
     Notification::unexpected_message(state, message.kind())
 }

@@ -16,7 +16,7 @@ use crate::bgp::listener::refuse;
 use crate::time::Instant;
 use crate::wire::bgp::{Notification, error};
 
-/// The next connection that the peer made; never, where it may make none.
+/// Waits for the next incoming connection. Never completes if the peer has no open queue.
 pub(super) async fn arrival(incoming: &mut Option<mpsc::Receiver<TcpStream>>) -> TcpStream {
     match incoming {
         Some(queue) => match queue.recv().await {
@@ -28,13 +28,13 @@ pub(super) async fn arrival(incoming: &mut Option<mpsc::Receiver<TcpStream>>) ->
 }
 
 impl Peer {
-    /// Whether something can be done with a connection of the peer's. Until then it waits.
+    /// Whether an incoming connection can be handled now. Otherwise it stays queued.
     pub(super) fn admits(&mut self, now: Instant) -> bool {
         self.bfd.iter_mut().for_each(Bfd::rest);
         match self.fsm.admission() {
             Admission::Take => {
                 let is_free = matches!(self.links.incoming, Link::None) && self.stopping.is_none();
-                // Where an unnumbered peer is, and BFD with it, only its connection tells.
+                // Only the connection reveals an unnumbered peer's address, which BFD needs.
                 let tells = self.settings.host.interface().is_some();
                 is_free && self.wiring.incoming.is_some() && (tells || !self.waits_for_bfd(now))
             }
@@ -45,7 +45,7 @@ impl Peer {
     }
 
     pub(super) fn admit(&mut self, now: Instant, stream: TcpStream) {
-        // A peer that made another has given up the one before; and any may have ended while it waited.
+        // Use the newest open connection: the peer has abandoned older ones, and any may have closed while queued.
         let Some(stream) = self.waiting().chain([stream]).find(is_open) else { return };
         match self.fsm.admission() {
             Admission::Take => self.take_connection(now, stream),
@@ -57,7 +57,7 @@ impl Peer {
                 self.take_connection(now, stream);
             }
             Admission::Refuse(cease) => self.turn_away(&stream, &cease, "the session is already established"),
-            // Not asked for in this state.
+            // The queue is not polled in this state.
             Admission::Wait => {}
         }
     }
@@ -77,8 +77,8 @@ impl Peer {
         }
     }
 
-    /// An unnumbered peer is where its connection comes from, and only that tells where BFD is to run: if it has to be Up
-    /// first, a later connection is taken.
+    /// Learns an unnumbered peer's address, and thus its BFD path, from an incoming connection. In strict mode,
+    /// connections are rejected until BFD is Up.
     fn recognise(&mut self, connection: &Connection) -> io::Result<()> {
         let remote = connection.stream().peer_addr()?;
         let (Some(_), IpAddr::V6(address)) = (self.settings.host.interface(), remote.ip()) else { return Ok(()) };
@@ -89,7 +89,7 @@ impl Peer {
         }
     }
 
-    /// The connections that wait, the newest first. They wait no longer.
+    /// Drains the queued connections, newest first.
     fn waiting(&mut self) -> impl Iterator<Item = TcpStream> + use<> {
         let mut streams = Vec::new();
         if let Some(queue) = &mut self.wiring.incoming {
@@ -98,7 +98,7 @@ impl Peer {
         streams.into_iter().rev()
     }
 
-    /// Gives up the connections that wait: the peer made them with the former password.
+    /// Drops the queued connections, which use the previous password.
     pub(super) fn turn_out(&mut self) {
         self.waiting().for_each(drop);
     }
@@ -110,7 +110,7 @@ impl Peer {
     }
 }
 
-/// Whether the peer has not ended it; what it said before may wait to be read either way.
+/// Whether the peer has not closed the connection, regardless of unread data.
 fn is_open(stream: &TcpStream) -> bool {
     let mut fds = [PollFd::new(stream, PollFlags::RDHUP)];
     !poll(&mut fds, Some(&Timespec { tv_sec: 0, tv_nsec: 0 })).is_ok_and(|ended| ended > 0)

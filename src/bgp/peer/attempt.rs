@@ -15,20 +15,20 @@ use crate::bgp::socket::Target;
 use crate::time::Instant;
 use crate::vip::PeerHost;
 
-/// How often a peer that did not take the new password is asked again while the session goes on under the former.
+/// The interval between probes with the new password while the session still uses the old one.
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// An attempt to connect.
 #[derive(Debug)]
 pub(super) struct Attempt {
     began: Instant,
-    /// The kernel's counters then.
+    /// The TCP-MD5 counters at the start of the attempt.
     before: Option<Counters>,
-    /// The same without a password, where there is one.
+    /// An unsigned probe, if the peer has a password.
     unsigned: Option<Probe>,
 }
 
-/// Whether the peer takes the new password.
+/// Tests whether the peer accepts the new password.
 #[derive(Debug)]
 pub(super) struct PasswordProbe {
     probe: Probe,
@@ -36,7 +36,7 @@ pub(super) struct PasswordProbe {
 }
 
 impl PasswordProbe {
-    /// Waits for the answer; never, where there is no trial.
+    /// Waits for the result. Never completes if no probe is running.
     pub(super) async fn answer(trial: &mut Option<Self>) -> Answer {
         match trial {
             Some(trial) => trial.probe.wait().await,
@@ -46,7 +46,7 @@ impl PasswordProbe {
 }
 
 impl Peer {
-    /// Whether an address must not be our end.
+    /// Returns a predicate that matches VIPs, which must not be used as the source address.
     pub(super) fn is_vip(&self) -> impl Fn(IpAddr) -> bool + Send + Sync + 'static {
         let (routes, avoided) = (self.wiring.routes.clone(), self.settings.avoid_source.clone());
         move |address| avoided.contains(&address) || routes.borrow().contains_key(&IpNetwork::from(address))
@@ -64,7 +64,7 @@ impl Peer {
         self.attempt = Some(Attempt { began: now, before, unsigned });
     }
 
-    /// What is known about an attempt that found only silence.
+    /// Collects TCP-MD5 diagnostics for an attempt that timed out.
     pub(super) fn evidence(&mut self, reason: &Reason) -> Option<Evidence> {
         let Attempt { began, before, unsigned } =
             self.attempt.as_mut().filter(|_| *reason == Reason::ConnectTimeout)?;
@@ -78,8 +78,8 @@ impl Peer {
         })
     }
 
-    /// The same for a peer that may be only so many hops away. A router whose listener sends TTL 255 to everybody
-    /// (FRR, OpenBGPD) makes the connection, and only then is not heard.
+    /// Collects GTSM diagnostics. If the router's listener always sends TTL 255 (FRR, OpenBGPD), the TCP handshake
+    /// succeeds and only later segments are dropped.
     pub(super) fn ttl_evidence(&self, from: StateName, reason: &Reason) -> Option<gtsm::Evidence> {
         let Hops::Security(hops) = self.settings.hops else { return None };
         let dropped = self.dropped.zip(gtsm::dropped(&netstat()));
@@ -92,7 +92,7 @@ impl Peer {
         is_silence.then_some(gtsm::Evidence { hops, dropped })
     }
 
-    /// The state changed: what that means for the passwords.
+    /// Updates password rotation after a state transition.
     pub(super) fn note_password(&mut self, side: Side, from: StateName, to: StateName, reason: &Reason) {
         if side == Side::Incoming {
             return self.note_incoming(from, to);
@@ -115,14 +115,14 @@ impl Peer {
         }
     }
 
-    /// The same for a connection that the peer makes.
+    /// Updates password rotation after a transition of the incoming connection.
     fn note_incoming(&mut self, from: StateName, to: StateName) {
         let connected = |state| state >= StateName::OpenSent;
         if to == StateName::OpenSent {
             self.keys.dialled_by_peer();
             self.trial = None;
         } else if connected(from) && !connected(to) {
-            // An attempt of ours goes on with the key it has.
+            // An outgoing attempt or connection keeps its key.
             if self.attempt.is_none() && !connected(self.fsm.side(Side::Outgoing).name()) {
                 self.keys.renew();
                 self.trial = None;
@@ -130,8 +130,8 @@ impl Peer {
         }
     }
 
-    /// Takes a password that changed. Without a connection the next attempt is due at once; a connection goes on under
-    /// the password it was made with until the peer takes the new one.
+    /// Applies a password change. Without a connection, reconnects immediately. An existing connection keeps its
+    /// password until the peer accepts the new one.
     pub(super) fn take_password(&mut self, now: Instant) {
         let passwords = self.wiring.passwords.borrow_and_update();
         let Some(password) = passwords.get(&self.settings.key()) else { return };
@@ -150,7 +150,7 @@ impl Peer {
         let (peer, description) = (self.settings.key(), self.settings.description());
         tracing::info!(%peer, description, event = "password_changed", "TCP-MD5 password changed");
         self.trial = None;
-        // Whom we only wait for comes with the new password when it has it.
+        // In passive mode, the peer reconnects by itself once it has the new password.
         if self.stopping.is_some() || self.settings.connect == Connect::Passive {
             return;
         }
@@ -170,7 +170,7 @@ impl Peer {
 
     pub(super) fn tried(&mut self, now: Instant, answer: Answer) {
         let is_told = self.trial.take().is_some_and(|trial| trial.is_told);
-        // It is about a session under the former password, and one that is to stay.
+        // The result matters only if the session uses the old password and is not shutting down.
         if !self.keys.is_former() || self.stopping.is_some() {
             return;
         }
@@ -190,15 +190,15 @@ impl Peer {
         self.ask_for_new(PROBE_INTERVAL, true);
     }
 
-    /// Ends what there is, and dials at once. The key of a connection cannot be changed: the kernel would accept it,
-    /// and drop all that comes from then on.
+    /// Resets the session and reconnects immediately. An open connection cannot be rekeyed: the kernel would accept the
+    /// key and then drop every incoming segment.
     fn start_anew(&mut self, now: Instant) {
         self.keys.renew();
         self.fsm.tell(now, &Input::Reset(Reset::ConfigChange));
     }
 }
 
-/// The counters of this thread's network namespace; empty where they cannot be read.
+/// Reads the counters of this thread's network namespace. Returns an empty string on error.
 fn netstat() -> String {
     std::fs::read_to_string("/proc/thread-self/net/netstat").unwrap_or_default()
 }

@@ -15,17 +15,17 @@ use crate::net::primary_name;
 use crate::time::Instant;
 use crate::wire::bfd;
 
-/// How long the Cease may take after the path failed: where it can arrive at all it does within a round trip, and
-/// until it has, or the connection is reset, the routes count as the peer's.
+/// The timeout for delivering the Cease after a path failure. It arrives within a round trip or not at all, and the
+/// routes stay outstanding until it does or the connection is reset.
 const CEASE_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// The TTL of iBGP sessions that are given none: so many hops the peer may be away.
+/// The default iBGP TTL, and therefore the maximum hop count.
 const IBGP_HOPS: u8 = 64;
 
-/// With what TTL packets set out where nobody chose one.
+/// The initial TTL assumed for the peer's packets.
 const DEFAULT_TTL: u8 = 64;
 
-/// How often it is seen to that BFD runs while connections of the peer's wait for it: where we dial, we do so again.
+/// How often the BFD path is refreshed while strict mode blocks a passive peer. Active peers do so on each attempt.
 const PATH_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A peer's BFD session.
@@ -33,16 +33,16 @@ const PATH_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) struct Bfd {
     handle: Handle,
     is_strict: bool,
-    /// Where it was last aimed at.
+    /// The most recently set path.
     path: Option<Path>,
-    /// Whether the path was good for [`STABLE_AFTER`] before it last failed, or never failed. One that comes and goes
-    /// waits for the back-off like any other failure.
+    /// Whether the path never failed, or was Up for [`STABLE_AFTER`] before its last failure. A flapping path is
+    /// subject to the normal reconnect backoff.
     is_steady: bool,
-    /// What was last said of it.
+    /// The last reported status.
     told: Status,
-    /// What connections of the peer's wait for, as it was last said.
+    /// The last logged reason for blocking incoming connections.
     said: Option<String>,
-    /// While they wait: when it is aimed again.
+    /// When to refresh the path while incoming connections are blocked.
     aim_at: Option<Instant>,
 }
 
@@ -54,17 +54,17 @@ impl Bfd {
         Some(Self { handle, is_strict: wanted.strict, path: None, is_steady: true, told, said: None, aim_at: None })
     }
 
-    /// When BFD is to be aimed again.
+    /// When the next path refresh is due.
     pub(super) const fn next_deadline(&self) -> Option<Instant> {
         self.aim_at
     }
 
-    /// No connection waits for it.
+    /// Cancels the path refresh.
     pub(super) const fn rest(&mut self) {
         self.aim_at = None;
     }
 
-    /// Returns when there is something new; never, where there is no BFD. Cancel-safe.
+    /// Waits for a status change. Never completes if BFD is disabled. Cancel-safe.
     pub(super) async fn changed(bfd: &mut Option<Self>) {
         match bfd {
             Some(bfd) => bfd.handle.changed().await,
@@ -74,7 +74,7 @@ impl Bfd {
 }
 
 impl Peer {
-    /// The connection is made: BFD runs between its ends, and goes on there when it is lost.
+    /// Sets the BFD path to a connection's endpoints. BFD keeps running there if the connection is lost.
     pub(super) fn aim_bfd(&mut self, local: SocketAddr, remote: SocketAddr) {
         let Some(bfd) = &mut self.bfd else { return };
         let scope = match local {
@@ -93,8 +93,8 @@ impl Peer {
         }
     }
 
-    /// Why BGP must wait for BFD, where it must: it is strict, and not Up. Sees to it that it runs, between the ends
-    /// that a connection would have now: our address, the router's or the interface may be another than last time.
+    /// Returns the reason if strict mode blocks BGP because BFD is not Up. In that case it also refreshes the BFD path,
+    /// because either address or the interface may have changed.
     pub(super) fn held_by_bfd(&mut self) -> Option<String> {
         self.bfd.as_ref().filter(|bfd| bfd.is_strict && !bfd.handle.is_up())?;
         match self.target.ends(&self.is_vip()) {
@@ -110,8 +110,8 @@ impl Peer {
         Some(format!("BFD is {} in strict mode: {why}", told.view.state))
     }
 
-    /// Whether connections that the peer makes must wait for BFD. Where we never dial, nobody else says so, nor tries
-    /// again what failed.
+    /// Whether strict mode blocks incoming connections. A passive peer has no outgoing attempts to log the reason and
+    /// retry the BFD setup, so both are done here.
     pub(super) fn waits_for_bfd(&mut self, now: Instant) -> bool {
         let why = self.held_by_bfd();
         let Some(bfd) = &mut self.bfd else { return false };
@@ -127,7 +127,7 @@ impl Peer {
         why.is_some()
     }
 
-    /// BFD has something new.
+    /// Handles a BFD status change.
     pub(super) fn hear_bfd(&mut self, now: Instant) {
         let Some(bfd) = &mut self.bfd else { return };
         let status = bfd.handle.status();
@@ -148,7 +148,7 @@ impl Peer {
                 self.links[side].close_by(now + CEASE_TIMEOUT);
             }
         }
-        // The wait was for a peer that could not be reached. It can be now.
+        // The peer is reachable again, so skip the remaining backoff.
         let waits = matches!(self.fsm.side(Side::Outgoing), State::Idle { retry_at: Some(_) });
         if has_come_up && is_steady && waits {
             self.fsm.handle(now, Side::Outgoing, Input::Start);
@@ -158,7 +158,7 @@ impl Peer {
     fn log_bfd(&self, before: &Status, status: &Status, has_failed: bool) {
         let (peer, description) = (self.settings.key(), self.settings.description());
         let View { state, interval, detection_time, .. } = status.view;
-        // A router that ends BFD with the session, when we leave, says Down: that is no failure of anything.
+        // During shutdown, a router that removes BFD with the BGP session signals Down. That is not a failure.
         if has_failed && self.stopping.is_none() {
             let reason = status.last_failure.map(|cause| cause.to_string());
             tracing::warn!(%peer, description, %state, reason, event = "bfd_down", "BFD session down");
@@ -180,10 +180,10 @@ impl Peer {
         }
     }
 
-    /// Says that the silence to come is meant; true when that was said, or there is no BFD.
+    /// Requests AdminDown. Returns true once it has been signaled, or if BFD is not running.
     ///
-    /// Only when the BGP session has ended: FRR 8.4 takes AdminDown for a failure (RFC 5882 §3.2 does not), and would
-    /// end it with Cease 6/10 before it reads ours.
+    /// Call this only after the BGP session has closed. FRR 8.4 treats AdminDown as a failure, contrary to RFC 5882
+    /// §3.2, and would send Cease 6/10 before reading the local Cease.
     pub(super) fn take_down_bfd(&self) -> bool {
         let Some(bfd) = self.bfd.as_ref().filter(|bfd| bfd.path.is_some()) else { return true };
         bfd.handle.take_down();
@@ -191,9 +191,8 @@ impl Peer {
     }
 }
 
-/// Single hop where the BGP session is (RFC 5881 §1); else RFC 5883 with a minimum TTL of its own: routers between us
-/// take one each. RFC 5883 does not say with what TTL packets set out, and BIRD's have 64; only where the operator asks
-/// for TTL security must it be 255.
+/// Selects single hop BFD for a single hop BGP session (RFC 5881 §1), otherwise multihop with a minimum TTL derived
+/// from the hop count. RFC 5883 specifies no initial TTL and BIRD uses 64, so 255 is assumed only with GTSM.
 fn reach(hops: Hops, ibgp: bool, is_on_link: impl Fn() -> bool) -> Reach {
     let least = |first: u8, hops: u8| Reach::Multihop(first.saturating_sub(hops.saturating_sub(1)).max(1));
     match hops {
@@ -205,7 +204,7 @@ fn reach(hops: Hops, ibgp: bool, is_on_link: impl Fn() -> bool) -> Reach {
     }
 }
 
-/// Whether the address is on a network of this node.
+/// Whether the address is on a directly connected network.
 fn is_neighbour(address: IpAddr) -> bool {
     is_link_local(address) || is_on_our_link(address).is_ok_and(|is| is)
 }

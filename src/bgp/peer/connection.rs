@@ -12,11 +12,11 @@ use crate::bgp::fsm::{Input, StateName};
 use crate::sockopt;
 use crate::wire::bgp::{Inbox, MessageType, Outgoing, Packer, Session, decode, encode};
 
-/// UPDATEs are put into the buffer while it is shorter than this. Beyond, they wait in the Adj-RIB-Out, where a
-/// withdrawal still overtakes them.
+/// The buffer size up to which UPDATEs are queued. The rest stay in the Adj-RIB-Out, where withdrawals can still
+/// overtake them.
 const WRITE_BUFFER: usize = 16 * 1024;
 
-/// What is read in one turn: a peer that floods us waits for our timers, never they for it.
+/// The maximum read per iteration, so that a flooding peer cannot delay timers.
 const READ_CHUNK: usize = 16 * 1024;
 
 #[derive(Debug)]
@@ -24,11 +24,11 @@ pub(super) struct Connection {
     stream: TcpStream,
     inbox: Inbox,
     outbox: VecDeque<u8>,
-    /// Bytes ever given to the kernel.
+    /// The total number of bytes written to the socket.
     written: u64,
 }
 
-/// What reading gave.
+/// The result of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Read {
     Some,
@@ -49,7 +49,7 @@ impl Connection {
         self.stream.local_addr()
     }
 
-    /// Returns when there is something to read, or room for what waits to be written.
+    /// Waits until the socket is readable, or writable if output is pending.
     pub(super) async fn ready(&self) -> io::Result<Ready> {
         let writing = Interest::READABLE | Interest::WRITABLE;
         self.stream.ready(if self.outbox.is_empty() { Interest::READABLE } else { writing }).await
@@ -59,12 +59,12 @@ impl Connection {
         self.outbox.extend(encode(message, session));
     }
 
-    /// Messages that are ready to go.
+    /// Queues packed UPDATE messages.
     pub(super) fn queue_packed(&mut self, messages: Packer<'_>) {
         self.outbox.extend(messages.finish());
     }
 
-    /// Whether there is room for more than these bytes.
+    /// Whether the write buffer has room left after another `beside` bytes.
     pub(super) fn has_room(&self, beside: usize) -> bool {
         self.outbox.len() + beside < WRITE_BUFFER
     }
@@ -73,7 +73,7 @@ impl Connection {
         self.outbox.is_empty()
     }
 
-    /// Gives the kernel what it takes at once; whether it took any.
+    /// Writes without blocking. Returns whether any data was written.
     pub(super) fn write(&mut self) -> io::Result<bool> {
         match self.stream.try_write(self.outbox.as_slices().0) {
             Ok(n) => {
@@ -86,17 +86,17 @@ impl Connection {
         }
     }
 
-    /// The position in the stream behind all that is queued.
+    /// The stream offset just past all queued data.
     pub(super) fn queued(&self) -> u64 {
         self.written + self.outbox.len() as u64
     }
 
-    /// The position in the stream up to which the peer's kernel has acknowledged.
+    /// The stream offset that the peer has acknowledged at the TCP level.
     pub(super) fn acknowledged(&self) -> io::Result<u64> {
         Ok(self.written.saturating_sub(sockopt::unacknowledged(&self.stream)?))
     }
 
-    /// Whether all that was ever queued is acknowledged.
+    /// Whether all queued data has been acknowledged.
     pub(super) fn is_delivered(&self) -> bool {
         self.acknowledged().is_ok_and(|acknowledged| acknowledged == self.queued())
     }
@@ -108,7 +108,7 @@ impl Connection {
         self.take_in(result, &chunk)
     }
 
-    /// Reads once what has arrived, though the runtime may not know of it yet.
+    /// Reads once, bypassing the runtime's readiness state, which may be stale.
     pub(super) fn read_arrived(&mut self) -> io::Result<Read> {
         let mut chunk = [0; READ_CHUNK];
         let result = rustix::net::recv(&self.stream, &mut chunk, RecvFlags::DONTWAIT);
@@ -127,13 +127,13 @@ impl Connection {
         }
     }
 
-    /// Throws away what was read.
+    /// Discards buffered input.
     pub(super) fn discard(&mut self) {
         self.inbox.clear();
     }
 
-    /// The next whole message of what was read, as the state machine's input. One that this state does not accept is
-    /// not looked into: what is wrong is that it came.
+    /// Returns the next complete message as a state machine input. A type that is unexpected in `state` yields an FSM
+    /// Error without being decoded.
     pub(super) fn message(&mut self, state: StateName, session: &Session) -> Option<Input> {
         let kind = self.inbox.next_type();
         let message = match self.inbox.next_frame() {
@@ -152,14 +152,14 @@ impl Connection {
         })
     }
 
-    /// Ends our side of the stream.
+    /// Shuts down the write half.
     pub(super) fn shutdown(&self) -> io::Result<()> {
         Ok(rustix::net::shutdown(&self.stream, rustix::net::Shutdown::Write)?)
     }
 
-    /// Ends the connection with a reset.
+    /// Aborts the connection with a RST.
     pub(super) fn reset(&self) {
-        // It fails only where there is no connection any more.
+        // Fails only if the connection is already closed.
         let _ = sockopt::reset(&self.stream);
     }
 }

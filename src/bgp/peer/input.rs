@@ -15,8 +15,8 @@ use crate::clock;
 use crate::time::Instant;
 use crate::wire::bgp::{Message, Outcome};
 
-/// How long our OPEN may stay unacknowledged where the answers may be dropped for their TTL: a router whose listener
-/// sends 255 to everybody makes the connection, and only what follows shows that it has no ttl-security for us.
+/// How long the OPEN may stay unacknowledged with GTSM. A router whose listener always sends TTL 255 completes the
+/// handshake, so only later segments reveal that it lacks ttl-security for this node.
 const GTSM_OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Peer {
@@ -33,7 +33,7 @@ impl Peer {
         }
     }
 
-    /// The router of an unnumbered peer is there. It may be another one than last time.
+    /// Connects to the discovered router of an unnumbered peer, whose address may have changed.
     fn found(&mut self, now: Instant, address: Ipv6Addr) {
         self.links.outgoing = Link::None;
         self.found_at(address);
@@ -61,7 +61,7 @@ impl Peer {
         }
     }
 
-    /// Takes the connection under guard, and sees that its own end is no VIP. BFD runs where it does.
+    /// Checks that the local address is not a VIP, registers the connection with the watchdog and sets the BFD path.
     pub(super) fn vouch(&mut self, connection: &Connection) -> io::Result<(Guard, SocketAddr)> {
         let local: SocketAddr = connection.local()?;
         if self.is_vip()(local.ip()) {
@@ -70,7 +70,7 @@ impl Peer {
                 local.ip()
             )));
         }
-        // A path in one direction alone is likely here, and there is nothing else to wait for.
+        // A GTSM mismatch drops traffic in one direction, which only this timeout detects promptly.
         let unheard = self.target.lowest_ttl.map_or(user_timeout(None), |_| GTSM_OPEN_TIMEOUT);
         socket::set_user_timeout(connection.stream(), unheard)?;
         let guard = self.wiring.watchdog.guard(connection.stream())?;
@@ -78,9 +78,9 @@ impl Peer {
         Ok((guard, local))
     }
 
-    /// Reads once and hands on what it is.
+    /// Reads once and processes the result.
     fn read(&mut self, now: Instant, side: Side) {
-        // After a pause nothing is answered before the clock was looked at: what is over is over.
+        // The process may have been paused, so check for expiry before responding to any message.
         self.look_at_clock(now);
         self.act(now);
         let Link::Live(live) = &mut self.links[side] else { return };
@@ -88,8 +88,8 @@ impl Peer {
         self.take_in(now, side, read);
     }
 
-    /// Cuts what is over, and tells the machine the time. When one of its timers is due, what the peer said before
-    /// counts first: after a pause of this program a KEEPALIVE may wait that came in time.
+    /// Resets connections with expired routes and runs the FSM timers. If a timer is due, pending input is read first:
+    /// after a process pause, the socket may hold a KEEPALIVE that arrived on time.
     pub(super) fn look_at_clock(&mut self, now: Instant) {
         for side in Side::ALL {
             self.cut_if_over(now, side);
@@ -145,7 +145,7 @@ impl Peer {
         }
     }
 
-    /// Errors in received routes do not concern us, but whoever looks for the reason of something wants to see them.
+    /// Logs a malformed UPDATE for troubleshooting. Received routes are otherwise ignored.
     fn note_update(&self, outcome: &Outcome) {
         let (outcome, what) = match outcome {
             Outcome::Accepted => return,

@@ -12,7 +12,7 @@ use crate::bgp::finder::{self, Search};
 use crate::bgp::watchdog::Guard;
 use crate::time::Instant;
 
-/// The first wait before the kernel is asked again what the peer acknowledged; it doubles up to [`LONGEST_POLL`].
+/// The initial interval for polling TCP acknowledgements. It doubles up to [`LONGEST_POLL`].
 const FIRST_POLL: Duration = Duration::from_millis(1);
 const LONGEST_POLL: Duration = Duration::from_millis(5);
 
@@ -20,31 +20,31 @@ const LONGEST_POLL: Duration = Duration::from_millis(5);
 pub(super) enum Link {
     #[default]
     None,
-    /// The router of an unnumbered peer is being looked for.
+    /// Router discovery for an unnumbered peer is in progress.
     Finding(Search),
-    /// A connection is being made.
+    /// An outgoing connection attempt is in progress.
     Dialing(TcpStream),
     Live(Box<Live>),
 }
 
-/// A connection that is made.
+/// An established TCP connection.
 #[derive(Debug)]
 pub(super) struct Live {
     pub(super) connection: Connection,
     pub(super) guard: Guard,
     pub(super) local: SocketAddr,
-    /// From Established on, and until the connection ends: the peer has our routes until then.
+    /// Present from Established until the connection closes, because the peer holds the routes until then.
     pub(super) adj_out: Option<AdjOut>,
     pub(super) delivery: Delivery,
-    /// We end the connection, and wait for the peer to end its side until then.
+    /// During a graceful close, the deadline for the peer to close its side.
     pub(super) closing: Option<Instant>,
-    /// Our side of the stream is ended.
+    /// The write half has been shut down.
     pub(super) is_shut: bool,
-    /// What the watchdog was told.
+    /// The deadline last set on the watchdog.
     armed: Option<Instant>,
 }
 
-/// When to ask the kernel how far the peer has acknowledged what it was told.
+/// The schedule for polling TCP acknowledgements.
 #[derive(Debug, Default)]
 pub(super) struct Delivery {
     ask_at: Option<Instant>,
@@ -52,13 +52,13 @@ pub(super) struct Delivery {
 }
 
 impl Delivery {
-    /// Something was told just now.
+    /// Restarts polling after an update is queued.
     pub(super) fn expect(&mut self) {
         *self = Self { ask_at: None, wait: FIRST_POLL };
     }
 }
 
-/// What happened on a link.
+/// An I/O event on a link.
 #[derive(Debug)]
 pub(super) enum Event {
     Found(Result<Ipv6Addr, finder::Error>),
@@ -69,7 +69,7 @@ pub(super) enum Event {
 }
 
 impl Link {
-    /// Returns when something happens; never, where there is no connection.
+    /// Waits for the next event. Never completes if the link is idle.
     pub(super) async fn event(&mut self) -> Event {
         match self {
             Self::None => std::future::pending().await,
@@ -94,19 +94,19 @@ impl Link {
         Some(&mut **live).filter(|live| live.closing.is_none())
     }
 
-    /// Our end of the connection.
+    /// The local address of the connection.
     pub(super) fn local(&self) -> Option<SocketAddr> {
         let Self::Live(live) = self else { return None };
         Some(live.local)
     }
 
-    /// What the peer was told on this connection.
+    /// The Adj-RIB-Out of this connection.
     pub(super) fn told(&self) -> Option<&AdjOut> {
         let Self::Live(live) = self else { return None };
         live.adj_out.as_ref()
     }
 
-    /// Whether the peer holds nothing from us and is not about to, or is being told that the session is over.
+    /// Whether no routes are outstanding, or the connection is closing.
     pub(super) fn is_clear(&self) -> bool {
         match self {
             Self::Live(live) if live.closing.is_some() => true,
@@ -115,7 +115,7 @@ impl Link {
         }
     }
 
-    /// A connection that is being closed gets no longer than that.
+    /// Limits a close in progress to `deadline`.
     pub(super) fn close_by(&mut self, deadline: Instant) {
         if let Self::Live(live) = self {
             live.closing = live.closing.map(|at| at.min(deadline));
@@ -134,7 +134,7 @@ impl Live {
         Self { connection, guard, local, adj_out: None, delivery, closing: None, is_shut: false, armed: None }
     }
 
-    /// When the first entitlement among what the peer may hold ends.
+    /// The earliest lease expiry among routes that the peer may hold.
     pub(super) fn end(&self) -> Option<Instant> {
         self.adj_out.as_ref().and_then(AdjOut::end)
     }
@@ -143,7 +143,7 @@ impl Live {
         self.end().is_some_and(|end| now >= end)
     }
 
-    /// Tells the watchdog that end; before the bytes it covers are written.
+    /// Arms the watchdog with the earliest lease expiry. Must be called before the routes are written.
     pub(super) fn arm(&mut self) {
         let end = self.end();
         if end != self.armed {
@@ -152,7 +152,7 @@ impl Live {
         }
     }
 
-    /// Asks the kernel, if it is time to, whether what was told has arrived; true when something has.
+    /// Polls TCP acknowledgements if due. Returns whether any update was newly delivered.
     pub(super) fn check_delivery(&mut self, now: Instant) -> bool {
         let Some(adj) = self.adj_out.as_mut().filter(|adj| adj.awaits_delivery()) else {
             self.delivery.ask_at = None;
@@ -171,7 +171,7 @@ impl Live {
     }
 }
 
-/// Whether the connection could be made, once that is known.
+/// Waits for the result of a non-blocking connect.
 pub(super) async fn outcome(stream: &TcpStream) -> io::Result<()> {
     stream.writable().await?;
     match stream.take_error()? {

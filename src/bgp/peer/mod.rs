@@ -5,8 +5,8 @@
 //!        wait: deadline, routes, orders, socket }
 //! ```
 //!
-//! The promises: the clock is compared with the end of what is announced before every write, and what is over is cut
-//! with a reset; nothing here waits for the peer; a flood of input is read one chunk a turn, after everything else.
+//! Invariants: lease expiry is checked before every write, and a connection with an expired route is reset. No step
+//! blocks on the peer. Input is read last, one chunk per iteration, so that a flood cannot starve other work.
 
 mod admission;
 mod attempt;
@@ -56,15 +56,15 @@ use bfd::Bfd;
 use link::Link;
 use stop::Stopping;
 
-/// How long the peer may take to hear a NOTIFICATION out after an error.
+/// The timeout for delivering a NOTIFICATION after an error.
 const NOTIFICATION_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What an operator should know whose eBGP peer is not next to this node (RFC 4271 §5.1.3).
+/// The hint for an eBGP peer that is not directly connected (RFC 4271 §5.1.3).
 const OUT_OF_REACH: &str = "the peer is not directly connected, and multihop is off";
-/// And one whose peer is farther away than ttl-security says.
+/// The hint for a peer that is farther away than ttl-security allows.
 const NOT_ONE_HOP: &str = "the peer is not directly connected, so it is more than 1 hop away";
 
-/// A peer's ends of what connects it with the rest.
+/// The channels and shared services of a peer task.
 #[derive(Debug)]
 pub(super) struct Wiring {
     pub(super) routes: watch::Receiver<RouteSet>,
@@ -72,17 +72,17 @@ pub(super) struct Wiring {
     /// This host's addresses, VIPs among them.
     pub(super) addresses: watch::Receiver<HostAddresses>,
     pub(super) stop: watch::Receiver<Option<StopOrder>>,
-    /// What is wanted of this peer alone.
+    /// The desired state of this peer.
     pub(super) wanted: watch::Receiver<Wanted>,
-    /// Whether routes are about to go, where the peer has a graceful shutdown.
+    /// Whether routes should carry GRACEFUL_SHUTDOWN, if that is enabled for the peer.
     pub(super) marked: watch::Receiver<bool>,
     pub(super) report: Report,
     pub(super) watchdog: Watchdog,
-    /// Where a peer has BFD.
+    /// The BFD service, if any peer uses BFD.
     pub(super) bfd: Option<Service>,
-    /// Connections that the peer made, where it may.
+    /// The queue of incoming connections, if they are accepted.
     pub(super) incoming: Option<mpsc::Receiver<TcpStream>>,
-    /// The keys under which it makes them.
+    /// The TCP-MD5 keys for incoming connections.
     pub(super) listener: Option<ListenerKeys>,
 }
 
@@ -95,31 +95,31 @@ pub(super) struct Peer {
     ibgp: bool,
     wiring: Wiring,
     links: BySide<Link>,
-    /// The machine asked for a connection of ours while the last one is still being closed.
+    /// The FSM requested an outgoing connection while the previous one was still closing.
     dial_pending: bool,
-    /// Where the peer is unnumbered.
+    /// Router discovery, for an unnumbered peer.
     finder: Option<Finder>,
     keys: Keys,
     traffic: Traffic,
-    /// From the dial until the connection is made or given up.
+    /// The connection attempt in progress.
     attempt: Option<Attempt>,
-    /// How many segments the kernel had dropped for their TTL when it began.
+    /// The TCPMinTTLDrop counter at the start of the last attempt.
     dropped: Option<u64>,
-    /// While the session goes on under a former password.
+    /// Probes the new password while the session uses the old one.
     trial: Option<PasswordProbe>,
     bfd: Option<Bfd>,
-    /// The routes may differ from what the Adj-RIB-Out was told last.
+    /// The desired routes may have changed since the Adj-RIB-Out was last updated.
     routes_new: bool,
-    /// Whether somebody can still send routes.
+    /// Whether the route channel is still open.
     routes_open: bool,
     stopping: Option<Stopping>,
-    /// Whether the order to stop was taken, which all peers get.
+    /// Whether the speaker-wide stop request has been received.
     is_ordered: bool,
     timer: Timer,
 }
 
 impl Peer {
-    /// A peer that is not dialled yet. Must be called inside a tokio runtime.
+    /// Creates a peer in Idle. Must be called inside a tokio runtime.
     pub(super) fn new(
         machine: fsm::Config,
         target: Target,
@@ -151,7 +151,7 @@ impl Peer {
         })
     }
 
-    /// Runs until the stop it is ordered is carried out.
+    /// Runs until a requested shutdown completes.
     pub(super) async fn run(mut self) {
         self.fsm.tell(clock::now(), &Input::Start);
         loop {
@@ -168,7 +168,7 @@ impl Peer {
         self.stopping.is_some() && is_idle && self.take_down_bfd()
     }
 
-    /// Everything that can be done without waiting, the clock first.
+    /// Performs all work that is ready, starting with timers.
     fn turn(&mut self) {
         loop {
             let now = clock::now();
@@ -215,13 +215,13 @@ impl Peer {
             stream = arrival(&mut self.wiring.incoming), if admits => return self.admit(clock::now(), stream),
             event = self.links.outgoing.event() => (Side::Outgoing, event),
             event = self.links.incoming.event() => (Side::Incoming, event),
-            // The next buffer full of UPDATEs: after all that may have happened meanwhile, and after other tasks.
+            // Queue the next batch of UPDATEs only after other events and tasks have run.
             () = tokio::task::yield_now(), if self.has_more_to_tell() => return,
         };
         self.on_event(side, event);
     }
 
-    /// Whether UPDATEs wait that the write buffer has room for. While it has none, the kernel says when it does.
+    /// Whether UPDATEs are pending and the write buffer has room. If it is full, socket readiness wakes the task.
     fn has_more_to_tell(&self) -> bool {
         self.links.iter().any(|link| match link {
             Link::Live(live) if live.closing.is_none() && live.connection.has_room(0) => {
@@ -285,8 +285,8 @@ impl Peer {
             self.wiring.report.update(|status| status.last_sent = Some(said));
             self.traffic.notified(Direction::Sent, notification);
         }
-        // Behind bytes that wait, a KEEPALIVE says nothing that they do not; so it cannot pile up either. Before
-        // Established it confirms the peer's OPEN.
+        // A KEEPALIVE behind pending output is redundant, and skipping it keeps the buffer bounded. Before Established
+        // it is always sent, because it confirms the peer's OPEN.
         let says_nothing = *message == Outgoing::Keepalive && live.adj_out.is_some() && !live.connection.is_flushed();
         if !says_nothing {
             live.connection.queue(message, &session);
@@ -295,7 +295,7 @@ impl Peer {
         }
     }
 
-    /// The session is up: what the peer is told depends on what was negotiated.
+    /// Creates the Adj-RIB-Out of a newly established session from the negotiated parameters.
     fn come_up(&mut self, side: Side, negotiated: &Negotiated) {
         let Some(hops) = self.next_hops(side, negotiated) else { return };
         let Link::Live(live) = &mut self.links[side] else { return };
@@ -313,7 +313,7 @@ impl Peer {
         self.routes_new = true;
     }
 
-    /// The next hops of the session on this side: our addresses as they are now.
+    /// Selects a session's next hops from the current local addresses.
     fn next_hops(&self, side: Side, negotiated: &Negotiated) -> Option<NextHops> {
         let (is_vip, settings) = (self.is_vip(), &self.settings);
         let may_be = |hop: IpAddr| !is_vip(hop) && (settings.loopback_next_hop || !hop.is_loopback());
@@ -326,8 +326,7 @@ impl Peer {
         Some(NextHops::choose(&own, settings, negotiated))
     }
 
-    /// Our addresses may be others now, or other ones VIPs: routes are announced again whose next hop is another one, and
-    /// the session stays.
+    /// Handles a change of local addresses or VIPs. Routes whose next hop changed are re-advertised without a reset.
     fn follow_addresses(&mut self) {
         for side in Side::ALL {
             let State::Established { negotiated, .. } = self.fsm.side(side) else { continue };
@@ -340,7 +339,7 @@ impl Peer {
 
     fn close(&mut self, now: Instant, side: Side, how: Close) {
         if side == Side::Outgoing && self.dial_pending {
-            // The connection to end was never begun; the one there is is being closed already.
+            // Cancel the deferred attempt. The existing connection is already closing.
             self.dial_pending = false;
             return;
         }
@@ -351,7 +350,7 @@ impl Peer {
         }
     }
 
-    /// Ends the connection; with a reset where the kernel would go on sending for us.
+    /// Closes the connection, with a RST if the kernel would otherwise keep sending unacknowledged data.
     fn drop_link(&mut self, side: Side) {
         match &self.links[side] {
             Link::Live(live) if !live.connection.is_delivered() => self.reset_link(side),
@@ -359,7 +358,7 @@ impl Peer {
         }
     }
 
-    /// Ends the connection with a reset.
+    /// Aborts the connection with a RST.
     fn reset_link(&mut self, side: Side) {
         if let Link::Live(live) = &self.links[side] {
             live.connection.reset();
@@ -373,7 +372,7 @@ impl Peer {
         self.report_local();
     }
 
-    /// Our end of the connection that is nearest to a session.
+    /// Publishes the local address of the connection that is closest to Established.
     fn report_local(&self) {
         let local = self.links[self.fsm.furthest()].local();
         self.wiring.report.update(|status| status.local = local);
@@ -383,10 +382,10 @@ impl Peer {
         let text = self.explain(from, reason);
         self.note_password(side, from, to, reason);
         let (peer, description) = (self.settings.key(), self.settings.description());
-        // Where there can be two, which one it is.
+        // Log the direction only if both are possible.
         let connection = (self.settings.connect == Connect::Both).then(|| side.to_string());
         let on_purpose = matches!(reason, Reason::Stopped | Reason::ConfigChanged) || self.stopping.is_some();
-        // One that gives way to the peer's other connection is no failure.
+        // Losing collision resolution is not a failure.
         let failed = to == StateName::Idle && !on_purpose && self.fsm.state().name() < StateName::OpenConfirm;
         if failed {
             tracing::warn!(%peer, description, connection, %from, %to, reason = %text, event = "session_state", "session state changed");
@@ -420,10 +419,10 @@ impl Peer {
         });
     }
 
-    /// The reason, and what is known here about an attempt that failed.
+    /// Formats the reason, with any diagnostics for a failed attempt.
     fn explain(&mut self, from: StateName, reason: &Reason) -> String {
         let ttl = self.ttl_evidence(from, reason);
-        // Segments that came and were dropped for their TTL leave nothing for a password to explain.
+        // TTL drops already explain the failure, so do not suggest a missing password.
         let explained = ttl.is_some_and(|ttl| ttl.dropped.is_some_and(|dropped| dropped > 0));
         let md5 = self.evidence(reason).filter(|md5| md5.has_password || !explained).map(|md5| md5.to_string());
         let unreached = self.finder.is_none()
@@ -437,7 +436,7 @@ impl Peer {
         [Some(reason.to_string()), md5, ttl, hops].into_iter().flatten().collect::<Vec<_>>().join("; ")
     }
 
-    /// The kernel says that the connection is gone, while we were doing this.
+    /// Handles a socket error during the operation `doing`.
     fn broken(&mut self, now: Instant, side: Side, doing: &str, error: &io::Error) {
         match error.kind() {
             io::ErrorKind::TimedOut => self.lost(now, side, "timed out waiting for a TCP acknowledgement"),
@@ -445,7 +444,7 @@ impl Peer {
         }
     }
 
-    /// The connection is gone, or has to be.
+    /// Handles a connection that was lost or must be dropped.
     fn lost(&mut self, now: Instant, side: Side, why: &str) {
         if let Link::Live(live) = &self.links[side]
             && live.closing.is_some()

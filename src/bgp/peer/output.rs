@@ -12,14 +12,14 @@ use crate::clock;
 use crate::time::Instant;
 use crate::wire::bgp::{MessageType, Packer, Route, Update};
 
-/// Routes of one turn that get a line of their own in the log; of more, it says how many.
+/// The maximum number of routes logged individually per iteration. The rest are logged as a count.
 const MAX_LOGGED_ROUTES: usize = 50;
 
 const EXPIRED: &str = "the lease expired before the withdrawal was delivered: connection reset";
 const WATCHDOG: &str = "the lease expired while vipcast was unresponsive: connection reset by the watchdog";
 
 impl Peer {
-    /// Tells the Adj-RIB-Out what is wanted, and the peer what follows from it.
+    /// Applies the desired routes to the Adj-RIB-Out and queues the resulting UPDATEs.
     pub(super) fn take_routes(&mut self, now: Instant, side: Side) {
         self.want(now, side);
         let session = self.fsm.session(side);
@@ -27,7 +27,7 @@ impl Peer {
         let Some(adj) = &mut live.adj_out else { return };
         let (mut messages, mut count, mut more) = (Packer::new(&session), 0_usize, 0_usize);
         while live.connection.has_room(messages.len()) {
-            // Withdrawals come first, and are delivered whatever becomes of the announcements behind them.
+            // Give withdrawals their own offset, so that their delivery does not wait for later advertisements.
             if adj.has_unplaced() && adj.is_withdrawn() {
                 live.connection.queue_packed(std::mem::replace(&mut messages, Packer::new(&session)));
                 adj.told_at(live.connection.queued());
@@ -52,7 +52,7 @@ impl Peer {
         if told {
             live.delivery.expect();
         }
-        // What is outstanding was reported when it was wanted; what is announced once all of it is.
+        // Outstanding routes were published by `want`. Publish advertised routes once all are queued.
         if told && adj.is_told() {
             report_routes(now, &self.wiring.report, &self.links);
         }
@@ -62,7 +62,7 @@ impl Peer {
         let Some(live) = self.links[side].open().filter(|_| self.routes_new) else { return };
         let Some(adj) = &mut live.adj_out else { return };
         self.routes_new = false;
-        // While this is borrowed nobody can send the next set: see `PeerStatus::outstanding`.
+        // Holding this borrow blocks the next route set: see `PeerStatus::outstanding`.
         let routes = self.wiring.routes.borrow_and_update();
         let unsendable = adj.unsendable().clone();
         let draining = self.stopping.as_ref().is_some_and(Stopping::is_draining);
@@ -81,7 +81,7 @@ impl Peer {
         report_routes(now, &self.wiring.report, &self.links);
     }
 
-    /// Gives the kernel what it takes, looking at the clock before each byte goes.
+    /// Writes until the buffer is empty or the socket would block, checking lease expiry before each write.
     pub(super) fn write(&mut self, side: Side) {
         loop {
             let Link::Live(live) = &mut self.links[side] else { return };
@@ -101,7 +101,7 @@ impl Peer {
         }
     }
 
-    /// What is over and not delivered as withdrawn is taken from the peer with the connection.
+    /// Resets the connection if a route expired before its withdrawal was delivered, so that the peer drops it.
     pub(super) fn cut_if_over(&mut self, now: Instant, side: Side) {
         let why = match &self.links[side] {
             Link::Live(live) if live.guard.fired() => WATCHDOG,
@@ -110,7 +110,7 @@ impl Peer {
         };
         let is_closing = matches!(&self.links[side], Link::Live(live) if live.closing.is_some());
         self.reset_link(side);
-        // The next attempt may have begun.
+        // If the connection was closing, the FSM may already have started the next attempt.
         if is_closing { self.closed(now, side) } else { self.lost(now, side, why) }
     }
 
@@ -122,7 +122,7 @@ impl Peer {
         }
     }
 
-    /// Carries on with the end of a connection: our side ends when all is written, the rest when the peer's does.
+    /// Advances a graceful close: shuts down the write half once flushed, then waits for EOF or the deadline.
     pub(super) fn check_closing(&mut self, side: Side) {
         let now = clock::now();
         let Link::Live(live) = &mut self.links[side] else { return };
@@ -146,7 +146,7 @@ impl Peer {
     }
 }
 
-/// A peer may ask for the same again as often as it likes: that is nothing for an operator's log.
+/// Logs an update. Re-advertisements use debug level, because a peer can request any number of route refreshes.
 fn log(peer: &PeerSettings, told: &Told) {
     let (peer, description) = (peer.key(), peer.description());
     match &told.update {
@@ -166,7 +166,7 @@ fn log(peer: &PeerSettings, told: &Told) {
     }
 }
 
-/// What the peer has of us is what it was told on either connection, until that one is gone.
+/// Publishes the routes of both connections. The peer may hold a connection's routes until it closes.
 pub(super) fn report_routes(now: Instant, report: &Report, links: &BySide<Link>) {
     let mut told = links.iter().filter_map(Link::told);
     let first = told.next().map(|adj| (adj.outstanding(), adj.announced(), adj.unsendable().clone()));
@@ -178,7 +178,7 @@ pub(super) fn report_routes(now: Instant, report: &Report, links: &BySide<Link>)
     }
     report.update(|status| {
         status.outstanding = outstanding;
-        // Each since the peer was first told without a break.
+        // A route keeps its timestamp while it is continuously advertised.
         let since = |prefix| status.announced.get(prefix).map_or(now, |before| before.since);
         status.announced = announced
             .iter()

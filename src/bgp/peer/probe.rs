@@ -13,19 +13,19 @@ use crate::bgp::socket::Target;
 use crate::clock::{now, sleep_until};
 use crate::sockopt;
 
-/// How long an answer may take: a SYN and one more after a second.
+/// The probe timeout, which allows one SYN retransmission after a second.
 const TIMEOUT: Duration = Duration::from_millis(1500);
-/// When an attempt to connect that met only silence is accompanied by one: it is over just before the attempt is.
+/// The delay from the start of a connection attempt to its probe, which then finishes just before the attempt.
 pub(super) const PROBE_DELAY: Duration = Duration::from_millis(3000);
 
 const _: () = assert!(PROBE_DELAY.as_millis() + TIMEOUT.as_millis() < CONNECT_TIMEOUT.as_millis());
 
-/// A probe under way; it ends when this is dropped.
+/// A probe in progress, cancelled on drop.
 #[derive(Debug)]
 pub(super) struct Probe(JoinSet<Answer>);
 
 impl Probe {
-    /// Starts one after `delay`. `is_vip`: addresses that are not to be our end.
+    /// Starts a probe after `delay`. `is_vip` matches addresses that must not be used as the source.
     pub(super) fn start(
         target: Target,
         delay: Duration,
@@ -42,12 +42,12 @@ impl Probe {
         Self(task)
     }
 
-    /// The answer, if it is known; once.
+    /// Takes the result, if available.
     pub(super) fn answer(&mut self) -> Option<Answer> {
         self.0.try_join_next()?.ok()
     }
 
-    /// Waits for the answer. Cancel-safe; after it, never.
+    /// Waits for the result. Cancel-safe. Never completes once the result has been taken.
     pub(super) async fn wait(&mut self) -> Answer {
         match self.0.join_next().await {
             Some(Ok(answer)) => answer,
@@ -61,7 +61,7 @@ async fn ask(target: Target, is_vip: impl Fn(IpAddr) -> bool + Send + Sync) -> A
     let Ok(stream) = target.connect(&is_vip) else { return Answer::Silence };
     match outcome(&stream).await {
         Ok(()) => {
-            // A connection that ends with a FIN would wait in the peer's accept queue as one that was meant.
+            // After a FIN, the connection would remain in the peer's accept queue and look like a real attempt.
             let _ = sockopt::reset(&stream);
             Answer::Accepted
         }

@@ -14,66 +14,67 @@ use crate::bgp::fsm::{Negotiated, StateName};
 use crate::bgp::settings::PeerKey;
 use crate::time::Instant;
 
-/// How a peer stands.
+/// The status of a peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerStatus {
-    /// Whether there is a password for it (TCP-MD5).
+    /// Whether a TCP-MD5 password is configured.
     pub has_password: bool,
     /// The state of its session.
     pub state: StateName,
-    /// Since when.
+    /// When the session entered its current state.
     pub since: Instant,
-    /// The address of the router that was found last, where the peer is unnumbered.
+    /// The last discovered router address of an unnumbered peer.
     pub found: Option<Ipv6Addr>,
-    /// Our end of the connection.
+    /// The local address of the connection.
     pub local: Option<SocketAddr>,
-    /// What was negotiated, in OpenConfirm (from its OPEN on) and Established; its hold time bounds how long the peer
-    /// keeps our routes when we vanish.
+    /// The negotiated parameters, in OpenConfirm and Established. The hold time bounds how long the peer keeps the
+    /// routes if this node fails.
     pub negotiated: Option<Negotiated>,
-    /// Routes that the peer may hold from us or is about to be told: announced, or withdrawn and not known to be
-    /// delivered. An address may be taken down once no peer has it here: whatever a peer is going to be told
-    /// stands here before the sender of the routes can send the next set.
+    /// Routes that the peer may hold or is about to receive, including those with an unacknowledged withdrawal. An
+    /// address may be removed once no peer lists it here: pending advertisements are listed before the next route set
+    /// can be published.
     pub outstanding: BTreeSet<IpNetwork>,
-    /// Routes the peer was told.
+    /// The routes advertised to the peer.
     pub announced: BTreeMap<IpNetwork, Advertised>,
-    /// Routes that are wanted but cannot be sent to this peer, and why.
+    /// The desired routes that cannot be advertised to this peer, with the reasons.
     pub unsendable: BTreeMap<IpNetwork, Unsendable>,
-    /// How often the session came up.
+    /// The number of transitions to Established.
     pub established_count: u64,
-    /// How its BFD session stands, where it has one.
+    /// The BFD session status, if BFD is enabled.
     pub bfd: Option<bfd::Status>,
     /// Why the last session or attempt ended.
     pub last_error: Option<String>,
-    /// Why the last session that was up ended.
+    /// Why the last established session ended.
     pub last_down: Option<Said>,
     /// The last NOTIFICATION to the peer.
     pub last_sent: Option<Said>,
     /// The last NOTIFICATION from it.
     pub last_received: Option<Said>,
-    /// What went over all its sessions.
+    /// Message counters across all sessions with the peer.
     pub traffic: Traffic,
 }
 
-/// A route that a peer was told.
+/// A route advertised to a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Advertised {
-    /// Since when, without a break.
+    /// Since when the route has been continuously advertised.
     pub since: Instant,
-    /// The term in which the peer is known to have it as it is wanted; `None`: not yet, or it is no holder's.
+    /// The leadership term for which the desired attributes were delivered. `None` if delivery is pending or the route
+    /// is not a leader's.
     pub term: Option<u64>,
 }
 
-/// Something that was said once.
+/// A timestamped message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Said {
-    /// When.
+    /// When the event occurred.
     pub at: Instant,
-    /// What, on one line.
+    /// A single-line description.
     pub text: String,
 }
 
 impl PeerStatus {
-    /// How a peer stands that was never dialled.
+    /// The status of a peer before its first connection attempt.
     #[must_use]
     pub fn unknown(now: Instant, has_password: bool) -> Self {
         Self {
@@ -106,7 +107,7 @@ impl PeerStatus {
 /// The status of all peers, each written by its own task.
 pub(in crate::bgp) type Statuses = watch::Sender<BTreeMap<PeerKey, PeerStatus>>;
 
-/// One peer's place among them.
+/// A handle for updating one peer's status.
 #[derive(Debug)]
 pub(in crate::bgp) struct Report {
     statuses: Arc<Statuses>,
@@ -118,17 +119,16 @@ impl Report {
         Self { statuses, key }
     }
 
-    /// Where what goes over its sessions is counted.
+    /// The peer's message counters.
     pub(super) fn traffic(&self) -> Traffic {
         self.statuses.borrow().get(&self.key).map(|status| status.traffic.clone()).unwrap_or_default()
     }
 
-    /// The other peers, with a password or without, that were silent at any time since `began`: dialled in vain, or
-    /// still being dialled.
+    /// The other peers with the same `has_password` that are still connecting or have failed since `began`.
     pub(super) fn silent_since(&self, began: Instant, has_password: bool) -> Vec<PeerKey> {
         let statuses = self.statuses.borrow();
         let is_silent = |status: &PeerStatus| match status.state {
-            // What dials us in vain is counted as what we dial.
+            // Failed incoming attempts affect the same counters as outgoing ones.
             StateName::Connect | StateName::Active => true,
             StateName::Idle => status.since >= began,
             StateName::OpenSent | StateName::OpenConfirm | StateName::Established => false,
@@ -137,7 +137,7 @@ impl Report {
         others.filter(|(_, status)| is_silent(status)).map(|(key, _)| key.clone()).collect()
     }
 
-    /// Changes the status; who watches is told only if that made a difference.
+    /// Updates the status, notifying watchers only if it changed.
     pub(super) fn update(&self, change: impl FnOnce(&mut PeerStatus)) {
         self.statuses.send_if_modified(|statuses| {
             let Some(status) = statuses.get_mut(&self.key) else { return false };

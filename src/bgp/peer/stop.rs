@@ -15,23 +15,22 @@ use crate::clock;
 use crate::time::Instant;
 use crate::wire::bgp::{Notification, error};
 
-/// What a stop without an order (the handle is gone) may take.
+/// The shutdown timeout if the handle is dropped without a stop request.
 const DEFAULT_STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What the end of one session may take while the others go on: delivering withdrawals and the Cease, until the router
-/// closes its side.
+/// The timeout for closing a single session: delivering the withdrawals and the Cease, and waiting for EOF.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(1500);
 
-/// The order to end the session in good order.
+/// A request for an orderly shutdown.
 #[derive(Clone, Debug)]
 pub(in crate::bgp) struct StopOrder {
-    /// What the peer's operator reads, where the peer has no text of its own.
+    /// The Shutdown Communication, unless one is configured for the peer.
     pub(in crate::bgp) text: String,
-    /// When what is not done is cut; a graceful shutdown comes before that and moves it.
+    /// When remaining connections are dropped. A graceful shutdown period extends this deadline.
     pub(in crate::bgp) deadline: Instant,
 }
 
-/// A stop that is carried out. Pure.
+/// A shutdown in progress. Pure.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Stopping {
     cease: Notification,
@@ -40,30 +39,30 @@ pub(super) struct Stopping {
     stage: Stage,
 }
 
-/// How far a stop is.
+/// The stage of a shutdown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    /// Routes stay, marked as about to go, until then.
+    /// Routes are advertised with GRACEFUL_SHUTDOWN until this time.
     Draining(Instant),
-    /// Routes are withdrawn. Half of the time is for that, the rest for the Cease.
+    /// Routes are being withdrawn. This may use half of the timeout; the rest is reserved for the Cease.
     Withdrawing { cease_by: Instant, deadline: Instant },
     /// The Cease is sent.
     Ceased { deadline: Instant },
 }
 
 impl Stopping {
-    /// What follows from an order: first the graceful shutdown, if there is to be one.
+    /// Starts an administrative shutdown, beginning with the graceful shutdown period if configured.
     fn begin(now: Instant, order: StopOrder, text: Option<&str>, graceful: Option<Duration>) -> Self {
         let cease = Notification::administrative_shutdown(text.unwrap_or(&order.text));
         Self::with(now, cease, order.deadline - now, graceful)
     }
 
-    /// The peer is no more: as above, with another Cease.
+    /// Starts the shutdown of a removed peer, ending with Cease, Peer De-configured.
     fn of_removed(now: Instant, graceful: Option<Duration>) -> Self {
         Self::with(now, Notification::plain(error::CEASE_PEER_DECONFIGURED), CLOSE_TIMEOUT, graceful)
     }
 
-    /// The session is to be made anew: the routes are to come back, so nothing is withdrawn before it ends.
+    /// Starts a reset after a configuration change. Routes are not withdrawn first, as they will be re-advertised.
     fn of_changed(now: Instant) -> Self {
         let stage = Stage::Withdrawing { cease_by: now, deadline: now + CLOSE_TIMEOUT };
         Self { cease: Notification::plain(error::CEASE_CONFIGURATION_CHANGE), goodbye: CLOSE_TIMEOUT, stage }
@@ -74,19 +73,19 @@ impl Stopping {
         Self { cease, goodbye, stage }
     }
 
-    /// Whatever is waited for, it is no more.
+    /// Skips the rest of the graceful shutdown period.
     fn hurry(&mut self, now: Instant) {
         if self.is_draining() {
             self.stage = Stage::withdrawing(now, self.goodbye);
         }
     }
 
-    /// Whether routes stay for the moment, marked as about to go.
+    /// Whether the graceful shutdown period is in progress.
     pub(super) const fn is_draining(&self) -> bool {
         matches!(self.stage, Stage::Draining(_))
     }
 
-    /// Goes on to the withdrawals when it is time to; whether it did.
+    /// Advances to withdrawal if the graceful shutdown period has elapsed. Returns whether it advanced.
     fn end_drain(&mut self, now: Instant) -> bool {
         let is_over = matches!(self.stage, Stage::Draining(until) if now >= until);
         if is_over {
@@ -105,13 +104,13 @@ impl Stopping {
         matches!(self.stage, Stage::Withdrawing { cease_by, .. } if now >= cease_by)
     }
 
-    /// The Cease is sent now.
+    /// Enters the final stage and returns the Cease to send.
     fn cease(&mut self, now: Instant) -> Notification {
         self.stage = Stage::Ceased { deadline: self.deadline(now) };
         self.cease.clone()
     }
 
-    /// When a connection that ends now is cut.
+    /// The deadline for a connection that starts closing now.
     pub(super) fn deadline(&self, now: Instant) -> Instant {
         match self.stage {
             Stage::Draining(_) => now + self.goodbye,
@@ -135,14 +134,14 @@ impl Stage {
 }
 
 impl Peer {
-    /// A graceful shutdown is for routes that the peer has; where there is no session the end is at once.
+    /// Handles the speaker-wide stop request. Without a session there are no routes to drain, so it stops immediately.
     pub(super) fn take_order(&mut self, ordered: bool) {
         let now = clock::now();
         self.is_ordered = true;
         self.routes_new = true;
         let order = self.wiring.stop.borrow_and_update().clone().filter(|_| ordered);
         if let Some(stopping) = &mut self.stopping {
-            // It leaves already, alone; now all do.
+            // This peer was already shutting down individually.
             return stopping.hurry(now);
         }
         let graceful = self.settings.graceful_shutdown.filter(|_| order.is_some());
@@ -151,7 +150,7 @@ impl Peer {
         self.stopping = Some(Stopping::begin(now, order, self.settings.shutdown_text.as_deref(), graceful));
     }
 
-    /// This peer is to go, or its session to be made anew; the others stay.
+    /// Stops only this peer, for removal or restart.
     pub(super) fn leave(&mut self, now: Instant, end: End) {
         match (end, &mut self.stopping) {
             (End::Removed, None) => {
@@ -169,7 +168,7 @@ impl Peer {
         }
     }
 
-    /// The peer is to stay after all: it does where nothing was withdrawn yet.
+    /// Cancels the peer's removal, unless withdrawal has already started.
     pub(super) fn stay(&mut self) {
         if self.stopping.as_ref().is_some_and(Stopping::is_draining) && !self.is_ordered {
             self.stopping = None;
@@ -191,15 +190,14 @@ impl Peer {
         }
     }
 
-    /// When the peer had its time to find other paths, the withdrawals follow.
+    /// Starts withdrawing routes once the graceful shutdown period has elapsed.
     pub(super) fn end_drain(&mut self, now: Instant) {
         if self.stopping.as_mut().is_some_and(|stopping| stopping.end_drain(now)) {
             self.routes_new = true;
         }
     }
 
-    /// The Cease goes out when the withdrawals are delivered, or there is no more time to wait for that, or there is
-    /// no session to withdraw from.
+    /// Sends the Cease once the withdrawals are delivered or time out, or immediately if no session is established.
     pub(super) fn obey(&mut self, now: Instant) {
         let Some(stopping) = self.stopping.as_mut().filter(|stopping| stopping.is_pending()) else { return };
         let withdrawn = self.links.iter().all(Link::is_clear) && !self.routes_new;

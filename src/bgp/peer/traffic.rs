@@ -6,23 +6,23 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use crate::time::Instant;
 use crate::wire::bgp::{MessageType, Notification};
 
-/// Who said it.
+/// The direction of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Direction {
-    /// We.
+    /// Sent to the peer.
     Sent,
-    /// The peer.
+    /// Received from the peer.
     Received,
 }
 
-/// How often what was said.
+/// Message counters.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// By type.
+    /// Messages by direction and type.
     pub messages: BTreeMap<(Direction, MessageType), u64>,
     /// NOTIFICATIONs by code and subcode.
     pub notifications: BTreeMap<(Direction, (u8, u8)), u64>,
-    /// When the peer said anything.
+    /// When the last message was received.
     pub heard: Option<Instant>,
 }
 
@@ -30,7 +30,7 @@ pub struct Counts {
 #[derive(Clone, Debug, Default)]
 pub struct Traffic(Arc<Mutex<Counts>>);
 
-/// That it goes on is no change of a peer's status.
+/// Always equal, so that counter updates do not count as status changes.
 impl PartialEq for Traffic {
     fn eq(&self, _: &Self) -> bool {
         true
@@ -40,7 +40,7 @@ impl PartialEq for Traffic {
 impl Eq for Traffic {}
 
 impl Traffic {
-    /// The counts as they are now.
+    /// Returns a snapshot of the counters.
     #[must_use]
     pub fn counts(&self) -> Counts {
         self.lock().clone()

@@ -6,21 +6,21 @@ use crate::bgp::fsm::{Input, Reset, Side};
 use crate::bgp::settings::PeerSettings;
 use crate::time::Instant;
 
-/// The whole of it.
+/// The desired state of a peer task.
 #[derive(Clone, Debug)]
 pub(in crate::bgp) struct Wanted {
-    /// What it is to be like. Only what needs no other session is taken up.
+    /// The desired settings. Only those that need no session reset are applied.
     pub(in crate::bgp) settings: PeerSettings,
-    /// Whether its task is to end.
+    /// Set if the task should exit.
     pub(in crate::bgp) end: Option<End>,
 }
 
-/// Why a peer's task is to end while others go on.
+/// Why a single peer task should exit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::bgp) enum End {
-    /// The peer is no more.
+    /// The peer was removed from the configuration.
     Removed,
-    /// Another task goes on with it, as what its session was made with changed.
+    /// A session parameter changed, so a new task will replace this one.
     Changed,
 }
 
@@ -45,7 +45,7 @@ impl Peer {
         let is_vip = self.is_vip();
         let stays = self.stopping.is_none();
         if stays && self.links.iter().filter_map(Link::local).any(|local| is_vip(local.ip())) {
-            // It moves away with the lease.
+            // The local address has become a VIP, which moves on failover.
             self.fsm.tell(now, &Input::Reset(Reset::ConfigChange));
         }
     }
