@@ -1,5 +1,4 @@
-//! What the documents print: README's manifests and those for k3s, which the API server takes; the static pod for BGP,
-//! which does the main job; the configurations of routers.
+//! Runs the manifests and router configurations printed in the documentation.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
@@ -49,7 +48,7 @@ fn static_pod(cluster: &mut Cluster) -> Result<()> {
         let (yaml, said) = run(&cluster.site.lab.ops, &words)?;
         // Of a DaemonSet it says what that would replace.
         let is_fine = said.lines().all(|line| line.starts_with("vipcast: note: if a DaemonSet already serves"));
-        ensure!(is_fine, "it says {said}");
+        ensure!(is_fine, "got {said}");
         let taken = accepted(&api, &yaml).with_context(|| format!("README's {words:?}"))?;
         if words.contains(&"pod") && words.contains(&"--bgp") {
             pods.extend(taken);

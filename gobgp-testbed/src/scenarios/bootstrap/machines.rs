@@ -1,4 +1,4 @@
-//! Whole machines: containerd, kubelet and kubeadm, and vipcast in a pod of theirs or beside them.
+//! Bootstrap on full nodes with containerd, kubelet and kubeadm.
 
 use std::path::Path;
 use std::time::Duration;
@@ -38,7 +38,7 @@ pub(super) fn as_documented(site: &mut Site) -> Result<()> {
         machine.run(manifest)?;
         machine.run(&format!("{join} {PREFLIGHT}"))?;
     }
-    wait::until("the others to be fit", SOON, || {
+    wait::until("the other nodes to be healthy", SOON, || {
         let status = first.run(look)?;
         ensure!(status.contains("held by this node, n1") && status.contains("healthy candidates: n2, n3"), "{status}");
         Ok(())
@@ -54,8 +54,8 @@ pub(super) fn as_documented(site: &mut Site) -> Result<()> {
         Ok(())
     })?;
     let silence = probe.silence(off, clock::now())?;
-    figure("the first machine lost its power: the client's silence", silence);
-    timing!(silence < REBOOT, "the client heard nothing for {silence:?}");
+    figure("outage after power loss on the first node", silence);
+    timing!(silence < REBOOT, "the outage lasted {silence:?}");
     let url = format!("https://{}:6443/readyz", lan::vip());
     wait::until("the API server behind the address", SOON, || site.lab.client.exec("curl", &["-fsSk", &url]))?;
     Ok(())
@@ -119,7 +119,7 @@ fn service(machine: &Node, probe: &Probe) -> Result<()> {
     machine.run("kubectl taint node --all node-role.kubernetes.io/control-plane-")?;
     let from = clock::now();
     machine.run(&format!("{commands}\nkubectl apply -f - <<'EOF'\n{service}---\n{POD}\nEOF"))?;
-    figure("a Service of the page", probe.wait_answer(1, from, SOON)?.saturating_sub(from));
+    figure("the documented Service", probe.wait_answer(1, from, SOON)?.saturating_sub(from));
     wait::until("its status", SOON, || {
         let status = machine.run("kubectl get service web -o jsonpath={.status.loadBalancer.ingress}")?;
         ensure!(status.contains(&format!("\"ip\":\"{}\"", lan::vip())), "{status}");
@@ -136,7 +136,7 @@ fn adapted(text: &str) -> String {
 pub(super) fn init_with(machine: &Node, words: &str) -> Result<String> {
     let said = machine.run(&format!("kubeadm init {PREFLIGHT} {words}"))?;
     let join = said.split("\n\n").find(|part| part.contains("--certificate-key"));
-    join.map(str::to_owned).with_context(|| format!("it does not say how to join: {said}"))
+    join.map(str::to_owned).with_context(|| format!("no join command in the output: {said}"))
 }
 
 /// So many, with the images of Kubernetes and of vipcast.

@@ -1,5 +1,4 @@
-//! docs/without-kubernetes.md on whole machines: the nodes elect among themselves who has the virtual IP, and kubeadm makes a
-//! cluster through the load balancer there.
+//! Runs docs/without-kubernetes.md on full nodes: member election, then kubeadm through the load balancer.
 
 use std::fs;
 use std::path::Path;
@@ -66,7 +65,7 @@ fn elect(site: &Site, machines: &[Node], probe: &Probe) -> Result<()> {
         let said = machine.run(&format!("{WARNED}\ncp {examples}/* {directory}/* .\n{correct}\n{start}"))?;
         match number {
             2 => wait::until("one of two to have the address", SOON, || {
-                ensure!(!probe.answered_by(Duration::ZERO)?.is_empty(), "nobody answers");
+                ensure!(!probe.answered_by(Duration::ZERO)?.is_empty(), "no reply");
                 Ok(())
             })?,
             1 => ensure!(said.contains("held by"), "{said}"),
