@@ -17,7 +17,7 @@ const ENOUGH: u32 = 20;
 /// What the routers' own part is called, which has no cause in vipcast.
 const ROUTER_ALONE: &str = "router alone";
 
-/// So many moves of each cause by each router, and what they cost. From 20 on they are written to `docs/handover.*`.
+/// Measures handovers for each cause and router. With 20 or more runs, writes `target/bench/handover.*`.
 ///
 /// # Errors
 /// When one does not come off, or the cluster does not come up.
