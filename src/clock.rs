@@ -1,7 +1,7 @@
 //! The CLOCK_BOOTTIME clock and its timers.
 //!
-//! Tokio's timers run on CLOCK_MONOTONIC, which stands still in suspend; these run on a timerfd that does not, so
-//! after a resume whatever is over is noticed at once.
+//! Tokio's timers use CLOCK_MONOTONIC, which stops during suspend. These use a CLOCK_BOOTTIME timerfd, so deadlines
+//! that pass during suspend fire immediately on resume.
 
 use std::io;
 use std::time::{Duration, SystemTime};
@@ -14,7 +14,7 @@ use tokio::io::unix::AsyncFd;
 
 use crate::time::Instant;
 
-/// The time now.
+/// Returns the current time.
 #[must_use]
 pub fn now() -> Instant {
     let t = clock_gettime(ClockId::Boottime);
@@ -23,7 +23,8 @@ pub fn now() -> Instant {
     Instant::from_boot(Duration::new(secs, nanos))
 }
 
-/// The wall clock, since 1970: for people, records and certificates. It is set now and then, so how long something takes [`now`] says.
+/// Wall-clock time since the Unix epoch, for display, records and certificates. It can jump, so use [`now`] to measure
+/// durations.
 #[must_use]
 #[expect(clippy::disallowed_methods, reason = "the one place that reads it")]
 pub fn wall() -> Duration {
@@ -37,10 +38,10 @@ pub struct Timer {
 }
 
 impl Timer {
-    /// A timer that is not set.
+    /// Creates a disarmed timer.
     ///
     /// # Errors
-    /// When the kernel gives no timerfd (out of file descriptors).
+    /// Fails if the timerfd cannot be created, for example when file descriptors run out.
     pub fn new() -> io::Result<Self> {
         let fd = timerfd_create(TimerfdClockId::Boottime, TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC)?;
         #[expect(deprecated, reason = "an OwnedFd is the sound case; the replacement is an unsafe function")]
@@ -48,14 +49,14 @@ impl Timer {
         Ok(Self { fd })
     }
 
-    /// Returns at `deadline` or after it; never, where there is none. Cancel-safe: call it anew with any deadline.
+    /// Waits until `deadline`, or forever if it is `None`. Cancel-safe; the next call may use any deadline.
     pub async fn until(&mut self, deadline: Option<Instant>) {
         let Some(deadline) = deadline else {
             return std::future::pending().await;
         };
         while now() < deadline {
             if self.arm(deadline).is_err() {
-                // Only a deadline before the epoch of the clock is refused: that is over.
+                // Arming fails only for an out-of-range deadline, which is treated as expired.
                 return;
             }
             let Ok(mut guard) = self.fd.readable().await else { return };
@@ -77,7 +78,7 @@ impl Timer {
     }
 }
 
-/// Sleeps until `deadline`. For loops that sleep often keep a [`Timer`].
+/// Sleeps until `deadline`. Loops that sleep often should reuse a [`Timer`].
 pub async fn sleep_until(deadline: Instant) {
     match Timer::new() {
         Ok(mut timer) => timer.until(Some(deadline)).await,

@@ -33,7 +33,7 @@ const _: () = assert!(size_of::<TcpMd5Sig>() == 216, "the kernel's struct tcp_md
 /// Sets the TCP-MD5 key (RFC 2385) for segments to and from `peer`. The socket must be of the peer's family.
 ///
 /// # Errors
-/// `InvalidInput` for a key of no or more than [`LONGEST_KEY`] bytes, else what the kernel answers.
+/// Returns `InvalidInput` if the key is empty or longer than [`LONGEST_KEY`] bytes, otherwise the OS error.
 pub fn set_md5_key(socket: &impl AsFd, peer: IpAddr, key: &SecretString) -> io::Result<()> {
     let secret = key.expose_secret().as_bytes();
     match secret.len() {
@@ -42,12 +42,12 @@ pub fn set_md5_key(socket: &impl AsFd, peer: IpAddr, key: &SecretString) -> io::
     }
 }
 
-/// Takes the TCP-MD5 key for `peer` away again; connections that are made keep theirs.
+/// Removes the TCP-MD5 key for `peer`. Connections that were already accepted keep theirs.
 ///
 /// # Errors
-/// `NotFound` where there is none, else what the kernel answers.
+/// Returns `NotFound` if no key is set, otherwise the OS error.
 pub fn remove_md5_key(socket: &impl AsFd, peer: IpAddr) -> io::Result<()> {
-    // The kernel takes a key of length 0 as the order to delete one.
+    // A zero-length key deletes the entry.
     put_md5_key(socket, peer, &[])
 }
 
@@ -68,32 +68,32 @@ fn put_md5_key(socket: &impl AsFd, peer: IpAddr, secret: &[u8]) -> io::Result<()
     set(socket, libc::IPPROTO_TCP, libc::TCP_MD5SIG_EXT, &option)
 }
 
-/// What an option of the kernel's is made of: plain memory, every byte of which is initialised.
+/// A socket option value: plain data with every byte initialised.
 ///
 /// # Safety
-/// The type has no padding.
+/// The type must have no padding.
 unsafe trait Plain {}
 
 // SAFETY: the fields of this `repr(C)` struct fill it: 128 + 1 + 1 + 2 + 4 + 80 bytes are the 216 asserted above.
 unsafe impl Plain for TcpMd5Sig {}
-// SAFETY: an integer.
+// SAFETY: an integer has no padding.
 unsafe impl Plain for libc::c_int {}
-// SAFETY: integers, one after the other.
+// SAFETY: an array of integers has no padding.
 unsafe impl Plain for [u32; 8] {}
 
 fn set(socket: &impl AsFd, level: libc::c_int, name: libc::c_int, value: &impl Plain) -> io::Result<()> {
     let length = libc::socklen_t::try_from(size_of_val(value)).map_err(io::Error::other)?;
-    // SAFETY: the descriptor is open for the whole call, `value` lives as long as the call, is as long as `length`
-    // says and has no byte that is not initialised; the kernel copies it and keeps no pointer.
+    // SAFETY: the descriptor stays open during the call. `value` outlives the call and consists of `length` initialised
+    // bytes. The kernel copies it and retains no pointer.
     let rc = unsafe { libc::setsockopt(socket.as_fd().as_raw_fd(), level, name, ptr::from_ref(value).cast(), length) };
     if rc == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
-/// Has the kernel drop what arrives from `peer`, whose family is the socket's, with a lower TTL or hop limit than
-/// this (RFC 5082 §3). Sockets that a listener accepts take its value over.
+/// Sets the minimum TTL or hop limit of received packets (RFC 5082 §3). `peer` selects the address family, which must
+/// match the socket's. Accepted sockets inherit the listener's value.
 ///
 /// # Errors
-/// What the kernel answers; `ENOPROTOOPT` where it has no such check.
+/// Returns the OS error, which is `ENOPROTOOPT` if the kernel lacks the option.
 pub fn set_lowest_ttl(socket: &impl AsFd, peer: IpAddr, lowest: u8) -> io::Result<()> {
     let (level, name) = match peer {
         IpAddr::V4(_) => (libc::IPPROTO_IP, libc::IP_MINTTL),
@@ -102,13 +102,13 @@ pub fn set_lowest_ttl(socket: &impl AsFd, peer: IpAddr, lowest: u8) -> io::Resul
     set(socket, level, name, &libc::c_int::from(lowest))
 }
 
-/// A `sockaddr_in` or `sockaddr_in6` of port 0: the family, and the address at its place.
+/// Encodes a `sockaddr_in` or `sockaddr_in6` with port 0.
 fn socket_address(address: IpAddr) -> [u8; 128] {
     let (family, place, octets) = match address {
         IpAddr::V4(v4) => (libc::AF_INET, 4, v4.octets().to_vec()),
         IpAddr::V6(v6) => (libc::AF_INET6, 8, v6.octets().to_vec()),
     };
-    // Both constants are below 16 bits.
+    // Both constants fit in 16 bits.
     let family = u16::try_from(family).unwrap_or_default().to_ne_bytes();
     let mut storage = [0; 128];
     for (to, from) in storage.iter_mut().zip(family) {
@@ -120,12 +120,12 @@ fn socket_address(address: IpAddr) -> [u8; 128] {
     storage
 }
 
-/// Has a raw ICMPv6 socket hear messages of these types and no others (RFC 3542 §3.2).
+/// Restricts a raw ICMPv6 socket to these message types (RFC 3542 §3.2).
 ///
 /// # Errors
-/// What the kernel answers.
+/// Returns the error from `setsockopt`.
 pub fn pass_icmpv6(socket: &impl AsFd, types: &[u8]) -> io::Result<()> {
-    /// ICMPV6_FILTER of `linux/icmpv6.h`: a bit for each type, set where it is blocked.
+    /// ICMPV6_FILTER of `linux/icmpv6.h`: one bit per type, set to block it.
     const FILTER: libc::c_int = 1;
     let mut blocked = [u32::MAX; 8];
     for kind in types {
@@ -136,22 +136,21 @@ pub fn pass_icmpv6(socket: &impl AsFd, types: &[u8]) -> io::Result<()> {
     set(socket, libc::IPPROTO_ICMPV6, FILTER, &blocked)
 }
 
-/// How many bytes given to the kernel the peer has not acknowledged (`SIOCOUTQ`, tcp(7)); an unacknowledged end of
-/// the stream counts as one.
+/// The number of unacknowledged bytes in the send queue (`SIOCOUTQ`, tcp(7)). An unacknowledged FIN counts as one.
 ///
 /// # Errors
-/// What the kernel answers.
+/// Returns the error from `ioctl`.
 pub fn unacknowledged(socket: &impl AsFd) -> io::Result<u64> {
     let mut bytes: libc::c_int = 0;
-    // SAFETY: the descriptor is open for the whole call; this request writes one int, which `bytes` is.
+    // SAFETY: the descriptor stays open during the call. The request writes one int, and `bytes` is an int.
     let rc = unsafe { libc::ioctl(socket.as_fd().as_raw_fd(), libc::TIOCOUTQ, &raw mut bytes) };
     if rc == 0 { u64::try_from(bytes).map_err(io::Error::other) } else { Err(io::Error::last_os_error()) }
 }
 
-/// An address of this host and the length of its prefix.
+/// A local address and its netmask.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LocalAddress {
-    /// The interface that has it.
+    /// The interface that the address is assigned to.
     pub interface: String,
     /// The address.
     pub address: IpAddr,
@@ -159,10 +158,11 @@ pub struct LocalAddress {
     pub netmask: IpAddr,
 }
 
-/// All addresses of this host. The kernel may take seconds for it, while something holds its lock of all links: other tasks go on.
+/// Lists this host's addresses. The call can block for seconds on the kernel's RTNL lock, so on a multi-threaded
+/// runtime other tasks are moved off this thread.
 ///
 /// # Errors
-/// What the kernel answers.
+/// Returns the error from `getifaddrs`.
 pub fn local_addresses() -> io::Result<Vec<LocalAddress>> {
     match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
         Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(list_addresses),
@@ -172,7 +172,7 @@ pub fn local_addresses() -> io::Result<Vec<LocalAddress>> {
 
 fn list_addresses() -> io::Result<Vec<LocalAddress>> {
     let mut head: *mut libc::ifaddrs = ptr::null_mut();
-    // SAFETY: `head` is a valid place for the pointer this call writes.
+    // SAFETY: `head` is valid for writing a pointer.
     if unsafe { libc::getifaddrs(&raw mut head) } != 0 {
         return Err(io::Error::last_os_error());
     }
@@ -181,10 +181,10 @@ fn list_addresses() -> io::Result<Vec<LocalAddress>> {
     // SAFETY: getifaddrs made this list; each entry is valid until freeifaddrs below, and the list ends in null.
     while let Some(entry) = unsafe { next.as_ref() } {
         next = entry.ifa_next;
-        // SAFETY: both are null or point to a socket address whose size its family says.
+        // SAFETY: each pointer is null or points to a socket address of the size implied by its family.
         let (address, netmask) = unsafe { (ip(entry.ifa_addr), ip(entry.ifa_netmask)) };
         if let (Some(address), Some(netmask)) = (address, netmask) {
-            // SAFETY: the name of an entry is a string that ends in NUL.
+            // SAFETY: `ifa_name` is a NUL-terminated string.
             let name = unsafe { std::ffi::CStr::from_ptr(entry.ifa_name) };
             let name = name.to_string_lossy();
             // For an IPv4 address with a label (`eth0:1`) the name is the label.
@@ -200,18 +200,18 @@ fn list_addresses() -> io::Result<Vec<LocalAddress>> {
 /// The IP address in a socket address, if it is one.
 ///
 /// # Safety
-/// `address` must be null or point to a socket address of the size that its family has.
+/// `address` must be null or point to a socket address of the size implied by its family.
 unsafe fn ip(address: *const libc::sockaddr) -> Option<IpAddr> {
-    // SAFETY: null is refused here; the caller vouches for the rest.
+    // SAFETY: `as_ref` handles null, and the caller guarantees that any other pointer is valid.
     let family = libc::c_int::from(unsafe { address.as_ref() }?.sa_family);
     match family {
         libc::AF_INET => {
-            // SAFETY: an address of this family is a sockaddr_in; the read does not ask for alignment.
+            // SAFETY: an AF_INET address is a sockaddr_in, and the read requires no alignment.
             let v4 = unsafe { address.cast::<libc::sockaddr_in>().read_unaligned() };
             Some(IpAddr::V4(Ipv4Addr::from_bits(u32::from_be(v4.sin_addr.s_addr))))
         }
         libc::AF_INET6 => {
-            // SAFETY: an address of this family is a sockaddr_in6; the read does not ask for alignment.
+            // SAFETY: an AF_INET6 address is a sockaddr_in6, and the read requires no alignment.
             let v6 = unsafe { address.cast::<libc::sockaddr_in6>().read_unaligned() };
             Some(IpAddr::V6(Ipv6Addr::from(v6.sin6_addr.s6_addr)))
         }
@@ -219,14 +219,14 @@ unsafe fn ip(address: *const libc::sockaddr) -> Option<IpAddr> {
     }
 }
 
-/// Ends a connection with a reset, now, whoever else holds the socket open: what the kernel still has to send is
-/// thrown away, and the peer sees an error (RFC 9293 §3.10.5, ABORT). `shutdown` would send what is queued first, and
-/// `close` does nothing while another descriptor is open; connecting to no address is Linux's way to abort.
+/// Aborts a connection with a RST and discards unsent data (RFC 9293 §3.10.5, ABORT), even if other descriptors refer
+/// to the socket. `shutdown` would send queued data first, and `close` has no effect while a duplicate is open, so this
+/// uses Linux's `connect` to AF_UNSPEC.
 ///
 /// # Errors
-/// What the kernel answers.
+/// Returns the error from `connect` or `setsockopt`.
 pub fn reset(socket: &impl AsFd) -> io::Result<()> {
-    // Where the connection cannot be aborted (it is not made yet), closing it must not linger either.
+    // If the connection is not established yet and cannot be aborted, closing it must not linger either.
     let linger = rustix::net::sockopt::set_socket_linger(socket, Some(std::time::Duration::ZERO));
     rustix::net::connect_unspec(socket).map_err(io::Error::from)?;
     linger.map_err(io::Error::from)

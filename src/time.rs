@@ -1,7 +1,7 @@
 //! Instants and expiry times on CLOCK_BOOTTIME.
 //!
-//! `std::time::Instant` stops while the machine is suspended, so an entitlement measured by it would outlive its
-//! end. Ours counts CLOCK_BOOTTIME. This module reads no clock: [`crate::clock`] does, in the shell.
+//! `std::time::Instant` stops during suspend, so a lease measured with it could be used after it expired. These types
+//! use CLOCK_BOOTTIME instead. This module is pure; [`crate::clock`] reads the clock.
 
 use std::fmt;
 use std::ops::{Add, Sub};
@@ -30,13 +30,13 @@ impl Instant {
         self.0
     }
 
-    /// `self − earlier`, zero where `earlier` is later.
+    /// `self − earlier`, saturating at zero.
     #[must_use]
     pub const fn saturating_since(self, earlier: Self) -> Duration {
         self.0.saturating_sub(earlier.0)
     }
 
-    /// `self − d`, the boot where that would be before it.
+    /// `self − d`, saturating at boot time.
     #[must_use]
     pub const fn saturating_sub(self, d: Duration) -> Self {
         Self(self.0.saturating_sub(d))
@@ -65,17 +65,17 @@ impl fmt::Debug for Instant {
     }
 }
 
-/// How long something is entitled: until an instant, or without an end (no election).
+/// The expiry of a lease: an instant, or never if there is no election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Until {
-    /// Entitled before this instant, not at it or after.
+    /// Valid strictly before this instant.
     At(Instant),
     /// No lease governs this: every node announces.
     Forever,
 }
 
 impl Until {
-    /// Whether the entitlement has run out at `now`.
+    /// Whether the lease has expired at `now`.
     #[must_use]
     pub fn is_over(self, now: Instant) -> bool {
         match self {
@@ -84,7 +84,7 @@ impl Until {
         }
     }
 
-    /// The instant it ends, if it does.
+    /// The expiry time, if any.
     #[must_use]
     pub const fn end(self) -> Option<Instant> {
         match self {

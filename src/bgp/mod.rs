@@ -1,9 +1,9 @@
 //! The BGP speaker: a pure state machine and an Adj-RIB-Out per peer, driven over a socket.
 //!
 //! ```text
-//! watch<RouteSet> ─► Speaker ─┬─► peer ─► adj_out ─► fsm ─► socket      one task a peer
+//! watch<RouteSet> ─► Speaker ─┬─► peer ─► adj_out ─► fsm ─► socket      one task per peer
 //!                             └─► …         │
-//!                                           └─► watchdog               one plain thread, resets what is over
+//!                                           └─► watchdog               one OS thread; resets on lease expiry
 //! ```
 //!
 //! The speaker stores no received routes and does not manage leases. Each route carries an expiry time, after which

@@ -1,14 +1,14 @@
 //! The watchdog: an OS thread that resets any connection whose routes are still advertised [`GRACE`] after they
 //! expired.
 //!
-//! It shares no runtime, no lock and no log with the sessions, so a hung task or runtime cannot keep a route alive.
-//! While nothing is announced it sleeps without a timer; else it wakes at most once per entitlement.
+//! It shares no runtime, lock or logger with the sessions, so a hung task or runtime cannot keep a route alive. It
+//! sleeps without a timer while nothing is advertised; otherwise its timer fires at most once per lease period.
 //!
 //! ```text
-//! session: store `until`; if it is earlier than what the thread sleeps for, wake it
-//! thread:  find the earliest, publish it, look again, sleep
+//! session: store `until`; wake the thread if that is earlier than its published deadline
+//! thread:  find the earliest deadline, publish it, check again, sleep
 //! ```
-//! Each side writes its own value before it reads the other's, so one of the two always notices.
+//! Each side writes its own value before reading the other's, so no wakeup is lost.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -27,52 +27,50 @@ use crate::clock;
 use crate::sockopt;
 use crate::time::Instant;
 
-/// How long after the end of an entitlement the watchdog strikes: the session itself acts at the end, and is given
-/// this long to do so.
+/// The delay between lease expiry and a watchdog reset, which gives the session time to act first.
 pub const GRACE: Duration = Duration::from_millis(100);
 
-/// Connections that wait to be taken up: more than a node has peers, as all of them may come up before the thread is
-/// scheduled once. It takes them up at once; should it not run any more, the queue fills and new sessions are refused
-/// rather than left unguarded.
+/// The capacity of the registration queue. It exceeds the number of peers, as all may connect before the thread runs.
+/// If the thread stops, the queue fills and new sessions are rejected rather than left unguarded.
 const NEW_CONNECTIONS: usize = 1024;
 
-/// Nothing to guard, in nanoseconds since boot.
+/// The sentinel for no deadline, in nanoseconds since boot.
 const NEVER: u64 = u64::MAX;
 
-/// The handle of the thread. The thread ends with the last of them.
+/// A handle to the watchdog thread, which exits once all handles and guards are dropped.
 #[derive(Clone, Debug)]
 pub struct Watchdog {
-    // Dropped in this order: the thread, woken by the second, must find the first gone.
+    // Drop order matters: `connections` must be gone when `bell` wakes the thread.
     connections: SyncSender<Weak<Guarded>>,
     bell: WakeOnDrop,
 }
 
-/// Wakes the thread when it is dropped: to see whether anything is left to guard.
+/// Wakes the thread on drop, so that it can check whether to exit.
 #[derive(Clone, Debug)]
 struct WakeOnDrop(Arc<Alarm>);
 
-/// What wakes the thread.
+/// The thread's wakeup state.
 #[derive(Debug)]
 struct Alarm {
-    /// What the thread sleeps for, in nanoseconds since boot.
+    /// The thread's current deadline, in nanoseconds since boot.
     armed: AtomicU64,
     wake: OwnedFd,
 }
 
-/// A connection under guard.
+/// A monitored connection.
 #[derive(Debug)]
 struct Guarded {
-    /// A descriptor of its own: the session's may be closed, and its number taken by another file, at any time.
+    /// A duplicate descriptor, because the session's may be closed and its number reused at any time.
     socket: OwnedFd,
-    /// When the first entitlement ends, in nanoseconds since boot.
+    /// The earliest lease expiry, in nanoseconds since boot.
     until: AtomicU64,
     fired: AtomicBool,
 }
 
-/// Keeps one connection under guard; the guard ends, and its descriptor is closed, when this is dropped.
+/// A connection's registration with the watchdog. Dropping it ends monitoring and closes the duplicate descriptor.
 #[derive(Debug)]
 pub struct Guard {
-    // Dropped in this order, as in the watchdog's handle.
+    // Drop order matters, as in `Watchdog`.
     guarded: Arc<Guarded>,
     bell: WakeOnDrop,
 }
@@ -81,7 +79,7 @@ impl Watchdog {
     /// Starts the thread.
     ///
     /// # Errors
-    /// When the kernel gives no descriptor or no thread.
+    /// Fails if a descriptor or the thread cannot be created.
     pub fn start() -> io::Result<Self> {
         let (connections, new) = sync_channel(NEW_CONNECTIONS);
         let wake = eventfd(0, EventfdFlags::NONBLOCK | EventfdFlags::CLOEXEC)?;
@@ -92,17 +90,17 @@ impl Watchdog {
         Ok(Self { connections, bell: WakeOnDrop(alarm) })
     }
 
-    /// Takes a connection under guard; nothing is announced on it yet.
+    /// Registers a connection, initially without a deadline.
     ///
     /// # Errors
-    /// When its descriptor cannot be duplicated, or the thread takes no more connections.
+    /// Fails if the descriptor cannot be duplicated or the thread no longer accepts registrations.
     pub fn guard(&self, socket: &impl std::os::fd::AsFd) -> io::Result<Guard> {
         let socket = rustix::io::fcntl_dupfd_cloexec(socket, 0)?;
         let guarded = Arc::new(Guarded { socket, until: AtomicU64::new(NEVER), fired: AtomicBool::new(false) });
         self.connections
             .try_send(Arc::downgrade(&guarded))
             .map_err(|_| io::Error::other("the watchdog has stopped"))?;
-        // The thread may sleep without a timer: only when it is awake does it make room for the next ones.
+        // The thread may be sleeping without a timer. Wake it so that it drains the queue.
         self.bell.0.wake();
         Ok(Guard { guarded, bell: self.bell.clone() })
     }
@@ -116,14 +114,14 @@ impl Drop for WakeOnDrop {
 
 impl Alarm {
     fn wake(&self) {
-        // It fails only when the counter is full: then the thread is awake already.
+        // Fails only if the counter is full, in which case a wakeup is already pending.
         let _ = rustix::io::write(&self.wake, &1_u64.to_ne_bytes());
     }
 }
 
 impl Guard {
-    /// Says until when everything announced on this connection is entitled; `None`: nothing is, or without an end.
-    /// Call it *before* what it covers is written.
+    /// Sets the earliest lease expiry among the connection's routes, or `None` if none expires. Must be called *before*
+    /// the routes are written.
     pub fn set(&self, until: Option<Instant>) {
         let until = until.map_or(NEVER, nanos);
         self.guarded.until.store(until, Ordering::SeqCst);
@@ -147,7 +145,7 @@ fn strike_at(until: u64) -> u64 {
     until.saturating_add(u64::try_from(GRACE.as_nanos()).unwrap_or(0))
 }
 
-/// The thread's own.
+/// The state of the watchdog thread.
 struct Watch {
     new: Receiver<Weak<Guarded>>,
     connections: Vec<Weak<Guarded>>,
@@ -160,7 +158,7 @@ impl Watch {
         while self.take_up() {
             let earliest = self.strike(nanos(clock::now()));
             self.alarm.armed.store(earliest, Ordering::SeqCst);
-            // What came before the line above did not know that it had to wake us.
+            // Check again: an update before the store above saw the old deadline and may have skipped the wakeup.
             if !self.take_up() || self.strike(nanos(clock::now())) < earliest {
                 continue;
             }
@@ -168,7 +166,7 @@ impl Watch {
         }
     }
 
-    /// Takes up new connections and forgets ended ones; false when nobody can bring any more, and none is left.
+    /// Adds new connections and removes closed ones. Returns false once no handles or connections remain.
     fn take_up(&mut self) -> bool {
         let open = loop {
             match self.new.try_recv() {
@@ -180,7 +178,7 @@ impl Watch {
         open || !self.connections.is_empty()
     }
 
-    /// Resets what is over, and returns when the next one is.
+    /// Resets expired connections and returns the next deadline.
     fn strike(&self, now: u64) -> u64 {
         let mut earliest = NEVER;
         for guarded in self.connections.iter().filter_map(Weak::upgrade) {
@@ -192,8 +190,8 @@ impl Watch {
                 earliest = earliest.min(at);
                 continue;
             }
-            // Nothing is logged here: a log that blocks would block the guard. The session says it when it runs, and
-            // is to know the reason by the time it sees the effect.
+            // Do not log here, as that could block the watchdog. The session logs the reset, so the flag must be set
+            // before it sees the socket error.
             guarded.fired.store(true, Ordering::SeqCst);
             let _ = sockopt::reset(&guarded.socket);
         }
@@ -202,18 +200,18 @@ impl Watch {
 
     fn sleep(&self, until: u64) {
         if self.arm(until).is_err() {
-            // Cannot happen with a valid time. A thread that spins guards better than one that does not wake.
+            // Cannot happen with a valid time. Spinning is safer than missing a deadline.
             return;
         }
         let mut fds = [PollFd::new(&self.timer, PollFlags::IN), PollFd::new(&self.alarm.wake, PollFlags::IN)];
-        // Whatever ends it (a signal too), the loop looks at everything anew.
+        // The loop rechecks everything after any wakeup, including a signal.
         let _ = poll(&mut fds, None);
         let mut counter = [0; 8];
         let _ = rustix::io::read(&self.alarm.wake, &mut counter);
     }
 
     fn arm(&self, until: u64) -> io::Result<()> {
-        // A time of zero would disarm the timer, which is what NEVER asks for.
+        // Zero disarms the timer.
         let at = if until == NEVER { Duration::ZERO } else { Duration::from_nanos(until) };
         let it_value = Timespec {
             tv_sec: i64::try_from(at.as_secs()).map_err(io::Error::other)?,

@@ -6,35 +6,35 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use socket2::{MaybeUninitSlice, MsgHdrMut, SockAddr, Socket};
 
-/// The octets of a datagram that are kept, from its beginning.
+/// The number of leading octets kept from each datagram.
 pub const KEPT: usize = 64;
 
-/// Room for the control messages of one datagram; one of them is an int.
+/// The size of the control message buffer. The expected message holds one int.
 const CONTROL: usize = 64;
 
-/// A datagram that arrived.
+/// A received datagram.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Datagram {
     bytes: [u8; KEPT],
     octets: usize,
-    /// Who sent it.
+    /// The source address.
     pub from: SocketAddr,
-    /// Its TTL or hop limit on arrival; `None`: the kernel did not say.
+    /// The received TTL or hop limit, if the kernel reported it.
     pub hops: Option<u8>,
 }
 
 impl Datagram {
-    /// Its first [`KEPT`] octets at most.
+    /// The payload, truncated to [`KEPT`] octets.
     #[must_use]
     pub fn bytes(&self) -> &[u8] {
         self.bytes.get(..self.octets).unwrap_or_default()
     }
 }
 
-/// Has the kernel tell the TTL or hop limit of what arrives on a socket of this family.
+/// Enables reporting of the received TTL (IPv4) or hop limit (IPv6).
 ///
 /// # Errors
-/// What the kernel answers.
+/// Returns the error from `setsockopt`.
 pub fn tell_hops(socket: &Socket, is_ipv4: bool) -> io::Result<()> {
     if is_ipv4 {
         super::set(socket, libc::IPPROTO_IP, libc::IP_RECVTTL, &libc::c_int::from(true))
@@ -43,14 +43,14 @@ pub fn tell_hops(socket: &Socket, is_ipv4: bool) -> io::Result<()> {
     }
 }
 
-/// The next datagram of a socket of this family that does not block.
+/// Receives a datagram from a non-blocking socket of the given address family.
 ///
 /// # Errors
-/// What the kernel answers; `WouldBlock`: there is none.
+/// Returns the OS error, which is `WouldBlock` if no datagram is queued.
 pub fn receive(socket: &Socket, is_ipv4: bool) -> io::Result<Datagram> {
     let mut bytes = [MaybeUninit::new(0_u8); KEPT];
     let mut control = [MaybeUninit::new(0_u8); CONTROL];
-    // The kernel writes a sender of the socket's family, which is as long as this one.
+    // A placeholder of the socket's family has the right length for the source address.
     let mut from = SockAddr::from(if is_ipv4 {
         SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0))
     } else {
@@ -61,7 +61,7 @@ pub fn receive(socket: &Socket, is_ipv4: bool) -> io::Result<Datagram> {
     let octets = socket.recvmsg(&mut message, 0)?;
     let told = message.control_len();
     let from = from.as_socket().ok_or_else(|| io::Error::other("a datagram without a sender"))?;
-    // SAFETY: every octet was given a value when the array was made; the kernel only overwrites them.
+    // SAFETY: the array was fully initialised on creation, and the kernel only overwrites its elements.
     let control = control.map(|octet| unsafe { octet.assume_init() });
     // SAFETY: as above.
     let bytes = bytes.map(|octet| unsafe { octet.assume_init() });
@@ -88,7 +88,7 @@ fn hops(mut control: &[u8]) -> Option<u8> {
             let value = control.get(HEAD..)?.first_chunk::<INT>()?;
             return u8::try_from(libc::c_int::from_ne_bytes(*value)).ok();
         }
-        // A length of less than a header would go round for ever.
+        // Advance by at least a header, so that an invalid length cannot cause an infinite loop.
         control = control.get(length.max(HEAD).next_multiple_of(WORD)..)?;
     }
 }

@@ -2,17 +2,17 @@
 
 use std::io;
 
-/// Has the kernel run the calling thread before all that are not real-time ones (SCHED_RR, lowest priority), as soon
-/// as it has something to do. Threads and processes it starts do not inherit that.
+/// Gives the calling thread the lowest SCHED_RR priority, so that it preempts all non-real-time threads. Child threads
+/// and processes do not inherit the policy.
 ///
 /// # Errors
-/// What the kernel answers; `PermissionDenied`: the process has neither CAP_SYS_NICE nor RLIMIT_RTPRIO.
+/// Returns the OS error, which is `PermissionDenied` without CAP_SYS_NICE or a sufficient RLIMIT_RTPRIO.
 pub fn run_before_others() -> io::Result<()> {
     const THIS_THREAD: libc::c_long = 0;
     // A `struct sched_param`: the lowest of the real-time priorities.
     let lowest: libc::c_int = 1;
-    // By number, because musl's wrapper does nothing but fail.
-    // SAFETY: the last argument points to a `struct sched_param`, which is one int, alive during the call; the kernel
+    // Use the raw system call, because musl's wrapper always fails.
+    // SAFETY: the last argument points to a `struct sched_param` (a single int) that outlives the call. The kernel
     // copies it.
     let rc = unsafe {
         libc::syscall(

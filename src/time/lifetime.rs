@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use super::{Instant, Until};
 
-/// The kernel counts in whole seconds, and lets go up to so much later.
+/// How late the kernel may remove an address after its lifetime, counted in whole seconds, has expired.
 pub const LATE: Duration = Duration::from_millis(400);
 
-/// What the kernel takes for ever.
+/// The kernel's value for an infinite lifetime.
 pub const FOREVER: u32 = u32::MAX;
 
-/// The seconds to give an address now, so that it is gone by the end of this entitlement. `None`: not even one is left.
+/// The address lifetime in seconds that ensures removal by `until`. Returns `None` if less than a second remains.
 #[must_use]
 pub fn lifetime(until: Until, now: Instant) -> Option<u32> {
     match until {

@@ -4,16 +4,16 @@ use std::time::Duration;
 
 use super::Instant;
 
-/// Another reason of the same trouble is said again after this long, not before.
+/// The minimum interval between log messages about one failure.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The last reason that was said.
+/// The last logged reason and its time.
 #[derive(Clone, Debug, Default)]
 pub struct Said(Option<(Instant, String)>);
 
 impl Said {
-    /// Whether `reason` is to be said at `now`; then it counts as said. It is where it is the first, or another one than
-    /// a minute ago. Numbers make no other reason: an expired certificate's says each time for how many seconds.
+    /// Returns whether `reason` should be logged, and if so records it. The first reason is always logged, and a
+    /// different one after a minute. Digits are ignored, as in the growing age of an expired certificate.
     pub fn is_news(&mut self, now: Instant, reason: &str) -> bool {
         let is_news = match &self.0 {
             None => true,
@@ -25,7 +25,7 @@ impl Said {
         is_news
     }
 
-    /// All is well again: whatever comes next is another reason, though not at once.
+    /// Records a recovery. The next failure counts as a different reason, but is still rate limited.
     pub fn settle(&mut self) {
         if let Some((_, said)) = &mut self.0 {
             said.clear();

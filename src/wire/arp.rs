@@ -10,9 +10,9 @@ use super::reader::Reader;
 pub struct Mac(pub [u8; 6]);
 
 impl Mac {
-    /// In a request: not known.
+    /// The all-zero target address of a request.
     pub const UNKNOWN: Self = Self([0; 6]);
-    /// Everybody on a link.
+    /// The broadcast address.
     pub const BROADCAST: Self = Self([0xff; 6]);
 }
 
@@ -23,42 +23,42 @@ impl fmt::Display for Mac {
     }
 }
 
-/// What a packet is.
+/// The ARP opcode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Operation {
-    /// Who has the target address?
+    /// An ARP Request.
     Request,
-    /// The sender has its address.
+    /// An ARP Reply.
     Reply,
 }
 
-/// One packet.
+/// An ARP packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Packet {
-    /// What it is.
+    /// The ARP opcode.
     pub operation: Operation,
-    /// Who sends it, and which address that is.
+    /// The sender hardware and protocol addresses.
     pub sender: (Mac, Ipv4Addr),
-    /// Whom, or which address, it is about.
+    /// The target hardware and protocol addresses.
     pub target: (Mac, Ipv4Addr),
 }
 
-/// Its length, in octets.
+/// The length of an ARP packet, in octets.
 pub const LENGTH: usize = 28;
 
 /// Ethernet, IPv4, and the lengths of their addresses.
 const HEAD: [u8; 6] = [0, 1, 8, 0, 6, 4];
 
 impl Packet {
-    /// Asks whether anybody has `address` without claiming it (RFC 5227 §2.1.1).
+    /// An ARP Probe, which tests whether `address` is in use without claiming it (RFC 5227 §2.1.1).
     #[must_use]
     pub const fn probe(mac: Mac, address: Ipv4Addr) -> Self {
         let sender = (mac, Ipv4Addr::UNSPECIFIED);
         Self { operation: Operation::Request, sender, target: (Mac::UNKNOWN, address) }
     }
 
-    /// Says that this machine has `address` (RFC 5227 §2.3). As a request all take it that know the address; some routers
-    /// take it as a reply only.
+    /// An ARP Announcement (gratuitous ARP) for `address` (RFC 5227 §2.3). A request updates existing cache entries,
+    /// but some routers accept only a reply.
     #[must_use]
     pub const fn announcement(operation: Operation, mac: Mac, address: Ipv4Addr) -> Self {
         let target = match operation {
@@ -68,7 +68,7 @@ impl Packet {
         Self { operation, sender: (mac, address), target: (target, address) }
     }
 
-    /// Its bytes.
+    /// Encodes the packet.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let operation: u16 = match self.operation {
@@ -84,7 +84,7 @@ impl Packet {
         bytes
     }
 
-    /// Reads one; what follows it is padding. `None`: it is cut off, or of other networks.
+    /// Decodes a packet, ignoring padding. Returns `None` unless it is a complete Ethernet/IPv4 request or reply.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let mut reader = Reader::new(bytes);

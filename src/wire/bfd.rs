@@ -14,16 +14,16 @@ const LEN_WITH_AUTHENTICATION: u8 = 26;
 /// The protocol's version.
 const VERSION: u8 = 1;
 
-/// Where a session stands (RFC 5880 §6.2).
+/// The session state (RFC 5880 §6.2).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum State {
-    /// Held down by an operator: says nothing about the path.
+    /// Administratively down, which implies nothing about the path.
     AdminDown,
     /// Not up, or just created.
     Down,
-    /// The remote system is heard, and does not hear us yet.
+    /// Packets are received from the remote system, which has not yet confirmed the reverse direction.
     Init,
-    /// Both hear each other.
+    /// Connectivity is confirmed in both directions.
     Up,
 }
 
@@ -58,18 +58,18 @@ impl fmt::Display for State {
     }
 }
 
-/// Why a session last left Up: the five bits of RFC 5880 §4.1.
+/// The five-bit diagnostic code: why a session last went down (RFC 5880 §4.1).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Diagnostic(u8);
 
 impl Diagnostic {
-    /// Nothing to say.
+    /// No Diagnostic.
     pub const NONE: Self = Self(0);
-    /// The remote system was silent for the detection time.
+    /// No packet was received within the Detection Time.
     pub const DETECTION_TIME_EXPIRED: Self = Self(1);
-    /// The remote system said that its session is not up.
+    /// The remote system signaled that the session is down.
     pub const NEIGHBOR_SIGNALED_DOWN: Self = Self(3);
-    /// An operator holds the session down.
+    /// The session is administratively down.
     pub const ADMINISTRATIVELY_DOWN: Self = Self(7);
 
     /// The lower five bits of `code`.
@@ -110,49 +110,49 @@ pub struct Packet {
     pub diagnostic: Diagnostic,
     /// The sender's state.
     pub state: State,
-    /// Asks for a packet with `is_final`.
+    /// Poll (P): requests a packet with the Final bit.
     pub poll: bool,
-    /// Answers one with `poll`. ("Final" on the wire; the word is reserved in Rust.)
+    /// Final (F): responds to a Poll. `final` is a reserved word in Rust.
     pub is_final: bool,
-    /// The sender's BFD lives on when its control plane restarts.
+    /// Control Plane Independent (C): the sender's BFD survives a restart of its control plane.
     pub control_plane_independent: bool,
-    /// The sender, while both are Up, does without periodic packets.
+    /// Demand (D): the sender needs no periodic packets while both systems are Up.
     pub demand: bool,
-    /// After so many intervals without a packet the sender counts as gone; never 0.
+    /// Detect Mult: the number of missed packets after which the sender is declared down. Never 0.
     pub multiplier: u8,
-    /// The sender's number for the session.
+    /// My Discriminator: the sender's identifier for the session.
     pub my_discriminator: NonZeroU32,
-    /// The receiver's number for it; `None`: not known to the sender, who is not Init or Up then.
+    /// Your Discriminator: the receiver's identifier. `None` if unknown, which is invalid in Init and Up.
     pub your_discriminator: Option<NonZeroU32>,
-    /// The sender would send no faster than that.
+    /// Desired Min TX Interval.
     pub desired_min_tx: u32,
-    /// The sender takes packets no faster than that; 0: it wants no periodic ones.
+    /// Required Min RX Interval. Zero disables periodic packets to the sender.
     pub required_min_rx: u32,
-    /// The same for echo packets; 0: it reflects none.
+    /// Required Min Echo RX Interval. Zero means that the sender does not support Echo packets.
     pub required_min_echo_rx: u32,
 }
 
-/// Why bytes are no packet that may be acted on: RFC 5880 §6.8.6 has such discarded in silence.
+/// Why a received packet must be silently discarded (RFC 5880 §6.8.6).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Discard {
-    /// Less than a packet.
+    /// The packet is truncated.
     #[error("a packet of {0} octets: a BFD control packet has 24 or more")]
     Short(usize),
-    /// Another version than 1.
+    /// The version is not 1.
     #[error("version {0}: expected 1")]
     Version(u8),
-    /// A Length field that does not fit.
+    /// The Length field is too small or exceeds the payload.
     #[error("length field {length} in a packet of {octets} octets")]
     Length {
-        /// The field.
+        /// The Length field.
         length: u8,
-        /// What arrived.
+        /// The number of octets received.
         octets: usize,
     },
     /// Detect Mult 0.
     #[error("detection multiplier 0")]
     Multiplier,
-    /// The bit that must not be set.
+    /// The Multipoint (M) bit is set.
     #[error("the multipoint bit is set")]
     Multipoint,
     /// My Discriminator 0.
@@ -161,12 +161,12 @@ pub enum Discard {
     /// Your Discriminator 0 in Init or Up.
     #[error("your discriminator 0 in state {0}")]
     YourDiscriminator(State),
-    /// Authentication, of which we do none.
+    /// The Authentication Present (A) bit is set, but authentication is not supported.
     #[error("the packet is authenticated, and no authentication is in use")]
     Authenticated,
 }
 
-/// Reads a packet. What follows the octets that its Length field counts is ignored.
+/// Decodes a packet, ignoring any octets beyond its Length field.
 ///
 /// # Errors
 /// The first check of RFC 5880 §6.8.6 that fails.
@@ -218,7 +218,7 @@ pub fn decode(bytes: &[u8]) -> Result<Packet, Discard> {
 }
 
 impl Packet {
-    /// The packet's bytes.
+    /// Encodes the packet.
     #[must_use]
     pub fn encode(&self) -> [u8; LEN] {
         let bit = |set: bool, bit: u8| if set { bit } else { 0 };

@@ -2,10 +2,10 @@
 
 use std::fmt;
 
-/// Octets of a value that are shown; what is longer is cut, so that a peer cannot fill a log with one message.
+/// The maximum number of octets shown, so that a peer cannot flood the log with one message.
 const SHOWN: usize = 32;
 
-/// `0x` and the octets; of a long value its first 32 and how many more there are.
+/// Formats up to 32 octets as `0x…`, followed by the number omitted.
 pub(crate) struct Hex<'a>(pub(crate) &'a [u8]);
 
 impl fmt::Display for Hex<'_> {

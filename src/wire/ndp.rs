@@ -1,7 +1,7 @@
 //! ICMPv6 router solicitations and advertisements (RFC 4861 §4.1, §4.2), neighbour solicitations and advertisements
 //! (§4.3, §4.4), and echo messages (RFC 4443 §4). Pure.
 //!
-//! Checksums are the kernel's business: a raw ICMPv6 socket computes them and drops what has a wrong one.
+//! Checksums are left to the kernel, which computes and verifies them on raw ICMPv6 sockets.
 
 use std::net::Ipv6Addr;
 use std::time::Duration;
@@ -14,56 +14,56 @@ pub const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
 /// All routers on a link.
 pub const ALL_ROUTERS: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 2);
 
-/// ICMPv6 types.
+/// The ICMPv6 type of an Echo Request.
 pub const ECHO_REQUEST: u8 = 128;
-/// As above.
+/// The ICMPv6 type of an Echo Reply.
 pub const ECHO_REPLY: u8 = 129;
-/// As above.
+/// The ICMPv6 type of a Router Solicitation.
 pub const ROUTER_SOLICITATION: u8 = 133;
-/// As above.
+/// The ICMPv6 type of a Router Advertisement.
 pub const ROUTER_ADVERTISEMENT: u8 = 134;
-/// As above.
+/// The ICMPv6 type of a Neighbor Solicitation.
 pub const NEIGHBOR_SOLICITATION: u8 = 135;
-/// As above.
+/// The ICMPv6 type of a Neighbor Advertisement.
 pub const NEIGHBOR_ADVERTISEMENT: u8 = 136;
 
-/// An option's type: the link-layer address of the source, or of the target.
+/// The Source and Target Link-Layer Address option types.
 const SOURCE_MAC: u8 = 1;
 const TARGET_MAC: u8 = 2;
-/// The flags of a Neighbor Advertisement: it answers a question; it takes the place of what is known.
+/// The Solicited and Override flags of a Neighbor Advertisement.
 const SOLICITED: u8 = 0x40;
 const OVERRIDE: u8 = 0x20;
 
-/// What came.
+/// A received ICMPv6 message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Message {
-    /// Somebody asks who is a router.
+    /// A Router Solicitation.
     RouterSolicitation,
-    /// Somebody says he is one.
+    /// A Router Advertisement.
     RouterAdvertisement {
-        /// How long he is a default router; zero: he is none.
+        /// The Router Lifetime; zero if the sender is not a default router.
         lifetime: Duration,
     },
-    /// The answer to an echo request.
+    /// An Echo Reply.
     EchoReply {
-        /// The request's.
+        /// The Identifier of the request.
         identifier: u16,
-        /// The request's.
+        /// The Sequence Number of the request.
         sequence: u16,
     },
-    /// Somebody says he has an address.
+    /// A Neighbor Advertisement.
     NeighborAdvertisement {
-        /// Which.
+        /// The Target Address.
         target: Ipv6Addr,
-        /// Where he is, if he says it.
+        /// The Target Link-Layer Address, if it is the first option.
         mac: Option<Mac>,
-        /// Whether somebody asked.
+        /// The Solicited flag.
         is_solicited: bool,
     },
 }
 
-/// Reads a message that arrived with this hop limit. `None`: another message, or one to be discarded (RFC 4861 §6.1):
-/// Neighbour Discovery is of the link alone, so its hop limit is 255.
+/// Decodes a message received with `hop_limit`. Returns `None` for other types and for invalid messages. Neighbor
+/// Discovery is confined to the link, so its hop limit must be 255 (RFC 4861 §6.1).
 #[must_use]
 pub fn decode(bytes: &[u8], hop_limit: Option<u8>) -> Option<Message> {
     let mut reader = Reader::new(bytes);
@@ -96,8 +96,8 @@ pub fn decode(bytes: &[u8], hop_limit: Option<u8>) -> Option<Message> {
     }
 }
 
-/// Whether these are options (§4.6): a type, a length in units of 8 octets that is not 0, and as much as it says. The
-/// last may be cut off where the socket keeps only the beginning of a message.
+/// Validates options (§4.6): each has a type and a nonzero length in units of 8 octets. The last may be truncated,
+/// because only the start of a message is read from the socket.
 fn are_options(mut bytes: &[u8]) -> bool {
     while let [_, length, ..] = bytes {
         if *length == 0 {
@@ -108,19 +108,19 @@ fn are_options(mut bytes: &[u8]) -> bool {
     true
 }
 
-/// Asks routers to advertise themselves.
+/// Builds a Router Solicitation.
 #[must_use]
 pub const fn router_solicitation() -> [u8; 8] {
     [ROUTER_SOLICITATION, 0, 0, 0, 0, 0, 0, 0]
 }
 
-/// Makes us known as a neighbour that is no default router, whose prefixes, hop limit and timers are unspecified.
+/// Builds a Router Advertisement with a zero Router Lifetime, no prefixes, and unspecified hop limit and timers.
 #[must_use]
 pub const fn router_advertisement() -> [u8; 16] {
     [ROUTER_ADVERTISEMENT, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0]
 }
 
-/// Says to all who know `target` that it is at this machine now (RFC 4861 §7.2.6).
+/// Builds an unsolicited Neighbor Advertisement that overrides cache entries for `target` (RFC 4861 §7.2.6).
 #[must_use]
 pub fn neighbor_advertisement(target: Ipv6Addr, mac: Mac) -> Vec<u8> {
     advertisement(OVERRIDE, target, mac)
@@ -150,21 +150,21 @@ pub(crate) fn solicitation_reply(source: Ipv6Addr, target: Ipv6Addr, mac: Mac) -
     }
 }
 
-/// Asks who has `target`.
+/// Builds a Neighbor Solicitation for `target`.
 #[must_use]
 pub fn neighbor_solicitation(target: Ipv6Addr, mac: Mac) -> Vec<u8> {
     let head = [NEIGHBOR_SOLICITATION, 0, 0, 0, 0, 0, 0, 0];
     [&head[..], &target.octets(), &[SOURCE_MAC, 1], &mac.0].concat()
 }
 
-/// Where whoever has `address` is asked for it (RFC 4291 §2.7.1).
+/// The solicited-node multicast address of `address` (RFC 4291 §2.7.1).
 #[must_use]
 pub const fn solicited_node(address: Ipv6Addr) -> Ipv6Addr {
     let [.., a, b, c] = address.octets();
     Ipv6Addr::new(0xff02, 0, 0, 0, 0, 1, 0xff00 | a as u16, u16::from_be_bytes([b, c]))
 }
 
-/// Asks for an echo.
+/// Builds an Echo Request.
 #[must_use]
 pub const fn echo_request(identifier: u16, sequence: u16) -> [u8; 8] {
     let ([a, b], [c, d]) = (identifier.to_be_bytes(), sequence.to_be_bytes());

@@ -1,6 +1,6 @@
 //! A cursor over bytes that cannot read past their end.
 
-/// What is left to read. Every read takes all it asked for or takes nothing and gives `None`.
+/// The unread input. A read either succeeds completely, or consumes nothing and returns `None`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Reader<'a>(&'a [u8]);
 
@@ -13,7 +13,7 @@ impl<'a> Reader<'a> {
         self.0.is_empty()
     }
 
-    /// Everything left, without taking it.
+    /// Returns the remaining bytes without consuming them.
     pub(crate) const fn rest(&self) -> &'a [u8] {
         self.0
     }

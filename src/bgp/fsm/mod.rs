@@ -2,8 +2,8 @@
 //!
 //! ```text
 //!                                ┌─ Peering ─────────────────┐
-//!     handle(now, Side, Input) ─►│ Fsm of the one we make    │─► poll_action() -> (Side, Action)
-//!          handle_timeout(now) ─►│ Fsm of the one they make  │─► next_deadline() -> Instant
+//!     handle(now, Side, Input) ─►│ Fsm (outgoing connection) │─► poll_action() -> (Side, Action)
+//!          handle_timeout(now) ─►│ Fsm (incoming connection) │─► next_deadline() -> Instant
 //!                                └───────────────────────────┘
 //! ```
 //!

@@ -1,8 +1,8 @@
 //! One peer: drives its state machine and its Adj-RIB-Out over a socket.
 //!
 //! ```text
-//! loop { turn: clock, timers, routes, write, delivery, orders   until nothing is left to do
-//!        wait: deadline, routes, orders, socket }
+//! loop { turn: lease expiry, timers, routes, write, delivery, shutdown   until no actions remain
+//!        wait: deadline, routes, commands, socket }
 //! ```
 //!
 //! Invariants: lease expiry is checked before every write, and a connection with an expired route is reset. No step

@@ -1,8 +1,8 @@
 //! Graceful shutdown of a session.
 //!
 //! ```text
-//! order ─► announce with GRACEFUL_SHUTDOWN, wait ─► withdraw ─► delivered ─► Cease ─► close
-//!          (RFC 8326; only where it is set)
+//! stop ─► advertise with GRACEFUL_SHUTDOWN, wait ─► withdraw ─► delivered ─► Cease ─► close
+//!         (RFC 8326; only if configured)
 //! ```
 
 use std::time::Duration;

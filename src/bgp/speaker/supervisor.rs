@@ -1,8 +1,8 @@
 //! Starts, updates and stops peer tasks to match the configuration.
 //!
 //! ```text
-//! change ─► check, prepare what can fail ─► listener ─► tell each task what is wanted of it ─► spawn the new ones
-//! a task ended ─► its peer was removed: forgotten; it was to be made anew: another task goes on with it
+//! change ─► validate, prepare new peers ─► update the listener ─► spawn new tasks ─► update existing tasks
+//! task exit ─► forget the peer if it was removed, otherwise start a replacement task
 //! ```
 
 use std::collections::BTreeMap;
@@ -23,12 +23,12 @@ use crate::bgp::settings::{Passwords, PeerKey, PeerSettings, SpeakerConfig};
 use crate::bgp::watchdog::Watchdog;
 use crate::clock::now;
 
-/// What all tasks share, and the tasks.
+/// The peer tasks and their shared resources.
 #[derive(Debug)]
 pub(super) struct Supervisor {
     pub(super) config: watch::Sender<SpeakerConfig>,
     watchdog: Watchdog,
-    /// Once a peer has had BFD: a second one would find the ports of the first taken while that says goodbye.
+    /// Kept once started, because a second thread could not bind the ports while the first is signaling AdminDown.
     bfd: Option<bfd::Service>,
     listener: Listener,
     pub(super) statuses: Arc<Statuses>,
@@ -41,18 +41,18 @@ pub(super) struct Supervisor {
     tasks: JoinSet<()>,
 }
 
-/// A peer that has a task, or is to have one.
+/// A running or prepared peer task.
 #[derive(Debug)]
 struct PeerTask {
     wanted: watch::Sender<Wanted>,
-    /// What its task was begun with, and that configuration: what another one is compared with.
+    /// The configuration that the task started with, against which changes are compared.
     begun: (SpeakerConfig, PeerSettings),
     task: Option<Id>,
-    /// The connections that the next task of this peer is to take.
+    /// The queue of incoming connections for the replacement task.
     incoming: Option<mpsc::Receiver<TcpStream>>,
 }
 
-/// A task that ended, and how.
+/// The ID and result of a finished task.
 pub(super) type Ended = (Id, Result<(), JoinError>);
 
 impl Supervisor {
@@ -73,7 +73,7 @@ impl Supervisor {
             passwords: Arc::default(),
             stop,
             marked,
-            // Until the run begins nobody vouches for any.
+            // Placeholders until `begin` supplies the real channels.
             routes: watch::channel(RouteSet::new()).1,
             addresses: watch::channel(HostAddresses::new()).1,
             members: BTreeMap::new(),
@@ -83,7 +83,7 @@ impl Supervisor {
         Ok(supervisor)
     }
 
-    /// The BFD thread: the one that runs, else a new one where a peer has BFD.
+    /// Returns the running BFD service, or starts one if any peer uses BFD.
     fn service_for(&self, config: &SpeakerConfig) -> Result<Option<bfd::Service>, Error> {
         let is_wanted = config.peers.iter().any(|peer| peer.bfd.is_some());
         match (&self.bfd, is_wanted) {
@@ -93,7 +93,7 @@ impl Supervisor {
         }
     }
 
-    /// Begins a task for each peer. All are prepared before the first is begun.
+    /// Spawns a task for each peer, after all of them have been prepared successfully.
     pub(super) fn begin(
         &mut self,
         routes: watch::Receiver<RouteSet>,
@@ -111,12 +111,12 @@ impl Supervisor {
         Ok(())
     }
 
-    /// The settings with the password of now: it may have changed since the configuration was made.
+    /// Returns the settings with the current password, which may be newer than the configuration.
     fn with_password(&self, settings: &PeerSettings) -> PeerSettings {
         with_password(settings.clone(), &self.passwords.borrow())
     }
 
-    /// A peer that is not dialled yet. `incoming`: the connections that already wait for it.
+    /// Creates a peer without starting it. `incoming` is its existing connection queue, if any.
     fn prepare(
         &self,
         config: &SpeakerConfig,
@@ -126,7 +126,7 @@ impl Supervisor {
         let key = settings.key();
         let (wanted, wanted_rx) = watch::channel(Wanted { settings: settings.clone(), end: None });
         let mut passwords = self.passwords.subscribe();
-        // One that changed since the settings were made is not missed.
+        // Pick up any password change made after the settings were built.
         passwords.mark_changed();
         let wiring = Wiring {
             routes: self.routes.clone(),
@@ -168,7 +168,7 @@ impl Supervisor {
         self.tasks.is_empty()
     }
 
-    /// The next task that ends; never, where there is none. Cancel-safe.
+    /// Waits for a task to exit. Never completes if none is running. Cancel-safe.
     pub(super) async fn ended(&mut self) -> Ended {
         match self.tasks.join_next_with_id().await {
             Some(Ok((id, ()))) => (id, Ok(())),
@@ -177,7 +177,7 @@ impl Supervisor {
         }
     }
 
-    /// A task ended: forgets its peer, or goes on with it in another one.
+    /// Handles a task exit by forgetting the peer or starting a replacement task.
     pub(super) fn take_over(&mut self, (id, how): Ended, leaving: bool) {
         let Some(key) = self.members.iter().find_map(|(key, member)| (member.task == Some(id)).then(|| key.clone()))
         else {
@@ -192,7 +192,7 @@ impl Supervisor {
                 Ok((member, peer)) => self.spawn(member, peer),
                 Err(error) => self.fail(&key, &error.to_string()),
             },
-            // The same again would most likely fail in the same way.
+            // A restarted task would most likely fail in the same way.
             (Some(_), Err(error)) => self.fail(&key, &error.to_string()),
         }
     }
@@ -204,7 +204,7 @@ impl Supervisor {
         });
     }
 
-    /// Nothing runs for this peer until the configuration changes.
+    /// Marks a peer as failed. It stays down until the configuration changes.
     fn fail(&self, key: &PeerKey, error: &str) {
         tracing::error!(peer = %key, reason = error, event = "peer_task_failed", "peer task failed; the session stays down until the configuration changes");
         self.statuses.send_modify(|statuses| {
@@ -214,7 +214,7 @@ impl Supervisor {
         });
     }
 
-    /// Makes another configuration true: all of it, or nothing where an error comes of it.
+    /// Applies a new configuration. Nothing changes on error.
     pub(super) async fn change(&mut self, mut after: SpeakerConfig) -> Result<Changes, Error> {
         after.check()?;
         let before = self.config.borrow().clone();
@@ -233,7 +233,7 @@ impl Supervisor {
         }
         self.tell_passwords(&before, &after);
         let members = &self.members;
-        // Of one whose task failed nothing else is left.
+        // A removed peer whose task had failed has only its status left to clean up.
         self.statuses.send_if_modified(|statuses| {
             let count = statuses.len();
             statuses.retain(|key, _| members.contains_key(key) || after.peers.iter().any(|peer| peer.key() == *key));
@@ -243,7 +243,7 @@ impl Supervisor {
         Ok(changes)
     }
 
-    /// Begins what is new, after what may fail of the rest.
+    /// Performs the fallible steps of a change, then spawns the new peers.
     async fn prepare_new(&mut self, before: &SpeakerConfig, after: &SpeakerConfig) -> Result<(), Error> {
         let is_new = |peer: &&PeerSettings| !self.members.contains_key(&peer.key());
         let prepared: Result<Vec<(PeerTask, Peer)>, Error> =
@@ -269,21 +269,21 @@ impl Supervisor {
         }
     }
 
-    /// Whose password is another one than before hears of it; the peer sees to the rest.
+    /// Publishes the new passwords. Each peer handles its own rotation.
     fn tell_passwords(&self, before: &SpeakerConfig, after: &SpeakerConfig) {
         let had_one = |key: PeerKey| before.peers.iter().any(|peer| peer.key() == key && peer.password.is_some());
         let with_one = after.peers.iter().filter(|peer| had_one(peer.key()));
         let told: Passwords = with_one.filter_map(|peer| Some((peer.key(), peer.password.clone()?))).collect();
-        // Whoever is not in it has the one of its settings, or none.
+        // Peers without an entry use the password from their settings, if any.
         self.passwords.send_modify(|passwords| *passwords = told);
     }
 }
 
 impl PeerTask {
-    /// Says what is wanted of the task; where that needs another one, connections of the peer's wait for it.
+    /// Updates the task's desired state. If it must restart, incoming connections are queued for its replacement.
     fn change(&mut self, config: &SpeakerConfig, settings: &PeerSettings, listener: &Listener) {
         let is_other = effect((&self.begun.0, &self.begun.1), (config, settings)) == Effect::Restarted;
-        // A task that was told to go has lost its door.
+        // A task that was asked to exit has lost its connection queue, so it cannot resume.
         let is_to_end = is_other || (self.wanted.borrow().end.is_some() && settings.is_awaited());
         if is_to_end && settings.is_awaited() {
             self.incoming = Some(listener.open(settings));
@@ -312,7 +312,7 @@ fn with_password(settings: PeerSettings, passwords: &Passwords) -> PeerSettings 
     PeerSettings { password, ..settings }
 }
 
-/// A configuration with the passwords that its peers were given since.
+/// Returns the configuration with the peers' current passwords.
 pub(super) fn with_passwords(config: SpeakerConfig, passwords: &Passwords) -> SpeakerConfig {
     let peers = config.peers.into_iter().map(|peer| with_password(peer, passwords)).collect();
     SpeakerConfig { peers, ..config }

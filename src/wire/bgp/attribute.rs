@@ -32,7 +32,7 @@ const EXTENDED_LENGTH: u8 = 0x10;
 const WELL_KNOWN: u8 = TRANSITIVE;
 const OPTIONAL_TRANSITIVE: u8 = OPTIONAL | TRANSITIVE;
 
-/// The most ASNs of a path that are sent: two full segments, which fit a message in every form of the session.
+/// The maximum number of ASNs sent in a path: two full segments, which fit in a message with either ASN encoding.
 pub(super) const MAX_AS_PATH: usize = 510;
 
 /// One attribute of a received UPDATE.
@@ -41,29 +41,29 @@ pub(super) struct Attribute<'a> {
     flags: u8,
     pub(super) code: u8,
     pub(super) value: &'a [u8],
-    /// All of it, as a NOTIFICATION quotes it.
+    /// The complete attribute, for the Data field of a NOTIFICATION.
     raw: &'a [u8],
 }
 
-/// What an attribute that is wrong costs, from the least to the most (RFC 7606 §2).
+/// The handling of an attribute error, in increasing order of severity (RFC 7606 §2).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Flaw {
-    /// The attribute is ignored.
+    /// Attribute discard.
     Discard(String),
-    /// The routes of the UPDATE count as withdrawn.
+    /// Treat-as-withdraw.
     Withdraw(String),
-    /// The session ends.
+    /// Session reset.
     Reset(Notification),
 }
 
-/// What RFC 7606 §7 does about one that is malformed.
+/// The handling that RFC 7606 §7 specifies for a malformed attribute.
 #[derive(Clone, Copy)]
 enum ErrorHandling {
     Discard,
     Withdraw,
 }
 
-/// Name, the Optional and Transitive flags it must have, and what a malformed one costs.
+/// The name, required Optional and Transitive flags, and error handling of a recognized attribute.
 const fn known(code: u8) -> Option<(&'static str, u8, ErrorHandling)> {
     use ErrorHandling::{Discard, Withdraw};
     Some(match code {
@@ -90,7 +90,7 @@ const fn known(code: u8) -> Option<(&'static str, u8, ErrorHandling)> {
     })
 }
 
-/// What a log calls an attribute: `LOCAL_PREF (5)`, `attribute 77`.
+/// The name of an attribute in logs: `LOCAL_PREF (5)`, `attribute 77`.
 pub(super) fn label(code: u8) -> String {
     match known(code) {
         Some((name, ..)) => format!("{name} ({code})"),
@@ -99,7 +99,7 @@ pub(super) fn label(code: u8) -> String {
 }
 
 impl<'a> Attribute<'a> {
-    /// Takes the next one. `None`: what is left is too short for it (RFC 7606 §4).
+    /// Reads the next attribute. Returns `None` if it is truncated (RFC 7606 §4).
     pub(super) fn take(reader: &mut Reader<'a>) -> Option<Self> {
         let mut ahead = *reader;
         let flags = ahead.u8()?;
@@ -109,19 +109,19 @@ impl<'a> Attribute<'a> {
         Some(Self { flags, code, value, raw })
     }
 
-    /// The NOTIFICATION that quotes this attribute.
+    /// Builds a NOTIFICATION with this attribute as its data.
     pub(super) fn quoted(&self, error: (u8, u8)) -> Notification {
         Notification::with_data(error, self.raw.to_vec())
     }
 
-    /// Judges flags and value; of the two multiprotocol attributes only the flags.
+    /// Validates the flags and value. For the two multiprotocol attributes, only the flags are checked here.
     pub(super) fn check(&self, session: &Session) -> Result<(), Flaw> {
         let Some((_, flags, remedy)) = known(self.code) else { return self.check_unknown() };
         let name = label(self.code);
         if let Some(reason) = self.unwanted(session) {
             return Err(Flaw::Discard(format!("{name} {reason}")));
         }
-        // RFC 7606 §3(c). The Partial bit is not judged.
+        // RFC 7606 §3(c). The Partial bit is not checked.
         if self.flags & OPTIONAL_TRANSITIVE != flags {
             return Err(Flaw::Withdraw(format!("{name} has the wrong flags, 0x{:02x}", self.flags)));
         }
@@ -135,8 +135,8 @@ impl<'a> Attribute<'a> {
         })
     }
 
-    /// RFC 4271 §6.3: a well-known attribute is one we must know. An optional one we do not know is none of our
-    /// business, whatever is in it: nothing is passed on.
+    /// An unrecognized well-known attribute is an error (RFC 4271 §6.3). Unrecognized optional attributes are ignored,
+    /// because routes are never propagated.
     fn check_unknown(&self) -> Result<(), Flaw> {
         if self.flags & OPTIONAL == 0 {
             return Err(Flaw::Reset(self.quoted(error::UNRECOGNIZED_WELL_KNOWN)));
@@ -144,7 +144,7 @@ impl<'a> Attribute<'a> {
         Ok(())
     }
 
-    /// Why this peer should not have sent it, where that makes it void before it is looked at.
+    /// Returns the reason if this session must discard the attribute regardless of its value.
     fn unwanted(&self, session: &Session) -> Option<&'static str> {
         match self.code {
             // RFC 7606 §7.5, §7.9, §7.10
@@ -183,7 +183,8 @@ impl<'a> Attribute<'a> {
 
 /// RFC 7606 §7.2: known segment types, whole segments, none of them empty; and no AS 0 (RFC 7607 §2).
 ///
-/// The types run from AS_SET (1) and AS_SEQUENCE (2) to those of a confederation (3, 4), which we are never in.
+/// The segment types are AS_SET (1), AS_SEQUENCE (2) and the confederation types (3, 4). This speaker is never a
+/// confederation member.
 fn path_is_well_formed(value: &[u8], asn_len: usize, last_type: u8) -> bool {
     let mut reader = Reader::new(value);
     while !reader.is_empty() {
@@ -201,7 +202,7 @@ fn begins_with_as_zero(value: &[u8], asn_len: usize) -> bool {
     value.iter().take(asn_len).all(|&octet| octet == 0)
 }
 
-/// RFC 8669 §6: type octet, length in two octets, value, to the end.
+/// Whether the value consists of complete TLVs with a one-octet type and a two-octet length (RFC 8669 §6).
 fn tlvs_fit(value: &[u8]) -> bool {
     let mut reader = Reader::new(value);
     while !reader.is_empty() {
@@ -217,7 +218,7 @@ pub(super) const fn encoded_len(len: usize) -> usize {
     if len > u8::MAX as usize { 4 + len } else { 3 + len }
 }
 
-/// Appends an attribute that the table above knows, with its flags; the length has two octets where one does not do.
+/// Appends a recognized attribute with its flags, using Extended Length if needed.
 pub(super) fn push(out: &mut Vec<u8>, code: u8, value: &[u8]) {
     let flags = known(code).map_or(OPTIONAL, |(_, flags, _)| flags);
     match u8::try_from(value.len()) {

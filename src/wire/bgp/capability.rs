@@ -11,9 +11,9 @@ const FOUR_OCTET_AS: u8 = 65;
 /// RFC 8950 §4: AFI and SAFI of the routes in two octets each, then the AFI of the next hop. Here IPv4 unicast by IPv6.
 const IPV4_BY_IPV6: [u8; 6] = [0, 1, 0, 1, 0, 2];
 
-/// Adds those of a parameter's value to `into`, which takes no more than `limit`; what is beyond is checked only.
+/// Decodes the capabilities of one optional parameter. Once `into` holds `limit` entries, the rest are only validated.
 ///
-/// `None`: a length runs over the end, or is not the one that the capability has.
+/// Returns `None` if a capability is truncated or has the wrong length.
 pub(super) fn decode_all(value: &[u8], into: &mut Vec<Capability>, limit: usize) -> Option<()> {
     let mut reader = Reader::new(value);
     while !reader.is_empty() {
@@ -43,13 +43,13 @@ fn decode(code: u8, value: &[u8]) -> Option<Capability> {
     Some(known.unwrap_or_else(|| Capability::Other { code, value: value.to_vec() }))
 }
 
-/// `Some(None)`: not of IPv4 unicast.
+/// Returns `Some(None)` if the value is valid but does not list IPv4 unicast with an IPv6 next hop.
 fn extended_next_hop(value: &[u8]) -> Option<Option<Capability>> {
     let (triples, rest) = value.as_chunks();
     rest.is_empty().then(|| triples.contains(&IPV4_BY_IPV6).then_some(Capability::ExtendedNextHop))
 }
 
-/// One after the other; a value is cut to the 255 octets that its length octet can say.
+/// Encodes a list of capabilities, truncating each value to 255 octets.
 pub(super) fn encode_all(capabilities: &[Capability]) -> Vec<u8> {
     capabilities.iter().flat_map(encode).collect()
 }

@@ -18,24 +18,24 @@ const WELL_KNOWN: [(&str, u32); 9] = [
     ("no-peer", 0xffff_ff04),             // RFC 3765
 ];
 
-/// The first octet of an extended community: what its administrator is (RFC 7153 §5.1).
+/// The Type octet of an extended community, which selects the Global Administrator format (RFC 7153 §5.1).
 const TWO_OCTET_AS: u8 = 0;
 const IPV4_ADDRESS: u8 = 1;
 const FOUR_OCTET_AS: u8 = 2;
-/// RFC 4360 §2, in the same octet: such a one stays within the AS.
+/// The bit in the Type octet that confines a community to the AS (RFC 4360 §2).
 const NON_TRANSITIVE: u8 = 0x40;
 
-/// The second octet and how we write it (RFC 4360 §4, §5).
+/// The text prefix and the Sub-Type octet (RFC 4360 §4, §5).
 const ROUTE_TARGET: (&str, u8) = ("rt", 2);
 const ROUTE_ORIGIN: (&str, u8) = ("soo", 3);
 
-/// One community. They sort as their attributes do in an UPDATE, then by number.
+/// A community, ordered by attribute type code and then by value.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Community {
     /// RFC 1997: written `65000:1`, or by its well-known name.
     Standard(u32),
-    /// RFC 4360: written `rt:65000:1`, `soo:192.0.2.1:1`, `rt:4200000001:1`; with four octets for a number that fits
-    /// two `rt:65000L:1`; any other kind by its sixteen hexadecimal digits, `ext:4004fde800000001`.
+    /// RFC 4360: written `rt:65000:1`, `soo:192.0.2.1:1` or `rt:4200000001:1`. `rt:65000L:1` forces the four-octet AS
+    /// format. Other types use sixteen hexadecimal digits: `ext:4004fde800000001`.
     Extended([u8; 8]),
     /// RFC 8092: written `65000:1:2`.
     Large {
@@ -49,10 +49,10 @@ pub enum Community {
 }
 
 impl Community {
-    /// RFC 8326 §4: the route is about to go.
+    /// Marks a route that is about to be withdrawn (RFC 8326 §4).
     pub const GRACEFUL_SHUTDOWN: Self = Self::Standard(0xffff_0000);
 
-    /// Whether it may leave the AS: all may but extended ones that say otherwise (RFC 4360 §6).
+    /// Whether the community may leave the AS. Only extended communities can be non-transitive (RFC 4360 §6).
     #[must_use]
     pub const fn is_transitive(self) -> bool {
         match self {
@@ -61,7 +61,7 @@ impl Community {
         }
     }
 
-    /// Octets of one in its attribute.
+    /// The encoded length in octets.
     const fn len(self) -> usize {
         match self {
             Self::Standard(_) => 4,
@@ -103,34 +103,34 @@ fn extended(octets: [u8; 8], f: &mut fmt::Formatter<'_>) -> fmt::Result {
     }
 }
 
-/// As it is written.
+/// Same as `Display`.
 impl fmt::Debug for Community {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
     }
 }
 
-/// Why a text is no community; fits after the text.
+/// An error from parsing a community. The message is worded to follow the input text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CommunityError {
-    /// It has the shape of none.
+    /// The format is not recognized.
     #[error("is not a community; expected a value such as 65000:1, 65000:1:2, rt:65000:1, soo:65000:1 or no-export")]
     Shape,
-    /// A part of a standard one is no number of two octets.
+    /// A part of a standard community exceeds 16 bits.
     #[error(
         "is not a community; both parts must be 0 to 65535 (use a large community, AS:N:N, for a 4-octet AS number)"
     )]
     Standard,
-    /// A part of a large one is no number of four octets.
+    /// A part of a large community exceeds 32 bits.
     #[error("is not a large community; all three parts must be 0 to 4294967295")]
     Large,
-    /// The parts of an extended one do not fit.
+    /// A part of an extended community is invalid or out of range.
     #[error(
         "is not an extended community; expected AS:N or IPv4:N after \"rt:\" or \"soo:\", with N at most 65535 \
          unless AS is a 2-octet number"
     )]
     Extended,
-    /// An extended one by its digits.
+    /// A raw extended community is not 16 hexadecimal digits.
     #[error("is not an extended community; expected 16 hexadecimal digits after \"ext:\"")]
     Digits,
 }
@@ -159,7 +159,7 @@ impl FromStr for Community {
     }
 }
 
-/// Digits and nothing else, not even the sign that Rust's numbers may have.
+/// Whether the text has only digits. Unlike `str::parse`, this rejects a sign.
 fn is_number(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit())
 }
@@ -182,7 +182,7 @@ fn raw_extended(digits: &str) -> Option<Community> {
     Some(Community::Extended(octets))
 }
 
-/// The administrator's shape decides how many octets it has, and so how many the number has.
+/// Parses an extended community. The Global Administrator's format determines the size of the Local Administrator.
 fn administered(role: u8, admin: &str, text: &str) -> Option<Community> {
     let long = |kind, [a, b, c, d]: [u8; 4]| {
         let [e, g] = number::<u16>(text)?.to_be_bytes();
@@ -200,27 +200,27 @@ fn administered(role: u8, admin: &str, text: &str) -> Option<Community> {
     Some(Community::Extended([TWO_OCTET_AS, role, a, b, c, d, e, g]))
 }
 
-/// A set of communities, sorted. The empty one owns no memory, and a copy shares it with the original.
+/// A sorted set of communities. The empty set does not allocate, and clones share their storage.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Communities(Option<Arc<[Community]>>);
 
 impl Communities {
-    /// The most octets a route's communities may take in an UPDATE: they fit with a path of 150 ASNs in every form of
-    /// a session. What is beyond the end of a message is not sent.
+    /// The maximum encoded size of a route's communities, which leaves room for a path of 150 ASNs in any session.
+    /// Communities that do not fit in the message are omitted.
     pub const MAX_LEN: usize = 3072;
 
-    /// In their order.
+    /// Iterates in sorted order.
     pub fn iter(&self) -> impl Iterator<Item = Community> + '_ {
         self.0.iter().flat_map(|list| list.iter().copied())
     }
 
-    /// Whether there is none.
+    /// Whether the set is empty.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.0.is_none()
     }
 
-    /// All that are in either.
+    /// Returns the union of both sets.
     #[must_use]
     pub fn union(&self, other: &Self) -> Self {
         match (&self.0, &other.0) {
@@ -230,13 +230,13 @@ impl Communities {
         }
     }
 
-    /// With this one too.
+    /// Returns a copy with `community` added.
     #[must_use]
     pub fn with(&self, community: Community) -> Self {
         self.iter().chain([community]).collect()
     }
 
-    /// Octets they take in an UPDATE, attribute headers included.
+    /// An upper bound on the encoded size in octets, including attribute headers.
     #[must_use]
     pub fn encoded_len(&self) -> usize {
         const HEADER: usize = 4;
@@ -263,7 +263,7 @@ impl FromIterator<Community> for Communities {
     }
 }
 
-/// With spaces between them.
+/// Formats a space-separated list.
 impl fmt::Display for Communities {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (n, community) in self.iter().enumerate() {

@@ -3,15 +3,15 @@
 use super::Notification;
 use super::notification::error;
 
-/// Octets of the header.
+/// The header length in octets.
 pub const HEADER_LEN: usize = 19;
 
-/// The longest message, header included. RFC 8654's longer ones we do not offer.
+/// The maximum message length, including the header. Extended messages (RFC 8654) are not supported.
 pub const MAX_LEN: usize = 4096;
 
 const MARKER: [u8; 16] = [0xff; 16];
 
-/// What kind of message it is, by its type octet.
+/// The message type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum MessageType {
@@ -34,7 +34,7 @@ impl MessageType {
         self as u8
     }
 
-    /// As the RFCs write it.
+    /// The name used in the RFCs.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -68,20 +68,20 @@ impl MessageType {
     }
 }
 
-/// The type of the message that `bytes` begin with; `None` while they are too few, or if no such type exists.
+/// The type of the message at the start of `bytes`, or `None` if the header is incomplete or the type is unknown.
 ///
-/// An error that [`frame_len`] or [`decode`](super::decode) finds in a NOTIFICATION is not to be answered
-/// (RFC 4271 §6.4): the caller asks here before it sends one.
+/// Check this before reporting an error from [`frame_len`] or [`decode`](super::decode): an error in a NOTIFICATION
+/// must not be answered (RFC 4271 §6.4).
 #[must_use]
 pub fn message_type(bytes: &[u8]) -> Option<MessageType> {
     bytes.get(HEADER_LEN - 1).and_then(|&octet| MessageType::from_octet(octet))
 }
 
-/// How long the message is that `buf` begins with: `None` until all of it is there.
+/// The length of the message at the start of `buf`, or `None` if it is incomplete.
 ///
 /// # Errors
-/// What to tell the peer (RFC 4271 §6.1), as soon as the bytes received show it: Connection Not Synchronized at the
-/// first octet of the marker that is not all ones, Bad Message Length and Bad Message Type once the header is there.
+/// Returns the NOTIFICATION to send (RFC 4271 §6.1) as early as possible: Connection Not Synchronized at the first
+/// invalid marker octet, and Bad Message Length or Bad Message Type once the header is complete.
 pub fn frame_len(buf: &[u8]) -> Result<Option<usize>, Notification> {
     if buf.iter().zip(MARKER).any(|(&octet, one)| octet != one) {
         return Err(Notification::plain(error::CONNECTION_NOT_SYNCHRONIZED));
@@ -103,12 +103,12 @@ pub fn frame_len(buf: &[u8]) -> Result<Option<usize>, Notification> {
     Ok((buf.len() >= len).then_some(len))
 }
 
-/// Type and body of a frame that is one whole message.
+/// Splits a complete message into its type and body.
 pub(super) fn split(frame: &[u8]) -> Result<(MessageType, &[u8]), Notification> {
     let whole = frame_len(frame)? == Some(frame.len());
     match (message_type(frame), frame.get(HEADER_LEN..)) {
         (Some(kind), Some(body)) if whole => Ok((kind, body)),
-        // Only a caller that did not cut the stream with `frame_len` gets here.
+        // Reachable only if the caller did not frame the stream with `frame_len`.
         _ => Err(bad_length(u16::try_from(frame.len()).unwrap_or(u16::MAX))),
     }
 }
@@ -118,7 +118,7 @@ fn bad_length(declared: u16) -> Notification {
     Notification::with_data(error::BAD_MESSAGE_LENGTH, declared.to_be_bytes().to_vec())
 }
 
-/// A message with this body, which its encoder keeps to `MAX_LEN - HEADER_LEN`.
+/// Prepends the header to a body of at most `MAX_LEN - HEADER_LEN` octets.
 pub(super) fn frame(kind: MessageType, body: &[u8]) -> Vec<u8> {
     let len = HEADER_LEN + body.len();
     debug_assert!(len <= MAX_LEN, "{kind:?} of {len} octets");

@@ -2,38 +2,38 @@
 
 use super::{MessageType, Notification, frame_len, message_type};
 
-/// What has arrived of a stream and was not taken yet. Whole messages come out, wherever the stream was cut on its way.
+/// A receive buffer that yields complete messages regardless of TCP segmentation.
 #[derive(Debug, Default)]
 pub struct Inbox {
     bytes: Vec<u8>,
-    /// How much of `bytes` is taken.
+    /// The number of bytes already consumed.
     taken: usize,
 }
 
 impl Inbox {
-    /// More of the stream.
+    /// Appends received bytes.
     pub fn push(&mut self, bytes: &[u8]) {
         self.bytes.drain(..self.taken);
         self.taken = 0;
         self.bytes.extend(bytes);
     }
 
-    /// Throws away what has arrived.
+    /// Discards all buffered bytes.
     pub fn clear(&mut self) {
         self.bytes.clear();
         self.taken = 0;
     }
 
-    /// The type of the message that comes next; `None` while too little of it is there, or if no such type exists.
+    /// The type of the next message, or `None` if its header is incomplete or the type is unknown.
     #[must_use]
     pub fn next_type(&self) -> Option<MessageType> {
         message_type(self.rest())
     }
 
-    /// Takes the next message; `None` while there is no whole one.
+    /// Consumes the next message, or returns `None` if it is incomplete.
     ///
     /// # Errors
-    /// As [`frame_len`]. Nothing is taken: there is no more to be had of this stream.
+    /// See [`frame_len`]. Nothing is consumed, and the stream cannot be resynchronized.
     pub fn next_frame(&mut self) -> Result<Option<&[u8]>, Notification> {
         let Some(length) = frame_len(self.rest())? else { return Ok(None) };
         let start = self.taken;

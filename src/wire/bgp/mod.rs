@@ -1,11 +1,9 @@
 //! BGP-4 messages (RFC 4271) of a stub announcer: OPEN, UPDATE, NOTIFICATION, KEEPALIVE, ROUTE-REFRESH.
 //!
-//! A receiver cuts the stream with an [`Inbox`] and gives each message to [`decode`]; a sender calls [`encode`]. What
-//! is wrong with a peer's bytes comes back as the [`Notification`] to send, or as the [`Outcome`] of an UPDATE that
-//! does not end the session.
+//! A receiver frames the stream with an [`Inbox`] and passes each message to [`decode`]; a sender calls [`encode`].
+//! Fatal errors are returned as the [`Notification`] to send, and recoverable UPDATE errors as an [`Outcome`].
 //!
-//! What this does not do: it keeps no received route (they are checked as RFC 7606 says, counted and dropped), and
-//! it knows no address family but IPv4 and IPv6 unicast.
+//! Received routes are validated (RFC 7606), counted and discarded. Only IPv4 and IPv6 unicast are supported.
 
 mod attribute;
 mod capability;
@@ -33,7 +31,7 @@ pub use pack::Packer;
 
 use crate::wire::reader::Reader;
 
-/// An address family this speaker carries.
+/// A supported address family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Family {
     /// AFI 1, SAFI 1.
@@ -68,7 +66,7 @@ impl Family {
     }
 }
 
-/// A message a peer sent us, checked.
+/// A received and validated message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Message {
     /// RFC 4271 §4.2.
@@ -79,12 +77,12 @@ pub enum Message {
     Notification(Notification),
     /// RFC 4271 §4.4.
     Keepalive,
-    /// RFC 2918: the peer asks for our routes of a family again. `None`: a family or a form we do not carry; ignore.
+    /// RFC 2918: a request to re-advertise a family. `None` is an unsupported family or format, which is ignored.
     RouteRefresh(Option<Family>),
 }
 
 impl Message {
-    /// Its type, as an error about it quotes it.
+    /// The message type.
     #[must_use]
     pub const fn kind(&self) -> MessageType {
         match self {
@@ -113,7 +111,7 @@ pub enum Outgoing {
 }
 
 impl Outgoing {
-    /// Its type.
+    /// The message type.
     #[must_use]
     pub const fn kind(&self) -> MessageType {
         match self {
@@ -129,13 +127,13 @@ impl Outgoing {
 /// An OPEN.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Open {
-    /// The AS number: the four-octet capability's where there is one (RFC 6793), else the field's.
+    /// The AS number from the four-octet AS capability (RFC 6793) if present, otherwise from My Autonomous System.
     pub asn: u32,
-    /// Seconds: 0, or 3 and more.
+    /// The Hold Time in seconds: 0 or at least 3.
     pub hold_time: u16,
     /// The BGP Identifier.
     pub id: Ipv4Addr,
-    /// In the order of the message.
+    /// The capabilities, in message order.
     pub capabilities: Vec<Capability>,
 }
 
@@ -148,61 +146,61 @@ pub enum Capability {
     RouteRefresh,
     /// RFC 6793.
     FourOctetAs(u32),
-    /// RFC 8950: IPv4 unicast routes may have an IPv6 next hop. What else the capability lists is not kept.
+    /// RFC 8950: IPv4 unicast routes may have an IPv6 next hop. Other entries in the capability are ignored.
     ExtendedNextHop,
-    /// Any other, or a family we do not carry.
+    /// An unrecognized capability, or one for an unsupported family.
     Other {
-        /// Its code.
+        /// The Capability Code.
         code: u8,
-        /// Its value.
+        /// The Capability Value.
         value: Vec<u8>,
     },
 }
 
-/// What we tell a peer about routes: one thing a message (RFC 7606 §5.1), though of many prefixes by a [`Packer`].
+/// An outgoing UPDATE. Each message has one kind of content (RFC 7606 §5.1); a [`Packer`] combines prefixes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Update {
-    /// A route.
+    /// Advertises a route.
     Announce(Route),
-    /// No more a route to this prefix.
+    /// Withdraws a prefix.
     Withdraw(IpNetwork),
-    /// RFC 4724 §2: all routes of the family are sent.
+    /// The End-of-RIB marker (RFC 4724 §2): all routes of the family have been sent.
     EndOfRib(Family),
 }
 
-/// One route as it stands in a message.
+/// A prefix and its path attributes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Route {
     /// The destination.
     pub prefix: IpNetwork,
-    /// Where to send its packets.
+    /// The next hop of the route.
     pub next_hop: NextHop,
-    /// AS_SEQUENCE, ours first; empty on iBGP. What is beyond 510 is not sent.
+    /// The AS_SEQUENCE, starting with the local AS; empty for iBGP. Truncated to 510 ASNs when sent.
     pub as_path: Vec<u32>,
     /// MULTI_EXIT_DISC.
     pub med: Option<u32>,
     /// LOCAL_PREF; an external peer is never sent one.
     pub local_pref: Option<u32>,
-    /// COMMUNITIES, EXTENDED COMMUNITIES and LARGE_COMMUNITY. An external peer is not sent those that are to stay in
-    /// our AS (RFC 4360 §6).
+    /// COMMUNITIES, EXTENDED COMMUNITIES and LARGE_COMMUNITY. Non-transitive ones are not sent to external peers
+    /// (RFC 4360 §6).
     pub communities: Communities,
 }
 
-/// What a received UPDATE amounted to. Its routes are not kept.
+/// A summary of a received UPDATE. Its routes are not stored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReceivedUpdate {
     /// Prefixes announced, before any treat-as-withdraw.
     pub announced: usize,
     /// Prefixes withdrawn.
     pub withdrawn: usize,
-    /// What was wrong with it that does not end the session.
+    /// The most severe recoverable error, if any.
     pub outcome: Outcome,
 }
 
 /// RFC 7606 §2: how an error in an UPDATE is handled, short of a session reset.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// Nothing was wrong.
+    /// The UPDATE is valid.
     Accepted,
     /// An attribute was ignored; the text names it.
     AttributeDiscard(String),
@@ -215,31 +213,31 @@ pub enum Outcome {
 pub struct Notification {
     /// RFC 4271 §4.5.
     pub code: u8,
-    /// Its subcode.
+    /// The Error Subcode.
     pub subcode: u8,
-    /// What belongs to it; for Cease 6/2 and 6/4 the text of RFC 9003 with its length octet.
+    /// The Data field. For Cease 6/2 and 6/4, this is the length-prefixed Shutdown Communication (RFC 9003).
     pub data: Vec<u8>,
 }
 
-/// What was negotiated that changes the form of messages.
+/// The session parameters that affect encoding and decoding.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Session {
-    /// Both sides speak four-octet AS numbers (RFC 6793): AS_PATH has them.
+    /// Four-octet AS numbers (RFC 6793) were negotiated and are used in AS_PATH.
     pub four_octet_as: bool,
     /// The peer is in our own AS: LOCAL_PREF is expected, and AS_PATH may be empty.
     pub ibgp: bool,
 }
 
-/// One message, which an [`Inbox`] (or [`frame_len`]) has cut from the stream.
+/// Decodes one message, as framed by an [`Inbox`] or [`frame_len`].
 ///
 /// # Errors
-/// What to tell the peer before closing, unless the message is itself a NOTIFICATION (see [`message_type`]).
+/// Returns the NOTIFICATION to send before closing, unless the message is itself one (see [`message_type`]).
 pub fn decode(frame: &[u8], session: &Session) -> Result<Message, Notification> {
     let (kind, body) = header::split(frame)?;
     match kind {
         MessageType::Open => open::decode(body).map(Message::Open),
         MessageType::Update => update::decode(body, session).map(Message::Update),
-        // The header's check has made sure of the two octets it needs.
+        // Header validation guarantees that the code and subcode are present.
         MessageType::Notification => notification::decode(body)
             .map(Message::Notification)
             .ok_or_else(|| Notification::plain(error::BAD_MESSAGE_LENGTH)),
@@ -248,15 +246,15 @@ pub fn decode(frame: &[u8], session: &Session) -> Result<Message, Notification> 
     }
 }
 
-/// RFC 2918 §3. The third octet is reserved: its meaning in RFC 7313 is for peers that agreed on it. A longer one
-/// carries filters (RFC 5291) that we did not agree on either.
+/// Decodes a ROUTE-REFRESH (RFC 2918 §3). The third octet is reserved, as enhanced route refresh (RFC 7313) is never
+/// negotiated. A longer message carries outbound route filters (RFC 5291), which are not negotiated either.
 fn refreshed(body: &[u8]) -> Option<Family> {
     let mut reader = Reader::new(body);
     let (afi, _reserved, safi) = (reader.u16()?, reader.u8()?, reader.u8()?);
     reader.is_empty().then(|| Family::from_afi_safi(afi, safi))?
 }
 
-/// The bytes of one message, at most [`MAX_LEN`].
+/// Encodes one message of at most [`MAX_LEN`] octets.
 #[must_use]
 pub fn encode(message: &Outgoing, session: &Session) -> Vec<u8> {
     let body = match message {

@@ -7,17 +7,17 @@ use ipnetwork::IpNetwork;
 use super::{Family, NextHop, header, prefix};
 use crate::wire::reader::Reader;
 
-/// What an MP_REACH_NLRI of ours says.
+/// A summary of an MP_REACH_NLRI for a supported family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Reach {
-    /// Its prefixes.
+    /// The number of prefixes.
     pub(super) count: usize,
-    /// No packet can be sent to its next hop.
+    /// Whether the next hop is a martian address.
     pub(super) martian: bool,
 }
 
-/// `Some(None)`: a family we do not carry, unread. `None`: what RFC 7606 §7.11 cannot get past, a next hop whose length
-/// is not its family's or prefixes that do not fit.
+/// Returns `Some(None)` for an unsupported family, which is not parsed. Returns `None` for an unrecoverable error
+/// (RFC 7606 §7.11): an invalid next hop length or malformed NLRI.
 pub(super) fn decode_reach(value: &[u8]) -> Option<Option<Reach>> {
     let mut reader = Reader::new(value);
     let Some(family) = Family::from_afi_safi(reader.u16()?, reader.u8()?) else { return Some(None) };
@@ -34,8 +34,8 @@ pub(super) fn decode_unreach(value: &[u8]) -> Option<Option<usize>> {
     Some(Some(prefix::count(reader.rest(), family)?))
 }
 
-/// RFC 2545 §3: IPv6 with or without a link-local address behind it. RFC 8950 §3: the same for IPv4 prefixes; from a
-/// peer that did not agree on it too, as its prefixes can be read all the same.
+/// Decodes a next hop. An IPv6 address may be followed by a link-local one (RFC 2545 §3). That form is accepted for
+/// IPv4 prefixes (RFC 8950 §3) even if it was not negotiated, because the NLRI can still be parsed.
 fn next_hop(bytes: &[u8], family: Family) -> Option<IpAddr> {
     match (bytes.len(), family) {
         (4, Family::Ipv4Unicast) => bytes.first_chunk::<4>().map(|&octets| IpAddr::from(octets)),

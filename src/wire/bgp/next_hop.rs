@@ -3,22 +3,22 @@
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-/// Where to send a route's packets.
+/// The next hop of the route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum NextHop {
-    /// Of an IPv4 route. That of an IPv6 route goes out IPv4-mapped.
+    /// An IPv4 next hop. For an IPv6 route it is sent as an IPv4-mapped address.
     V4(Ipv4Addr),
-    /// Of an IPv6 route, or of an IPv4 route where both sides agreed on that (RFC 8950).
+    /// An IPv6 next hop, also valid for IPv4 routes if negotiated (RFC 8950).
     V6 {
-        /// The global one; on a link without global addresses the link-local one stands here.
+        /// The global address, or the link-local address if there is no global one.
         global: Ipv6Addr,
-        /// The link-local one behind it, where the peer is on the same link (RFC 2545 §3).
+        /// The additional link-local address, if the peer is on-link (RFC 2545 §3).
         link_local: Option<Ipv6Addr>,
     },
 }
 
 impl NextHop {
-    /// Its address: of two the global one.
+    /// The primary address, which is the global one if there are two.
     #[must_use]
     pub const fn address(self) -> IpAddr {
         match self {
@@ -27,7 +27,7 @@ impl NextHop {
         }
     }
 
-    /// The field of MP_REACH_NLRI, without its length.
+    /// The Network Address of Next Hop field of MP_REACH_NLRI.
     pub(super) fn octets(self) -> Vec<u8> {
         match self {
             Self::V4(address) => address.to_ipv6_mapped().octets().to_vec(),

@@ -7,7 +7,7 @@ use super::header::{HEADER_LEN, MAX_LEN, MessageType};
 use super::{Capability, capability};
 use crate::wire::hex::Hex;
 
-/// An error code with its subcode, as IANA's registry "BGP Error (Notification) Codes" has them.
+/// An error code and subcode from the IANA registry "BGP Error (Notification) Codes".
 pub type ErrorCode = (u8, u8);
 
 /// The codes, each with its subcode.
@@ -21,9 +21,9 @@ pub mod error {
     /// RFC 4271 §6.1; data: the type octet.
     pub const BAD_MESSAGE_TYPE: ErrorCode = (1, 3);
 
-    /// RFC 4271 §6.2, RFC 5492 §5: an OPEN that cannot be read.
+    /// RFC 4271 §6.2, RFC 5492 §5: a malformed OPEN.
     pub const OPEN_UNSPECIFIC: ErrorCode = (2, 0);
-    /// RFC 4271 §6.2; data: the version we speak, in two octets.
+    /// RFC 4271 §6.2; data: the supported version, in two octets.
     pub const UNSUPPORTED_VERSION: ErrorCode = (2, 1);
     /// RFC 4271 §6.2, RFC 7607 §2.
     pub const BAD_PEER_AS: ErrorCode = (2, 2);
@@ -33,10 +33,10 @@ pub mod error {
     pub const UNSUPPORTED_PARAMETER: ErrorCode = (2, 4);
     /// RFC 4271 §6.2.
     pub const UNACCEPTABLE_HOLD_TIME: ErrorCode = (2, 6);
-    /// RFC 5492 §5; data: the capabilities we miss.
+    /// RFC 5492 §5; data: the missing capabilities.
     pub const UNSUPPORTED_CAPABILITY: ErrorCode = (2, 7);
 
-    /// RFC 4271 §6.3: an UPDATE whose parts do not fit.
+    /// RFC 4271 §6.3: an UPDATE with inconsistent lengths or an invalid attribute list.
     pub const MALFORMED_ATTRIBUTE_LIST: ErrorCode = (3, 1);
     /// RFC 4271 §6.3; data: the attribute.
     pub const UNRECOGNIZED_WELL_KNOWN: ErrorCode = (3, 2);
@@ -57,11 +57,11 @@ pub mod error {
 
     /// RFC 4486 §3.
     pub const CEASE_MAXIMUM_PREFIXES: ErrorCode = (6, 1);
-    /// RFC 4486 §3; data: RFC 9003's text.
+    /// RFC 4486 §3; data: the Shutdown Communication (RFC 9003).
     pub const CEASE_ADMINISTRATIVE_SHUTDOWN: ErrorCode = (6, 2);
     /// RFC 4486 §3.
     pub const CEASE_PEER_DECONFIGURED: ErrorCode = (6, 3);
-    /// RFC 4486 §3; data: RFC 9003's text.
+    /// RFC 4486 §3; data: the Shutdown Communication (RFC 9003).
     pub const CEASE_ADMINISTRATIVE_RESET: ErrorCode = (6, 4);
     /// RFC 4486 §3.
     pub const CEASE_CONNECTION_REJECTED: ErrorCode = (6, 5);
@@ -77,29 +77,29 @@ pub mod error {
     pub const CEASE_BFD_DOWN: ErrorCode = (6, 10);
 }
 
-/// The longest text RFC 9003 §2 has room for, in octets.
+/// The maximum length of a Shutdown Communication in octets (RFC 9003 §2).
 const MAX_TEXT: usize = 255;
 
 impl Notification {
-    /// One that carries no data.
+    /// Creates a NOTIFICATION without data.
     #[must_use]
     pub const fn plain((code, subcode): ErrorCode) -> Self {
         Self { code, subcode, data: Vec::new() }
     }
 
-    /// One with the data that its RFC asks for.
+    /// Creates a NOTIFICATION with the given Data field.
     #[must_use]
     pub const fn with_data((code, subcode): ErrorCode, data: Vec<u8>) -> Self {
         Self { code, subcode, data }
     }
 
-    /// Cease 6/2 with a text for the peer's operator (RFC 9003), cut to 255 octets between two characters.
+    /// Cease 6/2 with a Shutdown Communication (RFC 9003), truncated to 255 octets at a character boundary.
     #[must_use]
     pub fn administrative_shutdown(text: &str) -> Self {
         Self::with_data(error::CEASE_ADMINISTRATIVE_SHUTDOWN, communication(text))
     }
 
-    /// The peer was silent for the hold time.
+    /// Hold Timer Expired.
     #[must_use]
     pub const fn hold_timer_expired() -> Self {
         Self::plain(error::HOLD_TIMER_EXPIRED)
@@ -111,7 +111,7 @@ impl Notification {
         Self::with_data(error, vec![kind.octet()])
     }
 
-    /// The peer lacks what the operator requires (RFC 5492 §5): these capabilities.
+    /// Unsupported Capability (RFC 5492 §5), listing the required capabilities that the peer lacks.
     #[must_use]
     pub fn unsupported_capability(missing: &[Capability]) -> Self {
         Self::with_data(error::UNSUPPORTED_CAPABILITY, capability::encode_all(missing))
@@ -123,7 +123,7 @@ impl Notification {
         (self.code, self.subcode)
     }
 
-    /// The text of RFC 9003, if this may have one and its length fits. It is the peer's: escape it before showing it.
+    /// The Shutdown Communication (RFC 9003), if present and valid. The text is untrusted: escape it for display.
     #[must_use]
     pub fn text(&self) -> Option<&str> {
         if !matches!(self.error(), error::CEASE_ADMINISTRATIVE_SHUTDOWN | error::CEASE_ADMINISTRATIVE_RESET) {
@@ -143,21 +143,21 @@ fn communication(text: &str) -> Vec<u8> {
     data
 }
 
-/// The header's check has made sure of the two octets.
+/// Header validation guarantees that the code and subcode are present.
 pub(super) fn decode(body: &[u8]) -> Option<Notification> {
     let (&[code, subcode], data) = body.split_first_chunk()?;
     Some(Notification { code, subcode, data: data.to_vec() })
 }
 
-/// Data that is too long for a message is cut.
+/// Encodes the body, truncating data that does not fit in a message.
 pub(super) fn encode(notification: &Notification) -> Vec<u8> {
     let mut body = vec![notification.code, notification.subcode];
     body.extend(notification.data.iter().take(MAX_LEN - HEADER_LEN - body.len()));
     body
 }
 
-/// `Cease/Administrative Shutdown (6/2): "text"`, on one line whatever the peer wrote: a text is escaped, other data
-/// is hexadecimal.
+/// Formats as `Cease/Administrative Shutdown (6/2): "text"`, always on one line. Text is escaped, and other data is
+/// shown in hexadecimal.
 impl fmt::Display for Notification {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (code, subcode) = self.error();

@@ -7,15 +7,15 @@ use super::notification::error;
 use super::{Capability, Notification, Open, capability, header};
 use crate::wire::reader::Reader;
 
-/// What the two-octet AS field says where the number does not fit it (RFC 6793 §9).
+/// The placeholder for an AS number that does not fit in two octets (RFC 6793 §9).
 pub(super) const AS_TRANS: u16 = 23456;
 
 const VERSION: u8 = 4;
 const PARAMETER_CAPABILITIES: u8 = 2;
-/// RFC 9072 §2: as the type of the first parameter, the extended form follows.
+/// As the first parameter type, this value selects the extended encoding (RFC 9072 §2).
 const PARAMETER_EXTENDED: u8 = 255;
 
-/// Capabilities kept of one OPEN. The usual form has room for 127, the extended one for thousands; they stay bounded.
+/// The maximum number of capabilities stored per OPEN. The standard encoding allows 127, the extended one thousands.
 const MAX_CAPABILITIES: usize = 256;
 
 /// # Errors
@@ -36,7 +36,7 @@ pub(super) fn decode(body: &[u8]) -> Result<Open, Notification> {
     if matches!(hold_time, 1 | 2) {
         return Err(Notification::plain(error::UNACCEPTABLE_HOLD_TIME));
     }
-    // RFC 6286 §2.1: any number but zero, also one that is no host address.
+    // RFC 6286 §2.1: any nonzero value is valid, even if it is not a host address.
     if id.is_unspecified() {
         return Err(Notification::plain(error::BAD_IDENTIFIER));
     }
@@ -49,7 +49,7 @@ pub(super) fn decode(body: &[u8]) -> Result<Open, Notification> {
     Ok(Open { asn, hold_time, id, capabilities })
 }
 
-/// The AS number of the capability, where there is one: it wins over the field (RFC 6793 §4.1).
+/// The AS number from the capability, which takes precedence over My Autonomous System (RFC 6793 §4.1).
 fn four_octet_as(capabilities: &[Capability]) -> Option<u32> {
     capabilities.iter().find_map(|capability| match capability {
         Capability::FourOctetAs(asn) => Some(*asn),
@@ -60,7 +60,7 @@ fn four_octet_as(capabilities: &[Capability]) -> Option<u32> {
     })
 }
 
-/// The optional parameters: length octet and what follows it.
+/// Decodes the Optional Parameters, starting at their length field.
 fn parameters(reader: Reader<'_>) -> Result<Vec<Capability>, Notification> {
     let malformed = || Notification::plain(error::OPEN_UNSPECIFIC);
     let (list, extended) = parameter_list(reader).ok_or_else(malformed)?;
@@ -77,10 +77,10 @@ fn parameters(reader: Reader<'_>) -> Result<Vec<Capability>, Notification> {
     Ok(capabilities)
 }
 
-/// The list of parameters, and whether their lengths have two octets. `None`: its length is not that of the message.
+/// Returns the parameter list and whether it uses two-octet lengths, or `None` if it does not match the message length.
 fn parameter_list(mut reader: Reader<'_>) -> Option<(&[u8], bool)> {
     let len = reader.u8()?;
-    // RFC 9072 §2: the type octet alone decides, whatever the length octet says, as long as it is not zero.
+    // RFC 9072 §2: with any nonzero length, the type octet alone selects the extended encoding.
     if len != 0 && reader.rest().first() == Some(&PARAMETER_EXTENDED) {
         reader.u8()?;
         let list = reader.field16()?;
@@ -89,7 +89,7 @@ fn parameter_list(mut reader: Reader<'_>) -> Option<(&[u8], bool)> {
     (reader.rest().len() == usize::from(len)).then_some((reader.rest(), false))
 }
 
-/// All capabilities in one parameter; those beyond its 255 octets are left out.
+/// Encodes the body with all capabilities in one parameter, omitting those that exceed its 255 octets.
 pub(super) fn encode(open: &Open) -> Vec<u8> {
     let asn = u16::try_from(open.asn).unwrap_or(AS_TRANS);
     let mut body = vec![VERSION];
@@ -98,7 +98,7 @@ pub(super) fn encode(open: &Open) -> Vec<u8> {
     body.extend(open.id.octets());
     let mut value = Vec::new();
     for bytes in open.capabilities.iter().map(capability::encode) {
-        // The parameter's own two octets count in the length of them all.
+        // The Optional Parameters Length includes the parameter's two-octet header.
         if 2 + value.len() + bytes.len() <= usize::from(u8::MAX) {
             value.extend(bytes);
         }

@@ -5,7 +5,7 @@ use ipnetwork::IpNetwork;
 use super::header::{self, MAX_LEN};
 use super::{Family, MessageType, Route, Session, Update, prefix, update};
 
-/// Takes UPDATEs in the order in which they are to be told. Only neighbours share a message: the order stays.
+/// Packs updates into messages. Only consecutive updates are combined, so their order is preserved.
 #[derive(Debug)]
 pub struct Packer<'a> {
     session: &'a Session,
@@ -14,26 +14,26 @@ pub struct Packer<'a> {
     messages: u64,
 }
 
-/// A message that others may still join.
+/// A message that can still accept prefixes.
 #[derive(Debug)]
 struct Open {
     first: Update,
-    /// It alone.
+    /// The encoding of `first` on its own.
     alone: Vec<u8>,
-    /// All prefixes, the first one's too.
+    /// All prefixes, including that of `first`.
     prefixes: Vec<IpNetwork>,
     /// The message's length so far.
     len: usize,
 }
 
 impl<'a> Packer<'a> {
-    /// Messages for this session.
+    /// Creates an empty packer for a session.
     #[must_use]
     pub const fn new(session: &'a Session) -> Self {
         Self { session, bytes: Vec::new(), open: None, messages: 0 }
     }
 
-    /// The next thing to tell.
+    /// Appends an update.
     pub fn push(&mut self, update: Update) {
         if let (Some(prefix), Some(open)) = (prefix_of(&update), &mut self.open)
             && open.takes(&update, prefix)
@@ -53,25 +53,25 @@ impl<'a> Packer<'a> {
         }
     }
 
-    /// How many messages that is so far.
+    /// The number of messages so far.
     #[must_use]
     pub const fn messages(&self) -> u64 {
         self.messages
     }
 
-    /// How many bytes that is so far.
+    /// The number of bytes so far.
     #[must_use]
     pub fn len(&self) -> usize {
         self.bytes.len() + self.open.as_ref().map_or(0, |open| open.len)
     }
 
-    /// Whether nothing was taken.
+    /// Whether no update has been added.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// The messages.
+    /// Returns the encoded messages.
     #[must_use]
     pub fn finish(mut self) -> Vec<u8> {
         self.close();
@@ -89,7 +89,7 @@ impl<'a> Packer<'a> {
 
 impl Open {
     fn takes(&self, update: &Update, prefix: IpNetwork) -> bool {
-        /// An attribute of more than 255 octets has a length of two (RFC 4271 §4.3).
+        /// An attribute longer than 255 octets needs a second length octet (RFC 4271 §4.3).
         const EXTENDED: usize = 1;
         let is_alike = match (&self.first, update) {
             (Update::Announce(first), Update::Announce(route)) => shares(first, route),
@@ -108,7 +108,7 @@ const fn prefix_of(update: &Update) -> Option<IpNetwork> {
     }
 }
 
-/// Whether all but their prefixes is the same.
+/// Whether two routes have the same family and path attributes.
 fn shares(one: &Route, other: &Route) -> bool {
     let Route { prefix, next_hop, as_path, med, local_pref, communities } = one;
     Family::of(*prefix) == Family::of(other.prefix)

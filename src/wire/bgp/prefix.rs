@@ -5,7 +5,7 @@ use ipnetwork::IpNetwork;
 use super::Family;
 use crate::wire::reader::Reader;
 
-/// How many prefixes a field holds. `None`: one is longer than its family's addresses, or cut off (RFC 7606 §5.3).
+/// Counts the prefixes in a field. Returns `None` if one is truncated or too long for its family (RFC 7606 §5.3).
 pub(super) fn count(field: &[u8], family: Family) -> Option<usize> {
     let max = match family {
         Family::Ipv4Unicast => 32,
@@ -21,7 +21,7 @@ pub(super) fn count(field: &[u8], family: Family) -> Option<usize> {
     Some(count)
 }
 
-/// The network of the prefix; host bits go out as zero.
+/// Encodes a prefix with its host bits cleared.
 pub(super) fn encode(prefix: IpNetwork, out: &mut Vec<u8>) {
     out.push(prefix.prefix());
     let len = octets(prefix.prefix());
@@ -31,7 +31,7 @@ pub(super) fn encode(prefix: IpNetwork, out: &mut Vec<u8>) {
     }
 }
 
-/// How many octets it takes.
+/// The encoded length in octets.
 pub(super) fn len(prefix: IpNetwork) -> usize {
     1 + octets(prefix.prefix())
 }

@@ -9,8 +9,8 @@ use super::{header, multiprotocol, open, prefix};
 use crate::wire::reader::Reader;
 
 /// # Errors
-/// What RFC 7606 leaves to a session reset: lengths that do not fit, prefixes that cannot be read, an unknown
-/// well-known attribute, a multiprotocol attribute twice or unreadable.
+/// Returns the errors for which RFC 7606 requires a session reset: inconsistent lengths, malformed NLRI, an
+/// unrecognized well-known attribute, or a duplicate or malformed multiprotocol attribute.
 pub(super) fn decode(body: &[u8], session: &Session) -> Result<ReceivedUpdate, Notification> {
     let malformed = || Notification::plain(error::MALFORMED_ATTRIBUTE_LIST);
     let invalid = || Notification::plain(error::INVALID_NETWORK_FIELD);
@@ -24,10 +24,10 @@ pub(super) fn decode(body: &[u8], session: &Session) -> Result<ReceivedUpdate, N
     scan.finish(announced != 0, session)
 }
 
-/// What is known of an UPDATE while its attributes are read.
+/// The state accumulated while parsing an UPDATE's attributes.
 struct Scan {
     seen: [bool; 256],
-    /// An MP_REACH_NLRI of a family of ours was there.
+    /// An MP_REACH_NLRI for a supported family was seen.
     reach_of_ours: bool,
     announced: usize,
     withdrawn: usize,
@@ -43,7 +43,7 @@ impl Scan {
         let mut reader = Reader::new(block);
         while !reader.is_empty() {
             let Some(attribute) = Attribute::take(&mut reader) else {
-                // RFC 7606 §4: the block's own length still says where the prefixes begin.
+                // RFC 7606 §4: the Total Path Attribute Length still locates the NLRI.
                 self.withdraw("the attribute list is truncated".to_owned());
                 return Ok(());
             };
@@ -62,7 +62,7 @@ impl Scan {
         Ok(())
     }
 
-    /// Whether it was seen before.
+    /// Marks an attribute as seen. Returns whether it is a duplicate.
     fn mark_seen(&mut self, code: u8) -> bool {
         self.seen.get_mut(usize::from(code)).is_some_and(|seen| std::mem::replace(seen, true))
     }
@@ -71,7 +71,7 @@ impl Scan {
         self.seen.get(usize::from(code)).is_some_and(|&seen| seen)
     }
 
-    /// RFC 7606 §3(g): the first one counts, but which of two sets of prefixes is meant nobody can say.
+    /// RFC 7606 §3(g): the first occurrence is used, but duplicate multiprotocol NLRI is ambiguous and fatal.
     fn duplicate(&mut self, code: u8) -> Result<(), Notification> {
         if matches!(code, attribute::MP_REACH_NLRI | attribute::MP_UNREACH_NLRI) {
             return Err(Notification::plain(error::MALFORMED_ATTRIBUTE_LIST));
@@ -101,7 +101,7 @@ impl Scan {
         Ok(())
     }
 
-    /// The first text of the gravest outcome stays.
+    /// Records an attribute discard. The first error of the highest severity is kept.
     fn discard(&mut self, text: String) {
         if self.outcome == Outcome::Accepted {
             self.outcome = Outcome::AttributeDiscard(text);
@@ -118,7 +118,7 @@ impl Scan {
         if let Some(code) = self.missing(has_nlri, session) {
             self.withdraw(format!("{} is missing", attribute::label(code)));
         }
-        // RFC 7606 §5.2: without a prefix nobody knows which routes the broken attributes were meant for.
+        // RFC 7606 §5.2: without reachable NLRI, the routes to treat as withdrawn cannot be identified.
         let reaches = has_nlri || self.has_seen(attribute::MP_REACH_NLRI);
         if !reaches && matches!(self.outcome, Outcome::TreatAsWithdraw(_)) {
             return Err(Notification::plain(error::MALFORMED_ATTRIBUTE_LIST));
@@ -147,7 +147,7 @@ pub(super) fn encode(update: &Update, session: &Session) -> Vec<u8> {
     }
 }
 
-/// The same of all these prefixes, which are of one family.
+/// Encodes `update` for several prefixes of one family.
 pub(super) fn encode_all(update: &Update, prefixes: &[IpNetwork], session: &Session) -> Vec<u8> {
     match update {
         Update::Announce(route) => announce(route, prefixes, session),
@@ -186,7 +186,7 @@ fn announce(route: &Route, prefixes: &[IpNetwork], session: &Session) -> Vec<u8>
     body(&[], &attributes, &nlri)
 }
 
-/// From COMMUNITIES (8) on: the communities, with AS4_PATH (17) among them.
+/// Appends the attributes from COMMUNITIES (8) onwards, including AS4_PATH (17), in type code order.
 fn last_attributes(attributes: &mut Vec<u8>, nlri_len: usize, route: &Route, session: &Session) {
     let mut as4_path = Vec::new();
     if !session.four_octet_as && route.as_path.iter().any(|&asn| asn > u32::from(u16::MAX)) {
@@ -216,8 +216,7 @@ fn community_values(communities: &Communities, session: &Session) -> [Vec<u8>; 3
     [standard, extended, large]
 }
 
-/// Appends an attribute of the values of `size` octets each, as many as there is room for in the message; none at all
-/// where there are none.
+/// Appends a list attribute with as many `size`-octet values as fit in the message. An empty attribute is omitted.
 fn push_list(out: &mut Vec<u8>, room: &mut usize, code: u8, values: &[u8], size: usize) {
     let fits = |len: usize| attribute::encoded_len(len) <= *room;
     let len = if fits(values.len()) {
@@ -231,7 +230,7 @@ fn push_list(out: &mut Vec<u8>, room: &mut usize, code: u8, values: &[u8], size:
     }
 }
 
-/// RFC 6793 §4.2.2: to a peer with two octets, AS_TRANS stands for what does not fit, and AS4_PATH has the truth.
+/// RFC 6793 §4.2.2: for a two-octet peer, AS_TRANS replaces larger AS numbers and AS4_PATH carries the real path.
 fn as_path(path: &[u32], session: &Session) -> Vec<u8> {
     if session.four_octet_as {
         return four_octet_path(path);
