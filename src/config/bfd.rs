@@ -6,23 +6,23 @@ use std::time::Duration;
 use super::BfdSettings;
 use super::scalar::{decimal, go_bool};
 
-/// What an interval may be, in milliseconds.
+/// The valid intervals, in milliseconds.
 pub(super) const INTERVALS: RangeInclusive<u64> = SHORTEST..=LONGEST;
-/// What a multiplier may be: with fewer, one lost packet and a late one end the session.
+/// The valid multipliers. Below 3, one lost and one late packet would end the session.
 pub(super) const MULTIPLIERS: RangeInclusive<u8> = 3..=255;
 const SHORTEST: u64 = 10;
 const LONGEST: u64 = 1000;
-/// kube-vip documents milliseconds and hands them on as microseconds, so there are configurations in microseconds,
-/// its own sample with 300000 among them. From here on a number is taken for that.
+/// Values from this threshold up are read as microseconds. kube-vip documents milliseconds but uses the values as
+/// microseconds, so such configurations exist, including its own sample with 300000.
 const MICROSECONDS_FROM: u64 = 10_000;
 
 const FORM: &str = "bfd is not \"enabled;rx;tx;multiplier\", as in true;300;300;3";
 
-/// What the text says; `None`: no BFD. And what should be said of it. `hidden`: values may be part of a password and
-/// are not shown.
+/// Returns the settings (`None` if BFD is off) and any warnings. If `hidden`, the values may be part of a password and
+/// are not quoted.
 ///
 /// # Errors
-/// All that is wrong with it.
+/// All validation errors.
 pub(super) fn parse(text: &str, hidden: bool) -> Result<(Option<BfdSettings>, Vec<String>), Vec<String>> {
     if text.is_empty() {
         return Ok((None, Vec::new()));

@@ -2,27 +2,27 @@
 
 use super::{Config, Connect, PeerHost};
 
-/// A capability by its number in the kernel (`linux/capability.h`).
+/// A Linux capability (`linux/capability.h`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Capability {
-    /// The number.
+    /// The capability number.
     pub bit: u8,
-    /// As manifests have it.
+    /// The name used in manifests.
     pub name: &'static str,
-    /// For what; fits after "is missing: ".
+    /// The feature that needs it, as a noun phrase.
     pub purpose: &'static str,
-    /// Whether nothing works without it.
+    /// Whether the feature fails without it.
     pub is_vital: bool,
 }
 
 impl Config {
-    /// What this needs, one for each purpose.
+    /// The required capabilities, with one entry per purpose.
     #[must_use]
     pub fn capabilities(&self) -> Vec<Capability> {
         let peers = &self.bgp.peers;
         let is_dialled = peers.iter().any(|peer| peer.connect != Connect::Active);
         let is_unnumbered = peers.iter().any(|peer| matches!(peer.host, PeerHost::Interface(_)));
-        // At virtual IPs alone it listens at another port.
+        // A load balancer that is restricted to the VIPs listens on a different port.
         let has_low_port = self.balancers.iter().any(|balancer| !balancer.at_vips && balancer.port < 1024);
         let by_dhcp = self.names.as_ref().is_some_and(|names| names.by_dhcp);
         let all = [

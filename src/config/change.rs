@@ -7,11 +7,12 @@ use super::options::{
 use super::{BgpConfig, Config, LogConfig, Origin};
 
 impl Config {
-    /// What this process is to run with when `new` is its configuration: all of it that can change while it runs; and
-    /// what differs besides and counts after a restart only, by the names of its options.
+    /// Applies the reloadable settings of `new`. Returns the result and the names of the changed options that require a
+    /// restart.
     ///
-    /// All that is named here can change: virtual IPs and what they are announced with, peers and all of theirs, our AS
-    /// (not under a lease, whose record has it), BGP Identifier and timers, the port to listen at, the log level.
+    /// The reloadable settings are the VIPs and their route attributes, the peers and their options, the router ID,
+    /// timers, listen port and log level. The local AS is reloadable only without an election, because the lease
+    /// records it.
     #[must_use]
     pub fn taking_up(&self, new: Self) -> (Self, Vec<String>) {
         let mut waits = Vec::new();
@@ -48,7 +49,7 @@ impl Config {
             depends_on_labels,
             log,
         } = new;
-        // Elastic IPs are those of the start.
+        // Elastic IPs are fixed at startup.
         wait(self.eip.is_some() && vips != self.vips, name(&ADDRESS));
         let vips = if self.eip.is_some() { self.vips.clone() } else { vips };
         wait(node_name != self.node_name, name(&NODE_NAME));
@@ -91,11 +92,11 @@ impl Config {
     fn taking_up_bgp(&self, new: BgpConfig, wait: &mut impl FnMut(bool, String)) -> BgpConfig {
         wait(new.standby != self.bgp.standby, name(&STANDBY));
         wait(new.as_path_fence != self.bgp.as_path_fence, name(&AS_PATH_FENCE));
-        // The lease's record has the holder's AS, and its fence by AS path is made of that.
+        // The lease records the holder's AS, and AS path fencing depends on it.
         let is_stuck = self.election.is_some() && new.local_as != self.bgp.local_as;
         wait(is_stuck, format!("{}, and therefore all BGP settings", name(&LOCAL_AS)));
         let BgpConfig { is_on, standby, as_path_fence, .. } = self.bgp;
-        // Sessions that there are none of do not begin, nor do all of them end.
+        // A reload cannot enable or disable BGP.
         if is_stuck || new.is_on != is_on { self.bgp.clone() } else { BgpConfig { standby, as_path_fence, ..new } }
     }
 }

@@ -47,13 +47,13 @@ use reader::Reader;
 pub enum Command {
     /// `manager`.
     Manager,
-    /// `start`: the control plane's virtual IP is meant without being named.
+    /// `start`, which implies `--controlplane`.
     Start,
     /// `service`, an older name of `manager`.
     Service,
 }
 
-/// What the host says; read by the shell before the check.
+/// Information about the host, collected by the caller so that validation needs no I/O.
 #[derive(Debug, Default)]
 pub struct Facts {
     /// The host's name.
@@ -62,20 +62,21 @@ pub struct Facts {
     pub service_account_namespace: Option<String>,
     /// The content of each file of [`super::password_files`], or why it could not be read.
     pub password_files: BTreeMap<PathBuf, Result<SecretSlice<u8>, String>>,
-    /// The names of the host's interfaces; `None` where they could not be read, and no name is doubted.
+    /// The host's interface names. If `None`, names are not checked for existence.
     pub interfaces: Option<Vec<String>>,
-    /// The host's addresses, those that are known.
+    /// The host's known addresses.
     pub addresses: Vec<IpAddr>,
-    /// What the provider says; `None`: there is none, or it has said nothing complete yet.
+    /// The provider data. `None` without a provider, or until its data is complete.
     pub provided: Option<Provided>,
     /// This node's labels; `None`: not known.
     pub node_labels: Option<BTreeMap<String, String>>,
-    /// Where the names of virtual IPs lead, of those that are known.
+    /// The addresses of the VIP host names resolved so far.
     pub names: BTreeMap<String, Vec<IpAddr>>,
 }
 
 impl Facts {
-    /// What a node says that has all that these words name, for words that are to be used on another machine.
+    /// Placeholder facts for validating a configuration meant for another host. All named files and interfaces are
+    /// assumed to exist.
     #[must_use]
     pub fn elsewhere(raw: &RawConfig) -> Self {
         // The placeholders agree with the other options, so that they cause no conflict warnings.
@@ -97,24 +98,24 @@ impl Facts {
     }
 }
 
-/// A configuration without mistakes.
+/// A valid configuration.
 #[derive(Clone, Debug)]
 pub struct Checked {
     /// The configuration.
     pub config: Config,
-    /// What is odd about it.
+    /// Warnings about questionable settings.
     pub warnings: Vec<Finding>,
-    /// What was given and is as good as not given, in kube-vip too.
+    /// Notes about options that have no effect, as in kube-vip.
     pub notes: Vec<Finding>,
 }
 
-/// Makes words into a configuration.
+/// Validates raw options and builds the configuration.
 ///
 /// # Errors
-/// Every mistake there is, each with the option's names, the value and what was expected. No password among it.
+/// All errors, each with the option's names, its value and the expected form. Passwords are never included.
 pub fn check(raw: &RawConfig, command: Command, facts: &Facts) -> Result<Checked, Mistakes> {
     let mut raw = raw.clone();
-    // Each further pass has at least one invalid setting less.
+    // The loop ends because each pass removes at least one invalid setting.
     loop {
         match check_strictly(&raw, command, facts) {
             Ok(checked) => return Ok(checked),
@@ -126,7 +127,7 @@ pub fn check(raw: &RawConfig, command: Command, facts: &Facts) -> Result<Checked
 fn check_strictly(raw: &RawConfig, command: Command, facts: &Facts) -> Result<Checked, Mistakes> {
     let mut reader = Reader::new(raw, facts);
     let config = assemble(&mut reader, command);
-    // Those too that nothing else reads.
+    // Also validate the booleans that nothing else reads.
     reader.switches();
     let (mistakes, warnings, notes) = reader.finish();
     match config {
@@ -198,7 +199,8 @@ fn assemble(r: &mut Reader<'_>, command: Command) -> Option<Config> {
     Some(config)
 }
 
-/// As in kube-vip: the name that is configured, else the host's, in lower case. A member of an election has its name there.
+/// The configured name or else the host name, in lower case as in kube-vip. In the member election, the member ID takes
+/// precedence over the host name.
 fn node_name(r: &mut Reader<'_>) -> Option<String> {
     let id = r.text(&LOCAL_PEER).and_then(|member| member.split(':').next()).filter(|_| members::are_chosen(r));
     let Some(name) = r.text(&NODE_NAME).or(id).or(r.facts.host_name.as_deref()).map(str::to_lowercase) else {
@@ -231,7 +233,7 @@ fn log(r: &mut Reader<'_>) -> Option<LogConfig> {
     Some(LogConfig { level: level?, format: format? })
 }
 
-/// A number as Go's `slog` filters by it: the lowest named level that is not below it.
+/// Parses a Go `slog` level, rounding up to the next named level.
 fn level(r: &mut Reader<'_>) -> Option<LogLevel> {
     let text = r.raw.get(&LOG).text;
     let Ok(number) = text.parse::<i32>() else {

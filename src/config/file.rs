@@ -1,8 +1,8 @@
 //! Configuration files, in vipcast's format and in all of kube-vip's.
 //!
-//! A file's text becomes a tree in which everything knows its place ([`tree`]), and the tree becomes words by option,
-//! which lie under variables and flags: kube-vip's keys by a table of their own ([`kubevip`]), ours by the table of
-//! [`typed`], which is also the JSON schema. Messages name file, line, column and key, and never what stands around.
+//! A file is parsed into a tree with source locations ([`tree`]) and converted to option values, which variables and
+//! flags override. [`kubevip`] maps kube-vip's keys. [`typed`] maps vipcast's keys and also defines the JSON schema.
+//! Messages name the file, line, column and key, but never quote the surrounding text.
 
 mod form;
 mod keys;
@@ -29,10 +29,10 @@ pub use schema::schema;
 use tree::{Entry, Fault, Node, Position, Value};
 pub use values::FileWords;
 
-/// A setting of a peer or a virtual IP, by its key of `--bgpPeerOptions`, and where it stands.
+/// A per-peer or per-VIP setting with its location and its `--bgpPeerOptions` key.
 pub(super) type PlacedSetting = (Place, &'static str, Setting);
 
-/// A peer of a file.
+/// A peer defined in a file.
 #[derive(Clone)]
 pub(super) struct FilePeer {
     pub place: Place,
@@ -41,7 +41,7 @@ pub(super) struct FilePeer {
     pub settings: Vec<PlacedSetting>,
 }
 
-/// What a virtual IP is announced with.
+/// A VIP's settings in a file.
 #[derive(Clone)]
 pub(super) struct FileVip {
     pub place: Place,
@@ -49,7 +49,7 @@ pub(super) struct FileVip {
     pub settings: Vec<PlacedSetting>,
 }
 
-/// A configuration file that could be read. Not `Debug`: it may hold passwords.
+/// A parsed configuration file. Not `Debug`, because it may contain passwords.
 #[derive(Clone)]
 pub struct File {
     source: Source,
@@ -58,10 +58,10 @@ pub struct File {
 }
 
 impl File {
-    /// Reads a file's text; `name` is how messages call the file, and its ending says whether it is to be strict JSON.
+    /// Parses a file. `name` appears in messages, and a `.json` extension selects strict JSON.
     ///
     /// # Errors
-    /// Why it is no mapping in YAML or JSON, and where.
+    /// If the text is not a YAML or JSON mapping.
     pub fn parse(name: &str, text: &str) -> Result<Self, Mistakes> {
         let text = text.trim_start_matches('\u{feff}');
         let source = Source(Arc::from(name));
@@ -81,21 +81,21 @@ impl File {
         Ok(Self { source, root, is_ours })
     }
 
-    /// The node's name, where the file says it. It is the same on all nodes that an override may be for.
+    /// The node name set in the file, ignoring overrides.
     #[must_use]
     pub fn node_name(&self) -> Option<&str> {
         let name = if self.is_ours { self.root.get("node")?.get("name")? } else { kubevip::node_name(&self.root)? };
         if let Value::Scalar { text, .. } = &name.value { Some(text) } else { None }
     }
 
-    /// Whether some override is chosen by the labels of the node.
+    /// Whether any override has a `nodeSelector`.
     #[must_use]
     pub fn wants_labels(&self) -> bool {
         self.is_ours && self.overrides().any(|item| item.get("nodeSelector").is_some())
     }
 
-    /// What it says on the node of this name, in lower case, with these labels; an override that is chosen by labels
-    /// is left out where they are not known. What is wrong with the file is in the words too.
+    /// The option values and errors for a node with the given lowercase name and labels. Overrides that select labels
+    /// are skipped if `labels` is `None`.
     #[must_use]
     pub fn words(&self, node: &str, labels: Option<&BTreeMap<String, String>>) -> FileWords {
         self.with_overrides(|_, item| is_for(item, node, labels), labels.is_some())
@@ -155,18 +155,19 @@ impl File {
     }
 }
 
-/// The syntax of JSON, which YAML's is more than.
+/// Checks JSON syntax, which is stricter than YAML.
 fn strict_json(text: &str) -> Result<(), Fault> {
     serde_json::from_str::<serde::de::IgnoredAny>(text).map(|_| ()).map_err(|error| {
         let at = Position { line: error.line().max(1), column: error.column().max(1) };
         let said = error.to_string();
-        // It ends in the position, and has nothing of the text in it.
+        // The message quotes no input. Strip its trailing position.
         let why = said.split(" at line ").next().unwrap_or_default();
         Fault { at, text: format!("is not JSON: {why}") }
     })
 }
 
-/// Whether one key is part of the other. The whole document is not meant: nothing else is wrong because it lacks a key.
+/// Whether one key path contains the other. The root does not count, because a missing top-level key causes no other
+/// errors.
 fn related(one: &str, other: &str) -> bool {
     let part = |whole: &str, part: &str| {
         part.strip_prefix(whole)
@@ -175,9 +176,9 @@ fn related(one: &str, other: &str) -> bool {
     part(one, other) || part(other, one)
 }
 
-/// The tree without the values that are wrong; `None`: nothing is left.
+/// The tree without its invalid values. `None` if `node` itself is removed.
 fn without(node: &Node, wrong: &[(Place, String)]) -> Option<Node> {
-    // A key that is missing is said of its mapping, which stays.
+    // A missing key is reported on its mapping, which must be kept.
     let is_whole = matches!(node.value, Value::Map(_));
     if !is_whole && wrong.iter().any(|(place, _)| place.key == node.path) {
         return None;
@@ -207,7 +208,7 @@ fn is_for(item: &Node, node: &str, labels: Option<&BTreeMap<String, String>>) ->
     named && labelled
 }
 
-/// A patch merged over a value as in RFC 7396: mappings key by key, `null` takes away, all else is replaced whole.
+/// Applies a merge patch (RFC 7396): mappings are merged, `null` deletes a key, and other values are replaced.
 fn merge(base: Option<Node>, patch: &Node) -> Node {
     let Value::Map(changes) = &patch.value else { return patch.clone() };
     let (at, path, mut entries) = match base {

@@ -7,9 +7,9 @@ use crate::text::escape;
 /// One sentence about one option. Never holds a password.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
-    /// The option: the name that the value came by first, the other one in parentheses.
+    /// The name under which the option was set, with the alternative name in parentheses.
     pub subject: String,
-    /// What is wrong with it and what to do.
+    /// The problem and its remedy.
     pub text: String,
 }
 
@@ -19,7 +19,7 @@ impl fmt::Display for Finding {
     }
 }
 
-/// Everything that is wrong with a configuration, in the order of its parts; never empty.
+/// All errors in a configuration, in validation order. Never empty.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("read the configuration: {}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))]
 pub struct Mistakes(pub Vec<Finding>);

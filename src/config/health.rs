@@ -3,41 +3,42 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// How the API server behind the virtual IPs is checked. Checked: `timeout` ≤ `period`, no count is zero.
+/// The health check of the API server behind the VIPs. Invariants: `timeout` ≤ `period`, and the thresholds are
+/// nonzero.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HealthConfig {
-    /// Who is asked.
+    /// The endpoint to probe.
     pub target: HealthTarget,
-    /// The name that its certificate must carry, and that it is asked by (SNI); `None`: the one in the URL.
+    /// The name for SNI and certificate verification. Defaults to the URL's host.
     pub server_name: Option<String>,
-    /// The file with the authority that signed its certificate; `None`: [`HealthTarget`] says.
+    /// The CA certificate file. See [`HealthTarget`] for the default.
     pub ca: Option<PathBuf>,
     /// The time from the start of one check to that of the next.
     pub period: Duration,
     /// The longest one check may take.
     pub timeout: Duration,
-    /// After so many failed checks in a row it is unfit.
+    /// The number of consecutive failures that make the node unhealthy.
     pub fall: u32,
-    /// After so many good checks in a row it is fit again.
+    /// The number of consecutive successes that restore health.
     pub rise: u32,
-    /// Without election: announce all the same while it is unfit, by the worst routes there are.
+    /// Without an election: whether an unhealthy node advertises last-resort routes.
     pub fail_open: bool,
 }
 
-/// Who is asked.
+/// The endpoint to probe.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HealthTarget {
-    /// This node's own API server, for `/readyz`; its authority is the kubeconfig's, else the service account's.
+    /// `/readyz` of the local API server, verified with the CA of the kubeconfig or else the service account.
     Own {
         /// Its port on 127.0.0.1.
         port: u16,
     },
-    /// This URL, asked as anybody may; its authority is one of the system's.
+    /// A URL that is probed anonymously and verified with the system CAs.
     Url(String),
 }
 
 impl HealthTarget {
-    /// What is asked for.
+    /// The URL to probe.
     #[must_use]
     pub fn url(&self) -> String {
         match self {

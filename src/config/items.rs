@@ -1,8 +1,8 @@
 //! Parses the `SELECTOR;key=value;key` lists of per-peer and per-VIP options.
 //!
-//! A peer of `--bgppeers` may be given here by mistake, password and all, or a password as a key that there is not; with
-//! a comma or a semicolon in it, it is torn, and its end stands where a selector or a key does. What may be one is
-//! therefore not quoted: an item is called by its number unless its selector is an address or the like.
+//! The input may contain a password by mistake, in `--bgppeers` syntax or under an unknown key. A comma or semicolon in
+//! it then turns its remainder into a selector or key. Messages therefore never quote such text, and refer to an item
+//! by number unless its selector is clearly an address.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -14,21 +14,21 @@ use super::settings::{KEYS, Key, Setting};
 /// What an item sets, by key.
 pub(super) type Settings = BTreeMap<&'static str, Setting>;
 
-/// One item of a list, its selector not yet read.
+/// A list item with an unparsed selector.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Item<'a> {
     pub selector: &'a str,
-    /// How messages call it: never by what may be a password.
+    /// The item's name in messages. Never contains a possible password.
     pub label: String,
     pub settings: Settings,
 }
 
-/// Whose options a list has.
+/// The kind of object that a list configures.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Of {
     Peers,
     Vips,
-    /// Those of a Service, in its annotation.
+    /// A Service, through its annotation.
     Services,
 }
 
@@ -37,13 +37,13 @@ impl Of {
         KEYS.iter().filter(move |key| match self {
             Self::Peers => key.of_peer,
             Self::Vips => key.of_vip,
-            // Their lease is named by an annotation of its own.
+            // A separate annotation names a Service's lease.
             Self::Services => key.of_vip && key.name != "lease",
         })
     }
 }
 
-/// The items that have no mistake, and the mistakes of the others.
+/// Returns the valid items and the errors of the others.
 pub(super) fn parse(text: &str, of: Of) -> (Vec<Item<'_>>, Vec<String>) {
     let (mut items, mut mistakes) = (Vec::new(), Vec::new());
     let mut hidden = false;
@@ -56,7 +56,7 @@ pub(super) fn parse(text: &str, of: Of) -> (Vec<Item<'_>>, Vec<String>) {
     (items, mistakes)
 }
 
-/// Item number `n`; `hidden`: a password may have been torn before here, or is from here on.
+/// Parses item number `n`. `hidden` is set once the remaining text may be part of a password.
 fn parse_item<'a>(n: usize, text: &'a str, of: Of, hidden: &mut bool) -> Result<Item<'a>, Vec<String>> {
     let mut pieces = text.split(';').map(str::trim);
     let selector = pieces.next().unwrap_or_default();
@@ -87,8 +87,8 @@ fn parse_item<'a>(n: usize, text: &'a str, of: Of, hidden: &mut bool) -> Result<
     if mistakes.is_empty() { Ok(Item { selector, label, settings }) } else { Err(mistakes) }
 }
 
-/// Whether a selector can be quoted: `*`, an address, one with a port or a prefix length, `unnumbered:INTERFACE`. The name
-/// of an interface alone looks like any word.
+/// Whether a selector is safe to quote: `*`, an address with an optional port or prefix length, or
+/// `unnumbered:INTERFACE`. A bare interface name is indistinguishable from a password.
 fn is_harmless(selector: &str) -> bool {
     let is_prefix = |(address, len): (&str, &str)| address.parse::<IpAddr>().is_ok() && len.parse::<u8>().is_ok();
     selector == "*"
@@ -105,7 +105,7 @@ fn parse_setting(piece: &str, of: Of, hidden: &mut bool) -> Result<(&'static str
     let key = of.keys().find(|key| key.name == name).ok_or_else(|| {
         let is_far = KEYS.iter().all(|key| distance(name, key.name) > NEAR);
         let wrong = unknown(name, of, *hidden);
-        // Its value may be a password, and no letter more of it is shown.
+        // The value may be a password, so hide the text that follows.
         *hidden |= value.is_some() && is_far;
         wrong
     })?;
@@ -115,7 +115,7 @@ fn parse_setting(piece: &str, of: Of, hidden: &mut bool) -> Result<(&'static str
     }
 }
 
-/// So many wrong letters are taken for a slip.
+/// The maximum edit distance that counts as a typo.
 pub(super) const NEAR: usize = 2;
 
 fn unknown(name: &str, of: Of, hidden: bool) -> String {
@@ -137,7 +137,7 @@ fn unknown(name: &str, of: Of, hidden: bool) -> String {
     }
 }
 
-/// Letters to change, add or leave out (Levenshtein).
+/// The Levenshtein distance.
 pub(crate) fn distance(a: &str, b: &str) -> usize {
     /// Far longer than any known name; bounds the work for a huge unknown key.
     const MAX_COMPARED: usize = 256;

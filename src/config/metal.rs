@@ -4,36 +4,36 @@ use std::path::PathBuf;
 
 use secrecy::{ExposeSecret as _, SecretString};
 
-/// How to ask the API, and who this node is there.
+/// The API connection settings and this node's device.
 #[derive(Clone, Debug)]
 pub struct MetalConfig {
-    /// The base of all URLs: https, without a slash at its end.
+    /// The HTTPS base URL, without a trailing slash.
     pub api: String,
     /// The token: printable ASCII.
     pub token: SecretString,
     /// The project.
     pub project: MetalProject,
-    /// This node.
+    /// This node's device.
     pub device: MetalDevice,
-    /// The file with one more authority that may sign the API's certificate.
+    /// An additional CA certificate file for the API.
     pub authority: Option<PathBuf>,
 }
 
-/// A project, by either of its names.
+/// A project, by ID or name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MetalProject {
     /// A UUID.
     Id(String),
-    /// As its owner calls it.
+    /// The project name.
     Name(String),
 }
 
-/// A device, by either of its names.
+/// A device, by ID or host name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MetalDevice {
     /// A UUID.
     Id(String),
-    /// The host names it may have, in lower case; at least one.
+    /// The lowercase host names to match. Never empty.
     Names(Vec<String>),
 }
 

@@ -1,7 +1,7 @@
 //! Configuration parsing and validation. Returns a valid [`Config`] or all errors at once. Pure.
 //!
-//! Two passes: words (flags and variables, by the table in [`options`]) become a [`RawConfig`] in which each value
-//! knows where it came from; [`check`] turns that into a [`Config`], or into every mistake in it.
+//! There are two passes. Flags and variables, defined in [`options`], are collected in a [`RawConfig`] that records
+//! each value's origin. [`check`] then converts it to a [`Config`] or a list of all errors.
 
 mod bfd;
 mod capabilities;

@@ -2,10 +2,10 @@
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
-/// Where the next hops are from.
+/// How next hops are chosen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Mode {
-    /// The addresses that are given.
+    /// The configured addresses.
     Fixed,
     /// The interface that has the address of `--sourceIP`.
     SourceIp,
@@ -13,7 +13,7 @@ pub(super) enum Mode {
     SourceIf,
 }
 
-/// What is given, for all peers or for one.
+/// The global or per-peer MP-BGP options.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct MpBgp {
     pub mode: Option<Mode>,
@@ -26,17 +26,17 @@ pub(super) struct MpBgp {
 pub(super) enum Wrong {
     /// There is no such key.
     Key,
-    /// The text fits after the value.
+    /// The value is invalid. The text follows the value in the message.
     Value(&'static str),
 }
 
 impl MpBgp {
-    /// What is given here counts before what `other` has.
+    /// Fills unset fields from `other`.
     pub(super) fn over(self, other: Self) -> Self {
         Self { mode: self.mode.or(other.mode), ipv4: self.ipv4.or(other.ipv4), ipv6: self.ipv6.or(other.ipv6) }
     }
 
-    /// Takes a key with its value.
+    /// Parses and sets one option.
     pub(super) fn set(&mut self, key: &str, value: &str) -> Result<(), Wrong> {
         match key {
             "mpbgp_nexthop" => self.mode = Some(mode(value)?),

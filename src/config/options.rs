@@ -1,6 +1,6 @@
 //! The option table. Flags, environment variables, help, completions and the reference pages are generated from it.
 //!
-//! It holds every flag and variable that kube-vip has or had, each with what becomes of it here ([`Class`]).
+//! It lists every current and former kube-vip flag and variable with its support status ([`Class`]).
 
 mod announce;
 mod balancer;
@@ -23,7 +23,7 @@ pub enum Kind {
     Switch,
     /// One value.
     Value,
-    /// Values, by commas or by repeating the flag.
+    /// Several values, separated by commas or given by repeating the flag.
     List,
     /// One value that is never shown.
     Secret,
@@ -38,7 +38,7 @@ impl Kind {
         matches!(self, Self::Secret | Self::SecretList)
     }
 
-    /// Whether repeating the flag adds values; elsewhere the last one counts.
+    /// Whether repeating the flag appends values. Otherwise the last value wins.
     #[must_use]
     pub const fn is_list(self) -> bool {
         matches!(self, Self::List | Self::SecretList)
@@ -48,34 +48,34 @@ impl Kind {
 /// The headings of `--help` and of the reference.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Group {
-    /// The address.
+    /// The VIPs.
     Vip,
-    /// The speaker.
+    /// BGP mode.
     Bgp,
-    /// The LAN.
+    /// ARP mode.
     Arp,
-    /// The kernel's routes.
+    /// Routing-table mode.
     Table,
     /// Services of type LoadBalancer.
     Services,
-    /// The lease.
+    /// Leader election.
     Election,
-    /// What passes connections on.
+    /// Load balancers.
     Balancer,
-    /// The check of what is behind the address.
+    /// The health check.
     Health,
-    /// Who we are and where the API is.
+    /// The node's identity and Kubernetes API access.
     Node,
-    /// The cloud that tells a node how to speak BGP, or moves the address.
+    /// Equinix Metal.
     Metal,
     /// Logs.
     Log,
-    /// What kube-vip has and vipcast does not do, or not so.
+    /// kube-vip options that are unsupported or have no effect.
     KubeVip,
 }
 
 impl Group {
-    /// All, in the order they are shown.
+    /// All groups, in display order.
     pub const ALL: [Self; 12] = [
         Self::Vip,
         Self::Bgp,
@@ -111,10 +111,10 @@ impl Group {
     }
 }
 
-/// A way of kube-vip to work that vipcast does not have, or not yet.
+/// An unsupported kube-vip mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
-    /// Tunnels.
+    /// WireGuard tunnels.
     WireGuard,
     /// Routes handed to FRR's zebra.
     Zebra,
@@ -124,7 +124,7 @@ impl Mode {
     /// All, in the order of the compatibility page.
     pub const ALL: [Self; 2] = [Self::WireGuard, Self::Zebra];
 
-    /// What messages call it.
+    /// The mode's name in messages.
     #[must_use]
     pub const fn title(self) -> &'static str {
         match self {
@@ -134,58 +134,58 @@ impl Mode {
     }
 }
 
-/// What becomes of an option.
+/// An option's support status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Class {
-    /// It works.
+    /// Supported.
     Works,
-    /// It turns on a mode that is not built: refused when it is on.
+    /// Enables an unsupported mode, and is rejected if on.
     Turns(Mode),
-    /// It belongs to a mode that is not built, and has no effect while that is off.
+    /// Configures an unsupported mode, and has no effect.
     Of(Mode),
-    /// What it asks for is so anyway; the text says how, and fits after a colon.
+    /// The behaviour is built in. The explanation follows a colon in messages.
     Anyway(&'static str),
-    /// It is ignored with a warning unless it asks for nothing; the text says why, and fits after a colon.
+    /// Ignored, with a warning unless it is set to false. The reason follows a colon in messages.
     Ignored(&'static str),
 }
 
 /// Which versions of kube-vip have an option.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Life {
-    /// None: it is vipcast's own.
+    /// A vipcast extension.
     Ours,
-    /// v1.2.3 has it; since this version, where that is known.
+    /// Present in v1.2.3, and introduced in the given version (empty if unknown).
     Since(&'static str),
-    /// From the first to the second of these versions.
+    /// Removed from kube-vip. Holds the first and last versions that had it.
     Lived(&'static str, &'static str),
 }
 
 /// One option.
 #[derive(Clone, Copy, Debug)]
 pub struct Spec {
-    /// The flag, without `--`; the option's identity. Its variable where there is no flag.
+    /// The option's identifier: the flag without `--`, or the variable if there is no flag.
     pub flag: &'static str,
-    /// Whether every subcommand has the flag; else it is a variable alone, or a flag that is local to some.
+    /// Whether the flag is global. Otherwise the option is only a variable or a subcommand's flag.
     pub is_flag: bool,
     /// Its shorthand.
     pub short: Option<char>,
-    /// Other spellings of the flag that kube-vip's documents or its old versions have.
+    /// Alternative flag names from kube-vip's documentation or older versions.
     pub aliases: &'static [&'static str],
-    /// Spellings that one subcommand alone knows: its name and the spelling; one letter is a shorthand.
+    /// Subcommand-specific flags, as (subcommand, name). A single letter is a shorthand.
     pub local: &'static [(&'static str, &'static str)],
-    /// The environment variables; the first that is set counts.
+    /// The environment variables, in order of precedence.
     pub variables: &'static [&'static str],
-    /// Its shape.
+    /// The kind of value.
     pub kind: Kind,
-    /// What `--help` calls the value.
+    /// The value's placeholder in `--help`.
     pub value: &'static str,
-    /// The default as text, empty where there is none.
+    /// The default value, or empty.
     pub default: &'static str,
-    /// What it is for, one line.
+    /// A one-line description.
     pub help: &'static str,
-    /// The heading it stands under.
+    /// The heading in `--help`.
     pub group: Group,
-    /// What becomes of it.
+    /// The support status.
     pub class: Class,
     /// Which versions of kube-vip have it.
     pub life: Life,
@@ -244,7 +244,7 @@ impl Spec {
         self
     }
 
-    /// There is no flag but for local ones.
+    /// Marks an option that has no global flag.
     const fn bare(mut self) -> Self {
         self.is_flag = false;
         self
@@ -290,27 +290,27 @@ impl Spec {
         self
     }
 
-    /// What messages call it where no variable is meant.
+    /// The option's primary name in messages.
     #[must_use]
     pub fn name(&self) -> String {
         if self.is_flag || self.variables.is_empty() { format!("--{}", self.flag) } else { self.flag.to_owned() }
     }
 
-    /// Whether it belongs into `--help` and `docs/configuration.md`; the others are in `docs/compatibility.md`.
+    /// Whether the option appears in `--help` and `docs/configuration.md`. The others are in `docs/compatibility.md`.
     #[must_use]
     pub const fn is_shown(&self) -> bool {
         matches!(self.class, Class::Works | Class::Turns(_))
     }
 }
 
-/// Makes a static of each row, and a table of all of them.
+/// Defines a static for each option, and a table that lists them.
 macro_rules! options {
     ($table:ident: $($group:ident { $($name:ident = $make:ident($($arg:expr),*)$(.$set:ident($($val:expr),*))*;)* })*) => {
         use super::{Group, Kind, Spec};
 
         $($(pub(crate) static $name: Spec = options!(@ $group $make $($arg),*)$(.$set($($val),*))*;)*)*
 
-        /// All of them.
+        /// All options in this table.
         pub(super) static $table: &[&Spec] = &[$($(&$name),*),*];
     };
     (@ $group:ident switch $($arg:expr),*) => { Spec::switch(Group::$group, $($arg),*) };
@@ -324,10 +324,10 @@ use options;
 /// The tables, each in a file of its own.
 const TABLES: [&[&Spec]; 6] = [CONTROL_PLANE_ROWS, BGP_ROWS, ANNOUNCE_ROWS, SERVICE_ROWS, BALANCER_ROWS, GONE_ROWS];
 
-/// Every option there is.
+/// All options.
 pub static OPTIONS: &[&Spec] = &ALL;
 
-/// The option of this flag, in any of its spellings, or of this variable: no two share a name.
+/// Finds an option by flag, alias or variable name. Names are unique.
 #[must_use]
 pub fn named(name: &str) -> Option<&'static Spec> {
     let is_it = |spec: &&Spec| spec.flag == name || spec.aliases.contains(&name) || spec.variables.contains(&name);

@@ -1,7 +1,7 @@
 //! Estimates the worst-case VIP outage for each kind of failure from the configuration.
 //!
-//! Each figure is for one failure at a time, with another node that is fit and an API server that answers it, and for
-//! routers that take the timers offered. Of several peers the one that is slowest counts.
+//! The estimates assume a single failure, another healthy node that can reach an API server, and routers that accept
+//! the proposed timers. The slowest peer determines the result.
 
 mod lan;
 
@@ -12,35 +12,35 @@ use super::{Config, Election, HealthConfig, LeaseConfig, PeerSettings};
 
 /// Routers clear a silent peer's routes after up to twice the hold time (BIRD 2.0.12 needs 5.8 s at 3 s).
 pub const ROUTER_SLACK: u32 = 2;
-/// From when a node may take the lease to the router's use of its route: a write to the API, an address, an UPDATE.
+/// The time from lease expiry until routers use the new route: an API write, binding the VIP, and an UPDATE.
 const TAKE_OVER: Duration = Duration::from_millis(300);
-/// What a router takes to turn to another path, and the client's packets with it.
+/// The time that a router needs to switch traffic to another path.
 const TURN: Duration = Duration::from_millis(100);
-/// From when a holder is not fit to the successor's route: an offer, a take-over.
+/// The time from the leader becoming unhealthy until the successor's route is in use: an offer and a takeover.
 const HAND_OVER: Duration = Duration::from_millis(600);
-/// How long a session may be lost before that counts, where the carrier is there.
+/// How long a lost session is tolerated while the link has carrier.
 const BLIP: Duration = Duration::from_secs(1);
-/// How long before its entitlement ends a holder that is not renewed withdraws.
+/// How long before its entitlement expires a leader withdraws.
 const WITHDRAWN_BEFORE: Duration = Duration::from_millis(250);
 
-/// What may happen to the node that serves the virtual IP.
+/// A failure of the node that serves the VIP.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Failure {
     /// SIGTERM: a restart, an upgrade, a drain.
     Stopped,
     /// SIGKILL, a crash.
     Killed,
-    /// SIGSTOP: the process stands still, its kernel goes on.
+    /// SIGSTOP: the process is frozen, but the kernel keeps running.
     Frozen,
-    /// No packet gets in or out, with carrier or without; no power.
+    /// The node is isolated, with or without carrier, or powered off.
     CutOff,
-    /// The uplink has lost its carrier; the API is in reach.
+    /// The uplink loses carrier, but the API is reachable.
     NoCarrier,
-    /// The uplink passes no packets and keeps its carrier; the API is in reach.
+    /// The uplink drops all packets without losing carrier, but the API is reachable.
     UplinkSilent,
-    /// The API is out of its reach, the routers are not.
+    /// The API is unreachable, but the routers are reachable.
     ApiLost,
-    /// What stands behind the virtual IP on this node does not answer any more, not even with a refusal.
+    /// The local backend of the VIP hangs without refusing connections.
     ServerDead,
 }
 
@@ -59,10 +59,10 @@ impl fmt::Display for Failure {
     }
 }
 
-/// How long the virtual IP is silent at worst.
+/// The worst-case duration of an outage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Outage {
-    /// At most so long.
+    /// An upper bound.
     AtMost(Duration),
     /// No timer ends it.
     Unbounded,
@@ -86,32 +86,31 @@ impl fmt::Display for Outage {
     }
 }
 
-/// One failure and what follows.
+/// The estimate for one kind of failure.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OutageEstimate {
-    /// What happens.
+    /// The failure.
     pub failure: Failure,
-    /// The longest silence.
+    /// The worst-case outage.
     pub worst: Outage,
-    /// How it ends, in one sentence.
+    /// A description of the recovery.
     pub how: String,
 }
 
-/// Who notices a dead path by what, and after how long.
+/// The time and mechanism for detecting a failed path.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Notice {
     pub after: Outage,
     pub by: String,
 }
 
-/// How a router notices that we are gone.
+/// How a router detects the failure of this node.
 pub(super) fn by_router(peer: &PeerSettings, hold: Duration) -> Notice {
     let bfd = peer.bfd.map(|bfd| (bfd.tx, bfd.multiplier));
     notice(bfd, hold, ROUTER_SLACK)
 }
 
-/// How we notice that a router does not hear us, where it sends BFD packets as often as we take them and as many may
-/// be lost as of ours.
+/// How this node detects a failed path, assuming that the router's BFD uses the local receive interval and multiplier.
 pub(super) fn by_us(peer: &PeerSettings, hold: Duration) -> Notice {
     let bfd = peer.bfd.map(|bfd| (bfd.rx, bfd.multiplier));
     notice(bfd, hold, 1)
@@ -133,19 +132,19 @@ fn notice(bfd: Option<(Duration, u8)>, hold: Duration, slack: u32) -> Notice {
     }
 }
 
-/// Whether a later holder's route beats an earlier one's at this peer, of every virtual IP.
+/// Whether this peer prefers a new leader's route over a stale one, for every VIP.
 fn is_fenced(config: &Config, peer: &PeerSettings) -> bool {
     let given = || config.vip_attributes.values().chain([&peer.attributes]);
     let med = given().any(|attributes| attributes.med.is_some());
     let local_pref = given().any(|attributes| attributes.local_pref.is_some());
-    // Inside an AS LOCAL_PREF rises as well, and nothing is prepended.
+    // iBGP also has an increasing LOCAL_PREF, but no prepending.
     match peer.asn == Some(config.bgp.local_as) {
         true => !med || !local_pref,
         false => !med || config.bgp.as_path_fence.is_some(),
     }
 }
 
-/// What happens when, in the order of [`Failure`]'s variants; only those that can happen.
+/// The estimates for the applicable failures, in the order of [`Failure`]'s variants.
 #[must_use]
 pub fn outages(config: &Config) -> Vec<OutageEstimate> {
     let hold = config.bgp.hold_time;
@@ -162,7 +161,7 @@ pub fn outages(config: &Config) -> Vec<OutageEstimate> {
         (None, None) if config.table.is_some() => of_table(),
         (None, _) => routers.iter().max_by_key(|router| router.notice.after).map(anycast).unwrap_or_default(),
         (Some(lease), None) if config.arp.is_some() => lan::outages(lease, !config.balancers.is_empty()),
-        // It hangs on who takes up what this node says: a cloud, or another program.
+        // The outage depends on a cloud provider or an external routing daemon.
         (Some(_), None) => return Vec::new(),
     };
     if has_control_plane(config) {
@@ -175,7 +174,7 @@ pub fn outages(config: &Config) -> Vec<OutageEstimate> {
     rows
 }
 
-/// By which the control plane's virtual IPs have a node; where there are none, those of Services.
+/// The control-plane lease, or the Service lease if there are no control-plane VIPs.
 fn lease(config: &Config) -> Option<&LeaseConfig> {
     let of_services = config.services.as_ref().filter(|services| services.election != Election::None);
     match has_control_plane(config) {
@@ -189,8 +188,7 @@ fn has_control_plane(config: &Config) -> bool {
     !config.vips.is_empty() || config.names.is_some()
 }
 
-/// How long it takes at most to find out that a server does not answer: checks come after up to 1.1 periods, the first
-/// of them begins up to so long after the failure, and the last one takes its time.
+/// The worst-case time to detect a hung server: up to 1.1 periods before each check, plus the timeout of the last one.
 pub(super) fn by_check(health: &HealthConfig) -> Duration {
     health.period * 11 / 10 * health.fall + health.timeout
 }
@@ -207,7 +205,7 @@ fn server_dead(health: Option<&HealthConfig>, more: Duration, then: &str) -> Out
     OutageEstimate { failure: Failure::ServerDead, worst, how }
 }
 
-/// A peer, as far as it is asked to leave a dead route.
+/// How a peer handles a stale route.
 struct Router {
     name: String,
     is_fenced: bool,
@@ -215,13 +213,13 @@ struct Router {
 }
 
 impl Router {
-    /// When it is rid of the dead route by itself.
+    /// The time until the router drops the stale route on its own.
     fn alone(&self) -> Outage {
         self.notice.after.plus(TURN)
     }
 }
 
-/// A BGP daemon on the node announces what is in the table, whoever put it there.
+/// Routing-table mode: the node's BGP daemon keeps advertising a route whether or not vipcast is running.
 fn of_table() -> Vec<OutageEstimate> {
     let how = "its route stays, even if the backend fails, until vipcast restarts";
     let row = |failure| OutageEstimate { failure, worst: Outage::Unbounded, how: how.to_owned() };
@@ -243,10 +241,10 @@ fn anycast(slowest: &Router) -> Vec<OutageEstimate> {
     ]
 }
 
-/// One node announces, the one that holds the lease; the others too, as standbys, where that is on.
+/// The model for BGP with leader election and optional standby routes.
 struct Holder<'a> {
     lease: &'a LeaseConfig,
-    /// How the holder notices that no router hears it.
+    /// How the leader detects that it has lost all sessions.
     ours: Notice,
     standby: bool,
     routers: Vec<Router>,
@@ -293,7 +291,7 @@ impl Holder<'_> {
         OutageEstimate { failure: Failure::ApiLost, worst: Outage::AtMost(worst), how }
     }
 
-    /// A failure after which the routers still have the old holder's route: the slowest of them counts.
+    /// The estimate for a failure that leaves a stale route, at the slowest router.
     fn stale(&self, failure: Failure, worst: Outage, how: &str) -> OutageEstimate {
         let of = |router: &Router| {
             let Router { name, is_fenced, notice } = router;
@@ -315,7 +313,7 @@ impl Holder<'_> {
     }
 }
 
-/// The outages as lines of text: failure, worst case, how; and what it stands on, where routers choose too.
+/// Renders the estimates and their assumptions. `has_routers` adds a note on route selection.
 #[must_use]
 pub fn outage_table(rows: &[OutageEstimate], has_routers: bool) -> String {
     let mut text = format!("{:38} {:>10}  {}\n", "failure", "max outage", "recovery");
@@ -337,7 +335,7 @@ pub fn outage_table(rows: &[OutageEstimate], has_routers: bool) -> String {
     text
 }
 
-/// Seconds with as many digits as they have, to the millisecond.
+/// Formats seconds with up to three decimals.
 pub(super) fn seconds(time: Duration) -> String {
     format!("{} s", f64::from(u32::try_from(time.as_millis()).unwrap_or(u32::MAX)) / 1000.0)
 }

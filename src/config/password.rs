@@ -10,12 +10,12 @@ use super::peer::password_rules;
 use super::settings::Setting;
 use super::{FileWords, RawConfig};
 
-/// The password of a file.
+/// A password read from a file.
 #[derive(Clone, Debug)]
 pub struct FilePassword {
     /// The password, 1 to 80 bytes without NUL.
     pub secret: SecretString,
-    /// Whether a line break at the end of the file was left out: `echo` and most editors write one.
+    /// Whether a trailing line break, which `echo` and most editors add, was removed.
     pub trimmed: bool,
 }
 
@@ -41,7 +41,7 @@ impl FilePassword {
     /// Reads the content of a file; one line break at its end is not part of the password.
     ///
     /// # Errors
-    /// What is wrong with it; the text fits after the file's name and a colon, and has nothing of the content.
+    /// If the password is invalid. The text follows the file name and a colon, and never quotes the content.
     pub fn read(content: &[u8]) -> Result<Self, String> {
         let line = content.strip_suffix(b"\n").map(|line| line.strip_suffix(b"\r").unwrap_or(line));
         let bytes = line.unwrap_or(content);
@@ -54,7 +54,7 @@ impl FilePassword {
     }
 }
 
-/// The files with passwords or tokens that are named, for [`super::Facts::password_files`].
+/// The configured password and token files, for [`super::Facts::password_files`].
 #[must_use]
 pub fn password_files(raw: &RawConfig) -> Vec<PathBuf> {
     let single = [&PEER_PASS_FILE, &METAL_KEY_FILE, &PROVIDER_CONFIG].map(|spec| raw.get(spec).text);

@@ -1,8 +1,8 @@
 //! Peers as text: `host:AS[:password[:multihop[:port[:mpbgp[:bfd]]]]]`, `unnumbered:interface` as the host, and the
 //! older forms of kube-vip.
 //!
-//! A password with a comma or a colon tears the text apart, so its pieces can turn up in any later field, and behind
-//! a comma as a peer of their own. From the first password on, what follows is therefore never quoted.
+//! A comma or colon in a password splits it, so its fragments can appear as later fields or peers. Messages therefore
+//! never quote text that follows the first password.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
@@ -17,16 +17,16 @@ pub(super) const BGP_PORT: u16 = 179;
 /// The warning for peer AS 0, which turns off the AS check in kube-vip.
 pub(super) const ANY_AS: &str = "AS 0 accepts a peer in any external AS; set the router's AS number";
 
-/// One peer of a list, as the text has it.
+/// A parsed peer.
 #[derive(Clone, Debug)]
 pub(super) struct PeerText {
     pub peer: PeerSettings,
     pub mpbgp: MpBgp,
-    /// What should be said of it.
+    /// Warnings about the peer.
     pub notes: Vec<String>,
 }
 
-/// The peers of a list, each good or with all that is wrong with it. Empty pieces count for nothing.
+/// Parses a list into one result per peer, skipping empty items.
 pub(super) fn parse_list(text: &str) -> Vec<Result<PeerText, Vec<String>>> {
     let mut hidden = false;
     let mut peers = Vec::new();
@@ -37,7 +37,7 @@ pub(super) fn parse_list(text: &str) -> Vec<Result<PeerText, Vec<String>>> {
     peers
 }
 
-/// Whether anything stands where a password would, or might where the host is not one.
+/// Whether the password field is set. Assumed if the host cannot be parsed.
 fn has_password(piece: &str) -> bool {
     host(piece, true).map_or(true, |(_, rest)| rest.split(':').nth(1).is_some_and(|field| !field.is_empty()))
 }
@@ -100,7 +100,7 @@ fn parse(piece: &str, hidden: bool) -> Result<PeerText, Vec<String>> {
     }
 }
 
-/// How a value is named in a message: as it stands, or not at all where it may be part of a password.
+/// Quotes values in messages, unless they may be part of a password.
 struct Quote {
     hidden: bool,
 }
@@ -110,7 +110,8 @@ impl Quote {
         if self.hidden { "(not shown)".to_owned() } else { format!("{text:?}") }
     }
 
-    /// A field of numbers, or of yes and no. With a colon too few or too many another one may be the password.
+    /// Quotes a field only if it looks like a number or boolean. A missing or extra colon can shift the password into
+    /// it.
     fn of_field(&self, text: &str) -> String {
         let number = text.strip_prefix("AS").unwrap_or(text);
         let is_number = !number.is_empty() && number.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
@@ -121,8 +122,8 @@ impl Quote {
 
 const BRACKETS: &str = "enclose an IPv6 address in brackets: [2001:db8::1]:65001";
 
-/// The fields behind the host. An IPv6 address among the MP-BGP options has colons of its own, which kube-vip takes for
-/// the ends of fields: there the last field is BFD only if it looks like it.
+/// Splits the fields after the host. MP-BGP options may contain an IPv6 address, whose colons kube-vip treats as
+/// separators, so after them the last field counts as BFD only if it has that syntax.
 fn fields(rest: &str) -> Vec<&str> {
     const MPBGP: usize = 4;
     let mut fields: Vec<&str> = rest.splitn(MPBGP + 1, ':').collect();
@@ -170,7 +171,7 @@ fn address(piece: &str, hidden: bool) -> Result<(IpAddr, &str), String> {
     let Some((host, rest)) = bracketed.split_once(']') else {
         return Err(format!("\"[\" without \"]\"; {BRACKETS}"));
     };
-    // What is in the brackets is not quoted: with all of a peer in them it would be the password too.
+    // Do not quote the bracketed text, which may be a whole peer with its password.
     if host.contains('%') {
         return Err("has a zone in the brackets; use --sourceIF for a link-local peer".to_owned());
     }
@@ -188,15 +189,15 @@ fn looks_like_ipv6(piece: &str, host: &str) -> bool {
     is_ipv6_group(host) && piece.bytes().filter(|b| *b == b':').count() >= 2
 }
 
-/// What stands between the colons of an IPv6 address.
+/// Whether `text` can be one group of an IPv6 address.
 pub(super) fn is_ipv6_group(text: &str) -> bool {
     text.len() <= 4 && text.bytes().all(|b| b.is_ascii_hexdigit())
 }
 
-/// An AS number that a speaker may have.
+/// Parses an AS number.
 ///
 /// # Errors
-/// What is wrong with it, as a fragment that fits after "AS number …".
+/// If the number is invalid or reserved. The text completes "AS number …".
 pub fn asn(text: &str) -> Result<u32, &'static str> {
     match decimal(text.trim_end()).map(u32::try_from) {
         Some(Ok(0)) => Err("is reserved (RFC 7607); expected 1 to 4294967295"),
@@ -206,8 +207,7 @@ pub fn asn(text: &str) -> Result<u32, &'static str> {
     }
 }
 
-/// A wrong value for a message. Behind its first colon there may be a password: it may be a peer as
-/// `host:AS:password`.
+/// Quotes a value up to its first colon, because it may be a peer in `host:AS:password` form.
 pub(crate) fn before_colon(text: &str) -> String {
     match text.split_once(':') {
         Some((head, _)) => format!("{head:?} and more (not shown)"),
@@ -232,7 +232,7 @@ fn port(text: &str, quote: &Quote) -> Result<u16, String> {
     }
 }
 
-/// The remedy where a password may have torn the fields apart.
+/// The remedy to append if a separator in the password may have shifted the fields.
 fn torn(quote: &Quote) -> &'static str {
     if quote.hidden { "; for a password with a colon or a comma, use --peerPassFile" } else { "" }
 }
@@ -253,10 +253,10 @@ fn options(text: &str, quote: &Quote, mpbgp: &mut MpBgp) -> Result<(), String> {
     Ok(())
 }
 
-/// What TCP-MD5 takes as a key: up to 80 bytes (`TCP_MD5SIG_MAXKEYLEN`), none of them NUL. Empty text is no key.
+/// Validates a TCP-MD5 key: at most 80 bytes (`TCP_MD5SIG_MAXKEYLEN`), without NUL. Empty means no key.
 ///
 /// # Errors
-/// What is wrong with it; nothing of it is in the text.
+/// If the key is invalid. The message never quotes it.
 pub fn password_rules(bytes: &[u8]) -> Result<(), String> {
     if bytes.contains(&0) {
         return Err("the password contains a NUL byte".to_owned());
@@ -267,7 +267,7 @@ pub fn password_rules(bytes: &[u8]) -> Result<(), String> {
     Ok(())
 }
 
-/// The address of a peer that stands alone: `IP`, `IPv4:port`, `[IPv6]`, `[IPv6]:port`.
+/// Parses `IP`, `IPv4:port`, `[IPv6]` or `[IPv6]:port`.
 pub(super) fn parse_address(text: &str) -> Option<(IpAddr, u16)> {
     let bare = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
     if let Some(ip) = bare {

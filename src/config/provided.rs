@@ -7,47 +7,47 @@ use secrecy::{ExposeSecret as _, SecretString};
 
 use super::MetalConfig;
 
-/// Who tells this node how to speak BGP.
+/// A source of this node's BGP settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ProviderConfig {
     /// The annotations of its Node object.
     Annotations {
-        /// What stands before the slash in their keys.
+        /// The annotation key prefix, without the slash.
         prefix: String,
     },
     /// The API of Equinix Metal.
     Metal(MetalConfig),
 }
 
-/// What a provider says. It counts before file, flags and variables.
+/// BGP settings from a provider. They take precedence over the file, flags and variables.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Provided {
-    /// Where it is from, as messages call it: "the annotations x/… of node n1".
+    /// The source's name in messages, such as "the annotations x/… of node n1".
     pub source: String,
     /// Our AS number, never 0; `None`: as configured.
     pub local_as: Option<u32>,
     /// Our BGP Identifier, never zero; `None`: as configured, else derived.
     pub router_id: Option<Ipv4Addr>,
-    /// Our end of the sessions with peers of its family; `None`: as configured.
+    /// The source address for peers of the same family. `None` keeps the configured one.
     pub source_ip: Option<IpAddr>,
-    /// The peers; they take the place of those configured.
+    /// The peers, which replace the configured ones.
     pub peers: Vec<ProvidedPeer>,
 }
 
 /// One peer of a provider, at port 179.
 #[derive(Clone, Debug)]
 pub struct ProvidedPeer {
-    /// Where it is.
+    /// The peer's address.
     pub address: IpAddr,
     /// Its AS number, never 0.
     pub asn: u32,
     /// The TCP-MD5 key, 1 to 80 bytes.
     pub password: Option<SecretString>,
-    /// Whether routers stand between.
+    /// Whether the session is multihop.
     pub multihop: bool,
-    /// Our end of its session, where that is another than [`Provided::source_ip`].
+    /// The source address, if it differs from [`Provided::source_ip`].
     pub source_ip: Option<IpAddr>,
-    /// How messages call it.
+    /// The peer's name in messages.
     pub label: String,
 }
 
@@ -61,13 +61,13 @@ impl PartialEq for ProvidedPeer {
 
 impl Eq for ProvidedPeer {}
 
-/// All that is learned while running.
+/// The configuration inputs that are discovered at run time.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Learned {
-    /// What the provider says; `None`: nothing that is complete yet.
+    /// The provider data. `None` until it is complete.
     pub provided: Option<Provided>,
-    /// This node's labels; `None`: not known yet, or not asked for.
+    /// The Node's labels. `None` if they are not known yet or not needed.
     pub node_labels: Option<BTreeMap<String, String>>,
-    /// Where the names of virtual IPs lead, of those that are known.
+    /// The addresses of the VIP host names resolved so far.
     pub names: BTreeMap<String, Vec<IpAddr>>,
 }

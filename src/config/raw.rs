@@ -17,14 +17,14 @@ pub enum Origin {
     Variable(&'static str),
     /// The flag, in any of its spellings.
     Flag,
-    /// This place of the configuration file.
+    /// This location in the configuration file.
     File(Place),
-    /// Nobody gave one.
+    /// The option is unset.
     Default,
 }
 
 impl Origin {
-    /// The option's names for a message: where the value stands first, the other one in parentheses.
+    /// The name under which the option was set, with the alternative name in parentheses.
     #[must_use]
     pub fn name(&self, spec: &Spec) -> String {
         match (self, spec.variables.first()) {
@@ -45,7 +45,7 @@ impl Origin {
     }
 }
 
-/// The value of an option that counts.
+/// An option's effective value.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Given<'a> {
     /// Its text, not yet checked; may be secret.
@@ -54,39 +54,39 @@ pub struct Given<'a> {
     pub origin: Origin,
 }
 
-/// All words that were given, by option.
+/// The unvalidated option values from all sources.
 #[derive(Clone, Default)]
 pub struct RawConfig {
     flags: BTreeMap<&'static str, String>,
     variables: BTreeMap<&'static str, String>,
     file: Option<FileWords>,
     is_file_first: bool,
-    /// Variables that nobody reads, and those that were meant.
+    /// Unknown variables and their probable intended names.
     misspelt: Vec<(String, &'static str)>,
     /// Warnings about input that was discarded.
     pub(super) discarded: Vec<Finding>,
 }
 
-/// The variable that is meant by one that differs from it in capitals, underscores or one letter.
+/// The known variable that differs from `name` only in case, underscores or one letter.
 #[must_use]
 pub fn meant_by(name: &str) -> Option<&'static str> {
     let plain = |name: &str| name.replace('_', "").to_lowercase();
     let name = Some(name).filter(|name| name.contains('_'))?;
     let given = plain(name);
-    // One letter makes another word of a short name.
+    // In a short name, one different letter is probably not a typo.
     let near = usize::from(given.len() > 7);
     let far = |known: &&str| {
         let known = plain(known);
         (known.len().abs_diff(given.len()) <= near).then(|| distance(&known, &given)).filter(|far| *far <= near)
     };
-    // PORT and the like are other programs'.
+    // Generic names such as PORT belong to other programs.
     let known = OPTIONS.iter().flat_map(|spec| spec.variables).filter(|known| known.contains('_') && **known != name);
     known.filter_map(|known| Some((far(known)?, *known))).min().map(|(_, known)| known)
 }
 
 impl RawConfig {
-    /// Sorts words by option. A repeated flag adds to a list; of other options the last counts. An empty variable
-    /// counts as absent; of variables that are not in the table only the names are kept that are nearly those of others.
+    /// Collects flags and variables. A repeated list flag appends; otherwise the last value wins. Empty variables count
+    /// as unset. Unknown variables are dropped, except for the names of likely typos.
     #[must_use]
     pub fn new(
         flags: impl IntoIterator<Item = (&'static Spec, String)>,
@@ -109,14 +109,14 @@ impl RawConfig {
             if let Some(known) = known {
                 raw.variables.insert(known, text);
             } else if let Some(meant) = meant_by(&name).filter(|_| !text.contains("://")) {
-                // Of a Service named `lb` Kubernetes makes LB_PORT=tcp://10.96.0.1:80.
+                // URLs are excluded because Kubernetes sets LB_PORT=tcp://10.96.0.1:80 for a Service named `lb`.
                 raw.misspelt.push((name, meant));
             }
         }
         raw
     }
 
-    /// Lays the words of a file under those that are there; they count before the defaults only.
+    /// Adds a file's values, which take precedence only over the defaults.
     #[must_use]
     pub fn with_file(self, file: FileWords) -> Self {
         Self { file: Some(file), ..self }
@@ -141,43 +141,43 @@ impl RawConfig {
         self.file.as_mut().is_some_and(|file| file.tolerate_section(key, outcome))
     }
 
-    /// Lets the file count before the flags, as `start -c` had it since v0.1.5. Variables count before both.
+    /// Gives the file precedence over flags, as `start -c` has since v0.1.5. Variables override both.
     #[must_use]
     pub fn with_file_first(self) -> Self {
         Self { is_file_first: true, ..self }
     }
 
-    /// Whether an option's value is a flag's that stands behind what the file has in a form of its own.
+    /// Whether the value comes from a flag that the file's structured settings override.
     pub(super) fn is_behind_file(&self, spec: &'static Spec) -> bool {
         self.is_file_first && self.get(spec).origin == Origin::Flag
     }
 
-    /// The configuration file that is named.
+    /// The path of the configuration file, if set.
     #[must_use]
     pub fn file_path(&self) -> Option<&Path> {
         Some(self.get(&CONFIG_FILE).text).filter(|path| !path.is_empty()).map(Path::new)
     }
 
-    /// What an option's value is called in messages.
+    /// The option's name in messages.
     #[must_use]
     pub fn name(&self, spec: &'static Spec) -> String {
         self.get(spec).origin.name(spec)
     }
 
-    /// The words of the file, where there is one.
+    /// The file's values, if there is a file.
     pub(super) fn file(&self) -> Option<&FileWords> {
         self.file.as_ref()
     }
 
-    /// The value that counts: variable over flag over file over default, as in kube-vip, or variable over file over flag
-    /// over default.
+    /// The effective value. As in kube-vip, the precedence is variable, flag, file, default. `with_file_first` swaps
+    /// flag and file.
     #[must_use]
     pub fn get(&self, spec: &'static Spec) -> Given<'_> {
         self.all(spec).next().unwrap_or(Given { text: spec.default, origin: Origin::Default })
     }
 
-    /// Whether the control plane is meant without being named, as by the `manifest` lines of the documents: a virtual IP is
-    /// given, the control plane is not spoken of, and Services are not on. `start` implies it anyway.
+    /// Whether `--controlplane` is implied, as kube-vip's documented `manifest` commands assume: a VIP is set, the flag
+    /// is unset, and Services are off. `start` always implies it.
     #[must_use]
     pub fn implies_control_plane(&self) -> bool {
         let is_given = |spec| self.get(spec).origin != Origin::Default && !self.get(spec).text.is_empty();
@@ -185,7 +185,7 @@ impl RawConfig {
         (is_given(&ADDRESS) || is_given(&VIP)) && !is_given(&CONTROL_PLANE) && !has_services
     }
 
-    /// One finding for each value that was given and does not count because another does.
+    /// One finding for each value that a different value overrides.
     #[must_use]
     pub fn conflicts(&self) -> Vec<Finding> {
         let mut found = Vec::new();
@@ -199,7 +199,7 @@ impl RawConfig {
         found
     }
 
-    /// One finding for each variable that nobody reads, where another one was meant.
+    /// One finding for each misspelled variable.
     pub(super) fn misspelt(&self) -> impl Iterator<Item = Finding> {
         let finding = |(name, meant): &(String, &str)| Finding {
             subject: name.clone(),
@@ -225,8 +225,8 @@ fn same(kind: Kind, a: &str, b: &str) -> bool {
     a == b || (kind == Kind::Switch && go_bool(a).is_some() && go_bool(a) == go_bool(b))
 }
 
-/// Whether a text may have a password in it: its option is for one, it is a URL with a user, or a peer in the form
-/// `address:AS:password` where an address alone is meant.
+/// Whether `text` may contain a password: a secret option, a URL with user information, or `address:AS:password` in a
+/// BGP option.
 fn hides(spec: &Spec, text: &str) -> bool {
     let is_plain = |part: &str| !part.contains(':') || part.trim().parse::<IpAddr>().is_ok();
     spec.kind.is_secret() || text.contains('@') || (spec.group == Group::Bgp && !text.split(',').all(is_plain))
@@ -248,7 +248,7 @@ fn conflict(spec: &'static Spec, winner: &Given<'_>, loser: &Given<'_>) -> Findi
     Finding { subject: winner.origin.name(spec), text }
 }
 
-/// Shows what was given, never a secret.
+/// Shows the values, with secrets redacted.
 impl fmt::Debug for RawConfig {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut map = f.debug_map();
@@ -262,7 +262,7 @@ impl fmt::Debug for RawConfig {
     }
 }
 
-/// Without the text: it may be secret.
+/// Omits the value, which may be secret.
 impl fmt::Debug for Given<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Given").field("origin", &self.origin).finish_non_exhaustive()

@@ -6,19 +6,19 @@ use super::PeerHost;
 use super::peer::{BGP_PORT, PeerText, host, parse_list};
 use super::scalar::listed;
 
-/// A list of peers that holds no password any more, and whose are missing.
+/// A peer list with its passwords removed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Redacted {
-    /// The list; all else stands as it was given.
+    /// The list, otherwise unchanged.
     pub peers: String,
-    /// Who has a password, each as `--bgpPeerOptions` selects it: the host alone where that names one peer.
+    /// The `--bgpPeerOptions` selectors of the peers that had a password.
     pub owners: Vec<String>,
 }
 
 /// Takes the passwords out of a list of peers (`--bgppeers`).
 ///
 /// # Errors
-/// All that is wrong with the list, without a word of any password.
+/// All errors in the list. They never quote a password.
 pub fn without_passwords(text: &str) -> Result<Redacted, Vec<String>> {
     let (mut hosts, mut wrong) = (Vec::new(), Vec::new());
     for (n, peer) in (1..).zip(parse_list(text)) {
@@ -37,7 +37,7 @@ pub fn without_passwords(text: &str) -> Result<Redacted, Vec<String>> {
     Ok(Redacted { peers: pieces.map(blank).collect::<Vec<_>>().join(","), owners })
 }
 
-/// How `--bgpPeerOptions` names this peer.
+/// The `--bgpPeerOptions` selector for a peer.
 fn selector(host: &PeerHost, port: u16, several: bool) -> String {
     match host {
         PeerHost::Interface(name) => format!("unnumbered:{name}"),
@@ -46,7 +46,7 @@ fn selector(host: &PeerHost, port: u16, several: bool) -> String {
     }
 }
 
-/// One good peer without its password.
+/// Removes the password from a valid peer.
 fn blank(piece: &str) -> String {
     let (body, options) = piece.find("/mpbgp_").map_or((piece, ""), |at| piece.split_at(at));
     let Ok((_, rest)) = host(body, true) else { return String::new() };
@@ -59,7 +59,7 @@ fn blank(piece: &str) -> String {
     }
 }
 
-/// `--bgpPeerOptions` with a password file for one more peer: in the item that selects it alone, or in one of its own.
+/// Adds a password file to `--bgpPeerOptions`, extending the peer's item or appending a new one.
 #[must_use]
 pub fn with_password_file(options: &str, selector: &str, file: &str) -> String {
     let mut items: Vec<String> = listed(options).map(str::to_owned).collect();
@@ -71,7 +71,7 @@ pub fn with_password_file(options: &str, selector: &str, file: &str) -> String {
     items.join(",")
 }
 
-/// A selector in the one form that two of the same peer share.
+/// Normalizes a selector for comparison.
 fn canonical(selector: &str) -> String {
     let text = selector.trim();
     let bare = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(text);

@@ -39,7 +39,7 @@ pub fn compatibility() -> String {
     with_tables(include_str!("../../docs/compatibility.md"), [works].into_iter().chain(modes).chain(others))
 }
 
-/// The page with these tables in place of the first one below each title.
+/// Replaces the first table under each heading.
 fn with_tables(page: &str, tables: impl Iterator<Item = (String, String)>) -> String {
     let mut page = page.to_owned();
     for (title, table) in tables.filter(|(_, table)| !table.is_empty()) {
@@ -50,14 +50,14 @@ fn with_tables(page: &str, tables: impl Iterator<Item = (String, String)>) -> St
                 let length: usize = lines.take_while(|line| line.starts_with('|')).map(str::len).sum();
                 page.replace_range(start..start + length, &table);
             }
-            // Whoever reads it finds a better place.
+            // Append a missing section, for the author to move.
             None => page.push_str(&format!("\n{title}\n\n{table}")),
         }
     }
     page
 }
 
-/// Nothing where there are no rows.
+/// A Markdown table, or an empty string if there are no rows.
 fn table(head: &str, rows: impl Iterator<Item = String>) -> String {
     let rows: String = rows.collect();
     let line = "---|".repeat(head.matches('|').count() - 1);
@@ -91,7 +91,7 @@ fn code(names: &[&str]) -> String {
     names.iter().map(|name| format!("`{name}`")).collect::<Vec<_>>().join(" ")
 }
 
-/// What became of it in kube-vip, and becomes here.
+/// An option's row in the compatibility table.
 fn fate(spec: &Spec) -> String {
     let local = spec.local.iter().map(|(command, spelling)| {
         let dashes = if spelling.len() == 1 { "-" } else { "--" };
@@ -113,7 +113,7 @@ fn fate(spec: &Spec) -> String {
     format!("| {flag} | {} | {life} | {} | {} |\n", code(spec.variables), spec.help, here(spec))
 }
 
-/// What becomes of it and what is different, as far as either is to be said.
+/// The option's support status and differences from kube-vip.
 fn here(spec: &Spec) -> String {
     let becomes = match spec.class {
         Class::Works | Class::Of(_) => "",

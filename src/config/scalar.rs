@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 
-/// A boolean in the vocabulary of Go's `strconv.ParseBool`.
+/// Parses a boolean like Go's `strconv.ParseBool`.
 pub(crate) fn go_bool(text: &str) -> Option<bool> {
     match text {
         "1" | "t" | "T" | "TRUE" | "true" | "True" => Some(true),
@@ -11,17 +11,17 @@ pub(crate) fn go_bool(text: &str) -> Option<bool> {
     }
 }
 
-/// What a list has between its commas, without blanks around it.
+/// The trimmed, non-empty items of a comma-separated list.
 pub(crate) fn listed(text: &str) -> impl Iterator<Item = &str> {
     text.split(',').map(str::trim).filter(|item| !item.is_empty())
 }
 
-/// `HOST:PORT`, an IPv6 address in brackets.
+/// Formats `HOST:PORT`, with brackets around an IPv6 address.
 pub(super) fn host_port(host: &str, port: impl Display) -> String {
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
-/// The host and the port of that, an IPv6 address without its brackets.
+/// Splits `HOST:PORT`, removing the brackets of an IPv6 address.
 pub(crate) fn split_host_port(text: &str) -> Option<(&str, u16)> {
     let (host, port) = text.rsplit_once(':')?;
     Some((host.trim_matches(['[', ']']), port.parse().ok()?))
@@ -49,12 +49,12 @@ pub(crate) fn is_interface_name(text: &str) -> bool {
         && !text.chars().any(|c| matches!(c, '/' | ':') || c.is_whitespace() || c.is_control())
 }
 
-/// A label of RFC 1123 as Kubernetes has it: 1 to 63 of `a-z 0-9 -`, alphanumeric at both ends.
+/// An RFC 1123 label as Kubernetes defines it: 1 to 63 of `a-z 0-9 -`, alphanumeric at both ends.
 pub(super) fn is_dns_label(text: &str) -> bool {
     text.len() <= 63 && is_label(text)
 }
 
-/// A subdomain of RFC 1123 as Kubernetes has it: labels joined by dots, at most 253 bytes.
+/// An RFC 1123 subdomain as Kubernetes defines it: labels joined by dots, at most 253 bytes.
 pub(crate) fn is_dns_subdomain(text: &str) -> bool {
     text.len() <= 253 && text.split('.').all(is_label)
 }
@@ -66,7 +66,7 @@ fn is_label(text: &str) -> bool {
         && !text.ends_with('-')
 }
 
-/// Somebody's text in quotes, of a long one its beginning.
+/// Quotes untrusted text, truncating it if it is long.
 pub(crate) fn shortened(text: &str) -> String {
     const LONGEST: usize = 64;
     match text.char_indices().nth(LONGEST) {

@@ -6,76 +6,76 @@ use super::LeaseConfig;
 use super::items::{self, Of};
 use crate::vip::{Attributes, Interface};
 
-/// Which Services are ours, who serves them, and where.
+/// Which Services vipcast manages, and how it serves them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServicesConfig {
-    /// Their namespace; `None`: all.
+    /// The namespace to watch. `None` means all namespaces.
     pub namespace: Option<String>,
-    /// Their class.
+    /// The load balancer class to match.
     pub class: Class,
-    /// Who serves them.
+    /// Which nodes serve a Service.
     pub election: Election,
-    /// Whether a Service that asks for a lease of its own has one in any case.
+    /// Whether a Service can request its own lease regardless of `election`.
     pub leases_on_demand: bool,
-    /// The lease of the node that serves all, and that gives addresses; `None`: no node is special.
+    /// The lease whose holder serves all Services and allocates addresses. `None` if no election is needed.
     pub lease: Option<LeaseConfig>,
-    /// Which interface has their addresses, unless a Service names another.
+    /// The default interface for Service addresses.
     pub interface: Interface,
     /// Whether Endpoints are read in place of EndpointSlices.
     pub reads_endpoints: bool,
-    /// Whether what is for other ports of their addresses is dropped.
+    /// Whether traffic to a Service address is dropped unless it is for a Service port.
     pub closes_ports: bool,
-    /// Whether their status says which addresses they have.
+    /// Whether addresses are written to the Service status.
     pub writes_status: bool,
-    /// Where addresses come from for those that have none; `None`: not from us.
+    /// The address pool. `None` disables allocation.
     pub pool: Option<PoolName>,
-    /// Virtual IPs of a control plane that another process looks after: no Service can have them.
+    /// The control-plane VIPs that another process manages. Services must not use them.
     pub reserved: Vec<IpAddr>,
 }
 
 impl ServicesConfig {
-    /// Whether some Services have other leases than the one for all.
+    /// Whether Services can have their own leases.
     #[must_use]
     pub fn has_own_leases(&self) -> bool {
         self.leases_on_demand || self.election == Election::Each
     }
 
-    /// The lease that some node is to hold whatever Services there are: its holder serves all, or gives addresses.
+    /// The lease that is needed even without Services, because its holder serves all of them or allocates addresses.
     #[must_use]
     pub fn for_all(&self) -> Option<&LeaseConfig> {
         self.lease.as_ref().filter(|_| self.election == Election::One || self.pool.is_some())
     }
 }
 
-/// By which `loadBalancerClass` a Service is ours.
+/// Selects Services by `loadBalancerClass`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Class {
-    /// This one.
+    /// The class name.
     pub name: String,
-    /// Also none at all.
+    /// Whether Services without a class also match.
     pub or_none: bool,
 }
 
 impl Class {
-    /// Whether a Service of this class is.
+    /// Whether a Service with `class` matches.
     #[must_use]
     pub fn has(&self, class: Option<&str>) -> bool {
         class.map_or(self.or_none, |class| class == self.name)
     }
 }
 
-/// Who serves a Service.
+/// Which nodes serve a Service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Election {
     /// Every node that has an endpoint for it.
     None,
     /// One node serves all.
     One,
-    /// They are spread over the nodes by several leases.
+    /// Separate leases spread the Services across the nodes.
     Each,
 }
 
-/// A ConfigMap.
+/// The name of the pool ConfigMap.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PoolName {
     /// Its namespace.
@@ -84,10 +84,10 @@ pub struct PoolName {
     pub name: String,
 }
 
-/// What an annotation says a Service is announced with, in the words of `--vipOptions`.
+/// Parses a Service's route attributes from an annotation in `--vipOptions` syntax.
 ///
 /// # Errors
-/// All that is wrong with it, a fragment each.
+/// One message fragment for each error.
 pub fn attributes(text: &str) -> Result<Attributes, Vec<String>> {
     let item = format!("*;{text}");
     let (items, mistakes) = items::parse(&item, Of::Services);

@@ -13,7 +13,7 @@ use crate::bgp::is_on_our_link;
 use crate::config::Config;
 use crate::net::Addresses;
 
-/// How long somebody else at the VIP may take to answer.
+/// How long to wait for another host to respond at the VIP.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) async fn look(config: &Config) -> Vec<Check> {

@@ -11,10 +11,10 @@ use crate::config::options::{
 use crate::config::scalar::{decimal, host_port, listed, split_host_port};
 use crate::config::{BalancerConfig, Register};
 
-/// What to do where connections would come back for ever.
+/// The remedy for a forwarding loop or a port conflict.
 const REMEDY: &str = "listen only on the VIPs (;vip, --lbBindToVip or bindToVip: true), or use another port";
 
-/// All of them; `None` where anything is wrong with one.
+/// All load balancers, or `None` on error.
 pub(super) fn balancers(r: &mut Reader<'_>, register: Option<&Register>) -> Option<Vec<BalancerConfig>> {
     let (mut all, mut is_good) = (Vec::new(), true);
     for text in listed(r.text(&LOAD_BALANCERS).unwrap_or_default()) {
@@ -47,33 +47,33 @@ pub(super) fn balancers(r: &mut Reader<'_>, register: Option<&Register>) -> Opti
     is_good.then_some(all)
 }
 
-/// Whether there is any.
+/// Whether any load balancer is configured.
 pub(super) fn are_there(r: &Reader<'_>) -> bool {
     !r.is_default(&LOAD_BALANCERS) || is_described(r)
 }
 
-/// Whether there is one as kube-vip's options describe it. In v0.1.5 they had no switch: who described one had it.
+/// Whether kube-vip's options configure a load balancer. v0.1.5 had no enable flag, so the settings alone enable it.
 fn is_described(r: &Reader<'_>) -> bool {
     let has_words = [&LB_TYPE, &LB_BACKENDS].into_iter().any(|spec| !r.is_default(spec));
     enabled::is_on(r, &LOAD_BALANCER) || (r.is_default(&LOAD_BALANCER) && has_words)
 }
 
-/// Whether there is one to be asked for its API servers.
+/// Whether Kubernetes is available for discovering API servers.
 fn has_kubernetes(r: &Reader<'_>, register: Option<&Register>) -> bool {
     enabled::has_services(r) || register == Some(&Register::Kubernetes)
 }
 
-/// Those that elect among themselves, where they are to be the servers.
+/// The election members as backends, if `--addPeersToLB` is set.
 fn members(r: &mut Reader<'_>, register: Option<&Register>) -> Option<Vec<String>> {
     let (true, Some(Register::Members(members))) = (r.switch(&ADD_PEERS)?, register) else { return Some(Vec::new()) };
     let port = r.number(&LB_BACKEND_PORT, 1..=65535, "a port")?;
     Some(members.others.iter().chain([&members.own]).map(|member| host_port(&member.host, port)).collect())
 }
 
-/// What is wrong with whom it passes connections on to: nobody, or somebody who would bring them back.
+/// The error for missing backends or a forwarding loop, if any.
 fn backends(r: &Reader<'_>, balancer: &BalancerConfig, register: Option<&Register>) -> Option<String> {
     let BalancerConfig { port, at_vips, servers, .. } = balancer;
-    // Where it is not known who keeps the lease that is wrong, and said.
+    // An invalid lease store has already been reported.
     if servers.is_empty() && register.is_some() && !has_kubernetes(r, register) {
         return Some(
             "has no backends, and API servers cannot be discovered without Kubernetes; list the backends".to_owned(),
@@ -92,7 +92,7 @@ fn backends(r: &Reader<'_>, balancer: &BalancerConfig, register: Option<&Registe
     })
 }
 
-/// Whether that is this node, or another member: it has the same load balancers.
+/// Whether `host` is this node or another member, which runs the same load balancers.
 fn is_here(r: &Reader<'_>, host: &str, register: Option<&Register>) -> bool {
     let is_member = matches!(register, Some(Register::Members(members))
         if members.others.iter().chain([&members.own]).any(|member| member.host == host));
@@ -100,7 +100,8 @@ fn is_here(r: &Reader<'_>, host: &str, register: Option<&Register>) -> bool {
     is_member || host == "localhost" || host.parse::<IpAddr>().is_ok_and(is_own)
 }
 
-/// The one of `--enableLoadBalancer`: today's, at the virtual IP before all API servers, or that of the first releases.
+/// The load balancer of `--enableLoadBalancer`. It fronts all API servers at the VIP, unless legacy options list
+/// backends.
 fn of_kube_vip(r: &mut Reader<'_>) -> Option<BalancerConfig> {
     let port = r.number(&LB_PORT, 1..=65535, "a port").and_then(|port| u16::try_from(port).ok());
     let bind = r.switch(&LB_BIND)?;
@@ -135,7 +136,7 @@ fn parse(text: &str) -> Result<BalancerConfig, String> {
     Ok(balancer)
 }
 
-/// Whether it is HTTP.
+/// Parses the type. Returns `true` for HTTP.
 fn kind(text: &str) -> Result<bool, String> {
     match text.to_ascii_lowercase().as_str() {
         "" | "tcp" => Ok(false),

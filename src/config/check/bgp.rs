@@ -17,7 +17,7 @@ use crate::config::scalar::decimal;
 use crate::config::{BgpConfig, before_colon, peer};
 use crate::vip::Vip;
 
-/// Our side of the sessions; `None` where anything is wrong with it.
+/// The BGP configuration, or `None` on error.
 pub(super) fn bgp(r: &mut Reader<'_>, vips: &[Vip], vip_options: Option<&VipOptions>) -> Option<BgpConfig> {
     let local_as = asn(r, &LOCAL_AS);
     let local_as = provided::local_as(r, local_as);
@@ -59,7 +59,7 @@ pub(super) fn asn(r: &mut Reader<'_>, spec: &'static Spec) -> Option<u32> {
     peer::asn(text).map_err(|why| r.mistake(spec, format!("AS number {} {why}", before_colon(text)))).ok()
 }
 
-/// `Some(None)`: to be derived.
+/// The router ID. `Some(None)` means that it is derived at startup.
 fn router_id(r: &mut Reader<'_>) -> Option<Option<Ipv4Addr>> {
     let Some(text) = r.text(&ROUTER_ID) else { return Some(None) };
     match text.parse::<Ipv4Addr>() {

@@ -6,10 +6,10 @@ use std::path::PathBuf;
 use super::reader::Reader;
 use crate::config::options::{CONTROL_SOCKET, HEALTH_PORT, HTTP};
 
-/// The kernel takes 107 bytes; beside the socket another is made under a longer name.
+/// The maximum path length. The kernel allows 107 bytes, but the socket is first bound under a longer temporary name.
 const LONGEST: usize = 90;
 
-/// The port of `/healthz`; `Some(None)` where there is to be none.
+/// The port of `/healthz`, or `Some(None)` if it is disabled.
 pub(super) fn health_port(r: &mut Reader<'_>) -> Option<Option<u16>> {
     if r.text(&HEALTH_PORT) == Some("0") {
         return Some(None);
@@ -20,12 +20,12 @@ pub(super) fn health_port(r: &mut Reader<'_>) -> Option<Option<u16>> {
 
 /// The address of the metrics server. As in kube-vip, an unusable address only disables that server.
 pub(super) fn http(r: &mut Reader<'_>) -> Option<Option<SocketAddr>> {
-    // An empty flag is kube-vip's way to say no.
+    // As in kube-vip, an empty value disables the server.
     let text = r.raw.get(&HTTP).text;
     if matches!(text, "" | "off") {
         return Some(None);
     }
-    // As Go has it: all addresses.
+    // As in Go, an empty host means all addresses.
     let full = if text.starts_with(':') { format!("[::]{text}") } else { text.replace("localhost:", "127.0.0.1:") };
     let address = full.parse().ok().filter(|address: &SocketAddr| address.port() > 0);
     if address.is_none() {
@@ -38,7 +38,7 @@ pub(super) fn http(r: &mut Reader<'_>) -> Option<Option<SocketAddr>> {
     Some(address)
 }
 
-/// Its path; `Some(None)` where there is to be none.
+/// The control socket path, or `Some(None)` if it is disabled.
 pub(super) fn socket(r: &mut Reader<'_>) -> Option<Option<PathBuf>> {
     let text = r.text(&CONTROL_SOCKET)?;
     if text == "off" {

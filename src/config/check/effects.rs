@@ -10,39 +10,39 @@ use crate::config::scalar::decimal;
 use crate::config::settings::Setting;
 use crate::config::{GRACE_PERIOD, LEAVING, PeerSettings, Place, ROUTER_SLACK};
 
-/// What is set together, and for whom.
+/// Settings that were specified together, and their targets.
 pub(super) struct Group<'a> {
-    /// The option, or the place in a file.
+    /// The option name or file location.
     subject: String,
-    /// What begins a sentence about it: the selector of an item, with a colon and a space.
+    /// The message prefix: the item's selector, a colon and a space.
     prefix: String,
     settings: Settings,
-    /// The peers that are meant; empty where it is for virtual IPs.
+    /// The selected peers. Empty for VIP settings.
     pub peers: Vec<&'a PeerSettings>,
 }
 
 impl Group<'_> {
-    /// An item of the option that is called `subject`.
+    /// A group from an item of the option named `subject`.
     pub(super) fn of(subject: &str, item: &Item<'_>) -> Self {
         let prefix = format!("{:?}: ", item.selector);
         Self { subject: subject.to_owned(), prefix, settings: item.settings.clone(), peers: Vec::new() }
     }
 
-    /// Settings of a file.
+    /// A group from the configuration file.
     pub(super) fn filed(place: &Place, settings: &[PlacedSetting]) -> Self {
         let settings = settings.iter().map(|(_, key, setting)| (*key, setting.clone())).collect();
         Self { subject: place.to_string(), prefix: String::new(), settings, peers: Vec::new() }
     }
 }
 
-/// Warns of the settings of peers.
+/// Warns about per-peer settings.
 pub(super) fn of_peers(r: &mut Reader<'_>, groups: &[Group<'_>], peers: &[PeerSettings], local_as: Option<u32>) {
     groups.iter().for_each(|group| idle(r, group, &group.peers, local_as));
     groups.iter().for_each(|group| fence(r, group, &group.peers, local_as));
     draining(r, peers);
 }
 
-/// Warns of the settings of virtual IPs.
+/// Warns about per-VIP settings.
 pub(super) fn of_vips(r: &mut Reader<'_>, options: &VipOptions, peers: &[PeerSettings], local_as: Option<u32>) {
     let all: Vec<&PeerSettings> = peers.iter().collect();
     for group in &options.groups {
@@ -64,7 +64,7 @@ fn is_ibgp(peer: &PeerSettings, local_as: Option<u32>) -> bool {
     peer.asn.is_some() && peer.asn == local_as
 }
 
-/// Warns of settings that reach none of the peers an item is for.
+/// Warns about settings that apply to none of the selected peers.
 fn idle(r: &mut Reader<'_>, group: &Group<'_>, peers: &[&PeerSettings], local_as: Option<u32>) {
     let Group { subject, prefix, settings, .. } = group;
     let is_v6 = |peer: &&PeerSettings| peer.host.address().is_none_or(|address| address.is_ipv6());
@@ -78,7 +78,7 @@ fn idle(r: &mut Reader<'_>, group: &Group<'_>, peers: &[&PeerSettings], local_as
     }
 }
 
-/// Warns of metrics that take the place of the fence's.
+/// Warns about fixed attributes that disable fencing.
 fn fence(r: &mut Reader<'_>, group: &Group<'_>, peers: &[&PeerSettings], local_as: Option<u32>) {
     let Group { subject, prefix, settings, .. } = group;
     if !enabled::is_elected(r) {
@@ -96,7 +96,7 @@ fn fence(r: &mut Reader<'_>, group: &Group<'_>, peers: &[&PeerSettings], local_a
     }
 }
 
-/// Warns once of a drain that the kubelet cuts short unless it is told.
+/// Warns once if graceful shutdown exceeds the pod's default grace period.
 fn draining(r: &mut Reader<'_>, peers: &[PeerSettings]) {
     let longest = peers.iter().filter_map(|peer| peer.graceful_shutdown).max().unwrap_or_default();
     if longest + LEAVING > GRACE_PERIOD {

@@ -20,7 +20,7 @@ pub(super) fn as_path(r: &mut Reader<'_>) -> Option<Option<u8>> {
     step.map(Some)
 }
 
-/// Warns where they do nothing, or less than may be meant.
+/// Warns if fencing or standby routes would be partly or wholly ineffective.
 pub(super) fn fences(r: &mut Reader<'_>, config: &Config) {
     if config.election.is_none() {
         let on = [(&STANDBY, config.bgp.standby), (&AS_PATH_FENCE, config.bgp.as_path_fence.is_some())];
@@ -49,7 +49,7 @@ fn inside_the_as(r: &mut Reader<'_>, config: &Config) {
     }
 }
 
-/// Whether an operator's metrics make a standby's route as good as the holder's at this peer.
+/// Whether fixed attributes make a standby's route tie with the leader's at this peer.
 fn is_level(config: &Config, peer: &PeerSettings) -> bool {
     let of_vips = config.vips.iter().map(|vip| config.vip_attributes.get(vip));
     let is_given = |of: fn(&Attributes) -> Option<u32>| {

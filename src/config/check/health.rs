@@ -13,28 +13,28 @@ use crate::config::scalar::{decimal, is_dns_subdomain, is_host_name};
 use crate::config::{HealthConfig, HealthTarget};
 use crate::vip::Vip;
 
-/// The name every API server's certificate carries, kubeadm's included; 127.0.0.1 it does not.
+/// A name in every API server certificate, including kubeadm's, which does not cover 127.0.0.1.
 const SERVER_NAME: &str = "kubernetes";
-/// Good checks in a row that make fit again.
+/// The number of consecutive successes that restore health.
 const RISE: u32 = 2;
 /// The longest period, in seconds.
 const LONGEST: u64 = 3600;
-/// What turns the check off.
+/// The value that disables the check.
 const OFF: &str = "off";
 
-/// What holds where nothing else is said: period and timeout in seconds, and failures.
+/// The default period and timeout in seconds, and the failure threshold.
 struct Defaults {
     period: u64,
     timeout: u64,
     failures: u64,
 }
 
-/// Ours, for this node's own API server, which is a loopback away.
+/// The defaults for the local API server, which is reached over loopback.
 const OWN: Defaults = Defaults { period: 1, timeout: 1, failures: 3 };
-/// kube-vip's, where it is told whom to ask.
+/// kube-vip's defaults, used with an explicit URL.
 const GIVEN: Defaults = Defaults { period: 5, timeout: 3, failures: 3 };
 
-/// The health check; `Some(None)` where it is off, `None` where anything is wrong with it.
+/// The health check. `Some(None)` if it is disabled, `None` on error.
 pub(super) fn health(r: &mut Reader<'_>, api_port: Option<u64>, vips: &[Vip]) -> Option<Option<HealthConfig>> {
     let address = r.text(&HEALTH_ADDRESS);
     let fail_open = r.switch(&HEALTH_FAIL_OPEN);
@@ -103,7 +103,7 @@ fn server_name(r: &mut Reader<'_>, address: Option<&str>) -> Option<Option<Strin
     r.refuse(&HEALTH_SERVER_NAME, text)
 }
 
-/// Warns of what is said of certificates where there is none.
+/// Warns about TLS options that are set for a plain HTTP URL.
 fn warn_of_http(r: &mut Reader<'_>, address: Option<&str>) {
     if address.is_some_and(|address| address.starts_with("http://")) {
         let text = "has no effect: the health check URL uses plain HTTP";
@@ -111,13 +111,13 @@ fn warn_of_http(r: &mut Reader<'_>, address: Option<&str>) {
     }
 }
 
-/// Warns of all that does nothing.
+/// Warns about options that are set while the check is disabled.
 fn idle(r: &mut Reader<'_>, why: &str) {
     let specs = [&HEALTH_PERIOD, &HEALTH_TIMEOUT, &HEALTH_FAILURES, &HEALTH_CA, &HEALTH_SERVER_NAME, &HEALTH_FAIL_OPEN];
     r.warn_of_given(&specs, &format!("has no effect: {why}"));
 }
 
-/// Whether it is a URL that can be asked; the error is all there is to say.
+/// Validates the URL. The error is a complete message.
 fn url(text: &str, vips: &[Vip]) -> Result<(), String> {
     let wrong = |what: &str| {
         Err(format!(
@@ -126,7 +126,7 @@ fn url(text: &str, vips: &[Vip]) -> Result<(), String> {
         ))
     };
     if text.contains('@') {
-        // What stands before it may be a password.
+        // Do not quote the URL, which may contain a password.
         return Err("the URL contains \"@\"; remove the user name and password".to_owned());
     }
     let Some(rest) = text.strip_prefix("https://").or_else(|| text.strip_prefix("http://")) else {

@@ -13,8 +13,8 @@ use crate::config::options::{
 use crate::config::scalar::{is_dns_label, is_dns_subdomain};
 use crate::vip::Vip;
 
-/// The lease; `Some(None)` without election, `None` where anything is wrong with it. In a LAN nothing has to be withdrawn
-/// from anybody, so there a holder has the address for nearly all of its lease.
+/// The control-plane lease. `Some(None)` without an election, `None` on error. ARP mode has no routes to withdraw, so
+/// its leader keeps the VIP for almost the whole lease duration.
 pub(super) fn lease(r: &mut Reader<'_>) -> Option<Option<LeaseConfig>> {
     let asked = r.switch(&LEADER_ELECTION);
     let is_on = enabled::is_elected(r);
@@ -45,7 +45,7 @@ fn times(r: &mut Reader<'_>) -> [Option<u64>; 3] {
 /// longer defaults, so that the AS-path fence record outlives stale routes (see `docs/design/election.md`).
 const OF_MEMBERS: [Duration; 3] = [Duration::from_secs(2), Duration::from_millis(1600), Duration::from_millis(400)];
 
-/// The lease of the name that this option has; all leases have the same times.
+/// The lease named by `spec`. All leases share the same timers.
 pub(super) fn named(r: &mut Reader<'_>, spec: &'static Spec) -> Option<LeaseConfig> {
     let [duration, renew, retry] = times(r);
     let name = name(r, spec);
@@ -65,7 +65,7 @@ pub(super) fn named(r: &mut Reader<'_>, spec: &'static Spec) -> Option<LeaseConf
     })
 }
 
-/// The leases of virtual IPs that have one of their own; `None` where anything is wrong with them.
+/// The per-VIP leases, or `None` on error.
 pub(super) fn of_vips(
     r: &mut Reader<'_>,
     options: Option<&VipOptions>,
@@ -84,8 +84,8 @@ pub(super) fn of_vips(
     Some(leases)
 }
 
-/// The times, where those that are not given are kube-vip's if ours do not fit the others: a manifest of today's may say
-/// one of them and mean its 15, 10 and 2 s for the rest.
+/// Uses kube-vip's defaults (15, 10 and 2 s) for unset timers if vipcast's conflict with the others. A kube-vip
+/// manifest may set one timer and rely on its defaults for the rest.
 fn completed(r: &mut Reader<'_>, ours: (u64, u64, u64)) -> (u64, u64, u64) {
     let fits = |(duration, renew, retry): (u64, u64, u64)| renew < duration && renew * 10 > retry * 12;
     let specs: [&'static Spec; 3] = [&LEASE_DURATION, &RENEW_DEADLINE, &RETRY_PERIOD];
@@ -130,7 +130,7 @@ fn timing(r: &mut Reader<'_>, duration: u64, renew: u64, retry: u64) -> bool {
     good
 }
 
-/// The kernel counts the lifetime of an address in whole seconds, and not to the tenth.
+/// Enforces ARP mode's minimum duration. Kernel address lifetimes are in whole seconds and expire imprecisely.
 fn fits_the_kernel(r: &mut Reader<'_>, duration: u64) -> bool {
     const SHORTEST: u64 = 3;
     let is_good = !enabled::has_arp(r) || duration >= SHORTEST;
@@ -141,7 +141,7 @@ fn fits_the_kernel(r: &mut Reader<'_>, duration: u64) -> bool {
     is_good
 }
 
-/// What kube-vip's Leases of Services begin with.
+/// The name prefix of kube-vip's per-Service Leases.
 const OF_SERVICES: &str = "kubevip-";
 
 /// Namespace and name, by kube-vip's rules: `namespace/name`, else the service account's namespace, else the option.

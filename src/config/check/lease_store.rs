@@ -9,12 +9,12 @@ use crate::config::options::{ELECTION_TYPE, ETCD_CA, ETCD_CERT, ETCD_ENDPOINTS, 
 use crate::config::scalar::listed;
 use crate::config::{EtcdConfig, Register};
 
-/// Whether the lease is kept without Kubernetes.
+/// Whether the lease is stored outside Kubernetes.
 pub(super) fn is_elsewhere(r: &Reader<'_>) -> bool {
     enabled::is_elected(r) && (r.text(&ELECTION_TYPE) == Some("etcd") || members::are_chosen(r))
 }
 
-/// Where leases are kept; `None` where anything is wrong with it.
+/// The lease store, or `None` on error.
 pub(super) fn register(r: &mut Reader<'_>) -> Option<Register> {
     let kind = r.text(&ELECTION_TYPE)?;
     if kind != "etcd" {
@@ -55,7 +55,7 @@ fn etcd(r: &mut Reader<'_>) -> Option<EtcdConfig> {
     (is_certificate == is_key).then(|| EtcdConfig { endpoints, authority, certificate: certificate.zip(key) })
 }
 
-/// Their URLs; one without a scheme has this.
+/// The etcd URLs. `scheme` is the default scheme.
 fn endpoints(r: &mut Reader<'_>, scheme: &str) -> Option<Vec<String>> {
     let endpoints: Vec<String> = listed(r.text(&ETCD_ENDPOINTS).unwrap_or_default())
         .map(|endpoint| if endpoint.contains("://") { endpoint.to_owned() } else { format!("{scheme}://{endpoint}") })
@@ -66,7 +66,7 @@ fn endpoints(r: &mut Reader<'_>, scheme: &str) -> Option<Vec<String>> {
     }
     let wrong: Vec<&String> = endpoints.iter().filter(|endpoint| !is_url(endpoint)).collect();
     for endpoint in &wrong {
-        // A password may stand before an @.
+        // Do not quote a URL that may contain a password.
         let shown = if endpoint.contains('@') { "one".to_owned() } else { format!("{endpoint:?}") };
         r.mistake(
             &ETCD_ENDPOINTS,
@@ -83,7 +83,7 @@ fn endpoints(r: &mut Reader<'_>, scheme: &str) -> Option<Vec<String>> {
     wrong.is_empty().then_some(endpoints)
 }
 
-/// `http://` or `https://`, a host and a port, and nothing behind it.
+/// Whether `text` is `http[s]://HOST:PORT` without a path.
 fn is_url(text: &str) -> bool {
     let rest = text.strip_prefix("https://").or_else(|| text.strip_prefix("http://"));
     rest.is_some_and(|rest| is_place(rest.trim_end_matches('/')))

@@ -13,10 +13,10 @@ use crate::config::{ArpConfig, PrefixLengths, RouteKind, TableConfig};
 
 /// The shortest time between two announcements of an address, in milliseconds.
 const FASTEST: u64 = 500;
-/// What counts where a shorter one is given, as in kube-vip.
+/// The interval used if the configured one is too short, as in kube-vip.
 const USUAL: u64 = 3000;
 
-/// `Some(None)`: nobody in the LAN is told.
+/// The ARP settings, or `Some(None)` if the mode is off.
 pub(super) fn arp(r: &mut Reader<'_>) -> Option<Option<ArpConfig>> {
     let take = r.switch(&ARP_TAKE);
     let every = r.number(&ARP_RATE, 0..=3_600_000, "a number of milliseconds");
@@ -36,9 +36,9 @@ pub(super) fn arp(r: &mut Reader<'_>) -> Option<Option<ArpConfig>> {
     Some(Some(ArpConfig { every: Duration::from_millis(every), take_address: take? }))
 }
 
-/// `Some(None)`: no table has routes of ours.
+/// The routing-table settings, or `Some(None)` if the mode is off.
 pub(super) fn table(r: &mut Reader<'_>) -> Option<Option<TableConfig>> {
-    /// The kernel's own, of addresses.
+    /// The kernel's table of local addresses.
     const LOCAL: u64 = 255;
     /// The table that the kernel uses for table 0.
     const MAIN: u64 = 254;
@@ -61,7 +61,7 @@ pub(super) fn table(r: &mut Reader<'_>) -> Option<Option<TableConfig>> {
     }))
 }
 
-/// With which masks the addresses are bound. Of several the first up to 32 is for IPv4, the first beyond for IPv6.
+/// The prefix lengths for binding. The first value up to 32 applies to IPv4, and the first larger one to IPv6.
 pub(super) fn prefix_lengths(r: &mut Reader<'_>) -> Option<PrefixLengths> {
     let (mut v4, mut v6) = (None, None);
     for mask in listed(r.text(&VIP_SUBNET).unwrap_or_default()) {

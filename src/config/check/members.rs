@@ -9,14 +9,14 @@ use crate::config::options::{ELECTION_TYPE, LEADER_ELECTION, LOCAL_PEER, MEMBER_
 use crate::config::scalar::{decimal, is_host_name, listed};
 use crate::config::{MemberConfig, MembersConfig, Origin};
 
-/// Whether the nodes keep the lease themselves: where that is said, and as in kube-vip's first releases.
+/// Whether the member election is selected, explicitly or by a legacy kube-vip configuration.
 pub(super) fn are_chosen(r: &Reader<'_>) -> bool {
     let is_said = !r.is_default(&ELECTION_TYPE);
     r.text(&ELECTION_TYPE) == Some("members") || (!is_said && are_alone(r) && !enabled::is_single(r))
 }
 
-/// Whether nodes are listed, and nothing else says who announces, or to whom: they are in one LAN. kube-vip's generator wrote
-/// `vip_localpeer` by itself, also where Kubernetes has the lease.
+/// Whether members are listed without another election or routing mode, which implies one LAN. `vip_localpeer` alone
+/// does not count, because kube-vip's generator also wrote it for Kubernetes elections.
 pub(super) fn are_alone(r: &Reader<'_>) -> bool {
     let is_by_itself =
         matches!(r.raw.get(&LOCAL_PEER).origin, Origin::Variable(_)) && !enabled::is_on(r, &START_AS_LEADER);
@@ -25,7 +25,7 @@ pub(super) fn are_alone(r: &Reader<'_>) -> bool {
     are_listed && !is_elsewhere && !enabled::is_on(r, &LEADER_ELECTION)
 }
 
-/// Says of what was given about them that it does nothing.
+/// Reports member options that are ignored.
 pub(super) fn idle(r: &mut Reader<'_>) {
     let on = r.name(&ELECTION_TYPE);
     let instead = match enabled::is_elected(r) {
@@ -44,7 +44,7 @@ pub(super) fn idle(r: &mut Reader<'_>) {
     }
 }
 
-/// The members; `None` where anything is wrong with them.
+/// The member configuration, or `None` on error.
 pub(super) fn members(r: &mut Reader<'_>) -> Option<MembersConfig> {
     let leads = r.switch(&START_AS_LEADER);
     let Some(text) = r.text(&LOCAL_PEER) else {
@@ -85,12 +85,12 @@ pub(super) fn members(r: &mut Reader<'_>) -> Option<MembersConfig> {
     Some(MembersConfig { own: own?, others, leads: leads?, key_file: r.text(&MEMBER_KEY).map(PathBuf::from) })
 }
 
-/// The others; `None` where anything is wrong with them.
+/// The other members, or `None` on error.
 fn others(r: &mut Reader<'_>, own: Option<&MemberConfig>) -> Option<Vec<MemberConfig>> {
     let (mut others, mut is_good): (Vec<MemberConfig>, bool) = (Vec::new(), true);
     for text in listed(r.text(&REMOTE_PEERS).unwrap_or_default()) {
         let wrong = match member(text) {
-            // One list for all nodes is as good.
+            // The list may include this node, so that all nodes can share it.
             Some(other) if own.is_some_and(|own| own.host == other.host && own.port == other.port) => continue,
             Some(other)
                 if others
@@ -100,7 +100,7 @@ fn others(r: &mut Reader<'_>, own: Option<&MemberConfig>) -> Option<Vec<MemberCo
             {
                 "duplicates another member's name or address"
             }
-            // Each knows the others by their addresses, and could call from none that they know.
+            // Members identify each other by source address, which fails across families.
             Some(other) if own.is_some_and(|own| is_ipv4(own).is_some_and(|own| is_ipv4(&other) == Some(!own))) => {
                 "and --localPeer use different address families; use one family for all members"
             }
@@ -116,12 +116,12 @@ fn others(r: &mut Reader<'_>, own: Option<&MemberConfig>) -> Option<Vec<MemberCo
     is_good.then_some(others)
 }
 
-/// Whether it has an address of IPv4; `None`: it has a name, which may lead to both.
+/// Whether the member's address is IPv4. `None` for a host name, which may resolve to both families.
 fn is_ipv4(member: &MemberConfig) -> Option<bool> {
     member.host.parse::<IpAddr>().ok().map(|address| address.to_canonical().is_ipv4())
 }
 
-/// `ID:HOST:PORT`, an IPv6 address in brackets or without.
+/// Parses `ID:HOST:PORT`. Brackets around an IPv6 address are optional.
 fn member(text: &str) -> Option<MemberConfig> {
     let (id, place) = text.split_once(':')?;
     let (host, port) = place.rsplit_once(':')?;

@@ -13,10 +13,10 @@ use crate::config::options::{
 use crate::config::scalar::{go_bool, is_dns_subdomain};
 use crate::config::{LeaseConfig, MetalConfig, MetalDevice, MetalProject};
 
-/// The longest token that is taken for one; the vendor's have 32 characters.
+/// The maximum token length. Equinix Metal's tokens have 32 characters.
 const LONGEST_TOKEN: usize = 1024;
 
-/// What a provider's file says.
+/// The contents of `--provider-config`.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct ProviderFile {
@@ -24,7 +24,7 @@ struct ProviderFile {
     project_id: Option<String>,
 }
 
-/// Whether the API is to be asked at all.
+/// Whether Equinix Metal is enabled.
 pub(super) fn is_on(r: &Reader<'_>) -> bool {
     go_bool(r.raw.get(&METAL).text) == Some(true)
 }
@@ -34,7 +34,7 @@ pub(super) fn is_eip(r: &Reader<'_>) -> bool {
     is_on(r) && go_bool(r.raw.get(&BGP).text) == Some(false)
 }
 
-/// The Elastic IPs' API, where they take the place of BGP.
+/// The API settings, if Elastic IPs replace BGP.
 pub(super) fn eip(
     r: &mut Reader<'_>,
     metal: Option<&Option<MetalConfig>>,
@@ -58,7 +58,7 @@ pub(super) fn eip(
     metal.cloned().flatten()
 }
 
-/// `Some(None)`: it is off. `node` is this node's name.
+/// The API settings, or `Some(None)` if Equinix Metal is off. `node` is this node's name.
 pub(super) fn metal(r: &mut Reader<'_>, node: Option<&str>) -> Option<Option<MetalConfig>> {
     if !r.switch(&METAL)? {
         idle(r);
@@ -88,7 +88,7 @@ fn idle(r: &mut Reader<'_>) {
     r.warn_of_given(&all, &format!("has no effect without {}", r.name(&METAL)));
 }
 
-/// https alone: the token goes with every request.
+/// The base URL. It must use HTTPS, because every request carries the token.
 fn api(r: &mut Reader<'_>) -> Option<String> {
     let text = r.text(&METAL_API)?;
     let host = text.strip_prefix("https://").and_then(|rest| rest.split('/').next());
@@ -96,18 +96,18 @@ fn api(r: &mut Reader<'_>) -> Option<String> {
     if host.is_some_and(|host| !host.is_empty()) && text.chars().all(is_plain) {
         return Some(text.trim_end_matches('/').to_owned());
     }
-    // A password may stand before an @.
+    // Do not quote a URL that may contain a password.
     let shown = if text.contains('@') { "it".to_owned() } else { format!("{text:?}") };
     r.refuse(&METAL_API, format!("{shown} is not a valid base URL; expected https://host[:port][/path]"))
 }
 
-/// `Some(None)`: there is none.
+/// Parses `--provider-config`. `Some(None)` if it is not set.
 fn provider_file(r: &mut Reader<'_>) -> Option<Option<ProviderFile>> {
     let Some(path) = r.text(&PROVIDER_CONFIG) else { return Some(None) };
     let content = content(r, &PROVIDER_CONFIG, path)?;
     match serde_json::from_str(content.expose_secret()) {
         Ok(file) => Some(Some(file)),
-        // Its own words may quote the token.
+        // The parser's message may quote the token.
         Err(error) => {
             let (line, column) = (error.line(), error.column());
             let expected = "expected a JSON object with apiKey and projectId";
@@ -129,7 +129,7 @@ fn content(r: &mut Reader<'_>, spec: &'static Spec, path: &str) -> Option<Secret
     r.refuse(spec, format!("{path:?}{wrong}"))
 }
 
-/// The flag or the file of the token, the provider's file, the variable: the first that says it.
+/// The token from, in order of precedence, the flag or token file, the provider file, and the environment.
 fn token(r: &mut Reader<'_>, file: Option<&ProviderFile>) -> Option<SecretString> {
     if let (Some(_), Some(path)) = (r.text(&METAL_KEY), r.text(&METAL_KEY_FILE)) {
         let other = r.name(&METAL_KEY_FILE);
@@ -169,7 +169,7 @@ fn token(r: &mut Reader<'_>, file: Option<&ProviderFile>) -> Option<SecretString
     r.refuse(spec, format!("invalid token (not shown): {what}"))
 }
 
-/// The ID where there is one, else the name.
+/// The project, by ID if one is set and otherwise by name.
 fn project(r: &mut Reader<'_>, file: Option<&ProviderFile>) -> Option<MetalProject> {
     let of_file = file.and_then(|file| file.project_id.as_deref()).filter(|id| !id.is_empty());
     let (spec, id) = match (r.text(&METAL_PROJECT_ID), of_file) {

@@ -8,7 +8,8 @@ use crate::config::options::{
 };
 use crate::config::scalar::go_bool;
 
-/// Whether the rest is worth checking: a configuration for another mode has other options.
+/// Validates the modes. Returns `false` if only an unsupported mode is enabled, which makes further validation
+/// pointless.
 pub(super) fn modes(r: &mut Reader<'_>, command: Command) -> bool {
     let on: Vec<Mode> = OPTIONS.iter().filter_map(|&spec| refused(r, spec)).collect();
     let bgp = r.switch(&BGP);
@@ -26,7 +27,7 @@ pub(super) fn modes(r: &mut Reader<'_>, command: Command) -> bool {
     is_on || !elsewhere
 }
 
-/// The mode that an option turns on, if it does; it is refused.
+/// Rejects and returns the unsupported mode that `spec` enables, if any.
 fn refused(r: &mut Reader<'_>, spec: &'static Spec) -> Option<Mode> {
     let Class::Turns(mode) = spec.class else { return None };
     let is_on = match (mode, spec.kind) {
@@ -44,7 +45,7 @@ fn refused(r: &mut Reader<'_>, spec: &'static Spec) -> Option<Mode> {
     Some(mode)
 }
 
-/// What turns on the way to announce that an option belongs to.
+/// The flag that enables the feature that `spec` belongs to.
 fn switch_of(spec: &'static Spec) -> Option<&'static Spec> {
     let switch: &'static Spec = match spec.group {
         Group::Bgp => &BGP,
@@ -57,7 +58,7 @@ fn switch_of(spec: &'static Spec) -> Option<&'static Spec> {
     (spec.flag != switch.flag).then_some(switch)
 }
 
-/// Says what an option that was given does not do.
+/// Reports an option that is set but has no effect.
 fn idle(r: &mut Reader<'_>, spec: &'static Spec, on: &[Mode]) {
     let Some(text) = r.text(spec).filter(|_| !r.is_default(spec)) else { return };
     let asks_nothing = spec.kind == Kind::Switch && go_bool(text) == Some(false);

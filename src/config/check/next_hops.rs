@@ -9,7 +9,7 @@ use crate::config::options::{MPBGP_IPV4, MPBGP_IPV6, MPBGP_NEXTHOP, SOURCE_IF, S
 use crate::config::{LocalEnd, PeerSettings};
 use crate::vip::Vip;
 
-/// What is given for all peers; `None` where it is wrong.
+/// The global MP-BGP options, or `None` on error.
 pub(super) fn given(r: &mut Reader<'_>) -> Option<MpBgp> {
     let specs: [(&'static Spec, &str); 3] =
         [(&MPBGP_NEXTHOP, "mpbgp_nexthop"), (&MPBGP_IPV4, "mpbgp_ipv4"), (&MPBGP_IPV6, "mpbgp_ipv6")];
@@ -28,7 +28,7 @@ pub(super) fn given(r: &mut Reader<'_>) -> Option<MpBgp> {
     good.then_some(given)
 }
 
-/// Warns of addresses that no peer takes; `peers` are what each says itself, with its option and how messages call it.
+/// Warns about next hops that no peer uses. `peers` has each peer's option name, label and own settings.
 pub(super) fn unused(r: &mut Reader<'_>, all: MpBgp, peers: &[(&str, &str, MpBgp)]) {
     let is_fixed = |own: &MpBgp| own.over(all).mode == Some(Mode::Fixed);
     let takes = |is_own: fn(&MpBgp) -> bool| peers.iter().any(|(_, _, own)| is_fixed(own) && !is_own(own));
@@ -48,10 +48,11 @@ pub(super) fn unused(r: &mut Reader<'_>, all: MpBgp, peers: &[(&str, &str, MpBgp
     }
 }
 
-/// Sets the next hops of a peer that has its source; the error says what is missing.
+/// Sets the next hops of a peer whose source is already set.
 ///
-/// In the mode fixed kube-vip binds the session to the address of the peer's family, which routers may know us by.
-/// The other two modes are what we do anyway: our end of the session, and the address beside it.
+/// In `fixed` mode, kube-vip also binds the session to the next hop of the peer's family, and routers may expect that
+/// source. The other two modes match the default: the session's local address, and its interface's address of the other
+/// family.
 pub(super) fn set(r: &Reader<'_>, peer: &mut PeerSettings, given: MpBgp, vips: &[Vip]) -> Result<(), String> {
     match (given.mode, &peer.source) {
         (Some(Mode::Fixed), _) if given.ipv4.is_none() && given.ipv6.is_none() => {
@@ -80,7 +81,7 @@ pub(super) fn set(r: &Reader<'_>, peer: &mut PeerSettings, given: MpBgp, vips: &
     Ok(())
 }
 
-/// What makes an address unfit as a next hop; fits after the address.
+/// Validates a next hop. The error text follows the address.
 pub(super) fn usable(address: IpAddr, vips: &[Vip]) -> Result<(), String> {
     if vips.iter().any(|vip| vip.address() == address) {
         return Err("is a VIP; expected an address of this node".to_owned());

@@ -16,7 +16,7 @@ pub(super) struct Password {
     pub file: Option<PathBuf>,
 }
 
-/// The password of the `--peerAddress` peer; `None` where it is wrong.
+/// The password of the `--peerAddress` peer, or `None` on error.
 pub(super) fn password(r: &mut Reader<'_>) -> Option<Password> {
     let given = r.text(&PEER_PASS);
     match (given, r.text(&PEER_PASS_FILE)) {
@@ -42,8 +42,8 @@ pub(super) fn password(r: &mut Reader<'_>) -> Option<Password> {
     }
 }
 
-/// The password in a file that is named by what messages call `subject`; `label` says for whom, with a colon and a space,
-/// or is empty.
+/// Validates the password in `path`. Messages name the option as `subject` and start with `label`, which is "PEER: " or
+/// empty.
 pub(super) fn password_in(r: &mut Reader<'_>, subject: &str, label: &str, path: &Path) -> Option<Password> {
     let wrong = match r.facts.password_files.get(path) {
         Some(Ok(content)) => match FilePassword::read(content.expose_secret()) {

@@ -17,18 +17,18 @@ use crate::config::peer::{ANY_AS, PeerText, parse_address, parse_list};
 use crate::config::{Facts, Hops, LocalEnd, Origin, PeerHost, PeerSettings, Place};
 use crate::vip::Vip;
 
-/// A peer that is well-formed, and how messages call it.
+/// A parsed peer and its names in messages.
 pub(super) struct Candidate {
-    /// The option, or the place in a file, that names it.
+    /// The option or file location that defines the peer.
     pub subject: String,
     pub label: String,
     pub peer: PeerSettings,
     pub mpbgp: MpBgp,
-    /// Our end of its session, where that is not the one of all peers.
+    /// The source address, if it overrides the global one.
     pub own_source: Option<IpAddr>,
 }
 
-/// The peers, at least one; `None` where anything is wrong with them.
+/// The peers, or `None` on error. Empty only if BGP is off or run-time data is pending.
 pub(super) fn peers(r: &mut Reader<'_>, vips: &[Vip]) -> Option<Vec<PeerSettings>> {
     let source = source(r, vips);
     let (listed, single) = (listed(r), single(r));
@@ -82,7 +82,7 @@ fn finish(r: &mut Reader<'_>, candidates: Vec<Candidate>, all: MpBgp, vips: &[Vi
     peers
 }
 
-/// What makes a well-formed peer impossible.
+/// Why a parsed peer is unusable, if it is.
 fn wrong(candidate: &Candidate, earlier: &[Candidate], vips: &[Vip], source: Option<&LocalEnd>) -> Option<String> {
     let PeerSettings { host, port, .. } = &candidate.peer;
     if earlier.iter().any(|other| (&other.peer.host, &other.peer.port) == (host, port)) {
@@ -103,14 +103,14 @@ fn wrong(candidate: &Candidate, earlier: &[Candidate], vips: &[Vip], source: Opt
     }
 }
 
-/// What is to be said of the interface of an unnumbered peer. It may come later, with a cable or a bond.
+/// The warning for an unnumbered peer's missing interface. An interface such as a bond may appear later.
 fn no_interface(facts: &Facts, host: &PeerHost) -> Option<String> {
     let (PeerHost::Interface(name), Some(known)) = (host, &facts.interfaces) else { return None };
     let known = (!known.contains(name)).then(|| known.join(", "))?;
     Some(format!("the interface does not exist yet, so the session waits for it; available: {known}"))
 }
 
-/// The peers of a file that count: none where the list of a variable or a flag does, or a provider's.
+/// The file's peers, unless a variable, flag or provider overrides them.
 pub(super) fn filed<'a>(r: &Reader<'a>) -> Option<&'a (Place, Vec<FilePeer>)> {
     let is_file =
         matches!(r.raw.get(&BGP_PEERS).origin, Origin::File(_) | Origin::Default) || r.raw.is_behind_file(&BGP_PEERS);
@@ -125,7 +125,7 @@ fn of_file(FilePeer { place, peer, mpbgp, .. }: &FilePeer) -> Candidate {
     Candidate { subject: place.to_string(), label, peer: peer.clone(), mpbgp: *mpbgp, own_source: None }
 }
 
-/// The peers of the list, and of the file; `None` where one is wrong.
+/// The peers from `--bgppeers` and the file, or `None` on error.
 fn listed(r: &mut Reader<'_>) -> Option<Vec<Candidate>> {
     let mut good = true;
     let mut candidates: Vec<Candidate> = filed(r).into_iter().flat_map(|(_, peers)| peers).map(of_file).collect();
@@ -164,7 +164,7 @@ fn listed(r: &mut Reader<'_>) -> Option<Vec<Candidate>> {
     good.then_some(candidates)
 }
 
-/// The peer of `--peerAddress`, `Some(None)` where there is none.
+/// The `--peerAddress` peer, or `Some(None)` if it is not set.
 fn single(r: &mut Reader<'_>) -> Option<Option<Candidate>> {
     let multihop = r.switch(&MULTIHOP);
     let asn = if r.text(&PEER_AS) == Some("0") { Some(None) } else { asn(r, &PEER_AS).map(Some) };
@@ -196,13 +196,13 @@ fn single(r: &mut Reader<'_>) -> Option<Option<Candidate>> {
     Some(Some(Candidate { subject, label, peer, mpbgp: MpBgp::default(), own_source: None }))
 }
 
-/// What can be quoted of the text: all up to the end of the host, as a password stands behind it in `--bgppeers`.
+/// The host part, which is safe to quote. In `--bgppeers` syntax a password may follow it.
 fn harmless(text: &str) -> &str {
     let bracketed = text.find("]:").and_then(|end| text.get(..=end)).filter(|host| parse_address(host).is_some());
     bracketed.or_else(|| text.split([':', ',']).next()).unwrap_or_default()
 }
 
-/// Where our ends are bound, before the families are known: what the provider says, else the words.
+/// The global session source, before it is matched to address families. The provider's value takes precedence.
 fn source(r: &mut Reader<'_>, vips: &[Vip]) -> Option<LocalEnd> {
     let words = source_of_words(r, vips)?;
     let Some(ip) = provided::source_ip(r) else { return Some(words) };
@@ -211,7 +211,7 @@ fn source(r: &mut Reader<'_>, vips: &[Vip]) -> Option<LocalEnd> {
 
 pub(super) const OWN: &str = "; expected one of this node's own addresses";
 
-/// What makes an address unfit as our end of a session. A loopback address is fit for tests.
+/// Why `ip` cannot be a source address. Loopback addresses are allowed for tests.
 pub(super) fn unfit(ip: IpAddr, vips: &[Vip]) -> Option<&'static str> {
     let is_vip = vips.iter().any(|vip| vip.address() == ip);
     if is_vip { Some("a virtual IP") } else { class(ip).filter(|_| !ip.is_loopback()) }
@@ -235,7 +235,8 @@ fn source_of_words(r: &mut Reader<'_>, vips: &[Vip]) -> Option<LocalEnd> {
     }
 }
 
-/// Gives each peer its source; an address only where the families agree, and an unnumbered peer its own interface.
+/// Assigns each peer's source. An address applies only to peers of its family; unnumbered peers use their own
+/// interface.
 fn bind(r: &mut Reader<'_>, mut candidates: Vec<Candidate>, source: &LocalEnd) -> Option<Vec<Candidate>> {
     let fits = |host: &PeerHost| match (source, host) {
         (LocalEnd::Any, _) | (LocalEnd::Interface(_), PeerHost::Address(_)) => true,

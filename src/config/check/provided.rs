@@ -15,14 +15,14 @@ use crate::config::scalar::is_dns_subdomain;
 use crate::config::{Hops, PeerHost, PeerSettings, Provided, ProvidedPeer, ProviderConfig};
 use crate::vip::Vip;
 
-/// How far the provider is.
+/// The availability of provider data.
 #[derive(Clone, Copy)]
 pub(super) enum State<'a> {
-    /// There is none: the words count.
+    /// No provider is configured, so the options apply.
     None,
-    /// It has said nothing complete yet: there are no peers.
+    /// The data is not complete yet, so there are no peers.
     Awaited,
-    /// It has said this.
+    /// The data is available.
     Here(&'a Provided),
 }
 
@@ -33,7 +33,7 @@ pub(super) fn spec(r: &Reader<'_>) -> Option<&'static Spec> {
 
 pub(super) fn state<'a>(r: &Reader<'a>) -> State<'a> {
     match (spec(r), &r.facts.provided) {
-        // No session is wanted at all.
+        // Without BGP no peers are needed.
         _ if !enabled::has_bgp(r) => State::Awaited,
         (None, _) if r.raw.file().is_some_and(|file| file.awaits_labels) => State::Awaited,
         (None, _) => State::None,
@@ -42,14 +42,14 @@ pub(super) fn state<'a>(r: &Reader<'a>) -> State<'a> {
     }
 }
 
-/// The node's annotations; `Some(None)` without them, `None` where their prefix is wrong.
+/// The Node annotation provider. `Some(None)` if it is off, `None` on error.
 pub(super) fn annotations(r: &mut Reader<'_>) -> Option<Option<ProviderConfig>> {
     let Some(prefix) = r.text(&ANNOTATIONS) else { return Some(None) };
     if metal::is_on(r) {
         let metal = r.name(&METAL);
         return r.refuse(&ANNOTATIONS, format!("{prefix:?} conflicts with {metal}; set only one of them"));
     }
-    // As Kubernetes looks at keys of annotations: in lower case.
+    // Kubernetes lowercases annotation keys before validating them.
     if is_dns_subdomain(&prefix.to_ascii_lowercase()) {
         return Some(Some(ProviderConfig::Annotations { prefix: prefix.to_owned() }));
     }
@@ -57,7 +57,7 @@ pub(super) fn annotations(r: &mut Reader<'_>) -> Option<Option<ProviderConfig>> 
     r.refuse(&ANNOTATIONS, format!("{prefix:?} is not an annotation prefix; {expected}"))
 }
 
-/// Our AS number, where `given` is what the words say.
+/// The local AS. The provider overrides the configured value, `given`.
 pub(super) fn local_as(r: &mut Reader<'_>, given: Option<u32>) -> Option<u32> {
     let given = given?;
     let State::Here(Provided { local_as: Some(asn), source, .. }) = state(r) else { return Some(given) };
@@ -67,7 +67,7 @@ pub(super) fn local_as(r: &mut Reader<'_>, given: Option<u32>) -> Option<u32> {
     Some(*asn)
 }
 
-/// Our BGP Identifier, where `given` is what the words say.
+/// The router ID. The provider overrides the configured value, `given`.
 pub(super) fn router_id(r: &mut Reader<'_>, given: Option<Ipv4Addr>) -> Option<Ipv4Addr> {
     let State::Here(Provided { router_id: Some(id), source, .. }) = state(r) else { return given };
     if let Some(given) = given.filter(|given| given != id) {
@@ -76,7 +76,7 @@ pub(super) fn router_id(r: &mut Reader<'_>, given: Option<Ipv4Addr>) -> Option<I
     Some(*id)
 }
 
-/// Our end of the sessions, if the provider says it; what the words say then does not count, and that is said.
+/// The provider's source address, if any. Warns about the options that it overrides.
 pub(super) fn source_ip(r: &mut Reader<'_>) -> Option<IpAddr> {
     let State::Here(Provided { source_ip: Some(ip), source, .. }) = state(r) else { return None };
     for spec in [&SOURCE_IP, &SOURCE_IF] {
@@ -87,7 +87,7 @@ pub(super) fn source_ip(r: &mut Reader<'_>) -> Option<IpAddr> {
     Some(*ip)
 }
 
-/// Warns of the peers in the words, which the provider takes the place of.
+/// Warns about configured peers that the provider replaces.
 pub(super) fn instead_of_peers(r: &mut Reader<'_>) {
     let Some(spec) = spec(r) else { return };
     let provider = r.name(spec);
@@ -105,7 +105,7 @@ pub(super) fn instead_of_peers(r: &mut Reader<'_>) {
     }
 }
 
-/// The provider's option, where our end of the sessions is what the provider says.
+/// The provider's option, if the provider supplies the source address.
 pub(super) fn spec_of_source(r: &Reader<'_>) -> Option<&'static Spec> {
     match state(r) {
         State::Here(Provided { source_ip: Some(_), .. }) => spec(r),
@@ -137,14 +137,14 @@ pub(super) fn candidates(r: &mut Reader<'_>, given: &Provided, vips: &[Vip]) -> 
     good.then_some(candidates)
 }
 
-/// Whether an address of the provider's may be our end of a session; `label` says of which, with a colon and a space.
+/// Validates a source address from the provider. `label` is "PEER: " or empty.
 pub(super) fn is_own(r: &mut Reader<'_>, ip: IpAddr, label: &str, vips: &[Vip]) -> bool {
     let (Some(class), Some(spec)) = (unfit(ip, vips), spec(r)) else { return true };
     r.mistake(spec, format!("{label}the source {ip} is {class}{OWN}"));
     false
 }
 
-/// Our end of the sessions in front of a warning, where the warning's option does not say it.
+/// A warning prefix that names the source address, if it comes from the provider.
 pub(super) fn source_text(r: &Reader<'_>) -> String {
     match state(r) {
         State::Here(Provided { source_ip: Some(ip), .. }) => format!("the source {ip} "),

@@ -6,13 +6,13 @@ use crate::config::options::{Kind, OPTIONS, Spec};
 use crate::config::scalar::{go_bool, go_integer, is_interface_name};
 use crate::config::{Facts, FileWords, Finding, Origin, RawConfig};
 
-/// The words, the host's facts, and the findings so far.
+/// The raw options, the host's facts, and the findings so far.
 pub(super) struct Reader<'a> {
     pub raw: &'a RawConfig,
     pub facts: &'a Facts,
     mistakes: Vec<Finding>,
     warnings: Vec<Finding>,
-    /// Odd words that were found before any was read: most of them do not count.
+    /// Warnings from before validation, mostly about ignored input.
     odd: Vec<Finding>,
     notes: Vec<Finding>,
 }
@@ -28,7 +28,7 @@ impl<'a> Reader<'a> {
         Self { raw, facts, mistakes, warnings: Vec::new(), odd, notes: Vec::new() }
     }
 
-    /// The mistakes, the warnings and the notes. Odd words may be why there is a mistake, and stand with it.
+    /// The errors, warnings and notes. Ignored input may explain an error, so it is reported with the errors.
     pub(super) fn finish(self) -> (Vec<Finding>, Vec<Finding>, Vec<Finding>) {
         let Self { mut mistakes, warnings, mut odd, notes, .. } = self;
         if mistakes.is_empty() {
@@ -39,20 +39,20 @@ impl<'a> Reader<'a> {
         (mistakes, warnings, notes)
     }
 
-    /// Keeps a mistake. Of what nobody gave it says nothing where the file's form is wrong: it may stand there.
+    /// Records an error. Skips unset options if the file is malformed, because the malformed part may set them.
     pub(super) fn mistake(&mut self, spec: &'static Spec, text: impl Into<String>) {
         if !(self.is_default(spec) && self.raw.file().is_some_and(FileWords::is_broken)) {
             self.mistake_at(self.name(spec), text);
         }
     }
 
-    /// Keeps a mistake, for which there is no value.
+    /// Records an error and returns `None`.
     pub(super) fn refuse<T>(&mut self, spec: &'static Spec, text: impl Into<String>) -> Option<T> {
         self.mistake(spec, text);
         None
     }
 
-    /// Keeps a mistake in something that is no option of its own; `subject` is how messages call it.
+    /// Records an error about `subject`, which need not be an option.
     pub(super) fn mistake_at(&mut self, subject: String, text: impl Into<String>) {
         keep(&mut self.mistakes, Finding { subject, text: text.into() });
     }
@@ -65,7 +65,7 @@ impl<'a> Reader<'a> {
         self.warn_at(self.name(spec), text);
     }
 
-    /// Warns of each of these that was given.
+    /// Warns about each of `specs` that is set.
     pub(super) fn warn_of_given(&mut self, specs: &[&'static Spec], text: &str) {
         for &spec in specs {
             if !self.is_default(spec) {
@@ -83,12 +83,12 @@ impl<'a> Reader<'a> {
         self.raw.get(spec).origin.name(spec)
     }
 
-    /// Whether nobody gave a value.
+    /// Whether the option is unset.
     pub(super) fn is_default(&self, spec: &'static Spec) -> bool {
         self.raw.get(spec).origin == Origin::Default
     }
 
-    /// The text that was given, else the default; `None` where there is neither.
+    /// The option's value or default. `None` if both are empty.
     pub(super) fn text(&self, spec: &'static Spec) -> Option<&'a str> {
         let given = self.raw.get(spec).text;
         [given, spec.default].into_iter().find(|text| !text.is_empty())
@@ -105,7 +105,7 @@ impl<'a> Reader<'a> {
         on
     }
 
-    /// Looks at all booleans that were given.
+    /// Validates all booleans that are set.
     pub(super) fn switches(&mut self) {
         for &spec in OPTIONS.iter().filter(|spec| spec.kind == Kind::Switch) {
             if !self.raw.get(spec).text.is_empty() {
@@ -114,7 +114,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// A number within `range`; `what` it should be fits after "is not".
+    /// Parses a number within `range`. `what` completes "is not" in the error.
     pub(super) fn number(&mut self, spec: &'static Spec, range: RangeInclusive<u64>, what: &str) -> Option<u64> {
         let text = self.raw.get(spec).text;
         let number = go_integer(text).filter(|n| range.contains(n));
@@ -124,7 +124,7 @@ impl<'a> Reader<'a> {
         number
     }
 
-    /// The name of an interface, `Some(None)` where there is none.
+    /// Validates an interface name. `Some(None)` if the option is not set.
     pub(super) fn interface(&mut self, spec: &'static Spec) -> Option<Option<String>> {
         let Some(name) = self.text(spec) else { return Some(None) };
         if !is_interface_name(name) {
@@ -139,7 +139,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// What is looked at twice is said once.
+/// Adds a finding unless it is a duplicate.
 fn keep(findings: &mut Vec<Finding>, finding: Finding) {
     if !findings.contains(&finding) {
         findings.push(finding);

@@ -14,10 +14,10 @@ use crate::config::scalar::{is_dns_label, is_dns_subdomain};
 use crate::config::services::{Class, Election, PoolName, ServicesConfig};
 use crate::vip::Interface;
 
-/// Where a ConfigMap is that is named without a namespace: where kube-vip-cloud-provider looks.
+/// The default namespace of the pool ConfigMap, as in kube-vip-cloud-provider.
 const NAMESPACE: &str = "kube-system";
 
-/// `Some(None)`: they are none of ours. `other`: the control plane's lease.
+/// The Service settings, or `Some(None)` if Services are off. `other` is the control-plane lease.
 pub(super) fn services(
     r: &mut Reader<'_>,
     other: Option<&LeaseConfig>,
@@ -33,7 +33,7 @@ pub(super) fn services(
     let needs_lease = election != Some(Election::None) || r.text(&SERVICES_POOL).is_some() || on_demand == Some(true);
     let lease = if needs_lease { Some(separate_lease(r, other)?) } else { None };
     let (interface, pool, election, leases_on_demand) = (interface?, pool?, election?, on_demand?);
-    // In a LAN the kernel answers for what it has; a routing table has routes to it.
+    // ARP and routing-table modes need the address to be bound.
     let is_bound = attach? || !enabled::has_bgp(r) || enabled::has_arp(r);
     Some(Some(ServicesConfig {
         namespace: namespace?,
@@ -65,7 +65,7 @@ fn separate_lease(r: &mut Reader<'_>, control_plane: Option<&LeaseConfig>) -> Op
     Some(lease)
 }
 
-/// As in kube-vip: in a LAN one node has an address, routers may have several ways to it.
+/// As in kube-vip: ARP needs a single owner, while routers can use several paths.
 fn election(r: &mut Reader<'_>) -> Option<Election> {
     let (is_asked, each) = (r.switch(&LEADER_ELECTION)?, r.switch(&SERVICES_ELECTION)?);
     let is_one = enabled::has_arp(r) || (enabled::has_table(r) && !enabled::has_bgp(r) && is_asked);

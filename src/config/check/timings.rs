@@ -7,7 +7,7 @@ use crate::config::options::{BGP_PEER_OPTIONS, BGP_PEERS, HEALTH_PERIOD, HOLD_TI
 use crate::config::outages::{Notice, Outage, by_check, by_router, by_us, seconds};
 use crate::config::{BgpConfig, Config, Failure, HealthConfig, LeaseConfig, PeerSettings, outages};
 
-/// Warns of timers that do nothing, or that make a failure last.
+/// Warns about timers that have no effect or prolong an outage.
 pub(super) fn timings(r: &mut Reader<'_>, config: &Config) {
     keepalive(r, &config.bgp);
     config.bgp.peers.iter().for_each(|peer| bfd(r, peer, config.bgp.hold_time));
@@ -23,7 +23,7 @@ pub(super) fn timings(r: &mut Reader<'_>, config: &Config) {
     }
 }
 
-/// A lease so long that milliseconds were meant.
+/// Warns about a duration that was probably meant as milliseconds.
 fn duration(r: &mut Reader<'_>, lease: &LeaseConfig) {
     const LONG: Duration = Duration::from_secs(300);
     if lease.duration > LONG {
@@ -33,7 +33,7 @@ fn duration(r: &mut Reader<'_>, lease: &LeaseConfig) {
     }
 }
 
-/// Checks that take so long that nobody means it.
+/// Warns about very slow health checks.
 fn checks(r: &mut Reader<'_>, health: &HealthConfig) {
     const LONG: Duration = Duration::from_secs(30);
     let longest = by_check(health);
@@ -50,7 +50,7 @@ fn checks(r: &mut Reader<'_>, health: &HealthConfig) {
     }
 }
 
-/// A third of the hold time is the longest there is.
+/// Warns if the keepalive interval is capped at a third of the hold time.
 fn keepalive(r: &mut Reader<'_>, bgp: &BgpConfig) {
     let longest = bgp.hold_time / 3;
     if bgp.keepalive > longest && !longest.is_zero() {
@@ -63,7 +63,7 @@ fn keepalive(r: &mut Reader<'_>, bgp: &BgpConfig) {
     }
 }
 
-/// BFD that is slower than the hold time.
+/// Warns if BFD is slower than the hold timer.
 fn bfd(r: &mut Reader<'_>, peer: &PeerSettings, hold: Duration) {
     let Some(bfd) = peer.bfd.filter(|_| !hold.is_zero()) else { return };
     let multiplier = u32::from(bfd.multiplier);
@@ -82,14 +82,14 @@ fn bfd(r: &mut Reader<'_>, peer: &PeerSettings, hold: Duration) {
     }
 }
 
-/// Where BFD most likely was given.
+/// The option that most likely configured BFD.
 fn spec_of_bfd(r: &Reader<'_>) -> &'static Spec {
     if r.is_default(&BGP_PEER_OPTIONS) { &BGP_PEERS } else { &BGP_PEER_OPTIONS }
 }
 
-/// A silent uplink is noticed by BFD or the hold timer: one far longer than the lease is in the way of the lease.
+/// Warns if BFD or the hold timer takes much longer than the lease duration to detect a silent uplink failure.
 fn hold(r: &mut Reader<'_>, config: &Config, lease: &LeaseConfig) {
-    /// A hold time up to so many lease durations is not worth a word.
+    /// Detection times up to this many lease durations cause no warning.
     const FAR: u32 = 2;
     if r.is_default(&HOLD_TIME) && r.is_default(&LEASE_DURATION) {
         return;

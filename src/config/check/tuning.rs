@@ -19,19 +19,19 @@ use crate::config::{Attributes, BfdSettings, Hops, PeerHost, PeerSettings, Place
 use crate::vip::Vip;
 use crate::wire::bgp::Communities;
 
-/// Whom an item is for; the later ones say more, and count before the earlier ones, key by key.
+/// The target of an item. Later variants are more specific and take precedence, key by key.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Selector<T> {
     All,
     Host(T),
-    /// The peer with this port, where several have the address.
+    /// Distinguishes peers that share an address.
     Port(T, u16),
 }
 
-/// The items of an option by selector; `None` where anything is wrong with them.
+/// The items of an option, by selector.
 type Selected<'a, T> = BTreeMap<Selector<T>, Item<'a>>;
 
-/// The peers with what is set for each; `None` where anything is wrong.
+/// Applies the per-peer options. `None` on error.
 pub(super) fn peers(
     r: &mut Reader<'_>,
     peers: Option<Vec<PeerSettings>>,
@@ -72,7 +72,7 @@ pub(super) fn peers(
     good.then_some(peers)
 }
 
-/// The items for peers that are there. With a provider peers come and go: one that is not there is no mistake.
+/// Keeps the items that select a current peer. A provider's peers can change, so a missing one is only a warning.
 fn present<'a>(
     r: &mut Reader<'_>,
     mut items: Selected<'a, PeerHost>,
@@ -92,7 +92,7 @@ fn names(peers: &[PeerSettings]) -> String {
     peers.iter().map(PeerSettings::name).collect::<Vec<_>>().join(", ")
 }
 
-/// What is set for a peer, and where in a file that stands: what an item says counts before what the file does.
+/// A peer's settings and their file locations. `--bgpPeerOptions` takes precedence over the file.
 fn of_peer<'a>(
     peer: &PeerSettings,
     filed: &'a [FilePeer],
@@ -111,7 +111,7 @@ fn of_peer<'a>(
     settings.into_values().collect()
 }
 
-/// Puts a setting upon a peer, and says what is wrong with it; whether nothing is.
+/// Applies a setting to a peer and reports any error. Returns whether it succeeded.
 fn put(r: &mut Reader<'_>, peer: &mut PeerSettings, setting: Setting, place: Option<&Place>, vips: &[Vip]) -> bool {
     let label = format!("{}: ", peer.name());
     let (subject, label) = match place {
@@ -127,7 +127,7 @@ fn put(r: &mut Reader<'_>, peer: &mut PeerSettings, setting: Setting, place: Opt
     }
 }
 
-/// Whether no two peers at one address have BFD, which knows no port of theirs.
+/// Checks that at most one peer per address uses BFD, which cannot distinguish BGP ports.
 fn is_bfd_clear(r: &mut Reader<'_>, peers: &[PeerSettings]) -> bool {
     let mut good = true;
     for (n, peer) in peers.iter().enumerate().filter(|(_, peer)| peer.bfd.is_some()) {
@@ -142,17 +142,17 @@ fn is_bfd_clear(r: &mut Reader<'_>, peers: &[PeerSettings]) -> bool {
     good
 }
 
-/// What is set for virtual IPs.
+/// The per-VIP options.
 pub(super) struct VipOptions {
-    /// What each has that has anything.
+    /// The route attributes of the VIPs that set any.
     pub attributes: BTreeMap<Vip, Attributes>,
-    /// The lease of each that has one of its own, by name.
+    /// The names of per-VIP leases.
     pub leases: BTreeMap<Vip, String>,
-    /// The same, as it was given.
+    /// The settings as they were specified, for warnings.
     pub groups: Vec<Group<'static>>,
 }
 
-/// What each virtual IP has; `None` where anything is wrong.
+/// Resolves the per-VIP options. `None` on error.
 pub(super) fn vips(r: &mut Reader<'_>, vips: Option<&[Vip]>) -> Option<VipOptions> {
     let items = read(r, &VIP_OPTIONS, Of::Vips, vip_selector);
     let vips = vips?;
@@ -161,7 +161,7 @@ pub(super) fn vips(r: &mut Reader<'_>, vips: Option<&[Vip]>) -> Option<VipOption
         let is_one = vips.iter().any(|vip| matches!(selector, Selector::Host(host) if host == vip));
         (is_one || *selector == Selector::All, format!("is not a configured VIP; the VIPs are {}", names.join(", ")))
     })?;
-    // There may be thousands.
+    // Use a set, because there may be thousands of VIPs.
     let all: BTreeSet<Vip> = vips.iter().copied().collect();
     let filed = r.raw.file().map(|file| file.vips.as_slice()).unwrap_or_default();
     let used = filed.iter().filter(|own| all.contains(&own.vip));
@@ -191,7 +191,7 @@ pub(super) fn vips(r: &mut Reader<'_>, vips: Option<&[Vip]>) -> Option<VipOption
     Some(VipOptions { attributes, leases, groups })
 }
 
-/// Refuses attributes that a message has no room for. Each alone fits.
+/// Rejects peer and VIP communities that fit in an UPDATE separately but not together.
 pub(super) fn fit(r: &mut Reader<'_>, peers: &[PeerSettings], vips: &BTreeMap<Vip, Attributes>) -> Option<()> {
     for peer in peers {
         for (vip, attributes) in vips {
@@ -207,7 +207,7 @@ pub(super) fn fit(r: &mut Reader<'_>, peers: &[PeerSettings], vips: &BTreeMap<Vi
     Some(())
 }
 
-/// The items of an option, and all that is wrong with them.
+/// Parses an option's items and reports all errors.
 fn read<'a, T: Ord>(
     r: &mut Reader<'a>,
     spec: &'static Spec,
@@ -234,7 +234,7 @@ fn read<'a, T: Ord>(
     good.then_some(selected)
 }
 
-/// The items again, if all selectors are known; `is_known` says it of one, with what to say if it is not.
+/// Returns the items if every selector matches. `is_known` tests one selector and supplies its error text.
 fn known<'a, T: Ord>(
     r: &mut Reader<'a>,
     spec: &'static Spec,
@@ -282,7 +282,7 @@ fn selects(selector: &Selector<PeerHost>, peer: &PeerSettings) -> bool {
     }
 }
 
-/// Puts a setting upon a peer; `Ok(false)`: it is wrong, and that is said.
+/// Applies a setting to a peer. `Ok(false)` means that an error has already been reported.
 fn apply(
     r: &mut Reader<'_>,
     (subject, label): (&str, &str),
@@ -294,7 +294,7 @@ fn apply(
         return Ok(true);
     }
     match setting {
-        // Taken above, or no peer's.
+        // Handled above, or not a peer setting.
         Setting::Communities(_)
         | Setting::Med(_)
         | Setting::LocalPref(_)

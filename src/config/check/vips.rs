@@ -10,8 +10,7 @@ use crate::config::scalar::{is_host_name, listed};
 use crate::config::{DnsMode, NamesConfig, Origin, before_colon};
 use crate::vip::Vip;
 
-/// The virtual IPs, at least one unless names lead to them that are not known yet, and those names; `None` where anything is
-/// wrong with them.
+/// The VIPs (`None` on error) and the VIP host names. The list is empty only while names are unresolved.
 pub(super) fn vips(r: &mut Reader<'_>) -> (Option<Vec<Vip>>, Option<NamesConfig>) {
     let by_dhcp = r.switch(&DDNS) == Some(true);
     let mode = mode(r, by_dhcp);
@@ -22,7 +21,7 @@ pub(super) fn vips(r: &mut Reader<'_>) -> (Option<Vec<Vip>>, Option<NamesConfig>
     let names: Vec<String> = names.map(str::to_lowercase).collect();
     let mut all: Vec<String> = addresses.into_iter().map(str::to_owned).collect();
     for address in names.iter().filter_map(|name| r.facts.names.get(name)).flatten().map(IpAddr::to_string) {
-        // Two names may lead to one, and to one that is given too.
+        // A name may resolve to an address that is already listed.
         if !all.contains(&address) {
             all.push(address);
         }
@@ -36,7 +35,7 @@ pub(super) fn vips(r: &mut Reader<'_>) -> (Option<Vec<Vip>>, Option<NamesConfig>
     (vips.filter(|_| mode.is_some()), names)
 }
 
-/// Which addresses of names count; by DHCP none is the first.
+/// Which addresses of a host name to use. With DHCP, `first` means IPv4.
 fn mode(r: &mut Reader<'_>, by_dhcp: bool) -> Option<DnsMode> {
     let of_dns = read_mode(r, &DNS_MODE);
     let of_dhcp = r.text(&DHCP_MODE).map(|_| read_mode(r, &DHCP_MODE));
@@ -62,20 +61,20 @@ fn read_mode(r: &mut Reader<'_>, spec: &'static Spec) -> Option<DnsMode> {
     }
 }
 
-/// Whether this is one of them.
+/// Whether `address` is a configured VIP.
 pub(super) fn is_one(r: &Reader<'_>, address: IpAddr) -> bool {
     let given = [&ADDRESS, &VIP].map(|spec| r.text(spec).unwrap_or_default());
     given.into_iter().flat_map(listed).any(|entry| vip(entry) == Ok(Vip::new(address)))
 }
 
-/// Those that another process looks after: here they only say what no Service can have.
+/// The control-plane VIPs that another process manages. Services must not use them.
 pub(super) fn of_others(r: &mut Reader<'_>) -> Vec<IpAddr> {
     let mut addresses = Vec::new();
     for spec in [&ADDRESS, &VIP] {
         for entry in r.text(spec).into_iter().flat_map(listed) {
             match vip(entry) {
                 Ok(vip) => addresses.push(vip.address()),
-                // It may be a peer with its password.
+                // Do not quote the value, which may be a peer with a password.
                 Err(_) => r.warn(
                     spec,
                     "contains an invalid IP address; without --controlplane, it lists the addresses that \
@@ -87,7 +86,7 @@ pub(super) fn of_others(r: &mut Reader<'_>) -> Vec<IpAddr> {
     addresses
 }
 
-/// Whether it is to be looked up; what is nearly an address is none.
+/// Whether `entry` is a host name rather than a possibly malformed address.
 pub(crate) fn is_name(entry: &str) -> bool {
     let is_like_an_address = entry.contains([':', '/']) || !entry.bytes().any(|b| b.is_ascii_alphabetic());
     !is_like_an_address && is_host_name(entry)
@@ -116,13 +115,13 @@ fn read(r: &mut Reader<'_>, spec: &'static Spec, entries: &[String], has_names: 
     (good && (has_names || !vips.is_empty())).then_some(vips)
 }
 
-/// The address that stands in brackets or before a port.
+/// Parses an address that has brackets or a port.
 fn adorned(text: &str) -> Option<IpAddr> {
     let in_brackets = || text.strip_prefix('[')?.strip_suffix(']')?.parse().ok();
     text.parse().map(|at: SocketAddr| at.ip()).ok().or_else(in_brackets)
 }
 
-/// What is no virtual IP, as far as it looks like an address: it may be a peer with its password.
+/// Quotes only the address-like part of an invalid VIP, which may be a peer with a password.
 fn shown(entry: &str) -> String {
     let (address, _) = entry.split_once('/').filter(|(_, mask)| is_ipv6_group(mask)).unwrap_or((entry, ""));
     if address.parse::<IpAddr>().is_ok() || adorned(address).is_some() {
@@ -137,7 +136,7 @@ fn shown(entry: &str) -> String {
 /// The option the addresses are read from.
 fn source<'a>(r: &mut Reader<'a>) -> Option<(&'static Spec, &'a str)> {
     match (r.text(&ADDRESS), r.text(&VIP)) {
-        // A variable or flag of the older name counts before a file's word.
+        // A legacy variable or flag takes precedence over the file.
         (Some(address), Some(vip)) if is_filed(r, &ADDRESS) && !is_filed(r, &VIP) => {
             if address != vip {
                 let name = r.name(&VIP);
@@ -162,7 +161,7 @@ fn is_filed(r: &Reader<'_>, spec: &'static Spec) -> bool {
     matches!(r.raw.get(spec).origin, Origin::File(_))
 }
 
-/// One virtual IP; the error fits after its text.
+/// Parses a VIP. The error text follows the quoted value.
 pub(crate) fn vip(entry: &str) -> Result<Vip, String> {
     let (address, mask) = entry.split_once('/').map_or((entry, None), |(a, m)| (a, Some(m)));
     if let Some(ip) = adorned(address) {
@@ -181,7 +180,7 @@ pub(crate) fn vip(entry: &str) -> Result<Vip, String> {
     }
 }
 
-/// What makes an address unfit as a host on a network, if anything.
+/// The special-purpose class that makes `ip` unusable as a host address, if any.
 pub(super) fn class(ip: IpAddr) -> Option<&'static str> {
     let mapped = matches!(ip, IpAddr::V6(v6) if v6.to_ipv4_mapped().is_some());
     let (link_local, broadcast) = match ip {

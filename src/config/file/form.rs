@@ -4,26 +4,26 @@ use super::tree::{Entry, Node, Value};
 use crate::config::items::{NEAR, distance};
 use crate::config::scalar::decimal;
 
-/// The form of a value.
+/// The type of a value.
 #[derive(Clone, Copy)]
 pub(super) enum Form {
     /// `true` or `false`, without quotes.
     Switch,
-    /// A number of decimal digits, in quotes or not.
+    /// A decimal number, optionally quoted.
     Number { from: u64, to: u64 },
-    /// Such a number, or this word.
+    /// A decimal number or the keyword `word`.
     NumberOr { from: u64, to: u64, word: &'static str },
-    /// Text; what YAML takes for something else stands in quotes.
+    /// A string. It must be quoted if YAML would read it as another type.
     Text,
     /// Text that is never shown.
     Secret,
-    /// One of these words.
+    /// One of these keywords.
     Word(&'static [&'static str]),
-    /// A list; with `alone` one value may stand for a list of one.
+    /// A list. With `alone`, a scalar is accepted as a list of one.
     List { of: &'static Form, least: usize, alone: bool },
-    /// A list of what is merged over other values: nothing is required there, and `null` takes away what is there.
+    /// A list of merge patches, in which no key is required and `null` deletes a value.
     Patches(&'static Form),
-    /// Either of two forms, told apart by whether it is a mapping.
+    /// A string or the given mapping.
     TextOr(&'static Form),
     /// A mapping with these keys and no others.
     Keys(&'static [&'static [Field]]),
@@ -36,7 +36,7 @@ pub(super) struct Field {
     pub key: &'static str,
     pub form: Form,
     pub target: Target,
-    /// What it is for, one line. Empty where that is what its option or setting says.
+    /// A one-line description. If empty, that of the option or setting is used.
     pub help: &'static str,
     pub required: bool,
 }
@@ -44,30 +44,30 @@ pub(super) struct Field {
 /// What a key sets.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Target {
-    /// The option of this flag.
+    /// The option with this flag name.
     Option(&'static str),
-    /// The key of this name of `--bgpPeerOptions` and `--vipOptions`.
+    /// This key of `--bgpPeerOptions` or `--vipOptions`.
     Setting(&'static str),
-    /// Something of its own.
+    /// A section, or a key with custom handling.
     Own,
 }
 
-/// Something wrong with a value, or with a key of it.
+/// A type error in a value or one of its keys.
 pub(super) struct Misfit<'a> {
-    /// Where; of a key its own place.
+    /// The location of the error, unless `key` is set.
     pub node: &'a Node,
     pub key: Option<&'a Entry>,
     pub text: String,
 }
 
 impl Form {
-    /// The keys, where it is a mapping of known ones.
+    /// The fields of a `Keys` mapping. Empty for other types.
     pub(super) fn fields(&self) -> impl Iterator<Item = &'static Field> {
         let groups: &'static [&'static [Field]] = if let Self::Keys(groups) = self { groups } else { &[] };
         groups.iter().flat_map(|group| group.iter())
     }
 
-    /// All that is wrong with a value. In a `patch` nothing is required, and `null` takes away what is there.
+    /// Collects all type errors. In a `patch`, no key is required and `null` is allowed.
     pub(super) fn check<'a>(&self, node: &'a Node, patch: bool, found: &mut Vec<Misfit<'a>>) {
         let mut misfit = |text: String| found.push(Misfit { node, key: None, text });
         match (self, &node.value) {
@@ -115,7 +115,7 @@ impl Form {
         }
     }
 
-    /// What to say behind "unknown key".
+    /// The hint that follows "unknown key".
     fn suggestion(&self, key: &str) -> String {
         let keys: Vec<&str> = self.fields().map(|field| field.key).collect();
         let same = keys.iter().find(|known| known.eq_ignore_ascii_case(key));
@@ -126,7 +126,7 @@ impl Form {
         }
     }
 
-    /// What is wrong with a single value, if anything.
+    /// The type error in a scalar, if any.
     fn misfit(&self, text: &str, quoted: bool) -> Option<String> {
         let expected = || self.expected();
         let unless = |fits: bool| (!fits).then(|| format!("{} is not valid; expected {}", shown(text), expected()));
@@ -152,7 +152,7 @@ impl Form {
         }
     }
 
-    /// What is expected, in words.
+    /// Describes the type for error messages.
     pub(super) fn expected(&self) -> String {
         match self {
             Self::Switch => "true or false".to_owned(),
@@ -174,7 +174,7 @@ impl Form {
     }
 }
 
-/// A value that is wrong; not where it may be part of a password.
+/// Quotes an invalid value, unless it may contain a password.
 fn shown(text: &str) -> String {
     let is_word = text.len() <= 40 && !text.contains([':', ',', ' ']);
     if is_word { format!("{text:?}") } else { "the value (not shown)".to_owned() }
@@ -188,7 +188,7 @@ fn is_number(text: &str, from: u64, to: u64) -> bool {
     decimal(text).is_some_and(|number| (from..=to).contains(&number))
 }
 
-/// What YAML 1.2's core schema takes a plain word for, if not for text.
+/// The non-string type of a plain scalar under the YAML 1.2 core schema, if any.
 fn not_text(text: &str) -> Option<&'static str> {
     let digits = text.trim_start_matches(['+', '-', '.']);
     let is_number = digits.starts_with(|c: char| c.is_ascii_digit())

@@ -3,7 +3,7 @@
 use super::form::{Field, Form, Target};
 use super::typed::ROOT;
 
-/// A row each of the table in `docs/configuration.md`.
+/// The rows of the table in `docs/configuration.md`.
 pub(in crate::config) fn rows() -> impl Iterator<Item = String> {
     let mut all = Vec::new();
     add(&ROOT, "", &mut all);
@@ -15,7 +15,7 @@ fn add(form: &Form, before: &str, rows: &mut Vec<String>) {
         let key = format!("{before}{}", field.key);
         rows.push(format!("| `{key}` | {} | {} |\n", kind(&field.form), what(field)));
         match field.form {
-            // What an override may say is what stands above.
+            // An override's other keys are already listed.
             Form::Patches(of) => {
                 for field in of.fields().filter(|field| matches!(field.key, "nodes" | "nodeSelector")) {
                     rows.push(format!("| `{key}[].{}` | {} | {} |\n", field.key, kind(&field.form), what(field)));
@@ -25,7 +25,7 @@ fn add(form: &Form, before: &str, rows: &mut Vec<String>) {
                 let of = if let Form::TextOr(mapping) = of { mapping } else { of };
                 add(of, &format!("{key}[]."), rows);
             }
-            // They are the peers' keys.
+            // These keys are listed under the peers.
             Form::Keys(_) if field.key == "peerDefaults" => {}
             of => add(&of, &format!("{key}."), rows),
         }
@@ -45,7 +45,7 @@ fn kind(form: &Form) -> String {
     }
 }
 
-/// What a key is for: in a word, the option it stands for.
+/// The key's description, or the name of its equivalent option.
 fn what(field: &Field) -> String {
     match field.target {
         _ if !field.help.is_empty() => field.help.to_owned(),

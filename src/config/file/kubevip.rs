@@ -1,7 +1,7 @@
 //! kube-vip's file formats: `start -c` from v0.1 and v0.3, and the current `--config-file`.
 //!
-//! Keys are matched as Go's JSON decoder does, without regard to case. What the oldest releases called otherwise is
-//! known too. Unlike in kube-vip every key counts, and what is not known is said instead of being dropped.
+//! Keys are case-insensitive, as in Go's JSON decoder, and legacy names are accepted. Unlike kube-vip, vipcast applies
+//! every supported key and warns about unknown ones.
 
 mod keys;
 
@@ -21,13 +21,13 @@ use crate::config::scalar::{decimal, go_bool, host_port, is_interface_name};
 use crate::config::{BfdSettings, Hops, PeerHost, PeerSettings};
 use keys::{Key, Means, PEER, TOP};
 
-/// The node's name, where the file says it.
+/// The node name, if the file sets it.
 pub(super) fn node_name(root: &Node) -> Option<&Node> {
     let is_name = |entry: &&Entry| ["nodename", "leasenodename"].contains(&entry.key.to_lowercase().as_str());
     root.entries().iter().find(is_name).map(|entry| &entry.value)
 }
 
-/// The words of a file.
+/// Converts a file to option values.
 pub(super) fn words(root: &Node, file: &Source) -> FileWords {
     let mut words = FileWords::default();
     section(root, TOP, file, &mut words);
@@ -35,7 +35,7 @@ pub(super) fn words(root: &Node, file: &Source) -> FileWords {
     words
 }
 
-/// Takes the keys of a mapping by their table.
+/// Converts a mapping using the table `keys`.
 fn section(node: &Node, keys: &'static [Key], file: &Source, words: &mut FileWords) {
     if !matches!(node.value, Value::Map(_)) {
         if !matches!(node.value, Value::Null) {
@@ -97,7 +97,7 @@ fn take(key: &'static Key, entry: &Entry, file: &Source, words: &mut FileWords) 
     }
 }
 
-/// Takes a value, or the values of a list, as the option's text.
+/// Sets an option from a scalar or a list.
 fn option(spec: &'static Spec, value: &Node, file: &Source, words: &mut FileWords) {
     let place = file.place(value);
     match &value.value {
@@ -118,13 +118,13 @@ fn option(spec: &'static Spec, value: &Node, file: &Source, words: &mut FileWord
     }
 }
 
-/// Whether it is the zero that Go has where nothing is said: `sample config` prints all of its numbers. Level 0 of the
-/// log is the default too.
+/// Whether the value is Go's zero value for an unset number, which `sample config` prints. Log level 0 is also the
+/// default.
 fn is_unsaid(spec: &Spec, text: &str) -> bool {
     text == "0" && matches!(spec.value, "PORT" | "AS" | "SECONDS" | "CHECKS" | "NUMBER")
 }
 
-/// The words that YAML 1.1, which kube-vip's library reads, takes for booleans where they stand in no quotes.
+/// Normalizes the unquoted booleans of YAML 1.1, which kube-vip's parser accepts.
 fn word<'a>(spec: &Spec, text: &'a str, quoted: bool) -> &'a str {
     match text {
         "yes" | "Yes" | "YES" | "on" | "On" | "ON" | "y" | "Y" if spec.kind == Kind::Switch && !quoted => "true",
@@ -133,7 +133,7 @@ fn word<'a>(spec: &Spec, text: &'a str, quoted: bool) -> &'a str {
     }
 }
 
-/// A value of a mapping, found as kube-vip finds it.
+/// Looks up a key case-insensitively, as kube-vip does.
 fn value<'a>(node: &'a Node, name: &str) -> Option<&'a Node> {
     node.entries().iter().find(|entry| entry.key.eq_ignore_ascii_case(name)).map(|entry| &entry.value)
 }
@@ -146,13 +146,13 @@ fn scalar<'a>(node: &'a Node, name: &str) -> Option<(&'a str, &'a Node)> {
     }
 }
 
-/// `singleNode: true` meant in all eras that no other node is asked: no raft, and no lease though one is configured.
+/// In all kube-vip versions, `singleNode: true` disables both Raft and any configured lease.
 fn single_node(root: &Node, file: &Source, words: &mut FileWords) {
     let Some((text, node)) = scalar(root, "singleNode") else { return };
     if go_bool(word(&LEADER_ELECTION, text, false)) != Some(true) {
         return;
     }
-    // In one LAN these elect among themselves.
+    // Such a file would use the member election, which needs no further setting.
     let are_members = value(root, "remotePeers").is_some() && value(root, "enableBGP").is_none();
     let instead = if are_members { "" } else { " and set enableLeaderElection: true" };
     words.warn(
@@ -169,14 +169,14 @@ fn name_of_raft(key: &Key) -> &'static str {
     if key.name == "localPeer" { "vip_localpeer" } else { "vip_peers" }
 }
 
-/// Raft's peers, `id:address:port`, as the variables of that time had them.
+/// Converts Raft peers to the `id:address:port` form of the legacy variables.
 fn raft_peers(variable: &str, value: &Node, file: &Source, words: &mut FileWords) {
     let items = if let Value::List(items) = &value.value { items } else { std::slice::from_ref(value) };
     let text = |item: &Node| match &item.value {
         Value::Scalar { text, .. } => text.clone(),
         _ => ["id", "address", "port"].map(|key| scalar(item, key).map_or("", |(text, _)| text)).join(":"),
     };
-    // A peer without name and address is what Go has where there is none.
+    // A peer without a name and address is Go's zero value.
     let all: Vec<String> = items.iter().map(text).filter(|text| !matches!(text.as_str(), "" | "::" | "::0")).collect();
     match named(variable) {
         _ if all.is_empty() => {}
@@ -185,13 +185,14 @@ fn raft_peers(variable: &str, value: &Node, file: &Source, words: &mut FileWords
     }
 }
 
-/// Load balancers, each port as `--loadBalancers` has it. Today's file lists ports, the first releases' had one each.
+/// Converts each load balancer port to `--loadBalancers` syntax. Current files list several ports; legacy files have
+/// one.
 fn balancers(list: &Node, file: &Source, words: &mut FileWords) {
     if !matches!(list.value, Value::List(_) | Value::Null) {
         words.mistake(&file.place(list), "is not a list; expected a list of load balancers, such as [{port: 8443}]");
     }
     let text = |node, key| scalar(node, key).map_or("", |(text, _)| text);
-    // Where members are the backends.
+    // The backend port used if the members are the backends.
     let mut members_port = None;
     let mut copied_bytes = 0;
     for item in list.items() {
@@ -226,7 +227,7 @@ fn balancers(list: &Node, file: &Source, words: &mut FileWords) {
     }
 }
 
-/// A backend as `HOST:PORT`. In the first releases one of `type: http` had a URL in place of an address.
+/// A backend as `HOST:PORT`. Legacy `type: http` backends have a URL instead of an address.
 fn server(backend: &Node, file: &Source, words: &mut FileWords) -> String {
     section(backend, keys::BACKEND, file, words);
     let text = |key| scalar(backend, key).map_or("", |(text, _)| text);
@@ -245,7 +246,7 @@ fn server(backend: &Node, file: &Source, words: &mut FileWords) -> String {
     if has_port { place.to_owned() } else { format!("{place}:80") }
 }
 
-/// The peer that has options of its own, with its port, which they have in the address.
+/// Converts the `--peerAddress` peer, appending its port to the address.
 fn single_peer(value: &Node, file: &Source, words: &mut FileWords) {
     section(value, keys::SINGLE_PEER, file, words);
     let (Some((address, node)), Some((port, _))) = (scalar(value, "address"), scalar(value, "port")) else { return };
@@ -369,7 +370,7 @@ impl PeerReader<'_> {
 
     fn bfd(&mut self) -> Option<BfdSettings> {
         let (_, node) = scalar(self.node, "bfdEnabled")?;
-        // Zero is what Go has where nothing is said.
+        // Zero is Go's value for an unset field.
         let part = |key: &str| scalar(self.node, key).map_or("", |(text, _)| text.trim_start_matches('0'));
         let parts = ["bfdReceiveInterval", "bfdTransmitInterval", "bfdDetectMultiplier"].map(part).join(";");
         let enabled = scalar(self.node, "bfdEnabled").map_or("", |(text, _)| text);

@@ -5,16 +5,16 @@ use std::sync::Arc;
 
 use super::tree::{Entry, Node, Position};
 
-/// A place in a configuration file, as every message about the file names it. Never holds the text that stands there.
+/// A location in a configuration file, for messages. Never contains the value at that location.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Place {
-    /// The file, as it was named.
+    /// The file name as given.
     pub file: Arc<str>,
     /// The line, from 1.
     pub line: usize,
     /// The column, in characters from 1.
     pub column: usize,
-    /// The way to the key, as in `bgp.peers[0].as`; empty for the file itself.
+    /// The key path, such as `bgp.peers[0].as`. Empty for the root.
     pub key: String,
 }
 
@@ -35,7 +35,7 @@ impl Source {
         self.at(node.at, &node.path)
     }
 
-    /// The place of a key, not of its value.
+    /// The location of a key rather than its value.
     pub(super) fn key(&self, entry: &Entry) -> Place {
         self.at(entry.at, &entry.value.path)
     }

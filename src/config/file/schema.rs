@@ -24,7 +24,7 @@ pub fn schema() -> String {
     text
 }
 
-/// A mapping with known keys. In a `patch` nothing is required, and `null` takes a value away.
+/// The schema of a mapping. In a `patch`, no key is required and `null` deletes a value.
 fn object(form: &Form, patch: bool) -> Value {
     let mut properties = Map::new();
     for field in form.fields() {
@@ -70,7 +70,7 @@ fn of(form: &Form, patch: bool) -> Value {
     }
 }
 
-/// What a key is for: its own line, or that of the option or setting it stands for.
+/// The key's description, falling back to that of its option or setting.
 fn describe(field: &Field) -> String {
     match field.target {
         _ if !field.help.is_empty() => field.help.to_owned(),

@@ -1,7 +1,7 @@
 //! Parses YAML into a tree with source locations.
 //!
-//! YAML is what the parser takes as YAML 1.2, of which JSON is a part. What is hostile is refused before it costs
-//! anything: by size, by depth, and by the number of nodes and bytes that aliases stand for.
+//! The parser accepts YAML 1.2, which includes JSON. Limits on size, depth and alias expansion reject malicious input
+//! before it consumes resources.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -10,9 +10,9 @@ use granit_parser::{ErrorKind, Event, Options, Parser, ScalarStyle, ScanError, S
 
 /// The largest file, in bytes; a ConfigMap can hold no more.
 pub(super) const MAX_SIZE: usize = 1 << 20;
-/// How deep lists and mappings may stand in each other. Our own form needs seven.
+/// The maximum nesting depth. vipcast's format needs seven levels.
 const MAX_DEPTH: usize = 32;
-/// How many values and keys there may be, those that aliases stand for and anchors keep included.
+/// The maximum number of keys and values, including the copies made for anchors and aliases.
 const MAX_NODES: usize = 20_000;
 /// The most text, in bytes, that anchors, aliases or shared defaults may copy.
 pub(super) const MAX_EXPANSION: usize = 4 << 20;
@@ -30,22 +30,22 @@ pub(super) struct Position {
 #[derive(Clone)]
 pub(super) struct Node {
     pub at: Position,
-    /// The way to it, as in `bgp.peers[0].as`; empty for the document.
+    /// The key path, such as `bgp.peers[0].as`. Empty for the root.
     pub path: String,
     pub value: Value,
 }
 
 #[derive(Clone)]
 pub(super) enum Value {
-    /// What stands in no quotes and is empty, `~` or `null`.
+    /// An unquoted scalar that is empty, `~` or `null`.
     Null,
-    /// One value, and whether it stands in quotes or as a block, which makes it text whatever it looks like.
+    /// A scalar. `quoted` is true for quoted and block scalars, which are always strings.
     Scalar {
         text: String,
         quoted: bool,
     },
     List(Vec<Node>),
-    /// In the order of the file; no key is there twice.
+    /// Entries in file order, with unique keys.
     Map(Vec<Entry>),
 }
 
@@ -57,7 +57,7 @@ pub(super) struct Entry {
     pub value: Node,
 }
 
-/// What is wrong with a document, and where.
+/// A parse error and its position.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Fault {
     pub at: Position,
@@ -100,7 +100,7 @@ impl Node {
         }
     }
 
-    /// How many lists and mappings stand in each other here.
+    /// The nesting depth.
     fn depth(&self) -> usize {
         match &self.value {
             Value::Null | Value::Scalar { .. } => 0,
@@ -110,10 +110,10 @@ impl Node {
     }
 }
 
-/// The one document of a file.
+/// Parses a file with a single YAML document.
 ///
 /// # Errors
-/// What is wrong with it: the first thing that ends the reading, or every key that is there twice.
+/// The first fatal error, or all duplicate keys.
 pub(super) fn parse(text: &str) -> Result<Node, Vec<Fault>> {
     if text.len() > MAX_SIZE {
         return Err(vec![fault(Position { line: 1, column: 1 }, "exceeds the size limit of 1 MiB")]);
@@ -138,7 +138,7 @@ fn node(at: Position, value: Value) -> Node {
     Node { at, path: String::new(), value }
 }
 
-/// The tree with the way to each of its values.
+/// Assigns the key path of every node.
 fn named(node: Node, path: String) -> Node {
     let value = match node.value {
         Value::List(items) => {
@@ -162,7 +162,7 @@ fn position(span: &Span) -> Position {
     Position { line: span.start.line(), column: span.start.col() + 1 }
 }
 
-/// The parser's own words have at most one character of the file in them, which is left out too.
+/// Converts a parser error, omitting the one input character that it may quote.
 fn scan_fault(error: &ScanError) -> Fault {
     let at = Position { line: error.marker().line(), column: error.marker().col() + 1 };
     match error.kind() {
@@ -242,7 +242,7 @@ impl Builder {
         self.count(node.size(), at)
     }
 
-    /// Refuses so many levels more.
+    /// Fails if `more` further levels would exceed the depth limit.
     fn shallow(&self, more: usize, at: Position) -> Result<(), Fault> {
         if self.open.len() + more <= MAX_DEPTH {
             return Ok(());
@@ -251,7 +251,7 @@ impl Builder {
     }
 
     fn open(&mut self, node: Node, anchor: usize) -> Result<(), Fault> {
-        // A mapping is no key, and is refused before it is built.
+        // Reject a collection used as a key before building it.
         if self.open.last().is_some_and(|open| open.key.is_none() && matches!(open.node.value, Value::Map(_))) {
             return Err(fault(node.at, "has a key that is a list or a mapping; expected text"));
         }
@@ -260,7 +260,7 @@ impl Builder {
         Ok(())
     }
 
-    /// Puts a complete value where it belongs.
+    /// Adds a complete value to its parent.
     fn add(&mut self, node: Node, anchor: usize) -> Result<(), Fault> {
         self.count(1, node.at)?;
         if anchor != 0 {
@@ -337,7 +337,7 @@ fn no_tag(tagged: bool, at: Position) -> Result<(), Fault> {
 
 fn scalar(text: Cow<'_, str>, style: ScalarStyle, span: &Span) -> Result<Value, Fault> {
     let quoted = style != ScalarStyle::Plain;
-    // Two lines run into one where a colon or its space is missing, and then a password may be part of any value.
+    // A missing colon or space folds two lines together, which could put a password into any value.
     if !quoted && span.start.line() != span.end.line() && !text.is_empty() {
         return Err(fault(
             position(span),
@@ -350,7 +350,7 @@ fn scalar(text: Cow<'_, str>, style: ScalarStyle, span: &Span) -> Result<Value, 
     })
 }
 
-/// A key as messages may show it: where a colon stands without a space behind it, a key has a password in it.
+/// The key, if it is safe to show. A missing space after a colon can make a password part of a key.
 pub(super) fn shown_key(key: &str) -> &str {
     let is_word =
         (1..=63).contains(&key.len()) && key.bytes().all(|b| b.is_ascii_alphanumeric() || b"_-./".contains(&b));

@@ -17,9 +17,9 @@ use crate::config::scalar::{decimal, go_bool, is_interface_name};
 use crate::config::settings::{KEYS, Setting};
 use crate::config::{Hops, PeerHost, PeerSettings};
 
-/// What our form is recognised by.
+/// The `apiVersion` of vipcast's format.
 pub(super) const API_VERSION: &str = "vipcast.io/v1alpha1";
-/// The only kind there is.
+/// The only supported `kind`.
 pub(super) const KIND: &str = "Config";
 
 const fn field(key: &'static str, form: Form, target: Target, help: &'static str) -> Field {
@@ -56,11 +56,11 @@ const FAMILIES: Form = Form::List { of: &Form::Word(&["ipv4", "ipv6"]), least: 1
 
 /// The whole document.
 pub(super) static ROOT: Form = Form::Keys(&[HEAD, SECTIONS, OVERRIDES]);
-/// What is set for a virtual IP, for a peer, and for BFD with it.
+/// The mappings for a VIP, a peer and its BFD session.
 static OF_VIP: Form = Form::Keys(&[VIP, ATTRIBUTES]);
 static OF_PEER: Form = Form::Keys(&[PEER, ATTRIBUTES]);
 static OF_BFD: Form = Form::Keys(&[BFD]);
-/// What an override may say.
+/// The mapping for an override.
 static OVERRIDE: Form = Form::Keys(&[WHOM, SECTIONS]);
 
 static HEAD: &[Field] = &[
@@ -250,7 +250,7 @@ static LOGS: &[Field] = &[
     option("format", Form::Word(&["text", "json"]), "logFormat"),
 ];
 
-/// The words of a document whose form is right, its overrides applied.
+/// Converts a type-checked document, with its overrides applied, to option values.
 pub(super) fn words(root: &Node, file: &Source) -> FileWords {
     let mut words = FileWords::default();
     walk(&ROOT, root, file, &mut words);
@@ -297,7 +297,7 @@ fn text(node: &Node) -> &str {
     if let Value::Scalar { text, .. } = &node.value { text } else { "" }
 }
 
-/// One text for a value: a boolean as Go has it, a list's members with spaces between.
+/// The text of a scalar, or the items of a list joined by spaces.
 fn joined(node: &Node) -> String {
     match &node.value {
         Value::List(items) => items.iter().map(text).collect::<Vec<_>>().join(" "),
@@ -309,7 +309,7 @@ fn is_off(node: &Node) -> bool {
     go_bool(text(node)) == Some(false)
 }
 
-/// Takes the keys that are options, in all sections.
+/// Recursively converts the keys that map directly to options.
 fn walk(form: &Form, node: &Node, file: &Source, words: &mut FileWords) {
     for Entry { key, value, .. } in node.entries() {
         let Some(field) = form.fields().find(|field| field.key == key) else { continue };
@@ -349,7 +349,7 @@ fn vip(node: &Node, file: &Source, words: &mut FileWords) {
     }
 }
 
-/// The settings of a peer or a virtual IP, each with its place; mistakes go to the words.
+/// The settings of a peer or VIP with their locations. Errors are recorded in `words`.
 fn settings(
     form: &'static Form,
     node: &Node,
@@ -387,7 +387,7 @@ fn peers(bgp: &Node, file: &Source, words: &mut FileWords) {
     words.peers = Some((file.place(list), peers));
 }
 
-/// What a peer says over what all say; it has one password, wherever that is from.
+/// Merges a peer over the defaults. Either of its password keys replaces both default ones.
 fn over(defaults: &Node, item: &Node) -> Node {
     let mut defaults = defaults.clone();
     if let (Value::Map(entries), true) =
@@ -436,7 +436,7 @@ fn host(node: &Node, file: &Source, words: &mut FileWords) -> Option<PeerHost> {
     match (node.get("address"), node.get("interface")) {
         (Some(address), None) => {
             let ip = text(address).parse();
-            // Not shown: a peer of kube-vip's text form has its password behind the address.
+            // Do not quote the value: in kube-vip's peer syntax, a password follows the address.
             ip.map(PeerHost::Address)
                 .map_err(|_| {
                     words

@@ -8,30 +8,30 @@ use crate::config::Finding;
 use crate::config::options::Spec;
 use crate::config::settings::Setting;
 
-/// A file's words, each with its place, and what the words of a command line have no room for.
+/// A file's option values with their locations, and its structured settings.
 #[derive(Clone, Default)]
 pub struct FileWords {
     words: BTreeMap<&'static str, (String, Place)>,
-    /// The peers, and where their list stands; `None`: the file names none in this form.
+    /// The structured peer list and its location, if the file has one.
     pub(in crate::config) peers: Option<(Place, Vec<FilePeer>)>,
-    /// What single virtual IPs are announced with.
+    /// The per-VIP settings.
     pub(in crate::config) vips: Vec<FileVip>,
-    /// Whether something of it hangs on this node's labels, and whether they are not known yet.
+    /// Whether an override selects Node labels. `awaits_labels` is then true until they are known.
     pub(in crate::config) depends_on_labels: bool,
     pub(in crate::config) awaits_labels: bool,
-    /// What is wrong with the file, and where.
+    /// The errors and their locations.
     pub(super) mistakes: Vec<(Place, String)>,
-    /// What is odd about it.
+    /// The warnings and their locations.
     pub(super) warnings: Vec<(Place, String)>,
 }
 
 impl FileWords {
-    /// Takes the text of an option; of several the last counts.
+    /// Sets an option, replacing any previous value.
     pub(super) fn set(&mut self, spec: &'static Spec, text: impl Into<String>, place: Place) {
         self.words.insert(spec.flag, (text.into(), place));
     }
 
-    /// Takes it where the file has not said it yet.
+    /// Sets an option unless the file already has.
     pub(super) fn set_if_absent(&mut self, spec: &'static Spec, text: impl Into<String>, place: Place) {
         self.words.entry(spec.flag).or_insert_with(|| (text.into(), place));
     }
@@ -58,7 +58,7 @@ impl FileWords {
         list.push_str(text);
     }
 
-    /// Keeps a mistake, once: what all peers have is read with each of them.
+    /// Records an error only once, although the peer defaults are validated with every peer.
     pub(super) fn mistake(&mut self, place: &Place, text: impl Into<String>) {
         let mistake = (place.clone(), text.into());
         if !self.mistakes.contains(&mistake) {
@@ -70,17 +70,17 @@ impl FileWords {
         self.warnings.push((place.clone(), text.into()));
     }
 
-    /// What is wrong with the file.
+    /// The file's errors.
     pub(in crate::config) fn mistakes(&self) -> Vec<Finding> {
         self.mistakes.iter().map(finding).collect()
     }
 
-    /// What is odd about it.
+    /// The file's warnings.
     pub(in crate::config) fn warnings(&self) -> Vec<Finding> {
         self.warnings.iter().map(finding).collect()
     }
 
-    /// The text of an option that is not empty, and its place.
+    /// An option's value and location, unless it is empty.
     pub(in crate::config) fn get(&self, spec: &Spec) -> Option<(&str, &Place)> {
         self.words.get(spec.flag).map(|(text, place)| (text.as_str(), place)).filter(|(text, _)| !text.is_empty())
     }
@@ -94,7 +94,7 @@ impl FileWords {
         })
     }
 
-    /// Whether the file is wrong, so that what it seems not to say may be said there.
+    /// Whether the file has errors, which may hide options that it sets.
     pub(in crate::config) fn is_broken(&self) -> bool {
         !self.mistakes.is_empty()
     }

@@ -2,7 +2,7 @@
 
 use super::options;
 
-/// Why what a Service's address is for on the way out has no effect.
+/// Why the egress options have no effect.
 const EGRESS: &str = "egress traffic uses the node's address, not a Service's";
 
 options! { SERVICE_ROWS:

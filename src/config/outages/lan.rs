@@ -6,14 +6,14 @@ use super::{Failure, HAND_OVER, Outage, OutageEstimate, TAKE_OVER, TURN, WITHDRA
 use crate::config::LeaseConfig;
 use crate::time::LATE;
 
-/// `is_balanced`: clients come to this program, not to the kernel.
+/// `is_balanced` is true if clients connect through vipcast's load balancer, which fails with the process.
 pub(super) fn outages(lease: &LeaseConfig, is_balanced: bool) -> Vec<OutageEstimate> {
     let speaks = lease.entitlement(Duration::ZERO);
-    // Before its kernel does.
+    // vipcast unbinds the address before the kernel expires it.
     let withdraws = speaks.saturating_sub(WITHDRAWN_BEFORE * 2);
     let lifetime = Duration::from_secs(speaks.saturating_sub(LATE).as_secs());
     let next = format!("another node takes the lease {} after its last renewal", seconds(lease.duration));
-    // It may end between a renewal and the kernel's hearing of it.
+    // The process may die between a renewal and the refresh of the address lifetime.
     let least = lifetime.saturating_sub(lease.retry_period);
     let kernel = format!("its kernel answers for at least {} more; {next}", seconds(least));
     let row = |failure, worst, how: String| OutageEstimate { failure, worst, how };

@@ -7,10 +7,10 @@ pub(super) struct Key {
     pub means: Means,
 }
 
-/// What a key means here.
+/// How a key is converted.
 #[derive(Clone, Copy)]
 pub(super) enum Means {
-    /// The option of this flag, or of this variable where there is no flag.
+    /// The option with this flag or variable name.
     Option(&'static str),
     /// A mapping with these keys.
     Section(&'static [Key]),
@@ -22,9 +22,9 @@ pub(super) enum Means {
     Balancers,
     /// Raft's peers.
     RaftPeers,
-    /// Read elsewhere, with what it belongs to.
+    /// Read together with its parent mapping.
     Part,
-    /// Nothing; why.
+    /// Has no effect, for the given reason.
     Nothing(&'static str),
 }
 
@@ -44,9 +44,9 @@ const fn nothing(name: &'static str, why: &'static str) -> Key {
     means(name, Means::Nothing(why))
 }
 
-/// Those of the document. Where eras differ in a name, both are there; the newer one first.
+/// The top-level keys. Renamed keys are listed under both names.
 pub(super) static TOP: &[Key] = &[
-    // The raft era: 0.1.1 to 0.3.9.
+    // Raft-based releases: 0.1.1 to 0.3.9.
     means("localPeer", Means::RaftPeers),
     means("remotePeers", Means::RaftPeers),
     key("addPeersAsBackends", "addPeersToLB"),
@@ -55,7 +55,7 @@ pub(super) static TOP: &[Key] = &[
     key("memberKeyFile", "memberKeyFile"),
     key("gratuitousARP", "arp"),
     means("loadBalancers", Means::Balancers),
-    // What stayed, and the 0.3 releases.
+    // Common keys, and those of the 0.3 releases.
     key("vip", "vip"),
     key("address", "address"),
     key("vipCidr", "vipSubnet"),
@@ -104,7 +104,7 @@ pub(super) static TOP: &[Key] = &[
     means("zebra", Means::Section(ZEBRA)),
     means("healthCheck", Means::Section(HEALTH)),
     means("controlPlaneHealthCheck", Means::Section(HEALTH)),
-    // Clouds.
+    // Cloud providers.
     key("enablePacket", "metal"),
     key("packetAPIKey", "metalKey"),
     key("packetProject", "metalProject"),
@@ -114,7 +114,7 @@ pub(super) static TOP: &[Key] = &[
     key("metalProject", "metalProject"),
     key("metalProjectID", "metalProjectID"),
     key("providerConfig", "provider-config"),
-    // The rest of today's.
+    // Other keys of current releases.
     key("nodeName", "nodeName"),
     key("leaseNodeName", "nodeName"),
     key("k8sConfigFile", "k8sConfigPath"),
@@ -198,17 +198,17 @@ static HEALTH: &[Key] = &[
     key("caPath", "controlPlaneHealthCheckCAPath"),
 ];
 
-/// Those of the peer that has options of its own.
+/// The keys of the `--peerAddress` peer.
 pub(super) static SINGLE_PEER: &[Key] = &[
     key("address", "peerAddress"),
     key("as", "peerAS"),
     key("password", "peerPass"),
     key("multiHop", "multihop"),
-    // Taken with the address.
+    // Read together with the address.
     part("port"),
 ];
 
-/// Those of a peer of the list: read by hand, so that all of them are one peer.
+/// The keys of a listed peer. They are read together to build one peer.
 pub(super) static PEER: &[Key] = &[
     part("address"),
     part("port"),
@@ -225,7 +225,7 @@ pub(super) static PEER: &[Key] = &[
     part("bfdDetectMultiplier"),
 ];
 
-/// Those of a load balancer.
+/// The keys of a load balancer.
 pub(super) static BALANCER: &[Key] = &[
     part("name"),
     part("type"),
@@ -237,5 +237,5 @@ pub(super) static BALANCER: &[Key] = &[
     part("forwardingMethod"),
 ];
 
-/// Those of a server behind it. Of the URLs the first releases wrote the other two beside the first.
+/// The keys of a backend. Early releases wrote `rawURL` and `parsedURL` alongside `url`.
 pub(super) static BACKEND: &[Key] = &[part("address"), part("port"), part("url"), part("rawURL"), part("parsedURL")];
