@@ -30,14 +30,14 @@ Examples:
       --localAS 65000 --bgppeers 10.77.0.1:65001
   vipcast manager --arp --leaderElection --interface ens192 --address 192.168.0.75";
 
-/// How the findings of `check` are printed.
+/// The flags of `check`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CheckForm {
-    /// As JSON, and nothing else.
+    /// Print only JSON.
     pub json: bool,
-    /// With the commands that mend what is not good.
+    /// Also print commands that fix the problems.
     pub fix_hints: bool,
-    /// Of the words alone: neither host nor routers nor API are looked at.
+    /// Validate only the configuration, skipping the host, router and API checks.
     pub offline: bool,
 }
 
@@ -52,11 +52,11 @@ pub enum Request {
     Schema,
     /// Run the daemon with these flags, in their order.
     Run(Command, Vec<(&'static Spec, String)>),
-    /// Read the same words, start nothing, and say what is wrong with them or what comes of them.
+    /// Validate these flags and run the preflight checks.
     Check(Vec<(&'static Spec, String)>, CheckForm),
-    /// Ask a running vipcast.
+    /// Send a request to the running daemon.
     Ask(Ask),
-    /// Print what a cluster is to run, from these flags.
+    /// Generate a manifest from these flags.
     Manifest(Wanted, Vec<(&'static Spec, String)>),
 }
 
@@ -70,11 +70,11 @@ const PRECEDENCE: &str = "As in kube-vip, an environment variable takes preceden
      boolean flag with \"=\", for example --bgp=false.\nAll other kube-vip flags are accepted too; `vipcast \
      reference compatibility` lists their effects.";
 
-/// Reads a command line, the program's name first. A path to the program is passed over where it follows, because
-/// kube-vip's old manifests say `/kube-vip` twice.
+/// Parses a command line that starts with the program name. A second program path is skipped, because old kube-vip
+/// manifests pass `/kube-vip` twice.
 ///
 /// # Errors
-/// The text to print where the words are not a command line; values are not in it.
+/// The usage error to print. It omits option values.
 pub fn parse(words: impl IntoIterator<Item = OsString>) -> Result<Request, String> {
     parse_with_warning(words).map(|(request, _)| request)
 }
@@ -120,7 +120,7 @@ fn positional_warning(matches: &ArgMatches) -> Option<Finding> {
     Some(Finding { subject: "positional arguments".to_owned(), text })
 }
 
-/// The text for a word that no flag takes. It is not shown: it may be the second half of a password.
+/// The error for an unexpected argument. The argument is omitted because it may be part of a password.
 fn stray(error: &clap::Error) -> Option<String> {
     let Some(ContextValue::String(word)) = error.get(ContextKind::InvalidArg) else { return None };
     (error.kind() == ErrorKind::UnknownArgument && !word.starts_with('-')).then(|| {
@@ -131,7 +131,7 @@ fn stray(error: &clap::Error) -> Option<String> {
     })
 }
 
-/// The flag that was meant by an unknown one, where clap finds none: it does not see that two letters changed places.
+/// Suggests a flag if clap does not, for example for transposed letters.
 fn slip(error: &clap::Error) -> Option<String> {
     const NEAR: usize = 2;
     let Some(ContextValue::String(word)) = error.get(ContextKind::InvalidArg) else { return None };
@@ -147,7 +147,7 @@ fn slip(error: &clap::Error) -> Option<String> {
 }
 
 fn request(matches: &ArgMatches) -> Request {
-    // As in kube-vip flags may stand before the subcommand too.
+    // As in kube-vip, flags may also precede the subcommand.
     let run = |command, own: &ArgMatches| Request::Run(command, flags(matches).chain(flags(own)).collect());
     match matches.subcommand() {
         Some(("manager", own)) => run(Command::Manager, own),
@@ -181,7 +181,7 @@ fn request(matches: &ArgMatches) -> Request {
 
 fn flags(matches: &ArgMatches) -> impl Iterator<Item = (&'static Spec, String)> {
     OPTIONS.iter().flat_map(|&spec| {
-        // Some subcommands leave one out.
+        // Not every subcommand defines every flag.
         let values = matches.try_get_many::<String>(spec.flag).ok().flatten().into_iter().flatten();
         values.map(move |value| (spec, value.clone()))
     })
@@ -219,7 +219,7 @@ fn command() -> Clap {
         .subcommand(Clap::new("reference").about("Print a reference page").hide(true).arg(page))
 }
 
-/// The flags that a subcommand knows; with the empty name those that all of them know.
+/// The flags of a subcommand, or the global flags if `command` is empty.
 pub(super) fn options(command: &str) -> Vec<Arg> {
     let local = |spec: &Spec| spec.local.iter().filter(|(of, _)| *of == command).map(|(_, spelling)| *spelling);
     let arg = |spec: &Spec| {

@@ -14,40 +14,40 @@ use crate::text::escape_json;
 
 /// The argument of `log`.
 const LEVEL: &str = "level";
-/// Below each help text.
+/// The footer of each help text.
 const EXIT: &str = "Exit status: 0 on success, 1 if the daemon is unreachable or the request fails.";
-/// What it says where there is none.
+/// The value that disables the control socket.
 const OFF: &str = "off";
 
-/// Something to ask a running vipcast.
+/// A request to the running daemon.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ask {
-    /// Where, if the command line says so.
+    /// The socket path from the command line, if set.
     pub socket: Option<PathBuf>,
-    /// What.
+    /// The operation.
     pub what: What,
 }
 
-/// What to ask.
+/// An operation on the running daemon.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum What {
-    /// How it stands.
+    /// Print the status.
     Status {
-        /// The document instead of the table.
+        /// Print JSON instead of a table.
         json: bool,
-        /// A failure where this node could not serve.
+        /// Fail unless the node is ready.
         ready: bool,
     },
-    /// To be empty.
+    /// Drain the node.
     Drain {
-        /// Also after a restart.
+        /// Stay drained across restarts.
         persistent: bool,
-        /// How long to wait for it; zero: not at all.
+        /// How long to wait for completion. Zero skips the wait.
         timeout: Duration,
     },
-    /// To take part again.
+    /// Cancel the drain.
     Undrain,
-    /// To log from this level on.
+    /// Set the log level.
     Log(String),
 }
 
@@ -82,7 +82,7 @@ pub(super) fn commands() -> [Clap; 4] {
     .map(|command| command.after_help(EXIT))
 }
 
-/// What one of them asks for.
+/// Builds the request for the subcommand `name`.
 pub(super) fn wanted(name: &str, matches: &ArgMatches) -> Ask {
     let what = match name {
         "status" => {
@@ -99,10 +99,10 @@ pub(super) fn wanted(name: &str, matches: &ArgMatches) -> Ask {
     Ask { socket: matches.get_one::<String>(CONTROL_SOCKET.flag).map(PathBuf::from), what }
 }
 
-/// Asks, and returns what to print. `variable`: what `control_socket` is set to.
+/// Sends the request and returns the output. `variable` is the value of `control_socket`.
 ///
 /// # Errors
-/// A sentence for people.
+/// The error message to print.
 pub(super) fn ask(ask: &Ask, variable: Option<&str>) -> Result<String, String> {
     let path = socket(ask, variable)?;
     let answer = match &ask.what {
@@ -127,7 +127,7 @@ pub(super) fn ask(ask: &Ask, variable: Option<&str>) -> Result<String, String> {
     })
 }
 
-/// Here the command line counts first: it was typed for this one question.
+/// The socket path. Unlike in the daemon, the flag overrides the variable, because it was given for this one command.
 fn socket(ask: &Ask, variable: Option<&str>) -> Result<PathBuf, String> {
     let path = ask.socket.clone().unwrap_or_else(|| variable.unwrap_or(CONTROL_SOCKET.default).into());
     if path.as_os_str() == OFF {

@@ -12,15 +12,14 @@ const SERVICE_ACCOUNT_NAMESPACE: &str = "/var/run/secrets/kubernetes.io/servicea
 /// The size limit of the files read here; enough for a table of 100,000 interfaces.
 const MAX_FILE_SIZE: u64 = 16 << 20;
 
-/// Reads them, and adds what was `learned`. What is not there is `None`; only a password file that is configured can be
-/// a mistake.
+/// Reads the host facts and adds `learned`. Unavailable facts are `None`; only a password file can cause an error.
 pub(super) fn read(raw: &RawConfig, learned: &Learned) -> Facts {
     let passwords = password_files(raw).into_iter().map(|path| {
         let content = read_password_file(&path);
         (path, content)
     });
     Facts {
-        // What uname(2) gives as the node's name.
+        // The same as the node name of uname(2).
         host_name: host_name(),
         service_account_namespace: line(SERVICE_ACCOUNT_NAMESPACE),
         password_files: passwords.collect(),
@@ -36,7 +35,7 @@ pub(super) fn host_name() -> Option<String> {
     line("/proc/sys/kernel/hostname")
 }
 
-/// Of this network namespace, which /sys/class/net need not be.
+/// The interfaces of this network namespace. /sys/class/net may show another namespace.
 fn interfaces() -> Option<Vec<String>> {
     let table = crate::files::read_to_string(Path::new("/proc/self/net/dev"), MAX_FILE_SIZE).ok()?;
     let name = |line: &str| line.split_once(':').map(|(name, _)| name.trim().to_owned());

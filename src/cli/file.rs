@@ -10,7 +10,7 @@ use crate::config::{File, Finding, Learned, Mistakes, RawConfig};
 /// The size limit of a configuration file, which is also that of a ConfigMap.
 const MAX_FILE_SIZE: u64 = 1 << 20;
 
-/// The words with those of the file that they name, if they name one.
+/// Adds the values of the configuration file, if one is set.
 pub(super) fn lay_under(raw: &RawConfig, learned: &Learned) -> Result<RawConfig, Mistakes> {
     let Some(path) = raw.file_path() else { return Ok(raw.clone()) };
     let text = read(path).map_err(|why| {
@@ -24,7 +24,7 @@ pub(super) fn lay_under(raw: &RawConfig, learned: &Learned) -> Result<RawConfig,
     Ok(raw.clone().with_file(file.words(&node, learned.node_labels.as_ref())))
 }
 
-/// The text of a file; the error fits after its name.
+/// Reads a text file. The error text follows the file name.
 pub(super) fn read(path: &Path) -> Result<String, String> {
     let bytes = crate::files::read(path, MAX_FILE_SIZE).map_err(|error| match error.kind() {
         ErrorKind::NotFound => "cannot be read: there is no such file; a hostPath must exist and be mounted".to_owned(),

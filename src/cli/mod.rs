@@ -27,7 +27,7 @@ pub use args::{CheckForm, Request, parse};
 pub use control::{Ask, What};
 pub use manifest::Wanted;
 
-/// The program: reads, complains or runs. Exit code 1 where anything is wrong with the words, 0 for help.
+/// The program's entry point. Exits with 1 for invalid options and with 0 for help.
 pub fn main() -> ExitCode {
     let parsed = args::parse_with_warning(std::env::args_os());
     let warning = parsed.as_ref().ok().and_then(|(_, warning)| warning.clone());
@@ -52,7 +52,7 @@ pub fn main() -> ExitCode {
     }
 }
 
-/// Where the daemon beside us has its socket, if a pod's environment says so.
+/// The daemon's control socket path, if the pod's environment sets it.
 fn socket_variable() -> Option<String> {
     #[expect(clippy::disallowed_methods, reason = "this is where the environment is read, once")]
     let socket = std::env::var("control_socket");
@@ -71,12 +71,12 @@ fn print(text: &str) -> ExitCode {
     }
 }
 
-/// As kube-vip's.
+/// The version output, in kube-vip's format.
 fn version() -> String {
     format!("vipcast Release Information\nVersion:  {}\nBuild:    {BUILD}\n", env!("CARGO_PKG_VERSION"))
 }
 
-/// YAML or nothing on the standard output, all else on the other one.
+/// Generates a manifest. Only YAML goes to stdout; messages go to stderr.
 fn manifest(wanted: &Wanted, flags: Vec<(&'static Spec, String)>) -> ExitCode {
     #[expect(clippy::disallowed_methods, reason = "this is where the environment is read, once")]
     let environment = std::env::vars_os();
@@ -123,13 +123,13 @@ fn run(words: Result<Invocation, Mistakes>) -> ExitCode {
     }
 }
 
-/// What the process was given, once: flags and variables.
+/// The flags and variables that the process started with.
 struct Invocation {
     command: Command,
     raw: RawConfig,
 }
 
-/// Those of these flags and the environment.
+/// Combines the flags with the environment.
 fn words(
     command: Command,
     flags: Vec<(&'static Spec, String)>,
@@ -145,13 +145,13 @@ fn words(
 }
 
 impl Invocation {
-    /// The configuration of these words, and of what the host says now.
+    /// Builds the configuration from the current file and host state.
     fn read(&self, learned: &Learned) -> Result<Checked, Mistakes> {
         let raw = file::lay_under(&self.raw, learned)?;
         check(&raw, self.command, &facts::read(&raw, learned)).map(|checked| apply_kubernetes_addr(&raw, checked))
     }
 
-    /// The same for another machine: this one need not have what they name, but for the configuration file.
+    /// Builds the configuration for another host. Only the configuration file must exist locally.
     fn read_for_elsewhere(&self) -> Result<Checked, Mistakes> {
         let raw = file::lay_under(&self.raw, &Learned::default())?;
         check(&raw, self.command, &Facts::elsewhere(&raw)).map(|checked| apply_kubernetes_addr(&raw, checked))
@@ -166,7 +166,7 @@ fn apply_kubernetes_addr(raw: &RawConfig, mut checked: Checked) -> Checked {
     checked
 }
 
-/// `check`: what it finds, and where the words are a configuration, what happens when.
+/// Runs `check`: prints the findings and, for a valid configuration, the outage estimates.
 fn inspect(words: Result<Invocation, Mistakes>, form: CheckForm) -> ExitCode {
     let checked = words.and_then(|words| match form.offline {
         true => words.read_for_elsewhere(),
@@ -194,7 +194,7 @@ fn report_errors(mistakes: &Mistakes) -> ExitCode {
     ExitCode::FAILURE
 }
 
-/// The variables that the table names, or nearly so.
+/// Selects the known variables and likely misspellings of them.
 fn variables(all: impl Iterator<Item = (OsString, OsString)>) -> Result<Vec<(String, String)>, Mistakes> {
     let (mut variables, mut mistakes) = (Vec::new(), Vec::new());
     for (name, value) in all {

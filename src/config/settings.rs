@@ -38,20 +38,20 @@ pub(super) enum Setting {
     Lease(String),
 }
 
-/// A key of the grammar.
+/// The definition of a key.
 pub(super) struct Key {
     pub name: &'static str,
-    /// What the reference calls its value.
+    /// The value's placeholder in the reference.
     pub value: &'static str,
-    /// What it is for, one line.
+    /// A one-line description.
     pub help: &'static str,
-    /// Whether a peer can have it.
+    /// Whether the key applies to peers.
     pub of_peer: bool,
-    /// Whether a VIP can.
+    /// Whether the key applies to VIPs.
     pub of_vip: bool,
-    /// What the key alone means, if anything.
+    /// The value implied if the key has no `=value`.
     pub bare: Option<&'static str>,
-    /// The error fits after the key and the value in quotes.
+    /// Parses the value. The error text follows the key and the quoted value.
     pub read: fn(&str) -> Result<Setting, String>,
 }
 
@@ -77,7 +77,7 @@ impl Key {
     }
 }
 
-/// All of them, in the order of the reference.
+/// All keys, in the order of the reference.
 pub(super) static KEYS: &[Key] = &[
     both("community", "COMMUNITY …", communities).help(
         "communities of all kinds: `65000:1`, `65000:1:2`, `rt:65000:1`, `soo:192.0.2.1:1`, `ext:` and 16 hexadecimal \
@@ -128,7 +128,7 @@ pub(super) static KEYS: &[Key] = &[
 ];
 
 impl Setting {
-    /// Puts it among the attributes of routes; `false`: it is none.
+    /// Applies a route attribute. Returns `false` for any other setting.
     pub(super) fn put(&self, attributes: &mut Attributes) -> bool {
         match self {
             Self::Communities(communities) => attributes.communities = communities.clone(),
@@ -142,7 +142,7 @@ impl Setting {
     }
 }
 
-/// An address, IPv6 in brackets or without.
+/// Parses an IP address with optional brackets.
 pub(super) fn bracketed(text: &str) -> Option<IpAddr> {
     text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(text).parse().ok()
 }
@@ -164,10 +164,10 @@ fn lease(text: &str) -> Result<Setting, String> {
     is_good.then(|| Setting::Lease(text.to_owned())).ok_or_else(wrong)
 }
 
-/// RFC 9003 §2, and as much for a description.
+/// The maximum length of a Shutdown Communication (RFC 9003 §2), also used for descriptions.
 const LONGEST_TEXT: usize = 255;
 
-/// A number within a range that its type holds.
+/// Parses a number within `range`, which must fit in `N`.
 fn number<N: TryFrom<u64>>(text: &str, range: RangeInclusive<u64>) -> Result<N, String> {
     let number = decimal(text).filter(|n| range.contains(n)).and_then(|n| N::try_from(n).ok());
     number.ok_or_else(|| format!("is not valid; expected a number, {} to {}", range.start(), range.end()))

@@ -11,57 +11,56 @@ use super::{HealthConfig, Learned, MetalConfig, ProviderConfig, ServicesConfig};
 use crate::bgp::PeerSettings;
 use crate::vip::{Attributes, ObjectName, Vip};
 
-/// Everything the daemon needs to know, checked.
+/// The validated configuration of the daemon.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// This node's name: the identity in the lease, lower case.
     pub node_name: String,
-    /// The virtual IPs of the control plane; at least one, unless Services alone are looked after.
+    /// The control-plane VIPs. Empty only if just Services are enabled or host names are unresolved.
     pub vips: Vec<Vip>,
-    /// Names that lead to some of them; `None`: none does.
+    /// The VIP host names, if any.
     pub names: Option<NamesConfig>,
-    /// What some of them are announced with.
+    /// The per-VIP route attributes.
     pub vip_attributes: BTreeMap<Vip, Attributes>,
-    /// Those whose holder is not the control plane's, with the name of their Lease.
+    /// The Lease names of the VIPs that do not use the control-plane lease.
     pub vip_leases: BTreeMap<Vip, String>,
-    /// With which masks they are bound.
+    /// The prefix lengths with which VIPs are bound.
     pub prefix_lengths: PrefixLengths,
-    /// The interface the VIPs are bound to; `None`: the one to their LAN, or of the default route, else `lo`.
+    /// The interface to bind the VIPs to. If `None`, that of their subnet or the default route is used, or else `lo`.
     pub interface: Option<String>,
     /// The API server's port behind the VIP, and on 127.0.0.1.
     pub api_port: u16,
     /// The BGP speaker.
     pub bgp: BgpConfig,
-    /// How the LAN is told; `None`: it is not.
+    /// ARP mode, if enabled.
     pub arp: Option<ArpConfig>,
-    /// The table of the kernel that has routes to the VIPs; `None`: none has.
+    /// Routing-table mode, if enabled.
     pub table: Option<TableConfig>,
-    /// Who says the peers while running; `None`: the words.
+    /// The provider that supplies the peers at run time, if any.
     pub provider: Option<ProviderConfig>,
-    /// Whose API points the virtual IPs at the holder of the lease, in place of BGP; then there are no peers, and always an
-    /// election.
+    /// The API that assigns Elastic IPs to the leader instead of BGP. Implies an election and no peers.
     pub eip: Option<MetalConfig>,
-    /// Whether something of it hangs on this node's labels.
+    /// Whether the configuration depends on this node's labels.
     pub depends_on_labels: bool,
     /// The election; `None`: every node announces.
     pub election: Option<LeaseConfig>,
-    /// Where leases are kept.
+    /// The lease store.
     pub register: Register,
-    /// What passes connections on.
+    /// The load balancers.
     pub balancers: Vec<BalancerConfig>,
-    /// Services of type LoadBalancer; `None`: they are none of ours.
+    /// LoadBalancer Services, if enabled.
     pub services: Option<ServicesConfig>,
-    /// The check of what is behind the VIPs; `None`: none is made.
+    /// The health check of the VIPs' backend, if enabled.
     pub health: Option<HealthConfig>,
-    /// The kubeconfig file; where it is absent the service account's is used.
+    /// The kubeconfig path. If the file is missing, the service account is used.
     pub kubeconfig: PathBuf,
-    /// The control socket's absolute path; `None`: there is none.
+    /// The control socket's absolute path, if enabled.
     pub control_socket: Option<PathBuf>,
-    /// The port at which `/healthz` answers, on all addresses; `None`: none.
+    /// The port that serves `/healthz` on all addresses, if enabled.
     pub health_port: Option<u16>,
-    /// Where metrics, the page and the status are answered over HTTP; `None`: nowhere.
+    /// The listen address for metrics and status, if enabled.
     pub http: Option<SocketAddr>,
-    /// Whether its Node object is labelled by the virtual IPs it has.
+    /// Whether the Node is labelled with the VIPs that it holds.
     pub labels_node: bool,
     /// Whether this node is drained while it is cordoned.
     pub drain_on_cordon: bool,
@@ -76,13 +75,13 @@ impl Config {
         self.vips.iter().map(|vip| vip.address()).collect()
     }
 
-    /// The control plane's lease, where it is kept in Kubernetes.
+    /// The control-plane lease, if it is stored in Kubernetes.
     #[must_use]
     pub fn lease_in_kubernetes(&self) -> Option<&LeaseConfig> {
         self.election.as_ref().filter(|_| self.register == Register::Kubernetes)
     }
 
-    /// Whether anything is asked of Kubernetes or told to it, but for what is learned and the health check.
+    /// Whether any feature other than providers and the health check uses the Kubernetes API.
     #[must_use]
     pub fn needs_kubernetes(&self) -> bool {
         let is_before_servers = self.balancers.iter().any(|balancer| balancer.servers.is_empty());
@@ -90,20 +89,20 @@ impl Config {
         is_needed || self.drain_on_cordon || self.labels_node
     }
 
-    /// Whether something is learned while running: this node's Node object or a cloud's API is followed.
+    /// Whether the configuration depends on run-time data: a provider, Node labels or VIP host names.
     #[must_use]
     pub const fn is_learned(&self) -> bool {
         self.provider.is_some() || self.depends_on_labels || self.names.is_some()
     }
 
-    /// Whether the same is learned for `other`.
+    /// Whether `other` depends on the same run-time data.
     #[must_use]
     pub fn learns_as(&self, other: &Self) -> bool {
         (&self.provider, &self.names, self.depends_on_labels)
             == (&other.provider, &other.names, other.depends_on_labels)
     }
 
-    /// Whether what it was made with is all that it waits for.
+    /// Whether `learned` has all the run-time data that the configuration needs.
     #[must_use]
     pub fn is_complete(&self, learned: &Learned) -> bool {
         let are_known = |names: &NamesConfig| names.names.iter().all(|name| learned.names.contains_key(name));
@@ -116,29 +115,29 @@ impl Config {
 /// DNS names of virtual IPs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NamesConfig {
-    /// They, in lower case.
+    /// The names, in lower case.
     pub names: Vec<String>,
-    /// Which of their addresses count.
+    /// Which addresses to use.
     pub mode: DnsMode,
-    /// Whether they get them by DHCP, not from DNS.
+    /// Whether addresses come from DHCP instead of DNS.
     pub by_dhcp: bool,
 }
 
-/// Which addresses of a name count.
+/// Which addresses of a host name to use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DnsMode {
-    /// One, whatever its family.
+    /// A single address of either family.
     First,
-    /// Those of IPv4.
+    /// The IPv4 addresses.
     Ipv4,
-    /// Those of IPv6.
+    /// The IPv6 addresses.
     Ipv6,
-    /// All.
+    /// The addresses of both families.
     Dual,
 }
 
 impl DnsMode {
-    /// Whether this one may.
+    /// Whether the mode allows the family of `address`.
     #[must_use]
     pub const fn has(self, address: IpAddr) -> bool {
         match self {
@@ -149,12 +148,12 @@ impl DnsMode {
     }
 }
 
-/// The masks of bound addresses.
+/// The prefix lengths of bound addresses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PrefixLengths {
-    /// Of IPv4 ones, 1 to 32.
+    /// For IPv4: 1 to 32.
     pub v4: u8,
-    /// Of IPv6 ones, 33 to 128.
+    /// For IPv6: 33 to 128.
     pub v6: u8,
 }
 
@@ -168,26 +167,26 @@ impl Default for PrefixLengths {
 /// ARP and NDP.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ArpConfig {
-    /// From one announcement of an address to the next, once the first ones are made.
+    /// The interval between announcements after the initial burst.
     pub every: Duration,
-    /// Whether a VIP of a new cluster is taken though another machine answers for it.
+    /// Whether a new cluster claims a VIP despite an address conflict.
     pub take_address: bool,
 }
 
-/// Routes for another program on the node.
+/// Routing-table mode: kernel routes for a local routing daemon to advertise.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TableConfig {
     /// The table's number, never 0 or 255.
     pub id: u32,
-    /// The routes' protocol, by which they are known, never 0.
+    /// The protocol number that identifies vipcast's routes. Never 0.
     pub protocol: u8,
-    /// Their type.
+    /// The route type.
     pub kind: RouteKind,
-    /// Whether all others of this protocol go from the table.
+    /// Whether other routes with this protocol are removed from the table.
     pub clean: bool,
 }
 
-/// A type of routes.
+/// A kernel route type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RouteKind {
     /// To the interface.
@@ -196,101 +195,101 @@ pub enum RouteKind {
     Local,
 }
 
-/// Our side of every BGP session.
+/// The local BGP settings.
 #[derive(Clone, Debug)]
 pub struct BgpConfig {
-    /// Whether there are sessions at all; else there are no peers.
+    /// Whether BGP is enabled. If not, there are no peers.
     pub is_on: bool,
     /// Our AS number, never 0.
     pub local_as: u32,
     /// Our BGP Identifier; `None`: derived from the node's addresses at start.
     pub router_id: Option<Ipv4Addr>,
-    /// The interface whose IPv4 address is our BGP Identifier unless that is given.
+    /// The interface whose IPv4 address is the default router ID.
     pub router_interface: Option<String>,
     /// The hold time we offer: zero, or 3 s and more (RFC 4271 §4.2). Whole seconds.
     pub hold_time: Duration,
-    /// The longest time between our KEEPALIVEs; the negotiated hold time / 3 where that is shorter.
+    /// The keepalive interval. Sessions cap it at a third of the negotiated hold time.
     pub keepalive: Duration,
-    /// The port at which peers may dial us; bound only where one of them is to. Never 0.
+    /// The port for incoming connections, bound only if a peer may initiate one. Never 0.
     pub listen_port: u16,
-    /// Whether a node that does not hold the lease announces too, as the routers' last choice.
+    /// Whether followers advertise less preferred standby routes.
     pub standby: bool,
-    /// By how many prepends each holder's AS path is shorter than the one's before it, 1 to 10; `None`: by none, unless
-    /// their ASes differ.
+    /// The number of prepends removed at each takeover, 1 to 10. If `None`, fencing is enabled only when needed, such
+    /// as between leaders in different ASes.
     pub as_path_fence: Option<u8>,
-    /// The peers; at least one where it is on, unless a provider has not said them yet.
+    /// The peers. Empty only if BGP is off or run-time data is pending.
     pub peers: Vec<PeerSettings>,
 }
 
-/// What Kubernetes gives a pod to end, unless told otherwise.
+/// The default `terminationGracePeriodSeconds` of a pod.
 pub const GRACE_PERIOD: Duration = Duration::from_secs(30);
-/// What leaving takes at worst beside the graceful shutdown of peers: handing over, withdrawing, unbinding, releasing.
+/// The time allowed for handover, withdrawal, unbinding and release, excluding BGP graceful shutdown.
 pub const LEAVING: Duration = Duration::from_secs(20);
 
-/// The lease that decides who announces. Checked: `duration` > `renew_deadline` > 1.2 × `retry_period`.
+/// The lease that elects the leader. Invariant: `duration` > `renew_deadline` > 1.2 × `retry_period`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct LeaseConfig {
     /// The Lease object's name.
     pub name: String,
     /// Its namespace.
     pub namespace: String,
-    /// How long others wait since they last saw the record change. Whole seconds.
+    /// How long candidates wait after the last observed change. Whole seconds.
     pub duration: Duration,
-    /// How long a holder tries to renew before it gives up, and the longest time one call to the API lasts.
+    /// How long the leader retries a renewal before it steps down. Also the timeout of each request.
     pub renew_deadline: Duration,
     /// The time between attempts.
     pub retry_period: Duration,
 }
 
 impl LeaseConfig {
-    /// What names the Lease.
+    /// The Lease's namespace and name.
     #[must_use]
     pub fn lease(&self) -> ObjectName {
         ObjectName::new(&self.namespace, &self.name)
     }
 
-    /// How long a renewal lets its holder speak, counted from the moment before it was sent, where the answer took
-    /// `took`: for the renew deadline from when the next one falls due, or from the answer where that came later. So it is
-    /// in client-go, and so a slow API costs nobody the lease. But it ends before others may take the lease, by a twentieth
-    /// of it, as clocks differ and withdrawing takes time.
+    /// How long the leader may announce after a renewal that took `took`, measured from just before it was sent. As in
+    /// client-go, the renew deadline starts when the next renewal is due, or at the response if that is later, so a
+    /// slow API does not cause a failover. The result is capped at 95% of the lease duration to allow for clock drift
+    /// and withdrawal.
     #[must_use]
     pub fn entitlement(&self, took: Duration) -> Duration {
         (self.retry_period.max(took) + self.renew_deadline).min(self.duration - self.duration / 20)
     }
 }
 
-/// Where leases are kept.
+/// The lease store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Register {
     /// In Kubernetes.
     Kubernetes,
     /// In etcd.
     Etcd(EtcdConfig),
-    /// By the nodes themselves: a majority of them decides.
+    /// On the nodes themselves, by majority.
     Members(MembersConfig),
 }
 
-/// The nodes that elect among themselves.
+/// The settings of the member election.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MembersConfig {
-    /// This one.
+    /// This node.
     pub own: MemberConfig,
-    /// All others.
+    /// The other members.
     pub others: Vec<MemberConfig>,
-    /// Whether this one is to lead where all begin together.
+    /// Whether this node should lead if all members start together.
     pub leads: bool,
-    /// The file with a secret that all of them know; `None`: they talk in the clear.
+    /// The file with the shared secret. Without it, member traffic is unencrypted.
     pub key_file: Option<PathBuf>,
 }
 
-/// One of them.
+/// An election member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberConfig {
-    /// What it is called.
+    /// The member's name.
     pub id: String,
-    /// Its address, or a name that has one.
+    /// Its IP address or host name.
     pub host: String,
-    /// Where it listens.
+    /// Its listening port.
     pub port: u16,
 }
 
@@ -303,24 +302,24 @@ impl fmt::Display for MemberConfig {
 /// A load balancer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BalancerConfig {
-    /// Where it takes connections.
+    /// The listening port.
     pub port: u16,
-    /// Whether it does at the virtual IPs alone.
+    /// Whether it accepts connections only at the VIPs.
     pub at_vips: bool,
-    /// Whom it passes them on to, `HOST:PORT`; none: the cluster's API servers.
+    /// The backends as `HOST:PORT`. Empty means the cluster's API servers.
     pub servers: Vec<String>,
-    /// Whether these speak HTTP without TLS.
+    /// Whether the backends serve plain HTTP.
     pub is_http: bool,
 }
 
-/// etcd, for leases.
+/// The settings of the etcd lease store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EtcdConfig {
-    /// URLs of its members, one at least.
+    /// The endpoint URLs. Never empty.
     pub endpoints: Vec<String>,
-    /// The file with the authority of their certificates; `None`: the web's.
+    /// The CA certificate file. `None` means the system CAs.
     pub authority: Option<PathBuf>,
-    /// The files with our certificate and its key.
+    /// The client certificate and key files.
     pub certificate: Option<(PathBuf, PathBuf)>,
 }
 
@@ -336,21 +335,21 @@ pub struct LogConfig {
 /// Levels, by kube-vip's numbers: -4 debug, 0 info, 4 warn, 8 error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogLevel {
-    /// What helps to find a fault, too.
+    /// Details for troubleshooting.
     Debug,
     /// State changes.
     Info,
-    /// What needs attention.
+    /// Conditions that need attention.
     Warn,
-    /// What failed.
+    /// Failures.
     Error,
 }
 
 /// The form of a log line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogFormat {
-    /// For people.
+    /// Human-readable text.
     Text,
-    /// One JSON object a line.
+    /// One JSON object per line.
     Json,
 }

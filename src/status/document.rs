@@ -304,7 +304,7 @@ pub struct Fitness {
     /// - `waiting`: not started (see `reason`), or not yet voting in the member election
     /// - `unchecked`: no health check is configured
     /// - `unknown`: not checked yet
-    /// - `starting`: still starting up, but eligible for the lease
+    /// - `starting`: healthy, but no router has connected yet
     /// - `fit`: healthy
     /// - `unheard`: degraded, so any healthy node is preferred
     /// - `unfit`: unhealthy

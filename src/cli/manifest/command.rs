@@ -14,10 +14,10 @@ const CONFIG: &str = "config";
 const PASSWORD: &str = "passwordInManifest";
 /// The subcommand that has [`CONFIG`].
 const JOIN: &str = "join";
-/// All of them: where the daemon has an option of that name, these count here.
+/// The manifest flags. They replace daemon options with the same name.
 const OWN: [&str; 7] = [IN_CLUSTER, IMAGE, TAINT, ROLE, ROLE_BINDING, CONFIG, PASSWORD];
 
-/// Below each help text.
+/// The footer of each help text.
 const OUTPUT: &str = "YAML is written to stdout and messages to stderr. On an error, no YAML is written and the exit status is 1.\nAs \
      in kube-vip, environment variables take precedence over flags.";
 
@@ -49,7 +49,7 @@ pub(in super::super) fn commands() -> [Clap; 3] {
     ]
 }
 
-/// Flags may stand before the last word too.
+/// A parent command, which also accepts flags before its subcommand.
 fn group(name: &'static str, about: &'static str) -> Clap {
     Clap::new(name)
         .about(about)
@@ -59,7 +59,7 @@ fn group(name: &'static str, about: &'static str) -> Clap {
 }
 
 fn with_options(name: &'static str, about: &'static str) -> Clap {
-    // `--config` is another spelling of an option elsewhere; where it is ours, that option is out of place.
+    // `kubeadm join` defines its own `--config`, so omit the daemon option with that alias.
     let is_config = |arg: &Arg| arg.get_all_aliases().is_some_and(|names| names.contains(&CONFIG));
     let options = options().filter(|arg| name != JOIN || !is_config(arg));
     Clap::new(name).about(about).args(options).after_help(OUTPUT)
@@ -74,7 +74,7 @@ fn switch(name: &'static str, help: &'static str) -> Arg {
     arg.default_missing_value("true").value_parser(boolean).help_heading("Manifest").help(help)
 }
 
-/// As in Go.
+/// Parses a Go boolean.
 fn boolean(text: &str) -> Result<bool, String> {
     crate::config::go_bool(text).ok_or_else(|| "expected true or false".to_owned())
 }
@@ -95,7 +95,7 @@ fn password() -> Arg {
     switch(PASSWORD, "include passwords and tokens in the manifest instead of referring to files or a Secret")
 }
 
-/// What one of these commands asks for, and the matches of all its words that may hold options, in their order.
+/// The requested output, and the matches that may contain daemon options, in command-line order.
 pub(in super::super) fn wanted<'a>(name: &str, group: &'a ArgMatches) -> Option<(Wanted, [&'a ArgMatches; 2])> {
     let (leaf, own) = group.subcommand()?;
     let is = |flag: &str| own.try_get_one::<bool>(flag).ok().flatten().copied().unwrap_or(false);

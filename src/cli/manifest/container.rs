@@ -20,13 +20,13 @@ const CONTAINER: &str = "kube-vip";
 const ADMIN_CONF: &str = "/etc/kubernetes/admin.conf";
 /// The Secret of the vendor's cloud controller manager.
 const CLOUD_SECRET: &str = "metal-cloud-config";
-/// Before everything but the node itself.
+/// The highest built-in priority class.
 const PRIORITY: &str = "system-node-critical";
 
-/// The pod's spec, and what should be said of it.
+/// The pod spec and notes for the operator.
 ///
 /// # Errors
-/// Where secrets cannot be taken out, or a file is where none can be mounted.
+/// If secrets cannot be extracted, or a path cannot be mounted.
 pub(super) fn pod(words: &Options<'_>) -> Result<(PodSpec, Vec<String>), Mistakes> {
     let mut secrets = Secrets::take(words)?;
     secrets.of_operator(words)?;
@@ -89,7 +89,7 @@ fn some<T>(list: Vec<T>) -> Option<Vec<T>> {
     (!list.is_empty()).then_some(list)
 }
 
-/// Volumes with their places in the container.
+/// Volumes and their mounts.
 #[derive(Default)]
 struct Mounts(Vec<(Volume, VolumeMount)>);
 
@@ -107,7 +107,7 @@ impl Mounts {
         self.0.push((volume, mount));
     }
 
-    /// Something of the node.
+    /// Adds a hostPath volume.
     fn host(&mut self, name: &str, of_host: &str, kind: &str, path: &str) {
         let host_path = Some(HostPathVolumeSource { path: of_host.to_owned(), type_: Some(kind.to_owned()) });
         let read_only = kind != "DirectoryOrCreate";
@@ -134,7 +134,7 @@ impl Mounts {
         self.add(volume, path, true);
     }
 
-    /// The Secret of this name, readable by its owner alone.
+    /// Mounts a Secret with owner-only read permission.
     fn secret(&mut self, volume: &str, name: &str, path: &str) {
         let source = SecretVolumeSource {
             secret_name: Some(name.to_owned()),
@@ -145,7 +145,7 @@ impl Mounts {
     }
 }
 
-/// All that is mounted.
+/// Adds all volumes that the configuration needs.
 fn mount(words: &Options<'_>, secrets: &Secrets, mounts: &mut Mounts, notes: &mut Vec<String>) -> Result<(), Mistakes> {
     if !words.wanted.in_cluster && words.needs.kubeconfig {
         for path in words.values_or_default(&KUBECONFIG) {
@@ -186,7 +186,7 @@ fn mount(words: &Options<'_>, secrets: &Secrets, mounts: &mut Mounts, notes: &mu
     Ok(())
 }
 
-/// A directory of password files: the node's, or a Secret where a pod may have one.
+/// Mounts a directory of password files: a hostPath for a static pod, otherwise a Secret.
 fn secret_directory(words: &Options<'_>, mounts: &mut Mounts, volume: &str, directory: &str) {
     if words.wanted.what == What::Pod {
         mounts.host(volume, directory, "Directory", directory);
@@ -234,12 +234,12 @@ fn configuration(words: &Options<'_>, mounts: &mut Mounts, notes: &mut Vec<Strin
                  {NAME} --from-file={path}"
             ));
         }
-        // A file that is mounted alone stays the one it was when another takes its place.
+        // A single-file mount keeps the old content if the file is replaced.
         None => mounts.host("configuration", path, "File", path),
     }
 }
 
-/// What the kernel lets it do.
+/// The security context, with only the required capabilities.
 fn security(words: &Options<'_>) -> SecurityContext {
     if words.needs.privileged {
         return SecurityContext { privileged: Some(true), ..SecurityContext::default() };
@@ -257,7 +257,7 @@ fn ask(words: &[&str]) -> Option<ExecAction> {
     Some(ExecAction { command: Some(words.iter().map(|word| (*word).to_owned()).collect()) })
 }
 
-/// A process that does not answer on its own node for a minute. Neither the API nor a router has a part in it.
+/// Fails if the control socket is unresponsive for a minute. Independent of the API and the routers.
 fn liveness(status: &[&str]) -> Probe {
     Probe {
         exec: ask(status),
@@ -269,7 +269,7 @@ fn liveness(status: &[&str]) -> Probe {
     }
 }
 
-/// Fit to hold the virtual IP: a rolling update waits for it before it takes the next node.
+/// Makes a rolling update wait until this node can hold the VIP before it moves on.
 fn readiness(status: &[&str]) -> Probe {
     Probe {
         exec: ask(&[status, &["--ready"]].concat()),
@@ -279,7 +279,7 @@ fn readiness(status: &[&str]) -> Probe {
     }
 }
 
-/// No limit: one on the processor would make it miss its times.
+/// Requests without limits, because CPU throttling would cause missed deadlines.
 fn resources() -> ResourceRequirements {
     let quantity = |name: &str, amount: &str| (name.to_owned(), Quantity(amount.to_owned()));
     let requests = [quantity("cpu", "50m"), quantity("memory", "32Mi")].into_iter().collect();
@@ -290,7 +290,7 @@ fn tolerate(effect: &str) -> Toleration {
     Toleration { effect: Some(effect.to_owned()), operator: Some("Exists".to_owned()), ..Toleration::default() }
 }
 
-/// Nodes with either name of the label, whatever its value.
+/// Selects nodes with the legacy or current control-plane label.
 fn control_planes() -> Affinity {
     let term = |role: &str| NodeSelectorTerm {
         match_expressions: Some(vec![NodeSelectorRequirement {

@@ -9,7 +9,7 @@ use super::secrets::{Kept, Secrets};
 use crate::config::go_bool;
 use crate::config::options::{CONFIG_FILE, ELECTION_TYPE, Kind, OPTIONS, Spec, named};
 
-/// kube-vip's order (v1.2.3, and for what it has no more v0.3.7); what is not here follows in the table's order.
+/// The order of kube-vip v1.2.3, and of v0.3.7 for removed variables. Others follow in option table order.
 const ORDER: &[&str] = &[
     "vip_arp",
     "port",
@@ -95,8 +95,8 @@ const ORDER: &[&str] = &[
     "debounce_time",
 ];
 
-/// What is said though nobody did, once an option is given and not off: a manifest is read by people, and defaults
-/// change. With kube-vip's default where the table has none.
+/// Defaults that are written explicitly if an option is enabled, for readability and because defaults can change. The
+/// listed value is kube-vip's default, used if the option table has none.
 const WITH: &[(&str, &[(&str, &str)])] = &[
     ("cp_enable", &[("cp_namespace", "")]),
     ("svc_enable", &[("svc_leasename", "plndr-svcs-lock")]),
@@ -109,35 +109,35 @@ const WITH: &[(&str, &[(&str, &str)])] = &[
     ("lb_enable", &[("lb_port", "6443"), ("lb_fwdmethod", "local")]),
 ];
 
-/// Always there, as in kube-vip.
+/// Always written, as in kube-vip.
 const ALWAYS: &[(&str, &str)] = &[("vip_arp", "false"), ("port", "6443")];
 
-/// Said in other ways: by the mount, and by each pod's own node.
+/// Supplied by the kubeconfig mount and the downward API instead.
 const ELSEWHERE: &[&str] = &["k8s_config_file", "vip_nodename"];
 
-/// What the container is told.
+/// The container's environment and arguments.
 pub(super) struct Told {
     pub variables: Vec<EnvVar>,
     /// Options without a variable.
     pub arguments: Vec<String>,
 }
 
-/// All that was given, and what belongs to it; of secrets what [`Secrets`] leaves.
+/// The explicit options and their related defaults, with the substitutions of [`Secrets`].
 pub(super) fn told(words: &Options<'_>, secrets: &Secrets) -> Told {
     let mut told = Told { variables: Vec::new(), arguments: Vec::new() };
     let on = |name: &&str| words.text(name).is_some_and(|text| go_bool(text) != Some(false));
     let with = WITH.iter().filter(|(option, _)| on(option)).flat_map(|(_, companions)| *companions);
     let mut companions: BTreeMap<&str, &str> = with.chain(ALWAYS).copied().collect();
     if words.is_given(&CONFIG_FILE) && words.is_ours() {
-        // The file may say otherwise, and a variable would count before it.
+        // Explicit defaults would override the file.
         companions.clear();
     }
     if words.has_provider() {
-        // It says that too.
+        // The provider supplies the local AS.
         companions.remove("bgp_as");
     }
     if words.raw.get(&ELECTION_TYPE).text == "members" {
-        // They have times of their own.
+        // The member election has its own default timers.
         companions.retain(|name, _| !["vip_leaseduration", "vip_renewdeadline", "vip_retryperiod"].contains(name));
     }
     for name in ORDER {
@@ -153,7 +153,7 @@ pub(super) fn told(words: &Options<'_>, secrets: &Secrets) -> Told {
     told
 }
 
-/// One option, if it was given or goes without saying.
+/// Adds an option if it is set or its default must be written.
 fn tell(told: &mut Told, words: &Options<'_>, secrets: &Secrets, spec: &'static Spec, companion: Option<&str>) {
     let name = spec.variables.first().copied();
     let text = match secrets.of(spec) {
@@ -173,7 +173,7 @@ fn tell(told: &mut Told, words: &Options<'_>, secrets: &Secrets, spec: &'static 
         (Kind::Switch, Some(on)) => on.to_string(),
         _ => text.to_owned(),
     };
-    // kube-vip has this variable, and reads it too late.
+    // kube-vip reads this variable too late, so pass a flag.
     let early = name == Some("config_file") && !words.is_ours();
     match name.filter(|_| !early) {
         Some(name) => told.variables.push(EnvVar { name: name.to_owned(), value: Some(text), value_from: None }),

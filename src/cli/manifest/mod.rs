@@ -34,20 +34,20 @@ pub enum What {
         /// A RoleBinding instead of a ClusterRoleBinding.
         rolebinding: bool,
     },
-    /// `sample config`: the file of the 0.1 documents.
+    /// `sample config`: the configuration file from the kube-vip 0.1 documentation.
     SampleConfig,
-    /// `sample manifest`: their pod, which reads that file.
+    /// `sample manifest`: the pod that reads that file.
     SampleManifest,
 }
 
-/// What these commands are told beside the options of the daemon.
+/// The manifest-specific options.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Wanted {
     /// What to print.
     pub what: What,
     /// `--inCluster`: a service account instead of a kubeconfig.
     pub in_cluster: bool,
-    /// `--taint`: on control-plane nodes alone, whatever their taints.
+    /// `--taint`: run only on control-plane nodes, and tolerate their taints.
     pub taint: bool,
     /// `--passwordInManifest`: print secrets too.
     pub password_in_manifest: bool,
@@ -57,7 +57,7 @@ pub struct Wanted {
     pub config: bool,
 }
 
-/// What comes of it.
+/// The generated output.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Printed {
     /// For the standard output.
@@ -66,10 +66,10 @@ pub struct Printed {
     pub notes: Vec<String>,
 }
 
-/// Generates what is wanted.
+/// Generates the requested YAML.
 ///
 /// # Errors
-/// What is wrong with the words: then nothing is printed.
+/// If the options are invalid. No YAML is printed then.
 pub fn generate(
     wanted: &Wanted,
     flags: Vec<(&'static Spec, String)>,
@@ -102,7 +102,7 @@ fn finish(yaml: String, notes: Vec<String>) -> Result<Printed, Mistakes> {
     Ok(Printed { yaml, notes })
 }
 
-/// What should be said of the words of the command itself.
+/// Notes and warnings about the manifest-specific options.
 fn advice(words: &Options<'_>) -> Vec<String> {
     let (wanted, mut notes) = (words.wanted, Vec::new());
     if wanted.what == What::DaemonSet && !words.is_on(&CONTROL_PLANE) && words.is_on(&SERVICES) {
@@ -138,7 +138,7 @@ fn advice(words: &Options<'_>) -> Vec<String> {
     notes
 }
 
-/// One mistake about an option.
+/// A single error about an option.
 fn mistake(spec: &'static Spec, text: impl Into<String>) -> Mistakes {
     Mistakes(vec![Finding { subject: crate::config::Origin::Flag.name(spec), text: text.into() }])
 }

@@ -8,12 +8,12 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
 
 use super::options::Options;
 
-/// kube-vip's DaemonSet; ours takes its place.
+/// The name of kube-vip's DaemonSet, so that applying the manifest replaces it.
 const DAEMON_SET: &str = "kube-vip-ds";
-/// The label it selects its pods by, which cannot be changed once it is there.
+/// The DaemonSet's selector label, which is immutable.
 const SELECTED: &str = "app.kubernetes.io/name";
 
-/// A pod of its own.
+/// Builds the Pod.
 pub(super) fn pod(words: &Options<'_>, spec: PodSpec) -> Pod {
     let metadata = ObjectMeta {
         name: Some("kube-vip".to_owned()),
@@ -23,7 +23,7 @@ pub(super) fn pod(words: &Options<'_>, spec: PodSpec) -> Pod {
     Pod { metadata, spec: Some(spec), status: None }
 }
 
-/// A pod on each node.
+/// Builds the DaemonSet.
 pub(super) fn daemon_set(words: &Options<'_>, spec: PodSpec) -> DaemonSet {
     let name = BTreeMap::from([(SELECTED.to_owned(), DAEMON_SET.to_owned())]);
     let mut labels = name.clone();
@@ -42,7 +42,7 @@ pub(super) fn daemon_set(words: &Options<'_>, spec: PodSpec) -> DaemonSet {
     DaemonSet { metadata, spec: Some(DaemonSetSpec { selector, template, ..DaemonSetSpec::default() }), status: None }
 }
 
-/// The image's tag as the value of a label; the program's version where it has none that can be one.
+/// The image tag if it is a valid label value, otherwise the program's version.
 fn version(image: &str) -> String {
     let name = image.rsplit('/').next().unwrap_or_default().split('@').next().unwrap_or_default();
     let tag = name.split_once(':').map(|(_, tag)| tag).filter(|tag| tag.len() <= 63 && !tag.is_empty());

@@ -13,9 +13,9 @@ use crate::config::options::{
 use crate::config::{Checked, Command, Config, Facts, Mistakes, Origin, RawConfig, Register};
 use crate::config::{GRACE_PERIOD, LEAVING, check, go_bool, password_files};
 
-/// Our own image, without a registry: an operator's is in his own.
+/// The default image. It names no registry, because operators use their own.
 const IMAGE: &str = concat!("vipcast:", env!("CARGO_PKG_VERSION"));
-/// Where a vipcast answers that looks after Services alone: the control plane's may run beside it.
+/// The control socket of a Services-only instance, which may share a node with the control-plane instance.
 const SERVICES_SOCKET: &str = "/run/vipcast/services.sock";
 const SERVICES_HTTP: &str = ":2113";
 /// Granted if the configuration file cannot be evaluated.
@@ -23,7 +23,7 @@ const ALL_CAPABILITIES: [&str; 4] = ["NET_ADMIN", "NET_BIND_SERVICE", "NET_RAW",
 /// The longest `graceful-shutdown` that a peer can have.
 const MAX_GRACEFUL_SHUTDOWN: Duration = Duration::from_secs(60);
 
-/// All words of one manifest.
+/// All options of one manifest.
 pub(super) struct Options<'a> {
     pub wanted: &'a Wanted,
     /// Flags and variables, which the manifest passes on.
@@ -33,25 +33,25 @@ pub(super) struct Options<'a> {
     /// The image with its tag.
     pub image: String,
     pub needs: Needs,
-    /// What is odd about the words.
+    /// Warnings about the options.
     pub warnings: Vec<String>,
 }
 
-/// What the pod needs, as far as the words tell.
+/// The pod's requirements, derived from the options.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Needs {
-    /// What the kernel must let it do.
+    /// The Linux capabilities to add.
     pub capabilities: BTreeSet<&'static str>,
-    /// Where nothing is asked of Kubernetes the pod must not wait for that file.
+    /// Whether to mount a kubeconfig. A pod that does not use Kubernetes must not wait for that file.
     pub kubeconfig: bool,
-    /// Everything: kube-vip's masquerading writes to /proc/sys.
+    /// Whether to run privileged, because kube-vip's masquerading writes to /proc/sys.
     pub privileged: bool,
     /// `terminationGracePeriodSeconds`.
     pub grace: u64,
 }
 
 impl<'a> Options<'a> {
-    /// Options that need not make a configuration.
+    /// Collects the options without validating them.
     pub fn unchecked(
         wanted: &'a Wanted,
         flags: Vec<(&'static Spec, String)>,
@@ -98,12 +98,12 @@ impl<'a> Options<'a> {
         self.effective().iter().map(|raw| raw.get(spec).text).collect()
     }
 
-    /// Options that a daemon is to run with. One that looks after nothing else is for the control plane, as in kube-vip
+    /// Collects and validates a daemon's options. If no feature is enabled, `--controlplane` is implied, as in kube-vip
     /// 0.3.
     ///
     /// # Errors
-    /// What the image would refuse, as far as that is known here: of our own image, in the modes it has, everything but
-    /// what depends on the node.
+    /// If the image is known to reject the options. For vipcast in a supported mode, this covers all errors that do not
+    /// depend on the node.
     pub fn checked(
         wanted: &'a Wanted,
         mut flags: Vec<(&'static Spec, String)>,
@@ -114,7 +114,7 @@ impl<'a> Options<'a> {
         given.well_formed()?;
         let mut words = given;
         let is_for_services = !words.is_on(&CONTROL_PLANE) && words.is_on(&SERVICES);
-        // Beside the control plane's, which may run on the same node.
+        // A Services-only instance must not collide with a control-plane instance on the same node.
         let more = match is_for_services {
             // A variable would override the file, which may enable only Services on some or all nodes.
             false if words.is_on(&CONTROL_PLANE) => Vec::new(),
@@ -180,7 +180,7 @@ impl<'a> Options<'a> {
         Ok(())
     }
 
-    /// Whether every switch is one.
+    /// Validates all boolean options.
     fn well_formed(&self) -> Result<(), Mistakes> {
         for &spec in OPTIONS.iter().filter(|spec| spec.kind == Kind::Switch) {
             let text = self.raw.get(spec).text;
@@ -191,17 +191,17 @@ impl<'a> Options<'a> {
         Ok(())
     }
 
-    /// Whether it is known here what our daemon will say: it runs the mode, and has no file to read besides.
+    /// Whether validation is conclusive: the mode is supported, and no file on the node can change the result.
     fn is_complete(&self) -> bool {
         [&BGP, &ARP, &TABLE].into_iter().any(|way| self.is_on(way)) && !self.is_unbuilt() && !self.has_files()
     }
 
-    /// Whether files on the node have more to say.
+    /// Whether the configuration depends on files on the node.
     fn has_files(&self) -> bool {
         ["config_file", "provider_config", "metal_key_file"].iter().any(|file| self.text(file).is_some())
     }
 
-    /// The operator's own files with passwords or tokens; the file of a cloud is none of them.
+    /// The operator's password and token files, excluding `--provider-config`.
     pub fn secret_files(&self) -> Vec<String> {
         let cloud = self.text("provider_config");
         let files =
@@ -219,7 +219,7 @@ impl<'a> Options<'a> {
         specs.into_iter().flat_map(|spec| self.values(spec).into_iter().map(move |path| (spec.flag, path))).collect()
     }
 
-    /// Whether a mode is asked for that vipcast does not have.
+    /// Whether an unsupported mode is enabled.
     pub fn is_unbuilt(&self) -> bool {
         self.unbuilt().is_some()
     }
@@ -228,7 +228,7 @@ impl<'a> Options<'a> {
         OPTIONS.iter().copied().find(|&spec| matches!(spec.class, Class::Turns(_)) && self.is_on(spec))
     }
 
-    /// What is to be said where this image refuses to run what is printed.
+    /// A warning if the image would refuse to start with this manifest.
     pub fn refusal(&self) -> Option<String> {
         let spec = self.unbuilt().filter(|_| self.is_ours())?;
         Some(format!("warning: {}: not supported; vipcast will refuse to start with it", Origin::Flag.name(spec)))
@@ -238,7 +238,7 @@ impl<'a> Options<'a> {
         self.is_given(&ADDRESS) || self.is_given(&VIP) || self.text("config_file").is_some()
     }
 
-    /// Whether the image is vipcast's, under whatever name, and not kube-vip's.
+    /// Whether the image is vipcast, which is assumed unless it is named `kube-vip`.
     pub fn is_ours(&self) -> bool {
         let path = self.image.split('@').next().unwrap_or_default();
         let name = path.rsplit('/').next().unwrap_or_default();
@@ -249,7 +249,7 @@ impl<'a> Options<'a> {
         self.raw.get(spec).origin != Origin::Default
     }
 
-    /// Whether there is a text: an empty password is none.
+    /// Whether the value is non-empty. An empty password counts as unset.
     pub fn has(&self, spec: &'static Spec) -> bool {
         !self.raw.get(spec).text.is_empty()
     }
@@ -258,23 +258,23 @@ impl<'a> Options<'a> {
         self.effective().iter().any(|raw| go_bool(raw.get(spec).text) == Some(true))
     }
 
-    /// The same by variable, of an option that other parts of the program have.
+    /// Like `is_on`, by variable name.
     pub fn is_on_by(&self, variable: &str) -> bool {
         named(variable).is_some_and(|spec| self.is_on(spec))
     }
 
-    /// The value of an option by variable, where one was given.
+    /// An option's first explicit value, by variable name.
     pub fn text(&self, variable: &str) -> Option<&str> {
         self.values(named(variable)?).first().copied()
     }
 
-    /// Whether someone else than the words says who the peers are: then vipcast waits for that at its start.
+    /// Whether a provider supplies the peers, in which case startup waits for it.
     pub fn has_provider(&self) -> bool {
         self.text("annotation").is_some() || self.is_on_by("vip_packet")
     }
 
-    /// Whether it may be quiet for long without fault: while a provider is waited for, which a file may name too, and
-    /// where a file turns the control socket off.
+    /// Whether a liveness probe could fail for a working process: it may be waiting for a provider, or a configuration
+    /// file may add one or disable the control socket.
     pub fn may_wait(&self) -> bool {
         self.has_provider() || self.text("config_file").is_some()
     }
@@ -285,8 +285,8 @@ impl<'a> Options<'a> {
         if self.has(&SERVICES_NAMESPACE) { self.raw.get(&SERVICES_NAMESPACE).text } else { "kube-system" }
     }
 
-    /// The namespace of the lease: for who has a service account the one in `--leaseName`, else that of the pod, whatever
-    /// `--namespace` says.
+    /// The lease's namespace with a service account: the one in `--leaseName`, or else the pod's. `--namespace` is
+    /// ignored.
     pub fn lease_namespace(&self) -> &str {
         let named = self.text("vip_leasename").and_then(|name| name.split_once('/'));
         named.map_or_else(|| self.namespace(), |(namespace, _)| namespace)
@@ -311,7 +311,7 @@ impl Needs {
     }
 }
 
-/// The image with a tag: without one it is this version's, as in kube-vip.
+/// The image reference. As in kube-vip, the tag defaults to the program's version.
 pub(super) fn image(given: Option<&str>) -> String {
     let Some(image) = given else { return IMAGE.to_owned() };
     let name = image.rsplit('/').next().unwrap_or_default();

@@ -7,13 +7,13 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use super::options::Options;
 use super::yaml;
 
-/// The service account, and the names of what is bound to it in one namespace.
+/// The name of the service account, and of its Roles and RoleBindings.
 const NAME: &str = "kube-vip";
 /// kube-vip's ClusterRole.
 const CLUSTER_ROLE: &str = "system:kube-vip-role";
-/// And its binding.
+/// kube-vip's ClusterRoleBinding.
 const CLUSTER_BINDING: &str = "system:kube-vip-binding";
-/// Where the `kubernetes` Service is.
+/// The namespace of the `kubernetes` Service.
 const DEFAULT: &str = "default";
 
 const CORE: &str = "";
@@ -25,30 +25,30 @@ const RBAC: &str = "rbac.authorization.k8s.io";
 /// Group, resources, verbs.
 type Rule = (&'static str, &'static [&'static str], &'static [&'static str]);
 
-/// The lease and the candidates' own ones.
+/// For the election Lease and the candidate Leases.
 const LEASES: Rule = (COORDINATION, &["leases"], &["get", "list", "watch", "create", "update"]);
-/// The other API servers.
+/// For discovering the other API servers.
 const SERVERS: Rule = (DISCOVERY, &["endpointslices"], &["list"]);
-/// Whether a node is cordoned, and what its annotations say.
+/// For reading cordons and Node annotations.
 const NODES: Rule = (CORE, &["nodes"], &["get", "list", "watch"]);
 
-/// To label a node as well.
+/// For also labelling the Node.
 const LABELS: Rule = (CORE, &["nodes"], &["get", "list", "watch", "patch"]);
-/// What `kubectl describe` shows.
+/// For recording Events.
 const EVENTS: Rule = (CORE, &["events"], &["create"]);
 
-/// What Services are made of, and what is written to them.
+/// For watching and updating Services.
 const SERVICES: [Rule; 3] = [
     (CORE, &["services"], &["get", "list", "watch", "update"]),
     (CORE, &["services/status"], &["update"]),
     (DISCOVERY, &["endpointslices"], &["list", "watch"]),
 ];
-/// The same by the older kind of objects.
+/// For the legacy Endpoints API.
 const ENDPOINTS: Rule = (CORE, &["endpoints"], &["list", "watch"]);
-/// Addresses for Services.
+/// For the address pool.
 const POOL: Rule = (CORE, &["configmaps"], &["list", "watch"]);
 
-/// What kube-vip's own manifest grants: for its image, and for the modes that vipcast has not built yet.
+/// The rules of kube-vip's manifest, used for its image and for unsupported modes.
 const OF_KUBE_VIP: [Rule; 7] = [
     (CORE, &["services/status"], &["update"]),
     (CORE, &["services", "endpoints"], &["list", "get", "watch", "update"]),
@@ -59,7 +59,7 @@ const OF_KUBE_VIP: [Rule; 7] = [
     (NETWORKING, &["servicecidrs"], &["list", "get", "watch"]),
 ];
 
-/// The YAML documents, and what should be said of them.
+/// The YAML documents and notes for the operator.
 pub(super) fn documents(words: &Options<'_>, role: bool, rolebinding: bool) -> (Vec<String>, Vec<String>) {
     let namespace = words.namespace();
     let rules: Vec<Rule> = if is_vipcasts(words) {
@@ -105,12 +105,12 @@ pub(super) fn documents(words: &Options<'_>, role: bool, rolebinding: bool) -> (
     (documents, notes)
 }
 
-/// Whether vipcast runs with these words, and in a mode it has.
+/// Whether the manifest runs vipcast in a supported mode.
 fn is_vipcasts(words: &Options<'_>) -> bool {
     words.is_ours() && !words.is_unbuilt()
 }
 
-/// What Services need, where they are looked after: where, and what.
+/// The rules for Services and their namespaces, if Services are enabled.
 fn of_services<'a>(words: &'a Options<'_>) -> Vec<(&'a str, Rule)> {
     if !words.is_on_by("svc_enable") {
         return Vec::new();
@@ -123,8 +123,8 @@ fn of_services<'a>(words: &'a Options<'_>) -> Vec<(&'a str, Rule)> {
     rules.map(|rule| (namespace, rule)).chain(pool).collect()
 }
 
-/// Rules by the namespace they are needed in: the lease's, that of the `kubernetes` Service, and those of Services and of
-/// the pool; what is kube-vip's also in the pod's.
+/// Groups the rules by the namespaces of the lease, the `kubernetes` Service, the Services and the pool. kube-vip's
+/// rules go into the pod's namespace.
 fn by_namespace<'a>(words: &'a Options<'_>) -> Vec<(&'a str, Vec<Rule>)> {
     let lease = words.lease_namespace();
     if is_vipcasts(words) {
@@ -154,7 +154,7 @@ fn by_namespace<'a>(words: &'a Options<'_>) -> Vec<(&'a str, Vec<Rule>)> {
     places
 }
 
-/// A Role for each of these namespaces with its binding.
+/// A Role and a RoleBinding for each namespace.
 fn in_namespaces(words: &Options<'_>) -> Vec<String> {
     let of = |(place, rules): (&str, Vec<Rule>)| {
         let role = Role { metadata: meta(NAME, Some(place)), rules: Some(policies(words, rules)) };
@@ -167,7 +167,7 @@ fn meta(name: &str, namespace: Option<&str>) -> ObjectMeta {
     ObjectMeta { name: Some(name.to_owned()), namespace: namespace.map(str::to_owned), ..ObjectMeta::default() }
 }
 
-/// Of ConfigMaps only the pool may be read.
+/// Builds the policy rules, restricting ConfigMap access to the pool.
 fn policies(words: &Options<'_>, rules: Vec<Rule>) -> Vec<PolicyRule> {
     let list = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect::<Vec<_>>();
     let pool = words.text("svc_pool").and_then(|name| name.rsplit('/').next());
@@ -193,7 +193,7 @@ fn reference(kind: &str, name: &str) -> RoleRef {
     RoleRef { api_group: RBAC.to_owned(), kind: kind.to_owned(), name: name.to_owned() }
 }
 
-/// With its namespace, which the API server insists on and kube-vip's own manifest forgets.
+/// The service account subject. The API server requires the namespace, which kube-vip's manifest omits.
 fn account_in(namespace: &str) -> Subject {
     Subject {
         api_group: None,

@@ -11,9 +11,9 @@ use super::{Printed, Wanted, mistake, yaml};
 use crate::config::options::named;
 use crate::config::{Mistakes, go_bool, listed};
 
-/// The file, on the node and in the pod.
+/// The configuration file's path, on the node and in the pod.
 const CONFIG: &str = "/etc/kube-vip/config.yaml";
-/// The pod has all of it: the members' secret may be there too.
+/// The whole directory is mounted, because it may also contain the member key.
 const DIRECTORY: &str = "/etc/kube-vip";
 
 /// The keys of version 0.1.1, in its order.
@@ -59,10 +59,10 @@ struct Backend {
     address: String,
 }
 
-/// The file: what was given by the old flags, else the documents' examples.
+/// Generates the file from the legacy flags, defaulting to the examples in kube-vip's documentation.
 ///
 /// # Errors
-/// What is not of the form it should be.
+/// If a value is malformed.
 pub(super) fn config(words: &Options<'_>) -> Result<Printed, Mistakes> {
     let port = text(words, "lbPort", "8443");
     let wrong = |flag: &'static str, what: &str| {
@@ -123,7 +123,7 @@ fn backend(item: &str) -> Option<Backend> {
     Some(Backend { port: port.parse().ok()?, address: address.to_owned() })
 }
 
-/// The pod of that file.
+/// The pod that reads the sample file.
 pub(super) fn manifest(wanted: &Wanted) -> Pod {
     let list = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect::<Vec<_>>();
     // A load balancer may have a port below 1024.

@@ -1,7 +1,7 @@
 //! Keeps passwords and tokens out of manifests, and prints instructions for storing them in files or a Secret.
 //!
-//! A static pod may not reference a Secret, so there they are files in one directory of the node; a DaemonSet has a
-//! Secret mounted at the same place. Either way vipcast reads files, and takes up what changes in them.
+//! A static pod cannot reference a Secret, so it mounts a host directory. A DaemonSet mounts a Secret at the same path.
+//! In both cases vipcast reads files and picks up changes to them.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -14,39 +14,39 @@ use crate::config::options::{
 };
 use crate::config::{Mistakes, with_password_file, without_passwords};
 
-/// Where they are, on the node and in the container.
+/// The directory of the secret files, on the node and in the container.
 pub(super) const DIRECTORY: &str = "/etc/kubernetes/vipcast";
-/// The Secret, and the volume of it.
+/// The name of the Secret and its volume.
 pub(super) const NAME: &str = "vipcast";
-/// The file with the token of a cloud.
+/// The Equinix Metal token file.
 const TOKEN_FILE: &str = "metal-token";
-/// The same for kube-vip, in the form of `--provider-config`.
+/// The token file for kube-vip, in `--provider-config` format.
 const CLOUD_FILE: &str = "metal.json";
 
-/// What becomes of an option.
+/// How an option is changed in the manifest.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Kept {
-    /// It is not said.
+    /// The option is omitted.
     Out,
-    /// This is said.
+    /// The value is replaced.
     Instead(String),
 }
 
-/// What is left out, by option and by file.
+/// The options that were changed, and the files that replace their secrets.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Secrets {
     options: BTreeMap<&'static str, Kept>,
-    /// The file, and what it is to hold.
+    /// The files to create, each with a description of its content.
     pub files: BTreeMap<String, String>,
-    /// The operator's own files that a DaemonSet has from the same Secret, by their keys.
+    /// The operator's files that a DaemonSet mounts from the same Secret, by key.
     own: BTreeMap<String, String>,
 }
 
 impl Secrets {
-    /// Takes secrets out of the words, unless they are to be printed.
+    /// Extracts the secrets from the options, unless `--passwordInManifest` is set.
     ///
     /// # Errors
-    /// Where passwords cannot be told from the rest.
+    /// If the peer list is invalid, or the image cannot read password files.
     pub fn take(words: &Options<'_>) -> Result<Self, Mistakes> {
         let mut secrets = Self::default();
         if words.wanted.password_in_manifest {
@@ -71,10 +71,10 @@ impl Secrets {
         Ok(secrets)
     }
 
-    /// The operator's own files that are to be in the Secret too.
+    /// Adds the operator's own files to the Secret.
     ///
     /// # Errors
-    /// Where one key would stand for two files.
+    /// If two files would have the same key.
     pub fn of_operator(&mut self, words: &Options<'_>) -> Result<(), Mistakes> {
         if words.wanted.what == What::Pod {
             return Ok(());
@@ -129,9 +129,9 @@ impl Secrets {
         Ok(())
     }
 
-    /// A token of the cloud, where that is asked: in a file of its own, or in the one that `--provider-config` names, which
-    /// is ours unless one is given. The vendor's variable may be there for other programs, and counts last: no file of
-    /// ours is to come before one that is given.
+    /// Moves the Equinix Metal token to a token file or, for kube-vip, a `--provider-config` file, unless that option
+    /// is already set. `PACKET_AUTH_TOKEN` may be meant for other programs and has the lowest precedence, so it must
+    /// not produce a file that overrides the operator's.
     fn of_cloud(&mut self, words: &Options<'_>) {
         let is_meant = words.has(&METAL_KEY) && words.text("config_file").is_some();
         let counts = words.has(&METAL_KEY) || words.has(&METAL_AUTH_TOKEN) && words.text("provider_config").is_none();
@@ -149,7 +149,7 @@ impl Secrets {
         self.files.insert(file.to_owned(), content);
     }
 
-    /// How the files come to where they are read; no secret is in it.
+    /// Instructions for creating the files or the Secret. They contain no secrets.
     pub fn notes(&self, words: &Options<'_>) -> Vec<String> {
         let namespace = words.namespace();
         let own: String = self.own.values().map(|path| format!(" --from-file={path}")).collect();
@@ -180,13 +180,13 @@ impl Secrets {
     }
 }
 
-/// The name of a peer as that of a file and of a Secret's key.
+/// Converts a peer's name to a valid file name and Secret key.
 fn file_name(owner: &str) -> String {
     let bare = owner.trim_start_matches("unnumbered:").replace(['[', ']'], "");
     bare.chars().map(|c| if c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_') { c } else { '-' }).collect()
 }
 
-/// The directory of a file, if it is one to give to a container: one that is made for this, not `/etc` or the root.
+/// The file's directory, if it is specific enough to mount, unlike `/etc` or `/`.
 pub(super) fn own_directory(path: &str) -> Option<&str> {
     let directory = Path::new(path).parent()?.to_str()?;
     let deep = Path::new(directory).components().count() > 3;

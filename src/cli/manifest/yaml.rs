@@ -2,12 +2,12 @@
 
 use serde::Serialize;
 
-/// One document with a line break at its end. Strings that some YAML reader would take for something else ("off",
-/// "6443", "1e3") are in quotes, long ones stay on one line.
+/// Serializes one document with a trailing newline. Ambiguous strings ("off", "6443", "1e3") are quoted, and long ones
+/// are not folded.
 pub(super) fn document(object: &impl Serialize) -> String {
     let options = serde_saphyr::ser_options! { compact_list_indent: true, prefer_block_scalars: false };
     let mut text = String::new();
-    // Plain data into memory: nothing there can fail.
+    // Serializing plain data into a string cannot fail.
     let _ = serde_saphyr::to_fmt_writer_with_options(&mut text, object, options);
     if !text.ends_with('\n') {
         text.push('\n');

@@ -1,6 +1,6 @@
 //! Parses and interprets Equinix Metal API responses. Pure.
 //!
-//! The shapes are those that the vendor publishes; of each only what is needed is read, and everything else ignored.
+//! The types follow the published API schema. Fields that vipcast does not need are ignored.
 
 use std::net::IpAddr;
 
@@ -10,47 +10,47 @@ use serde::Deserialize;
 
 use crate::config::{MetalDevice, Provided, ProvidedPeer, password_rules};
 
-/// How many names are listed where one is not found.
+/// The maximum number of names listed in a "not found" error.
 const LISTED: usize = 10;
 
-/// Where in a list an answer stands.
+/// Pagination metadata.
 #[derive(Clone, Debug, Default, Deserialize)]
 pub struct Meta {
     /// This page's number, from 1.
     pub current_page: Option<u32>,
-    /// The last one's.
+    /// The last page's number.
     pub last_page: Option<u32>,
-    /// How many entries all pages have.
+    /// The total number of entries.
     pub total: Option<usize>,
 }
 
-/// One page of a list, whatever that is of.
+/// One page of a list response.
 #[derive(Debug, Deserialize)]
 pub struct Page<T> {
     /// Its entries.
     #[serde(rename = "projects", alias = "devices", alias = "ip_addresses")]
     pub entries: Vec<T>,
-    /// Where they stand.
+    /// The pagination metadata.
     pub meta: Option<Meta>,
 }
 
-/// A project, of `GET /projects`.
+/// An entry of `GET /projects`.
 #[derive(Clone, Debug, Deserialize)]
 pub struct Project {
     id: String,
     name: Option<String>,
 }
 
-/// A device, of `GET /projects/{id}/devices`.
+/// An entry of `GET /projects/{id}/devices`.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq)]
 pub struct Device {
     /// Its ID.
     pub id: String,
-    /// Its host name, as its owner wrote it.
+    /// Its host name, not normalized.
     pub hostname: Option<String>,
 }
 
-/// A block of addresses that belongs to a project, of `GET /projects/{id}/ips`.
+/// A reserved address block: an entry of `GET /projects/{id}/ips`.
 #[derive(Clone, Debug, Deserialize)]
 pub struct Reservation {
     id: String,
@@ -61,7 +61,7 @@ pub struct Reservation {
     assignments: Vec<AssignmentEntry>,
 }
 
-/// An assignment, whole or as a reference to it.
+/// An assignment, either embedded or as a link.
 #[derive(Clone, Debug, Deserialize)]
 pub struct AssignmentEntry {
     id: Option<String>,
@@ -70,7 +70,7 @@ pub struct AssignmentEntry {
     assigned_to: Option<Href>,
 }
 
-/// A reference.
+/// A link to another resource.
 #[derive(Clone, Debug, Deserialize)]
 pub struct Href {
     href: Option<String>,
@@ -82,7 +82,7 @@ pub struct Neighbors {
     bgp_neighbors: Vec<Neighbor>,
 }
 
-/// What a device's sessions in one family look like.
+/// A device's BGP settings for one address family.
 #[derive(Debug, Deserialize)]
 struct Neighbor {
     customer_as: Option<u32>,
@@ -97,10 +97,10 @@ struct Neighbor {
     peer_ips: Option<Vec<IpAddr>>,
 }
 
-/// An address at a device.
+/// The assignment of an address to a device.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Assignment {
-    /// Its ID; another assignment of the same address has another one.
+    /// The assignment's ID, which changes on reassignment.
     pub id: String,
     /// The device's ID.
     pub device: String,
@@ -109,22 +109,22 @@ pub struct Assignment {
 /// What is known of one of a reservation's assignments.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Entry {
-    /// The address, and who has it.
+    /// The address and its assignment.
     Known(IpAddr, Assignment),
-    /// Only its ID: the rest is to be asked for.
+    /// Only the ID. The details need another request.
     Named(String),
 }
 
-/// Whether the text can stand in a path as an ID.
+/// Whether `text` is safe to use as an ID in a URL path.
 #[must_use]
 pub fn is_id(text: &str) -> bool {
     (1..=64).contains(&text.len()) && text.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-')
 }
 
-/// The ID of the project of this name.
+/// Finds a project's ID by name.
 ///
 /// # Errors
-/// What is there instead, and what to do.
+/// If no project or several projects match.
 pub fn find_project(projects: &[Project], name: &str) -> Result<String, String> {
     let named: Vec<&Project> = projects.iter().filter(|project| project.name.as_deref() == Some(name)).collect();
     match named.as_slice() {
@@ -138,10 +138,10 @@ pub fn find_project(projects: &[Project], name: &str) -> Result<String, String> 
     }
 }
 
-/// The device that this node is: by its whole name, else by the part before the first dot.
+/// Finds this node's device by ID, by full host name, or else by short host name.
 ///
 /// # Errors
-/// What is there instead, and what to do.
+/// If no device or several devices match.
 pub fn find_device<'a>(devices: &'a [Device], wanted: &MetalDevice) -> Result<&'a Device, String> {
     let names = match wanted {
         MetalDevice::Id(id) => {
@@ -173,7 +173,7 @@ pub fn find_device<'a>(devices: &'a [Device], wanted: &MetalDevice) -> Result<&'
     ))
 }
 
-/// Host names have no case; `short`: what stands before the first dot decides.
+/// Compares host names case-insensitively. With `short`, only the first labels are compared.
 fn is_same(one: &str, other: &str, short: bool) -> bool {
     let part = |name: &str| if short { name.split('.').next().unwrap_or_default().to_owned() } else { name.to_owned() };
     !other.is_empty() && part(one).eq_ignore_ascii_case(&part(other))
@@ -191,10 +191,10 @@ fn listed<'a>(names: impl Iterator<Item = Option<&'a str>>) -> String {
 }
 
 impl Neighbors {
-    /// What it says of this node's sessions.
+    /// Converts the neighbours to BGP settings.
     ///
     /// # Errors
-    /// What is missing, and what to do.
+    /// If BGP is not enabled for the device, or the data is incomplete or inconsistent.
     pub fn provided(self, device: &str) -> Result<Provided, String> {
         let Some(first) = self.bgp_neighbors.first() else {
             return Err(format!(
@@ -221,7 +221,7 @@ impl Neighbors {
     }
 }
 
-/// What messages call it.
+/// The provider's name in messages.
 pub const SOURCE: &str = "Equinix Metal's API";
 
 impl Neighbor {
@@ -264,10 +264,10 @@ impl Neighbor {
     }
 }
 
-/// The reservation that an address is in.
+/// Finds the reservation that contains `address`.
 ///
 /// # Errors
-/// What the project has instead, and what to do.
+/// If there is none. The message lists the project's reservations.
 pub fn find_reservation(reservations: &[Reservation], address: IpAddr) -> Result<&Reservation, String> {
     let found =
         reservations.iter().find(|reservation| reservation.block().is_some_and(|block| block.contains(address)));
@@ -288,7 +288,7 @@ impl Reservation {
         IpNetwork::new(address, self.cidr.unwrap_or(whole)).ok()
     }
 
-    /// Its assignments. An ID that is the reservation's own is none: deleting by it would give up the block.
+    /// The assignments. An entry with the reservation's own ID is skipped, because deleting it would release the block.
     #[must_use]
     pub fn entries(&self) -> Vec<Entry> {
         self.assignments.iter().filter_map(AssignmentEntry::entry).filter(|entry| entry.id() != self.id).collect()
@@ -304,7 +304,7 @@ impl Entry {
 }
 
 impl AssignmentEntry {
-    /// `None` where it is a reference to nothing.
+    /// Returns `None` if the entry has no valid ID.
     #[must_use]
     pub fn entry(&self) -> Option<Entry> {
         let id = self.id.clone().or_else(|| last(self.href.as_deref()?)).filter(|id| is_id(id))?;
@@ -316,7 +316,7 @@ impl AssignmentEntry {
     }
 }
 
-/// The last part of a reference.
+/// The last path segment of a link.
 fn last(href: &str) -> Option<String> {
     href.trim_end_matches('/').rsplit('/').next().map(str::to_owned)
 }

@@ -17,17 +17,17 @@ use crate::kube::{Https, HttpsError, HttpsRequest};
 
 /// How long one request may take.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// How many entries a page of a list is asked for.
+/// The requested page size.
 const PER_PAGE: usize = 250;
-/// More pages than any project has: a server whose list never ends is not believed.
+/// Guards against endless pagination. No real project has this many pages.
 const MAX_PAGES: u32 = 200;
 /// The header that the token goes in.
 const HEADER: &str = "x-auth-token";
 
-/// What became of each address: who has it, or why that cannot be known.
+/// For each address, its assignment, if any, or the lookup error.
 pub type Assignments = BTreeMap<IpAddr, Result<Option<Assignment>, String>>;
 
-/// The API, and what was learned of this node there.
+/// The API client, which caches this node's project and device.
 #[derive(Debug)]
 pub struct Metal {
     config: MetalConfig,
@@ -37,7 +37,7 @@ pub struct Metal {
 }
 
 impl Metal {
-    /// Nothing is read or asked yet.
+    /// Creates a client without performing any I/O.
     #[must_use]
     pub const fn new(config: MetalConfig) -> Self {
         Self { config, https: None, project: None, device: None }
@@ -46,7 +46,7 @@ impl Metal {
     /// This node's BGP neighbours.
     ///
     /// # Errors
-    /// Why they are not known.
+    /// If a request fails or the neighbour data is unusable.
     pub async fn neighbors(&mut self) -> Result<Provided, Fault> {
         let device = self.device().await?;
         let what = format!("list the BGP neighbours of device {}", name(&device));
@@ -55,10 +55,10 @@ impl Metal {
         neighbors.provided(&name(&device)).map_err(|why| Fault::lasting(&what, &why))
     }
 
-    /// The ID of this node's device.
+    /// This node's device.
     ///
     /// # Errors
-    /// Why it is not known.
+    /// If a request fails or the device cannot be identified.
     pub async fn device(&mut self) -> Result<Device, Fault> {
         if let Some(device) = &self.device {
             return Ok(device.clone());
@@ -104,10 +104,10 @@ impl Metal {
         Ok(project)
     }
 
-    /// Who has each of these addresses.
+    /// Looks up the assignment of each address.
     ///
     /// # Errors
-    /// Why nothing is known.
+    /// If a failure affects all addresses.
     pub async fn assignments(&mut self, addresses: &[IpAddr]) -> Result<Assignments, Fault> {
         let project = self.project().await?;
         let what = format!("list the addresses of project {project}");
@@ -125,7 +125,8 @@ impl Metal {
         Ok(found)
     }
 
-    /// Who of these has the address; an entry that cannot be read is one that may have it.
+    /// Finds the assignment of `address`. Without a match, an unreadable entry is an error, because it could be the
+    /// match.
     async fn holder(
         &mut self,
         address: IpAddr,
@@ -150,7 +151,7 @@ impl Metal {
         Ok(unread.map_or(Ok(None), Err))
     }
 
-    /// `None`: it is gone meanwhile.
+    /// Reads an assignment. `None` if it no longer exists.
     async fn assignment(&mut self, id: &str) -> Result<Option<(IpAddr, Assignment)>, Fault> {
         let what = format!("look up the assignment {id}");
         match self.get::<AssignmentEntry>(&what, &format!("/ips/{id}")).await {
@@ -166,10 +167,10 @@ impl Metal {
         }
     }
 
-    /// Points an address at this node's device; it must be nobody's.
+    /// Assigns an unassigned address to this node's device.
     ///
     /// # Errors
-    /// Why it may not be so now. The API refuses an address that somebody has.
+    /// If the request fails. The API rejects an address that is already assigned.
     pub async fn attach(&mut self, address: IpAddr) -> Result<(), Fault> {
         let device = self.device().await?;
         let what = format!("assign {address} to device {}", name(&device));
@@ -179,13 +180,13 @@ impl Metal {
         self.forgetting(result).map(drop)
     }
 
-    /// Ends an assignment; one that is gone already is no fault.
+    /// Deletes an assignment. Succeeds if it no longer exists.
     ///
     /// # Errors
-    /// Why it may still be there.
+    /// If `id` is invalid or the request fails.
     pub async fn detach(&mut self, id: &str) -> Result<(), Fault> {
         let what = format!("remove the assignment {id}");
-        // Without one the path would name another thing.
+        // An invalid ID could make the path refer to another resource.
         if !is_id(id) {
             return Err(Fault::lasting(&what, "invalid ID"));
         }
@@ -196,7 +197,7 @@ impl Metal {
         }
     }
 
-    /// What is not there any more was learned wrong, or long ago.
+    /// Clears the cached project and device after a 404, because they may be stale.
     fn forgetting<T>(&mut self, result: Result<T, Fault>) -> Result<T, Fault> {
         if result.as_ref().is_err_and(|fault| fault.is_missing) {
             (self.project, self.device) = (None, None);
@@ -228,7 +229,7 @@ impl Metal {
 
     async fn get<T: DeserializeOwned>(&mut self, what: &str, path: &str) -> Result<T, Fault> {
         let body = self.call(what, HttpsRequest { method: "GET", path, body: None }).await?;
-        // Its own words may quote the answer, and passwords are among it.
+        // The parser's message may quote the response, which can contain passwords.
         serde_json::from_slice(&body).map_err(|error| {
             let (line, column, size) = (error.line(), error.column(), body.len());
             let why = format!("invalid API response of {size} bytes (line {line}, column {column})");
@@ -236,7 +237,7 @@ impl Metal {
         })
     }
 
-    /// One request, and the body of a good answer.
+    /// Sends a request and returns the body of a 2xx response.
     async fn call(&mut self, what: &str, request: HttpsRequest<'_>) -> Result<Vec<u8>, Fault> {
         let https = self.https(what).await?;
         let answer = https.ask(request, REQUEST_TIMEOUT).await.map_err(|error| https_fault(what, &error))?;

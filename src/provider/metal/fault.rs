@@ -4,37 +4,37 @@ use std::time::Duration;
 
 use serde::Deserialize;
 
-/// The longest rest that the API can order; it may be wrong by its clock.
+/// Caps `Retry-After`, which may be wrong because of clock skew.
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(300);
-/// The longest part of the API's own words that is shown.
+/// The maximum length of a quoted API error message.
 const MAX_MESSAGE_LEN: usize = 200;
 
-/// A call that came to nothing; the text stands after "failed to ".
+/// A failed API call. The text completes "failed to ".
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text}")]
 pub struct Fault {
-    /// What was to be done, why it was not, and what helps.
+    /// The operation, the cause and the remedy.
     pub text: String,
-    /// When it makes sense to try again.
+    /// When to retry.
     pub again: Again,
-    /// Whether the thing that was asked for is not there (404).
+    /// Whether the resource was not found (404).
     pub is_missing: bool,
-    /// Whether the API spoke of this one thing: what is asked of another may go well.
+    /// Whether the error is specific to one resource, so that other requests may succeed.
     pub is_of_one: bool,
 }
 
 /// When to try again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Again {
-    /// Soon, and then later and later.
+    /// With exponential backoff.
     Soon,
-    /// Not before this has passed: the API says so.
+    /// After the delay that the API requested.
     After(Duration),
-    /// Now and then: somebody must do something first.
+    /// At a long interval, because the operator must act first.
     Later,
 }
 
-/// How the API explains itself.
+/// The body of an error response.
 #[derive(Default, Deserialize)]
 struct Explanation {
     error: Option<String>,
@@ -42,19 +42,19 @@ struct Explanation {
 }
 
 impl Fault {
-    /// What only somebody's doing can help.
+    /// An error that requires operator action.
     #[must_use]
     pub fn lasting(what: &str, why: &str) -> Self {
         Self { text: format!("{what}: {why}"), again: Again::Later, is_missing: false, is_of_one: false }
     }
 
-    /// What may be over by the next attempt.
+    /// A transient error.
     #[must_use]
     pub fn passing(what: &str, why: &str) -> Self {
         Self { text: format!("{what}: {why}"), again: Again::Soon, is_missing: false, is_of_one: false }
     }
 
-    /// The meaning of a status that is not 2xx. The API may repeat `token`, which is not shown.
+    /// Classifies a non-2xx response. Redacts `token`, which the API may echo.
     #[must_use]
     pub fn of_status(what: &str, status: u16, retry_after: Option<Duration>, body: &[u8], token: &str) -> Self {
         let said = words(status, body, token);
@@ -82,14 +82,14 @@ impl Fault {
                 what,
                 &format!("the API returned a redirect ({said}), which vipcast does not follow; correct --metalAPI"),
             ),
-            // An address that another device has, for one: that may be over soon.
+            // Possibly transient, such as an address that is still assigned to another device.
             _ => Self::passing(what, &format!("the API rejected the request ({said})")),
         };
         Self { is_of_one: !matches!(status, 300..=399 | 401 | 429), ..fault }
     }
 }
 
-/// Status and explanation, on one line. The token is taken out while it is whole.
+/// Formats the status and message on one line. The token is redacted before truncation could split it.
 fn words(status: u16, body: &[u8], token: &str) -> String {
     let Explanation { error, errors } = serde_json::from_slice(body).unwrap_or_default();
     let all: Vec<String> = error.into_iter().chain(errors.into_iter().flatten()).collect();
@@ -100,7 +100,7 @@ fn words(status: u16, body: &[u8], token: &str) -> String {
     if short.is_empty() { status.to_string() } else { format!("{status}: {short}") }
 }
 
-/// The wait before attempt number `failures` + 1, where `failures` in a row came to nothing.
+/// The retry delay after `failures` consecutive failures.
 #[must_use]
 pub fn pause(again: Again, failures: u32) -> Duration {
     const FIRST: Duration = Duration::from_secs(1);

@@ -7,19 +7,19 @@ use crate::clock::{now, sleep_until};
 use crate::config::{Config, ProviderConfig};
 use crate::provider::publisher::Publisher;
 
-/// How often it is asked while all is well.
+/// The polling interval after a successful request.
 const POLL_INTERVAL: Duration = Duration::from_secs(120);
-/// Whose troubles they are.
+/// The name under which errors are reported.
 const METAL: &str = "Equinix Metal";
 
-/// One that has not asked yet.
+/// The polling task.
 #[derive(Debug)]
 pub(in crate::provider) struct Follower {
     metal: Metal,
 }
 
 impl Follower {
-    /// `None`: it is not the provider.
+    /// Returns `None` unless Equinix Metal is the provider.
     pub(in crate::provider) fn new(config: &Config) -> Option<Self> {
         match &config.provider {
             Some(ProviderConfig::Metal(metal)) => Some(Self { metal: Metal::new(metal.clone()) }),
@@ -27,7 +27,7 @@ impl Follower {
         }
     }
 
-    /// Asks for ever. What was said last holds while the API does not answer.
+    /// Polls forever. The last valid data stays in effect while the API fails.
     pub(in crate::provider) async fn run(mut self, publisher: Publisher) {
         publisher.change(|reported| reported.trouble(METAL, vec![format!("{SOURCE} has not answered yet")]));
         let mut failures = 0;

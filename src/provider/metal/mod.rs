@@ -1,6 +1,6 @@
 //! Equinix Metal (formerly Packet): BGP neighbour discovery and Elastic IP assignment.
 //!
-//! `answers` and `fault` are pure: what an answer means, and what a refusal; [`Metal`] asks.
+//! `answers` interprets responses and `fault` classifies errors; both are pure. [`Metal`] sends the requests.
 
 #[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon calls the API"))]
 mod answers;
