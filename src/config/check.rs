@@ -58,7 +58,7 @@ pub enum Command {
 pub struct Facts {
     /// The host's name.
     pub host_name: Option<String>,
-    /// The namespace of the pod's service account, where there is one.
+    /// The namespace of the pod's service account, if any.
     pub service_account_namespace: Option<String>,
     /// The content of each file of [`super::password_files`], or why it could not be read.
     pub password_files: BTreeMap<PathBuf, Result<SecretSlice<u8>, String>>,

@@ -168,7 +168,7 @@ impl Fence {
         self.step.is_some() || self.last.is_some_and(|last| last.prepend.is_some()) || self.other_as().is_some()
     }
 
-    /// The last holder's AS and ours, where they differ.
+    /// The last holder's AS and the local AS, if they differ.
     fn other_as(&self) -> Option<(u32, u32)> {
         let theirs = self.last?.asn?;
         Some((theirs, self.asn?)).filter(|(theirs, ours)| theirs != ours)

@@ -68,7 +68,7 @@ impl Spec {
         self.holder.as_deref().filter(|name| !name.is_empty())
     }
 
-    /// The record's lease duration; `None` where absent or not positive.
+    /// The record's lease duration. `None` if it is absent or not positive.
     #[must_use]
     pub fn duration(&self) -> Option<Duration> {
         let seconds = u64::try_from(self.duration_seconds?).ok().filter(|&s| s > 0)?;

@@ -49,8 +49,8 @@ pub(crate) trait LeaseStore: Debug + Send + Sync {
     /// Lease. After [`CallError::Failed`] or [`Refusal::Doubled`] the write may have been applied.
     fn put(&mut self, lease: Lease, timeout: Duration) -> Call<'_, Lease>;
 
-    /// Lists the Leases in `scope`, then streams their changes. The stream never ends: it lists again after an error, and
-    /// after `idle` without an event.
+    /// Lists the Leases in `scope`, then streams their changes. The stream never ends: it lists again after an error,
+    /// and after `idle` without an event.
     fn watch(
         self: Box<Self>,
         scope: Scope,
@@ -64,8 +64,8 @@ pub(crate) trait LeaseStore: Debug + Send + Sync {
     }
 }
 
-/// Opens the configured store, and starts the local member if the store is the member election. `is_clean` is false if a
-/// previous process left a VIP on this node. The error completes "failed to ".
+/// Opens the configured store, and starts the local member if the store is the member election. `is_clean` is false if
+/// a previous process left a VIP on this node. The error completes "failed to ".
 pub(crate) fn open(
     tasks: &mut Tasks,
     config: &Config,

@@ -1,6 +1,7 @@
 //! `manifest`, `kubeadm` and `sample`: generates Kubernetes YAML from the options of `manager`.
 //!
-//! Only flags, variables and the configuration file are read. The host is not inspected, because the pod runs elsewhere.
+//! Only flags, variables and the configuration file are read. The host is not inspected, because the pod runs
+//! elsewhere.
 
 mod command;
 mod config_file;

@@ -1,7 +1,7 @@
 //! Decides which invalid settings are ignored with a warning instead of stopping the daemon.
 //!
-//! A setting is ignored if the enabled features do not use it, or if kube-vip starts with that value and the default is a
-//! safe substitute.
+//! A setting is ignored if the enabled features do not use it, or if kube-vip starts with that value and the default is
+//! a safe substitute.
 
 use super::reader::Reader;
 use super::{balancers, enabled, metal, provided, vips};

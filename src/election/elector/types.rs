@@ -31,14 +31,14 @@ pub enum Input {
         /// The object; `None`: there is none.
         record: Option<Record>,
     },
-    /// The answer to [`Action::Get`], a consistent read.
+    /// The response to [`Action::Get`], a consistent read.
     Got {
         /// The request ID.
         attempt: Attempt,
         /// The object, `None` if it does not exist, or the error.
         result: Result<Option<Record>, String>,
     },
-    /// The answer to [`Action::Create`] or [`Action::Update`].
+    /// The response to [`Action::Create`] or [`Action::Update`].
     Wrote {
         /// The request ID.
         attempt: Attempt,

@@ -1,14 +1,14 @@
 //! Interlocks the control-plane Lease with kube-vip's etcd election, so that a mixed cluster has one VIP owner.
 //!
-//! Each kube-vip creates `ELECTION/LEASE_ID` with a TTL. It leads once all older keys in that directory are gone, and then
-//! waits one TTL before it binds the VIP.
+//! Each kube-vip creates `ELECTION/LEASE_ID` with a TTL. It leads once all older keys in that directory are gone, and
+//! then waits one TTL before it binds the VIP.
 //!
 //! - **kube-vip waits for vipcast.** The leader keeps a guard key in the directory. The guard is created only while no
-//!   kube-vip key exists, so it is the oldest key for as long as it lives. A successor inherits it, a release deletes it, and
-//!   it expires one lease duration after the last renewal.
-//! - **vipcast waits for kube-vip.** A claim that finds kube-vip leading stores a placeholder Lease that names that leader,
-//!   and fails with a conflict. Every vipcast then treats kube-vip like any other holder. When the last kube-vip key is gone,
-//!   a final placeholder gives kube-vip one lease duration to withdraw.
+//!   kube-vip key exists, so it is the oldest key for as long as it lives. A successor inherits it, a release deletes
+//!   it, and it expires one lease duration after the last renewal.
+//! - **vipcast waits for kube-vip.** A claim that finds kube-vip leading stores a placeholder Lease that names that
+//!   leader, and fails with a conflict. Every vipcast then treats kube-vip like any other holder. When the last
+//!   kube-vip key is gone, a final placeholder gives kube-vip one lease duration to withdraw.
 //!
 //! The Lease and the guards are always compared and written in one transaction.
 
@@ -94,8 +94,8 @@ impl Interlock {
         if placeholder.is_some() { Err(conflict(&lease)) } else { committed(&response, lease) }
     }
 
-    /// Evaluates a read of [`Self::ranges`]. Returns the conditions under which the guards may be written, or the node on
-    /// which kube-vip leads.
+    /// Evaluates a read of [`Self::ranges`]. Returns the conditions under which the guards may be written, or the node
+    /// on which kube-vip leads.
     fn inspect(&self, read: &TxnResponse) -> Result<Vec<Compare>, String> {
         let listed = read.responses.iter().filter_map(|response| response.response_range.as_ref());
         let mut conditions = Vec::new();

@@ -1,7 +1,7 @@
 //! The messages and fields of etcd's v3 API (`etcdserverpb`, `mvccpb`) that the lease store uses.
 //!
-//! They are declared in Rust so that the build needs no `protoc`. A `oneof` appears as optional fields, which have the same
-//! encoding.
+//! They are declared in Rust so that the build needs no `protoc`. A `oneof` appears as optional fields, which have the
+//! same encoding.
 
 use prost::Message;
 
