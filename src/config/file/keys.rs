@@ -2,6 +2,7 @@
 
 use super::form::{Field, Form, Target};
 use super::typed::ROOT;
+use crate::config::options::named;
 
 /// The rows of the table in `docs/configuration.md`.
 pub(in crate::config) fn rows() -> impl Iterator<Item = String> {
@@ -13,12 +14,12 @@ pub(in crate::config) fn rows() -> impl Iterator<Item = String> {
 fn add(form: &Form, before: &str, rows: &mut Vec<String>) {
     for field in form.fields() {
         let key = format!("{before}{}", field.key);
-        rows.push(format!("| `{key}` | {} | {} |\n", kind(&field.form), what(field)));
+        rows.push(format!("| `{key}` | {} | {} |\n", kind(&field.form), what(field, &key)));
         match field.form {
             // An override's other keys are already listed.
             Form::Patches(of) => {
                 for field in of.fields().filter(|field| matches!(field.key, "nodes" | "nodeSelector")) {
-                    rows.push(format!("| `{key}[].{}` | {} | {} |\n", field.key, kind(&field.form), what(field)));
+                    rows.push(format!("| `{key}[].{}` | {} | {} |\n", field.key, kind(&field.form), what(field, &key)));
                 }
             }
             Form::List { of, .. } => {
@@ -46,10 +47,12 @@ fn kind(form: &Form) -> String {
 }
 
 /// The key's description, or the name of its equivalent option.
-fn what(field: &Field) -> String {
+fn what(field: &Field, path: &str) -> String {
     match field.target {
         _ if !field.help.is_empty() => field.help.to_owned(),
+        Target::Option(name) if named(name).is_some_and(|spec| !spec.is_flag) => format!("`{name}`"),
         Target::Option(flag) => format!("`--{flag}`"),
+        Target::Setting(name) if path.starts_with("vips[]") => format!("`{name}` of `--vipOptions`"),
         Target::Setting(name) => format!("`{name}` of `--bgpPeerOptions`"),
         Target::Own => String::new(),
     }
