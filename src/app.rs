@@ -116,7 +116,7 @@ async fn daemon(config: Config, remake: Remake) -> Result<(), Error> {
             build(config, Source { remake, reported, hang_ups, vips }, &nodes, &mut tasks).await
         } => begun?,
         signal = signals.next() => {
-            tracing::info!(signal, event = "shutdown_before_start", "shutting down before start-up completed");
+            tracing::info!(signal, event = "shutdown_before_start", "shutting down before startup completed");
             systemd::stopping();
             tasks.end().await;
             return Ok(());

@@ -91,7 +91,7 @@ impl fmt::Display for Cause {
         match self {
             Self::Handshake => f.write_str("packet received from the peer"),
             Self::Expired(time) => write!(f, "no packet received for {} ms", time.as_millis()),
-            Self::Signaled(diagnostic) => write!(f, "the peer signaled Down: {diagnostic}"),
+            Self::Signaled(diagnostic) => write!(f, "the peer signalled Down: {diagnostic}"),
             Self::RemoteAdminDown => f.write_str("administratively down on the peer"),
             Self::AdminDown => f.write_str("administratively down on this node"),
         }

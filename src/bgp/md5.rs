@@ -136,8 +136,8 @@ impl Evidence {
         if self.others.is_empty() {
             return f.write_str("the peer");
         }
-        f.write_str("one of this peer")?;
-        self.others.iter().try_for_each(|other| write!(f, ", {other}"))
+        f.write_str("this peer")?;
+        self.others.iter().try_for_each(|other| write!(f, " or {other}"))
     }
 }
 
@@ -213,7 +213,7 @@ mod tests {
             Evidence { has_password: true, counters, unsigned: Some(Answer::Refused), others: others.to_vec() };
         assert_eq!(
             evidence.to_string(),
-            "MD5: 4 segments without a signature came from one of this peer, 192.0.2.2:179, [2001:db8::2]:1790; an \
+            "MD5: 4 segments without a signature came from this peer or 192.0.2.2:179 or [2001:db8::2]:1790; an \
              unsigned SYN was refused: the port is closed, or a firewall rejects the connection"
         );
         // Where nothing was counted there is nothing to share.

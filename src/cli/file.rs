@@ -27,7 +27,7 @@ pub(super) fn lay_under(raw: &RawConfig, learned: &Learned) -> Result<RawConfig,
 /// Reads a text file. The error text follows the file name.
 pub(super) fn read(path: &Path) -> Result<String, String> {
     let bytes = crate::files::read(path, MAX_FILE_SIZE).map_err(|error| match error.kind() {
-        ErrorKind::NotFound => "cannot be read: there is no such file; a hostPath must exist and be mounted".to_owned(),
+        ErrorKind::NotFound => "cannot be read: file not found; a hostPath must exist and be mounted".to_owned(),
         ErrorKind::IsADirectory => {
             "is a directory; the kubelet creates one if a hostPath without a type does not exist".to_owned()
         }

@@ -197,7 +197,7 @@ fn facts_of_a_password_file() {
     assert_eq!(read(""), None);
     assert_eq!(read("/dev/null"), Some(Ok(())));
     assert!(read("/dev/zero").unwrap().unwrap_err().contains("size limit of 65536 bytes"));
-    let absent = "there is no such file; a hostPath must exist and be mounted";
+    let absent = "file not found; a hostPath must exist and be mounted";
     assert_eq!(read("/nonexistent/file"), Some(Err(absent.to_owned())));
     let directory = "it is a directory; the kubelet creates one if a hostPath without a type does not exist";
     assert_eq!(read("/"), Some(Err(directory.to_owned())));

@@ -181,7 +181,7 @@ fn address(piece: &str, hidden: bool) -> Result<(IpAddr, &str), String> {
     match rest.strip_prefix(':') {
         Some(rest) => Ok((ip.into(), rest)),
         None if rest.trim_end().is_empty() => Ok((ip.into(), "")),
-        None => Err("has something between \"]\" and \":\"; expected [2001:db8::1]:65001".to_owned()),
+        None => Err("has unexpected text between \"]\" and \":\"; expected [2001:db8::1]:65001".to_owned()),
     }
 }
 

@@ -160,7 +160,7 @@ fn peers(text: &str) -> Result<Setting, String> {
 
 fn lease(text: &str) -> Result<Setting, String> {
     let is_good = is_dns_subdomain(text);
-    let wrong = || "is not the name of a lease; expected lower-case letters, digits and \"-\"".to_owned();
+    let wrong = || "is not a valid lease name; expected lower-case letters, digits and \"-\"".to_owned();
     is_good.then(|| Setting::Lease(text.to_owned())).ok_or_else(wrong)
 }
 

@@ -109,7 +109,7 @@ impl<S: Store> Leases<S> {
         }
         let place = path.strip_prefix(PATH).and_then(|rest| rest.split_once("/leases"));
         let Some((namespace, name)) = place else {
-            return refusal(StatusCode::NOT_FOUND, "NotFound", "there are Leases alone");
+            return refusal(StatusCode::NOT_FOUND, "NotFound", "only Leases are supported");
         };
         let (all, name) = (format!("{namespace}/"), name.trim_start_matches('/'));
         let query = Query::read(parts.uri.query().unwrap_or_default());

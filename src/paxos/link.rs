@@ -226,7 +226,7 @@ fn compare_clocks(theirs: u64) -> Result<()> {
         return Ok(());
     }
     Err(Error::other(format!(
-        "the member's clock is {} s {how} this node's; synchronize both with NTP",
+        "the member's clock is {} s {how} this node's; synchronise both with NTP",
         apart.as_secs()
     )))
 }

@@ -32,7 +32,7 @@ pub(super) async fn members(config: &MembersConfig) -> Check {
     let verdict = if failed.iter().all(|(_, error)| is_transient(error)) { Check::warning } else { Check::wrong };
     let failed: Vec<String> = failed.iter().map(|(member, error)| format!("{member}: {error}")).collect();
     verdict(name, failed.join("; ")).remedy(format!(
-        "a quorum needs {} of {count} members that run vipcast, list each other's addresses, and have synchronized clocks \
+        "a quorum needs {} of {count} members that run vipcast, list each other's addresses, and have synchronised clocks \
          and the same --memberKeyFile (member_key_file)",
         count / 2 + 1
     ))

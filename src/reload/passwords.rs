@@ -28,7 +28,7 @@ pub fn read_password_file(path: &Path) -> Result<SecretSlice<u8>, String> {
     match crate::files::read(path, MAX_FILE_SIZE) {
         Ok(content) => Ok(content.into()),
         Err(error) => Err(match error.kind() {
-            ErrorKind::NotFound => "there is no such file; a hostPath must exist and be mounted".to_owned(),
+            ErrorKind::NotFound => "file not found; a hostPath must exist and be mounted".to_owned(),
             ErrorKind::IsADirectory => {
                 "it is a directory; the kubelet creates one if a hostPath without a type does not exist".to_owned()
             }
@@ -202,7 +202,7 @@ mod tests {
         let dir = Dir::new("none");
         let mut file = watched(dir.file("password"), "old");
         let said = |file: &Watched| file.seen.as_ref().err().cloned().unwrap();
-        let absent = "it cannot be read: there is no such file; a hostPath must exist and be mounted";
+        let absent = "it cannot be read: file not found; a hostPath must exist and be mounted";
         assert_eq!((change(&mut file), said(&file)), (None, absent.to_owned()));
         let cases: [(&[u8], &str); 4] = [
             (b"\n", "the password is empty; expected 1 to 80 bytes"),

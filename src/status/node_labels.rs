@@ -50,7 +50,7 @@ pub(crate) fn watch(
     // Another vipcast process on this node may manage the other labels.
     let is_ours = move |name: &str| (has_vips && name == HAS_IP) || (has_services && name.starts_with(SERVICE));
     let node = (route, config.node_name.clone());
-    tasks.spawn("node labeler", reconcile(node, is_ours, node_state.clone(), services, clean));
+    tasks.spawn("node labeller", reconcile(node, is_ours, node_state.clone(), services, clean));
     Some(clean_rx)
 }
 

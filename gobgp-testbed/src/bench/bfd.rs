@@ -180,7 +180,7 @@ fn false_alarms(log: &Log, mark: u64) -> Alarms {
     let text = log.since(mark);
     let count =
         |cause: &str| text.lines().filter(|line| event("bfd_down").field_has("reason", cause).matches(line)).count();
-    Alarms { ours: count("no packet received"), theirs: count("the peer signaled Down") }
+    Alarms { ours: count("no packet received"), theirs: count("the peer signalled Down") }
 }
 
 fn start(site: &Site, number: u8, real_time: bool) -> Result<Process> {

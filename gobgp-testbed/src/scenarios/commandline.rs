@@ -91,7 +91,9 @@ fn no_interface(node: &Host) -> Result<String> {
 }
 
 fn hold_time(text: &str) -> String {
-    format!("--bgpHoldTimer (bgp_hold_time): {text:?} is not a hold time; expected 0, or 3 to 65535 s (RFC 4271 §4.2)")
+    format!(
+        "--bgpHoldTimer (bgp_hold_time): {text:?} is not a valid hold time; expected 0, or 3 to 65535 s (RFC 4271 §4.2)"
+    )
 }
 
 fn peer_as(text: &str) -> String {

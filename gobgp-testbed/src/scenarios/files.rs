@@ -252,7 +252,7 @@ fn mistakes(site: &mut Site) -> Result<()> {
     }
     let absent = node.file("absent.yaml").display().to_string();
     let text = format!(
-        "vipcast: --config-file (config_file): {absent:?} cannot be read: there is no such file; a hostPath must exist and \
+        "vipcast: --config-file (config_file): {absent:?} cannot be read: file not found; a hostPath must exist and \
          be mounted"
     );
     let count = "vipcast: 1 error in the configuration, nothing was changed; see vipcast help manager".to_owned();

@@ -35,7 +35,7 @@ const CLOSED: &str = "connection timed out after 5 s; MD5: an unsigned SYN was r
      connection";
 
 /// What it says, after a number, of a firewall's resets to gobgpd's port, while BIRD is silent too.
-const UNSIGNED: &str = " segments without a signature came from one of this peer, 10.77.0.2:179; an unsigned SYN was refused: the port \
+const UNSIGNED: &str = " segments without a signature came from this peer or 10.77.0.2:179; an unsigned SYN was refused: the port \
      is closed, or a firewall rejects the connection";
 
 /// Passwords for the nodes 1 to 3 over IPv4 and for node 1 over IPv6, where node 1 alone has one.

@@ -78,7 +78,7 @@ const CASES: &[Case] = &[
     Case {
         what: "firewall: tcp reset",
         wall: Some("reject with tcp reset"),
-        says: "connection timed out after # s; MD5: # segments without a signature came from one of this peer, @; an \
+        says: "connection timed out after # s; MD5: # segments without a signature came from this peer or @; an \
              unsigned SYN was refused: the port is closed, or a firewall rejects the connection",
         counted: [false, true, false],
         ..SILENT

@@ -219,7 +219,7 @@ fn configuration(words: &Options<'_>, mounts: &mut Mounts, notes: &mut Vec<Strin
     );
     if status_command(words).is_some() {
         notes.push(
-            "note: there is no liveness probe, because --config-file may enable a provider that delays start-up, or \
+            "note: there is no liveness probe, because --config-file may enable a provider that delays startup, or \
              disable the control socket"
                 .to_owned(),
         );

@@ -97,7 +97,7 @@ fn hold_time(r: &mut Reader<'_>) -> Option<u64> {
     let text = r.raw.get(&HOLD_TIME).text;
     let Some(hold) = decimal(text).filter(|n| matches!(n, 0 | 3..=65535)) else {
         let expected = "expected 0, or 3 to 65535 s (RFC 4271 §4.2)";
-        return r.refuse(&HOLD_TIME, format!("{text:?} is not a hold time; {expected}"));
+        return r.refuse(&HOLD_TIME, format!("{text:?} is not a valid hold time; {expected}"));
     };
     if hold == 0 && enabled::has_bgp(r) && enabled::is_elected(r) {
         let text = "0 disables the hold timer, so routers keep a failed leader's route indefinitely; use 3 or more";

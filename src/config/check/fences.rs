@@ -15,7 +15,7 @@ pub(super) fn as_path(r: &mut Reader<'_>) -> Option<Option<u8>> {
     let step = decimal(text).and_then(|step| u8::try_from(step).ok()).filter(|step| (1..=10).contains(step));
     if step.is_none() {
         let expected = "expected off, or the number of prepends removed at each takeover, 1 to 10";
-        r.mistake(&AS_PATH_FENCE, format!("{text:?} is not a step of the AS-path fence; {expected}"));
+        r.mistake(&AS_PATH_FENCE, format!("{text:?} is not a valid AS-path fence step; {expected}"));
     }
     step.map(Some)
 }

@@ -162,7 +162,7 @@ fn name(r: &mut Reader<'_>, spec: &'static Spec) -> Option<(String, String)> {
     }
     let spec = if is_dns_subdomain(name) && !text.contains('/') { &NAMESPACE } else { spec };
     let (what, shown) = if spec.flag == NAMESPACE.flag { ("namespace", namespace) } else { ("lease", text) };
-    r.refuse(spec, format!("{shown:?} is not the name of a {what}; expected lower-case letters, digits and \"-\""))
+    r.refuse(spec, format!("{shown:?} is not a valid {what} name; expected lower-case letters, digits and \"-\""))
 }
 
 fn namespace<'a>(r: &mut Reader<'a>) -> Option<&'a str> {

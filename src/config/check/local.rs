@@ -78,7 +78,7 @@ pub(super) fn prefix_lengths(r: &mut Reader<'_>) -> Option<PrefixLengths> {
                 let is_mask = |bits: &u32| *bits != 0 && bits.leading_ones() == bits.count_ones();
                 let length = bits.filter(is_mask).map(|bits| bits.leading_ones().to_string());
                 let expected = length.unwrap_or_else(|| "32 or 128, or the LAN's prefix length with --arp".to_owned());
-                return r.refuse(&VIP_SUBNET, format!("{mask:?} is not a mask; expected {expected}"));
+                return r.refuse(&VIP_SUBNET, format!("{mask:?} is not a valid prefix length; expected {expected}"));
             }
         }
     }

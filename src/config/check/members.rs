@@ -30,7 +30,7 @@ pub(super) fn idle(r: &mut Reader<'_>) {
     let on = r.name(&ELECTION_TYPE);
     let instead = match enabled::is_elected(r) {
         true => "another lease store is configured",
-        false => "without election every node announces",
+        false => "leader election is disabled",
     };
     let names_others = !r.is_default(&REMOTE_PEERS);
     for spec in [&LOCAL_PEER, &REMOTE_PEERS, &MEMBER_KEY, &START_AS_LEADER] {

@@ -39,7 +39,7 @@ fn refused(r: &mut Reader<'_>, spec: &'static Spec) -> Option<Mode> {
     }
     let remedy = match mode {
         _ if spec.kind == Kind::Switch => "turn it off",
-        _ => "leave it out",
+        _ => "remove it",
     };
     r.mistake(spec, format!("{}: not supported; {remedy}", mode.title()));
     Some(mode)

@@ -180,7 +180,7 @@ fn single(r: &mut Reader<'_>) -> Option<Option<Candidate>> {
         let expected = "expected an IP address, or one with a port as 10.0.0.1:179 or [2001:db8::1]:179";
         let shown = harmless(text);
         let more = if shown == text { "" } else { " and more" };
-        return r.refuse(&PEER_ADDRESS, format!("{shown:?}{more} is not the address of a peer; {expected}"));
+        return r.refuse(&PEER_ADDRESS, format!("{shown:?}{more} is not a valid peer address; {expected}"));
     };
     if asn == Some(None) {
         r.warn(&PEER_AS, ANY_AS);

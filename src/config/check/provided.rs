@@ -122,7 +122,7 @@ pub(super) fn candidates(r: &mut Reader<'_>, given: &Provided, vips: &[Vip]) -> 
         if let Some(ip) = source_ip {
             good &= is_own(r, *ip, &format!("{label}: "), vips);
             if ip.is_ipv4() != address.is_ipv4() {
-                r.mistake(spec, format!("{label}: the source {ip} is not of the peer's family"));
+                r.mistake(spec, format!("{label}: the source {ip} is not in the peer's address family"));
                 good = false;
             }
         }

@@ -80,7 +80,7 @@ fn namespace(r: &mut Reader<'_>) -> Option<Option<String>> {
     let Some(name) = r.text(&SERVICES_NAMESPACE) else { return Some(None) };
     if !is_dns_label(name) {
         let expected = "expected lower-case letters, digits and \"-\"";
-        return r.refuse(&SERVICES_NAMESPACE, format!("{name:?} is not the name of a namespace; {expected}"));
+        return r.refuse(&SERVICES_NAMESPACE, format!("{name:?} is not a valid namespace name; {expected}"));
     }
     Some(Some(name.to_owned()))
 }
@@ -109,7 +109,7 @@ fn pool(r: &mut Reader<'_>) -> Option<Option<PoolName>> {
     if !is_dns_label(namespace) || !is_dns_subdomain(name) {
         return r.refuse(
             &SERVICES_POOL,
-            format!("{text:?} is not the name of a ConfigMap; expected a value such as kubevip"),
+            format!("{text:?} is not a valid ConfigMap name; expected a value such as kubevip"),
         );
     }
     Some(Some(PoolName { namespace: namespace.to_owned(), name: name.to_owned() }))

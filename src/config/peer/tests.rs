@@ -117,7 +117,7 @@ fn each_mistake_says_what_was_expected() {
             &["has no IPv6 address in the brackets; enclose an IPv6 address in brackets: [2001:db8::1]:65001"],
         ),
         ("[fe80::1%eth0]:1", &["has a zone in the brackets; use --sourceIF for a link-local peer"]),
-        ("[fd00::1]x:1", &["has something between \"]\" and \":\"; expected [2001:db8::1]:65001"]),
+        ("[fd00::1]x:1", &["has unexpected text between \"]\" and \":\"; expected [2001:db8::1]:65001"]),
         ("unnumbered:", &["\"\" is not a valid interface name; expected unnumbered:eth0"]),
         ("unnumbered:a b:1", &["\"a b\" is not a valid interface name; expected unnumbered:eth0"]),
         (

@@ -224,7 +224,7 @@ fn manifests_of_0_3_with_leftovers_of_raft() {
         ["lb_bindtovip (--lbBindToVip)", "lb_backendport (--lbBackEndPort)", "vip_addpeerstolb (--addPeersToLB)"]
             .map(|name| format!("{name}: has no effect without --enableLoadBalancer"))
             .to_vec();
-    let expected = (1, false, members("without election every node announces"), notes.clone());
+    let expected = (1, false, members("leader election is disabled"), notes.clone());
     assert_eq!(outcome(Command::Manager, &variables), Ok(expected));
 
     let elected: Vec<_> = variables.iter().copied().chain([("vip_leaderelection", "1")]).collect();

@@ -13,7 +13,7 @@ fn the_fence_is_off_or_has_a_step() {
     assert_eq!(["off", "1", "3", "10"].map(step), [None, Some(1), Some(3), Some(10)]);
     for text in ["0", "11", "-1", "on", "3.0", "256"] {
         let expected = format!(
-            "{FENCE}: {text:?} is not a step of the AS-path fence; expected off, or the number of prepends removed \
+            "{FENCE}: {text:?} is not a valid AS-path fence step; expected off, or the number of prepends removed \
              at each takeover, 1 to 10"
         );
         assert_eq!(mistakes(&[LEASE, HOLD, ("bgpASPathFence", text)], &[]), [expected]);

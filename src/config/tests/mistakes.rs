@@ -31,7 +31,7 @@ fn all_mistakes_at_once() {
             "--localAS (bgp_as): AS number \"0\" is reserved (RFC 7607); expected 1 to 4294967295",
             "--bgpRouterID (bgp_routerid): \"0.0.0.0\" is not a BGP Identifier; expected an IPv4 address other than \
              0.0.0.0",
-            "--bgpHoldTimer (bgp_hold_time): \"2\" is not a hold time; expected 0, or 3 to 65535 s (RFC 4271 §4.2)",
+            "--bgpHoldTimer (bgp_hold_time): \"2\" is not a valid hold time; expected 0, or 3 to 65535 s (RFC 4271 §4.2)",
             "--sourceIP (bgp_sourceip): \"10.0.0.9\" conflicts with --sourceIF (bgp_sourceif); set only one of them",
             "--bgppeers (bgp_peers): peer 1: enclose an IPv6 address in brackets: [2001:db8::1]:65001",
             "--nodeName (vip_nodename): \"a\\tb\" is not a node name; expected printable characters",
@@ -66,7 +66,7 @@ const WRONG: &[Case] = &[
     (&[("wireguard", "1")], "--wireguard (vip_wireguard): WireGuard mode: not supported; turn it off"),
     (
         &[("services", "1"), ("servicesPool", "Kube Vip")],
-        "--servicesPool (svc_pool): \"Kube Vip\" is not the name of a ConfigMap; expected a value such as kubevip",
+        "--servicesPool (svc_pool): \"Kube Vip\" is not a valid ConfigMap name; expected a value such as kubevip",
     ),
     (
         &[("address", "10.0.0")],
@@ -122,7 +122,7 @@ const WRONG: &[Case] = &[
     ),
     (
         &[("vipSubnet", "129")],
-        "--vipSubnet (vip_subnet): \"129\" is not a mask; expected 32 or 128, or the LAN's prefix length with --arp",
+        "--vipSubnet (vip_subnet): \"129\" is not a valid prefix length; expected 32 or 128, or the LAN's prefix length with --arp",
     ),
     (
         &[("localAS", "4294967296")],
@@ -134,24 +134,24 @@ const WRONG: &[Case] = &[
     ),
     (
         &[("bgpHoldTimer", "65536")],
-        "--bgpHoldTimer (bgp_hold_time): \"65536\" is not a hold time; expected 0, or 3 to 65535 s (RFC 4271 §4.2)",
+        "--bgpHoldTimer (bgp_hold_time): \"65536\" is not a valid hold time; expected 0, or 3 to 65535 s (RFC 4271 §4.2)",
     ),
     (
         &[("peerAddress", "router")],
-        "--peerAddress (bgp_peeraddress): \"router\" is not the address of a peer; expected an IP address, or one with a port as 10.0.0.1:179 or [2001:db8::1]:179",
+        "--peerAddress (bgp_peeraddress): \"router\" is not a valid peer address; expected an IP address, or one with a port as 10.0.0.1:179 or [2001:db8::1]:179",
     ),
     // As in --bgppeers, with a password.
     (
         &[("peerAddress", "10.0.0.1:65001:hunter2")],
-        "--peerAddress (bgp_peeraddress): \"10.0.0.1\" and more is not the address of a peer; expected an IP address, or one with a port as 10.0.0.1:179 or [2001:db8::1]:179",
+        "--peerAddress (bgp_peeraddress): \"10.0.0.1\" and more is not a valid peer address; expected an IP address, or one with a port as 10.0.0.1:179 or [2001:db8::1]:179",
     ),
     (
         &[("peerAddress", "[2001:db8::1]:65001:hunter2")],
-        "--peerAddress (bgp_peeraddress): \"[2001:db8::1]\" and more is not the address of a peer; expected an IP address, or one with a port as 10.0.0.1:179 or [2001:db8::1]:179",
+        "--peerAddress (bgp_peeraddress): \"[2001:db8::1]\" and more is not a valid peer address; expected an IP address, or one with a port as 10.0.0.1:179 or [2001:db8::1]:179",
     ),
     (
         &[("peerAddress", "[2001:db8::1:65001:hunter2")],
-        "--peerAddress (bgp_peeraddress): \"[2001\" and more is not the address of a peer; expected an IP address, or one with a port as 10.0.0.1:179 or [2001:db8::1]:179",
+        "--peerAddress (bgp_peeraddress): \"[2001\" and more is not a valid peer address; expected an IP address, or one with a port as 10.0.0.1:179 or [2001:db8::1]:179",
     ),
     (
         &[("peerAddress", "10.0.0.1")],
@@ -201,11 +201,11 @@ const WRONG: &[Case] = &[
     ),
     (
         &[("leaderElection", "1"), ("leaseName", "a/b/c")],
-        "--leaseName (vip_leasename): \"a/b/c\" is not the name of a lease; expected lower-case letters, digits and \"-\"",
+        "--leaseName (vip_leasename): \"a/b/c\" is not a valid lease name; expected lower-case letters, digits and \"-\"",
     ),
     (
         &[("leaderElection", "1"), ("namespace", "Kube")],
-        "--namespace (cp_namespace): \"Kube\" is not the name of a namespace; expected lower-case letters, digits and \"-\"",
+        "--namespace (cp_namespace): \"Kube\" is not a valid namespace name; expected lower-case letters, digits and \"-\"",
     ),
     (&[("arp", "yes")], "--arp (vip_arp): \"yes\" is not a boolean; expected true or false (1, t, T, 0, f, F)"),
     (
@@ -213,7 +213,10 @@ const WRONG: &[Case] = &[
         "--servicesPool (svc_pool): \"192.168.0.50-192.168.0.60\" lists addresses instead of a ConfigMap name; put \
          them in a ConfigMap as range-global or cidr-global, and set its name here, such as kubevip",
     ),
-    (&[("vipSubnet", "255.255.255.0")], "--vipSubnet (vip_subnet): \"255.255.255.0\" is not a mask; expected 24"),
+    (
+        &[("vipSubnet", "255.255.255.0")],
+        "--vipSubnet (vip_subnet): \"255.255.255.0\" is not a valid prefix length; expected 24",
+    ),
     (
         &[("bgppeers", "10.0.0.1:65001::hunter2")],
         "--bgppeers (bgp_peers): peer 1: multihop (not shown) is not true or false",

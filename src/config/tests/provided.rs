@@ -127,7 +127,7 @@ fn what_a_provider_says_is_checked_as_words_are() {
     let own = ProvidedPeer { source_ip: Some("2001:db8::11".parse().unwrap()), ..peer("10.0.0.1", 1) };
     assert_eq!(
         wrong(provided(vec![own]), &[]),
-        said("peer-ip 10.0.0.1: the source 2001:db8::11 is not of the peer's family")
+        said("peer-ip 10.0.0.1: the source 2001:db8::11 is not in the peer's address family")
     );
 }
 

@@ -182,7 +182,7 @@ impl fmt::Display for Loss {
             Self::Taken { by: Some(by) } => write!(f, "{by} holds it"),
             Self::Taken { by: None } => f.write_str("another client cleared the holder"),
             Self::Deleted => f.write_str("it was deleted"),
-            Self::WentBack => f.write_str("the record went back to an older version: etcd was restored"),
+            Self::WentBack => f.write_str("the record reverted to an older version: etcd was restored"),
             Self::Twin => f.write_str("another process renews it under this node's name"),
             Self::Released => f.write_str("this node is releasing it"),
             Self::GivesWay => f.write_str("this node is unhealthy and has no vipcast successor, so it yields"),

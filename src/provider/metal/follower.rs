@@ -29,7 +29,7 @@ impl Follower {
 
     /// Polls forever. The last valid data stays in effect while the API fails.
     pub(in crate::provider) async fn run(mut self, publisher: Publisher) {
-        publisher.change(|reported| reported.trouble(METAL, vec![format!("{SOURCE} has not answered yet")]));
+        publisher.change(|reported| reported.trouble(METAL, vec![format!("no response from {SOURCE} yet")]));
         let mut failures = 0;
         loop {
             let rest = match self.metal.neighbors().await {

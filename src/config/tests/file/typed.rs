@@ -144,7 +144,7 @@ overrides:
         "/f.yaml:20:5 overrides[0]: selects no node; set nodes, nodeSelector or both",
         "/f.yaml:22:18 overrides[1].node.name: cannot be overridden, because it selects the overrides",
         "/f.yaml:7:13 bgp.routerID: \"0.0.0.0\" is not a BGP Identifier; expected an IPv4 address other than 0.0.0.0",
-        "/f.yaml:8:20 bgp.holdTimeSeconds: \"2\" is not a hold time; expected 0, or 3 to 65535 s (RFC 4271 §4.2)",
+        "/f.yaml:8:20 bgp.holdTimeSeconds: \"2\" is not a valid hold time; expected 0, or 3 to 65535 s (RFC 4271 §4.2)",
     ];
     assert_eq!(wrong("/f.yaml", text), expected);
 }
