@@ -51,16 +51,12 @@ pub(super) fn services(
 }
 
 /// The Lease for Services. It cannot be the control plane's, whose holder depends on the health of the API server.
+/// Renaming it automatically would let a remaining kube-vip pod announce the same Services.
 fn separate_lease(r: &mut Reader<'_>, control_plane: Option<&LeaseConfig>) -> Option<LeaseConfig> {
-    let mut lease = lease::named(r, &SERVICES_LEASE)?;
+    let lease = lease::named(r, &SERVICES_LEASE)?;
     if control_plane.is_some_and(|other| other.lease() == lease.lease()) {
-        lease.name.push_str("-services");
-        let text = format!(
-            "Services cannot share the control plane's Lease and use {:?} instead; set that name on all nodes, or a \
-             remaining kube-vip pod will announce the same Services",
-            lease.name
-        );
-        r.warn(&SERVICES_LEASE, text);
+        let remedy = "set a different name on all nodes, including those that still run kube-vip";
+        return r.refuse(&SERVICES_LEASE, format!("{:?} is the control plane's Lease; {remedy}", lease.name));
     }
     Some(lease)
 }

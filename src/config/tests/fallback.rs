@@ -58,8 +58,17 @@ fn values_keep_their_kube_vip_meaning() {
     let table = config(&[("table", "true"), ("tableID", "0"), ("routingProtocol", "0x10")], &[]).table.unwrap();
     assert_eq!((table.id, table.protocol), (254, 16));
     assert_eq!(config(&[("services", "true"), ("leaseDuration", "0")], &[]).election, None);
-    let shared = config(ARP, &[("svc_enable", "true"), ("svc_leasename", "plndr-cp-lock")]);
-    assert_eq!(shared.services.unwrap().lease.unwrap().name, "plndr-cp-lock-services");
+}
+
+#[test]
+fn services_cannot_use_the_control_plane_lease() {
+    assert_eq!(
+        mistakes(ARP, &[("svc_enable", "true"), ("svc_leasename", "plndr-cp-lock")]),
+        [
+            "svc_leasename (--servicesLeaseName): \"plndr-cp-lock\" is the control plane's Lease; set a different name on \
+          all nodes, including those that still run kube-vip"
+        ]
+    );
 }
 
 #[test]

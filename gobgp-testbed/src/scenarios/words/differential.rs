@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 
 use crate::cluster::Cluster;
 use crate::events::event;
@@ -54,7 +54,16 @@ pub(super) fn same_settings(cluster: &mut Cluster) -> Result<()> {
         }
     })?;
     node.names("")?;
+    rejects_one_lease_for_both(cluster, &arp)?;
     hands_over_between_underscore_names(cluster)
+}
+
+/// A deliberate difference from kube-vip: with a substitute Lease, both programs would announce the Services.
+fn rejects_one_lease_for_both(cluster: &Cluster, base: &Environment) -> Result<()> {
+    let process = start(cluster, 1, "vipcast", base, "svc_enable=true vip_leasename=both svc_leasename=both")?;
+    let (status, output) = (process.wait_exit(SOON)?, process.said());
+    ensure!(!status.success() && output.contains("is the control plane's Lease"), "{status}: {output}");
+    Ok(())
 }
 
 /// Runs each program on node 1, and calls `expect` while it runs and after it has stopped.
