@@ -15,9 +15,13 @@ use ring::digest::{SHA256, digest};
 use self::machine::{Action, Failure, Machine, Probe, RETRY_INTERVAL};
 use self::transport::Transport;
 use crate::clock::{now, sleep_until};
+use crate::dns;
 use crate::net::Mac;
 use crate::wire::dhcp::Client;
 use crate::wire::dhcp::message::Reply;
+
+/// How long the lookup of the VIP's name may delay a lease. It leaves time to try three name servers.
+const DNS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Why a lease could not be obtained or renewed.
 #[derive(Debug, thiserror::Error)]
@@ -73,6 +77,7 @@ pub struct Keeper {
     is_v6: bool,
     machine: Machine,
     rest: Duration,
+    dns_name: Option<String>,
 }
 
 impl Keeper {
@@ -89,7 +94,8 @@ impl Keeper {
         // BGP mode binds VIPs to the loopback interface, which has no DHCP server.
         let interface = interface.filter(|name| *name != "lo").map(str::to_owned);
         let machine = Machine::new(is_v6, known, rand::random(), now());
-        Self { interface, client: Client { name: label, mac: Mac(mac) }, is_v6, machine, rest: RETRY_INTERVAL }
+        let client = Client { name: label, mac: Mac(mac) };
+        Self { interface, client, is_v6, machine, rest: RETRY_INTERVAL, dns_name: None }
     }
 
     /// Overrides the MAC address, for example to match a reservation on the server.
@@ -97,6 +103,12 @@ impl Keeper {
     pub fn with_mac(mut self, mac: Option<[u8; 6]>) -> Self {
         self.client.mac = mac.map_or(self.client.mac, Mac);
         self
+    }
+
+    /// Never declines an address to which `name` resolves: the host that uses it is the VIP's owner, even if the server
+    /// has lost the lease.
+    pub(crate) fn with_dns_name(self, name: &str) -> Self {
+        Self { dns_name: Some(name.to_owned()), ..self }
     }
 
     /// Returns the leased address, after obtaining or renewing the lease if that is due.
@@ -152,7 +164,7 @@ impl Keeper {
         transport: &Transport,
         classify: &Classify<'_>,
     ) -> Result<Result<IpAddr, Failure>, Error> {
-        let Self { machine, client, is_v6, .. } = self;
+        let Self { machine, client, is_v6, dns_name, .. } = self;
         loop {
             while let Some(action) = machine.next_action() {
                 match action {
@@ -163,7 +175,9 @@ impl Keeper {
                 }
             }
             if let Some(address) = machine.address_to_probe() {
-                let probe = if transport.is_in_use(address).await? { classify(address) } else { Probe::Available };
+                let is_suspect =
+                    transport.is_in_use(address).await? && !resolves_to(dns_name.as_deref(), address).await;
+                let probe = if is_suspect { classify(address) } else { Probe::Available };
                 machine.handle_probe(probe, now());
                 continue;
             }
@@ -177,6 +191,11 @@ impl Keeper {
             }
         }
     }
+}
+
+async fn resolves_to(name: Option<&str>, address: IpAddr) -> bool {
+    let Some(name) = name else { return false };
+    matches!(tokio::time::timeout(DNS_TIMEOUT, dns::lookup(name)).await, Ok(Ok(found)) if found.contains(&address))
 }
 
 /// Decides what it means that an offered address is in use.

@@ -97,9 +97,7 @@ enum State {
     /// Waits for the caller's probe. It precedes the request so that Verifying sees the server's earlier state.
     Probing(Offer),
     /// The offered address is in use. If the server has already leased it to this client, the user is the VIP's owner.
-    /// A DHCPv4 server shows that by acknowledging INIT-REBOOT (RFC 2131 §4.3.2). DHCPv6 has no such query, but a server
-    /// that advertises a different address the second time has no binding.
-    Verifying(Offer),
+    Verifying(Offer, Query),
     /// A conflicting address is requested too, because servers accept a decline only for a lease.
     Requesting {
         offer: Offer,
@@ -118,6 +116,18 @@ enum State {
     Renewing(Lease),
     Rebinding(Lease),
     Releasing(Lease),
+}
+
+/// How the client asks whether the server has already leased an address to it.
+#[derive(Clone, Copy, Debug)]
+enum Query {
+    /// A DHCPv4 server acknowledges INIT-REBOOT for a lease, and may ignore it otherwise (RFC 2131 §4.3.2).
+    Reboot,
+    /// A server that offers a different address the second time has no binding. This is the only query in DHCPv6. In
+    /// DHCPv4 it distinguishes an ignored INIT-REBOOT from an outage.
+    Discover,
+    /// The server is reachable and repeated its offer, so the first replies may have been lost.
+    RebootAgain,
 }
 
 /// A message with its retransmissions.
@@ -202,7 +212,7 @@ impl Machine {
         let State::Probing(offer) = self.state.clone() else { return };
         let next = match probe {
             Probe::Available => State::Requesting { offer, conflict: false },
-            Probe::InUse => State::Verifying(offer),
+            Probe::InUse => State::Verifying(offer, if self.is_v6 { Query::Discover } else { Query::Reboot }),
             Probe::Conflict => State::Requesting { offer, conflict: true },
         };
         self.begin(next, now);
@@ -223,7 +233,9 @@ impl Machine {
 
             // Refused.
             (State::Selecting(None), Some(text)) => self.fail(Failure::Refused(text), now),
-            (State::Verifying(offer), Some(_)) => self.begin(State::Requesting { offer, conflict: !self.is_v6 }, now),
+            (State::Verifying(offer, _), Some(_)) => {
+                self.begin(State::Requesting { offer, conflict: !self.is_v6 }, now)
+            }
             (State::Requesting { .. }, Some(text)) if self.restarts > 0 => self.fail(Failure::Refused(text), now),
             (_, Some(text)) => {
                 self.revoked = Some(text);
@@ -237,13 +249,22 @@ impl Machine {
 
             // No response to any transmission.
             (State::Rebooting(_), None) => self.begin(State::Selecting(None), now),
-            (State::Verifying(offer), None) => self.begin(State::Requesting { offer, conflict: !self.is_v6 }, now),
+            (State::Verifying(offer, Query::Reboot), None) => self.begin(State::Verifying(offer, Query::Discover), now),
+            (State::Verifying(offer, Query::RebootAgain), None) => {
+                self.begin(State::Requesting { offer, conflict: true }, now)
+            }
             (State::Declining(offer), None) => self.fail(Failure::Declined(offer.address), now),
             (State::Confirming(lease), None) => self.bind(lease, now),
             (State::Rebinding(lease), None) if now >= lease.expiry => self.begin(State::Selecting(None), now),
             (State::Renewing(lease), None) => self.pause_renewal(lease.t2, lease, now),
             (State::Rebinding(lease), None) => self.pause_renewal(lease.expiry, lease, now),
-            (State::Selecting(None) | State::Requesting { .. } | State::Releasing(_), None) => {
+            (
+                State::Selecting(None)
+                | State::Verifying(_, Query::Discover)
+                | State::Requesting { .. }
+                | State::Releasing(_),
+                None,
+            ) => {
                 let failure = self.revoked.take().map_or(Failure::Timeout, Failure::Refused);
                 self.fail(failure, now);
             }
@@ -257,7 +278,7 @@ impl Machine {
             State::Declining(_) | State::Releasing(_) => return self.finish_notification(now),
             State::Selecting(_) => (None, None),
             State::Rebooting(address) | State::Rebinding(Lease { address, .. }) => (Some(*address), None),
-            State::Verifying(offer) | State::Requesting { offer, .. } => (Some(offer.address), Some(&offer.server)),
+            State::Verifying(offer, _) | State::Requesting { offer, .. } => (Some(offer.address), Some(&offer.server)),
             State::Confirming(lease) | State::Checking(lease) | State::Renewing(lease) => {
                 (Some(lease.address), Some(&lease.server))
             }
@@ -299,7 +320,10 @@ impl Machine {
                 // RFC 8415 §18.2.1: the highest preference ends the wait.
                 self.deadline = if preference == u8::MAX { now } else { self.deadline.min(now + self.collect_time()) };
             }
-            State::Verifying(first) if self.is_v6 => {
+            State::Verifying(first, Query::Discover) if !self.is_v6 && first == offer => {
+                self.begin(State::Verifying(first, Query::RebootAgain), now);
+            }
+            State::Verifying(first, Query::Discover) => {
                 self.begin(State::Requesting { conflict: first != offer, offer: first }, now);
             }
             _ => {}
@@ -312,7 +336,7 @@ impl Machine {
         let t1 = grant.t1.min(if self.known == Some(grant.address) { MAX_T1 } else { MAX_FIRST_T1 });
         let lease = Lease { server, address: grant.address, t1: at(t1), t2: at(grant.t2), expiry: at(grant.lifetime) };
         match self.state.clone() {
-            State::Verifying(offer) => self.begin(State::Requesting { offer, conflict: false }, now),
+            State::Verifying(offer, _) => self.begin(State::Requesting { offer, conflict: false }, now),
             State::Requesting { offer, conflict: true } => self.begin(State::Declining(offer), now),
             State::Requesting { conflict: false, .. } => {
                 self.state = State::Settling(lease);
@@ -344,7 +368,7 @@ impl Machine {
     /// Enters a state and sends its message.
     fn begin(&mut self, state: State, now: Instant) {
         // RFC 2131, table 5: a DHCPREQUEST continues the transaction of the offer.
-        let follows_offer = matches!(self.state, State::Selecting(_) | State::Probing(_) | State::Verifying(_));
+        let follows_offer = matches!(self.state, State::Selecting(_) | State::Probing(_) | State::Verifying(..));
         if self.is_v6 || !follows_offer {
             self.xid = self.xid.wrapping_add(1);
         }
@@ -361,8 +385,8 @@ impl Machine {
             State::Init | State::Probing(_) | State::Settling(_) | State::Bound(_) => return,
             State::Rebooting(address) => (Request::Reboot(address), None),
             State::Selecting(_) => (Request::Discover(self.known), None),
-            State::Verifying(_) if self.is_v6 => (Request::Discover(self.known), None),
-            State::Verifying(offer) => (Request::Reboot(offer.address), None),
+            State::Verifying(_, Query::Discover) => (Request::Discover(self.known), None),
+            State::Verifying(offer, Query::Reboot | Query::RebootAgain) => (Request::Reboot(offer.address), None),
             State::Requesting { offer, .. } => (Request::Select(offer.address, offer.server), None),
             State::Declining(offer) => (Request::Decline(offer.address, offer.server), None),
             State::Confirming(lease) => (Request::Reboot(lease.address), None),

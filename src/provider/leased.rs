@@ -15,7 +15,8 @@ pub(super) async fn keep(config: NamesConfig, interface: Option<String>, publish
     let families: Vec<IpAddr> = families.into_iter().filter(|any| config.mode.has(*any)).collect();
     let all = config.names.iter().flat_map(|name| families.iter().map(move |any| (name, any.is_ipv6())));
     join_all(all.map(|(name, is_v6)| {
-        maintain_lease(name, Keeper::new(interface.as_deref(), name, name, is_v6, None), is_v6, publisher.clone())
+        let keeper = Keeper::new(interface.as_deref(), name, name, is_v6, None).with_dns_name(name);
+        maintain_lease(name, keeper, is_v6, publisher.clone())
     }))
     .await;
 }

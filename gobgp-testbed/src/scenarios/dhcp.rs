@@ -165,7 +165,25 @@ fn conflict_and_restart(site: &mut Site) -> Result<()> {
         vipcast.never_logged(&event("route_withdrawn"))?;
         vipcast.leave(SOON)?;
     }
-    Ok(())
+    drop(server);
+    keeps_registered_addresses(site, &host, &bird, occupied)
+}
+
+/// A node starts after Kea lost its leases. DNS identifies the host that uses the offered addresses as the VIP's owner.
+fn keeps_registered_addresses(site: &mut Site, host: &Host, bird: &Router, [v4, v6]: [IpAddr; 2]) -> Result<()> {
+    let (server, node) = (Server::start_non_authoritative_kea(host, OCCUPIED)?, site.node(3)?.clone());
+    wait_logged(&server, &["DHCP4_STARTED", "DHCP6_STARTED"])?;
+    wait_link_local(&node)?;
+    node.names(&format!("{v4} {NAME}\n{v6} {NAME}\n"))?;
+    let spec = on_the_lan(site.spec(3, &[bird])).flag("address", NAME).switch("ddns").flag("dhcpMode", "dual");
+    let vipcast = site.vipcast(3, &spec)?;
+    let bound = wait::until("n3 to bind the registered addresses", SOON, || {
+        [v4, v6].into_iter().try_for_each(|address| node.expect_address(Net::Data.device(), address, true))
+    });
+    node.names("")?;
+    bound?;
+    vipcast.never_logged(&event("dhcp_declined"))?;
+    vipcast.leave(SOON)
 }
 
 fn wait_unicast_renewal(server: &Host, vip: IpAddr) -> Result<()> {

@@ -45,6 +45,14 @@ impl Script {
         s
     }
 
+    /// Address 9 is in use, and INIT-REBOOT got no reply.
+    fn unverified() -> Self {
+        let mut s = Self::probing(false);
+        assert_eq!([s.probe(Probe::InUse), s.wait(), s.wait()], ["Reboot(9)"; 3]);
+        assert_eq!(s.wait(), "Discover(None)");
+        s
+    }
+
     fn renewing(is_v6: bool) -> Self {
         let mut s = Self::bound(is_v6);
         if !is_v6 {
@@ -157,10 +165,25 @@ fn the_owner_of_the_vip_is_not_a_conflict() {
 }
 
 #[test]
-fn an_occupied_ipv4_address_is_declined_and_discovery_waits_ten_seconds() {
-    let mut s = Script::probing(false);
-    assert_eq!([s.probe(Probe::InUse), s.wait(), s.wait()], ["Reboot(9)"; 3]);
+fn lost_replies_do_not_decline_the_vip() {
+    let mut s = Script::unverified();
+    assert_eq!([s.wait(), s.wait(), s.wait()], ["Discover(None)", "Discover(None)", "Err(Timeout)"]);
+    let mut s = Script::unverified();
+    assert_eq!([s.reply(1, offer(9)), s.reply(1, ack(9))], ["Reboot(9)", "Select(9, [1])"]);
+    assert_eq!([s.reply(1, ack(9)), s.wait(), s.reply(1, ack(9))], ["", "Reboot(9)", "Ok(9)"]);
+}
+
+#[test]
+fn an_occupied_address_that_is_offered_twice_but_not_leased_is_declined() {
+    let mut s = Script::unverified();
+    assert_eq!([s.reply(1, offer(9)), s.wait(), s.wait()], ["Reboot(9)"; 3]);
     assert_eq!([s.wait(), s.reply(1, ack(9))], ["Select(9, [1])", "Decline(9, [1]) Err(Declined(9))"]);
+}
+
+#[test]
+fn an_occupied_ipv4_address_is_declined_and_discovery_waits_ten_seconds() {
+    let mut s = Script::unverified();
+    assert_eq!([s.reply(1, offer(8)), s.reply(1, ack(9))], ["Select(9, [1])", "Decline(9, [1]) Err(Declined(9))"]);
     let declined = s.seconds();
     assert_eq!((&*s.wait(), s.seconds() - declined), ("Discover(None)", 10));
 }
