@@ -54,6 +54,7 @@ impl Elector {
         self.give_way(at.now);
         match self.want() {
             Some((_, Want::Release)) if self.leaving == Leaving::Asked && self.is_shared(at.now) => self.leave(false),
+            Some((_, Want::Release)) if self.is_shared(at.now) => self.leave_to_sibling(at.now),
             Some((when, want)) if at.now >= when.max(self.not_before) => self.send(at, want),
             Some(_) => {}
             None if self.leaving == Leaving::Asked => self.leave(false),

@@ -5,7 +5,7 @@
 //! writes only, so each stops by itself when it loses the API.
 
 use super::types::Holding;
-use super::{Elector, View};
+use super::{Elector, Past, View};
 use crate::election::record::{FROM, Record};
 use crate::time::Instant;
 
@@ -73,6 +73,15 @@ impl Elector {
     /// Whether a sibling may still be serving under the lease, which must then not be released.
     pub(super) fn is_shared(&self, now: Instant) -> bool {
         self.shared_until.is_some_and(|until| now < until)
+    }
+
+    /// Yields a shared lease without releasing it. It expires unless a sibling renews it, and this process joins again
+    /// when it recovers.
+    pub(super) fn leave_to_sibling(&mut self, now: Instant) {
+        if let View::Ours(Holding { record, .. }) = &self.view {
+            let free_at = self.writable_at(now, record);
+            self.view = View::Theirs { record: record.clone(), free_at, past: Past::Sibling };
+        }
     }
 
     /// Keeps a sibling's longer lease duration in `draft`. Other nodes would otherwise take over while it still serves.

@@ -46,6 +46,22 @@ fn a_shared_lease_is_not_released() {
 }
 
 #[test]
+fn an_unhealthy_process_leaves_the_lease_to_its_sibling_and_joins_again() {
+    let mut e = joined();
+    e.set_others(at(2100), Others { are_unknown: true, ..Others::default() });
+    e.set_fitness(at(2100), Fitness::Unfit);
+    assert_eq!(timeout(&mut e, 10_000), [update(3, written_by(OWN, 11, 10_000))]);
+    handle(&mut e, 10_000, wrote(3, written_by(OWN, 12, 10_000)));
+    assert_eq!(timeout(&mut e, 11_200), [report(Event::Lost(Loss::GivesWay))]);
+    e.silent(at(11_300));
+    assert_eq!((actions(&mut e), e.next_deadline()), (vec![], Some(ms(41_200))));
+    assert_eq!(handle(&mut e, 13_000, seen(written_by(SIBLING, 13, 13_000))), []);
+    assert_eq!(e.leadership(ms(13_000)), nobody());
+    e.set_fitness(at(14_000), Fitness::Fit);
+    assert_eq!(actions(&mut e), [update(4, written_by(OWN, 13, 14_000))]);
+}
+
+#[test]
 fn a_lease_is_shared_from_the_moment_of_joining() {
     let mut e = started();
     handle(&mut e, 1000, got(1, Some(written_by(SIBLING, 9, 0))));
