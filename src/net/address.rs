@@ -24,12 +24,12 @@ use super::interface::{link_lookup, links, links_near, name_of, names, primary_n
 use super::lan::Lan;
 use super::links::mac_of;
 use super::listed::{AddressEntry, entry};
-use super::mark::{address_of, is_host, is_no_source, is_node_address, owner_of};
+use super::mark::{address_of, is_host, is_no_source, is_node_address, metric, owner_of};
 use super::owner::Owner;
 use crate::clock;
 use crate::time::{Instant, Until};
 use crate::wire::arp::Mac;
-use placement::Placement;
+use placement::{LOOPBACK, Placement};
 
 /// How long to wait for the local route of a new address.
 const LOCAL_ROUTE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -422,13 +422,37 @@ impl Addresses {
             has_other_owner,
             is_ours: owner.is_some() && !has_other_owner,
             is_no_source: is_no_source(message),
+            is_left_on_loopback: message.header.index == LOOPBACK
+                && is_no_source(message)
+                && metric(message).is_some_and(|number| !lives(number)),
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use rtnetlink::packet_route::address::AddressAttribute;
+
     use super::*;
+
+    #[tokio::test]
+    async fn a_relocated_vip_is_found_and_removable_without_a_mark() {
+        let (addresses, running) = (Addresses::new(Some("lo"), &[]).await.unwrap(), Owner::new().unwrap());
+        let (exited, configured) = (running.number() ^ 1, BTreeSet::from([2]));
+        let classify = |index, metric: Option<u32>| {
+            let mut message = AddressMessage::default();
+            (message.header.index, message.header.prefix_len) = (index, 128);
+            message.header.flags = AddressHeaderFlags::Deprecated;
+            message.attributes.push(AddressAttribute::Address("2001:db8::75".parse().unwrap()));
+            message.attributes.extend(metric.map(AddressAttribute::RoutePriority));
+            let entry = addresses.read(&message, &mut BTreeMap::new());
+            [entry.is_at(&configured), entry.is_removable(&configured)]
+        };
+        assert_eq!(classify(LOOPBACK, Some(exited)), [true; 2]);
+        for (index, metric) in [(LOOPBACK, Some(running.number())), (LOOPBACK, None), (3, Some(exited))] {
+            assert_eq!(classify(index, metric), [false; 2], "{index} {metric:?}");
+        }
+    }
 
     #[tokio::test]
     async fn a_mask_counts_beside_an_address_of_the_node_in_the_same_network() {

@@ -21,12 +21,14 @@ pub(super) struct AddressEntry {
     /// This process bound it, or a vipcast that has exited.
     pub(super) is_ours: bool,
     pub(super) is_no_source: bool,
+    /// It is on `lo` with the metric of a process that has exited. Before Linux 5.18, only this identifies a relocated VIP.
+    pub(super) is_left_on_loopback: bool,
 }
 
 impl AddressEntry {
-    /// Whether it is a VIP on one of these interfaces.
+    /// Whether it is a VIP on one of these interfaces, or one that an earlier process relocated to `lo`.
     pub(super) fn is_at(&self, places: &BTreeSet<u32>) -> bool {
-        self.is_vip && places.contains(&self.index)
+        self.is_vip && (places.contains(&self.index) || self.is_left_on_loopback)
     }
 
     /// Whether a correctly bound address needs no update. Another running vipcast's address is never changed. An

@@ -45,9 +45,16 @@ pub(super) fn is_node_address(message: &AddressMessage) -> bool {
     !is_vip && address_of(message).is_some_and(is_global)
 }
 
-/// The metric is the part of the mark that kernels before 5.18 keep.
 fn has_metric(message: &AddressMessage) -> bool {
-    message.attributes.iter().any(|attribute| matches!(attribute, AddressAttribute::RoutePriority(_)))
+    metric(message).is_some()
+}
+
+/// The metric is the part of the mark that kernels before 5.18 keep.
+pub(super) fn metric(message: &AddressMessage) -> Option<u32> {
+    message.attributes.iter().find_map(|attribute| match attribute {
+        AddressAttribute::RoutePriority(metric) => Some(*metric),
+        _ => None,
+    })
 }
 
 /// Whether the address is bound the way vipcast binds VIPs, to keep them from being source addresses.
@@ -65,11 +72,7 @@ pub(super) fn is_no_source(message: &AddressMessage) -> bool {
 /// The number of the vipcast that bound the address, zero if it is unknown, or `None` for another program's address.
 pub(super) fn owner_of(message: &AddressMessage) -> Option<u32> {
     let is_ours = |a: &AddressAttribute| matches!(a, AddressAttribute::Protocol(p) if u8::from(*p) == ADDRESS_PROTOCOL);
-    let owner = message.attributes.iter().find_map(|a| match a {
-        AddressAttribute::RoutePriority(owner) => Some(*owner),
-        _ => None,
-    });
-    message.attributes.iter().any(is_ours).then(|| owner.unwrap_or_default())
+    message.attributes.iter().any(is_ours).then(|| metric(message).unwrap_or_default())
 }
 
 /// Marks an address as ours, with the owner's number as its metric. The preferred lifetime of zero keeps an IPv6 VIP from
