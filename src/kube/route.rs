@@ -24,6 +24,8 @@ const PROBE_PERIOD: Duration = Duration::from_secs(10);
 const HEDGE_DIVISOR: u32 = 9;
 /// A throttled lease renewal is retried after this fraction of its timeout, which leaves room for two attempts.
 const RENEWAL_RETRY_DIVISOR: u32 = 4;
+/// The longest `Retry-After` that lease calls honour. No leader is elected while all nodes wait.
+const MAX_LEASE_DELAY: Duration = Duration::from_secs(10);
 
 /// Sends calls to the current endpoint, fails over to the next, and returns to the first once it is ready again.
 #[derive(Debug)]
@@ -40,6 +42,7 @@ pub struct Route {
     probed_at: Option<Instant>,
     /// Kept per route, so that a throttled list never delays a lease renewal.
     throttle: Throttle,
+    max_delay: Option<Duration>,
     renews_lease: bool,
     last_success: Option<Instant>,
 }
@@ -55,9 +58,16 @@ impl Route {
             probe: None,
             probed_at: None,
             throttle: Throttle::default(),
+            max_delay: None,
             renews_lease: false,
             last_success: None,
         }
+    }
+
+    /// Marks the route as part of an election, which limits `Retry-After` to [`MAX_LEASE_DELAY`].
+    #[must_use]
+    pub(crate) fn for_leases(self) -> Self {
+        Self { max_delay: Some(MAX_LEASE_DELAY), ..self }
     }
 
     /// Marks the route as renewing a lease, with the renew deadline as the timeout of its calls. For one deadline after
@@ -89,6 +99,7 @@ impl Route {
         let (renew_by, retry) = (self.last_success.map(|at| at + limit), limit / RENEWAL_RETRY_DIVISOR);
         let on_throttled = |server: &str, delay: Duration| {
             let now = clock::now();
+            let delay = self.max_delay.map_or(delay, |max| delay.min(max));
             let saves_lease = self.renews_lease && renew_by.is_some_and(|deadline| now + retry < deadline);
             self.throttle.record(now, server, if saves_lease { delay.min(retry) } else { delay });
         };

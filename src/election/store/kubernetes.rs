@@ -21,13 +21,13 @@ pub(crate) struct KubernetesStore {
 
 impl KubernetesStore {
     pub(crate) fn new(endpoints: Endpoints) -> Self {
-        Self { route: endpoints.route("lease"), endpoints }
+        Self { route: endpoints.route("lease").for_leases(), endpoints }
     }
 }
 
 impl LeaseStore for KubernetesStore {
     fn session(&self, purpose: &'static str) -> Box<dyn LeaseStore> {
-        let route = self.endpoints.route(purpose);
+        let route = self.endpoints.route(purpose).for_leases();
         let route = if purpose == RENEWALS { route.for_lease_renewal() } else { route };
         Box::new(Self { endpoints: self.endpoints.clone(), route })
     }

@@ -117,3 +117,14 @@ async fn retry_after_is_shortened_only_while_a_lease_can_be_saved() {
     assert!(!wait(&leader).is_zero() && wait(&leader) <= limit / 4);
     assert!(wait(&follower) > limit);
 }
+
+#[tokio::test]
+async fn lease_calls_honour_retry_after_for_up_to_ten_seconds() {
+    let server = Server::start(|count, _| if count == 0 { "429 X\r\nRetry-After: 8" } else { THROTTLED }).await;
+    for expected in [8, 10].map(Duration::from_secs) {
+        let (mut route, start) = (Endpoints::fixed(vec![server.endpoint()]).route("test").for_leases(), clock::now());
+        route.call(LIMIT * 10, ask).await.unwrap_err();
+        let remaining = |at| route.throttle.remaining(at, &server.url);
+        assert!((remaining(clock::now())..=remaining(start)).contains(&expected));
+    }
+}
