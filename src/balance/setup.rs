@@ -33,6 +33,17 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) struct Balancer {
     pub(crate) port: u16,
     pub(crate) servers: Arc<Servers>,
+    listen_error: watch::Receiver<Option<String>>,
+}
+
+impl Balancer {
+    /// Why the load balancer is not listening, for `vipcast status`.
+    pub(crate) fn problem(&self) -> Option<String> {
+        let (port, error) = (self.port, self.listen_error.borrow().clone()?);
+        Some(format!(
+            "load balancer failed to listen on port {port}: {error}; free the port or configure a different one"
+        ))
+    }
 }
 
 /// Starts every configured load balancer.
@@ -54,9 +65,10 @@ pub(crate) fn start(
         let following = follow(servers.clone(), wanted, dialect, vips.clone());
         tasks.spawn("load balancer health checks", following);
         let (port, vips) = (balancer.port, balancer.at_vips.then(|| vips.clone()));
-        let opening = open(port, servers.clone(), vips, served.clone());
+        let (errors, listen_error) = watch::channel(None);
+        let opening = open(port, servers.clone(), vips, served.clone(), errors);
         tasks.spawn("load balancer", opening);
-        Balancer { port: balancer.port, servers }
+        Balancer { port: balancer.port, servers, listen_error }
     };
     config.balancers.iter().map(start).collect()
 }
@@ -102,13 +114,20 @@ fn api_servers(mut api: Endpoints) -> watch::Receiver<Vec<String>> {
 
 /// Listens on `port`. With `vips`, listens on an ephemeral port and redirects to it instead, because the local API
 /// server may have bound `port` on all addresses.
-async fn open(port: u16, servers: Arc<Servers>, vips: Option<Vips>, served: watch::Receiver<State>) -> io::Result<()> {
+async fn open(
+    port: u16,
+    servers: Arc<Servers>,
+    vips: Option<Vips>,
+    served: watch::Receiver<State>,
+    errors: watch::Sender<Option<String>>,
+) -> io::Result<()> {
     let address = everywhere(if vips.is_some() { 0 } else { port });
-    let (own, listeners) =
-        listen::at(address, "load balancer connections (--loadBalancers or --lbPort)", async |address| {
-            balance::listen(address)
-        })
-        .await;
+    let bind = move |address: SocketAddr| {
+        let result = balance::listen(address);
+        errors.send_replace(result.as_ref().err().map(ToString::to_string));
+        std::future::ready(result)
+    };
+    let (own, listeners) = listen::at(address, "load balancer connections (--loadBalancers or --lbPort)", bind).await;
     serve(listeners, &servers, vips.is_some())?;
     tracing::info!(port, event = "balancer_listening", "load balancer listening");
     if let Some(vips) = vips {

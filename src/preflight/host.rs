@@ -1,7 +1,9 @@
-//! Preflight checks of the host: capabilities, kernel version, interface and control socket.
+//! Preflight checks of the host: capabilities, kernel version, interface, ports and control socket.
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::io::ErrorKind;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, TcpListener};
 use std::os::unix::net::UnixStream;
 
 use super::{Check, Verdict};
@@ -21,6 +23,8 @@ pub(super) fn look(config: &Config) -> Vec<Check> {
     }
     checks.extend([capabilities(config, &status, is_root), kernel()]);
     checks.extend(config.interface.as_deref().map(interface));
+    // A load balancer on the VIPs listens on an ephemeral port.
+    checks.extend(config.balancers.iter().filter(|one| !one.at_vips).map(|one| balancer_port(one.port)));
     checks.extend(config.control_socket.as_deref().map(|path| match UnixStream::connect(location::find(path)) {
         Ok(_) => Check::warning(
             "control socket",
@@ -104,6 +108,21 @@ fn interface(name: &str) -> Check {
             .remedy("bring the interface up, or in BGP mode bind VIPs to lo")
             .command(format!("ip link set {name} up")),
         Err(_) => Check::unknown(check, "failed to read the link state from /sys"),
+    }
+}
+
+/// A port in use is only a warning, because the process that this one replaces may hold it.
+fn balancer_port(port: u16) -> Check {
+    let check = format!("load balancer port {port}");
+    let bind = |any: IpAddr| TcpListener::bind((any, port)).err();
+    // The host may have no IPv6.
+    let ipv6 = bind(Ipv6Addr::UNSPECIFIED.into()).filter(|error| error.kind() == ErrorKind::AddrInUse);
+    match ipv6.or_else(|| bind(Ipv4Addr::UNSPECIFIED.into())) {
+        None => Check::good(check, "is available"),
+        Some(error) if error.kind() == ErrorKind::AddrInUse => Check::warning(check, "is already in use").remedy(
+            format!("unless `ss -ltnp sport = :{port}` shows vipcast, free the port or change it in --loadBalancers"),
+        ),
+        Some(error) => Check::unknown(check, format!("failed to listen: {error}")),
     }
 }
 

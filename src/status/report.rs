@@ -293,11 +293,12 @@ impl Report<'_> {
         // Lease failures do not change the state: they usually affect all nodes, and must not fail readiness probes.
         let reasons = (!reason.is_empty()).then(|| reason.to_owned()).into_iter();
         let reasons = reasons.chain(self.snapshot.elections.problem(self.moment.now));
+        let reasons = reasons.chain(self.snapshot.balancers.iter().filter_map(Balancer::problem));
         let error = health.last_error.as_ref();
         document::Fitness {
             state: state.to_owned(),
             since: Since::new(self.log.fitness_since, &self.moment),
-            reason: reasons.reduce(|health, lease| format!("{health}; {lease}")),
+            reason: reasons.reduce(|all, next| format!("{all}; {next}")),
             last_error: error
                 .map(|error| document::Said { at: Since::new(error.at, &self.moment), text: error.text.clone() }),
         }

@@ -1,12 +1,13 @@
 //! TCP stream handling in the load balancer, without Kubernetes.
 
 use std::io::{self, ErrorKind, Read, Write};
-use std::net::{Shutdown, SocketAddr, TcpStream};
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::rc::Rc;
 use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::default_deny;
 use crate::events::event;
@@ -15,11 +16,13 @@ use crate::lab::{Cut, Net, VIP, node_address};
 use crate::outcome::timing;
 use crate::parts::healthz::{self, Answer, Healthz};
 use crate::parts::router::{Conf, Kind};
+use crate::parts::vipcast::Spec;
 use crate::parts::visitor::{PORT, serve};
 use crate::process::Process;
 use crate::scenarios::SOON;
 use crate::scenarios::control::Control;
 use crate::scenarios::expect::figure;
+use crate::scenarios::inspection::inspect;
 use crate::site::Site;
 use crate::{clock, wait};
 
@@ -53,7 +56,7 @@ pub(super) fn play(site: &mut Site) -> Result<()> {
         silent.join(" ")
     );
     let spec = site.spec(1, &[&bird]).flag("loadBalancers", balancers);
-    let vipcast = site.vipcast(1, &spec)?;
+    let vipcast = start_with_port_in_use(site, &spec, began)?;
     vipcast.wait_log(&event("balancer_listening").field("port", NOBODY), SOON)?;
 
     let at = |port| SocketAddr::new(node_address(1), port);
@@ -70,6 +73,28 @@ pub(super) fn play(site: &mut Site) -> Result<()> {
     all_is_well(&holder, &client, began)?;
     closed_port_stays_closed(&holder, &client)?;
     silence(site, &vipcast, began)
+}
+
+/// `check` and `status` report a port that another process holds, until it is free.
+fn start_with_port_in_use(site: &mut Site, spec: &Spec, began: Duration) -> Result<Rc<Process>> {
+    let node = site.node(1)?.clone();
+    let occupant = node.inside(|| Ok(TcpListener::bind((node_address(1), NOBODY))?))?;
+    let (_, findings) = inspect(&node, spec, false)?;
+    let verdict = |port| findings.get(&format!("load balancer port {port}")).map(|(verdict, _)| verdict.as_str());
+    ensure!([NOBODY, WEB, PORT].map(verdict) == [Some("warning"), Some("good"), None], "{findings:#?}");
+    let vipcast = site.vipcast(1, spec)?;
+    let wait_reported = |expected: bool| {
+        wait::until("the status to reflect the port", SOON, || {
+            let status = Control::of(&node).status(began)?;
+            let reason = status.pointer("/fitness/reason").and_then(Value::as_str).unwrap_or_default();
+            ensure!(reason.contains(&format!("failed to listen on port {NOBODY}")) == expected, "{reason:?}");
+            Ok(())
+        })
+    };
+    wait_reported(true)?;
+    drop(occupant);
+    wait_reported(false)?;
+    Ok(vipcast)
 }
 
 fn virtual_ip() -> SocketAddr {
