@@ -9,7 +9,7 @@ use tokio::time::timeout;
 
 use super::Check;
 use crate::config::{Config, EtcdConfig, LeaseConfig, MembersConfig};
-use crate::election::store::etcd::EtcdStore;
+use crate::election::store::etcd::{EtcdStore, is_http_only};
 use crate::election::store::kubernetes;
 use crate::election::store::members::local_member;
 use crate::kube::{CallError, Endpoint, Refusal, Vips};
@@ -52,8 +52,12 @@ pub(super) async fn etcd(config: &Config, etcd: &EtcdConfig, vips: &Vips) -> Vec
         Ok(store) => store,
         Err(error) => return vec![Check::wrong(name, format!("failed to {error}"))],
     };
-    let mut errors = Vec::new();
-    for (url, result) in store.probe(READ_TIMEOUT).await {
+    let (results, mut errors) = (store.probe(READ_TIMEOUT).await, Vec::new());
+    if let Some((url, Err(error))) = results.iter().find(|(_, result)| result.as_ref().is_err_and(is_http_only)) {
+        let verdict = if results.iter().any(|(_, result)| result.is_ok()) { Check::warning } else { Check::wrong };
+        return vec![verdict(name, format!("{url}: {error}"))];
+    }
+    for (url, result) in results {
         match result {
             Ok(probe) => {
                 let lease = config.election.as_ref().map(|lease| match probe.kube_vip_leader {

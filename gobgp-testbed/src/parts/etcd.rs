@@ -17,8 +17,9 @@ const CLIENTS: u16 = 2379;
 const PEERS: u16 = 2380;
 /// Where it tells anybody how it is, although its clients need certificates.
 const METRICS: u16 = 2381;
-/// The port of `--listen-client-http-urls`.
-const HTTP: u16 = 2382;
+/// The ports of `--listen-client-http-urls`.
+const HTTPS: u16 = 2382;
+const HTTP: u16 = 2383;
 
 /// A place for a member: the host and its address there.
 pub type Seat = (Host, Ipv4Addr);
@@ -62,7 +63,7 @@ impl Etcd {
             std::os::unix::fs::symlink(paths::cached("kubernetes")?, &program)?;
         }
         let initial = format!("{}=http://{address}:{PEERS}", host.name());
-        let http = format!("--listen-client-http-urls=https://{address}:{HTTP}");
+        let http = format!("--listen-client-http-urls={}", Self::http_only_endpoints(*address).join(","));
         let members = vec![spawn(&program, &[&http], &seat, &initial, Some(pki))?];
         let client = Some((pki.authority.clone(), pki.client("etcd-client", None)?));
         let etcd = Self { seats: vec![seat], client, members };
@@ -74,6 +75,12 @@ impl Etcd {
         }
         etcd.ctl_as_root(pki, "auth enable")?;
         Ok(etcd)
+    }
+
+    /// The URLs at which a member from [`Self::start_with_auth`] serves HTTP but not gRPC.
+    #[must_use]
+    pub fn http_only_endpoints(address: Ipv4Addr) -> [String; 2] {
+        [format!("https://{address}:{HTTPS}"), format!("http://{address}:{HTTP}")]
     }
 
     /// Runs etcdctl with a certificate for etcd's root user.

@@ -19,6 +19,7 @@ use super::{Call, LeaseStore, conflict, is_selected, name_of, to_json};
 use crate::config::{EtcdConfig, LeaseConfig};
 use crate::kube::{CallError, Refusal, Scope, Seen, Select, Vips};
 use crate::vip::ObjectName;
+pub(crate) use client::is_http_only;
 use client::{Client, Endpoint, call_error};
 use kube_vip::Interlock;
 use proto::{

@@ -7,6 +7,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
 use crate::cluster::Cluster;
+use crate::events::event;
 use crate::host::Host;
 use crate::lab::Net;
 use crate::outcome::SetupFailed;
@@ -42,6 +43,7 @@ const WEBHOOKS: &str = "/apis/admissionregistration.k8s.io/v1/validatingwebhookc
 fn etcd_migration(site: &mut Site) -> Result<()> {
     let (began, pki) = (clock::now(), Pki::create(&site.lab.run.dir().join("etcd-auth-pki"))?);
     let etcd = Etcd::start_with_auth((site.node(3)?.clone(), Net::Management.v4(13)), &pki).context(SetupFailed)?;
+    http_ports_are_diagnosed(site, &etcd, began)?;
     let grant = |prefix| etcd.ctl_as_root(&pki, &format!("role grant-permission client --prefix readwrite {prefix}"));
     grant("kube-system-plndr-cp-lock/")?;
     let old_leader = kube_vip(site, 1, &etcd)?;
@@ -76,6 +78,20 @@ fn etcd_migration(site: &mut Site) -> Result<()> {
     queued.term()?;
     queued.wait_exit(SOON)?;
     etcd.remove()
+}
+
+/// The log, `status` and `check` name the cause and the remedy, with and without TLS.
+fn http_ports_are_diagnosed(site: &mut Site, etcd: &Etcd, began: Duration) -> Result<()> {
+    let text = "--listen-client-http-urls port, or a proxy), but the election requires gRPC; set --etcdEndpoints";
+    for url in Etcd::http_only_endpoints(Net::Management.v4(13)) {
+        let spec = spec(2, etcd).flag("etcdEndpoints", url);
+        expect_check(site.node(2)?, &spec, "etcd", "wrong", text)?;
+        let vipcast = site.vipcast(2, &spec)?;
+        vipcast.wait_log(&event("api_call_failed").field_has("reason", text), SOON)?;
+        wait_reason(site.node(2)?, began, &[text])?;
+        vipcast.leave(SOON)?;
+    }
+    Ok(())
 }
 
 /// Flags that kube-vip and vipcast both accept.

@@ -5,12 +5,15 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use futures::future::select_ok;
-use http::Uri;
 use http::uri::{PathAndQuery, Scheme};
+use http::{Response, StatusCode, Uri};
+use hyper::body::Incoming;
 use hyper::client::conn::http2::{self, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use prost::Message;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio_rustls::TlsConnector;
@@ -31,6 +34,18 @@ use crate::config::EtcdConfig;
 use crate::dns;
 use crate::kube::tls::{self, Identity, Trust};
 use crate::kube::{CallError, Vips};
+
+/// The error for an endpoint without gRPC.
+const HTTP_ONLY: &str = "the endpoint serves only HTTP (etcd's --listen-client-http-urls port, or a proxy), but the \
+                         election requires gRPC; set --etcdEndpoints to etcd's --listen-client-urls";
+/// Appended to HTTP/2 connection errors.
+const HTTP2_REMEDY: &str = "; if this persists, check --etcdCert and that --etcdEndpoints names etcd's \
+                            --listen-client-urls, not --listen-client-http-urls";
+
+/// Whether `error` means that the endpoint does not serve gRPC, which no retry can fix.
+pub(crate) fn is_http_only(error: &CallError) -> bool {
+    matches!(error, CallError::Failed(text) if text == HTTP_ONLY)
+}
 
 /// One etcd endpoint. Its clones share a connection.
 #[derive(Clone)]
@@ -73,12 +88,13 @@ impl Endpoint {
         Self { connection: watch::Sender::default(), ..self }
     }
 
-    /// Runs `request`, connecting first if necessary. `timeout` applies to each of the two steps.
+    /// Runs `request`, connecting first if necessary. `timeout` applies to each step.
     pub(super) async fn run<T, F>(self, timeout: Duration, request: impl FnOnce(Client) -> F) -> Result<T, CallError>
     where
         F: Future<Output = Result<T, CallError>>,
     {
         let open = self.connection.borrow().clone().filter(|client| !client.sender.is_closed());
+        let is_new_plaintext = open.is_none() && !self.is_tls();
         let client = match open {
             Some(client) => client,
             None => {
@@ -90,17 +106,41 @@ impl Endpoint {
                 client
             }
         };
-        tokio::time::timeout(timeout, request(client)).await.unwrap_or_else(|_| {
-            // A half-open connection would stall every later request.
-            self.connection.send_replace(None);
-            Err(CallError::Failed(format!("timed out after {timeout:?}")))
-        })
+        let error = match tokio::time::timeout(timeout, request(client)).await {
+            Ok(Ok(response)) => return Ok(response),
+            Ok(Err(error)) => error,
+            Err(_) => {
+                // A half-open connection would stall every later request.
+                self.connection.send_replace(None);
+                CallError::Failed(format!("timed out after {timeout:?}"))
+            }
+        };
+        // Without TLS, etcd's HTTP port closes HTTP/2 connections without a response.
+        let was_rejected = is_new_plaintext && error.to_string().ends_with(HTTP2_REMEDY);
+        if was_rejected && tokio::time::timeout(timeout, self.serves_http1()).await.unwrap_or(false) {
+            return Err(CallError::Failed(HTTP_ONLY.to_owned()));
+        }
+        Err(error)
     }
 
-    async fn connect(&self) -> Result<Client, BoxError> {
-        let is_tls = self.url.scheme() == Some(&Scheme::HTTPS);
-        let host = self.url.host().unwrap_or_default().trim_matches(['[', ']']);
-        let port = self.url.port_u16().unwrap_or(if is_tls { 443 } else { 80 });
+    fn is_tls(&self) -> bool {
+        self.url.scheme() == Some(&Scheme::HTTPS)
+    }
+
+    fn host(&self) -> &str {
+        self.url.host().unwrap_or_default().trim_matches(['[', ']'])
+    }
+
+    async fn serves_http1(&self) -> bool {
+        let Some(mut tcp) = self.connect_tcp().await.ok() else { return false };
+        let mut status_line = [0_u8; "HTTP/1.0 200".len()];
+        tcp.write_all(b"GET /version HTTP/1.0\r\n\r\n").await.is_ok()
+            && tcp.read_exact(&mut status_line).await.is_ok()
+            && status_line.ends_with(b" 200")
+    }
+
+    async fn connect_tcp(&self) -> Result<TcpStream, BoxError> {
+        let (host, port) = (self.host(), self.url.port_u16().unwrap_or(if self.is_tls() { 443 } else { 80 }));
         let mut addresses = dns::socket_addrs(host, port).await?;
         addresses.retain(|address| !self.vips.borrow().contains(&address.ip()));
         if addresses.is_empty() {
@@ -109,11 +149,16 @@ impl Endpoint {
         let attempts = addresses.into_iter().map(|address| Box::pin(TcpStream::connect(address)));
         let (tcp, _) = select_ok(attempts).await?;
         tcp.set_nodelay(true)?;
-        let stream = if is_tls {
+        Ok(tcp)
+    }
+
+    async fn connect(&self) -> Result<Client, BoxError> {
+        let tcp = self.connect_tcp().await?;
+        let stream = if self.is_tls() {
             // Reading the files for each connection picks up renewed certificates.
             let config = self.config.clone();
             let tls = tokio::task::spawn_blocking(move || load_tls(&config)).await?;
-            let name = ServerName::try_from(host.to_owned())?;
+            let name = ServerName::try_from(self.host().to_owned())?;
             Either::Left(tls.as_ref().unwrap_or(&self.initial_tls).connect(name, tcp).await?)
         } else {
             Either::Right(tcp)
@@ -190,13 +235,21 @@ impl Client {
         R: Message + Default + 'static,
     {
         let mut sender = self.sender.clone();
-        let service = tower::service_fn(move |request| sender.send_request(request));
+        let service = tower::service_fn(move |request| sender.send_request(request).map(require_grpc));
         let mut request = Request::new(request);
         // A member without a Raft leader then fails requests and cancels watches instead of stalling them.
         request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
         let mut grpc = Grpc::with_origin(service, self.origin.clone());
         let response = grpc.server_streaming(request, PathAndQuery::from_static(method), ProstCodec::default()).await?;
         Ok(response.into_inner())
+    }
+}
+
+/// Rejects the 404 page of an HTTP server, which tonic would decode as a corrupt message.
+fn require_grpc(response: hyper::Result<Response<Incoming>>) -> Result<Response<Incoming>, Status> {
+    match response {
+        Ok(response) if response.status() == StatusCode::NOT_FOUND => Err(Status::unavailable(HTTP_ONLY)),
+        response => response.map_err(|error| Status::from_error(Box::new(error))),
     }
 }
 
@@ -221,12 +274,15 @@ pub(super) fn call_error(status: Status) -> CallError {
 
 fn transport_error(error: &(dyn Error + 'static)) -> CallError {
     let cause = std::iter::successors(Some(error), |&error| error.source()).last().unwrap_or(error).to_string();
+    if cause.contains("NoApplicationProtocol") {
+        return CallError::Failed(HTTP_ONLY.to_owned());
+    }
     let remedy = if cause.contains("peer certificate") {
         "; etcd's certificate must be signed by --etcdCACert and name the host in --etcdEndpoints"
     } else if cause.contains("fatal alert") {
         "; check that etcd accepts the client certificate in --etcdCert"
     } else if error.is::<hyper::Error>() {
-        "; if this persists, check --etcdCert and that --etcdEndpoints matches etcd's --listen-client-urls"
+        HTTP2_REMEDY
     } else {
         ""
     };
