@@ -2,9 +2,8 @@
 
 use std::path::Path;
 
-use crate::config::options::{INTERFACE, ROUTER_INTERFACE, SERVICES_INTERFACE, SOURCE_IF};
 use crate::config::{Facts, Learned, RawConfig, password_files};
-use crate::net::primary_name;
+use crate::net::altnames;
 use crate::reload::passwords::read_password_file;
 use crate::sockopt::local_addresses;
 
@@ -23,7 +22,7 @@ pub(super) fn read(raw: &RawConfig, learned: &Learned) -> Facts {
         host_name: host_name(),
         service_account_namespace: line(SERVICE_ACCOUNT_NAMESPACE),
         password_files: passwords.collect(),
-        interfaces: interfaces().map(|names| with_altnames(names, raw)),
+        interfaces: interfaces(),
         addresses: local_addresses().into_iter().flatten().map(|local| local.address).collect(),
         provided: learned.provided.clone(),
         node_labels: learned.node_labels.clone(),
@@ -39,17 +38,7 @@ pub(super) fn host_name() -> Option<String> {
 fn interfaces() -> Option<Vec<String>> {
     let table = crate::files::read_to_string(Path::new("/proc/self/net/dev"), MAX_FILE_SIZE).ok()?;
     let name = |line: &str| line.split_once(':').map(|(name, _)| name.trim().to_owned());
-    Some(table.lines().filter_map(name).collect())
-}
-
-/// Adds the configured names that the kernel knows as altnames, which /proc does not list.
-fn with_altnames(mut names: Vec<String>, raw: &RawConfig) -> Vec<String> {
-    for name in [&INTERFACE, &SERVICES_INTERFACE, &SOURCE_IF, &ROUTER_INTERFACE].map(|spec| raw.get(spec).text) {
-        if !name.is_empty() && primary_name(name) != name {
-            names.push(name.to_owned());
-        }
-    }
-    names
+    Some(table.lines().filter_map(name).chain(altnames().unwrap_or_default()).collect())
 }
 
 fn line(path: &str) -> Option<String> {

@@ -5,7 +5,7 @@ use std::num::NonZeroI32;
 
 use rtnetlink::packet_core::{ErrorMessage, Parseable as _};
 use rtnetlink::packet_route::address::AddressMessage;
-use rtnetlink::packet_route::link::{LinkAttribute, LinkExtentMask, LinkMessage};
+use rtnetlink::packet_route::link::{LinkAttribute, LinkExtentMask, LinkMessage, Prop};
 use rtnetlink::packet_route::route::{RouteHeader, RouteMessage};
 use rtnetlink::packet_route::{AddressFamily, RouteNetlinkMessage};
 use rtnetlink::sys::protocols::NETLINK_ROUTE;
@@ -15,10 +15,25 @@ use super::netlink::Socket;
 
 /// Lists all links, keeping what `select` extracts.
 pub(super) async fn links<T: Send + 'static>(select: fn(&LinkMessage) -> Option<T>) -> Result<Vec<T>, Error> {
+    run("interfaces", all_links(), move |payload| select(&LinkMessage::parse(payload).ok()?)).await
+}
+
+/// Lists the altnames of all links. Blocks.
+pub(crate) fn altnames() -> io::Result<Vec<String>> {
+    let properties = |payload: &[u8]| {
+        LinkMessage::parse(payload).ok()?.attributes.into_iter().find_map(|attribute| match attribute {
+            LinkAttribute::PropList(properties) => Some(properties),
+            _ => None,
+        })
+    };
+    let all = Socket::open(NETLINK_ROUTE)?.dump(all_links(), properties)?.into_iter().flatten();
+    Ok(all.filter_map(|property| if let Prop::AltIfName(name) = property { Some(name) } else { None }).collect())
+}
+
+fn all_links() -> RouteNetlinkMessage {
     let mut filter = LinkMessage::default();
     filter.attributes.push(LinkAttribute::ExtMask(vec![LinkExtentMask::SkipStats]));
-    run("interfaces", RouteNetlinkMessage::GetLink(filter), move |payload| select(&LinkMessage::parse(payload).ok()?))
-        .await
+    RouteNetlinkMessage::GetLink(filter)
 }
 
 /// Lists the addresses of one family, or all with `Unspec`, in the kernel's order.

@@ -24,6 +24,7 @@ mod routes;
 pub use crate::wire::arp::Mac;
 pub use address::{Addresses, Binding, Form};
 pub use datagrams::Datagrams;
+pub(crate) use dump::altnames;
 pub use error::{Error, failures};
 pub use firewall::{Allowed, Firewall};
 pub use identity::{Identity, router_id};

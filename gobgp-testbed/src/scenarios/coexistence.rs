@@ -6,6 +6,7 @@ use anyhow::{Result, ensure};
 use serde_json::json;
 
 use super::control::Control;
+use super::inspection::inspect;
 use super::{Run, SOON, Scenario};
 use crate::cluster::Cluster;
 use crate::host::Host;
@@ -122,8 +123,13 @@ fn altnames(site: &mut Site) -> Result<()> {
         let spec = site.spec(number, &[&router]).flag("interface", name).flag("sourceIF", name);
         let vipcast = site.vipcast(number, &spec)?;
         let announced = router.wait_best(PREFIX, crate::lab::node_address(number), SOON);
+        let unnumbered = spec.clone().without_peers().peer_text(format!("unnumbered:{name}"));
+        let inspected = inspect(&node, &unnumbered, false);
         node.ip(&format!("link property del dev data0 altname {name}"))?;
         announced?;
+        let (_, findings) = inspected?;
+        ensure!(findings.contains_key("kernel"), "the configuration was rejected: {findings:#?}");
+        ensure!(!findings.values().any(|(_, text)| text.contains("does not exist")), "{findings:#?}");
         node.expect_address("data0", crate::lab::VIP.into(), true)?;
         vipcast.leave(SOON)?;
     }
