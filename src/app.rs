@@ -49,7 +49,7 @@ use shutdown::{Node, SPEAKER};
 pub use {
     crate::preflight::{Check, Inspection, Verdict},
     crate::reload::Remake,
-    crate::reload::passwords::read_password_file,
+    crate::reload::read_password_file,
     crate::sockopt::local_addresses,
 };
 

@@ -14,6 +14,8 @@ mod file;
 pub(crate) mod passwords;
 pub(crate) mod startup;
 
+pub use passwords::read_password_file;
+
 use std::collections::BTreeSet;
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};

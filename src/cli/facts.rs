@@ -4,7 +4,7 @@ use std::path::Path;
 
 use crate::config::{Facts, Learned, RawConfig, password_files};
 use crate::net::altnames;
-use crate::reload::passwords::read_password_file;
+use crate::reload::read_password_file;
 use crate::sockopt::local_addresses;
 
 const SERVICE_ACCOUNT_NAMESPACE: &str = "/var/run/secrets/kubernetes.io/serviceaccount/namespace";
