@@ -107,8 +107,8 @@ fn service_needs(services: &ServicesConfig) -> Vec<Need<'_>> {
         Need::new(SERVICES, &["update"], namespace, "Services get no annotations and no pool or DHCP addresses");
     let mut needs = vec![
         Need::new(SERVICES, &["get", "list", "watch"], namespace, "Services are not reconciled"),
-        Need { verdict: if services.pool.is_some() { Verdict::Wrong } else { Verdict::Warning }, ..update },
-        Need { alternative: Some(alternative), verdict: Verdict::Warning, ..endpoints },
+        update,
+        Need { alternative: Some(alternative), ..endpoints },
     ];
     if services.writes_status {
         needs.push(Need::new(("", "services/status"), &["update"], namespace, "external IPs stay pending"));

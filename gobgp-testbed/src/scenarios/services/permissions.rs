@@ -52,7 +52,7 @@ fn namespaced_role(cluster: &mut Cluster, spec: &Spec, bird: &Router, idle: &Ser
     idle.wait_status(&[ONE], SOON)?;
     vipcast.wait_log(&event("service_status_failed").mentions("resources: [services], verbs: [update]"), SOON)?;
     vipcast.wait_log(&event("events_denied").mentions("resources: [events], verbs: [create]"), SOON)?;
-    expect_check(cluster, &spec, &[("svc_namespace", "default")], "warning", SLICE_RULE)?;
+    expect_check(cluster, &spec, &[("svc_namespace", "default")], "wrong", SLICE_RULE)?;
     vipcast.leave(SOON)
 }
 
