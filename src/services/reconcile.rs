@@ -75,7 +75,7 @@ pub struct Verdict {
     pub is_status_wrong: bool,
     /// Whether all `served` addresses are bound on this node, or need no binding.
     pub is_here: bool,
-    /// Whether it has no address, and may get one of the pool.
+    /// Whether the allocator has to create or update its allocation.
     pub needs_address: bool,
     /// Whether it is being deleted, and waits for a cloud provider, whose place we have taken.
     pub awaits_cleanup: bool,
@@ -207,6 +207,10 @@ impl Services {
         let mut wanted = read(object, &self.config)?;
         if wanted.attributes.is_none() {
             wanted.attributes = self.all.get(&name).and_then(|before| before.attributes.clone());
+        }
+        if wanted.origin == Origin::None && !wanted.addresses.is_empty() && wanted.interface.is_none() {
+            // The pool's interface annotation was dropped together with the allocation.
+            wanted.interface = self.all.get(&name).and_then(|before| before.interface.clone());
         }
         Some((name, Arc::new(wanted)))
     }
@@ -507,7 +511,8 @@ fn unserved_reason(
 /// this host may reject, because other nodes would write it back.
 fn is_status_wrong(wanted: &Wanted, addresses: &[IpAddr], reserved: &BTreeMap<IpAddr, Whose>) -> bool {
     match wanted.origin {
-        Origin::Words => {
+        Origin::None if wanted.addresses.is_empty() => wanted.is_assigned,
+        Origin::Words | Origin::None => {
             let is_refused = |address| {
                 reserved.get(address).is_some_and(|whose| ![Whose::ApiServer, Whose::ClusterIp].contains(whose))
             };
@@ -517,7 +522,7 @@ fn is_status_wrong(wanted: &Wanted, addresses: &[IpAddr], reserved: &BTreeMap<Ip
             !there.eq(addresses) || (is_mark_wrong && (!addresses.is_empty() || disputed.is_empty()))
         }
         Origin::Status => false,
-        Origin::None | Origin::Over => wanted.is_assigned,
+        Origin::Over => wanted.is_assigned,
     }
 }
 

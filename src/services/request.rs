@@ -185,7 +185,7 @@ pub enum Origin {
     Words,
     /// A status written by another controller.
     Status,
-    /// The Service has no address and is eligible for allocation.
+    /// The Service requests no address and is eligible for allocation.
     #[default]
     None,
     /// The Service is being deleted or is ignored.
@@ -278,9 +278,7 @@ pub fn read(object: &Object, config: &ServicesConfig) -> Option<Wanted> {
     if object.is_deleted || is_on(IGNORE) {
         return released(object, is_assigned);
     }
-    let is_asked = |key| annotations.get(key).is_some_and(|text| !matches!(text.trim(), "" | "false"));
-    let unknown = UNSUPPORTED.iter().filter(|(key, _)| is_asked(*key));
-    let mut refusals: Vec<String> = unknown.map(|(key, why)| format!("{key} has no effect: {why}")).collect();
+    let mut refusals = unsupported(annotations);
     let ingress: Vec<IpAddr> =
         status.load_balancer.ingress.iter().filter_map(|ingress| ingress.ip.as_ref()?.parse().ok()).collect();
     let (mut texts, origin) = requested_addresses(annotations.get(ADDRESSES), spec, &ingress, is_assigned);
@@ -288,7 +286,11 @@ pub fn read(object: &Object, config: &ServicesConfig) -> Option<Wanted> {
     let families: Vec<bool> = spec.ip_families.iter().map(|family| family == "IPv6").collect();
     let is_local = spec.external_traffic_policy.as_deref() == Some("Local");
     let lease = annotations.get(LEASE).and_then(|text| lease(text, is_local, &object.namespace, &mut refusals));
-    let addresses = addresses(&texts, &families, &mut refusals);
+    let mut addresses = addresses(&texts, &families, &mut refusals);
+    if origin == Origin::None && config.pool.is_some() {
+        // `kubectl replace` drops the allocation but not the status, which applies until the allocator restores it.
+        addresses.extend(ingress.iter().filter(|address| has_family(&families, **address)));
+    }
     let one_is_enough = spec.ip_family_policy.as_deref() != Some("RequireDualStack");
     let has = |is_v6: bool| {
         addresses.iter().any(|address| address.is_ipv6() == is_v6) || by_dhcp.iter().any(|one| one.is_v6 == is_v6)
@@ -324,6 +326,12 @@ pub fn read(object: &Object, config: &ServicesConfig) -> Option<Wanted> {
         is_open: is_on(OPEN),
         refusals,
     })
+}
+
+/// A warning for each unsupported annotation.
+fn unsupported(annotations: &BTreeMap<String, String>) -> Vec<String> {
+    let is_set = |key: &str| annotations.get(key).is_some_and(|text| !matches!(text.trim(), "" | "false"));
+    UNSUPPORTED.iter().filter(|(key, _)| is_set(key)).map(|(key, why)| format!("{key} has no effect: {why}")).collect()
 }
 
 /// The request of a deleted or ignored Service; `None` if there is nothing to clean up.
@@ -390,6 +398,11 @@ fn mac(text: &str) -> Option<[u8; 6]> {
     octets.try_into().ok()
 }
 
+/// Whether a Service with these IP families can use the address.
+fn has_family(families: &[bool], address: IpAddr) -> bool {
+    families.is_empty() || families.contains(&address.is_ipv6())
+}
+
 fn addresses(texts: &[String], families: &[bool], refusals: &mut Vec<String>) -> Vec<IpAddr> {
     let mut addresses = Vec::new();
     for text in texts.iter().take(MAX_ADDRESSES) {
@@ -398,7 +411,7 @@ fn addresses(texts: &[String], families: &[bool], refusals: &mut Vec<String>) ->
             Err(why) => refusals.push(format!("{shown} {why}")),
             Ok(vip) => {
                 let address = vip.address();
-                if !families.is_empty() && !families.contains(&address.is_ipv6()) {
+                if !has_family(families, address) {
                     let family = if address.is_ipv6() { "IPv6" } else { "IPv4" };
                     refusals.push(format!(
                         "{shown} is an {family} address, but spec.ipFamilies does not include that family"

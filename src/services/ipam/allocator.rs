@@ -122,7 +122,7 @@ impl Assigner {
                 continue;
             }
             // Repeat an unconfirmed write with the same addresses.
-            let new = || pool.grant(namespace, wanted, &taken);
+            let new = || pool.allocate(namespace, wanted, &verdict.addresses, &taken);
             let grant = match before.map_or_else(new, |allocation| Ok(allocation.grant.clone())) {
                 Ok(grant) => grant,
                 Err(why) => {
@@ -162,7 +162,7 @@ impl Assigner {
                 Err(error) => return Err(error),
             }
         }
-        let waiting = asked.verdicts.iter().filter(|one| one.addresses.is_empty()).map(|one| &one.name);
+        let waiting = asked.verdicts.iter().filter(|one| one.needs_address).map(|one| &one.name);
         let waiting: BTreeSet<&ObjectName> = waiting.collect();
         self.refused.retain(|name, _| waiting.contains(name));
         outcome

@@ -48,6 +48,17 @@ impl Pool {
     /// # Errors
     /// If the pool is missing, invalid or exhausted.
     pub fn grant(&self, namespace: &str, wanted: &Wanted, taken: &Taken) -> Result<Grant, String> {
+        self.allocate(namespace, wanted, &[], taken)
+    }
+
+    /// Like [`Self::grant`], for a Service that already holds the addresses `held`.
+    pub(crate) fn allocate(
+        &self,
+        namespace: &str,
+        wanted: &Wanted,
+        held: &[IpAddr],
+        taken: &Taken,
+    ) -> Result<Grant, String> {
         let interface = self.of(namespace, "interface").map(|(_, name)| name.to_owned());
         let (key, ranges) = self.ranges(namespace)?;
         // A DHCP server assigns the address.
@@ -68,7 +79,8 @@ impl Pool {
                 let mut had = wanted.ingress.iter().filter(|address| is_in(address, of_family()));
                 had.find(|address| !taken.contains_key(*address)).copied()
             };
-            match former().or(shared).or_else(free) {
+            let kept = held.iter().copied().find(|address| is_in(address, of_family()));
+            match kept.or_else(former).or(shared).or_else(free) {
                 Some(address) => addresses.push(address),
                 None if wanted.one_is_enough && families.len() > 1 => {}
                 None => return Err(exhausted(key, *is_v6, of_family().next().is_some())),
@@ -77,6 +89,9 @@ impl Pool {
         if addresses.is_empty() {
             return Err(format!("pool {key} is exhausted; extend it"));
         }
+        // The first address selects the lease, so the families keep their order.
+        let position = |new: &IpAddr| wanted.addresses.iter().position(|old| old.is_ipv6() == new.is_ipv6());
+        addresses.sort_by_key(|address| position(address).unwrap_or(usize::MAX));
         Ok(Grant { addresses, interface })
     }
 

@@ -1,3 +1,5 @@
+mod assignments;
+
 use super::*;
 use crate::config::{Class, LeaseConfig};
 use crate::vip::Interface;

@@ -1,0 +1,47 @@
+//! Tests that assigned addresses survive edits, and that new ones are validated.
+
+use super::*;
+use crate::config::PoolName;
+use crate::services::ipam::pool::{Pool, Taken};
+
+fn pool(data: &[(&str, &str)]) -> Pool {
+    Pool::new(data.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect())
+}
+
+/// A cache with a pool configured, in which `web` has an endpoint.
+fn pooled(objects: &[Object]) -> Services {
+    let mut services = services(Election::None, &[], &[("web", &["n1"])]);
+    services.config.pool = Some(PoolName { namespace: "kube-system".to_owned(), name: "kubevip".to_owned() });
+    services.replace(objects.iter().cloned());
+    services
+}
+
+/// The Service with its `loadBalancerIP` in the status.
+fn assigned(object: Object) -> Object {
+    let status = serde_json::json!({
+        "loadBalancer": {"ingress": [{"ip": object.spec.load_balancer_ip}]},
+        "conditions": [{"type": "vipcast.io/Assigned"}],
+    });
+    Object { status: serde_json::from_value(status).unwrap(), ..object }
+}
+
+/// What the allocator grants to the oldest Service, if that needs an allocation.
+fn granted(asked: &Asked) -> Option<Vec<IpAddr>> {
+    let Verdict { wanted, addresses, needs_address, .. } = &asked.verdicts[0];
+    let taken: Taken = addresses.iter().chain(asked.reserved.keys()).map(|address| (*address, Vec::new())).collect();
+    let pool = pool(&[("range-global", "10.0.0.1-10.0.0.9,fd00::1-fd00::9")]);
+    needs_address.then(|| pool.allocate("a", wanted, addresses, &taken).unwrap().addresses)
+}
+
+#[test]
+fn replaced_service_is_announced_until_its_allocation_is_restored() {
+    // An address outside the pool was an explicit request, which the owner has now removed.
+    for (before, after) in [(5, 5), (50, 1)] {
+        let mut web = assigned(object("web", 1, before, 80, "Cluster"));
+        web.spec.load_balancer_ip = None;
+        let asked = pooled(&[web]).asked(&host());
+        assert_eq!(asked.verdicts[0].served, [ip(before)]);
+        assert!(!asked.verdicts[0].is_status_wrong);
+        assert_eq!(granted(&asked), Some(vec![ip(after)]));
+    }
+}
