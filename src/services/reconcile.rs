@@ -101,6 +101,8 @@ pub struct Asked {
 pub struct Services {
     config: ServicesConfig,
     all: BTreeMap<ObjectName, Arc<Wanted>>,
+    /// For each Service, the sequence number of the last observed change to its ports or traffic policy.
+    edits: BTreeMap<ObjectName, u64>,
     /// Of Services of every type.
     cluster_ips: BTreeMap<ObjectName, Vec<IpAddr>>,
     /// By Service, then by EndpointSlice or Endpoints name.
@@ -125,6 +127,7 @@ enum EndpointSync {
 /// The Services that already use an address.
 struct Usage<'a> {
     first: &'a ObjectName,
+    users: Vec<&'a ObjectName>,
     wanted: &'a Wanted,
     nodes: Nodes,
     ports: BTreeMap<&'a Port, &'a ObjectName>,
@@ -136,8 +139,9 @@ type Usages<'a> = BTreeMap<IpAddr, Usage<'a>>;
 impl<'a> Usage<'a> {
     /// Records that a Service uses an address.
     fn add(all: &mut Usages<'a>, address: IpAddr, (name, wanted): (&'a ObjectName, &'a Wanted), nodes: &Nodes) {
-        let new = || Usage { first: name, wanted, nodes: nodes.clone(), ports: BTreeMap::new() };
+        let new = || Usage { first: name, users: Vec::new(), wanted, nodes: nodes.clone(), ports: BTreeMap::new() };
         let usage = all.entry(address).or_insert_with(new);
+        usage.users.push(name);
         usage.ports.extend(wanted.ports.iter().map(|port| (port, name)));
     }
 
@@ -171,6 +175,7 @@ impl Services {
         Self {
             config,
             all,
+            edits: BTreeMap::new(),
             cluster_ips,
             endpoints,
             had,
@@ -182,13 +187,12 @@ impl Services {
 
     /// Replaces all Services.
     pub fn replace(&mut self, all: impl Iterator<Item = Object>) {
-        let mut cluster_ips = BTreeMap::new();
-        let read = |object: Object| {
-            cluster_ips.insert(object.full_name(), in_cluster(&object));
-            self.read(&object)
-        };
-        self.all = all.filter_map(read).collect();
-        self.cluster_ips = cluster_ips;
+        let mut deleted: BTreeSet<ObjectName> = self.cluster_ips.keys().cloned().collect();
+        for object in all {
+            deleted.remove(&object.full_name());
+            self.see(&object);
+        }
+        deleted.iter().for_each(|name| self.forget(name));
         self.has_services = true;
     }
 
@@ -196,7 +200,13 @@ impl Services {
     pub fn see(&mut self, object: &Object) {
         self.cluster_ips.insert(object.full_name(), in_cluster(object));
         match self.read(object) {
-            Some((name, wanted)) => drop(self.all.insert(name, wanted)),
+            Some((name, wanted)) => {
+                let before = self.all.insert(name.clone(), wanted.clone());
+                if before.is_some_and(|before| before.ports != wanted.ports || before.is_local != wanted.is_local) {
+                    let next = self.edits.values().max().map_or(0, |last| last + 1);
+                    self.edits.insert(name, next);
+                }
+            }
             None => drop(self.all.remove(&object.full_name())),
         }
     }
@@ -218,6 +228,7 @@ impl Services {
     /// Removes a Service.
     pub fn forget(&mut self, name: &ObjectName) {
         self.all.remove(name);
+        self.edits.remove(name);
         self.cluster_ips.remove(name);
     }
 
@@ -256,14 +267,11 @@ impl Services {
         if is_incomplete {
             return asked;
         }
-        let (mut usages, mut kept) = (Usages::new(), Usages::new());
+        let mut usages = Usages::new();
         let mut order: Vec<(&ObjectName, &Arc<Wanted>)> = self.all.iter().collect();
         order.sort_by_key(|(name, wanted)| (wanted.created, *name));
         // A Service keeps the address in its status; otherwise the oldest Service wins.
-        for &(name, wanted) in &order {
-            let has = wanted.addresses.iter().filter(|address| wanted.ingress.contains(address));
-            has.for_each(|address| Usage::add(&mut kept, *address, (name, wanted), &Nodes::All));
-        }
+        let kept = self.holders(&order);
         for (name, wanted) in order {
             let usage = |address: &IpAddr| usages.get(address).filter(|usage| usage.refusal(wanted).is_none());
             // Services that share an address are served by the same nodes.
@@ -272,7 +280,7 @@ impl Services {
             let (mut addresses, mut refusals) = (Vec::new(), wanted.refusals.clone());
             for address in &wanted.addresses {
                 let why_not = whose(*address, &asked.reserved).or_else(|| {
-                    let kept = kept.get(address).filter(|_| !wanted.ingress.contains(address));
+                    let kept = kept.get(address).filter(|usage| !usage.users.contains(&name));
                     if let Some(refusal) = kept.and_then(|usage| usage.refusal(wanted)) {
                         return Some(refusal);
                     }
@@ -295,6 +303,21 @@ impl Services {
         asked.leases.retain(|_, able| able.as_ref().is_none_or(|able| !able.is_empty()));
         self.had = asked.verdicts.iter().flat_map(|verdict| verdict.addresses.iter().copied()).collect();
         asked
+    }
+
+    /// The Services that keep the addresses in their status. If two of them conflict, the one edited last loses.
+    fn holders<'a>(&self, by_age: &[(&'a ObjectName, &'a Arc<Wanted>)]) -> Usages<'a> {
+        let mut order = by_age.to_vec();
+        order.sort_by_key(|(name, _)| self.edits.get(*name).copied());
+        let mut holders = Usages::new();
+        for (name, wanted) in order {
+            for address in wanted.addresses.iter().filter(|address| wanted.ingress.contains(address)) {
+                if holders.get(address).is_none_or(|usage| usage.refusal(wanted).is_none()) {
+                    Usage::add(&mut holders, *address, (name, wanted), &Nodes::All);
+                }
+            }
+        }
+        holders
     }
 
     fn slices(&self, service: &ObjectName) -> impl Iterator<Item = &Readiness> {

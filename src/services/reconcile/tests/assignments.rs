@@ -45,3 +45,16 @@ fn replaced_service_is_announced_until_its_allocation_is_restored() {
         assert_eq!(granted(&asked), Some(vec![ip(after)]));
     }
 }
+
+#[test]
+fn service_that_changes_into_a_conflict_is_refused() {
+    let older = |port, policy| assigned(object("older", 1, 1, port, policy));
+    let web = assigned(object("web", 2, 1, 80, "Cluster"));
+    for edited in [older(80, "Cluster"), older(81, "Local")] {
+        let mut services = pooled(&[older(81, "Cluster"), web.clone()]);
+        services.replace([edited, web.clone()].into_iter());
+        let verdicts = services.asked(&host()).verdicts;
+        let outcome: Vec<_> = verdicts.iter().map(|one| (one.addresses.len(), one.is_status_wrong)).collect();
+        assert_eq!(outcome, [(0, true), (1, false)]);
+    }
+}
