@@ -5,6 +5,7 @@
 //! EndpointSlice ─► Readiness ┴─► Services::asked(&Host) ─► claims, leases, a Verdict for each
 //! ```
 
+mod admission;
 #[cfg(feature = "daemon")]
 pub(crate) mod controller;
 #[cfg(feature = "daemon")]

@@ -85,6 +85,7 @@ const PURE: &[&str] = &[
     "src/election/candidates.rs",
     "src/election/spread.rs",
     "src/claims.rs",
+    "src/services/admission.rs",
     "src/services/reconcile.rs",
     "src/services/ipam/pool.rs",
     "src/services/readiness.rs",

@@ -1,12 +1,13 @@
 //! Watches Services, their endpoints and the address pool, and publishes the desired state for this node.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{StreamExt as _, TryStreamExt as _};
+use ipnetwork::IpNetwork;
 use k8s_openapi::api::core::v1::ConfigMap;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
@@ -19,6 +20,7 @@ use crate::config::{PoolName, ServicesConfig};
 use crate::kube::follow::{Fallback, ListError, Source, Updates};
 use crate::kube::nodes::NodeWatch;
 use crate::kube::{Endpoints, Follow, Scope, Seen, Select};
+use crate::net::{Link, Links};
 use crate::publish;
 use crate::vip::ObjectName;
 
@@ -45,7 +47,18 @@ enum Update {
 pub async fn follow(
     config: ServicesConfig,
     api: Endpoints,
+    host: watch::Receiver<Host>,
+    asked: watch::Sender<Arc<Asked>>,
+) -> io::Result<()> {
+    reconcile(config, api, host, watch::channel(Links::new()).1, asked).await
+}
+
+/// Like [`follow`], with the further inputs that restrict addresses.
+pub(super) async fn reconcile(
+    config: ServicesConfig,
+    api: Endpoints,
     mut host: watch::Receiver<Host>,
+    mut links: watch::Receiver<Links>,
     asked: watch::Sender<Arc<Asked>>,
 ) -> io::Result<()> {
     let (queue_tx, mut queue) = mpsc::channel(QUEUE_DEPTH);
@@ -54,6 +67,7 @@ pub async fn follow(
     let (mut services, mut timer) = (Services::new(config), Timer::new()?);
     let mut metrics = Metrics::new(prometheus::default_registry()).map_err(io::Error::other)?;
     let (mut last, mut due) = (now(), None);
+    services.admission.subnets = subnets(&links.borrow_and_update());
     loop {
         tokio::select! {
             Some(one) = queue.recv() => {
@@ -65,6 +79,13 @@ pub async fn follow(
                 due = due.or(Some(last + BATCH_INTERVAL));
             }
             Ok(()) = host.changed() => due = Some(now()),
+            Ok(()) = links.changed() => {
+                let subnets = subnets(&links.borrow_and_update());
+                if services.admission.subnets != subnets {
+                    services.admission.subnets = subnets;
+                    due = Some(now());
+                }
+            }
             () = timer.until(due) => {
                 (last, due) = (now(), None);
                 let host = host.borrow_and_update().clone();
@@ -74,6 +95,12 @@ pub async fn follow(
             }
         }
     }
+}
+
+/// The subnets that this host is attached to. Host addresses and prefixes on the loopback interface are not subnets.
+fn subnets(links: &Links) -> BTreeSet<IpNetwork> {
+    let addresses = links.values().filter(|link| link.name != "lo").flat_map(Link::addresses);
+    addresses.filter(|address| *address != IpNetwork::from(address.ip())).collect()
 }
 
 fn watches(config: &ServicesConfig, api: &Endpoints, queue: &mpsc::Sender<Update>) -> JoinSet<()> {

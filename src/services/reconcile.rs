@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use super::Readiness;
+use super::admission::Admission;
 use super::request::{ADDRESSES, OPTIONS, Object, Origin, Port, Wanted, read};
 use crate::config::{Election, ServicesConfig};
 use crate::vip::{Attributes, Claim, Interface, Nodes, ObjectName, Owner, PeerHost, Vip};
@@ -111,6 +112,7 @@ pub struct Services {
     had: BTreeSet<IpAddr>,
     /// Addresses that the host had while no Service used them. They stay reserved if a Service requests them later.
     own: BTreeSet<IpAddr>,
+    pub(super) admission: Admission,
     has_services: bool,
     endpoint_sync: EndpointSync,
 }
@@ -180,6 +182,7 @@ impl Services {
             endpoints,
             had,
             own,
+            admission: Admission::default(),
             has_services: false,
             endpoint_sync: EndpointSync::Pending,
         }
@@ -199,7 +202,9 @@ impl Services {
     /// Adds or updates a Service.
     pub fn see(&mut self, object: &Object) {
         self.cluster_ips.insert(object.full_name(), in_cluster(object));
-        match self.read(object) {
+        let managed = self.read(object);
+        self.admission.see(object, managed.is_some());
+        match managed {
             Some((name, wanted)) => {
                 let before = self.all.insert(name.clone(), wanted.clone());
                 if before.is_some_and(|before| before.ports != wanted.ports || before.is_local != wanted.is_local) {
@@ -229,6 +234,7 @@ impl Services {
     pub fn forget(&mut self, name: &ObjectName) {
         self.all.remove(name);
         self.edits.remove(name);
+        self.admission.forget(name);
         self.cluster_ips.remove(name);
     }
 
@@ -279,7 +285,8 @@ impl Services {
             let nodes = shared.map_or_else(|| self.nodes(name, wanted), |usage| usage.nodes.clone());
             let (mut addresses, mut refusals) = (Vec::new(), wanted.refusals.clone());
             for address in &wanted.addresses {
-                let why_not = whose(*address, &asked.reserved).or_else(|| {
+                let why_not = self.admission.refusal(wanted, *address).or_else(|| whose(*address, &asked.reserved));
+                let why_not = why_not.or_else(|| {
                     let kept = kept.get(address).filter(|usage| !usage.users.contains(&name));
                     if let Some(refusal) = kept.and_then(|usage| usage.refusal(wanted)) {
                         return Some(refusal);
@@ -298,7 +305,8 @@ impl Services {
             self.add_service(&mut asked, (name, wanted), host, nodes, (addresses, refusals));
         }
         // The pool must not allocate an address that has a conflict.
-        asked.reserved.extend(host.answered_elsewhere.keys().map(|address| (*address, Whose::Node)));
+        let unavailable = host.answered_elsewhere.keys().copied().chain(self.admission.unavailable());
+        asked.reserved.extend(unavailable.map(|address| (address, Whose::Node)));
         // Hold no election for a lease without eligible nodes.
         asked.leases.retain(|_, able| able.as_ref().is_none_or(|able| !able.is_empty()));
         self.had = asked.verdicts.iter().flat_map(|verdict| verdict.addresses.iter().copied()).collect();
@@ -346,10 +354,11 @@ impl Services {
         let api = ObjectName::new("default", "kubernetes");
         let servers = self.slices(&api).flat_map(|slice| &slice.servers);
         let asked: BTreeSet<&IpAddr> = self.all.values().flat_map(|wanted| &wanted.addresses).collect();
-        let cluster_ips = self.cluster_ips.values().flatten().filter(|address| asked.contains(address));
+        let is_relevant = |address: &&IpAddr| self.config.pool.is_some() || asked.contains(address);
+        let cluster_ips = self.cluster_ips.values().flatten().filter(is_relevant);
         let cluster_ips = cluster_ips.map(|address| (*address, Whose::ClusterIp));
         let plane = self.config.reserved.iter().map(|address| (*address, Whose::ControlPlane));
-        let nodes = own.chain(nodes).map(|address| (*address, Whose::Node));
+        let nodes = own.chain(nodes).copied().chain(self.admission.broadcasts()).map(|address| (address, Whose::Node));
         let others = plane.chain(host.reserved.clone()).chain(servers.map(|address| (*address, Whose::ApiServer)));
         nodes.chain(cluster_ips).chain(others).collect()
     }

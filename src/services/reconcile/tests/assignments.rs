@@ -58,3 +58,28 @@ fn service_that_changes_into_a_conflict_is_refused() {
         assert_eq!(outcome, [(0, true), (1, false)]);
     }
 }
+
+#[test]
+fn unusable_and_foreign_addresses_are_neither_accepted_nor_allocated() {
+    let mut foreign = assigned(object("foreign", 1, 1, 443, "Cluster"));
+    foreign.spec.load_balancer_class = Some("metallb".to_owned());
+    foreign.spec.cluster_ips = vec![ip(2).to_string()];
+    let reconcile = |web: Object| {
+        let mut services = pooled(&[foreign.clone(), web]);
+        services.admission.subnets = ["10.0.0.1/30", "10.0.0.6/30", "10.0.0.8/31"]
+            .map(|text| text.parse::<ipnetwork::IpNetwork>().unwrap())
+            .into();
+        services.asked(&host())
+    };
+    let web = |last| object("web", 2, last, 80, "Cluster");
+    for (last, reason) in [(1, "assigned to a/foreign"), (3, "broadcast address"), (4, "network address")] {
+        let verdict = reconcile(web(last)).verdicts.remove(0);
+        assert!(verdict.addresses.is_empty() && verdict.refusals[0].contains(reason), "{verdict:?}");
+    }
+    for accepted in [web(9), assigned(web(1)), assigned(web(4))] {
+        assert_eq!(reconcile(accepted).claims.len(), 1);
+    }
+    let mut pending = web(1);
+    pending.spec.load_balancer_ip = None;
+    assert_eq!(granted(&reconcile(pending)), Some(vec![ip(5)]));
+}
