@@ -1,7 +1,7 @@
 //! Address pools in the ConfigMap format of kube-vip-cloud-provider. Performs no I/O.
 //!
-//! The first of `cidr-NAMESPACE`, `cidr-global`, `range-NAMESPACE` and `range-global` applies: a comma-separated list
-//! of CIDRs or ranges of either family. IPv4 addresses that end in 0 or 255 are never allocated, and
+//! The first of `cidr-NAMESPACE`, `cidr-global`, `range-NAMESPACE` and `range-global` applies: a list of CIDRs, ranges
+//! or addresses of either family. IPv4 addresses that end in 0 or 255 are never allocated, and
 //! `skip-end-ips-in-cidr` also excludes the first and last address of each CIDR.
 
 use std::collections::BTreeMap;
@@ -120,7 +120,8 @@ impl Pool {
         };
         let edge = u128::from(self.is_on("skip-end-ips-in-cidr", "true"));
         let read = |word: &str| if word.contains('/') { cidr(word, edge) } else { range(word) };
-        let ranges = listed(text).map(|word| {
+        let entries = entries(text);
+        let ranges = entries.iter().map(String::as_str).map(|word| {
             read(word).ok_or_else(|| {
                 format!(
                     "pool {key}: {} is not a valid range; expected a value such as 10.0.0.0/24 or 10.0.0.10-10.0.0.20",
@@ -163,6 +164,19 @@ fn exhausted(key: &str, is_v6: bool, has_any: bool) -> String {
     }
 }
 
+/// Splits a pool at commas and whitespace, ignoring comments, list markers and spaces around the dash of a range.
+fn entries(text: &str) -> Vec<String> {
+    let mut entries = Vec::new();
+    for line in text.lines() {
+        let line = line.split('#').next().unwrap_or_default().trim();
+        for item in listed(line.strip_prefix("- ").unwrap_or(line)) {
+            let item = item.split('-').map(str::trim).collect::<Vec<_>>().join("-");
+            entries.extend(item.split_whitespace().map(str::to_owned));
+        }
+    }
+    entries
+}
+
 /// Parses a CIDR. For IPv4, `edge` addresses are excluded at each end.
 fn cidr(text: &str, edge: u128) -> Option<Range> {
     let (address_text, length) = text.split_once('/')?;
@@ -177,7 +191,7 @@ fn cidr(text: &str, edge: u128) -> Option<Range> {
 }
 
 fn range(text: &str) -> Option<Range> {
-    let (first, last) = text.split_once('-')?;
+    let (first, last) = text.split_once('-').unwrap_or((text, text));
     let (first, last): (IpAddr, IpAddr) = (first.trim().parse().ok()?, last.trim().parse().ok()?);
     (first.is_ipv6() == last.is_ipv6() && first <= last).then_some((first, last))
 }
@@ -293,6 +307,19 @@ mod tests {
     fn where_dhcp_gives_addresses_all_ask_for_one() {
         let dhcp = pool(&[("cidr-global", "0.0.0.0/32")]);
         assert_eq!(grant(&dhcp, &request("a", &[false], true), &[("0.0.0.0", 80)]), ok(&["0.0.0.0"]));
+    }
+
+    #[test]
+    fn pool_entries_may_be_lines_or_single_addresses() {
+        let ranges = |text: &str| pool(&[("range-global", text)]).ranges("a").unwrap().1;
+        for text in [
+            "10.0.0.1-10.0.0.3\n10.0.0.7\n",
+            "10.0.0.1 - 10.0.0.3 10.0.0.7",
+            "10.0.0.1-10.0.0.3,\r\n\r\n10.0.0.7/32,",
+            "# rack 1, top\n- 10.0.0.1-10.0.0.3\n- 10.0.0.7 # spare",
+        ] {
+            assert_eq!(ranges(text), ranges("10.0.0.1-10.0.0.3,10.0.0.7-10.0.0.7"), "{text:?}");
+        }
     }
 
     #[test]
