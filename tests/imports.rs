@@ -88,6 +88,7 @@ const PURE: &[&str] = &[
     "src/services/admission.rs",
     "src/services/reconcile.rs",
     "src/services/ipam/pool.rs",
+    "src/services/ipam/record.rs",
     "src/services/readiness.rs",
     "src/services/request.rs",
     "src/election/mandate.rs",

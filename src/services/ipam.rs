@@ -5,6 +5,7 @@ mod allocator;
 #[cfg(feature = "daemon")]
 mod dhcp;
 pub mod pool;
+pub(super) mod record;
 
 #[cfg(feature = "daemon")]
 pub use {allocator::Assigner, dhcp::Leaser};

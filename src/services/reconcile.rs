@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use super::Readiness;
 use super::admission::Admission;
+use super::ipam::record::Record;
 use super::request::{ADDRESSES, OPTIONS, Object, Origin, Port, Wanted, read};
 use crate::config::{Election, ServicesConfig};
 use crate::vip::{Attributes, Claim, Interface, Nodes, ObjectName, Owner, PeerHost, Vip};
@@ -104,6 +105,8 @@ pub struct Services {
     all: BTreeMap<ObjectName, Arc<Wanted>>,
     /// For each Service, the sequence number of the last observed change to its ports or traffic policy.
     edits: BTreeMap<ObjectName, u64>,
+    /// The allocations that follow edits of their Service.
+    records: BTreeMap<ObjectName, Record>,
     /// Of Services of every type.
     cluster_ips: BTreeMap<ObjectName, Vec<IpAddr>>,
     /// By Service, then by EndpointSlice or Endpoints name.
@@ -178,6 +181,7 @@ impl Services {
             config,
             all,
             edits: BTreeMap::new(),
+            records: BTreeMap::new(),
             cluster_ips,
             endpoints,
             had,
@@ -202,6 +206,8 @@ impl Services {
     /// Adds or updates a Service.
     pub fn see(&mut self, object: &Object) {
         self.cluster_ips.insert(object.full_name(), in_cluster(object));
+        self.records.remove(&object.full_name());
+        self.records.extend(Record::of(object).map(|record| (object.full_name(), record)));
         let managed = self.read(object);
         self.admission.see(object, managed.is_some());
         match managed {
@@ -234,6 +240,7 @@ impl Services {
     pub fn forget(&mut self, name: &ObjectName) {
         self.all.remove(name);
         self.edits.remove(name);
+        self.records.remove(name);
         self.admission.forget(name);
         self.cluster_ips.remove(name);
     }
@@ -418,12 +425,23 @@ impl Services {
             refusals,
             is_status_wrong: is_ours_to_say && !is_awaited && is_status_wrong(wanted, &addresses, &asked.reserved),
             is_here: !served.is_empty() && is_bound(),
-            needs_address: wanted.origin == Origin::None && self.config.pool.is_some(),
+            needs_address: self.config.pool.is_some() && self.needs_allocation(name, wanted, &addresses, host),
             awaits_cleanup: wanted.awaits_cleanup && self.config.pool.is_some(),
             addresses,
             interface,
             served,
         });
+    }
+
+    /// Whether the allocation of a Service is missing or outdated.
+    fn needs_allocation(&self, name: &ObjectName, wanted: &Wanted, accepted: &[IpAddr], host: &Host) -> bool {
+        // Without status updates, nothing records whether an address was ever announced.
+        let is_occupied = |address: &IpAddr| self.config.writes_status && host.answered_elsewhere.contains_key(address);
+        match wanted.origin {
+            Origin::None => true,
+            Origin::Words => self.records.get(name).is_some_and(|one| one.needs_update(wanted, accepted, is_occupied)),
+            Origin::Status | Origin::Over => false,
+        }
     }
 
     /// Joins the election for a per-Service or shared lease.

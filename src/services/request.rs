@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Deserializer};
 
+use super::ipam::record::{ALLOCATED, Record};
 use crate::config::{ServicesConfig, attributes, listed, shortened, virtual_ip};
 use crate::vip::{Attributes, Interface, ObjectName};
 
@@ -282,8 +283,13 @@ pub fn read(object: &Object, config: &ServicesConfig) -> Option<Wanted> {
     let ingress: Vec<IpAddr> =
         status.load_balancer.ingress.iter().filter_map(|ingress| ingress.ip.as_ref()?.parse().ok()).collect();
     let (mut texts, origin) = requested_addresses(annotations.get(ADDRESSES), spec, &ingress, is_assigned);
-    let by_dhcp = by_dhcp(&mut texts, object, &mut refusals);
     let families: Vec<bool> = spec.ip_families.iter().map(|family| family == "IPv6").collect();
+    let record = Record::of(object);
+    if let Some(record) = &record {
+        texts = record.effective(&families).iter().map(ToString::to_string).collect();
+    }
+    refusals.extend(overridden_request(object, &texts));
+    let by_dhcp = by_dhcp(&mut texts, object, &mut refusals);
     let is_local = spec.external_traffic_policy.as_deref() == Some("Local");
     let lease = annotations.get(LEASE).and_then(|text| lease(text, is_local, &object.namespace, &mut refusals));
     let mut addresses = addresses(&texts, &families, &mut refusals);
@@ -292,14 +298,9 @@ pub fn read(object: &Object, config: &ServicesConfig) -> Option<Wanted> {
         addresses.extend(ingress.iter().filter(|address| has_family(&families, **address)));
     }
     let one_is_enough = spec.ip_family_policy.as_deref() != Some("RequireDualStack");
-    let has = |is_v6: bool| {
-        addresses.iter().any(|address| address.is_ipv6() == is_v6) || by_dhcp.iter().any(|one| one.is_v6 == is_v6)
-    };
-    if !one_is_enough && has(false) != has(true) {
-        let missing = if has(true) { "IPv4" } else { "IPv6" };
-        refusals.push(format!(
-            "ipFamilyPolicy is RequireDualStack but no {missing} address is requested; add one to {ADDRESSES}"
-        ));
+    let is_pooled = config.pool.is_some() && (record.is_some() || origin == Origin::None);
+    if !one_is_enough && !is_pooled {
+        refusals.extend(missing_family(&addresses, &by_dhcp));
     }
     Some(Wanted {
         uid: object.uid.clone(),
@@ -326,6 +327,27 @@ pub fn read(object: &Object, config: &ServicesConfig) -> Option<Wanted> {
         is_open: is_on(OPEN),
         refusals,
     })
+}
+
+/// A warning if a Service that requires both IP families requests only one.
+fn missing_family(addresses: &[IpAddr], by_dhcp: &[ByDhcp]) -> Option<String> {
+    let has = |is_v6: bool| {
+        addresses.iter().any(|address| address.is_ipv6() == is_v6) || by_dhcp.iter().any(|one| one.is_v6 == is_v6)
+    };
+    let missing = if has(true) { "IPv4" } else { "IPv6" };
+    (has(false) != has(true)).then(|| {
+        format!("ipFamilyPolicy is RequireDualStack but no {missing} address is requested; add one to {ADDRESSES}")
+    })
+}
+
+/// A warning if the owner set a `loadBalancerIP` that is not among the `effective` addresses.
+fn overridden_request(object: &Object, effective: &[String]) -> Option<String> {
+    let requested = object.spec.load_balancer_ip.as_deref().map(str::trim).filter(|text| !text.is_empty())?;
+    let allocated = object.annotations.get(ALLOCATED).map_or("", String::as_str);
+    let is_same = |text: &str| text == requested || virtual_ip(text).is_ok_and(|vip| virtual_ip(requested) == Ok(vip));
+    let is_known = effective.iter().map(String::as_str).chain(listed(allocated)).any(is_same);
+    let shown = shortened(requested);
+    (!is_known).then(|| format!("spec.loadBalancerIP {shown} is overridden by {ADDRESSES}; remove one of them"))
 }
 
 /// A warning for each unsupported annotation.
@@ -399,7 +421,7 @@ fn mac(text: &str) -> Option<[u8; 6]> {
 }
 
 /// Whether a Service with these IP families can use the address.
-fn has_family(families: &[bool], address: IpAddr) -> bool {
+pub(super) fn has_family(families: &[bool], address: IpAddr) -> bool {
     families.is_empty() || families.contains(&address.is_ipv6())
 }
 

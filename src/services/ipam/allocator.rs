@@ -2,13 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
-use kube::api::Api;
+use kube::api::{Api, DynamicObject};
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
 use super::pool::{Grant, Pool, Taken};
+use super::record::{ALLOCATED, PINNED, Record};
 use crate::clock::{Timer, now, sleep_until};
 use crate::config::ServicesConfig;
 use crate::kube::events::Notice;
@@ -17,7 +20,7 @@ use crate::kube::{CallError, Refusal, Route};
 use crate::services::request::{ADDRESSES, INTERFACE};
 use crate::services::status::{REQUEST_TIMEOUT, revise};
 use crate::services::writer::Writer;
-use crate::services::{Asked, Service, Verdict, object, read};
+use crate::services::{Asked, Origin, Service, Verdict, Wanted, object, read};
 use crate::time::{Instant, Said, Until};
 use crate::vip::{Facts, Mandate, Nodes, ObjectName, Tenure};
 
@@ -29,6 +32,8 @@ const RESERVATION_TTL: Duration = Duration::from_secs(120);
 const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 /// A new leader waits this long before it lists Services, so that the previous leader's last write can complete.
 const TAKEOVER_DELAY: Duration = Duration::from_secs(6);
+/// How long an address that was found occupied on the LAN is not allocated again.
+const OCCUPIED_TTL: Duration = Duration::from_secs(600);
 /// Delay after a failed allocation.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -56,6 +61,68 @@ struct Allocation {
     grant: Grant,
     /// Whether the API confirmed the write.
     is_written: bool,
+    /// The request that it was made for; `None` if it was listed.
+    request: Option<Arc<Wanted>>,
+}
+
+/// What the allocator remembers between rounds.
+#[derive(Default)]
+struct Ledger {
+    /// The term in which the existing allocations were last listed.
+    listed_in: Option<u64>,
+    allocations: Allocations,
+    /// The stored addresses by Service UID. They spare a request for each Service that still lacks its second family.
+    stored: BTreeMap<String, Vec<IpAddr>>,
+    /// Addresses that other hosts use, each with the time when it may be tried again.
+    occupied: BTreeMap<IpAddr, Instant>,
+}
+
+impl Ledger {
+    /// Drops the entries that have expired or appeared in the watch, and notes occupied addresses.
+    fn update(&mut self, asked: &Asked) {
+        let now = now();
+        self.allocations.retain(|_, allocation| now < allocation.at + RESERVATION_TTL);
+        self.occupied.retain(|_, until| now < *until);
+        let mut stored = std::mem::take(&mut self.stored);
+        for Verdict { wanted, addresses, needs_address, .. } in &asked.verdicts {
+            let is_shown = |address: &IpAddr| {
+                wanted.addresses.contains(address) || (address.is_unspecified() && !wanted.by_dhcp.is_empty())
+            };
+            if self.allocations.get(&wanted.uid).is_some_and(|one| one.grant.addresses.iter().all(is_shown)) {
+                self.allocations.remove(&wanted.uid);
+            }
+            if *needs_address {
+                self.stored.extend(stored.remove_entry(&wanted.uid));
+            }
+            if *needs_address && wanted.origin == Origin::Words {
+                let refused = wanted.addresses.iter().filter(|address| !addresses.contains(address));
+                self.occupied.extend(refused.map(|address| (*address, now + OCCUPIED_TTL)));
+            }
+        }
+    }
+
+    /// When an address may next become free.
+    fn next_expiry(&self) -> Option<Instant> {
+        let reservations = self.allocations.values().map(|allocation| allocation.at + RESERVATION_TTL);
+        reservations.chain(self.occupied.values().copied()).min()
+    }
+
+    /// The grant to write to a Service, if any. `allocate` chooses a new one.
+    fn next_write(
+        &self,
+        wanted: &Wanted,
+        allocate: impl FnOnce() -> Result<Grant, String>,
+    ) -> Result<Option<Grant>, String> {
+        let is_current =
+            |one: &&Allocation| one.request.as_ref().is_none_or(|request| is_same_request(request, wanted));
+        if let Some(allocation) = self.allocations.get(&wanted.uid).filter(is_current) {
+            // Repeat an unconfirmed write with the same addresses.
+            return Ok((!allocation.is_written).then(|| allocation.grant.clone()));
+        }
+        let grant = allocate()?;
+        let is_stored = wanted.origin == Origin::Words && self.stored.get(&wanted.uid) == Some(&grant.addresses);
+        Ok((!is_stored).then_some(grant))
+    }
 }
 
 impl Assigner {
@@ -66,7 +133,7 @@ impl Assigner {
     pub async fn run(mut self) -> io::Result<()> {
         let (mut route, mut timer) = (self.writer.api.route("addresses for Services"), Timer::new()?);
         let nodes = Nodes::Holder(self.lease.clone());
-        let (mut known, mut allocations, mut logged) = (None, Allocations::new(), Said::default());
+        let (mut ledger, mut logged) = (Ledger::default(), Said::default());
         let (mut before, mut since) = (None, now());
         loop {
             let term = entitlement(&self.writer.facts.borrow(), &nodes).map(|(_, term)| term);
@@ -75,20 +142,18 @@ impl Assigner {
             }
             let asked = self.writer.asked.borrow_and_update().clone();
             let pool = self.pool.borrow_and_update().clone();
-            forget(&mut allocations, &asked);
+            ledger.update(&asked);
             let mut again = None;
             if asked.verdicts.iter().any(|verdict| verdict.needs_address)
                 && let Some(term) = term
-                && let Err(error) =
-                    self.assign(&mut route, (&pool, &asked), (term, since), &mut known, &mut allocations).await
+                && let Err(error) = self.assign(&mut route, (&pool, &asked), (term, since), &mut ledger).await
             {
                 if error != CallError::Answer(Refusal::Conflict) && logged.is_news(now(), &error.to_string()) {
                     tracing::warn!(reason = %error, event = "ip_allocation_failed", "failed to allocate Service addresses; retrying");
                 }
                 again = Some(now() + RETRY_INTERVAL);
             }
-            // An expiring reservation may free an address.
-            let again = again.or_else(|| allocations.values().map(|allocation| allocation.at + RESERVATION_TTL).min());
+            let again = again.or_else(|| ledger.next_expiry());
             tokio::select! {
                 Ok(()) = self.writer.asked.changed() => {}
                 Ok(_) = self.writer.facts.wait_for(|facts| entitlement(facts, &nodes).map(|(_, now)| now) != term) => {}
@@ -98,33 +163,28 @@ impl Assigner {
         }
     }
 
-    /// Allocates to each Service without an address. `known` is the term in which earlier allocations were last listed.
+    /// Writes the missing and outdated allocations.
     async fn assign(
         &mut self,
         route: &mut Route,
         (pool, asked): (&Pool, &Asked),
         (term, since): (u64, Instant),
-        known: &mut Option<u64>,
-        allocations: &mut Allocations,
+        ledger: &mut Ledger,
     ) -> Result<(), CallError> {
-        if *known != Some(term) {
+        if ledger.listed_in != Some(term) {
             sleep_until(since + TAKEOVER_DELAY).await;
-            *allocations = self.list_allocations(route).await?;
-            *known = Some(term);
-            forget(allocations, asked);
+            self.list_allocations(route, ledger).await?;
+            ledger.listed_in = Some(term);
+            ledger.update(asked);
         }
-        let (mut taken, mut outcome) = (taken(asked, allocations), Ok(()));
+        let (mut taken, mut outcome) = (taken(asked, ledger), Ok(()));
         let nodes = Nodes::Holder(self.lease.clone());
         for verdict in asked.verdicts.iter().filter(|verdict| verdict.needs_address) {
             let (wanted, (namespace, _)) = (&verdict.wanted, verdict.name.parts());
-            let before = allocations.get(&wanted.uid);
-            if before.is_some_and(|allocation| allocation.is_written) {
-                continue;
-            }
-            // Repeat an unconfirmed write with the same addresses.
-            let new = || pool.allocate(namespace, wanted, &verdict.addresses, &taken);
-            let grant = match before.map_or_else(new, |allocation| Ok(allocation.grant.clone())) {
-                Ok(grant) => grant,
+            let allocate = || pool.allocate(namespace, wanted, &verdict.addresses, &taken);
+            let grant = match ledger.next_write(wanted, allocate) {
+                Ok(Some(grant)) => grant,
+                Ok(None) => continue,
                 Err(why) => {
                     self.refuse(verdict, why);
                     continue;
@@ -136,23 +196,19 @@ impl Assigner {
             if left.is_zero() {
                 break;
             }
-            let written = write_allocation(route, left, verdict, &grant).await;
+            let written = write_allocation(route, left, &self.config, verdict, &grant).await;
             let is_written = matches!(written, Ok(true));
             if is_written {
-                let names = grant.addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
-                tracing::info!(service = %verdict.name, addresses = names, event = "ip_allocated", "allocated addresses from the pool");
-                self.writer.notice(Notice::normal(
-                    verdict.subject(),
-                    "AddressAssigned",
-                    format!("allocated {names} from the pool"),
-                ));
+                ledger.stored.insert(wanted.uid.clone(), grant.addresses.clone());
+                self.report(verdict, &grant);
             }
             // A write that was not rejected may have been applied.
             if !matches!(written, Err(CallError::Answer(_) | CallError::Denied(_))) {
                 for address in &grant.addresses {
                     taken.entry(*address).or_default().push(wanted.clone());
                 }
-                allocations.insert(wanted.uid.clone(), Allocation { at: now(), grant, is_written });
+                let allocation = Allocation { at: now(), grant, is_written, request: Some(wanted.clone()) };
+                ledger.allocations.insert(wanted.uid.clone(), allocation);
             }
             match written {
                 Ok(true) => {}
@@ -168,6 +224,17 @@ impl Assigner {
         outcome
     }
 
+    /// Reports the addresses that are new to the Service.
+    fn report(&self, verdict: &Verdict, grant: &Grant) {
+        let new = grant.addresses.iter().filter(|address| !verdict.addresses.contains(address));
+        let names = new.map(ToString::to_string).collect::<Vec<_>>().join(",");
+        if !names.is_empty() {
+            tracing::info!(service = %verdict.name, addresses = names, event = "ip_allocated", "allocated addresses from the pool");
+            let text = format!("allocated {names} from the pool");
+            self.writer.notice(Notice::normal(verdict.subject(), "AddressAssigned", text));
+        }
+    }
+
     /// Reports an allocation error once.
     fn refuse(&mut self, verdict: &Verdict, why: String) {
         if self.refused.get(&verdict.name) != Some(&why) {
@@ -177,17 +244,21 @@ impl Assigner {
     }
 
     /// Lists the existing allocations from the API, because the watch may lag.
-    async fn list_allocations(&self, route: &mut Route) -> Result<Allocations, CallError> {
+    async fn list_allocations(&self, route: &mut Route, ledger: &mut Ledger) -> Result<(), CallError> {
         let listed = list_all::<Service>(route, REQUEST_TIMEOUT, |client| match &self.config.namespace {
             Some(namespace) => Api::namespaced(client, namespace),
             None => Api::all(client),
         });
         let objects = listed.await?.into_iter().map(object);
-        let addresses = |one| {
-            let grant = Grant { addresses: read(&one, &self.config)?.addresses, interface: None };
-            (!grant.addresses.is_empty()).then(|| (one.uid, Allocation { at: now(), grant, is_written: true }))
-        };
-        Ok(objects.filter_map(addresses).collect())
+        ledger.allocations.clear();
+        ledger.stored.clear();
+        for one in objects {
+            let Some(wanted) = read(&one, &self.config).filter(|wanted| !wanted.addresses.is_empty()) else { continue };
+            ledger.stored.extend(Record::of(&one).map(|record| (one.uid.clone(), record.addresses)));
+            let grant = Grant { addresses: wanted.addresses, interface: None };
+            ledger.allocations.insert(one.uid, Allocation { at: now(), grant, is_written: true, request: None });
+        }
+        Ok(())
     }
 }
 
@@ -199,21 +270,13 @@ fn entitlement(facts: &Facts, nodes: &Nodes) -> Option<(Until, u64)> {
     }
 }
 
-/// Drops allocations that have expired or appeared in the watch.
-fn forget(allocations: &mut Allocations, asked: &Asked) {
-    let now = now();
-    allocations.retain(|_, allocation| now < allocation.at + RESERVATION_TTL);
-    for Verdict { wanted, addresses, .. } in &asked.verdicts {
-        let is_shown =
-            |allocation: &Allocation| allocation.grant.addresses.iter().all(|address| addresses.contains(address));
-        if allocations.get(&wanted.uid).is_some_and(is_shown) {
-            allocations.remove(&wanted.uid);
-        }
-    }
+/// Whether a grant for one version of a Service also suits the other.
+fn is_same_request(a: &Wanted, b: &Wanted) -> bool {
+    (a.origin, &a.addresses, &a.families, &a.ports) == (b.origin, &b.addresses, &b.families, &b.ports)
 }
 
 /// The addresses that are in use or reserved.
-fn taken(asked: &Asked, allocations: &Allocations) -> Taken {
+fn taken(asked: &Asked, ledger: &Ledger) -> Taken {
     let mut taken = Taken::new();
     for Verdict { addresses, wanted, .. } in &asked.verdicts {
         for address in addresses {
@@ -221,41 +284,52 @@ fn taken(asked: &Asked, allocations: &Allocations) -> Taken {
         }
     }
     // The users of these addresses are unknown, so they cannot be shared.
-    taken.extend(
-        allocations
-            .values()
-            .flat_map(|allocation| &allocation.grant.addresses)
-            .map(|address| (*address, Default::default())),
-    );
-    taken.extend(asked.reserved.keys().map(|address| (*address, Default::default())));
+    let pending = ledger.allocations.values().flat_map(|allocation| &allocation.grant.addresses);
+    let reserved = pending.chain(ledger.occupied.keys()).chain(asked.reserved.keys());
+    taken.extend(reserved.map(|address| (*address, Vec::new())));
     taken
 }
 
-/// Writes the addresses to the Service's annotation and spec. Returns `false` if the Service changed concurrently.
+/// Writes the addresses to the Service. Returns `false` if the Service changed concurrently.
 async fn write_allocation(
     route: &mut Route,
     limit: Duration,
+    config: &ServicesConfig,
     verdict: &Verdict,
     grant: &Grant,
 ) -> Result<bool, CallError> {
-    let grant = grant.clone();
-    let allocations = revise(route, limit, (&verdict.name, &verdict.wanted.uid), move |service| {
-        let annotations = service.metadata.annotations.get_or_insert_default();
-        if annotations.get(ADDRESSES).is_some_and(|text| !text.trim().is_empty()) {
+    let (config, wanted, grant) = (config.clone(), verdict.wanted.clone(), grant.clone());
+    let written = revise(route, limit, (&verdict.name, &verdict.wanted.uid), move |service| {
+        let Ok(current) = serde_json::to_value(&*service).and_then(serde_json::from_value::<Service>).map(object)
+        else {
             return false;
+        };
+        let record = Record::of(&current);
+        let is_unchanged = read(&current, &config).is_some_and(|current| is_same_request(&current, &wanted))
+            && (wanted.origin == Origin::None || record.is_some());
+        if is_unchanged {
+            set_allocation(service, &grant, record.and_then(|record| record.pinned));
         }
-        let names: Vec<String> = grant.addresses.iter().map(ToString::to_string).collect();
-        annotations.insert(ADDRESSES.to_owned(), names.join(","));
-        annotations.extend(grant.interface.clone().map(|name| (INTERFACE.to_owned(), name)));
-        let (label, value) = IMPLEMENTATION;
-        service.metadata.labels.get_or_insert_default().insert(label.to_owned(), value.to_owned());
-        if let Some(spec) = service.data.get_mut("spec").and_then(Value::as_object_mut) {
-            spec.insert("loadBalancerIP".to_owned(), json!(names.first()));
-        }
-        true
+        is_unchanged
     });
-    match allocations.await {
+    match written.await {
         Err(CallError::Answer(Refusal::Conflict)) => Ok(false),
         outcome => outcome,
+    }
+}
+
+/// Stores a grant in the annotations and the spec. `pinned` is the owner's `loadBalancerIP`, which is left as it is.
+fn set_allocation(service: &mut DynamicObject, grant: &Grant, pinned: Option<IpAddr>) {
+    let names: Vec<String> = grant.addresses.iter().map(ToString::to_string).collect();
+    let (label, value) = IMPLEMENTATION;
+    service.metadata.labels.get_or_insert_default().insert(label.to_owned(), value.to_owned());
+    let annotations = service.metadata.annotations.get_or_insert_default();
+    annotations.extend([ADDRESSES, ALLOCATED].map(|key| (key.to_owned(), names.join(","))));
+    annotations.extend(grant.interface.clone().map(|name| (INTERFACE.to_owned(), name)));
+    annotations.remove(PINNED);
+    if let Some(pinned) = pinned {
+        annotations.insert(PINNED.to_owned(), pinned.to_string());
+    } else if let Some(spec) = service.data.get_mut("spec").and_then(Value::as_object_mut) {
+        spec.insert("loadBalancerIP".to_owned(), json!(names.first()));
     }
 }

@@ -9,7 +9,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
 use crate::config::{listed, shortened, virtual_ip};
-use crate::services::request::Wanted;
+use crate::services::request::{Origin, Wanted};
 
 /// Maximum number of addresses searched per range. An IPv6 range is too large to search completely.
 const MAX_SEARCH: u128 = 1 << 17;
@@ -59,10 +59,15 @@ impl Pool {
         held: &[IpAddr],
         taken: &Taken,
     ) -> Result<Grant, String> {
-        let interface = self.of(namespace, "interface").map(|(_, name)| name.to_owned());
+        // An update of an existing allocation keeps its addresses and interface, even if the pool has changed.
+        let is_update = wanted.origin == Origin::Words && !held.is_empty();
+        if is_update && held.len() >= wanted.families.len() {
+            return Ok(Grant { addresses: held.to_vec(), interface: None });
+        }
+        let interface = self.of(namespace, "interface").filter(|_| !is_update).map(|(_, name)| name.to_owned());
         let (key, ranges) = self.ranges(namespace)?;
         // A DHCP server assigns the address.
-        if ranges == [BY_DHCP] && wanted.families.first() != Some(&true) {
+        if ranges == [BY_DHCP] && !is_update && wanted.families.first() != Some(&true) {
             return Ok(Grant { addresses: vec![BY_DHCP.0], interface });
         }
         let families = match &wanted.families[..] {
@@ -79,7 +84,8 @@ impl Pool {
                 let mut had = wanted.ingress.iter().filter(|address| is_in(address, of_family()));
                 had.find(|address| !taken.contains_key(*address)).copied()
             };
-            let kept = held.iter().copied().find(|address| is_in(address, of_family()));
+            let is_kept = |address: &IpAddr| address.is_ipv6() == *is_v6 && (is_update || is_in(address, of_family()));
+            let kept = held.iter().copied().find(is_kept);
             match kept.or_else(former).or(shared).or_else(free) {
                 Some(address) => addresses.push(address),
                 None if wanted.one_is_enough && families.len() > 1 => {}

@@ -3,6 +3,7 @@
 use super::*;
 use crate::config::PoolName;
 use crate::services::ipam::pool::{Pool, Taken};
+use crate::services::ipam::record::{ALLOCATED, PINNED};
 
 fn pool(data: &[(&str, &str)]) -> Pool {
     Pool::new(data.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect())
@@ -82,4 +83,48 @@ fn unusable_and_foreign_addresses_are_neither_accepted_nor_allocated() {
     let mut pending = web(1);
     pending.spec.load_balancer_ip = None;
     assert_eq!(granted(&reconcile(pending)), Some(vec![ip(5)]));
+}
+
+/// `web` with an allocation, a `loadBalancerIP` and IP families.
+fn allocated(addresses: &str, requested: u8, families: &[&str]) -> Object {
+    let mut web = object("web", 1, requested, 80, "Cluster");
+    web.annotations = [ADDRESSES, ALLOCATED].map(|key| (key.to_owned(), addresses.to_owned())).into();
+    web.spec.ip_families = families.iter().map(ToString::to_string).collect();
+    web
+}
+
+#[test]
+fn allocation_follows_edits_of_the_spec() {
+    let six: IpAddr = "fd00::1".parse().unwrap();
+    let cases = [
+        (allocated("10.0.0.5", 5, &["IPv4"]), None),
+        (allocated("10.0.0.5", 50, &["IPv4"]), Some(vec![ip(50)])),
+        // A refused request is not replaced by a pool address.
+        (allocated("10.0.0.5", 99, &["IPv4"]), None),
+        (allocated("10.0.0.50", 50, &["IPv4", "IPv6"]), Some(vec![ip(50), six])),
+        (allocated("10.0.0.5,fd00::1", 6, &["IPv4", "IPv6"]), Some(vec![ip(6), six])),
+        (allocated("10.0.0.5,fd00::1", 5, &["IPv4"]), Some(vec![ip(5)])),
+    ];
+    for (web, expected) in cases {
+        assert_eq!(granted(&pooled(std::slice::from_ref(&web)).asked(&host())), expected, "{web:?}");
+    }
+}
+
+#[test]
+fn annotation_of_the_owner_or_an_earlier_release_keeps_precedence() {
+    let asked = pooled(&[with(&object("web", 1, 6, 80, "Cluster"), ADDRESSES, "10.0.0.5")]).asked(&host());
+    assert_eq!((&asked.verdicts[0].served, granted(&asked)), (&vec![ip(5)], None));
+    assert!(asked.verdicts[0].refusals[0].contains("is overridden by"));
+}
+
+#[test]
+fn occupied_address_is_replaced_unless_it_was_announced_or_pinned() {
+    let host = Host { answered_elsewhere: [(ip(1), "in use".to_owned())].into(), ..host() };
+    let web = allocated("10.0.0.1", 1, &["IPv4"]);
+    for (key, value) in [("kube-vip.io/vipHost", "n1"), (PINNED, "10.0.0.1")] {
+        let mut web = web.clone();
+        web.annotations.insert(key.to_owned(), value.to_owned());
+        assert_eq!(granted(&pooled(&[web]).asked(&host)), None, "{key}");
+    }
+    assert_eq!(granted(&pooled(&[web]).asked(&host)), Some(vec![ip(2)]));
 }
