@@ -39,7 +39,7 @@ const TABLE: &[(&str, &str)] = &[
     ("net", "wire"),
     ("node_state", "announce bgp config net vip"),
     ("paxos", "config listen names"),
-    ("preflight", "control announce bgp config election health kube net"),
+    ("preflight", "control announce bgp config election health kube net services"),
     ("provider", "config dhcp kube"),
     ("publish", ""),
     ("reload", "announce bgp claims config net provider shutdown telemetry vip"),

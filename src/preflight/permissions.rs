@@ -11,6 +11,7 @@ use crate::config::{Config, PoolName, ProviderConfig, Register, ServicesConfig};
 use crate::kube::nodes::WITHOUT_ADDRESSES;
 use crate::kube::rights::{self, Right, Rule};
 use crate::kube::{CallError, Endpoint};
+use crate::services::ipam::pool::Pool;
 
 /// Timeout of one API request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
@@ -124,7 +125,11 @@ pub(super) async fn pool(config: &Config, PoolName { namespace, name }: &PoolNam
     let list = ListParams::default().fields(&format!("metadata.name={name}"));
     let rule = Rule { group: "", resource: "configmaps", verbs: READ, namespace: Some(namespace), name: Some(name) };
     match tokio::time::timeout(REQUEST_TIMEOUT, api.list(&list)).await {
-        Ok(Ok(found)) if !found.items.is_empty() => Check::good(check, "ConfigMap found"),
+        Ok(Ok(found)) if !found.items.is_empty() => {
+            let is_strict = found.items.into_iter().filter_map(|map| map.data).any(|data| Pool::new(data).is_strict());
+            let advice = "strict: \"true\" is recommended, because any Service can otherwise request any address";
+            Check::good(check, format!("ConfigMap found; {}", if is_strict { "strict mode is on" } else { advice }))
+        }
         Ok(Ok(_)) => Check::warning(check, "ConfigMap not found")
             .remedy("create the ConfigMap; no addresses are allocated until it exists")
             .command(format!("kubectl -n {namespace} create configmap {name} --from-literal range-global=FIRST-LAST")),

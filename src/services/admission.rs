@@ -5,14 +5,25 @@ use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
 
+use super::ipam::pool::Pool;
 use super::request::{Object, Wanted};
+use crate::config::listed;
 use crate::vip::ObjectName;
+
+/// The namespaces that may share a Service's addresses in strict mode, separated by commas, or `*`.
+const SHARE_WITH: &str = "vipcast.io/share-with";
 
 /// The cluster and host state that restricts addresses.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Admission {
     /// The subnets that this host is attached to.
     pub(super) subnets: BTreeSet<IpNetwork>,
+    /// The pool ConfigMap, which enables strict mode.
+    pub(super) pool: Pool,
+    /// Whether the first read of the pool is still outstanding.
+    pub(super) awaits_pool: bool,
+    /// The [`SHARE_WITH`] annotations.
+    consents: BTreeMap<ObjectName, String>,
     /// The status addresses of Services that vipcast does not manage.
     foreign: BTreeMap<ObjectName, Vec<IpAddr>>,
 }
@@ -22,6 +33,7 @@ impl Admission {
     pub(super) fn see(&mut self, object: &Object, is_managed: bool) {
         let name = object.full_name();
         self.forget(&name);
+        self.consents.extend(object.annotations.get(SHARE_WITH).map(|text| (name.clone(), text.clone())));
         let ingress = &object.status.load_balancer.ingress;
         if !is_managed && !ingress.is_empty() {
             self.foreign.insert(name, ingress.iter().filter_map(|one| one.ip.as_ref()?.parse().ok()).collect());
@@ -31,6 +43,7 @@ impl Admission {
     /// Removes a Service.
     pub(super) fn forget(&mut self, name: &ObjectName) {
         self.foreign.remove(name);
+        self.consents.remove(name);
     }
 
     /// The subnets that have reserved addresses. Point-to-point subnets have none (RFC 3021, RFC 6164).
@@ -46,6 +59,36 @@ impl Admission {
     /// The addresses that are not assigned to any further Service.
     pub(super) fn unavailable(&self) -> impl Iterator<Item = IpAddr> {
         self.lans().map(|subnet| subnet.network()).chain(self.foreign.values().flatten().copied())
+    }
+
+    /// Why strict mode denies a Service a new address that `users` have, as a phrase that follows the address.
+    pub(super) fn strict_refusal(
+        &self,
+        (name, wanted): (&ObjectName, &Wanted),
+        address: IpAddr,
+        users: &[&ObjectName],
+    ) -> Option<String> {
+        if !self.pool.is_strict() || wanted.ingress.contains(&address) {
+            return None;
+        }
+        let (namespace, _) = name.parts();
+        let consents = |user: &ObjectName| {
+            let allowed = self.consents.get(user).map_or("", String::as_str);
+            user.parts().0 == namespace || listed(allowed).any(|one| one == namespace || one == "*")
+        };
+        self.pool.violation(namespace, wanted, address).or_else(|| {
+            let user = users.first().filter(|_| !users.iter().copied().any(consents))?;
+            Some(format!("is used by {user}, which does not list {namespace} in {SHARE_WITH} (strict mode)"))
+        })
+    }
+
+    /// A warning for each address that a Service keeps although strict mode would no longer admit it.
+    pub(super) fn warnings(&self, name: &ObjectName, wanted: &Wanted, accepted: &[IpAddr]) -> Vec<String> {
+        let warning = |address: &IpAddr| {
+            let violation = self.pool.violation(name.parts().0, wanted, *address)?;
+            Some(format!("{address} {violation} but stays assigned; add it to the pool or choose a different address"))
+        };
+        accepted.iter().filter_map(warning).collect()
     }
 
     /// Why a Service cannot use an address, as a phrase that follows the address.

@@ -64,7 +64,13 @@ pub(crate) fn start(
     let neighbours = (!is_elected).then(|| neighbours(config, nodes_rx.clone()));
     let seeing = watch_host(config.node_name.clone(), kubernetes.api.clone(), nodes_rx, node_state.clone(), host);
     tasks.spawn("host address watch", seeing);
-    let following = reconcile(services.clone(), kubernetes.api.clone(), host_rx, node_state.links.clone(), asked);
+    let pool = services.pool.as_ref().map(|name| {
+        let (pool, pool_rx) = watch::channel(Pool::default());
+        tasks.spawn("address pool watch", follow_pool(name.clone(), kubernetes.api.clone(), pool));
+        pool_rx
+    });
+    let following =
+        reconcile(services.clone(), kubernetes.api.clone(), host_rx, node_state.links.clone(), pool.clone(), asked);
     tasks.spawn("Service watch", following);
     let (leases, leases_rx) = watch::channel(global_leases(services));
     tasks.spawn("Service claims", publish_claims(services.clone(), asked_rx.clone(), facts.clone(), leases));
@@ -74,7 +80,7 @@ pub(crate) fn start(
     let nodes = services.for_all().map_or(Nodes::All, |lease| Nodes::Holder(lease.lease()));
     let leaser = Leaser { nodes, interface: interface.into(), writer: writer.clone() };
     tasks.spawn("Service DHCP client", leaser.run());
-    write(tasks, services, writer);
+    write(tasks, services, pool, writer);
     if services.closes_ports {
         tasks.spawn("Service firewall", firewall::guard(asked_rx.clone(), node_state.served.clone()));
     }
@@ -82,17 +88,14 @@ pub(crate) fn start(
 }
 
 /// Starts the tasks that write addresses, statuses and Events.
-fn write(tasks: &mut Tasks, services: &ServicesConfig, writer: Writer) {
+fn write(tasks: &mut Tasks, services: &ServicesConfig, pool: Option<watch::Receiver<Pool>>, writer: Writer) {
     let informing = writer.clone().keep_people_informed();
     tasks.spawn("Service Event recorder", informing);
-    if let (Some(name), Some(lease)) = (&services.pool, &services.lease) {
-        let (pool, pool_rx) = watch::channel(Pool::default());
-        let following = follow_pool(name.clone(), writer.api.clone(), pool);
-        tasks.spawn("address pool watch", following);
+    if let (Some(pool), Some(lease)) = (pool, &services.lease) {
         let assigner = Assigner {
             lease: lease.lease(),
             config: services.clone(),
-            pool: pool_rx,
+            pool,
             writer: writer.clone(),
             refused: BTreeMap::new(),
         };

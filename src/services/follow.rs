@@ -50,7 +50,7 @@ pub async fn follow(
     host: watch::Receiver<Host>,
     asked: watch::Sender<Arc<Asked>>,
 ) -> io::Result<()> {
-    reconcile(config, api, host, watch::channel(Links::new()).1, asked).await
+    reconcile(config, api, host, watch::channel(Links::new()).1, None, asked).await
 }
 
 /// Like [`follow`], with the further inputs that restrict addresses.
@@ -59,6 +59,7 @@ pub(super) async fn reconcile(
     api: Endpoints,
     mut host: watch::Receiver<Host>,
     mut links: watch::Receiver<Links>,
+    pool: Option<watch::Receiver<Pool>>,
     asked: watch::Sender<Arc<Asked>>,
 ) -> io::Result<()> {
     let (queue_tx, mut queue) = mpsc::channel(QUEUE_DEPTH);
@@ -67,6 +68,8 @@ pub(super) async fn reconcile(
     let (mut services, mut timer) = (Services::new(config), Timer::new()?);
     let mut metrics = Metrics::new(prometheus::default_registry()).map_err(io::Error::other)?;
     let (mut last, mut due) = (now(), None);
+    services.admission.awaits_pool = pool.is_some();
+    let mut pool = pool.unwrap_or_else(|| watch::channel(Pool::default()).1);
     services.admission.subnets = subnets(&links.borrow_and_update());
     loop {
         tokio::select! {
@@ -79,6 +82,11 @@ pub(super) async fn reconcile(
                 due = due.or(Some(last + BATCH_INTERVAL));
             }
             Ok(()) = host.changed() => due = Some(now()),
+            Ok(()) = pool.changed() => {
+                services.admission.pool = pool.borrow_and_update().clone();
+                services.admission.awaits_pool = false;
+                due = Some(now());
+            }
             Ok(()) = links.changed() => {
                 let subnets = subnets(&links.borrow_and_update());
                 if services.admission.subnets != subnets {
@@ -238,8 +246,11 @@ pub async fn follow_pool(name: PoolName, api: Endpoints, pool: watch::Sender<Poo
     let maps = Follow::<ConfigMap>::new(api.route("pool"), scope, REQUEST_TIMEOUT);
     let mut updates = maps.into_updates(Some("the address pool cannot be read"));
     while let Some(update) = updates.next().await {
-        if let Ok(seen) = update {
-            publish::set(&pool, Pool::new(seen.only().and_then(|map| map.data).unwrap_or_default()));
+        // Notify even if nothing changed: reconciliation waits for the first result.
+        match update {
+            Ok(seen) => drop(pool.send_replace(Pool::new(seen.only().and_then(|map| map.data).unwrap_or_default()))),
+            Err(ListError::Denied(_)) => pool.send_modify(|_| {}),
+            Err(ListError::Transient(_)) => {}
         }
     }
 }

@@ -271,7 +271,10 @@ impl Services {
 
     /// Computes the desired state for this host.
     pub fn asked(&mut self, host: &Host) -> Asked {
-        let is_incomplete = !self.has_services || self.endpoint_sync == EndpointSync::Pending || host.nodes.is_none();
+        let is_incomplete = !self.has_services
+            || self.endpoint_sync == EndpointSync::Pending
+            || host.nodes.is_none()
+            || self.admission.awaits_pool;
         if self.has_services {
             let served: BTreeSet<&IpAddr> = self.all.values().flat_map(|wanted| &wanted.ingress).collect();
             self.own.extend(host.addresses.iter().filter(|address| !served.contains(address)));
@@ -293,6 +296,9 @@ impl Services {
             let (mut addresses, mut refusals) = (Vec::new(), wanted.refusals.clone());
             for address in &wanted.addresses {
                 let why_not = self.admission.refusal(wanted, *address).or_else(|| whose(*address, &asked.reserved));
+                let users =
+                    kept.get(address).or(usages.get(address)).map(|usage| usage.users.as_slice()).unwrap_or_default();
+                let why_not = why_not.or_else(|| self.admission.strict_refusal((name, wanted), *address, users));
                 let why_not = why_not.or_else(|| {
                     let kept = kept.get(address).filter(|usage| !usage.users.contains(&name));
                     if let Some(refusal) = kept.and_then(|usage| usage.refusal(wanted)) {
@@ -309,6 +315,7 @@ impl Services {
                 }
             }
             addresses.iter().for_each(|address| Usage::add(&mut usages, *address, (name, wanted), &nodes));
+            refusals.extend(self.admission.warnings(name, wanted, &addresses));
             self.add_service(&mut asked, (name, wanted), host, nodes, (addresses, refusals));
         }
         // The pool must not allocate an address that has a conflict.

@@ -178,10 +178,13 @@ impl Assigner {
             ledger.update(asked);
         }
         let (mut taken, mut outcome) = (taken(asked, ledger), Ok(()));
+        let namespaces: BTreeMap<&str, &str> =
+            asked.verdicts.iter().map(|one| (one.wanted.uid.as_str(), one.name.parts().0)).collect();
         let nodes = Nodes::Holder(self.lease.clone());
         for verdict in asked.verdicts.iter().filter(|verdict| verdict.needs_address) {
             let (wanted, (namespace, _)) = (&verdict.wanted, verdict.name.parts());
-            let allocate = || pool.allocate(namespace, wanted, &verdict.addresses, &taken);
+            let is_in_namespace = |other: &Wanted| namespaces.get(other.uid.as_str()) == Some(&namespace);
+            let allocate = || pool.allocate(namespace, wanted, &verdict.addresses, &taken, is_in_namespace);
             let grant = match ledger.next_write(wanted, allocate) {
                 Ok(Some(grant)) => grant,
                 Ok(None) => continue,

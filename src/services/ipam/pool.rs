@@ -48,17 +48,20 @@ impl Pool {
     /// # Errors
     /// If the pool is missing, invalid or exhausted.
     pub fn grant(&self, namespace: &str, wanted: &Wanted, taken: &Taken) -> Result<Grant, String> {
-        self.allocate(namespace, wanted, &[], taken)
+        self.allocate(namespace, wanted, &[], taken, |_| false)
     }
 
-    /// Like [`Self::grant`], for a Service that already holds the addresses `held`.
+    /// Like [`Self::grant`], for a Service that already holds the addresses `held`. In strict mode, it shares an address
+    /// only with Services for which `is_in_namespace` is true.
     pub(crate) fn allocate(
         &self,
         namespace: &str,
         wanted: &Wanted,
         held: &[IpAddr],
         taken: &Taken,
+        is_in_namespace: impl Fn(&Wanted) -> bool,
     ) -> Result<Grant, String> {
+        let is_compatible = |other: &Wanted| wanted.goes_with(other) && (!self.is_strict() || is_in_namespace(other));
         // An update of an existing allocation keeps its addresses and interface, even if the pool has changed.
         let is_update = wanted.origin == Origin::Words && !held.is_empty();
         if is_update && held.len() >= wanted.families.len() {
@@ -77,7 +80,7 @@ impl Pool {
         let mut addresses = Vec::new();
         for is_v6 in &families {
             let of_family = || ranges.iter().filter(|(first, _)| first.is_ipv6() == *is_v6);
-            let shared = self.may_share(namespace).then(|| shared(wanted, taken, of_family())).flatten();
+            let shared = self.may_share(namespace).then(|| shared(is_compatible, taken, of_family())).flatten();
             let free = || self.addresses(of_family()).find(|address| !taken.contains_key(address));
             // Prefer the address in the status: the annotation may have been lost when the Service was replaced.
             let former = || {
@@ -99,6 +102,24 @@ impl Pool {
         let position = |new: &IpAddr| wanted.addresses.iter().position(|old| old.is_ipv6() == new.is_ipv6());
         addresses.sort_by_key(|address| position(address).unwrap_or(usize::MAX));
         Ok(Grant { addresses, interface })
+    }
+
+    /// Whether strict mode is on. A misspelled value enables it rather than leaving the cluster unprotected.
+    pub(crate) fn is_strict(&self) -> bool {
+        self.0.get("strict").is_some_and(|text| !text.trim().eq_ignore_ascii_case("false"))
+    }
+
+    /// Why strict mode forbids an address in a namespace, as a phrase that follows the address.
+    pub(crate) fn violation(&self, namespace: &str, wanted: &Wanted, address: IpAddr) -> Option<String> {
+        if !self.is_strict() {
+            return None;
+        }
+        let is_leased = wanted.by_dhcp.iter().any(|lease| lease.known == Some(address));
+        match self.ranges(namespace) {
+            Ok((_, ranges)) if is_in(&address, ranges.iter()) || (is_leased && ranges == [BY_DHCP]) => None,
+            Ok((key, _)) => Some(format!("is outside pool {key} (strict mode)")),
+            Err(error) => Some(format!("is not allowed in strict mode ({error})")),
+        }
     }
 
     /// The value for a namespace, or for all.
@@ -151,8 +172,12 @@ impl Pool {
 }
 
 /// An address that the Service can share with others.
-fn shared<'a>(wanted: &Wanted, taken: &Taken, ranges: impl Iterator<Item = &'a Range> + Clone) -> Option<IpAddr> {
-    let has_room = |others: &[Arc<Wanted>]| !others.is_empty() && others.iter().all(|other| wanted.goes_with(other));
+fn shared<'a>(
+    is_compatible: impl Fn(&Wanted) -> bool,
+    taken: &Taken,
+    ranges: impl Iterator<Item = &'a Range> + Clone,
+) -> Option<IpAddr> {
+    let has_room = |others: &[Arc<Wanted>]| !others.is_empty() && others.iter().all(|other| is_compatible(other));
     let mut taken = taken.iter();
     taken.find(|(address, others)| is_in(address, ranges.clone()) && has_room(others)).map(|(address, _)| *address)
 }

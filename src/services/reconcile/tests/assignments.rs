@@ -31,7 +31,7 @@ fn granted(asked: &Asked) -> Option<Vec<IpAddr>> {
     let Verdict { wanted, addresses, needs_address, .. } = &asked.verdicts[0];
     let taken: Taken = addresses.iter().chain(asked.reserved.keys()).map(|address| (*address, Vec::new())).collect();
     let pool = pool(&[("range-global", "10.0.0.1-10.0.0.9,fd00::1-fd00::9")]);
-    needs_address.then(|| pool.allocate("a", wanted, addresses, &taken).unwrap().addresses)
+    needs_address.then(|| pool.allocate("a", wanted, addresses, &taken, |_| true).unwrap().addresses)
 }
 
 #[test]
@@ -127,4 +127,40 @@ fn occupied_address_is_replaced_unless_it_was_announced_or_pinned() {
         assert_eq!(granted(&pooled(&[web]).asked(&host)), None, "{key}");
     }
     assert_eq!(granted(&pooled(&[web]).asked(&host)), Some(vec![ip(2)]));
+}
+
+/// The number of addresses and the warnings of the newest Service in strict mode.
+fn strict(objects: &[Object]) -> (usize, String) {
+    let mut services = pooled(objects);
+    services.admission.pool =
+        pool(&[("strict", "true"), ("range-global", "10.0.0.1-10.0.0.9"), ("range-c", "10.0.0.20-10.0.0.29")]);
+    let verdict = services.asked(&host()).verdicts.pop().unwrap();
+    (verdict.addresses.len(), verdict.refusals.concat())
+}
+
+#[test]
+fn strict_mode_confines_new_requests_to_the_pool_of_the_namespace() {
+    let web = |last| object("web", 1, last, 80, "Cluster");
+    assert_eq!(strict(&[web(1)]), (1, String::new()));
+    for (web, expected) in [(web(20), 0), (web(200), 0), (assigned(web(200)), 1)] {
+        let (count, warning) = strict(&[web]);
+        assert!(count == expected && warning.contains("outside pool range-global"), "{count} {warning}");
+    }
+}
+
+#[test]
+fn strict_mode_requires_consent_to_share_across_namespaces() {
+    for (namespace, consent, expected) in [("a", "", 1), ("b", "", 0), ("b", "c", 0), ("b", "c, b", 1), ("b", "*", 1)] {
+        let web = with(&assigned(object("web", 1, 1, 80, "Cluster")), "vipcast.io/share-with", consent);
+        let guest = Object { namespace: namespace.to_owned(), ..object("guest", 2, 1, 81, "Cluster") };
+        assert_eq!(strict(&[web, with(&guest, "vipcast.io/share-with", "*")]).0, expected, "{namespace} {consent}");
+    }
+}
+
+#[test]
+fn strict_pool_shares_only_within_a_namespace() {
+    let pool = pool(&[("strict", "true"), ("cidr-global", "10.0.0.0/24"), ("allow-share-global", "true")]);
+    let taken = Taken::from([(ip(1), vec![Arc::default()])]);
+    let grant = |is_same: bool| pool.allocate("a", &Wanted::default(), &[], &taken, |_| is_same).unwrap().addresses;
+    assert_eq!([grant(true), grant(false)], [[ip(1)], [ip(2)]]);
 }
