@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use k8s_openapi::api::coordination::v1::Lease;
 use kube::api::{Api, DynamicObject};
 use serde_json::{Value, json};
 use tokio::sync::watch;
@@ -14,6 +15,7 @@ use super::pool::{Grant, Pool, Taken};
 use super::record::{ALLOCATED, PINNED, Record};
 use crate::clock::{Timer, now, sleep_until};
 use crate::config::ServicesConfig;
+use crate::election::record::RESUMED;
 use crate::kube::events::Notice;
 use crate::kube::follow::list_all;
 use crate::kube::{CallError, Refusal, Route};
@@ -134,11 +136,15 @@ impl Assigner {
         let (mut route, mut timer) = (self.writer.api.route("addresses for Services"), Timer::new()?);
         let nodes = Nodes::Holder(self.lease.clone());
         let (mut ledger, mut logged) = (Ledger::default(), Said::default());
-        let (mut before, mut since) = (None, now());
+        let (mut before, mut ready_at, mut has_led) = (None, now(), false);
         loop {
             let term = entitlement(&self.writer.facts.borrow(), &nodes).map(|(_, term)| term);
             if before != term {
-                (before, since) = (term, now());
+                (before, ready_at) = (term, now() + TAKEOVER_DELAY);
+                if !has_led && self.is_first_holder(&mut route, &nodes).await {
+                    ready_at = now();
+                }
+                has_led = true;
             }
             let asked = self.writer.asked.borrow_and_update().clone();
             let pool = self.pool.borrow_and_update().clone();
@@ -146,7 +152,7 @@ impl Assigner {
             let mut again = None;
             if asked.verdicts.iter().any(|verdict| verdict.needs_address)
                 && let Some(term) = term
-                && let Err(error) = self.assign(&mut route, (&pool, &asked), (term, since), &mut ledger).await
+                && let Err(error) = self.assign(&mut route, (&pool, &asked), (term, ready_at), &mut ledger).await
             {
                 if error != CallError::Answer(Refusal::Conflict) && logged.is_news(now(), &error.to_string()) {
                     tracing::warn!(reason = %error, event = "ip_allocation_failed", "failed to allocate Service addresses; retrying");
@@ -163,16 +169,35 @@ impl Assigner {
         }
     }
 
+    /// Whether the lease is new and has had no other holder, so that no earlier allocator can still be writing.
+    async fn is_first_holder(&self, route: &mut Route, nodes: &Nodes) -> bool {
+        let mandate = self.writer.facts.borrow().mandate(nodes);
+        if !matches!(mandate, Mandate::Speak { tenure: Tenure::First, .. }) {
+            return false;
+        }
+        let lease = route.call(REQUEST_TIMEOUT, |client| {
+            let lease = self.lease.clone();
+            async move {
+                let (namespace, name) = lease.parts();
+                Api::<Lease>::namespaced(client, namespace).get(name).await
+            }
+        });
+        lease.await.is_ok_and(|lease| {
+            let is_resumed = lease.metadata.annotations.is_some_and(|all| all.contains_key(RESUMED));
+            !is_resumed && lease.spec.is_some_and(|spec| spec.lease_transitions.unwrap_or_default() == 0)
+        })
+    }
+
     /// Writes the missing and outdated allocations.
     async fn assign(
         &mut self,
         route: &mut Route,
         (pool, asked): (&Pool, &Asked),
-        (term, since): (u64, Instant),
+        (term, ready_at): (u64, Instant),
         ledger: &mut Ledger,
     ) -> Result<(), CallError> {
         if ledger.listed_in != Some(term) {
-            sleep_until(since + TAKEOVER_DELAY).await;
+            sleep_until(ready_at).await;
             self.list_allocations(route, ledger).await?;
             ledger.listed_in = Some(term);
             ledger.update(asked);
