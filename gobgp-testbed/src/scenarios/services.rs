@@ -1,5 +1,6 @@
 //! Scenarios 80: Services of type LoadBalancer, announced by BGP or in the LAN.
 
+mod edits;
 mod lan;
 mod life;
 mod permissions;
@@ -100,6 +101,12 @@ pub(super) const SERVICES: &[Scenario] = &[
         shows: "--servicesPool allocates unique addresses across failovers, keeps kube-vip-cloud-provider's assignments \
              and reports exhaustion",
         run: Run::Cluster(pool::pool),
+    },
+    Scenario {
+        name: "80-services-edits",
+        shows: "pool addresses survive a replace and follow edits; conflicting, unusable and (in strict mode) out-of-pool \
+             addresses are refused",
+        run: Run::Cluster(edits::edits),
     },
     Scenario {
         name: "80-services-rolling",
