@@ -375,12 +375,12 @@ impl Reloader {
             let mut events = Vec::new();
             if !news.is_empty() {
                 let text = format!("configuration reloaded: {}", news.join("; "));
-                tracing::info!(%cause, event = "reload_change", "{text}");
+                tracing::info!(%cause, event = "reload_applied", "{text}");
                 loaded.since = now();
                 events.push(text);
             } else if was_refused {
                 let text = "the configuration is valid again and matches the running one";
-                tracing::info!(%cause, event = "reload_applied", "{text}");
+                tracing::info!(%cause, event = "reload_recovered", "{text}");
                 events.push(text.to_owned());
             } else if cause == Cause::HangUp && waits.is_empty() {
                 tracing::info!(%cause, event = "reload_unchanged", "configuration reloaded without changes");
