@@ -15,7 +15,7 @@ use crate::events::event;
 use crate::parts::router::{Conf, Kind};
 use crate::parts::vipcast::Spec;
 use crate::process::Process;
-use crate::site::Site;
+use crate::site::{PREFIX, Site};
 use crate::{paths, wait};
 
 pub(super) const RUNTIME: &[Scenario] = &[
@@ -64,7 +64,7 @@ fn full_pipe(site: &mut Site) -> Result<()> {
     // SIGUSR1 prints the status on stdout.
     vipcast.signal(Signal::USR1)?;
     control(site, &vipcast, &socket, "drain")?;
-    wait_equal(&bird, &[])?;
+    bird.wait_gone(PREFIX, None, SOON)?;
     vipcast.leave(SOON)
 }
 
@@ -78,7 +78,7 @@ fn read_only(site: &mut Site) -> Result<()> {
         wait_equal(&bird, &[1])?;
         wait::until("the control socket", SOON, || control(site, &vipcast, &socket, "status"))?;
         control(site, &vipcast, &socket, "drain")?;
-        wait_equal(&bird, &[])?;
+        bird.wait_gone(PREFIX, None, SOON)?;
         control(site, &vipcast, &socket, "undrain")?;
         wait_equal(&bird, &[1])?;
         vipcast.leave(SOON)?;
