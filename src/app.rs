@@ -19,7 +19,7 @@ use crate::balance;
 use crate::bgp::{Speaker, SpeakerHandle};
 use crate::claims;
 use crate::clock::now;
-use crate::config::{Config, Election, PeerSettings, Register};
+use crate::config::{Config, Election, Features, PeerSettings, Register};
 use crate::control::endpoints::answer;
 use crate::control::running::StatusSource;
 use crate::control::starting::WaitingNode;
@@ -113,7 +113,8 @@ async fn daemon(config: Config, remake: Remake) -> Result<(), Error> {
     let node = tokio::select! {
         begun = async {
             let (config, reported) = learn(config, &remake, vips.subscribe(), &nodes, &mut tasks).await;
-            build(config, Source { remake, reported, hang_ups, vips }, &nodes, &mut tasks).await
+            let features = remake.fix_features(&reported.borrow().learned, &config);
+            build(config, &features, Source { remake, reported, hang_ups, vips }, &nodes, &mut tasks).await
         } => begun?,
         signal = signals.next() => {
             tracing::info!(signal, event = "shutdown_before_start", "shutting down before startup completed");
@@ -242,6 +243,7 @@ struct Outlet {
 async fn announce(
     tasks: &mut Tasks,
     config: &Config,
+    features: &Features,
     vips: &[IpAddr],
     facts: watch::Receiver<Facts>,
 ) -> Result<Outlet, Error> {
@@ -258,7 +260,7 @@ async fn announce(
     let (speaker, handle) = Speaker::new(speaker::settings(config, id))?;
     let (links, own) = speaker::watch_links(tasks).await;
     let Media { medium, routes, moves } =
-        backends::all(tasks, config, &addresses, &handle, links.clone(), facts.clone())?;
+        backends::all(tasks, config, features, &addresses, &handle, links.clone(), facts.clone())?;
     let gives_way = config.arp.as_ref().is_some_and(|arp| !arp.take_address);
     let (announcer, served) = Announcer::new(addresses, (leftover, gives_way), facts, medium, removals()?);
     tasks.spawn("announcer", announcer.run());
@@ -276,13 +278,19 @@ fn first_facts(config: &Config) -> Facts {
 }
 
 /// Builds all parts and starts them.
-async fn build(config: Config, source: Source, nodes: &NodeWatch, tasks: &mut Tasks) -> Result<Node, Error> {
+async fn build(
+    config: Config,
+    features: &Features,
+    source: Source,
+    nodes: &NodeWatch,
+    tasks: &mut Tasks,
+) -> Result<Node, Error> {
     let Source { remake, reported, hang_ups, vips: vips_tx } = source;
     let vips = config.vip_addresses();
     vips_tx.send_replace(vips.clone());
     let (facts, facts_rx) = watch::channel(first_facts(&config));
     let Outlet { id, interface, speaker: handle, links, served, moves, is_clean } =
-        announce(tasks, &config, &vips, facts_rx).await?;
+        announce(tasks, &config, features, &vips, facts_rx).await?;
     let (current, current_rx) = watch::channel(config.clone());
     tasks.spawn("password file watcher", passwords::follow(current_rx, handle.clone()));
 

@@ -20,7 +20,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -29,7 +29,7 @@ use crate::announce::{State, backends, speaker};
 use crate::bgp::{Changes, PeerKey, SpeakerConfig, SpeakerHandle};
 use crate::claims;
 use crate::clock::{Timer, now};
-use crate::config::{Checked, Config, Finding, Learned, Mistakes};
+use crate::config::{Checked, Config, Features, Finding, Learned, Mistakes, RawConfig};
 use crate::provider::Reported;
 use crate::publish;
 use crate::shutdown::SignalStream;
@@ -49,15 +49,20 @@ pub struct Remake {
     make: Box<Make>,
     /// The configuration file to watch, if any.
     file: Option<PathBuf>,
+    /// Reads the raw options, from which the features derive.
+    options: Option<Box<ReadOptions>>,
+    /// The features that the daemon started with.
+    features: OnceLock<Features>,
 }
 
+type ReadOptions = dyn Fn(&Learned) -> Result<RawConfig, Mistakes> + Send + Sync;
 type Make = dyn Fn(&Learned) -> Result<Checked, Mistakes> + Send + Sync;
 
 impl Remake {
     /// Wraps `make`, which reads files and may block.
     #[must_use]
     pub fn new(make: impl Fn(&Learned) -> Result<Checked, Mistakes> + Send + Sync + 'static) -> Self {
-        Self { make: Box::new(make), file: None }
+        Self { make: Box::new(make), file: None, options: None, features: OnceLock::new() }
     }
 
     /// Sets the configuration file whose changes trigger a reload.
@@ -66,12 +71,33 @@ impl Remake {
         Self { file, ..self }
     }
 
+    /// Sets the source of the raw options. Without it, all features have their defaults.
+    pub(crate) fn with_options(
+        self,
+        read: impl Fn(&Learned) -> Result<RawConfig, Mistakes> + Send + Sync + 'static,
+    ) -> Self {
+        Self { options: Some(Box::new(read)), ..self }
+    }
+
+    /// Reads the features that belong to `config`. Later changes to them cause a warning.
+    pub(crate) fn fix_features(&self, learned: &Learned, config: &Config) -> Features {
+        let read = || Some(Features::read(&self.options.as_ref()?(learned).ok()?, config));
+        self.features.get_or_init(|| read().unwrap_or_default()).clone()
+    }
+
     /// Builds the configuration from the current inputs.
     ///
     /// # Errors
     /// All validation errors.
     pub fn make(&self, learned: &Learned) -> Result<Checked, Mistakes> {
-        (self.make)(learned)
+        let mut checked = (self.make)(learned)?;
+        if let (Some(read), Some(features)) = (&self.options, self.features.get()) {
+            let raw = read(learned)?;
+            let text = "cannot change while vipcast runs; restart it to apply the new value";
+            let changed = features.differences(&Features::read(&raw, &checked.config)).into_iter();
+            checked.warnings.extend(changed.map(|spec| Finding { subject: raw.name(spec), text: text.to_owned() }));
+        }
+        Ok(checked)
     }
 }
 

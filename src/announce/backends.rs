@@ -7,7 +7,7 @@ use tokio::sync::watch;
 use crate::announce::metal;
 use crate::announce::{Bgp, Lans, Medium, Moves, Table};
 use crate::bgp::{RouteSet, SpeakerHandle};
-use crate::config::{Config, RouteKind};
+use crate::config::{Config, Features, RouteKind};
 use crate::net::{self, Addresses, Form, Links};
 use crate::tasks::Tasks;
 use crate::vip::{Facts, Vip};
@@ -33,6 +33,7 @@ pub(crate) struct Media<M> {
 pub(crate) fn all(
     tasks: &mut Tasks,
     config: &Config,
+    _features: &Features,
     addresses: &Addresses,
     speaker: &SpeakerHandle,
     links: watch::Receiver<Links>,

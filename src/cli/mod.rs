@@ -115,7 +115,10 @@ fn run(words: Result<Invocation, Mistakes>) -> ExitCode {
                 tracing::debug!(option = subject, event = "config_note", "{text}");
             }
             let file = words.raw.file_path().map(Path::to_path_buf);
-            let code = crate::app::run(config, Remake::new(move |learned| words.read(learned)).with_file(file));
+            let again = words.clone();
+            let remake = Remake::new(move |learned| words.read(learned)).with_file(file);
+            let code =
+                crate::app::run(config, remake.with_options(move |learned| file::lay_under(&again.raw, learned)));
             crate::telemetry::flush();
             code
         }

@@ -6,6 +6,7 @@ mod control;
 mod effects;
 mod enabled;
 mod fallback;
+mod features;
 mod fences;
 mod health;
 mod lease;
@@ -38,7 +39,8 @@ use super::options::{
 };
 use super::scalar::is_dns_subdomain;
 use super::{
-    Config, Finding, LogConfig, LogFormat, LogLevel, Mistakes, Provided, ProviderConfig, RawConfig, password_files,
+    Config, Features, Finding, LogConfig, LogFormat, LogLevel, Mistakes, Provided, ProviderConfig, RawConfig,
+    password_files,
 };
 use reader::Reader;
 
@@ -124,6 +126,14 @@ pub fn check(raw: &RawConfig, command: Command, facts: &Facts) -> Result<Checked
     }
 }
 
+impl Features {
+    /// Reads the features from options that [`check`] has accepted as `config`.
+    #[cfg_attr(not(any(feature = "daemon", test)), expect(dead_code, reason = "only the daemon has features"))]
+    pub(crate) fn read(raw: &RawConfig, config: &Config) -> Self {
+        features::features(&mut Reader::new(raw, &Facts::default()), config).unwrap_or_default()
+    }
+}
+
 fn check_strictly(raw: &RawConfig, command: Command, facts: &Facts) -> Result<Checked, Mistakes> {
     let mut reader = Reader::new(raw, facts);
     let config = assemble(&mut reader, command);
@@ -196,6 +206,7 @@ fn assemble(r: &mut Reader<'_>, command: Command) -> Option<Config> {
     };
     timings::timings(r, &config);
     fences::fences(r, &config);
+    features::features(r, &config)?;
     Some(config)
 }
 

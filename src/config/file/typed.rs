@@ -87,6 +87,7 @@ static SECTIONS: &[Field] = &[
         "control-plane VIPs: addresses, DNS names, or mappings with route attributes; implies --controlplane",
     ),
     option("interface", Form::Text, "interface"),
+    option("symmetricReturnPath", Form::Switch, "symmetricReturnPath"),
     option("apiPort", PORT, "port"),
     own("bgp", Form::Keys(&[BGP_KEYS]), "enables BGP mode"),
     own("arp", Form::Keys(&[ARP_KEYS]), "enables ARP/NDP mode"),
@@ -128,6 +129,7 @@ static BGP_KEYS: &[Field] = &[
     option("sourceAddress", Form::Text, "sourceIP"),
     option("sourceInterface", Form::Text, "sourceIF"),
     option("standby", Form::Switch, "bgpStandby"),
+    option("gracefulRestartSeconds", number(0, 4095), "bgpGracefulRestart"),
     option("asPathFence", Form::NumberOr { from: 1, to: 10, word: "off" }, "bgpASPathFence"),
     own("peerDefaults", Form::Keys(&[PEER, ATTRIBUTES]), "default settings for all peers"),
     own("peers", Form::List { of: &Form::Keys(&[WHERE, PEER, ATTRIBUTES]), least: 1, alone: false }, "BGP peers"),
@@ -137,6 +139,7 @@ static ARP_KEYS: &[Field] = &[
     option("enabled", Form::Switch, "arp"),
     option("everyMilliseconds", number(500, 3_600_000), "vip_arpRate"),
     option("takeAddress", Form::Switch, "arpTakeAddress"),
+    option("burstRate", number(1, 100_000), "arpBurstRate"),
 ];
 
 static TABLE_KEYS: &[Field] = &[
@@ -158,6 +161,9 @@ static SERVICES_KEYS: &[Field] = &[
     option("pool", Form::Text, "servicesPool"),
     option("leaveStatus", Form::Switch, "disableServiceUpdates"),
     option("bindInBGP", Form::Switch, "bgpAttachIPToInterface"),
+    option("honorExcludeLabel", Form::Switch, "servicesHonorExcludeLabel"),
+    option("shareControlPlaneVIP", Form::Switch, "servicesShareControlPlaneVIP"),
+    option("kubeProxyHealthAddress", Form::Text, "kubeProxyHealthAddress"),
 ];
 
 static WHERE: &[Field] = &[

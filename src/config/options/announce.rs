@@ -11,6 +11,10 @@ options! { ANNOUNCE_ROWS:
             "interval between gratuitous ARP announcements, at least 500").bare().default("3000");
         ARP_TAKE = switch("arpTakeAddress", &["vip_arp_take_address"],
             "in a new cluster, claim a VIP even if another host answers for it").ours();
+        ARP_BURST_RATE = value("arpBurstRate", &["vip_arp_burst_rate"], "PACKETS",
+            "maximum gratuitous ARP packets per second and interface after a takeover").default("2000").ours();
+        RETURN_PATH = switch("symmetricReturnPath", &["vip_symmetric_return_path"],
+            "send replies from a VIP through the network on which the request arrived").ours();
     }
     Table {
         TABLE = switch("table", &["vip_routingtable"],

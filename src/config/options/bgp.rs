@@ -58,6 +58,9 @@ options! { BGP_ROWS:
         STANDBY = switch("bgpStandby", &["bgp_standby"],
             "advertise backup routes with a lower preference from nodes that are not the leader")
             .ours();
+        GRACEFUL_RESTART = value("bgpGracefulRestart", &["bgp_graceful_restart"], "SECONDS",
+            "time for which routers keep Service routes while vipcast restarts (RFC 4724); 0 disables it")
+            .default("0").ours();
         AS_PATH_FENCE = value("bgpASPathFence", &["bgp_as_path_fence"], "STEP",
             "shorten the AS path by this many prepends at each takeover, for routers that do not compare MED: 1 to \
              10 (3 for a leaf-spine fabric), or off; enabled automatically after a leader in another AS").default("off")

@@ -27,6 +27,13 @@ options! { SERVICE_ROWS:
         SERVICES_POOL = value("servicesPool", &["svc_pool"], "[NAMESPACE/]NAME",
             "ConfigMap with address pools, in kube-vip-cloud-provider's format (kubevip); if unset, vipcast \
              allocates no addresses").ours();
+        EXCLUDE_LABEL = switch("servicesHonorExcludeLabel", &["svc_honor_exclude_label"],
+            "avoid nodes with the label node.kubernetes.io/exclude-from-external-load-balancers").ours();
+        SHARE_VIP = switch("servicesShareControlPlaneVIP", &["svc_share_control_plane_vip"],
+            "allow a Service to use the control-plane VIP on another port").ours();
+        KUBE_PROXY_HEALTH = value("kubeProxyHealthAddress", &["svc_kube_proxy_health"], "IP:PORT",
+            "health endpoint of kube-proxy, or off; a node on which it fails yields its Services")
+            .default("127.0.0.1:10256").ours();
         LB_CLASS_ONLY = switch("lbClassOnly", &["lb_class_only"], "serve only Services whose loadBalancerClass matches");
         LB_CLASS_NAME = value("lbClassName", &["lb_class_name"], "NAME", "loadBalancerClass to serve")
             .default("kube-vip.io/kube-vip-class");

@@ -1,0 +1,57 @@
+//! Validates the optional [`Features`].
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use super::reader::Reader;
+use crate::config::options::{
+    ARP_BURST_RATE, EXCLUDE_LABEL, GRACEFUL_RESTART, KUBE_PROXY_HEALTH, RETURN_PATH, SERVICES_INTERFACE, SHARE_VIP,
+};
+use crate::config::{Config, Election, Features};
+
+/// The restart time has 12 bits (RFC 4724 §3).
+const MAX_RESTART_TIME: u64 = 4095;
+
+pub(super) fn features(r: &mut Reader<'_>, config: &Config) -> Option<Features> {
+    let rate = r.number(&ARP_BURST_RATE, 1..=100_000, "a number of packets per second");
+    let (graceful_restart, kube_proxy_health) = (graceful_restart(r, config), kube_proxy_health(r));
+    let (return_path, label, shares) = (r.switch(&RETURN_PATH), r.switch(&EXCLUDE_LABEL), r.switch(&SHARE_VIP));
+    Some(Features {
+        arp_burst_rate: u32::try_from(rate?).ok()?,
+        graceful_restart: graceful_restart?,
+        symmetric_return_path: return_path?,
+        selects_interface: r.text(&SERVICES_INTERFACE) == Some("auto"),
+        honors_exclude_label: label?,
+        shares_control_plane_vip: shares?,
+        kube_proxy_health: kube_proxy_health?,
+    })
+}
+
+/// The capability covers a whole session, so no route on it may depend on a lease or a health check.
+fn graceful_restart(r: &mut Reader<'_>, config: &Config) -> Option<Option<Duration>> {
+    let seconds = r.number(&GRACEFUL_RESTART, 0..=MAX_RESTART_TIME, "a number of seconds")?;
+    let conflict = match &config.services {
+        _ if seconds == 0 => return Some(None),
+        _ if !config.bgp.is_on => "requires --bgp",
+        None => "requires --services",
+        _ if !config.vips.is_empty() || config.names.is_some() => {
+            "would keep the control-plane VIP's route after a failure; serve that VIP from a separate process"
+        }
+        Some(services) if services.election != Election::None || services.leases_on_demand => {
+            "would keep the routes of elected Services after a failure; remove --arp, --servicesElection and \
+             --perServiceElectionOnDemand"
+        }
+        Some(_) => return Some(Some(Duration::from_secs(seconds))),
+    };
+    r.refuse(&GRACEFUL_RESTART, format!("a restart time of {seconds} s {conflict}, or set it to 0"))
+}
+
+fn kube_proxy_health(r: &mut Reader<'_>) -> Option<Option<SocketAddr>> {
+    match r.text(&KUBE_PROXY_HEALTH)? {
+        "off" => Some(None),
+        text => text.parse().ok().map(Some).or_else(|| {
+            let expected = "expected a value such as 127.0.0.1:10256, or off";
+            r.refuse(&KUBE_PROXY_HEALTH, format!("{text:?} is not an IP address with a port; {expected}"))
+        }),
+    }
+}
