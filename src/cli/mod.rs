@@ -127,6 +127,7 @@ fn run(words: Result<Invocation, Mistakes>) -> ExitCode {
 }
 
 /// The flags and variables that the process started with.
+#[derive(Clone)]
 struct Invocation {
     command: Command,
     raw: RawConfig,
