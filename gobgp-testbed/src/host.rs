@@ -175,15 +175,15 @@ impl Drop for Inner {
     }
 }
 
-/// Runs a command to its end and returns its output as text.
+/// Runs a command to completion and returns its standard output.
 ///
 /// # Errors
-/// When it cannot be started or fails; with what it said.
+/// If the command cannot be started or fails. The error ends with its standard error, which usually has the cause.
 pub fn capture(command: &mut Command) -> Result<String> {
     let Output { status, stdout, stderr } = command.output().with_context(|| format!("failed to run {command:?}"))?;
     if !status.success() {
-        let said = [stderr, stdout].concat();
-        bail!("{command:?} failed ({status}): {}", String::from_utf8_lossy(&said).trim());
+        let output = [stdout, stderr].concat();
+        bail!("{command:?} failed ({status}): {}", String::from_utf8_lossy(&output).trim());
     }
     Ok(String::from_utf8(stdout)?)
 }

@@ -15,7 +15,9 @@ static MISSED_BOUND: AtomicBool = AtomicBool::new(false);
 /// Starts the line of a scenario's log that gives the reason for a skip.
 pub(crate) const SKIP_PREFIX: &str = "skipped: ";
 /// Starts the lines of a scenario's log that report a missed timing bound.
-const TIMING_PREFIX: &str = "timing bound missed: ";
+pub(crate) const TIMING_PREFIX: &str = "timing bound missed: ";
+/// Starts the error that ends the log of a failed scenario.
+pub(crate) const ERROR_PREFIX: &str = "scenario error: ";
 
 /// Checks a latency or outage limit that a busy machine can miss. It takes the arguments of `ensure!` but does not
 /// return early. Never use it for dual ownership, lease deadlines or any other safety property.

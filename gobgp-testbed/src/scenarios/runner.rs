@@ -9,9 +9,9 @@ use std::sync::{Mutex, PoisonError};
 use std::thread::{self, available_parallelism};
 use std::time::Duration;
 
-use anyhow::{Error, Result, ensure};
+use anyhow::{Result, ensure};
 
-use self::report::{Attempt, Report};
+use self::report::{Attempt, Report, cause};
 use super::worker::{Worker, log_path};
 use super::{Run, Scenario, all, bad_input};
 use crate::outcome::{Outcome, SKIP_PREFIX};
@@ -136,13 +136,11 @@ fn is_selected(name: &str, filters: &[&str]) -> bool {
 }
 
 /// Prints the result line, preceded by the scenario's log if it failed or `verbose` is set.
-fn print_attempt(attempt: &Attempt, verbose: bool, worker_error: Option<Error>) {
-    let Attempt { name, outcome, duration, log } = attempt;
-    let log = Log::at(log.clone()).text();
+fn print_attempt(attempt: &Attempt, log: &str, verbose: bool) {
+    let Attempt { name, outcome, duration, .. } = attempt;
     let is_shown = |line: &&str| verbose || outcome.is_failure() || line.contains(SKIP_PREFIX);
     let output: String = log.split_inclusive('\n').filter(is_shown).collect();
-    let worker_error = worker_error.map(|error| format!("  {error:#}\n")).unwrap_or_default();
-    println!("{output}{worker_error}{name}: {outcome}, {:.1} s", duration.as_secs_f64());
+    println!("{output}{name}: {outcome}, {:.1} s", duration.as_secs_f64());
 }
 
 /// The pending scenarios, as stacks with the slowest on top.
@@ -205,8 +203,11 @@ fn serve(dir: &Path, plan: &Mutex<Plan>, workers: usize, verbose: bool) -> Vec<A
             Ok(outcome)
         });
         let outcome = result.as_ref().copied().unwrap_or(Outcome::Failed);
-        let attempt = Attempt { name, outcome, duration: clock::since(start), log: log_path(dir, name) };
-        print_attempt(&attempt, verbose, result.err());
+        let (duration, log) = (clock::since(start), log_path(dir, name));
+        let worker_error = result.err().map(|error| format!("  {error:#}\n")).unwrap_or_default();
+        let output = Log::at(log.clone()).text() + &worker_error;
+        let attempt = Attempt { name, outcome, duration, log, cause: cause(outcome, &output) };
+        print_attempt(&attempt, &output, verbose);
         attempts.push(attempt);
     }
     if let Some(worker) = idle {

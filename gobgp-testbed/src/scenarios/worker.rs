@@ -14,11 +14,11 @@ use rustix::stdio::{dup2_stderr, dup2_stdout};
 
 use super::{Run, Scenario, all};
 use crate::cluster::Cluster;
-use crate::outcome::{Outcome, SetupFailed};
+use crate::outcome::{ERROR_PREFIX, Outcome, SetupFailed};
 use crate::paths;
 use crate::site::Site;
 
-/// The file with a scenario's output, followed by diagnostics if it failed.
+/// The file with a scenario's output, followed by diagnostics and the error if it failed.
 pub(super) fn log_path(dir: &Path, name: &str) -> PathBuf {
     dir.join(format!("{name}.log"))
 }
@@ -127,22 +127,28 @@ impl Environment {
         }
     }
 
-    /// Runs a scenario. After a failure, prints diagnostics and keeps the logs of all processes.
+    /// Runs a scenario. Its error is printed last, because CI keeps only the end of the output.
     fn run(&mut self, scenario: &Scenario) -> Outcome {
         let result = self.execute(scenario);
         let outcome = Outcome::conclude(&result);
-        if let Err(error) = result {
-            println!("  {error:#}");
-        }
         if outcome.is_failure() {
-            let (report, site) = match (&mut self.cluster, &mut self.site) {
-                (Some(cluster), _) => (cluster.report(), &mut cluster.site),
-                (None, Some(site)) => (site.report(), site),
-                (None, None) => return outcome,
-            };
-            println!("{report}  process logs: {}", site.lab.run.dir().display());
-            site.lab.run.keep_logs();
+            self.diagnose();
+        }
+        if let Err(error) = result {
+            let prefix = if matches!(outcome, Outcome::Failed | Outcome::SetupFailed) { ERROR_PREFIX } else { "" };
+            println!("  {prefix}{error:#}");
         }
         outcome
+    }
+
+    /// Prints diagnostics and keeps the logs of all processes.
+    fn diagnose(&mut self) {
+        let (report, site) = match (&mut self.cluster, &mut self.site) {
+            (Some(cluster), _) => (cluster.report(), &mut cluster.site),
+            (None, Some(site)) => (site.report(), site),
+            (None, None) => return,
+        };
+        println!("{report}  process logs: {}", site.lab.run.dir().display());
+        site.lab.run.keep_logs();
     }
 }

@@ -4,7 +4,11 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::outcome::Outcome;
+use crate::outcome::{ERROR_PREFIX, Outcome, TIMING_PREFIX};
+
+/// The summary quotes this many lines from each end of an error. The first name the step that failed, and the last are
+/// a failed command's own error message.
+const QUOTED_LINES: usize = 5;
 
 /// One attempt at a scenario.
 #[derive(Debug)]
@@ -13,6 +17,32 @@ pub(super) struct Attempt {
     pub(super) outcome: Outcome,
     pub(super) duration: Duration,
     pub(super) log: PathBuf,
+    /// The lines that the summary quotes; see [`cause`].
+    pub(super) cause: Vec<String>,
+}
+
+impl Attempt {
+    fn describe(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "{}, log: {}", self.outcome, self.log.display())?;
+        self.cause.iter().try_for_each(|line| writeln!(f, "    {line}"))
+    }
+}
+
+/// Selects the lines of a scenario's output that explain its failure.
+pub(super) fn cause(outcome: Outcome, output: &str) -> Vec<String> {
+    let last = |lines: &[&'_ str]| lines.len().saturating_sub(QUOTED_LINES);
+    let mut lines: Vec<&str> = output.lines().map(str::trim).collect();
+    match (outcome, output.rsplit_once(ERROR_PREFIX)) {
+        (Outcome::Passed | Outcome::Skipped, _) => lines.clear(),
+        (Outcome::TimingFailed, _) => lines.retain(|line| line.starts_with(TIMING_PREFIX)),
+        (Outcome::Failed | Outcome::SetupFailed, Some((_, error))) => lines = error.lines().collect(),
+        // The worker crashed, so the output ends with its panic message.
+        (Outcome::Failed | Outcome::SetupFailed, None) => lines = lines.split_off(last(&lines)),
+    }
+    if last(&lines) > QUOTED_LINES {
+        lines.splice(QUOTED_LINES..last(&lines), ["[...]"]);
+    }
+    lines.into_iter().map(str::to_owned).collect()
 }
 
 /// All attempts of a test run.
@@ -57,10 +87,14 @@ impl fmt::Display for Report {
             match first.outcome {
                 Outcome::Passed => {}
                 Outcome::Skipped => writeln!(f, "{}: skipped", first.name)?,
-                failure => writeln!(f, "{}: {failure}, log: {}", first.name, first.log.display())?,
+                Outcome::Failed | Outcome::SetupFailed | Outcome::TimingFailed => {
+                    write!(f, "{}: ", first.name)?;
+                    first.describe(f)?;
+                }
             }
             if let Some(retry) = self.retry_of(first) {
-                writeln!(f, "  retry: {}, log: {}", retry.outcome, retry.log.display())?;
+                write!(f, "  retry: ")?;
+                retry.describe(f)?;
             }
         }
         let first = |outcome| self.first.iter().filter(|attempt| attempt.outcome == outcome).count();
@@ -83,6 +117,7 @@ mod tests {
             outcome,
             duration: Duration::ZERO,
             log: format!("{dir}{name}.log").into(),
+            cause: cause(outcome, &format!("    {TIMING_PREFIX}too slow\ndiagnostics\n  {ERROR_PREFIX}no route\n")),
         };
         let first = ["a", "b", "c", "d", "e"].into_iter().zip(first).map(|(name, outcome)| attempt(name, *outcome, ""));
         Report::with_retries(first.collect(), |names| {
@@ -113,13 +148,25 @@ mod tests {
     }
 
     #[test]
+    fn a_long_error_is_quoted_from_both_ends_and_a_crash_from_the_end() {
+        let lines = |count: u8| (1..=count).map(|number| format!("{number}\n")).collect::<String>();
+        let quoted = |output: &str| cause(Failed, output).join(" ");
+        assert_eq!(quoted(&format!("diagnostics\n  {ERROR_PREFIX}{}", lines(10))), "1 2 3 4 5 6 7 8 9 10");
+        assert_eq!(quoted(&format!("diagnostics\n  {ERROR_PREFIX}{}", lines(20))), "1 2 3 4 5 [...] 16 17 18 19 20");
+        assert_eq!(quoted(&lines(20)), "16 17 18 19 20");
+    }
+
+    #[test]
     fn the_summary_counts_retries_and_skips_and_names_both_logs() {
         let expected = "\
 b: skipped
 c: FAILED, log: c.log
+    no route
 d: FAILED (set-up), log: d.log
+    no route
   retry: passed, log: retry/d.log
 e: FAILED (timing), log: e.log
+    timing bound missed: too slow
   retry: passed, log: retry/e.log
 2 retried (1 set-up, 1 timing)
 3 passed, 1 failed, 1 skipped";
