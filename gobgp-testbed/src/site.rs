@@ -9,6 +9,7 @@ use anyhow::{Context, Result, bail};
 use crate::clock;
 use crate::host::{Host, capture};
 use crate::lab::{Lab, NODE_AS, Net, VIP};
+use crate::parts::node::{self, Node};
 use crate::parts::router::{Conf, Kind, Router};
 use crate::parts::vipcast::{self, Spec};
 use crate::process::Process;
@@ -23,6 +24,8 @@ pub struct Site {
     routers: Vec<Rc<Router>>,
     router_hosts: BTreeMap<Kind, Host>,
     other_hosts: BTreeMap<u8, Host>,
+    /// The hosts on which the current scenario started a kubeadm node.
+    full_nodes: Vec<Host>,
     /// The hosts, last to go.
     pub lab: Lab,
 }
@@ -33,9 +36,16 @@ impl Site {
     /// # Errors
     /// When the kernel refuses something.
     pub fn build() -> Result<Self> {
-        let (vipcasts, routers) = (Vec::new(), Vec::new());
+        let (vipcasts, routers, full_nodes) = (Vec::new(), Vec::new(), Vec::new());
         let (router_hosts, other_hosts) = (BTreeMap::new(), BTreeMap::new());
-        Ok(Self { vipcasts, routers, router_hosts, other_hosts, lab: step("network namespaces", Lab::build)? })
+        Ok(Self {
+            vipcasts,
+            routers,
+            router_hosts,
+            other_hosts,
+            full_nodes,
+            lab: step("network namespaces", Lab::build)?,
+        })
     }
 
     /// Node 1, 2 or 3.
@@ -130,6 +140,16 @@ impl Site {
         Ok(process)
     }
 
+    /// Starts a kubeadm node, with the lines `names` in its `/etc/hosts`. [`Site::report`] includes its vipcast logs.
+    ///
+    /// # Errors
+    /// If containerd does not start.
+    pub fn full_node(&mut self, number: u8, names: &str) -> Result<Node> {
+        let host = self.node(number)?.clone();
+        self.full_nodes.push(host.clone());
+        Node::start(&host, names)
+    }
+
     /// Ends vipcasts and routers, heals the network, removes left-over addresses: as after [`Site::build`].
     ///
     /// # Errors
@@ -137,6 +157,7 @@ impl Site {
     pub fn reset(&mut self) -> Result<()> {
         self.vipcasts.clear();
         self.routers.clear();
+        self.full_nodes.clear();
         self.lab.heal_all()?;
         self.lab.power_on_all()?;
         for host in self.router_hosts.values().filter(|host| matches!(host.name(), "bird" | "frr")) {
@@ -180,6 +201,7 @@ impl Site {
         }
         let logs = self.vipcasts.iter().map(|process| process.log().clone());
         let logs = logs.chain(self.routers.iter().filter_map(|router| router.log().ok()));
+        let logs = logs.chain(self.full_nodes.iter().flat_map(node::vipcast_logs));
         // A restarted process appends to the same file.
         for log in logs.map(|log| (log.path().to_owned(), log)).collect::<BTreeMap<_, _>>().values() {
             text += &format!("--- {}\n{}\n", log.path().display(), log.tail(40));

@@ -42,7 +42,7 @@ impl Kubeadm {
     ///
     /// # Errors
     /// If a required program is missing or a step fails.
-    pub fn start(site: &Site, vip: IpAddr, install: &str) -> Result<Self> {
+    pub fn start(site: &mut Site, vip: IpAddr, install: &str) -> Result<Self> {
         let cluster = step("node images", || Self::boot(site))?;
         cluster.control_plane.run(install)?;
         step("kubeadm init", || cluster.init(vip))?;
@@ -54,20 +54,20 @@ impl Kubeadm {
         Ok(cluster)
     }
 
-    fn boot(site: &Site) -> Result<Self> {
+    fn boot(site: &mut Site) -> Result<Self> {
         paths::debian(CNI_PLUGINS, "containernetworking-plugins")?;
         let firewall = repository_file("docs/examples/firewall.nft")?;
-        let start = |host: &Host| {
+        let hosts = [site.node(1)?.clone(), site.node(2)?.clone()];
+        let mut start = |number| {
             let ipv6 = "::1 localhost ip6-localhost ip6-loopback\nff02::1 ip6-allnodes\nff02::2 ip6-allrouters\n";
-            let node = Node::start(host, &format!("127.0.1.1 {}\n{ipv6}", host.name()))?;
+            let node = site.full_node(number, &format!("127.0.1.1 n{number}\n{ipv6}"))?;
             node.run("mkdir -p /etc/kubernetes/manifests /etc/cni/net.d /opt/cni/bin")?;
             node.run(&format!("ln -sf {CNI_PLUGINS}/* /opt/cni/bin"))?;
             node.write("/etc/nftables.conf", &firewall)?;
             node.run("nft -f /etc/nftables.conf")?;
             anyhow::Ok(node)
         };
-        let hosts = [site.node(1)?.clone(), site.node(2)?.clone()];
-        let cluster = Self { control_plane: start(&hosts[0])?, worker: start(&hosts[1])?, hosts };
+        let cluster = Self { control_plane: start(1)?, worker: start(2)?, hosts };
         let images = [node::kubernetes_images_with_iptables, node::vipcast_image, node::busybox_image];
         node::import(site.lab.run.dir(), &images, &cluster.nodes())?;
         Ok(cluster)

@@ -11,9 +11,11 @@ use serde_json::json;
 
 use super::kubelet::libraries;
 use crate::host::{Host, capture};
-use crate::process::Process;
+use crate::process::{Log, Process};
 use crate::{paths, wait};
 
+/// Holds a node's changes to `/etc`, `/opt` and `/var`.
+const DIRECTORY: &str = "machine";
 const START: Duration = Duration::from_secs(30);
 /// kubeadm requires cgroup v2, which not every test machine has.
 pub const PREFLIGHT: &str = "--ignore-preflight-errors=SystemVerification";
@@ -33,7 +35,7 @@ impl Node {
     /// # Errors
     /// When containerd is missing or does not start.
     pub fn start(host: &Host, names: &str) -> Result<Self> {
-        let dir = host.file("machine");
+        let dir = host.file(DIRECTORY);
         if dir.exists() {
             fs::remove_dir_all(&dir)?;
         }
@@ -84,6 +86,16 @@ impl Node {
     pub fn power_off(&self) {
         self.first.kill();
     }
+}
+
+/// The logs of the vipcast containers and the vipcast service of the last node on `host`, which need not be running.
+#[must_use]
+pub fn vipcast_logs(host: &Host) -> Vec<Log> {
+    let mut find = Command::new("find");
+    find.arg(host.file(DIRECTORY).join("var/log"));
+    find.args(["-type", "f", "(", "-path", "*/kube-vip/*.log", "-o", "-name", "vipcast.log", ")"]);
+    // The directory exists only after the node has written a log.
+    capture(&mut find).unwrap_or_default().lines().map(|path| Log::at(path.into())).collect()
 }
 
 /// Builds the images in a temporary directory below `dir` and imports them on every node.

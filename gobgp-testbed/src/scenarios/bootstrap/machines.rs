@@ -140,11 +140,10 @@ pub(super) fn init_with(machine: &Node, words: &str) -> Result<String> {
 }
 
 /// So many, with the images of Kubernetes and of vipcast.
-pub(super) fn machines(site: &Site, count: u8) -> Result<Vec<Node>> {
+pub(super) fn machines(site: &mut Site, count: u8) -> Result<Vec<Node>> {
     let names: String = (1..=3).map(|number| format!("{} n{number}\n", Net::Data.v4(10 + number))).collect();
-    let machines = (1..=count)
-        .map(|number| Node::start(site.node(number)?, &names).context(SetupFailed))
-        .collect::<Result<Vec<_>>>()?;
+    let machines =
+        (1..=count).map(|number| site.full_node(number, &names).context(SetupFailed)).collect::<Result<Vec<_>>>()?;
     let images = [node::kubernetes_images, node::vipcast_image];
     node::import(site.lab.run.dir(), &images, &machines.iter().collect::<Vec<_>>())?;
     Ok(machines)
