@@ -1,7 +1,7 @@
 //! Benchmarks of latency, resource use and failover. Reports are written to `target/bench/`.
 //!
-//! Moments are taken where they happen, all on one clock: messages from a capture on the node, changes of the router's
-//! table as gobgpd tells of them, the client's answers as they arrive.
+//! All timestamps use one clock and are taken at the source: BGP messages in a capture on the node, route changes in
+//! gobgpd's event stream, and replies at the client.
 
 pub mod balancer;
 pub mod bfd;
@@ -31,18 +31,18 @@ const RUNS: u32 = 5;
 /// Timeout for every wait; gobgpd takes 5-14 s to connect.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// One part of the bench.
+/// One benchmark.
 struct Part {
     name: &'static str,
     shows: &'static str,
     measure: Measure,
 }
 
-/// What a part needs.
+/// The environment that a benchmark needs.
 enum Measure {
-    /// Hosts alone.
+    /// Hosts only.
     Site(fn(&mut Site, &mut Figures) -> Result<()>),
-    /// Kubernetes on them.
+    /// Hosts with Kubernetes.
     Cluster(fn(&mut Cluster, &mut Figures) -> Result<()>),
 }
 
@@ -57,10 +57,10 @@ const PARTS: [Part; 4] = [
     },
 ];
 
-/// Measures everything, or the parts with these names, and prints it twice: as a table, and as CSV.
+/// Runs all benchmarks, or the named ones, and prints the results as a table and as CSV.
 ///
 /// # Errors
-/// When there is no such part, or a measurement fails.
+/// If a name is unknown or a measurement fails.
 pub fn play(names: &[&str]) -> Result<()> {
     let known: Vec<&str> = PARTS.iter().map(|part| part.name).collect();
     for name in names {
@@ -99,7 +99,7 @@ fn begin(part: &Part) {
     println!("{}: {}", part.name, part.shows);
 }
 
-/// A part that failed leaves a report and its logs.
+/// After a failure, print diagnostics and keep the logs.
 fn judge(part: &Part, measured: Result<()>, report: Option<String>, site: &mut Site) -> Result<()> {
     if let Some(report) = report {
         println!("{report}");
@@ -108,13 +108,13 @@ fn judge(part: &Part, measured: Result<()>, report: Option<String>, site: &mut S
     measured.with_context(|| format!("failed to measure {:?}", part.name))
 }
 
-/// What is measured, and where: figures of a busy machine are worth less.
+/// Prints the build and the machine, whose load affects the results.
 fn describe() -> Result<()> {
     println!("{}", description()?);
     Ok(())
 }
 
-/// What is measured, and on what.
+/// Describes the build and the machine.
 pub(crate) fn description() -> Result<String> {
     let program = paths::vipcast()?;
     let said = capture(Command::new(&program).arg("version"))?;
@@ -122,7 +122,7 @@ pub(crate) fn description() -> Result<String> {
     let kernel = capture(Command::new("uname").arg("-srm"))?;
     let load = std::fs::read_to_string("/proc/loadavg")?;
     let cores = std::thread::available_parallelism()?;
-    // Of target/<build>/vipcast.
+    // The profile directory in target/<build>/vipcast.
     let build = program.parent().and_then(Path::file_name).map(|name| name.to_string_lossy().into_owned());
     Ok(format!(
         "vipcast {} ({} build), {}, {cores} cores, load {}",

@@ -6,13 +6,13 @@ use anyhow::{Context, Result};
 use jiff::Timestamp;
 use rustix::time::{ClockId, clock_gettime};
 
-/// Time since the machine's boot.
+/// Time since boot.
 #[must_use]
 pub fn now() -> Duration {
     read(ClockId::Boottime)
 }
 
-/// Time since 1970: what logs and Leases carry. For comparing their times with each other, on this one machine.
+/// Time since the Unix epoch, for comparison with the timestamps in logs and Leases.
 #[must_use]
 pub fn wall() -> Duration {
     read(ClockId::Realtime)
@@ -23,31 +23,31 @@ fn read(clock: ClockId) -> Duration {
     Duration::new(u64::try_from(t.tv_sec).unwrap_or(0), u32::try_from(t.tv_nsec).unwrap_or(0))
 }
 
-/// Time passed since `start`, a value of [`now`].
+/// Time elapsed since `start`, a value of [`now`].
 #[must_use]
 pub fn since(start: Duration) -> Duration {
     now().saturating_sub(start)
 }
 
-/// A time as logs and Leases write it (RFC 3339), since 1970.
+/// Parses an RFC 3339 timestamp into the time since the Unix epoch.
 ///
 /// # Errors
-/// When it is not one.
+/// If the timestamp is invalid.
 pub fn parse(text: &str) -> Result<Duration> {
     let time: Timestamp = text.parse().with_context(|| format!("{text:?} is not a time"))?;
     Ok(Duration::from_micros(u64::try_from(time.as_microsecond())?))
 }
 
-/// The moment on this clock of a wall clock's reading, for stamps that others make (logs, packet captures).
+/// Converts a wall-clock time from a log or packet capture to the time since boot.
 #[must_use]
 pub fn from_wall(since_epoch: Duration) -> Duration {
     (now() + since_epoch).saturating_sub(wall())
 }
 
-/// The moment on this clock of a time as logs and Leases write it.
+/// Parses an RFC 3339 timestamp into the time since boot.
 ///
 /// # Errors
-/// When it is not one.
+/// If the timestamp is invalid.
 pub fn from_text(text: &str) -> Result<Duration> {
     parse(text).map(from_wall)
 }
@@ -58,7 +58,7 @@ mod tests {
 
     #[test]
     fn a_stamp_is_its_time_since_the_epoch() {
-        // As `date -u -d ... +%s` has them.
+        // The expected values are from `date -u -d ... +%s`.
         let known = ["1970-01-01T00:00:00Z", "2000-02-29T12:00:00.5Z", "2026-11-21T10:41:02.123456Z"];
         let expected = [(0, 0), (951_825_600, 500_000_000), (1_795_257_662, 123_456_000)];
         let parsed = known.map(|text| parse(text).ok());

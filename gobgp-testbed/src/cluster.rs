@@ -19,36 +19,36 @@ use crate::parts::vipcast::Spec;
 use crate::site::{Site, step};
 use crate::wait;
 
-/// How long the slowest machine may take to start three API servers.
+/// Timeout for starting three API servers on a slow machine.
 const API_START: Duration = Duration::from_secs(240);
 
-/// The nodes and what runs on them and beside them.
+/// A site with etcd and one API server per node.
 #[derive(Debug)]
 pub struct Cluster {
-    /// Node 1's first.
+    /// The API servers, in node order.
     pub servers: Vec<ApiServer>,
-    /// One member, on a host of its own.
+    /// A single etcd member on its own host.
     pub etcd: Etcd,
     etcd_host: Host,
-    /// A member on each node, where a scenario put the API servers on these: see [`Cluster::stack_etcd`].
+    /// One etcd member per node, after [`Cluster::stack_etcd`].
     pub stacked: Option<Etcd>,
     /// Certificates and kubeconfigs.
     pub pki: Pki,
     admin: Pair,
     user: Pair,
-    /// The hosts with routers and vipcasts, last to go.
+    /// The hosts, routers and vipcast instances. Dropped last.
     pub site: Site,
 }
 
-/// How long a holder with the times of [`Cluster::spec`] speaks after its last renewal: for the renew deadline, from when
-/// the next one falls due.
+/// How long a leader with the timers of [`Cluster::spec`] advertises after its last renewal: one retry period plus the
+/// renew deadline.
 pub const SPEAKS: Duration = Duration::from_secs(4);
 
 impl Cluster {
-    /// Brings Kubernetes up on a site; prints a line for each long step.
+    /// Starts Kubernetes on a site and prints the progress.
     ///
     /// # Errors
-    /// When something is missing or does not come up.
+    /// If a program is missing or fails to start.
     pub fn start(site: Site) -> Result<Self> {
         let lab = &site.lab;
         let pki = Pki::create(&lab.run.dir().join("pki"))?;
@@ -72,10 +72,10 @@ impl Cluster {
         &self.etcd_host
     }
 
-    /// The administrator at a node's API server.
+    /// An administrator's client for a node's API server.
     ///
     /// # Errors
-    /// When there is no such node.
+    /// If there is no such node.
     pub fn api(&self, number: u8) -> Result<Api> {
         self.site.node(number)?;
         Ok(Api {
@@ -86,10 +86,10 @@ impl Cluster {
         })
     }
 
-    /// The control plane's Lease, asked of whichever API server answers.
+    /// Reads the control-plane Lease from the first API server that responds.
     ///
     /// # Errors
-    /// When none does.
+    /// If no server responds.
     pub fn lease(&self) -> Result<Option<Lease>> {
         let mut last = Err(anyhow::anyhow!("there is no API server"));
         for number in 1..=3 {
@@ -101,10 +101,10 @@ impl Cluster {
         last
     }
 
-    /// Waits until the Lease names this holder (empty: released, or no Lease at all).
+    /// Waits until the Lease has this holder. An empty name matches a released or missing Lease.
     ///
     /// # Errors
-    /// When it does not in time; with the Lease as it is.
+    /// If the wait times out. The error includes the Lease.
     pub fn wait_holder(&self, holder: &str, within: Duration) -> Result<Lease> {
         wait::until(&format!("the Lease to be held by {holder:?}"), within, || {
             let lease = self.lease()?.context("there is no Lease")?;
@@ -113,10 +113,10 @@ impl Cluster {
         })
     }
 
-    /// Waits until someone holds the Lease, and tells which node.
+    /// Waits until the Lease has a holder, and returns its node number.
     ///
     /// # Errors
-    /// When nobody does in time, or it is no node.
+    /// If the wait times out or the holder is not a node.
     pub fn wait_leader(&self, within: Duration) -> Result<u8> {
         wait::until("a holder of the Lease", within, || {
             let lease = self.lease()?.context("there is no Lease")?;
@@ -125,10 +125,10 @@ impl Cluster {
         })
     }
 
-    /// Waits until another node than this one holds the Lease, and tells which.
+    /// Waits until a different node holds the Lease, and returns its number.
     ///
     /// # Errors
-    /// When none does in time.
+    /// If the wait times out.
     pub fn wait_holder_other_than(&self, number: u8, within: Duration) -> Result<u8> {
         wait::until(&format!("another node than n{number} to hold the Lease"), within, || {
             let leader = self.wait_leader(Duration::ZERO)?;
@@ -137,31 +137,31 @@ impl Cluster {
         })
     }
 
-    /// A kubeconfig of vipcast's user for a node's own API server.
+    /// Writes a kubeconfig for vipcast's user and the node's local API server.
     ///
     /// # Errors
-    /// When it cannot be written.
+    /// If it cannot be written.
     pub fn kubeconfig(&self, number: u8) -> Result<PathBuf> {
         let file = self.site.node(number)?.file("vipcast.conf");
         self.pki.kubeconfig(&file, &server(number), &self.user)?;
         Ok(file)
     }
 
-    /// An administrator's kubeconfig for a node's own API server.
+    /// Writes an administrator's kubeconfig for the node's local API server.
     ///
     /// # Errors
-    /// When it cannot be written.
+    /// If it cannot be written.
     pub fn admin_kubeconfig(&self, number: u8) -> Result<PathBuf> {
         let file = self.site.node(number)?.file("admin.conf");
         self.pki.kubeconfig(&file, &server(number), &self.admin)?;
         Ok(file)
     }
 
-    /// The main job's flags for a node: the VIP on `lo` under the lease 5/3/1, these routers as peers with hold
-    /// time 9, keepalive 3.
+    /// The default BGP flags for a node: the VIP on `lo`, lease timers of 5, 3 and 1 s, and these routers as peers with
+    /// a hold time of 9 s and a keepalive interval of 3 s.
     ///
     /// # Errors
-    /// When there is no such node.
+    /// If there is no such node.
     pub fn spec(&self, number: u8, routers: &[&Router]) -> Result<Spec> {
         let spec = self.site.spec(number, routers).without("leaderElection=false").switch("leaderElection");
         let spec = spec.without("controlPlaneHealthCheckAddress");
@@ -172,27 +172,27 @@ impl Cluster {
             .flag("leaseRetry", 1))
     }
 
-    /// The same words where neighbours on this device learn it by ARP.
+    /// The equivalent flags for ARP mode on this device.
     ///
     /// # Errors
-    /// When there is no such node.
+    /// If there is no such node.
     pub fn lan_spec(&self, number: u8, device: &str) -> Result<Spec> {
         Ok(self.spec(number, &[])?.without("bgp").switch("arp").flag("interface", device))
     }
 
-    /// The client's HTTPS request to `https://<address>:6443/version`, verified against the cluster's authority; the
-    /// node whose API server answered, by the names in its certificate.
+    /// Requests `https://<address>:6443/version` from the client, verified with the cluster CA. Returns the node that
+    /// responded, as identified by its certificate.
     ///
     /// # Errors
-    /// When the request fails.
+    /// If the request fails.
     pub fn https(&self, address: IpAddr) -> Result<u8> {
         self.https_at(SocketAddr::new(address, apiserver::PORT))
     }
 
-    /// The same at another port.
+    /// The same request to another port.
     ///
     /// # Errors
-    /// When the request fails.
+    /// If the request fails.
     pub fn https_at(&self, address: SocketAddr) -> Result<u8> {
         let url = format!("https://{address}/version");
         let authority = self.pki.authority.display().to_string();
@@ -206,10 +206,10 @@ impl Cluster {
         by.with_context(|| format!("no node's name in the certificate {said:?}"))
     }
 
-    /// [`Site::reset`], heals Kubernetes and removes Leases and Nodes: as after [`Cluster::start`].
+    /// Calls [`Site::reset`], restores etcd and the API servers, and deletes Leases and Nodes.
     ///
     /// # Errors
-    /// When something cannot be undone.
+    /// If a cleanup step fails.
     pub fn reset(&mut self) -> Result<()> {
         self.site.reset()?;
         self.etcd.thaw()?;
@@ -225,8 +225,8 @@ impl Cluster {
         [LEASES, NODES, SERVICES, SLICES, EVENTS, EVENTS_OF_LEASES].iter().try_for_each(|path| self.delete_all(path))
     }
 
-    /// The API servers write where they are found, but not each of them the port: that of the scenario before may stand there for
-    /// good. What is not there they write anew.
+    /// API servers do not always correct the port in their endpoints, so the previous scenario's port could remain.
+    /// They recreate deleted endpoints.
     fn forget_other_port(&self) -> Result<()> {
         let (api, slice) = (self.api(1)?, format!("{SLICES}/kubernetes"));
         wait::until("the API servers' own EndpointSlice", API_START, || {
@@ -240,11 +240,11 @@ impl Cluster {
         })
     }
 
-    /// Puts an etcd of three members on the nodes and each API server on its own node's member, as kubeadm stacks
-    /// them. [`Cluster::reset`] undoes it.
+    /// Switches to kubeadm's stacked topology: each API server uses an etcd member on its own node. [`Cluster::reset`]
+    /// reverts this.
     ///
     /// # Errors
-    /// When something does not come up.
+    /// If a component fails to start.
     pub fn stack_etcd(&mut self) -> Result<()> {
         let address = |number: u8| Net::Management.v4(10 + number);
         let seats = self.site.lab.nodes.iter().cloned().zip((1..=3).map(address)).collect();
@@ -269,7 +269,7 @@ impl Cluster {
 
     fn delete_all(&self, path: &str) -> Result<()> {
         let api = self.api(1)?;
-        // Its way to etcd may have been cut until now.
+        // Its connection to etcd may have been cut until now.
         let list = wait::until(&format!("GET {path}"), API_START, || {
             let (code, list) = api.request("GET", path, None)?;
             ensure!(code == 200, "{code} {list}");
@@ -277,14 +277,14 @@ impl Cluster {
         })?;
         let items = list.get("items").and_then(Value::as_array).into_iter().flatten();
         let names = items.filter_map(|item| item.pointer("/metadata/name").and_then(Value::as_str));
-        // The API servers' own Leases stay, and how they are found.
+        // Keep the API servers' identity Leases and endpoints.
         for name in names.filter(|name| !name.starts_with("apiserver-") && *name != "kubernetes") {
             api.delete(&format!("{path}/{name}"))?;
         }
         Ok(())
     }
 
-    /// What a failed scenario leaves to read: the Lease, and [`Site::report`].
+    /// Diagnostics for a failed scenario: the Lease and [`Site::report`].
     #[must_use]
     pub fn report(&self) -> String {
         let lease = match self.lease() {

@@ -18,18 +18,18 @@ use crate::process::Process;
 use crate::site::{PREFIX, Site, check_tools, step};
 use crate::{clock, paths};
 
-/// Between two looks at everything.
+/// The polling interval.
 const LOOK: Duration = Duration::from_millis(20);
-/// How long the demo watches a quiet cluster.
+/// How long the demo observes a stable cluster.
 const QUIET: Duration = Duration::from_secs(3);
-/// From this on a silence of the client's probe is told.
+/// The shortest gap in the client's ping that is reported as an outage.
 const GAP: Duration = Duration::from_millis(100);
-/// By when the VIP must have come up, or moved.
+/// Timeout for the VIP to come up or move.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// By what the nodes elect.
+/// The election backend.
 enum Ground {
-    /// The nodes themselves.
+    /// The member election.
     Members(Box<Site>),
     Kubernetes(Box<Cluster>),
 }
@@ -58,7 +58,7 @@ impl Ground {
         }
     }
 
-    /// Who holds the lease; empty: nobody, or nobody says it.
+    /// The lease holder, or an empty string if there is none or it is unknown.
     fn holder(&self) -> Result<String> {
         let site = match self {
             Self::Members(site) => site,
@@ -76,10 +76,10 @@ impl Ground {
     }
 }
 
-/// Plays the demo; with `keep` everything is left running.
+/// Runs the demo. With `keep`, everything is left running.
 ///
 /// # Errors
-/// When something does not come up, or the VIP does not move.
+/// If a component fails to start or the VIP does not move.
 pub fn play(has_kubernetes: bool, keep: bool) -> Result<()> {
     check_tools()?;
     let servers = if has_kubernetes { "three API servers, " } else { "" };
@@ -112,7 +112,7 @@ pub fn play(has_kubernetes: bool, keep: bool) -> Result<()> {
     Ok(())
 }
 
-/// Says how to look inside and lets go of everything without ending it.
+/// Prints commands for inspecting the demo, and leaves it running.
 fn leave(mut ground: Ground, timeline: Timeline, vipcasts: Vec<Rc<Process>>, leader: u8) {
     let run = &mut ground.site().lab.run;
     let dir = run.dir().display().to_string();
@@ -124,7 +124,7 @@ fn leave(mut ground: Ground, timeline: Timeline, vipcasts: Vec<Rc<Process>>, lea
     println!("  ls {dir}      the logs: n1-vipcast.log, bird-bird.log ...");
     println!("To stop it: gobgp-testbed/run clean");
     run.leave_running();
-    // What owns the processes and namespaces must not be dropped.
+    // Dropping the owner would stop the processes and delete the namespaces.
     std::mem::forget((ground, timeline, vipcasts));
 }
 
@@ -132,7 +132,7 @@ fn program() -> String {
     paths::vipcast().map_or_else(|_| "vipcast".to_owned(), |path| path.display().to_string())
 }
 
-/// Prints what changes, as it changes.
+/// Prints state changes as they occur.
 struct Timeline {
     start: Duration,
     router: Rc<Router>,
@@ -140,7 +140,7 @@ struct Timeline {
     lease: String,
     route: String,
     server: Option<u8>,
-    /// How many answers were looked at.
+    /// The number of replies processed so far.
     answers: usize,
 }
 
@@ -165,7 +165,7 @@ impl Timeline {
         println!("{:8.2}  {who:8} {what}", when.saturating_sub(self.start).as_secs_f64());
     }
 
-    /// One look at the lease, the router's table and the client's ping.
+    /// Polls the lease, the router's table and the client's ping once.
     fn look(&mut self, ground: &Ground) -> Result<()> {
         let lease = ground.holder()?;
         if lease != self.lease {
@@ -213,7 +213,7 @@ impl Timeline {
         Ok(())
     }
 
-    /// Watches until lease, router and client agree on one node other than `before`.
+    /// Polls until the lease, the router and the client agree on a node other than `before`.
     fn watch_until_served(&mut self, ground: &Ground, before: Option<u8>) -> Result<u8> {
         let start = clock::now();
         loop {

@@ -6,7 +6,7 @@
 //!   n2, n3 ─── leaf2  AS 65102 ── 10.81.2.0/24 ──┘
 //! ```
 //!
-//! The routes of the two racks' nodes meet at the spine, by paths of different neighbour ASes.
+//! The spine receives the routes of the two racks from different neighbour ASes.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::rc::Rc;
@@ -23,32 +23,32 @@ use crate::site::{PREFIX, Site};
 use crate::wait;
 
 const SPINE_AS: u32 = 65100;
-/// The spine's number in the client's network.
+/// The spine's host number on the client network.
 const SPINE: u8 = 9;
-/// Of all routers here, seconds.
+/// In seconds, for all routers of the fabric.
 const KEEPALIVE: u16 = 2;
-/// The nodes' gateway where there is no fabric: BIRD.
+/// The nodes' gateway without a fabric: BIRD.
 const LAB_GATEWAY: u8 = 2;
 
-/// The routers of the fabric; with it goes their part of the nodes' routes.
+/// The routers of the fabric. Dropping it restores the nodes' routes.
 #[derive(Debug)]
 pub struct Fabric {
-    /// Of the first rack, n1's, and of the second, n2's and n3's.
+    /// The leaf of n1, and the leaf of n2 and n3.
     pub leaves: [Rc<Router>; 2],
-    /// Between them and the client.
+    /// Connects the leaves to the client.
     pub spine: Rc<Router>,
     nodes: Vec<Host>,
     bfd: Option<Bfd>,
 }
 
 impl Fabric {
-    /// Wires and starts the three routers with this hold time, and BFD between leaves and nodes; the client and the nodes
-    /// go through them.
+    /// Connects and starts the three routers with this hold time and BFD between leaves and nodes, and routes the
+    /// client and the nodes through them.
     ///
     /// # Errors
-    /// When the kernel refuses something, or a router does not start.
+    /// If a network command fails or a router does not start.
     pub fn build(site: &mut Site, kind: Kind, hold: u16, bfd: Option<Bfd>) -> Result<Self> {
-        // A router that believes a session alive finds out by its next KEEPALIVE that the node has forgotten it.
+        // A router detects a half-open session when it sends its next KEEPALIVE.
         let keepalive = Some(hold.min(KEEPALIVE * 3) / 3);
         let spine_host = site.lab.forwarding_host("spine", &[(Net::Client, SPINE)])?;
         let neighbors = [1, 2].map(|rack| toward(up(rack, 1), leaf_as(rack), false)).to_vec();
@@ -77,7 +77,7 @@ impl Fabric {
         Ok(fabric)
     }
 
-    /// The flags of a node with its own leaf as only peer.
+    /// The flags of a node that peers only with its leaf.
     #[must_use]
     pub fn peered(&self, spec: Spec, node: u8) -> Spec {
         let rack = rack_of(node);
@@ -93,11 +93,11 @@ impl Fabric {
         if rack_of(node) == 1 { first } else { second }
     }
 
-    /// Fails unless every router's best path leads to this node: its leaf's straight there, the spine's to that leaf, the
-    /// other leaf's to the spine. Returns the paths in that order.
+    /// Asserts that every best path leads to this node: directly on its leaf, through that leaf on the spine, and
+    /// through the spine on the other leaf. Returns the paths in that order.
     ///
     /// # Errors
-    /// Says which router forwards where instead.
+    /// If a router has another best path. The error names the router and the path.
     pub fn expect_all_toward(&self, node: u8) -> Result<[Path; 3]> {
         let (rack, other) = (rack_of(node), 3 - rack_of(node));
         let [first, second] = &self.leaves;
@@ -110,18 +110,18 @@ impl Fabric {
         Ok([best(own, node_address(node))?, best(&self.spine, up(rack, 1))?, best(far, up(other, 2))?])
     }
 
-    /// Waits for that.
+    /// Waits until every best path leads to this node.
     ///
     /// # Errors
-    /// When it does not come in time.
+    /// If the wait times out.
     pub fn wait_all_toward(&self, node: u8, within: Duration) -> Result<[Path; 3]> {
         wait::until(&format!("leaves and spine to forward to n{node}"), within, || self.expect_all_toward(node))
     }
 
-    /// Fails unless a node's route still stands at its leaf, in use or not.
+    /// Asserts that a node's leaf still has its route, even if it is not the best path.
     ///
     /// # Errors
-    /// When it is gone.
+    /// If the route is missing.
     pub fn expect_standing(&self, node: u8, best: bool) -> Result<()> {
         let leaf = self.leaf_of(node);
         let paths = leaf.paths(PREFIX)?;
@@ -130,10 +130,10 @@ impl Fabric {
         Ok(())
     }
 
-    /// Where the client's packets to the VIP go: the rack that the spine forwards to.
+    /// The rack to which the spine forwards traffic for the VIP.
     ///
     /// # Errors
-    /// When it has no route.
+    /// If the spine has no route.
     pub fn spine_toward(&self) -> Result<u8> {
         let best = self.spine.best(PREFIX)?.with_context(|| format!("the spine has no route to {VIP}"))?;
         [1, 2].into_iter().find(|&rack| best.next_hop == up(rack, 1)).with_context(|| format!("{best:?}"))
@@ -148,7 +148,7 @@ impl Drop for Fabric {
     }
 }
 
-/// A leaf's host on its rack's network, wired to the spine.
+/// Creates a leaf's host on its rack network and connects it to the spine.
 fn wire(site: &Site, spine: &Host, rack: u8) -> Result<Host> {
     let device = format!("leaf{rack}");
     let leaf = site.lab.forwarding_host(&device, &[(Net::Data, 20 + rack)])?;
@@ -160,12 +160,12 @@ fn wire(site: &Site, spine: &Host, rack: u8) -> Result<Host> {
     Ok(leaf)
 }
 
-/// One router's view of another; routes of the nodes are passed on.
+/// A neighbour entry for another router, which exports the nodes' routes.
 fn toward(address: IpAddr, asn: u32, dial: bool) -> Neighbor {
     Neighbor { asn, dial, transit: true, ..Neighbor::new(address) }
 }
 
-/// The ends of a rack's uplink: 1 is the leaf's, 2 the spine's.
+/// The addresses of a rack's uplink: 1 is the leaf and 2 the spine.
 fn up(rack: u8, end: u8) -> IpAddr {
     IpAddr::from([10, 81, rack, end])
 }

@@ -1,7 +1,7 @@
 //! `testbed fixtures`: captures and decodes messages from real routers for bgp-fixtures/.
 //!
-//! vipcast is the routers' peer here, and what *they* send is kept. What the bytes mean is said twice, and never by
-//! vipcast: in Wireshark's words for the reader, and by [`meaning`] for the tests that replay them.
+//! vipcast peers with each router, and the router's messages are recorded. They are decoded twice, independently of
+//! vipcast: by Wireshark for the reader, and by [`meaning`] for the replay tests.
 
 mod meaning;
 mod wireshark;
@@ -25,7 +25,7 @@ use crate::site::{Site, check_tools};
 use crate::wait;
 
 const KINDS: [Kind; 5] = [Kind::Gobgpd, Kind::Frr, Kind::Bird, Kind::Openbgpd, Kind::Exabgp];
-/// By when a router has done what it was asked to; BIRD and FRR hold their first routes back for a second.
+/// Timeout for a router command to take effect. BIRD and FRR delay their first routes by a second.
 const SOON: Duration = Duration::from_secs(20);
 const KEY: &str = "correct-horse";
 const OTHER_KEY: &str = "battery-staple";
@@ -37,7 +37,7 @@ const NOTIFICATION: u8 = 3;
 const KEEPALIVE: u8 = 4;
 const ROUTE_REFRESH: u8 = 5;
 
-/// One fixture in the making.
+/// A captured message that is not yet written.
 struct Made {
     name: &'static str,
     what: String,
@@ -45,10 +45,10 @@ struct Made {
     bytes: Vec<u8>,
 }
 
-/// Writes `<directory>/<router>/<name>.txt` anew, for all routers or those named.
+/// Regenerates `<directory>/<router>/<name>.txt` for all routers, or the named ones.
 ///
 /// # Errors
-/// When a part is missing, a router does not do as told, or a file cannot be written.
+/// If a program is missing, a router does not send the expected message, or a file cannot be written.
 pub fn refresh(directory: &Path, routers: &[&str]) -> Result<()> {
     check_tools()?;
     ensure!(directory.join("README.md").exists(), "{} is not bgp-fixtures/", directory.display());
@@ -92,7 +92,7 @@ fn version(kind: Kind) -> Result<String> {
     }
 }
 
-/// The file: what it is, for people; what it means, for tests; the bytes.
+/// Renders the file: a description, the decoded fields and the bytes.
 fn text(version: &str, made: &Made, reading: &str) -> String {
     let mut text = format!("# {version}: {}.\n", made.what);
     for line in reading.lines() {
@@ -109,7 +109,7 @@ fn text(version: &str, made: &Made, reading: &str) -> String {
     text
 }
 
-/// A router, vipcast as its peer, and what passes between them.
+/// A router, its vipcast peer and a capture of their session.
 struct Talk {
     kind: Kind,
     router: Rc<Router>,
@@ -118,7 +118,7 @@ struct Talk {
 }
 
 impl Talk {
-    /// Begins with a clean site. `flags` are added to vipcast's, or replace them.
+    /// Resets the site and starts the session. `flags` extend or override vipcast's flags.
     fn begin(site: &mut Site, conf: Conf, kind: Kind, flags: &[(&str, &str)], password: &str) -> Result<Self> {
         site.reset()?;
         let router = site.router(kind, conf)?;
@@ -135,7 +135,7 @@ impl Talk {
         self.router.wait_established(node_address6(), SOON)
     }
 
-    /// The first message of the router from `address` after the `skip`ped ones that is as wanted.
+    /// The router's first matching message from `address`, after skipping `skip` messages.
     fn wait(&self, what: &str, address: IpAddr, skip: usize, wanted: impl Fn(&[u8]) -> bool) -> Result<Vec<u8>> {
         wait::until(&format!("{what} of {}", self.kind), SOON, || {
             let messages = self.capture.messages()?;
@@ -166,12 +166,12 @@ fn is(kind: u8) -> impl Fn(&[u8]) -> bool {
     move |bytes| bytes.get(18) == Some(&kind)
 }
 
-/// An UPDATE with this prefix in it, as it is on the wire.
+/// Matches an UPDATE that contains this encoded prefix.
 fn update_of(prefix: &'static [u8]) -> impl Fn(&[u8]) -> bool {
     move |bytes| is(UPDATE)(bytes) && bytes.windows(prefix.len()).any(|window| window == prefix)
 }
 
-/// [`crate::parts::orders::PREFIX4`] and its twin on the wire.
+/// The encodings of [`crate::parts::orders::PREFIX4`] and its IPv6 counterpart.
 const NLRI4: &[u8] = &[24, 192, 0, 2];
 const NLRI6: &[u8] = &[48, 0x20, 0x01, 0x0d, 0xb8, 0, 1];
 
@@ -208,7 +208,7 @@ fn talk(site: &mut Site, kind: Kind) -> Result<Vec<Made>> {
     }
     talk.router.shut(node_address(1), REASON)?;
     keep("shutdown", "shut by its operator", talk.wait("a Cease", four, mark, is(NOTIFICATION))?)?;
-    // Not all of them say it.
+    // Some routers do not send it.
     for (name, family) in [("end-of-rib-ipv4", "ipv4"), ("end-of-rib-ipv6", "ipv6")] {
         let means = format!("UPDATE end of rib {family}");
         let said = |sent: &&Sent| sent.from == four && meaning::of(&sent.bytes).is_some_and(|said| said == means);
@@ -219,7 +219,7 @@ fn talk(site: &mut Site, kind: Kind) -> Result<Vec<Made>> {
     Ok(made)
 }
 
-/// A route within one AS: with LOCAL_PREF, and an empty AS path.
+/// An iBGP route, with LOCAL_PREF and an empty AS path.
 fn ibgp(site: &mut Site, kind: Kind) -> Result<Vec<Made>> {
     let talk = Talk::begin(site, Conf { asn: NODE_AS, ..conf(kind) }, kind, &[], "")?;
     talk.established()?;
@@ -239,14 +239,14 @@ fn hold_timer(site: &mut Site, kind: Kind) -> Result<Vec<Made>> {
     Ok(vec![message("hold-timer-expired", "its hold timer expired", "external, four-octet AS", bytes)?])
 }
 
-/// vipcast comes with another AS than the router expects.
+/// vipcast connects with an AS that the router does not expect.
 fn bad_peer_as(site: &mut Site, kind: Kind) -> Result<Vec<Made>> {
     let talk = Talk::begin(site, conf(kind), kind, &[("localAS", "64999")], "")?;
     let bytes = talk.wait("NOTIFICATION", kind.address(), 0, is(NOTIFICATION))?;
     Ok(vec![message("bad-peer-as", "it expected another AS", "external, four-octet AS", bytes)?])
 }
 
-/// Segments with TCP-MD5 signatures: of both ends' with the key, and one that was signed with another.
+/// TCP-MD5 segments: from both ends with the correct key, and one with a wrong key.
 fn signed(site: &mut Site, kind: Kind) -> Result<Vec<Made>> {
     let neighbors = [node_address(1), node_address6()];
     let neighbors = neighbors.map(|peer| Neighbor { password: Some(KEY.to_owned()), ..Neighbor::new(peer) }).to_vec();
@@ -270,7 +270,7 @@ fn signed(site: &mut Site, kind: Kind) -> Result<Vec<Made>> {
     keep("md5-syn-ack", "its SYN-ACK, signed", KEY, find(&talk, "a SYN-ACK", four, Packet::is_syn_ack)?);
     keep("md5-data", "its first data, signed", KEY, find(&talk, "data", four, Packet::has_data)?);
     keep("md5-data-ipv6", "its first data over IPv6, signed", KEY, find(&talk, "data", six, Packet::has_data)?);
-    // It holds the router that the site is about to end.
+    // Release the router before the site stops it.
     drop(talk);
     let wrong = Talk::begin(site, conf, kind, &[], OTHER_KEY)?;
     let syn = find(&wrong, "a SYN", node_address(1), Packet::is_syn)?;

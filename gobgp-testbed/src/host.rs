@@ -16,7 +16,7 @@ use serde_json::Value;
 use crate::process::Process;
 use crate::run::{self, Run};
 
-/// A network namespace with `lo` up. Clones are the same host; the last one dropped takes it down with all in it.
+/// A network namespace with `lo` up. Dropping the last clone deletes the namespace and kills its processes.
 #[derive(Debug, Clone)]
 pub struct Host(Rc<Inner>);
 
@@ -28,21 +28,21 @@ struct Inner {
 }
 
 impl Host {
-    /// Makes the namespace `vc-<run>-<name>`.
+    /// Creates the namespace `vc-<run>-<name>`.
     ///
     /// # Errors
-    /// When the kernel or missing privileges refuse it.
+    /// If the namespace cannot be created, for example without root.
     pub fn create(run: &Run, name: &str) -> Result<Self> {
         let namespace = run.namespace(name);
         capture(Command::new("ip").args(["netns", "add", &namespace]))?;
         let host = Self(Rc::new(Inner { name: name.to_owned(), namespace, dir: run.dir().to_owned() }));
         host.ip("link set lo up")?;
-        // Lookups must stay inside the namespace, whatever name servers the machine has.
+        // Keep DNS lookups inside the namespace, regardless of the machine's name servers.
         host.write_etc("resolv.conf", "nameserver 127.0.0.1\n")?;
         Ok(host)
     }
 
-    /// Its short name, `n1` or `bird`.
+    /// The short name, such as `n1` or `bird`.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.0.name
@@ -54,7 +54,7 @@ impl Host {
         &self.0.namespace
     }
 
-    /// A file of this host in the run's directory.
+    /// The path of one of this host's files in the run directory.
     #[must_use]
     pub fn file(&self, name: &str) -> PathBuf {
         self.0.dir.join(format!("{}-{name}", self.0.name))
@@ -68,10 +68,10 @@ impl Host {
         command
     }
 
-    /// What `/etc/hosts` says to programs that are started here; it may change while they run.
+    /// Sets `/etc/hosts` for programs on this host, including those that are already running.
     ///
     /// # Errors
-    /// When it cannot be written.
+    /// If it cannot be written.
     pub fn names(&self, lines: &str) -> Result<()> {
         self.write_etc("hosts", &format!("127.0.0.1 localhost\n{lines}"))
     }
@@ -83,30 +83,30 @@ impl Host {
         Ok(fs::write(directory.join(name), content)?)
     }
 
-    /// Runs a program on this host and returns what it printed.
+    /// Runs a program on this host and returns its output.
     ///
     /// # Errors
-    /// When it does not exist or fails; with its error output.
+    /// If the program is missing or fails. The error includes its output.
     pub fn exec(&self, program: impl AsRef<OsStr>, args: &[&str]) -> Result<String> {
         let mut command = Command::new(program);
         command.args(args);
-        // What a thread starts is in its network. `ip netns exec` would also mount a /sys, which costs more than most
-        // programs do.
+        // A child inherits the thread's network namespace. `ip netns exec` would also mount /sys, which takes longer
+        // than most commands.
         self.inside(|| capture(&mut command))
     }
 
-    /// `ip <words>` on this host's network.
+    /// Runs `ip` with these space-separated arguments.
     ///
     /// # Errors
-    /// When `ip` refuses.
+    /// If `ip` fails.
     pub fn ip(&self, words: &str) -> Result<String> {
         self.exec("ip", &words.split_whitespace().collect::<Vec<_>>())
     }
 
-    /// Sets kernel variables, `name=value`.
+    /// Applies sysctl settings of the form `name=value`.
     ///
     /// # Errors
-    /// When one does not exist.
+    /// If a setting does not exist.
     pub fn sysctl(&self, settings: &[&str]) -> Result<()> {
         self.exec("sysctl", &[&["-qw"], settings].concat()).map(drop)
     }
@@ -114,15 +114,15 @@ impl Host {
     /// Loads nftables rules from a script.
     ///
     /// # Errors
-    /// When nft refuses them.
+    /// If `nft` rejects the script.
     pub fn nft(&self, script: &str) -> Result<()> {
         self.exec("nft", &[script]).map(drop)
     }
 
-    /// Does something in a thread inside this host's network: the sockets it makes stay there.
+    /// Runs `work` on a thread in this network namespace. Sockets that it opens stay in the namespace.
     ///
     /// # Errors
-    /// When the namespace cannot be entered, or the work's own.
+    /// If the namespace cannot be entered or `work` fails.
     pub fn inside<T: Send>(&self, work: impl FnOnce() -> Result<T> + Send) -> Result<T> {
         let namespace = File::open(Path::new("/run/netns").join(&self.0.namespace))?;
         let outcome = thread::scope(|scope| {
@@ -136,10 +136,10 @@ impl Host {
         outcome.unwrap_or_else(|_| bail!("the work inside {} panicked", self.0.name))
     }
 
-    /// Starts a long-running program; its outputs go to `<host>-<name>.log` in the run's directory.
+    /// Starts a long-running program, with its output in `<host>-<name>.log` in the run directory.
     ///
     /// # Errors
-    /// When it cannot be started.
+    /// If it cannot be started.
     pub fn spawn(&self, name: &str, program: &Path, arrange: impl FnOnce(&mut Command)) -> Result<Process> {
         let mut command = self.command(program);
         arrange(&mut command);
@@ -149,7 +149,7 @@ impl Host {
     /// All addresses on a device.
     ///
     /// # Errors
-    /// When there is no such device.
+    /// If there is no such device.
     pub fn addresses(&self, device: &str) -> Result<Vec<IpAddr>> {
         let json: Value = serde_json::from_str(&self.ip(&format!("-j address show dev {device}"))?)?;
         let infos = json.pointer("/0/addr_info").and_then(Value::as_array).cloned().unwrap_or_default();
@@ -157,10 +157,10 @@ impl Host {
         words.map(|word| word.parse().with_context(|| format!("ip printed the address {word:?}"))).collect()
     }
 
-    /// Fails unless `address` is on `device` (or, with `there` false, if it is).
+    /// Asserts that `address` is on `device` or, if `there` is false, that it is not.
     ///
     /// # Errors
-    /// When it is not as wanted.
+    /// If the assertion fails.
     pub fn expect_address(&self, device: &str, address: IpAddr, there: bool) -> Result<()> {
         let all = self.addresses(device)?;
         ensure!(all.contains(&address) == there, "{device} of {} has {all:?}", self.name());
@@ -170,7 +170,7 @@ impl Host {
 
 impl Drop for Inner {
     fn drop(&mut self) {
-        // What is still there after this is found by `testbed clean`.
+        // `testbed clean` removes whatever this leaves behind.
         let _ = run::remove_namespace(&self.namespace);
     }
 }

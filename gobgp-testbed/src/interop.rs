@@ -1,6 +1,6 @@
 //! Tests every router with every session type and writes the matrix to `docs/interop.md`.
 //!
-//! All sessions of one router run at once, each from an address of its own and with VIPs of its own:
+//! All sessions of one router run concurrently, each with its own source address and VIPs:
 //!
 //! ```text
 //!   router ──┬── data ── near      half of the vipcasts
@@ -26,21 +26,21 @@ use crate::{clock, wait};
 use cell::{Cell, cells};
 use document::Verdict;
 
-/// Every program of the matrix.
+/// The routers in the matrix.
 const KINDS: [Kind; 5] = [Kind::Gobgpd, Kind::Bird, Kind::Frr, Kind::Openbgpd, Kind::Exabgp];
-/// How long the sessions of one router may take to come up, all together.
+/// Timeout for establishing all sessions of one router.
 const UP: Duration = Duration::from_secs(60);
 /// How long they must stay up: more than twice the hold time of 9 s.
 const STAY: Duration = Duration::from_secs(20);
-/// What vipcast says where keys do not fit.
+/// vipcast's message for a password mismatch.
 const SILENCE: &str = "connection timed out after 5 s; MD5: ";
-/// How long a leaving vipcast's routes carry GRACEFUL_SHUTDOWN: the change that is looked for.
+/// How long vipcast advertises GRACEFUL_SHUTDOWN when it stops. The test observes this attribute change.
 const CHANGED_FOR: Duration = Duration::from_secs(6);
 
-/// Tries every cell, or those of the programs named, prints the tables, and writes the document when all were tried.
+/// Tests all routers, or the named ones, and prints the tables. Only a full run writes the document.
 ///
 /// # Errors
-/// When a part does not start, or a cell does not end as it must.
+/// If a program does not start or a session has an unexpected result.
 pub fn play(names: &[&str]) -> Result<()> {
     check_tools()?;
     let chosen: Vec<Kind> =
@@ -66,16 +66,16 @@ pub fn play(names: &[&str]) -> Result<()> {
     Ok(())
 }
 
-/// One vipcast and what it is to show.
+/// One vipcast instance and its expected result.
 struct Trial {
     cell: Cell,
     process: Rc<Process>,
-    /// The first thing that went wrong.
+    /// The first failure.
     failure: Option<String>,
 }
 
 impl Trial {
-    /// Notes what went wrong, unless something did before.
+    /// Records a failure, unless there is an earlier one.
     fn check(&mut self, step: &str, outcome: Result<()>) {
         if let (None, Err(error)) = (&self.failure, outcome) {
             self.failure = Some(format!("{step}: {error:#}"));
@@ -83,7 +83,7 @@ impl Trial {
     }
 }
 
-/// All cells of one router at once.
+/// Tests all session types of one router concurrently.
 fn try_all(lab: &Lab, kind: Kind) -> Result<Vec<(Cell, Verdict)>> {
     let _middle = lab.forwarding_host("middle", &[(Net::Data, 9), (Net::Far, 9)])?;
     let near = lab.host("near", &[(Net::Data, 99)])?;
@@ -115,7 +115,7 @@ fn default_via(host: &Host, net: Net) -> Result<()> {
     host.ip(&format!("-6 route replace default via {}", net.v6(9))).map(drop)
 }
 
-/// The routes of every session that must come up are in the table, as they were sent.
+/// The router has the routes of every session that must be established, with the advertised attributes.
 fn appear(router: &Router, trials: &mut [Trial]) {
     let start = clock::now();
     for trial in trials.iter_mut().filter(|trial| trial.cell.md5.fits()) {
@@ -127,7 +127,7 @@ fn appear(router: &Router, trials: &mut [Trial]) {
     }
 }
 
-/// No session ends by itself, and none comes up that must not.
+/// No session drops, and no session that must fail is established.
 fn stay(trials: &mut [Trial]) -> Result<()> {
     std::thread::sleep(STAY);
     for trial in trials {
@@ -142,9 +142,9 @@ fn stay(trials: &mut [Trial]) -> Result<()> {
     Ok(())
 }
 
-/// Told to leave, each changes its routes, withdraws them, and ends.
+/// After SIGTERM, each instance updates its routes, withdraws them and exits.
 fn change_and_go(router: &Router, trials: &mut [Trial]) -> Result<()> {
-    // A few at a time: the change lasts only so long, and looking takes a while.
+    // Stop a few at a time, because the update is short-lived and polling is slow.
     for some in trials.chunks_mut(8) {
         some.iter().try_for_each(|trial| trial.process.term())?;
         let told = clock::now();
@@ -170,7 +170,7 @@ fn change_and_go(router: &Router, trials: &mut [Trial]) -> Result<()> {
     Ok(())
 }
 
-/// An address as a word of `ip`.
+/// Formats an address as an argument for `ip`.
 fn with_length(address: IpAddr) -> String {
     format!("{address}/{}", if address.is_ipv4() { 24 } else { 64 })
 }

@@ -21,14 +21,14 @@ use crate::run::Run;
 
 /// The VIP of all scenarios, outside every network of the lab.
 pub const VIP: Ipv4Addr = Ipv4Addr::new(10, 88, 0, 40);
-/// Its IPv6 twin.
+/// The IPv6 VIP.
 pub const VIP6: Ipv6Addr = Ipv6Addr::new(0xfd88, 0, 0, 0, 0, 0, 0, 0x40);
 /// The nodes' AS number.
 pub const NODE_AS: u32 = 65000;
-/// Node `n` sends with TTL `n` × 10 + 100 when nothing else is set: the client sees who answers a ping.
+/// Node `n` has the default TTL `n` × 10 + 100, so the client can identify the node that answers a ping.
 const NODE_TTL_STEP: u8 = 10;
 
-/// The networks that a node is in.
+/// The networks to which every node is connected.
 const NODE_NETS: [Net; 2] = [Net::Data, Net::Management];
 
 /// One of the lab's networks.
@@ -88,32 +88,31 @@ impl Net {
         format!("{}-{}", host.name(), self.octet())
     }
 
-    /// The same for every host that has this number here, one after the other: whom the neighbours remember is still
-    /// reached there.
+    /// Hosts with the same number get the same MAC address, so neighbour caches stay valid across scenarios.
     fn mac(self, number: u8) -> String {
         format!("02:00:00:00:{:02x}:{number:02x}", self.octet())
     }
 }
 
-/// Which end's frames are dropped where a link is cut.
+/// The direction in which a cut link drops frames.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Cut {
-    /// What the host sends.
+    /// Frames from the host.
     FromHost,
-    /// What is sent to the host.
+    /// Frames to the host.
     ToHost,
-    /// Both.
+    /// Both directions.
     Both,
 }
 
-/// The wired hosts of a run.
+/// The hosts and links of a run.
 #[derive(Debug)]
 pub struct Lab {
     /// Bridges only; no addresses.
     fabric: Host,
-    /// Where the testbed's own API calls come from.
+    /// The source of the testbed's own API requests.
     pub ops: Host,
-    /// Who uses the VIP.
+    /// The client of the VIP.
     pub client: Host,
     /// `n1`, `n2`, `n3`.
     pub nodes: Vec<Host>,
@@ -122,11 +121,10 @@ pub struct Lab {
 }
 
 impl Lab {
-    /// Builds the bridges, three nodes, `ops` and the client. Routers come with [`Lab::host`] when a scenario wants
-    /// them.
+    /// Builds the bridges, three nodes, `ops` and the client. Routers are added on demand with [`Lab::host`].
     ///
     /// # Errors
-    /// When the kernel refuses something; the text names the command.
+    /// If a network command fails. The error names the command.
     pub fn build() -> Result<Self> {
         let run = Run::begin()?;
         let fabric = Host::create(&run, "fabric")?;
@@ -158,10 +156,10 @@ impl Lab {
         Ok(host)
     }
 
-    /// Wires a node: when it is made, and after [`Lab::power_off`].
+    /// Connects a node, initially and after [`Lab::power_off`].
     ///
     /// # Errors
-    /// When the kernel refuses something.
+    /// If a network command fails.
     pub fn power_on(&self, host: &Host, number: u8) -> Result<()> {
         for net in NODE_NETS {
             self.attach(host, net, 10 + number)?;
@@ -169,18 +167,17 @@ impl Lab {
         Self::add_routes(host)
     }
 
-    /// Makes the link that a node's sessions run over anew, as `netplan apply` does with a bond: another link of the same
-    /// name.
+    /// Recreates a node's data link under the same name, as `netplan apply` does with a bond.
     ///
     /// # Errors
-    /// When the kernel refuses something.
+    /// If a network command fails.
     pub fn renew_uplink(&self, host: &Host, number: u8) -> Result<()> {
         self.attach(host, Net::Data, 10 + number)?;
         Self::add_routes(host)
     }
 
     fn add_routes(host: &Host) -> Result<()> {
-        // Answers to the client go back by BIRD whoever sent the question.
+        // Replies to the client always go through BIRD, whichever router forwarded the request.
         host.ip(&format!("route add default via {}", Net::Data.v4(2)))?;
         host.ip(&format!("-6 route add default via {}", Net::Data.v6(2)))?;
         host.ip(&format!("route add 10.80.0.0/24 via {}", Net::Data.v4(9)))?;
@@ -190,7 +187,7 @@ impl Lab {
     /// [`Lab::power_on`] for every node that is off.
     ///
     /// # Errors
-    /// When the kernel refuses something.
+    /// If a network command fails.
     pub fn power_on_all(&self) -> Result<()> {
         for (node, number) in self.nodes.iter().zip(1..) {
             if node.ip(&format!("link show {}", Net::Data.device())).is_err() {
@@ -200,11 +197,11 @@ impl Lab {
         Ok(())
     }
 
-    /// Takes a node's links and all addresses that were given to it: nothing it still says, and no word of its end, gets
-    /// out. What runs on it is the caller's to kill.
+    /// Removes a node's links and addresses, so that it sends nothing more, not even a TCP reset. The caller must kill
+    /// its processes.
     ///
     /// # Errors
-    /// When the kernel refuses something.
+    /// If a network command fails.
     pub fn power_off(&self, host: &Host) -> Result<()> {
         for net in NODE_NETS {
             host.ip(&format!("link del {}", net.device()))?;
@@ -215,14 +212,14 @@ impl Lab {
         Ok(())
     }
 
-    /// Makes a host on one or more networks, with its number in each.
+    /// Creates a host on one or more networks, with a host number for each.
     ///
     /// # Errors
-    /// When the kernel refuses something.
+    /// If a network command fails.
     pub fn host(&self, name: &str, links: &[(Net, u8)]) -> Result<Host> {
         let host = Host::create(&self.run, name)?;
         host.sysctl(&["net.ipv4.conf.all.rp_filter=0", "net.ipv4.conf.default.rp_filter=0"])?;
-        // FRR advertises its prefixes wherever it has an unnumbered neighbour: no address is made of them.
+        // FRR sends router advertisements to unnumbered neighbours. Do not autoconfigure addresses from them.
         host.sysctl(&["net.ipv6.conf.default.autoconf=0"])?;
         for (net, number) in links {
             self.attach(&host, *net, *number)?;
@@ -230,21 +227,21 @@ impl Lab {
         Ok(host)
     }
 
-    /// A host that forwards, as routers do.
+    /// Creates a host with IP forwarding enabled.
     ///
     /// # Errors
-    /// When the kernel refuses something.
+    /// If a network command fails.
     pub fn forwarding_host(&self, name: &str, links: &[(Net, u8)]) -> Result<Host> {
         let host = self.host(name, links)?;
         host.sysctl(&["net.ipv4.ip_forward=1", "net.ipv6.conf.all.forwarding=1"])?;
         Ok(host)
     }
 
-    /// A cable between two hosts: this device at both, with link-local addresses alone, which can be used at once. It
-    /// goes with either.
+    /// Connects two hosts with a veth pair that has this device name at both ends. Its only addresses are link-local
+    /// and usable immediately. Deleting either host deletes the link.
     ///
     /// # Errors
-    /// When the kernel refuses something.
+    /// If a network command fails.
     pub fn cable(&self, one: &Host, other: &Host, device: &str) -> Result<()> {
         one.ip(&format!("link add {device} type veth peer name {device} netns {}", other.namespace()))?;
         for host in [one, other] {
@@ -254,10 +251,10 @@ impl Lab {
         Ok(())
     }
 
-    /// The middle router and, behind it, a host two hops away from the nodes (10.80.0.1). Keep both.
+    /// Creates the middle router and a host two hops from the nodes (10.80.0.1). The caller must keep both.
     ///
     /// # Errors
-    /// When the kernel refuses something.
+    /// If a network command fails.
     pub fn far_host(&self) -> Result<(Host, Host)> {
         let middle = self.forwarding_host("middle", &[(Net::Data, 9), (Net::Far, 9)])?;
         let far = self.host("far", &[(Net::Far, 1)])?;
@@ -268,7 +265,7 @@ impl Lab {
     /// Points the client's default route at the router with this number (2 BIRD, 3 FRR).
     ///
     /// # Errors
-    /// When the kernel refuses it.
+    /// If a network command fails.
     pub fn client_via(&self, number: u8) -> Result<()> {
         self.client.ip(&format!("route replace default via {}", Net::Client.v4(number)))?;
         self.client.ip(&format!("-6 route replace default via {}", Net::Client.v6(number)))?;
@@ -277,7 +274,7 @@ impl Lab {
 
     fn attach(&self, host: &Host, net: Net, number: u8) -> Result<()> {
         let (device, port) = (net.device(), net.port(host));
-        // A busy kernel takes its time to take down the namespace of an earlier host of this name, and its links.
+        // A busy kernel can be slow to delete the namespace and links of an earlier host with this name.
         let _ = self.fabric.ip(&format!("link del {port}"));
         let (mac, fabric) = (net.mac(number), self.fabric.namespace());
         host.ip(&format!("link add {device} address {mac} type veth peer name {port} netns {fabric}"))?;
@@ -288,10 +285,10 @@ impl Lab {
         Ok(())
     }
 
-    /// Drops a host's frames on a network; its carrier stays.
+    /// Drops a host's frames on a network, without loss of carrier.
     ///
     /// # Errors
-    /// When nft refuses it.
+    /// If `nft` fails.
     pub fn cut(&self, host: &Host, net: Net, cut: Cut) -> Result<()> {
         self.edit_cut("add", host, net, cut)
     }
@@ -299,15 +296,15 @@ impl Lab {
     /// Undoes [`Lab::cut`].
     ///
     /// # Errors
-    /// When it was not cut that way.
+    /// If there is no such cut.
     pub fn heal(&self, host: &Host, net: Net, cut: Cut) -> Result<()> {
         self.edit_cut("delete", host, net, cut)
     }
 
-    /// Undoes all cuts, whatever they are.
+    /// Undoes all cuts.
     ///
     /// # Errors
-    /// When nft refuses it.
+    /// If `nft` fails.
     pub fn heal_all(&self) -> Result<()> {
         self.fabric.nft("flush set bridge lab from")?;
         self.fabric.nft("flush set bridge lab to")
@@ -324,10 +321,10 @@ impl Lab {
         Ok(())
     }
 
-    /// Takes the carrier of a host's link away, as a pulled cable does, or gives it back.
+    /// Removes or restores the carrier of a host's link, like unplugging a cable.
     ///
     /// # Errors
-    /// When the kernel refuses it.
+    /// If a network command fails.
     pub fn carrier(&self, host: &Host, net: Net, up: bool) -> Result<()> {
         let state = if up { "up" } else { "down" };
         self.fabric.ip(&format!("link set {} {state}", net.port(host))).map(drop)

@@ -1,7 +1,7 @@
 //! A three-node ARP cluster with clients. Injects one fault at a time and waits for recovery.
 //!
-//! What is on the nodes is a program that takes kube-vip's environment. Who has the address is read from the kernels: while
-//! one has it, it answers ARP for it.
+//! The nodes run a program that accepts kube-vip's environment variables. Ownership is read from each node's kernel,
+//! which answers ARP requests for as long as the address is bound.
 
 mod kernels;
 
@@ -25,26 +25,26 @@ use crate::{clock, wait};
 
 pub use kernels::Kernels;
 
-/// The number of the virtual IP in the nodes' network.
+/// The host number of the VIP on the nodes' network.
 const NUMBER: u8 = 75;
-/// The neighbour who asks.
+/// The host number of the neighbour that pings the VIP.
 const NEIGHBOUR: u8 = 70;
-/// How often it is asked.
+/// The ping interval.
 const PING: Duration = Duration::from_millis(2);
-/// What anything may take that is waited for.
+/// Timeout for every wait.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// How long all are heard after the move.
+/// How long the probes continue after a failover.
 const AFTERWARDS: Duration = Duration::from_secs(1);
-/// A holder that is not fit gives the lease away no sooner than it led for 10 s.
+/// An unhealthy leader hands over only after it has led for 10 s.
 const LED: Duration = Duration::from_secs(11);
 
-/// The virtual IP, an address of the nodes' own network.
+/// The VIP, an address in the nodes' subnet.
 #[must_use]
 pub fn vip() -> IpAddr {
     IpAddr::V4(Net::Data.v4(NUMBER))
 }
 
-/// What happens to the holder.
+/// A fault that is injected on the leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Failure {
     /// SIGTERM.
@@ -53,15 +53,15 @@ pub enum Failure {
     Killed,
     /// SIGSTOP for twelve seconds.
     Frozen,
-    /// The API is out of the holder's reach.
+    /// The leader cannot reach the API.
     ApiLost,
-    /// Its link to the LAN has no carrier.
+    /// The leader's LAN link loses carrier.
     NoCarrier,
-    /// Its own API server hangs.
+    /// The leader's API server hangs.
     ServerDead,
-    /// The API server on its node is killed.
+    /// The leader's API server is killed.
     ServerKilled,
-    /// All of the node is gone at once.
+    /// The node loses power.
     PowerLoss,
 }
 
@@ -90,32 +90,32 @@ impl fmt::Display for Failure {
     }
 }
 
-/// What is on the nodes.
+/// The program that provides the VIP.
 #[derive(Debug, Clone)]
 pub enum Speaker {
     /// vipcast.
     Vipcast(PathBuf),
-    /// Another program that takes kube-vip's environment.
+    /// Another program that accepts kube-vip's environment variables.
     Other(PathBuf),
-    /// VRRP, with an advertisement a second.
+    /// keepalived, with VRRP advertisements every second.
     Keepalived,
     /// MetalLB, for a Service.
     Metallb,
 }
 
 impl Speaker {
-    /// Whether it goes by a Lease of the API.
+    /// Whether it uses a Kubernetes Lease.
     fn has_lease(&self) -> bool {
         matches!(self, Self::Vipcast(_) | Self::Other(_))
     }
 
-    /// Whether the node that tells the LAN has the address bound, and no other.
+    /// Whether the announcing node, and no other, binds the address.
     #[must_use]
     pub fn binds(&self) -> bool {
         !matches!(self, Self::Metallb)
     }
 
-    /// Whether it can know of this failure.
+    /// Whether it can detect this failure.
     #[must_use]
     pub fn feels(&self, failure: Failure) -> bool {
         !matches!(
@@ -137,18 +137,18 @@ impl fmt::Display for Speaker {
     }
 }
 
-/// What a failure cost.
+/// The measured impact of a failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Toll {
-    /// The longest silence for a neighbour.
+    /// The longest outage for a neighbour on the LAN.
     pub near: Duration,
-    /// And for a client behind a router.
+    /// The longest outage for a client behind a router.
     pub far: Duration,
-    /// How many questions of both got no answer.
+    /// The number of lost pings, for both clients together.
     pub lost: usize,
-    /// For how long two nodes had the address.
+    /// The duration of dual ownership.
     pub doubled: Duration,
-    /// How many questions the old holder answered after another node's first answer.
+    /// The number of pings that the old leader answered after another node's first reply.
     pub strays: usize,
 }
 
@@ -163,7 +163,7 @@ impl fmt::Display for Toll {
     }
 }
 
-/// The nodes, and who asks.
+/// The nodes and the clients that ping the VIP.
 #[derive(Debug)]
 pub struct Lan<'a> {
     cluster: &'a mut Cluster,
@@ -176,10 +176,10 @@ pub struct Lan<'a> {
 }
 
 impl<'a> Lan<'a> {
-    /// `speaker` on each node, n1 first, with some variables more than the usual.
+    /// Starts `speaker` on each node, n1 first, with additional environment variables.
     ///
     /// # Errors
-    /// When something does not start.
+    /// If a program fails to start.
     pub fn start(cluster: &'a mut Cluster, speaker: Speaker, more: Vec<(&'static str, String)>) -> Result<Self> {
         cluster.site.router_host(Kind::Bird)?;
         let neighbour = cluster.site.host("neighbour", NEIGHBOUR)?;
@@ -200,16 +200,16 @@ impl<'a> Lan<'a> {
         Ok(lan)
     }
 
-    /// The cluster they are in.
+    /// The underlying cluster.
     #[must_use]
     pub fn cluster(&mut self) -> &mut Cluster {
         self.cluster
     }
 
-    /// What its program is told on a node.
+    /// The environment of the program on a node.
     ///
     /// # Errors
-    /// When there is no such node.
+    /// If there is no such node.
     pub fn environment(&self, number: u8) -> Result<Vec<(&'static str, String)>> {
         let mut all = kubevip::in_the_lan(self.cluster, number)?;
         let socket = self.cluster.site.node(number)?.file("vipcast.sock");
@@ -218,7 +218,7 @@ impl<'a> Lan<'a> {
         Ok(all)
     }
 
-    /// What the nodes' kernels say of their addresses.
+    /// The address changes that the nodes' kernels have reported.
     #[must_use]
     pub const fn kernels(&self) -> &Kernels {
         &self.kernels
@@ -227,7 +227,7 @@ impl<'a> Lan<'a> {
     /// Starts the program on a node.
     ///
     /// # Errors
-    /// When it is missing.
+    /// If the program is missing.
     pub fn speak(&mut self, number: u8) -> Result<()> {
         let (environment, node) = (self.environment(number)?, self.cluster.site.node(number)?);
         let process = match &self.speaker {
@@ -243,23 +243,23 @@ impl<'a> Lan<'a> {
     /// The program on a node.
     ///
     /// # Errors
-    /// When none runs there.
+    /// If it is not running on that node.
     pub fn speaker(&self, number: u8) -> Result<&Process> {
         self.speakers.get(&number).with_context(|| format!("nothing runs on n{number}"))
     }
 
-    /// A ping from the LAN.
+    /// Starts a ping from the LAN.
     ///
     /// # Errors
-    /// When it cannot be started.
+    /// If it cannot be started.
     pub fn ask(&self, address: IpAddr) -> Result<Probe> {
         Probe::start(&self.neighbour, address, PING)
     }
 
-    /// From the start of a program to its first answer, where nobody has the address.
+    /// Measures the time from program start to the first reply, while no node has the VIP.
     ///
     /// # Errors
-    /// When a program does not end, or does not start.
+    /// If a program fails to stop or start.
     pub fn start_anew(&mut self) -> Result<Duration> {
         let probe = self.ask(vip())?;
         for process in self.speakers.values() {
@@ -278,10 +278,10 @@ impl<'a> Lan<'a> {
         Ok(answer.received.saturating_sub(from))
     }
 
-    /// Waits until one node alone has the address, the lease's holder where there is one; who that is.
+    /// Waits until exactly one node has the address, and returns it. With a Lease, that must be the holder.
     ///
     /// # Errors
-    /// When that does not come about.
+    /// If the wait times out.
     pub fn settle(&self, led: Duration) -> Result<u8> {
         if !self.speaker.binds() {
             return self.wait_one_answering();
@@ -306,7 +306,7 @@ impl<'a> Lan<'a> {
         })
     }
 
-    /// Waits until the same node has answered for longer than a speaker that came back needs to take the address.
+    /// Waits until one node has answered for longer than a restarted speaker needs to reclaim the address.
     fn wait_one_answering(&self) -> Result<u8> {
         const CALM: Duration = Duration::from_secs(10);
         let probe = self.ask(vip())?;
@@ -321,7 +321,7 @@ impl<'a> Lan<'a> {
         })
     }
 
-    /// Waits until the holder knows both others as fit, where the program is vipcast.
+    /// With vipcast, waits until the leader reports both other nodes as healthy.
     fn wait_others(&self, holder: u8) -> Result<()> {
         let speaker = self.speaker(holder)?;
         wait::until("the leader to see two healthy candidates", PATIENCE, || {
@@ -331,10 +331,10 @@ impl<'a> Lan<'a> {
         })
     }
 
-    /// From rest to rest: what happens to the holder, and what that costs.
+    /// Injects a fault on the leader, measures the impact and waits for recovery.
     ///
     /// # Errors
-    /// When the nodes do not come to rest.
+    /// If the cluster does not converge.
     pub fn fail(&mut self, failure: Failure) -> Result<Toll> {
         let holder = self.settle(if failure.needs_a_settled_holder() { LED } else { Duration::ZERO })?;
         if matches!(self.speaker, Speaker::Vipcast(_)) {
@@ -423,8 +423,8 @@ impl<'a> Lan<'a> {
         }
     }
 
-    /// What kubelet and an operator do for kube-vip: it ends when it has lost the lease, and leaves the address where it was
-    /// killed.
+    /// Acts as the kubelet and the operator for kube-vip, which exits when it loses the lease and leaves its address
+    /// bound when it is killed.
     fn tidy(&mut self, holder: u8) -> Result<()> {
         sleep(AFTERWARDS);
         for number in 1..=3 {
@@ -434,7 +434,7 @@ impl<'a> Lan<'a> {
         }
         if self.cluster.wait_leader(PATIENCE)? != holder {
             let address = format!("{}/32 dev {}", vip(), Net::Data.device());
-            // Mostly it is gone.
+            // The address is usually already unbound.
             let _ = self.cluster.site.node(holder)?.ip(&format!("address del {address}"));
         }
         Ok(())
@@ -446,8 +446,8 @@ impl<'a> Lan<'a> {
     }
 }
 
-/// Has a neighbour ask for the address anew, again and again: when nobody tells who has it a kernel still answers those who
-/// know it.
+/// Makes a neighbour resolve the address repeatedly. With a cached entry, a node would keep answering pings even if
+/// nothing answered ARP requests.
 fn forget(neighbour: &Host) -> Result<Process> {
     let script = format!("while :; do ip neigh del {} dev {}; sleep 0.02; done 2>/dev/null", vip(), Net::Data.device());
     neighbour.spawn("asks-anew", Path::new("/bin/sh"), |command| {

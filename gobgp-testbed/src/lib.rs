@@ -1,14 +1,12 @@
 //! Scenarios, benchmarks and the demo for vipcast, using real routers and API servers in network namespaces.
 //!
-//! From the bottom up:
-//! [`run`] is one run of the testbed (its directory, its namespaces, and who takes them down when it dies),
-//! [`host`] a network namespace with its processes, [`lab`] the hosts wired together,
-//! [`parts`] what runs on them, [`site`] the lab with routers and vipcasts, [`fabric`] leaves and a spine on it,
-//! [`cluster`] three Kubernetes nodes, [`lan`] a virtual IP among their neighbours, [`scenarios`] what must hold, [`demo`] the same to look at, [`bench`] its figures,
-//! [`interop`] every router program in every form a session can have, [`fixtures`] bytes of real routers to keep.
+//! From the bottom up: [`run`] owns the directory, namespaces and cleanup of one run, [`host`] is a network namespace
+//! with its processes, [`lab`] connects the hosts, and [`parts`] drives the programs on them. [`site`] adds routers and
+//! vipcast, [`fabric`] a leaf-spine topology, [`cluster`] three Kubernetes nodes and [`lan`] an ARP VIP with clients.
+//! [`scenarios`], [`demo`], [`bench`], [`interop`] and [`fixtures`] implement the commands.
 //!
-//! What it does not do: it never touches the machine's own network, and it knows nothing of vipcast's inside: vipcast
-//! is a program with flags, a log and an exit code.
+//! The testbed never changes the machine's own network. It treats vipcast as a black box with flags, a log and an exit
+//! code.
 
 pub mod bench;
 pub mod clock;

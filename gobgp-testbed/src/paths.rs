@@ -18,7 +18,7 @@ fn present(path: PathBuf, remedy: &str) -> Result<PathBuf> {
 /// A program from a Debian package.
 ///
 /// # Errors
-/// When it is not installed; names the package.
+/// If it is not installed. The error names the package.
 pub fn debian(path: &str, package: &str) -> Result<PathBuf> {
     present(PathBuf::from(path), &format!("apt-get install {package}, or let gobgp-testbed/run do it"))
 }
@@ -33,26 +33,26 @@ fn cache() -> Result<PathBuf> {
 /// A program built from Go and cached: `$TESTBED_CACHE/bin/<name>`.
 ///
 /// # Errors
-/// When it was not built yet.
+/// If it has not been built.
 pub fn cached(name: &str) -> Result<PathBuf> {
     present(cache()?.join("bin").join(name), "gobgp-testbed/run setup builds it")
 }
 
-/// Where it is kept how long each scenario took.
+/// The file that records the duration of each scenario.
 ///
 /// # Errors
-/// When there is no cache.
+/// If there is no cache.
 pub fn durations() -> Result<PathBuf> {
     Ok(cache()?.join("durations"))
 }
 
-/// Where somebody wants the picture of a node's page: `TESTBED_PICTURE`.
+/// The file for a screenshot of the status page, from `TESTBED_PICTURE`.
 #[must_use]
 pub fn picture() -> Option<PathBuf> {
     variable("TESTBED_PICTURE")
 }
 
-/// `etcd` or `kube-apiserver` from `KUBEBUILDER_ASSETS` (the envtest convention), where set.
+/// `etcd` or `kube-apiserver` from `KUBEBUILDER_ASSETS` (the envtest convention), if that is set.
 fn asset(name: &str) -> Option<PathBuf> {
     variable("KUBEBUILDER_ASSETS").map(|dir| dir.join(name)).filter(|path| path.exists())
 }
@@ -60,7 +60,7 @@ fn asset(name: &str) -> Option<PathBuf> {
 /// The kube-apiserver.
 ///
 /// # Errors
-/// When there is none.
+/// If it is missing.
 pub fn kube_apiserver() -> Result<PathBuf> {
     asset("kube-apiserver").map_or_else(|| cached("kube-apiserver"), Ok)
 }
@@ -68,15 +68,15 @@ pub fn kube_apiserver() -> Result<PathBuf> {
 /// The etcd server.
 ///
 /// # Errors
-/// When there is none.
+/// If it is missing.
 pub fn etcd() -> Result<PathBuf> {
     asset("etcd").map_or_else(|| debian("/usr/bin/etcd", "etcd-server"), Ok)
 }
 
-/// The vipcast under test: `VIPCAST_BIN`, else the one built beside this program.
+/// The vipcast under test: `VIPCAST_BIN`, or the binary next to this program.
 ///
 /// # Errors
-/// When it is not there.
+/// If it is missing.
 pub fn vipcast() -> Result<PathBuf> {
     let path = match variable("VIPCAST_BIN") {
         Some(path) => path,
@@ -88,7 +88,7 @@ pub fn vipcast() -> Result<PathBuf> {
 /// This program, to run its own subcommands inside a namespace.
 ///
 /// # Errors
-/// When the system does not tell.
+/// If its path cannot be determined.
 pub fn myself() -> Result<PathBuf> {
     env::current_exe().context("failed to find the testbed's own program")
 }

@@ -15,25 +15,25 @@ use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use crate::host::capture;
 use crate::wait::{self, Hopeless};
 
-/// The priority of what is in a hurry, of 99.
+/// The real-time priority, from 1 to 99.
 const REAL_TIME: &str = "10";
 
-/// A running program in a process group of its own, killed when dropped.
+/// A running program in its own process group, killed when dropped.
 #[derive(Debug)]
 pub struct Process {
     name: String,
     pid: Pid,
     child: Mutex<Child>,
     log: Log,
-    /// Where its own lines begin in the log, which may have those of an earlier one.
+    /// The log offset at which this process started. An earlier process may have used the same log.
     mark: u64,
 }
 
 impl Process {
-    /// Starts `command` (already placed in its namespace); both its outputs are appended to `log`.
+    /// Starts `command`, which must enter its namespace itself, and appends its stdout and stderr to `log`.
     ///
     /// # Errors
-    /// When the log cannot be opened or the program not started.
+    /// If the log cannot be opened or the program not started.
     pub fn spawn(name: &str, mut command: Command, log: PathBuf) -> Result<Self> {
         let mut out = OpenOptions::new().create(true).append(true).open(&log)?;
         writeln!(out, "# {name}: {command:?}")?;
@@ -59,28 +59,28 @@ impl Process {
         self.pid.as_raw_nonzero().get()
     }
 
-    /// What it wrote so far.
+    /// The log file.
     #[must_use]
     pub fn log(&self) -> &Log {
         &self.log
     }
 
-    /// Where its own part of the log begins, for [`Log::since`]: an earlier process of the name wrote before that.
+    /// The log offset at which this process started, for [`Log::since`].
     #[must_use]
     pub fn began(&self) -> u64 {
         self.mark
     }
 
-    /// All it wrote itself, without what an earlier process wrote to the same log.
+    /// The output of this process, without that of earlier processes in the same log.
     #[must_use]
     pub fn said(&self) -> String {
         self.log.since(self.mark)
     }
 
-    /// Sends a signal to the process alone.
+    /// Sends a signal to the process, but not to its group.
     ///
     /// # Errors
-    /// When it is gone already.
+    /// If the process has already exited.
     pub fn signal(&self, signal: Signal) -> Result<()> {
         if let Some(status) = self.exited()? {
             bail!("{} has ended already: {status}", self.name);
@@ -88,19 +88,19 @@ impl Process {
         kill_process(self.pid, signal).with_context(|| format!("failed to signal {}", self.name))
     }
 
-    /// SIGTERM.
+    /// Sends SIGTERM.
     ///
     /// # Errors
-    /// When it is gone already.
+    /// If the process has already exited.
     pub fn term(&self) -> Result<()> {
         self.signal(Signal::TERM)
     }
 
-    /// SIGKILL to the whole group, and waits until it is gone.
+    /// Sends SIGKILL to the process group and waits for the process to exit.
     pub fn kill(&self) {
         let mut child = self.child();
         if matches!(child.try_wait(), Ok(None)) {
-            // Both may fail only because the process ended in between.
+            // Both can fail only if the process has just exited.
             let _ = kill_process_group(self.pid, Signal::KILL);
             let _ = child.wait();
         }
@@ -109,49 +109,49 @@ impl Process {
     /// Freezes the whole group (SIGSTOP).
     ///
     /// # Errors
-    /// When it is gone already.
+    /// If the process has already exited.
     pub fn freeze(&self) -> Result<()> {
         kill_process_group(self.pid, Signal::STOP).with_context(|| format!("failed to freeze {}", self.name))
     }
 
-    /// Lets the frozen group go on (SIGCONT).
+    /// Resumes the frozen group (SIGCONT).
     ///
     /// # Errors
-    /// When it is gone already.
+    /// If the process has already exited.
     pub fn thaw(&self) -> Result<()> {
         kill_process_group(self.pid, Signal::CONT).with_context(|| format!("failed to thaw {}", self.name))
     }
 
-    /// Real-time scheduling for all its threads and those they start: it runs before anything that has none, so that
-    /// what else the machine does is not in the figures.
+    /// Enables real-time scheduling for all current and future threads, so that other load does not affect
+    /// measurements.
     ///
     /// # Errors
-    /// When it is gone, or this container may not (`CAP_SYS_NICE`).
+    /// If the process has exited or `CAP_SYS_NICE` is missing.
     pub fn hurry(&self) -> Result<()> {
         let pid = self.pid().to_string();
         capture(Command::new("chrt").args(["--rr", "--all-tasks", "--pid", REAL_TIME, &pid])).map(drop)
     }
 
-    /// How it ended, if it did.
+    /// The exit status, if the process has exited.
     ///
     /// # Errors
-    /// When the system does not tell.
+    /// If the status cannot be read.
     pub fn exited(&self) -> Result<Option<ExitStatus>> {
         Ok(self.child().try_wait()?)
     }
 
-    /// Waits for its end.
+    /// Waits for the process to exit.
     ///
     /// # Errors
-    /// When it still runs after `within`.
+    /// If it is still running after `within`.
     pub fn wait_exit(&self, within: Duration) -> Result<ExitStatus> {
         wait::until(&format!("the end of {}", self.name), within, || self.exited()?.context("it still runs"))
     }
 
-    /// Has it end, and that in good order.
+    /// Sends SIGTERM and waits for a successful exit.
     ///
     /// # Errors
-    /// When it does not in time, or says that something went wrong.
+    /// If the wait times out or the exit code is not 0.
     pub fn leave(&self, within: Duration) -> Result<()> {
         self.term()?;
         let status = self.wait_exit(within)?;
@@ -159,10 +159,10 @@ impl Process {
         Ok(())
     }
 
-    /// Fails if it has ended, with the end of its log.
+    /// Asserts that the process is running.
     ///
     /// # Errors
-    /// When it has ended.
+    /// If it has exited. The error includes the end of its log.
     pub fn alive(&self) -> Result<()> {
         match self.exited()? {
             None => Ok(()),
@@ -176,30 +176,30 @@ impl Process {
     /// Resident memory in KiB (`VmRSS`).
     ///
     /// # Errors
-    /// When it is gone.
+    /// If the process has exited.
     pub fn resident_kib(&self) -> Result<u64> {
         self.memory_kib("VmRSS")
     }
 
-    /// A figure of `/proc/<pid>/status` in KiB: `VmRSS`, `VmHWM`.
+    /// A field of `/proc/<pid>/status` in KiB, such as `VmRSS` or `VmHWM`.
     ///
     /// # Errors
-    /// When it is gone, or there is no such figure.
+    /// If the process has exited or the field does not exist.
     pub fn memory_kib(&self, name: &str) -> Result<u64> {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.pid()))?;
         let line = status.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
         Ok(line.with_context(|| format!("no {name}"))?.trim().trim_end_matches(" kB").parse()?)
     }
 
-    /// Processor time used so far by each thread that lives, by its id, from the scheduler's accounting.
+    /// The CPU time of each live thread, by thread ID, from the scheduler's statistics.
     ///
     /// # Errors
-    /// When it is gone.
+    /// If the process has exited.
     pub fn cpu_by_thread(&self) -> Result<BTreeMap<String, Duration>> {
         let mut threads = BTreeMap::new();
         for task in std::fs::read_dir(format!("/proc/{}/task", self.pid()))? {
             let task = task?;
-            // A thread may end between the two looks.
+            // A thread may exit between the listing and the read.
             let Ok(line) = std::fs::read_to_string(task.path().join("schedstat")) else { continue };
             let nanos = line.split_whitespace().next().context("schedstat is empty")?.parse()?;
             threads.insert(task.file_name().to_string_lossy().into_owned(), Duration::from_nanos(nanos));
@@ -227,13 +227,13 @@ impl Log {
         Self { path }
     }
 
-    /// Its file.
+    /// The path of the file.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Where it ends now, for [`Log::since`].
+    /// The current end offset, for [`Log::since`].
     #[must_use]
     pub fn mark(&self) -> u64 {
         File::open(&self.path).and_then(|file| file.metadata()).map_or(0, |meta| meta.len())
@@ -274,10 +274,10 @@ impl Log {
         lines.get(lines.len().saturating_sub(count)..).unwrap_or_default().join("\n")
     }
 
-    /// Waits for a line after `mark` that has all of `words` in it, and returns it.
+    /// Waits for a line after `mark` that contains all of `words`, and returns it.
     ///
     /// # Errors
-    /// When none came in time.
+    /// If the wait times out.
     pub fn wait_line(&self, mark: u64, words: &[&str], within: Duration) -> Result<String> {
         wait::until(&format!("a line with {words:?} in {}", self.path.display()), within, || {
             let text = self.since(mark);

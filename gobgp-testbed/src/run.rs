@@ -1,8 +1,8 @@
 //! The directory and namespaces of one testbed run, and their cleanup.
 //!
-//! Everything a run makes carries its id: the namespaces `vc-<id>-<host>` with all processes in them, and one
-//! directory. A *reaper*, this program once more in a session of its own, holds the other end of a pipe: when
-//! the run dies of whatever cause (Ctrl-C, crash, SIGKILL), the pipe ends and the reaper takes everything down.
+//! A run's ID is part of the names of its namespaces (`vc-<id>-<host>`) and its directory. The *reaper*, a copy of this
+//! program in its own session, holds the other end of a pipe. If the run dies for any reason, including SIGKILL, the
+//! pipe closes and the reaper cleans up.
 
 use std::fs::{self, File};
 use std::io::{Read, Write};
@@ -18,27 +18,27 @@ use crate::host::capture;
 use crate::{paths, wait};
 
 const PREFIX: &str = "vc-";
-/// By namespace: what `ip netns exec` shows in place of files in /etc.
+/// Per-namespace files that `ip netns exec` mounts over those in /etc.
 pub(crate) const NETNS_FILES: &str = "/etc/netns";
-/// What the run tells its reaper before a good end; anything else, or nothing, is a crash.
+/// Sent to the reaper before a clean exit. Anything else indicates a crash.
 const GOOD_END: &[u8] = b"end";
 
-/// A run in progress. Dropped, it is taken down (its directory stays where asked, see [`Run::keep_logs`]).
+/// A run in progress. Dropping it cleans up; [`Run::keep_logs`] preserves the directory.
 #[derive(Debug)]
 pub struct Run {
     id: String,
     dir: PathBuf,
-    /// Locked as long as this process lives: tells `clean` that the run is not a leftover.
+    /// Locked while this process runs, so that `clean` skips the run.
     _lock: File,
     reaper: Child,
     keep_logs: bool,
 }
 
 impl Run {
-    /// Begins a run: checks privileges, makes the directory, starts the reaper.
+    /// Checks privileges, creates the directory and starts the reaper.
     ///
     /// # Errors
-    /// Without root or network namespaces; says what to do.
+    /// If root or network namespaces are unavailable.
     pub fn begin() -> Result<Self> {
         ensure!(rustix::process::geteuid().is_root(), "the testbed makes network namespaces: run it as root (sudo)");
         let id = format!("{:x}", std::process::id());
@@ -48,7 +48,7 @@ impl Run {
         fs::set_permissions(&dir, std::os::unix::fs::PermissionsExt::from_mode(0o755))?;
         let lock = File::create(dir.join("lock"))?;
         flock(&lock, FlockOperation::NonBlockingLockExclusive)?;
-        // A session of its own: neither Ctrl-C nor a closing terminal reaches it.
+        // Its own session protects it from Ctrl-C and a closing terminal.
         let reaper = Command::new("setsid")
             .arg(paths::myself()?)
             .args(["reap", &id])
@@ -76,16 +76,16 @@ impl Run {
         format!("{PREFIX}{}-{host}", self.id)
     }
 
-    /// Leaves the directory in place at the end, to read the logs.
+    /// Keeps the directory and its logs after the run.
     pub fn keep_logs(&mut self) {
         self.keep_logs = true;
     }
 
-    /// Sends the reaper home: what runs now outlives this process, for `testbed clean` to remove. The caller leaks
-    /// what owns the hosts and processes.
+    /// Stops the reaper, so that running processes outlive this one until `testbed clean`. The caller must leak the
+    /// owners of the hosts and processes.
     pub fn leave_running(&mut self) {
         if let Some(mut pipe) = self.reaper.stdin.take() {
-            // Fails only where the reaper is dead, which serves as well.
+            // Fails only if the reaper has already exited.
             let _ = pipe.write_all(GOOD_END);
         }
         let _ = self.reaper.wait();
@@ -101,10 +101,10 @@ impl Drop for Run {
     }
 }
 
-/// The reaper's whole life: wait for the end of run `id`; where it was not a good one, take everything down.
+/// The main function of the reaper: waits for run `id` to end, and cleans up if it crashed.
 ///
 /// # Errors
-/// When something cannot be removed.
+/// If something cannot be removed.
 pub fn reap(id: &str) -> Result<()> {
     let mut told = Vec::new();
     std::io::stdin().read_to_end(&mut told)?;
@@ -115,10 +115,10 @@ pub fn reap(id: &str) -> Result<()> {
     Ok(())
 }
 
-/// Removes what runs left behind (`--keep`, or a reaper that was killed too); runs still in progress are left alone.
+/// Removes the leftovers of `--keep` and of runs whose reaper was killed. Skips runs in progress.
 ///
 /// # Errors
-/// When something cannot be removed.
+/// If something cannot be removed.
 pub fn clean() -> Result<()> {
     let mut ids: Vec<String> = namespaces()?
         .iter()
@@ -160,7 +160,7 @@ fn namespaces() -> Result<Vec<String>> {
 fn take_down(id: &str, keep_logs: bool) -> Result<()> {
     let prefix = format!("{PREFIX}{id}-");
     let ours = namespaces()?.into_iter().filter(|name| name.starts_with(&prefix));
-    // One that does not go must not keep the others.
+    // A namespace that cannot be removed must not block the others.
     let stuck: Vec<String> =
         ours.filter_map(|namespace| remove_namespace(&namespace).err()).map(|error| format!("{error:#}")).collect();
     ensure!(stuck.is_empty(), "{}", stuck.join("; "));
@@ -174,7 +174,7 @@ fn take_down(id: &str, keep_logs: bool) -> Result<()> {
     Ok(())
 }
 
-/// Removes the control groups that kubelets made. The kernel takes its time to see that nobody is in them.
+/// Removes the cgroups that kubelets created. The kernel can be slow to report them as empty.
 fn remove_control_groups(prefix: &str) -> Result<()> {
     let ours = format!("*/{prefix}*");
     wait::until("empty control groups", Duration::from_secs(5), || {
@@ -186,7 +186,7 @@ fn remove_control_groups(prefix: &str) -> Result<()> {
 /// Kills everything in a namespace of the testbed, then deletes it.
 ///
 /// # Errors
-/// When the name is not one of ours, a process does not die, or `ip` refuses.
+/// If the namespace does not belong to the testbed, a process does not exit, or `ip` fails.
 pub fn remove_namespace(namespace: &str) -> Result<()> {
     if !namespace.starts_with(PREFIX) {
         bail!("namespace {namespace} is not of the testbed");
@@ -194,13 +194,13 @@ pub fn remove_namespace(namespace: &str) -> Result<()> {
     wait::until(&format!("an empty namespace {namespace}"), Duration::from_secs(5), || {
         let pids = capture(Command::new("ip").args(["netns", "pids", namespace]))?;
         for pid in pids.split_whitespace().filter_map(|pid| Pid::from_raw(pid.parse().ok()?)) {
-            // Fails only where the process is gone by itself.
+            // Fails only if the process has already exited.
             let _ = kill_process(pid, Signal::KILL);
         }
         ensure!(pids.trim().is_empty(), "processes {pids:?}");
         Ok(())
     })?;
-    // Few have any.
+    // Most namespaces have no such directory.
     let _ = fs::remove_dir_all(Path::new(NETNS_FILES).join(namespace));
     capture(Command::new("ip").args(["netns", "del", namespace])).map(drop)
 }

@@ -17,7 +17,7 @@ use crate::process::Process;
 /// The VIP as routers see it.
 pub const PREFIX: &str = "10.88.0.40/32";
 
-/// The hosts and what scenarios start on them.
+/// The hosts, and the processes that scenarios start on them.
 #[derive(Debug)]
 pub struct Site {
     vipcasts: Vec<Rc<Process>>,
@@ -26,15 +26,15 @@ pub struct Site {
     other_hosts: BTreeMap<u8, Host>,
     /// The hosts on which the current scenario started a kubeadm node.
     full_nodes: Vec<Host>,
-    /// The hosts, last to go.
+    /// The hosts. Dropped last.
     pub lab: Lab,
 }
 
 impl Site {
-    /// Builds the lab; prints a line for the step.
+    /// Builds the lab and prints the progress.
     ///
     /// # Errors
-    /// When the kernel refuses something.
+    /// If a network command fails.
     pub fn build() -> Result<Self> {
         let (vipcasts, routers, full_nodes) = (Vec::new(), Vec::new(), Vec::new());
         let (router_hosts, other_hosts) = (BTreeMap::new(), BTreeMap::new());
@@ -51,20 +51,20 @@ impl Site {
     /// Node 1, 2 or 3.
     ///
     /// # Errors
-    /// When there is no such node.
+    /// If there is no such node.
     pub fn node(&self, number: u8) -> Result<&Host> {
         let node = usize::from(number).checked_sub(1).and_then(|index| self.lab.nodes.get(index));
         node.with_context(|| format!("there is no node {number}"))
     }
 
-    /// The flags of a node that announces the VIP on `lo` without election (anycast) and without a health check, as
-    /// there is no API server on a site: these routers as peers with hold time 9, keepalive 3.
+    /// The flags of an anycast node: the VIP on `lo`, and these routers as peers with a hold time of 9 s and a
+    /// keepalive interval of 3 s. The health check is off, because a site has no API server.
     #[must_use]
     pub fn spec(&self, number: u8, routers: &[&Router]) -> Spec {
         let spec = Spec::manager()
             .switch("bgp")
             .switch("controlplane")
-            // kube-vip's way to say no: "=" and nothing else.
+            // As in kube-vip, a Boolean flag is disabled only with "=".
             .switch("leaderElection=false")
             .flag("controlPlaneHealthCheckAddress", "off")
             .flag("address", VIP)
@@ -77,10 +77,10 @@ impl Site {
         routers.iter().fold(spec, |spec, router| spec.peer(router.kind().address(), router.kind().asn(), "", false))
     }
 
-    /// Starts a router of the lab. It ends with the scenario.
+    /// Starts a router, which stops when the scenario ends.
     ///
     /// # Errors
-    /// When it does not start.
+    /// If it does not start.
     pub fn router(&mut self, kind: Kind, conf: Conf) -> Result<Rc<Router>> {
         let host = self.router_host(kind)?;
         let router = Rc::new(Router::start(kind, &host, conf)?);
@@ -88,20 +88,20 @@ impl Site {
         Ok(router)
     }
 
-    /// Starts a router on another host than its own.
+    /// Starts a router on a host other than its default one.
     ///
     /// # Errors
-    /// When it does not start.
+    /// If it does not start.
     pub fn router_on(&mut self, host: &Host, kind: Kind, conf: Conf) -> Result<Rc<Router>> {
         let router = Rc::new(Router::start(kind, host, conf)?);
         self.routers.push(Rc::clone(&router));
         Ok(router)
     }
 
-    /// A router's host, made at first need.
+    /// A router's host, created on first use.
     ///
     /// # Errors
-    /// When the kernel refuses it.
+    /// If a network command fails.
     pub fn router_host(&mut self, kind: Kind) -> Result<Host> {
         if let Some(host) = self.router_hosts.get(&kind) {
             return Ok(host.clone());
@@ -116,11 +116,11 @@ impl Site {
         Ok(host)
     }
 
-    /// One more host on the data network, made at first need and kept for the scenarios to come, whatever they call it: two with
-    /// one number would have the same addresses, and the bridge would send to either.
+    /// An additional host on the data network, created on first use. Later scenarios get the same host for this number,
+    /// whatever name they pass, because a second one would have duplicate addresses.
     ///
     /// # Errors
-    /// When the kernel refuses it.
+    /// If a network command fails.
     pub fn host(&mut self, name: &str, number: u8) -> Result<Host> {
         if let Some(host) = self.other_hosts.get(&number) {
             return Ok(host.clone());
@@ -130,10 +130,10 @@ impl Site {
         Ok(host)
     }
 
-    /// Starts vipcast on a node. It ends with the scenario.
+    /// Starts vipcast on a node. It stops when the scenario ends.
     ///
     /// # Errors
-    /// When the program is missing.
+    /// If the program is missing.
     pub fn vipcast(&mut self, number: u8, spec: &Spec) -> Result<Rc<Process>> {
         let process = Rc::new(spec.start(self.node(number)?)?);
         self.vipcasts.push(Rc::clone(&process));
@@ -150,10 +150,10 @@ impl Site {
         Node::start(&host, names)
     }
 
-    /// Ends vipcasts and routers, heals the network, removes left-over addresses: as after [`Site::build`].
+    /// Stops vipcast and the routers, restores the network and removes leftover addresses.
     ///
     /// # Errors
-    /// When something cannot be undone.
+    /// If a cleanup step fails.
     pub fn reset(&mut self) -> Result<()> {
         self.vipcasts.clear();
         self.routers.clear();
@@ -161,7 +161,7 @@ impl Site {
         self.lab.heal_all()?;
         self.lab.power_on_all()?;
         for host in self.router_hosts.values().filter(|host| matches!(host.name(), "bird" | "frr")) {
-            // FRR's routes hang on nexthop objects and go with them; `route flush` cannot remove them.
+            // FRR's routes depend on nexthop objects and are deleted with them; `route flush` cannot remove them.
             host.ip("nexthop flush")?;
             for family in ["-4", "-6"] {
                 host.ip(&format!("{family} route flush proto bird"))?;
@@ -172,24 +172,23 @@ impl Site {
         for (node, number) in self.lab.nodes.iter().zip(11..) {
             self.lab.carrier(node, Net::Data, true)?;
             self.lab.carrier(node, Net::Management, true)?;
-            // What a killed vipcast left bound, wherever it bound it.
+            // Remove the addresses that a killed vipcast left bound.
             for address in node.addresses("lo")?.into_iter().filter(|address| !address.is_loopback()) {
                 node.ip(&format!("address del {address} dev lo"))?;
             }
             let (device, own) = (Net::Data.device(), Net::Data.v4(number));
             for address in node.addresses(device)?.into_iter().filter(|address| address.is_ipv4() && *address != own) {
-                // It may run out at this moment.
+                // The address may have just expired.
                 let _ = node.ip(&format!("address del {address}/32 dev {device}"));
             }
             node.nft("flush ruleset")?;
-            // A drain that a failed scenario left.
+            // A failed scenario may have left the node drained.
             let _ = std::fs::remove_file(vipcast::socket("vipcast", node).with_extension("drained"));
         }
         Ok(())
     }
 
-    /// What a failed scenario leaves to read: the routers' tables, the nodes' addresses, the ends of all logs of parts
-    /// that ran in it.
+    /// Diagnostics for a failed scenario: the routers' tables, the nodes' addresses and the end of each log.
     #[must_use]
     pub fn report(&self) -> String {
         let mut text = String::new();
@@ -210,10 +209,10 @@ impl Site {
     }
 }
 
-/// One long step with its line of progress.
+/// Runs a long step and prints its name and duration.
 ///
 /// # Errors
-/// The step's own.
+/// If the step fails.
 pub fn step<T>(what: &str, work: impl FnOnce() -> Result<T>) -> Result<T> {
     let start = clock::now();
     println!("  {what} ...");
@@ -222,10 +221,10 @@ pub fn step<T>(what: &str, work: impl FnOnce() -> Result<T>) -> Result<T> {
     Ok(done)
 }
 
-/// Fails early and plainly where a tool that everything needs is missing.
+/// Checks that the tools that every scenario needs are installed.
 ///
 /// # Errors
-/// Names all that are missing.
+/// If any is missing. The error lists them all.
 pub fn check_tools() -> Result<()> {
     let tools = ["ip", "nft", "curl", "sysctl", "id"];
     let missing: Vec<&str> =

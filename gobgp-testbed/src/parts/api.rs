@@ -11,39 +11,39 @@ use crate::clock;
 use crate::host::Host;
 use crate::wait::{self, Hopeless};
 
-/// Where the Leases are.
+/// The API path of Leases.
 pub const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases";
-/// Events on them.
+/// The API path of their Events.
 pub const EVENTS_OF_LEASES: &str = "/api/v1/namespaces/kube-system/events";
-/// Where the Nodes are.
+/// The API path of Nodes.
 pub const NODES: &str = "/api/v1/nodes";
-/// kube-vip's Lease for the control plane, and vipcast's.
+/// The control-plane Lease of both kube-vip and vipcast.
 pub const LEASE: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases/plndr-cp-lock";
 /// Roles and their bindings.
 const GROUP: &str = "/apis/rbac.authorization.k8s.io/v1";
-/// How long a server may be silent.
+/// The request timeout.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// The user that vipcast's certificate names.
+/// The user in vipcast's client certificate.
 pub const VIPCAST_USER: &str = "vipcast";
 
-/// A user at an API server.
+/// A client for one API server and user.
 #[derive(Debug, Clone)]
 pub struct Api {
-    /// Where its requests come from.
+    /// The host that sends the requests.
     pub host: Host,
     /// `https://<address>:6443`
     pub server: String,
-    /// The authority's certificate.
+    /// The CA certificate.
     pub authority: std::path::PathBuf,
     /// The user.
     pub client: Pair,
 }
 
 impl Api {
-    /// One request; the answer's status and body (null where there is none).
+    /// Sends a request and returns the response's status and body, which is null if empty.
     ///
     /// # Errors
-    /// When the server cannot be reached or does not answer in JSON.
+    /// If the server is unreachable or the response is not JSON.
     pub fn request(&self, method: &str, path: &str, body: Option<&Value>) -> Result<(u16, Value)> {
         let (code, body) = self.ask(method, path, body)?;
         let body =
@@ -52,7 +52,7 @@ impl Api {
     }
 
     fn ask(&self, method: &str, path: &str, body: Option<&Value>) -> Result<(u16, String)> {
-        // What is not named in a patch stays, and null takes away.
+        // A merge patch keeps omitted fields and deletes null ones.
         let content = if method == "PATCH" { "application/merge-patch+json" } else { "application/json" };
         self.ask_as(content, method, path, body)
     }
@@ -64,11 +64,11 @@ impl Api {
         door.ask(method, path, content, &body.map(Value::to_string).unwrap_or_default(), PATIENCE)
     }
 
-    /// How many requests this server has answered since its start, its own to itself included. Who only asks whether it is
-    /// ready costs it nothing, and is not counted.
+    /// The number of requests that this server has handled, including its own loopback requests but not readiness
+    /// probes.
     ///
     /// # Errors
-    /// When it does not say.
+    /// If the metrics cannot be read.
     pub fn requests_answered(&self) -> Result<u64> {
         let (code, text) = self.ask("GET", "/metrics", None)?;
         ensure!(code == 200, "GET /metrics: {code}");
@@ -87,24 +87,24 @@ impl Api {
         Ok(gauges.filter_map(|line| line.rsplit_once(' ')?.1.parse::<u64>().ok()).sum())
     }
 
-    /// Creates an object; one that exists already is fine.
+    /// Creates an object, unless it already exists.
     ///
     /// # Errors
-    /// When the server refuses it.
+    /// If the server rejects the request.
     pub fn create(&self, path: &str, body: &Value) -> Result<()> {
         self.write("POST", path, Some(body), 409)
     }
 
-    /// Deletes an object; one that does not exist is fine.
+    /// Deletes an object, if it exists.
     ///
     /// # Errors
-    /// When the server refuses.
+    /// If the server rejects the request.
     pub fn delete(&self, path: &str) -> Result<()> {
         self.write("DELETE", path, None, 404)
     }
 
-    /// The API server has a connection to etcd for each kind of object. One that was silent too long, as etcd was frozen or cut
-    /// off, fails once more when it is used again.
+    /// The API server has one etcd connection per resource. After etcd was frozen or unreachable, the first request on
+    /// each can still fail.
     fn write(&self, method: &str, path: &str, body: Option<&Value>, fine: u16) -> Result<()> {
         wait::until(&format!("{method} {path}"), PATIENCE * 4, || {
             let (code, answer) = self.request(method, path, body)?;
@@ -118,10 +118,10 @@ impl Api {
         })
     }
 
-    /// What Events say of an object, by type, reason and message, in any order; `path`: those of its namespace.
+    /// The type, reason and message of an object's Events, in any order. `path` is the namespace's Events path.
     ///
     /// # Errors
-    /// When the server does not say.
+    /// If the request fails.
     pub fn events(&self, path: &str, kind: &str, name: &str) -> Result<Vec<String>> {
         let (code, list) = self.request("GET", path, None)?;
         ensure!(code == 200, "GET {path}: {code} {list}");
@@ -140,7 +140,7 @@ impl Api {
     /// The control plane's Lease, if there is one.
     ///
     /// # Errors
-    /// When the server does not say.
+    /// If the request fails.
     pub fn lease(&self) -> Result<Option<Lease>> {
         self.lease_at(LEASE)
     }
@@ -148,27 +148,27 @@ impl Api {
     /// The Lease at a path, if there is one.
     ///
     /// # Errors
-    /// When the server does not say.
+    /// If the request fails.
     pub fn lease_at(&self, path: &str) -> Result<Option<Lease>> {
         let (code, answer) = self.request("GET", path, None)?;
         ensure!(matches!(code, 200 | 404), "GET {path}: {code} {answer}");
         Ok((code == 200).then_some(Lease(answer)))
     }
 
-    /// Changes an object by a JSON patch.
+    /// Applies a JSON patch.
     ///
     /// # Errors
-    /// When the server refuses it.
+    /// If the server rejects the request.
     pub fn patch(&self, path: &str, patch: &Value) -> Result<()> {
         let (code, answer) = self.ask_as("application/json-patch+json", "PATCH", path, Some(patch))?;
         ensure!(code == 200, "PATCH {path}: {code} {answer}");
         Ok(())
     }
 
-    /// Changes an object by what it is to have: what is not named stays, and null takes away.
+    /// Applies a merge patch, which keeps omitted fields and deletes null ones.
     ///
     /// # Errors
-    /// When the server refuses it.
+    /// If the server rejects the request.
     pub fn merge(&self, path: &str, patch: &Value) -> Result<()> {
         let (code, answer) = self.request("PATCH", path, Some(patch))?;
         ensure!(code == 200, "PATCH {path}: {code} {answer}");
@@ -178,7 +178,7 @@ impl Api {
     /// Binds a service account of kube-system to kube-vip's own `ClusterRole` too.
     ///
     /// # Errors
-    /// When the server refuses it.
+    /// If the server rejects the request.
     pub fn grant_kube_vip_role_to(&self, account: &str) -> Result<()> {
         let binding = json!({
             "apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRoleBinding",
@@ -192,7 +192,7 @@ impl Api {
     /// Lets [`VIPCAST_USER`] write Events and read ConfigMaps, which kube-vip's own role does not.
     ///
     /// # Errors
-    /// When the server refuses it.
+    /// If the server rejects the request.
     pub fn grant_events(&self) -> Result<()> {
         let rules = json!([
             {"apiGroups": [""], "resources": ["events"], "verbs": ["create"]},
@@ -212,7 +212,7 @@ impl Api {
     /// Binds [`VIPCAST_USER`] to kube-vip's own `ClusterRole`, rule by rule: no patch and no delete on leases.
     ///
     /// # Errors
-    /// When the server refuses it.
+    /// If the server rejects the request.
     pub fn grant_kube_vip_role(&self) -> Result<()> {
         let rule = |group: &str, resources: &[&str], verbs: &[&str]| json!({"apiGroups": [group], "resources": resources, "verbs": verbs});
         let role = json!({
@@ -239,36 +239,36 @@ impl Api {
     }
 }
 
-/// A Lease object as the server gave it.
+/// A Lease as returned by the API server.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Lease(pub Value);
 
 impl Lease {
-    /// Who holds it; empty where it is released.
+    /// The holder, or an empty string if the Lease is released.
     #[must_use]
     pub fn holder(&self) -> &str {
         self.0.pointer("/spec/holderIdentity").and_then(Value::as_str).unwrap_or_default()
     }
 
-    /// `acquireTime` or `renewTime`, since 1970.
+    /// `acquireTime` or `renewTime`, since the Unix epoch.
     ///
     /// # Errors
-    /// When it is not there.
+    /// If the field is missing.
     pub fn time(&self, field: &str) -> Result<Duration> {
         let text = self.0.pointer(&format!("/spec/{field}")).and_then(Value::as_str);
         clock::parse(text.with_context(|| format!("no {field} in {}", self.0))?)
     }
 
-    /// How often it changed hands.
+    /// The number of lease transitions.
     #[must_use]
     pub fn transitions(&self) -> u64 {
         self.0.pointer("/spec/leaseTransitions").and_then(Value::as_u64).unwrap_or(0)
     }
 
-    /// When it was renewed last, on the testbed's clock.
+    /// The time of the last renewal, on the testbed's clock.
     ///
     /// # Errors
-    /// When it never was.
+    /// If it was never renewed.
     pub fn renewed(&self) -> Result<Duration> {
         let text = self.0.pointer("/spec/renewTime").and_then(Value::as_str);
         clock::from_text(text.context("the Lease has no renewTime")?)

@@ -13,17 +13,17 @@ use crate::paths;
 use crate::process::Process;
 use crate::wait;
 
-/// Where every API server listens, on all of its node's addresses (the VIP too).
+/// The API server's port. It listens on all of its node's addresses, including the VIP.
 pub const PORT: u16 = 6443;
 
-/// Tells when an API server's `/readyz` first said ok.
+/// Records when an API server's `/readyz` first succeeds.
 #[derive(Debug)]
 pub struct ReadyAlarm {
     process: Process,
 }
 
 impl ReadyAlarm {
-    /// When it did, since boot; `None`: not yet.
+    /// The time of the first success since boot, if there has been one.
     #[must_use]
     pub fn rang(&self) -> Option<Duration> {
         let said = self.process.log().of_last_start();
@@ -43,15 +43,15 @@ pub struct ApiServer {
     service_account_public: String,
     port: u16,
     process: Option<Process>,
-    /// What it is told besides.
+    /// Additional flags.
     more: Vec<String>,
 }
 
 impl ApiServer {
-    /// Starts it; ready it is later, see [`ApiServer::wait_ready`].
+    /// Starts the server without waiting for it; see [`ApiServer::wait_ready`].
     ///
     /// # Errors
-    /// When the program is missing or cannot be started.
+    /// If the program is missing or cannot be started.
     pub fn start(host: &Host, address: Ipv4Addr, endpoint: Ipv4Addr, pki: &Pki, etcd: &str) -> Result<Self> {
         let mut server = Self {
             host: host.clone(),
@@ -88,17 +88,17 @@ impl ApiServer {
                 "--profiling=false".to_owned(),
             ]);
             command.args(&self.more);
-            // Many of them share a few processors: an eighth less is needed so, mostly at the start.
+            // Many servers share a few CPUs. This saves an eighth of their CPU time, mostly at startup.
             command.env("GOMAXPROCS", "1").env("GOGC", "400");
         })?;
         self.process = Some(process);
         Ok(())
     }
 
-    /// Waits for `/readyz` to say ok, asked as anyone may.
+    /// Waits until an anonymous request for `/readyz` succeeds.
     ///
     /// # Errors
-    /// When it ends or is not ready in time.
+    /// If the server exits or the wait times out.
     pub fn wait_ready(&self, within: Duration) -> Result<()> {
         wait::until(&format!("the API server on {} to be ready", self.host.name()), within, || {
             self.process()?.alive()?;
@@ -110,10 +110,10 @@ impl ApiServer {
         })
     }
 
-    /// Starts to ask for `/readyz` on the node itself, without pause until it says ok.
+    /// Starts polling `/readyz` from the node itself, in a tight loop, until it succeeds.
     ///
     /// # Errors
-    /// When the shell cannot be started.
+    /// If the shell cannot be started.
     pub fn ready_alarm(&self) -> Result<ReadyAlarm> {
         let ask = format!(
             "until curl -s --max-time 0.5 --cacert {} https://{}:{PORT}/readyz | grep -qx ok; do sleep 0.01; done; \
@@ -126,15 +126,15 @@ impl ApiServer {
         Ok(ReadyAlarm { process })
     }
 
-    /// Its process, to freeze or look at.
+    /// The server's process.
     ///
     /// # Errors
-    /// When it was killed.
+    /// If it was killed.
     pub fn process(&self) -> Result<&Process> {
         self.process.as_ref().with_context(|| format!("the API server on {} is not running", self.host.name()))
     }
 
-    /// Lets it use another etcd: killed, and started again.
+    /// Restarts the server with another etcd.
     ///
     /// # Errors
     /// As [`ApiServer::start`].
@@ -144,7 +144,7 @@ impl ApiServer {
         self.launch()
     }
 
-    /// Lets it listen at another port: killed, and started again.
+    /// Restarts the server on another port.
     ///
     /// # Errors
     /// As [`ApiServer::start`].
@@ -154,7 +154,7 @@ impl ApiServer {
         self.launch()
     }
 
-    /// Has it run with these flags besides: killed and started again, where it does not.
+    /// Restarts the server with these additional flags, unless it already has them.
     ///
     /// # Errors
     /// As [`ApiServer::start`].
@@ -171,7 +171,7 @@ impl ApiServer {
         self.process = None;
     }
 
-    /// Starts it again after [`ApiServer::kill`]; nothing where it still runs.
+    /// Restarts the server after [`ApiServer::kill`]. Does nothing if it is running.
     ///
     /// # Errors
     /// As [`ApiServer::start`].

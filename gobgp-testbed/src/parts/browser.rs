@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 
 use crate::host::Host;
 
-/// Nothing that asks for a display or another network, and as root it does without its own sandbox.
+/// Chromium runs headless and offline. As root, it cannot use its sandbox.
 const FLAGS: &[&str] = &[
     "--headless",
     "--no-sandbox",
@@ -22,10 +22,11 @@ const FLAGS: &[&str] = &[
 ];
 const ANSWER: &str = "drawn in ";
 
-/// How wide a page without scripts is drawn in a window of so many pixels; where that is more one has to scroll sideways.
+/// The rendered width of a script-free page in a window of this many pixels. A larger result means horizontal
+/// scrolling.
 ///
 /// # Errors
-/// When Chromium is missing or does not draw it.
+/// If Chromium is missing or fails.
 pub fn width(host: &Host, page: &str, window: u32) -> Result<u32> {
     let file = host.file("page.html");
     let page = page.replace('&', "&amp;").replace('"', "&quot;");
@@ -36,10 +37,10 @@ pub fn width(host: &Host, page: &str, window: u32) -> Result<u32> {
     width.with_context(|| format!("it was not drawn: {drawn}"))
 }
 
-/// Writes how the page at this URL looks into a PNG file.
+/// Saves a PNG screenshot of the page at this URL.
 ///
 /// # Errors
-/// When Chromium is missing or does not draw it.
+/// If Chromium is missing or fails.
 pub fn picture(host: &Host, url: &str, file: &Path) -> Result<()> {
     run(host, &["--window-size=900,900", &format!("--screenshot={}", file.display()), url]).map(drop)
 }

@@ -17,48 +17,48 @@ use crate::{clock, wait};
 
 pub use datagram::Datagram;
 
-/// What was seen.
+/// The type of a captured event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum What {
-    /// A connection begins.
+    /// TCP SYN.
     Syn,
-    /// One side has no more to say.
+    /// TCP FIN.
     Fin,
-    /// The connection is cut.
+    /// TCP RST.
     Reset,
     /// OPEN.
     Open,
-    /// An UPDATE that announces.
+    /// An UPDATE that advertises routes.
     Announce,
     /// An UPDATE that only withdraws.
     Withdraw,
-    /// An UPDATE that says nothing: End-of-RIB.
+    /// An empty UPDATE: End-of-RIB.
     EndOfRib,
     /// NOTIFICATION: code and subcode.
     Notification(u8, u8),
     /// KEEPALIVE.
     Keepalive,
-    /// Anything else: the type.
+    /// Any other message, with its type.
     Other(u8),
 }
 
-/// Something seen, when, and between whom.
+/// A captured event with its time and endpoints.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Seen {
-    /// Since boot, as [`clock::now`]: when the last byte of it passed.
+    /// When its last byte was captured, on the clock of [`clock::now`].
     pub at: Duration,
     /// The sender.
     pub from: IpAddr,
     /// The receiver.
     pub to: IpAddr,
-    /// What it was.
+    /// The event.
     pub what: What,
 }
 
 /// A whole message, header included.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Sent {
-    /// Since boot, as [`clock::now`]: when the last byte of it passed.
+    /// When its last byte was captured, on the clock of [`clock::now`].
     pub at: Duration,
     /// The sender.
     pub from: IpAddr,
@@ -80,19 +80,19 @@ pub struct Packet {
 }
 
 impl Packet {
-    /// Whether it begins a connection (SYN, not SYN-ACK).
+    /// Whether it is a SYN without ACK.
     #[must_use]
     pub fn is_syn(&self) -> bool {
         self.bytes.get(13).is_some_and(|flags| flags & (SYN | ACK) == SYN)
     }
 
-    /// Whether it answers one that does (SYN-ACK).
+    /// Whether it is a SYN-ACK.
     #[must_use]
     pub fn is_syn_ack(&self) -> bool {
         self.bytes.get(13).is_some_and(|flags| flags & (SYN | ACK) == SYN | ACK)
     }
 
-    /// Whether there is anything behind its header.
+    /// Whether it has a payload.
     #[must_use]
     pub fn has_data(&self) -> bool {
         self.bytes.get(12).is_some_and(|offset| usize::from(offset >> 4) * 4 < self.bytes.len())
@@ -107,25 +107,25 @@ pub struct Capture {
 }
 
 impl Capture {
-    /// Starts tcpdump on a host's leg in `net`, and waits until it listens.
+    /// Starts tcpdump on a host's interface in `net`, and waits until it is listening.
     ///
     /// # Errors
-    /// When tcpdump is missing or does not start.
+    /// If tcpdump is missing or does not start.
     pub fn start(host: &Host, net: Net) -> Result<Self> {
         Self::of(host, net, "tcp port 179")
     }
 
-    /// The same of what this filter of tcpdump's lets through. TCP is read here and UDP by [`Capture::datagrams`]; the rest is for
-    /// who reads [`Capture::file`].
+    /// Starts a capture with this tcpdump filter. This module parses TCP, and [`Capture::datagrams`] UDP. For other
+    /// protocols, read [`Capture::file`].
     ///
     /// # Errors
-    /// When tcpdump is missing, does not start, or does not know the filter.
+    /// If tcpdump is missing, does not start or rejects the filter.
     pub fn of(host: &Host, net: Net, filter: &str) -> Result<Self> {
         Self::on(host, net.device(), filter)
     }
 
-    /// The same on all devices of a host, those to come included, for who reads [`Capture::file`]: its frames have
-    /// another header than Ethernet's.
+    /// Captures on all current and future devices of a host. The frames have no Ethernet header, so only
+    /// [`Capture::file`] is usable.
     ///
     /// # Errors
     /// As [`Capture::of`].
@@ -146,7 +146,7 @@ impl Capture {
     /// Everything seen since the start, oldest first.
     ///
     /// # Errors
-    /// When the file is not what tcpdump writes.
+    /// If the capture file is invalid.
     pub fn seen(&self) -> Result<Vec<Seen>> {
         Ok(self.read()?.seen)
     }
@@ -188,10 +188,10 @@ impl Capture {
         Ok(reader)
     }
 
-    /// Waits for the first of what is `wanted` after `from`.
+    /// Waits for the first `wanted` event after `from`.
     ///
     /// # Errors
-    /// When nothing of it is seen in time.
+    /// If the wait times out.
     pub fn wait(&self, what: &str, from: Duration, within: Duration, wanted: impl Fn(&Seen) -> bool) -> Result<Seen> {
         wait::until(&format!("{what} on the wire"), within, || {
             let seen = self.seen()?;
@@ -201,7 +201,7 @@ impl Capture {
     }
 }
 
-/// The frames of a pcap file with nanosecond stamps in this machine's byte order; one not yet complete is left out.
+/// The frames of a pcap file with nanosecond timestamps in native byte order, without an incomplete last frame.
 fn frames(file: &[u8]) -> Result<Vec<(Duration, &[u8])>> {
     const MAGIC: u32 = 0xa1b2_3c4d;
     const HEADER: usize = 24;
@@ -222,7 +222,7 @@ fn frames(file: &[u8]) -> Result<Vec<(Duration, &[u8])>> {
     Ok(frames)
 }
 
-/// Puts TCP's segments together to messages.
+/// Reassembles TCP segments into messages.
 #[derive(Debug, Default)]
 struct Reader {
     streams: BTreeMap<[(IpAddr, u16); 2], Stream>,
@@ -230,7 +230,7 @@ struct Reader {
     messages: Vec<Sent>,
 }
 
-/// One direction of a connection: what is not yet a whole message, and the number of the next byte.
+/// One direction of a connection: the bytes of an incomplete message, and the next sequence number.
 #[derive(Debug)]
 struct Stream {
     next: u32,
@@ -246,7 +246,7 @@ impl Reader {
             *stream = Stream { next: sequence.wrapping_add(1), buffer: Vec::new() };
             see(What::Syn);
         }
-        // What was sent before is skipped, what tcpdump missed is given up.
+        // Skip retransmitted data, and give up on data that tcpdump missed.
         let again = usize::try_from(stream.next.wrapping_sub(sequence)).unwrap_or(usize::MAX);
         if let Some(new) = data.get(if again < 1 << 31 { again } else { 0 }..).filter(|new| !new.is_empty()) {
             stream.next = sequence.wrapping_add(u32::try_from(data.len()).unwrap_or(0));
@@ -264,7 +264,7 @@ impl Reader {
     }
 }
 
-/// Where a message's type is, behind marker and length.
+/// The offset of the message type, after the marker and length.
 const TYPE: usize = 18;
 
 const ACK: u8 = 0x10;
@@ -341,7 +341,7 @@ fn update(body: &[u8]) -> Option<What> {
         let extended = flags & 0x10 != 0;
         let (start, length) = if extended { (4, usize::from(word(rest, 2)?)) } else { (3, usize::from(*rest.get(2)?)) };
         announces |= *code == MP_REACH;
-        // Family and nothing else is End-of-RIB.
+        // An address family without prefixes is End-of-RIB.
         withdraws |= *code == MP_UNREACH && length > 3;
         rest = rest.get(start + length..)?;
     }
@@ -369,7 +369,7 @@ mod tests {
         frame.extend(sequence.to_be_bytes());
         frame.extend([0, 0, 0, 0, 0x50, flags, 0, 0, 0, 0, 0, 0]);
         frame.extend(data);
-        // Short frames are padded on the way.
+        // Ethernet pads short frames.
         frame.extend([0; 6]);
         frame
     }

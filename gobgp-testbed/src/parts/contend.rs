@@ -10,12 +10,12 @@ use crate::paths::cached;
 use crate::process::Process;
 use crate::wait;
 
-/// Which client-go.
+/// The client-go version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Version {
     /// v0.36.3.
     Current,
-    /// v0.20.15: waits by its own configuration, not by the record's duration.
+    /// v0.20.15, which waits for its own lease duration instead of the record's.
     Old,
 }
 
@@ -24,9 +24,9 @@ pub enum Version {
 pub struct Timing(pub u64, pub u64, pub u64);
 
 impl Timing {
-    /// kube-vip's.
+    /// kube-vip's defaults.
     pub const FAST: Self = Self(5, 3, 1);
-    /// client-go's.
+    /// client-go's defaults.
     pub const SLOW: Self = Self(15, 10, 2);
 
     /// The lease duration.
@@ -35,23 +35,23 @@ impl Timing {
         Duration::from_secs(self.0)
     }
 
-    /// The longest pause between two looks of a waiting client-go: its jitter adds up to 1.2 retry periods.
+    /// The longest polling interval of a client-go candidate, whose jitter adds up to 1.2 retry periods.
     #[must_use]
     pub fn look(self) -> Duration {
         Duration::from_secs(self.2).mul_f64(2.2)
     }
 }
 
-/// Who stands for what.
+/// A candidate's settings.
 #[derive(Debug, Clone, Copy)]
 pub struct Candidacy<'a> {
     /// The Lease's name.
     pub lease: &'a str,
-    /// The name to hold it under.
+    /// The holder identity.
     pub identity: &'a str,
-    /// Which client-go.
+    /// The client-go version.
     pub version: Version,
-    /// Its durations.
+    /// The lease timers.
     pub timing: Timing,
 }
 
@@ -65,7 +65,7 @@ impl Contender {
     /// Starts it; its log is `<host>-contend-<lease>.log`.
     ///
     /// # Errors
-    /// When the program is missing.
+    /// If the program is missing.
     pub fn start(host: &Host, kubeconfig: &Path, candidacy: Candidacy<'_>) -> Result<Self> {
         let Candidacy { lease, identity, version, timing: Timing(duration, deadline, retry) } = candidacy;
         let name = format!("contend-{lease}");
@@ -90,7 +90,7 @@ impl Contender {
         &self.process
     }
 
-    /// What it said so far: when (since 1970, whole milliseconds), and what.
+    /// The events logged so far, with their Unix time in whole milliseconds.
     #[must_use]
     pub fn said(&self) -> Vec<(Duration, String)> {
         let text = self.process.said();
@@ -101,10 +101,10 @@ impl Contender {
         text.lines().filter_map(line).collect()
     }
 
-    /// Waits until it says `what`; when it did.
+    /// Waits until the candidate logs `what`, and returns the time of that line.
     ///
     /// # Errors
-    /// When it does not in time; with all it said.
+    /// If the wait times out. The error includes the log.
     pub fn wait_said(&self, what: &str, within: Duration) -> Result<Duration> {
         wait::until(&format!("client-go to log {what:?}"), within, || {
             self.process.alive()?;

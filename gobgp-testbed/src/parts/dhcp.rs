@@ -14,7 +14,7 @@ use crate::process::Process;
 use crate::scenarios::SOON;
 use crate::{paths, wait};
 
-/// Which program it is.
+/// The server implementation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     /// dnsmasq.
@@ -23,7 +23,7 @@ pub enum Kind {
     Kea,
 }
 
-/// A server that gives addresses of both families, and is asked again for IPv4 ones after three seconds.
+/// A server that leases IPv4 and IPv6 addresses. Clients renew IPv4 leases after three seconds.
 #[derive(Debug)]
 pub struct Server {
     processes: Vec<Process>,
@@ -31,10 +31,10 @@ pub struct Server {
 }
 
 impl Server {
-    /// On this host; it gives the addresses with these numbers and remembers no lease.
+    /// Starts a server on this host, with these host numbers as its pool and no existing leases.
     ///
     /// # Errors
-    /// When the program is missing.
+    /// If the program is missing.
     pub fn start(kind: Kind, host: &Host, numbers: (u8, u8)) -> Result<Self> {
         match kind {
             Kind::Dnsmasq => dnsmasq(host, numbers),
@@ -57,10 +57,10 @@ impl Server {
         self.processes.iter().map(Process::said).collect()
     }
 
-    /// The addresses that somebody has now, by the server's own record.
+    /// The leased addresses, according to the server's lease file.
     ///
     /// # Errors
-    /// When it cannot be read.
+    /// If it cannot be read.
     pub fn leases(&self) -> Result<Vec<IpAddr>> {
         let read = |text: &String| if text.starts_with("address,") { of_kea(text) } else { of_dnsmasq(text) };
         let mut all: Vec<IpAddr> = self.record()?.iter().flat_map(read).collect();
@@ -68,14 +68,14 @@ impl Server {
         Ok(all)
     }
 
-    /// That record, as it stands there: each renewal changes it.
+    /// The content of the lease file, which changes with each renewal.
     ///
     /// # Errors
-    /// As above.
+    /// If it cannot be read.
     pub fn record(&self) -> Result<Vec<String>> {
         let read = |file: &PathBuf| {
             let text = fs::read_to_string(file).with_context(|| format!("{} cannot be read", file.display()))?;
-            // dnsmasq empties it before it writes it anew.
+            // dnsmasq truncates the file before rewriting it.
             ensure!(!text.is_empty(), "{} is empty", file.display());
             Ok(text)
         };
@@ -157,12 +157,13 @@ fn empty(host: &Host, name: &str) -> Result<PathBuf> {
     Ok(file)
 }
 
-/// A line each: when it ends, the client, the address, its name.
+/// One line per lease: expiry, client, address and host name.
 fn of_dnsmasq(text: &str) -> Vec<IpAddr> {
     text.lines().filter_map(|line| line.split_whitespace().nth(2)?.parse().ok()).collect()
 }
 
-/// A line for each change; the last one of an address counts. The address is first, its lifetime before its end, the state later.
+/// One line per change; the last for an address is current. The address comes first, then the lifetime, the expiry and
+/// the state.
 fn of_kea(text: &str) -> Vec<IpAddr> {
     let mut active = BTreeMap::new();
     let mut lines = text.lines().map(|line| line.split(',').collect::<Vec<_>>());

@@ -15,38 +15,38 @@ use crate::wait;
 const ETCDCTL: &str = "/usr/bin/etcdctl";
 const CLIENTS: u16 = 2379;
 const PEERS: u16 = 2380;
-/// Where it tells anybody how it is, although its clients need certificates.
+/// The port of the health endpoint, which needs no client certificate.
 const METRICS: u16 = 2381;
 /// The ports of `--listen-client-http-urls`.
 const HTTPS: u16 = 2382;
 const HTTP: u16 = 2383;
 
-/// A place for a member: the host and its address there.
+/// The host and address of a member.
 pub type Seat = (Host, Ipv4Addr);
 
 /// An etcd of one or more members.
 #[derive(Debug)]
 pub struct Etcd {
     seats: Vec<Seat>,
-    /// The authority and a client's certificate, where it demands one.
+    /// The CA and a client certificate, if etcd requires one.
     pub client: Option<(PathBuf, Pair)>,
-    /// In the order of the seats.
+    /// In the order in which their hosts were given.
     pub members: Vec<Process>,
 }
 
 impl Etcd {
-    /// Starts a member on each seat.
+    /// Starts a member on each of the hosts.
     ///
     /// # Errors
-    /// When etcd is not installed or does not start.
+    /// If etcd is not installed or does not start.
     pub fn start(seats: Vec<Seat>) -> Result<Self> {
         Self::begin(seats, None)
     }
 
-    /// The same for clients with a certificate of this authority alone, as kubeadm's is.
+    /// Starts an etcd that requires client certificates from this CA, as kubeadm's does.
     ///
     /// # Errors
-    /// As above, or when a file cannot be written.
+    /// If etcd does not start or a file cannot be written.
     pub fn start_with_tls(seats: Vec<Seat>, pki: &Pki) -> Result<Self> {
         Self::begin(seats, Some(pki))
     }
@@ -106,22 +106,22 @@ impl Etcd {
         Ok(Self { seats, client, members })
     }
 
-    /// Kills all members and removes what they kept.
+    /// Kills all members and deletes their data.
     ///
     /// # Errors
-    /// When the files cannot be removed.
+    /// If the files cannot be removed.
     pub fn remove(self) -> Result<()> {
         drop(self.members);
         self.seats.iter().try_for_each(|(host, _)| Ok(std::fs::remove_dir_all(data(host))?))
     }
 
-    /// Where one member's clients find it.
+    /// The client URL of one member.
     #[must_use]
     pub fn endpoint(address: Ipv4Addr) -> String {
         format!("http://{address}:{CLIENTS}")
     }
 
-    /// Where its clients find it, as the API server wants it.
+    /// All client URLs, in the format of `--etcd-servers`.
     #[must_use]
     pub fn endpoints(&self) -> String {
         let all: Vec<String> = self.seats.iter().map(|(_, address)| Self::endpoint(*address)).collect();
@@ -129,10 +129,10 @@ impl Etcd {
         if self.client.is_some() { all.replace("http:", "https:") } else { all }
     }
 
-    /// Waits until every member says that it is healthy.
+    /// Waits until every member reports that it is healthy.
     ///
     /// # Errors
-    /// When one does not in time.
+    /// If the wait times out.
     pub fn wait_healthy(&self, within: Duration) -> Result<()> {
         let port = if self.client.is_some() { METRICS } else { CLIENTS };
         for ((host, address), member) in self.seats.iter().zip(&self.members) {
@@ -150,7 +150,7 @@ impl Etcd {
     /// Freezes all members (SIGSTOP).
     ///
     /// # Errors
-    /// When one is gone.
+    /// If a member has exited.
     pub fn freeze(&self) -> Result<()> {
         self.members.iter().try_for_each(Process::freeze)
     }
@@ -158,15 +158,15 @@ impl Etcd {
     /// Undoes [`Etcd::freeze`].
     ///
     /// # Errors
-    /// When one is gone.
+    /// If a member has exited.
     pub fn thaw(&self) -> Result<()> {
         self.members.iter().try_for_each(Process::thaw)
     }
 
-    /// Writes a snapshot, of the first member.
+    /// Saves a snapshot of the first member.
     ///
     /// # Errors
-    /// When it does not answer.
+    /// If the request fails.
     pub fn snapshot(&self, file: &Path) -> Result<()> {
         let (host, address) = self.seats.first().context("an etcd without members")?;
         let endpoint = Self::endpoint(*address);
@@ -174,10 +174,10 @@ impl Etcd {
         host.exec(ETCDCTL, &["--endpoints", &endpoint, "snapshot", "save", &file.display().to_string()]).map(drop)
     }
 
-    /// Puts an etcd of one member back to a snapshot: killed, restored, started on the same endpoint.
+    /// Kills a single-member etcd, restores a snapshot and restarts it on the same endpoint.
     ///
     /// # Errors
-    /// When it has more members, or does not come back.
+    /// If it has several members or does not restart.
     pub fn restore(&mut self, file: &Path) -> Result<()> {
         let [seat @ (host, address)] = self.seats.as_slice() else { bail!("only an etcd of one member is restored") };
         self.members.clear();
@@ -191,10 +191,10 @@ impl Etcd {
         self.wait_healthy(Duration::from_secs(30))
     }
 
-    /// The index of the member that leads, as the members themselves say.
+    /// The index of the etcd leader, as reported by the members.
     ///
     /// # Errors
-    /// When none answers.
+    /// If no member responds.
     pub fn leader(&self) -> Result<usize> {
         let (host, _) = self.seats.first().context("an etcd without members")?;
         let list = ["--endpoints", &self.endpoints(), "endpoint", "status"];
@@ -223,7 +223,7 @@ fn spawn(program: &Path, flags: &[&str], (host, address): &Seat, initial: &str, 
         command.arg(format!("--listen-peer-urls=http://{address}:{PEERS}"));
         command.arg(format!("--initial-advertise-peer-urls=http://{address}:{PEERS}"));
         command.arg("--initial-cluster").arg(initial);
-        // The machine's disk is no part of what is measured.
+        // Keep disk latency out of the measurements.
         command.arg("--unsafe-no-fsync");
         if let (Some(pki), Some(server)) = (pki, &server) {
             command.arg("--client-cert-auth").arg("--trusted-ca-file").arg(&pki.authority);

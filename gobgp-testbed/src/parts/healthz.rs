@@ -1,6 +1,6 @@
 //! An HTTP health endpoint whose response a scenario controls through a file.
 //!
-//! The helper runs inside the node's namespace and prints a line for each connection and for each answer.
+//! The helper runs inside the node's namespace and prints a line for each connection and each response.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -17,21 +17,21 @@ use crate::outcome::SetupFailed;
 use crate::paths;
 use crate::process::Process;
 
-/// Where it listens, on 127.0.0.1.
+/// The port on 127.0.0.1.
 pub const PORT: u16 = 8080;
 
-/// What it answers.
+/// The response to send.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Answer {
     /// 200.
     Good,
-    /// 500, as an API server says it.
+    /// 500, with an API server's body.
     Bad,
-    /// 302, to a place that is good.
+    /// 302, to a healthy URL.
     Redirect,
-    /// Either, one as often as the other, in an order of no sense.
+    /// 200 or 500, pseudo-randomly and equally often.
     Half,
-    /// Nothing, for as long as it is so.
+    /// No response, until the setting changes.
     Never,
 }
 
@@ -60,7 +60,7 @@ impl Healthz {
     /// Starts it.
     ///
     /// # Errors
-    /// When the helper cannot be started.
+    /// If the helper cannot be started.
     pub fn start(host: &Host, answer: Answer) -> Result<Self> {
         let orders = host.file("healthz.order");
         fs::write(&orders, answer.word())?;
@@ -71,18 +71,18 @@ impl Healthz {
         Ok(Self { process, orders })
     }
 
-    /// What to give vipcast as the address of its check.
+    /// The URL for vipcast's health check.
     #[must_use]
     pub fn url() -> String {
         format!("http://127.0.0.1:{PORT}/readyz")
     }
 
-    /// Answers so from now on.
+    /// Sets the response to future requests.
     ///
     /// # Errors
-    /// When the file cannot be written.
+    /// If the file cannot be written.
     pub fn set(&self, answer: Answer) -> Result<()> {
-        // Never half written.
+        // Replace the file atomically.
         let new = self.orders.with_extension("new");
         fs::write(&new, answer.word())?;
         fs::rename(new, &self.orders).context("failed to give the order")
@@ -97,10 +97,10 @@ impl Healthz {
     }
 }
 
-/// The helper's whole life.
+/// The main function of the helper process.
 ///
 /// # Errors
-/// When the port is taken.
+/// If the port is in use.
 pub fn helper(orders: &str) -> Result<()> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, PORT))?;
     println!("listening");
@@ -115,7 +115,7 @@ pub fn helper(orders: &str) -> Result<()> {
 fn serve(stream: &TcpStream, orders: &Path) -> Result<()> {
     let mut lines = BufReader::new(stream).lines();
     loop {
-        // A request has a head and no body.
+        // Requests have no body.
         loop {
             let Some(line) = lines.next() else { return Ok(()) };
             if line?.is_empty() {
@@ -137,7 +137,7 @@ fn serve(stream: &TcpStream, orders: &Path) -> Result<()> {
     }
 }
 
-/// Status and body; `None`: no answer.
+/// The status and body, or `None` for no response.
 fn decide(orders: &Path) -> Result<Option<(&'static str, &'static str)>> {
     static COUNT: AtomicU64 = AtomicU64::new(0);
     const GOOD: (&str, &str) = ("200 OK", "ok");

@@ -13,16 +13,16 @@ use crate::paths::cached;
 use crate::process::Process;
 use crate::wait;
 
-/// One announcement, or one withdrawal.
+/// An advertisement or a withdrawal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Word {
-    /// Who said it.
+    /// The peer that sent it.
     pub peer: IpAddr,
-    /// The announcement's MED (0 where it has none); `None`: withdrawn.
+    /// The MED (0 if absent), or `None` for a withdrawal.
     pub med: Option<u32>,
 }
 
-/// A listener at a gobgpd. It hears updates only: a session that breaks says nothing.
+/// A monitor of gobgpd's received updates. It does not report lost sessions.
 #[derive(Debug)]
 pub struct Heard {
     process: Process,
@@ -30,10 +30,10 @@ pub struct Heard {
 }
 
 impl Heard {
-    /// Starts to listen; what stands in the router's table comes first.
+    /// Starts monitoring. The router's current routes are reported first.
     ///
     /// # Errors
-    /// When the router is not gobgpd, or does not answer.
+    /// If the router is not gobgpd or does not respond.
     pub fn start(router: &Router, prefix: &str) -> Result<Self> {
         ensure!(router.kind() == Kind::Gobgpd, "only gobgpd can stream received updates");
         let standing = router.paths(prefix)?.len();
@@ -49,23 +49,23 @@ impl Heard {
         Ok(heard)
     }
 
-    /// All words so far.
+    /// All updates so far.
     ///
     /// # Errors
-    /// When the listener ended or printed something unknown.
+    /// If the monitor exited or its output cannot be parsed.
     pub fn words(&self) -> Result<Vec<Word>> {
         self.process.alive()?;
         let text = self.process.log().of_last_start();
-        // The last line may be half written.
+        // The last line may be incomplete.
         let whole = text.rsplit_once('\n').map_or("", |(whole, _)| whole);
         let words: Vec<Vec<Word>> = whole.lines().map(|line| parse(line, &self.prefix)).collect::<Result<_>>()?;
         Ok(words.concat())
     }
 
-    /// Fails if two peers announced at once at any time, or if a later one's MED was not below all before it.
+    /// Asserts that no two peers ever advertised at the same time, and that each new peer's MED was the lowest so far.
     ///
     /// # Errors
-    /// Names the words that broke the rule.
+    /// If the assertion fails. The error lists the offending updates.
     pub fn expect_one_at_a_time(&self) -> Result<()> {
         judge(&self.words()?)
     }

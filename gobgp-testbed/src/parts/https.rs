@@ -14,24 +14,24 @@ use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 use super::pki::Pair;
 use crate::host::Host;
 
-/// Whom to ask, and as whom.
+/// A server and the credentials for it.
 #[derive(Debug)]
 pub struct Door<'a> {
-    /// Where the request comes from.
+    /// The host that sends the request.
     pub host: &'a Host,
-    /// The server, which has a certificate of its address.
+    /// The server's address, which its certificate must contain.
     pub server: SocketAddr,
-    /// The authority's certificate.
+    /// The CA certificate.
     pub authority: &'a Path,
-    /// The user's certificate; `None`: anyone.
+    /// The client certificate, or `None` for anonymous requests.
     pub client: Option<&'a Pair>,
 }
 
 impl Door<'_> {
-    /// The answer's status and body; no step may take longer than `within`.
+    /// Returns the response's status and body. Each step times out after `within`.
     ///
     /// # Errors
-    /// When the server cannot be reached, is another, or falls silent.
+    /// If the server is unreachable, fails verification or times out.
     pub fn ask(&self, method: &str, path: &str, content: &str, body: &str, within: Duration) -> Result<(u16, String)> {
         let server = self.server;
         let socket = self.host.inside(|| Ok(TcpStream::connect_timeout(&server, within)?))?;
@@ -40,7 +40,7 @@ impl Door<'_> {
         socket.set_write_timeout(Some(within))?;
         let connection = ClientConnection::new(Arc::new(self.config()?), ServerName::IpAddress(server.ip().into()))?;
         let mut stream = StreamOwned::new(connection, socket);
-        // An answer to HTTP/1.0 is whole, and ends with the connection.
+        // An HTTP/1.0 response is not chunked, and ends when the connection closes.
         let head = format!("{method} {path} HTTP/1.0\r\nHost: {server}\r\nContent-Type: {content}\r\n");
         stream.write_all(format!("{head}Content-Length: {}\r\n\r\n{body}", body.len()).as_bytes())?;
         let mut answer = String::new();

@@ -10,11 +10,10 @@ use crate::lab::Net;
 use crate::paths;
 use crate::process::Process;
 
-/// Starts it on node `number`. `interval`: the seconds between two advertisements. Whoever is master stays it when an earlier
-/// one comes back.
+/// Starts keepalived on node `number`, without preemption. `interval` is the advertisement interval in seconds.
 ///
 /// # Errors
-/// When it is missing.
+/// If the program is missing.
 pub fn start(node: &Host, number: u8, address: IpAddr, interval: &str) -> Result<Process> {
     let program = paths::debian("/usr/sbin/keepalived", "keepalived")?;
     let (file, device) = (node.file("keepalived.conf"), Net::Data.device());

@@ -13,41 +13,41 @@ use crate::host::{Host, capture};
 use crate::paths;
 use crate::process::Process;
 
-/// What containers get as the credentials of a service account.
+/// The mount point of the service account's credentials.
 const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
-/// What a container sees of its node besides volumes.
+/// The host paths that a container sees in addition to its volumes.
 const SYSTEM: [&str; 3] = ["proc", "sys", "dev"];
-/// What takes the capabilities away, from inside the container.
+/// The program that drops capabilities inside the container.
 const SETPRIV: &str = "/usr/bin/setpriv";
 
-/// A node's files, and what the cluster has for its pods.
+/// A node's files, and the cluster resources available to its pods.
 #[derive(Debug)]
 pub struct Kubelet {
     host: Host,
     /// Secrets and ConfigMaps: by name, key and value.
     secrets: BTreeMap<String, BTreeMap<String, String>>,
-    /// The token of the pod's service account, its authority and its API server.
+    /// The pod's service account token, CA and API server.
     account: Option<Account>,
-    /// Variables of the container that its manifest does not have.
+    /// Environment variables in addition to those in the manifest.
     environment: BTreeMap<String, String>,
 }
 
 /// A service account's credentials.
 #[derive(Debug, Clone)]
 pub struct Account {
-    /// A token of the API server's.
+    /// The bearer token.
     pub token: String,
-    /// The certificate of its authority.
+    /// The CA certificate.
     pub authority: PathBuf,
     /// The API server's address.
     pub server: String,
 }
 
 impl Kubelet {
-    /// A node without any file.
+    /// Creates a node with no files.
     ///
     /// # Errors
-    /// When its directory cannot be made.
+    /// If its directory cannot be created.
     pub fn new(host: &Host) -> Result<Self> {
         let (secrets, environment) = (BTreeMap::new(), BTreeMap::new());
         let kubelet = Self { host: host.clone(), secrets, account: None, environment };
@@ -58,16 +58,16 @@ impl Kubelet {
         Ok(kubelet)
     }
 
-    /// Where a file of the node is.
+    /// The host path of one of the node's files.
     #[must_use]
     pub fn file(&self, path: &str) -> PathBuf {
         self.host.file("files").join(path.trim_start_matches('/'))
     }
 
-    /// Puts a file on the node, for root alone.
+    /// Writes a file on the node that only root can read.
     ///
     /// # Errors
-    /// When it cannot be written.
+    /// If it cannot be written.
     pub fn write(&self, path: &str, content: &str) -> Result<()> {
         let file = self.file(path);
         fs::create_dir_all(file.parent().context("a file has a directory")?)?;
@@ -76,31 +76,31 @@ impl Kubelet {
         Ok(())
     }
 
-    /// A Secret or ConfigMap with one more key.
+    /// Adds a key to a Secret or ConfigMap.
     #[must_use]
     pub fn secret(mut self, name: &str, key: &str, value: &str) -> Self {
         self.secrets.entry(name.to_owned()).or_default().insert(key.to_owned(), value.to_owned());
         self
     }
 
-    /// What pods without a kubeconfig have.
+    /// Sets the service account for pods without a kubeconfig.
     #[must_use]
     pub fn account(mut self, account: Account) -> Self {
         self.account = Some(account);
         self
     }
 
-    /// One more variable.
+    /// Adds an environment variable.
     #[must_use]
     pub fn env(mut self, name: &str, value: &str) -> Self {
         self.environment.insert(name.to_owned(), value.to_owned());
         self
     }
 
-    /// Starts the container of a pod, or of a template of pods.
+    /// Starts the container of a pod or pod template.
     ///
     /// # Errors
-    /// Where a volume is not what the manifest says it is: then kubelet does not start the pod either.
+    /// If a volume does not have its declared type, which also stops a real kubelet.
     pub fn start(&self, object: &Value) -> Result<Process> {
         let spec = object.pointer("/spec/template/spec").or_else(|| object.get("spec")).context("no spec")?;
         ensure!(spec.get("hostNetwork") == Some(&Value::Bool(true)), "it is not in the node's network");
@@ -117,7 +117,7 @@ impl Kubelet {
     /// Runs a program in the container, as `kubectl exec` and probes do.
     ///
     /// # Errors
-    /// When it fails; with what it said.
+    /// If the program fails. The error includes its output.
     pub fn exec(&self, process: &Process, words: &[&str]) -> Result<String> {
         let mut command = std::process::Command::new("nsenter");
         let target = format!("--target={}", process.pid());
@@ -140,7 +140,7 @@ impl Kubelet {
         lines.push("mkdir -p etc; touch vipcast kube-vip".to_owned());
         lines.push(format!("printf %s {} > etc/hosts", quoted(&hosts)));
         lines.extend(["vipcast", "kube-vip"].map(|name| format!("mount --bind {binary:?} {name}")));
-        // Certificates that kubeconfigs of the testbed name.
+        // The testbed's kubeconfigs refer to these certificates by path.
         let run = root.parent().context("a directory is in one")?;
         lines.push(format!("mkdir -p .{run:?}; mount --bind {run:?} .{run:?}"));
         for (source, place, read_only) in self.mounts(spec, container)? {
@@ -184,7 +184,7 @@ impl Kubelet {
         Ok(all.iter().map(|(name, value)| format!("{name}={}", quoted(value))).collect::<Vec<_>>().join(" "))
     }
 
-    /// What is to be seen where in the container, and whether it is read-only.
+    /// The container's mounts: source, destination and whether each is read-only.
     fn mounts(&self, spec: &Value, container: &Value) -> Result<Vec<(PathBuf, String, bool)>> {
         let mut mounts = Vec::new();
         let volumes = spec.get("volumes").and_then(Value::as_array).cloned().unwrap_or_default();
@@ -227,14 +227,14 @@ impl Kubelet {
     }
 }
 
-/// What a program that is not static, as the tested build, needs to be loaded.
+/// The shared libraries of a dynamically linked program, such as the test build.
 pub(super) fn libraries(program: &Path) -> Vec<String> {
-    // It fails for one that needs nothing.
+    // `ldd` fails for a static program.
     let said = capture(std::process::Command::new("ldd").arg(program)).unwrap_or_default();
     said.split_whitespace().filter(|word| word.starts_with('/')).map(str::to_owned).collect()
 }
 
-/// A member of an object by its name, or by a pointer; empty where it is not there.
+/// A string field, by name or JSON pointer; empty if it is missing.
 fn text<'a>(object: &'a Value, member: &str) -> &'a str {
     let found = if member.starts_with('/') { object.pointer(member) } else { object.get(member) };
     found.and_then(Value::as_str).unwrap_or_default()
@@ -244,7 +244,7 @@ fn quoted(word: &str) -> String {
     format!("'{}'", word.replace('\'', r"'\''"))
 }
 
-/// The lines that mount something at a place of the container.
+/// The shell commands for one mount in the container.
 fn bind(source: &Path, place: &str, read_only: bool) -> String {
     let place = quoted(&format!(".{place}"));
     let make = if source.is_dir() {
@@ -256,7 +256,7 @@ fn bind(source: &Path, place: &str, read_only: bool) -> String {
     format!("{make}; mount --bind {source:?} {place}{seal}")
 }
 
-/// The words that take all capabilities away but those of the manifest.
+/// The arguments that drop all capabilities except those in the manifest.
 fn confined(container: &Value) -> String {
     if container.pointer("/securityContext/privileged") == Some(&Value::Bool(true)) {
         return String::new();

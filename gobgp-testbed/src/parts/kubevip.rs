@@ -12,13 +12,13 @@ use crate::lan;
 use crate::parts::router::Router;
 use crate::process::Process;
 
-/// Variables, each with its value.
+/// Environment variables and their values.
 pub type Environment = Vec<(&'static str, String)>;
 
-/// Starts a program that takes kube-vip's environment.
+/// Starts a program that accepts kube-vip's environment variables.
 ///
 /// # Errors
-/// When it is missing.
+/// If the program is missing.
 pub fn start(node: &Host, program: &Path, environment: Environment) -> Result<Process> {
     let name = program.file_name().unwrap_or(program.as_os_str()).to_string_lossy();
     node.spawn(&name, program, |command| {
@@ -26,10 +26,10 @@ pub fn start(node: &Host, program: &Path, environment: Environment) -> Result<Pr
     })
 }
 
-/// The control plane's address in the nodes' LAN, lease 5/3/1.
+/// The environment for a control-plane VIP in ARP mode, with lease timers of 5, 3 and 1 s.
 ///
 /// # Errors
-/// When there is no such node.
+/// If there is no such node.
 pub fn in_the_lan(cluster: &Cluster, number: u8) -> Result<Environment> {
     let times = [("vip_leaseduration", "5"), ("vip_renewdeadline", "3"), ("vip_retryperiod", "1")];
     let words = [("vip_arp", "true"), ("vip_interface", Net::Data.device())];
@@ -39,10 +39,10 @@ pub fn in_the_lan(cluster: &Cluster, number: u8) -> Result<Environment> {
     Ok(all)
 }
 
-/// The control plane's address told to a router, with the lease's usual times, 15/10/2.
+/// The environment for a control-plane VIP in BGP mode, with the default lease timers of 15, 10 and 2 s.
 ///
 /// # Errors
-/// When there is no such node.
+/// If there is no such node.
 pub fn by_bgp(cluster: &Cluster, number: u8, router: &Router) -> Result<Environment> {
     let mut all = for_control_plane(cluster, number)?;
     let words = [("bgp_enable", "true"), ("vip_interface", "lo")];
@@ -66,7 +66,7 @@ fn for_control_plane(cluster: &Cluster, number: u8) -> Result<Environment> {
     let mut all: Environment = fixed.into_iter().map(|(name, value)| (name, value.to_owned())).collect();
     all.push(("vip_nodename", format!("n{number}")));
     let kubeconfig = cluster.kubeconfig(number)?;
-    // kube-vip reads no other one.
+    // kube-vip ignores other kubeconfig paths.
     let home = cluster.site.node(number)?.file("home");
     fs::create_dir_all(home.join(".kube"))?;
     fs::copy(&kubeconfig, home.join(".kube/config"))?;

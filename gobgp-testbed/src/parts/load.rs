@@ -11,20 +11,20 @@ use rustix::net::{RecvFlags, recv};
 
 use crate::clock;
 
-/// A question and its answer.
+/// The sizes of a request and a response.
 const QUESTION: usize = 64;
 const ANSWER: usize = 256;
-/// What the server sends at once where it is asked for much.
+/// The size of each write in a bulk transfer.
 const BULK: usize = 256 * 1024;
-/// Many threads have little to remember.
+/// There are many threads, and each needs little stack.
 const STACK: usize = 64 * 1024;
-/// Who asks for bulk begins so.
+/// The first byte of a request for a bulk transfer.
 const MUCH: u8 = b'!';
 
-/// Answers every question, for ever; who asks for much is sent zeros until it has enough.
+/// Serves requests forever. A bulk client receives zeros until it disconnects.
 ///
 /// # Errors
-/// When the port is taken.
+/// If the port is in use.
 pub fn server(port: u16) -> Result<()> {
     for stream in TcpListener::bind((Ipv4Addr::UNSPECIFIED, port))?.incoming() {
         let Ok(mut stream) = stream else { continue };
@@ -45,16 +45,16 @@ pub fn server(port: u16) -> Result<()> {
     Ok(())
 }
 
-/// Loads a port of this host for so long, and prints how much was done in a second: connections, questions or bytes; or holds
+/// Generates load on a local port for this duration and prints the connections, requests or bytes per second, or holds
 /// idle connections.
 ///
 /// # Errors
-/// When nothing answers.
+/// If the server does not respond.
 pub fn client(kind: &str, port: u16, count: usize, time: Duration) -> Result<()> {
     let done = AtomicU64::new(0);
     let end = clock::now() + time;
     let one = |number: usize| -> Result<()> {
-        // Another address for each: there are only so many ports.
+        // Use a different address for each, to avoid running out of ports.
         let address = Ipv4Addr::from(Ipv4Addr::new(127, 0, 1, 0).to_bits() + u32::try_from(number % 200)? + 1);
         let target = SocketAddr::new(IpAddr::V4(address), port);
         match kind {
@@ -76,7 +76,7 @@ pub fn client(kind: &str, port: u16, count: usize, time: Duration) -> Result<()>
                 stream.write_all(&[MUCH; QUESTION])?;
                 let mut buffer = vec![0; BULK];
                 while clock::now() < end {
-                    // The kernel throws them away.
+                    // The kernel discards the data.
                     let read = recv(&stream, &mut buffer, RecvFlags::TRUNC)?.1;
                     done.fetch_add(u64::try_from(read)?, Ordering::Relaxed);
                 }
@@ -99,10 +99,10 @@ pub fn client(kind: &str, port: u16, count: usize, time: Duration) -> Result<()>
     Ok(())
 }
 
-/// Opens connections, asks one question on each, and holds them for ever.
+/// Opens connections, sends one request on each and keeps them open forever.
 ///
 /// # Errors
-/// When one is not answered.
+/// If a request gets no response.
 pub fn idlers(port: u16, count: usize) -> Result<()> {
     let mut held = Vec::new();
     for number in 0..count {

@@ -9,13 +9,13 @@ use crate::host::Host;
 use crate::paths;
 use crate::process::Process;
 
-/// What a script prints to be heard begins so.
+/// The prefix of the script's output lines that the testbed reads.
 const SEEN: &str = "seen: ";
 
-/// Starts it: it runs this script and ends. Its network's device is `eth0`.
+/// Boots a machine that runs this script and exits. Its network device is `eth0`.
 ///
 /// # Errors
-/// When qemu or the kernel is missing.
+/// If qemu or the kernel is missing.
 pub fn start(host: &Host, script: &str) -> Result<Process> {
     let file = host.file("machine.sh");
     fs::write(&file, script)?;
@@ -31,7 +31,7 @@ pub fn start(host: &Host, script: &str) -> Result<Process> {
     })
 }
 
-/// What its script said, line by line.
+/// The script's output lines.
 #[must_use]
 pub fn seen(machine: &Process) -> Vec<String> {
     let said = machine.said();

@@ -1,7 +1,7 @@
 //! A mock of the Equinix Metal API endpoints that vipcast uses, with TLS, the published response formats, IP
 //! assignments and fault injection.
 //!
-//! The helper runs on a host of its own and prints a line for each request: who, what, the status of the answer.
+//! The helper runs on its own host and prints a line for each request: client, request and response status.
 
 mod answers;
 mod server;
@@ -23,13 +23,13 @@ use crate::site::Site;
 
 pub use server::helper;
 
-/// The token it knows.
+/// The only valid token.
 pub const TOKEN: &str = "correct-horse-token";
 /// The project's ID.
 pub const PROJECT: &str = "6df7ab72-fdc6-4d3a-b7a8-4f1f4a3f2c11";
 /// The project's name.
 pub const PROJECT_NAME: &str = "bare metal";
-/// Its number on the data network.
+/// The host number on the data network.
 const NUMBER: u8 = 6;
 const PORT: u16 = 8443;
 /// Names of the files in its directory.
@@ -42,33 +42,33 @@ pub fn device(node: u8) -> String {
     format!("0c695640-0000-4000-8000-0000000000{node:02}")
 }
 
-/// What goes wrong with requests.
+/// A fault to inject into matching requests.
 #[derive(Debug, Clone)]
 pub struct Fault {
-    /// Method and path, or how they begin.
+    /// A prefix of the method and path.
     pub request: &'static str,
     /// Only from this address.
     pub from: Option<IpAddr>,
-    /// So often; `None`: every time.
+    /// How many requests to affect, or `None` for all.
     pub times: Option<u32>,
-    /// What happens.
+    /// The effect.
     pub what: What,
 }
 
-/// What happens to a request.
+/// The effect of a fault on a request.
 #[derive(Debug, Clone, Copy)]
 pub enum What {
-    /// This status, and the words for it.
+    /// Respond with this status and message.
     Status(u16, &'static str),
-    /// 429, with a rest in seconds.
+    /// Respond with 429 and this `Retry-After` in seconds.
     Rest(u64),
-    /// It is carried out so much later.
+    /// Process the request after this delay.
     Late(Duration),
-    /// The connection is cut in place of an answer.
+    /// Close the connection without a response.
     Cut,
-    /// The answer ends in its middle, and the connection is cut.
+    /// Close the connection in the middle of the response.
     Half,
-    /// The answer is JSON no more, though whole.
+    /// Send a complete response that is not valid JSON.
     Garbled,
 }
 
@@ -78,7 +78,7 @@ pub struct Metal {
     host: Host,
     process: Process,
     dir: PathBuf,
-    /// The certificate's authority.
+    /// The CA certificate.
     pub authority: PathBuf,
     address: Ipv4Addr,
 }
@@ -87,7 +87,7 @@ impl Metal {
     /// Starts it with this state; see [`state`].
     ///
     /// # Errors
-    /// When it cannot be started.
+    /// If it cannot be started.
     pub fn start(site: &mut Site, state: &Value) -> Result<Self> {
         let host = site.host("metal", NUMBER)?;
         let address = crate::lab::Net::Data.v4(NUMBER);
@@ -106,16 +106,16 @@ impl Metal {
         Ok(metal(process))
     }
 
-    /// What to give vipcast as `--metalAPI`.
+    /// The URL for `--metalAPI`.
     #[must_use]
     pub fn url(&self) -> String {
         format!("https://{}:{PORT}/metal/v1", self.address)
     }
 
-    /// What goes wrong from now on, in place of what went wrong before.
+    /// Replaces the injected faults.
     ///
     /// # Errors
-    /// When the file cannot be written.
+    /// If the file cannot be written.
     pub fn set_faults(&self, faults: &[Fault]) -> Result<()> {
         let all: Vec<Value> = faults.iter().map(Fault::order).collect();
         self.write(FAULTS, &Value::from(all))
@@ -124,7 +124,7 @@ impl Metal {
     /// Replaces the neighbours of a device.
     ///
     /// # Errors
-    /// When the state cannot be read or written.
+    /// If the state cannot be read or written.
     pub fn set_neighbors(&self, node: u8, neighbors: &[Value]) -> Result<()> {
         let mut state: Value = serde_json::from_slice(&fs::read(self.dir.join(STATE))?)?;
         let all = state.get_mut("neighbors").and_then(Value::as_object_mut).context("no neighbours")?;
@@ -132,23 +132,23 @@ impl Metal {
         self.write(STATE, &state)
     }
 
-    /// Never half written.
+    /// Replace the file atomically.
     fn write(&self, name: &str, value: &Value) -> Result<()> {
         let new = self.dir.join("new");
         fs::write(&new, value.to_string())?;
         fs::rename(new, self.dir.join(name)).context("failed to give the order")
     }
 
-    /// Who asked for what, and the status of the answer, in order.
+    /// The client, request and response status of each request, in order.
     #[must_use]
     pub fn requests(&self) -> Vec<String> {
         self.process.said().lines().filter(|line| line.starts_with("10.")).map(str::to_owned).collect()
     }
 
-    /// The node whose device has the address, asked as any user asks; `None`: no device.
+    /// Queries the API for the node to which the address is assigned, if any.
     ///
     /// # Errors
-    /// When the API does not answer.
+    /// If the request fails.
     pub fn holder(&self, address: IpAddr) -> Result<Option<u8>> {
         Ok(self.assignment(address)?.map(|(_, node)| node))
     }
@@ -156,7 +156,7 @@ impl Metal {
     /// The ID of the address's assignment, and the node.
     ///
     /// # Errors
-    /// When the API does not answer.
+    /// If the request fails.
     pub fn assignment(&self, address: IpAddr) -> Result<Option<(String, u8)>> {
         let (status, list) = self.ask("GET", &format!("/projects/{PROJECT}/ips?include=assignments"), None)?;
         ensure!(status == 200, "{status}: {list}");
@@ -171,10 +171,10 @@ impl Metal {
         Ok(Some((id.to_owned(), node)))
     }
 
-    /// One request with the good token, by curl on the API's own host.
+    /// Sends a request with the valid token, using curl on the API's host.
     ///
     /// # Errors
-    /// When there is no answer.
+    /// If there is no response.
     pub fn ask(&self, method: &str, path: &str, body: Option<&Value>) -> Result<(u16, Value)> {
         let authority = self.authority.display().to_string();
         let (token, url) = (format!("X-Auth-Token: {TOKEN}"), format!("{}{path}", self.url()));
@@ -190,7 +190,7 @@ impl Metal {
 }
 
 impl Fault {
-    /// Every time, from anybody.
+    /// A fault for every matching request from any client.
     #[must_use]
     pub const fn always(request: &'static str, what: What) -> Self {
         Self { request, from: None, times: None, what }
@@ -209,7 +209,7 @@ impl Fault {
     }
 }
 
-/// A project with three nodes among so many other devices, whose reserved address blocks are these.
+/// A project with three nodes, this many other devices and these reserved address blocks.
 #[must_use]
 pub fn state(others: usize, blocks: &[(&str, u8)]) -> Value {
     let other = |n: usize| json!({"id": format!("ffffffff-0000-4000-8000-{n:012}"), "hostname": format!("other-{n}")});

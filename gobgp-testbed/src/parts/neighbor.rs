@@ -9,32 +9,32 @@ use crate::lab::NODE_AS;
 /// A peer of the router.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Neighbor {
-    /// Where it comes from.
+    /// The peer's address.
     pub address: IpAddr,
-    /// Its AS number; the router's own makes the session internal.
+    /// The peer's AS. The router's own AS makes the session iBGP.
     pub asn: u32,
-    /// TCP-MD5.
+    /// The TCP-MD5 password.
     pub password: Option<String>,
-    /// Hops away, where not on the same network.
+    /// The hop count, for a multihop session.
     pub multihop: Option<u8>,
-    /// The families the router carries with it.
+    /// The enabled address families.
     pub families: Vec<Family>,
-    /// Take IPv4 routes with an IPv6 next hop (RFC 8950). gobgpd always does, `OpenBGPD` 7.7 never.
+    /// Accept IPv4 routes with an IPv6 next hop (RFC 8950). gobgpd always does, and `OpenBGPD` 7.7 never does.
     pub extended_next_hop: bool,
-    /// The router's own end, which BIRD must know for multihop BFD.
+    /// The router's local address, which BIRD needs for multihop BFD.
     pub source: Option<IpAddr>,
-    /// BFD with it (FRR and BIRD).
+    /// Enable BFD (FRR and BIRD).
     pub bfd: Option<Bfd>,
-    /// GTSM (RFC 5082): at most so many hops away. gobgpd and `OpenBGPD` know one hop only.
+    /// The maximum hop count for GTSM (RFC 5082). gobgpd and `OpenBGPD` support only one hop.
     pub ttl_security: Option<u8>,
-    /// Unnumbered: on this interface, where `address` is its link-local one. BIRD and FRR; FRR finds out the address by
-    /// itself.
+    /// The interface of an unnumbered session (BIRD and FRR). `address` is then the peer's link-local address, which
+    /// FRR discovers itself.
     pub interface: Option<String>,
-    /// Dial it, and at once again; the router listens all the same. Otherwise it only waits to be dialled.
+    /// Also connect to the peer, and reconnect immediately. Otherwise the router is passive.
     pub dial: bool,
-    /// Pass on to it what other peers announce. BIRD; FRR does it anyway.
+    /// Export other peers' routes to this peer. Only BIRD needs this; FRR always does it.
     pub transit: bool,
-    /// The port that is dialled.
+    /// The peer's port.
     pub port: u16,
 }
 
@@ -59,7 +59,7 @@ impl Neighbor {
         }
     }
 
-    /// Whether the router carries this family with it.
+    /// Whether this address family is enabled.
     pub(crate) fn carries(&self, family: Family) -> bool {
         self.families.contains(&family)
     }

@@ -22,7 +22,7 @@ pub const PREFLIGHT: &str = "--ignore-preflight-errors=SystemVerification";
 /// The name of [`busybox_image`].
 pub const BUSYBOX: &str = "testbed.invalid/busybox:1";
 
-/// A machine that runs; all that runs on it ends with it.
+/// A running node. Dropping it stops all of its processes.
 #[derive(Debug)]
 pub struct Node {
     first: Process,
@@ -30,10 +30,10 @@ pub struct Node {
 }
 
 impl Node {
-    /// Starts one in a host's network, with these lines in `/etc/hosts`, until its containerd answers.
+    /// Starts a node in a host's network namespace, with these lines in `/etc/hosts`, and waits for containerd.
     ///
     /// # Errors
-    /// When containerd is missing or does not start.
+    /// If containerd is missing or does not start.
     pub fn start(host: &Host, names: &str) -> Result<Self> {
         let dir = host.file(DIRECTORY);
         if dir.exists() {
@@ -60,10 +60,10 @@ impl Node {
         Ok(node)
     }
 
-    /// Runs commands as its root, `sudo` does nothing there; what they print.
+    /// Runs shell commands as root and returns their output. `sudo` only runs its arguments.
     ///
     /// # Errors
-    /// When one fails; with what it said.
+    /// If a command fails. The error includes the output.
     pub fn run(&self, commands: &str) -> Result<String> {
         let unshare = self.first.pid();
         let inside = fs::read_to_string(format!("/proc/{unshare}/task/{unshare}/children"))?;
@@ -82,7 +82,7 @@ impl Node {
         self.run(&format!("cat >{path} <<'EOF'\n{text}\nEOF")).map(drop)
     }
 
-    /// All of it is gone at once.
+    /// Kills all processes at once.
     pub fn power_off(&self) {
         self.first.kill();
     }
@@ -144,10 +144,10 @@ pub fn busybox_image(dir: &Path) -> Result<PathBuf> {
     archive(&root, "/busybox", &[BUSYBOX])
 }
 
-/// Kubernetes as images, all of them one, by all the names that kubeadm asks for.
+/// One image with all Kubernetes components, tagged with every name that kubeadm requests.
 ///
 /// # Errors
-/// When a file cannot be written.
+/// If a file cannot be written.
 pub fn kubernetes_images(dir: &Path) -> Result<PathBuf> {
     let kubeadm = paths::cached("kubeadm")?;
     // Without a version, kubeadm would look up the latest release on the internet.
@@ -164,10 +164,10 @@ pub fn kubernetes_images(dir: &Path) -> Result<PathBuf> {
     archive(&root, "/usr/local/bin/pause", &names)
 }
 
-/// The vipcast under test as the image that the documents build.
+/// An image of the vipcast under test, with the name used in the documentation.
 ///
 /// # Errors
-/// When a file cannot be written.
+/// If a file cannot be written.
 pub fn vipcast_image(dir: &Path) -> Result<PathBuf> {
     let (program, root) = (paths::vipcast()?, dir.join("vipcast"));
     for library in libraries(&program) {
@@ -186,7 +186,7 @@ fn put(root: &Path, file: &Path, place: &str) -> Result<()> {
     Ok(())
 }
 
-/// Makes an image of a root directory, as `podman save` writes it: the directory's name with `.tar`.
+/// Converts a root directory into an image archive in `podman save` format, named after the directory.
 fn archive(root: &Path, entry: &str, names: &[&str]) -> Result<PathBuf> {
     let tar = |from: &Path, to: &Path| capture(Command::new("tar").arg("-C").arg(from).arg("-cf").arg(to).arg("."));
     let (image, archive) = (root.with_extension("image"), root.with_extension("tar"));

@@ -9,27 +9,27 @@ use super::{bird, exabgp, openbgpd, vty};
 use crate::lab::Net;
 use crate::paths::cached;
 
-/// What it announces on order, with [`MED`] and the communities `<AS>:1` and `<AS>:1:2`.
+/// The prefix that a router advertises on request, with [`MED`] and the communities `<AS>:1` and `<AS>:1:2`.
 pub const PREFIX4: &str = "192.0.2.0/24";
-/// Its IPv6 twin.
+/// The IPv6 counterpart.
 pub const PREFIX6: &str = "2001:db8:1::/48";
 /// The `MULTI_EXIT_DISC` of both.
 pub const MED: u32 = 7;
 
 impl Router {
-    /// Gives `ExaBGP` a command of its API, such as `announce route 192.0.2.0/24 next-hop self`.
+    /// Sends an `ExaBGP` API command, such as `announce route 192.0.2.0/24 next-hop self`.
     ///
     /// # Errors
-    /// When the router is not `ExaBGP`, or not running.
+    /// If the router is not `ExaBGP`, or not running.
     pub fn tell(&self, command: &str) -> Result<()> {
         ensure!(self.kind() == Kind::Exabgp, "only exabgp takes commands by a file");
         exabgp::tell(self.host(), command)
     }
 
-    /// Has it announce [`PREFIX4`] and [`PREFIX6`] to its peers.
+    /// Advertises [`PREFIX4`] and [`PREFIX6`] to the router's peers.
     ///
     /// # Errors
-    /// When its CLI refuses.
+    /// If the command fails.
     pub fn announce(&self) -> Result<()> {
         self.originate_ours(true)
     }
@@ -37,7 +37,7 @@ impl Router {
     /// Undoes [`Router::announce`].
     ///
     /// # Errors
-    /// When its CLI refuses.
+    /// If the command fails.
     pub fn withdraw(&self) -> Result<()> {
         self.originate_ours(false)
     }
@@ -89,10 +89,10 @@ impl Router {
         vty::order(self.host(), "bgpd", &[&words[..], &anyway, &networks].concat()).map(drop)
     }
 
-    /// Has it ask a peer for its IPv4 routes again (RFC 2918), which gobgpd never does.
+    /// Sends an IPv4 ROUTE-REFRESH (RFC 2918) to a peer. gobgpd does not support this.
     ///
     /// # Errors
-    /// When its CLI refuses, or it is gobgpd.
+    /// If the command fails or the router is gobgpd.
     pub fn ask_again(&self, peer: IpAddr) -> Result<()> {
         let name = peer.to_string();
         match self.kind() {
@@ -109,10 +109,10 @@ impl Router {
         Ok(())
     }
 
-    /// Has it shut the session with a peer and say why (RFC 9003), which `ExaBGP` cannot.
+    /// Shuts down a session with a shutdown message (RFC 9003). `ExaBGP` does not support this.
     ///
     /// # Errors
-    /// When its CLI refuses.
+    /// If the command fails.
     pub fn shut(&self, peer: IpAddr, why: &str) -> Result<()> {
         let name = peer.to_string();
         match self.kind() {

@@ -10,13 +10,13 @@ const HEADING: &str = "failure ";
 /// The width of its first column.
 const WIDTH: usize = 38;
 
-/// The longest silence by the failure's name; `None`: unbounded.
+/// The longest outage for each failure, or `None` if it is unbounded.
 pub type Outages = BTreeMap<String, Option<Duration>>;
 
-/// Reads what `check` printed.
+/// Parses the output of `check`.
 ///
 /// # Errors
-/// When there is no table in it, or a line that is none of a table.
+/// If the table is missing or has an invalid row.
 pub fn parse(text: &str) -> Result<Outages> {
     let rows = text.lines().skip_while(|line| !line.starts_with(HEADING)).skip(1).take_while(|line| !line.is_empty());
     let rows: Outages = rows.map(row).collect::<Result<_>>()?;

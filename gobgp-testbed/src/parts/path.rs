@@ -17,7 +17,7 @@ pub enum Origin {
 }
 
 impl Origin {
-    /// From the words the four programs use.
+    /// Parses the notation of any of the four routers.
     pub(crate) fn from_word(word: &str) -> Result<Self> {
         match word.to_ascii_lowercase().as_str() {
             "igp" => Ok(Self::Igp),
@@ -33,19 +33,19 @@ impl Origin {
 pub struct Path {
     /// `10.88.0.40/32`
     pub prefix: String,
-    /// Where it points.
+    /// The next hop.
     pub next_hop: IpAddr,
     /// The AS path, nearest first.
     pub as_path: Vec<u32>,
     /// ORIGIN.
     pub origin: Origin,
-    /// `MULTI_EXIT_DISC`, where sent. `OpenBGPD` shows 0 for none.
+    /// `MULTI_EXIT_DISC`, if present. `OpenBGPD` shows 0 for none.
     pub med: Option<u32>,
-    /// `LOCAL_PREF`, where the program shows it.
+    /// `LOCAL_PREF`, if the router shows it.
     pub local_pref: Option<u32>,
     /// Communities of all kinds in one notation: see [`super::communities`].
     pub communities: BTreeSet<String>,
-    /// The one in use.
+    /// Whether this is the best path.
     pub best: bool,
 }
 
@@ -54,10 +54,10 @@ pub struct Path {
 pub struct Session {
     /// The peer.
     pub peer: IpAddr,
-    /// Whether it is up.
+    /// Whether the session is established.
     pub established: bool,
-    /// The state in the router's own word.
+    /// The state, as the router names it.
     pub state: String,
-    /// Why it ended last, in the router's own words; empty where it keeps none.
+    /// The router's last error for the session, or an empty string.
     pub last_error: String,
 }

@@ -28,7 +28,7 @@ pub struct Pair {
 pub struct Pki {
     dir: PathBuf,
     issuer: Issuer<'static, KeyPair>,
-    /// The authority's certificate.
+    /// The CA certificate.
     pub authority: PathBuf,
     /// Signs service account tokens.
     pub service_account_key: PathBuf,
@@ -37,10 +37,10 @@ pub struct Pki {
 }
 
 impl Pki {
-    /// Makes an authority in `dir`.
+    /// Creates a CA in `dir`.
     ///
     /// # Errors
-    /// When a file cannot be written.
+    /// If a file cannot be written.
     pub fn create(dir: &Path) -> Result<Self> {
         fs::create_dir_all(dir)?;
         let mut params = CertificateParams::default();
@@ -65,7 +65,7 @@ impl Pki {
     /// Service, the advertised address, the control plane's endpoint. No `localhost`, no 127.0.0.1.
     ///
     /// # Errors
-    /// When a file cannot be written.
+    /// If a file cannot be written.
     pub fn api_server(&self, node: &str, advertised: Ipv4Addr, endpoint: Ipv4Addr) -> Result<Pair> {
         let names = [
             node,
@@ -82,10 +82,11 @@ impl Pki {
         self.issue(&format!("apiserver-{node}"), params)
     }
 
-    /// The certificate of a web server at an address. It is one for a client too: etcd's web server asks etcd.
+    /// A server certificate for an address. It also allows client authentication, because etcd's gateway connects to
+    /// etcd with it.
     ///
     /// # Errors
-    /// When a file cannot be written.
+    /// If a file cannot be written.
     pub fn web_server(&self, name: &str, address: IpAddr) -> Result<Pair> {
         let mut params = CertificateParams::default();
         params.subject_alt_names.push(SanType::IpAddress(address));
@@ -97,7 +98,7 @@ impl Pki {
     /// A client's certificate: user name and group.
     ///
     /// # Errors
-    /// When a file cannot be written.
+    /// If a file cannot be written.
     pub fn client(&self, user: &str, group: Option<&str>) -> Result<Pair> {
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, user);
@@ -135,7 +136,7 @@ impl Pki {
     /// Writes a kubeconfig for a client at one API server.
     ///
     /// # Errors
-    /// When the file cannot be written.
+    /// If the file cannot be written.
     pub fn kubeconfig(&self, file: &Path, server: &str, client: &Pair) -> Result<()> {
         let text = format!(
             "apiVersion: v1\nkind: Config\ncurrent-context: testbed\n\

@@ -1,8 +1,7 @@
 //! A high-rate ping that records the time and responding node of each reply.
 //!
-//! The helper runs inside the client's namespace and prints one line per answer: when the question was sent, when the
-//! answer came (nanoseconds since boot), the TTL it came with, which tells the node (see [`crate::lab`]), and the
-//! question's number.
+//! The helper runs inside the client's namespace and prints one line per reply: the send and receive times in
+//! nanoseconds since boot, the TTL, which identifies the node (see [`crate::lab`]), and the sequence number.
 
 use std::collections::BTreeMap;
 use std::io::{ErrorKind, Read, Write};
@@ -18,17 +17,17 @@ use crate::lab::node_by_ttl;
 use crate::process::Process;
 use crate::{clock, paths, wait};
 
-/// How late an answer may be on a busy machine and be none the less one.
+/// How late a reply may be on a busy machine without counting as lost.
 const LATEST: Duration = Duration::from_millis(200);
 
-/// One answered question. Times since boot, as [`clock::now`].
+/// An echo reply. Times are on the clock of [`clock::now`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Answer {
-    /// When the question was sent.
+    /// When the request was sent.
     pub sent: Duration,
-    /// When the answer came.
+    /// When the reply arrived.
     pub received: Duration,
-    /// The node (1 to 3), where the answer tells (IPv4 only).
+    /// The responding node (1 to 3), for IPv4 only.
     pub node: Option<u8>,
 }
 
@@ -42,14 +41,14 @@ impl Probe {
     /// Starts to ping `target` from `host`.
     ///
     /// # Errors
-    /// When the helper cannot be started.
+    /// If the helper cannot be started.
     pub fn start(host: &Host, target: IpAddr, every: Duration) -> Result<Self> {
-        // One log each, for both families at once.
+        // Separate logs allow probes of both families at once.
         let name = if target.is_ipv4() { "probe" } else { "probe6" };
         let process = host.spawn(name, &paths::myself()?, |command| {
             command.args(["probe", &target.to_string(), &every.as_micros().to_string()]);
         })?;
-        // Who asks late on a busy machine would call it silence. Where this is refused it may.
+        // On a busy machine, a delayed request would look like an outage. Real-time scheduling is best effort.
         let _ = process.hurry();
         Ok(Self { process })
     }
@@ -57,35 +56,35 @@ impl Probe {
     /// Real-time scheduling, see [`Process::hurry`].
     ///
     /// # Errors
-    /// When it is refused.
+    /// If real-time scheduling is not permitted.
     pub fn hurry(&self) -> Result<()> {
         self.process.hurry()
     }
 
-    /// All answers so far, oldest first.
+    /// All replies so far, oldest first.
     ///
     /// # Errors
-    /// When the helper has ended.
+    /// If the helper has exited.
     pub fn answers(&self) -> Result<Vec<Answer>> {
         self.process.alive()?;
         Ok(whole(&self.process.log().since(self.process.began())).filter_map(parse).collect())
     }
 
-    /// The longest time without an answer between two moments; the moments themselves count as answers.
+    /// The longest gap between replies in an interval, whose ends count as replies.
     ///
     /// # Errors
-    /// When the helper has ended.
+    /// If the helper has exited.
     pub fn silence(&self, from: Duration, to: Duration) -> Result<Duration> {
         Ok(longest_silence(self.answers()?.iter().map(|answer| answer.received), from, to))
     }
 
-    /// How many questions between the first answered one after `from` and now got no answer.
+    /// The number of lost pings since the first reply after `from`.
     ///
     /// # Errors
-    /// When the helper has ended, or nothing is answered any more.
+    /// If the helper has exited or replies have stopped.
     pub fn lost(&self, from: Duration) -> Result<usize> {
         let to = clock::now();
-        // Who was asked a moment ago may answer still, and later than who was asked after him.
+        // Recent requests may still be answered, and out of order.
         wait::promptly("replies to later pings", LATEST * 10, || {
             let is_late = |answer: &Answer| answer.sent > to + LATEST;
             self.answers()?.iter().any(is_late).then_some(()).context("none yet")
@@ -96,10 +95,10 @@ impl Probe {
         Ok(gaps(answered.filter(|(sent, _)| (from..=to).contains(sent)).collect()))
     }
 
-    /// How many questions sent after `from` each node answered.
+    /// The number of replies from each node to requests sent after `from`.
     ///
     /// # Errors
-    /// When the helper has ended.
+    /// If the helper has exited.
     pub fn answered_by(&self, from: Duration) -> Result<BTreeMap<Option<u8>, usize>> {
         let mut counts = BTreeMap::new();
         for answer in self.answers()?.iter().filter(|answer| answer.sent >= from) {
@@ -108,10 +107,10 @@ impl Probe {
         Ok(counts)
     }
 
-    /// Waits for an answer by `node` to a question sent after `from`; the first one's arrival.
+    /// Waits until `node` answers a request sent after `from`, and returns the reply's arrival time.
     ///
     /// # Errors
-    /// When none comes in time.
+    /// If the wait times out.
     pub fn wait_answer(&self, node: u8, from: Duration, within: Duration) -> Result<Duration> {
         wait::until(&format!("node n{node} to answer the ping"), within, || {
             let answers = self.answers()?;
@@ -121,7 +120,7 @@ impl Probe {
     }
 }
 
-/// The lines but for one that is being written at this moment: half a number is another one.
+/// The complete lines. A partly written line would parse as a wrong number.
 fn whole(said: &str) -> std::str::Lines<'_> {
     said.rsplit_once('\n').map_or("", |(whole, _)| whole).lines()
 }
@@ -133,7 +132,7 @@ fn parse(line: &str) -> Option<Answer> {
     Some(Answer { sent, received, node: node_by_ttl(words.next()?.parse().ok()?) })
 }
 
-/// The longest time between two answers, which came at these times, oldest first; both moments count as answers.
+/// The longest gap between these sorted reply times. Both ends of the interval count as replies.
 pub(super) fn longest_silence(answers: impl Iterator<Item = Duration>, from: Duration, to: Duration) -> Duration {
     let between = answers.filter(|time| (from..=to).contains(time));
     let mut last = from;
@@ -145,7 +144,7 @@ pub(super) fn longest_silence(answers: impl Iterator<Item = Duration>, from: Dur
     longest
 }
 
-/// The numbers left out, by questions in any order: when each was sent, and its number, which comes round.
+/// Counts missing sequence numbers, given the send time and wrapping sequence number of each reply in any order.
 fn gaps(mut answered: Vec<(Duration, u16)>) -> usize {
     answered.sort();
     let numbers = answered.iter().map(|(_, number)| *number);
@@ -153,10 +152,10 @@ fn gaps(mut answered: Vec<(Duration, u16)>) -> usize {
     numbers.zip(next).map(|(before, number)| usize::from(number.wrapping_sub(before).saturating_sub(1))).sum()
 }
 
-/// The helper's whole life: asks every `every`, prints the answers, never ends by itself.
+/// The main function of the helper: pings every `every` and prints the replies until it is killed.
 ///
 /// # Errors
-/// When raw sockets are refused or the output is gone.
+/// If raw sockets are not permitted or stdout is closed.
 pub fn helper(target: IpAddr, every: Duration) -> Result<()> {
     let (domain, protocol) = match target {
         IpAddr::V4(_) => (Domain::IPV4, Protocol::ICMPV4),
@@ -169,7 +168,7 @@ pub fn helper(target: IpAddr, every: Duration) -> Result<()> {
     let mut packet = [0; 2048];
     loop {
         let length = match socket.read(&mut packet) {
-            // A router's "unreachable" surfaces as an error of the socket: no answer, that is all.
+            // An ICMP unreachable message surfaces as a socket error, and only means that there is no reply.
             Err(error) if matches!(error.kind(), ErrorKind::HostUnreachable | ErrorKind::NetworkUnreachable) => {
                 continue;
             }
@@ -177,7 +176,7 @@ pub fn helper(target: IpAddr, every: Duration) -> Result<()> {
         };
         let received = clock::now().as_nanos();
         if let Some((sent, ttl, number)) = packet.get(..length).and_then(|packet| answer(packet, target, id)) {
-            // Unbuffered on purpose: a reader sees it at once.
+            // Unbuffered, so that readers see each line immediately.
             writeln!(std::io::stdout(), "{sent} {received} {ttl} {number}")?;
         }
     }
@@ -188,7 +187,7 @@ fn ask(socket: &Socket, target: IpAddr, id: u16, every: Duration) {
     let mut next = clock::now();
     for sequence in (0..=u16::MAX).cycle() {
         let sent = u64::try_from(clock::now().as_nanos()).unwrap_or(u64::MAX);
-        // What cannot be sent is a question without an answer.
+        // A request that cannot be sent counts as lost.
         let _ = socket.send_to(&question(target, id, sequence, sent), &to);
         next += every;
         sleep(next.saturating_sub(clock::now()));
@@ -214,7 +213,8 @@ fn question(target: IpAddr, id: u16, sequence: u16, sent: u64) -> Vec<u8> {
     packet
 }
 
-/// The time of sending, the TTL and the number, where this is the answer to one of our questions. IPv4 comes with its header.
+/// Parses a reply to one of our requests into its send time, TTL and sequence number. IPv4 packets include the IP
+/// header.
 fn answer(packet: &[u8], target: IpAddr, id: u16) -> Option<(u64, u8, u16)> {
     let (kind, ttl, message) = match target {
         IpAddr::V4(_) => {

@@ -11,13 +11,13 @@ use crate::host::{Host, capture};
 use crate::process::Process;
 use crate::{paths, wait};
 
-/// The rules that operators are given.
+/// The shipped alert rules.
 pub const RULES: &str = include_str!("../../../docs/alerts.yaml");
-/// What they must say of which figures, for `promtool test rules`.
+/// Their test cases, for `promtool test rules`.
 const CASES: &str = include_str!("alerts.yaml");
 const PORT: u16 = 9090;
 
-/// A running one.
+/// A running Prometheus server.
 #[derive(Debug)]
 pub struct Prometheus {
     host: Host,
@@ -25,14 +25,14 @@ pub struct Prometheus {
 }
 
 impl Prometheus {
-    /// Starts it with the rules; what they wait for it waits for a second.
+    /// Starts Prometheus with the alert rules, each with its `for` duration reduced to one second.
     ///
     /// # Errors
-    /// When it is missing, or finds a mistake in the rules.
+    /// If Prometheus is missing or rejects the rules.
     pub fn start(host: &Host, nodes: &[IpAddr]) -> Result<Self> {
         let program = paths::debian("/usr/bin/prometheus", "prometheus")?;
         let (rules, conf, data) = (host.file("alerts.yaml"), host.file("prometheus.yaml"), host.file("prometheus"));
-        // What an earlier scenario left it would take for the last minutes.
+        // Samples from an earlier scenario would count as recent.
         if data.exists() {
             std::fs::remove_dir_all(&data)?;
         }
@@ -58,10 +58,10 @@ impl Prometheus {
         Ok(Self { host: host.clone(), _process: process })
     }
 
-    /// What an expression gives now: the labels and the value of each series.
+    /// Evaluates an expression and returns the labels and value of each series.
     ///
     /// # Errors
-    /// When it does not answer, or the expression is wrong.
+    /// If the request fails or the expression is invalid.
     pub fn query(&self, expression: &str) -> Result<Vec<Value>> {
         let url = format!("http://127.0.0.1:{PORT}/api/v1/query");
         let query = format!("query={expression}");
@@ -71,20 +71,20 @@ impl Prometheus {
         Ok(answer.pointer("/data/result").and_then(Value::as_array).cloned().unwrap_or_default())
     }
 
-    /// The alerts that fire now.
+    /// The firing alerts.
     ///
     /// # Errors
-    /// When it does not answer.
+    /// If the request fails.
     pub fn firing(&self) -> Result<BTreeSet<String>> {
         let series = self.query("ALERTS{alertstate=\"firing\"}")?;
         let name = |one: &Value| one.pointer("/metric/alertname").and_then(Value::as_str).map(str::to_owned);
         Ok(series.iter().filter_map(name).collect())
     }
 
-    /// Waits until this one fires.
+    /// Waits until this alert fires.
     ///
     /// # Errors
-    /// When it does not in time.
+    /// If the wait times out.
     pub fn wait_firing(&self, alert: &str, within: Duration) -> Result<()> {
         wait::until(&format!("{alert} to fire"), within, || {
             let firing = self.firing()?;

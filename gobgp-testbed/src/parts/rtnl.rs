@@ -11,11 +11,11 @@ use crate::{paths, wait};
 /// How long the helper may take to start.
 const START: Duration = Duration::from_secs(10);
 
-/// Keeps it for so long; returns once it has it. It is one for the whole machine, whatever the host. `None`: the kernel gives
-/// no userfaultfd, as in some containers.
+/// Acquires the lock for this duration and returns once it is held. The lock is shared by all network namespaces.
+/// Returns `None` if userfaultfd is unavailable, as in some containers.
 ///
 /// # Errors
-/// Without Python.
+/// If Python is missing.
 pub fn hold(host: &Host, time: Duration) -> Result<Option<Process>> {
     let (python, helper) = (paths::debian("/usr/bin/python3", "python3")?, host.file("rtnl.py"));
     std::fs::write(&helper, include_str!("rtnl.py"))?;

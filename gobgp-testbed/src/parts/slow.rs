@@ -1,6 +1,6 @@
 //! A TCP proxy that delays API responses until a fixed time after the request. TLS passes through unchanged.
 //!
-//! The helper runs inside the node's namespace, where nftables send it the connections to port 6443.
+//! The helper runs inside the node's namespace, and nftables redirects connections for port 6443 to it.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -19,14 +19,14 @@ use crate::outcome::SetupFailed;
 use crate::process::Process;
 use crate::{clock, paths};
 
-/// Where it listens.
+/// The proxy's port.
 const PORT: u16 = 16443;
-/// What it marks its own connections with: those go where they are meant to.
+/// The firewall mark that exempts the proxy's own connections from the redirect.
 const MARK: u32 = 0x51;
-/// So much is read at once.
+/// The read buffer size.
 const PIECE: usize = 64 * 1024;
 
-/// A node's slow way to the API.
+/// A delaying proxy between a node and the API.
 #[derive(Debug)]
 pub struct Slow {
     _process: Process,
@@ -34,10 +34,10 @@ pub struct Slow {
 }
 
 impl Slow {
-    /// Puts it into the way of all connections that begin from now on; it holds nothing back yet.
+    /// Redirects all new connections through the proxy, initially without a delay.
     ///
     /// # Errors
-    /// When the helper cannot be started.
+    /// If the helper cannot be started.
     pub fn start(node: &Host) -> Result<Self> {
         let orders = node.file("slow.order");
         fs::write(&orders, "0")?;
@@ -53,28 +53,28 @@ impl Slow {
         Ok(Self { _process: process, orders })
     }
 
-    /// Each answer comes so long after its request from now on.
+    /// Sets the delay between each request and its response.
     ///
     /// # Errors
-    /// When the file cannot be written.
+    /// If the file cannot be written.
     pub fn by(&self, delay: Duration) -> Result<()> {
-        // Never half written.
+        // Replace the file atomically.
         let new = self.orders.with_extension("new");
         fs::write(&new, delay.as_millis().to_string())?;
         fs::rename(new, &self.orders).context("failed to give the order")
     }
 }
 
-/// The helper's whole life.
+/// The main function of the helper process.
 ///
 /// # Errors
-/// When the port is taken.
+/// If the port is in use.
 pub fn helper(orders: &str) -> Result<()> {
     let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, PORT))?;
     println!("listening");
     for stream in listener.incoming() {
         let (stream, orders) = (stream?, PathBuf::from(orders));
-        // One that breaks is its ends' affair.
+        // A failed connection affects only its client and server.
         thread::spawn(move || drop(forward(stream, &orders)));
     }
     Ok(())
@@ -90,7 +90,7 @@ fn forward(mut asker: TcpStream, orders: &Path) -> Result<()> {
     server.set_nodelay(true)?;
     let due = Arc::new(Mutex::new(None));
     let (answers, back, answer_due) = (server.try_clone()?, asker.try_clone()?, Arc::clone(&due));
-    // Its end is the other's.
+    // This thread ends when the connection closes.
     thread::spawn(move || drop(answer(answers, back, &answer_due)));
     let mut piece = vec![0; PIECE];
     loop {
@@ -99,13 +99,13 @@ fn forward(mut asker: TcpStream, orders: &Path) -> Result<()> {
             return Ok(server.shutdown(Shutdown::Write)?);
         }
         let delay = Duration::from_millis(fs::read_to_string(orders)?.parse()?);
-        // A request may come in several pieces: the first one counts.
+        // A request may arrive in several segments. The delay starts at the first.
         due.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert_with(|| clock::now() + delay);
         server.write_all(piece.get(..length).unwrap_or_default())?;
     }
 }
 
-/// Passes on what the server says, the beginning of each answer when it is due.
+/// Forwards the server's data, delaying the start of each response until it is due.
 fn answer(mut server: TcpStream, mut asker: TcpStream, due: &Mutex<Option<Duration>>) -> Result<()> {
     let mut piece = vec![0; PIECE];
     loop {

@@ -38,7 +38,7 @@ impl Spec {
         Self { command: "start".to_owned(), ..Self::default() }
     }
 
-    /// The same words for `vipcast check`.
+    /// The same arguments for `vipcast check`.
     #[must_use]
     pub fn check(mut self) -> Self {
         "check".clone_into(&mut self.command);
@@ -59,14 +59,14 @@ impl Spec {
         self
     }
 
-    /// Takes a flag or switch away.
+    /// Removes a flag or switch.
     #[must_use]
     pub fn without(mut self, name: &str) -> Self {
         self.flags.remove(name);
         self
     }
 
-    /// One more peer in `--bgppeers`: `address:AS:password:multihop`, IPv6 in brackets.
+    /// Adds a peer to `--bgppeers` as `address:AS:password:multihop`, with IPv6 addresses in brackets.
     #[must_use]
     pub fn peer(self, address: IpAddr, asn: u32, password: &str, multihop: bool) -> Self {
         let address = match address {
@@ -76,14 +76,14 @@ impl Spec {
         self.peer_text(format!("{address}:{asn}:{password}:{multihop}"))
     }
 
-    /// One more peer in `--bgppeers`, in any of its forms.
+    /// Adds a peer to `--bgppeers`, in any syntax.
     #[must_use]
     pub fn peer_text(mut self, text: String) -> Self {
         self.peers.push(text);
         self
     }
 
-    /// Has the lease, 5/3/1, in etcd.
+    /// Uses the etcd election, with lease timers of 5, 3 and 1 s.
     #[must_use]
     pub fn lease_in(self, etcd: &Etcd) -> Self {
         let spec = self.without("leaderElection=false").switch("leaderElection").flag("leaderElectionType", "etcd");
@@ -94,7 +94,7 @@ impl Spec {
         spec.flag("etcdKey", client.key.display())
     }
 
-    /// Elects with the other two nodes, and asks nobody else.
+    /// Uses the member election with the other two nodes.
     #[must_use]
     pub fn among_members(self, number: u8) -> Self {
         let member = |number: u8| format!("n{number}:{}:10000", Net::Management.v4(10 + number));
@@ -103,28 +103,28 @@ impl Spec {
         spec.flag("localPeer", member(number)).flag("remotePeers", others.join(","))
     }
 
-    /// Takes all peers away.
+    /// Removes all peers.
     #[must_use]
     pub fn without_peers(mut self) -> Self {
         self.peers.clear();
         self
     }
 
-    /// A variable of the environment; the testbed's own is not passed on.
+    /// Sets an environment variable. The testbed's own environment is not inherited.
     #[must_use]
     pub fn env(mut self, name: &str, value: impl ToString) -> Self {
         self.environment.insert(name.to_owned(), value.to_string());
         self
     }
 
-    /// Starts it without a capability, `net_raw` say.
+    /// Drops a capability, such as `net_raw`.
     #[must_use]
     pub fn lacks(mut self, capability: &str) -> Self {
         self.lacks.push(format!("-{capability}"));
         self
     }
 
-    /// The words of the command line after the program's name.
+    /// The command-line arguments, without the program name.
     #[must_use]
     pub fn words(&self) -> Vec<String> {
         let mut words = vec![self.command.clone()];
@@ -141,15 +141,15 @@ impl Spec {
     /// Starts it on a host; its log is `<host>-vipcast.log`.
     ///
     /// # Errors
-    /// When the program is missing.
+    /// If the program is missing.
     pub fn start(&self, host: &Host) -> Result<Process> {
         self.start_as("vipcast", host)
     }
 
-    /// Starts it under another name, for a second one on the same host.
+    /// Starts vipcast under another name, to run a second instance on the same host.
     ///
     /// # Errors
-    /// When the program is missing.
+    /// If the program is missing.
     pub fn start_as(&self, name: &str, host: &Host) -> Result<Process> {
         let vipcast = paths::vipcast()?;
         let program = if self.lacks.is_empty() { vipcast.clone() } else { PathBuf::from("setpriv") };
@@ -157,7 +157,7 @@ impl Spec {
             if !self.lacks.is_empty() {
                 command.arg(format!("--bounding-set={}", self.lacks.join(","))).arg(&vipcast);
             }
-            // All nodes have one file system here: each has its own socket unless the scenario says otherwise.
+            // All nodes share a file system, so each gets its own control socket by default.
             let socket = socket(name, host);
             command.args(self.words()).env_clear().env("PATH", PATH);
             if !self.flags.contains_key("controlSocket") {

@@ -1,7 +1,7 @@
 //! TCP traffic through the VIP: a server on every node, with short-lived and long-lived clients.
 //!
-//! The helpers run inside the namespaces. The server tells whoever comes its node's name, and then, as the first byte
-//! it gets says, closes (`o`), falls silent (`s`), goes on talking (`t`) or repeats all it hears (`e`).
+//! The helpers run inside the namespaces. The server sends its node's name to each client. The client's first byte then
+//! selects whether it closes (`o`), idles (`s`), streams (`t`) or echoes (`e`).
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{IpAddr, Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -16,45 +16,45 @@ use crate::host::Host;
 use crate::process::Process;
 use crate::{clock, paths, wait};
 
-/// Where the servers listen.
+/// The servers' port.
 pub const PORT: u16 = 7000;
-/// How long a client waits to be connected, and then for each answer: lost SYNs are sent again after 1 and 3 s.
+/// The connect and read timeout. Lost SYNs are retransmitted after 1 and 3 s.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// How often a talking server says something.
+/// The interval between a streaming server's writes.
 const TALK: Duration = Duration::from_millis(20);
 
-/// Starts the server on a host: at all its addresses, as API servers listen. It tells its callers `name`.
+/// Starts a server that identifies itself as `name`. Like an API server, it listens on all of the host's addresses.
 ///
 /// # Errors
-/// When the helper cannot be started.
+/// If the helper cannot be started.
 pub fn serve(host: &Host, name: &str) -> Result<Process> {
     host.spawn("visited", &paths::myself()?, |command| {
         command.args(["serve", name]);
     })
 }
 
-/// One client that came.
+/// One short-lived connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Visit {
-    /// When it came, since boot.
+    /// When it started, since boot.
     pub came: Duration,
-    /// How long it took to be connected; `None`: it was not.
+    /// The time to connect, or `None` if connecting failed.
     pub connected: Option<Duration>,
-    /// Whom it met, or what went wrong.
+    /// The server's name, or the error.
     pub met: Result<String, String>,
 }
 
-/// Clients that come, one after the other, however long each takes.
+/// Opens connections at a fixed rate, regardless of how long each takes.
 #[derive(Debug)]
 pub struct Visitors {
     process: Process,
 }
 
 impl Visitors {
-    /// Lets a client come to `target` every `every` from now on.
+    /// Starts opening a connection to `target` every `every`.
     ///
     /// # Errors
-    /// When the helper cannot be started.
+    /// If the helper cannot be started.
     pub fn start(host: &Host, target: IpAddr, every: Duration) -> Result<Self> {
         let name = if target.is_ipv4() { "visitors4" } else { "visitors6" };
         let process = host.spawn(name, &paths::myself()?, |command| {
@@ -66,44 +66,44 @@ impl Visitors {
     /// Real-time scheduling, see [`Process::hurry`].
     ///
     /// # Errors
-    /// When it is refused.
+    /// If real-time scheduling is not permitted.
     pub fn hurry(&self) -> Result<()> {
         self.process.hurry()
     }
 
-    /// All visits that are over, those first that ended first.
+    /// All finished connections, in order of completion.
     ///
     /// # Errors
-    /// When the helper has ended.
+    /// If the helper has exited.
     pub fn visits(&self) -> Result<Vec<Visit>> {
         self.process.alive()?;
         Ok(self.process.said().lines().filter_map(visit).collect())
     }
 
-    /// Waits until whoever came in this time has gone, and tells how each fared.
+    /// Waits for all connections that started in this interval to finish, and returns their results.
     ///
     /// # Errors
-    /// When the helper has ended.
+    /// If the helper has exited.
     pub fn between(&self, from: Duration, to: Duration) -> Result<Vec<Visit>> {
         let over = to + 2 * PATIENCE;
         wait::until("later visitors", 3 * PATIENCE, || {
             ensure!(self.visits()?.iter().any(|visit| visit.came > to), "none yet");
             let visits = self.visits()?;
             let all = visits.iter().filter(|visit| (from..=to).contains(&visit.came)).count();
-            // Each says when it came: as many as the helper let in.
+            // The helper logs each start, which gives the number of results to wait for.
             ensure!(all == self.came(from, to) || clock::now() > over, "some are still there");
             Ok(visits.into_iter().filter(|visit| (from..=to).contains(&visit.came)).collect())
         })
     }
 
-    /// How many of those who came in this time were not served, and the longest time in which nobody was.
+    /// The number of failed connections that started in this interval, and the longest outage.
     ///
     /// # Errors
-    /// When the helper has ended.
+    /// If the helper has exited.
     pub fn unserved(&self, from: Duration, to: Duration) -> Result<(usize, Duration)> {
         let (served, failed): (Vec<Visit>, Vec<Visit>) =
             self.between(from, to)?.into_iter().partition(|visit| visit.met.is_ok());
-        // Who came while the address was nobody's may be connected after those who came later.
+        // A connection that started during the outage may succeed after later ones.
         let mut times: Vec<Duration> = served.iter().filter_map(|visit| Some(visit.came + visit.connected?)).collect();
         times.sort_unstable();
         Ok((failed.len(), longest_silence(times.into_iter(), from, to)))
@@ -115,10 +115,10 @@ impl Visitors {
         came.filter(|came| (from..=to).contains(came)).count()
     }
 
-    /// Waits until one meets `name`.
+    /// Waits until a connection reaches the server `name`.
     ///
     /// # Errors
-    /// When none does in time.
+    /// If the wait times out.
     pub fn wait_met(&self, name: &str, from: Duration, within: Duration) -> Result<Duration> {
         wait::until(&format!("a visitor to meet {name}"), within, || {
             let visits = self.visits()?;
@@ -142,35 +142,35 @@ fn visit(line: &str) -> Option<Visit> {
     Some(Visit { came, connected, met })
 }
 
-/// What a guest does with its connection.
+/// The traffic on a long-lived connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Manner {
-    /// It waits and is told nothing.
+    /// The connection is idle.
     Silent,
-    /// The server talks all the time.
+    /// The server sends continuously.
     Talking,
 }
 
-/// What happened to a guest's connection, and when.
+/// A timestamped change of a long-lived connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Stay {
-    /// It is connected, and to whom.
+    /// Connected to this server.
     With(Duration, String),
-    /// It was thrown out, or could not get in: how.
+    /// Disconnected or failed to connect, with the error.
     Lost(Duration, String),
 }
 
-/// A client that keeps its connection, and comes back at once where it loses it.
+/// A client that keeps its connection open and reconnects immediately if it fails.
 #[derive(Debug)]
 pub struct Guest {
     process: Process,
 }
 
 impl Guest {
-    /// Sends a guest to `target`.
+    /// Starts a long-lived client for `target`.
     ///
     /// # Errors
-    /// When the helper cannot be started.
+    /// If the helper cannot be started.
     pub fn start(host: &Host, target: IpAddr, manner: Manner) -> Result<Self> {
         let word = if manner == Manner::Silent { "s" } else { "t" };
         let name = format!("guest-{word}{}", if target.is_ipv4() { 4 } else { 6 });
@@ -183,24 +183,24 @@ impl Guest {
     /// Real-time scheduling, see [`Process::hurry`].
     ///
     /// # Errors
-    /// When it is refused.
+    /// If real-time scheduling is not permitted.
     pub fn hurry(&self) -> Result<()> {
         self.process.hurry()
     }
 
-    /// All that happened to it.
+    /// All connection changes so far.
     ///
     /// # Errors
-    /// When the helper has ended.
+    /// If the helper has exited.
     pub fn stays(&self) -> Result<Vec<Stay>> {
         self.process.alive()?;
         Ok(self.process.said().lines().filter_map(stay).collect())
     }
 
-    /// Waits until it is with `name`, connected at `from` or later; since when.
+    /// Waits for a connection to `name` that was established at or after `from`, and returns that time.
     ///
     /// # Errors
-    /// When it is not in time.
+    /// If the wait times out.
     pub fn wait_with(&self, name: &str, from: Duration, within: Duration) -> Result<Duration> {
         wait::until(&format!("the guest to be with {name}"), within, || {
             let stays = self.stays()?;
@@ -222,10 +222,10 @@ fn stay(line: &str) -> Option<Stay> {
     }
 }
 
-/// The server's whole life.
+/// The main function of the server process.
 ///
 /// # Errors
-/// When the port is taken.
+/// If the port is in use.
 pub fn server(name: &str) -> Result<()> {
     let socket = Socket::new(Domain::IPV6, Type::STREAM, None)?;
     socket.set_only_v6(false)?;
@@ -234,7 +234,7 @@ pub fn server(name: &str) -> Result<()> {
     socket.listen(1024)?;
     for stream in TcpListener::from(socket).incoming() {
         let name = name.to_owned();
-        // A client that went away is its own affair.
+        // Ignore clients that disconnect.
         let stream = stream?;
         thread::spawn(move || drop(attend(stream, &name)));
     }
@@ -259,10 +259,10 @@ fn attend(mut stream: TcpStream, name: &str) -> Result<()> {
     Ok(())
 }
 
-/// The visitors' whole life: one every `every`.
+/// The main function of the process that opens a connection every `every`.
 ///
 /// # Errors
-/// Never; it ends with its process.
+/// Never; it runs until the process is killed.
 pub fn visitors(target: IpAddr, every: Duration) -> Result<()> {
     let mut next = clock::now();
     loop {
@@ -279,10 +279,10 @@ pub fn visitors(target: IpAddr, every: Duration) -> Result<()> {
     }
 }
 
-/// The guest's whole life.
+/// The main function of the long-lived client process.
 ///
 /// # Errors
-/// Never; it ends with its process.
+/// Never; it runs until the process is killed.
 pub fn guest(target: IpAddr, manner: &str) -> Result<()> {
     loop {
         match call(target, manner.as_bytes()).1 {
@@ -306,7 +306,7 @@ pub fn guest(target: IpAddr, manner: &str) -> Result<()> {
     }
 }
 
-/// When it was connected, and the connection with the server's name, or what went wrong.
+/// Returns the connection time, and the connection with the server's name or the error.
 fn call(target: IpAddr, manner: &[u8]) -> (Option<Duration>, Result<(TcpStream, String), String>) {
     let mut stream = match TcpStream::connect_timeout(&SocketAddr::new(target, PORT), PATIENCE) {
         Ok(stream) => stream,
@@ -337,9 +337,9 @@ fn word(error: &std::io::Error) -> String {
     }
 }
 
-/// One whole line at a time, whichever thread says it; a reader sees it at once.
+/// Prints and flushes a whole line, from any thread.
 fn say(line: &str) {
-    // Nobody reads any more: the run is over.
+    // Stdout is closed, so the run has ended.
     let _ = std::io::stdout().lock().write_all(format!("{line}\n").as_bytes());
 }
 

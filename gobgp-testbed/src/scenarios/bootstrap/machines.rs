@@ -17,12 +17,12 @@ use crate::site::Site;
 use crate::{clock, lan, wait};
 
 const PAGE: &str = "docs/getting-started.md";
-/// What pages have in place of the reader's own.
+/// The example address and interface in the documentation.
 const ADDRESS: &str = "192.168.0.75";
 const INTERFACE: &str = "ens192";
-/// Kubernetes reads certificates so often.
+/// The API server reloads its certificate every minute.
 const MINUTE: Duration = Duration::from_secs(70);
-/// The page says five seconds.
+/// The guide promises about five seconds.
 const REBOOT: Duration = Duration::from_millis(5500);
 
 pub(super) fn as_documented(site: &mut Site) -> Result<()> {
@@ -61,7 +61,7 @@ pub(super) fn as_documented(site: &mut Site) -> Result<()> {
     Ok(())
 }
 
-/// A cluster that runs already gets vipcast by the chart, and by kustomize.
+/// Installs vipcast on a running cluster with Helm, then with kustomize.
 pub(super) fn packages(site: &mut Site) -> Result<()> {
     site.router_host(Kind::Bird)?;
     let machines = machines(site, 1)?;
@@ -95,10 +95,10 @@ pub(super) fn packages(site: &mut Site) -> Result<()> {
     service(machine, &probe)
 }
 
-/// What the Service of the page leads to.
+/// The backend of the documented Service.
 const POD: &str = "{apiVersion: v1, kind: Pod, metadata: {name: web, labels: {app: web}}, spec: {hostNetwork: true, \
                    containers: [{name: web, image: registry.k8s.io/pause, imagePullPolicy: Never}]}}";
-/// As much of a pod network as pods in the node's own need: the node is ready.
+/// A minimal CNI configuration, which makes the node ready for host-network pods.
 const NETWORK: &str = r#"mkdir -p /etc/cni/net.d
     echo '{"cniVersion": "0.4.0", "name": "none", "plugins": [{"type": "loopback"}]}' >/etc/cni/net.d/none.conflist
     kubectl wait --for=condition=Ready node --all --timeout=60s"#;
@@ -112,10 +112,10 @@ fn service(machine: &Node, probe: &Probe) -> Result<()> {
     };
     let (commands, service) = (block("sh")?, block("yaml")?);
     let (commands, _) = commands.split_once("# Or with BGP").context("the page has other commands")?;
-    // The control plane has no address of its own any more, and this lab but one.
+    // The control-plane VIP has been removed, and the Service reuses its address.
     let commands = commands.replace(&format!(" --address {}", lan::vip()), "");
     machine.run(NETWORK)?;
-    // What an administrator does who has no other nodes.
+    // Allow workloads on the only node.
     machine.run("kubectl taint node --all node-role.kubernetes.io/control-plane-")?;
     let from = clock::now();
     machine.run(&format!("{commands}\nkubectl apply -f - <<'EOF'\n{service}---\n{POD}\nEOF"))?;
@@ -132,14 +132,14 @@ fn adapted(text: &str) -> String {
     text.replace(ADDRESS, &lan::vip().to_string()).replace(INTERFACE, Net::Data.device())
 }
 
-/// `kubeadm init` with these words; how it says that further nodes of the control plane join.
+/// Runs `kubeadm init` with these arguments, and returns the join command for control-plane nodes.
 pub(super) fn init_with(machine: &Node, words: &str) -> Result<String> {
     let said = machine.run(&format!("kubeadm init {PREFLIGHT} {words}"))?;
     let join = said.split("\n\n").find(|part| part.contains("--certificate-key"));
     join.map(str::to_owned).with_context(|| format!("no join command in the output: {said}"))
 }
 
-/// So many, with the images of Kubernetes and of vipcast.
+/// Starts `count` nodes and imports the Kubernetes and vipcast images.
 pub(super) fn machines(site: &mut Site, count: u8) -> Result<Vec<Node>> {
     let names: String = (1..=3).map(|number| format!("{} n{number}\n", Net::Data.v4(10 + number))).collect();
     let machines =
@@ -149,7 +149,7 @@ pub(super) fn machines(site: &mut Site, count: u8) -> Result<Vec<Node>> {
     Ok(machines)
 }
 
-/// What a section of a page has in this language, with this lab's address and interface.
+/// A section's code blocks in this language, with this lab's address and interface.
 pub(super) fn blocks(page: &str, section: &str, language: &str) -> Result<Vec<String>> {
     Ok(readme::blocks(page, section, language)?.iter().map(|block| adapted(block)).collect())
 }

@@ -17,7 +17,7 @@ use crate::site::Site;
 use crate::wait;
 
 const PAGE: &str = "docs/without-kubernetes.md";
-/// `vipcast check` says by its exit code that it has a warning.
+/// `vipcast check` exits with 2 if it has only warnings.
 const WARNED: &str = r#"vipcast() { command vipcast "$@" || [ $? = 2 ]; }"#;
 
 pub(super) fn as_documented(site: &mut Site) -> Result<()> {
@@ -32,7 +32,7 @@ pub(super) fn as_documented(site: &mut Site) -> Result<()> {
         bail!("the page has other parts")
     };
     let [restart] = &blocks(PAGE, "Restarting members", "sh")?[..] else { bail!("the page has another restart") };
-    // So that the first machine has not the address afterwards either.
+    // Restart in reverse order, so that the first node does not become the leader.
     for machine in machines.iter().rev() {
         machine.run(&format!("cat >>/etc/vipcast.yaml <<'EOF'\n{balancer}EOF\n{restart}"))?;
     }
@@ -44,7 +44,7 @@ pub(super) fn as_documented(site: &mut Site) -> Result<()> {
     Ok(())
 }
 
-/// The page's first part. The last two machines begin: the first one makes the cluster later, and is not to have the address.
+/// Runs the first section. Nodes 3 and 2 start first, so that node 1, which later runs `kubeadm init`, is not the leader.
 fn elect(site: &Site, machines: &[Node], probe: &Probe) -> Result<()> {
     const PART: &str = "Member election";
     let ([file], [copy, start]) = (&blocks(PAGE, PART, "yaml")?[..], &blocks(PAGE, PART, "sh")?[..]) else {
