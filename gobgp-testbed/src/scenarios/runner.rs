@@ -55,6 +55,8 @@ const EXCLUSIVE: &[&str] = &[
     "42-sigterm",
     "46-standby-handover",
     "52-reload-lan",
+    // Several control-plane nodes need all CPUs, and `kubeadm join` does not retry every request that times out.
+    "56-kubeadm",
     "70-lan-stopped",
     "80-services-leaving",
     // Ten thousand addresses keep a CPU busy for a minute.
