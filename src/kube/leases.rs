@@ -23,25 +23,25 @@ use tower::{BoxError, Service};
 
 use super::endpoints::Endpoint;
 
-/// Where the Leases are in Kubernetes.
+/// The API path of Leases.
 const PATH: &str = "/apis/coordination.k8s.io/v1/namespaces/";
 
-/// Keeps Leases, each the JSON document that Kubernetes would have, by `NAMESPACE/NAME`.
+/// Stores Leases as Kubernetes JSON documents, keyed by `NAMESPACE/NAME`.
 pub trait Store: Clone + Send + Sync + 'static {
-    /// Whether it can be asked; an error says why not.
+    /// Checks that the store is available.
     fn ready(&self) -> impl Future<Output = Result<(), BoxError>> + Send;
 
-    /// One of them.
+    /// Reads one Lease.
     fn get(&self, key: String) -> impl Future<Output = Result<Option<Value>, BoxError>> + Send;
 
-    /// All whose keys begin so, and the version from which changes are to be watched.
+    /// Lists the Leases with this key prefix, and returns the version from which to watch.
     fn list(&self, prefix: String) -> impl Future<Output = Result<(String, Vec<Value>), BoxError>> + Send;
 
-    /// Writes one in the place of that with the same version, or of none where it has no version: as it is then. `None`:
-    /// another is there.
+    /// Compare-and-swap: replaces the Lease with the same version, or creates it if it has no version. Returns the
+    /// stored Lease, or `None` on a conflict.
     fn write(&self, key: String, lease: Value) -> impl Future<Output = Result<Option<Value>, BoxError>> + Send;
 
-    /// What changes of those whose keys begin so.
+    /// Watches the Leases with this key prefix.
     fn watch(
         &self,
         prefix: String,
@@ -49,30 +49,30 @@ pub trait Store: Clone + Send + Sync + 'static {
     ) -> impl Future<Output = Result<BoxStream<'static, Result<Change, BoxError>>, BoxError>> + Send;
 }
 
-/// What became of a Lease.
+/// A watch event.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Change {
-    /// It came, or is another one.
+    /// The Lease was created or updated.
     Is(Value),
-    /// It is gone; its version is the deletion's.
+    /// The Lease was deleted. It carries the version of the deletion.
     Gone(Value),
-    /// What changed since that version is not known any more, in the store's words.
+    /// The requested version has expired. Contains the store's error message.
     Forgotten(String),
 }
 
-/// The store as an API server for Leases, with this name. It does not count as another node's API server.
+/// Presents the store as a named API server for Leases. It does not count as another node's API server.
 pub fn endpoint(name: String, store: impl Store) -> Endpoint {
     Endpoint { name, client: Client::new(Leases(store), "default"), another: false }
 }
 
-/// Sets a member of the metadata.
+/// Sets a metadata field.
 pub fn set(lease: &mut Value, name: &str, value: &str) {
     if let Some(metadata) = lease.get_mut("metadata").and_then(Value::as_object_mut) {
         metadata.insert(name.to_owned(), value.into());
     }
 }
 
-/// The text there, or none.
+/// The string at this location, if any.
 pub fn text(value: &Value, pointer: &str) -> String {
     value.pointer(pointer).and_then(Value::as_str).unwrap_or_default().to_owned()
 }
@@ -160,13 +160,13 @@ impl<S: Store> Leases<S> {
     }
 }
 
-/// Which Leases are asked for, and from when on.
+/// The selectors and start version of a list or watch.
 struct Query {
     is_watch: bool,
     from: u64,
-    /// Their name.
+    /// The name selector.
     name: Option<String>,
-    /// A label with its value.
+    /// The label selector, as a key and a value.
     label: Option<(String, String)>,
 }
 
@@ -194,12 +194,12 @@ impl Query {
             && self.label.as_ref().is_none_or(has)
     }
 
-    /// A change as a line of a watch in Kubernetes, if it is asked for.
+    /// Formats a change as a Kubernetes watch event, if it matches the selectors.
     fn line(&self, change: Change) -> Option<String> {
         let (kind, object) = match change {
             Change::Is(lease) => ("MODIFIED", lease),
             Change::Gone(lease) => ("DELETED", lease),
-            // A new list helps.
+            // The client recovers by listing again.
             Change::Forgotten(why) => ("ERROR", status(StatusCode::GONE, "Expired", &why)),
         };
         (kind == "ERROR" || self.selects(&object)).then(|| format!("{}\n", json!({"type": kind, "object": object})))
@@ -215,7 +215,7 @@ fn refusal(code: StatusCode, reason: &str, message: &str) -> Result<Answer, BoxE
     document(code, &status(code, reason, message))
 }
 
-/// As Kubernetes says no.
+/// A Kubernetes error response.
 fn status(code: StatusCode, reason: &str, message: &str) -> Value {
     json!({
         "apiVersion": "v1", "kind": "Status", "status": "Failure", "code": code.as_u16(), "reason": reason,

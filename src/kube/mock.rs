@@ -19,7 +19,7 @@ struct State {
     revision: u64,
     /// By name.
     objects: BTreeMap<String, Value>,
-    /// All that were ever deleted, as they were, with the deletion's revision.
+    /// All deleted objects, with the revision of their deletion.
     deleted: Vec<Value>,
 }
 
@@ -45,7 +45,7 @@ impl Etcd {
         Self { state: Arc::new(watch::channel(state).0), requests: Arc::default() }
     }
 
-    /// The same object, with requests counted anew.
+    /// The same object, with a new request log.
     pub(crate) fn counted_apart(&self) -> Self {
         Self { state: self.state.clone(), requests: Arc::default() }
     }
@@ -59,7 +59,7 @@ impl Etcd {
         self.state.borrow().objects.get(name).cloned()
     }
 
-    /// Waits until one of the objects is as wanted.
+    /// Waits until an object matches.
     pub(crate) async fn until(&self, name: &str, mut wanted: impl FnMut(&Value) -> bool) -> Value {
         let mut states = self.state.subscribe();
         let state = states.wait_for(|state| state.objects.get(name).is_some_and(&mut wanted)).await.unwrap();
@@ -198,7 +198,7 @@ async fn request(stream: &mut BufReader<TcpStream>) -> Option<(String, String, V
     Some((words.next()?.to_owned(), words.next()?.to_owned(), body))
 }
 
-/// Every later state of the object, as chunks of a watch (states that follow too fast on each other are skipped).
+/// Streams later states of the object as watch events. Rapid changes are coalesced.
 async fn watch_stream(etcd: &Etcd, stream: &mut BufReader<TcpStream>, path: &str) {
     let from = path.split("resourceVersion=").nth(1).and_then(|rest| rest.split('&').next()?.parse().ok()).unwrap_or(0);
     let head = "HTTP/1.1 200 OK\r\ncontent-type: application/json\r\ntransfer-encoding: chunked\r\n\r\n";

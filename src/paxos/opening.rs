@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 /// A member's self-description.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Greeting {
-    /// Its process, by a random number.
+    /// A random ID of its process.
     pub process: u64,
     /// Whether it votes.
     pub state: State,
@@ -32,7 +32,7 @@ pub enum State {
 /// greetings received, and `members` is the cluster size.
 #[must_use]
 pub fn founders(own: &Greeting, others: &[Greeting], members: usize) -> Option<Vec<u64>> {
-    // It may have heard of their first value before it heard of them.
+    // This member may receive the founders' first value before their greetings.
     let known = others.iter().find_map(|other| match &other.state {
         State::Open(founders) if founders.contains(&own.process) => Some(founders.clone()),
         _ => None,
@@ -52,13 +52,13 @@ mod tests {
         let (own, open) = (one(1, State::New), |founders: &[u64]| State::Open(founders.to_vec()));
         let cases = [
             (vec![one(2, State::New), one(3, State::New)], Some(vec![2, 3, 1])),
-            // One does not answer: it may have voted for somebody.
+            // A member that does not respond may have voted.
             (vec![one(2, State::New)], None),
             (vec![one(2, State::New), one(3, State::Waiting)], None),
             (vec![one(2, State::New), one(3, open(&[]))], None),
-            // They began without waiting for this one to hear it.
+            // The others bootstrapped before this member received all greetings.
             (vec![one(2, open(&[3, 1, 2]))], Some(vec![3, 1, 2])),
-            // This one has been restarted since they began.
+            // This member has restarted since the bootstrap.
             (vec![one(2, open(&[3, 9, 2])), one(3, open(&[3, 9, 2]))], None),
         ];
         for (others, expected) in cases {
