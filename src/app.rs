@@ -13,8 +13,7 @@ use futures::TryFutureExt as _;
 use tokio::sync::watch;
 
 use crate::announce::backends::{self, Media};
-use crate::announce::speaker;
-use crate::announce::{Announcer, Moves, State};
+use crate::announce::{Announcer, Moves, State, restart, speaker};
 use crate::balance;
 use crate::bgp::{Speaker, SpeakerHandle};
 use crate::claims;
@@ -262,7 +261,8 @@ async fn announce(
     let Media { medium, routes, moves } =
         backends::all(tasks, config, features, &addresses, &handle, links.clone(), facts.clone())?;
     let gives_way = config.arp.as_ref().is_some_and(|arp| !arp.take_address);
-    let (announcer, served) = Announcer::new(addresses, (leftover, gives_way), facts, medium, removals()?);
+    let (announcer, served) = Announcer::new(addresses, (leftover, gives_way), facts.clone(), medium, removals()?);
+    let speaker = restart::enable(tasks, speaker, features.graceful_restart, (&facts, &served, &routes));
     tasks.spawn("announcer", announcer.run());
     tasks.spawn(SPEAKER, speaker.run(routes, own).map_err(std::io::Error::other));
     if let Some(lease) = config.election.clone() {
@@ -334,7 +334,8 @@ async fn build(
     let ends = reload::Ends { speaker, facts: facts_tx, vips: vips_tx, served: served.clone(), current, loaded };
     let live = Reloader::new(remake, reported, hang_ups, (config, id), ends).run();
     let live = tasks.spawn("configuration reloader", live);
-    Ok(Node { facts, served, speaker: handle, live, standing, moves, unlabelled })
+    let restarts = features.graceful_restart.is_some();
+    Ok(Node { facts, served, speaker: handle, live, standing, moves, unlabelled, restarts })
 }
 
 /// Starts the event history and the status endpoints.

@@ -10,6 +10,7 @@ mod lans;
 mod medium;
 mod metal;
 mod mover;
+pub(crate) mod restart;
 mod schedule;
 pub(crate) mod speaker;
 mod table;

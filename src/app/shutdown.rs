@@ -45,6 +45,8 @@ pub(super) struct Node {
     pub(super) moves: Option<watch::Receiver<Moves>>,
     /// Whether all Node labels have been removed, if labelling is enabled.
     pub(super) unlabelled: Option<watch::Receiver<bool>>,
+    /// Whether BGP Graceful Restart is enabled.
+    pub(super) restarts: bool,
 }
 
 impl Node {
@@ -58,11 +60,21 @@ impl Node {
             () = sleep_until(now() + HANDOVER_TIMEOUT) => tracing::warn!(event = "shutdown_handover_timeout", "handover timed out; shutting down without a successor"),
         }
         let deadline = now() + CLOSE_TIMEOUT;
-        self.speaker.stop(SHUTDOWN_MESSAGE, deadline);
+        let restarts = self.restarts && !self.speaker.is_about_to_go();
+        if restarts {
+            tracing::info!(event = "graceful_restart", "leaving routes and addresses in place for the next process");
+            self.speaker.stop_for_restart(SHUTDOWN_MESSAGE, deadline);
+        } else {
+            self.speaker.stop(SHUTDOWN_MESSAGE, deadline);
+        }
         tokio::select! {
             () = tasks.end_of(SPEAKER) => {}
             // The speaker aborts the remaining sessions at its deadline. Failing that, process exit closes them.
             () = sleep_until(deadline + self.speaker.graceful_shutdown() + UNBIND_TIMEOUT) => tracing::warn!(event = "shutdown_sessions_timeout", "timed out closing BGP sessions"),
+        }
+        if restarts {
+            // The routers still send traffic here, so the addresses and Node labels stay.
+            return self.standing.release(now() + RELEASE_TIMEOUT).await;
         }
         self.facts.send_modify(|facts| facts.is_leaving = true);
         self.unbound().await;

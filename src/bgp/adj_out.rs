@@ -242,6 +242,12 @@ impl AdjOut {
         }
     }
 
+    /// Queues an End-of-RIB for each family, behind the pending routes.
+    #[cfg(feature = "daemon")]
+    pub(super) fn queue_end_of_rib(&mut self) {
+        self.to_end.clone_from(&self.profile.families);
+    }
+
     /// Returns the next update: withdrawals first (never delayed, RFC 4271 §9.2.1.1), then advertisements, then
     /// End-of-RIB markers (RFC 4724 §2). A marker covers the routes desired at that moment. If the session comes up
     /// before the addresses are bound, the initial set is empty and the marker precedes the routes.

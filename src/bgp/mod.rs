@@ -57,6 +57,8 @@ pub use error::Error;
 #[cfg(feature = "daemon")]
 pub use peer::{Advertised, Counts, Direction, PeerStatus, Said};
 #[cfg(feature = "daemon")]
+pub(crate) use peer::{GracefulRestart, Loading};
+#[cfg(feature = "daemon")]
 pub use reach::{Reach, reach};
 #[cfg(feature = "daemon")]
 pub use socket::is_on_our_link;

@@ -16,7 +16,7 @@ use super::fsm;
 use super::gtsm;
 use super::listener::Listener;
 use super::next_hops::HostAddresses;
-use super::peer::{PeerStatus, StopOrder};
+use super::peer::{GracefulRestart, PeerStatus, Routes, StopOrder};
 use super::settings::{Hops, LocalEnd, Passwords, PeerKey, PeerSettings, SpeakerConfig};
 use super::socket::Target;
 use super::{RouteSet, fsm::SEND_HOLD_WITHOUT_HOLD};
@@ -125,7 +125,17 @@ impl SpeakerHandle {
     /// still open at `deadline` are dropped, and [`Speaker::run`] returns. A peer's [`PeerSettings::graceful_shutdown`]
     /// period runs first and extends its deadline.
     pub fn stop(&self, text: impl Into<String>, deadline: Instant) {
-        self.stop.send_replace(Some(StopOrder { text: text.into(), deadline }));
+        self.stop.send_replace(Some(StopOrder { text: text.into(), deadline, routes: Routes::Withdraw }));
+    }
+
+    /// Like [`Self::stop`], but peers that negotiated Graceful Restart get neither withdrawals nor a Cease.
+    pub(crate) fn stop_for_restart(&self, text: impl Into<String>, deadline: Instant) {
+        self.stop.send_replace(Some(StopOrder { text: text.into(), deadline, routes: Routes::Retain }));
+    }
+
+    /// Whether the node is drained or about to be: see [`Self::mark_about_to_go`].
+    pub(crate) fn is_about_to_go(&self) -> bool {
+        *self.marked.borrow()
     }
 }
 
@@ -153,6 +163,12 @@ impl Speaker {
             listens_at,
         };
         Ok((Self { supervisor, orders: ordered, stop: stopped }, handle))
+    }
+
+    /// Offers Graceful Restart (RFC 4724) to all peers. Routes with a deadline are then never advertised.
+    pub(crate) fn with_graceful_restart(mut self, settings: GracefulRestart) -> Self {
+        self.supervisor.graceful_restart = Some(settings);
+        self
     }
 
     /// Runs all peers and advertises `routes` until stopped. If the sender of `routes` is dropped, the routes are no

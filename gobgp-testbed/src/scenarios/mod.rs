@@ -26,6 +26,7 @@ mod files;
 mod foretold;
 mod forms;
 mod frozen;
+mod graceful_restart;
 mod handover;
 mod hard;
 mod health;
@@ -501,5 +502,6 @@ fn all() -> impl Iterator<Item = &'static Scenario> {
         .chain(tables::TABLES)
         .chain(coexistence::COEXISTENCE)
         .chain(services::SERVICES)
+        .chain([&graceful_restart::GRACEFUL_RESTART])
         .chain(monitoring::MONITORING)
 }

@@ -40,6 +40,7 @@ const ONE_PER_CPU: &[&str] = &[
     "52-reload-peers",
     "56-ordinary-cluster",
     "70-lan",
+    "80-services-graceful-restart",
     "81-balancer-streams",
     "90-describe",
 ];

@@ -248,6 +248,7 @@ mod tests {
             bfd: Some(Service::start().unwrap()),
             incoming: (connect != Connect::Active).then(|| tokio::sync::mpsc::channel(1).1),
             listener: None,
+            graceful_restart: None,
         };
         let machine = fsm::Config {
             local_as: 65001,

@@ -129,12 +129,15 @@ impl Peer {
         }
     }
 
-    fn note(&self, now: Instant, input: &Input) {
+    fn note(&mut self, now: Instant, input: &Input) {
         if let Input::Received(message) = input {
             self.traffic.received(now, message.kind());
             tracing::debug!(peer = %self.settings.key(), event = "bgp_received", "received {}", message.kind().name());
         }
         match input {
+            Input::Received(Message::Open(open)) => {
+                self.restart.iter_mut().for_each(|restart| restart.receive(open, &self.settings));
+            }
             Input::Received(Message::Update(update)) => self.note_update(&update.outcome),
             Input::Received(Message::Notification(notification)) => {
                 let said = Said { at: now, text: notification.to_string() };

@@ -115,6 +115,12 @@ impl Link {
         }
     }
 
+    /// Whether the peer has acknowledged all updates, or the connection is closing.
+    pub(super) fn is_synchronized(&self) -> bool {
+        let Self::Live(live) = self else { return true };
+        live.closing.is_some() || live.adj_out.as_ref().is_none_or(|adj| adj.is_told() && !adj.awaits_delivery())
+    }
+
     /// Limits a close in progress to `deadline`.
     pub(super) fn close_by(&mut self, deadline: Instant) {
         if let Self::Live(live) = self {

@@ -16,6 +16,7 @@ mod input;
 mod link;
 mod output;
 mod probe;
+mod restart;
 mod status;
 mod stop;
 mod traffic;
@@ -28,9 +29,10 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, watch};
 
+pub(crate) use restart::{GracefulRestart, Loading};
 pub use status::{Advertised, PeerStatus, Said};
 pub(super) use status::{Report, Statuses};
-pub(super) use stop::StopOrder;
+pub(super) use stop::{Routes, StopOrder};
 pub use traffic::{Counts, Direction, Traffic};
 pub(super) use wanted::{End, Wanted};
 
@@ -54,6 +56,7 @@ use admission::arrival;
 use attempt::{Attempt, PasswordProbe};
 use bfd::Bfd;
 use link::Link;
+use restart::Restart;
 use stop::Stopping;
 
 /// The timeout for delivering a NOTIFICATION after an error.
@@ -84,6 +87,8 @@ pub(super) struct Wiring {
     pub(super) incoming: Option<mpsc::Receiver<TcpStream>>,
     /// The TCP-MD5 keys for incoming connections.
     pub(super) listener: Option<ListenerKeys>,
+    /// The Graceful Restart settings, if it is enabled.
+    pub(super) graceful_restart: Option<GracefulRestart>,
 }
 
 #[derive(Debug)]
@@ -108,6 +113,7 @@ pub(super) struct Peer {
     /// Probes the new password while the session uses the old one.
     trial: Option<PasswordProbe>,
     bfd: Option<Bfd>,
+    restart: Option<Restart>,
     /// The desired routes may have changed since the Adj-RIB-Out was last updated.
     routes_new: bool,
     /// Whether the route channel is still open.
@@ -136,6 +142,7 @@ impl Peer {
             finder: settings.host.interface().map(Finder::start).transpose()?,
             settings,
             traffic: wiring.report.traffic(),
+            restart: wiring.graceful_restart.clone().map(Restart::new),
             wiring,
             links: BySide::default(),
             dial_pending: false,
@@ -175,6 +182,7 @@ impl Peer {
             self.look_at_clock(now);
             self.act(now);
             self.end_drain(now);
+            self.end_deferral();
             for side in Side::ALL {
                 self.take_routes(now, side);
                 self.write(side);
@@ -210,6 +218,7 @@ impl Peer {
             Ok(()) = self.wiring.wanted.changed() => return self.take_wanted(clock::now()),
             Ok(()) = self.wiring.passwords.changed() => return self.take_password(clock::now()),
             Ok(()) = self.wiring.addresses.changed() => return self.follow_addresses(),
+            () = Restart::changed(&mut self.restart) => return,
             () = Bfd::changed(&mut self.bfd) => return self.hear_bfd(clock::now()),
             answer = PasswordProbe::answer(&mut self.trial) => return self.tried(clock::now(), answer),
             stream = arrival(&mut self.wiring.incoming), if admits => return self.admit(clock::now(), stream),
@@ -242,7 +251,7 @@ impl Peer {
         while let Some((side, action)) = self.fsm.poll_action() {
             match action {
                 Action::Dial => self.dial(now),
-                Action::Send(message) => self.send(now, side, &message),
+                Action::Send(message) => self.send(now, side, message),
                 Action::Up(negotiated) => self.come_up(side, &negotiated),
                 Action::Resend(family) => {
                     if let Some(adj) = self.links[side].adj_out() {
@@ -277,19 +286,22 @@ impl Peer {
         }
     }
 
-    fn send(&mut self, now: Instant, side: Side, message: &Outgoing) {
+    fn send(&mut self, now: Instant, side: Side, mut message: Outgoing) {
+        if let (Outgoing::Open(open), Some(restart)) = (&mut message, &self.restart) {
+            restart.offer(open);
+        }
         let session = self.fsm.session(side);
         let Link::Live(live) = &mut self.links[side] else { return };
-        if let Outgoing::Notification(notification) = message {
+        if let Outgoing::Notification(notification) = &message {
             let said = Said { at: now, text: notification.to_string() };
             self.wiring.report.update(|status| status.last_sent = Some(said));
             self.traffic.notified(Direction::Sent, notification);
         }
         // A KEEPALIVE behind pending output is redundant, and skipping it keeps the buffer bounded. Before Established
         // it is always sent, because it confirms the peer's OPEN.
-        let says_nothing = *message == Outgoing::Keepalive && live.adj_out.is_some() && !live.connection.is_flushed();
+        let says_nothing = message == Outgoing::Keepalive && live.adj_out.is_some() && !live.connection.is_flushed();
         if !says_nothing {
-            live.connection.queue(message, &session);
+            live.connection.queue(&message, &session);
             self.traffic.sent(message.kind(), 1);
             tracing::debug!(peer = %self.settings.key(), event = "bgp_sent", "sent {}", message.kind().name());
         }
@@ -310,6 +322,7 @@ impl Peer {
             attributes: self.settings.attributes.clone(),
             loopback_next_hop: self.settings.loopback_next_hop,
         }));
+        self.restart.iter_mut().for_each(Restart::established);
         self.routes_new = true;
     }
 

@@ -2,6 +2,7 @@
 
 use super::Peer;
 use super::link::Link;
+use super::restart::Restart;
 use super::status::{Advertised, Report};
 use super::stop::Stopping;
 use crate::bgp::RouteSet;
@@ -23,6 +24,7 @@ impl Peer {
     pub(super) fn take_routes(&mut self, now: Instant, side: Side) {
         self.want(now, side);
         let session = self.fsm.session(side);
+        let defers_end_of_rib = self.restart.as_ref().is_some_and(Restart::defers_end_of_rib);
         let Some(live) = self.links[side].open() else { return };
         let Some(adj) = &mut live.adj_out else { return };
         let (mut messages, mut count, mut more) = (Packer::new(&session), 0_usize, 0_usize);
@@ -33,6 +35,9 @@ impl Peer {
                 adj.told_at(live.connection.queued());
             }
             let Some(next) = adj.poll(now) else { break };
+            if defers_end_of_rib && matches!(next.update, Update::EndOfRib(_)) {
+                continue;
+            }
             count += 1;
             if count <= MAX_LOGGED_ROUTES {
                 log(&self.settings, &next);
@@ -68,10 +73,11 @@ impl Peer {
         let draining = self.stopping.as_ref().is_some_and(Stopping::is_draining);
         let marked = self.settings.graceful_shutdown.is_some() && *self.wiring.marked.borrow_and_update();
         adj.set_about_to_go(draining || marked);
-        if self.routes_open && (draining || self.stopping.is_none()) {
-            adj.want(now, &routes);
-        } else {
-            adj.want(now, &RouteSet::new());
+        let advertises = self.routes_open && self.stopping.as_ref().is_none_or(Stopping::advertises);
+        match &mut self.restart {
+            _ if !advertises => adj.want(now, &RouteSet::new()),
+            Some(restart) => adj.want(now, &restart.without_leased(&routes, &self.settings)),
+            None => adj.want(now, &routes),
         }
         let news = adj.unsendable().iter().filter(|(prefix, _)| !unsendable.contains_key(prefix));
         for (prefix, why) in news.filter(|(_, why)| **why != Unsendable::OtherPeers) {

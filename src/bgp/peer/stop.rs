@@ -4,6 +4,8 @@
 //! stop ─► advertise with GRACEFUL_SHUTDOWN, wait ─► withdraw ─► delivered ─► Cease ─► close
 //!         (RFC 8326; only if configured)
 //! ```
+//!
+//! A Graceful Restart (RFC 4724) delivers pending UPDATEs and closes, without any of these steps.
 
 use std::time::Duration;
 
@@ -28,6 +30,15 @@ pub(in crate::bgp) struct StopOrder {
     pub(in crate::bgp) text: String,
     /// When remaining connections are dropped. A graceful shutdown period extends this deadline.
     pub(in crate::bgp) deadline: Instant,
+    pub(in crate::bgp) routes: Routes,
+}
+
+/// What a shutdown does with the advertised routes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::bgp) enum Routes {
+    Withdraw,
+    /// Leave them with the peers that support Graceful Restart.
+    Retain,
 }
 
 /// A shutdown in progress. Pure.
@@ -46,7 +57,9 @@ enum Stage {
     Draining(Instant),
     /// Routes are being withdrawn. This may use half of the timeout; the rest is reserved for the Cease.
     Withdrawing { cease_by: Instant, deadline: Instant },
-    /// The Cease is sent.
+    /// Pending UPDATEs are being delivered before a Graceful Restart.
+    Restarting { close_by: Instant },
+    /// The Cease is sent, or the connection was closed without one.
     Ceased { deadline: Instant },
 }
 
@@ -55,6 +68,11 @@ impl Stopping {
     fn begin(now: Instant, order: StopOrder, text: Option<&str>, graceful: Option<Duration>) -> Self {
         let cease = Notification::administrative_shutdown(text.unwrap_or(&order.text));
         Self::with(now, cease, order.deadline - now, graceful)
+    }
+
+    /// Turns a shutdown that has just begun into a Graceful Restart.
+    fn for_restart(self, now: Instant) -> Self {
+        Self { stage: Stage::Restarting { close_by: now + self.goodbye / 2 }, ..self }
     }
 
     /// Starts the shutdown of a removed peer, ending with Cease, Peer De-configured.
@@ -85,6 +103,15 @@ impl Stopping {
         matches!(self.stage, Stage::Draining(_))
     }
 
+    /// Whether the desired routes are still advertised.
+    pub(super) const fn advertises(&self) -> bool {
+        self.is_draining() || self.is_restarting()
+    }
+
+    const fn is_restarting(&self) -> bool {
+        matches!(self.stage, Stage::Restarting { .. })
+    }
+
     /// Advances to withdrawal if the graceful shutdown period has elapsed. Returns whether it advanced.
     fn end_drain(&mut self, now: Instant) -> bool {
         let is_over = matches!(self.stage, Stage::Draining(until) if now >= until);
@@ -101,7 +128,7 @@ impl Stopping {
 
     /// Whether there is no more time to wait for the withdrawals.
     fn is_late(&self, now: Instant) -> bool {
-        matches!(self.stage, Stage::Withdrawing { cease_by, .. } if now >= cease_by)
+        matches!(self.stage, Stage::Withdrawing { cease_by: by, .. } | Stage::Restarting { close_by: by } if now >= by)
     }
 
     /// Enters the final stage and returns the Cease to send.
@@ -114,13 +141,14 @@ impl Stopping {
     pub(super) fn deadline(&self, now: Instant) -> Instant {
         match self.stage {
             Stage::Draining(_) => now + self.goodbye,
+            Stage::Restarting { close_by } => close_by,
             Stage::Withdrawing { deadline, .. } | Stage::Ceased { deadline } => deadline,
         }
     }
 
     pub(super) const fn next_deadline(&self) -> Option<Instant> {
         match self.stage {
-            Stage::Draining(until) => Some(until),
+            Stage::Draining(until) | Stage::Restarting { close_by: until } => Some(until),
             Stage::Withdrawing { cease_by, .. } => Some(cease_by),
             Stage::Ceased { .. } => None,
         }
@@ -145,9 +173,12 @@ impl Peer {
             return stopping.hurry(now);
         }
         let graceful = self.settings.graceful_shutdown.filter(|_| order.is_some());
-        let order = order.unwrap_or_else(|| StopOrder { text: String::new(), deadline: now + DEFAULT_STOP_TIMEOUT });
-        self.say_mark(graceful);
-        self.stopping = Some(Stopping::begin(now, order, self.settings.shutdown_text.as_deref(), graceful));
+        let deadline = now + DEFAULT_STOP_TIMEOUT;
+        let order = order.unwrap_or(StopOrder { text: String::new(), deadline, routes: Routes::Withdraw });
+        let restarts = order.routes == Routes::Retain && self.may_retain_routes();
+        self.say_mark(graceful.filter(|_| !restarts));
+        let stopping = Stopping::begin(now, order, self.settings.shutdown_text.as_deref(), graceful);
+        self.stopping = Some(if restarts { stopping.for_restart(now) } else { stopping });
     }
 
     /// Stops only this peer, for removal or restart.
@@ -198,14 +229,21 @@ impl Peer {
     }
 
     /// Sends the Cease once the withdrawals are delivered or time out, or immediately if no session is established.
+    /// A Graceful Restart closes the connection instead, because a NOTIFICATION makes the peer remove the routes.
     pub(super) fn obey(&mut self, now: Instant) {
         let Some(stopping) = self.stopping.as_mut().filter(|stopping| stopping.is_pending()) else { return };
-        let withdrawn = self.links.iter().all(Link::is_clear) && !self.routes_new;
-        if withdrawn || stopping.is_late(now) || self.fsm.state().name() != StateName::Established {
+        let restarts = stopping.is_restarting();
+        let is_settled = if restarts { Link::is_synchronized } else { Link::is_clear };
+        let delivered = self.links.iter().all(is_settled) && !self.routes_new;
+        if delivered || stopping.is_late(now) || self.fsm.state().name() != StateName::Established {
             let cease = stopping.cease(now);
             let deadline = stopping.deadline(now);
             for side in Side::ALL {
                 self.links[side].close_by(deadline);
+            }
+            if restarts {
+                // Without a connection, the stop that follows sends nothing.
+                self.fsm.tell(now, &Input::Down("closed for a graceful restart".to_owned()));
             }
             self.fsm.tell(now, &Input::Stop(cease));
         }
@@ -223,7 +261,7 @@ mod tests {
     }
 
     fn begin(own_text: Option<&str>, graceful: Option<u64>) -> Stopping {
-        let order = StopOrder { text: "leaving".to_owned(), deadline: at(1000) };
+        let order = StopOrder { text: "leaving".to_owned(), deadline: at(1000), routes: Routes::Withdraw };
         Stopping::begin(T0, order, own_text, graceful.map(Duration::from_millis))
     }
 

@@ -18,7 +18,7 @@ use crate::bgp::changes::{Changes, Effect, effect};
 use crate::bgp::error::Error;
 use crate::bgp::listener::Listener;
 use crate::bgp::next_hops::HostAddresses;
-use crate::bgp::peer::{End, Peer, PeerStatus, Report, Statuses, StopOrder, Wanted, Wiring};
+use crate::bgp::peer::{End, GracefulRestart, Peer, PeerStatus, Report, Statuses, StopOrder, Wanted, Wiring};
 use crate::bgp::settings::{Passwords, PeerKey, PeerSettings, SpeakerConfig};
 use crate::bgp::watchdog::Watchdog;
 use crate::clock::now;
@@ -33,6 +33,7 @@ pub(super) struct Supervisor {
     listener: Listener,
     pub(super) statuses: Arc<Statuses>,
     pub(super) passwords: Arc<watch::Sender<Passwords>>,
+    pub(super) graceful_restart: Option<GracefulRestart>,
     stop: watch::Receiver<Option<StopOrder>>,
     marked: watch::Receiver<bool>,
     routes: watch::Receiver<RouteSet>,
@@ -71,6 +72,7 @@ impl Supervisor {
             listener,
             statuses: Arc::new(watch::Sender::new(statuses)),
             passwords: Arc::default(),
+            graceful_restart: None,
             stop,
             marked,
             // Placeholders until `begin` supplies the real channels.
@@ -140,6 +142,7 @@ impl Supervisor {
             bfd: self.bfd.clone(),
             incoming: incoming.or_else(|| settings.is_awaited().then(|| self.listener.open(settings))),
             listener: settings.is_awaited().then(|| self.listener.keys()),
+            graceful_restart: self.graceful_restart.clone(),
         };
         let peer =
             Peer::new(settings.machine(config, rand::random()), settings.target(config), settings.clone(), wiring);

@@ -21,6 +21,7 @@ mod failures;
 mod incoming;
 mod leaving;
 mod passwords;
+mod restart;
 mod sessions;
 mod ttl;
 
@@ -142,6 +143,10 @@ impl Running {
 
     fn start_with(config: SpeakerConfig, wanted: RouteSet) -> Self {
         let (speaker, handle) = Speaker::new(config).unwrap();
+        Self::run(speaker, handle, wanted)
+    }
+
+    fn run(speaker: Speaker, handle: SpeakerHandle, wanted: RouteSet) -> Self {
         let (routes, receiver) = watch::channel(wanted);
         let (addresses, host) = watch::channel(loopback(&["127.0.0.1/8", "::1/128"]));
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();

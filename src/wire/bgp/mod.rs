@@ -8,6 +8,8 @@
 mod attribute;
 mod capability;
 mod community;
+#[cfg(feature = "daemon")]
+mod graceful_restart;
 mod header;
 mod inbox;
 mod multiprotocol;
@@ -23,6 +25,8 @@ use std::net::Ipv4Addr;
 use ipnetwork::IpNetwork;
 
 pub use community::{Communities, Community, CommunityError};
+#[cfg(feature = "daemon")]
+pub(crate) use graceful_restart::RestartState;
 pub use header::{HEADER_LEN, MAX_LEN, MessageType, frame_len, message_type};
 pub use inbox::Inbox;
 pub use next_hop::NextHop;

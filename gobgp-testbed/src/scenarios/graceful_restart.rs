@@ -1,0 +1,165 @@
+//! BGP Graceful Restart (RFC 4724) of the only node that serves a Service.
+
+use std::net::IpAddr;
+use std::rc::Rc;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use serde_json::json;
+
+use super::control::Control;
+use super::expect::Undo;
+use super::{Run, SOON, Scenario, services};
+use crate::cluster::Cluster;
+use crate::events::event;
+use crate::lab::{Net, VIP, VIP6, node_address};
+use crate::parts::apiserver;
+use crate::parts::probe::Probe;
+use crate::parts::readme::repository_file;
+use crate::parts::router::{Conf, Kind, Router};
+use crate::parts::service::{ADDRESSES, Service};
+use crate::parts::vipcast::Spec;
+use crate::process::Process;
+use crate::{clock, wait};
+
+pub(super) const GRACEFUL_RESTART: Scenario = Scenario {
+    name: "80-services-graceful-restart",
+    shows: "--bgpGracefulRestart: BIRD and FRR lose no packet while vipcast is stopped or killed, and remove routes \
+         after End-of-RIB, a drain or the restart time",
+    run: Run::Cluster(graceful_restart),
+};
+
+/// The routers' AS in docs/routers.md.
+const ROUTERS_AS: u32 = 65001;
+/// The address of a Service that is deleted while vipcast is down.
+const DELETED: &str = "10.88.0.41";
+/// How long vipcast stays down, or without the API. Routers remove unprotected routes well within this time.
+const PAUSE: Duration = Duration::from_secs(1);
+
+struct Stage<'a> {
+    cluster: &'a mut Cluster,
+    routers: [Rc<Router>; 2],
+    spec: Spec,
+}
+
+fn graceful_restart(cluster: &mut Cluster) -> Result<()> {
+    let api = cluster.api(1)?;
+    let families = json!({"ipFamilyPolicy": "RequireDualStack", "ipFamilies": ["IPv4", "IPv6"]});
+    let web = Service::create(&api, "web", &[(ADDRESSES, &format!("{VIP},{VIP6}"))], &families)?;
+    web.set_endpoints("four", &[("n1", true, true)])?;
+    web.set_endpoints6("six", &[("n1", true, true)])?;
+    let old = Service::at(&api, "old", DELETED)?;
+    old.set_endpoints("a", &[("n1", true, true)])?;
+    let mut stage = Stage::new(cluster)?;
+    let (served, deleted) = ([IpAddr::V4(VIP), IpAddr::V6(VIP6)], [DELETED.parse()?]);
+    let mut vipcast = stage.start(120)?;
+    stage.wait_routes(&[&served[..], &deleted].concat(), true)?;
+
+    // One client forwards through each router.
+    let (site, every) = (&stage.cluster.site, Duration::from_millis(5));
+    let behind_frr = site.lab.host("client2", &[(Net::Client, 11)])?;
+    behind_frr.ip(&format!("route add default via {}", Net::Client.v4(Kind::Frr.number())))?;
+    behind_frr.ip(&format!("route add default via {}", Net::Client.v6(Kind::Frr.number())))?;
+    let pairs = [&site.lab.client, &behind_frr].into_iter().flat_map(|client| served.map(|vip| (client, vip)));
+    let probes = pairs.map(|(client, vip)| Probe::start(client, vip, every)).collect::<Result<Vec<_>>>()?;
+    for probe in &probes {
+        wait::until("a reply", SOON, || probe.answers()?.first().copied().context("there is none"))?;
+    }
+    let from = clock::now();
+
+    vipcast.kill();
+    stage.hold_routes("after SIGKILL", &served)?;
+    vipcast = stage.start(120)?;
+    vipcast.leave(SOON)?;
+    old.delete()?;
+    stage.hold_routes("after SIGTERM", &[&served[..], &deleted].concat())?;
+    vipcast = stage.start_without_api(&[&served[..], &deleted].concat())?;
+    stage.wait_routes(&deleted, false)?;
+    for probe in &probes {
+        let lost = probe.lost(from)?;
+        ensure!(lost == 0, "{lost} pings were lost");
+    }
+    drop(probes);
+
+    Control::of(stage.cluster.site.node(1)?).drain()?;
+    stage.wait_routes(&served, false)?;
+    vipcast.leave(SOON)?;
+    served.iter().try_for_each(|vip| stage.cluster.site.node(1)?.expect_address("lo", *vip, false))?;
+
+    // A node that does not return loses its routes after the restart time.
+    vipcast = stage.start(1)?;
+    stage.wait_routes(&served, true)?;
+    vipcast.leave(SOON)?;
+    stage.wait_routes(&served, false)?;
+    web.delete()
+}
+
+impl<'a> Stage<'a> {
+    /// Starts both routers with their documented configurations, which use dynamic neighbours.
+    fn new(cluster: &'a mut Cluster) -> Result<Self> {
+        let page = repository_file("docs/routers.md")?;
+        let mut spec = services::spec(cluster, 1, &[])?.switch("bgpAttachIPToInterface");
+        let mut start = |kind: Kind, title: &str| {
+            let section = page.split("\n## ").find(|section| section.starts_with(title));
+            let text = section.and_then(|section| section.split("```").nth(1)).context("no configuration")?;
+            spec = spec.clone().peer(kind.address(), ROUTERS_AS, "", false);
+            cluster.site.router(kind, Conf { text: Some(text.to_owned()), ..Conf::new(kind) })
+        };
+        let routers = [start(Kind::Bird, "BIRD 2")?, start(Kind::Frr, "FRR")?];
+        Ok(Self { cluster, routers, spec })
+    }
+
+    /// Starts vipcast and waits until both routers have its End-of-RIB.
+    fn start(&mut self, restart_time: u16) -> Result<Rc<Process>> {
+        let vipcast = self.spawn(restart_time)?;
+        self.wait_sent(&vipcast, "end_of_rib")?;
+        Ok(vipcast)
+    }
+
+    /// Checks that the stale routes outlast the new sessions for as long as vipcast cannot list the Services.
+    fn start_without_api(&mut self, stale: &[IpAddr]) -> Result<Rc<Process>> {
+        let reject = format!("tcp dport {} reject with tcp reset", apiserver::PORT);
+        let chain = format!("chain output {{ type filter hook output priority 0; {reject}; }}");
+        let _outage = Undo::table(self.cluster.site.node(1)?, &chain)?;
+        let vipcast = self.spawn(120)?;
+        for router in &self.routers {
+            vipcast.wait_log(&event("session_state").field("peer", peer(router)).field("to", "Established"), SOON)?;
+        }
+        self.hold_routes("without the API", stale)?;
+        vipcast.never_logged(&event("end_of_rib"))?;
+        Ok(vipcast)
+    }
+
+    fn spawn(&mut self, restart_time: u16) -> Result<Rc<Process>> {
+        let spec = self.spec.clone().flag("bgpGracefulRestart", restart_time).flag("log", -4);
+        self.cluster.site.vipcast(1, &spec)
+    }
+
+    fn wait_sent(&self, vipcast: &Process, name: &'static str) -> Result<()> {
+        self.routers
+            .iter()
+            .try_for_each(|router| vipcast.wait_log(&event(name).field("peer", peer(router)), SOON).map(drop))
+    }
+
+    /// Checks both routers' kernel routes.
+    fn check_routes(&self, vips: &[IpAddr], expected: bool) -> Result<()> {
+        for (router, vip) in self.routers.iter().flat_map(|router| vips.iter().map(move |vip| (router, vip))) {
+            let routes = router.host().ip(&format!("-{} route show {vip}", if vip.is_ipv4() { 4 } else { 6 }))?;
+            ensure!(routes.is_empty() != expected, "{} has {routes:?} for {vip}", router.kind());
+        }
+        Ok(())
+    }
+
+    fn wait_routes(&self, vips: &[IpAddr], expected: bool) -> Result<()> {
+        let what = format!("{} routes to {vips:?} via {}", if expected { "the" } else { "no" }, node_address(1));
+        wait::until(&what, SOON, || self.check_routes(vips, expected))
+    }
+
+    fn hold_routes(&self, when: &str, vips: &[IpAddr]) -> Result<()> {
+        wait::holds(&format!("the routes {when}"), PAUSE, || self.check_routes(vips, true))
+    }
+}
+
+fn peer(router: &Router) -> String {
+    format!("{}:179", router.kind().address())
+}
