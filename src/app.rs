@@ -34,6 +34,7 @@ use crate::net::{Addresses, Identity, Links, removals, router_id};
 use crate::node_state::NodeState;
 use crate::provider::{self, Reported};
 use crate::reload::{self, Loaded, Reloader, passwords, startup};
+use crate::return_path;
 use crate::services;
 use crate::shutdown::{SignalStream, Signals};
 use crate::status::kube_events::EventRecorder;
@@ -109,7 +110,7 @@ async fn daemon(config: Config, remake: Remake) -> Result<(), Error> {
     let vips = watch::Sender::new(config.vip_addresses());
     let (nodes, node_watch) = NodeWatch::new(config.node_name.clone());
     tasks.spawn("Node watch", node_watch);
-    let node = tokio::select! {
+    let mut node = tokio::select! {
         begun = async {
             let (config, reported) = learn(config, &remake, vips.subscribe(), &nodes, &mut tasks).await;
             let features = remake.fix_features(&reported.borrow().learned, &config);
@@ -137,7 +138,11 @@ async fn daemon(config: Config, remake: Remake) -> Result<(), Error> {
     };
     systemd::stopping();
     tokio::spawn(signals.exit_at_next());
+    let return_path = node.return_path.take();
     node.drain(&mut tasks).await;
+    if let Some(return_path) = return_path {
+        return_path.remove().await;
+    }
     tasks.end().await;
     tracing::info!(event = "shutdown_complete", "shutdown complete");
     ended
@@ -307,6 +312,7 @@ async fn build(
     };
     let services =
         services::controller::start(tasks, &config, kubernetes.as_ref(), nodes, &facts, &node_state, &interface);
+    let return_path = features.symmetric_return_path.then(|| return_path::start(tasks, &node_state, &interface));
     let conditions = health::monitor::watch(tasks, &config, services.asked.clone(), &node_state, &interface);
     tasks.spawn("draining", drain::carry_out(switch.drains(), handle.clone(), drained.clone()));
     let (register, member) =
@@ -335,7 +341,7 @@ async fn build(
     let live = Reloader::new(remake, reported, hang_ups, (config, id), ends).run();
     let live = tasks.spawn("configuration reloader", live);
     let restarts = features.graceful_restart.is_some();
-    Ok(Node { facts, served, speaker: handle, live, standing, moves, unlabelled, restarts })
+    Ok(Node { facts, served, speaker: handle, live, standing, moves, unlabelled, restarts, return_path })
 }
 
 /// Starts the event history and the status endpoints.

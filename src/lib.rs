@@ -67,6 +67,8 @@ pub mod publish;
 #[cfg(feature = "daemon")]
 pub mod reload;
 #[cfg(feature = "daemon")]
+mod return_path;
+#[cfg(feature = "daemon")]
 pub mod shutdown;
 #[cfg(feature = "daemon")]
 mod sockopt;

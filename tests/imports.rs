@@ -15,7 +15,7 @@ const TABLE: &[(&str, &str)] = &[
     ("announce", "bgp config net provider vip"),
     (
         "app",
-        "announce balance bgp claims config control drain election health http kube listen net node_state preflight provider reload services shutdown sockopt status vip",
+        "announce balance bgp claims config control drain election health http kube listen net node_state preflight provider reload return_path services shutdown sockopt status vip",
     ),
     ("backoff", ""),
     ("balance", "announce config health kube listen names net node_state"),
@@ -43,6 +43,7 @@ const TABLE: &[(&str, &str)] = &[
     ("provider", "config dhcp kube"),
     ("publish", ""),
     ("reload", "announce bgp claims config net provider shutdown telemetry vip"),
+    ("return_path", "bgp net node_state vip"),
     ("services", "announce bgp config dhcp election kube net node_state vip"),
     ("shutdown", "telemetry"),
     ("sockopt", ""),

@@ -47,6 +47,8 @@ pub(super) struct Node {
     pub(super) unlabelled: Option<watch::Receiver<bool>>,
     /// Whether BGP Graceful Restart is enabled.
     pub(super) restarts: bool,
+    /// Removed last, once nothing attracts traffic.
+    pub(super) return_path: Option<crate::return_path::Handle>,
 }
 
 impl Node {

@@ -5,6 +5,7 @@
 
 mod batch;
 mod expr;
+mod return_path;
 mod rules;
 
 use std::collections::BTreeSet;

@@ -19,6 +19,7 @@ mod ndp_responder;
 mod netlink;
 mod owner;
 mod removals;
+pub(crate) mod return_path;
 mod routes;
 
 pub use crate::wire::arp::Mac;

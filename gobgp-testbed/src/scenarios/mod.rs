@@ -55,6 +55,7 @@ mod readme;
 mod reload;
 mod resolver;
 mod restarts;
+mod return_path;
 mod rotation;
 mod runner;
 mod runtime;
@@ -502,6 +503,6 @@ fn all() -> impl Iterator<Item = &'static Scenario> {
         .chain(tables::TABLES)
         .chain(coexistence::COEXISTENCE)
         .chain(services::SERVICES)
-        .chain([&graceful_restart::GRACEFUL_RESTART])
+        .chain([&graceful_restart::GRACEFUL_RESTART, &return_path::RETURN_PATH])
         .chain(monitoring::MONITORING)
 }

@@ -17,6 +17,7 @@ const ELEMENTS_PER_MESSAGE: usize = 1000;
 pub(super) enum ChainType {
     Filter,
     Nat,
+    Route,
 }
 
 /// The key of a set.
@@ -61,6 +62,7 @@ impl Batch {
         let kind = match kind {
             ChainType::Filter => "filter",
             ChainType::Nat => "nat",
+            ChainType::Route => "route",
         };
         let attributes = vec![
             ChainAttribute::Table(self.table.clone()),

@@ -13,9 +13,9 @@ use rtnetlink::packet_core::DefaultNla;
 const NFTA_NAT_TYPE: u16 = 1;
 const NFTA_NAT_FAMILY: u16 = 2;
 const NFTA_NAT_REG_PROTO_MIN: u16 = 5;
-const NFTA_CT_DREG: u16 = 1;
-const NFTA_CT_KEY: u16 = 2;
-const NFTA_CT_DIRECTION: u16 = 3;
+pub(super) const NFTA_CT_DREG: u16 = 1;
+pub(super) const NFTA_CT_KEY: u16 = 2;
+pub(super) const NFTA_CT_DIRECTION: u16 = 3;
 pub(super) const IP_CT_DIR_ORIGINAL: u8 = 0;
 const IP_CT_DIR_REPLY: u8 = 1;
 
@@ -27,7 +27,7 @@ const TCP_CHECKSUM_OFFSET: u32 = 16;
 const PORT_LENGTH: u32 = 2;
 
 /// Every statement starts at this register. Longer values continue in the following registers.
-const REGISTER: Register = Register::Reg32_00;
+pub(super) const REGISTER: Register = Register::Reg32_00;
 const REGISTER_LENGTH: u32 = 4;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -169,6 +169,6 @@ fn immediate(register: Register, data: DataAttribute) -> Expressions {
     Expressions::Immediate(vec![Immediate::DestinationRegister(register), Immediate::Data(data)])
 }
 
-fn be32(kind: u16, value: u32) -> DefaultNla {
+pub(super) fn be32(kind: u16, value: u32) -> DefaultNla {
     DefaultNla::new(kind, value.to_be_bytes().to_vec())
 }

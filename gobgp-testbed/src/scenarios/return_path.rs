@@ -1,0 +1,215 @@
+//! `--symmetricReturnPath` on a node whose VIPs are on a second network with strict `rp_filter`.
+//!
+//! ```text
+//! remote ── wan0 ── gateway ── lan1 ── n1 ── data0 ── the default router
+//!                                      └──── pod0 ─── pod
+//! ```
+
+use std::io::{Read, Write};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream};
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use serde_json::json;
+
+use super::expect::Undo;
+use super::{Run, SOON, Scenario};
+use crate::cluster::Cluster;
+use crate::events::event;
+use crate::host::Host;
+use crate::lab::Net;
+use crate::parts::api::NODES;
+use crate::parts::router::Kind;
+use crate::parts::service::{ADDRESSES, Service};
+use crate::parts::vipcast::Spec;
+use crate::parts::{kubeproxy, visitor};
+use crate::process::Process;
+use crate::wait;
+
+pub(super) const RETURN_PATH: Scenario = Scenario {
+    name: "80-services-return-path",
+    shows: "--symmetricReturnPath: routed clients on a second network reach host listeners and kube-proxy's backends \
+         under strict rp_filter; no state remains after an exit or a crash",
+    run: Run::Cluster(return_path),
+};
+
+const LAN: &str = "lan1";
+/// The networks' numbers: see [`addresses`].
+const SECOND: u8 = 81;
+const REMOTE: u8 = 82;
+const PODS: u8 = 83;
+const OTHER_PODS: u8 = 84;
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// `10.NET.0.HOST` and `fd00:NET::HOST`.
+fn addresses(net: u8, host: u8) -> [IpAddr; 2] {
+    [Ipv4Addr::new(10, net, 0, host).into(), Ipv6Addr::new(0xfd00, net.into(), 0, 0, 0, 0, 0, host.into()).into()]
+}
+
+/// A pair of VIPs and the server that must answer there.
+type Row = ([IpAddr; 2], &'static str);
+
+fn return_path(cluster: &mut Cluster) -> Result<()> {
+    let node = cluster.site.node(1)?.clone();
+    node.sysctl(&["net.ipv6.conf.all.forwarding=1"])?;
+    let result = Stage::new(cluster).and_then(|stage| run(cluster, &stage));
+    node.sysctl(&["net.ipv4.ip_forward=0", "net.ipv6.conf.all.forwarding=0"])?;
+    result
+}
+
+fn run(cluster: &Cluster, stage: &Stage) -> Result<()> {
+    let Stage { node, gateway, remote, .. } = stage;
+    let (host, services) = ([(addresses(SECOND, 40), "host")], create_services(cluster)?);
+    let [(vips @ [four, six], _)] = host;
+    let control_plane = cluster.lan_spec(1, LAN)?.flag("address", format!("{four},{six}"));
+    let untouched = kernel_state(node)?;
+
+    let vipcast = control_plane.start(node)?;
+    wait_answers(gateway, &host)?;
+    for vip in vips {
+        ensure!(visit(remote, vip).is_err(), "{vip} is reachable without the option");
+    }
+    ensure!(kernel_state(node)? == untouched, "the kernel state changed without the option");
+    vipcast.leave(SOON)?;
+
+    // The control plane and the Services have a process each, as with a static pod and a DaemonSet.
+    let control_plane = control_plane.switch("symmetricReturnPath");
+    let (vipcast, for_services) =
+        (control_plane.start(node)?, for_services(&control_plane).start_as("services", node)?);
+    for (address, family) in addresses(SECOND, 1).into_iter().zip(["IPv4", "IPv6"]) {
+        vipcast.wait_log(&event("return_path_no_gateway").field("interface", LAN).field("family", family), SOON)?;
+        node.ip(&format!("route add default via {address} dev {LAN} metric 2000"))?;
+    }
+    wait_answers(remote, &host)?;
+    wait_answers(remote, &services)?;
+    wait_answers(gateway, &host)?;
+
+    vipcast.leave(SOON)?;
+    wait_answers(remote, &services)?;
+    for_services.never_logged(&event("return_path_failed"))?;
+    for_services.kill();
+    ensure!(kernel_state(node)? != untouched, "the killed process left no rules to clean up");
+    let vipcast = control_plane.start(node)?;
+    wait_answers(remote, &host)?;
+    vipcast.leave(SOON)?;
+    vipcast.never_logged(&event("return_path_failed"))?;
+    let left = kernel_state(node)?;
+    ensure!(left == untouched, "the kernel state was\n{untouched}\nand is\n{left}");
+    Ok(())
+}
+
+fn for_services(control_plane: &Spec) -> Spec {
+    let spec = control_plane.clone().without("address").without("controlplane").switch("services");
+    spec.flag("prometheusHTTPServer", "127.0.0.1:2113")
+}
+
+/// One Service for each way in which kube-proxy's DNAT can lead.
+fn create_services(cluster: &Cluster) -> Result<Vec<Row>> {
+    let api = cluster.api(1)?;
+    let behind_default = [Net::Client.v4(2).into(), Net::Client.v6(2).into()];
+    let rows = [
+        ("pod", "Local", addresses(PODS, 2)),
+        ("pod", "Cluster", addresses(PODS, 2)),
+        ("host", "Local", addresses(SECOND, 2)),
+        ("hairpin", "Cluster", addresses(OTHER_PODS, 1)),
+        ("default", "Cluster", behind_default),
+    ];
+    let create = |((server, policy, backends), number): ((&'static str, &str, [IpAddr; 2]), u8)| {
+        let vips @ [four, six] = addresses(SECOND, number);
+        let spec = json!({
+            "ipFamilyPolicy": "RequireDualStack", "ipFamilies": ["IPv4", "IPv6"], "externalTrafficPolicy": policy,
+            "ports": [{"name": "http", "protocol": "TCP", "port": visitor::PORT}],
+        });
+        let service =
+            Service::create(&api, &format!("{server}-{number}"), &[(ADDRESSES, &format!("{four},{six}"))], &spec)?;
+        for (slice, backend) in ["four", "six"].into_iter().zip(backends) {
+            service.set_backends(slice, visitor::PORT, |_| backend.to_string(), &[("n1", true, true)])?;
+        }
+        Ok((vips, server))
+    };
+    rows.into_iter().zip(41..).map(create).collect()
+}
+
+/// The hosts, and what runs on them besides vipcast.
+struct Stage {
+    _processes: Vec<Process>,
+    _links: [Undo; 2],
+    node: Host,
+    gateway: Host,
+    remote: Host,
+    _pod: Host,
+}
+
+impl Stage {
+    fn new(cluster: &mut Cluster) -> Result<Self> {
+        let default_router = cluster.site.router_host(Kind::Bird)?;
+        let (lab, node) = (&cluster.site.lab, cluster.site.node(1)?.clone());
+        let (gateway, remote, pod) =
+            (lab.forwarding_host("gateway", &[])?, lab.host("remote", &[])?, lab.host("pod", &[])?);
+        for (router, host, device, net) in
+            [(&gateway, &node, LAN, SECOND), (&gateway, &remote, "wan0", REMOTE), (&node, &pod, "pod0", PODS)]
+        {
+            lab.cable(router, host, device)?;
+            for (end, number) in [(router, 1), (host, 2)] {
+                let [four, six] = addresses(net, number);
+                end.ip(&format!("address add {four}/24 dev {device}"))?;
+                end.ip(&format!("address add {six}/64 dev {device} nodad"))?;
+                end.sysctl(&[&format!("net.ipv4.conf.{device}.rp_filter=1")])?;
+            }
+        }
+        let remove = |device| Undo::ip(&node, &format!("link set {device} up"), &format!("link del {device}"));
+        let links = [remove(LAN)?, remove("pod0")?];
+        for (host, net) in [(&remote, REMOTE), (&pod, PODS)] {
+            addresses(net, 1).iter().try_for_each(|via| host.ip(&format!("route add default via {via}")).map(drop))?;
+        }
+        // The gateway also stands for another node whose pods are routed over the second network.
+        for (backend, via) in addresses(OTHER_PODS, 1).into_iter().zip(addresses(SECOND, 1)) {
+            gateway.ip(&format!("address add {backend} dev lo"))?;
+            node.ip(&format!("route add {backend} via {via}"))?;
+        }
+        let servers = [(&node, "host"), (&pod, "pod"), (&gateway, "hairpin"), (&default_router, "default")];
+        let mut processes =
+            servers.into_iter().map(|(host, name)| visitor::serve(host, name)).collect::<Result<Vec<_>>>()?;
+        let address = Net::Management.v4(11);
+        let status = json!({"addresses": [{"type": "InternalIP", "address": address}]});
+        let object = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1"}, "status": status});
+        cluster.api(1)?.create(NODES, &object)?;
+        processes.push(kubeproxy::start(&node, address, &cluster.admin_kubeconfig(1)?)?);
+        Ok(Self { _processes: processes, _links: links, node, gateway, remote, _pod: pod })
+    }
+}
+
+/// The name of the server that answers at `vip`.
+fn visit(client: &Host, vip: IpAddr) -> Result<String> {
+    client.inside(|| {
+        let mut stream = TcpStream::connect_timeout(&SocketAddr::new(vip, visitor::PORT), CONNECT_TIMEOUT)?;
+        stream.set_read_timeout(Some(SOON))?;
+        stream.write_all(b"o")?;
+        let mut name = String::new();
+        stream.read_to_string(&mut name)?;
+        Ok(name.trim().to_owned())
+    })
+}
+
+fn wait_answers(client: &Host, rows: &[Row]) -> Result<()> {
+    for (vip, server) in rows.iter().flat_map(|(vips, server)| vips.map(|vip| (vip, *server))) {
+        wait::until(&format!("{} to reach {server} at {vip}", client.name()), SOON, || {
+            let name = visit(client, vip)?;
+            ensure!(name == server, "{name} answered");
+            Ok(())
+        })?;
+    }
+    Ok(())
+}
+
+/// Everything that the option may change.
+fn kernel_state(node: &Host) -> Result<String> {
+    let tables = node.exec("nft", &["list", "tables"])?;
+    let mut state: Vec<String> = tables.lines().filter(|line| line.contains("vipcast")).map(str::to_owned).collect();
+    for version in ["-4", "-6"] {
+        state.push(node.ip(&format!("{version} rule show"))?);
+        state.push(node.ip(&format!("{version} route show table all proto 118 default"))?);
+    }
+    state.push(node.exec("sysctl", &["-n", &format!("net.ipv4.conf.{LAN}.src_valid_mark")])?);
+    Ok(state.concat())
+}

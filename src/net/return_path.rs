@@ -1,0 +1,196 @@
+//! The kernel state that sends replies out of the interface on which the request arrived.
+//!
+//! ```text
+//! request ─► DNAT ─► nftables marks it and its connection ─► rp_filter finds the interface's table ─► pod or socket
+//! reply ───► nftables copies the connection's mark ────────► a policy rule selects that table ──────► gateway
+//! ```
+//!
+//! The nftables table disappears with the process. Rules and routes do not, but have no effect without it.
+
+mod defaults;
+mod routes;
+mod rules;
+mod slot;
+mod valid_mark;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::IpAddr;
+
+use rtnetlink::packet_route::{AddressFamily, RouteNetlinkMessage};
+use rtnetlink::sys::protocols::NETLINK_ROUTE;
+
+pub(crate) use defaults::{DefaultRoute, default_routes};
+use slot::Claim;
+pub(super) use slot::{MARK_MASK, Slot};
+
+use super::Firewall;
+use super::netlink::Socket;
+
+/// The protocol number of vipcast's rules and routes, which also marks its addresses.
+const PROTOCOL: u8 = 0x76;
+
+/// An IP version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum IpVersion {
+    V4,
+    V6,
+}
+
+impl IpVersion {
+    pub(crate) const ALL: [Self; 2] = [Self::V4, Self::V6];
+
+    pub(crate) const fn of(address: IpAddr) -> Self {
+        if address.is_ipv4() { Self::V4 } else { Self::V6 }
+    }
+
+    const fn family(self) -> AddressFamily {
+        match self {
+            Self::V4 => AddressFamily::Inet,
+            Self::V6 => AddressFamily::Inet6,
+        }
+    }
+}
+
+impl std::fmt::Display for IpVersion {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(if *self == Self::V4 { "IPv4" } else { "IPv6" })
+    }
+}
+
+/// An interface whose replies need policy routing.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Network {
+    pub(crate) index: u32,
+    pub(crate) name: String,
+    /// The next hop for each IP version that has one. A point-to-point link needs no address.
+    pub(crate) gateways: BTreeMap<IpVersion, Option<IpAddr>>,
+}
+
+/// A failed step. The text follows "failed to ".
+#[derive(Debug, thiserror::Error)]
+#[error("{what}: {source}{}", self.hint())]
+pub(crate) struct Error {
+    what: String,
+    /// The kernel features that the step depends on.
+    requires: &'static str,
+    source: io::Error,
+}
+
+impl Error {
+    fn hint(&self) -> String {
+        match self.source.raw_os_error() {
+            Some(libc::EPERM) => "; grant CAP_NET_ADMIN".to_owned(),
+            Some(libc::EOPNOTSUPP | libc::EAFNOSUPPORT | libc::EPROTONOSUPPORT | libc::ENOENT) => {
+                format!("; the kernel needs {}", self.requires)
+            }
+            _ => String::new(),
+        }
+    }
+
+    fn routing(what: impl Into<String>) -> impl FnOnce(io::Error) -> Self {
+        let requires = "CONFIG_IP_MULTIPLE_TABLES and CONFIG_IPV6_MULTIPLE_TABLES";
+        move |source| Self { what: what.into(), requires, source }
+    }
+
+    fn nftables(source: io::Error) -> Self {
+        let requires = "version 5.12 or later, with the modules nf_tables, nft_ct and nft_fib_inet";
+        Self { what: "install the nftables rules".to_owned(), requires, source }
+    }
+}
+
+/// This process's part of the kernel state. All methods block.
+#[derive(Debug, Default)]
+pub(crate) struct ReturnPath {
+    /// By interface index.
+    claims: BTreeMap<u32, Claim>,
+    marking: Option<Marking>,
+}
+
+/// The nftables table and what it was built from.
+#[derive(Debug)]
+struct Marking {
+    firewall: Firewall,
+    networks: Vec<(Slot, Network)>,
+    vips: BTreeSet<IpAddr>,
+}
+
+impl ReturnPath {
+    /// Makes the kernel state match `networks`, and removes what exited processes have left. An error on one network
+    /// does not affect the others.
+    pub(crate) fn apply(&mut self, networks: &[Network], vips: &BTreeSet<IpAddr>) -> Vec<Error> {
+        let mut errors = Vec::new();
+        self.claims.retain(|index, _| networks.iter().any(|network| network.index == *index));
+        let mut slots = Vec::new();
+        for network in networks {
+            match self.claims.remove(&network.index).map_or_else(Claim::first_free, Ok) {
+                Ok(claim) => {
+                    slots.push((claim.slot(), network.clone()));
+                    self.claims.insert(network.index, claim);
+                }
+                Err(error) => errors.push(Error::routing(format!("reserve a packet mark for {}", network.name))(error)),
+            }
+        }
+        let routed = route(&slots, &mut errors);
+        errors.extend(routed.err());
+        errors.extend(self.mark(slots, vips).map_err(Error::nftables).err());
+        errors
+    }
+
+    fn mark(&mut self, networks: Vec<(Slot, Network)>, vips: &BTreeSet<IpAddr>) -> io::Result<()> {
+        match &mut self.marking {
+            _ if networks.is_empty() => self.marking = None,
+            Some(known) if known.networks == networks && known.vips == *vips => {}
+            Some(known) => {
+                known.firewall.mark_return_path(&networks, vips)?;
+                (known.networks, known.vips) = (networks, vips.clone());
+            }
+            None => {
+                let mut firewall = Firewall::new()?;
+                firewall.mark_return_path(&networks, vips)?;
+                self.marking = Some(Marking { firewall, networks, vips: vips.clone() });
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Synchronizes routes, rules and `src_valid_mark`. A failed change goes to `errors`; a failed listing ends the attempt.
+fn route(networks: &[(Slot, Network)], errors: &mut Vec<Error>) -> Result<(), Error> {
+    let socket = Socket::open(NETLINK_ROUTE).map_err(Error::routing("open a netlink socket"))?;
+    let mut kernel = Kernel { socket, errors, own: networks.iter().map(|(slot, _)| *slot).collect() };
+    routes::synchronize(&mut kernel, networks)?;
+    rules::synchronize(&mut kernel, networks)?;
+    valid_mark::synchronize(&mut kernel, networks)
+}
+
+/// One synchronization attempt.
+struct Kernel<'a> {
+    socket: Socket,
+    errors: &'a mut Vec<Error>,
+    own: BTreeSet<Slot>,
+}
+
+impl Kernel<'_> {
+    /// Sends a change and returns whether it succeeded.
+    fn change(&mut self, what: String, message: RouteNetlinkMessage, flags: u16) -> bool {
+        let result = self.socket.request(message, flags, |_| ());
+        result.map_err(|error| self.errors.push(Error::routing(what)(error))).is_ok()
+    }
+
+    /// Sends a removal, which also succeeds if the object is already gone.
+    fn remove(&mut self, what: String, message: RouteNetlinkMessage) {
+        let is_gone =
+            |error: &io::Error| matches!(error.raw_os_error(), Some(libc::ENOENT | libc::ESRCH | libc::ENODEV));
+        let error = self.socket.request(message, 0, |_| ()).err().filter(|error| !is_gone(error));
+        self.errors.extend(error.map(Error::routing(what)));
+    }
+
+    /// Removes an object of `slot`, unless another running process has claimed that slot.
+    fn remove_unless_foreign(&mut self, slot: Slot, what: String, message: RouteNetlinkMessage) {
+        let orphan = Claim::new(slot);
+        if self.own.contains(&slot) || orphan.is_ok() {
+            self.remove(what, message);
+        }
+    }
+}

@@ -1,0 +1,62 @@
+//! Turns `src_valid_mark` on, without which `rp_filter` ignores the packet mark, and off again when nobody needs it.
+//!
+//! A `nop` rule records that vipcast changed the setting, so that another process can restore it after a crash.
+
+use std::fs;
+
+use rtnetlink::packet_core::{DefaultNla, Emitable as _, NLA_F_NESTED, NLM_F_CREATE, NLM_F_EXCL};
+use rtnetlink::packet_route::RouteNetlinkMessage::{self, DelRule, NewRule, SetLink};
+use rtnetlink::packet_route::link::LinkAttribute;
+use rtnetlink::packet_route::rule::RuleAction;
+
+use super::IpVersion::V4;
+use super::rules::{self, Key};
+use super::slot::FIRST;
+use super::{Error, Kernel, Network, Slot};
+use crate::net::interface::link_lookup;
+
+const RECORD_PRIORITY: u32 = FIRST - 1;
+
+// From linux/socket.h, linux/if_link.h and linux/ip.h.
+const AF_INET: u16 = 2;
+const IFLA_INET_CONF: u16 = 1;
+const IPV4_DEVCONF_SRC_VMARK: u16 = 24;
+
+pub(super) fn synchronize(kernel: &mut Kernel<'_>, networks: &[(Slot, Network)]) -> Result<(), Error> {
+    let (records, in_use): (Vec<Key>, Vec<Key>) =
+        rules::list(kernel, V4)?.into_iter().partition(|key| key.priority == RECORD_PRIORITY);
+    for record in records.iter().filter(|record| in_use.iter().all(|key| key.interface != record.interface)) {
+        let Some(name) = &record.interface else { continue };
+        kernel.remove(format!("restore src_valid_mark on {name}"), set(name, false));
+        kernel.remove(format!("remove the IPv4 rule {RECORD_PRIORITY}"), DelRule(record.selector(V4)));
+    }
+    for name in
+        networks.iter().filter(|(_, network)| network.gateways.contains_key(&V4)).map(|(_, network)| &network.name)
+    {
+        let path = format!("/proc/sys/net/ipv4/conf/{name}/src_valid_mark");
+        if fs::read_to_string(&path).map_err(Error::routing(format!("read {path}")))?.trim() != "0" {
+            continue;
+        }
+        let record = Key { priority: RECORD_PRIORITY, interface: Some(name.clone()) };
+        let rule = NewRule(record.rule(V4, RuleAction::Nop, Vec::new()));
+        if records.contains(&record)
+            || kernel.change("add an IPv4 policy rule".to_owned(), rule, NLM_F_CREATE | NLM_F_EXCL)
+        {
+            kernel.change(format!("set src_valid_mark on {name}"), set(name, true), 0);
+        }
+    }
+    Ok(())
+}
+
+/// Uses netlink, because /proc/sys is read-only in an unprivileged container.
+fn set(interface: &str, is_on: bool) -> RouteNetlinkMessage {
+    let nest = |kind: u16, inner: DefaultNla| {
+        let mut bytes = vec![0; inner.buffer_len()];
+        inner.emit(&mut bytes);
+        DefaultNla::new(kind | NLA_F_NESTED, bytes)
+    };
+    let setting = DefaultNla::new(IPV4_DEVCONF_SRC_VMARK, u32::from(is_on).to_ne_bytes().to_vec());
+    let mut link = link_lookup(interface);
+    link.attributes.push(LinkAttribute::Other(nest(libc::IFLA_AF_SPEC, nest(AF_INET, nest(IFLA_INET_CONF, setting)))));
+    SetLink(link)
+}
