@@ -296,9 +296,8 @@ async fn build(
     let (facts, facts_rx) = watch::channel(first_facts(&config));
     let Outlet { id, interface, speaker: handle, links, served, moves, is_clean } =
         announce(tasks, &config, features, &vips, facts_rx).await?;
-    let (current, current_rx) = watch::channel(config.clone());
-    tasks.spawn("password file watcher", passwords::follow(current_rx, handle.clone()));
-
+    let current = watch::Sender::new(config.clone());
+    tasks.spawn("password file watcher", passwords::follow(current.subscribe(), handle.clone()));
     let switch = Switch::new(config.control_socket.as_deref());
     let drained = watch::Sender::new(switch.drains().borrow().is_carried_out);
     let kubernetes = Kubernetes::connect(tasks, &config, vips_tx.subscribe());
@@ -310,23 +309,26 @@ async fn build(
         vips: vips_tx.subscribe(),
         drained: drained.subscribe(),
     };
-    let services =
-        services::controller::start(tasks, &config, kubernetes.as_ref(), nodes, &facts, &node_state, &interface);
+    let (settings, api) = ((&config, features), kubernetes.as_ref());
+    let services = services::controller::start(tasks, settings, api, nodes, &facts, &node_state, &interface);
     let return_path = features.symmetric_return_path.then(|| return_path::start(tasks, &node_state, &interface));
     let conditions = health::monitor::watch(tasks, &config, services.asked.clone(), &node_state, &interface);
     tasks.spawn("draining", drain::carry_out(switch.drains(), handle.clone(), drained.clone()));
     let (register, member) =
-        store::open(tasks, &config, kubernetes.as_ref(), &node_state.vips, is_clean).map_err(Error::Register)?;
-    cordon::watch(tasks, &config, kubernetes.as_ref(), nodes, switch.drains());
-    let unlabelled = node_labels::watch(tasks, &config, kubernetes.as_ref(), &node_state, services.asked.clone());
-    let standing = Standing::begin(tasks, &config, &facts, register, services.leases, &conditions, &node_state);
+        store::open(tasks, &config, api, &node_state.vips, is_clean).map_err(Error::Register)?;
+    cordon::watch(tasks, &config, api, nodes, switch.drains());
+    let unlabelled = node_labels::watch(tasks, &config, api, &node_state, services.asked.clone());
+    let store = register.map(|store| services.with_owners(&config, store));
+    let standing = Standing::begin(tasks, &config, &facts, store, services.leases, &conditions, &node_state);
+    let placement = services.placement.map(|it| it.start(tasks, conditions.for_services.clone(), &standing));
     let loaded = watch::Sender::new(Loaded::first(now()));
     let sources = Sources {
         elections: standing.elections.clone(),
         neighbours: services.neighbours.unwrap_or_else(|| standing.neighbours.clone()),
         member,
-        balancers: balance::setup::start(tasks, &config, kubernetes.as_ref(), &node_state),
+        balancers: balance::setup::start(tasks, &config, api, &node_state),
         services: services.asked,
+        placements: services.placements,
         condition: conditions.shown,
         for_services: conditions.for_services,
         health: conditions.health,
@@ -341,7 +343,7 @@ async fn build(
     let live = Reloader::new(remake, reported, hang_ups, (config, id), ends).run();
     let live = tasks.spawn("configuration reloader", live);
     let restarts = features.graceful_restart.is_some();
-    Ok(Node { facts, served, speaker: handle, live, standing, moves, unlabelled, restarts, return_path })
+    Ok(Node { facts, served, speaker: handle, live, standing, placement, moves, unlabelled, restarts, return_path })
 }
 
 /// Starts the event history and the status endpoints.

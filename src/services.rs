@@ -2,23 +2,31 @@
 //!
 //! ```text
 //! Service ─► read ─► Wanted ─┐
-//! EndpointSlice ─► Readiness ┴─► Services::asked(&Host) ─► claims, leases, a Verdict for each
+//! EndpointSlice ─► Readiness ┴─► Services::asked(&Host) ─► claims, leases, a Verdict for each ─► placement
 //! ```
 
 mod admission;
 #[cfg(feature = "daemon")]
 pub(crate) mod controller;
+mod demand;
 #[cfg(feature = "daemon")]
 mod events;
 #[cfg(feature = "daemon")]
 mod firewall;
 #[cfg(feature = "daemon")]
 mod follow;
+#[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon places Services"))]
+mod hints;
 pub mod ipam;
+mod limits;
 #[cfg(feature = "daemon")]
 mod metrics;
 #[cfg(feature = "daemon")]
 mod objects;
+#[cfg(feature = "daemon")]
+mod owners;
+#[cfg(feature = "daemon")]
+pub(crate) mod placement;
 mod readiness;
 mod reconcile;
 mod request;

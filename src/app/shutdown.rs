@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use futures::future::OptionFuture;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
@@ -10,6 +11,7 @@ use crate::announce::{Moves, State};
 use crate::bgp::SpeakerHandle;
 use crate::clock::{now, sleep_until};
 use crate::election::groups::Standing;
+use crate::services::placement;
 use crate::tasks::Tasks;
 use crate::vip::{Facts, Leftovers, Vip};
 
@@ -41,6 +43,7 @@ pub(super) struct Node {
     /// Stops configuration reloads.
     pub(super) live: AbortHandle,
     pub(super) standing: Standing,
+    pub(super) placement: Option<placement::Handle>,
     /// The state of the Elastic IPs, if they replace BGP.
     pub(super) moves: Option<watch::Receiver<Moves>>,
     /// Whether all Node labels have been removed, if labelling is enabled.
@@ -57,8 +60,9 @@ impl Node {
     /// close, and losing one withdraws its routes immediately.
     pub(super) async fn drain(mut self, tasks: &mut Tasks) {
         self.live.abort();
+        let placed = OptionFuture::from(self.placement.as_mut().map(placement::Handle::hand_over));
         tokio::select! {
-            () = self.standing.hand_over() => {}
+            () = self.standing.hand_over(placed) => {}
             () = sleep_until(now() + HANDOVER_TIMEOUT) => tracing::warn!(event = "shutdown_handover_timeout", "handover timed out; shutting down without a successor"),
         }
         let deadline = now() + CLOSE_TIMEOUT;
@@ -78,9 +82,14 @@ impl Node {
             // The routers still send traffic here, so the addresses and Node labels stay.
             return self.standing.release(now() + RELEASE_TIMEOUT).await;
         }
+        if OptionFuture::from(self.placement.as_mut().map(placement::Handle::stop)).await == Some(true) {
+            self.standing.keep_services();
+            self.placement = None;
+        }
         self.facts.send_modify(|facts| facts.is_leaving = true);
         self.unbound().await;
-        self.standing.release(now() + RELEASE_TIMEOUT).await;
+        let placed = OptionFuture::from(self.placement.as_mut().map(placement::Handle::release));
+        tokio::join!(self.standing.release(now() + RELEASE_TIMEOUT), placed);
         // The next leader does not depend on this step: it reassigns the address from any device.
         if let Some(moves) = &mut self.moves {
             tokio::select! {

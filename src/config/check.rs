@@ -130,7 +130,11 @@ impl Features {
     /// Reads the features from options that [`check`] has accepted as `config`.
     #[cfg_attr(not(any(feature = "daemon", test)), expect(dead_code, reason = "only the daemon has features"))]
     pub(crate) fn read(raw: &RawConfig, config: &Config) -> Self {
-        features::features(&mut Reader::new(raw, &Facts::default()), config).unwrap_or_default()
+        let facts = Facts::default();
+        let mut reader = Reader::new(raw, &facts);
+        // Without an election, invalid lease settings are no error.
+        let services_lease = lease::named(&mut reader, &super::options::SERVICES_LEASE);
+        Self { services_lease, ..features::features(&mut reader, config).unwrap_or_default() }
     }
 }
 
@@ -206,8 +210,7 @@ fn assemble(r: &mut Reader<'_>, command: Command) -> Option<Config> {
     };
     timings::timings(r, &config);
     fences::fences(r, &config);
-    features::features(r, &config)?;
-    Some(config)
+    features::features(r, &config).map(|_| config)
 }
 
 /// The configured name or else the host name, in lower case as in kube-vip. In the member election, the member ID takes

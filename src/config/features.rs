@@ -20,6 +20,8 @@ pub(crate) struct Features {
     pub(crate) shares_control_plane_vip: bool,
     /// The health endpoint of kube-proxy, unless the check is off.
     pub(crate) kube_proxy_health: Option<SocketAddr>,
+    /// The settings of the Services lease, which also name the member Leases if there is no election.
+    pub(crate) services_lease: Option<super::LeaseConfig>,
 }
 
 impl Features {
@@ -53,6 +55,7 @@ impl Default for Features {
             honors_exclude_label: false,
             shares_control_plane_vip: false,
             kube_proxy_health: Some(([127, 0, 0, 1], 10256).into()),
+            services_lease: None,
         }
     }
 }

@@ -75,6 +75,13 @@ impl Config {
         self.vips.iter().map(|vip| vip.address()).collect()
     }
 
+    /// Whether Service addresses are placed on nodes one by one. With other lease stores they follow their leases.
+    #[cfg(feature = "daemon")]
+    pub(crate) fn places_services(&self) -> bool {
+        let is_elected = self.services.as_ref().is_some_and(|services| services.election != super::Election::None);
+        is_elected && self.register == Register::Kubernetes
+    }
+
     /// The control-plane lease, if it is stored in Kubernetes.
     #[must_use]
     pub fn lease_in_kubernetes(&self) -> Option<&LeaseConfig> {

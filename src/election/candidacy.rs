@@ -2,8 +2,6 @@
 //!
 //! It uses its own store sessions, so it never blocks the election or waits for it.
 
-mod names;
-
 use std::io;
 use std::sync::Arc;
 
@@ -21,7 +19,7 @@ use crate::election::lease::moment;
 use crate::election::record::{INSTANCE, MicroTime, Version};
 use crate::election::store::kubernetes::KubernetesStore;
 use crate::election::store::{LeaseStore, SharedStore};
-use crate::election::{Candidate, Neighbour, Others};
+use crate::election::{Candidate, Census, Neighbour, Others, names};
 use crate::kube::{CallError, Endpoints, Refusal, Scope, Seen, Select};
 use crate::publish;
 use crate::vip::{Condition, ObjectName};
@@ -34,6 +32,9 @@ pub struct Candidacy {
     instance: String,
     store: SharedStore,
     page: Option<String>,
+    census: watch::Sender<Census>,
+    /// Whether to watch the other candidates.
+    observes: watch::Receiver<bool>,
 }
 
 impl Candidacy {
@@ -46,7 +47,14 @@ impl Candidacy {
 
     /// Like [`Self::new`], for any lease store.
     pub(crate) fn in_store(config: LeaseConfig, identity: &str, instance: String, store: SharedStore) -> Self {
-        Self { config, instance, node: identity.to_lowercase(), store, page: None }
+        let (census, observes) = (watch::Sender::default(), watch::channel(true).1);
+        Self { config, instance, node: identity.to_lowercase(), store, page: None, census, observes }
+    }
+
+    /// Publishes whether an older vipcast is a candidate, and watches the others only while the receiver holds `true`.
+    pub(crate) fn with_census(self, ends: Option<(watch::Sender<Census>, watch::Receiver<bool>)>) -> Self {
+        let Some((census, observes)) = ends else { return self };
+        Self { census, observes, ..self }
     }
 
     /// Publishes the URL of this node's status page.
@@ -60,12 +68,27 @@ impl Candidacy {
     /// # Errors
     /// If a timer cannot be created.
     pub async fn run(self, own: watch::Receiver<Condition>, heard: Heard) -> io::Result<()> {
-        let watch = self.store.session("candidates' watch");
         let write = Writer { store: self.store.session("candidate"), stored: None, failed: None };
-        tokio::try_join!(self.observe(watch, heard), self.publish_health(write, own)).map(drop)
+        tokio::try_join!(self.observe_on_demand(heard), self.publish_health(write, own)).map(drop)
     }
 
-    async fn observe(&self, store: Box<dyn LeaseStore>, heard: Heard) -> io::Result<()> {
+    async fn observe_on_demand(&self, heard: Heard) -> io::Result<()> {
+        let mut observes = self.observes.clone();
+        loop {
+            let _ = observes.wait_for(|observes| *observes).await.map(drop);
+            let paused = async { observes.wait_for(|observes| !*observes).await.is_ok() };
+            tokio::select! {
+                result = self.observe(&heard) => return result,
+                true = paused => {}
+            }
+            publish::set(&heard.others, Others::default());
+            publish::set(&heard.all, Vec::new());
+            publish::set(&self.census, Census::Unknown);
+        }
+    }
+
+    async fn observe(&self, heard: &Heard) -> io::Result<()> {
+        let store = self.store.session("candidates' watch");
         let select = Select::Labels(format!("{LEASE}={}", names::label_value(&self.config.name)));
         let scope = Scope { namespace: self.config.namespace.clone(), select };
         let mut notes = store.watch(scope, self.config.renew_deadline, watch::channel(GONE_AFTER).1);
@@ -77,6 +100,7 @@ impl Candidacy {
                 () = due.until(table.next_deadline(clock::now())) => {}
             }
             heard.publish(&table);
+            publish::set(&self.census, table.census(moment()));
         }
     }
 

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::election::record::{MicroTime, Version};
+use crate::election::releases::{Census, is_placing};
 use crate::election::{Candidate, Neighbour, Others};
 use crate::time::Instant;
 use crate::vip::{Condition, Fitness};
@@ -169,14 +170,27 @@ impl Table {
     }
 
     /// The healthy candidates, ordered by most routers, then by longest time healthy. Candidates known only from a list
-    /// may have failed long ago and come last.
+    /// may have failed long ago and come last. An older release would take all Services, so it follows even those.
     #[must_use]
     pub fn others(&self, now: Instant) -> Others {
         let living = self.entries.values().filter(|entry| entry.fit_since.is_some() && !entry.is_gone(now));
         let mut fit: Vec<&Entry> = living.collect();
-        fit.sort_by_key(|entry| (!entry.alive, Reverse(entry.note.heard_by), entry.fit_since));
+        let is_older = |entry: &Entry| !is_placing(&entry.note.candidate.instance);
+        fit.sort_by_key(|entry| (is_older(entry), !entry.alive, Reverse(entry.note.heard_by), entry.fit_since));
         let fit = fit.into_iter().map(|entry| entry.note.candidate.clone()).collect();
         Others { fit, are_unknown: now >= self.unknown_at() }
+    }
+
+    /// Whether any unexpired candidate is an older vipcast.
+    #[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon places Services"))]
+    pub(crate) fn census(&self, at: super::elector::Moment) -> Census {
+        let is_recent = |time: MicroTime| time.seconds().abs_diff(at.wall.seconds()) <= GONE_AFTER.as_secs();
+        let of = |entry: &Entry| match entry.alive || entry.note.renewed.is_some_and(is_recent) {
+            _ if entry.is_gone(at.now) || is_placing(&entry.note.candidate.instance) => Census::Current,
+            true => Census::Older,
+            false => Census::PerhapsOlder,
+        };
+        if self.complete { self.entries.values().map(of).fold(Census::Current, Census::max) } else { Census::Unknown }
     }
 
     /// All unexpired candidates, with the health that they report.

@@ -10,7 +10,7 @@ mod state;
 
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::future::OptionFuture;
 use tokio::sync::watch;
 
 use crate::announce::speaker;
@@ -18,7 +18,7 @@ use crate::claims;
 use crate::config::{Config, Election, LeaseConfig, ServicesConfig};
 use crate::election::fence::{Fence, standby_prepend};
 use crate::election::store::SharedStore;
-use crate::election::{Neighbour, Releaser, without_election};
+use crate::election::{Census, Neighbour, Releaser, without_election};
 use crate::health::monitor::Conditions;
 use crate::node_state::{NodeState, page_of};
 use crate::tasks::{Error, Tasks};
@@ -34,7 +34,18 @@ pub(crate) struct Standing {
     pub(crate) elections: watch::Receiver<Elections>,
     /// The other nodes.
     pub(crate) neighbours: watch::Receiver<Vec<Neighbour>>,
-    groups: Vec<Releaser>,
+    pub(crate) services: ServicesStanding,
+    control_plane: Option<Releaser>,
+}
+
+/// What Service placement shares with the elections for Services.
+pub(crate) struct ServicesStanding {
+    /// This process.
+    pub(crate) instance: String,
+    pub(crate) census: watch::Receiver<Census>,
+    /// Whether to watch the other candidates. In a large cluster only the holder does.
+    pub(crate) observes: watch::Sender<bool>,
+    releaser: Option<Releaser>,
 }
 
 impl Standing {
@@ -50,6 +61,7 @@ impl Standing {
     ) -> Self {
         let of_services = config.services.as_ref().and_then(|services| services.lease.clone());
         let for_all = config.services.as_ref().and_then(ServicesConfig::for_all);
+        let for_all = for_all.or(of_services.as_ref().filter(|_| config.places_services()));
         let main = config.election.as_ref().or(for_all).map(LeaseConfig::lease);
         let is_each = config.services.as_ref().is_some_and(|services| services.election == Election::Each);
         let elections =
@@ -62,33 +74,51 @@ impl Standing {
             tokio::spawn(unless_drained(node_state.drained.clone(), facts.clone()));
         }
         let neighbours = watch::Sender::default();
-        let mut standing =
-            Self { elections: elections.subscribe(), neighbours: neighbours.subscribe(), groups: Vec::new() };
+        let (census, observes) = (watch::Sender::default(), watch::Sender::new(true));
+        let instance = instance::for_services(config);
+        let mut standing = Self {
+            elections: elections.subscribe(),
+            neighbours: neighbours.subscribe(),
+            services: ServicesStanding { instance, census: census.subscribe(), observes, releaser: None },
+            control_plane: None,
+        };
         let Some(store) = store else { return standing };
         let node = Node::new(tasks, config, store, facts, (elections, neighbours), node_state);
         if let Some(main) = config.election.clone() {
             let all = claims::leases(config).into_iter().map(|lease| (lease.lease(), None)).collect();
             let leases = watch::channel(all).1;
             let (purpose, condition) = (Purpose::ControlPlane, conditions.for_control_plane.clone());
-            let group = Group { main, leases, purpose, condition, node: node.clone() };
-            standing.groups.push(group.start(tasks));
+            let group = Group { main, leases, purpose, condition, node: node.clone(), census: None };
+            standing.control_plane = Some(group.start(tasks));
         }
         if let Some(main) = of_services {
-            let node = Node { instance: instance::for_services(config), ..node };
+            let node = Node { instance: standing.services.instance.clone(), ..node };
             let (purpose, condition) = (Purpose::Services, conditions.for_services.clone());
-            standing.groups.push(Group { main, leases, purpose, condition, node }.start(tasks));
+            let census = Some((census, standing.services.observes.subscribe()));
+            standing.services.releaser = Some(Group { main, leases, purpose, condition, node, census }.start(tasks));
         }
         standing
     }
 
-    /// Stops campaigning and hands held leases over. Leases without a successor are still renewed.
-    pub(crate) async fn hand_over(&mut self) {
-        join_all(self.groups.iter_mut().map(Releaser::hand_over)).await;
+    /// Stops campaigning and hands held leases over, those for Services after `placed` has moved their addresses. Leases
+    /// without a successor are still renewed.
+    pub(crate) async fn hand_over(&mut self, placed: impl Future) {
+        let services = async {
+            placed.await;
+            OptionFuture::from(self.services.releaser.as_mut().map(Releaser::hand_over)).await
+        };
+        tokio::join!(OptionFuture::from(self.control_plane.as_mut().map(Releaser::hand_over)), services);
+    }
+
+    /// Leaves the leases for Services to expire instead of releasing them.
+    pub(crate) fn keep_services(&mut self) {
+        self.services.releaser = None;
     }
 
     /// Releases the remaining leases, waiting until `deadline` at most.
     pub(crate) async fn release(self, deadline: Instant) {
-        join_all(self.groups.into_iter().map(|group| group.release(deadline))).await;
+        let release = |group: Option<Releaser>| OptionFuture::from(group.map(|group| group.release(deadline)));
+        tokio::join!(release(self.control_plane), release(self.services.releaser));
     }
 }
 

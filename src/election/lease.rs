@@ -20,6 +20,7 @@ use crate::election::elector::{Action, Elector, Event, Input, Moment};
 use crate::election::fence::Fence;
 use crate::election::history::History;
 use crate::election::record::MicroTime;
+use crate::election::releases::{Holder, is_placing};
 use crate::election::store::kubernetes::KubernetesStore;
 use crate::election::store::{RENEWALS, SharedStore};
 use crate::election::{Leadership, Others};
@@ -72,6 +73,9 @@ pub struct LeaseElection {
     /// Whether this account may read the lease.
     access: watch::Sender<Access>,
     failure: watch::Sender<Option<FailedCall>>,
+    /// The holder in the last record that had one, and its kind.
+    last_holder: Option<(String, Holder)>,
+    holder: watch::Sender<Holder>,
 }
 
 /// A shutdown command for one or more elections.
@@ -157,6 +161,8 @@ impl LeaseElection {
             history: watch::Sender::default(),
             access: watch::Sender::default(),
             failure: watch::Sender::default(),
+            last_holder: None,
+            holder: watch::Sender::default(),
         };
         (election, releaser)
     }
@@ -178,6 +184,22 @@ impl LeaseElection {
         self.failure.subscribe()
     }
 
+    /// The kind of process that holds or last held the lease.
+    pub(crate) fn holder(&self) -> watch::Receiver<Holder> {
+        self.holder.subscribe()
+    }
+
+    /// Publishes the holder's kind once the elector has accepted its record, because watch events can be stale.
+    fn publish_holder(&self, leadership: &Leadership) {
+        let node = match leadership {
+            Leadership::Held { successor, .. } => Some(successor.as_ref().unwrap_or(&self.identity)),
+            Leadership::Follower { holder, .. } => holder.as_ref(),
+        };
+        if let Some((_, kind)) = self.last_holder.as_ref().filter(|(name, _)| Some(name) == node) {
+            publish::set(&self.holder, *kind);
+        }
+    }
+
     /// Campaigns and publishes the leadership until the [`Releaser`] ends the election.
     ///
     /// # Errors
@@ -195,6 +217,7 @@ impl LeaseElection {
             let is_ending = self.elector.is_ending();
             publish::change(&self.history, |history| history.is_ending = is_ending);
             publish::set(&tx, self.elector.leadership(clock::now()));
+            self.publish_holder(&tx.borrow());
             let deadline = match *self.order.borrow() {
                 Order::Release(deadline) => Some(deadline),
                 Order::Stand | Order::HandOver => None,
@@ -275,6 +298,9 @@ impl LeaseElection {
             if self.history.borrow().renewed != renewed {
                 publish::set(&self.failure, None);
             }
+            let is_placing = record.is_of_vipcast() && record.instance().is_some_and(is_placing);
+            let kind = if is_placing { Holder::Placing } else { Holder::Foreign };
+            self.last_holder = record.spec.holder().map(|holder| (holder.to_owned(), kind)).or(self.last_holder.take());
             match record.spec.holder() {
                 Some(holder) if holder == self.identity => {}
                 Some(holder) => {
@@ -335,7 +361,7 @@ impl LeaseElection {
 }
 
 /// Now, on both clocks.
-pub(super) fn moment() -> Moment {
+pub(crate) fn moment() -> Moment {
     let wall = clock::wall();
     Moment { now: clock::now(), wall: MicroTime(i64::try_from(wall.as_micros()).unwrap_or(i64::MAX)) }
 }

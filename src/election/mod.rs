@@ -14,7 +14,11 @@ mod lease;
 mod mandate;
 #[cfg(feature = "daemon")]
 pub mod members;
+#[cfg(feature = "daemon")]
+pub(crate) mod names;
 pub mod record;
+#[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon places Services"))]
+mod releases;
 mod spread;
 #[cfg(feature = "daemon")]
 pub(crate) mod store;
@@ -25,6 +29,12 @@ pub use candidacy::{Candidacy, Heard};
 pub use lease::{Circumstances, LeaseElection, Order, Releaser};
 pub use mandate::{Rule, without_election};
 pub use spread::Share;
+#[cfg(feature = "daemon")]
+pub(crate) use {
+    lease::moment,
+    mandate::{fence as fenced, last_choice},
+    releases::{Census, Holder, is_same_host},
+};
 
 use crate::time::Instant;
 // Deprecated paths of types that moved to `vip`.

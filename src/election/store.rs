@@ -8,6 +8,7 @@ pub(crate) mod etcd;
 mod failover;
 pub(crate) mod kubernetes;
 pub(crate) mod members;
+pub(crate) mod owned;
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -29,7 +30,7 @@ use kubernetes::KubernetesStore;
 use members::MemberStore;
 
 /// The purpose of the session that acquires and renews a lease.
-pub(super) const RENEWALS: &str = "lease";
+pub(crate) const RENEWALS: &str = "lease";
 
 /// The configured store. Each task opens its own [`LeaseStore::session`] on it.
 pub(crate) type SharedStore = Arc<dyn LeaseStore>;

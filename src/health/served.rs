@@ -7,11 +7,17 @@ use crate::bgp::{PeerKey, PeerStatus};
 use crate::health::Served;
 use crate::node_state::NodeState;
 use crate::time::Instant;
-use crate::vip::{Owner, Vip, VipSet, Wish, desired_of};
+use crate::vip::{Facts, Owner, Vip, VipSet, Wish, desired};
 
 /// How many of these owners' VIPs are served at `now`; `None` while binding is in progress.
 pub(crate) fn current(node_state: &mut NodeState, owners: fn(&Owner) -> bool, now: Instant) -> Option<Served> {
-    let (wanted, _) = desired_of(&node_state.facts.borrow_and_update(), owners, now);
+    let wanted = {
+        let facts = node_state.facts.borrow_and_update();
+        // Placement moves a failing address by itself, so that it does not affect the node's other addresses.
+        let claims = facts.claims.iter().filter(|claim| owners(&claim.owner) && !claim.nodes.is_placed());
+        let (claims, mandates) = (claims.cloned().collect(), facts.mandates.clone());
+        desired(&Facts { claims, mandates, ..*facts }, now).0
+    };
     served(wanted, &node_state.served.borrow_and_update(), &node_state.peers.borrow())
 }
 
@@ -55,7 +61,7 @@ mod tests {
     use crate::bgp::fsm::StateName;
     use crate::bgp::{Advertised, PeerHost};
     use crate::time::Until;
-    use crate::vip::{Claim, Facts, Mandate, Nodes, Preference, Tenure, desired};
+    use crate::vip::{Claim, Mandate, Nodes, Preference, Tenure};
 
     fn vip(last: u8) -> Vip {
         Vip::new([192, 0, 2, last].into())

@@ -19,6 +19,7 @@ mod fault;
 pub(crate) mod follow;
 mod health_check;
 mod https;
+pub(crate) mod inventory;
 mod kubeconfig;
 pub mod leases;
 pub(crate) mod local;

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::NodeAddress;
@@ -15,6 +16,7 @@ use tokio::sync::watch;
 
 use super::Endpoints;
 use super::follow::{Fallback, Follow, ListError, Seen, Select, Source};
+use super::inventory::{Inventory, NodeInfo};
 use super::partial::{metadata, resource};
 use crate::publish;
 
@@ -45,6 +47,14 @@ struct Spec {
 #[derive(Clone, Debug, Deserialize)]
 struct Status {
     addresses: Option<Vec<NodeAddress>>,
+    conditions: Option<Vec<Condition>>,
+}
+
+#[derive(Clone, Debug, Deserialize)]
+struct Condition {
+    #[serde(rename = "type")]
+    kind: String,
+    status: String,
 }
 
 resource!(Node, ClusterResourceScope, "Node", "", "nodes");
@@ -54,6 +64,16 @@ impl Node {
     fn addresses(&self) -> Vec<IpAddr> {
         let all = self.status.iter().flat_map(|status| status.addresses.iter().flatten());
         all.filter_map(|entry| entry.address.parse().ok()).collect()
+    }
+
+    fn info(&self) -> NodeInfo {
+        let mut conditions = self.status.iter().flat_map(|status| status.conditions.iter().flatten());
+        let is_ready = conditions.all(|condition| match condition.kind.as_str() {
+            "Ready" => condition.status == "True",
+            "NetworkUnavailable" => condition.status != "True",
+            _ => true,
+        });
+        NodeInfo { uid: self.uid().unwrap_or_default(), labels: self.labels().clone(), is_ready }
     }
 }
 
@@ -91,6 +111,7 @@ pub(crate) struct NodeWatch {
     demand: watch::Sender<Demand>,
     local: watch::Receiver<Lookup>,
     addresses: watch::Receiver<NodeAddresses>,
+    inventory: watch::Receiver<Option<Arc<Inventory>>>,
 }
 
 impl NodeWatch {
@@ -98,7 +119,8 @@ impl NodeWatch {
     pub(crate) fn new(name: String) -> (Self, impl Future<Output = ()> + Send) {
         let (demand, demand_rx) = watch::channel(Demand::default());
         let cache = Cache::new(name);
-        (Self { demand, local: cache.local.subscribe(), addresses: cache.addresses.subscribe() }, cache.run(demand_rx))
+        let (local, addresses) = (cache.local.subscribe(), cache.addresses.subscribe());
+        (Self { demand, local, addresses, inventory: cache.inventory.subscribe() }, cache.run(demand_rx))
     }
 
     /// Subscribes to the local Node.
@@ -111,6 +133,12 @@ impl NodeWatch {
     pub(crate) fn addresses(&self, api: &Endpoints) -> watch::Receiver<NodeAddresses> {
         self.require(api, |demand| &mut demand.addresses);
         self.addresses.clone()
+    }
+
+    /// Subscribes to the labels and conditions of all nodes. They are `None` until the first list.
+    pub(crate) fn inventory(&self, api: &Endpoints) -> watch::Receiver<Option<Arc<Inventory>>> {
+        self.require(api, |demand| &mut demand.addresses);
+        self.inventory.clone()
     }
 
     fn require(&self, api: &Endpoints, flag: fn(&mut Demand) -> &mut bool) {
@@ -131,12 +159,14 @@ struct Cache {
     candidates: BTreeMap<String, LocalNode>,
     local: watch::Sender<Lookup>,
     addresses: watch::Sender<NodeAddresses>,
+    inventory: watch::Sender<Option<Arc<Inventory>>>,
 }
 
 impl Cache {
     fn new(name: String) -> Self {
         let local = watch::Sender::new(Lookup::Pending(format!("Node {name} has not been read yet")));
-        Self { resolved: name.clone(), name, candidates: BTreeMap::new(), local, addresses: watch::Sender::new(None) }
+        let (addresses, inventory) = (watch::Sender::new(None), watch::Sender::new(None));
+        Self { resolved: name.clone(), name, candidates: BTreeMap::new(), local, addresses, inventory }
     }
 
     async fn run(mut self, mut demand: watch::Receiver<Demand>) {
@@ -168,6 +198,7 @@ impl Cache {
                 Ok(seen) => {
                     if is_of_all && demand.addresses {
                         self.update_addresses(&seen);
+                        self.update_inventory(&seen);
                     }
                     let lookup = self.identify(seen);
                     let is_found = matches!(lookup, Lookup::Found(_));
@@ -178,9 +209,10 @@ impl Cache {
                         return;
                     }
                 }
-                Err(ListError::Denied(_)) if is_of_all => publish::change(&self.addresses, |known| {
-                    known.get_or_insert_default();
-                }),
+                Err(ListError::Denied(_)) if is_of_all => {
+                    publish::change(&self.addresses, |known| *known = Some(known.take().unwrap_or_default()));
+                    publish::change(&self.inventory, |known| *known = Some(known.take().unwrap_or_default()));
+                }
                 Err(error) => self.report(&error),
             }
         }
@@ -205,6 +237,18 @@ impl Cache {
                 known.get_or_insert_default().insert(node.name_any(), node.addresses()) != Some(node.addresses())
             }
             Seen::Gone(node) => known.get_or_insert_default().remove(&node.name_any()).is_some(),
+        });
+    }
+
+    fn update_inventory(&self, seen: &Seen<Node>) {
+        let entry = |node: &Node| (node.name_any().to_lowercase(), node.info());
+        self.inventory.send_if_modified(|known| match seen {
+            Seen::All { items, .. } => known.replace(Arc::new(items.iter().map(entry).collect())) != *known,
+            Seen::New(node) | Seen::Changed(node) => {
+                let ((name, info), known) = (entry(node), known.get_or_insert_default());
+                known.get(&name) != Some(&info) && Arc::make_mut(known).insert(name, info.clone()) != Some(info)
+            }
+            Seen::Gone(node) => Arc::make_mut(known.get_or_insert_default()).remove(&entry(node).0).is_some(),
         });
     }
 

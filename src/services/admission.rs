@@ -18,6 +18,8 @@ const SHARE_WITH: &str = "vipcast.io/share-with";
 pub(super) struct Admission {
     /// The subnets that this host is attached to.
     pub(super) subnets: BTreeSet<IpNetwork>,
+    /// The TCP ports in use on the control-plane VIPs, if Services may use the others.
+    pub(super) control_plane_ports: Option<BTreeSet<u16>>,
     /// The pool ConfigMap, which enables strict mode.
     pub(super) pool: Pool,
     /// Whether the first read of the pool is still outstanding.
@@ -89,6 +91,18 @@ impl Admission {
             Some(format!("{address} {violation} but stays assigned; add it to the pool or choose a different address"))
         };
         accepted.iter().filter_map(warning).collect()
+    }
+
+    /// Why a Service cannot share a control-plane VIP, as a phrase that follows the address.
+    pub(super) fn control_plane_refusal(&self, wanted: &Wanted) -> Option<String> {
+        let Some(taken) = &self.control_plane_ports else { return Some("is a control-plane VIP".to_owned()) };
+        if wanted.is_local {
+            return Some(
+                "is a control-plane VIP, which cannot follow the pods of externalTrafficPolicy Local".to_owned(),
+            );
+        }
+        let port = wanted.ports.iter().find(|port| port.protocol == "TCP" && taken.contains(&port.port))?;
+        Some(format!("is a control-plane VIP that already uses port {}/TCP", port.port))
     }
 
     /// Why a Service cannot use an address, as a phrase that follows the address.

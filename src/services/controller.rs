@@ -10,22 +10,28 @@ use tokio::sync::watch;
 use crate::announce::State;
 use crate::bgp::PeerHost;
 use crate::clock::{now, sleep_until};
-use crate::config::{Config, ServicesConfig};
+use crate::config::options::SERVICES_LEASE;
+use crate::config::{Config, Features, LeaseConfig, Register, ServicesConfig};
 use crate::election::Neighbour;
 use crate::election::groups::Leases;
+use crate::election::store::SharedStore;
+use crate::election::store::kubernetes::KubernetesStore;
+use crate::election::store::owned::{OwnedStore, Owners};
 use crate::kube::Endpoints;
 use crate::kube::context::Kubernetes;
 use crate::kube::nodes::{NodeAddresses, NodeWatch};
 use crate::net::{Link, gateways};
 use crate::node_state::{NodeState, page_at};
 use crate::publish;
-use crate::services::firewall;
+use crate::services::demand::Reconciled;
 use crate::services::follow::reconcile;
 use crate::services::ipam::pool::Pool;
-use crate::services::{Asked, Assigner, Host, Leaser, Whose, Writer, follow_pool};
+use crate::services::placement::{Channels, Placements, Setup};
+use crate::services::writer::Reporting;
+use crate::services::{Asked, Assigner, Host, Leaser, Whose, Writer, firewall, follow_pool, owners};
 use crate::tasks::Tasks;
 use crate::time::Instant;
-use crate::vip::{Condition, Facts, Fitness, Nodes, Owner};
+use crate::vip::{Condition, Facts, Fitness, Nodes};
 
 /// Interval between reads of the default routes.
 const GATEWAY_POLL_INTERVAL: Duration = Duration::from_secs(60);
@@ -35,62 +41,122 @@ const CONFLICT_GRACE: Duration = Duration::from_secs(5);
 /// The outputs of the Service controller.
 pub(crate) struct Services {
     pub(crate) asked: watch::Receiver<Arc<Asked>>,
+    pub(crate) placements: watch::Receiver<Arc<Placements>>,
     /// The leases that Services need.
     pub(crate) leases: watch::Receiver<Leases>,
     /// The other nodes, if no election reports them.
     pub(crate) neighbours: Option<watch::Receiver<Vec<Neighbour>>>,
+    /// Placement, which starts after the elections. It adds the claims of Services to the facts.
+    pub(crate) placement: Option<Setup>,
+    /// The owners of this node's Leases and of per-Service leases.
+    owners: watch::Receiver<Owners>,
 }
 
-/// Starts the controller if Services are enabled. It adds their claims to `facts`. `interface` is the default
-/// interface.
+impl Services {
+    /// Makes `store` set owner references if it is the Kubernetes API.
+    pub(crate) fn with_owners(&self, config: &Config, store: SharedStore) -> SharedStore {
+        match config.register == Register::Kubernetes && self.placement.is_some() {
+            true => Arc::new(OwnedStore::new(store.session("lease"), self.owners.clone())),
+            false => store,
+        }
+    }
+}
+
+/// Starts the controller if Services are enabled. `interface` is the default interface.
 pub(crate) fn start(
     tasks: &mut Tasks,
-    config: &Config,
+    (config, features): (&Config, &Features),
     kubernetes: Option<&Kubernetes>,
     nodes: &NodeWatch,
     facts: &watch::Sender<Facts>,
     node_state: &NodeState,
     interface: &str,
 ) -> Services {
-    let (asked, asked_rx) = watch::channel(Arc::new(Asked { is_incomplete: true, ..Asked::default() }));
-    let (Some(services), Some(kubernetes)) = (&config.services, kubernetes) else {
-        let leases = watch::channel(Leases::new()).1;
-        return Services { asked: watch::channel(Arc::default()).1, leases, neighbours: None };
+    let initial =
+        Arc::new(Asked { is_incomplete: config.services.is_some() && kubernetes.is_some(), ..Asked::default() });
+    let (asked, placements, leases) =
+        (watch::Sender::new(initial.clone()), watch::Sender::default(), watch::Sender::default());
+    let (owners, owners_rx) = watch::channel(Owners::new());
+    let mut outputs = Services {
+        asked: asked.subscribe(),
+        placements: placements.subscribe(),
+        leases: leases.subscribe(),
+        neighbours: None,
+        placement: None,
+        owners: owners_rx,
     };
-    let host = watch::Sender::new(Host::default());
-    let host_rx = host.subscribe();
-    let nodes_rx = nodes.addresses(&kubernetes.api);
+    let (Some(services), Some(Kubernetes { api, notices })) = (&config.services, kubernetes.cloned()) else {
+        return outputs;
+    };
+    let (host, host_rx) = watch::channel(Host::default());
     let is_elected = config.election.is_some() || services.lease.is_some();
-    let neighbours = (!is_elected).then(|| neighbours(config, nodes_rx.clone()));
-    let seeing = watch_host(config.node_name.clone(), kubernetes.api.clone(), nodes_rx, node_state.clone(), host);
-    tasks.spawn("host address watch", seeing);
+    outputs.neighbours = (!is_elected).then(|| neighbours(config, nodes.addresses(&api)));
+    let sources = (nodes.addresses(&api), outputs.placements.clone());
+    tasks.spawn(
+        "host address watch",
+        watch_host(config.node_name.clone(), api.clone(), sources, node_state.clone(), host),
+    );
     let pool = services.pool.as_ref().map(|name| {
         let (pool, pool_rx) = watch::channel(Pool::default());
-        tasks.spawn("address pool watch", follow_pool(name.clone(), kubernetes.api.clone(), pool));
+        tasks.spawn("address pool watch", follow_pool(name.clone(), api.clone(), pool));
         pool_rx
     });
-    let following =
-        reconcile(services.clone(), kubernetes.api.clone(), host_rx, node_state.links.clone(), pool.clone(), asked);
-    tasks.spawn("Service watch", following);
-    let (leases, leases_rx) = watch::channel(global_leases(services));
-    tasks.spawn("Service claims", publish_claims(services.clone(), asked_rx.clone(), facts.clone(), leases));
-    let Kubernetes { api, notices } = kubernetes.clone();
+    let (reconciled_tx, reconciled) = watch::channel(Arc::new(Reconciled { asked: initial, ..Reconciled::default() }));
+    let (cache, links) = (cache(config, features, services), node_state.links.clone());
+    tasks.spawn(
+        "Service watch",
+        reconcile(cache, (services.clone(), api.clone()), host_rx, links, pool.clone(), reconciled_tx),
+    );
+
+    let inventory = nodes.inventory(&api);
+    let store = Arc::new(OwnedStore::new(Box::new(KubernetesStore::new(api.clone())), outputs.owners.clone()));
+    let lease = services.lease.clone().or_else(|| features.services_lease.clone()).unwrap_or_else(default_lease);
+    let channels =
+        Channels { reconciled, inventory: inventory.clone(), asked, placements, leases, facts: facts.clone() };
+    let setup = Setup::new((config, features, services), &lease, interface, (store, channels, node_state.clone()));
+    tasks.spawn(
+        "Lease owners",
+        owners::follow(config, setup.member_lease(), (inventory, outputs.asked.clone()), owners),
+    );
+    outputs.placement = Some(setup);
+
     let writer =
-        Writer { api, node: config.node_name.clone(), asked: asked_rx.clone(), facts: facts.subscribe(), notices };
-    let nodes = services.for_all().map_or(Nodes::All, |lease| Nodes::Holder(lease.lease()));
-    let leaser = Leaser { nodes, interface: interface.into(), writer: writer.clone() };
-    tasks.spawn("Service DHCP client", leaser.run());
-    write(tasks, services, pool, writer);
+        Writer { api, node: config.node_name.clone(), asked: outputs.asked.clone(), facts: facts.subscribe(), notices };
+    write(tasks, services, (pool, interface), writer, &outputs.placements);
     if services.closes_ports {
-        tasks.spawn("Service firewall", firewall::guard(asked_rx.clone(), node_state.served.clone()));
+        tasks.spawn("Service firewall", firewall::guard(outputs.asked.clone(), node_state.served.clone()));
     }
-    Services { asked: asked_rx, leases: leases_rx, neighbours }
+    outputs
+}
+
+/// An empty cache with the optional features applied.
+fn cache(config: &Config, features: &Features, services: &ServicesConfig) -> super::Services {
+    let mut cache = super::Services::new(services.clone());
+    cache.selects_interface = features.selects_interface;
+    let ports = config.balancers.iter().map(|balancer| balancer.port).chain([config.api_port]);
+    cache.admission.control_plane_ports = features.shares_control_plane_vip.then(|| ports.collect());
+    cache
+}
+
+/// Names the member Leases if the lease settings are unused and invalid.
+fn default_lease() -> LeaseConfig {
+    let [duration, renew_deadline, retry_period] = [5, 3, 1].map(Duration::from_secs);
+    let (name, namespace) = (SERVICES_LEASE.default.to_owned(), "kube-system".to_owned());
+    LeaseConfig { name, namespace, duration, renew_deadline, retry_period }
 }
 
 /// Starts the tasks that write addresses, statuses and Events.
-fn write(tasks: &mut Tasks, services: &ServicesConfig, pool: Option<watch::Receiver<Pool>>, writer: Writer) {
-    let informing = writer.clone().keep_people_informed();
-    tasks.spawn("Service Event recorder", informing);
+fn write(
+    tasks: &mut Tasks,
+    services: &ServicesConfig,
+    (pool, interface): (Option<watch::Receiver<Pool>>, &str),
+    writer: Writer,
+    placements: &watch::Receiver<Arc<Placements>>,
+) {
+    let nodes = services.for_all().map_or(Nodes::All, |lease| Nodes::Holder(lease.lease()));
+    tasks.spawn("Service DHCP client", Leaser { nodes, interface: interface.into(), writer: writer.clone() }.run());
+    let duty = Reporting::new(placements.clone());
+    tasks.spawn("Service Event recorder", writer.clone().record_events(duty.clone()));
     if let (Some(pool), Some(lease)) = (pool, &services.lease) {
         let assigner = Assigner {
             lease: lease.lease(),
@@ -102,37 +168,7 @@ fn write(tasks: &mut Tasks, services: &ServicesConfig, pool: Option<watch::Recei
         tasks.spawn("IP allocator", assigner.run());
     }
     if services.writes_status {
-        tasks.spawn("Service status writer", writer.keep_statuses());
-    }
-}
-
-/// The lease that is needed even if there are no Services.
-fn global_leases(services: &ServicesConfig) -> Leases {
-    services.for_all().into_iter().map(|lease| (lease.lease(), None)).collect()
-}
-
-/// Publishes the claims and leases of each reconciliation.
-async fn publish_claims(
-    services: ServicesConfig,
-    mut asked: watch::Receiver<Arc<Asked>>,
-    facts: watch::Sender<Facts>,
-    leases: watch::Sender<Leases>,
-) {
-    loop {
-        {
-            let asked = asked.borrow_and_update();
-            let mut needed = global_leases(&services);
-            needed.extend(asked.leases.clone());
-            publish::set(&leases, needed);
-            facts.send_if_modified(|facts| {
-                let is_changed = facts.is_incomplete != asked.is_incomplete;
-                facts.is_incomplete = asked.is_incomplete;
-                facts.replace(Owner::is_service, asked.claims.clone()) || is_changed
-            });
-        }
-        if asked.changed().await.is_err() {
-            return;
-        }
+        tasks.spawn("Service status writer", writer.write_statuses(duty));
     }
 }
 
@@ -159,7 +195,7 @@ fn neighbours(config: &Config, mut nodes: watch::Receiver<NodeAddresses>) -> wat
 async fn watch_host(
     node: String,
     mut api: Endpoints,
-    mut nodes: watch::Receiver<NodeAddresses>,
+    (mut nodes, mut placements): (watch::Receiver<NodeAddresses>, watch::Receiver<Arc<Placements>>),
     NodeState { mut links, mut served, vips: mut own, mut peers, .. }: NodeState,
     host: watch::Sender<Host>,
 ) {
@@ -175,7 +211,8 @@ async fn watch_host(
             let names = links.values().flat_map(Link::names).cloned().collect();
             (links.values().flat_map(Link::own).collect(), links.values().flat_map(Link::floating).collect(), names)
         };
-        let (bound, answered_elsewhere) = bindings_and_conflicts(&served.borrow_and_update(), &mut since);
+        let remote = placements.borrow_and_update().conflicts.clone();
+        let (bound, answered_elsewhere) = bindings_and_conflicts(&served.borrow_and_update(), remote, &mut since);
         let next = since.values().map(|since| *since + CONFLICT_GRACE).filter(|at| *at > now()).min();
         let peers_now: BTreeSet<PeerHost> = peers.borrow_and_update().keys().map(|key| key.host.clone()).collect();
         let routers = peers_now.iter().filter_map(PeerHost::address);
@@ -204,6 +241,7 @@ async fn watch_host(
             }
             more = served.changed() => more,
             more = nodes.changed() => more,
+            more = placements.changed() => more,
             more = own.changed() => more,
             more = peers.changed() => more,
             more = api.changed() => more,
@@ -215,13 +253,15 @@ async fn watch_host(
     }
 }
 
-/// Returns the bound addresses and the lasting address conflicts. `since` tracks when each conflict began.
+/// Returns the bound addresses and the lasting address conflicts. `all` holds the conflicts that other nodes have
+/// detected, and `since` tracks when each conflict began.
 fn bindings_and_conflicts(
     served: &State,
+    mut all: BTreeMap<IpAddr, String>,
     since: &mut BTreeMap<IpAddr, Instant>,
 ) -> (BTreeSet<IpAddr>, BTreeMap<IpAddr, String>) {
-    let all = served.failures.iter().filter(|(_, why)| why.is_everywhere);
-    let all: BTreeMap<IpAddr, String> = all.map(|(vip, why)| (vip.address(), format!("failed to {why}"))).collect();
+    let local = served.failures.iter().filter(|(_, why)| why.is_everywhere);
+    all.extend(local.map(|(vip, why)| (vip.address(), format!("failed to {why}"))));
     since.retain(|address, _| all.contains_key(address));
     for address in all.keys() {
         since.entry(*address).or_insert_with(now);

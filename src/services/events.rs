@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::Verdict;
-use super::writer::{self, Terms, Writer, terms};
+use super::placement::Placements;
+use super::writer::{self, Reporting, Terms, Writer, terms};
 use crate::clock::{now, sleep_until, wall};
 use crate::kube::events::{Notice, Subject};
 use crate::time::Instant;
@@ -30,16 +31,28 @@ impl Verdict {
 
 impl Writer {
     /// Records an Event for each change in the state of a Service, until the process exits.
-    pub async fn keep_people_informed(mut self) {
+    pub async fn keep_people_informed(self) {
+        self.record_events(Reporting::default()).await;
+    }
+
+    /// Like [`Self::keep_people_informed`], also for the Services that placement gives to other nodes.
+    pub(super) async fn record_events(mut self, reporting: Reporting) {
         // By notice ID: the due time and the occasion, or `None` once recorded.
         let mut known = BTreeMap::<u64, Option<(Instant, u64)>>::new();
         let (mut was_there, mut free) = (false, now());
         loop {
             let (asked, terms) = (self.asked.borrow_and_update().clone(), terms(&self.facts.borrow()));
             let (before, now) = (std::mem::take(&mut known), now());
-            for notice in asked.verdicts.iter().flat_map(|verdict| notices_of(verdict, &terms, &self.node)) {
+            let (placements, records_shared) = (reporting.placements(), reporting.records_shared_events());
+            let verdicts = asked.verdicts.iter().filter(|verdict| records_shared || verdict.nodes != Nodes::All);
+            let notices = verdicts.flat_map(|verdict| {
+                // The term of a placed address identifies its Event, so a new coordinator does not repeat it.
+                let saw_change = was_there && !placements.services.get(&verdict.name).is_some_and(Option::is_some);
+                notices_of(verdict, &terms, &self.node, &placements).into_iter().map(move |one| (one, saw_change))
+            });
+            for (notice, saw_change) in notices {
                 let id = notice.id();
-                let mut due = before.get(&id).copied().unwrap_or_else(|| first_due(&notice, now, was_there));
+                let mut due = before.get(&id).copied().unwrap_or_else(|| first_due(&notice, now, saw_change));
                 let is_paced = notice.occasion == 0 && notice.reason != REFUSED;
                 match due.filter(|(at, _)| *at <= now) {
                     Some((_, occasion)) if is_paced && now < free => due = Some((free, occasion)),
@@ -76,13 +89,18 @@ fn first_due(notice: &Notice, now: Instant, was_there: bool) -> Option<(Instant,
 }
 
 /// The notices that this node records for a Service.
-pub(super) fn notices_of(verdict: &Verdict, terms: &Terms, node: &str) -> Vec<Notice> {
+pub(super) fn notices_of(verdict: &Verdict, terms: &Terms, node: &str, placements: &Placements) -> Vec<Notice> {
     let term = terms.get(&verdict.nodes);
+    let placed = placements.services.get(&verdict.name);
     let refused = verdict.refusals.iter().filter(|_| term.is_some());
     let refused = refused.map(|text| Notice::warning(verdict.subject(), REFUSED, text.clone()));
     // If all nodes announce the Service, do not wait for the local binding.
     let is_here = |term: &&Option<u64>| verdict.is_here || (term.is_none() && !verdict.served.is_empty());
-    let served = term.filter(is_here).map(|term| {
+    let announcer = match placed {
+        Some(owner) => term.and(owner.as_ref()).map(|(node, term)| (&**node, Some(*term))),
+        None => term.filter(is_here).filter(|_| !placements.is_disconnected).map(|term| (node, *term)),
+    };
+    let served = announcer.map(|(node, term)| {
         let whom = match term {
             Some(_) => format!("announced by node {node}"),
             None if verdict.wanted.is_local => "announced by all nodes with a ready endpoint".to_owned(),
@@ -93,6 +111,7 @@ pub(super) fn notices_of(verdict: &Verdict, terms: &Terms, node: &str) -> Vec<No
         Notice { occasion: term.unwrap_or_default(), ..Notice::normal(verdict.subject(), SERVED, text) }
     });
     let why_not = verdict.why_not.as_ref().and_then(|why| match term {
+        _ if placed.is_some() => term.filter(|_| verdict.is_general).map(|_| why.clone()),
         // All nodes know this reason. If there is a leader, it reports it.
         _ if verdict.is_general && (term.is_some() || verdict.wanted.is_local) => Some(why.clone()),
         Some(Some(_)) => Some(format!("node {node} holds the lease but cannot announce the Service: {why}")),

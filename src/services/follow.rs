@@ -1,6 +1,6 @@
 //! Watches Services, their endpoints and the address pool, and publishes the desired state for this node.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -12,6 +12,7 @@ use k8s_openapi::api::core::v1::ConfigMap;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
+use super::demand::Reconciled;
 use super::ipam::pool::Pool;
 use super::metrics::Metrics;
 use super::{Asked, Host, Readiness, Service, Services, Slice, object, objects, ready_of_endpoints, ready_of_slice};
@@ -50,36 +51,44 @@ pub async fn follow(
     host: watch::Receiver<Host>,
     asked: watch::Sender<Arc<Asked>>,
 ) -> io::Result<()> {
-    reconcile(config, api, host, watch::channel(Links::new()).1, None, asked).await
+    let (reconciled, mut results) = watch::channel(Arc::<Reconciled>::default());
+    let forward = async {
+        while results.changed().await.is_ok() {
+            publish::set(&asked, results.borrow_and_update().asked.clone());
+        }
+    };
+    let links = watch::channel(Links::new()).1;
+    tokio::join!(reconcile(Services::new(config.clone()), (config, api), host, links, None, reconciled), forward).0
 }
 
 /// Like [`follow`], with the further inputs that restrict addresses.
 pub(super) async fn reconcile(
-    config: ServicesConfig,
-    api: Endpoints,
+    mut services: Services,
+    (config, api): (ServicesConfig, Endpoints),
     mut host: watch::Receiver<Host>,
     mut links: watch::Receiver<Links>,
     pool: Option<watch::Receiver<Pool>>,
-    asked: watch::Sender<Arc<Asked>>,
+    reconciled: watch::Sender<Arc<Reconciled>>,
 ) -> io::Result<()> {
     let (queue_tx, mut queue) = mpsc::channel(QUEUE_DEPTH);
     // Dropping the set stops the watches.
     let _watches = watches(&config, &api, &queue_tx);
-    let (mut services, mut timer) = (Services::new(config), Timer::new()?);
+    let mut timer = Timer::new()?;
     let mut metrics = Metrics::new(prometheus::default_registry()).map_err(io::Error::other)?;
     let (mut last, mut due) = (now(), None);
     services.admission.awaits_pool = pool.is_some();
     let mut pool = pool.unwrap_or_else(|| watch::channel(Pool::default()).1);
-    services.admission.subnets = subnets(&links.borrow_and_update());
+    attach(&mut services, &links.borrow_and_update());
     loop {
         tokio::select! {
             Some(one) = queue.recv() => {
                 if let Update::Services(seen) = &one {
                     metrics.seen(seen);
                 }
-                apply(&mut services, one);
-                // Later updates do not postpone a reconciliation that is already scheduled.
-                due = due.or(Some(last + BATCH_INTERVAL));
+                if apply(&mut services, one) {
+                    // Later updates do not postpone a reconciliation that is already scheduled.
+                    due = due.or(Some(last + BATCH_INTERVAL));
+                }
             }
             Ok(()) = host.changed() => due = Some(now()),
             Ok(()) = pool.changed() => {
@@ -88,27 +97,33 @@ pub(super) async fn reconcile(
                 due = Some(now());
             }
             Ok(()) = links.changed() => {
-                let subnets = subnets(&links.borrow_and_update());
-                if services.admission.subnets != subnets {
-                    services.admission.subnets = subnets;
+                if attach(&mut services, &links.borrow_and_update()) {
                     due = Some(now());
                 }
             }
             () = timer.until(due) => {
                 (last, due) = (now(), None);
                 let host = host.borrow_and_update().clone();
-                let all = services.asked(&host);
-                metrics.reconciled(&asked.borrow(), &all);
-                publish::set(&asked, Arc::new(all));
+                let all = services.reconcile(&host);
+                metrics.reconciled(&reconciled.borrow().asked, &all.asked);
+                publish::set(&reconciled, Arc::new(all));
             }
         }
     }
 }
 
-/// The subnets that this host is attached to. Host addresses and prefixes on the loopback interface are not subnets.
-fn subnets(links: &Links) -> BTreeSet<IpNetwork> {
-    let addresses = links.values().filter(|link| link.name != "lo").flat_map(Link::addresses);
-    addresses.filter(|address| *address != IpNetwork::from(address.ip())).collect()
+/// Records the subnets that this host is attached to, and returns whether they changed. Host addresses and prefixes on
+/// the loopback interface are not subnets.
+fn attach(services: &mut Services, links: &Links) -> bool {
+    let of = |link: &Link| {
+        let name: Arc<str> = link.name.as_str().into();
+        link.addresses().into_iter().map(move |address| (address, name.clone()))
+    };
+    let addresses = links.values().filter(|link| link.name != "lo").flat_map(of);
+    let attachments: BTreeMap<_, _> =
+        addresses.filter(|(address, _)| *address != IpNetwork::from(address.ip())).collect();
+    services.admission.subnets = attachments.keys().copied().collect();
+    std::mem::replace(&mut services.attachments, attachments) != services.attachments
 }
 
 fn watches(config: &ServicesConfig, api: &Endpoints, queue: &mpsc::Sender<Update>) -> JoinSet<()> {
@@ -211,33 +226,39 @@ async fn watch_endpoints(
     }
 }
 
-fn apply(services: &mut Services, update: Update) {
+/// Applies an update, and returns whether it can change the result of reconciliation.
+fn apply(services: &mut Services, update: Update) -> bool {
     match update {
         Update::Services(seen) => match *seen {
             Seen::All { items, .. } => services.replace(items.into_iter().map(object)),
             Seen::New(one) | Seen::Changed(one) => services.see(&object(one)),
             Seen::Gone(one) => services.forget(&object(one).full_name()),
         },
-        Update::Slices(seen) => apply_endpoints(services, seen, ready_of_slice),
-        Update::Endpoints(seen) => apply_endpoints(services, seen, ready_of_endpoints),
+        Update::Slices(seen) => return apply_endpoints(services, seen, ready_of_slice),
+        Update::Endpoints(seen) => return apply_endpoints(services, seen, ready_of_endpoints),
         Update::EndpointsDenied => services.mark_endpoints_denied(),
     }
+    true
 }
 
-fn apply_endpoints<K>(services: &mut Services, seen: Seen<K>, read: fn(&K) -> Option<(ObjectName, String, Readiness)>) {
-    match seen {
-        Seen::All { items, .. } => services.replace_endpoints(items.iter().filter_map(read)),
-        Seen::New(one) | Seen::Changed(one) => {
-            if let Some((service, name, readiness)) = read(&one) {
-                services.see_endpoints(service, name, Some(readiness));
-            }
+/// Most endpoint changes affect no address, so their cost does not depend on the number of Services.
+fn apply_endpoints<K>(
+    services: &mut Services,
+    seen: Seen<K>,
+    read: fn(&K) -> Option<(ObjectName, String, Readiness)>,
+) -> bool {
+    let (one, exists) = match seen {
+        Seen::All { items, .. } => {
+            services.replace_endpoints(items.iter().filter_map(read));
+            return true;
         }
-        Seen::Gone(one) => {
-            if let Some((service, name, _)) = read(&one) {
-                services.see_endpoints(service, name, None);
-            }
-        }
-    }
+        Seen::New(one) | Seen::Changed(one) => (one, true),
+        Seen::Gone(one) => (one, false),
+    };
+    let Some((service, name, readiness)) = read(&one) else { return false };
+    let before = services.endpoint_summary(&service);
+    services.see_endpoints(service.clone(), name, exists.then_some(readiness));
+    before != services.endpoint_summary(&service)
 }
 
 /// Watches the pool ConfigMap. A missing ConfigMap is an empty pool.

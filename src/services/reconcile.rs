@@ -1,15 +1,22 @@
 //! Reconciles all Services: resolves address conflicts and decides which addresses this node serves.
 
+mod verdict;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use ipnetwork::IpNetwork;
+
 use super::Readiness;
 use super::admission::Admission;
+use super::demand::{Demand, Reconciled};
+use super::hints::Hints;
 use super::ipam::record::Record;
-use super::request::{ADDRESSES, OPTIONS, Object, Origin, Port, Wanted, read};
+use super::limits::{MAX_ADDRESSES, MAX_ELECTED_ADDRESSES};
+use super::request::{ADDRESSES, Object, Origin, Port, Wanted, read};
 use crate::config::{Election, ServicesConfig};
-use crate::vip::{Attributes, Claim, Interface, Nodes, ObjectName, Owner, PeerHost, Vip};
+use crate::vip::{Claim, Interface, Nodes, ObjectName, PeerHost};
 
 /// Number of leases that `--servicesElection` spreads Services over, which bounds the load on the API.
 const SHARED_LEASES: u64 = 8;
@@ -107,6 +114,13 @@ pub struct Services {
     edits: BTreeMap<ObjectName, u64>,
     /// The allocations that follow edits of their Service.
     records: BTreeMap<ObjectName, Record>,
+    hints: BTreeMap<ObjectName, Arc<Hints>>,
+    /// Shared by the Services without placement annotations.
+    no_hints: Arc<Hints>,
+    /// The interface that is attached to each of this host's subnets.
+    pub(super) attachments: BTreeMap<IpNetwork, Arc<str>>,
+    /// Whether Services that name no interface use the one that is attached to their subnet.
+    pub(super) selects_interface: bool,
     /// Of Services of every type.
     cluster_ips: BTreeMap<ObjectName, Vec<IpAddr>>,
     /// By Service, then by EndpointSlice or Endpoints name.
@@ -118,6 +132,13 @@ pub struct Services {
     pub(super) admission: Admission,
     has_services: bool,
     endpoint_sync: EndpointSync,
+}
+
+/// A reconciliation in progress.
+struct Outcome {
+    asked: Asked,
+    demands: Vec<Demand>,
+    outdated: BTreeSet<ObjectName>,
 }
 
 /// The state of the endpoint cache.
@@ -182,6 +203,10 @@ impl Services {
             all,
             edits: BTreeMap::new(),
             records: BTreeMap::new(),
+            hints: BTreeMap::new(),
+            no_hints: Arc::default(),
+            attachments: BTreeMap::new(),
+            selects_interface: false,
             cluster_ips,
             endpoints,
             had,
@@ -223,9 +248,12 @@ impl Services {
     }
 
     /// Parses a Service. If its BGP options are invalid, its routes keep their previous attributes.
-    fn read(&self, object: &Object) -> Option<(ObjectName, Arc<Wanted>)> {
+    fn read(&mut self, object: &Object) -> Option<(ObjectName, Arc<Wanted>)> {
         let name = object.full_name();
+        let previous = self.hints.remove(&name).unwrap_or_default();
         let mut wanted = read(object, &self.config)?;
+        let hints = Hints::read(object, &previous, &mut wanted.refusals);
+        self.hints.extend((hints != Hints::default()).then(|| (name.clone(), Arc::new(hints))));
         if wanted.attributes.is_none() {
             wanted.attributes = self.all.get(&name).and_then(|before| before.attributes.clone());
         }
@@ -240,6 +268,7 @@ impl Services {
     pub fn forget(&mut self, name: &ObjectName) {
         self.all.remove(name);
         self.edits.remove(name);
+        self.hints.remove(name);
         self.records.remove(name);
         self.admission.forget(name);
         self.cluster_ips.remove(name);
@@ -269,8 +298,25 @@ impl Services {
         }
     }
 
+    /// What reconciliation reads from the endpoints of a Service. If it stays the same, so does the result.
+    #[cfg(feature = "daemon")]
+    pub(super) fn endpoint_summary(&self, service: &ObjectName) -> impl PartialEq + use<> {
+        let family = |wanted: &Arc<Wanted>, address: &IpAddr| {
+            let readiness = self.readiness(service, &[*address]);
+            (readiness.is_there(), wanted.is_local.then(|| readiness.nodes().clone()))
+        };
+        let wanted = self.all.get(service);
+        let families = wanted.map(|wanted| wanted.addresses.iter().map(|one| family(wanted, one)).collect::<Vec<_>>());
+        (families, self.slices(service).flat_map(|slice| slice.servers.clone()).collect::<BTreeSet<IpAddr>>())
+    }
+
     /// Computes the desired state for this host.
     pub fn asked(&mut self, host: &Host) -> Asked {
+        Arc::unwrap_or_clone(self.reconcile(host).asked)
+    }
+
+    /// Like [`Self::asked`], with what placement needs.
+    pub(super) fn reconcile(&mut self, host: &Host) -> Reconciled {
         let is_incomplete = !self.has_services
             || self.endpoint_sync == EndpointSync::Pending
             || host.nodes.is_none()
@@ -279,15 +325,30 @@ impl Services {
             let served: BTreeSet<&IpAddr> = self.all.values().flat_map(|wanted| &wanted.ingress).collect();
             self.own.extend(host.addresses.iter().filter(|address| !served.contains(address)));
         }
-        let mut asked = Asked { is_incomplete, reserved: self.reserved(host), ..Asked::default() };
-        if is_incomplete {
-            return asked;
+        let asked = Asked { is_incomplete, reserved: self.reserved(host), ..Asked::default() };
+        let mut outcome = Outcome { asked, demands: Vec::new(), outdated: BTreeSet::new() };
+        if !is_incomplete {
+            self.add_services(&mut outcome, host);
+            let asked = &mut outcome.asked;
+            // The pool must not allocate an address that has a conflict.
+            let unavailable = host.answered_elsewhere.keys().copied().chain(self.admission.unavailable());
+            asked.reserved.extend(unavailable.map(|address| (address, Whose::Node)));
+            // Hold no election for a lease without eligible nodes.
+            asked.leases.retain(|_, able| able.as_ref().is_none_or(|able| !able.is_empty()));
+            self.had = asked.verdicts.iter().flat_map(|verdict| verdict.addresses.iter().copied()).collect();
         }
+        Reconciled { asked: Arc::new(outcome.asked), demands: outcome.demands, outdated: outcome.outdated }
+    }
+
+    /// Resolves address conflicts between Services, and adds each Service with the addresses that it keeps.
+    fn add_services(&self, outcome: &mut Outcome, host: &Host) {
         let mut usages = Usages::new();
         let mut order: Vec<(&ObjectName, &Arc<Wanted>)> = self.all.iter().collect();
         order.sort_by_key(|(name, wanted)| (wanted.created, *name));
         // A Service keeps the address in its status; otherwise the oldest Service wins.
         let kept = self.holders(&order);
+        let limit = if self.config.election == Election::None { MAX_ADDRESSES } else { MAX_ELECTED_ADDRESSES };
+        let mut room = limit.saturating_sub(kept.len());
         for (name, wanted) in order {
             let usage = |address: &IpAddr| usages.get(address).filter(|usage| usage.refusal(wanted).is_none());
             // Services that share an address are served by the same nodes.
@@ -295,10 +356,11 @@ impl Services {
             let nodes = shared.map_or_else(|| self.nodes(name, wanted), |usage| usage.nodes.clone());
             let (mut addresses, mut refusals) = (Vec::new(), wanted.refusals.clone());
             for address in &wanted.addresses {
-                let why_not = self.admission.refusal(wanted, *address).or_else(|| whose(*address, &asked.reserved));
-                let users =
-                    kept.get(address).or(usages.get(address)).map(|usage| usage.users.as_slice()).unwrap_or_default();
-                let why_not = why_not.or_else(|| self.admission.strict_refusal((name, wanted), *address, users));
+                let reserved = || self.reservation(*address, wanted, &outcome.asked.reserved);
+                let why_not = self.admission.refusal(wanted, *address).or_else(reserved);
+                let users = kept.get(address).or(usages.get(address)).map(|usage| usage.users.as_slice());
+                let why_not = why_not
+                    .or_else(|| self.admission.strict_refusal((name, wanted), *address, users.unwrap_or_default()));
                 let why_not = why_not.or_else(|| {
                     let kept = kept.get(address).filter(|usage| !usage.users.contains(&name));
                     if let Some(refusal) = kept.and_then(|usage| usage.refusal(wanted)) {
@@ -311,20 +373,32 @@ impl Services {
                 });
                 match why_not {
                     Some(why_not) => refusals.push(format!("{address} {why_not}; choose a different address")),
-                    None => addresses.push(*address),
+                    None if users.is_none() && room == 0 => refusals.push(format!(
+                        "{address} would exceed the limit of {limit} Service addresses; delete a Service, or share an \
+                         address"
+                    )),
+                    None => {
+                        room -= usize::from(users.is_none());
+                        addresses.push(*address);
+                    }
                 }
             }
             addresses.iter().for_each(|address| Usage::add(&mut usages, *address, (name, wanted), &nodes));
             refusals.extend(self.admission.warnings(name, wanted, &addresses));
-            self.add_service(&mut asked, (name, wanted), host, nodes, (addresses, refusals));
+            self.add_service(outcome, (name, wanted), host, nodes, (addresses, refusals));
         }
-        // The pool must not allocate an address that has a conflict.
-        let unavailable = host.answered_elsewhere.keys().copied().chain(self.admission.unavailable());
-        asked.reserved.extend(unavailable.map(|address| (address, Whose::Node)));
-        // Hold no election for a lease without eligible nodes.
-        asked.leases.retain(|_, able| able.as_ref().is_none_or(|able| !able.is_empty()));
-        self.had = asked.verdicts.iter().flat_map(|verdict| verdict.addresses.iter().copied()).collect();
-        asked
+    }
+
+    /// Why an address is reserved, as a phrase that follows the address.
+    fn reservation(&self, address: IpAddr, wanted: &Wanted, reserved: &BTreeMap<IpAddr, Whose>) -> Option<String> {
+        let whose = match reserved.get(&address)? {
+            Whose::ApiServer => "belongs to an API server",
+            Whose::ClusterIp => "is a Service's ClusterIP",
+            Whose::Router => "belongs to a router",
+            Whose::ControlPlane => return self.admission.control_plane_refusal(wanted),
+            Whose::Node => "belongs to a node",
+        };
+        Some(whose.to_owned())
     }
 
     /// The Services that keep the addresses in their status. If two of them conflict, the one edited last loses.
@@ -375,69 +449,6 @@ impl Services {
         let nodes = own.chain(nodes).copied().chain(self.admission.broadcasts()).map(|address| (address, Whose::Node));
         let others = plane.chain(host.reserved.clone()).chain(servers.map(|address| (*address, Whose::ApiServer)));
         nodes.chain(cluster_ips).chain(others).collect()
-    }
-
-    /// Adds the claims and the verdict of one Service.
-    fn add_service(
-        &self,
-        asked: &mut Asked,
-        (name, wanted): (&ObjectName, &Arc<Wanted>),
-        host: &Host,
-        nodes: Nodes,
-        (mut addresses, mut refusals): (Vec<IpAddr>, Vec<String>),
-    ) {
-        // Any node may report on a Service that has no address.
-        let nodes = if addresses.is_empty() { Nodes::All } else { nodes };
-        self.join_election(asked, (name, wanted), &nodes, &addresses);
-        let (mut served, mut why_not) = (Vec::new(), None);
-        for address in &addresses {
-            match unserved_reason(&self.readiness(name, &[*address]), self.endpoint_sync, wanted, host, *address) {
-                None => served.push(*address),
-                Some(_) if host.answered_elsewhere.contains_key(address) => {}
-                Some(absence) => drop(why_not.get_or_insert(absence)),
-            }
-        }
-        let interface = wanted.interface.clone().unwrap_or_else(|| self.config.interface.clone());
-        if let Some(attributes) = &wanted.attributes {
-            asked.claims.extend(served.iter().map(|address| Claim {
-                owner: Owner::Service(name.clone()),
-                interface: interface.clone(),
-                attributes: attributes.clone(),
-                is_new: self.config.writes_status && !wanted.was_served_at(*address),
-                ..Claim::new(Vip::new(*address), nodes.clone())
-            }));
-        }
-        // A conflicting address stays claimed, because the other host may release it. Only a status that this node
-        // wrote is retracted: the other host may be its author, or the node that still serves the Service.
-        let others = addresses.iter().filter_map(|address| host.answered_elsewhere.get(address));
-        let is_ours = wanted.is_assigned && wanted.vip_host.as_ref().is_none_or(|node| *node == host.node);
-        let is_ours_to_say = self.config.writes_status && (others.clone().next().is_none() || is_ours);
-        refusals.extend(others.cloned());
-        for all in [&mut addresses, &mut served] {
-            all.retain(|address| !host.answered_elsewhere.contains_key(address));
-        }
-        if addresses.is_empty() {
-            why_not = Some(self.no_address_reason(wanted, refusals.is_empty()));
-        }
-        let (why_not, is_general) = why_not.unzip();
-        let is_bound = || interface == Interface::None || served.iter().all(|address| host.bound.contains(address));
-        // Conflicts are detected while binding. Until then, the status must not make kube-proxy capture the traffic.
-        let is_awaited = !is_bound() && served.iter().any(|address| !wanted.was_served_at(*address));
-        asked.verdicts.push(Verdict {
-            name: name.clone(),
-            wanted: wanted.clone(),
-            nodes,
-            why_not,
-            is_general: is_general == Some(true),
-            refusals,
-            is_status_wrong: is_ours_to_say && !is_awaited && is_status_wrong(wanted, &addresses, &asked.reserved),
-            is_here: !served.is_empty() && is_bound(),
-            needs_address: self.config.pool.is_some() && self.needs_allocation(name, wanted, &addresses, host),
-            awaits_cleanup: wanted.awaits_cleanup && self.config.pool.is_some(),
-            addresses,
-            interface,
-            served,
-        });
     }
 
     /// Whether the allocation of a Service is missing or outdated.
@@ -512,75 +523,6 @@ impl Services {
 /// Its addresses within the cluster; a headless Service has none.
 fn in_cluster(object: &Object) -> Vec<IpAddr> {
     object.spec.cluster_ips.iter().filter_map(|text| text.parse().ok()).collect()
-}
-
-/// Why an address is reserved, as a phrase that follows the address.
-fn whose(address: IpAddr, reserved: &BTreeMap<IpAddr, Whose>) -> Option<String> {
-    let whose = match reserved.get(&address)? {
-        Whose::ApiServer => "belongs to an API server",
-        Whose::ClusterIp => "is a Service's ClusterIP",
-        Whose::Router => "belongs to a router",
-        Whose::ControlPlane => "is a control-plane VIP",
-        Whose::Node => "belongs to a node",
-    };
-    Some(whose.to_owned())
-}
-
-/// Why this node cannot serve an address, and whether the reason applies to all nodes.
-fn unserved_reason(
-    readiness: &Readiness,
-    sync: EndpointSync,
-    wanted: &Wanted,
-    host: &Host,
-    address: IpAddr,
-) -> Option<(String, bool)> {
-    let is_denied = sync == EndpointSync::Denied;
-    if is_denied && wanted.is_local && !readiness.is_there() {
-        let reason =
-            "externalTrafficPolicy Local requires permission to list and watch endpointslices.discovery.k8s.io";
-        return Some((reason.to_owned(), true));
-    }
-    if !is_denied && !readiness.is_there() && (wanted.is_local || !wanted.without_endpoints) {
-        let family = if address.is_ipv6() { "IPv6" } else { "IPv4" };
-        return Some((format!("no ready {family} endpoints"), true));
-    }
-    let why = match (&wanted.interface, &wanted.attributes) {
-        (Some(Interface::Named(name)), _) if !host.interfaces.contains(&**name) => {
-            format!("this node has no interface {name}")
-        }
-        (_, None) => format!("annotation {OPTIONS} is invalid"),
-        (_, Some(Attributes { peers: Some(peers), .. }))
-            if !host.peers.is_empty() && peers.is_disjoint(&host.peers) =>
-        {
-            format!("annotation {OPTIONS} selects none of this node's peers")
-        }
-        _ if wanted.is_local && !readiness.nodes().contains(&host.node) => {
-            let nodes: Vec<&str> = readiness.nodes().iter().take(3).map(String::as_str).collect();
-            let more = if readiness.nodes().len() > 3 { " and others" } else { "" };
-            format!("externalTrafficPolicy is Local and the endpoints are on {}{more}", nodes.join(", "))
-        }
-        _ => return None,
-    };
-    Some((why, false))
-}
-
-/// Whether the status needs an update. A status written by another controller is left alone. So is an address that only
-/// this host may reject, because other nodes would write it back.
-fn is_status_wrong(wanted: &Wanted, addresses: &[IpAddr], reserved: &BTreeMap<IpAddr, Whose>) -> bool {
-    match wanted.origin {
-        Origin::None if wanted.addresses.is_empty() => wanted.is_assigned,
-        Origin::Words | Origin::None => {
-            let is_refused = |address| {
-                reserved.get(address).is_some_and(|whose| ![Whose::ApiServer, Whose::ClusterIp].contains(whose))
-            };
-            let disputed: Vec<&IpAddr> = wanted.addresses.iter().filter(|address| is_refused(address)).collect();
-            let there = wanted.ingress.iter().filter(|address| !disputed.contains(address));
-            let is_mark_wrong = wanted.is_assigned == addresses.is_empty();
-            !there.eq(addresses) || (is_mark_wrong && (!addresses.is_empty() || disputed.is_empty()))
-        }
-        Origin::Status => false,
-        Origin::Over => wanted.is_assigned,
-    }
 }
 
 #[cfg(test)]

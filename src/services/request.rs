@@ -254,10 +254,11 @@ pub struct Wanted {
 }
 
 impl Wanted {
-    /// Whether a node or another controller has already served the Service at this address.
+    /// Whether a node has already served the Service at this address. A status alone does not show that: another load
+    /// balancer may have written it, and may still be answering.
     #[must_use]
     pub fn was_served_at(&self, address: IpAddr) -> bool {
-        self.ingress.contains(&address) && (self.vip_host.is_some() || !self.is_assigned)
+        self.ingress.contains(&address) && self.vip_host.is_some()
     }
 
     /// Whether both Services can share an address: their ports differ and the same nodes serve them.
@@ -452,10 +453,10 @@ fn addresses(texts: &[String], families: &[bool], refusals: &mut Vec<String>) ->
 
 fn interface(text: &str, config: &ServicesConfig, refusals: &mut Vec<String>) -> Option<Interface> {
     let name = text.trim();
-    if config.interface == Interface::None || name.is_empty() {
+    if config.interface == Interface::None || name.is_empty() || name == "auto" {
         return None;
     }
-    if name == "auto" || !crate::config::is_interface_name(name) {
+    if !crate::config::is_interface_name(name) {
         refusals.push(format!(
             "{INTERFACE}: {} is not a valid interface name; using the default interface",
             shortened(name)

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use super::objects::CLEANUP;
 use super::request::{ASSIGNED, HOST};
-use super::writer::{self, Terms, Writer};
+use super::writer::{self, Reporting, Terms, Writer};
 use super::{Service, Verdict};
 use crate::clock::{Timer, now};
 use crate::kube::{CallError, Refusal, Route};
@@ -48,7 +48,12 @@ impl Writer {
     ///
     /// # Errors
     /// If a timer cannot be created.
-    pub async fn keep_statuses(mut self) -> io::Result<()> {
+    pub async fn keep_statuses(self) -> io::Result<()> {
+        self.write_statuses(Reporting::default()).await
+    }
+
+    /// Like [`Self::keep_statuses`], also for the Services that placement gives to other nodes.
+    pub(super) async fn write_statuses(mut self, reporting: Reporting) -> io::Result<()> {
         let mut idle: Vec<Route> = (0..CONCURRENCY).map(|_| self.api.route("status of Services")).collect();
         let (mut busy, mut timer) = (FuturesUnordered::new(), Timer::new()?);
         let (mut tasks, mut written) = (Vec::new(), Written::new());
@@ -58,7 +63,7 @@ impl Writer {
             if is_stale {
                 terms = writer::terms(&self.facts.borrow());
                 written.retain(|_, (at, ..)| now() < *at);
-                tasks = self.tasks(&terms, &written, &tasks);
+                tasks = self.tasks(&terms, &reporting, &written, &tasks);
                 is_stale = false;
             }
             while let Some(due) = tasks.iter().position(|task| task.at.max(not_before) <= now()) {
@@ -77,6 +82,9 @@ impl Writer {
                 Ok(_) = self.facts.wait_for(|facts| writer::terms(facts) != terms) => is_stale = true,
                 Some((route, (name, uid), outcome)) = busy.next() => {
                     idle.push(route);
+                    if outcome.is_ok() {
+                        reporting.note_write();
+                    }
                     if let Err(error) = outcome {
                         match error {
                             // A denial may concern one namespace, object or field, so other writes continue.
@@ -103,14 +111,20 @@ impl Writer {
     }
 
     /// The writes that this node is responsible for.
-    fn tasks(&mut self, terms: &Terms, written: &Written, before: &[Task]) -> Vec<Task> {
+    fn tasks(&mut self, terms: &Terms, reporting: &Reporting, written: &Written, before: &[Task]) -> Vec<Task> {
         let before: BTreeMap<&str, Instant> =
             before.iter().map(|task| (task.verdict.wanted.uid.as_str(), task.at)).collect();
         self.asked.mark_unchanged();
-        let asked = self.asked.borrow();
+        let (asked, placements) = (self.asked.borrow(), reporting.placements());
         let task = |verdict: &Verdict| {
-            let delay = self.delay(verdict, terms)?;
-            let (wanted, host) = (&verdict.wanted, self.has(verdict, terms).then(|| self.node.clone()));
+            let delay = self.delay(verdict, terms, placements.turn)?;
+            let (wanted, host) = (
+                &verdict.wanted,
+                match placements.services.get(&verdict.name) {
+                    Some(owner) => owner.as_ref().map(|(node, _)| node.to_string()),
+                    None => self.has(verdict, terms).then(|| self.node.clone()),
+                },
+            );
             let is_host_wrong = host.is_some() && wanted.vip_host != host;
             let is_wrong = verdict.is_status_wrong || is_host_wrong || verdict.awaits_cleanup;
             let same = written.get(&wanted.uid).filter(|(_, those, by)| *those == verdict.addresses && *by == host);

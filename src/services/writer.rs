@@ -2,17 +2,69 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::sync::{mpsc, watch};
 
+use super::placement::Placements;
 use super::{Asked, Verdict};
 use crate::kube::Endpoints;
 use crate::kube::events::Notice;
 use crate::vip::{Facts, Mandate, Nodes};
 
-/// Without a leader, each node delays its write by a different part of this, so that usually only one writes.
+/// Without a leader and a list of Nodes, each node delays its write by a different part of this, so that usually only one writes.
 const SPREAD_MILLIS: u64 = 100;
+
+/// The delay between successive groups of nodes. Each group is four times as large as the previous one, so one node
+/// writes if the first is running, and few do after a short delay if it is not.
+const TURN: Duration = Duration::from_millis(300);
+/// Up to this position, nodes record Events even if they have never written a status.
+const EVENT_RECORDERS: usize = 8;
+
+/// Decides, beyond the leases, what this node writes.
+#[derive(Clone, Debug)]
+pub(super) struct Reporting {
+    placements: watch::Receiver<Arc<Placements>>,
+    /// Whether this node has written a status, which shows that the nodes before it do not.
+    has_written: Arc<AtomicBool>,
+}
+
+impl Default for Reporting {
+    fn default() -> Self {
+        Self::new(watch::channel(Arc::default()).1)
+    }
+}
+
+impl Reporting {
+    pub(super) fn new(placements: watch::Receiver<Arc<Placements>>) -> Self {
+        Self { placements, has_written: Arc::default() }
+    }
+
+    pub(super) fn placements(&self) -> Arc<Placements> {
+        self.placements.borrow().clone()
+    }
+
+    pub(super) fn note_write(&self) {
+        self.has_written.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether this node records the Events of Services that all nodes announce.
+    pub(super) fn records_shared_events(&self) -> bool {
+        let is_early = self.placements.borrow().turn.is_none_or(|position| position < EVENT_RECORDERS);
+        is_early || self.has_written.load(Ordering::Relaxed)
+    }
+}
+
+/// The delay before the node at position `turn` writes to a Service that all nodes announce. `hash` separates the
+/// nodes of a group.
+fn shared_delay(turn: Option<usize>, hash: u64) -> Duration {
+    match turn {
+        None => Duration::from_millis(hash % SPREAD_MILLIS),
+        Some(0) => Duration::ZERO,
+        Some(position) => TURN * (position.ilog(4) + 1) + TURN * u32::try_from(hash % 256).unwrap_or_default() / 256,
+    }
+}
 
 /// The inputs of the tasks that write to Services.
 #[derive(Clone, Debug)]
@@ -34,6 +86,7 @@ pub(super) type Terms = BTreeMap<Nodes, Option<u64>>;
 
 pub(super) fn terms(facts: &Facts) -> Terms {
     let term = |(nodes, mandate): (&Nodes, &Mandate)| match mandate {
+        _ if nodes.is_placed() => None,
         Mandate::Speak { term, .. } if term.is_some() || *nodes == Nodes::All => Some((nodes.clone(), *term)),
         Mandate::Speak { .. } | Mandate::Bind { .. } | Mandate::Silent(_) => None,
     };
@@ -42,9 +95,9 @@ pub(super) fn terms(facts: &Facts) -> Terms {
 
 impl Writer {
     /// The delay before this node writes to a Service; `None` if it is drained or another node is the leader.
-    pub(super) fn delay(&self, verdict: &Verdict, terms: &Terms) -> Option<Duration> {
-        let part = || Duration::from_millis(verdict.name.hash_with(&self.node) % SPREAD_MILLIS);
-        terms.get(&verdict.nodes).map(|term| if term.is_some() { Duration::ZERO } else { part() })
+    pub(super) fn delay(&self, verdict: &Verdict, terms: &Terms, turn: Option<usize>) -> Option<Duration> {
+        let shared = || shared_delay(turn, verdict.name.hash_with(&self.node));
+        terms.get(&verdict.nodes).map(|term| if term.is_some() { Duration::ZERO } else { shared() })
     }
 
     /// Queues an Event, and logs it if it is a warning.
@@ -54,5 +107,24 @@ impl Writer {
         }
         // Drop the Event if the queue is full.
         let _ = self.notices.try_send(notice);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::vip::ObjectName;
+
+    #[test]
+    fn few_of_500_nodes_write_before_they_see_the_first_write() {
+        let writers = |first: usize| {
+            let delay =
+                |position| shared_delay(Some(position), ObjectName::new("a", "web").hash_with(&format!("n{position}")));
+            let earliest = (first..500).map(delay).min().unwrap();
+            (first..500).filter(|position| delay(*position) < earliest + Duration::from_millis(50)).count()
+        };
+        assert_eq!(writers(0), 1);
+        // The control-plane nodes come first and do not run vipcast.
+        assert!(writers(3) <= 3 && writers(5) <= 5, "{} {}", writers(3), writers(5));
     }
 }

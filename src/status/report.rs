@@ -166,6 +166,13 @@ impl Report<'_> {
     /// Why this node should not announce the VIP.
     fn unwanted(&self, claim: &Claim) -> String {
         let snapshot = self.snapshot;
+        if claim.nodes.is_placed() {
+            return match snapshot.placements.owners.get(&claim.vip.address()) {
+                Some(owner) if **owner != *self.node => format!("assigned to {owner}"),
+                Some(_) => "assigned to this node, which is not yet or no longer entitled to announce it".to_owned(),
+                None => "not assigned to any node".to_owned(),
+            };
+        }
         let election = claim.nodes.lease().and_then(|lease| snapshot.elections.all.get(lease));
         let holder = election.and_then(|election| match &election.leadership {
             Leadership::Follower { holder, .. } => holder.as_deref(),
@@ -231,7 +238,7 @@ impl Report<'_> {
     }
 
     fn lead(&self, lease: &ObjectName, election: &ElectionState) -> document::Leadership {
-        let ElectionState { leadership, history, candidates, failure: _ } = election;
+        let ElectionState { leadership, history, candidates, .. } = election;
         let now = self.moment.now;
         let is_old = election.is_old(now);
         let standby = match self.snapshot.facts.mandate(&Nodes::Holder(lease.clone())) {
@@ -293,6 +300,7 @@ impl Report<'_> {
         // Lease failures do not change the state: they usually affect all nodes, and must not fail readiness probes.
         let reasons = (!reason.is_empty()).then(|| reason.to_owned()).into_iter();
         let reasons = reasons.chain(self.snapshot.elections.problem(self.moment.now));
+        let reasons = reasons.chain(self.snapshot.placements.problem.clone());
         let reasons = reasons.chain(self.snapshot.balancers.iter().filter_map(Balancer::problem));
         let error = health.last_error.as_ref();
         document::Fitness {

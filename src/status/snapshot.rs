@@ -16,6 +16,7 @@ use crate::node_state::NodeState;
 use crate::paxos::Member;
 use crate::reload::Loaded;
 use crate::services::Asked;
+use crate::services::placement::Placements;
 use crate::time::Instant;
 use crate::vip::{Condition, Facts};
 
@@ -35,6 +36,7 @@ pub(crate) struct Snapshot {
     pub(crate) balancers: Arc<[Balancer]>,
     /// The desired state of the Services.
     pub(crate) services: Arc<Asked>,
+    pub(crate) placements: Arc<Placements>,
     pub(crate) condition: Condition,
     /// This node's health for Services, if they are enabled.
     pub(crate) for_services: Condition,
@@ -56,6 +58,7 @@ pub(crate) struct Sources {
     pub(crate) member: Option<Member>,
     pub(crate) balancers: Arc<[Balancer]>,
     pub(crate) services: watch::Receiver<Arc<Asked>>,
+    pub(crate) placements: watch::Receiver<Arc<Placements>>,
     pub(crate) condition: watch::Receiver<Condition>,
     pub(crate) for_services: watch::Receiver<Condition>,
     pub(crate) health: watch::Receiver<Health>,
@@ -81,6 +84,7 @@ impl Sources {
             lacks: self.member.as_ref().and_then(Member::lacks),
             balancers: self.balancers.clone(),
             services: self.services.borrow().clone(),
+            placements: self.placements.borrow().clone(),
             condition: self.condition.borrow().clone(),
             for_services: self.for_services.borrow().clone(),
             health: self.health.borrow().clone(),
@@ -118,6 +122,7 @@ impl Snapshot {
             lacks: None,
             balancers: Arc::default(),
             services: Arc::default(),
+            placements: Arc::default(),
             condition: Condition::default(),
             for_services: Condition::default(),
             health: Health::OFF,

@@ -144,6 +144,18 @@ pub enum Nodes {
 }
 
 impl Nodes {
+    /// The key of a mandate that comes from Service placement. No Lease has this name, because it has no namespace.
+    #[cfg(feature = "daemon")]
+    pub(crate) fn placed(name: &str) -> Self {
+        Self::Holder(ObjectName::new("", name))
+    }
+
+    /// Whether this is a key of [`Self::placed`].
+    #[cfg(feature = "daemon")]
+    pub(crate) fn is_placed(&self) -> bool {
+        self.lease().is_some_and(|lease| lease.0.starts_with('/'))
+    }
+
     /// The lease, where there is one.
     #[must_use]
     pub const fn lease(&self) -> Option<&ObjectName> {

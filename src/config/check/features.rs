@@ -24,6 +24,7 @@ pub(super) fn features(r: &mut Reader<'_>, config: &Config) -> Option<Features> 
         honors_exclude_label: label?,
         shares_control_plane_vip: shares?,
         kube_proxy_health: kube_proxy_health?,
+        services_lease: None,
     })
 }
 

@@ -88,7 +88,6 @@ fn class(r: &mut Reader<'_>) -> Option<Class> {
 
 fn interface(r: &mut Reader<'_>) -> Option<Interface> {
     if r.text(&SERVICES_INTERFACE) == Some("auto") {
-        r.warn(&SERVICES_INTERFACE, "\"auto\" uses --interface; name the interface if Services are on another LAN");
         return Some(Interface::Usual);
     }
     let name = r.interface(&SERVICES_INTERFACE)?;

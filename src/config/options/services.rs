@@ -10,17 +10,17 @@ options! { SERVICE_ROWS:
         SERVICES = switch("services", &["svc_enable"], "announce the addresses of Services of type LoadBalancer")
             .since("v0.3.0").differs("changes to a Service, its endpoints or its class are applied live and affect no other Service");
         SERVICES_INTERFACE = value("serviceInterface", &["vip_servicesinterface"], "NAME",
-            "interface for Service addresses; defaults to --interface").alias(&["servicesInterface"]).since("v0.3.9")
-            .differs("`auto` uses --interface");
+            "interface for Service addresses, or auto to choose it by subnet; defaults to --interface")
+            .alias(&["servicesInterface"]).since("v0.3.9");
         SERVICES_ELECTION = switch("servicesElection", &["svc_election"],
-            "spread Services over the nodes, with one elected node per Service; by default one node serves all of \
-             them with --arp, and every node with --bgp")
+            "spread Services evenly over the nodes, with one node per Service; by default --arp uses as few nodes \
+             as possible, and --bgp all of them")
             .since("v0.5.0");
         ON_DEMAND_ELECTION = switch("perServiceElectionOnDemand", &["per_service_election_on_demand"],
             "elect a node only for Services with the kube-vip.io/forcePerServiceElection annotation")
             .since("v1.2.2").differs("if off, annotated Services are still served");
         SERVICES_LEASE = value("servicesLeaseName", &["svc_leasename"], "[NAMESPACE/]NAME",
-            "name of the Lease that elects the node serving all Services and the pool allocator")
+            "name of the Lease that elects the node that places Services and allocates addresses")
             .default("plndr-svcs-lock").since("v0.6.3");
         SERVICES_NAMESPACE = value("svc_namespace", &["svc_namespace"], "NAME",
             "namespace to watch for Services; defaults to all namespaces").bare();

@@ -10,7 +10,7 @@ use crate::election::access::Access;
 use crate::election::groups::{ElectionState, Elections};
 use crate::election::history::History;
 use crate::election::lease::failure::FailedCall;
-use crate::election::{Leadership, Others, Rule};
+use crate::election::{Holder, Leadership, Others, Rule};
 use crate::time::Instant;
 use crate::vip::{Condition, Facts, Mandate, Nodes, ObjectName, Tenure};
 
@@ -20,6 +20,7 @@ pub(super) struct MandatePublisher {
     pub(super) history: watch::Receiver<History>,
     pub(super) access: watch::Receiver<Access>,
     pub(super) failure: watch::Receiver<Option<FailedCall>>,
+    pub(super) holder: watch::Receiver<Holder>,
     pub(super) condition: watch::Receiver<Condition>,
     pub(super) others: watch::Receiver<Others>,
 }
@@ -35,6 +36,8 @@ impl MandatePublisher {
     ) {
         let nodes = Nodes::Holder(lease.clone());
         loop {
+            // The leadership is published first, so reading it second never pairs a new holder with an old role.
+            let holder = *self.holder.borrow_and_update();
             let leadership = self.leadership.borrow_and_update().clone();
             let (fitness, access) = (self.condition.borrow_and_update().fitness, *self.access.borrow_and_update());
             let history = self.history.borrow_and_update().clone();
@@ -43,7 +46,7 @@ impl MandatePublisher {
             set(&facts, nodes.clone(), mandate);
             let candidates = self.others.borrow_and_update().fit.clone();
             let failure = self.failure.borrow_and_update().clone();
-            let election = ElectionState { leadership, history, candidates, failure };
+            let election = ElectionState { leadership, history, candidates, failure, holder };
             elections.send_if_modified(|elections| {
                 let before = elections.all.insert(lease.clone(), election.clone());
                 before.map(without_timestamps) != Some(without_timestamps(election))
@@ -53,6 +56,7 @@ impl MandatePublisher {
                 more = self.history.changed() => more,
                 more = self.access.changed() => more,
                 more = self.failure.changed() => more,
+                more = self.holder.changed() => more,
                 more = self.condition.changed() => more,
                 more = self.others.changed() => more,
             };
@@ -64,14 +68,14 @@ impl MandatePublisher {
 }
 
 /// Strips the fields that change with every request, so that they do not wake subscribers.
-fn without_timestamps(ElectionState { leadership, history, candidates, failure: _ }: ElectionState) -> ElectionState {
-    let leadership = match leadership {
+fn without_timestamps(state: ElectionState) -> ElectionState {
+    let leadership = match state.leadership {
         Leadership::Held { until: _, term, prepend, successor } => {
             Leadership::Held { until: Instant::from_boot(Duration::ZERO), term, prepend, successor }
         }
         Leadership::Follower { holder, standby_until: _ } => Leadership::Follower { holder, standby_until: None },
     };
-    ElectionState { leadership, history: History { renewed: None, ..history }, candidates, failure: None }
+    ElectionState { leadership, history: History { renewed: None, ..state.history }, failure: None, ..state }
 }
 
 /// The phase of this node's term as leader.

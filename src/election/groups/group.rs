@@ -15,7 +15,7 @@ use super::{Error, Node, Tasks, presence};
 use crate::clock::{now, sleep_until};
 use crate::config::LeaseConfig;
 use crate::election::{
-    Candidacy, Circumstances, Heard, Leadership, LeaseElection, Order, Others, Releaser, Rule, Share,
+    Candidacy, Census, Circumstances, Heard, Leadership, LeaseElection, Order, Others, Releaser, Rule, Share,
 };
 use crate::publish;
 use crate::vip::{Condition, Fitness, Nodes, ObjectName};
@@ -36,6 +36,8 @@ pub(crate) struct Group {
     /// This node's health for this group's VIPs.
     pub(super) condition: watch::Receiver<Condition>,
     pub(super) node: Node,
+    /// For Service placement: where to publish the candidates' releases, and whether to watch the candidates at all.
+    pub(super) census: Option<(watch::Sender<Census>, watch::Receiver<bool>)>,
 }
 
 /// What leases are for.
@@ -66,7 +68,7 @@ impl Group {
         tokio::spawn(publish_condition(self.condition.clone(), order.clone(), published));
         let node = &self.node;
         let candidacy = Candidacy::in_store(self.main.clone(), &node.name, node.instance.clone(), node.store.clone());
-        let candidacy = candidacy.with_page(node.page.clone());
+        let candidacy = candidacy.with_page(node.page.clone()).with_census(self.census.clone());
         // All groups see the same nodes, so only one publishes them. Without a main lease there is only one group.
         let is_main = node.elections.borrow().main.as_ref().is_none_or(|main| *main == self.main.lease());
         let all = if is_main { node.neighbours.clone() } else { watch::Sender::default() };
@@ -167,6 +169,7 @@ impl Group {
             history,
             access,
             failure: election.failure(),
+            holder: election.holder(),
             condition,
             others,
         };

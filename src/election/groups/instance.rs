@@ -7,6 +7,7 @@ use ring::digest::{SHA256, digest};
 
 use crate::config::Config;
 use crate::election::instance;
+use crate::election::releases::PLACING;
 use crate::files;
 
 const MAX_BOOT_ID_SIZE: u64 = 64;
@@ -14,19 +15,19 @@ const MAX_BOOT_ID_SIZE: u64 = 64;
 /// The ID for control-plane leases. The workload is the set of VIPs at startup.
 pub(super) fn for_control_plane(config: &Config) -> String {
     let vips: BTreeSet<String> = config.vips.iter().map(ToString::to_string).collect();
-    build(&config.node_name, &Vec::from_iter(vips).join(","))
+    build(&config.node_name, None, &Vec::from_iter(vips).join(","))
 }
 
 /// The ID for Service leases. The workload is the namespace and load balancer class that select the Services.
 pub(super) fn for_services(config: &Config) -> String {
     let selector =
         config.services.as_ref().map(|s| format!("{}/{}", s.namespace.as_deref().unwrap_or_default(), s.class.name));
-    build(&config.node_name, &selector.unwrap_or_default())
+    build(&config.node_name, config.places_services().then_some(PLACING), &selector.unwrap_or_default())
 }
 
-fn build(node: &str, workload: &str) -> String {
+fn build(node: &str, marker: Option<char>, workload: &str) -> String {
     let suffix = host().map(|host| format!(".{}.{}", fingerprint(&host), fingerprint(workload))).unwrap_or_default();
-    instance(node, &format!("{:016x}{suffix}", rand::random::<u64>()))
+    instance(node, &format!("{}{:016x}{suffix}", String::from_iter(marker), rand::random::<u64>()))
 }
 
 /// Identifies the running kernel and network namespace, which all host-network pods of a node share.

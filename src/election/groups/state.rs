@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::election::history::History;
 use crate::election::lease::failure::FailedCall;
-use crate::election::{Candidate, Leadership};
+use crate::election::{Candidate, Holder, Leadership};
 use crate::time::Instant;
 use crate::vip::ObjectName;
 
@@ -17,6 +17,7 @@ pub(crate) struct ElectionState {
     /// The other healthy candidates, most preferred first.
     pub(crate) candidates: Vec<Candidate>,
     pub(crate) failure: Option<FailedCall>,
+    pub(crate) holder: Holder,
 }
 
 impl ElectionState {
@@ -38,7 +39,8 @@ impl ElectionState {
 impl Default for ElectionState {
     /// Before anything is known.
     fn default() -> Self {
-        Self { leadership: Leadership::UNKNOWN, history: History::default(), candidates: Vec::new(), failure: None }
+        let (leadership, holder) = (Leadership::UNKNOWN, Holder::Unknown);
+        Self { leadership, history: History::default(), candidates: Vec::new(), failure: None, holder }
     }
 }
 

@@ -3,6 +3,7 @@ mod assignments;
 use super::*;
 use crate::config::{Class, LeaseConfig};
 use crate::vip::Interface;
+use crate::vip::{Attributes, Owner, Vip};
 
 fn config(election: Election) -> ServicesConfig {
     let seconds = std::time::Duration::from_secs;
@@ -116,7 +117,8 @@ fn an_address_is_new_until_a_node_had_it() {
         ("10.0.0.2", ours, true, true),
         ("10.0.0.1", ours, false, true),
         ("10.0.0.1", ours, true, false),
-        ("10.0.0.1", "", false, false),
+        ("10.0.0.1", "", false, true),
+        ("10.0.0.1", "", true, false),
     ];
     for (ip, mark, has_host, expected) in cases {
         let mut web = object("web", 1, 1, 80, "Cluster");
@@ -187,7 +189,10 @@ fn people_hear_who_serves_a_service_or_why_nobody_does() {
         let endpoints: [(&str, &[&str]); 3] = [("all", &["n2"]), ("here", &["n1"]), ("far", &["n2"])];
         let asked = services(election, &objects, &endpoints).asked(&host());
         let terms: BTreeMap<Nodes, Option<u64>> = [(nodes, term)].into();
-        let notices = asked.verdicts.iter().flat_map(|one| super::super::events::notices_of(one, &terms, "n1"));
+        let notices = asked
+            .verdicts
+            .iter()
+            .flat_map(|one| super::super::events::notices_of(one, &terms, "n1", &Default::default()));
         notices.map(|notice| format!("{}: {notice}", notice.reason)).collect()
     };
     let idle = "NotServed: Service a/idle: no ready IPv4 endpoints";

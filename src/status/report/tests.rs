@@ -47,7 +47,7 @@ fn node(mandate: Mandate, leadership: Option<Leadership>) -> Snapshot {
     let lease = leadership.as_ref().map(|_| lease());
     let nodes = lease.clone().map_or(Nodes::Fit, Nodes::Holder);
     let candidates = vec![Candidate { node: "n3".to_owned(), instance: "n3/1f".to_owned() }];
-    let election = |leadership| ElectionState { leadership, history: History::default(), candidates, failure: None };
+    let election = |leadership| ElectionState { leadership, candidates, ..ElectionState::default() };
     let all = lease.clone().zip(leadership.map(election)).into_iter().collect();
     Snapshot {
         facts: Facts {

@@ -67,9 +67,8 @@ fn unusable_and_foreign_addresses_are_neither_accepted_nor_allocated() {
     foreign.spec.cluster_ips = vec![ip(2).to_string()];
     let reconcile = |web: Object| {
         let mut services = pooled(&[foreign.clone(), web]);
-        services.admission.subnets = ["10.0.0.1/30", "10.0.0.6/30", "10.0.0.8/31"]
-            .map(|text| text.parse::<ipnetwork::IpNetwork>().unwrap())
-            .into();
+        services.admission.subnets =
+            ["10.0.0.1/30", "10.0.0.6/30", "10.0.0.8/31"].map(|text| text.parse::<IpNetwork>().unwrap()).into();
         services.asked(&host())
     };
     let web = |last| object("web", 2, last, 80, "Cluster");

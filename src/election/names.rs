@@ -8,13 +8,13 @@ const MAX_LABEL_LENGTH: usize = 63;
 const DIGEST_BYTES: usize = 8;
 
 /// The name of a candidate's Lease: `<lease>.<node>` if the API server accepts that.
-pub(super) fn candidate_lease(lease: &str, node: &str) -> String {
+pub(crate) fn candidate_lease(lease: &str, node: &str) -> String {
     let name = format!("{lease}.{node}");
     if is_dns_subdomain(&name) { name } else { with_digest(&name) }
 }
 
 /// The label value that selects the candidates for a Lease.
-pub(super) fn label_value(lease: &str) -> String {
+pub(crate) fn label_value(lease: &str) -> String {
     if lease.len() <= MAX_LABEL_LENGTH { lease.to_owned() } else { with_digest(lease) }
 }
 

@@ -1,0 +1,40 @@
+//! Tells processes that place Service addresses from kube-vip and older releases, which do not. Pure.
+
+/// Starts the nonce in the instance ID of a process that places Service addresses. Other nonces are hexadecimal.
+pub(super) const PLACING: char = 'p';
+
+/// The kind of process that holds, or last held, a lease.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Holder {
+    #[default]
+    Unknown,
+    /// A vipcast that places Service addresses.
+    Placing,
+    /// kube-vip or an older vipcast, which serves all addresses of the lease itself.
+    Foreign,
+}
+
+/// Whether an older vipcast is among the candidates.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Census {
+    /// The candidates have not been listed.
+    #[default]
+    Unknown,
+    Current,
+    /// One has a candidate Lease, but has not been seen alive.
+    PerhapsOlder,
+    Older,
+}
+
+pub(super) fn is_placing(instance: &str) -> bool {
+    instance.rsplit_once('/').is_some_and(|(_, nonce)| nonce.starts_with(PLACING))
+}
+
+/// Whether two instance IDs name processes of one node on one running host.
+pub(crate) fn is_same_host(one: &str, other: &str) -> bool {
+    let host = |instance: &str| {
+        let (node, process) = instance.rsplit_once('/')?;
+        Some((node.to_owned(), process.split('.').nth(1)?.to_owned()))
+    };
+    host(one).is_some() && host(one) == host(other)
+}

@@ -1,0 +1,14 @@
+//! What Service placement needs to know about every Node.
+
+use std::collections::BTreeMap;
+
+/// The Nodes by name. Empty if the account cannot list them.
+pub(crate) type Inventory = BTreeMap<String, NodeInfo>;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct NodeInfo {
+    pub(crate) uid: String,
+    pub(crate) labels: BTreeMap<String, String>,
+    /// False if the Node reports that it is not Ready, or that its network is unavailable.
+    pub(crate) is_ready: bool,
+}

@@ -1,0 +1,223 @@
+//! Chooses the node for each address: the placement policy, apart from the protocol that moves addresses.
+
+use std::cell::OnceCell;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::time::Duration;
+
+use super::eligibility::{Candidate, explain};
+use super::plan::{Node, Plan};
+use super::report::{Impairment, Penalty};
+use super::roster::{Member, Roster};
+use crate::kube::inventory::Inventory;
+use crate::services::demand::Demand;
+use crate::time::Instant;
+use crate::vip::ObjectName;
+
+/// How long a preferred node must have been healthy before an address fails back to it.
+pub(super) const FAIL_BACK_DELAY: Duration = Duration::from_secs(10);
+
+/// How addresses without a preference are distributed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Strategy {
+    /// On as few nodes as possible.
+    Pack,
+    /// Evenly over all nodes.
+    Spread,
+}
+
+/// Demands that must be served by one node, oldest Service first.
+pub(super) type Unit<'a> = Vec<&'a Demand>;
+
+type Members<'a> = Vec<(&'a Node, &'a Member)>;
+
+/// Groups the demands that are connected by a Service, an address or a lease name.
+pub(super) fn units(demands: &[Demand]) -> Vec<Unit<'_>> {
+    #[derive(PartialEq, Eq, PartialOrd, Ord)]
+    enum Key<'a> {
+        Service(&'a ObjectName),
+        Address(IpAddr),
+        Group(&'a ObjectName),
+    }
+    // A disjoint-set forest in which every parent is older than its child.
+    let mut parents: BTreeMap<usize, usize> = BTreeMap::new();
+    let root = |parents: &BTreeMap<usize, usize>, index| {
+        std::iter::successors(Some(index), |index| parents.get(index).copied()).last().unwrap_or(index)
+    };
+    let mut first = BTreeMap::new();
+    for (index, demand) in demands.iter().enumerate() {
+        let keys = [Key::Service(&demand.service), Key::Address(demand.address)];
+        for key in keys.into_iter().chain(demand.group.as_ref().map(Key::Group)) {
+            let (one, other) = (root(&parents, *first.entry(key).or_insert(index)), root(&parents, index));
+            parents.extend((one != other).then(|| (one.max(other), one.min(other))));
+        }
+    }
+    let mut units: BTreeMap<usize, Unit<'_>> = BTreeMap::new();
+    for (index, demand) in demands.iter().enumerate() {
+        units.entry(root(&parents, index)).or_default().push(demand);
+    }
+    units.into_values().collect()
+}
+
+/// The outcome for one unit.
+#[derive(Debug, Default)]
+pub(super) struct Choice<'a> {
+    pub(super) node: Option<Node>,
+    /// The demands that the node cannot serve, each with the reason.
+    pub(super) unserved: Vec<(&'a Demand, String)>,
+}
+
+/// One round of choices, which tracks the load as it goes.
+pub(super) struct Chooser<'a> {
+    now: Instant,
+    strategy: Strategy,
+    coordinator: &'a str,
+    roster: &'a Roster,
+    inventory: &'a Inventory,
+    alive: Members<'a>,
+    lowest_penalty: Option<Penalty>,
+    /// The number of addresses per node.
+    load: BTreeMap<Node, usize>,
+    average: usize,
+    /// When a fail-back becomes due.
+    pub(super) deadline: Option<Instant>,
+}
+
+impl<'a> Chooser<'a> {
+    pub(super) fn new(
+        (now, strategy, coordinator): (Instant, Strategy, &'a str),
+        plan: &Plan,
+        roster: &'a Roster,
+        inventory: &'a Inventory,
+    ) -> Self {
+        let alive: Vec<_> = roster.alive(now).collect();
+        let lowest_penalty = alive.iter().map(|(_, member)| member.report.profile.penalty()).min();
+        let mut load = BTreeMap::new();
+        for node in plan.entries.values().filter_map(|entry| entry.destination()) {
+            *load.entry(node.clone()).or_default() += 1;
+        }
+        let average = plan.entries.len() / alive.len().max(1);
+        Self { now, strategy, coordinator, roster, inventory, alive, lowest_penalty, load, average, deadline: None }
+    }
+
+    /// Chooses the node for `unit`. It stays on `current` unless another node is healthier, it fails back, or one of
+    /// the `newcomers` has fewer addresses.
+    pub(super) fn choose<'d>(
+        &mut self,
+        unit: &[&'d Demand],
+        current: Option<&Node>,
+        newcomers: Option<&BTreeSet<Node>>,
+    ) -> Choice<'d> {
+        let hints = unit.iter().map(|demand| &demand.hints).find(|hints| !hints.preferred.is_empty());
+        let preference = |node: &str| hints.map_or(0, |hints| hints.preference(node));
+        let fails_back = hints.is_some_and(|hints| hints.fails_back);
+        if let Some(node) = current.filter(|node| !fails_back && newcomers.is_none() && self.is_ideal(node, unit)) {
+            return Choice { node: Some(node.clone()), unserved: Vec::new() };
+        }
+        let (mut eligible, unserved) = self.eligible(unit, current);
+        let lowest = eligible.iter().map(|(_, member)| penalty(member, unit)).min();
+        eligible.retain(|(_, member)| Some(penalty(member, unit)) == lowest);
+        if let Some(current) = current.filter(|current| eligible.iter().any(|(node, _)| node == current)) {
+            let remaining = self.load(current).saturating_sub(unit.len());
+            let can_spare = self.strategy == Strategy::Spread && remaining >= self.average;
+            let mut due = Vec::new();
+            eligible.retain(|(node, member)| {
+                let is_preferred = preference(node) < preference(current);
+                if newcomers.is_some_and(|all| all.contains(*node)) {
+                    let is_emptier = can_spare && self.load(node) < remaining;
+                    return is_preferred || (is_emptier && preference(node) == preference(current));
+                }
+                let at = member.steady_since + FAIL_BACK_DELAY;
+                due.extend((fails_back && is_preferred && self.now < at).then_some(at));
+                fails_back && is_preferred && self.now >= at
+            });
+            self.deadline = due.into_iter().chain(self.deadline).min();
+            if eligible.is_empty() {
+                return Choice { node: Some(current.clone()), unserved };
+            }
+        }
+        let rank = |node: &Node| match self.strategy {
+            Strategy::Pack => (preference(node), 0, Reverse((self.load(node), **node == *self.coordinator))),
+            Strategy::Spread => (preference(node), self.load(node), Reverse((0, false))),
+        };
+        let node = eligible.into_iter().map(|(node, _)| node).min_by_key(|node| rank(node)).cloned();
+        self.shift(current, node.as_ref(), unit.len() - unserved.len());
+        Choice { node, unserved }
+    }
+
+    /// Whether `node` can serve the whole unit and no node is healthier. This spares most units a scan of all nodes.
+    fn is_ideal(&self, node: &Node, unit: &[&Demand]) -> bool {
+        self.roster.get(node).is_some_and(|member| {
+            let can_serve = |demand: &&Demand| {
+                self.candidate(node, member).obstacle(demand, || self.is_on_a_lan(demand.address)).is_none()
+            };
+            Some(penalty(member, unit)) == self.lowest_penalty && unit.iter().all(can_serve)
+        })
+    }
+
+    /// The nodes that can serve the unit. A demand that would leave no node is skipped, so that it cannot take down
+    /// the older Services that it shares an address with.
+    fn eligible<'d>(&self, unit: &[&'d Demand], current: Option<&Node>) -> (Members<'a>, Vec<(&'d Demand, String)>) {
+        let mut nodes = self.alive.clone();
+        nodes.retain(|(node, member)| !member.report.profile.is_leaving() || Some(*node) == current);
+        let mut unserved = Vec::new();
+        for demand in unit {
+            let is_on_a_lan = OnceCell::new();
+            let obstacle = |(node, member): &(&Node, &Member)| {
+                let is_on_a_lan = || *is_on_a_lan.get_or_init(|| self.is_on_a_lan(demand.address));
+                self.candidate(node, member).obstacle(demand, is_on_a_lan)
+            };
+            let remaining: Vec<_> = nodes.iter().copied().filter(|node| obstacle(node).is_none()).collect();
+            if !remaining.is_empty() {
+                nodes = remaining;
+            } else if self.alive.iter().any(|one| !one.1.report.profile.is_leaving() && obstacle(one).is_none()) {
+                let reason = format!(
+                    "no node can serve {} together with the addresses that it is grouped with; align the endpoints and \
+                     node selectors of their Services",
+                    demand.address
+                );
+                unserved.push((*demand, reason));
+            } else {
+                let furthest = self.alive.iter().filter_map(obstacle).max();
+                unserved.push((*demand, explain(demand, furthest.as_ref())));
+            }
+        }
+        if unserved.len() == unit.len() {
+            nodes.clear();
+        }
+        (nodes, unserved)
+    }
+
+    fn candidate<'n>(&'n self, name: &'n str, member: &'n Member) -> Candidate<'n> {
+        Candidate { name, profile: &member.report.profile, labels: self.inventory.get(name).map(|node| &node.labels) }
+    }
+
+    /// Whether any node is attached to the address's subnet. A failed node counts while its Node object exists.
+    fn is_on_a_lan(&self, address: IpAddr) -> bool {
+        let mut known =
+            self.roster.iter().filter(|(node, one)| one.is_alive(self.now) || self.inventory.contains_key(&***node));
+        known.any(|(_, member)| member.report.profile.links.iter().any(|link| link.contains(address)))
+    }
+
+    fn load(&self, node: &Node) -> usize {
+        self.load.get(node).copied().unwrap_or_default()
+    }
+
+    fn shift(&mut self, from: Option<&Node>, to: Option<&Node>, count: usize) {
+        if let Some(load) = from.and_then(|node| self.load.get_mut(node)) {
+            *load = load.saturating_sub(count);
+        }
+        if let Some(node) = to {
+            *self.load.entry(node.clone()).or_default() += count;
+        }
+    }
+}
+
+fn penalty(member: &Member, unit: &[&Demand]) -> Penalty {
+    let report = &member.report;
+    match unit.iter().any(|demand| report.progress.failed.contains(&demand.address)) {
+        true => report.profile.penalty().with(Impairment::Failed),
+        false => report.profile.penalty(),
+    }
+}

@@ -1,0 +1,70 @@
+//! Logs placement decisions and problems.
+
+use std::collections::BTreeMap;
+
+use super::agent::{Agent, Command, Mode};
+use super::membership::Failure;
+use super::plan::{Phase, Plan};
+
+/// Logs a revocation, or the addresses that a new plan gives to other nodes than `current` does.
+pub(super) fn command(command: &Command, current: Option<&Plan>) {
+    match command {
+        Command::Revoke { report, .. } => tracing::info!(
+            node = report.node,
+            event = "member_expired",
+            "a node has stopped renewing its member Lease; reassigning its Service addresses"
+        ),
+        Command::Plan { plan, .. } => {
+            let mut assigned = BTreeMap::new();
+            for (address, entry) in plan.entries.iter().filter(|(_, entry)| entry.phase != Phase::Settled) {
+                if current.and_then(|plan| plan.entries.get(address)).is_none_or(|before| before.owner != entry.owner) {
+                    assigned.entry(&*entry.owner).or_insert((address, 0_usize)).1 += 1;
+                }
+            }
+            for (node, (vip, count)) in assigned {
+                tracing::info!(node, %vip, count, event = "addresses_placed", "assigning Service addresses to a node");
+            }
+        }
+    }
+}
+
+/// Logs a change of mode, and a new denial. The store logs connection errors.
+pub(super) fn state(agent: &Agent, (mode, denial): &mut (Mode, Option<Failure>)) {
+    match (std::mem::replace(mode, agent.mode()), agent.mode()) {
+        (Mode::Pending | Mode::Placed, Mode::Leases) => tracing::info!(
+            event = "placement_suspended",
+            "Service addresses follow leases, for compatibility with kube-vip or an older vipcast"
+        ),
+        (Mode::Pending | Mode::Leases, Mode::Placed) => {
+            tracing::info!(event = "placement_active", "Service addresses follow the placement plan");
+        }
+        _ => {}
+    }
+    let current = agent.failure().filter(|failure| matches!(failure, Failure::Denied(_))).cloned();
+    match &current {
+        Some(Failure::Denied(reason)) if denial.is_none() && agent.settings().strategy.is_some() => tracing::warn!(
+            reason,
+            event = "placement_denied",
+            "cannot write the Leases for Service placement; the holder of the Services lease serves all addresses"
+        ),
+        Some(Failure::Denied(reason)) if denial.is_none() => tracing::info!(
+            reason,
+            event = "placement_denied",
+            "cannot write this node's member Lease; unhealthy nodes keep advertising Services"
+        ),
+        _ => {}
+    }
+    *denial = current;
+}
+
+/// Why placement does not work on this node, for the status.
+pub(super) fn problem(agent: &Agent) -> Option<String> {
+    agent.settings().strategy?;
+    match agent.failure() {
+        _ if agent.membership().is_taken() => {
+            Some("another process with this node's name holds its member Lease; set a unique --nodeName".to_owned())
+        }
+        Some(Failure::Denied(reason) | Failure::Unavailable(reason)) => Some(format!("Service placement: {reason}")),
+        Some(Failure::Conflict) | None => None,
+    }
+}

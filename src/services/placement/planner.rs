@@ -1,0 +1,388 @@
+//! The coordinator's protocol: revokes the epochs of failed nodes, and moves each address towards its chosen node.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::time::Duration;
+
+use super::choice::{Choice, Chooser, Strategy, units};
+use super::plan::{Entry, Node, Phase, Plan};
+use super::report::{Impairment, State};
+use super::roster::{Member, Roster};
+use crate::config::LeaseConfig;
+use crate::election::elector::Moment;
+use crate::election::fence::{DEFAULT_STEP, MARGIN};
+use crate::election::record::LAST_TERM;
+use crate::kube::inventory::Inventory;
+use crate::services::demand::{Demand, History};
+use crate::time::Instant;
+use crate::vip::ObjectName;
+
+/// With more members than this, only the coordinator watches all of them.
+pub(super) const SMALL_CLUSTER: usize = 16;
+/// How long after its first placement an address may move to a node that has just joined. Pods of a new DaemonSet start
+/// one after another, and the first would otherwise keep every address.
+pub(super) const SPREAD_WINDOW: Duration = Duration::from_secs(30);
+/// How long an address stays on a node that is no longer eligible if there is no other. Reports may be under way.
+const GRACE: Duration = Duration::from_secs(1);
+
+/// The coordinator's inputs.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct World<'a> {
+    pub(super) at: Moment,
+    pub(super) demands: &'a [Demand],
+    pub(super) roster: &'a Roster,
+    pub(super) inventory: &'a Inventory,
+    /// The term of the Services lease, which exceeds the terms of all earlier holders.
+    pub(super) term: u64,
+    /// No epoch is revoked before this time, so that all nodes can renew after an API outage.
+    pub(super) revoke_from: Instant,
+}
+
+/// The result of one round.
+#[derive(Debug, Default)]
+pub(super) struct Decision {
+    /// Whether this node decided anything. If not, the other fields are empty.
+    pub(super) is_made: bool,
+    /// The plan, with an unchanged revision.
+    pub(super) plan: Plan,
+    /// The members whose epochs are to be revoked.
+    pub(super) revoke: Vec<Node>,
+    /// Why Services are not served.
+    pub(super) unserved: BTreeMap<ObjectName, String>,
+    /// When to plan again if no input changes.
+    pub(super) deadline: Option<Instant>,
+}
+
+/// What the coordinator remembers between rounds. Losing it delays decisions, but never makes one unsafe.
+#[derive(Clone, Debug)]
+pub(super) struct Planner {
+    config: LeaseConfig,
+    node: String,
+    strategy: Strategy,
+    /// The configured step of the AS path fence.
+    fence: Option<u8>,
+    /// Whether addresses are probed for conflicts before their first use.
+    probes: bool,
+    /// Since when each owner has been missing, or idle with an unacknowledged change.
+    silent_since: BTreeMap<Node, Instant>,
+    /// Since when no node has been eligible for a placed address.
+    ineligible_since: BTreeMap<IpAddr, Instant>,
+    /// When recently created entries stop being spread to newcomers.
+    young_until: BTreeMap<IpAddr, Instant>,
+    /// The nodes that have served an address.
+    veterans: BTreeSet<Node>,
+    /// When the routes of all previous owners have expired.
+    stale_until: Option<Instant>,
+    /// Until when new entries may be served by kube-vip or an older vipcast.
+    inherits_until: Option<Instant>,
+}
+
+/// The state of one round.
+struct Round<'a> {
+    world: World<'a>,
+    revision: u64,
+    decision: Decision,
+    /// Owners that may have failed. Their entries stay unchanged until the epoch is renewed or revoked.
+    suspects: BTreeSet<Node>,
+    /// The entries of revoked owners.
+    orphans: BTreeMap<IpAddr, Entry>,
+    /// The step of the AS path fence, or zero.
+    step: u8,
+}
+
+impl Round<'_> {
+    /// Whether `at` has passed. If not, schedules a round for it.
+    fn is_due(&mut self, at: Instant) -> bool {
+        let is_due = self.world.at.now >= at;
+        self.decision.deadline = self.decision.deadline.into_iter().chain((!is_due).then_some(at)).min();
+        is_due
+    }
+
+    /// A term that follows `previous`. Terms are roughly Unix seconds, like those of leases.
+    fn term(&self, previous: u64) -> u64 {
+        self.world.at.wall.seconds().max(self.world.term).max(previous + 1).min(LAST_TERM)
+    }
+
+    /// The entry that gives `previous`'s address to `owner`.
+    fn succeed(&self, previous: &Entry, owner: Node, phase: Phase) -> Entry {
+        let prepend =
+            if owner == previous.owner { previous.prepend } else { previous.prepend.saturating_sub(self.step) };
+        Entry { owner, term: self.term(previous.term), prepend, needs_probe: previous.needs_probe, phase }
+    }
+}
+
+/// The revision of the plan that follows `plan`. It exceeds every acknowledgement, even after an etcd restore.
+pub(super) fn next_revision(plan: Option<&Plan>, roster: &Roster) -> u64 {
+    let applied = roster.iter().map(|(_, member)| member.report.progress.applied);
+    applied.chain(plan.map(|plan| plan.revision)).max().unwrap_or_default().saturating_add(1)
+}
+
+impl Planner {
+    pub(super) fn new(config: LeaseConfig, node: &str, strategy: Strategy, fence: Option<u8>, probes: bool) -> Self {
+        Self {
+            config,
+            node: node.to_owned(),
+            strategy,
+            fence,
+            probes,
+            silent_since: BTreeMap::new(),
+            ineligible_since: BTreeMap::new(),
+            young_until: BTreeMap::new(),
+            veterans: BTreeSet::new(),
+            stale_until: None,
+            inherits_until: None,
+        }
+    }
+
+    /// Notes that another program was serving the addresses until `now`.
+    pub(super) fn inherit(&mut self, now: Instant) {
+        self.inherits_until = Some(now + self.config.duration * 2);
+    }
+
+    /// Computes the successor of `current`.
+    pub(super) fn plan(&mut self, current: Option<&Plan>, world: World<'_>) -> Decision {
+        let (now, revision) = (world.at.now, next_revision(current, world.roster));
+        // If no node has ever applied a plan, none can be following a lost one.
+        let new = || Plan { barrier: if revision > 1 { revision } else { 0 }, ..Plan::default() };
+        let asns: BTreeSet<u32> = world.roster.alive(now).filter_map(|(_, one)| one.report.profile.asn).collect();
+        let mut round = Round {
+            world,
+            revision,
+            decision: Decision { is_made: true, plan: current.cloned().unwrap_or_else(new), ..Decision::default() },
+            suspects: BTreeSet::new(),
+            orphans: BTreeMap::new(),
+            step: self.fence.or((asns.len() > 1).then_some(DEFAULT_STEP)).unwrap_or_default(),
+        };
+        self.check_owners(&mut round);
+        self.advance(&mut round);
+        if self.has_passed_barrier(&mut round) {
+            self.place(&mut round);
+        }
+        self.restore_fence(&mut round, current);
+        let plan = &mut round.decision.plan;
+        let members = world.roster.iter().filter(|(_, member)| member.report.state != State::Revoked).count();
+        plan.is_large = members > SMALL_CLUSTER;
+        let named: BTreeSet<&Node> = plan.entries.values().flat_map(Entry::nodes).collect();
+        let epoch = |node: &Node| world.roster.get(node).map(|one| one.report.epoch).or(plan.epochs.get(node).copied());
+        plan.epochs = named.into_iter().filter_map(|node| Some((node.clone(), epoch(node)?))).collect();
+        let is_leaving = |node: &&Node| world.roster.get(node).is_some_and(|one| one.report.profile.is_leaving());
+        plan.stranded = plan.epochs.keys().filter(is_leaving).cloned().collect();
+        for entry in
+            plan.entries.values().filter(|entry| !matches!(entry.phase, Phase::Settled | Phase::Starting { .. }))
+        {
+            plan.stranded.retain(|node| entry.nodes().all(|named| named != node));
+        }
+        round.decision
+    }
+
+    /// Finds the owners that have failed, and takes the addresses from those whose epoch has ended.
+    fn check_owners(&mut self, round: &mut Round<'_>) {
+        let World { at: Moment { now, .. }, roster, revoke_from, .. } = round.world;
+        let mut awaited: BTreeMap<Node, u64> = BTreeMap::new();
+        for entry in round.decision.plan.entries.values() {
+            let since = awaited.entry(entry.owner.clone()).or_default();
+            *since = entry.phase.since().unwrap_or_default().max(*since);
+        }
+        let (silent_before, mut gone) = (std::mem::take(&mut self.silent_since), BTreeSet::new());
+        for (node, since) in awaited {
+            let silent_since = silent_before.get(&node).copied().unwrap_or(now);
+            let has_failed = match roster.get(&node) {
+                Some(member) if member.report.state == State::Revoked => {
+                    gone.insert(node);
+                    continue;
+                }
+                None => {
+                    self.silent_since.insert(node.clone(), silent_since);
+                    match round.is_due((silent_since + self.config.duration).max(revoke_from)) {
+                        true => gone.insert(node),
+                        false => round.suspects.insert(node),
+                    };
+                    continue;
+                }
+                Some(member) if member.report.state == State::Idle && member.report.progress.applied < since => {
+                    self.silent_since.insert(node.clone(), silent_since);
+                    round.is_due(silent_since + self.config.retry_period)
+                }
+                Some(member) => now >= member.expires_at(),
+            };
+            if has_failed && round.is_due(revoke_from) {
+                round.decision.revoke.push(node.clone());
+            }
+            if has_failed || roster.get(&node).is_some_and(|member| !member.is_alive(now)) {
+                round.suspects.insert(node);
+            }
+        }
+        round.orphans = round.decision.plan.entries.extract_if(.., |_, entry| gone.contains(&entry.owner)).collect();
+    }
+
+    /// Completes the changes that their owners have acknowledged.
+    fn advance(&mut self, round: &mut Round<'_>) {
+        let (world, since) = (round.world, round.revision);
+        for (address, entry) in std::mem::take(&mut round.decision.plan.entries) {
+            let Some(Member { report, .. }) = world.roster.get(&entry.owner) else {
+                round.decision.plan.entries.insert(address, entry);
+                continue;
+            };
+            let is_restarted = round.decision.plan.epochs.get(&entry.owner) != Some(&report.epoch);
+            let is_applied = entry.phase.since().is_some_and(|since| report.progress.applied >= since);
+            let is_done = is_applied && !report.progress.pending.contains(&address);
+            let restart = |entry: &Entry| round.succeed(entry, entry.owner.clone(), Phase::Starting { since });
+            let entry = match &entry.phase {
+                Phase::Releasing { .. } if is_done => continue,
+                Phase::Offered { to, .. } if is_applied => match world.roster.get(to) {
+                    Some(member) if member.is_alive(world.at.now) => {
+                        round.succeed(&entry, to.clone(), Phase::Moving { since, from: entry.owner.clone() })
+                    }
+                    Some(_) | None => restart(&entry),
+                },
+                Phase::Starting { .. } | Phase::Settled | Phase::Moving { .. } if is_restarted => restart(&entry),
+                Phase::Starting { .. } | Phase::Moving { .. } if is_done => {
+                    Entry { needs_probe: false, phase: Phase::Settled, ..entry }
+                }
+                _ => entry,
+            };
+            if entry.phase == Phase::Settled && !self.veterans.contains(&entry.owner) {
+                self.veterans.insert(entry.owner.clone());
+            }
+            round.decision.plan.entries.insert(address, entry);
+        }
+    }
+
+    /// Whether every node that may be serving addresses follows this plan.
+    fn has_passed_barrier(&self, round: &mut Round<'_>) -> bool {
+        let (world, barrier) = (round.world, round.decision.plan.barrier);
+        let is_behind =
+            |member: &Member| member.report.state == State::Active && member.report.progress.applied < barrier;
+        let behind: Vec<_> = world.roster.iter().filter(|(_, member)| is_behind(member)).collect();
+        for (node, member) in &behind {
+            if world.at.now >= member.expires_at() && round.is_due(world.revoke_from) {
+                round.decision.revoke.push((*node).clone());
+            }
+        }
+        if behind.is_empty() && barrier < round.revision {
+            round.decision.plan.barrier = 0;
+        }
+        behind.is_empty()
+    }
+
+    /// Chooses a node for every demand, and starts the changes that lead there.
+    fn place(&mut self, round: &mut Round<'_>) {
+        let World { at: Moment { now, .. }, demands, roster, inventory, .. } = round.world;
+        self.young_until.retain(|_, until| now < *until);
+        let plan = &round.decision.plan;
+        let mut chooser = Chooser::new((now, self.strategy, &self.node), plan, roster, inventory);
+        let is_moving = |entry: &Entry| entry.phase != Phase::Settled && !entry.needs_probe;
+        let is_calm = !plan.entries.values().any(is_moving);
+        let newcomers =
+            roster.alive(now).map(|(node, _)| node).filter(|node| is_calm && !self.veterans.contains(*node));
+        let newcomers: BTreeSet<Node> = newcomers.cloned().collect();
+        let (mut targets, mut ineligible) = (BTreeMap::new(), BTreeSet::new());
+        for unit in units(demands) {
+            let mut entries = unit.iter().filter_map(|demand| plan.entries.get(&demand.address));
+            if entries.clone().any(|entry| round.suspects.contains(&entry.owner)) {
+                ineligible.extend(unit.iter().map(|demand| (demand.address, false)));
+                continue;
+            }
+            let is_young = !newcomers.is_empty() && unit.iter().all(|one| self.young_until.contains_key(&one.address));
+            let current = entries.find_map(Entry::destination);
+            let Choice { node, unserved } = chooser.choose(&unit, current, is_young.then_some(&newcomers));
+            for demand in unit.iter().filter(|one| !unserved.iter().any(|(other, _)| std::ptr::eq(**one, *other))) {
+                let Some(node) = &node else { break };
+                targets.entry(demand.address).or_insert_with(|| (node.clone(), *demand));
+                let problem = roster.get(node).and_then(|member| problem(node, member, demand.address));
+                round.decision.unserved.extend(problem.map(|problem| (demand.service.clone(), problem)));
+            }
+            for (demand, reason) in unserved {
+                ineligible.insert((demand.address, true));
+                round.decision.unserved.entry(demand.service.clone()).or_insert(reason);
+            }
+        }
+        if let Some(deadline) = chooser.deadline {
+            round.is_due(deadline);
+        }
+        self.release(round, &targets, &ineligible.into_iter().collect());
+        for (address, (node, demand)) in targets {
+            self.steer(round, address, node, demand);
+        }
+    }
+
+    /// Releases the addresses that have no target. `kept` holds those that are still requested, and tells whether that
+    /// is for lack of an eligible node rather than because their owner is suspect.
+    fn release(
+        &mut self,
+        round: &mut Round<'_>,
+        targets: &BTreeMap<IpAddr, (Node, &Demand)>,
+        kept: &BTreeMap<IpAddr, bool>,
+    ) {
+        let (now, before) = (round.world.at.now, std::mem::take(&mut self.ineligible_since));
+        let mut entries = std::mem::take(&mut round.decision.plan.entries);
+        for (address, entry) in entries.iter_mut().filter(|(address, _)| !targets.contains_key(address)) {
+            let is_due = match kept.get(address) {
+                Some(false) => false,
+                Some(true) => {
+                    let since = *self.ineligible_since.entry(*address).or_insert(*before.get(address).unwrap_or(&now));
+                    round.is_due(since + GRACE)
+                }
+                None => true,
+            };
+            if is_due && entry.destination().is_some() {
+                entry.phase = Phase::Releasing { since: round.revision };
+            }
+        }
+        round.decision.plan.entries = entries;
+    }
+
+    /// Starts or redirects the change that gives `address` to `node`.
+    fn steer(&mut self, round: &mut Round<'_>, address: IpAddr, node: Node, demand: &Demand) {
+        let (now, since) = (round.world.at.now, round.revision);
+        let entry = match (round.decision.plan.entries.get(&address), round.orphans.get(&address)) {
+            (Some(entry), _) if entry.destination().is_none_or(|destination| *destination == node) => return,
+            (Some(entry), _) if entry.owner == node => round.succeed(entry, node, Phase::Starting { since }),
+            (Some(entry), _) => Entry { phase: Phase::Offered { since, to: node }, ..entry.clone() },
+            (None, Some(orphan)) => {
+                self.young_until.remove(&address);
+                round.succeed(orphan, node, Phase::Starting { since })
+            }
+            (None, None) => {
+                let inherits = self.inherits_until.is_some_and(|until| now < until);
+                let is_new = demand.history == History::New || (demand.history == History::Unknown && !inherits);
+                self.young_until.insert(address, now + SPREAD_WINDOW);
+                let prepend = if inherits { 0 } else { round.step.saturating_mul(MARGIN) };
+                let phase = Phase::Starting { since };
+                Entry { owner: node, term: round.term(0), prepend, needs_probe: self.probes && is_new, phase }
+            }
+        };
+        round.decision.plan.entries.insert(address, entry);
+    }
+
+    /// Returns all routes to the full prepend count once routers have dropped those of previous owners.
+    fn restore_fence(&mut self, round: &mut Round<'_>, current: Option<&Plan>) {
+        let (full, plan) = (round.step.saturating_mul(MARGIN), &round.decision.plan);
+        let short = || plan.entries.iter().filter(|(_, entry)| entry.prepend < full);
+        if short().next().is_none() {
+            self.stale_until = None;
+            return;
+        }
+        let is_new = |(address, entry): (&IpAddr, &Entry)| {
+            current.and_then(|plan| plan.entries.get(address)).is_none_or(|before| before.owner != entry.owner)
+        };
+        let stale = round.world.roster.iter().map(|(_, member)| member.report.profile.stale_seconds).max();
+        let stale = Duration::from_secs(stale.unwrap_or_default().min(u32::MAX.into()));
+        let until = self.stale_until.filter(|_| !short().any(is_new));
+        let until = *self.stale_until.insert(until.unwrap_or(round.world.at.now + self.config.duration + stale));
+        if round.is_due(until) {
+            round.decision.plan.entries.values_mut().for_each(|entry| entry.prepend = entry.prepend.max(full));
+        }
+    }
+}
+
+/// Why the best node for an address does not announce it.
+fn problem(node: &str, Member { report, .. }: &Member, address: IpAddr) -> Option<String> {
+    if report.progress.failed.contains(&address) {
+        let reason = &report.progress.failure;
+        return Some(format!("node {node} cannot announce {address}, and no other node is eligible: {reason}"));
+    }
+    let is_disconnected =
+        report.profile.interface.is_empty() && report.profile.impairments.contains(&Impairment::Disconnected);
+    is_disconnected.then(|| format!("no node that can serve {address} has a BGP session; check the peers"))
+}

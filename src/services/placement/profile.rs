@@ -1,0 +1,136 @@
+//! Describes this node for placement: its health, its networks and the state of its addresses.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use ipnetwork::IpNetwork;
+use tokio::sync::watch;
+
+use super::duties::Local;
+use super::report::{Attachment, Impairment, Profile};
+use crate::announce::State;
+use crate::bgp::{PeerKey, PeerStatus};
+use crate::kube::inventory::NodeInfo;
+use crate::kube::{Asker, Question};
+use crate::net::{Links, without_carrier};
+use crate::publish;
+use crate::services::demand::Demand;
+use crate::vip::{Fitness, Vip};
+
+const EXCLUDE_LABEL: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
+/// The interval and timeout of kube-proxy's health check.
+const PROXY_INTERVAL: Duration = Duration::from_secs(2);
+/// The number of failed checks after which a kube-proxy that was healthy counts as down. It rides out a quick restart.
+const PROXY_FAILURES: u32 = 2;
+/// The maximum number of interfaces in a profile.
+const MAX_LINKS: usize = 64;
+
+/// The result of kube-proxy's health check.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Proxy {
+    Unknown,
+    Healthy,
+    /// It fails, or this node has none.
+    Down,
+}
+
+/// Checks kube-proxy's health endpoint until the process exits.
+pub(super) async fn check_proxy(address: SocketAddr, state: watch::Sender<Proxy>) {
+    let (url, vips) = (format!("http://{address}/healthz"), watch::channel(Vec::new()).1);
+    let mut asker = Asker::new(Question { url, server_name: None, ca: None, kubeconfig: None, vips });
+    let mut failures = PROXY_FAILURES;
+    loop {
+        let result = tokio::time::timeout(PROXY_INTERVAL, asker.ask()).await;
+        let result = result.map_or_else(|_| Err("timed out".to_owned()), |one| one.map_err(|error| error.to_string()));
+        failures = if result.is_ok() { 0 } else { failures.saturating_add(1) };
+        let next = if failures < PROXY_FAILURES { Proxy::Healthy } else { Proxy::Down };
+        match (*state.borrow(), next, result) {
+            (Proxy::Healthy, Proxy::Down, Err(reason)) => tracing::warn!(
+                reason,
+                event = "kube_proxy_unhealthy",
+                "kube-proxy is unhealthy; Services move to other nodes if any can serve them"
+            ),
+            (Proxy::Down, Proxy::Healthy, _) => tracing::info!(event = "kube_proxy_healthy", "kube-proxy is healthy"),
+            _ => {}
+        }
+        publish::set(&state, next);
+        tokio::time::sleep(PROXY_INTERVAL).await;
+    }
+}
+
+/// The inputs of a profile that change at run time.
+pub(super) struct Observed<'a> {
+    pub(super) fitness: Fitness,
+    pub(super) proxy: Proxy,
+    pub(super) node: Option<&'a NodeInfo>,
+    pub(super) honors_exclude_label: bool,
+    pub(super) is_leaving: bool,
+    pub(super) links: &'a Links,
+    pub(super) demands: &'a [Demand],
+}
+
+impl Observed<'_> {
+    /// Completes `fixed`. `None` until the node's health is known.
+    pub(super) fn profile(&self, fixed: &Profile) -> Option<Profile> {
+        let fitness = match self.fitness {
+            _ if self.proxy == Proxy::Unknown => return None,
+            Fitness::Unknown => return None,
+            Fitness::Fit => None,
+            Fitness::Starting | Fitness::Unheard | Fitness::Unfit => Some(Impairment::Disconnected),
+            Fitness::Drained => Some(Impairment::Drained),
+        };
+        let is_labelled = self.node.is_some_and(|node| node.labels.contains_key(EXCLUDE_LABEL));
+        let others = [
+            (self.honors_exclude_label && is_labelled, Impairment::Excluded),
+            (self.proxy == Proxy::Down, Impairment::NoProxy),
+            (self.node.is_some_and(|node| !node.is_ready), Impairment::NotReady),
+            (self.is_leaving, Impairment::Leaving),
+        ];
+        let impairments =
+            others.into_iter().filter_map(|(applies, one)| applies.then_some(one)).chain(fitness).collect();
+        Some(Profile { impairments, links: self.attachments(&fixed.interface), ..fixed.clone() })
+    }
+
+    /// The interfaces that matter for placement. Those of pods come and go, and are left out.
+    fn attachments(&self, default: &str) -> Vec<Attachment> {
+        let named: BTreeSet<&str> = self.demands.iter().filter_map(|demand| demand.interface.as_deref()).collect();
+        let attachment = |(index, link): (&u32, &crate::net::Link)| {
+            let is_subnet = |net: &IpNetwork| match net.ip() {
+                ip if *net == IpNetwork::from(ip) || ip.is_loopback() => false,
+                IpAddr::V4(ip) => !ip.is_link_local(),
+                IpAddr::V6(ip) => !ip.is_unicast_link_local(),
+            };
+            let subnets = link.addresses().into_iter().filter(|net| !default.is_empty() && is_subnet(net));
+            let subnets: BTreeSet<_> = subnets.map(|net| (net.network(), net.prefix())).collect();
+            let is_named = link.names().any(|name| name == default || named.contains(name.as_str()));
+            (is_named || !subnets.is_empty()).then(|| {
+                let has_carrier = without_carrier(self.links, *index).is_none();
+                (!is_named, Attachment { names: link.names().cloned().collect(), has_carrier, subnets })
+            })
+        };
+        let mut all: Vec<(bool, Attachment)> = self.links.iter().filter_map(attachment).collect();
+        all.sort_by_key(|(is_unnamed, _)| *is_unnamed);
+        all.into_iter().take(MAX_LINKS).map(|(_, attachment)| attachment).collect()
+    }
+}
+
+/// The state of an address that the plan gives to this node.
+pub(super) fn local(address: IpAddr, state: &State, peers: &BTreeMap<PeerKey, PeerStatus>) -> Local {
+    let vip = Vip::new(address);
+    let is_bound = state.bound.contains(&vip);
+    let mut sessions = peers.values().filter(|peer| peer.established()).peekable();
+    let unsendable = sessions.peek().and_then(|peer| peer.unsendable.get(&vip.network()));
+    let unsendable = unsendable.filter(|_| sessions.all(|peer| peer.unsendable.contains_key(&vip.network())));
+    match (state.failures.get(&vip).filter(|_| !is_bound), state.told.untold.get(&vip), unsendable) {
+        (Some(failure), ..) if failure.is_everywhere => Local::Conflict(format!("failed to {failure}")),
+        (Some(failure), ..) => Local::Failed(format!("failed to {failure}")),
+        (None, Some(reason), _) => Local::Failed(format!("failed to announce by ARP or NDP: {reason}")),
+        (None, None, Some(reason)) => Local::Failed(format!("failed to advertise to any peer: {reason}")),
+        (None, None, None) => match state.told.out.get(&vip) {
+            Some(term) => Local::Announced(*term),
+            None if is_bound || state.told.outstanding.contains(&vip) => Local::Partial,
+            None => Local::Absent,
+        },
+    }
+}

@@ -1,0 +1,104 @@
+//! The members that this node has observed, and their liveness.
+//!
+//! Expiry is measured on the local clock from the last observed change. A member's own timestamp only decides whether a
+//! member that has never been seen to change is worth trying.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::plan::Node;
+use super::report::{Report, State, Stored};
+use crate::election::candidates::GONE_AFTER;
+use crate::election::elector::Moment;
+use crate::election::record::{MicroTime, Version};
+use crate::time::Instant;
+
+/// A member Lease as read.
+#[derive(Clone, Debug)]
+pub(super) struct Sighting {
+    pub(super) report: Stored<Report>,
+    /// The write time on the member's wall clock.
+    pub(super) renewed: Option<MicroTime>,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Member {
+    pub(super) report: Report,
+    pub(super) version: Version,
+    /// When the version was first observed.
+    changed: Instant,
+    /// Whether the member was seen to change, or its timestamp is recent.
+    is_plausible: bool,
+    /// Since when the member has been alive with the same impairments.
+    pub(super) steady_since: Instant,
+}
+
+impl Member {
+    pub(super) fn expires_at(&self) -> Instant {
+        match self.report.state {
+            State::Active => self.changed + self.report.duration().min(Duration::from_secs(u32::MAX.into())),
+            State::Idle => self.changed + GONE_AFTER,
+            State::Revoked => self.changed,
+        }
+    }
+
+    /// Whether the member can be given an address.
+    pub(super) fn is_alive(&self, now: Instant) -> bool {
+        self.is_plausible && now < self.expires_at()
+    }
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Roster {
+    members: BTreeMap<Node, Member>,
+}
+
+impl Roster {
+    /// Applies a complete list. Members whose Lease is unchanged keep their timers.
+    pub(super) fn replace(&mut self, at: Moment, all: Vec<Sighting>) {
+        let mut before = std::mem::take(&mut self.members);
+        for sighting in all {
+            self.members.extend(before.remove_entry(sighting.report.value.node.as_str()));
+            self.see(at, sighting, false);
+        }
+    }
+
+    /// Applies one Lease; `is_event` if it was just written. Returns whether more than the heartbeat changed.
+    pub(super) fn see(&mut self, at: Moment, Sighting { report, renewed }: Sighting, is_event: bool) -> bool {
+        let (now, Stored { version, value: report }) = (at.now, report);
+        let before = self.members.get(report.node.as_str());
+        if before.is_some_and(|before| before.version == version) {
+            return false;
+        }
+        let is_recent = renewed.is_some_and(|time| time.seconds().abs_diff(at.wall.seconds()) <= GONE_AFTER.as_secs());
+        let is_plausible = is_event || is_recent;
+        let before = before.filter(|before| before.is_alive(now) && is_plausible);
+        let is_changed = before.is_none_or(|before| before.report != report);
+        let steady = before.filter(|before| before.report.profile.impairments == report.profile.impairments);
+        let steady_since = steady.map_or(now, |before| before.steady_since);
+        self.members
+            .insert(report.node.as_str().into(), Member { report, version, changed: now, is_plausible, steady_since });
+        is_changed
+    }
+
+    pub(super) fn remove(&mut self, node: &str) {
+        self.members.remove(node);
+    }
+
+    pub(super) fn get(&self, node: &str) -> Option<&Member> {
+        self.members.get(node)
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&Node, &Member)> {
+        self.members.iter()
+    }
+
+    pub(super) fn alive(&self, now: Instant) -> impl Iterator<Item = (&Node, &Member)> {
+        self.iter().filter(move |(_, member)| member.is_alive(now))
+    }
+
+    /// The first expiry after `time`.
+    pub(super) fn next_expiry(&self, time: Instant) -> Option<Instant> {
+        self.members.values().map(Member::expires_at).filter(|at| time < *at).min()
+    }
+}
