@@ -10,6 +10,7 @@ mod figures;
 mod idle;
 pub mod lan;
 pub(crate) mod report;
+pub mod scale;
 mod services;
 mod start;
 mod table;

@@ -19,6 +19,7 @@ Tests:
 
 Benchmarks (reports go to target/bench/; published figures are in docs/benchmarks.md):
   bench [PART...]               Print the medians of several runs (parts: start, table, idle, services)
+  bench scale [PART...]         Measure the cost of Services by their number and by nodes (parts: local, nodes, bgp)
   bench failover [--speaker PROGRAM] [--runs N] [--case NAME] [--only CONTESTANT]
                                 Measure BGP failover with two routers (1 hour)
   bench failover --redraw       Regenerate the report and chart from target/bench/failover.csv
@@ -69,6 +70,7 @@ fn command(args: &[String]) -> Result<ExitCode> {
         ["bench", "failover", options @ ..] => bench::failover::play(options)?,
         ["bench", "lan", options @ ..] => bench::lan::play(options)?,
         ["bench", "balancer"] => bench::balancer::play()?,
+        ["bench", "scale", parts @ ..] => bench::scale::play(parts)?,
         ["bench", "bfd"] => bench::bfd::detection()?,
         ["bench", "bfd-soak"] => bench::bfd::soak()?,
         ["bench", parts @ ..] => bench::play(parts)?,

@@ -80,11 +80,16 @@ impl Api {
 
     /// The number of watches on a resource that this server has open, including its own.
     pub(crate) fn open_watches(&self, resource: &str) -> Result<u64> {
+        let parts = ["apiserver_longrunning_requests{", "verb=\"WATCH\"", &format!(",resource=\"{resource}\"")];
+        self.metric(&parts)
+    }
+
+    /// The sum of the series whose line contains all `parts`.
+    pub(crate) fn metric<T: std::str::FromStr + std::iter::Sum>(&self, parts: &[&str]) -> Result<T> {
         let (code, text) = self.ask("GET", "/metrics", None)?;
         ensure!(code == 200, "GET /metrics: {code}");
-        let parts = ["apiserver_longrunning_requests{", "verb=\"WATCH\"", &format!(",resource=\"{resource}\"")];
-        let gauges = text.lines().filter(|line| parts.iter().all(|part| line.contains(part)));
-        Ok(gauges.filter_map(|line| line.rsplit_once(' ')?.1.parse::<u64>().ok()).sum())
+        let series = text.lines().filter(|line| parts.iter().all(|part| line.contains(part)));
+        Ok(series.filter_map(|line| line.rsplit_once(' ')?.1.parse().ok()).sum())
     }
 
     /// Creates an object, unless it already exists.

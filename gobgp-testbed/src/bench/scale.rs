@@ -1,0 +1,197 @@
+//! Measures how the cost of Services grows with the number of Services and of nodes.
+
+use std::thread::sleep;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use serde_json::json;
+
+use super::TIMEOUT;
+use super::idle::Calls;
+use crate::cluster::Cluster;
+use crate::lab::Net;
+use crate::parts::api::{Api, NODES};
+use crate::parts::router::{Conf, Kind};
+use crate::parts::service::{ADDRESSES, Service};
+use crate::parts::vipcast::Spec;
+use crate::process::Process;
+use crate::site::{Site, check_tools};
+use crate::{clock, wait};
+
+/// The window for rates at rest: two periods of the slowest heartbeat.
+const REST: Duration = Duration::from_secs(24);
+/// The number of endpoint changes per measurement, and the pause that keeps them out of one batch.
+const CHANGES: u32 = 100;
+const PAUSE: Duration = Duration::from_millis(100);
+
+type Part = (&'static str, fn(&mut Cluster) -> Result<()>);
+/// `bgp` is last, because removing its Services takes minutes.
+const PARTS: [Part; 3] = [("local", local), ("nodes", nodes), ("bgp", bgp)];
+
+/// Runs all parts, or the named ones, and prints one line per result.
+///
+/// # Errors
+/// If a name is unknown or a measurement fails.
+pub fn play(names: &[&str]) -> Result<()> {
+    let known = PARTS.map(|(name, _)| name);
+    ensure!(names.iter().all(|name| known.contains(name)), "unknown part in {names:?}; expected any of {known:?}");
+    check_tools()?;
+    println!("{}", super::description()?);
+    let mut cluster = Cluster::start(Site::build()?)?;
+    for (name, measure) in PARTS {
+        if names.is_empty() || names.contains(&name) {
+            cluster.reset()?;
+            measure(&mut cluster)?;
+        }
+    }
+    Ok(())
+}
+
+fn service(api: &Api, number: usize, policy: &str, node: &str) -> Result<Service> {
+    let address = format!("10.90.{}.{}", number / 250, number % 250 + 1);
+    let spec = json!({"externalTrafficPolicy": policy});
+    let service = Service::create(api, &format!("web-{number}"), &[(ADDRESSES, &address)], &spec)?;
+    service.set_endpoints("a", &[(node, true, true)])?;
+    Ok(service)
+}
+
+fn spec(cluster: &Cluster, number: u8) -> Result<Spec> {
+    let kubeconfig = cluster.kubeconfig(number)?;
+    Ok(Spec::manager().switch("services").flag("k8sConfigPath", kubeconfig.display()))
+}
+
+fn elected(spec: Spec) -> Spec {
+    spec.switch("arp").switch("servicesElection").flag("interface", Net::Data.device())
+}
+
+/// The sum of a metric over all API servers, for the series that contain all `parts`.
+fn metric(cluster: &Cluster, parts: &[&str]) -> Result<f64> {
+    (1..=3).map(|number| cluster.api(number)?.metric::<f64>(parts)).sum()
+}
+
+/// API calls and delivered Lease watch events per second.
+fn at_rest(cluster: &Cluster) -> Result<(f64, f64)> {
+    let events = || metric(cluster, &["apiserver_watch_events_total{", "\"leases\""]);
+    let (calls, before, from) = (Calls::now(cluster)?, events()?, clock::now());
+    sleep(REST);
+    let events = (events()? - before) / clock::since(from).as_secs_f64();
+    Ok((calls.per_second(cluster)?, events))
+}
+
+fn wait_hosts(services: &[Service]) -> Result<()> {
+    services.iter().try_for_each(|service| {
+        wait::until(&format!("a node to serve {}", service.name), TIMEOUT, || {
+            ensure!(service.object()?.pointer("/metadata/annotations/kube-vip.io~1vipHost").is_some(), "none does");
+            Ok(())
+        })
+    })
+}
+
+/// Elected Services with policy Local on three nodes.
+fn local(cluster: &mut Cluster) -> Result<()> {
+    let watches = |cluster: &Cluster| metric(cluster, &["apiserver_longrunning_requests{", "verb=\"WATCH\""]);
+    let (api, (idle, _), unwatched) = (cluster.api(1)?, at_rest(cluster)?, watches(cluster)?);
+    for number in 1..=3 {
+        cluster.site.vipcast(number, &elected(spec(cluster, number)?))?;
+    }
+    let mut services = Vec::new();
+    for count in [10, 100] {
+        for number in services.len()..count {
+            services.push(service(&api, number, "Local", &format!("n{}", number % 3 + 1))?);
+        }
+        wait_hosts(&services)?;
+        let (calls, watches) = (at_rest(cluster)?.0 - idle, watches(cluster)? - unwatched);
+        let connections = |number| {
+            let sockets = cluster.site.node(number)?.exec("ss", &["-Htnp", "state", "established"])?;
+            Ok(sockets.lines().filter(|line| line.contains("\"vipcast\"")).count())
+        };
+        let connections = (1..=3).map(connections).collect::<Result<Vec<_>>>()?;
+        println!(
+            "{count} Local Services: {calls:.1} API calls/s, {watches} watches, connections per node {connections:?}"
+        );
+    }
+    Ok(())
+}
+
+/// One process per node, first with an election and 100 Services, then with ECMP.
+fn nodes(cluster: &mut Cluster) -> Result<()> {
+    let (api, (idle, background)) = (cluster.api(1)?, at_rest(cluster)?);
+    let host = |index: u8| {
+        let name = format!("w{index}");
+        api.create(NODES, &json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": name}}))?;
+        cluster.site.lab.host(&name, &[(Net::Data, 100 + index), (Net::Management, 100 + index)])
+    };
+    let hosts = (0..50).map(host).collect::<Result<Vec<_>>>()?;
+    let start = |spec: &Spec, index: usize| {
+        let host = hosts.get(index).ok_or_else(|| anyhow::anyhow!("no host {index}"))?;
+        spec.clone().flag("nodeName", host.name()).start(host)
+    };
+    let (with_election, mut processes) = (elected(spec(cluster, 1)?), Vec::new());
+    let services = (0..100).map(|number| service(&api, number, "Local", &format!("w{}", number % 50)));
+    let services = services.collect::<Result<Vec<_>>>()?;
+    for count in [25, 50] {
+        for index in processes.len()..count {
+            processes.push(start(&with_election, index)?);
+        }
+        wait_hosts(services.get(..count).unwrap_or_default())?;
+        let (calls, events) = at_rest(cluster)?;
+        println!(
+            "{count} nodes that all serve: {:.0} API calls/s, {:.0} watch events/s",
+            calls - idle,
+            events - background
+        );
+    }
+    drop(processes);
+    let ecmp =
+        spec(cluster, 1)?.switch("bgp").flag("localAS", 65000).peer(Kind::Bird.address(), Kind::Bird.asn(), "", false);
+    let processes = (0..50).map(|index| start(&ecmp, index)).collect::<Result<Vec<_>>>()?;
+    sleep(REST / 2);
+    let (calls, events) = at_rest(cluster)?;
+    let writes = || metric(cluster, &["apiserver_request_total{", "\"services\"", "subresource=\"status\"", "\"PUT\""]);
+    let before = writes()?;
+    for number in 100..120 {
+        service(&api, number, "Cluster", "w0")?.wait_status(&[&format!("10.90.0.{}", number + 1)], TIMEOUT)?;
+        sleep(Duration::from_millis(500));
+    }
+    processes.iter().try_for_each(Process::alive)?;
+    let (calls, events, writes) = (calls - idle, events - background, (writes()? - before) / 20.0);
+    println!(
+        "50 nodes with ECMP: {calls:.0} API calls/s, {events:.0} watch events/s, {writes:.2} status writes per new Service"
+    );
+    Ok(())
+}
+
+/// The CPU time of an endpoint change on a node that advertises many Services.
+fn bgp(cluster: &mut Cluster) -> Result<()> {
+    let (api, bird) =
+        (cluster.api(1)?, cluster.site.router(Kind::Bird, Conf { hold: 90, bare: true, ..Conf::new(Kind::Bird) })?);
+    let spec = spec(cluster, 1)?.switch("bgp").flag("localAS", 65000).flag("nodeName", "n1");
+    let spec = spec.peer(Kind::Bird.address(), Kind::Bird.asn(), "", false).switch("disableServiceUpdates");
+    let (changed, mut created) = (service(&api, 0, "Cluster", "n1")?, 1);
+    for count in [500, 5000] {
+        (created..count).try_for_each(|number| service(&api, number, "Cluster", "n1").map(drop))?;
+        created = count;
+        let vipcast = spec.start(cluster.site.node(1)?)?;
+        wait::until("all routes", TIMEOUT, || {
+            ensure!(bird.count()? == count, "there are {}", bird.count()?);
+            Ok(())
+        })?;
+        let cost = |change: &dyn Fn(bool) -> Result<()>| {
+            let used = || Ok::<Duration, anyhow::Error>(vipcast.cpu_by_thread()?.values().sum());
+            sleep(Duration::from_secs(12));
+            let before = used()?;
+            for round in 0..CHANGES {
+                change(round % 2 == 1)?;
+                sleep(PAUSE);
+            }
+            Ok::<_, anyhow::Error>(used()?.saturating_sub(before).as_secs_f64() * 1000.0 / f64::from(CHANGES))
+        };
+        let same = cost(&|is_ready| changed.set_endpoints("a", &[("n1", true, true), ("n2", is_ready, is_ready)]))?;
+        let route = cost(&|is_ready| changed.set_endpoints("a", &[("n1", is_ready, is_ready)]))?;
+        println!(
+            "{count} BGP Services: CPU per endpoint change {same:.2} ms, or {route:.2} ms if a route changes; {:.1} MB resident",
+            f64::from(u32::try_from(vipcast.resident_kib()?)?) * 1.024 / 1000.0
+        );
+    }
+    Ok(())
+}
