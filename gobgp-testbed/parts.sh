@@ -4,6 +4,7 @@
 
 readonly RUST_MIN=1.95 GO_MIN=1.26
 readonly CARGO_DENY=0.20.2 CARGO_FUZZ=0.13.2 CARGO_SBOM=0.10.0 METALLB=0.16.2
+readonly PREVIOUS=baa83df
 
 # Each line has a Debian package and a file or command that it installs. Packages for the demo:
 readonly BASICS="
@@ -180,6 +181,22 @@ build_metallb() {
     cp -r "$directory/config/crd/bases" "$bin/metallb-crds"
     chmod -R u+w "$bin/metallb-crds"
     echo "$METALLB" >"$bin/.metallb-speaker.stamp"
+}
+
+# The release that the upgrade scenarios start from. It shares the target directory for its dependencies, so it must be
+# built before the current sources. A shallow clone lacks its commit, and those scenarios are then reported as skipped.
+build_previous() {
+    local directory=$TESTBED_CACHE/previous
+    ! up_to_date vipcast-previous "$PREVIOUS" || return 0
+    git -C "$repo" cat-file -e "$PREVIOUS^{commit}" 2>/dev/null || return 0
+    rm -rf "$directory"
+    mkdir -p "$directory"
+    git -C "$repo" archive "$PREVIOUS" | tar -x -C "$directory"
+    quiet "building the previous release (about 2 minutes)" \
+        "$cargo" build --locked --manifest-path "$directory/Cargo.toml" --target-dir "${target:?}" --bin vipcast
+    cp --remove-destination "$target/debug/vipcast" "$bin/vipcast-previous"
+    rm -r "$directory"
+    echo "$PREVIOUS" >"$bin/.vipcast-previous.stamp"
 }
 
 # Debian's kernel and an initramfs, for scenarios that need features the host kernel may lack.

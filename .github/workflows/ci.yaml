@@ -21,6 +21,9 @@ jobs:
       volumes: [/tmp]
     steps:
       - uses: actions/checkout@v4
+        with:
+          # The upgrade scenarios build the previous release.
+          fetch-depth: 0
       - uses: actions/setup-go@v5
         with:
           go-version: "1.26"

@@ -23,6 +23,7 @@ pub struct Spec {
     peers: Vec<String>,
     environment: BTreeMap<String, String>,
     lacks: Vec<String>,
+    program: Option<PathBuf>,
 }
 
 impl Spec {
@@ -124,6 +125,12 @@ impl Spec {
         self
     }
 
+    /// Runs another build of vipcast than the one under test.
+    #[must_use]
+    pub fn program(self, program: PathBuf) -> Self {
+        Self { program: Some(program), ..self }
+    }
+
     /// The command-line arguments, without the program name.
     #[must_use]
     pub fn words(&self) -> Vec<String> {
@@ -151,7 +158,7 @@ impl Spec {
     /// # Errors
     /// If the program is missing.
     pub fn start_as(&self, name: &str, host: &Host) -> Result<Process> {
-        let vipcast = paths::vipcast()?;
+        let vipcast = self.program.clone().map_or_else(paths::vipcast, Ok)?;
         let program = if self.lacks.is_empty() { vipcast.clone() } else { PathBuf::from("setpriv") };
         host.spawn(name, &program, |command| {
             if !self.lacks.is_empty() {

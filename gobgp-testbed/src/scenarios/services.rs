@@ -4,7 +4,9 @@ mod edits;
 mod lan;
 mod life;
 mod permissions;
+mod placement;
 pub(super) mod pool;
+mod upgrade;
 mod words;
 
 use std::net::IpAddr;
@@ -95,6 +97,37 @@ pub(super) const SERVICES: &[Scenario] = &[
         name: "80-services-each",
         shows: "--servicesElection spreads Services over nodes; a Service with policy Local follows its endpoint",
         run: Run::Cluster(lan::each),
+    },
+    Scenario {
+        name: "80-services-leaving-local",
+        shows: "--arp: a Service with policy Local loses no ping in a rollout, or when its only eligible node restarts",
+        run: Run::Cluster(placement::local),
+    },
+    Scenario {
+        name: "80-services-networks",
+        shows: "addresses go to nodes on their subnet and follow selectors; a Service can share the control-plane VIP; \
+             an inherited address is probed",
+        run: Run::Cluster(placement::networks),
+    },
+    Scenario {
+        name: "80-services-health",
+        shows: "--arp: Node conditions, the exclusion label and kube-proxy move Services but not the control-plane VIP",
+        run: Run::Cluster(placement::health),
+    },
+    Scenario {
+        name: "80-services-ecmp",
+        shows: "--bgp: an unhealthy node withdraws its Services only while a healthier node advertises them",
+        run: Run::Cluster(placement::ecmp),
+    },
+    Scenario {
+        name: "80-services-upgrade",
+        shows: "a rolling upgrade from the previous release, and the rollback, keep one owner per address",
+        run: Run::Cluster(upgrade::one_lease),
+    },
+    Scenario {
+        name: "80-services-upgrade-each",
+        shows: "the same with --servicesElection, whose leases stay in force while the previous release runs",
+        run: Run::Cluster(upgrade::with_election),
     },
     Scenario {
         name: "80-services-pool",

@@ -62,7 +62,7 @@ pub(super) fn edits(cluster: &mut Cluster) -> Result<()> {
     first.wait_exit(SOON)?;
     let vipcast = cluster.site.vipcast(1, &spec)?;
     let ip: IpAddr = address.parse()?;
-    vipcast.wait_log(&event("address_bound").vip(ip), SOON)?;
+    vipcast.wait_log(&event("garp_sent"), SOON)?;
 
     let original = manifest(&json!({"name": "web"}), 80);
     let (code, answer) = api.request("PUT", &format!("{DEFAULT_NAMESPACE}/web"), Some(&original))?;

@@ -72,8 +72,8 @@ pub(super) fn lan(cluster: &mut Cluster) -> Result<()> {
     wait_owner(cluster, plane)?;
     ensure!(probe.lost(from)? == 0, "{} pings to the Service were lost", probe.lost(from)?);
 
-    let why = "but cannot announce the Service: externalTrafficPolicy is Local and the endpoints are on n9";
-    far.wait_event(&format!("Warning NotServed: node n{holder} holds the lease {why}"), SOON)?;
+    let why = "externalTrafficPolicy is Local and the endpoints are on n9; run vipcast there, or move the pods";
+    far.wait_event(&format!("Warning NotServed: no node can serve {}: {why}", Net::Data.v4(77)), SOON)?;
     far.delete()?;
     let from = clock::now();
     vipcasts.get(usize::from(holder) - 1).context("no vipcast")?.kill();

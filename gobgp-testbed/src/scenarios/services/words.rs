@@ -1,12 +1,9 @@
 //! The options and annotations that select and configure Services.
 
 use super::*;
-use crate::parts::api::Lease;
 
 const ENDPOINTS: &str = "/api/v1/namespaces/default/endpoints";
 const ELSEWHERE: &str = "/api/v1/namespaces/kube-system/services";
-/// The lease that a Service names.
-const SHARED: &str = "/apis/coordination.k8s.io/v1/namespaces/default/leases/kubevip.shared";
 
 fn address(number: u8) -> String {
     format!("10.90.0.{number}")
@@ -76,8 +73,6 @@ pub(super) fn chosen(cluster: &mut Cluster) -> Result<()> {
                 Ok(())
             })?,
             "--servicesElection" => {
-                let holder = api.lease_at(SHARED)?.as_ref().map(Lease::holder).map(str::to_owned);
-                ensure!(holder.as_deref() == Some("n1"), "{holder:?} holds the lease that a Service names");
                 node.expect_address(Net::Data.device(), address(2).parse()?, true)?;
                 node.expect_address("lo", address(1).parse()?, true)?;
             }

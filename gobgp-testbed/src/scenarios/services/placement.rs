@@ -1,0 +1,238 @@
+//! Placement of Service addresses on nodes that differ in network, health and labels.
+
+use super::lan::{lan_spec, owners, wait_host, wait_owner};
+use super::*;
+use crate::lan::Kernels;
+use crate::outcome::timing;
+use crate::parts::service::SERVICES;
+use crate::scenarios::expect::Undo;
+
+const EXCLUDE: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
+const SELECTOR: &str = "vipcast.io/node-selector";
+
+/// Waits until exactly these nodes have the address on their LAN interface.
+fn wait_on(cluster: &Cluster, address: IpAddr, nodes: &[u8]) -> Result<()> {
+    wait::until(&format!("{address} to be on {nodes:?}"), SOON, || {
+        let there = owners(cluster, address)?;
+        ensure!(there == nodes, "it is on {there:?}");
+        Ok(())
+    })
+}
+
+/// Creates the Nodes `n1` to `n3`, ready and labelled `rack=rN`.
+fn create_nodes(api: &Api) -> Result<()> {
+    (1..=3).try_for_each(|number| {
+        let meta = json!({"name": format!("n{number}"), "labels": {"rack": format!("r{number}")}});
+        let addresses = json!([{"type": "InternalIP", "address": Net::Management.v4(10 + number)}]);
+        let status = json!({"addresses": addresses, "conditions": [{"type": "Ready", "status": "True"}]});
+        api.create(NODES, &json!({"apiVersion": "v1", "kind": "Node", "metadata": meta, "status": status}))
+    })
+}
+
+fn set_condition(api: &Api, number: u8, kind: &str, status: &str) -> Result<()> {
+    let conditions = json!({"status": {"conditions": [{"type": kind, "status": status}]}});
+    api.merge(&format!("{NODES}/n{number}/status"), &conditions)
+}
+
+fn set_excluded(api: &Api, number: u8, is_excluded: bool) -> Result<()> {
+    api.merge(&format!("{NODES}/n{number}"), &json!({"metadata": {"labels": {EXCLUDE: is_excluded.then_some("")}}}))
+}
+
+/// A Service with a ready endpoint on n3.
+fn service(api: &Api, name: &str, address: IpAddr, annotations: &[(&str, &str)]) -> Result<Service> {
+    let address = address.to_string();
+    let service = Service::create(api, name, &[&[(ADDRESSES, address.as_str())], annotations].concat(), &json!({}))?;
+    service.set_endpoints("a", &[("n3", true, true)])?;
+    Ok(service)
+}
+
+fn wait_warning(service: &Service, text: &str) -> Result<()> {
+    wait::until(&format!("a warning about {text:?}"), SOON, || {
+        let events = service.events()?;
+        ensure!(events.iter().any(|event| event.starts_with("Warning") && event.contains(text)), "{events:#?}");
+        Ok(())
+    })
+}
+
+fn start_proxy(cluster: &Cluster, number: u8) -> Result<Process> {
+    kubeproxy::start(cluster.site.node(number)?, Net::Management.v4(10 + number), &cluster.admin_kubeconfig(number)?)
+}
+
+fn stop_forwarding(cluster: &Cluster) -> Result<()> {
+    cluster.site.lab.nodes.iter().try_for_each(|node| node.sysctl(&["net.ipv4.ip_forward=0"]))
+}
+
+/// A rollout of a Service with policy Local, and a restart of the only node that can serve it.
+pub(super) fn local(cluster: &mut Cluster) -> Result<()> {
+    let (api, neighbour) = (cluster.api(1)?, cluster.site.host("neighbour", 70)?);
+    let (address, kernels) = (IpAddr::V4(Net::Data.v4(76)), Kernels::watch(&cluster.site.lab)?);
+    let policy = json!({"externalTrafficPolicy": "Local"});
+    let web = Service::create(&api, "web", &[(ADDRESSES, &address.to_string())], &policy)?;
+    let start = |cluster: &mut Cluster, number| cluster.site.vipcast(number, &lan_spec(cluster, number)?);
+    start(cluster, 1)?.wait_log(&event("placement_active"), SOON)?;
+    web.wait_status(&[&address.to_string()], SOON)?;
+    let [_, third] = [start(cluster, 2)?, start(cluster, 3)?];
+    web.set_endpoints("a", &[("n2", true, true)])?;
+    wait_host(&web, 2)?;
+    third.wait_log(&event("placement_active"), SOON)?;
+    let probe = Probe::start(&neighbour, address, Duration::from_millis(5))?;
+    probe.wait_answer(2, Duration::ZERO, SOON)?;
+
+    let from = clock::now();
+    web.set_endpoints("a", &[("n2", true, true), ("n3", true, true)])?;
+    web.set_endpoints("a", &[("n2", false, true), ("n3", true, true)])?;
+    figure("move to the new pod's node", probe.wait_answer(3, from, SOON)?.saturating_sub(from));
+    wait_on(cluster, address, &[3])?;
+    web.set_endpoints("a", &[("n3", true, true)])?;
+    wait_host(&web, 3)?;
+    ensure!(probe.lost(from)? == 0, "{} pings were lost in the rollout", probe.lost(from)?);
+    figure("dual ownership in the rollout", kernels.doubled_of(address, from)?);
+
+    let from = clock::now();
+    third.term()?;
+    third.wait_exit(SOON)?;
+    start(cluster, 3)?.wait_log(&event("garp_sent"), SOON)?;
+    wait::holds("the address to outlive its old lifetime", Duration::from_secs(5), || {
+        ensure!(owners(cluster, address)? == [3], "n3 does not have it alone");
+        Ok(())
+    })?;
+    figure("outage in a restart of the only eligible node", probe.silence(from, clock::now())?);
+    ensure!(probe.lost(from)? == 0, "{} pings were lost in the restart", probe.lost(from)?);
+    web.delete()
+}
+
+/// Networks, interfaces, selectors and the control-plane VIP.
+pub(super) fn networks(cluster: &mut Cluster) -> Result<()> {
+    let (api, data, plane) = (cluster.api(1)?, Net::Data.device(), IpAddr::V4(Net::Data.v4(75)));
+    api.grant_events()?;
+    create_nodes(&api)?;
+    let attach = |host, last: u8| {
+        let change = |verb: &str| format!("address {verb} 10.76.0.{last}/24 dev {data}");
+        Undo::ip(host, &change("add"), &change("del"))
+    };
+    let (nodes, metallb) = (cluster.site.lab.nodes.clone(), cluster.site.host("neighbour", 70)?);
+    let _attached = nodes.iter().zip(1..=2).map(|(node, last)| attach(node, last)).collect::<Result<Vec<_>>>()?;
+    for number in 1..=3 {
+        let spec = lan_spec(cluster, number)?.switch("servicesElection").switch("servicesShareControlPlaneVIP");
+        let spec = spec.switch("controlplane").flag("address", plane);
+        cluster.site.vipcast(number, &spec)?.wait_log(&event("placement_active"), SOON)?;
+    }
+    let nowhere = service(&api, "nowhere", Net::Data.v4(80).into(), &[(SELECTOR, "rack=r9")])?;
+    let on_lan = |last: u8| IpAddr::from([10, 76, 0, 100 + last]);
+    (0..6).try_for_each(|last| service(&api, &format!("lan-{last}"), on_lan(last), &[]).map(drop))?;
+    wait::until("the addresses to be spread over the attached nodes", SOON, || {
+        let mut all = (0..6).map(|last| owners(cluster, on_lan(last))).collect::<Result<Vec<_>>>()?;
+        all.sort();
+        ensure!(all.concat() == [1, 1, 1, 2, 2, 2], "they are on {all:?}");
+        Ok(())
+    })?;
+
+    let managed = IpAddr::V4(Net::Management.v4(77));
+    wait_host(&service(&api, "auto", managed, &[("kube-vip.io/serviceInterface", "auto"), (SELECTOR, "rack=r3")])?, 3)?;
+    cluster.site.node(3)?.expect_address(Net::Management.device(), managed, true)?;
+    wait_host(&service(&api, "preferred", Net::Data.v4(81).into(), &[("vipcast.io/preferred-nodes", "n2,n3")])?, 2)?;
+
+    let shared = service(&api, "shared", plane, &[])?;
+    shared.wait_status(&[&plane.to_string()], SOON)?;
+    let ports = json!({"ports": [{"name": "api", "protocol": "TCP", "port": 6443}]});
+    wait_warning(&Service::create(&api, "clash", &[(ADDRESSES, &plane.to_string())], &ports)?, "port 6443/TCP")?;
+
+    // Another load balancer wrote this status, and its speaker still answers.
+    let speaker = attach(&metallb, 90)?;
+    let (inherited, theirs) = (Service::create(&api, "inherited", &[], &json!({}))?, IpAddr::from([10, 76, 0, 90]));
+    api.merge(
+        &format!("{SERVICES}/inherited/status"),
+        &json!({"status": {"loadBalancer": {"ingress": [{"ip": theirs}]}}}),
+    )?;
+    inherited.set_endpoints("a", &[("n3", true, true)])?;
+    wait_warning(&inherited, "--arpTakeAddress")?;
+    wait_on(cluster, theirs, &[])?;
+    drop(speaker);
+    wait_owner(cluster, theirs)?;
+
+    wait_warning(&nowhere, &format!("no node matches {SELECTOR}"))?;
+    nowhere.wait_status(&[&Net::Data.v4(80).to_string()], SOON)?;
+    ensure!(!nowhere.events()?.iter().any(|event| event.starts_with("Normal Served")), "it is reported as served");
+    ensure!(owners(cluster, plane)?.len() == 1, "the control-plane VIP does not have one owner");
+    expect_owner_references(&api)
+}
+
+fn expect_owner_references(api: &Api) -> Result<()> {
+    let (_, node) = api.request("GET", &format!("{NODES}/n2"), None)?;
+    ["plndr-svcs-lock-member.n2", "plndr-svcs-lock.n2", "plndr-cp-lock.n2"].iter().try_for_each(|name| {
+        wait::until(&format!("the Node to own the Lease {name}"), SOON, || {
+            let lease = api.lease_at(&format!("{LEASES}/{name}"))?.context("there is no such Lease")?;
+            let owner = lease.0.pointer("/metadata/ownerReferences/0/uid");
+            ensure!(owner.is_some() && owner == node.pointer("/metadata/uid"), "its owner is {owner:?}");
+            Ok(())
+        })
+    })
+}
+
+/// In ARP mode, an unhealthy node yields only while another node can serve.
+pub(super) fn health(cluster: &mut Cluster) -> Result<()> {
+    let (api, address, plane) = (cluster.api(1)?, IpAddr::V4(Net::Data.v4(76)), IpAddr::V4(Net::Data.v4(75)));
+    create_nodes(&api)?;
+    let web = service(&api, "web", address, &[])?;
+    let proxies = [start_proxy(cluster, 1)?, start_proxy(cluster, 2)?];
+    let mut vipcasts = Vec::new();
+    for number in 1..=2 {
+        wait::until("kube-proxy", SOON, || {
+            cluster.site.node(number)?.exec("curl", &["-fsS", "127.0.0.1:10256/healthz"])
+        })?;
+        let spec = lan_spec(cluster, number)?.switch("servicesHonorExcludeLabel");
+        vipcasts.push(cluster.site.vipcast(number, &spec.switch("controlplane").flag("address", plane))?);
+        wait_on(cluster, plane, &[1])?;
+        wait_host(&web, 1)?;
+    }
+    set_excluded(&api, 1, true)?;
+    wait_on(cluster, address, &[2])?;
+    set_condition(&api, 2, "NetworkUnavailable", "True")?;
+    wait_on(cluster, address, &[1])?;
+    set_condition(&api, 2, "NetworkUnavailable", "False")?;
+    wait_on(cluster, address, &[2])?;
+    let from = clock::now();
+    proxies[1].kill();
+    wait_on(cluster, address, &[1])?;
+    figure("move after kube-proxy was killed", clock::since(from));
+    timing!(clock::since(from) < Duration::from_secs(8), "the move took {:?}", clock::since(from));
+    proxies[0].kill();
+    vipcasts.first().context("no vipcast")?.wait_log(&event("kube_proxy_unhealthy"), SOON)?;
+    wait_on(cluster, address, &[2])?;
+    for vipcast in &vipcasts {
+        vipcast.never_logged(&event("address_unbound").vip(plane))?;
+    }
+    stop_forwarding(cluster)
+}
+
+/// Without an election, an unhealthy node withdraws only while a healthier one advertises.
+pub(super) fn ecmp(cluster: &mut Cluster) -> Result<()> {
+    let bird = cluster.site.router(Kind::Bird, Conf { multipath: true, ..Conf::new(Kind::Bird) })?;
+    let api = cluster.api(1)?;
+    create_nodes(&api)?;
+    let web = service(&api, "web", ONE.parse()?, &[])?;
+    service(&api, "selected", TWO.parse()?, &[(SELECTOR, "rack in (r1)")])?;
+    // n3 is a healthy Node that does not run vipcast.
+    let mut vipcasts = Vec::new();
+    for number in 1..=2 {
+        let spec = spec(cluster, number, &[&bird])?.switch("servicesHonorExcludeLabel");
+        vipcasts.push(cluster.site.vipcast(number, &spec)?);
+    }
+    wait_nodes(&bird, ONE, &[1, 2])?;
+    wait_nodes(&bird, TWO, &[1])?;
+    set_condition(&api, 1, "Ready", "False")?;
+    wait_nodes(&bird, ONE, &[2])?;
+    set_condition(&api, 2, "Ready", "Unknown")?;
+    wait_nodes(&bird, ONE, &[1, 2])?;
+    (1..=2).try_for_each(|number| set_condition(&api, number, "Ready", "True"))?;
+    set_excluded(&api, 2, true)?;
+    wait_nodes(&bird, ONE, &[1])?;
+    set_excluded(&api, 2, false)?;
+    let proxy = start_proxy(cluster, 2)?;
+    wait_nodes(&bird, ONE, &[2])?;
+    proxy.kill();
+    wait_nodes(&bird, ONE, &[1, 2])?;
+    vipcasts.first().context("no vipcast")?.never_logged(&event("route_withdrawn").field("prefix", prefix(TWO)))?;
+    stop_forwarding(cluster)?;
+    web.delete()
+}
