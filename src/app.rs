@@ -314,8 +314,7 @@ async fn build(
     let return_path = features.symmetric_return_path.then(|| return_path::start(tasks, &node_state, &interface));
     let conditions = health::monitor::watch(tasks, &config, services.asked.clone(), &node_state, &interface);
     tasks.spawn("draining", drain::carry_out(switch.drains(), handle.clone(), drained.clone()));
-    let (register, member) =
-        store::open(tasks, &config, api, &node_state.vips, is_clean).map_err(Error::Register)?;
+    let (register, member) = store::open(tasks, &config, api, &node_state.vips, is_clean).map_err(Error::Register)?;
     cordon::watch(tasks, &config, api, nodes, switch.drains());
     let unlabelled = node_labels::watch(tasks, &config, api, &node_state, services.asked.clone());
     let store = register.map(|store| services.with_owners(&config, store));
