@@ -4,7 +4,6 @@
 //! the BGP speaker.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::future::Future;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,11 +11,13 @@ use std::time::Duration;
 use futures::{Stream, StreamExt};
 use tokio::sync::watch;
 
+use super::binder::Binder;
+use super::change_log::{ChangeLog, log_failures};
 use super::job::{Done, Failure, Job, JobError, Operation};
 use super::medium::{Medium, Told};
 use super::schedule::{Steps, View, orders, steps};
 use crate::clock::{Timer, now};
-use crate::net::{Binding, Form};
+use crate::net::Binding;
 use crate::publish;
 use crate::time::{Instant, lifetime};
 use crate::vip::{
@@ -33,60 +34,6 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 const UNBIND_LEAD: Duration = Duration::from_millis(250);
 /// The maximum number of addresses per job. The desired state is re-evaluated between jobs.
 const BATCH_SIZE: usize = 1000;
-
-/// One result per address, or an error that affects all of them.
-pub type Outcomes<E> = Result<Vec<Result<bool, E>>, E>;
-
-/// Binds addresses. Implemented by [`crate::net::Addresses`] and by test doubles.
-pub trait Binder: Send + Sync + 'static {
-    /// The error type.
-    type Error: std::fmt::Display + Send;
-    /// The prefix lengths and expiry of bound addresses.
-    fn form(&self) -> Form;
-    /// Whether every node would get the same error, so that a failover would not help.
-    fn is_everywhere(error: &Self::Error) -> bool;
-    /// Binds and verifies addresses. Each result is `true` if the address was added.
-    fn bind(&self, bindings: &[Binding]) -> impl Future<Output = Outcomes<Self::Error>> + Send;
-    /// Extends the lifetime of bound addresses. Results are as for [`Self::bind`].
-    fn renew(&self, bindings: &[Binding]) -> impl Future<Output = Outcomes<Self::Error>> + Send {
-        self.bind(bindings)
-    }
-    /// Reports for each address whether it is already bound, for example by a previous run.
-    fn left(&self, addresses: &[IpAddr]) -> impl Future<Output = Outcomes<Self::Error>> + Send {
-        std::future::ready(Ok(addresses.iter().map(|_| Ok(false)).collect()))
-    }
-    /// Unbinds addresses. Each result is `false` if the address was not bound.
-    fn unbind(&self, addresses: &[IpAddr]) -> impl Future<Output = Outcomes<Self::Error>> + Send;
-}
-
-impl Binder for crate::net::Addresses {
-    type Error = crate::net::Error;
-
-    fn form(&self) -> Form {
-        Self::form(self)
-    }
-
-    fn is_everywhere(error: &Self::Error) -> bool {
-        matches!(error, crate::net::Error::Taken(..) | crate::net::Error::Anothers(_))
-    }
-
-    async fn bind(&self, bindings: &[Binding]) -> Outcomes<Self::Error> {
-        self.reopened()?.bind(bindings).await
-    }
-
-    async fn renew(&self, bindings: &[Binding]) -> Outcomes<Self::Error> {
-        Self::renew(self, bindings).await
-    }
-
-    async fn left(&self, addresses: &[IpAddr]) -> Outcomes<Self::Error> {
-        let left = self.reopened()?.leftovers(&addresses.iter().copied().collect()).await?;
-        Ok(addresses.iter().map(|address| Ok(left.contains(address))).collect())
-    }
-
-    async fn unbind(&self, addresses: &[IpAddr]) -> Outcomes<Self::Error> {
-        self.reopened()?.unbind(addresses).await
-    }
-}
 
 /// The current state of this node's VIPs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -438,61 +385,8 @@ const fn is_ending(wish: &Wish) -> bool {
     matches!(wish, Wish::Announce(Announcement { tenure: Tenure::Ending, .. }))
 }
 
-/// Logs new failures.
-fn log_failures(work: Operation, before: &BTreeMap<Vip, Failure>, failures: &BTreeMap<Vip, Failure>) {
-    let news: Vec<_> = failures.iter().filter(|(vip, error)| before.get(vip) != Some(error)).collect();
-    for (vip, failure) in news.iter().take(ChangeLog::MAX_LINES) {
-        tracing::error!(%vip, reason = failure.text, event = "address_change_failed", "failed to {work} the address; retrying");
-    }
-    if news.len() > ChangeLog::MAX_LINES {
-        tracing::error!(
-            count = news.len() - ChangeLog::MAX_LINES,
-            event = "address_change_failed",
-            "failed to {work} addresses; retrying"
-        );
-    }
-}
-
 /// Truncates to one batch.
 fn first(mut vips: Vec<Vip>) -> Vec<Vip> {
     vips.truncate(BATCH_SIZE);
     vips
-}
-
-/// Logs one line per VIP up to a limit, then a count.
-struct ChangeLog {
-    work: Operation,
-    count: usize,
-}
-
-impl ChangeLog {
-    const MAX_LINES: usize = 50;
-
-    const fn new(work: Operation) -> Self {
-        Self { work, count: 0 }
-    }
-
-    fn record(&mut self, is_changed: bool, vip: Vip) {
-        self.count += usize::from(is_changed);
-        if is_changed && self.count <= Self::MAX_LINES {
-            self.log(Some(vip), None);
-        }
-    }
-
-    fn finish(self) {
-        if self.count > Self::MAX_LINES {
-            self.log(None, Some(self.count - Self::MAX_LINES));
-        }
-    }
-
-    fn log(&self, vip: Option<Vip>, count: Option<usize>) {
-        let vip = vip.map(tracing::field::display);
-        match self.work {
-            Operation::Bind | Operation::Renew => tracing::info!(vip, count, event = "address_bound", "address bound"),
-            Operation::Unbind => tracing::info!(vip, count, event = "address_unbound", "address unbound"),
-            Operation::Check => {
-                tracing::info!(vip, count, event = "address_leftover", "found an address from a previous run")
-            }
-        }
-    }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::task::JoinHandle;
 
-use super::announcer::{Binder, Outcomes};
+use super::binder::{Binder, Outcomes};
 use crate::net::Binding;
 use crate::vip::Vip;
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::channel::mpsc;
 use tokio::sync::watch;
 
-use super::announcer::Outcomes;
+use super::binder::Outcomes;
 use super::{Announcer, Binder, Failure, Medium, Order, Orders, State, Told};
 use crate::clock::now;
 use crate::net::{Binding, Form};
