@@ -51,6 +51,12 @@ pub struct State {
 pub struct Announcer<B, M, R> {
     binder: Arc<B>,
     facts: watch::Receiver<Facts>,
+    /// The facts as last read.
+    known: Facts,
+    /// The control-plane VIPs in `known`.
+    control_plane: BTreeSet<Vip>,
+    /// Control-plane VIPs that were configured while this node was serving their lease, each with that term.
+    added: BTreeMap<Vip, u64>,
     medium: M,
     /// Addresses removed from this host. `None` requests verification of all VIPs.
     removals: R,
@@ -92,6 +98,9 @@ impl<B: Binder, M: Medium, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<B
         let announcer = Self {
             binder,
             facts,
+            known: Facts::default(),
+            control_plane: BTreeSet::new(),
+            added: BTreeMap::new(),
             medium,
             removals,
             state,
@@ -135,15 +144,15 @@ impl<B: Binder, M: Medium, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<B
 
     /// Updates the backends and starts the next kernel job. Returns the next deadline.
     fn reconcile(&mut self) -> Option<Instant> {
-        let facts = self.facts.borrow_and_update().clone();
+        self.read_facts();
         let early = if self.binder.form().expires { UNBIND_LEAD } else { Duration::ZERO };
-        let (mut wanted, next) = desired(&facts, now() + early);
+        let (mut wanted, next) = desired(&self.known, now() + early);
         let next = next.map(|next| next.saturating_sub(early));
         // A VIP that the successor has taken stays unbound unless the handover is cancelled.
         self.gone.retain(|vip| wanted.get(vip).is_some_and(is_ending));
         wanted.retain(|vip, _| !self.gone.contains(vip));
         let view = self.view();
-        let orders = orders(&facts, &wanted, &view);
+        let orders = orders(&self.known, &wanted, &view);
         self.medium.tell(&orders);
         // Read after `tell`, so that it includes advertisements that are still in flight.
         let told = self.medium.told().unwrap_or_default();
@@ -166,6 +175,23 @@ impl<B: Binder, M: Medium, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<B
         let last = self.lifetimes.next(&wanted, at);
         let own = [Some(self.verify_at), retry, last].into_iter().flatten().filter(|_| self.job.is_none());
         own.chain(next).min()
+    }
+
+    /// Copies the facts. A renewal changes only the mandates, so the claims are not copied again.
+    fn read_facts(&mut self) {
+        let facts = self.facts.borrow_and_update();
+        let Facts { claims, mandates, is_incomplete, is_leaving } = &*facts;
+        if *claims != self.known.claims {
+            let control_plane = || claims.iter().filter(|claim| claim.owner.is_control_plane());
+            let serving = serving(&self.known, &self.state.borrow().told);
+            let new = control_plane().filter(|claim| !self.control_plane.contains(&claim.vip));
+            self.added.extend(new.filter_map(|claim| Some((claim.vip, *serving.get(&claim.nodes)?))));
+            self.control_plane = control_plane().map(|claim| claim.vip).collect();
+            self.added.retain(|vip, _| self.control_plane.contains(vip));
+            self.known.claims.clone_from(claims);
+        }
+        self.known.mandates.clone_from(mandates);
+        (self.known.is_incomplete, self.known.is_leaving) = (*is_incomplete, *is_leaving);
     }
 
     /// Verifies one address, or all, soon. The pause limits the rate if another program keeps removing it.
@@ -228,9 +254,7 @@ impl<B: Binder, M: Medium, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<B
         }
         self.job = Some(match work {
             Operation::Bind | Operation::Renew => {
-                let is_first = self.gives_way && vips.iter().any(|vip| !self.ever_bound.contains(vip));
-                let running = if is_first { self.running() } else { BTreeSet::new() };
-                let binding = |vip: &Vip| Some(self.binding(*vip, wanted.get(vip)?, &running));
+                let binding = |vip: &Vip| Some(self.binding(*vip, wanted.get(vip)?));
                 let bindings = vips.iter().filter_map(binding).collect();
                 Job::bind(&self.binder, work, vips, bindings)
             }
@@ -245,7 +269,7 @@ impl<B: Binder, M: Medium, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<B
     /// Unwanted VIPs whose presence is unknown: a previous run may have left them, or they were left in place for another
     /// process and may have expired since.
     fn unchecked(&self, wanted: &VipSet) -> Vec<Vip> {
-        let facts = self.facts.borrow();
+        let facts = &self.known;
         let is_unknown = |claim: &&Claim| {
             let vip = &claim.vip;
             let is_unmanaged = || self.leftover.contains(vip) || facts.leftovers(claim) == Leftovers::Foreign;
@@ -260,30 +284,23 @@ impl<B: Binder, M: Medium, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<B
         !self.binder.form().expires || lifetime(wish.until(), now()).is_some()
     }
 
-    /// The VIPs of all leases under which this node already advertises a VIP in the current term.
-    fn running(&self) -> BTreeSet<Vip> {
-        let (facts, state) = (self.facts.borrow(), self.state.borrow());
-        // Compare per lease: terms are timestamps in seconds, so two leases can have the same one.
-        let is_out = |claim: &&Claim| {
-            let term = facts.mandate(&claim.nodes).term();
-            term.is_some() && state.told.out.get(&claim.vip).copied() == term
-        };
-        let leases: BTreeSet<&Nodes> = facts.claims.iter().filter(is_out).map(|claim| &claim.nodes).collect();
-        facts.claims.iter().filter(|claim| leases.contains(&claim.nodes)).map(|claim| claim.vip).collect()
-    }
-
-    /// Builds the bind request and records its lifetime. `running` is the result of [`Self::running`].
-    fn binding(&mut self, vip: Vip, wish: &Wish, running: &BTreeSet<Vip>) -> Binding {
-        let until = wish.until();
-        let is_left = |vip| self.state.borrow().failures.get(vip).is_some_and(|failure| failure.is_everywhere);
-        let is_new = match wish {
+    /// Whether the LAN is probed for another user of the address before it is bound.
+    fn needs_probe(&self, vip: Vip, wish: &Wish) -> bool {
+        let is_taken = || self.state.borrow().failures.get(&vip).is_some_and(|failure| failure.is_everywhere);
+        let is_new = || match wish {
             // A VIP added mid-term cannot belong to a previous leader. A detected conflict is checked again.
-            Wish::Announce(Announcement { tenure, .. }) => {
-                *tenure == Tenure::First || running.contains(&vip) || is_left(&vip)
+            Wish::Announce(Announcement { tenure, term, .. }) => {
+                *tenure == Tenure::First || (term.is_some() && self.added.get(&vip) == term.as_ref()) || is_taken()
             }
             // Other nodes may be bootstrapping too.
             Wish::Bind { .. } => true,
         };
+        self.gives_way && !self.ever_bound.contains(&vip) && is_new()
+    }
+
+    /// Builds the bind request and records its lifetime.
+    fn binding(&mut self, vip: Vip, wish: &Wish) -> Binding {
+        let until = wish.until();
         if self.binder.form().expires {
             self.lifetimes.tell(vip, until, now());
         }
@@ -291,8 +308,7 @@ impl<B: Binder, M: Medium, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<B
             Interface::Named(name) => Some(name.clone()),
             Interface::Usual | Interface::None => None,
         };
-        let gives_way = self.gives_way && is_new && !self.ever_bound.contains(&vip);
-        Binding { address: vip.address(), interface, until, gives_way }
+        Binding { address: vip.address(), interface, until, gives_way: self.needs_probe(vip, wish) }
     }
 
     /// Whether a removed address should still be bound.
@@ -378,6 +394,15 @@ impl<B: Binder, M: Medium, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<B
             }
         }
     }
+}
+
+/// The leases under which this node advertises a VIP in the current term, each with that term.
+fn serving(facts: &Facts, told: &Told) -> BTreeMap<Nodes, u64> {
+    let term = |claim: &Claim| {
+        let term = facts.mandate(&claim.nodes).term().filter(|term| told.out.get(&claim.vip) == Some(term))?;
+        Some((claim.nodes.clone(), term))
+    };
+    facts.claims.iter().filter_map(term).collect()
 }
 
 /// Whether a handover is in progress, so that another host with the address is the successor.

@@ -13,7 +13,7 @@ use super::{Announcer, Binder, Failure, Medium, Order, Orders, State, Told};
 use crate::clock::now;
 use crate::net::{Binding, Form};
 use crate::time::Until;
-use crate::vip::{Claim, Facts, Leftovers, Mandate, Nodes, Preference, Tenure, Vip};
+use crate::vip::{Claim, Facts, Leftovers, Mandate, Nodes, ObjectName, Owner, Preference, Tenure, Vip};
 
 /// What was asked of it, in order.
 #[derive(Clone)]
@@ -288,4 +288,43 @@ async fn an_address_that_expires_while_another_process_holds_the_lease_is_report
     bench.removals.unbounded_send(Some(vip().address())).unwrap();
     bench.bound(false).await;
     assert_eq!(bench.notes.calls(), ["bind 192.0.2.1"]);
+}
+
+fn numbered(number: u32) -> Vip {
+    Vip::new(std::net::Ipv4Addr::from_bits(0x0a00_0000 + number).into())
+}
+
+fn service(number: u32) -> Claim {
+    Claim { owner: Owner::Service(ObjectName::new("default", "web")), ..Claim::new(numbered(number), Nodes::Fit) }
+}
+
+/// The facts of a leader in term 7.
+fn leader(claims: Vec<Claim>) -> Facts {
+    let (until, preference) = (Until::At(now() + Duration::from_secs(60)), Preference::default());
+    Facts { claims, ..facts(Mandate::Speak { until, term: Some(7), tenure: Tenure::Settled, preference }) }
+}
+
+impl Bench {
+    async fn bound_count(&mut self, count: usize) {
+        soon("addresses", self.state.wait_for(|state| state.bound.len() == count)).await.unwrap();
+    }
+
+    fn probed(&self) -> Vec<String> {
+        self.notes.calls().into_iter().filter(|call| call.ends_with("if it is free")).collect()
+    }
+}
+
+#[tokio::test]
+async fn a_takeover_probes_no_batch_and_later_claims_are_probed_only_if_new() {
+    let control_plane = |number| Claim::new(numbered(number), Nodes::Fit);
+    let mut claims: Vec<Claim> = (0..1100).map(control_plane).chain((1100..2200).map(service)).collect();
+    let mut bench = bench(leader(claims.clone()), BTreeSet::new(), false);
+    bench.told.send_replace(Told { out: [(numbered(0), 7)].into(), ..Told::default() });
+    bench.bound_count(2200).await;
+    assert_eq!(bench.probed(), [""; 0]);
+
+    claims.extend([control_plane(2560), service(2561), Claim { is_new: true, ..service(2562) }]);
+    bench.facts.send_replace(leader(claims));
+    bench.bound_count(2203).await;
+    assert_eq!(bench.probed(), ["bind 10.0.10.0 if it is free", "bind 10.0.10.2 if it is free"]);
 }
