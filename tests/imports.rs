@@ -113,6 +113,7 @@ const PURE: &[&str] = &[
     "src/provider/metal/answers",
     "src/provider/metal/answers.rs",
     "src/provider/metal/fault.rs",
+    "src/announce/cadence.rs",
     "src/announce/eip.rs",
     "src/announce/schedule.rs",
     "src/provider/annotations",

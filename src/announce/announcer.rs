@@ -77,6 +77,8 @@ pub struct Announcer<B, M, R> {
     job: Option<Job>,
     /// The earliest time to retry a failed operation.
     retry_at: Instant,
+    /// The VIP with an address conflict that was last probed again.
+    reprobed: Option<Vip>,
     verified_at: Instant,
     verify_at: Instant,
 }
@@ -113,6 +115,7 @@ impl<B: Binder, M: Medium, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<B
             lifetimes,
             job,
             retry_at,
+            reprobed: None,
             verified_at,
             verify_at,
         };
@@ -229,14 +232,13 @@ impl<B: Binder, M: Medium, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<B
         let (work, vips) = match (unbind.is_empty(), bind.is_empty()) {
             (false, _) => (Operation::Unbind, first(unbind)),
             _ if !renewed.is_empty() => (Operation::Renew, renewed),
-            (true, false) => (Operation::Bind, first(bind)),
+            (true, false) => (Operation::Bind, self.batch(bind, wanted)),
             (true, true) if now() >= self.verify_at => {
                 self.verified_at = now();
                 self.verify_at = self.verified_at + VERIFY_INTERVAL;
-                (
-                    Operation::Bind,
-                    wanted.iter().filter(|(_, wish)| self.has_lifetime_left(wish)).map(|(vip, _)| *vip).collect(),
-                )
+                let bound = &self.state.borrow().bound;
+                let due = wanted.iter().filter(|(vip, wish)| bound.contains(vip) && self.has_lifetime_left(wish));
+                (Operation::Bind, due.map(|(vip, _)| *vip).collect())
             }
             (true, true) if now() < self.retry_at => return,
             (true, true) => (Operation::Check, self.unchecked(wanted)),
@@ -264,6 +266,21 @@ impl<B: Binder, M: Medium, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<B
                 Job::check(&self.binder, vips)
             }
         });
+    }
+
+    /// Selects the VIPs of the next bind job, the control plane's first. To limit the packet rate, only some may need a
+    /// probe, and VIPs with a known address conflict take turns.
+    fn batch(&mut self, mut vips: Vec<Vip>, wanted: &VipSet) -> Vec<Vip> {
+        let state = self.state.borrow();
+        let is_taken = |vip: &Vip| state.failures.get(vip).is_some_and(|failure| failure.is_everywhere);
+        let next = vips.iter().copied().filter(is_taken).min_by_key(|vip| (Some(*vip) <= self.reprobed, *vip));
+        vips.retain(|vip| !is_taken(vip) || Some(*vip) == next);
+        drop(state);
+        self.reprobed = next.or(self.reprobed);
+        vips.sort_by_key(|vip| !self.control_plane.contains(vip));
+        let mut probes = 0..self.binder.max_probes();
+        let needs_probe = |vip: &Vip| wanted.get(vip).is_some_and(|wish| self.needs_probe(*vip, wish));
+        vips.into_iter().filter(|vip| !needs_probe(vip) || probes.next().is_some()).take(BATCH_SIZE).collect()
     }
 
     /// Unwanted VIPs whose presence is unknown: a previous run may have left them, or they were left in place for another

@@ -10,22 +10,16 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use super::medium::{Audience, Medium, Order, Orders, Told};
+use super::cadence::{Cadence, Queue, Reason, Turn};
+use super::medium::{Audience, Told};
 use crate::clock::{Timer, now};
 use crate::net::lan::{Claim, Heard, name_of};
-use crate::net::{Lan, Links, Mac, NdpResponder, without_carrier};
+use crate::net::{Lan, Links, Mac, NdpResponder, Pacer, without_carrier};
 use crate::time::{Instant, Until};
 use crate::vip::{Announcement, Tenure, Vip};
 
-/// The delays between the first announcements, which cover packet loss and slow MAC learning.
-const INITIAL_INTERVALS: [Duration; 4] =
-    [Duration::from_millis(50), Duration::from_millis(250), Duration::from_millis(700), Duration::from_secs(1)];
-/// Periodic announcements are spread over this many groups: switches may drop bursts, but each group costs a wakeup.
-const GROUPS: u32 = 30;
-/// The delay before defending an address. A new leader's announcement may arrive before the Lease update.
-const DEFEND_DELAY: Duration = Duration::from_millis(50);
-/// The minimum interval between defenses. Switches may disable a port that exceeds an ARP rate limit.
-const DEFEND_INTERVAL: Duration = Duration::from_secs(1);
+/// How often the progress of a long burst is reported. Each report makes the announcer revisit all VIPs.
+const REPORT_INTERVAL: Duration = Duration::from_millis(250);
 /// When a socket that failed is opened again.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// How long an address stays bound after the successor announces it, for packets in flight. It is shorter than the
@@ -34,22 +28,43 @@ const HANDOVER_GRACE: Duration = Duration::from_millis(30);
 /// How long a conflict is reported after its last packet.
 const CONFLICT_TTL: Duration = Duration::from_secs(30);
 
+/// The settings and inputs that the announcers of all interfaces share.
+#[derive(Clone, Debug)]
+pub(super) struct Wiring {
+    /// The interval of periodic announcements.
+    pub(super) every: Duration,
+    /// The lease duration, for which the previous leader's kernel may still answer.
+    pub(super) lease: Duration,
+    pub(super) links: watch::Receiver<Links>,
+    /// The VIPs that are not bound on their interface, so that the kernel may not answer for them.
+    pub(super) relocated: watch::Receiver<BTreeSet<IpAddr>>,
+    pub(super) pacer: Pacer,
+}
+
+impl Wiring {
+    /// Without relocated VIPs or a limit on bursts.
+    pub(super) fn new(every: Duration, lease: Duration, links: watch::Receiver<Links>) -> Self {
+        Self { every, lease, links, relocated: watch::channel(BTreeSet::new()).1, pacer: Pacer::default() }
+    }
+}
+
 /// The ARP and NDP announcer for one interface.
 #[derive(Debug)]
 pub struct Arp {
     interface: String,
     /// Whether the node's health check already covers this interface's carrier.
     is_watched: bool,
-    /// The interval of periodic announcements.
-    every: Duration,
-    /// The lease duration, for which the previous leader's kernel may still answer.
-    lease: Duration,
-    links: watch::Receiver<Links>,
+    wiring: Wiring,
     /// The sockets, or the reason why they are unavailable.
     lan: Result<Lan, String>,
     /// When to reopen the sockets after a failure.
     retry_at: Option<Instant>,
     announced: BTreeMap<Vip, Announced>,
+    queue: Queue,
+    /// When the next announcement can be sent.
+    send_at: Option<Instant>,
+    /// The first announcements of the current burst, and when they were last reported.
+    burst: Option<(usize, Instant)>,
     /// VIPs taken by the successor, each with the end of its grace period.
     gone: BTreeMap<Vip, Instant>,
     /// The VIPs that are bound on `lo`, for which the kernel does not answer Neighbor Solicitations.
@@ -68,35 +83,39 @@ struct Announced {
     is_ending: bool,
     /// When announcements began.
     since: Instant,
-    /// Announcements sent since the last change of term or link.
-    count: usize,
-    next: Instant,
+    is_service: bool,
+    cadence: Cadence,
     /// Whether another host claimed the address since the last announcement.
     is_contested: bool,
-    /// When the address was last defended.
-    defended_at: Option<Instant>,
     conflict: Option<Conflict>,
     /// The last send error.
     failure: Option<String>,
 }
 
 impl Announced {
-    /// Returns whether an announcement is due, and schedules the next. None is due after expiry, and none is repeated
-    /// during a handover. Periodic announcements are sent at offset `turn` within each interval `every`.
-    fn is_due(&mut self, now: Instant, every: Duration, turn: Duration) -> bool {
-        if now < self.next {
-            return false;
+    const fn new(&Announcement { term, until, .. }: &Announcement, now: Instant) -> Self {
+        Self {
+            term,
+            until,
+            is_ending: false,
+            since: now,
+            is_service: false,
+            cadence: Cadence::new(now),
+            is_contested: false,
+            conflict: None,
+            failure: None,
         }
-        self.next = match INITIAL_INTERVALS.get(self.count) {
-            Some(soon) => now + *soon,
-            None => {
-                let first = Instant::from_boot(turn);
-                let passed = (now - first).as_millis() / every.as_millis().max(1);
-                first + every * u32::try_from(passed + 1).unwrap_or(u32::MAX)
-            }
-        };
-        !self.until.is_over(now) && (self.count == 0 || !self.is_ending)
     }
+
+    /// Nothing is announced after expiry, and nothing is repeated during a handover.
+    fn may_announce(&self, now: Instant) -> bool {
+        !self.until.is_over(now) && !(self.is_ending && self.cadence.has_begun())
+    }
+}
+
+fn turns(announced: &BTreeMap<Vip, Announced>, now: Instant) -> impl Iterator<Item = Turn> {
+    let active = announced.iter().filter(move |(_, announced)| announced.may_announce(now));
+    active.flat_map(|(vip, announced)| announced.cadence.turns(*vip, announced.is_service))
 }
 
 /// Another machine that has the same address.
@@ -116,23 +135,18 @@ impl Arp {
     ///
     /// # Errors
     /// If a timer cannot be created.
-    pub fn new(
-        interface: &str,
-        is_watched: bool,
-        every: Duration,
-        lease: Duration,
-        links: watch::Receiver<Links>,
-    ) -> std::io::Result<Self> {
+    pub(super) fn new(interface: &str, is_watched: bool, wiring: Wiring) -> std::io::Result<Self> {
         let (announced, gone) = Default::default();
         let mut arp = Self {
             interface: interface.to_owned(),
             is_watched,
-            every,
-            lease,
-            links,
+            wiring,
             lan: Err(String::new()),
             retry_at: None,
             announced,
+            queue: Queue::new(now()),
+            send_at: None,
+            burst: None,
             gone,
             relocated: BTreeSet::new(),
             responder: None,
@@ -145,7 +159,7 @@ impl Arp {
     /// Applies link changes and announces all VIPs again when the link recovers. Returns whether the state changed.
     fn update_link(&mut self) -> bool {
         let found = {
-            let links = self.links.borrow_and_update();
+            let links = self.wiring.links.borrow_and_update();
             let link = links.iter().find(|(_, link)| link.is_named(&self.interface));
             link.map(|(index, link)| (*index, without_carrier(&links, *index), link.mac))
         };
@@ -163,7 +177,7 @@ impl Arp {
                 self.open(index, mac);
                 self.listen();
                 let now = now();
-                self.announced.values_mut().for_each(|announced| (announced.count, announced.next) = (0, now));
+                self.announced.values_mut().for_each(|announced| announced.cadence = Cadence::new(now));
                 self.send_due();
             }
             (Err(why), _) => (self.lan, self.retry_at) = (Err(why), None),
@@ -173,8 +187,9 @@ impl Arp {
         true
     }
 
-    /// Answers Neighbor Solicitations for those of the announced VIPs that are in `relocated`.
-    pub(super) fn set_relocated(&mut self, relocated: &BTreeSet<IpAddr>) {
+    /// Answers Neighbor Solicitations for those of the announced VIPs that are relocated.
+    fn update_relocated(&mut self) {
+        let relocated = self.wiring.relocated.borrow_and_update().clone();
         let announced = relocated.iter().filter(|address| self.announced.contains_key(&Vip::new(**address)));
         self.relocated = announced.filter_map(|ip| if let IpAddr::V6(v6) = ip { Some(*v6) } else { None }).collect();
         self.update_responder();
@@ -225,51 +240,79 @@ impl Arp {
         }
     }
 
-    /// Sends the announcements that are due. Returns whether the reported state changed.
+    /// Sends the announcements that are due, as far as the packet budget allows. Returns whether the reported state
+    /// changed.
     fn send_due(&mut self) -> bool {
-        let (now, was_failing) = (now(), self.is_failing());
+        let (start, was_failing) = (now(), self.is_failing());
         let Ok(lan) = &mut self.lan else { return false };
         if was_failing {
             lan.complete(&self.interface);
         }
-        let mut known: BTreeSet<String> =
-            self.announced.values().filter_map(|announced| announced.failure.clone()).collect();
-        let (mut new, mut changed) = (0, false);
-        let count = u32::try_from(self.announced.len()).unwrap_or(u32::MAX);
-        for ((vip, announced), number) in self.announced.iter_mut().zip(1_u32..) {
-            let group = number.saturating_mul(GROUPS).div_ceil(count);
-            if !announced.is_due(now, self.every, self.every * group / GROUPS) {
-                continue;
+        let index = lan.index();
+        let mut errors = self.announced.values().filter_map(|announced| announced.failure.clone()).collect();
+        let (mut sent, mut changed, mut waiting) = (BTreeSet::new(), false, None);
+        for turn in self.queue.due(turns(&self.announced, start), start) {
+            if let Some(delay) = self.wiring.pacer.delay(index, start) {
+                waiting = Some((turn.reason, start + delay));
+                break;
             }
-            if let Err(error) = lan.announce(vip.address()) {
-                let reason = error.to_string();
-                if known.insert(reason.clone()) {
-                    tracing::warn!(interface = self.interface, %vip, reason, event = "garp_failed", "failed to send gratuitous ARP or Neighbor Advertisement; retrying");
-                }
-                announced.next = now + RETRY_INTERVAL;
-                changed |= announced.failure.replace(reason).is_none();
-                continue;
+            if sent.insert(turn.vip) {
+                changed |= self.send(turn, start, &mut errors);
             }
-            changed |= announced.failure.take().is_some() | announced.is_contested;
-            // Probe for passive duplicates, but not at first, while the previous leader may still answer.
-            if announced.count > INITIAL_INTERVALS.len() && !announced.is_contested {
-                let _ = lan.ask(vip.address());
-            }
-            new += usize::from(announced.count == 0);
-            (announced.count, announced.is_contested) = (announced.count.saturating_add(1), false);
         }
-        if new > 0 {
+        self.send_at = waiting.map(|(_, at)| at).or_else(|| self.queue.next(turns(&self.announced, start)));
+        if was_failing && !self.is_failing() {
+            tracing::info!(interface = self.interface, event = "garp_recovered", "ARP/NDP announcements recovered");
+        }
+        self.report_burst(waiting.is_some_and(|(reason, _)| reason == Reason::First), start) || changed
+    }
+
+    /// Sends one announcement. `errors` holds the errors that are already logged. Returns whether the reported state
+    /// changed in a way that cannot wait for [`Self::report_burst`].
+    fn send(&mut self, turn: Turn, now: Instant, errors: &mut BTreeSet<String>) -> bool {
+        let (vip, address) = (turn.vip, turn.vip.address());
+        let (Ok(lan), Some(announced)) = (&self.lan, self.announced.get_mut(&vip)) else { return false };
+        // Probe for passive duplicates, but not at first, while the previous leader may still answer.
+        let probes = turn.reason == Reason::Periodic && !announced.is_contested;
+        let packets = Lan::announcement_packets(address) + u32::from(probes);
+        self.wiring.pacer.charge(lan.index(), packets, now);
+        self.queue.sent(turn, packets, now);
+        if let Err(error) = lan.announce(address) {
+            let reason = error.to_string();
+            if errors.insert(reason.clone()) {
+                tracing::warn!(interface = self.interface, %vip, reason, event = "garp_failed", "failed to send gratuitous ARP or Neighbor Advertisement; retrying");
+            }
+            announced.cadence.failed(now);
+            return announced.failure.replace(reason).is_none();
+        }
+        if probes {
+            let _ = lan.ask(address);
+        }
+        let is_first = !announced.cadence.has_begun();
+        if is_first {
+            self.burst.get_or_insert((0, now)).0 += 1;
+        }
+        announced.cadence.sent(now, self.wiring.every);
+        let was_contested = std::mem::take(&mut announced.is_contested);
+        announced.failure.take().is_some() || was_contested || (is_first && !turn.is_service)
+    }
+
+    /// Logs a burst of first announcements when it ends. Returns whether its progress should be reported now.
+    fn report_burst(&mut self, continues: bool, now: Instant) -> bool {
+        let Some((count, reported_at)) = self.burst else { return false };
+        if continues && now < reported_at + REPORT_INTERVAL {
+            return false;
+        }
+        self.burst = continues.then_some((count, now));
+        if !continues {
             tracing::info!(
                 interface = self.interface,
-                vips = new,
+                vips = count,
                 event = "garp_sent",
                 "sent gratuitous ARP or Neighbor Advertisement"
             );
         }
-        if was_failing && !self.is_failing() {
-            tracing::info!(interface = self.interface, event = "garp_recovered", "ARP/NDP announcements recovered");
-        }
-        changed
+        true
     }
 
     /// Whether any VIP cannot be announced.
@@ -279,9 +322,9 @@ impl Arp {
 
     /// Handles other hosts' claims to the VIPs. Returns whether the reported state changed.
     fn handle_claims(&mut self, heard: &[Heard]) -> bool {
-        let (now, lease) = (now(), self.lease);
+        let (now, lease) = (now(), self.wiring.lease);
         // Ignore this host's other interfaces on the same LAN.
-        let own: BTreeSet<Mac> = self.links.borrow().values().filter_map(|link| link.mac).collect();
+        let own: BTreeSet<Mac> = self.wiring.links.borrow().values().filter_map(|link| link.mac).collect();
         let mut changed = false;
         for other in heard.iter().filter(|heard| !own.contains(&heard.mac)) {
             let Heard { address, mac, claim } = other;
@@ -289,11 +332,9 @@ impl Arp {
             changed |= !announced.is_contested;
             tracing::debug!(vip = %address, %mac, ?claim, event = "address_seen", "another host claimed the VIP");
             announced.is_contested = true;
-            let rested = announced.defended_at.map_or(now, |last| last + DEFEND_INTERVAL);
-            let at = rested.max(now + DEFEND_DELAY);
-            if at < announced.next {
-                (announced.next, announced.defended_at) = (at, Some(at));
-            }
+            announced.cadence.contest(now);
+            let next = self.queue.next(announced.cadence.turns(Vip::new(*address), announced.is_service));
+            self.send_at = self.send_at.into_iter().chain(next).min();
             // The previous leader's address has not expired yet, or the successor has bound it.
             let is_expected = now < announced.since + lease || announced.is_ending;
             let is_known = |conflict: &Conflict| {
@@ -320,7 +361,7 @@ impl Arp {
 
     fn next(&self) -> Option<Instant> {
         match &self.lan {
-            Ok(_) => self.announced.values().map(|announced| announced.next).chain(self.gone.values().copied()).min(),
+            Ok(_) => self.gone.values().copied().chain(self.send_at).min(),
             Err(_) => self.retry_at,
         }
     }
@@ -342,72 +383,63 @@ fn conflict(&Heard { address, mac, claim }: &Heard, is_expected: bool) -> String
     format!("{} {who}", name_of(mac, address))
 }
 
-impl Medium for Arp {
-    fn tell(&mut self, orders: &Orders) {
-        let (now, before) = (now(), self.announced.len());
-        let announced = orders.iter().filter_map(|(vip, order)| match order {
-            Order::Announce(announcement) => Some((vip, announcement)),
-            Order::KeepLeftover | Order::HandsOff => None,
-        });
-        let new = |&Announcement { term, until, .. }: &Announcement| Announced {
-            term,
-            until,
-            is_ending: false,
-            since: now,
-            count: 0,
-            next: now,
-            is_contested: false,
-            defended_at: None,
-            conflict: None,
-            failure: None,
-        };
-        let mut is_other = false;
-        for (vip, announcement) in announced {
-            let announced = self.announced.entry(*vip).or_insert_with(|| {
-                is_other = true;
-                new(announcement)
-            });
+impl Arp {
+    /// Announces exactly these VIPs, which must be sorted.
+    pub(super) fn tell(&mut self, wanted: &[(Vip, &Announcement)], control_plane: &BTreeSet<Vip>) {
+        let now = now();
+        if !self.announced.keys().eq(wanted.iter().map(|(vip, _)| vip)) {
+            self.replace_vips(wanted, now);
+        } else if self.wiring.relocated.has_changed().unwrap_or(false) {
+            self.update_relocated();
+        }
+        for (announced, (vip, announcement)) in self.announced.values_mut().zip(wanted) {
             if announced.term != announcement.term {
-                *announced = new(announcement);
+                *announced = Announced::new(announcement, now);
             }
+            announced.is_service = !control_plane.contains(vip);
             let is_ending = announcement.tenure == Tenure::Ending;
             // A claim received before the handover began is not the successor's.
             announced.is_contested &= announced.is_ending || !is_ending;
             (announced.until, announced.is_ending) = (announcement.until, is_ending);
         }
-        for (vip, announced) in
-            self.announced.extract_if(.., |vip, _| !matches!(orders.get(vip), Some(Order::Announce(_))))
-        {
+        self.gone.retain(|_, until| now < *until);
+        self.send_due();
+    }
+
+    fn replace_vips(&mut self, wanted: &[(Vip, &Announcement)], now: Instant) {
+        let is_unwanted = |vip: &Vip| wanted.binary_search_by_key(vip, |(vip, _)| *vip).is_err();
+        for (vip, announced) in self.announced.extract_if(.., |vip, _| is_unwanted(vip)) {
             if announced.is_ending && announced.is_contested {
                 self.gone.insert(vip, now + HANDOVER_GRACE);
             }
         }
-        self.gone.retain(|_, until| now < *until);
-        if is_other || self.announced.len() != before {
-            self.listen();
+        for (vip, announcement) in wanted {
+            self.announced.entry(*vip).or_insert_with(|| Announced::new(announcement, now));
         }
-        self.send_due();
+        self.listen();
+        self.update_relocated();
     }
 
-    fn told(&mut self) -> Option<Told> {
+    pub(super) fn told(&self) -> Told {
         let now = now();
-        let outstanding = self.gone.iter().filter(|(_, until)| now < **until).map(|(vip, _)| *vip).collect();
-        let mut told = Told { outstanding, ..Told::default() };
+        let why_untold = |announced| self.why_untold(announced);
+        let begun = || self.announced.iter().filter(|(_, announced)| announced.cadence.has_begun());
+        let whom = format!("LAN of {}", self.interface);
+        let audience = |announced: &Announced| vec![Audience { whom: whom.clone(), since: announced.since }];
+        let reached = begun().filter(|(_, announced)| why_untold(announced).is_none());
+        let mut told = Told {
+            outstanding: self.gone.iter().filter(|(_, until)| now < **until).map(|(vip, _)| *vip).collect(),
+            out: begun().filter_map(|(vip, announced)| Some((*vip, announced.term?))).collect(),
+            audience: reached.map(|(vip, announced)| (*vip, audience(announced))).collect(),
+            ..Told::default()
+        };
         for (vip, announced) in &self.announced {
-            let why_untold = self.lan.as_ref().err().or(announced.failure.as_ref());
             // A node that cannot reach the LAN need not wait for the successor's announcement.
-            if announced.is_contested || why_untold.is_some() {
+            if announced.is_contested || why_untold(announced).is_some() {
                 told.heard.insert(*vip);
             }
-            if announced.count > 0 {
-                told.out.extend(announced.term.map(|term| (*vip, term)));
-            }
-            if announced.count > 0 && why_untold.is_none() {
-                let whom = format!("LAN of {}", self.interface);
-                told.audience.insert(*vip, vec![Audience { whom, since: announced.since }]);
-            }
             let conflict = announced.conflict.as_ref().filter(|conflict| now < conflict.heard + CONFLICT_TTL);
-            let remark = match why_untold {
+            let remark = match why_untold(announced) {
                 Some(why) => {
                     // The health check already reports carrier loss on a watched interface.
                     if !self.is_watched || self.lan.is_ok() || self.retry_at.is_some() {
@@ -419,10 +451,15 @@ impl Medium for Arp {
             };
             told.remarks.extend(remark.map(|remark| (*vip, remark)));
         }
-        Some(told)
+        told
     }
 
-    async fn changed(&mut self) -> bool {
+    fn why_untold<'a>(&'a self, announced: &'a Announced) -> Option<&'a String> {
+        self.lan.as_ref().err().or(announced.failure.as_ref())
+    }
+
+    /// Sends and receives until the state may have changed. Returns `false` if the link watch has stopped.
+    pub(super) async fn changed(&mut self) -> bool {
         loop {
             let next = self.next();
             tokio::select! {
@@ -437,13 +474,14 @@ impl Medium for Arp {
                     self.fail(&error);
                     return true;
                 }
-                more = self.links.changed() => match more {
+                Ok(()) = self.wiring.relocated.changed() => self.update_relocated(),
+                more = self.wiring.links.changed() => match more {
                     Ok(()) => if self.update_link() { return true },
                     Err(_) => return false,
                 },
                 () = self.timer.until(next) => {
                     let changed = if self.lan.is_ok() { self.send_due() } else { self.update_link() };
-                    if changed || !self.gone.is_empty() {
+                    if changed || self.gone.values().any(|until| *until <= now()) {
                         return true;
                     }
                 }
@@ -473,38 +511,22 @@ mod tests {
     }
 
     fn announced(count: usize, is_ending: bool) -> Announced {
-        Announced {
-            term: Some(1),
-            until: Until::At(at(10_000)),
-            is_ending,
-            since: at(0),
-            count,
-            next: at(5000),
-            is_contested: false,
-            defended_at: None,
-            conflict: None,
-            failure: None,
-        }
+        let mut announced = Announced { is_ending, ..Announced::new(&Announcement::new(Until::At(at(10_000))), at(0)) };
+        (0..count).for_each(|_| announced.cadence.sent(at(0), Duration::from_secs(3)));
+        announced
     }
 
     #[test]
-    fn it_is_said_often_at_first_and_never_after_the_end_or_over_the_next_holder() {
-        let say = |now, count, is_ending| {
-            let mut announced = announced(count, is_ending);
-            (announced.is_due(at(now), Duration::from_secs(3), Duration::from_millis(1500)), announced.next)
-        };
-        assert_eq!(say(4999, 0, false), (false, at(5000)));
-        let next = [5050, 5250, 7500, 7500].map(|next| (true, at(next)));
-        assert_eq!([0, 1, 4, 5].map(|count| say(5000, count, false)), next);
-        assert_eq!([0, 1].map(|count| say(5000, count, true)), [(true, at(5050)), (false, at(5250))]);
-        // It keeps its turn, however late it is.
-        assert_eq!(say(10_000, 5, false), (false, at(10_500)));
+    fn nothing_is_announced_after_expiry_or_repeated_during_a_handover() {
+        let may = |(now, count, is_ending)| announced(count, is_ending).may_announce(at(now));
+        assert_eq!([(9999, 5, false), (9999, 0, true)].map(may), [true; 2]);
+        assert_eq!([(10_000, 0, false), (9999, 1, true)].map(may), [false; 2]);
     }
 
     #[tokio::test]
     async fn what_tells_more_of_another_machine_replaces_what_is_said_of_it() {
         let (_links, links) = watch::channel(Links::new());
-        let mut arp = Arp::new("eth0", true, Duration::from_secs(3), Duration::ZERO, links).unwrap();
+        let mut arp = Arp::new("eth0", true, Wiring::new(Duration::from_secs(3), Duration::ZERO, links)).unwrap();
         let (address, mac) = (IpAddr::from([192, 0, 2, 7]), Mac([2, 0, 0, 0, 0, 7]));
         arp.announced.insert(Vip::new(address), announced(5, false));
         let mut says = |claim| {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
+use crate::announce::arp::Wiring;
 use crate::announce::metal;
 use crate::announce::{Bgp, Lans, Medium, Moves, Table};
 use crate::bgp::{RouteSet, SpeakerHandle};
@@ -33,7 +34,7 @@ pub(crate) struct Media<M> {
 pub(crate) fn all(
     tasks: &mut Tasks,
     config: &Config,
-    _features: &Features,
+    features: &Features,
     addresses: &Addresses,
     speaker: &SpeakerHandle,
     links: watch::Receiver<Links>,
@@ -44,8 +45,11 @@ pub(crate) fn all(
     let of_services = config.services.as_ref().and_then(|services| services.lease.as_ref());
     // Without an election there is no previous leader to tolerate.
     let lease = config.election.as_ref().or(of_services).map_or(Duration::ZERO, |lease| lease.duration);
-    let arp = config.arp.as_ref().map(|arp| Lans::new(addresses.interface(), arp.every, lease, links)).transpose()?;
-    let arp = arp.map(|lans| lans.with_relocated(addresses.relocated()));
+    let pacer = addresses.pacer().clone();
+    pacer.set_rate(features.arp_burst_rate);
+    let wiring =
+        config.arp.as_ref().map(|arp| Wiring { every: arp.every, lease, links, relocated: addresses.relocated(), pacer });
+    let arp = wiring.map(|wiring| Lans::wired(addresses.interface(), wiring, facts.clone())).transpose()?;
     let table = table(tasks, config, addresses, facts)?;
     let medium = ((config.bgp.is_on.then_some(bgp), elastic), (arp, table));
     Ok(Media { medium, routes, moves })

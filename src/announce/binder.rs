@@ -18,6 +18,11 @@ pub trait Binder: Send + Sync + 'static {
     fn is_everywhere(error: &Self::Error) -> bool;
     /// Binds and verifies addresses. Each result is `true` if the address was added.
     fn bind(&self, bindings: &[Binding]) -> impl Future<Output = Outcomes<Self::Error>> + Send;
+    /// The maximum number of addresses in one call that may need a conflict probe.
+    #[doc(hidden)]
+    fn max_probes(&self) -> usize {
+        usize::MAX
+    }
     /// Extends the lifetime of bound addresses. Results are as for [`Self::bind`].
     fn renew(&self, bindings: &[Binding]) -> impl Future<Output = Outcomes<Self::Error>> + Send {
         self.bind(bindings)
@@ -43,6 +48,10 @@ impl Binder for crate::net::Addresses {
 
     async fn bind(&self, bindings: &[Binding]) -> Outcomes<Self::Error> {
         self.reopened()?.bind(bindings).await
+    }
+
+    fn max_probes(&self) -> usize {
+        Self::max_probes(self)
     }
 
     async fn renew(&self, bindings: &[Binding]) -> Outcomes<Self::Error> {

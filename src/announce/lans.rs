@@ -2,30 +2,26 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::select_all;
 use tokio::sync::watch;
 
-use super::arp::Arp;
+use super::arp::{Arp, Wiring};
 use super::medium::{Medium, Order, Orders, Told};
 use crate::net::Links;
-use crate::vip::{Announcement, Interface};
+use crate::vip::{Announcement, Facts, Interface, Vip};
 
 /// The ARP backend, with one announcer per interface.
 #[derive(Debug)]
 pub struct Lans {
     usual: Arc<str>,
-    /// The interval of periodic announcements.
-    every: Duration,
-    /// The lease duration.
-    lease: Duration,
-    links: watch::Receiver<Links>,
+    wiring: Wiring,
     /// The announcers by interface. The default interface's is never removed.
     all: BTreeMap<Arc<str>, Arp>,
-    relocated: watch::Receiver<BTreeSet<IpAddr>>,
+    /// Identifies the control-plane VIPs, which are announced first.
+    facts: watch::Receiver<Facts>,
 }
 
 impl Lans {
@@ -34,58 +30,58 @@ impl Lans {
     /// # Errors
     /// If a timer cannot be created.
     pub fn new(usual: &str, every: Duration, lease: Duration, links: watch::Receiver<Links>) -> io::Result<Self> {
-        let first = Arp::new(usual, true, every, lease, links.clone())?;
+        Self::wired(usual, Wiring::new(every, lease, links), watch::channel(Facts::default()).1)
+    }
+
+    pub(super) fn wired(usual: &str, wiring: Wiring, facts: watch::Receiver<Facts>) -> io::Result<Self> {
+        let first = Arp::new(usual, true, wiring.clone())?;
         let usual: Arc<str> = usual.into();
-        let relocated = watch::channel(BTreeSet::new()).1;
-        Ok(Self { all: [(usual.clone(), first)].into(), usual, every, lease, links, relocated })
+        Ok(Self { all: [(usual.clone(), first)].into(), usual, wiring, facts })
     }
 
-    /// Answers Neighbor Solicitations for these VIPs, which are bound on `lo`.
-    pub(crate) fn with_relocated(self, relocated: watch::Receiver<BTreeSet<IpAddr>>) -> Self {
-        Self { relocated, ..self }
-    }
-
-    /// The interface on which a VIP is announced.
-    fn name(&self, order: &Order) -> Arc<str> {
-        match order {
-            Order::Announce(Announcement { interface: Interface::Named(name), .. }) => name.clone(),
-            Order::Announce(_) | Order::KeepLeftover | Order::HandsOff => self.usual.clone(),
-        }
+    fn control_plane(&self) -> BTreeSet<Vip> {
+        let facts = self.facts.borrow();
+        facts.claims.iter().filter(|claim| claim.owner.is_control_plane()).map(|claim| claim.vip).collect()
     }
 }
 
 impl Medium for Lans {
     fn tell(&mut self, orders: &Orders) {
-        let mut by_name: BTreeMap<Arc<str>, Orders> = BTreeMap::new();
+        let (mut usual, mut named) = (Vec::new(), BTreeMap::<&Arc<str>, Vec<(Vip, &Announcement)>>::new());
         for (vip, order) in orders {
-            by_name.entry(self.name(order)).or_default().insert(*vip, order.clone());
+            let Order::Announce(announcement) = order else { continue };
+            match &announcement.interface {
+                Interface::Named(name) if *name != self.usual => named.entry(name).or_default(),
+                Interface::Named(_) | Interface::Usual | Interface::None => &mut usual,
+            }
+            .push((*vip, announcement));
         }
-        for name in by_name.keys().filter(|name| !self.all.contains_key(*name)).cloned().collect::<Vec<_>>() {
-            match Arp::new(&name, false, self.every, self.lease, self.links.clone()) {
-                Ok(arp) => drop(self.all.insert(name, arp)),
+        for name in named.keys().filter(|name| !self.all.contains_key(**name)).collect::<Vec<_>>() {
+            match Arp::new(name, false, self.wiring.clone()) {
+                Ok(arp) => drop(self.all.insert(Arc::clone(name), arp)),
                 Err(error) => {
                     tracing::warn!(interface = %name, reason = %error, event = "lan_socket_failed", "ARP/NDP socket failed; retrying")
                 }
             }
         }
+        let control_plane = self.control_plane();
         for (name, arp) in &mut self.all {
-            arp.tell(&by_name.remove(name).unwrap_or_default());
-            arp.set_relocated(&self.relocated.borrow());
+            let wanted = if *name == self.usual { Some(&usual) } else { named.get(name) };
+            arp.tell(wanted.map_or(&[], Vec::as_slice), &control_plane);
         }
         self.all.retain(|name, arp| *name == self.usual || !arp.is_idle());
     }
 
     fn told(&mut self) -> Option<Told> {
-        let mut all = Told::default();
-        for told in self.all.values_mut().filter_map(Medium::told) {
-            all.outstanding.extend(told.outstanding);
-            all.out.extend(told.out);
-            all.heard.extend(told.heard);
-            all.audience.extend(told.audience);
-            all.untold.extend(told.untold);
-            all.remarks.extend(told.remarks);
-        }
-        Some(all)
+        self.all.values().map(Arp::told).reduce(|mut all, mut told| {
+            all.outstanding.append(&mut told.outstanding);
+            all.out.append(&mut told.out);
+            all.heard.append(&mut told.heard);
+            all.audience.append(&mut told.audience);
+            all.untold.append(&mut told.untold);
+            all.remarks.append(&mut told.remarks);
+            all
+        })
     }
 
     async fn changed(&mut self) -> bool {
@@ -98,7 +94,6 @@ mod tests {
     use super::*;
     use crate::net::Link;
     use crate::time::Until;
-    use crate::vip::Vip;
 
     #[tokio::test]
     async fn only_the_usual_interface_has_somebody_else_to_watch_its_carrier() {

@@ -5,6 +5,7 @@ mod arp;
 pub(crate) mod backends;
 mod bgp;
 mod binder;
+mod cadence;
 mod change_log;
 pub mod eip;
 mod job;

@@ -1,5 +1,6 @@
 //! Binding and unbinding VIPs.
 
+mod admission;
 mod binding;
 mod placement;
 mod renewal;
@@ -21,23 +22,16 @@ use tokio::sync::watch;
 use super::dump;
 use super::error::{ENODEV, Error, kernel};
 use super::interface::{link_lookup, links, links_near, name_of, names, primary_name, route_lookup, usual_link};
-use super::lan::Lan;
-use super::links::mac_of;
 use super::listed::{AddressEntry, entry};
 use super::mark::{address_of, is_host, is_no_source, is_node_address, metric, owner_of};
 use super::owner::Owner;
+use super::pacer::Pacer;
 use crate::clock;
 use crate::time::{Instant, Until};
-use crate::wire::arp::Mac;
 use placement::{LOOPBACK, Placement};
 
 /// How long to wait for the local route of a new address.
 const LOCAL_ROUTE_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// How long to wait for replies to conflict probes.
-const PROBE_TIMEOUT: Duration = Duration::from_millis(60);
-/// The number of probes sent in that time.
-const PROBE_COUNT: u32 = 3;
 
 /// The maximum number of concurrent netlink requests.
 const MAX_IN_FLIGHT: usize = 64;
@@ -85,6 +79,7 @@ pub struct Addresses {
     relocated: watch::Sender<BTreeSet<IpAddr>>,
     form: Form,
     owner: Arc<Owner>,
+    pacer: Pacer,
 }
 
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -124,6 +119,7 @@ impl Addresses {
             relocated: watch::Sender::default(),
             form: Form::default(),
             owner: Arc::new(Owner::new()?),
+            pacer: Pacer::default(),
         })
     }
 
@@ -153,12 +149,18 @@ impl Addresses {
             relocated: self.relocated.clone(),
             form: self.form,
             owner: self.owner.clone(),
+            pacer: self.pacer.clone(),
         })
     }
 
     /// The addresses that are bound on `lo` instead of their configured interface.
     pub(crate) fn relocated(&self) -> watch::Receiver<BTreeSet<IpAddr>> {
         self.relocated.subscribe()
+    }
+
+    /// The packet budget that conflict probes are charged to.
+    pub(crate) const fn pacer(&self) -> &Pacer {
+        &self.pacer
     }
 
     pub(super) fn into_handle(self) -> Handle {
@@ -282,36 +284,14 @@ impl Addresses {
     /// If addresses cannot be listed. An individual result fails if the interface is missing, or if the kernel rejects
     /// the address or does not list it afterwards.
     pub async fn bind(&self, bindings: &[Binding]) -> Result<Vec<Result<bool, Error>>, Error> {
-        let places: BTreeSet<&str> = bindings.iter().map(|binding| self.interface_of(binding)).collect();
-        let (mut indexes, mut conflicts) = (BTreeMap::new(), BTreeMap::new());
-        locked(&self.used).extend(places.iter().map(|name| (*name).to_owned()));
         let before = self.listed().await?;
         let topology = self.topology(bindings, &before).await;
-        for &name in &places {
-            let Some(index) = self.index_of(name).await? else { continue };
-            let is_asked = |binding: &&Binding| {
-                binding.gives_way && self.interface_of(binding) == name && !before.contains_key(&binding.address)
-            };
-            let asked = bindings.iter().filter(is_asked).map(|binding| binding.address).collect();
-            conflicts.extend(self.conflicts((name, index), asked).await?);
-            indexes.insert(name, index);
-        }
-        // List the interfaces once for all error messages.
-        let known = if indexes.len() < places.len() { names(links().await?) } else { Vec::new() };
-        let missing = |name: &str| Error::NoInterface(name.to_owned(), known.clone());
-        let has_other_owner =
-            |address: &IpAddr| before.get(address).into_iter().flatten().any(|entry| entry.has_other_owner);
-        // The replies may include addresses that were not probed.
-        let conflict = |binding: &Binding| conflicts.get(&binding.address).filter(|_| binding.gives_way)?.iter().min();
-        let bind = async |binding: &Binding| match conflict(binding) {
-            Some(mac) => Err(Error::Taken(binding.address, *mac)),
-            None if binding.gives_way && has_other_owner(&binding.address) => Err(Error::Anothers(binding.address)),
-            None => match indexes.get(self.interface_of(binding)) {
-                Some(index) => self.bind_one(binding, *index, &before, &topology).await,
-                None => Err(missing(self.interface_of(binding))),
-            },
+        let admitted = self.admit(bindings, &before).await?;
+        let bind = async |(binding, index): (&Binding, Result<u32, Error>)| {
+            self.bind_one(binding, index?, &before, &topology).await
         };
-        let mut outcomes: Vec<_> = stream::iter(bindings.iter().map(bind)).buffered(MAX_IN_FLIGHT).collect().await;
+        let requests = bindings.iter().zip(admitted).map(bind);
+        let mut outcomes: Vec<_> = stream::iter(requests).buffered(MAX_IN_FLIGHT).collect().await;
         if outcomes.iter().any(|outcome| matches!(outcome, Ok(true))) {
             self.verify(bindings, &mut outcomes).await?;
         }
@@ -320,36 +300,6 @@ impl Addresses {
 
     fn interface_of<'a>(&'a self, binding: &'a Binding) -> &'a str {
         binding.interface.as_deref().unwrap_or(&self.name)
-    }
-
-    /// Probes the link and returns the hosts that answer for these addresses.
-    async fn conflicts(
-        &self,
-        (name, index): (&str, u32),
-        addresses: Vec<IpAddr>,
-    ) -> Result<BTreeMap<IpAddr, Vec<Mac>>, Error> {
-        if addresses.is_empty() {
-            return Ok(BTreeMap::new());
-        }
-        let Some(mac) = self.mac(index).await? else { return Ok(BTreeMap::new()) };
-        let lan = Lan::open(name, index, mac).and_then(|lan| lan.listen_for(&addresses).map(|()| lan));
-        // The ARP backend reports the same socket error.
-        let Ok(lan) = lan else { return Ok(BTreeMap::new()) };
-        let mut found = BTreeMap::new();
-        // Probes may be lost. A send error counts as no conflict.
-        for _ in 0..PROBE_COUNT {
-            let silent = addresses.iter().filter(|address| !found.contains_key(*address));
-            silent.for_each(|address| drop(lan.ask(*address)));
-            found.extend(lan.heard_within(PROBE_TIMEOUT / PROBE_COUNT).await);
-        }
-        Ok(found)
-    }
-
-    /// The Ethernet address of a link.
-    async fn mac(&self, index: u32) -> Result<Option<Mac>, Error> {
-        let mut answers = self.handle.link().get().match_index(index).execute();
-        let link = answers.try_next().await.map_err(kernel("query interface", index))?;
-        Ok(link.and_then(|link| mac_of(&link)))
     }
 
     /// Verifies that the new addresses are listed and have local routes.

@@ -72,6 +72,16 @@ impl Lan {
         NdpResponder::open(self.index, self.mac, targets)
     }
 
+    /// The link's index.
+    pub(crate) const fn index(&self) -> u32 {
+        self.index
+    }
+
+    /// The number of packets that [`Self::announce`] sends.
+    pub(crate) const fn announcement_packets(address: IpAddr) -> u32 {
+        if address.is_ipv4() { 2 } else { 1 }
+    }
+
     /// Whether the sockets belong to the link with this index and MAC address.
     #[must_use]
     pub fn is(&self, index: u32, mac: Mac) -> bool {

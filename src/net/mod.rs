@@ -18,6 +18,7 @@ mod mark;
 mod ndp_responder;
 mod netlink;
 mod owner;
+mod pacer;
 mod removals;
 pub(crate) mod return_path;
 mod routes;
@@ -34,6 +35,7 @@ pub(crate) use interface::primary_name;
 pub use lan::Lan;
 pub use links::{Link, LinkWatch, Links, without_carrier};
 pub(crate) use ndp_responder::NdpResponder;
+pub(crate) use pacer::Pacer;
 pub use removals::removals;
 pub use routes::Table;
 
