@@ -116,6 +116,7 @@ const PURE: &[&str] = &[
     "src/announce/cadence.rs",
     "src/announce/eip.rs",
     "src/announce/schedule.rs",
+    "src/announce/sharing.rs",
     "src/provider/annotations",
     "src/provider/annotations.rs",
     "src/health/gate",

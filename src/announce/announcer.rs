@@ -3,6 +3,8 @@
 //! Kernel requests run in a separate task, one at a time, so a slow kernel never delays a lease renewal on its way to
 //! the BGP speaker.
 
+mod next_job;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -16,13 +18,11 @@ use super::change_log::{ChangeLog, log_failures};
 use super::job::{Done, Failure, Job, JobError, Operation};
 use super::medium::{Medium, Told};
 use super::schedule::{Steps, View, orders, steps};
+use super::sharing::Sharing;
 use crate::clock::{Timer, now};
-use crate::net::Binding;
 use crate::publish;
 use crate::time::{Instant, lifetime};
-use crate::vip::{
-    Announcement, Claim, Facts, Interface, Leftovers, Lifetimes, Nodes, Tenure, Vip, VipSet, Wish, desired,
-};
+use crate::vip::{Announcement, Claim, Facts, Lifetimes, Nodes, Tenure, Vip, VipSet, Wish, desired};
 
 /// How often bound addresses are verified, in case a removal notification was lost.
 const VERIFY_INTERVAL: Duration = Duration::from_secs(15);
@@ -32,8 +32,8 @@ const MIN_VERIFY_INTERVAL: Duration = Duration::from_millis(100);
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// An expiring address is unbound this much early, so that its connections can still be reset.
 const UNBIND_LEAD: Duration = Duration::from_millis(250);
-/// The maximum number of addresses per job. The desired state is re-evaluated between jobs.
-const BATCH_SIZE: usize = 1000;
+/// The address whose lifetime many VIPs share. It is renewed like a VIP, but never reported as one.
+const ANCHOR: Vip = Vip::new(crate::net::ANCHOR);
 
 /// The current state of this node's VIPs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -44,6 +44,18 @@ pub struct State {
     pub failures: BTreeMap<Vip, Failure>,
     /// The advertisement state.
     pub told: Told,
+}
+
+/// What the kernel should have. It stays valid while only lifetimes are renewed.
+#[derive(Debug)]
+struct Plan {
+    /// The VIPs that should be bound.
+    wanted: VipSet,
+    /// The addresses that have their own lifetime.
+    timed: VipSet,
+    steps: Steps,
+    /// When a deadline outdates the plan.
+    ends: Option<Instant>,
 }
 
 /// The task that reconciles VIPs with [`Facts`] and publishes their [`State`].
@@ -74,13 +86,18 @@ pub struct Announcer<B, M, R> {
     gone: BTreeSet<Vip>,
     /// When the kernel expires each address.
     lifetimes: Lifetimes,
+    sharing: Sharing,
     job: Option<Job>,
+    /// A renewal of the shared lifetime that runs beside `job`, so that one slow job does not cost all addresses.
+    anchor_job: Option<Job>,
     /// The earliest time to retry a failed operation.
     retry_at: Instant,
     /// The VIP with an address conflict that was last probed again.
     reprobed: Option<Vip>,
     verified_at: Instant,
     verify_at: Instant,
+    /// Whether the second half of a verification is pending.
+    must_verify_shared: bool,
 }
 
 impl<B: Binder, M: Medium, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<B, M, R> {
@@ -113,11 +130,14 @@ impl<B: Binder, M: Medium, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<B
             gives_way,
             gone: BTreeSet::new(),
             lifetimes,
+            sharing: Sharing::default(),
             job,
+            anchor_job: None,
             retry_at,
             reprobed: None,
             verified_at,
             verify_at,
+            must_verify_shared: false,
         };
         (announcer, state_rx)
     }
@@ -128,12 +148,15 @@ impl<B: Binder, M: Medium, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<B
     /// If a timer cannot be created.
     pub async fn run(mut self) -> std::io::Result<()> {
         let mut timer = Timer::new()?;
-        let mut deadline = self.reconcile();
+        let mut plan = self.reconcile();
+        let mut deadline = self.advance(&plan);
         loop {
+            let mut is_outdated = true;
             tokio::select! {
                 changed = self.facts.changed() => if changed.is_err() { return Ok(()) },
                 more = self.medium.changed() => if !more { return Ok(()) },
-                done = Job::done(&mut self.job) => self.take(done),
+                done = Job::done(&mut self.job) => is_outdated = self.finish(done),
+                done = Job::done(&mut self.anchor_job) => is_outdated = self.finish(done),
                 Some(gone) = self.removals.next() => match gone.is_none_or(|gone| self.should_be_bound(Vip::new(gone))) {
                     true => self.schedule_verification(gone),
                     // Skip reconciliation, because thousands of addresses may be removed at once.
@@ -141,12 +164,15 @@ impl<B: Binder, M: Medium, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<B
                 },
                 () = timer.until(deadline) => {}
             }
-            deadline = self.reconcile();
+            if is_outdated || plan.ends.is_some_and(|end| end <= now()) {
+                plan = self.reconcile();
+            }
+            deadline = self.advance(&plan);
         }
     }
 
-    /// Updates the backends and starts the next kernel job. Returns the next deadline.
-    fn reconcile(&mut self) -> Option<Instant> {
+    /// Updates the backends and plans the kernel jobs.
+    fn reconcile(&mut self) -> Plan {
         self.read_facts();
         let early = if self.binder.form().expires { UNBIND_LEAD } else { Duration::ZERO };
         let (mut wanted, next) = desired(&self.known, now() + early);
@@ -154,6 +180,12 @@ impl<B: Binder, M: Medium, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<B
         // A VIP that the successor has taken stays unbound unless the handover is cancelled.
         self.gone.retain(|vip| wanted.get(vip).is_some_and(is_ending));
         wanted.retain(|vip, _| !self.gone.contains(vip));
+        if self.binder.form().expires {
+            self.sharing.follow(&wanted, &self.control_plane, &self.known.claims);
+        }
+        let at = now();
+        let overdue = self.sharing.overdue(at);
+        overdue.iter().for_each(|vip| drop(wanted.remove(vip)));
         let view = self.view();
         let orders = orders(&self.known, &wanted, &view);
         self.medium.tell(&orders);
@@ -165,19 +197,44 @@ impl<B: Binder, M: Medium, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<B
             return self.reconcile();
         }
         let outstanding = told.outstanding.clone();
-        publish::change(&self.state, |state| state.told = told);
+        self.state.send_if_modified(|state| std::mem::replace(&mut state.told, told) != state.told);
         // kube-proxy answers for VIPs that are advertised without being bound.
         wanted.retain(|_, wish| wish.is_bound());
-        if self.job.is_some() {
-            return next;
+        let mut steps = steps(&wanted, &orders, &view, &outstanding);
+        // The kernel does not wait for a withdrawal either when a lifetime ends.
+        steps.unbind.retain(|vip| overdue.binary_search(vip).is_err());
+        steps.unbind.splice(..0, overdue);
+        steps.bind.extend(self.misplaced(&wanted, &view));
+        Plan { timed: self.timed(&wanted), wanted, steps, ends: next.into_iter().chain(self.sharing.next(at)).min() }
+    }
+
+    /// Starts the next kernel job unless one is running. Returns the next deadline.
+    fn advance(&mut self, plan: &Plan) -> Option<Instant> {
+        if self.job.is_some() || self.anchor_job.is_some() {
+            self.start_anchor_job(plan);
+            return plan.ends;
         }
         let at = now();
-        self.start_job(&wanted, steps(&wanted, &orders, &view, &outstanding));
+        self.start_job(plan);
         // What was due at `at` is under way, or nothing is to be done about it.
-        let retry = Some(self.retry_at).filter(|retry| at < *retry);
-        let last = self.lifetimes.next(&wanted, at);
-        let own = [Some(self.verify_at), retry, last].into_iter().flatten().filter(|_| self.job.is_none());
-        own.chain(next).min()
+        let own = [Some(self.verify_at), Some(self.retry_at), self.lifetimes.next(&plan.timed, at)];
+        own.into_iter().flatten().filter(|own| at < *own && self.job.is_none()).chain(plan.ends).min()
+    }
+
+    /// Bound VIPs that should move to or from the shared lifetime. That is not worthwhile during a handover.
+    fn misplaced(&self, wanted: &VipSet, view: &View) -> Vec<Vip> {
+        let is_misplaced = |(vip, wish): &(&Vip, &Wish)| {
+            let differs = self.sharing.is_for(vip, wish, &self.control_plane) != self.sharing.contains(vip);
+            differs && view.is_ours(vip) && !is_ending(wish)
+        };
+        wanted.iter().filter(is_misplaced).map(|(vip, _)| *vip).collect()
+    }
+
+    /// The addresses to renew: the VIPs with their own lifetime, and the anchor for all others.
+    fn timed(&self, wanted: &VipSet) -> VipSet {
+        let separate = wanted.iter().filter(|(vip, _)| self.binder.form().expires && !self.sharing.contains(vip));
+        let anchor = self.sharing.deadline().map(|until| (ANCHOR, Wish::Bind { until }));
+        separate.map(|(vip, wish)| (*vip, wish.clone())).chain(anchor).collect()
     }
 
     /// Copies the facts. A renewal changes only the mandates, so the claims are not copied again.
@@ -217,117 +274,6 @@ impl<B: Binder, M: Medium, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<B
         View { bound, leftover: self.leftover.clone() }
     }
 
-    /// Starts the most urgent job: unbind, then renew, bind and verify.
-    fn start_job(&mut self, wanted: &VipSet, todo: Steps) {
-        let Steps { mut bind, mut unbind } = todo;
-        publish::change(&self.state, |State { failures, bound, .. }| {
-            failures.retain(|vip, _| wanted.contains_key(vip) || bound.contains(vip));
-            if now() < self.retry_at {
-                bind.retain(|vip| !failures.contains_key(vip));
-                unbind.retain(|vip| !failures.contains_key(vip));
-            }
-        });
-        let renewed = self.lifetimes.due(wanted, now());
-        bind.retain(|vip| wanted.get(vip).is_some_and(|wish| self.has_lifetime_left(wish)));
-        let (work, vips) = match (unbind.is_empty(), bind.is_empty()) {
-            (false, _) => (Operation::Unbind, first(unbind)),
-            _ if !renewed.is_empty() => (Operation::Renew, renewed),
-            (true, false) => (Operation::Bind, self.batch(bind, wanted)),
-            (true, true) if now() >= self.verify_at => {
-                self.verified_at = now();
-                self.verify_at = self.verified_at + VERIFY_INTERVAL;
-                let bound = &self.state.borrow().bound;
-                let due = wanted.iter().filter(|(vip, wish)| bound.contains(vip) && self.has_lifetime_left(wish));
-                (Operation::Bind, due.map(|(vip, _)| *vip).collect())
-            }
-            (true, true) if now() < self.retry_at => return,
-            (true, true) => (Operation::Check, self.unchecked(wanted)),
-        };
-        let (work, vips) = if vips.is_empty() && work == Operation::Bind {
-            (Operation::Check, self.unchecked(wanted))
-        } else {
-            (work, vips)
-        };
-        if vips.is_empty() {
-            return;
-        }
-        for vip in &vips {
-            self.missing.remove(vip);
-        }
-        self.job = Some(match work {
-            Operation::Bind | Operation::Renew => {
-                let binding = |vip: &Vip| Some(self.binding(*vip, wanted.get(vip)?));
-                let bindings = vips.iter().filter_map(binding).collect();
-                Job::bind(&self.binder, work, vips, bindings)
-            }
-            Operation::Unbind => Job::unbind(&self.binder, vips),
-            Operation::Check => {
-                self.checked.extend(&vips);
-                Job::check(&self.binder, vips)
-            }
-        });
-    }
-
-    /// Selects the VIPs of the next bind job, the control plane's first. To limit the packet rate, only some may need a
-    /// probe, and VIPs with a known address conflict take turns.
-    fn batch(&mut self, mut vips: Vec<Vip>, wanted: &VipSet) -> Vec<Vip> {
-        let state = self.state.borrow();
-        let is_taken = |vip: &Vip| state.failures.get(vip).is_some_and(|failure| failure.is_everywhere);
-        let next = vips.iter().copied().filter(is_taken).min_by_key(|vip| (Some(*vip) <= self.reprobed, *vip));
-        vips.retain(|vip| !is_taken(vip) || Some(*vip) == next);
-        drop(state);
-        self.reprobed = next.or(self.reprobed);
-        vips.sort_by_key(|vip| !self.control_plane.contains(vip));
-        let mut probes = 0..self.binder.max_probes();
-        let needs_probe = |vip: &Vip| wanted.get(vip).is_some_and(|wish| self.needs_probe(*vip, wish));
-        vips.into_iter().filter(|vip| !needs_probe(vip) || probes.next().is_some()).take(BATCH_SIZE).collect()
-    }
-
-    /// Unwanted VIPs whose presence is unknown: a previous run may have left them, or they were left in place for another
-    /// process and may have expired since.
-    fn unchecked(&self, wanted: &VipSet) -> Vec<Vip> {
-        let facts = &self.known;
-        let is_unknown = |claim: &&Claim| {
-            let vip = &claim.vip;
-            let is_unmanaged = || self.leftover.contains(vip) || facts.leftovers(claim) == Leftovers::Foreign;
-            let is_new = !self.ever_bound.contains(vip) && !self.checked.contains(vip);
-            !wanted.contains_key(vip) && (is_new || (self.missing.contains(vip) && is_unmanaged()))
-        };
-        facts.claims.iter().filter(is_unknown).map(|claim| claim.vip).collect()
-    }
-
-    /// Whether the address would have a lifetime of at least one second.
-    fn has_lifetime_left(&self, wish: &Wish) -> bool {
-        !self.binder.form().expires || lifetime(wish.until(), now()).is_some()
-    }
-
-    /// Whether the LAN is probed for another user of the address before it is bound.
-    fn needs_probe(&self, vip: Vip, wish: &Wish) -> bool {
-        let is_taken = || self.state.borrow().failures.get(&vip).is_some_and(|failure| failure.is_everywhere);
-        let is_new = || match wish {
-            // A VIP added mid-term cannot belong to a previous leader. A detected conflict is checked again.
-            Wish::Announce(Announcement { tenure, term, .. }) => {
-                *tenure == Tenure::First || (term.is_some() && self.added.get(&vip) == term.as_ref()) || is_taken()
-            }
-            // Other nodes may be bootstrapping too.
-            Wish::Bind { .. } => true,
-        };
-        self.gives_way && !self.ever_bound.contains(&vip) && is_new()
-    }
-
-    /// Builds the bind request and records its lifetime.
-    fn binding(&mut self, vip: Vip, wish: &Wish) -> Binding {
-        let until = wish.until();
-        if self.binder.form().expires {
-            self.lifetimes.tell(vip, until, now());
-        }
-        let interface = match wish.interface() {
-            Interface::Named(name) => Some(name.clone()),
-            Interface::Usual | Interface::None => None,
-        };
-        Binding { address: vip.address(), interface, until, gives_way: self.needs_probe(vip, wish) }
-    }
-
     /// Whether a removed address should still be bound.
     fn should_be_bound(&self, gone: Vip) -> bool {
         match &self.job {
@@ -336,13 +282,44 @@ impl<B: Binder, M: Medium, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<B
         }
     }
 
+    /// Handles a finished job. Returns whether the plan is outdated.
+    fn finish(&mut self, done: Done) -> bool {
+        if self.is_plain_renewal(&done) {
+            return self.facts.has_changed().unwrap_or(true);
+        }
+        self.take(done);
+        true
+    }
+
+    /// Whether a job only extended lifetimes, so that the state is unchanged.
+    fn is_plain_renewal(&self, Done { work, vips, outcomes }: &Done) -> bool {
+        let state = self.state.borrow();
+        let is_settled =
+            |vip: &Vip| state.bound.contains(vip) && !self.leftover.contains(vip) && !state.failures.contains_key(vip);
+        *work == Operation::Renew
+            && outcomes.iter().all(|outcome| *outcome == Ok(false))
+            && vips.iter().all(|vip| *vip == ANCHOR || is_settled(vip))
+    }
+
     /// Applies the result of a job.
     fn take(&mut self, Done { work, vips, outcomes }: Done) {
         let mut there = self.state.borrow().bound.clone();
         let mut failures = BTreeMap::new();
         let mut changed = ChangeLog::new(work);
+        // Each request of a long job sets the lifetime again, rounded down, so the last one counts.
+        if let Operation::Share(until) = work
+            && lifetime(until, now()).is_some()
+        {
+            self.lifetimes.tell(ANCHOR, until, now());
+        }
         for (vip, outcome) in vips.iter().zip(outcomes) {
+            if work != Operation::Check && !self.binder.is_shared(vip.address()) {
+                self.sharing.leave(*vip, matches!(work, Operation::Share(_)) && outcome.is_ok());
+            }
             match outcome {
+                Ok(_) if *vip == ANCHOR => {}
+                // Verification restores the anchor, or reports the failure for each VIP.
+                Err(_) if *vip == ANCHOR => self.schedule_verification(None),
                 Ok(is_changed) => {
                     changed.record(is_changed, *vip);
                     self.done(work, *vip, is_changed, &mut there);
@@ -374,7 +351,7 @@ impl<B: Binder, M: Medium, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<B
     /// Records a successful operation in `there`, the set of bound VIPs.
     fn done(&mut self, work: Operation, vip: Vip, is_changed: bool, there: &mut BTreeSet<Vip>) {
         match work {
-            Operation::Bind | Operation::Renew => {
+            Operation::Bind | Operation::Share(_) | Operation::Renew => {
                 self.leftover.remove(&vip);
                 self.ever_bound.insert(vip);
                 there.insert(vip);
@@ -387,6 +364,7 @@ impl<B: Binder, M: Medium, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<B
             Operation::Unbind | Operation::Check => {
                 self.leftover.remove(&vip);
                 self.lifetimes.forget(&vip);
+                self.sharing.forget(&vip);
                 there.remove(&vip);
             }
         }
@@ -425,10 +403,4 @@ fn serving(facts: &Facts, told: &Told) -> BTreeMap<Nodes, u64> {
 /// Whether a handover is in progress, so that another host with the address is the successor.
 const fn is_ending(wish: &Wish) -> bool {
     matches!(wish, Wish::Announce(Announcement { tenure: Tenure::Ending, .. }))
-}
-
-/// Truncates to one batch.
-fn first(mut vips: Vec<Vip>) -> Vec<Vip> {
-    vips.truncate(BATCH_SIZE);
-    vips
 }

@@ -5,16 +5,17 @@
 //! other time it is a conflict, and the VIP is announced again.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::IpAddr;
 use std::time::Duration;
 
 use tokio::sync::watch;
 
 use super::cadence::{Cadence, Queue, Reason, Turn};
 use super::medium::{Audience, Told};
+use super::responders::Responders;
 use crate::clock::{Timer, now};
 use crate::net::lan::{Claim, Heard, name_of};
-use crate::net::{Lan, Links, Mac, NdpResponder, Pacer, without_carrier};
+use crate::net::{Lan, Links, Mac, Pacer, without_carrier};
 use crate::time::{Instant, Until};
 use crate::vip::{Announcement, Tenure, Vip};
 
@@ -52,6 +53,8 @@ impl Wiring {
 #[derive(Debug)]
 pub struct Arp {
     interface: String,
+    /// The primary name, if `interface` is an altname.
+    link_name: String,
     /// Whether the node's health check already covers this interface's carrier.
     is_watched: bool,
     wiring: Wiring,
@@ -67,9 +70,7 @@ pub struct Arp {
     burst: Option<(usize, Instant)>,
     /// VIPs taken by the successor, each with the end of its grace period.
     gone: BTreeMap<Vip, Instant>,
-    /// The VIPs that are bound on `lo`, for which the kernel does not answer Neighbor Solicitations.
-    relocated: BTreeSet<Ipv6Addr>,
-    responder: Option<NdpResponder>,
+    responders: Responders,
     timer: Timer,
 }
 
@@ -109,7 +110,7 @@ impl Announced {
 
     /// Nothing is announced after expiry, and nothing is repeated during a handover.
     fn may_announce(&self, now: Instant) -> bool {
-        !self.until.is_over(now) && !(self.is_ending && self.cadence.has_begun())
+        !(self.until.is_over(now) || (self.is_ending && self.cadence.has_begun()))
     }
 }
 
@@ -139,6 +140,7 @@ impl Arp {
         let (announced, gone) = Default::default();
         let mut arp = Self {
             interface: interface.to_owned(),
+            link_name: interface.to_owned(),
             is_watched,
             wiring,
             lan: Err(String::new()),
@@ -148,8 +150,7 @@ impl Arp {
             send_at: None,
             burst: None,
             gone,
-            relocated: BTreeSet::new(),
-            responder: None,
+            responders: Responders::default(),
             timer: Timer::new()?,
         };
         arp.update_link();
@@ -161,6 +162,9 @@ impl Arp {
         let found = {
             let links = self.wiring.links.borrow_and_update();
             let link = links.iter().find(|(_, link)| link.is_named(&self.interface));
+            if let Some((_, link)) = link {
+                self.link_name.clone_from(&link.name);
+            }
             link.map(|(index, link)| (*index, without_carrier(&links, *index), link.mac))
         };
         let name = &self.interface;
@@ -182,27 +186,28 @@ impl Arp {
             }
             (Err(why), _) => (self.lan, self.retry_at) = (Err(why), None),
         }
-        self.responder = None;
-        self.update_responder();
+        self.responders = Responders::default();
+        self.update_relocated();
         true
     }
 
-    /// Answers Neighbor Solicitations for those of the announced VIPs that are relocated.
+    /// Answers for those of the announced VIPs that are relocated.
     fn update_relocated(&mut self) {
-        let relocated = self.wiring.relocated.borrow_and_update().clone();
-        let announced = relocated.iter().filter(|address| self.announced.contains_key(&Vip::new(**address)));
-        self.relocated = announced.filter_map(|ip| if let IpAddr::V6(v6) = ip { Some(*v6) } else { None }).collect();
-        self.update_responder();
+        let is_announced = |address: &IpAddr| self.announced.contains_key(&Vip::new(*address));
+        let targets = self.wiring.relocated.borrow_and_update().iter().copied().filter(is_announced).collect();
+        if let Ok(lan) = &self.lan
+            && let Err(error) = self.responders.set_targets(lan, targets)
+        {
+            self.fail(&error);
+        }
+        self.update_arp_responder();
     }
 
-    fn update_responder(&mut self) {
-        if self.responder.as_ref().is_some_and(|responder| *responder.targets() == self.relocated) {
-            return;
-        }
-        let lan = self.lan.as_ref().ok().filter(|_| !self.relocated.is_empty());
-        match lan.map(|lan| lan.responder(self.relocated.clone())).transpose() {
-            Ok(responder) => self.responder = responder,
-            Err(error) => self.fail(&error),
+    fn update_arp_responder(&mut self) {
+        if let Ok(lan) = &self.lan
+            && let Err(error) = self.responders.update_arp(lan, &self.link_name)
+        {
+            self.fail(&error);
         }
     }
 
@@ -218,7 +223,7 @@ impl Arp {
             std::io::ErrorKind::PermissionDenied => " (add the NET_RAW capability)",
             _ => "",
         };
-        self.responder = None;
+        self.responders = Responders::default();
         let why = format!("{error}{hint}");
         if self.lan.as_ref().err() != Some(&why) {
             tracing::warn!(
@@ -391,6 +396,8 @@ impl Arp {
             self.replace_vips(wanted, now);
         } else if self.wiring.relocated.has_changed().unwrap_or(false) {
             self.update_relocated();
+        } else {
+            self.update_arp_responder();
         }
         for (announced, (vip, announcement)) in self.announced.values_mut().zip(wanted) {
             if announced.term != announcement.term {
@@ -470,11 +477,17 @@ impl Arp {
                         return true;
                     }
                 },
-                error = respond(self.responder.as_ref(), &self.announced) => {
+                error = respond(&self.responders, &self.announced) => {
                     self.fail(&error);
                     return true;
                 }
-                Ok(()) = self.wiring.relocated.changed() => self.update_relocated(),
+                Ok(()) = self.wiring.relocated.changed() => {
+                    let was_open = self.lan.is_ok();
+                    self.update_relocated();
+                    if was_open && self.lan.is_err() {
+                        return true;
+                    }
+                }
                 more = self.wiring.links.changed() => match more {
                     Ok(()) => if self.update_link() { return true },
                     Err(_) => return false,
@@ -490,9 +503,8 @@ impl Arp {
     }
 }
 
-async fn respond(responder: Option<&NdpResponder>, announced: &BTreeMap<Vip, Announced>) -> std::io::Error {
-    let Some(responder) = responder else { return std::future::pending().await };
-    responder.serve(|target| announced.get(&Vip::new(target.into())).is_some_and(|vip| !vip.until.is_over(now()))).await
+async fn respond(responders: &Responders, announced: &BTreeMap<Vip, Announced>) -> std::io::Error {
+    responders.serve(|target| announced.get(&Vip::new(target)).is_some_and(|vip| !vip.until.is_over(now()))).await
 }
 
 async fn heard(lan: &Result<Lan, String>) -> std::io::Result<Vec<Heard>> {

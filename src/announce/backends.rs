@@ -40,6 +40,7 @@ pub(crate) fn all(
     links: watch::Receiver<Links>,
     facts: watch::Receiver<Facts>,
 ) -> Result<Media<impl Medium>, net::Error> {
+    tokio::spawn(net::remove_abandoned());
     let (elastic, moves) = config.eip.clone().map(|metal| metal::start(tasks, metal, &config.vips)).unzip();
     let (bgp, routes) = Bgp::new(speaker.status());
     let of_services = config.services.as_ref().and_then(|services| services.lease.as_ref());
@@ -47,8 +48,13 @@ pub(crate) fn all(
     let lease = config.election.as_ref().or(of_services).map_or(Duration::ZERO, |lease| lease.duration);
     let pacer = addresses.pacer().clone();
     pacer.set_rate(features.arp_burst_rate);
-    let wiring =
-        config.arp.as_ref().map(|arp| Wiring { every: arp.every, lease, links, relocated: addresses.relocated(), pacer });
+    let wiring = config.arp.as_ref().map(|arp| Wiring {
+        every: arp.every,
+        lease,
+        links,
+        relocated: addresses.relocated(),
+        pacer,
+    });
     let arp = wiring.map(|wiring| Lans::wired(addresses.interface(), wiring, facts.clone())).transpose()?;
     let table = table(tasks, config, addresses, facts)?;
     let medium = ((config.bgp.is_on.then_some(bgp), elastic), (arp, table));

@@ -4,6 +4,7 @@ use std::future::Future;
 use std::net::IpAddr;
 
 use crate::net::{Binding, Form};
+use crate::time::Until;
 
 /// One result per address, or an error that affects all of them.
 pub type Outcomes<E> = Result<Vec<Result<bool, E>>, E>;
@@ -18,6 +19,17 @@ pub trait Binder: Send + Sync + 'static {
     fn is_everywhere(error: &Self::Error) -> bool;
     /// Binds and verifies addresses. Each result is `true` if the address was added.
     fn bind(&self, bindings: &[Binding]) -> impl Future<Output = Outcomes<Self::Error>> + Send;
+    /// Like [`Self::bind`], but lets the addresses share one lifetime, which ends by `until`. Renewing the anchor address
+    /// extends it.
+    #[doc(hidden)]
+    fn bind_shared(&self, bindings: &[Binding], _until: Until) -> impl Future<Output = Outcomes<Self::Error>> + Send {
+        self.bind(bindings)
+    }
+    /// Whether a bound address has the shared lifetime.
+    #[doc(hidden)]
+    fn is_shared(&self, _address: IpAddr) -> bool {
+        false
+    }
     /// The maximum number of addresses in one call that may need a conflict probe.
     #[doc(hidden)]
     fn max_probes(&self) -> usize {
@@ -48,6 +60,14 @@ impl Binder for crate::net::Addresses {
 
     async fn bind(&self, bindings: &[Binding]) -> Outcomes<Self::Error> {
         self.reopened()?.bind(bindings).await
+    }
+
+    async fn bind_shared(&self, bindings: &[Binding], until: Until) -> Outcomes<Self::Error> {
+        self.reopened()?.bind_shared(bindings, until).await
+    }
+
+    fn is_shared(&self, address: IpAddr) -> bool {
+        Self::is_shared(self, address)
     }
 
     fn max_probes(&self) -> usize {

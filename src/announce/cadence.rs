@@ -194,7 +194,8 @@ mod tests {
     #[test]
     fn first_announcements_precede_repeats_and_the_control_plane_precedes_services() {
         use Reason::{Defense, First, Periodic, Repeat};
-        let order = [(First, false), (First, true), (Defense, true), (Repeat, false), (Repeat, true), (Periodic, false)];
+        let order =
+            [(First, false), (First, true), (Defense, true), (Repeat, false), (Repeat, true), (Periodic, false)];
         let turns = order.into_iter().rev().zip(0..).map(|((reason, is_service), number)| Turn {
             reason,
             is_service,

@@ -49,7 +49,9 @@ impl ChangeLog {
     fn log(&self, vip: Option<Vip>, count: Option<usize>) {
         let vip = vip.map(tracing::field::display);
         match self.work {
-            Operation::Bind | Operation::Renew => tracing::info!(vip, count, event = "address_bound", "address bound"),
+            Operation::Bind | Operation::Share(_) | Operation::Renew => {
+                tracing::info!(vip, count, event = "address_bound", "address bound")
+            }
             Operation::Unbind => tracing::info!(vip, count, event = "address_unbound", "address unbound"),
             Operation::Check => {
                 tracing::info!(vip, count, event = "address_leftover", "found an address from a previous run")

@@ -10,6 +10,7 @@ use tokio::task::JoinHandle;
 
 use super::binder::{Binder, Outcomes};
 use crate::net::Binding;
+use crate::time::Until;
 use crate::vip::Vip;
 
 /// The timeout for kernel requests. They take milliseconds unless another program holds the RTNL lock.
@@ -20,6 +21,8 @@ pub(super) const KERNEL_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) enum Operation {
     /// Bind addresses, or verify that they are bound.
     Bind,
+    /// Bind or verify addresses that share one lifetime, which ends by this deadline.
+    Share(Until),
     /// Extend their lifetimes.
     Renew,
     /// Remove them.
@@ -31,7 +34,7 @@ pub(super) enum Operation {
 impl fmt::Display for Operation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Bind | Self::Renew => "bind",
+            Self::Bind | Self::Share(_) | Self::Renew => "bind",
             Self::Unbind => "unbind",
             Self::Check => "check",
         })
@@ -93,9 +96,10 @@ impl Job {
     pub(super) fn bind<B: Binder>(binder: &Arc<B>, work: Operation, vips: Vec<Vip>, bindings: Vec<Binding>) -> Self {
         let binder = binder.clone();
         let answer = tokio::spawn(async move {
-            match work == Operation::Renew {
-                true => answer::<B>(binder.renew(&bindings)).await,
-                false => answer::<B>(binder.bind(&bindings)).await,
+            match work {
+                Operation::Renew => answer::<B>(binder.renew(&bindings)).await,
+                Operation::Share(until) => answer::<B>(binder.bind_shared(&bindings, until)).await,
+                Operation::Bind | Operation::Unbind | Operation::Check => answer::<B>(binder.bind(&bindings)).await,
             }
         });
         Self { work, vips, answer }

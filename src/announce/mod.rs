@@ -13,8 +13,10 @@ mod lans;
 mod medium;
 mod metal;
 mod mover;
+mod responders;
 pub(crate) mod restart;
 mod schedule;
+mod sharing;
 pub(crate) mod speaker;
 mod table;
 

@@ -17,7 +17,7 @@ pub struct View {
 
 impl View {
     /// Whether this process has bound it, and verified that.
-    fn is_ours(&self, vip: &Vip) -> bool {
+    pub(super) fn is_ours(&self, vip: &Vip) -> bool {
         self.bound.contains(vip) && !self.leftover.contains(vip)
     }
 }

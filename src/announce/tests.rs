@@ -24,6 +24,16 @@ struct Notes {
     answers: watch::Sender<bool>,
     /// What it says of an earlier program's, one question after the other; then that there is nothing.
     left: Arc<Mutex<Vec<Result<bool, &'static str>>>>,
+    sharing: Sharing,
+    shared: Arc<Mutex<BTreeSet<IpAddr>>>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Sharing {
+    /// Addresses do not expire.
+    Unneeded,
+    Supported,
+    Unsupported,
 }
 
 impl Notes {
@@ -40,7 +50,7 @@ impl Binder for Notes {
     type Error = &'static str;
 
     fn form(&self) -> Form {
-        Form::default()
+        Form { expires: self.sharing != Sharing::Unneeded, ..Form::default() }
     }
 
     fn is_everywhere(_: &Self::Error) -> bool {
@@ -50,11 +60,29 @@ impl Binder for Notes {
     async fn bind(&self, bindings: &[Binding]) -> Outcomes<Self::Error> {
         let bind = |binding: &Binding| {
             self.note(format!("bind {}{}", binding.address, if binding.gives_way { " if it is free" } else { "" }));
+            self.shared.lock().unwrap().remove(&binding.address);
             if self.refuse { Err("refused") } else { Ok(true) }
         };
         let outcomes = bindings.iter().map(bind).collect();
         self.answers.subscribe().wait_for(|answers| *answers).await.unwrap();
         Ok(outcomes)
+    }
+
+    async fn bind_shared(&self, bindings: &[Binding], _: Until) -> Outcomes<Self::Error> {
+        self.note(format!("share {}", bindings.len()));
+        if self.sharing == Sharing::Supported {
+            self.shared.lock().unwrap().extend(bindings.iter().map(|binding| binding.address));
+        }
+        Ok(bindings.iter().map(|_| Ok(true)).collect())
+    }
+
+    fn is_shared(&self, address: IpAddr) -> bool {
+        self.shared.lock().unwrap().contains(&address)
+    }
+
+    async fn renew(&self, bindings: &[Binding]) -> Outcomes<Self::Error> {
+        self.note(format!("renew {}", bindings.len()));
+        Ok(bindings.iter().map(|_| Ok(false)).collect())
     }
 
     async fn left(&self, addresses: &[IpAddr]) -> Outcomes<Self::Error> {
@@ -65,6 +93,7 @@ impl Binder for Notes {
     async fn unbind(&self, addresses: &[IpAddr]) -> Outcomes<Self::Error> {
         let unbind = |address: &IpAddr| {
             self.note(format!("unbind {address}"));
+            self.shared.lock().unwrap().remove(address);
             Ok(true)
         };
         Ok(addresses.iter().map(unbind).collect())
@@ -122,7 +151,12 @@ struct Bench {
 }
 
 fn bench(first: Facts, leftover: BTreeSet<Vip>, refuse: bool) -> Bench {
-    let notes = Notes { calls: Arc::default(), refuse, answers: watch::Sender::new(true), left: Arc::default() };
+    bench_with(first, leftover, refuse, Sharing::Unneeded)
+}
+
+fn bench_with(first: Facts, leftover: BTreeSet<Vip>, refuse: bool, sharing: Sharing) -> Bench {
+    let (calls, left, shared) = Default::default();
+    let notes = Notes { calls, refuse, answers: watch::Sender::new(true), left, sharing, shared };
     let (removals, removals_rx) = mpsc::unbounded();
     let (facts, facts_rx) = watch::channel(first);
     let (told, told_rx) = watch::channel(Told::default());
@@ -327,4 +361,87 @@ async fn a_takeover_probes_no_batch_and_later_claims_are_probed_only_if_new() {
     bench.facts.send_replace(leader(claims));
     bench.bound_count(2203).await;
     assert_eq!(bench.probed(), ["bind 10.0.10.0 if it is free", "bind 10.0.10.2 if it is free"]);
+}
+
+/// A control-plane VIP and `services` Services, whose lease lasts this long.
+fn crowd(services: u32, lasting: Duration) -> Facts {
+    let claims = [Claim::new(vip(), Nodes::Fit)].into_iter().chain((0..services).map(service)).collect();
+    Facts { claims, ..holder(lasting) }
+}
+
+impl Bench {
+    /// Waits for a call.
+    async fn called(&self, call: &str) {
+        soon(call, async {
+            while !self.notes.calls().iter().any(|made| made == call) {
+                tokio::task::yield_now().await;
+            }
+        })
+        .await;
+    }
+
+    fn count(&self, prefix: &str) -> usize {
+        self.notes.calls().iter().filter(|call| call.starts_with(prefix)).count()
+    }
+}
+
+#[tokio::test]
+async fn many_services_cost_one_renewal_and_the_control_plane_is_bound_first() {
+    let mut bench = bench_with(crowd(1500, Duration::from_secs(60)), BTreeSet::new(), false, Sharing::Supported);
+    bench.bound_count(1501).await;
+    bench.facts.send_replace(crowd(1500, Duration::from_secs(120)));
+    bench.called("renew 2").await;
+    let mut calls = bench.notes.calls();
+    // On a slow machine, rounding can make further renewals worthwhile.
+    calls.retain(|call| call != "renew 1" && call != "renew 2");
+    assert_eq!(calls, ["bind 192.0.2.1", "share 1000", "share 500"]);
+}
+
+#[tokio::test]
+async fn crossing_the_threshold_moves_addresses_without_unbinding_them() {
+    let minute = Duration::from_secs(60);
+    let mut bench = bench_with(crowd(64, minute), BTreeSet::new(), false, Sharing::Supported);
+    bench.bound_count(65).await;
+    assert_eq!(bench.count("share"), 0);
+    bench.facts.send_replace(crowd(65, minute));
+    bench.bound_count(66).await;
+    assert_eq!(bench.notes.shared.lock().unwrap().len(), 65);
+    bench.notes.calls.lock().unwrap().clear();
+    bench.facts.send_replace(crowd(64, minute));
+    bench.called("bind 10.0.0.63").await;
+    assert_eq!((bench.count("bind"), bench.count("unbind"), bench.count("unbind 10.0.0.64")), (64, 1, 1));
+}
+
+#[tokio::test]
+async fn addresses_that_cannot_share_a_lifetime_are_renewed_separately() {
+    let mut bench = bench_with(crowd(100, Duration::from_secs(60)), BTreeSet::new(), false, Sharing::Unsupported);
+    bench.bound_count(101).await;
+    bench.facts.send_replace(crowd(100, Duration::from_secs(120)));
+    bench.called("renew 101").await;
+    assert_eq!(bench.count("share"), 1);
+}
+
+#[tokio::test]
+async fn shared_addresses_that_are_left_in_place_stay_until_their_lifetime_ends() {
+    let first = crowd(100, Duration::from_secs(4));
+    let end =
+        first.mandates.values().find_map(|m| if let Mandate::Speak { until, .. } = m { until.end() } else { None });
+    let mut bench = bench_with(first.clone(), BTreeSet::new(), false, Sharing::Supported);
+    bench.bound_count(101).await;
+    bench.facts.send_replace(Facts { claims: first.claims, ..silent(Leftovers::Foreign) });
+    bench.bound_count(1).await;
+    assert!(Some(now() + crate::time::LATE) >= end);
+}
+
+#[tokio::test]
+async fn a_slow_job_does_not_delay_the_renewal_of_the_shared_lifetime() {
+    let mut bench = bench_with(crowd(100, Duration::from_secs(60)), BTreeSet::new(), false, Sharing::Supported);
+    bench.bound_count(101).await;
+    bench.notes.answers.send_replace(false);
+    bench.notes.calls.lock().unwrap().clear();
+    bench.removals.unbounded_send(None).unwrap();
+    bench.called("bind 192.0.2.1").await;
+    bench.notes.calls.lock().unwrap().clear();
+    bench.facts.send_replace(crowd(100, Duration::from_secs(120)));
+    bench.called("renew 1").await;
 }

@@ -4,6 +4,7 @@ mod admission;
 mod binding;
 mod placement;
 mod renewal;
+mod shared;
 mod unbinding;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,16 +20,19 @@ use rtnetlink::packet_route::address::{AddressHeaderFlags, AddressMessage};
 use rtnetlink::packet_route::route::RouteType;
 use tokio::sync::watch;
 
+use super::anchor::ANCHOR;
 use super::dump;
 use super::error::{ENODEV, Error, kernel};
 use super::interface::{link_lookup, links, links_near, name_of, names, primary_name, route_lookup, usual_link};
 use super::listed::{AddressEntry, entry};
-use super::mark::{address_of, is_host, is_no_source, is_node_address, metric, owner_of};
+use super::local_route::LocalRoute;
+use super::mark::{PROTOCOL, address_of, is_host, is_no_source, is_node_address, metric, owner_of};
 use super::owner::Owner;
 use super::pacer::Pacer;
 use crate::clock;
 use crate::time::{Instant, Until};
 use placement::{LOOPBACK, Placement};
+use shared::Shared;
 
 /// How long to wait for the local route of a new address.
 const LOCAL_ROUTE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -75,8 +79,9 @@ pub struct Addresses {
     used: Arc<Mutex<BTreeSet<String>>>,
     /// The addresses that this process has bound, each with its configured interface.
     bound: Arc<Mutex<BTreeMap<IpAddr, (String, Placement)>>>,
-    /// The addresses that are bound on `lo` instead of their configured interface.
+    /// The addresses that are bound on `lo` or as routes instead of on their configured interface.
     relocated: watch::Sender<BTreeSet<IpAddr>>,
+    shared: Arc<Mutex<Shared>>,
     form: Form,
     owner: Arc<Owner>,
     pacer: Pacer,
@@ -117,6 +122,7 @@ impl Addresses {
             used,
             bound: Arc::default(),
             relocated: watch::Sender::default(),
+            shared: Arc::default(),
             form: Form::default(),
             owner: Arc::new(Owner::new()?),
             pacer: Pacer::default(),
@@ -147,13 +153,14 @@ impl Addresses {
             used,
             bound,
             relocated: self.relocated.clone(),
+            shared: self.shared.clone(),
             form: self.form,
             owner: self.owner.clone(),
             pacer: self.pacer.clone(),
         })
     }
 
-    /// The addresses that are bound on `lo` instead of their configured interface.
+    /// The addresses that are bound on `lo` or as routes instead of on their configured interface.
     pub(crate) fn relocated(&self) -> watch::Receiver<BTreeSet<IpAddr>> {
         self.relocated.subscribe()
     }
@@ -227,7 +234,7 @@ impl Addresses {
         }))
     }
 
-    /// The VIPs left by a previous run: `configured` addresses on the interface, and marked addresses on any interface
+    /// The VIPs left by a previous run: `configured` addresses on the interface, and marked addresses and local routes
     /// that no other running vipcast owns.
     ///
     /// # Errors
@@ -247,7 +254,10 @@ impl Addresses {
             let entry = self.read(message, &mut lives);
             entry.is_ours || (entry.is_at(&place) && address_of(message).is_some_and(is_configured))
         };
-        Ok(dump.iter().filter(is_leftover).filter_map(address_of).collect())
+        let mut found: BTreeSet<IpAddr> = dump.iter().filter(is_leftover).filter_map(address_of).collect();
+        let routes = self.routes(found_anchor(&dump)).await?;
+        found.extend(routes.into_iter().filter(|(_, entry)| entry.is_ours).map(|(address, _)| address));
+        Ok(found)
     }
 
     /// Whether the address has the form of a vipcast or kube-vip VIP.
@@ -295,6 +305,7 @@ impl Addresses {
         if outcomes.iter().any(|outcome| matches!(outcome, Ok(true))) {
             self.verify(bindings, &mut outcomes).await?;
         }
+        self.release_anchor().await;
         Ok(outcomes)
     }
 
@@ -335,23 +346,45 @@ impl Addresses {
         }
     }
 
-    /// Whether the kernel's route to `address` ends on this host.
+    /// Whether the kernel's route to `address` ends on this host. An IPv6 route of vipcast's does not count.
     async fn has_local_route(&self, address: IpAddr) -> Result<bool, Error> {
         let mut answers = self.handle.route().get(route_lookup(address)).execute();
         let route = answers.try_next().await.map_err(kernel("look up the route to", address))?;
-        Ok(route.is_some_and(|route| route.header.kind == RouteType::Local))
+        Ok(route
+            .is_some_and(|route| route.header.kind == RouteType::Local && u8::from(route.header.protocol) != PROTOCOL))
     }
 
-    /// Every address of the host, wherever it is.
+    /// Every address of the host, wherever it is, and the local routes of all vipcast processes.
     async fn listed(&self) -> Result<BTreeMap<IpAddr, Vec<AddressEntry>>, Error> {
         let mut listed: BTreeMap<IpAddr, Vec<AddressEntry>> = BTreeMap::new();
         let mut lives = BTreeMap::new();
-        for (position, message) in dump::addresses(AddressFamily::Unspec).await?.into_iter().enumerate() {
+        let dump = dump::addresses(AddressFamily::Unspec).await?;
+        for (address, entry) in self.routes(found_anchor(&dump)).await? {
+            listed.entry(address).or_default().push(entry);
+        }
+        for (position, message) in dump.into_iter().enumerate() {
             if let Some(address) = address_of(&message) {
                 listed.entry(address).or_default().push(AddressEntry { position, ..self.read(&message, &mut lives) });
             }
         }
         Ok(listed)
+    }
+
+    /// Lists the local routes of all vipcast processes. IPv4 routes are listed only if an anchor exists, because the
+    /// kernel also walks the main table for that.
+    async fn routes(&self, has_anchor: bool) -> Result<Vec<(IpAddr, AddressEntry)>, Error> {
+        let mut routes = LocalRoute::list(AddressFamily::Inet6).await?;
+        if has_anchor {
+            routes.extend(LocalRoute::list(AddressFamily::Inet).await?);
+        }
+        let mut lives = BTreeMap::new();
+        let entry = |LocalRoute { address, owner }| {
+            let is_mine = self.owner.is(owner);
+            let has_other_owner = !is_mine && *lives.entry(owner).or_insert_with(|| Owner::lives(owner));
+            let (is_ours, route_of) = (!has_other_owner, Some(owner));
+            (address, AddressEntry { is_mine, has_other_owner, is_ours, route_of, ..AddressEntry::default() })
+        };
+        Ok(routes.into_iter().map(entry).collect())
     }
 
     /// Classifies an address. `lives` caches which owners are running, because one owner may have thousands of
@@ -375,8 +408,13 @@ impl Addresses {
             is_left_on_loopback: message.header.index == LOOPBACK
                 && is_no_source(message)
                 && metric(message).is_some_and(|number| !lives(number)),
+            route_of: None,
         }
     }
+}
+
+fn found_anchor(dump: &[AddressMessage]) -> bool {
+    dump.iter().any(|message| address_of(message) == Some(ANCHOR))
 }
 
 #[cfg(test)]

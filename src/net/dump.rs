@@ -1,16 +1,15 @@
 //! Lists the kernel's links, addresses and routes, filtered in the kernel as far as it allows.
 
 use std::io;
-use std::num::NonZeroI32;
 
-use rtnetlink::packet_core::{ErrorMessage, Parseable as _};
+use rtnetlink::packet_core::Parseable as _;
 use rtnetlink::packet_route::address::AddressMessage;
 use rtnetlink::packet_route::link::{LinkAttribute, LinkExtentMask, LinkMessage, Prop};
 use rtnetlink::packet_route::route::{RouteHeader, RouteMessage};
 use rtnetlink::packet_route::{AddressFamily, RouteNetlinkMessage};
 use rtnetlink::sys::protocols::NETLINK_ROUTE;
 
-use super::error::{Error, kernel};
+use super::error::{Error, refused};
 use super::netlink::Socket;
 
 /// Lists all links, keeping what `select` extracts.
@@ -67,10 +66,6 @@ async fn run<T: Send + 'static>(
         Ok(items) => Ok(items),
         // A routing table does not exist until it has a route.
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-        Err(error) => {
-            let mut message = ErrorMessage::default();
-            message.code = NonZeroI32::new(-error.raw_os_error().unwrap_or(libc::EBADMSG));
-            Err(kernel("list", what)(rtnetlink::Error::NetlinkError(message)))
-        }
+        Err(error) => Err(refused("list", what, &error)),
     }
 }

@@ -1,14 +1,19 @@
 //! Errors of address, link and route operations. Each message follows "failed to ".
 
 use std::net::IpAddr;
+use std::num::NonZeroI32;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
+
+use rtnetlink::packet_core::ErrorMessage;
 
 use super::lan;
 use crate::wire::arp::Mac;
 
 /// EPERM: a capability is missing.
 const EPERM: i32 = -1;
+/// ESRCH: there is no such route.
+pub(super) const ESRCH: i32 = -3;
 /// EACCES: IPv6 is disabled.
 const EACCES: i32 = -13;
 /// EEXIST: the object already exists.
@@ -93,6 +98,14 @@ pub(super) fn kernel(what: &'static str, object: impl ToString) -> impl FnOnce(r
         FAILURES.fetch_add(1, Ordering::Relaxed);
         Error::Kernel { what, object, source }
     }
+}
+
+/// The error for a request on a blocking socket.
+pub(super) fn refused(what: &'static str, object: impl ToString, error: &std::io::Error) -> Error {
+    let fallback = if error.kind() == std::io::ErrorKind::TimedOut { libc::ETIMEDOUT } else { libc::EBADMSG };
+    let mut message = ErrorMessage::default();
+    message.code = NonZeroI32::new(-error.raw_os_error().unwrap_or(fallback));
+    kernel(what, object)(rtnetlink::Error::NetlinkError(message))
 }
 
 static FAILURES: AtomicU64 = AtomicU64::new(0);

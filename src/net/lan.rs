@@ -1,7 +1,7 @@
 //! Sends and receives ARP and NDP packets on one link.
 #![expect(unsafe_code, reason = "socket2 does not support sockaddr_ll; each block has a safety comment")]
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io::{self, Read as _};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddrV6};
 use std::time::Duration;
@@ -9,12 +9,12 @@ use std::time::Duration;
 use socket2::{Domain, Protocol, SockAddr, SockAddrStorage, SockFilter, Socket, Type};
 use tokio::io::unix::AsyncFd;
 
-use super::NdpResponder;
+use super::{ArpResponder, NdpResponder};
 use crate::wire::arp::{Mac, Operation, Packet};
 use crate::wire::ndp::{self, Message};
 
 /// ETH_P_ARP.
-const ARP: u16 = 0x0806;
+pub(super) const ARP: u16 = 0x0806;
 /// Packets are truncated to this length, which covers all fields that are used.
 const READ_LENGTH: usize = 64;
 /// The maximum number of packets per read, so that a flood cannot starve other work.
@@ -60,16 +60,17 @@ impl Lan {
     /// # Errors
     /// Without CAP_NET_RAW, or when the link has gone.
     pub fn open(_name: &str, index: u32, mac: Mac) -> io::Result<Self> {
-        let arp = Socket::new(Domain::PACKET, Type::DGRAM.nonblocking().cloexec(), None)?;
-        // Attach the filter before binding, so that no unfiltered packet is queued.
-        arp.attach_filter(&sender_filter(&[]))?;
-        arp.bind(&link_address(ARP, index, Mac::UNKNOWN))?;
-        Ok(Self { index, mac, arp: watched(arp)?, ndp: advertisement_socket(index).ok() })
+        Ok(Self { index, mac, arp: arp_socket(index, &sender_filter(&[]))?, ndp: advertisement_socket(index).ok() })
     }
 
     /// Opens a responder for IPv6 addresses that are not bound on this link.
-    pub(crate) fn responder(&self, targets: BTreeSet<Ipv6Addr>) -> io::Result<NdpResponder> {
-        NdpResponder::open(self.index, self.mac, targets)
+    pub(crate) fn ndp_responder(&self) -> io::Result<NdpResponder> {
+        NdpResponder::open(self.index, self.mac)
+    }
+
+    /// Opens a responder for IPv4 addresses that are not bound on this link.
+    pub(crate) fn arp_responder(&self) -> io::Result<ArpResponder> {
+        ArpResponder::open(self.index, self.mac)
     }
 
     /// The link's index.
@@ -227,6 +228,14 @@ pub(super) async fn received(socket: &AsyncFd<Socket>, length: usize) -> io::Res
         }
     }
     Ok(packets)
+}
+
+pub(super) fn arp_socket(index: u32, filter: &[SockFilter]) -> io::Result<AsyncFd<Socket>> {
+    let socket = Socket::new(Domain::PACKET, Type::DGRAM.nonblocking().cloexec(), None)?;
+    // Attach the filter before binding, so that no unfiltered packet is queued.
+    socket.attach_filter(filter)?;
+    socket.bind(&link_address(ARP, index, Mac::UNKNOWN))?;
+    watched(socket)
 }
 
 fn advertisement_socket(index: u32) -> io::Result<AsyncFd<Socket>> {

@@ -23,6 +23,8 @@ pub(super) struct AddressEntry {
     pub(super) is_no_source: bool,
     /// It is on `lo` with the metric of a process that has exited. Before Linux 5.18, only this identifies a relocated VIP.
     pub(super) is_left_on_loopback: bool,
+    /// It is a local route with this owner, and on no interface.
+    pub(super) route_of: Option<u32>,
 }
 
 impl AddressEntry {
@@ -35,6 +37,11 @@ impl AddressEntry {
     /// expiring address is renewed even without a mark, because kernels before 5.18 do not store one.
     pub(super) const fn stays(&self, expires: bool) -> bool {
         self.has_other_owner || (!expires && (self.is_mine || !self.is_ours))
+    }
+
+    /// Whether it is a local route of this process.
+    pub(super) const fn is_own_route(&self) -> bool {
+        self.is_mine && self.route_of.is_some()
     }
 
     /// Whether the address may be removed. Another running vipcast's address never is.

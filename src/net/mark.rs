@@ -10,9 +10,9 @@ use rtnetlink::packet_route::address::{
 use super::identity::is_global;
 use super::owner::Owner;
 
-/// How our addresses are marked (IFA_PROTO, kernel 5.18 and later: `ip -d address` shows `proto 0x76`). Older kernels
+/// How our addresses and local routes are marked (IFA_PROTO, kernel 5.18 and later: `ip -d address` shows `proto 0x76`). Older kernels
 /// ignore the mark; there only the configured VIPs are ever removed.
-const ADDRESS_PROTOCOL: u8 = 0x76;
+pub(super) const PROTOCOL: u8 = 0x76;
 
 /// IFA_LOCAL where there is one (IPv4), else IFA_ADDRESS.
 pub(super) fn address_of(message: &AddressMessage) -> Option<IpAddr> {
@@ -71,14 +71,14 @@ pub(super) fn is_no_source(message: &AddressMessage) -> bool {
 
 /// The number of the vipcast that bound the address, zero if it is unknown, or `None` for another program's address.
 pub(super) fn owner_of(message: &AddressMessage) -> Option<u32> {
-    let is_ours = |a: &AddressAttribute| matches!(a, AddressAttribute::Protocol(p) if u8::from(*p) == ADDRESS_PROTOCOL);
+    let is_ours = |a: &AddressAttribute| matches!(a, AddressAttribute::Protocol(p) if u8::from(*p) == PROTOCOL);
     message.attributes.iter().any(is_ours).then(|| metric(message).unwrap_or_default())
 }
 
 /// Marks an address as ours, with the owner's number as its metric. The preferred lifetime of zero keeps an IPv6 VIP from
 /// being a source address. The kernel removes the address after `lifetime` seconds.
 pub(super) fn mark(message: &mut AddressMessage, owner: &Owner, lifetime: u32) {
-    message.attributes.push(AddressAttribute::Protocol(AddressProtocol::from(ADDRESS_PROTOCOL)));
+    message.attributes.push(AddressAttribute::Protocol(AddressProtocol::from(PROTOCOL)));
     message.attributes.push(AddressAttribute::RoutePriority(owner.number()));
     let mut lifetimes = CacheInfo::default();
     lifetimes.ifa_preferred = 0;

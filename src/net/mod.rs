@@ -1,9 +1,11 @@
 //! Host networking: addresses, links and routes over netlink, ARP and NDP sockets, and nftables rules.
 //!
-//! vipcast removes only addresses that carry its mark, and configured VIPs that a crash or kube-vip left on the
+//! vipcast removes only addresses and routes that carry its mark, and configured VIPs that a crash or kube-vip left on the
 //! configured interface.
 
 mod address;
+mod anchor;
+mod arp_responder;
 mod connections;
 mod datagrams;
 mod dump;
@@ -14,6 +16,7 @@ mod interface;
 pub mod lan;
 mod links;
 mod listed;
+mod local_route;
 mod mark;
 mod ndp_responder;
 mod netlink;
@@ -25,6 +28,8 @@ mod routes;
 
 pub use crate::wire::arp::Mac;
 pub use address::{Addresses, Binding, Form};
+pub(crate) use anchor::{ANCHOR, remove_abandoned};
+pub(crate) use arp_responder::ArpResponder;
 pub use datagrams::Datagrams;
 pub(crate) use dump::altnames;
 pub use error::{Error, failures};

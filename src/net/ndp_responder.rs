@@ -1,5 +1,5 @@
-//! Answers Neighbor Solicitations for IPv6 VIPs that are bound on `lo`. The kernel answers only for addresses on the
-//! receiving interface.
+//! Answers Neighbor Solicitations for IPv6 VIPs that are bound on `lo` or as routes. The kernel answers only for
+//! addresses on the receiving interface.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -17,31 +17,41 @@ const GROUPS_PER_SOCKET: usize = 128;
 /// Room for a solicitation with the link-layer address and nonce options.
 const READ_LENGTH: usize = 64;
 
-/// Answers for a fixed set of addresses on one link.
+/// Answers for addresses on one link.
 #[derive(Debug)]
 pub(crate) struct NdpResponder {
     index: u32,
     mac: Mac,
-    targets: BTreeSet<Ipv6Addr>,
     /// A raw ICMPv6 socket, which has the same datagram interface.
     socket: UdpSocket,
-    _memberships: Vec<Socket>,
+    /// Sockets that only hold multicast memberships, each with its groups.
+    memberships: Vec<(Socket, BTreeSet<Ipv6Addr>)>,
 }
 
 impl NdpResponder {
-    pub(super) fn open(index: u32, mac: Mac, targets: BTreeSet<Ipv6Addr>) -> io::Result<Self> {
+    pub(super) fn open(index: u32, mac: Mac) -> io::Result<Self> {
         let socket = UdpSocket::from_std(ndp_socket(index, ndp::NEIGHBOR_SOLICITATION)?.into())?;
-        let groups: BTreeSet<Ipv6Addr> = targets.iter().copied().map(ndp::solicited_node).collect();
-        let join = |groups: &[Ipv6Addr]| {
-            let socket = Socket::new(Domain::IPV6, Type::DGRAM, None)?;
-            groups.iter().try_for_each(|group| socket.join_multicast_v6(group, index)).map(|()| socket)
-        };
-        let memberships = Vec::from_iter(groups).chunks(GROUPS_PER_SOCKET).map(join).collect::<io::Result<_>>()?;
-        Ok(Self { index, mac, targets, socket, _memberships: memberships })
+        Ok(Self { index, mac, socket, memberships: Vec::new() })
     }
 
-    pub(crate) const fn targets(&self) -> &BTreeSet<Ipv6Addr> {
-        &self.targets
+    /// Joins and leaves groups so that solicitations for these targets are received.
+    pub(crate) fn listen_for(&mut self, targets: impl Iterator<Item = Ipv6Addr>) -> io::Result<()> {
+        let mut missing: BTreeSet<Ipv6Addr> = targets.map(ndp::solicited_node).collect();
+        for (socket, groups) in &mut self.memberships {
+            let mut unused = groups.extract_if(.., |group| !missing.remove(group));
+            unused.try_for_each(|group| socket.leave_multicast_v6(&group, self.index))?;
+        }
+        for group in missing {
+            let free = self.memberships.iter().position(|(_, groups)| groups.len() < GROUPS_PER_SOCKET);
+            let (socket, mut groups) = match free {
+                Some(position) => self.memberships.swap_remove(position),
+                None => (Socket::new(Domain::IPV6, Type::DGRAM, None)?, BTreeSet::new()),
+            };
+            socket.join_multicast_v6(&group, self.index)?;
+            groups.insert(group);
+            self.memberships.push((socket, groups));
+        }
+        Ok(())
     }
 
     /// Answers for the targets that are still owned, until the socket fails. Cancel-safe.
@@ -54,7 +64,7 @@ impl NdpResponder {
                 Err(error) => return error,
             };
             let target = buffer.get(..length).and_then(ndp::solicitation_target);
-            if let Some(target) = target.filter(|target| self.targets.contains(target) && is_owned(*target)) {
+            if let Some(target) = target.filter(|target| is_owned(*target)) {
                 let (destination, reply) = ndp::solicitation_reply(source, target, self.mac);
                 // The neighbor retransmits if the reply is lost.
                 let _ = self.socket.try_send_to(&reply, SocketAddrV6::new(destination, 0, 0, self.index).into());

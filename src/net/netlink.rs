@@ -11,6 +11,8 @@ use rtnetlink::packet_core::{
 };
 use socket2::SockRef;
 
+use super::error::{Error, refused};
+
 /// The kernel sends dumps in datagrams of up to 32 KiB, unless a single message is larger.
 const BUFFER_SIZE: usize = 1 << 16;
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
@@ -47,6 +49,23 @@ impl Socket {
         each: impl FnMut(&[u8]),
     ) -> io::Result<()> {
         self.exchange(&encode(message, NLM_F_ACK | flags), each).map(drop)
+    }
+
+    /// Sends several requests in one datagram and returns the result of each. The acknowledgements must fit into the
+    /// receive buffer, which holds about 200.
+    pub(super) fn requests<M: NetlinkSerializable>(
+        &mut self,
+        messages: Vec<M>,
+        flags: u16,
+    ) -> io::Result<Vec<io::Result<()>>> {
+        let (count, socket) = (messages.len(), SockRef::from(&self.socket));
+        let datagram: Vec<u8> = messages.into_iter().flat_map(|message| encode(message, NLM_F_ACK | flags)).collect();
+        (&*socket).write_all(&datagram)?;
+        let acknowledgement = |_| {
+            let length = (&*socket).read(&mut self.buffer)?;
+            Ok(Reply::default().read(self.buffer.get(..length).unwrap_or_default(), |_| ()))
+        };
+        (0..count).map(acknowledgement).collect()
     }
 
     /// Runs a dump and keeps only what `select` extracts from each payload.
@@ -96,6 +115,15 @@ impl Reply {
         self.is_complete = true;
         if code < 0 { Err(io::Error::from_raw_os_error(code.saturating_neg())) } else { Ok(()) }
     }
+}
+
+/// Runs blocking requests on their own thread. `what` and `object` describe them in an error.
+pub(super) async fn blocking<T: Send + 'static>(
+    what: &'static str,
+    object: impl ToString,
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> Result<T, Error> {
+    tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?.map_err(|error| refused(what, object, &error))
 }
 
 /// Repeats a dump until it is consistent. Under constant churn the last attempt is used, because an error would let

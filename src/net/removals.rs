@@ -8,10 +8,11 @@ use rtnetlink::packet_core::NetlinkPayload;
 use rtnetlink::packet_route::{AddressFamily, RouteNetlinkMessage};
 
 use super::mark::{address_of, is_node_address};
-use super::{Error, drive};
+use super::{ANCHOR, Error, drive};
 
 /// Yields each address that is removed from the host. `None` means that all VIPs need verifying: notifications were lost,
-/// or an IPv4 address of the node changed, which affects their scope and order. Must be called inside a tokio runtime.
+/// an anchor took its routes with it, or an IPv4 address of the node changed, which affects their scope and order.
+/// Must be called inside a tokio runtime.
 ///
 /// # Errors
 /// If a netlink socket cannot be opened.
@@ -24,7 +25,9 @@ pub fn removals() -> Result<impl Stream<Item = Option<IpAddr>> + Send + Unpin + 
             NetlinkPayload::InnerMessage(
                 RouteNetlinkMessage::NewAddress(message) | RouteNetlinkMessage::DelAddress(message),
             ) if message.header.family == AddressFamily::Inet && is_node_address(&message) => Some(None),
-            NetlinkPayload::InnerMessage(RouteNetlinkMessage::DelAddress(message)) => address_of(&message).map(Some),
+            NetlinkPayload::InnerMessage(RouteNetlinkMessage::DelAddress(message)) => {
+                address_of(&message).map(|address| (address != ANCHOR).then_some(address))
+            }
             NetlinkPayload::Overrun(_) => Some(None),
             _ => None,
         })

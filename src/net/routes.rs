@@ -10,12 +10,9 @@ use rtnetlink::packet_route::route::{
 use rtnetlink::{Handle, RouteMessageBuilder};
 
 use super::address::Addresses;
-use super::error::kernel;
+use super::error::{ESRCH, kernel};
 use super::mark::whole_length;
 use super::{Error, dump};
-
-/// ESRCH: there is no such route.
-const ESRCH: i32 = -3;
 
 /// A kernel routing table and the attributes of vipcast's routes in it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -110,7 +107,7 @@ impl Table {
     }
 }
 
-fn destination(route: &RouteMessage) -> Option<IpAddr> {
+pub(super) fn destination(route: &RouteMessage) -> Option<IpAddr> {
     let address = route.attributes.iter().find_map(|attribute| match attribute {
         RouteAttribute::Destination(RouteAddress::Inet(v4)) => Some(IpAddr::V4(*v4)),
         RouteAttribute::Destination(RouteAddress::Inet6(v6)) => Some(IpAddr::V6(*v6)),

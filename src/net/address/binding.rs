@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use super::placement::{LOOPBACK, Placement, Topology};
-use super::{Addresses, Binding, locked};
+use super::{Addresses, Binding, LOCAL_ROUTE_TIMEOUT, locked};
 use crate::clock;
 use crate::net::error::{Error, kernel};
 use crate::net::interface::Uplinks;
@@ -52,16 +52,22 @@ impl Addresses {
         if !usable.is_some_and(|entry| entry.stays(self.form.expires)) {
             if existing.is_some() && usable.is_none_or(|entry| entry.length != placement.length) {
                 // Established connections survive, because they are not reset here.
-                self.unbind_one(address, &[placement.index].into(), listed).await?;
+                let mut entries = listed.cloned().unwrap_or_default();
+                entries.retain(|entry| entry.route_of.is_none() && entry.is_removable(&[placement.index].into()));
+                self.unbind_one(address, entries).await?;
             }
             self.add(binding, placement, existing.is_some_and(|entry| entry.is_mine)).await?;
         }
         self.relocated.send_if_modified(|all| if is_relocated { all.insert(address) } else { all.remove(&address) });
         for stale in listed.into_iter().flatten().filter(|entry| entry.index != placement.index) {
             if stale.is_removable(&[configured].into()) || (was_placed(stale) && !stale.has_other_owner) {
-                self.delete(address, stale.index, stale.length).await?;
+                if stale.route_of.is_some() && address.is_ipv6() {
+                    self.wait_local_route(address, clock::now() + LOCAL_ROUTE_TIMEOUT).await;
+                }
+                self.remove(address, stale).await?;
             }
         }
+        locked(&self.shared).routed.remove(&address);
         if usable.is_none() && topology.hides_node_address(address, placement.index) {
             tracing::warn!(
                 vip = %address,
@@ -69,7 +75,7 @@ impl Addresses {
                 "Kubernetes may detect this VIP as the node IP; set --node-ip for kubelet, or bind VIPs on a dummy interface"
             );
         }
-        Ok(usable.is_none())
+        Ok(usable.is_none() && !listed.into_iter().flatten().any(AddressEntry::is_own_route))
     }
 
     /// Adds the address, or updates its mark and lifetime.

@@ -12,18 +12,30 @@ use rtnetlink::sys::protocols::NETLINK_ROUTE;
 
 use super::{Addresses, Binding, locked};
 use crate::clock::now;
-use crate::net::Error;
 use crate::net::mark::{mark, whole_length};
 use crate::net::netlink::Socket;
 use crate::net::owner::Owner;
+use crate::net::{ANCHOR, Error};
 use crate::time::{LATE, Until, lifetime};
 
 impl Addresses {
-    /// Extends the lifetime of bound addresses. Results are as for [`Self::bind`].
+    /// Extends the lifetime of bound addresses. Results are as for [`Self::bind`]. The first binding may be the
+    /// anchor, which stands for all local routes.
     ///
     /// # Errors
     /// As for [`Self::bind`].
     pub async fn renew(&self, bindings: &[Binding]) -> Result<Vec<Result<bool, Error>>, Error> {
+        match bindings.split_first() {
+            Some((anchor, others)) if anchor.address == ANCHOR => {
+                let renewed = self.renew_anchor(anchor.until).await;
+                let others = if others.is_empty() { Vec::new() } else { self.renew_each(others).await? };
+                Ok(std::iter::once(renewed).chain(others).collect())
+            }
+            Some(_) | None => self.renew_each(bindings).await,
+        }
+    }
+
+    async fn renew_each(&self, bindings: &[Binding]) -> Result<Vec<Result<bool, Error>>, Error> {
         let requests = bindings.iter().map(|binding| Some((self.message(binding)?, binding.until)));
         if let Some(requests) = requests.collect::<Option<Vec<_>>>() {
             let owner = self.owner.clone();

@@ -9,8 +9,9 @@ use rtnetlink::packet_route::address::{AddressAttribute, AddressMessage};
 
 use super::{Addresses, MAX_IN_FLIGHT, locked};
 use crate::net::connections;
-use crate::net::error::{EADDRNOTAVAIL, ENODEV, Error, kernel};
+use crate::net::error::{EADDRNOTAVAIL, ENODEV, ESRCH, Error, kernel};
 use crate::net::listed::AddressEntry;
+use crate::net::local_route::LocalRoute;
 
 impl Addresses {
     /// Removes VIPs from the configured interfaces and wherever they carry our mark. TCP connections are reset first,
@@ -26,18 +27,29 @@ impl Addresses {
             places.extend(self.index_of(&name).await?);
         }
         let listed = self.listed().await?;
+        // A process that holds the lease now may have bound the address of an expired route.
+        let is_removable = |address: IpAddr, entry: &AddressEntry| match self.is_shared(address) {
+            true => entry.is_ours,
+            false => entry.is_removable(&places),
+        };
         let goes = |address: &&IpAddr| {
-            listed.get(address).is_some_and(|entries| entries.iter().all(|entry| entry.is_removable(&places)))
+            listed.get(address).is_some_and(|entries| entries.iter().all(|entry| is_removable(**address, entry)))
         };
         let going: BTreeSet<IpAddr> = addresses.iter().filter(goes).copied().collect();
         let works = connections::end(going.clone()).await;
         let unbind = async |address: &IpAddr| {
-            let found = self.unbind_one(*address, &places, listed.get(address)).await?;
+            let mut entries = listed.get(address).cloned().unwrap_or_default();
+            entries.retain(|entry| is_removable(*address, entry));
+            let found = self.unbind_one(*address, entries).await?;
             // An interrupted dump may have missed the address.
             if let Some(placed) = self.placement(*address).filter(|_| !listed.contains_key(address)) {
                 self.delete(*address, placed.index, placed.length).await?;
             }
+            if self.is_shared(*address) && !found {
+                self.delete_route(LocalRoute { address: *address, owner: self.owner.number() }).await?;
+            }
             locked(&self.bound).remove(address);
+            locked(&self.shared).routed.remove(address);
             self.relocated.send_if_modified(|all| all.remove(address));
             Ok(found)
         };
@@ -46,21 +58,31 @@ impl Addresses {
         if works {
             connections::end(going).await;
         }
+        self.release_anchor().await;
         Ok(outcomes)
     }
 
-    pub(super) async fn unbind_one(
-        &self,
-        address: IpAddr,
-        places: &BTreeSet<u32>,
-        listed: Option<&Vec<AddressEntry>>,
-    ) -> Result<bool, Error> {
-        let mut found = false;
-        for entry in listed.into_iter().flatten().filter(|entry| entry.is_removable(places)) {
-            found = true;
-            self.delete(address, entry.index, entry.length).await?;
+    /// Returns whether there was an entry to remove.
+    pub(super) async fn unbind_one(&self, address: IpAddr, entries: Vec<AddressEntry>) -> Result<bool, Error> {
+        for entry in &entries {
+            self.remove(address, entry).await?;
         }
-        Ok(found)
+        Ok(!entries.is_empty())
+    }
+
+    /// Removes an address or a local route.
+    pub(super) async fn remove(&self, address: IpAddr, entry: &AddressEntry) -> Result<(), Error> {
+        match entry.route_of {
+            Some(owner) => self.delete_route(LocalRoute { address, owner }).await,
+            None => self.delete(address, entry.index, entry.length).await,
+        }
+    }
+
+    async fn delete_route(&self, route: LocalRoute) -> Result<(), Error> {
+        match self.handle.route().del(route.key()).execute().await {
+            Err(rtnetlink::Error::NetlinkError(e)) if e.raw_code() == ESRCH => Ok(()),
+            result => result.map_err(kernel("unbind", route.address)),
+        }
     }
 
     pub(super) async fn delete(&self, address: IpAddr, index: u32, length: u8) -> Result<(), Error> {

@@ -1,0 +1,95 @@
+//! Host routes of type `local`, which make the node accept traffic for a VIP that is on no interface.
+//!
+//! Like addresses, they carry vipcast's protocol number, and their owner's number as the metric.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use rtnetlink::RouteMessageBuilder;
+use rtnetlink::packet_route::AddressFamily;
+use rtnetlink::packet_route::route::{RouteAttribute, RouteMessage, RouteProtocol, RouteScope, RouteType};
+
+use super::anchor::Anchor;
+use super::mark::PROTOCOL;
+use super::routes::destination;
+use super::{Error, dump};
+
+/// The index of `lo`, because an IPv6 route needs an interface that is up.
+const LOOPBACK: u32 = 1;
+/// The lifetime of an IPv6 route in seconds, which covers two intervals of the announcer's verification. It need not
+/// end with the lease: the kernel answers no Neighbor Solicitation for a route.
+const IPV6_LIFETIME: u32 = 35;
+
+/// The route of one process for one VIP.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct LocalRoute {
+    pub(super) address: IpAddr,
+    pub(super) owner: u32,
+}
+
+impl LocalRoute {
+    /// Lists the routes of all vipcast processes in one family.
+    pub(super) async fn list(family: AddressFamily) -> Result<Vec<Self>, Error> {
+        let mut filter = RouteMessage::default();
+        (filter.header.address_family, filter.header.table) = (family, libc::RT_TABLE_LOCAL);
+        filter.header.protocol = RouteProtocol::from(PROTOCOL);
+        dump::routes(filter, if family == AddressFamily::Inet { 32 } else { 128 }, |route| Self::read(&route)).await
+    }
+
+    /// Returns `None` for another program's route.
+    pub(super) fn read(route: &RouteMessage) -> Option<Self> {
+        let metric = |a: &RouteAttribute| if let RouteAttribute::Priority(metric) = a { Some(*metric) } else { None };
+        let header = &route.header;
+        if (header.table, header.kind, header.protocol.into()) != (libc::RT_TABLE_LOCAL, RouteType::Local, PROTOCOL) {
+            return None;
+        }
+        Some(Self { address: destination(route)?, owner: route.attributes.iter().find_map(metric)? })
+    }
+
+    /// The message that identifies the route, as needed to delete it.
+    pub(super) fn key(self) -> RouteMessage {
+        let mut route = match self.address {
+            IpAddr::V4(v4) => RouteMessageBuilder::<Ipv4Addr>::new().destination_prefix(v4, 32).build(),
+            IpAddr::V6(v6) => RouteMessageBuilder::<Ipv6Addr>::new().destination_prefix(v6, 128).build(),
+        };
+        (route.header.table, route.header.protocol) = (libc::RT_TABLE_LOCAL, RouteProtocol::from(PROTOCOL));
+        (route.header.kind, route.header.scope) = (RouteType::Local, RouteScope::Host);
+        route.attributes.push(RouteAttribute::Priority(self.owner));
+        route
+    }
+
+    /// The message that adds or refreshes the route.
+    pub(super) fn message(self, anchor: Anchor) -> RouteMessage {
+        let mut route = self.key();
+        match self.address {
+            IpAddr::V4(_) => route.attributes.push(RouteAttribute::Oif(anchor.index)),
+            IpAddr::V6(_) => {
+                route.attributes.extend([RouteAttribute::Oif(LOOPBACK), RouteAttribute::Expires(IPV6_LIFETIME)]);
+            }
+        }
+        route
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_marked_local_routes_are_recognized() {
+        for address in ["192.0.2.1", "2001:db8::1"] {
+            let route = LocalRoute { address: address.parse().unwrap(), owner: 7 };
+            let changes: [fn(&mut RouteMessage); 4] = [
+                |_| (),
+                |message| message.header.protocol = RouteProtocol::Kernel,
+                |message| message.header.table = libc::RT_TABLE_MAIN,
+                |message| message.header.kind = RouteType::Unicast,
+            ];
+            let read = changes.map(|change| {
+                let mut message = route.message(Anchor { index: 9 });
+                change(&mut message);
+                LocalRoute::read(&message)
+            });
+            assert_eq!(read, [Some(route), None, None, None]);
+        }
+    }
+}
