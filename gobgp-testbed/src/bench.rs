@@ -5,6 +5,7 @@
 
 pub mod balancer;
 pub mod bfd;
+mod crowd;
 pub mod failover;
 mod figures;
 mod idle;
@@ -47,7 +48,7 @@ enum Measure {
     Cluster(fn(&mut Cluster, &mut Figures) -> Result<()>),
 }
 
-const PARTS: [Part; 4] = [
+const PARTS: [Part; 5] = [
     Part { name: "start", shows: "startup and shutdown latency", measure: Measure::Cluster(start::measure) },
     Part { name: "table", shows: "10,000 VIPs with one and four routers", measure: Measure::Site(table::measure) },
     Part { name: "idle", shows: "memory, CPU and API requests", measure: Measure::Cluster(idle::measure) },
@@ -56,6 +57,7 @@ const PARTS: [Part; 4] = [
         shows: "1,000 Services on three nodes with four routers",
         measure: Measure::Cluster(services::measure),
     },
+    Part { name: "crowd", shows: "200 and 2,000 addresses in ARP mode", measure: Measure::Cluster(crowd::measure) },
 ];
 
 /// Runs all benchmarks, or the named ones, and prints the results as a table and as CSV.

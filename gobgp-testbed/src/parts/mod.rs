@@ -8,6 +8,7 @@ pub mod browser;
 pub mod capture;
 pub mod communities;
 pub mod contend;
+pub mod crowd;
 pub mod dhcp;
 pub mod etcd;
 pub mod exabgp;

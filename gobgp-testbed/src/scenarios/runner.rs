@@ -59,6 +59,7 @@ const EXCLUSIVE: &[&str] = &[
     // Several control-plane nodes need all CPUs, and `kubeadm join` does not retry every request that times out.
     "56-kubeadm",
     "70-lan-stopped",
+    "80-services-crowd",
     "80-services-leaving",
     // Ten thousand addresses keep a CPU busy for a minute.
     "60-many",

@@ -1,5 +1,6 @@
 //! Scenarios 80: Services of type LoadBalancer, announced by BGP or in the LAN.
 
+mod crowd;
 mod edits;
 mod lan;
 mod life;
@@ -87,6 +88,12 @@ pub(super) const SERVICES: &[Scenario] = &[
         shows: "--arp with both leases on one node and two LANs: handover loses no ping, and failover causes no dual \
              ownership",
         run: Run::Cluster(lan::leaving),
+    },
+    Scenario {
+        name: "80-services-crowd",
+        shows: "--arp with 200 addresses: they become local routes and back without loss, expire with a frozen process, \
+             and are announced at a limited rate",
+        run: Run::Cluster(crowd::crowd),
     },
     Scenario {
         name: "80-services-ports",

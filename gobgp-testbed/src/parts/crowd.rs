@@ -1,0 +1,202 @@
+//! Many Services in ARP mode, and a host that watches and queries all their addresses.
+//!
+//! The host uses a packet socket, because the kernel's neighbor table holds only 1,024 entries for all namespaces.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{ErrorKind, Read as _};
+use std::net::Ipv4Addr;
+use std::thread::sleep;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use socket2::{Domain, SockAddr, SockAddrStorage, Socket, Type};
+
+use super::api::Api;
+use super::service::Service;
+use crate::host::Host;
+use crate::lab::Net;
+use crate::{clock, wait};
+
+const ETH_P_ARP: u16 = 0x0806;
+/// Ethernet, IPv4, and the lengths of their addresses.
+const HEADER: [u8; 6] = [0, 1, 8, 0, 6, 4];
+/// Holds all packets of a takeover, however late they are read.
+const RECEIVE_BUFFER: usize = 64 << 20;
+/// Requests are sent in groups of this size, so that a responder in user space can keep up.
+const GROUP: usize = 50;
+/// How long to wait for the replies to one group.
+const REPLY_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// The address of Service `number`. It is on the data network, but outside the nodes' subnet.
+#[must_use]
+pub fn address(number: u32) -> Ipv4Addr {
+    Ipv4Addr::from_bits(Net::Data.v4(1).to_bits() + 256 * (1 + number / 250) + number % 250)
+}
+
+/// Creates Service `number` with a ready endpoint.
+///
+/// # Errors
+/// If the API server refuses it.
+pub fn service(api: &Api, number: u32) -> Result<Service> {
+    let service = Service::at(api, &format!("crowd-{number}"), &address(number).to_string())?;
+    service.set_endpoints("a", &[("n3", true, true)])?;
+    Ok(service)
+}
+
+/// An ARP packet from a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Packet {
+    /// The node's number.
+    pub node: u8,
+    /// What it is for.
+    pub kind: Kind,
+}
+
+/// The purpose of an ARP packet, with the address that it is about.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    /// A gratuitous request or reply.
+    Announcement(Ipv4Addr),
+    /// A request without a sender address.
+    Probe(Ipv4Addr),
+    /// A reply to a request.
+    Reply(Ipv4Addr),
+}
+
+/// Sends and receives ARP on a host's data network.
+#[derive(Debug)]
+pub struct Observer {
+    socket: Socket,
+    broadcast: SockAddr,
+    /// A request without its target address.
+    request: Vec<u8>,
+}
+
+impl Observer {
+    /// Starts to receive on `host`, which has this number on the data network.
+    ///
+    /// # Errors
+    /// If the socket cannot be opened.
+    pub fn start(host: &Host, number: u8) -> Result<Self> {
+        let (socket, broadcast) = host.inside(|| {
+            let socket = Socket::new(Domain::PACKET, Type::DGRAM.nonblocking(), None)?;
+            rustix::net::sockopt::set_socket_recv_buffer_size_force(&socket, RECEIVE_BUFFER)?;
+            let broadcast = broadcast(rustix::net::netdevice::name_to_index(&socket, Net::Data.device())?);
+            socket.bind(&broadcast)?;
+            Ok((socket, broadcast))
+        })?;
+        let [_, network, ..] = Net::Data.v4(number).octets();
+        let mac = [2, 0, 0, 0, network, number];
+        let request = [&HEADER[..], &[0, 1], &mac, &Net::Data.v4(number).octets(), &[0; 6]].concat();
+        Ok(Self { socket, broadcast, request })
+    }
+
+    /// The packets that arrived since the last call of any method.
+    ///
+    /// # Errors
+    /// If the socket fails.
+    pub fn received(&self) -> Result<Vec<Packet>> {
+        let (mut packets, mut bytes) = (Vec::new(), [0; 28]);
+        loop {
+            match (&self.socket).read(&mut bytes) {
+                Ok(_) => packets.extend(decode(bytes)),
+                Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(packets),
+                Err(error) => return Err(error).context("failed to receive ARP"),
+            }
+        }
+    }
+
+    /// Requests each address once, and returns the addresses for which each node replied.
+    ///
+    /// # Errors
+    /// If the socket fails.
+    pub fn sweep(&self, addresses: &[Ipv4Addr]) -> Result<BTreeMap<u8, BTreeSet<Ipv4Addr>>> {
+        let mut replies: BTreeMap<u8, BTreeSet<Ipv4Addr>> = BTreeMap::new();
+        self.received()?;
+        for group in addresses.chunks(GROUP) {
+            for address in group {
+                self.socket.send_to(&[&self.request[..], &address.octets()].concat(), &self.broadcast)?;
+            }
+            let (sent, mut is_late) = (clock::now(), false);
+            while !is_late && !group.iter().all(|address| replies.values().any(|of_node| of_node.contains(address))) {
+                sleep(Duration::from_millis(1));
+                is_late = clock::since(sent) > REPLY_TIMEOUT;
+                for Packet { node, kind } in self.received()? {
+                    if let Kind::Reply(address) = kind {
+                        replies.entry(node).or_default().insert(address);
+                    }
+                }
+            }
+        }
+        Ok(replies)
+    }
+
+    /// Waits until `node`, and no other, replies for all addresses.
+    ///
+    /// # Errors
+    /// If that does not happen in time.
+    pub fn wait_owner(&self, node: u8, addresses: &[Ipv4Addr], within: Duration) -> Result<()> {
+        wait::until(&format!("n{node} alone to answer ARP for {} addresses", addresses.len()), within, || {
+            let counts: Vec<(u8, usize)> = self.sweep(addresses)?.iter().map(|(by, all)| (*by, all.len())).collect();
+            ensure!(counts == [(node, addresses.len())], "addresses by node: {counts:?}");
+            Ok(())
+        })
+    }
+
+    /// Waits until `node` has announced all addresses. Returns when the first and the last of them were announced.
+    ///
+    /// # Errors
+    /// If that does not happen in time.
+    pub fn wait_announced(&self, node: u8, addresses: &[Ipv4Addr], within: Duration) -> Result<(Duration, Duration)> {
+        let (mut missing, mut first, start) = (BTreeSet::from_iter(addresses), None, clock::now());
+        while !missing.is_empty() {
+            ensure!(clock::since(start) < within, "n{node} did not announce {} addresses", missing.len());
+            sleep(Duration::from_millis(1));
+            for packet in self.received()?.into_iter().filter(|packet| packet.node == node) {
+                if matches!(packet.kind, Kind::Announcement(address) if missing.remove(&address)) {
+                    first.get_or_insert_with(clock::now);
+                }
+            }
+        }
+        Ok((first.context("no address to wait for")?, clock::now()))
+    }
+
+    /// The announcements and probes per second during `work`, which must not use this observer.
+    ///
+    /// # Errors
+    /// If the socket or `work` fails.
+    pub fn rate_during<T>(&self, work: impl FnOnce() -> Result<T>) -> Result<(f64, T)> {
+        let start = clock::now();
+        self.received()?;
+        let result = work()?;
+        let count = self.received()?.iter().filter(|packet| !matches!(packet.kind, Kind::Reply(_))).count();
+        Ok((f64::from(u32::try_from(count)?) / clock::since(start).as_secs_f64(), result))
+    }
+}
+
+/// Returns `None` for ordinary requests, and for packets that are not from a node.
+fn decode(bytes: [u8; 28]) -> Option<Packet> {
+    let [_, _, _, _, _, _, _, operation, _, _, _, _, _, host, a, b, c, d, .., e, f, g, h] = bytes;
+    let (sender, target) = (Ipv4Addr::new(a, b, c, d), Ipv4Addr::new(e, f, g, h));
+    let kind = match operation {
+        _ if sender == target => Kind::Announcement(sender),
+        1 if sender.is_unspecified() => Kind::Probe(target),
+        2 => Kind::Reply(sender),
+        _ => return None,
+    };
+    Some(Packet { node: host.checked_sub(10).filter(|node| (1..=3).contains(node))?, kind })
+}
+
+/// The `sockaddr_ll` for broadcasting ARP on a link.
+#[expect(unsafe_code, reason = "socket2 does not support sockaddr_ll")]
+fn broadcast(index: u32) -> SockAddr {
+    const AF_PACKET: u16 = 17;
+    const LENGTH: u8 = 20;
+    let (family, protocol, index) = (AF_PACKET.to_ne_bytes(), ETH_P_ARP.to_be_bytes(), index.to_ne_bytes());
+    let bytes = [&family[..], &protocol, &index, &[0, 0, 0, 6], &[0xff; 6], &[0; 2]].concat();
+    let mut storage = SockAddrStorage::zeroed();
+    // SAFETY: the storage is larger than a `sockaddr_ll`, and any bytes are valid in it.
+    unsafe { storage.view_as::<[u8; LENGTH as usize]>() }.copy_from_slice(&bytes);
+    // SAFETY: the storage holds a `sockaddr_ll` of this length.
+    unsafe { SockAddr::new(storage, LENGTH.into()) }
+}

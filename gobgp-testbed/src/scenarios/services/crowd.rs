@@ -1,0 +1,173 @@
+//! Many Service addresses on one node in ARP mode.
+
+use std::net::Ipv4Addr;
+use std::thread::sleep;
+
+use super::lan::lan_spec;
+use super::*;
+use crate::host::Host;
+use crate::parts::crowd::{self, Observer};
+
+/// With up to this many Service addresses, a node binds each one on its interface.
+const FEW: usize = 64;
+/// The number of IPv4 Services. One more has an IPv6 address.
+const MANY: u32 = 200;
+/// Low enough for a takeover to last measurably long.
+const BURST_RATE: u32 = 1000;
+/// The observer's number on the data network.
+const NEIGHBOR: u8 = 70;
+
+/// The clients, and the addresses that they use.
+struct Clients {
+    host: Host,
+    observer: Observer,
+    all: Vec<Ipv4Addr>,
+    /// One address of each family, which exist throughout.
+    pinged: [IpAddr; 2],
+}
+
+pub(super) fn crowd(cluster: &mut Cluster) -> Result<()> {
+    let (api, host) = (cluster.api(1)?, cluster.site.host("neighbour", NEIGHBOR)?);
+    host.ip(&format!("route replace {}/16 dev {}", Net::Data.v4(0), Net::Data.device()))?;
+    let (observer, all) = (Observer::start(&host, NEIGHBOR)?, (0..MANY).map(crowd::address).collect());
+    let clients = Clients { host, observer, all, pinged: [crowd::address(0).into(), Net::Data.v6(76).into()] };
+    let [_, six] = clients.pinged;
+    let six = Service::create(&api, "six", &[(ADDRESSES, &six.to_string())], &json!({"ipFamilies": ["IPv6"]}))?;
+    six.set_endpoints6("a", &[("n3", true, true)])?;
+    let create = |numbers: std::ops::Range<u32>| numbers.map(|n| crowd::service(&api, n)).collect::<Result<Vec<_>>>();
+    let few = u32::try_from(FEW)? - 1;
+    create(0..few)?;
+    let (n1, n2) = (cluster.site.node(1)?.clone(), cluster.site.node(2)?.clone());
+    let first = start(cluster, 1)?;
+    wait_bound(&n1, FEW, 0)?;
+
+    let more = clients.without_loss(|| {
+        let more = create(few..MANY)?;
+        wait_bound(&n1, 0, clients.all.len() + 1).map(|()| more)
+    })?;
+    clients.expect_served(1)?;
+    expect_no_source(&n1)?;
+    clients.expect_rest()?;
+    clients.expect_served_with_arp_ignore(&n1)?;
+
+    start(cluster, 2)?;
+    clients.expect_takeover(&first)?;
+    clients.expect_served(2)?;
+
+    // The next process removes the IPv6 route and the interface that the killed one leaves.
+    first.kill();
+    start(cluster, 1)?;
+    wait_bound(&n1, 0, 0)?;
+
+    clients.without_loss(|| {
+        more.iter().try_for_each(Service::delete)?;
+        wait_bound(&n2, FEW, 0)
+    })
+}
+
+fn start(cluster: &mut Cluster, number: u8) -> Result<Rc<Process>> {
+    let spec = lan_spec(cluster, number)?.flag("arpBurstRate", BURST_RATE);
+    cluster.site.vipcast(number, &spec)
+}
+
+/// Waits until a node has so many VIPs as addresses and as local routes, and an extra interface only for routes.
+fn wait_bound(node: &Host, addresses: usize, routes: usize) -> Result<()> {
+    wait::until(&format!("{} to have {addresses} addresses and {routes} routes", node.name()), SOON, || {
+        let count = |words: &str, text: &str| Ok::<_, anyhow::Error>(node.ip(words)?.matches(text).count());
+        let of_family = |family| count(&format!("{family} route show table local proto 118"), "local ");
+        let on_link = count(&format!("address show dev {}", Net::Data.device()), "deprecated")?;
+        let found = (on_link, of_family("-4")? + of_family("-6")?, count("link show", ": vipcast")?);
+        ensure!(found == (addresses, routes, usize::from(routes > 0)), "addresses, routes, interfaces: {found:?}");
+        Ok(())
+    })
+}
+
+fn expect_no_source(node: &Host) -> Result<()> {
+    let peers: [IpAddr; 2] = [Net::Data.v4(NEIGHBOR).into(), Net::Data.v6(NEIGHBOR).into()];
+    for (peer, own) in peers.into_iter().zip([node_address(1), node_address6(1)]) {
+        let route = node.ip(&format!("route get {peer}"))?;
+        ensure!(route.contains(&format!("src {own} ")), "unexpected source address: {route}");
+    }
+    Ok(())
+}
+
+impl Clients {
+    /// Pings both families during `change`.
+    fn without_loss<T>(&self, change: impl FnOnce() -> Result<T>) -> Result<T> {
+        let start = |address: &IpAddr| Probe::start(&self.host, *address, Duration::from_millis(5));
+        let probes = self.pinged.iter().map(start).collect::<Result<Vec<_>>>()?;
+        let wait_replies = |from: Duration| {
+            wait::until("replies to both pings", SOON, || {
+                probes.iter().try_for_each(|probe| {
+                    ensure!(probe.answers()?.last().is_some_and(|answer| answer.sent >= from), "none yet");
+                    Ok(())
+                })
+            })
+        };
+        wait_replies(clock::now())?;
+        let from = clock::now();
+        let result = change()?;
+        wait_replies(clock::now())?;
+        for (probe, address) in probes.iter().zip(self.pinged) {
+            ensure!(probe.lost(from)? == 0, "{} pings to {address} were lost", probe.lost(from)?);
+        }
+        Ok(result)
+    }
+
+    /// The node answers ARP and NDP, and a host-network listener (vipcast's own) is reachable in both families.
+    fn expect_served(&self, node: u8) -> Result<()> {
+        self.observer.wait_owner(node, &self.all, SOON)?;
+        for address in self.pinged {
+            wait::until(&format!("n{node} to serve HTTP at {address}"), SOON, || {
+                self.host.ip(&format!("neighbor flush to {address}"))?;
+                let url = format!("http://{}/healthz", std::net::SocketAddr::new(address, 2112));
+                let body = self.host.exec("curl", &["--silent", "--show-error", "--max-time", "2", &url])?;
+                let entry = self.host.ip(&format!("neighbor show to {address}"))?;
+                ensure!(body == "OK\n" && entry.contains(&format!(":4d:{:02x} ", 10 + node)), "{body:?} from {entry}");
+                Ok(())
+            })?;
+        }
+        Ok(())
+    }
+
+    /// With kube-proxy's `strictARP`, the kernel does not answer for local routes.
+    fn expect_served_with_arp_ignore(&self, node: &Host) -> Result<()> {
+        node.sysctl(&["net.ipv4.conf.all.arp_ignore=1"])?;
+        let served = self.expect_served(1);
+        node.sysctl(&["net.ipv4.conf.all.arp_ignore=0"]).and(served)
+    }
+
+    /// Once the repeats have ended, announcements continue at no more than 10 packets per second.
+    fn expect_rest(&self) -> Result<()> {
+        let rate = wait::until("at most 10 ARP packets per second", SOON * 2, || {
+            let rate = self.rate(Duration::from_secs(2))?;
+            ensure!(rate > 0.0 && rate <= 10.0, "there are {rate:.1}");
+            Ok(rate)
+        })?;
+        println!("    figure: ARP packets per second at rest: {rate:.1}");
+        Ok(())
+    }
+
+    fn rate(&self, window: Duration) -> Result<f64> {
+        let wait = || {
+            sleep(window);
+            Ok(())
+        };
+        self.observer.rate_during(wait).map(|(rate, ())| rate)
+    }
+
+    /// Freezes n1. Its kernel has stopped answering when n2 announces the addresses, and n2 keeps to the burst rate.
+    fn expect_takeover(&self, owner: &Process) -> Result<()> {
+        self.observer.wait_owner(1, &self.all, SOON)?;
+        let frozen = clock::now();
+        owner.freeze()?;
+        let (first, _) = self.observer.wait_announced(2, &[crowd::address(0)], SOON)?;
+        let owners = self.observer.sweep(&[crowd::address(0)])?;
+        ensure!(!owners.contains_key(&1), "the frozen node still answers: {owners:?}");
+        let rate = self.rate(Duration::from_secs(1))?;
+        figure("takeover after freezing the owner", first.saturating_sub(frozen));
+        println!("    figure: ARP packets per second during the takeover: {rate:.0}");
+        ensure!(rate <= f64::from(BURST_RATE) * 1.1, "{rate:.0} ARP packets per second during the takeover");
+        Ok(())
+    }
+}
