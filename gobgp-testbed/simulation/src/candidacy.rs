@@ -16,8 +16,8 @@ use crate::world::{Event, World, name};
 const BLIP: Ms = 1000;
 /// How long a process has until it is heard.
 const GRACE: Ms = 10_000;
-/// How often a note that did not reach the API is written again.
-const AGAIN: Ms = 1000;
+/// The delay before a failed write is retried.
+const RETRY_INTERVAL: Ms = 1000;
 
 impl World {
     /// A process begins as a candidate.
@@ -91,7 +91,7 @@ impl World {
             }
         }
         if again || !reached {
-            let delay = if reached { millis(PERIOD) } else { AGAIN };
+            let delay = if reached { millis(PERIOD) } else { RETRY_INTERVAL };
             self.after(delay, Event::Publish { node, life, again });
         }
     }

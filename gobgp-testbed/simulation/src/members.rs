@@ -22,8 +22,8 @@ const GREETINGS: Ms = 250;
 const PATIENCE: Ms = 1000;
 /// What was accepted should be known to all members within this.
 const UNHEARD: Ms = 200;
-/// When a list is asked for again that nobody gave.
-const AGAIN: Ms = 1000;
+/// The delay before a failed list is retried.
+const RETRY_INTERVAL: Ms = 1000;
 
 /// What a process has in mind as a member.
 #[derive(Debug)]
@@ -270,7 +270,7 @@ impl World {
         if now >= proposal.until {
             let given_up = it.member.proposals.remove(&number);
             if matches!(given_up, Some(Proposal { purpose: Purpose::List, .. })) {
-                self.after(AGAIN, Event::Relist { node });
+                self.after(RETRY_INTERVAL, Event::Relist { node });
             }
             return;
         }
