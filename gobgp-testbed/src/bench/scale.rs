@@ -41,7 +41,7 @@ pub fn play(names: &[&str]) -> Result<()> {
     for (name, measure) in PARTS {
         if names.is_empty() || names.contains(&name) {
             cluster.reset()?;
-            measure(&mut cluster)?;
+            measure(&mut cluster).inspect_err(|_| cluster.site.lab.run.keep_logs())?;
         }
     }
     Ok(())
@@ -57,7 +57,10 @@ fn service(api: &Api, number: usize, policy: &str, node: &str) -> Result<Service
 
 fn spec(cluster: &Cluster, number: u8) -> Result<Spec> {
     let kubeconfig = cluster.kubeconfig(number)?;
-    Ok(Spec::manager().switch("services").flag("k8sConfigPath", kubeconfig.display()))
+    Ok(Spec::manager()
+        .switch("services")
+        .flag("nodeName", format!("n{number}"))
+        .flag("k8sConfigPath", kubeconfig.display()))
 }
 
 fn elected(spec: Spec) -> Spec {
@@ -124,6 +127,8 @@ fn nodes(cluster: &mut Cluster) -> Result<()> {
     let hosts = (0..50).map(host).collect::<Result<Vec<_>>>()?;
     let start = |spec: &Spec, index: usize| {
         let host = hosts.get(index).ok_or_else(|| anyhow::anyhow!("no host {index}"))?;
+        // The API servers share two cores with all of these processes.
+        sleep(Duration::from_millis(400));
         spec.clone().flag("nodeName", host.name()).start(host)
     };
     let (with_election, mut processes) = (elected(spec(cluster, 1)?), Vec::new());
@@ -165,7 +170,7 @@ fn nodes(cluster: &mut Cluster) -> Result<()> {
 fn bgp(cluster: &mut Cluster) -> Result<()> {
     let (api, bird) =
         (cluster.api(1)?, cluster.site.router(Kind::Bird, Conf { hold: 90, bare: true, ..Conf::new(Kind::Bird) })?);
-    let spec = spec(cluster, 1)?.switch("bgp").flag("localAS", 65000).flag("nodeName", "n1");
+    let spec = spec(cluster, 1)?.switch("bgp").flag("localAS", 65000);
     let spec = spec.peer(Kind::Bird.address(), Kind::Bird.asn(), "", false).switch("disableServiceUpdates");
     let (changed, mut created) = (service(&api, 0, "Cluster", "n1")?, 1);
     for count in [500, 5000] {
