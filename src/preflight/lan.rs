@@ -67,7 +67,7 @@ fn kernel(interface: &str) -> Vec<Check> {
     }
     if value("rp_filter") == 1 && !is_default(interface) {
         let text = "reverse path filtering drops routed traffic from this LAN, because the return route uses another \
-             interface";
+             interface (not with --symmetricReturnPath)";
         set(Verdict::Warning, text, &[("rp_filter", 2)]);
     }
     if checks.is_empty() {
