@@ -197,8 +197,9 @@ impl Cache {
             match update {
                 Ok(seen) => {
                     if is_of_all && demand.addresses {
-                        self.update_addresses(&seen);
+                        // Reconciliation waits for the addresses, and needs the inventory by then.
                         self.update_inventory(&seen);
+                        self.update_addresses(&seen);
                     }
                     let lookup = self.identify(seen);
                     let is_found = matches!(lookup, Lookup::Found(_));

@@ -133,6 +133,8 @@ pub(super) struct Agent {
     /// The last failure of a request, until one of its kind succeeds.
     member_failure: Option<Failure>,
     command_failure: Option<Failure>,
+    /// How often the member Lease was denied since the last successful write.
+    denials: u32,
     revoke_from: Instant,
     is_released: bool,
     is_coordinator: bool,
@@ -164,6 +166,7 @@ impl Agent {
             evaluated_at: start,
             member_failure: None,
             command_failure: None,
+            denials: 0,
             revoke_from: start,
             is_released: false,
             is_coordinator: false,
@@ -210,15 +213,12 @@ impl Agent {
 
     /// The records to watch, if any.
     pub(super) fn scope(&self, profile: Option<&Profile>, is_holder: bool) -> Option<Scope> {
-        if self.is_denied() && self.listed.is_none() {
-            return None;
-        }
         if self.planner.is_some() {
             let is_large = self.plan.as_ref().is_some_and(|plan| plan.is_large);
             return Some(if is_large && !is_holder { Scope::Broadcast } else { Scope::All });
         }
         // Without an election, a node needs to know the others only to decide whether it may yield.
-        let impairments = &profile?.impairments;
+        let impairments = &profile.filter(|_| !self.is_denied())?.impairments;
         match impairments.contains(&Impairment::NotReady) || impairments.contains(&Impairment::Excluded) {
             true => Some(Scope::Healthy),
             false => impairments.contains(&Impairment::NoProxy).then_some(Scope::Proxied),
@@ -275,8 +275,11 @@ impl Agent {
             Response::Failed(failure) => Some(failure.clone()),
             Response::Wrote(_) => None,
         };
-        if matches!(response, Response::Failed(Failure::Unavailable(_))) {
-            self.note_outage(at.now);
+        match response {
+            Response::Failed(Failure::Unavailable(_)) => self.note_outage(at.now),
+            Response::Failed(Failure::Denied(_)) => self.denials = self.denials.saturating_add(1),
+            Response::Wrote(_) => self.denials = 0,
+            Response::Failed(Failure::Conflict) | Response::Read(_) => {}
         }
         let before = (self.membership.epoch(), self.membership.until(), self.membership.is_taken());
         let was_late = self.is_late(at.now);
@@ -366,11 +369,9 @@ impl Agent {
     }
 
     fn update_mode(&mut self, at: Moment, inputs: &Inputs<'_>) {
-        let is_entitled = self.membership.until().is_some_and(|until| at.now < until);
-        let is_refused = match self.plan {
-            Some(_) => matches!(self.member_failure, Some(Failure::Denied(_))) && !is_entitled,
-            None => self.is_denied(),
-        };
+        // If a plan exists, other nodes follow it, so a node that cannot join serves nothing. If the watch has not shown
+        // whether one exists, one denial is not enough: an API server that has just started also denies requests.
+        let is_refused = self.plan.is_none() && self.is_denied() && (self.listed.is_some() || self.denials > 1);
         let revision = self.plan.as_ref().map(|plan| plan.revision);
         // A lease stays in force until a coordinator has adopted its holder.
         let uses_leases = self.settings.strategy == Some(Strategy::Spread) || inputs.term.is_some();
@@ -409,7 +410,11 @@ impl Agent {
     fn decide(&mut self, at: Moment, inputs: &Inputs<'_>) -> Option<Decision> {
         let term = inputs.term.filter(|_| self.listed == Some(Scope::All) && !self.is_released)?;
         // The first plan must not be made before this node is among the members.
-        self.roster.get(&self.settings.node).filter(|own| own.report.instance == self.settings.instance)?;
+        let is_member =
+            self.roster.get(&self.settings.node).is_some_and(|own| own.report.instance == self.settings.instance);
+        if !is_member && (self.plan.is_none() || self.denials == 0) {
+            return None;
+        }
         let revision = self.plan.as_ref().map_or(0, |plan| plan.revision);
         let mut term_of_leases = term;
         if self.settings.strategy == Some(Strategy::Spread) {

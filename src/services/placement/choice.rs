@@ -116,8 +116,8 @@ impl<'a> Chooser<'a> {
             return Choice { node: Some(node.clone()), unserved: Vec::new() };
         }
         let (mut eligible, unserved) = self.eligible(unit, current);
-        let lowest = eligible.iter().map(|(_, member)| penalty(member, unit)).min();
-        eligible.retain(|(_, member)| Some(penalty(member, unit)) == lowest);
+        let lowest = eligible.iter().map(|(_, member)| self.penalty(member, unit)).min();
+        eligible.retain(|(_, member)| Some(self.penalty(member, unit)) == lowest);
         if let Some(current) = current.filter(|current| eligible.iter().any(|(node, _)| node == current)) {
             let remaining = self.load(current).saturating_sub(unit.len());
             let can_spare = self.strategy == Strategy::Spread && remaining >= self.average;
@@ -152,7 +152,7 @@ impl<'a> Chooser<'a> {
             let can_serve = |demand: &&Demand| {
                 self.candidate(node, member).obstacle(demand, || self.is_on_a_lan(demand.address)).is_none()
             };
-            Some(penalty(member, unit)) == self.lowest_penalty && unit.iter().all(can_serve)
+            Some(self.penalty(member, unit)) == self.lowest_penalty && unit.iter().all(can_serve)
         })
     }
 
@@ -200,6 +200,19 @@ impl<'a> Chooser<'a> {
         known.any(|(_, member)| member.report.profile.links.iter().any(|link| link.contains(address)))
     }
 
+    /// A failure counts if it concerns the unit's oldest Service. It moves working addresses only once: if a second node
+    /// fails too, the fault is probably not the node's.
+    fn penalty(&self, member: &Member, unit: &[&Demand]) -> Penalty {
+        let fails = |member: &Member, demand: &Demand| member.report.progress.failed.contains(&demand.address);
+        let is_common = |demand: &Demand| self.alive.iter().filter(|(_, other)| fails(other, demand)).nth(1).is_some();
+        let mut oldest = unit.iter().filter(|demand| unit.first().is_some_and(|first| first.service == demand.service));
+        match unit.iter().all(|demand| fails(member, demand)) || oldest.any(|one| fails(member, one) && !is_common(one))
+        {
+            true => member.report.profile.penalty().with(Impairment::Failed),
+            false => member.report.profile.penalty(),
+        }
+    }
+
     fn load(&self, node: &Node) -> usize {
         self.load.get(node).copied().unwrap_or_default()
     }
@@ -211,13 +224,5 @@ impl<'a> Chooser<'a> {
         if let Some(node) = to {
             *self.load.entry(node.clone()).or_default() += count;
         }
-    }
-}
-
-fn penalty(member: &Member, unit: &[&Demand]) -> Penalty {
-    let report = &member.report;
-    match unit.iter().any(|demand| report.progress.failed.contains(&demand.address)) {
-        true => report.profile.penalty().with(Impairment::Failed),
-        false => report.profile.penalty(),
     }
 }

@@ -304,9 +304,15 @@ impl Driver {
         };
         let (served, peers) = (setup.node_state.served.borrow(), setup.node_state.peers.borrow());
         let local = &|address: IpAddr| {
-            let all = || reconciled.demands.iter().filter_map(|one| Some((one.address, one.local_problem.as_ref()?)));
+            let all = || reconciled.demands.iter().map(|one| (one.address, one.local_problem.as_ref()));
             let problem = problems.get_or_init(|| all().collect::<BTreeMap<_, _>>()).get(&address);
-            problem.map_or_else(|| profile::local(address, &served, &peers), |text| Local::Failed((*text).clone()))
+            match (problem, profile::local(address, &served, &peers)) {
+                (Some(Some(text)), _) => Local::Failed((*text).clone()),
+                (None, Local::Absent) => {
+                    Local::Failed("the node reserves the address, or has not seen its Service".into())
+                }
+                (_, state) => state,
+            }
         };
         let has_dedicated = setup.services.leases_on_demand && setup.services.election == Election::One;
         let is_placed = |demand: &&Demand| nodes(demand).is_some_and(|nodes| setup.is_placed(nodes));
@@ -349,8 +355,10 @@ impl Driver {
 
     fn update_watch(&mut self, is_holder: bool) {
         let scope = self.agent.scope(self.profile.as_ref(), is_holder);
-        // The coordinator's heartbeat shows that the watch works.
-        let idle = if self.agent.mode() == Mode::Placed { self.agent.settings().lease.duration } else { GONE_AFTER };
+        // The coordinator's heartbeat, or this node's own, shows that the watch works.
+        let has_heartbeat =
+            self.agent.mode() == Mode::Placed || self.agent.membership().stored_state() == Some(State::Active);
+        let idle = if has_heartbeat { self.agent.settings().lease.duration } else { GONE_AFTER };
         publish::set(&self.idle, idle);
         publish::set(&self.observes, scope != Some(Scope::Broadcast));
         if scope != self.watch.as_ref().map(|(scope, _)| *scope) {

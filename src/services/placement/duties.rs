@@ -16,7 +16,7 @@ const HANDOVER_LIMIT: Duration = Duration::from_secs(10);
 const OVERLAP: Duration = Duration::from_millis(750);
 /// How long a failure is tolerated. Within this time a binding is retried.
 const FAILURE_DELAY: Duration = Duration::from_secs(2);
-/// How long a failure keeps an address away from this node after the address has moved.
+/// How long a failure keeps an address away from this node after another node has announced it.
 const FAILURE_MEMORY: Duration = Duration::from_secs(300);
 /// Bounds on the size of the member Lease.
 const MAX_FAILURES: usize = 1000;
@@ -158,15 +158,19 @@ impl Duties {
             }
         }
         progress.applied = plan.filter(|_| is_awaited).map_or(applied, |plan| plan.revision);
-        self.report_failures(now, &mut progress);
+        self.report_failures(now, plan, &mut progress);
         progress
     }
 
-    fn report_failures(&mut self, now: Instant, progress: &mut Progress) {
+    fn report_failures(&mut self, now: Instant, plan: Option<&Plan>, progress: &mut Progress) {
         self.failures.retain(|address, failure| {
             if self.all.contains_key(address) {
                 return true;
             }
+            // Trying again is pointless while no other node has succeeded either.
+            let is_unserved =
+                plan.and_then(|plan| plan.entries.get(address)).is_some_and(|one| one.phase != Phase::Settled);
+            failure.until = failure.until.filter(|_| !is_unserved);
             failure.is_reported && now < *failure.until.get_or_insert(now + FAILURE_MEMORY)
         });
         let failed = || self.failures.iter().filter(|(_, failure)| failure.is_reported);

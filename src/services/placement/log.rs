@@ -45,7 +45,8 @@ pub(super) fn state(agent: &Agent, (mode, denial): &mut (Mode, Option<Failure>))
         Some(Failure::Denied(reason)) if denial.is_none() && agent.settings().strategy.is_some() => tracing::warn!(
             reason,
             event = "placement_denied",
-            "cannot write the Leases for Service placement; the holder of the Services lease serves all addresses"
+            "cannot write the Leases for Service placement; this node serves no placed address. If no node can, \
+             addresses follow the Services lease. Check that the account may get, create and update leases"
         ),
         Some(Failure::Denied(reason)) if denial.is_none() => tracing::info!(
             reason,

@@ -121,9 +121,13 @@ impl View<'_> {
         let asked = &self.reconciled.asked;
         let mut absent: BTreeMap<(&ObjectName, IpAddr), (String, bool)> = BTreeMap::new();
         let own = self.inventory.get(self.node()).map(|node| &node.labels);
+        // Another node may not have the peers that such a Service selects.
+        let selects_peers = |one: &&Verdict| one.wanted.attributes.as_ref().is_some_and(|all| all.peers.is_some());
+        let kept: BTreeSet<&ObjectName> = asked.verdicts.iter().filter(selects_peers).map(|one| &one.name).collect();
         for demand in &self.reconciled.demands {
             let selector = &demand.hints.selector;
             let reason = match selector.matches(own) {
+                true if kept.contains(&demand.service) => None,
                 true => {
                     self.substitute(demand).map(|node| (format!("this node is unhealthy and {node} is not"), false))
                 }
@@ -217,7 +221,10 @@ impl View<'_> {
         };
         let verdicts = asked.verdicts.iter().map(&mut verdict).collect();
         let mut leases = asked.leases.clone();
-        leases.retain(|lease, _| !(self.is_placed)(&Nodes::Holder(lease.clone())));
+        // A node that has not seen the plan yet would acquire a released lease, and serve its addresses.
+        let is_lagging =
+            self.agent.roster().alive(self.now).any(|(_, one)| one.report.progress.follows_leases.is_some());
+        leases.retain(|lease, _| is_lagging || !(self.is_placed)(&Nodes::Holder(lease.clone())));
         let entries = self.agent.plan().into_iter().flat_map(|plan| &plan.entries);
         output.placements.owners = entries.map(|(address, entry)| (*address, entry.owner.clone())).collect();
         let members = self.agent.roster().alive(self.now);

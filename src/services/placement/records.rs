@@ -136,10 +136,7 @@ impl Records {
             }),
             Request::Write { version, report } => {
                 let lease = self.member_lease(last.clone().unwrap_or_default(), version, &report, is_coordinator);
-                store
-                    .put(lease, self.timeout)
-                    .await
-                    .map(|lease| Response::Wrote(stored(last.insert(lease), ()).version))
+                self.put(store, lease).await.map(|lease| Response::Wrote(stored(last.insert(lease), ()).version))
             }
         };
         result.unwrap_or_else(|error| Response::Failed(failure(error)))
@@ -160,11 +157,20 @@ impl Records {
                 self.member_lease(lease.ok_or(Failure::Conflict)?, Some(version), &report, false)
             }
         };
-        match store.put(lease, self.timeout).await.map_err(failure) {
+        match self.put(store, lease).await.map_err(failure) {
             // The plan's Lease exists but the watch does not show it, so it has lost its labels.
             Err(Failure::Conflict) => self.relabel(store).await.and(Err(Failure::Conflict)),
             result => result.map(drop),
         }
+    }
+
+    /// Writes a Lease. A creation that is "not found" lacks its namespace, which no retry fixes.
+    async fn put(&self, store: &mut dyn LeaseStore, lease: Lease) -> Result<Lease, CallError> {
+        let is_new = lease.metadata.resource_version.is_none();
+        store.put(lease, self.timeout).await.map_err(|error| match error {
+            CallError::Answer(Refusal::NotFound(message)) if is_new => CallError::Denied(message),
+            error => error,
+        })
     }
 
     async fn relabel(&self, store: &mut dyn LeaseStore) -> Result<(), Failure> {

@@ -9,6 +9,7 @@ use std::time::Duration;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
+use super::agent::Mode;
 use super::choice::{FAIL_BACK_DELAY, Strategy};
 use super::planner::SPREAD_WINDOW;
 use super::report::Impairment;
@@ -189,6 +190,41 @@ fn a_failing_service_disturbs_no_other() {
         unserved[1..],
         ["no node can serve 10.0.0.0: no node has the interface eth7; correct kube-vip.io/serviceInterface"]
     );
+}
+
+#[test]
+fn an_address_that_fails_everywhere_moves_its_siblings_at_most_once() {
+    let six = Demand { address: "2001:db8::1".parse().unwrap(), ..demand(0) };
+    let grouped = |number| Demand { group: Some(ObjectName::new("default", "g")), ..demand(number) };
+    let mut cluster = running(4, Strategy::Pack, vec![demand(0), six.clone(), grouped(1), grouped(2)]);
+    cluster.nodes.iter_mut().for_each(|node| node.broken.extend([six.address, address(2)]));
+    let mut seen = vec![[0, 0]];
+    for _ in 0..350 {
+        cluster.run(SECOND);
+        seen.push([0, 1].map(|number| *cluster.owners(address(number)).last().unwrap()));
+    }
+    seen.dedup();
+    assert_eq!(seen, [[0, 0], [1, 0]]);
+}
+
+#[test]
+fn a_node_that_may_not_join_does_not_fall_back_to_leases_beside_a_plan() {
+    let mut cluster = Cluster::new(3, Strategy::Spread, (0..4).map(demand).collect());
+    cluster.nodes[0].is_denied = true;
+    (1..3).for_each(|node| cluster.start(node, false));
+    cluster.run(SETTLE);
+    cluster.start(0, false);
+    cluster.run(FAILOVER * 2);
+    assert_eq!((cluster.mode(0), counts(&cluster)), (Mode::Placed, vec![0, 2, 2]));
+    cluster.kill(1);
+    cluster.run(FAILOVER);
+    assert_eq!((cluster.coordinator(), counts(&cluster)), (0, vec![0, 0, 4]));
+
+    let mut alone = Cluster::new(1, Strategy::Pack, Vec::new());
+    alone.nodes[0].is_denied = true;
+    alone.start_all();
+    alone.run(SETTLE);
+    assert_eq!(alone.mode(0), Mode::Leases);
 }
 
 #[test]

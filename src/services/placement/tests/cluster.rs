@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::IpAddr;
 use std::time::Duration;
 
-use super::super::agent::{Agent, Command, Event, Inputs, Scope, Settings};
+use super::super::agent::{Agent, Command, Event, Inputs, Mode, Scope, Settings};
 use super::super::choice::Strategy;
 use super::super::duties::Local;
 use super::super::membership::{Failure, Request, Response};
@@ -38,6 +38,8 @@ pub(super) struct Node {
     pub(super) profile: Profile,
     /// Requests fail and the watch is silent.
     pub(super) is_cut_off: bool,
+    /// The API forbids its member Lease.
+    pub(super) is_denied: bool,
     /// Requests work, but watch events are held back.
     pub(super) is_lagging: bool,
     /// The process does not run, but resumes later.
@@ -87,6 +89,7 @@ impl Cluster {
             agent: None,
             profile: Profile { interface: "eth0".to_owned(), links: vec![subnet("eth0", 0)], ..Profile::default() },
             is_cut_off: false,
+            is_denied: false,
             is_lagging: false,
             is_frozen: false,
             usurps: false,
@@ -142,6 +145,10 @@ impl Cluster {
 
     pub(super) fn is_running(&self, index: usize) -> bool {
         self.nodes[index].agent.is_some()
+    }
+
+    pub(super) fn mode(&self, index: usize) -> Mode {
+        self.nodes[index].agent.as_ref().unwrap().mode()
     }
 
     pub(super) fn coordinator(&self) -> usize {
@@ -305,6 +312,9 @@ impl Cluster {
         let unavailable = || Failure::Unavailable("timed out".to_owned());
         match message {
             Message::Request(..) if is_cut_off => Message::Response(Response::Failed(unavailable())),
+            Message::Request(..) if self.nodes[index].is_denied => {
+                Message::Response(Response::Failed(Failure::Denied("forbidden".to_owned())))
+            }
             Message::Command(_) if is_cut_off => Message::Result(Err(unavailable())),
             Message::Request(Request::Read, _) => {
                 let stored = self.members.get(&self.nodes[index].name).map(|(stored, ..)| stored.clone());
