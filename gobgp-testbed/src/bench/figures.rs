@@ -62,7 +62,7 @@ pub(super) const SERVICES_MEMORY: Figure =
 pub(super) const SERVICES_CPU: Figure = figure("1,000 Services, idle CPU", "%", None, "");
 pub(super) const SERVICES_CALLS: Figure = figure("1,000 Services, API calls of three idle nodes", "1/s", Some(1), "");
 pub(super) const LEASES_CALLS: Figure =
-    figure("100 Services with a lease each, API calls of three idle nodes", "1/s", Some(10), "224");
+    figure("100 elected Services, API calls of three idle nodes", "1/s", Some(10), "224");
 pub(super) const SIZE: Figure = figure("size of the binary", "kB", Some(12_000), "61000");
 
 /// In the order they are printed.

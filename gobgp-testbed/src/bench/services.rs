@@ -24,7 +24,7 @@ use crate::{clock, wait};
 
 /// Number of Services.
 const SERVICES: usize = 1000;
-/// How many have a lease each.
+/// The number of Services that are measured with `--servicesElection`.
 const WITH_LEASES: usize = 100;
 /// The nodes that announce them.
 const NODES: usize = 3;
@@ -69,7 +69,7 @@ pub(super) fn measure(cluster: &mut Cluster, figures: &mut Figures) -> Result<()
         vipcast.term()?;
         vipcast.wait_exit(TIMEOUT)?;
     }
-    println!("  {WITH_LEASES} Services with a lease each");
+    println!("  {WITH_LEASES} elected Services");
     start(cluster, &["servicesElection"])?;
     until_count(&routers, WITH_LEASES)?;
     // Until they are spread.

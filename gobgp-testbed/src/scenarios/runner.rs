@@ -41,6 +41,8 @@ const ONE_PER_CPU: &[&str] = &[
     "56-ordinary-cluster",
     "70-lan",
     "80-services-graceful-restart",
+    "80-services-networks",
+    "80-services-upgrade",
     "81-balancer-streams",
     "90-describe",
 ];
