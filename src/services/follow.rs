@@ -23,12 +23,18 @@ use crate::kube::nodes::NodeWatch;
 use crate::kube::{Endpoints, Follow, Scope, Seen, Select};
 use crate::net::{Link, Links};
 use crate::publish;
+use crate::time::Instant;
 use crate::vip::ObjectName;
 
 /// Time after which an unresponsive API server is given up.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Minimum interval between two reconciliations.
 const BATCH_INTERVAL: Duration = Duration::from_millis(20);
+/// The time per Service between reconciliations in a long series of changes. Each one takes work that is proportional to
+/// the number of Services, and must leave CPU time for lease renewals.
+const REST_PER_SERVICE: Duration = Duration::from_micros(250);
+/// The number of reconciliations that may follow each other without that rest.
+const BURST: u32 = 4;
 /// Capacity of the update queue. The watches block when it is full.
 const QUEUE_DEPTH: usize = 256;
 
@@ -75,7 +81,7 @@ pub(super) async fn reconcile(
     let _watches = watches(&config, &api, &queue_tx);
     let mut timer = Timer::new()?;
     let mut metrics = Metrics::new(prometheus::default_registry()).map_err(io::Error::other)?;
-    let (mut last, mut due) = (now(), None);
+    let (mut last, mut rested, mut due) = (now(), Instant::from_boot(Duration::ZERO), None);
     services.admission.awaits_pool = pool.is_some();
     let mut pool = pool.unwrap_or_else(|| watch::channel(Pool::default()).1);
     attach(&mut services, &links.borrow_and_update());
@@ -101,10 +107,12 @@ pub(super) async fn reconcile(
                     due = Some(now());
                 }
             }
-            () = timer.until(due) => {
+            () = timer.until(due.map(|due| rested.max(due))) => {
                 (last, due) = (now(), None);
                 let host = host.borrow_and_update().clone();
                 let all = services.reconcile(&host);
+                let rest = REST_PER_SERVICE * u32::try_from(all.asked.verdicts.len()).unwrap_or(u32::MAX);
+                rested = rested.max(last.saturating_sub(rest * BURST)) + rest;
                 metrics.reconciled(&reconciled.borrow().asked, &all.asked);
                 publish::set(&reconciled, Arc::new(all));
             }

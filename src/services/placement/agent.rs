@@ -473,7 +473,9 @@ impl Agent {
 
     /// The command to send now, if any, and otherwise when to ask again.
     fn command(&mut self, now: Instant) -> Result<Command, Option<Instant>> {
-        let revoke = self.decision.revoke.iter().find_map(|node| self.roster.get(node));
+        // If this node's own renewals are late, a revocation would only make it announce everything again.
+        let is_other = |member: &&Member| member.report.instance != self.settings.instance || self.denials > 0;
+        let revoke = self.decision.revoke.iter().filter_map(|node| self.roster.get(node)).find(is_other);
         let is_stored = self.stored_plan.as_ref().is_some_and(|(_, is_valid)| *is_valid);
         let has_plan = self.decision.is_made && (!is_stored || self.plan.as_ref() != Some(&self.decision.plan));
         let version = match revoke {

@@ -22,7 +22,7 @@ use super::records::Records;
 use super::report::{Profile, State};
 use super::shutdown::{Handle, Reply, Stage};
 use crate::announce::speaker::stale_bound;
-use crate::clock::{Timer, now};
+use crate::clock::{Timer, now, sleep_until};
 use crate::config::{Config, Election, Features, LeaseConfig, ServicesConfig};
 use crate::election::candidates::GONE_AFTER;
 use crate::election::fence::standby_prepend;
@@ -35,7 +35,11 @@ use crate::publish;
 use crate::services::demand::{Demand, Reconciled};
 use crate::services::{Asked, Verdict};
 use crate::tasks::Tasks;
+use crate::time::Instant;
 use crate::vip::{Condition, Facts, Fitness, Interface, Leftovers, Mandate, Nodes, ObjectName, Owner, Tenure};
+
+/// The pause per address before progress is evaluated again. It changes continuously while many addresses are bound.
+const REST_PER_ADDRESS: Duration = Duration::from_micros(50);
 
 /// The channels between placement and the rest of the Service controller.
 pub(in crate::services) struct Channels {
@@ -182,6 +186,18 @@ impl<S: Send + 'static, R: 'static> Slot<S, R> {
     }
 }
 
+/// Waits until `rested`, and then for a change of the bound addresses or the BGP sessions. Cancel-safe.
+async fn progress<A, B>(served: &mut watch::Receiver<A>, peers: &mut watch::Receiver<B>, rested: Instant) {
+    if now() < rested {
+        sleep_until(rested).await;
+    }
+    tokio::select! {
+        Ok(()) = served.changed() => {}
+        Ok(()) = peers.changed() => {}
+        else => std::future::pending().await,
+    }
+}
+
 struct Driver {
     setup: Setup,
     agent: Agent,
@@ -210,8 +226,12 @@ impl Driver {
     async fn run(mut self) -> io::Result<()> {
         let (mut timer, mut is_changed) = (Timer::new()?, true);
         let is_elected = self.agent.settings().strategy.is_some();
+        let mut rested = now();
         loop {
             let deadline = self.step(is_changed);
+            if is_changed {
+                rested = now() + REST_PER_ADDRESS * u32::try_from(self.output.asked.claims.len()).unwrap_or(u32::MAX);
+            }
             let (Channels { reconciled, inventory, .. }, state) =
                 (&mut self.setup.channels, &mut self.setup.node_state);
             is_changed = tokio::select! {
@@ -224,8 +244,7 @@ impl Driver {
                 Ok(()) = reconciled.changed() => true,
                 Ok(()) = inventory.changed() => true,
                 Ok(()) = state.links.changed() => true,
-                Ok(()) = state.served.changed(), if is_elected => true,
-                Ok(()) = state.peers.changed(), if is_elected => true,
+                () = progress(&mut state.served, &mut state.peers, rested), if is_elected => true,
                 Ok(()) = self.condition.changed() => true,
                 Ok(()) = self.proxy.changed() => true,
                 Ok(()) = self.elections.changed() => true,
@@ -237,7 +256,7 @@ impl Driver {
     }
 
     /// Runs the agent and publishes its results. Returns its deadline.
-    fn step(&mut self, is_changed: bool) -> Option<crate::time::Instant> {
+    fn step(&mut self, is_changed: bool) -> Option<Instant> {
         let reconciled = self.setup.channels.reconciled.borrow().clone();
         let inventory = self.setup.channels.inventory.borrow().clone();
         let stage = *self.stage.borrow();
