@@ -185,8 +185,9 @@ async fn reset_and_expect_backend_reset(client: TcpStream, server: &TcpStream) {
 async fn the_redirect_port_rejects_direct_connections() {
     let (port, listeners) = listen(LOOPBACK).unwrap();
     serve(listeners, &Arc::default(), true).unwrap();
-    let mut client = TcpStream::connect((LOOPBACK.ip(), port)).await.unwrap();
-    let result = timeout(TIMEOUT, client.read(&mut [0])).await.unwrap();
+    // The reset may arrive before `connect` returns.
+    let exchange = async { TcpStream::connect((LOOPBACK.ip(), port)).await?.read(&mut [0]).await };
+    let result = timeout(TIMEOUT, exchange).await.unwrap();
     assert_eq!(result.map_err(|error| error.kind()), Err(io::ErrorKind::ConnectionReset));
 }
 
