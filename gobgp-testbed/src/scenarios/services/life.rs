@@ -114,7 +114,8 @@ pub(super) fn left(cluster: &mut Cluster) -> Result<()> {
     leave(1, address)?;
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let spec = spec(cluster, 1, &[&bird])?.flag("interface", device);
-    cluster.site.vipcast(1, &spec)?;
+    // The announcer looks for a leftover only while a Service claims the address.
+    cluster.site.vipcast(1, &spec)?.wait_log(&event("address_leftover").vip(address), SOON)?;
     wait_nodes(&bird, ONE, &[1])?;
     web.delete()?;
     wait::until("the address to be gone", SOON, || {
