@@ -91,7 +91,7 @@ pub(super) const SERVICES: &[Scenario] = &[
     },
     Scenario {
         name: "80-services-crowd",
-        shows: "--arp with 73 addresses: they become local routes and back without loss, expire with a frozen process, \
+        shows: "--arp with 200 addresses: they become local routes and back without loss, expire with a frozen process, \
              and are announced at a limited rate",
         run: Run::Cluster(crowd::crowd),
     },

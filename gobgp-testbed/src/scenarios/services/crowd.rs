@@ -10,9 +10,8 @@ use crate::parts::crowd::{self, Observer};
 
 /// With up to this many Service addresses, a node binds each one on its interface.
 const FEW: usize = 64;
-/// The number of IPv4 Services. One more has an IPv6 address. With 200, deleting the excess in one series starves the
-/// renewals of a debug build on two cores; `docs/arp.md` states that limit.
-const MANY: u32 = 72;
+/// The number of IPv4 Services. One more has an IPv6 address.
+const MANY: u32 = 200;
 /// Low enough for a takeover to last measurably long.
 const BURST_RATE: u32 = 1000;
 /// The observer's number on the data network.
