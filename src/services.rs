@@ -20,6 +20,8 @@ mod hints;
 pub mod ipam;
 mod limits;
 #[cfg(feature = "daemon")]
+mod memory;
+#[cfg(feature = "daemon")]
 mod metrics;
 #[cfg(feature = "daemon")]
 mod objects;
@@ -30,6 +32,8 @@ pub(crate) mod placement;
 mod readiness;
 mod reconcile;
 mod request;
+#[cfg(feature = "daemon")]
+mod rest;
 #[cfg(feature = "daemon")]
 mod status;
 #[cfg(feature = "daemon")]

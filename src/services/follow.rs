@@ -15,7 +15,10 @@ use tokio::task::JoinSet;
 use super::demand::Reconciled;
 use super::ipam::pool::Pool;
 use super::metrics::Metrics;
-use super::{Asked, Host, Readiness, Service, Services, Slice, object, objects, ready_of_endpoints, ready_of_slice};
+use super::rest::Rest;
+use super::{
+    Asked, Host, Readiness, Service, Services, Slice, memory, object, objects, ready_of_endpoints, ready_of_slice,
+};
 use crate::clock::{Timer, now};
 use crate::config::{PoolName, ServicesConfig};
 use crate::kube::follow::{Fallback, ListError, Source, Updates};
@@ -23,18 +26,14 @@ use crate::kube::nodes::NodeWatch;
 use crate::kube::{Endpoints, Follow, Scope, Seen, Select};
 use crate::net::{Link, Links};
 use crate::publish;
-use crate::time::Instant;
 use crate::vip::ObjectName;
 
 /// Time after which an unresponsive API server is given up.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Minimum interval between two reconciliations.
 const BATCH_INTERVAL: Duration = Duration::from_millis(20);
-/// The time per Service between reconciliations in a long series of changes. Each one takes work that is proportional to
-/// the number of Services, and must leave CPU time for lease renewals.
-const REST_PER_SERVICE: Duration = Duration::from_micros(250);
-/// The number of reconciliations that may follow each other without that rest.
-const BURST: u32 = 4;
+/// The time from a list until its memory is released. By then other tasks have processed the result.
+const RELEASE_DELAY: Duration = Duration::from_secs(3);
 /// Capacity of the update queue. The watches block when it is full.
 const QUEUE_DEPTH: usize = 256;
 
@@ -45,6 +44,17 @@ enum Update {
     Endpoints(Seen<objects::Endpoints>),
     /// The account can list neither EndpointSlices nor Endpoints.
     EndpointsDenied,
+}
+
+impl Update {
+    fn is_list(&self) -> bool {
+        match self {
+            Self::Services(seen) => matches!(**seen, Seen::All { .. }),
+            Self::Slices(seen) => matches!(seen, Seen::All { .. }),
+            Self::Endpoints(seen) => matches!(seen, Seen::All { .. }),
+            Self::EndpointsDenied => false,
+        }
+    }
 }
 
 /// Reconciles Services until the process exits. The last known state is kept during an API outage.
@@ -79,9 +89,9 @@ pub(super) async fn reconcile(
     let (queue_tx, mut queue) = mpsc::channel(QUEUE_DEPTH);
     // Dropping the set stops the watches.
     let _watches = watches(&config, &api, &queue_tx);
-    let mut timer = Timer::new()?;
+    let (mut timer, mut release_timer) = (Timer::new()?, Timer::new()?);
     let mut metrics = Metrics::new(prometheus::default_registry()).map_err(io::Error::other)?;
-    let (mut last, mut rested, mut due) = (now(), Instant::from_boot(Duration::ZERO), None);
+    let (mut last, mut rest, mut due, mut release_at) = (now(), Rest::new(), None, None);
     services.admission.awaits_pool = pool.is_some();
     let mut pool = pool.unwrap_or_else(|| watch::channel(Pool::default()).1);
     attach(&mut services, &links.borrow_and_update());
@@ -91,6 +101,7 @@ pub(super) async fn reconcile(
                 if let Update::Services(seen) = &one {
                     metrics.seen(seen);
                 }
+                release_at = release_at.or_else(|| one.is_list().then(|| now() + RELEASE_DELAY));
                 if apply(&mut services, one) {
                     // Later updates do not postpone a reconciliation that is already scheduled.
                     due = due.or(Some(last + BATCH_INTERVAL));
@@ -107,14 +118,19 @@ pub(super) async fn reconcile(
                     due = Some(now());
                 }
             }
-            () = timer.until(due.map(|due| rested.max(due))) => {
+            () = release_timer.until(release_at) => {
+                release_at = None;
+                tokio::task::spawn_blocking(memory::release);
+            }
+            () = timer.until(due.map(|due| rest.end().max(due))) => {
                 (last, due) = (now(), None);
                 let host = host.borrow_and_update().clone();
                 let all = services.reconcile(&host);
-                let rest = REST_PER_SERVICE * u32::try_from(all.asked.verdicts.len()).unwrap_or(u32::MAX);
-                rested = rested.max(last.saturating_sub(rest * BURST)) + rest;
                 metrics.reconciled(&reconciled.borrow().asked, &all.asked);
                 publish::set(&reconciled, Arc::new(all));
+                rest.record(last, now());
+                // A task whose inputs are always ready keeps its worker, and with it the task that it woke last.
+                tokio::task::yield_now().await;
             }
         }
     }

@@ -26,20 +26,18 @@ use crate::clock::{Timer, now, sleep_until};
 use crate::config::{Config, Election, Features, LeaseConfig, ServicesConfig};
 use crate::election::candidates::GONE_AFTER;
 use crate::election::fence::standby_prepend;
-use crate::election::groups::{Elections, Leases, Standing};
+use crate::election::groups::{ElectionState, Elections, Leases, Standing};
 use crate::election::store::{LeaseStore, RENEWALS, SharedStore};
 use crate::election::{Census, Holder, Leadership, last_choice, moment};
 use crate::kube::inventory::Inventory;
 use crate::node_state::NodeState;
 use crate::publish;
 use crate::services::demand::{Demand, Reconciled};
+use crate::services::rest::Rest;
 use crate::services::{Asked, Verdict};
 use crate::tasks::Tasks;
 use crate::time::Instant;
 use crate::vip::{Condition, Facts, Fitness, Interface, Leftovers, Mandate, Nodes, ObjectName, Owner, Tenure};
-
-/// The pause per address before progress is evaluated again. It changes continuously while many addresses are bound.
-const REST_PER_ADDRESS: Duration = Duration::from_micros(50);
 
 /// The channels between placement and the rest of the Service controller.
 pub(in crate::services) struct Channels {
@@ -186,16 +184,31 @@ impl<S: Send + 'static, R: 'static> Slot<S, R> {
     }
 }
 
-/// Waits until `rested`, and then for a change of the bound addresses or the BGP sessions. Cancel-safe.
-async fn progress<A, B>(served: &mut watch::Receiver<A>, peers: &mut watch::Receiver<B>, rested: Instant) {
+/// Waits until `rested`, and then for one of the changes that are continuous while many Services change. Cancel-safe.
+async fn churn<A, B>(
+    reconciled: &mut watch::Receiver<Arc<Reconciled>>,
+    (served, peers): (&mut watch::Receiver<A>, &mut watch::Receiver<B>),
+    is_elected: bool,
+    rested: Instant,
+) {
     if now() < rested {
         sleep_until(rested).await;
     }
     tokio::select! {
-        Ok(()) = served.changed() => {}
-        Ok(()) = peers.changed() => {}
+        Ok(()) = reconciled.changed() => {}
+        Ok(()) = served.changed(), if is_elected => {}
+        Ok(()) = peers.changed(), if is_elected => {}
         else => std::future::pending().await,
     }
+}
+
+/// What placement reads from the elections. A renewal does not change it.
+fn holders(elections: &Elections) -> impl PartialEq + use<> {
+    let holder = |(lease, state): (&ObjectName, &ElectionState)| match &state.leadership {
+        Leadership::Held { term, successor, .. } => (lease.clone(), state.holder, Some(*term), successor.clone()),
+        Leadership::Follower { holder, .. } => (lease.clone(), state.holder, None, holder.clone()),
+    };
+    elections.all.iter().map(holder).collect::<Vec<_>>()
 }
 
 struct Driver {
@@ -226,12 +239,15 @@ impl Driver {
     async fn run(mut self) -> io::Result<()> {
         let (mut timer, mut is_changed) = (Timer::new()?, true);
         let is_elected = self.agent.settings().strategy.is_some();
-        let mut rested = now();
+        let (mut rest, mut known) = (Rest::new(), holders(&self.elections.borrow()));
         loop {
+            let start = now();
             let deadline = self.step(is_changed);
             if is_changed {
-                rested = now() + REST_PER_ADDRESS * u32::try_from(self.output.asked.claims.len()).unwrap_or(u32::MAX);
+                rest.record(start, now());
             }
+            // A task whose inputs are always ready keeps its worker. Renewals need it for I/O and for the announcer.
+            tokio::task::yield_now().await;
             let (Channels { reconciled, inventory, .. }, state) =
                 (&mut self.setup.channels, &mut self.setup.node_state);
             is_changed = tokio::select! {
@@ -241,13 +257,12 @@ impl Driver {
                     self.agent.see(moment(), event);
                     false
                 }
-                Ok(()) = reconciled.changed() => true,
                 Ok(()) = inventory.changed() => true,
                 Ok(()) = state.links.changed() => true,
-                () = progress(&mut state.served, &mut state.peers, rested), if is_elected => true,
+                () = churn(reconciled, (&mut state.served, &mut state.peers), is_elected, rest.end()) => true,
                 Ok(()) = self.condition.changed() => true,
                 Ok(()) = self.proxy.changed() => true,
-                Ok(()) = self.elections.changed() => true,
+                Ok(()) = self.elections.changed() => std::mem::replace(&mut known, holders(&self.elections.borrow())) != known,
                 Ok(()) = self.census.changed() => true,
                 Ok(()) = self.stage.changed() => true,
                 () = timer.until(deadline) => false,
@@ -395,7 +410,8 @@ impl Driver {
         let main = self.setup.services.lease.iter().filter(|_| self.agent.settings().strategy.is_some());
         let global = main.chain(self.setup.services.for_all()).map(|lease| (lease.lease(), None));
         publish::set(leases, global.chain(output.asked.leases.clone()).collect());
-        if is_changed || facts.borrow().is_incomplete != output.asked.is_incomplete {
+        let has_other_claims = is_changed && self.output.asked.claims != output.asked.claims;
+        if has_other_claims || facts.borrow().is_incomplete != output.asked.is_incomplete {
             let mandates = self.mandates(&output);
             facts.send_modify(|facts| {
                 facts.is_incomplete = output.asked.is_incomplete;
