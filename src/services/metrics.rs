@@ -62,6 +62,13 @@ impl Metrics {
 
     /// Records a reconciliation that changed the desired state from `before` to `asked`.
     pub(super) fn reconciled(&mut self, before: &Asked, asked: &Asked) {
+        let is_same = |(one, other): (&Verdict, &Verdict)| {
+            (&one.name, &one.nodes, &one.refusals) == (&other.name, &other.nodes, &other.refusals)
+        };
+        let has_same_count = before.verdicts.len() == asked.verdicts.len();
+        if self.waiting.is_empty() && has_same_count && before.verdicts.iter().zip(&asked.verdicts).all(is_same) {
+            return;
+        }
         let (now, mut former) = (now(), by_name(before));
         let namespaces: BTreeSet<&str> = asked.verdicts.iter().map(|verdict| verdict.name.parts().0).collect();
         // Skip namespaces without load balancers to bound the cardinality.

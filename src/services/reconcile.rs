@@ -2,6 +2,7 @@
 
 mod verdict;
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -290,7 +291,7 @@ impl Services {
 
     /// Adds or updates an EndpointSlice or Endpoints object, or removes it if `readiness` is `None`.
     pub fn see_endpoints(&mut self, service: ObjectName, object: String, readiness: Option<Readiness>) {
-        let slices = self.endpoints.entry(service.clone()).or_default();
+        let slices = self.endpoints.entry(service.clone()).or_insert_with(|| Vec::with_capacity(1));
         slices.retain(|(name, _)| *name != object);
         slices.extend(readiness.map(|readiness| (object, readiness)));
         if slices.is_empty() {
@@ -328,6 +329,7 @@ impl Services {
         let asked = Asked { is_incomplete, reserved: self.reserved(host), ..Asked::default() };
         let mut outcome = Outcome { asked, demands: Vec::new(), outdated: BTreeSet::new() };
         if !is_incomplete {
+            outcome.asked.verdicts.reserve_exact(self.all.len());
             self.add_services(&mut outcome, host);
             let asked = &mut outcome.asked;
             // The pool must not allocate an address that has a conflict.
@@ -416,14 +418,18 @@ impl Services {
         holders
     }
 
-    fn slices(&self, service: &ObjectName) -> impl Iterator<Item = &Readiness> {
+    fn slices(&self, service: &ObjectName) -> impl Iterator<Item = &Readiness> + use<'_> {
         self.endpoints.get(service).into_iter().flatten().map(|(_, readiness)| readiness)
     }
 
     /// The readiness of a Service in the IP families of these addresses.
-    fn readiness(&self, service: &ObjectName, addresses: &[IpAddr]) -> Readiness {
+    fn readiness(&self, service: &ObjectName, addresses: &[IpAddr]) -> Cow<'_, Readiness> {
         let has = |is_v6: bool| addresses.iter().any(|address| address.is_ipv6() == is_v6);
-        Readiness::join(self.slices(service).filter(|slice| slice.is_v6.is_none_or(has)))
+        let mut slices = self.slices(service).filter(|slice| slice.is_v6.is_none_or(has));
+        match (slices.next(), slices.next()) {
+            (Some(only), None) => Cow::Borrowed(only),
+            (first, second) => Cow::Owned(Readiness::join(first.into_iter().chain(second).chain(slices))),
+        }
     }
 
     /// Addresses that no Service can have.
