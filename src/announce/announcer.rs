@@ -76,6 +76,8 @@ pub struct Announcer<B, M, R> {
     leftover: BTreeSet<Vip>,
     /// VIPs already checked for a binding from a previous run.
     checked: BTreeSet<Vip>,
+    /// Service addresses whose claim ended before they were checked. Nothing else identifies a binding that kube-vip left.
+    departed: BTreeSet<Vip>,
     /// Bound VIPs that the kernel reported as removed, and that have not been checked since.
     missing: BTreeSet<Vip>,
     /// VIPs that this process has bound before. They skip conflict detection.
@@ -125,6 +127,7 @@ impl<B: Binder, M: Medium, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<B
             state,
             checked: leftover.clone(),
             leftover,
+            departed: BTreeSet::new(),
             missing: BTreeSet::new(),
             ever_bound: BTreeSet::new(),
             gives_way,
@@ -153,7 +156,10 @@ impl<B: Binder, M: Medium, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<B
         loop {
             let mut is_outdated = true;
             tokio::select! {
-                changed = self.facts.changed() => if changed.is_err() { return Ok(()) },
+                changed = self.facts.changed() => match changed {
+                    Ok(()) => is_outdated = self.read_facts(),
+                    Err(_) => return Ok(()),
+                },
                 more = self.medium.changed() => if !more { return Ok(()) },
                 done = Job::done(&mut self.job) => is_outdated = self.finish(done),
                 done = Job::done(&mut self.anchor_job) => is_outdated = self.finish(done),
@@ -168,6 +174,8 @@ impl<B: Binder, M: Medium, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<B
                 plan = self.reconcile();
             }
             deadline = self.advance(&plan);
+            // A task whose inputs are always ready keeps its worker, and the job that it has just started would wait.
+            tokio::task::yield_now().await;
         }
     }
 
@@ -210,15 +218,15 @@ impl<B: Binder, M: Medium, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<B
 
     /// Starts the next kernel job unless one is running. Returns the next deadline.
     fn advance(&mut self, plan: &Plan) -> Option<Instant> {
+        let at = now();
         if self.job.is_some() || self.anchor_job.is_some() {
             self.start_anchor_job(plan);
-            return plan.ends;
+        } else {
+            self.start_job(plan);
         }
-        let at = now();
-        self.start_job(plan);
         // What was due at `at` is under way, or nothing is to be done about it.
-        let own = [Some(self.verify_at), Some(self.retry_at), self.lifetimes.next(&plan.timed, at)];
-        own.into_iter().flatten().filter(|own| at < *own && self.job.is_none()).chain(plan.ends).min()
+        let own = [self.verify_at, self.retry_at].into_iter().filter(|own| at < *own && self.job.is_none());
+        own.chain(self.lifetimes.next(&plan.timed, at)).chain(plan.ends).min()
     }
 
     /// Bound VIPs that should move to or from the shared lifetime. That is not worthwhile during a handover.
@@ -237,11 +245,25 @@ impl<B: Binder, M: Medium, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<B
         separate.map(|(vip, wish)| (*vip, wish.clone())).chain(anchor).collect()
     }
 
-    /// Copies the facts. A renewal changes only the mandates, so the claims are not copied again.
-    fn read_facts(&mut self) {
+    /// Copies the facts, and returns whether that outdates the plan. A renewal changes only the mandates, so the claims
+    /// are not copied again.
+    fn read_facts(&mut self) -> bool {
         let facts = self.facts.borrow_and_update();
         let Facts { claims, mandates, is_incomplete, is_leaving } = &*facts;
-        if *claims != self.known.claims {
+        let has_other_claims = *claims != self.known.claims;
+        let known = &self.known.mandates;
+        let is_other = |nodes: &&Nodes| mandates.get(*nodes) != known.get(*nodes);
+        let changed: BTreeSet<&Nodes> = mandates.keys().chain(known.keys()).filter(is_other).collect();
+        let is_outdated = has_other_claims
+            || (*is_incomplete, *is_leaving) != (self.known.is_incomplete, self.known.is_leaving)
+            || claims.iter().any(|claim| changed.contains(&claim.nodes));
+        if has_other_claims {
+            let is_new = |vip: &Vip| !self.ever_bound.contains(vip) && !self.checked.contains(vip);
+            let services = self.known.claims.iter().filter(|claim| claim.owner.is_service());
+            self.departed.extend(services.map(|claim| claim.vip).filter(is_new));
+            for claim in claims {
+                self.departed.remove(&claim.vip);
+            }
             let control_plane = || claims.iter().filter(|claim| claim.owner.is_control_plane());
             let serving = serving(&self.known, &self.state.borrow().told);
             let new = control_plane().filter(|claim| !self.control_plane.contains(&claim.vip));
@@ -252,6 +274,7 @@ impl<B: Binder, M: Medium, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<B
         }
         self.known.mandates.clone_from(mandates);
         (self.known.is_incomplete, self.known.is_leaving) = (*is_incomplete, *is_leaving);
+        is_outdated
     }
 
     /// Verifies one address, or all, soon. The pause limits the rate if another program keeps removing it.

@@ -497,6 +497,8 @@ impl Arp {
                     if changed || self.gone.values().any(|until| *until <= now()) {
                         return true;
                     }
+                    // On a slow node the next packets of a burst are always due, and the announcer must see renewals.
+                    tokio::task::yield_now().await;
                 }
             }
         }

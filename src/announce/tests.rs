@@ -445,3 +445,27 @@ async fn a_slow_job_does_not_delay_the_renewal_of_the_shared_lifetime() {
     bench.facts.send_replace(crowd(100, Duration::from_secs(120)));
     bench.called("renew 1").await;
 }
+
+#[tokio::test]
+async fn an_unmarked_address_is_removed_if_its_service_is_deleted_before_the_check() {
+    let mut first = holder(Duration::from_secs(60));
+    first.claims.push(Claim { nodes: Nodes::All, ..service(1) });
+    let bench = bench(first, BTreeSet::new(), false);
+    bench.notes.answers.send_replace(false);
+    bench.notes.left.lock().unwrap().push(Ok(true));
+    bench.called("bind 192.0.2.1").await;
+    bench.facts.send_replace(holder(Duration::from_secs(60)));
+    bench.notes.answers.send_replace(true);
+    bench.called("unbind 10.0.0.1").await;
+}
+
+#[tokio::test]
+async fn the_renewal_of_a_lease_without_claims_is_not_passed_to_the_backends() {
+    let mut bench = bench(holder(Duration::from_secs(60)), BTreeSet::new(), false);
+    bench.announced(true).await;
+    bench.facts.send_modify(|facts| facts.mandates.extend([(Nodes::All, Mandate::Silent(Leftovers::Remove))]));
+    for _ in 0..10 {
+        tokio::task::yield_now().await;
+    }
+    assert!(!bench.routes.has_changed().unwrap());
+}

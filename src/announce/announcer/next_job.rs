@@ -36,6 +36,7 @@ impl<B: Binder, M, R> Announcer<B, M, R> {
             Operation::Unbind => Job::unbind(&self.binder, vips),
             Operation::Check => {
                 self.checked.extend(&vips);
+                self.departed.clear();
                 Job::check(&self.binder, vips)
             }
         });
@@ -156,7 +157,8 @@ impl<B: Binder, M, R> Announcer<B, M, R> {
             let is_new = !self.ever_bound.contains(vip) && !self.checked.contains(vip);
             !wanted.contains_key(vip) && (is_new || (self.missing.contains(vip) && is_unmanaged()))
         };
-        facts.claims.iter().filter(is_unknown).map(|claim| claim.vip).collect()
+        let departed = self.departed.iter().copied().filter(|vip| !self.ever_bound.contains(vip));
+        facts.claims.iter().filter(is_unknown).map(|claim| claim.vip).chain(departed).collect()
     }
 
     /// Whether the address would have a lifetime of at least one second.
