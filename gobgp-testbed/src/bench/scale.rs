@@ -20,9 +20,11 @@ use crate::{clock, wait};
 
 /// The window for rates at rest: two periods of the slowest heartbeat.
 const REST: Duration = Duration::from_secs(24);
-/// The number of endpoint changes per measurement, and the pause that keeps them out of one batch.
-const CHANGES: u32 = 100;
-const PAUSE: Duration = Duration::from_millis(100);
+/// The window for the CPU time of endpoint changes: two periods of vipcast's address verification.
+const WINDOW: Duration = Duration::from_secs(30);
+/// The number of changes in that window. Those that change a route are further apart, so that no two share a batch.
+const CHANGES: u32 = 300;
+const ROUTE_CHANGES: u32 = 30;
 
 type Part = (&'static str, fn(&mut Cluster) -> Result<()>);
 /// `bgp` is last, because removing its Services takes minutes.
@@ -173,30 +175,45 @@ fn bgp(cluster: &mut Cluster) -> Result<()> {
     let spec = spec(cluster, 1)?.switch("bgp").flag("localAS", 65000);
     let spec = spec.peer(Kind::Bird.address(), Kind::Bird.asn(), "", false).switch("disableServiceUpdates");
     let (changed, mut created) = (service(&api, 0, "Cluster", "n1")?, 1);
+    let wait_routes = |count: usize| {
+        wait::until(&format!("{count} routes"), TIMEOUT, || {
+            ensure!(bird.count()? == count, "there are {}", bird.count()?);
+            Ok(())
+        })
+    };
     for count in [500, 5000] {
         (created..count).try_for_each(|number| service(&api, number, "Cluster", "n1").map(drop))?;
         created = count;
         let vipcast = spec.start(cluster.site.node(1)?)?;
-        wait::until("all routes", TIMEOUT, || {
-            ensure!(bird.count()? == count, "there are {}", bird.count()?);
-            Ok(())
+        wait_routes(count)?;
+        sleep(Duration::from_secs(5));
+        let idle = cpu_millis(&vipcast, ROUTE_CHANGES, |_| Ok(()))?;
+        let same = cpu_millis(&vipcast, CHANGES, |is_ready| {
+            changed.set_endpoints("a", &[("n1", true, true), ("n2", is_ready, is_ready)])
         })?;
-        let cost = |change: &dyn Fn(bool) -> Result<()>| {
-            let used = || Ok::<Duration, anyhow::Error>(vipcast.cpu_by_thread()?.values().sum());
-            sleep(Duration::from_secs(12));
-            let before = used()?;
-            for round in 0..CHANGES {
-                change(round % 2 == 1)?;
-                sleep(PAUSE);
-            }
-            Ok::<_, anyhow::Error>(used()?.saturating_sub(before).as_secs_f64() * 1000.0 / f64::from(CHANGES))
-        };
-        let same = cost(&|is_ready| changed.set_endpoints("a", &[("n1", true, true), ("n2", is_ready, is_ready)]))?;
-        let route = cost(&|is_ready| changed.set_endpoints("a", &[("n1", is_ready, is_ready)]))?;
+        let route = cpu_millis(&vipcast, ROUTE_CHANGES, |is_ready| {
+            changed.set_endpoints("a", &[("n1", is_ready, is_ready)])?;
+            wait_routes(count - usize::from(!is_ready))
+        })?;
+        let (same, route) = ((same - idle) / f64::from(CHANGES), (route - idle) / f64::from(ROUTE_CHANGES));
+        let idle = idle / WINDOW.as_secs_f64();
         println!(
-            "{count} BGP Services: CPU per endpoint change {same:.2} ms, or {route:.2} ms if a route changes; {:.1} MB resident",
+            "{count} BGP Services: CPU at rest {idle:.2} ms/s, per endpoint change {same:.2} ms, or {route:.2} ms if a route changes; {:.1} MB resident",
             f64::from(u32::try_from(vipcast.resident_kib()?)?) * 1.024 / 1000.0
         );
     }
     Ok(())
+}
+
+/// The CPU time in milliseconds that a process uses in one [`WINDOW`] with evenly spaced changes, which alternate
+/// between `false` and `true`. Threads are sampled throughout, because idle ones exit.
+fn cpu_millis(process: &Process, changes: u32, change: impl Fn(bool) -> Result<()>) -> Result<f64> {
+    let (start, mut threads) = (clock::now(), process.cpu_by_thread()?);
+    let before: Duration = threads.values().sum();
+    for round in 1..=changes {
+        change(round % 2 == 0)?;
+        sleep((WINDOW * round / changes).saturating_sub(clock::since(start)));
+        threads.extend(process.cpu_by_thread()?);
+    }
+    Ok(threads.values().sum::<Duration>().saturating_sub(before).as_secs_f64() * 1000.0)
 }
