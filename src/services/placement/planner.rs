@@ -69,7 +69,7 @@ pub(super) struct Planner {
     ineligible_since: BTreeMap<IpAddr, Instant>,
     /// When recently created entries stop being spread to newcomers.
     young_until: BTreeMap<IpAddr, Instant>,
-    /// The nodes that have served an address.
+    /// The nodes that have served an address and have had their share of the recent ones.
     veterans: BTreeSet<Node>,
     /// When the routes of all previous owners have expired.
     stale_until: Option<Instant>,
@@ -241,9 +241,6 @@ impl Planner {
                 }
                 _ => entry,
             };
-            if entry.phase == Phase::Settled && !self.veterans.contains(&entry.owner) {
-                self.veterans.insert(entry.owner.clone());
-            }
             round.decision.plan.entries.insert(address, entry);
         }
     }
@@ -297,6 +294,9 @@ impl Planner {
                 round.decision.unserved.entry(demand.service.clone()).or_insert(reason);
             }
         }
+        // A node that gets its first address while others are moving must still receive its share afterwards.
+        let settled = plan.entries.values().filter(|entry| is_calm && entry.phase == Phase::Settled);
+        self.veterans.extend(settled.filter(|entry| newcomers.contains(&entry.owner)).map(|entry| entry.owner.clone()));
         if let Some(deadline) = chooser.deadline {
             round.is_due(deadline);
         }

@@ -85,6 +85,21 @@ fn addresses_are_spread_evenly_even_if_nodes_start_one_by_one() {
 }
 
 #[test]
+fn a_node_that_joins_during_a_move_and_has_a_local_service_still_gets_its_share() {
+    for delay in 0..12 {
+        let demands = (0..12).map(demand).chain([on(&[2], demand(12))]).collect();
+        let mut cluster = Cluster::new(3, Strategy::Spread, demands);
+        cluster.start(0, false);
+        cluster.run(SETTLE);
+        cluster.start(1, false);
+        cluster.run(cluster::STEP * delay);
+        cluster.start(2, false);
+        cluster.run(SETTLE);
+        assert!(counts(&cluster).iter().all(|count| *count >= 4), "{delay}: {:?}", counts(&cluster));
+    }
+}
+
+#[test]
 fn only_the_addresses_of_a_failed_node_move_and_they_do_not_return() {
     for failed in 0..3 {
         let mut cluster = running(3, Strategy::Spread, (0..12).map(demand).collect());
