@@ -30,6 +30,7 @@ use crate::http::{self, Alive};
 use crate::kube::context::Kubernetes;
 use crate::kube::nodes::NodeWatch;
 use crate::listen::everywhere;
+use crate::liveness;
 use crate::net::{Addresses, Identity, Links, removals, router_id};
 use crate::node_state::NodeState;
 use crate::provider::{self, Reported};
@@ -241,6 +242,8 @@ struct Outlet {
     moves: Option<watch::Receiver<Moves>>,
     /// Whether no earlier process left a virtual IP bound.
     is_clean: bool,
+    /// Set while a lease is fenced, so that unbinding does not reset connections at once.
+    fenced: watch::Sender<bool>,
 }
 
 /// Starts the tasks that bind and announce VIPs according to `facts`.
@@ -257,7 +260,7 @@ async fn announce(
     }
     let leftover: BTreeSet<Vip> =
         addresses.leftovers(&vips.iter().copied().collect()).await?.into_iter().map(Vip::new).collect();
-    let is_clean = leftover.is_empty();
+    let (is_clean, fenced) = (leftover.is_empty(), addresses.fenced());
     let id = identify(config, &addresses, vips).await?;
     let interface = addresses.interface().to_owned();
     log_start(config, &interface, id);
@@ -273,7 +276,7 @@ async fn announce(
     if let Some(lease) = config.election.clone() {
         tasks.spawn("hold time check", speaker::warn_of_long_holds(handle.status(), lease, config));
     }
-    Ok(Outlet { id, interface, speaker: handle, links, served, moves, is_clean })
+    Ok(Outlet { id, interface, speaker: handle, links, served, moves, is_clean, fenced })
 }
 
 /// The initial facts, before any Service has been listed.
@@ -294,7 +297,7 @@ async fn build(
     let vips = config.vip_addresses();
     vips_tx.send_replace(vips.clone());
     let (facts, facts_rx) = watch::channel(first_facts(&config));
-    let Outlet { id, interface, speaker: handle, links, served, moves, is_clean } =
+    let Outlet { id, interface, speaker: handle, links, served, moves, is_clean, fenced } =
         announce(tasks, &config, features, &vips, facts_rx).await?;
     let current = watch::Sender::new(config.clone());
     tasks.spawn("password file watcher", passwords::follow(current.subscribe(), handle.clone()));
@@ -302,6 +305,7 @@ async fn build(
     let drained = watch::Sender::new(switch.drains().borrow().is_carried_out);
     let kubernetes = Kubernetes::connect(tasks, &config, vips_tx.subscribe());
     let node_state = NodeState {
+        liveness: liveness::start(tasks, (&config, features), &interface, (links.clone(), handle.status()), fenced),
         facts: facts.subscribe(),
         served: served.clone(),
         links,
@@ -318,7 +322,7 @@ async fn build(
     cordon::watch(tasks, &config, api, nodes, switch.drains());
     let unlabelled = node_labels::watch(tasks, &config, api, &node_state, services.asked.clone());
     let store = register.map(|store| services.with_owners(&config, store));
-    let standing = Standing::begin(tasks, &config, &facts, store, services.leases, &conditions, &node_state);
+    let standing = Standing::begin(tasks, settings, &facts, store, services.leases, &conditions, &node_state);
     let placement = services.placement.map(|it| it.start(tasks, conditions.for_services.clone(), &standing));
     let loaded = watch::Sender::new(Loaded::first(now()));
     let sources = Sources {
@@ -334,6 +338,7 @@ async fn build(
         moves: moves.clone(),
         drains: switch.drains().subscribe(),
         loaded: loaded.subscribe(),
+        failover: node_state.liveness.summary(),
         node_state,
     };
     serve_status(tasks, &config, sources, kubernetes, (handle.clone(), switch));

@@ -21,6 +21,8 @@ pub mod config;
 pub mod control;
 pub mod election;
 pub mod health;
+#[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon sends heartbeats"))]
+mod liveness;
 pub mod paxos;
 pub mod provider;
 pub mod services;

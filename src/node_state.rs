@@ -8,6 +8,7 @@ use tokio::sync::watch;
 use crate::announce::State;
 use crate::bgp::{PeerKey, PeerStatus};
 use crate::config::Config;
+use crate::liveness::Liveness;
 use crate::net::{Identity, Links};
 use crate::vip::Facts;
 
@@ -23,6 +24,7 @@ pub(crate) struct NodeState {
     pub(crate) vips: watch::Receiver<Vec<IpAddr>>,
     /// Whether the node is drained.
     pub(crate) drained: watch::Receiver<bool>,
+    pub(crate) liveness: Liveness,
 }
 
 /// The URL of this node's status page, if other hosts can reach it.

@@ -2,6 +2,8 @@
 
 pub mod document;
 pub mod events;
+#[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon serves the document"))]
+pub mod failover;
 #[cfg(feature = "daemon")]
 pub(crate) mod history;
 #[cfg(feature = "daemon")]

@@ -215,7 +215,8 @@ fn all_that_flap_move_no_more_often_than_the_dwell_time_allows_and_somebody_alwa
         let mut world = World::new(seed, [true; 3]);
         world.run();
         let dwell = u64::try_from(DWELL.as_millis()).unwrap();
-        let apart = world.holders.windows(2).all(|pair| pair[1].0 - pair[0].0 >= dwell);
+        // A leader whose takeover was the third within 45 s stays for the dwell time.
+        let apart = world.holders[1..].windows(4).all(|it| it[2].0 - it[0].0 >= 45_000 || it[3].0 - it[2].0 >= dwell);
         assert!(apart, "seed {seed}: {:?}", world.holders);
         most = most.max(world.moves());
     }

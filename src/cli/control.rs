@@ -9,6 +9,7 @@ use crate::config::options::CONTROL_SOCKET;
 use crate::control::client::{self, Error};
 use crate::control::protocol::{Command, Request};
 use crate::status::document::Status;
+use crate::status::failover::Document;
 use crate::status::table;
 use crate::text::escape_json;
 
@@ -106,23 +107,28 @@ pub(super) fn wanted(name: &str, matches: &ArgMatches) -> Ask {
 pub(super) fn ask(ask: &Ask, variable: Option<&str>) -> Result<String, String> {
     let path = socket(ask, variable)?;
     let answer = match &ask.what {
-        What::Status { .. } => client::ask(&path, &Request::new(Command::Status)),
-        What::Drain { persistent, timeout } => client::drain(&path, *persistent, *timeout),
-        What::Undrain => client::ask(&path, &Request::new(Command::Undrain)),
-        What::Log(level) => client::ask(&path, &Request { level: Some(level.clone()), ..Request::new(Command::Log) }),
+        What::Status { .. } => client::ask_for_document(&path, &Request::new(Command::Status)),
+        What::Drain { persistent, timeout } => {
+            client::drain(&path, *persistent, *timeout).map(|status| Document { status, failover: None })
+        }
+        What::Undrain => client::ask_for_document(&path, &Request::new(Command::Undrain)),
+        What::Log(level) => {
+            client::ask_for_document(&path, &Request { level: Some(level.clone()), ..Request::new(Command::Log) })
+        }
     };
-    let status = answer.map_err(|error: Error| error.to_string())?;
+    let document = answer.map_err(|error: Error| error.to_string())?;
+    let status = &document.status;
     Ok(match &ask.what {
         What::Status { ready: true, .. } if !status.is_ready() => return Err(status.unready()),
         What::Status { json: true, .. } => {
             escape_json(
-                &serde_json::to_string_pretty(&status)
+                &serde_json::to_string_pretty(&document)
                     .map_err(|error| format!("failed to encode the status: {error}"))?,
             ) + "\n"
         }
-        What::Status { json: false, .. } => table::render(&status),
-        What::Drain { .. } => drained(&status),
-        What::Undrain => undrained(&status),
+        What::Status { json: false, .. } => table::render_with(status, document.failover.as_ref()),
+        What::Drain { .. } => drained(status),
+        What::Undrain => undrained(status),
         What::Log(level) => format!("{}: log level set to {level}\n", status.node),
     })
 }

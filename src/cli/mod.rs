@@ -16,7 +16,7 @@ use std::process::ExitCode;
 
 use crate::config::options::{KUBERNETES_ADDRESS, OPTIONS, Spec, named};
 use crate::config::{
-    Checked, Command, Facts, Finding, Learned, Mistakes, RawConfig, check, meant_by, outage_table, outages, schema,
+    Checked, Command, Facts, Features, Finding, Learned, Mistakes, RawConfig, check, describe_outages, meant_by, schema,
 };
 use crate::preflight::Inspection;
 use crate::reload::Remake;
@@ -173,14 +173,14 @@ fn apply_kubernetes_addr(raw: &RawConfig, mut checked: Checked) -> Checked {
 /// Runs `check`: prints the findings and, for a valid configuration, the outage estimates.
 fn inspect(words: Result<Invocation, Mistakes>, form: CheckForm) -> ExitCode {
     let checked = words.and_then(|words| match form.offline {
-        true => words.read_for_elsewhere(),
-        false => words.read(&Learned::default()),
+        true => Ok((words.read_for_elsewhere()?, file::lay_under(&words.raw, &Learned::default())?)),
+        false => Ok((words.read(&Learned::default())?, file::lay_under(&words.raw, &Learned::default())?)),
     });
     let (inspection, more) = match checked {
-        Ok(Checked { config, warnings, notes }) => {
+        Ok((Checked { config, warnings, notes }, raw)) => {
             let words = Inspection::of_words(&warnings, &notes);
             let inspection = if form.offline { words } else { words.look(&config) };
-            (inspection, format!("\n{}", outage_table(&outages(&config), !config.bgp.peers.is_empty())))
+            (inspection, format!("\n{}", describe_outages(&config, &Features::read(&raw, &config))))
         }
         Err(mistakes) if !form.json => return report_errors(&mistakes),
         Err(mistakes) => (Inspection::of_mistakes(&mistakes), String::new()),

@@ -20,6 +20,14 @@ pub(crate) struct Features {
     pub(crate) shares_control_plane_vip: bool,
     /// The health endpoint of kube-proxy, unless the check is off.
     pub(crate) kube_proxy_health: Option<SocketAddr>,
+    /// The interval of heartbeats for early takeover, unless they are off.
+    pub(crate) heartbeat_interval: Option<Duration>,
+    /// The first UDP port to try for heartbeats.
+    pub(crate) heartbeat_port: u16,
+    /// Whether the control-plane VIP stays in ARP mode while the lease store is down.
+    pub(crate) preserves_vip: bool,
+    /// Whether elected Service addresses stay while the lease store is down.
+    pub(crate) services_holdover: bool,
     /// The settings of the Services lease, which also name the member Leases if there is no election.
     pub(crate) services_lease: Option<super::LeaseConfig>,
 }
@@ -29,8 +37,8 @@ impl Features {
     #[cfg(feature = "daemon")]
     pub(crate) fn differences(&self, other: &Self) -> Vec<&'static super::options::Spec> {
         use super::options::{
-            ARP_BURST_RATE, EXCLUDE_LABEL, GRACEFUL_RESTART, KUBE_PROXY_HEALTH, RETURN_PATH, SERVICES_INTERFACE,
-            SHARE_VIP,
+            ARP_BURST_RATE, EXCLUDE_LABEL, GRACEFUL_RESTART, HEARTBEAT_INTERVAL, HEARTBEAT_PORT, KUBE_PROXY_HEALTH,
+            PRESERVE, RETURN_PATH, SERVICES_HOLDOVER, SERVICES_INTERFACE, SHARE_VIP,
         };
         let all = [
             (self.arp_burst_rate != other.arp_burst_rate, &ARP_BURST_RATE),
@@ -40,8 +48,19 @@ impl Features {
             (self.honors_exclude_label != other.honors_exclude_label, &EXCLUDE_LABEL),
             (self.shares_control_plane_vip != other.shares_control_plane_vip, &SHARE_VIP),
             (self.kube_proxy_health != other.kube_proxy_health, &KUBE_PROXY_HEALTH),
+            (self.heartbeat_interval != other.heartbeat_interval, &HEARTBEAT_INTERVAL),
+            (self.heartbeat_port != other.heartbeat_port, &HEARTBEAT_PORT),
+            (self.preserves_vip != other.preserves_vip, &PRESERVE),
+            (self.services_holdover != other.services_holdover, &SERVICES_HOLDOVER),
         ];
         all.into_iter().filter_map(|(differs, spec)| differs.then_some(spec)).collect()
+    }
+}
+
+impl super::Config {
+    /// Whether VIPs attract traffic by other means than ARP and NDP, so that nodes cannot hear each other's announcements.
+    pub(crate) const fn has_routes(&self) -> bool {
+        self.bgp.is_on || self.table.is_some() || self.eip.is_some()
     }
 }
 
@@ -55,6 +74,10 @@ impl Default for Features {
             honors_exclude_label: false,
             shares_control_plane_vip: false,
             kube_proxy_health: Some(([127, 0, 0, 1], 10256).into()),
+            heartbeat_interval: Some(Duration::from_millis(100)),
+            heartbeat_port: 7470,
+            preserves_vip: false,
+            services_holdover: true,
             services_lease: None,
         }
     }

@@ -92,3 +92,5 @@ pub fn outlook_table(rows: &[OutageEstimate]) -> String {
 
 #[cfg(test)]
 mod tests;
+#[cfg(feature = "daemon")]
+pub(crate) use outages::describe_outages;

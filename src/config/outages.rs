@@ -3,10 +3,15 @@
 //! The estimates assume a single failure, another healthy node that can reach an API server, and routers that accept
 //! the proposed timers. The slowest peer determines the result.
 
+#[cfg(feature = "daemon")]
+mod early;
 mod lan;
 
 use std::fmt;
 use std::time::Duration;
+
+#[cfg(feature = "daemon")]
+pub(crate) use early::describe_outages;
 
 use super::{Config, Election, HealthConfig, LeaseConfig, PeerSettings};
 
@@ -144,7 +149,7 @@ fn is_fenced(config: &Config, peer: &PeerSettings) -> bool {
     }
 }
 
-/// The estimates for the applicable failures, in the order of [`Failure`]'s variants.
+/// The estimates without heartbeats and holdover, for the applicable failures, in the order of [`Failure`]'s variants.
 #[must_use]
 pub fn outages(config: &Config) -> Vec<OutageEstimate> {
     let hold = config.bgp.hold_time;
@@ -321,8 +326,8 @@ pub fn outage_table(rows: &[OutageEstimate], has_routers: bool) -> String {
         text.push_str(&format!("{failure:38} {worst:>10}  {how}\n"));
     }
     text.push_str(
-        "\nThese estimates assume a single failure and another healthy node. An unhealthy leader hands over no \
-         sooner\nthan 10 s after its takeover.",
+        "\nThese estimates assume a single failure and another healthy node. After repeated moves, an \
+         unhealthy\nleader first stays for 10 s.",
     );
     text.push_str(match has_routers {
         true => {

@@ -9,9 +9,10 @@ use std::time::Duration;
 use socket2::{Domain, SockAddr, Socket, Type};
 
 use super::location;
-use super::protocol::{Answer, Command, LONGEST_ANSWER, Request};
+use super::protocol::{Command, LONGEST_ANSWER, Request, Response};
 use crate::clock::now;
 use crate::status::document::{Role, Status, VERSION};
+use crate::status::failover::Document;
 
 /// The timeout of a request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -59,12 +60,17 @@ pub enum Error {
 /// # Errors
 /// If the connection fails, the response is invalid, or the daemon rejects the request.
 pub fn ask(path: &Path, request: &Request) -> Result<Status, Error> {
+    ask_for_document(path, request).map(|document| document.status)
+}
+
+/// Like [`ask`], for the whole document.
+pub(crate) fn ask_for_document(path: &Path, request: &Request) -> Result<Document, Error> {
     let answer = exchange(path, request).map_err(|why| named(path, why))?;
     let wrong = |why: String| Error::Answer(path.to_owned(), why);
     match serde_json::from_slice(&answer) {
-        Ok(Answer::Status(status)) if status.version == VERSION => Ok(*status),
-        Ok(Answer::Status(status)) => Err(wrong(format!("protocol version {}, expected {VERSION}", status.version))),
-        Ok(Answer::Error(why)) => Err(Error::Refused(why)),
+        Ok(Response::Status(all)) if all.status.version == VERSION => Ok(*all),
+        Ok(Response::Status(all)) => Err(wrong(format!("protocol version {}, expected {VERSION}", all.status.version))),
+        Ok(Response::Error(why)) => Err(Error::Refused(why)),
         Err(_) if answer.is_empty() => Err(wrong("empty response".to_owned())),
         Err(error) => Err(wrong(error.to_string())),
     }

@@ -10,10 +10,12 @@ use http::StatusCode;
 
 use crate::clock::now;
 use crate::config::Config;
+use crate::control::server::document;
 use crate::control::{Node, Server};
 use crate::http::{self as web, Alive, Page, Pages, TEXT};
 use crate::shutdown::SignalStream;
 use crate::status::document::Status;
+use crate::status::failover::Document;
 use crate::status::{metrics, page, table};
 use crate::text::{escape, escape_json};
 use crate::time::Instant;
@@ -22,16 +24,18 @@ use crate::time::Instant;
 const CACHE_TTL: Duration = Duration::from_millis(500);
 
 /// A page renderer.
-type Make = fn(&Status) -> Page;
+type Make = fn(&Document) -> Page;
 
 /// All pages, by path.
 const PAGES: [(&str, Make); 4] = [
-    ("/", |status| Page::new("text/html; charset=utf-8", page::render(status))),
-    ("/metrics", |status| Page::new("text/plain; version=0.0.4; charset=utf-8", metrics::render(status))),
+    ("/", |all| Page::new("text/html; charset=utf-8", page::render_with(&all.status, all.failover.as_ref()))),
+    ("/metrics", |all| {
+        Page::new("text/plain; version=0.0.4; charset=utf-8", metrics::render_with(&all.status, all.failover.as_ref()))
+    }),
     ("/status", |status| {
         Page::new("application/json", escape_json(&serde_json::to_string_pretty(status).unwrap_or_default()))
     }),
-    ("/readyz", ready),
+    ("/readyz", |all| ready(&all.status)),
 ];
 
 /// Serves the status over HTTP, on the control socket and on SIGUSR1. Never returns.
@@ -64,7 +68,7 @@ async fn print_on_demand<N: Node>(node: Arc<N>) {
     };
     loop {
         signals.next().await;
-        let text = table::render(&node.status());
+        let text = table::render_with(&node.status(), node.failover().as_ref());
         // A full pipe must not block the runtime. Signals that arrive meanwhile are merged into one.
         let _ = tokio::task::spawn_blocking(move || std::io::stdout().write_all(text.as_bytes())).await;
     }
@@ -92,7 +96,7 @@ impl<N: Node> Pages for Monitor<N> {
             if let Some((_, page)) = made.get(path).filter(|(at, _)| now < *at + CACHE_TTL) {
                 return page.clone();
             }
-            let page = make(&self.node.status());
+            let page = make(&document(self.node.as_ref()));
             made.insert(path, (now, page.clone()));
             page
         }))

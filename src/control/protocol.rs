@@ -56,3 +56,12 @@ pub enum Answer {
     /// Why the request failed. The text completes "failed to ".
     Error(String),
 }
+
+/// [`Answer`] with the whole document. Both have the same encoding.
+#[cfg(feature = "daemon")]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Response {
+    Status(Box<crate::status::failover::Document>),
+    Error(String),
+}

@@ -9,6 +9,7 @@ use crate::bgp::{PeerKey, SpeakerConfig, SpeakerHandle};
 use crate::drain::Switch;
 use crate::net;
 use crate::status::document::Status;
+use crate::status::failover::Failover;
 use crate::status::history::EventLog;
 use crate::status::report::{Report, moment};
 use crate::status::snapshot::Sources;
@@ -38,6 +39,11 @@ impl Node for StatusSource {
             moment: moment(),
         };
         report.document()
+    }
+
+    fn failover(&self) -> Option<Failover> {
+        let evidence = self.sources.node_state.liveness.evidence.borrow().clone();
+        self.sources.elections.borrow().are_on.then(|| Failover::new(&self.sources.failover.borrow(), &evidence))
     }
 
     fn drain(&self, persistent: bool) -> Result<(), String> {

@@ -15,8 +15,9 @@ use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 
 use super::location;
-use super::protocol::{Answer, Command, LONGEST_REQUEST, Request};
+use super::protocol::{Command, LONGEST_REQUEST, Request, Response};
 use crate::status::document::{Status, VERSION};
+use crate::status::failover::{Document, Failover};
 
 /// The maximum number of concurrent connections. Others wait in the backlog; a slot is freed within [`DEADLINE`].
 const MAX_CONNECTIONS: usize = 8;
@@ -35,6 +36,10 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 pub trait Node: Send + Sync + 'static {
     /// The node's current status.
     fn status(&self) -> Status;
+    /// The state of early takeover and holdover, if the node takes part in an election.
+    fn failover(&self) -> Option<Failover> {
+        None
+    }
     /// Drains the node. A persistent drain survives a restart. May block.
     ///
     /// # Errors
@@ -50,6 +55,10 @@ pub trait Node: Send + Sync + 'static {
     /// # Errors
     /// A message that completes "failed to ".
     fn log(&self, level: &str) -> Result<(), String>;
+}
+
+pub(super) fn document(node: &impl Node) -> Document {
+    Document { status: node.status(), failover: node.failover() }
 }
 
 /// The control socket server.
@@ -152,13 +161,13 @@ async fn read_line(stream: &mut UnixStream) -> io::Result<Option<Vec<u8>>> {
     }
 }
 
-async fn execute<N: Node>(line: &[u8], node: Arc<N>, changes: Changes) -> Answer {
+async fn execute<N: Node>(line: &[u8], node: Arc<N>, changes: Changes) -> Response {
     let request: Request = match serde_json::from_slice(line) {
         Ok(request) => request,
-        Err(error) => return Answer::Error(format!("read the request: {error}")),
+        Err(error) => return Response::Error(format!("read the request: {error}")),
     };
     if request.version != VERSION {
-        return Answer::Error(format!(
+        return Response::Error(format!(
             "handle protocol version {}: the daemon supports version {VERSION}; use the daemon's own binary as the \
              client",
             request.version
@@ -169,8 +178,8 @@ async fn execute<N: Node>(line: &[u8], node: Arc<N>, changes: Changes) -> Answer
         Command::Drain | Command::Undrain | Command::Log => change(request, node.clone(), changes).await,
     };
     match done {
-        Ok(()) => Answer::Status(Box::new(node.status())),
-        Err(why) => Answer::Error(why),
+        Ok(()) => Response::Status(Box::new(document(node.as_ref()))),
+        Err(why) => Response::Error(why),
     }
 }
 

@@ -2,6 +2,7 @@
 //!
 //! It uses its own store sessions, so it never blocks the election or waits for it.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
@@ -21,8 +22,23 @@ use crate::election::store::kubernetes::KubernetesStore;
 use crate::election::store::{LeaseStore, SharedStore};
 use crate::election::{Candidate, Census, Neighbour, Others, names};
 use crate::kube::{CallError, Endpoints, Refusal, Scope, Seen, Select};
+use crate::liveness::{Client, Contact, Interest, Liveness};
 use crate::publish;
 use crate::vip::{Condition, ObjectName};
+
+/// The annotation with the candidate's [`Contact`], as JSON.
+const HEARTBEAT: &str = "vipcast.io/heartbeat";
+
+/// What another candidate publishes for failover.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Rival {
+    pub(crate) contact: Option<Contact>,
+    /// The number of its BGP sessions.
+    pub(crate) sessions: usize,
+}
+
+/// By node.
+pub(crate) type Rivals = BTreeMap<String, Rival>;
 
 /// This node among the candidates for one lease.
 #[derive(Debug)]
@@ -35,6 +51,8 @@ pub struct Candidacy {
     census: watch::Sender<Census>,
     /// Whether to watch the other candidates.
     observes: watch::Receiver<bool>,
+    heartbeats: Client,
+    rivals: watch::Sender<Rivals>,
 }
 
 impl Candidacy {
@@ -48,7 +66,53 @@ impl Candidacy {
     /// Like [`Self::new`], for any lease store.
     pub(crate) fn in_store(config: LeaseConfig, identity: &str, instance: String, store: SharedStore) -> Self {
         let (census, observes) = (watch::Sender::default(), watch::channel(true).1);
-        Self { config, instance, node: identity.to_lowercase(), store, page: None, census, observes }
+        let (heartbeats, rivals) = (Liveness::default().client(String::new()), watch::Sender::default());
+        Self {
+            config,
+            instance,
+            node: identity.to_lowercase(),
+            store,
+            page: None,
+            census,
+            observes,
+            heartbeats,
+            rivals,
+        }
+    }
+
+    /// Publishes where this node receives heartbeats, and accepts those of the other candidates.
+    pub(crate) fn with_liveness(self, liveness: &Liveness) -> Self {
+        Self { heartbeats: liveness.client(String::new()), ..self }
+    }
+
+    pub(crate) fn rivals(&self) -> watch::Receiver<Rivals> {
+        self.rivals.subscribe()
+    }
+
+    fn contact(&self) -> Option<Contact> {
+        self.heartbeats.liveness.evidence.borrow().own.clone()
+    }
+
+    /// Applies a watch event to the rivals. They do not expire, so that heartbeats continue during an API outage.
+    fn see_rivals(&self, seen: &Seen<Lease>) {
+        let rival = |lease: &Lease| {
+            let note = self.note(lease.clone()).filter(|note| note.candidate.node != self.node)?;
+            let contact = lease.metadata.annotations.as_ref()?.get(HEARTBEAT);
+            let contact = contact.and_then(|text| serde_json::from_str(text).ok());
+            // An older release on that node preserves the annotation; its key then simply never answers.
+            Some((note.candidate.node, Rival { contact, sessions: note.heard_by }))
+        };
+        let is_changed = self.rivals.send_if_modified(|all| match seen {
+            Seen::All { items, .. } => std::mem::replace(all, items.iter().filter_map(rival).collect()) != *all,
+            Seen::New(lease) | Seen::Changed(lease) => {
+                rival(lease).is_some_and(|(node, rival)| all.insert(node, rival.clone()) != Some(rival))
+            }
+            Seen::Gone(lease) => rival(lease).is_some_and(|(node, _)| all.remove(&node).is_some()),
+        });
+        if is_changed {
+            let peers = self.rivals.borrow().values().filter_map(|rival| rival.contact.clone()).collect();
+            self.heartbeats.set_interest(Interest { peers, ..Interest::default() });
+        }
     }
 
     /// Publishes whether an older vipcast is a candidate, and watches the others only while the receiver holds `true`.
@@ -106,6 +170,7 @@ impl Candidacy {
 
     fn take(&self, table: &mut Table, seen: Seen<Lease>) {
         let now = clock::now();
+        self.see_rivals(&seen);
         match seen {
             Seen::All { version, items } => {
                 let notes = items.into_iter().filter_map(|lease| self.note(lease)).collect();
@@ -151,9 +216,9 @@ impl Candidacy {
     }
 
     async fn publish_health(&self, mut writer: Writer, mut own: watch::Receiver<Condition>) -> io::Result<()> {
-        let mut due = Timer::new()?;
+        let (mut due, mut evidence) = (Timer::new()?, self.heartbeats.liveness.evidence.clone());
         loop {
-            let condition = own.borrow_and_update().clone();
+            let (condition, contact) = (own.borrow_and_update().clone(), self.contact());
             let pause = match writer.write(self, &condition).await {
                 Ok(()) => PERIOD.mul_f64(rand::random_range(0.9..=1.0)),
                 Err(()) => self.config.retry_period,
@@ -161,6 +226,7 @@ impl Candidacy {
             let next = clock::now() + pause;
             tokio::select! {
                 Ok(()) = own.changed() => {}
+                true = async { evidence.wait_for(|evidence| evidence.own != contact).await.is_ok() } => {}
                 () = due.until(Some(next)) => {}
             }
         }
@@ -177,10 +243,13 @@ impl Candidacy {
         annotations.insert(FITNESS.to_owned(), candidates::word(condition.fitness).to_owned());
         annotations.insert(REASON.to_owned(), condition.reason.clone());
         annotations.insert(HEARD_BY.to_owned(), condition.heard_by.to_string());
-        match self.page.clone() {
-            Some(page) => annotations.insert(PAGE.to_owned(), page),
-            None => annotations.remove(PAGE),
-        };
+        let contact = self.contact().and_then(|contact| serde_json::to_string(&contact).ok());
+        for (key, value) in [(PAGE, self.page.clone()), (HEARTBEAT, contact)] {
+            match value {
+                Some(value) => annotations.insert(key.to_owned(), value),
+                None => annotations.remove(key),
+            };
+        }
         lease.metadata = ObjectMeta {
             name: Some(self.name_of(&self.node)),
             namespace: Some(self.config.namespace.clone()),

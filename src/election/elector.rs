@@ -10,12 +10,17 @@
 //! - A conflicting record ends the leadership. A watch event that may be stale is first confirmed by a read.
 //! - A leader that shuts down or becomes unhealthy offers the lease to a healthy candidate (`handover`), and keeps
 //!   announcing until the successor has advertised its routes.
+//! - A leader that has named successors in the record fences itself when their promises end, and they may then claim
+//!   the lease before it expires (`early`).
 //! - An unhealthy leader that knows no other vipcast withdraws and releases the lease (`yielding`).
 //!
 //! The elector does no I/O and reads no clock. After losing the lease it campaigns again. Early or repeated calls have
 //! no effect.
 
+mod damping;
 mod draft;
+#[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon sends heartbeats"))]
+mod early;
 mod fencing;
 mod handover;
 mod others;
@@ -35,7 +40,9 @@ use crate::election::record::{Record, Version};
 use crate::time::Instant;
 use crate::vip::Fitness;
 
+use damping::Damping;
 use draft::{Author, Origin};
+use early::Failover;
 pub use handover::DWELL;
 use handover::{Offers, Parting};
 use sharing::Relation;
@@ -101,6 +108,10 @@ pub struct Elector {
     /// Set while this node keeps announcing after a successor has acquired the lease.
     parting: Option<Parting>,
     fence: Fence,
+    failover: Failover,
+    damping: Damping,
+    /// From when a healthy leader hands over, because the best candidate has more BGP sessions.
+    outranked_at: Option<Instant>,
     /// When standby routes expire: see [`Leadership::Follower`].
     standby_until: Option<Instant>,
     /// Until when a sibling may be serving under the lease.
@@ -140,6 +151,9 @@ impl Elector {
             offers: Offers::default(),
             parting: None,
             fence: Fence::default(),
+            failover: Failover::default(),
+            damping: Damping::default(),
+            outranked_at: None,
             standby_until: None,
             shared_until: None,
             open: Vec::new(),
@@ -210,6 +224,7 @@ impl Elector {
         let Some(sent) = self.landed(attempt) else { return };
         match result {
             Ok(record) => {
+                self.note_read(now, sent);
                 let version = record.as_ref().map(|record| record.version.clone());
                 // A watch event overtook this response, so the older version does not indicate a rollback.
                 if version.as_ref().is_some_and(|v| self.is_late(v)) && self.known_version() != self.asked_with {
@@ -359,6 +374,9 @@ impl Elector {
         self.check = false;
         self.burst = BURST;
         self.not_before = now;
+        self.damping.see_write(now, self.failover.store.succeeded(now));
+        let until = write.sent + self.config.entitlement(now.saturating_since(write.sent));
+        self.confirm_failover(now, write, until);
         let Some(term) = write.kind.term() else {
             self.view = View::Theirs { record, free_at: now, past: Past::Plain };
             return match self.leaving {
@@ -367,15 +385,15 @@ impl Elector {
             };
         };
         // If the watch confirmed this write before the response, keep the state, which may have advanced since.
-        let until = write.sent + self.config.entitlement(now.saturating_since(write.sent));
         if let View::Ours(held) = &mut self.view
             && held.record.is_write(&write.record)
         {
             (held.record, held.until) = (record, held.until.max(until));
-            return;
+            return self.tend_failover(now);
         }
         self.highest_term = self.highest_term.max(term);
         self.last_holder = Some(self.author.identity.clone());
+        self.damping.see_holder(now, &self.author.identity);
         self.last_twin = None;
         if let Kind::Renewal { offer: Some(to), .. } = &write.kind {
             self.note_offer(now, to);
@@ -388,7 +406,9 @@ impl Elector {
         let held = self.holding(now, write, record, term);
         let (until, gives_way) = (held.until, held.gives_way.is_some());
         self.view = View::Ours(held);
-        if !self.live && now < until && self.is_candidate_or_holder() && !gives_way {
+        self.tend_failover(now);
+        let is_entitled = now < until && !self.failover.guard.is_fenced();
+        if !self.live && is_entitled && self.is_candidate_or_holder() && !gives_way {
             self.live = true;
             self.report(Event::BecameHolder { term });
             if let Kind::Claim { origin: Origin::Offer { instance, .. }, .. } = &write.kind {
@@ -467,6 +487,7 @@ impl Elector {
     }
 
     fn expire(&mut self, now: Instant) {
+        self.tend_failover(now);
         if let View::Ours(held) = &self.view
             && now >= held.until
         {

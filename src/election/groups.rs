@@ -15,11 +15,12 @@ use tokio::sync::watch;
 
 use crate::announce::speaker;
 use crate::claims;
-use crate::config::{Config, Election, LeaseConfig, ServicesConfig};
+use crate::config::{Config, Election, Features, LeaseConfig, ServicesConfig};
 use crate::election::fence::{Fence, standby_prepend};
 use crate::election::store::SharedStore;
 use crate::election::{Census, Neighbour, Releaser, without_election};
 use crate::health::monitor::Conditions;
+use crate::liveness::{Liveness, Medium};
 use crate::node_state::{NodeState, page_of};
 use crate::tasks::{Error, Tasks};
 use crate::time::Instant;
@@ -52,7 +53,7 @@ impl Standing {
     /// Starts the elections. `leases` are those that Services currently require.
     pub(crate) fn begin(
         tasks: &mut Tasks,
-        config: &Config,
+        (config, features): (&Config, &Features),
         facts: &watch::Sender<Facts>,
         store: Option<SharedStore>,
         leases: watch::Receiver<Leases>,
@@ -88,14 +89,18 @@ impl Standing {
             let all = claims::leases(config).into_iter().map(|lease| (lease.lease(), None)).collect();
             let leases = watch::channel(all).1;
             let (purpose, condition) = (Purpose::ControlPlane, conditions.for_control_plane.clone());
-            let group = Group { main, leases, purpose, condition, node: node.clone(), census: None };
+            let holdover = (features.preserves_vip, features.preserves_vip);
+            let group = Group { main, leases, purpose, condition, node: node.clone(), holdover, census: None };
             standing.control_plane = Some(group.start(tasks));
         }
         if let Some(main) = of_services {
             let node = Node { instance: standing.services.instance.clone(), ..node };
             let (purpose, condition) = (Purpose::Services, conditions.for_services.clone());
             let census = Some((census, standing.services.observes.subscribe()));
-            standing.services.releaser = Some(Group { main, leases, purpose, condition, node, census }.start(tasks));
+            // With placement, the main lease only elects the coordinator.
+            let holdover = (features.services_holdover && !config.places_services(), features.services_holdover);
+            let group = Group { main, leases, purpose, condition, node, holdover, census };
+            standing.services.releaser = Some(group.start(tasks));
         }
         standing
     }
@@ -140,6 +145,8 @@ pub(crate) struct Node {
     /// The other nodes.
     neighbours: watch::Sender<Vec<Neighbour>>,
     page: Option<String>,
+    liveness: Liveness,
+    medium: Medium,
 }
 
 impl Node {
@@ -168,6 +175,8 @@ impl Node {
             elections,
             neighbours,
             page: page_of(config),
+            liveness: node_state.liveness.clone(),
+            medium: Medium::of(config),
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Drives the [`Elector`] for one lease: connects it to the lease store and the clocks, and logs its events.
 
 mod convert;
+pub(super) mod failover;
 pub(super) mod failure;
 mod log;
 mod observe;
@@ -28,6 +29,7 @@ use crate::kube::{CallError, Endpoints};
 use crate::publish;
 use crate::time::Instant;
 use crate::vip::Condition;
+use failover::Failover;
 use failure::FailedCall;
 use requests::{Requests, Response};
 
@@ -76,6 +78,7 @@ pub struct LeaseElection {
     /// The holder in the last record that had one, and its kind.
     last_holder: Option<(String, Holder)>,
     holder: watch::Sender<Holder>,
+    failover: Failover,
 }
 
 /// A shutdown command for one or more elections.
@@ -148,6 +151,7 @@ impl LeaseElection {
         let mut elector = Elector::new(config.clone(), &identity, instance);
         elector.set_fence(circumstances.fence.clone());
         let election = Self {
+            failover: Failover::new(config.lease().to_string()),
             config,
             elector,
             endpoints: store.api_servers(),
@@ -213,10 +217,13 @@ impl LeaseElection {
         let mut requests = Requests::new(self.config.clone(), self.store.session(RENEWALS));
         self.update_inputs();
         loop {
+            let polled = clock::now();
+            self.elector.handle_timeout(moment());
             let released = self.drain(&mut requests);
             let is_ending = self.elector.is_ending();
             publish::change(&self.history, |history| history.is_ending = is_ending);
             publish::set(&tx, self.elector.leadership(clock::now()));
+            self.publish_failover(tx.borrow().clone());
             self.publish_holder(&tx.borrow());
             let deadline = match *self.order.borrow() {
                 Order::Release(deadline) => Some(deadline),
@@ -225,9 +232,10 @@ impl LeaseElection {
             if released || deadline.is_some_and(|deadline| clock::now() >= deadline) {
                 return Ok(());
             }
-            let next = self.elector.next_deadline();
+            let next = self.elector.next_deadline().into_iter().chain(self.elector.failover_deadline(polled)).min();
             tokio::select! {
                 biased;
+                () = self.failover.changed() => self.update_failover(),
                 response = requests.response() => self.handle_response(response),
                 Some(input) = seen.recv() => self.take(input),
                 Ok(()) = self.order.changed() => self.apply_order(),
@@ -237,7 +245,7 @@ impl LeaseElection {
                 Ok(()) = self.circumstances.silent.changed() => self.update_inputs(),
                 Ok(()) = self.circumstances.announced.changed() => self.update_inputs(),
                 Ok(()) = self.circumstances.stale.changed() => self.update_inputs(),
-                () = due.until(next) => self.elector.handle_timeout(moment()),
+                () = due.until(next) => {}
                 () = grace.until(deadline) => {}
             }
         }
@@ -258,6 +266,7 @@ impl LeaseElection {
         if let Some(term) = *announced.borrow_and_update() {
             self.elector.announced(moment(), term);
         }
+        self.update_failover();
     }
 
     fn apply_order(&mut self) {
@@ -351,7 +360,9 @@ impl LeaseElection {
 
     fn log(&mut self, event: &Event) {
         let lease = format!("{}/{}", self.config.namespace, self.config.name);
-        log::event(&lease, event);
+        if !self.note_failover(event) {
+            log::event(&lease, event);
+        }
         if matches!(event, Event::BecameHolder { .. })
             && let Some((holder, false)) = self.other.take()
         {

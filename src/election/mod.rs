@@ -19,6 +19,8 @@ pub(crate) mod names;
 pub mod record;
 #[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon places Services"))]
 mod releases;
+#[cfg(feature = "daemon")]
+mod rivalry;
 mod spread;
 #[cfg(feature = "daemon")]
 pub(crate) mod store;

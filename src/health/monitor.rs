@@ -178,8 +178,9 @@ struct Monitor {
 impl Monitor {
     async fn run(mut self) -> std::io::Result<()> {
         let (mut heard, mut serving) = (Heard::new(now()), Serving::default());
-        let mut timer = Timer::new()?;
+        let (mut timer, mut evidence) = (Timer::new()?, self.node_state.liveness.evidence.clone());
         loop {
+            let outage = evidence.borrow_and_update().outage();
             heard.see(now(), &self.sessions());
             let hearing = heard.hearing(now());
             let drained = *self.node_state.drained.borrow_and_update();
@@ -198,6 +199,7 @@ impl Monitor {
                 Ok(()) = self.node_state.peers.changed() => {}
                 Ok(()) = self.node_state.links.changed() => {}
                 Ok(()) = self.node_state.drained.changed() => {}
+                true = async { evidence.wait_for(|evidence| evidence.outage() != outage).await.is_ok() } => {}
                 Ok(()) = self.node_state.facts.changed(), if self.scope.is_elected => {}
                 Ok(()) = self.node_state.served.changed(), if self.scope.is_elected => {}
                 () = timer.until(deadline) => {}
@@ -217,6 +219,9 @@ impl Monitor {
             if let Some(lacks) = lacks {
                 return Sessions::Dark(format!("{lacks}; cannot advertise the virtual IPs by ARP or NDP"));
             }
+        }
+        if let Some(reason) = self.node_state.liveness.evidence.borrow().outage() {
+            return Sessions::Dark(reason.to_owned());
         }
         let established = established(&self.node_state.peers.borrow_and_update());
         if self.needs_session { self.session_links.sessions(&established, &links) } else { Sessions::Some }

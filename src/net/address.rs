@@ -85,6 +85,7 @@ pub struct Addresses {
     form: Form,
     owner: Arc<Owner>,
     pacer: Pacer,
+    fenced: watch::Sender<bool>,
 }
 
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -126,6 +127,7 @@ impl Addresses {
             form: Form::default(),
             owner: Arc::new(Owner::new()?),
             pacer: Pacer::default(),
+            fenced: watch::Sender::default(),
         })
     }
 
@@ -156,6 +158,7 @@ impl Addresses {
             shared: self.shared.clone(),
             form: self.form,
             owner: self.owner.clone(),
+            fenced: self.fenced.clone(),
             pacer: self.pacer.clone(),
         })
     }

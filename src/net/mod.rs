@@ -19,6 +19,7 @@ mod listed;
 mod local_route;
 mod mark;
 mod ndp_responder;
+pub(crate) mod neighbors;
 mod netlink;
 mod owner;
 mod pacer;

@@ -17,6 +17,7 @@ mod choice;
 mod driver;
 mod duties;
 mod eligibility;
+mod heartbeats;
 mod log;
 mod membership;
 mod output;
@@ -27,6 +28,7 @@ mod records;
 mod report;
 mod roster;
 mod shutdown;
+mod succession;
 #[cfg(test)]
 mod tests;
 

@@ -11,6 +11,7 @@ use crate::clock::now;
 use crate::election::Leadership;
 use crate::election::groups::ElectionState;
 use crate::kube::events::{Notice, Subject};
+use crate::liveness::Incident;
 use crate::status::history::{fitness, lead, session};
 use crate::status::snapshot::Snapshot;
 use crate::time::Instant;
@@ -29,6 +30,7 @@ enum Topic {
     Fitness,
     Session(PeerKey),
     Address(Vip),
+    Failover(Incident),
 }
 
 /// Converts snapshot changes into rate-limited Events.
@@ -92,6 +94,17 @@ fn notices(before: &Snapshot, after: &Snapshot, node: &str) -> Vec<(Topic, Notic
         let down = down.map(|text| Notice::warning(about(), "SessionDown", text));
         let up = up.map(|text| Notice::normal(about(), "SessionUp", text));
         notices.extend(down.into_iter().chain(up).map(|notice| (Topic::Session(key.clone()), notice)));
+    }
+    let incidents = after.failover.incidents.iter();
+    for (incident, (_, lease)) in incidents.filter(|(kind, seen)| before.failover.incidents.get(kind) != Some(seen)) {
+        let reason = match incident {
+            Incident::EarlyTakeover => "EarlyTakeover",
+            Incident::SelfFenced => "SelfFenced",
+            Incident::Holdover => "Holdover",
+            Incident::OutageTakeover => "OutageTakeover",
+        };
+        let text = format!("lease {lease}: {}", incident.describe());
+        notices.push((Topic::Failover(*incident), Notice::warning(about(), reason, text)));
     }
     let remarks = after.served.told.remarks.iter();
     let new = remarks.filter(|(vip, remark)| before.served.told.remarks.get(vip) != Some(remark));

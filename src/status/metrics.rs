@@ -6,6 +6,7 @@ use prometheus::{CounterVec, GaugeVec, Opts, Registry, Result, TextEncoder};
 
 use super::document::{BUILD, Balancer, BalancerServer, Counts, Leadership, Peer, Role, Status, Vip};
 use super::events::Kind;
+use super::failover::{Detection, Failover};
 use super::process;
 
 /// The maximum number of VIPs, and of leases, with their own series. Control-plane VIPs come first; totals include all.
@@ -17,7 +18,13 @@ const STATES: [&str; 6] = ["IDLE", "CONNECT", "ACTIVE", "OPENSENT", "OPENCONFIRM
 /// Renders the Prometheus text format.
 #[must_use]
 pub fn render(status: &Status) -> String {
+    render_with(status, None)
+}
+
+/// Like [`render`], with the state of failover.
+pub(crate) fn render_with(status: &Status, failover: Option<&Failover>) -> String {
     let page = Page(Registry::new());
+    failover.inspect(|failover| of_failover(&page, failover));
     process::add(&page);
     let dropped = [(vec![], total(crate::telemetry::dropped_lines()))];
     page.counter("vipcast_log_lines_dropped_total", "Log lines dropped because stderr was not writable.", &[], dropped);
@@ -92,6 +99,17 @@ fn of_node(page: &Page, status: &Status) {
     let failures = [(vec![], total(*netlink_failures))];
     page.counter("vipcast_netlink_failures_total", "Number of failed netlink requests.", &[], failures);
     page.counter("vipcast_events_total", "Number of status events, by kind.", &["kind"], events);
+}
+
+fn of_failover(page: &Page, failover: &Failover) {
+    let is_slow = failover.leases > 0 && failover.mode == Detection::LeaseTimer && failover.address.is_some();
+    let help = "Whether this node holds a lease that no successor monitors, although heartbeats are on.";
+    page.one("vipcast_failover_degraded", help, yes(is_slow));
+    let help = "Number of nodes that monitor this node by heartbeats.";
+    page.one("vipcast_failover_successors", help, count(failover.successors.len()));
+    page.one("vipcast_holdover", "Whether this node serves addresses without a valid lease.", yes(failover.holdover));
+    let counts = failover.counts.iter().map(|(kind, number)| (vec![kind.clone()], total(*number)));
+    page.counter("vipcast_failover_events_total", "Number of failover events, by kind.", &["kind"], counts);
 }
 
 fn of_balancers(page: &Page, balancers: &[Balancer]) {

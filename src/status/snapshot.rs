@@ -12,6 +12,7 @@ use crate::drain::Drains;
 use crate::election::Neighbour;
 use crate::election::groups::Elections;
 use crate::health::Health;
+use crate::liveness::Summary;
 use crate::node_state::NodeState;
 use crate::paxos::Member;
 use crate::reload::Loaded;
@@ -46,6 +47,7 @@ pub(crate) struct Snapshot {
     pub(crate) moves: Option<Moves>,
     pub(crate) drains: Drains,
     pub(crate) loaded: Loaded,
+    pub(crate) failover: Summary,
 }
 
 /// Where the values of a [`Snapshot`] are published.
@@ -65,6 +67,7 @@ pub(crate) struct Sources {
     pub(crate) moves: Option<watch::Receiver<Moves>>,
     pub(crate) drains: watch::Receiver<Drains>,
     pub(crate) loaded: watch::Receiver<Loaded>,
+    pub(crate) failover: watch::Receiver<Summary>,
 }
 
 impl Sources {
@@ -92,6 +95,7 @@ impl Sources {
             moves: self.moves.as_ref().map(|moves| moves.borrow().clone()),
             drains: self.drains.borrow().clone(),
             loaded: self.loaded.borrow().clone(),
+            failover: self.failover.borrow().clone(),
         }
     }
 
@@ -105,6 +109,7 @@ impl Sources {
             Ok(()) = self.node_state.peers.changed() => true,
             Ok(()) = self.drains.changed() => true,
             Ok(()) = self.loaded.changed() => true,
+            Ok(()) = self.failover.changed() => true,
             else => false,
         }
     }
@@ -130,6 +135,7 @@ impl Snapshot {
             moves: None,
             drains: Drains::default(),
             loaded: Loaded::first(at),
+            failover: Summary::default(),
         }
     }
 }

@@ -4,6 +4,7 @@ use super::document::{
     BalancerServer, Configuration, Drain, Event, Leadership, Mode, Peer, Role, Said, Service, Since, Status, Vip,
     state_label,
 };
+use super::failover::Failover;
 use crate::text::escape;
 
 /// The column at which lines wrap.
@@ -14,8 +15,13 @@ const EVENTS: usize = 12;
 /// Renders the output of `vipcast status`.
 #[must_use]
 pub fn render(status: &Status) -> String {
+    render_with(status, None)
+}
+
+/// Like [`render`], with the state of failover.
+pub(crate) fn render_with(status: &Status, failover: Option<&Failover>) -> String {
     let mut text = Text::default();
-    head(&mut text, status);
+    head(&mut text, status, failover);
     text.rows(
         &["VIP", "BOUND", "ANNOUNCED TO", "SINCE"],
         status.vips.iter().flat_map(|vip| vip_rows(vip, &status.peers)),
@@ -50,7 +56,7 @@ pub fn render(status: &Status) -> String {
     text.0
 }
 
-fn head(text: &mut Text, status: &Status) {
+fn head(text: &mut Text, status: &Status, failover: Option<&Failover>) {
     let up = age(&status.started);
     text.line("", &format!("vipcast {} on {}, up {up}, {}", status.vipcast, status.node, status.time));
     match (&status.leadership, status.mode) {
@@ -60,6 +66,9 @@ fn head(text: &mut Text, status: &Status) {
         (None, Mode::Lease) => text.field("lease", "several, spread over the nodes"),
     }
     status.other_leases.iter().for_each(|leadership| text.field("", &joined(held(leadership, &status.node))));
+    if let Some(line) = failover.and_then(Failover::describe) {
+        text.field("", &format!("failover {line}"));
+    }
     let fitness = &status.fitness;
     let state = if fitness.state == "unchecked" {
         "not checked".to_owned()

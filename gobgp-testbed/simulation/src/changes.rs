@@ -106,12 +106,14 @@ impl World {
 
     /// The lease goes to another node.
     fn moved(&mut self) {
-        let since = self.now - self.judge.moved;
-        (self.judge.moves, self.judge.moved) = (self.judge.moves + 1, self.now);
+        let [first, second, last] = self.judge.moved;
+        // The dwell time applies after three moves within 45 s. Nodes observe them late and on drifting clocks.
+        let (since, is_repeated) = (self.now - last, self.judge.moves >= 3 && last - first < 40_000);
+        (self.judge.moves, self.judge.moved) = (self.judge.moves + 1, [second, last, self.now]);
         let least = millis(DWELL) * (1000 - FAST) / 1000;
         let unsteady = self.setting.faults == Faults::Unsteady;
         let alone = self.plan.iter().all(|mishap| mishap.whom == Whom::Node(0));
-        if unsteady && (since < least || (alone && self.judge.moves > 1)) {
+        if unsteady && ((is_repeated && since < least) || (alone && self.judge.moves > 1)) {
             let moves = self.judge.moves;
             self.violate(Promise::Still, format!("lease transition {moves}, {since} ms after the previous one"));
         }

@@ -96,7 +96,7 @@ pub(crate) struct Judge {
     pub acknowledged: Option<Ms>,
     /// How often the lease went to another node, and when it last did.
     pub moves: usize,
-    pub moved: Ms,
+    pub moved: [Ms; 3],
     found: Option<Violation>,
 }
 
@@ -120,7 +120,7 @@ impl Judge {
             served: false,
             acknowledged: None,
             moves: 0,
-            moved: 0,
+            moved: [0; 3],
             found: None,
         }
     }

@@ -5,18 +5,27 @@ use std::time::Duration;
 
 use super::reader::Reader;
 use crate::config::options::{
-    ARP_BURST_RATE, EXCLUDE_LABEL, GRACEFUL_RESTART, KUBE_PROXY_HEALTH, RETURN_PATH, SERVICES_INTERFACE, SHARE_VIP,
+    ARP_BURST_RATE, EXCLUDE_LABEL, GRACEFUL_RESTART, HEARTBEAT_INTERVAL, HEARTBEAT_PORT, KUBE_PROXY_HEALTH, PRESERVE,
+    RETURN_PATH, SERVICES_HOLDOVER, SERVICES_INTERFACE, SHARE_VIP,
 };
 use crate::config::{Config, Election, Features};
 
 /// The restart time has 12 bits (RFC 4724 §3).
 const MAX_RESTART_TIME: u64 = 4095;
+/// With a shorter interval in milliseconds, scheduling delays alone would cause failovers.
+const MIN_HEARTBEAT_INTERVAL: u64 = 20;
 
 pub(super) fn features(r: &mut Reader<'_>, config: &Config) -> Option<Features> {
     let rate = r.number(&ARP_BURST_RATE, 1..=100_000, "a number of packets per second");
     let (graceful_restart, kube_proxy_health) = (graceful_restart(r, config), kube_proxy_health(r));
     let (return_path, label, shares) = (r.switch(&RETURN_PATH), r.switch(&EXCLUDE_LABEL), r.switch(&SHARE_VIP));
+    let (heartbeat_interval, port) = (heartbeat_interval(r), r.number(&HEARTBEAT_PORT, 1..=65_535, "a UDP port"));
+    let (preserves_vip, services_holdover) = (preserves_vip(r, config), r.switch(&SERVICES_HOLDOVER));
     Some(Features {
+        heartbeat_interval: heartbeat_interval?,
+        heartbeat_port: u16::try_from(port?).ok()?,
+        preserves_vip: preserves_vip?,
+        services_holdover: services_holdover?,
         arp_burst_rate: u32::try_from(rate?).ok()?,
         graceful_restart: graceful_restart?,
         symmetric_return_path: return_path?,
@@ -26,6 +35,25 @@ pub(super) fn features(r: &mut Reader<'_>, config: &Config) -> Option<Features> 
         kube_proxy_health: kube_proxy_health?,
         services_lease: None,
     })
+}
+
+fn heartbeat_interval(r: &mut Reader<'_>) -> Option<Option<Duration>> {
+    match r.number(&HEARTBEAT_INTERVAL, 0..=10_000, "a number of milliseconds")? {
+        0 => Some(None),
+        millis @ 1..MIN_HEARTBEAT_INTERVAL => {
+            let remedy = format!("use at least {MIN_HEARTBEAT_INTERVAL}, or 0 to turn heartbeats off");
+            r.refuse(&HEARTBEAT_INTERVAL, format!("{millis} ms would cause false failovers; {remedy}"))
+        }
+        millis => Some(Some(Duration::from_millis(millis))),
+    }
+}
+
+fn preserves_vip(r: &mut Reader<'_>, config: &Config) -> Option<bool> {
+    let (is_set, is_arp_only) = (r.switch(&PRESERVE)?, config.arp.is_some() && !config.has_routes());
+    if is_set && !is_arp_only {
+        r.warn(&PRESERVE, "applies only to --arp without routes: a route is always withdrawn with its lease");
+    }
+    Some(is_set && is_arp_only)
 }
 
 /// The capability covers a whole session, so no route on it may depend on a lease or a health check.

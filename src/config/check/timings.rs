@@ -105,7 +105,7 @@ fn hold(r: &mut Reader<'_>, config: &Config, lease: &LeaseConfig) {
     let duration = lease.duration.as_secs();
     let text = format!(
         "{name}: a silent uplink failure is detected after {after}, by {by}, which exceeds the lease of {duration} s \
-         and causes an outage of up to {worst}; enable BFD for this peer, or use a hold time of {} s or less",
+         and, without heartbeats, causes an outage of up to {worst}; enable BFD for this peer, or use a hold time of {} s or less",
         (duration * u64::from(FAR)).max(3),
     );
     r.warn(&HOLD_TIME, text);

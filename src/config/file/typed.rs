@@ -163,6 +163,7 @@ static SERVICES_KEYS: &[Field] = &[
     option("bindInBGP", Form::Switch, "bgpAttachIPToInterface"),
     option("honorExcludeLabel", Form::Switch, "servicesHonorExcludeLabel"),
     option("shareControlPlaneVIP", Form::Switch, "servicesShareControlPlaneVIP"),
+    option("holdover", Form::Switch, "servicesHoldover"),
     option("kubeProxyHealthAddress", Form::Text, "kubeProxyHealthAddress"),
 ];
 
@@ -224,6 +225,9 @@ static ELECTION: &[Field] = &[
     option("leaseDurationSeconds", SECONDS, "leaseDuration"),
     option("renewDeadlineSeconds", SECONDS, "leaseRenewDuration"),
     option("retryPeriodSeconds", SECONDS, "leaseRetry"),
+    option("heartbeatMilliseconds", number(0, 10_000), "heartbeatInterval"),
+    option("heartbeatPort", PORT, "heartbeatPort"),
+    option("preserveVIP", Form::Switch, "preserveVipOnLeadershipLoss"),
     option("type", Form::Word(&["kubernetes", "etcd", "members"]), "leaderElectionType"),
     option("etcdEndpoints", Form::Text, "etcdEndpoints"),
     option("localMember", Form::Text, "localPeer"),

@@ -62,6 +62,14 @@ options! { CONTROL_PLANE_ROWS:
         RETRY_PERIOD = value("leaseRetry", &["vip_retryperiod"], "SECONDS",
             "interval between attempts to renew or acquire the lease; the renew deadline must exceed 1.2 times this").default("1").since("v0.1.8")
             .differs("seconds, as in kube-vip's code");
+        HEARTBEAT_INTERVAL = value("heartbeatInterval", &["vip_heartbeat_interval"], "MILLISECONDS",
+            "interval of the heartbeats by which successors monitor the leader; they take over after five; 0 leaves \
+             failover to the lease timer").default("100").ours();
+        HEARTBEAT_PORT = value("heartbeatPort", &["vip_heartbeat_port"], "PORT",
+            "UDP port for heartbeats; if it is in use, one of the next seven").default("7470").ours();
+        PRESERVE = switch("preserveVipOnLeadershipLoss", &["vip_preserve_on_leadership_loss"],
+            "in ARP mode, keep the control-plane VIP while the lease cannot be renewed, until another node announces it")
+            .since("v1.0.2").differs("the address still expires if vipcast dies; no effect with --bgp or --table");
         ELECTION_TYPE = value("leaderElectionType", &[], "NAME",
             "lease store: kubernetes, etcd, or members (the nodes in --localPeer and --remotePeers); with etcd or \
              members, the health check is off unless its address is set").default("kubernetes")

@@ -16,9 +16,6 @@ options! { GONE_ROWS:
             .anyway("the service account is used if there is no kubeconfig").lived("v0.1.6", "v0.7.2")
             .differs("`manifest` has a flag of that name, which works");
 
-        PRESERVE = switch("preserveVipOnLeadershipLoss", &["vip_preserve_on_leadership_loss"],
-            "keep the address without the lease")
-            .ignored("an address is unbound when its route is withdrawn").since("v1.0.2");
         LOSE_LEADERSHIP = switch("loseLeadership", &["vip_loseleadership"], "exit when the interface goes down")
             .ignored("a node without connectivity hands over automatically").since("v1.2.2")
             .differs("in kube-vip for ARP mode only");

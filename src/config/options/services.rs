@@ -31,6 +31,8 @@ options! { SERVICE_ROWS:
             "avoid nodes with the label node.kubernetes.io/exclude-from-external-load-balancers").ours();
         SHARE_VIP = switch("servicesShareControlPlaneVIP", &["svc_share_control_plane_vip"],
             "allow a Service to use the control-plane VIP on another port").ours();
+        SERVICES_HOLDOVER = switch("servicesHoldover", &["svc_holdover"],
+            "keep serving elected Services while their lease cannot be renewed").default("true").ours();
         KUBE_PROXY_HEALTH = value("kubeProxyHealthAddress", &["svc_kube_proxy_health"], "IP:PORT",
             "health endpoint of kube-proxy, or off; a node on which it fails yields its Services")
             .default("127.0.0.1:10256").ours();

@@ -146,13 +146,13 @@ vipcast stopped (SIGTERM)                   0.1 s  a
 uplink carrier lost, API reachable          5.3 s  b
 silent uplink failure, API reachable    unbounded  c
 
-These estimates assume a single failure and another healthy node. An unhealthy leader hands over no sooner
-than 10 s after its takeover. A router that peers with both nodes prefers the new leader's route by MED.
+These estimates assume a single failure and another healthy node. After repeated moves, an unhealthy
+leader first stays for 10 s. A router that peers with both nodes prefers the new leader's route by MED.
 If the nodes are behind routers in different ASes (a leaf per rack), set --bgpASPathFence; otherwise the stale
 route stays until its own router detects the failure.
 ";
     assert_eq!(outage_table(&rows, true), expected);
-    assert!(outage_table(&rows, false).ends_with("\nthan 10 s after its takeover.\n"));
+    assert!(outage_table(&rows, false).ends_with("\nleader first stays for 10 s.\n"));
 }
 
 #[test]

@@ -23,8 +23,8 @@ fn owned(lines: &[&str]) -> Vec<String> {
 fn slow(peer: &str) -> String {
     format!(
         "--bgpHoldTimer (bgp_hold_time): {peer}:179: a silent uplink failure is detected after 30 s, by the hold \
-         time of 30 s, which exceeds the lease of 5 s and causes an outage of up to 31.6 s; enable BFD for this \
-         peer, or use a hold time of 10 s or less"
+         time of 30 s, which exceeds the lease of 5 s and, without heartbeats, causes an outage of up to 31.6 s; \
+         enable BFD for this peer, or use a hold time of 10 s or less"
     )
 }
 
@@ -100,11 +100,11 @@ fn todays_extras() {
     ];
     let all: Vec<_> = TODAY.iter().filter(|(name, _)| !name.starts_with('d')).chain(&extras).copied().collect();
     let warnings = owned(&[
-        "vip_preserve_on_leadership_loss (--preserveVipOnLeadershipLoss): is ignored: an address is unbound when its route is \
-         withdrawn",
         "vip_interfaceloglobal (--loInterfaceGlobalScope): is ignored: a VIP takes the scope of the node's address and \
          is never a source address",
         "vip_subnet (--vipSubnet): \"/24\": BGP always advertises host routes, /32 and /128",
+        "vip_preserve_on_leadership_loss (--preserveVipOnLeadershipLoss): applies only to --arp without routes: a route \
+         is always withdrawn with its lease",
     ]);
     let notes = owned(&[
         "vip_arpRate: has no effect without --arp",

@@ -33,8 +33,8 @@ fn a_hold_time_far_beyond_the_lease_is_named_with_the_worst_case() {
     let text = |hold: &str, worst: &str, better: &str, lease: &str| {
         vec![format!(
             "--bgpHoldTimer (bgp_hold_time): 10.0.0.1:179: a silent uplink failure is detected after {hold}, by the \
-             hold time of {hold}, which exceeds the lease of {lease} and causes an outage of up to {worst}; enable \
-             BFD for this peer, or use a hold time of {better} or less"
+             hold time of {hold}, which exceeds the lease of {lease} and, without heartbeats, causes an outage of up \
+             to {worst}; enable BFD for this peer, or use a hold time of {better} or less"
         )]
     };
     assert_eq!(warnings(&[LEASE, ("bgpHoldTimer", "11")], &[]), text("11 s", "12.6 s", "10 s", "5 s"));

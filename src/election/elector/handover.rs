@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use super::damping::STALL;
 use super::sharing::is_same_holder;
 use super::types::{Event, Holding, Kind, Loss, Moment, Write};
 use super::{Elector, Leaving, Past, View};
@@ -22,8 +23,8 @@ const OVERLAP: Duration = Duration::from_millis(750);
 /// The number of retry periods allowed for writing an offer during shutdown.
 const WRITING: u32 = 2;
 
-/// The minimum time that a leader holds the lease before a health-related handover. It damps flapping when all nodes
-/// are unstable.
+/// The minimum time that a leader holds the lease before a health-related handover, if the lease has moved repeatedly.
+/// It damps flapping when all nodes are unstable.
 pub const DWELL: Duration = Duration::from_secs(10);
 
 /// The handover offers made so far.
@@ -59,9 +60,17 @@ impl Elector {
         self.plan(at);
     }
 
+    /// Sets from when a healthy leader hands over to the most preferred candidate.
+    #[cfg(feature = "daemon")]
+    pub(crate) const fn set_outranked(&mut self, at: Option<Instant>) {
+        self.outranked_at = at;
+    }
+
     /// The most preferred healthy candidate that has not received an offer.
     fn next_successor(&self) -> Option<&Candidate> {
-        self.others.fit.iter().find(|successor| !self.offers.tried.contains(&successor.instance))
+        // A healthy leader knows only of the first that it is better.
+        let count = if (self.leaving, self.fitness) == (Leaving::No, Fitness::Fit) { 1 } else { usize::MAX };
+        self.others.fit.iter().take(count).find(|successor| !self.offers.tried.contains(&successor.instance))
     }
 
     /// Whether a handover offer is outstanding or has just been accepted.
@@ -108,7 +117,7 @@ impl Elector {
     /// When to renew. A pending acknowledgement or offer brings the renewal forward.
     pub(super) fn renew_at(&self, held: &Holding) -> Instant {
         let word = (held.owes_word && held.announced).then_some(self.not_before);
-        let offer = held.offer.is_none().then(|| self.offer_at(held)).flatten();
+        let offer = (held.offer.is_none() && !self.failover.guard.is_fenced()).then(|| self.offer_at(held)).flatten();
         word.into_iter().chain(offer).fold(held.renew_at, Instant::min)
     }
 
@@ -116,8 +125,10 @@ impl Elector {
     fn offer_at(&self, held: &Holding) -> Option<Instant> {
         let from = match (self.leaving, self.fitness) {
             (Leaving::HandingOver, _) | (Leaving::No, Fitness::Drained) => held.taken_at,
-            (Leaving::No, Fitness::Unfit | Fitness::Unheard) => held.taken_at + DWELL,
-            (Leaving::No, Fitness::Unknown | Fitness::Fit | Fitness::Starting)
+            (Leaving::No, Fitness::Unfit) => self.damping.unfit_at(held.taken_at),
+            (Leaving::No, Fitness::Unheard) => self.damping.movable_at(held.taken_at),
+            (Leaving::No, Fitness::Fit) => self.outranked_at?.max(self.damping.movable_at(held.taken_at)),
+            (Leaving::No, Fitness::Unknown | Fitness::Starting)
             | (Leaving::HandedOver | Leaving::Asked | Leaving::Done, _) => return None,
         };
         match (self.next_successor(), self.offers.again_at) {
@@ -130,7 +141,9 @@ impl Elector {
     /// The candidate to offer the lease to in a renewal sent at `now`.
     pub(super) fn next_offer(&self, now: Instant) -> Option<Candidate> {
         let View::Ours(held) = &self.view else { return None };
-        let is_due = self.live && self.offer_at(held).is_some_and(|at| now >= at);
+        let is_stalled =
+            (self.leaving, self.fitness) == (Leaving::No, Fitness::Unfit) && self.failover.store.waited(now) >= STALL;
+        let is_due = self.live && !is_stalled && self.offer_at(held).is_some_and(|at| now >= at);
         // Start over once all candidates have been tried.
         let to = self.next_successor().or_else(|| self.others.fit.first());
         to.filter(|_| is_due).cloned()

@@ -10,6 +10,8 @@ impl Elector {
     /// from an etcd restore, not from a duplicate identity.
     pub(super) fn observe(&mut self, now: Instant, record: Record, went_back: bool) {
         self.fence.observe(now, &record);
+        self.watch_leader(now, &record);
+        record.spec.holder().inspect(|holder| self.damping.see_holder(now, holder));
         let first = matches!(self.view, View::Unknown);
         let holder = record.spec.holder();
         let ours_by_name = holder == Some(&self.author.identity);

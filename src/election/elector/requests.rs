@@ -33,7 +33,7 @@ impl Elector {
             }
             (Leaving::No | Leaving::HandingOver | Leaving::HandedOver, View::Ours(held)) => match held.gives_way {
                 Some(at) => Some((at, Want::Release)),
-                None => Some((self.renew_at(held), Want::Renew)),
+                None => Some((self.failover.guard.write_at(self.renew_at(held)), Want::Renew)),
             },
             (Leaving::HandingOver | Leaving::HandedOver, View::Unknown | View::Gone { .. } | View::Theirs { .. }) => {
                 None
@@ -41,7 +41,7 @@ impl Elector {
             (Leaving::No, View::Unknown) => Some((at_once, Want::Read)),
             (Leaving::No, View::Theirs { .. }) if self.is_offered() => Some((at_once, Want::Take)),
             (Leaving::No, View::Gone { free_at, .. } | View::Theirs { free_at, .. }) => {
-                Some((self.claim_at(*free_at)?, Want::Claim))
+                Some(self.claim_step(self.claim_at(*free_at)?))
             }
         }
     }
@@ -67,11 +67,13 @@ impl Elector {
         let attempt = Attempt(self.last_attempt);
         self.flying = Some((attempt, at.now));
         self.asked_with = self.known_version();
+        self.failover.store.sending(at.now);
         let Some((mut record, kind)) = self.draft(at, want).map(|draft| self.note_routes(at.now, draft)) else {
             self.check = false;
             return self.actions.push_back(Action::Get { attempt });
         };
         self.keep_shared_duration(at.now, &mut record);
+        self.note_failover(at.now, &mut record, &kind);
         if self.open.len() >= OPEN {
             self.open.remove(0);
         }

@@ -9,6 +9,7 @@ use crate::clock::now;
 use crate::election::access::Access;
 use crate::election::groups::{ElectionState, Elections};
 use crate::election::history::History;
+use crate::election::lease::failover::Authority;
 use crate::election::lease::failure::FailedCall;
 use crate::election::{Holder, Leadership, Others, Rule};
 use crate::time::Instant;
@@ -16,7 +17,7 @@ use crate::vip::{Condition, Facts, Mandate, Nodes, ObjectName, Tenure};
 
 /// The outputs of one election.
 pub(super) struct MandatePublisher {
-    pub(super) leadership: watch::Receiver<Leadership>,
+    pub(super) authority: watch::Receiver<Authority>,
     pub(super) history: watch::Receiver<History>,
     pub(super) access: watch::Receiver<Access>,
     pub(super) failure: watch::Receiver<Option<FailedCall>>,
@@ -38,10 +39,12 @@ impl MandatePublisher {
         loop {
             // The leadership is published first, so reading it second never pairs a new holder with an old role.
             let holder = *self.holder.borrow_and_update();
-            let leadership = self.leadership.borrow_and_update().clone();
+            let Authority { leadership, holdover } = self.authority.borrow_and_update().clone();
             let (fitness, access) = (self.condition.borrow_and_update().fitness, *self.access.borrow_and_update());
             let history = self.history.borrow_and_update().clone();
             let mandate = rule.mandate(now(), &leadership, fitness, access).at(tenure(&history));
+            // An address that no node has served yet is not worth keeping, and may belong to another host.
+            let mandate = holdover.filter(|_| !history.is_first).unwrap_or(mandate);
             log_bootstrap(facts.borrow().mandate(&nodes), mandate);
             set(&facts, nodes.clone(), mandate);
             let candidates = self.others.borrow_and_update().fit.clone();
@@ -52,7 +55,7 @@ impl MandatePublisher {
                 before.map(without_timestamps) != Some(without_timestamps(election))
             });
             let more = tokio::select! {
-                more = self.leadership.changed() => more,
+                more = self.authority.changed() => more,
                 more = self.history.changed() => more,
                 more = self.access.changed() => more,
                 more = self.failure.changed() => more,

@@ -14,6 +14,8 @@ use super::flow::MandatePublisher;
 use super::{Error, Node, Tasks, presence};
 use crate::clock::{now, sleep_until};
 use crate::config::LeaseConfig;
+use crate::election::candidacy::Rivals;
+use crate::election::lease::failover::Policy;
 use crate::election::{
     Candidacy, Census, Circumstances, Heard, Leadership, LeaseElection, Order, Others, Releaser, Rule, Share,
 };
@@ -26,6 +28,9 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The required leases, each with its eligible nodes. `None` means all nodes.
 pub(crate) type Leases = BTreeMap<ObjectName, Option<BTreeSet<String>>>;
 
+/// The other candidates, and what they publish for failover.
+type Candidates = (watch::Receiver<Others>, watch::Receiver<Rivals>);
+
 /// The leases of one kind of claims.
 pub(crate) struct Group {
     /// The main lease, and the template for the others.
@@ -36,6 +41,8 @@ pub(crate) struct Group {
     /// This node's health for this group's VIPs.
     pub(super) condition: watch::Receiver<Condition>,
     pub(super) node: Node,
+    /// Whether the main lease's leader, and those of the other leases, keep serving while the lease store is down.
+    pub(super) holdover: (bool, bool),
     /// For Service placement: where to publish the candidates' releases, and whether to watch the candidates at all.
     pub(super) census: Option<(watch::Sender<Census>, watch::Receiver<bool>)>,
 }
@@ -69,6 +76,8 @@ impl Group {
         let node = &self.node;
         let candidacy = Candidacy::in_store(self.main.clone(), &node.name, node.instance.clone(), node.store.clone());
         let candidacy = candidacy.with_page(node.page.clone()).with_census(self.census.clone());
+        let candidacy = candidacy.with_liveness(&node.liveness);
+        let others_rx = (others_rx, candidacy.rivals());
         // All groups see the same nodes, so only one publishes them. Without a main lease there is only one group.
         let is_main = node.elections.borrow().main.as_ref().is_none_or(|main| *main == self.main.lease());
         let all = if is_main { node.neighbours.clone() } else { watch::Sender::default() };
@@ -80,7 +89,7 @@ impl Group {
 
     async fn run(
         mut self,
-        others: watch::Receiver<Others>,
+        others: Candidates,
         mut order: watch::Receiver<Order>,
         handed_over: watch::Sender<bool>,
     ) -> Result<(), Error> {
@@ -127,7 +136,7 @@ impl Group {
     }
 
     /// Starts the election for one lease.
-    fn stand(&self, name: &ObjectName, others: &watch::Receiver<Others>, failed: &mpsc::Sender<io::Error>) -> Running {
+    fn stand(&self, name: &ObjectName, (others, rivals): &Candidates, failed: &mpsc::Sender<io::Error>) -> Running {
         let (namespace, own) = name.parts();
         let config = LeaseConfig { name: own.to_owned(), namespace: namespace.to_owned(), ..self.main.clone() };
         let node = &self.node;
@@ -142,7 +151,7 @@ impl Group {
                 lease: name.clone(),
                 node: node.name.clone(),
                 eligible: eligible_rx,
-                leadership: leadership_rx.clone(),
+                leadership: leadership_rx,
                 condition: self.condition.clone(),
                 others: others.clone(),
             };
@@ -163,9 +172,16 @@ impl Group {
         let rule = if self.purpose == Purpose::ControlPlane { rule } else { rule.without_bootstrap() };
         let (election, releaser) =
             LeaseElection::in_store(config, &node.name, node.instance.clone(), node.store.clone(), circumstances);
+        let election = election.with_policy(Policy {
+            liveness: node.liveness.clone(),
+            rivals: rivals.clone(),
+            medium: node.medium,
+            wants_holdover: if *name == self.main.lease() { self.holdover.0 } else { self.holdover.1 },
+            compares_sessions: self.purpose == Purpose::ControlPlane,
+        });
         let (history, access) = (election.history(), election.access());
         let flow = MandatePublisher {
-            leadership: leadership_rx,
+            authority: election.authority(),
             history,
             access,
             failure: election.failure(),

@@ -2,10 +2,12 @@
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
+use std::time::Duration;
 
 use futures::{StreamExt, stream};
 use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::address::{AddressAttribute, AddressMessage};
+use tokio::sync::watch;
 
 use super::{Addresses, MAX_IN_FLIGHT, locked};
 use crate::net::connections;
@@ -13,7 +15,26 @@ use crate::net::error::{EADDRNOTAVAIL, ENODEV, ESRCH, Error, kernel};
 use crate::net::listed::AddressEntry;
 use crate::net::local_route::LocalRoute;
 
+/// How long connections survive on an address that was unbound by a fence.
+const FENCE_GRACE: Duration = Duration::from_secs(3);
+
 impl Addresses {
+    /// While this holds `true`, unbinding resets connections only if the address is not bound again soon.
+    pub(crate) fn fenced(&self) -> watch::Sender<bool> {
+        self.fenced.clone()
+    }
+
+    /// Without the address no reset can be sent, but local clients and servers still see their connections end.
+    fn reset_later(&self, mut addresses: BTreeSet<IpAddr>) {
+        let (bound, shared) = (self.bound.clone(), self.shared.clone());
+        tokio::spawn(async move {
+            tokio::time::sleep(FENCE_GRACE).await;
+            addresses.retain(|address| !locked(&bound).contains_key(address));
+            addresses.retain(|address| !locked(&shared).routed.contains(address));
+            connections::end(addresses).await;
+        });
+    }
+
     /// Removes VIPs from the configured interfaces and wherever they carry our mark. TCP connections are reset first,
     /// unless another program also has the address on this host. Each result is `false` if the address was not bound.
     ///
@@ -35,7 +56,10 @@ impl Addresses {
         let goes = |address: &&IpAddr| {
             listed.get(address).is_some_and(|entries| entries.iter().all(|entry| is_removable(**address, entry)))
         };
-        let going: BTreeSet<IpAddr> = addresses.iter().filter(goes).copied().collect();
+        let mut going: BTreeSet<IpAddr> = addresses.iter().filter(goes).copied().collect();
+        if *self.fenced.borrow() {
+            self.reset_later(std::mem::take(&mut going));
+        }
         let works = connections::end(going.clone()).await;
         let unbind = async |address: &IpAddr| {
             let mut entries = listed.get(address).cloned().unwrap_or_default();

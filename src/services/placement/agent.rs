@@ -3,6 +3,8 @@
 //! The agent performs no I/O. It takes watch events, responses and the time, and returns requests. Early or repeated
 //! calls are harmless.
 
+mod failover;
+
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
@@ -14,11 +16,13 @@ use super::plan::{Entry, Node, Phase, Plan};
 use super::planner::{Decision, Planner, World, next_revision};
 use super::report::{Impairment, Profile, Progress, Report, State, Stored};
 use super::roster::{Member, Roster, Sighting};
+use super::succession::Succession;
 use crate::config::LeaseConfig;
 use crate::election::elector::Moment;
 use crate::election::record::Version;
 use crate::election::{Census, Holder};
 use crate::kube::inventory::Inventory;
+use crate::liveness::Medium;
 use crate::services::demand::{Demand, History};
 use crate::time::{Instant, Until, lifetime};
 use crate::vip::ObjectName;
@@ -38,6 +42,9 @@ pub(super) struct Settings {
     pub(super) fence: Option<u8>,
     /// Whether addresses are announced by ARP and NDP.
     pub(super) uses_arp: bool,
+    pub(super) medium: Medium,
+    /// Whether owners keep serving while the API is down.
+    pub(super) has_holdover: bool,
 }
 
 /// What decides which addresses this node serves.
@@ -79,7 +86,7 @@ pub(super) enum Event {
     MemberGone(String),
 }
 
-/// A write by the coordinator. Each replaces `version`, or creates the record.
+/// A write by the coordinator, or a revocation by a successor. Each replaces `version`, or creates the record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Command {
     Plan { version: Option<Version>, plan: Plan },
@@ -144,14 +151,21 @@ pub(super) struct Agent {
     sent: Option<(Instant, Option<Version>, bool)>,
     /// Since when no older vipcast has been present, while the plan is suspended.
     upgraded_since: Option<Instant>,
+    succession: Succession,
+    /// Whether there was no other member at the last renewal.
+    is_alone: bool,
+    /// Whether requests for the member Lease were failing at the last poll.
+    was_failing: bool,
+    /// Whether too many nodes own addresses for this one to have successors.
+    is_unmonitored: bool,
 }
 
 impl Agent {
     pub(super) fn new(settings: Settings) -> Self {
-        let Settings { lease, node, instance, strategy, fence, uses_arp } = &settings;
+        let Settings { lease, node, instance, strategy, fence, uses_arp, medium, .. } = &settings;
         let start = Instant::from_boot(Duration::ZERO);
         Self {
-            membership: Membership::new(lease.clone(), node, instance),
+            membership: Membership::new(lease.clone(), node, instance, *medium),
             planner: strategy.map(|strategy| Planner::new(lease.clone(), node, strategy, *fence, *uses_arp)),
             settings,
             roster: Roster::default(),
@@ -173,6 +187,10 @@ impl Agent {
             decision: Decision::default(),
             sent: None,
             upgraded_since: None,
+            succession: Succession::default(),
+            is_alone: false,
+            was_failing: false,
+            is_unmonitored: false,
         }
     }
 
@@ -278,15 +296,26 @@ impl Agent {
         match response {
             Response::Failed(Failure::Unavailable(_)) => self.note_outage(at.now),
             Response::Failed(Failure::Denied(_)) => self.denials = self.denials.saturating_add(1),
-            Response::Wrote(_) => self.denials = 0,
+            Response::Wrote(_) => {
+                if self.membership.store.waited(at.now) > self.settings.lease.retry_period {
+                    self.note_outage(at.now);
+                }
+                let is_own = |node: &Node| **node == *self.settings.node;
+                self.is_alone = self.listed.is_some()
+                    && self.roster.iter().all(|(node, one)| is_own(node) || one.report.state == State::Revoked);
+                self.denials = 0;
+            }
             Response::Failed(Failure::Conflict) | Response::Read(_) => {}
         }
         let before = (self.membership.epoch(), self.membership.until(), self.membership.is_taken());
-        let was_late = self.is_late(at.now);
+        let (was_late, extension) = (self.is_late(at.now), self.extension(at.now));
         self.membership.handle(at, response);
         self.is_dirty |= was_late && !self.is_late(at.now);
         if before.0 != self.membership.epoch() || before.2 != self.membership.is_taken() {
-            self.duties.retire(before.1.unwrap_or(at.now));
+            match extension.filter(|_| self.settings.uses_arp) {
+                Some(extension) => self.duties.hand_over(extension.until),
+                None => self.duties.retire(before.1.unwrap_or(at.now)),
+            }
             self.is_dirty = true;
         }
         self.is_dirty |= failure.is_some() || self.member_failure.is_some();
@@ -306,11 +335,14 @@ impl Agent {
 
     pub(super) fn poll(&mut self, at: Moment, inputs: &Inputs<'_>) -> Actions {
         let Some(profile) = inputs.profile else { return Actions::default() };
+        self.tend_failover(at.now);
         let is_changed = self.is_dirty || self.next_evaluation().is_some_and(|due| at.now >= due);
         if is_changed {
-            self.evaluate(at, inputs);
+            self.evaluate(at, inputs, profile);
         }
-        let is_busy = inputs.term.is_some() || !self.duties().is_empty() || !self.progress.pending.is_empty();
+        let is_owner = !self.duties().is_empty();
+        let is_busy =
+            inputs.term.is_some() || is_owner || !self.progress.pending.is_empty() || self.is_needed_by_owner();
         let state = match self.settings.strategy {
             _ if self.is_released => State::Revoked,
             // Addresses that follow leases are adopted without a gap only if the node is already entitled.
@@ -318,10 +350,11 @@ impl Agent {
             Some(_) if is_busy => State::Active,
             Some(_) | None => State::Idle,
         };
-        let request = self.membership.poll(at.now, Content { state, profile, progress: &self.progress });
+        let request = self.membership.poll(at.now, Content { state, profile, progress: &self.progress, is_owner });
         let command = self.command(at.now);
         let waits = [request.as_ref().err().copied(), command.as_ref().err().copied()];
-        let deadline = waits.into_iter().flatten().flatten().chain(self.next_evaluation()).min();
+        let timers = [self.next_evaluation(), self.failover_deadline(at.now)];
+        let deadline = waits.into_iter().flatten().chain(timers).flatten().min();
         Actions { request: request.ok(), command: command.ok(), deadline, is_changed }
     }
 
@@ -341,7 +374,7 @@ impl Agent {
         [&self.member_failure, &self.command_failure].iter().any(|one| matches!(one, Some(Failure::Denied(_))))
     }
 
-    fn evaluate(&mut self, at: Moment, inputs: &Inputs<'_>) {
+    fn evaluate(&mut self, at: Moment, inputs: &Inputs<'_>, profile: &Profile) {
         (self.is_dirty, self.evaluated_at) = (false, at.now);
         if self.planner.is_none() {
             return;
@@ -360,6 +393,7 @@ impl Agent {
             state => state,
         };
         self.progress = self.duties.progress(at.now, (plan, self.progress.applied), &self.settings.node, &local);
+        self.evaluate_failover(at.now, inputs, profile);
         let follows_leases = self.mode == Mode::Leases && self.settings.strategy == Some(Strategy::Spread);
         self.progress.follows_leases = follows_leases.then(|| self.fell_back_at.unwrap_or_default());
         self.decision = self.decide(at, inputs).unwrap_or_default();
@@ -475,7 +509,12 @@ impl Agent {
     fn command(&mut self, now: Instant) -> Result<Command, Option<Instant>> {
         // If this node's own renewals are late, a revocation would only make it announce everything again.
         let is_other = |member: &&Member| member.report.instance != self.settings.instance || self.denials > 0;
-        let revoke = self.decision.revoke.iter().filter_map(|node| self.roster.get(node)).find(is_other);
+        let revoke = self
+            .succession
+            .failed()
+            .chain(&self.decision.revoke)
+            .filter_map(|node| self.roster.get(node))
+            .find(is_other);
         let is_stored = self.stored_plan.as_ref().is_some_and(|(_, is_valid)| *is_valid);
         let has_plan = self.decision.is_made && (!is_stored || self.plan.as_ref() != Some(&self.decision.plan));
         let version = match revoke {
@@ -492,7 +531,10 @@ impl Agent {
         }
         Ok(match revoke {
             Some(member) => {
-                let report = Report { state: State::Revoked, progress: Progress::default(), ..member.report.clone() };
+                let is_replaced = self.replaced().any(|node| **node == *member.report.node);
+                let (state, replaced_by) = (State::Revoked, is_replaced.then(|| self.settings.node.clone()));
+                let report =
+                    Report { state, progress: Progress::default(), group: None, replaced_by, ..member.report.clone() };
                 Command::Revoke { version: member.version.clone(), report: Box::new(report) }
             }
             None => {

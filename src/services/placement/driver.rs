@@ -15,6 +15,7 @@ use tokio::sync::watch;
 use super::agent::{Actions, Agent, Event, Inputs, Mode, Scope, Settings};
 use super::choice::Strategy;
 use super::duties::Local;
+use super::heartbeats::Heartbeats;
 use super::membership::{Failure, Response};
 use super::output::{Output, Placements, View};
 use super::profile::{self, Observed, Proxy};
@@ -30,6 +31,7 @@ use crate::election::groups::{ElectionState, Elections, Leases, Standing};
 use crate::election::store::{LeaseStore, RENEWALS, SharedStore};
 use crate::election::{Census, Holder, Leadership, last_choice, moment};
 use crate::kube::inventory::Inventory;
+use crate::liveness::Medium;
 use crate::node_state::NodeState;
 use crate::publish;
 use crate::services::demand::{Demand, Reconciled};
@@ -87,8 +89,18 @@ impl Setup {
         };
         let stale_seconds = bgp.map_or(0, |bgp| stale_bound(Some(bgp.hold_time)).as_secs());
         let (node, fence) = (config.node_name.clone(), bgp.and_then(|bgp| bgp.as_path_fence));
+        let (instance, medium, has_holdover) = (String::new(), Medium::of(config), features.services_holdover);
         Self {
-            settings: Settings { lease: lease.clone(), node, instance: String::new(), strategy, fence, uses_arp },
+            settings: Settings {
+                lease: lease.clone(),
+                node,
+                instance,
+                strategy,
+                fence,
+                uses_arp,
+                medium,
+                has_holdover,
+            },
             services: services.clone(),
             fixed: Profile {
                 interface: interface.to_owned(),
@@ -126,6 +138,7 @@ impl Setup {
         let (handle, stage, reply) = Handle::new(self.settings.lease.duration);
         let driver = Driver {
             agent: Agent::new(self.settings.clone()),
+            heartbeats: Heartbeats::new(&self.node_state.liveness, self.records.clone(), &self.settings.node),
             member: Slot::Idle((self.store.session(RENEWALS), None)),
             coordinator: Slot::Idle(self.store.session("placement")),
             watch: None,
@@ -214,6 +227,7 @@ fn holders(elections: &Elections) -> impl PartialEq + use<> {
 struct Driver {
     setup: Setup,
     agent: Agent,
+    heartbeats: Heartbeats,
     /// The session for this node's member Lease, with the Lease as last stored.
     member: Slot<(Box<dyn LeaseStore>, Option<Lease>), Response>,
     coordinator: Slot<Box<dyn LeaseStore>, Result<(), Failure>>,
@@ -257,6 +271,10 @@ impl Driver {
                     self.agent.see(moment(), event);
                     false
                 }
+                Ok(()) = self.heartbeats.evidence.changed(), if is_elected => {
+                    self.agent.set_evidence(now(), self.heartbeats.evidence.borrow().clone());
+                    false
+                }
                 Ok(()) = inventory.changed() => true,
                 Ok(()) = state.links.changed() => true,
                 () = churn(reconciled, (&mut state.served, &mut state.peers), is_elected, rest.end()) => true,
@@ -286,6 +304,9 @@ impl Driver {
         let (actions, is_holder) = self.poll(&reconciled, &inventory);
         let deadline = actions.deadline;
         let is_changed = is_changed || actions.is_changed;
+        if self.agent.settings().strategy.is_some() {
+            self.heartbeats.follow(&self.agent, is_changed, actions.command.as_ref());
+        }
         self.send(actions, is_holder);
         self.update_watch(is_holder);
         if is_changed {
@@ -432,8 +453,8 @@ impl Driver {
     }
 
     fn mandates(&self, output: &Output) -> Vec<(Nodes, Mandate)> {
-        let (membership, standby) = (self.agent.membership(), self.standby());
-        let mandate = |role: &super::output::Role| match role.mandate(membership.until(), standby) {
+        let (membership, standby, at) = (self.agent.membership(), self.standby(), now());
+        let mandate = |role: &super::output::Role| match role.mandate(at, &self.agent, standby) {
             _ if membership.has_local_twin() => Mandate::Silent(Leftovers::Foreign),
             _ if membership.is_taken() => Mandate::Silent(Leftovers::Remove),
             Mandate::Speak { term: Some(_), .. } if self.lingers => Mandate::Silent(Leftovers::Foreign),

@@ -2,6 +2,7 @@
 //!
 //! A successful write of an active record entitles the node to serve for less than the lease duration, measured from
 //! before the write was sent. The coordinator revokes an epoch only after observing no change for the whole duration.
+//! If the record names successors, the entitlement also ends with their promises: see [`crate::liveness`].
 
 use std::time::Duration;
 
@@ -11,6 +12,7 @@ use crate::election::candidates::{GONE_AFTER, PERIOD};
 use crate::election::elector::Moment;
 use crate::election::is_same_host;
 use crate::election::record::Version;
+use crate::liveness::{Extension, Guard, Holdover, Medium, StoreHealth};
 use crate::time::Instant;
 
 /// The minimum interval between writes, which batches progress reports.
@@ -52,6 +54,8 @@ pub(super) struct Content<'a> {
     pub(super) state: State,
     pub(super) profile: &'a Profile,
     pub(super) progress: &'a Progress,
+    /// Whether the node has addresses, and so needs successors.
+    pub(super) is_owner: bool,
 }
 
 /// What is known about the stored Lease.
@@ -87,10 +91,13 @@ pub(super) struct Membership {
     in_flight: Option<(Instant, Option<Box<Report>>)>,
     not_before: Instant,
     renew_at: Instant,
+    pub(super) guard: Guard,
+    pub(super) store: StoreHealth,
+    holdover: Holdover,
 }
 
 impl Membership {
-    pub(super) fn new(config: LeaseConfig, node: &str, instance: &str) -> Self {
+    pub(super) fn new(config: LeaseConfig, node: &str, instance: &str, medium: Medium) -> Self {
         let start = Instant::from_boot(Duration::ZERO);
         Self {
             config,
@@ -103,6 +110,9 @@ impl Membership {
             in_flight: None,
             not_before: start,
             renew_at: start,
+            guard: Guard::new(medium),
+            store: StoreHealth::default(),
+            holdover: Holdover::default(),
         }
     }
 
@@ -111,8 +121,22 @@ impl Membership {
     }
 
     /// When the entitlement to serve ends, unless it is renewed.
-    pub(super) const fn until(&self) -> Option<Instant> {
-        self.until
+    pub(super) fn until(&self) -> Option<Instant> {
+        self.until.filter(|_| !self.guard.is_fenced())
+    }
+
+    /// Extends the ownership if the Lease cannot be renewed.
+    pub(super) fn hold_over(&mut self, now: Instant) {
+        self.holdover.extend(now, &self.store);
+    }
+
+    /// The ownership in holdover.
+    pub(super) fn extension(&self, now: Instant) -> Option<Extension> {
+        self.holdover.extension(now, &self.guard)
+    }
+
+    pub(super) fn failover_deadline(&self, now: Instant) -> Option<Instant> {
+        self.store.fails_at().filter(|at| now < *at).into_iter().chain(self.holdover.deadline(now)).min()
     }
 
     /// Whether another process on this host holds the Lease, so that bound addresses are not this process's to remove.
@@ -148,17 +172,23 @@ impl Membership {
         }
         let (Known::Writable { version, report: stored }, Some(epoch)) = (&self.known, self.epoch) else {
             self.in_flight = Some((now, None));
+            self.store.sending(now);
             return Ok(Request::Read);
         };
         let is_inheriting = self.inherited_until.is_some_and(|until| now < until);
         let state = if is_inheriting { State::Active } else { content.state };
+        let contact = self.guard.evidence().own.clone();
         let is_current = stored.as_ref().is_some_and(|stored| {
-            (stored.epoch, stored.state, &stored.profile, &stored.progress)
-                == (epoch, state, content.profile, content.progress)
+            (stored.epoch, stored.state, &stored.profile, &stored.progress, &stored.contact)
+                == (epoch, state, content.profile, content.progress, &contact)
         });
-        if is_current && now < self.renew_at {
-            return Err(Some(self.renew_at));
+        let write_at = self.guard.write_at(self.renew_at);
+        if is_current && now < write_at {
+            return Err(Some(write_at));
         }
+        let group = self.guard.group(now).filter(|_| state == State::Active && content.is_owner);
+        self.guard.sending(now, group.clone());
+        self.store.sending(now);
         let report = Box::new(Report {
             node: self.node.clone(),
             instance: self.instance.clone(),
@@ -167,9 +197,15 @@ impl Membership {
             duration_seconds: self.config.duration.as_secs(),
             profile: content.profile.clone(),
             progress: content.progress.clone(),
+            contact,
+            group,
+            replaced_by: None,
         });
         // An idle epoch can be revoked as soon as the write is stored.
         self.until = self.until.filter(|_| state == State::Active);
+        if state != State::Active {
+            self.holdover = Holdover::default();
+        }
         self.in_flight = Some((now, Some(report.clone())));
         Ok(Request::Write { version: version.clone(), report })
     }
@@ -181,8 +217,11 @@ impl Membership {
             (Response::Wrote(version), Some(report)) => {
                 let is_active = report.state == State::Active;
                 if is_active && Some(report.epoch) == self.epoch {
-                    self.until = Some(sent + self.config.entitlement(at.now.saturating_since(sent)));
+                    let until = sent + self.config.entitlement(at.now.saturating_since(sent));
+                    (self.until, self.holdover) = (Some(until), Holdover::leased(until));
                 }
+                self.guard.confirmed(at.now, sent, report.group.clone());
+                self.store.succeeded(at.now);
                 self.renew_at = sent + if is_active { self.config.retry_period } else { PERIOD };
                 self.not_before = sent + MIN_INTERVAL;
                 self.known = Known::Writable { version: Some(version), report: Some(report) };
@@ -225,6 +264,8 @@ impl Membership {
                 if at.now < free_at {
                     let is_same_host = is_same_host(&report.instance, &self.instance);
                     self.known = Known::Taken { version: version.clone(), free_at, is_same_host };
+                    self.holdover = Holdover::default();
+                    self.store.succeeded(at.now);
                     (self.until, self.not_before) = (None, free_at.min(at.now + self.config.retry_period));
                     return;
                 }

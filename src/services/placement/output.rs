@@ -9,12 +9,11 @@ use super::duties::Duty;
 use super::eligibility::{Candidate, Obstacle, explain};
 use super::plan::{Entry, Node, Phase};
 use super::report::{Impairment, Penalty, Profile};
-use crate::election::fenced;
 use crate::kube::inventory::Inventory;
 use crate::services::demand::{Demand, Reconciled};
 use crate::services::hints::NODE_SELECTOR;
 use crate::services::{Asked, Verdict};
-use crate::time::{Instant, Until};
+use crate::time::Instant;
 use crate::vip::{Claim, Leftovers, Mandate, Nodes, ObjectName, Owner, Tenure, Vip};
 
 /// Where Services are served, for the status and for the tasks that write to Services.
@@ -38,6 +37,8 @@ pub(crate) struct Placements {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Role {
     Serve(Duty),
+    /// The owner has failed during an API outage, and this node serves the address in the owner's term.
+    Interim(u64),
     /// The address may be assigned to this node, so a binding from a previous process stays.
     Await,
     /// Another node owns the address; this node could serve it.
@@ -51,20 +52,18 @@ impl Role {
             Self::Serve(Duty { term, prepend, tenure, limit }) => {
                 format!("{term} {prepend} {tenure:?} {:?}", limit.map(|at| at.since_boot().as_millis()))
             }
-            Self::Await | Self::Standby | Self::Idle => format!("{self:?}"),
+            Self::Interim(_) | Self::Await | Self::Standby | Self::Idle => format!("{self:?}"),
         })
     }
 
-    /// `until` is the end of the node's entitlement, and `standby` the mandate for standby routes, if they apply.
-    pub(super) fn mandate(self, until: Option<Instant>, standby: Option<Mandate>) -> Mandate {
-        match (self, until) {
-            (Self::Serve(Duty { term, prepend, tenure, limit }), Some(until)) => {
-                let until = Until::At(limit.map_or(until, |limit| limit.min(until)));
-                Mandate::Speak { until, term: Some(term), tenure, preference: fenced(term, prepend) }
-            }
-            (Self::Serve(_) | Self::Await, _) => Mandate::Silent(Leftovers::Keep),
-            (Self::Standby, _) => standby.unwrap_or(Mandate::Silent(Leftovers::Remove)),
-            (Self::Idle, _) => Mandate::Silent(Leftovers::Remove),
+    /// `standby` is the mandate for standby routes, if they apply.
+    pub(super) fn mandate(self, now: Instant, agent: &Agent, standby: Option<Mandate>) -> Mandate {
+        match self {
+            Self::Serve(duty) => agent.mandate(now, duty),
+            Self::Interim(term) => agent.interim_mandate(now, term),
+            Self::Await => Mandate::Silent(Leftovers::Keep),
+            Self::Standby => standby.unwrap_or(Mandate::Silent(Leftovers::Remove)),
+            Self::Idle => Mandate::Silent(Leftovers::Remove),
         }
     }
 }
@@ -239,6 +238,9 @@ impl View<'_> {
 
     fn role(&self, demand: &Demand) -> Role {
         let is_eligible = |profile| self.candidate(self.node(), profile).obstacle(demand, || false).is_none();
+        if let Some(interim) = self.agent.interim().get(&demand.address) {
+            return Role::Interim(interim.term);
+        }
         match (self.agent.duties().get(&demand.address), self.entry(demand.address)) {
             (Some(duty), _) if demand.local_problem.is_none() => Role::Serve(*duty),
             (_, None) => Role::Await,

@@ -188,7 +188,12 @@ impl Planner {
             let silent_since = silent_before.get(&node).copied().unwrap_or(now);
             let has_failed = match roster.get(&node) {
                 Some(member) if member.report.state == State::Revoked => {
-                    gone.insert(node);
+                    // After an API outage, the node that serves the addresses needs time to renew.
+                    let substitute = member.report.replaced_by.as_ref().and_then(|name| roster.get(name));
+                    match substitute.is_none_or(|one| one.is_alive(now)) || round.is_due(revoke_from) {
+                        true => gone.insert(node),
+                        false => round.suspects.insert(node),
+                    };
                     continue;
                 }
                 None => {
@@ -281,7 +286,11 @@ impl Planner {
                 continue;
             }
             let is_young = !newcomers.is_empty() && unit.iter().all(|one| self.young_until.contains_key(&one.address));
-            let current = entries.find_map(Entry::destination);
+            let substitute = |demand: &&Demand| {
+                let name = roster.get(&round.orphans.get(&demand.address)?.owner)?.report.replaced_by.as_deref()?;
+                roster.alive(now).map(|(node, _)| node).find(|node| ***node == *name)
+            };
+            let current = entries.find_map(Entry::destination).or_else(|| unit.iter().find_map(substitute));
             let Choice { node, unserved } = chooser.choose(&unit, current, is_young.then_some(&newcomers));
             for demand in unit.iter().filter(|one| !unserved.iter().any(|(other, _)| std::ptr::eq(**one, *other))) {
                 let Some(node) = &node else { break };

@@ -8,6 +8,7 @@ use ipnetwork::IpNetwork;
 use serde::{Deserialize, Serialize};
 
 use crate::election::record::Version;
+use crate::liveness::{Contact, Group};
 
 /// A record with its `resourceVersion`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,6 +31,15 @@ pub(super) struct Report {
     pub(super) profile: Profile,
     #[serde(default)]
     pub(super) progress: Progress,
+    /// Where the process receives heartbeats.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) contact: Option<Contact>,
+    /// The nodes that may revoke the epoch before it expires.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) group: Option<Group>,
+    /// In a revoked record, the successor that has served the node's addresses during an API outage.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) replaced_by: Option<String>,
 }
 
 impl Report {
@@ -79,6 +89,11 @@ impl Profile {
 
     pub(super) fn is_leaving(&self) -> bool {
         self.impairments.contains(&Impairment::Leaving)
+    }
+
+    /// Whether the node is connected and neither drained nor shutting down.
+    pub(super) fn is_available(&self) -> bool {
+        self.impairments.iter().all(|one| *one < Impairment::Disconnected)
     }
 
     pub(super) fn link(&self, name: &str) -> Option<&Attachment> {

@@ -26,9 +26,9 @@ pub(super) struct Member {
     pub(super) report: Report,
     pub(super) version: Version,
     /// When the version was first observed.
-    changed: Instant,
+    pub(super) changed: Instant,
     /// Whether the member was seen to change, or its timestamp is recent.
-    is_plausible: bool,
+    pub(super) is_plausible: bool,
     /// Since when the member has been alive with the same impairments.
     pub(super) steady_since: Instant,
 }

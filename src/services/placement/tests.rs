@@ -1,6 +1,7 @@
 //! Placement policy and safety, on a simulated cluster.
 
 mod cluster;
+mod failover;
 
 use std::net::IpAddr;
 use std::sync::Arc;

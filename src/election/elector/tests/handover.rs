@@ -158,8 +158,30 @@ fn who_leaves_waits_no_longer_than_two_retry_periods_for_an_offer_to_be_written(
 }
 
 #[test]
-fn an_unfit_holder_hands_over_after_its_dwell_time_and_stays_where_nobody_is_fit() {
+fn an_unhealthy_leader_hands_over_at_once_unless_the_lease_store_has_stalled() {
+    for (response, expected) in [(3100, 3200), (5000, 10_000)] {
+        let mut e = holder();
+        let renewal = ours(10, TERM_A, 1000, 3000, 0);
+        assert_eq!(timeout(&mut e, 3000), [update(3, renewal.clone())]);
+        handle(&mut e, response, wrote(3, with_version(renewal, 11)));
+        e.set_others(at(response), fit(&[candidate("node-b", "b1")]));
+        e.set_fitness(at(response + 100), Fitness::Unfit);
+        let offered_at = (response + 100..).step_by(100).find(|now| {
+            for action in timeout(&mut e, *now) {
+                if let Action::Update { attempt, record } = action {
+                    handle(&mut e, *now, wrote(attempt.0, with_version(record, attempt.0 + 8)));
+                }
+            }
+            e.is_ending()
+        });
+        assert_eq!(offered_at, Some(expected));
+    }
+}
+
+#[test]
+fn after_repeated_moves_an_unhealthy_leader_waits_for_its_dwell_time_and_for_a_healthy_candidate() {
     let mut e = holder();
+    ["node-b", "node-c", "node-a"].into_iter().for_each(|node| e.damping.see_holder(ms(1200), node));
     e.set_fitness(at(1500), Fitness::Unfit);
     assert_eq!(e.next_deadline(), Some(ms(3000)));
     assert_eq!(e.leadership(ms(1500)), held(11_000, TERM_A));

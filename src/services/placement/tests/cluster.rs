@@ -16,9 +16,11 @@ use crate::election::elector::Moment;
 use crate::election::record::{MicroTime, Version};
 use crate::election::{Census, Holder};
 use crate::kube::inventory::Inventory;
+use crate::liveness::Medium;
+use crate::liveness::tests::network::Network;
 use crate::services::demand::Demand;
-use crate::time::Instant;
-use crate::vip::Tenure;
+use crate::time::{Instant, Until};
+use crate::vip::{Mandate, Tenure};
 
 /// The length of one step. A request takes one step to reach the API, and its response another.
 pub(super) const STEP: Duration = Duration::from_millis(20);
@@ -75,6 +77,8 @@ pub(super) struct Cluster {
     pub(super) load: (usize, usize),
     /// For how long each requested address has had no node, in total.
     pub(super) downtime: BTreeMap<IpAddr, Duration>,
+    /// With a network, nodes exchange heartbeats and holdover is on.
+    pub(super) network: Option<(Network, Medium)>,
 }
 
 pub(super) fn subnet(name: &str, third: u8) -> Attachment {
@@ -115,6 +119,7 @@ impl Cluster {
             is_changed: true,
             load: (0, 0),
             downtime: BTreeMap::new(),
+            network: None,
         }
     }
 
@@ -127,8 +132,14 @@ impl Cluster {
         let lease = LeaseConfig { name: "lock".into(), namespace: "ns".into(), duration, renew_deadline, retry_period };
         let instance = format!("{}/p{}.{}.w", node.name, self.version, node.boots);
         let (name, strategy) = (node.name.clone(), Some(self.strategy));
-        node.agent =
-            Some(Agent::new(Settings { lease, node: name, instance, strategy, fence: Some(3), uses_arp: true }));
+        let (fence, has_holdover) = (Some(3), self.network.is_some());
+        let medium = self.network.as_ref().map_or(Medium::Arp, |(_, medium)| *medium);
+        let uses_arp = medium == Medium::Arp;
+        if let Some((network, _)) = &mut self.network {
+            network.start(self.now, index);
+        }
+        let settings = Settings { lease, node: name, instance, strategy, fence, uses_arp, medium, has_holdover };
+        node.agent = Some(Agent::new(settings));
         (node.scope, node.deadline, node.is_frozen) = (None, Some(self.now), false);
         node.messages.clear();
         node.serving.retain(|_, _| !is_rebooted);
@@ -141,6 +152,16 @@ impl Cluster {
     /// Kills a process. Its addresses stay until they expire.
     pub(super) fn kill(&mut self, index: usize) {
         self.nodes[index].agent = None;
+    }
+
+    /// Stops a host, with its addresses.
+    pub(super) fn power_off(&mut self, index: usize) {
+        self.kill(index);
+        self.nodes[index].serving.clear();
+        if let Some((network, _)) = &mut self.network {
+            network.kill(index);
+            network.hosts[index].is_off = true;
+        }
     }
 
     pub(super) fn is_running(&self, index: usize) -> bool {
@@ -213,6 +234,12 @@ impl Cluster {
         }
         let Some(mut agent) = self.nodes[index].agent.take() else { return };
         let mut is_awake = self.is_changed || self.nodes[index].deadline.is_some_and(|due| at.now >= due);
+        if let Some((network, _)) = &mut self.network
+            && network.step(at.now, index)
+        {
+            agent.set_evidence(at.now, network.hosts[index].evidence.clone());
+            is_awake = true;
+        }
         for message in std::mem::take(&mut self.nodes[index].messages) {
             match message {
                 Message::Response(response) => agent.handle_response(at, response),
@@ -279,8 +306,11 @@ impl Cluster {
             node.needs_list = true;
             agent.restart_watch(scope);
         }
+        if let Some((network, _)) = &mut self.network {
+            network.set_interest(at.now, index, agent.directory().merge(&agent.interest(at.now)));
+        }
         // Addresses of a previous process stay until the plan gives them to another node.
-        let Some(until) = agent.membership().until() else {
+        if agent.membership().until().is_none() && self.network.is_none() {
             let is_own = |address: &IpAddr| {
                 agent.plan().is_none_or(|plan| {
                     plan.entries.get(address).is_some_and(|one| {
@@ -289,10 +319,17 @@ impl Cluster {
                 })
             };
             return node.serving.retain(|address, _| is_own(address));
-        };
-        let duties = agent.duties().iter().filter(|(address, _)| !node.broken.contains(address));
-        let serving = duties.map(|(address, duty)| {
-            (*address, (duty.limit.map_or(until, |limit| limit.min(until)), duty.term, duty.tenure == Tenure::Ending))
+        }
+        let duties = agent.duties().iter().map(|(address, duty)| (*address, agent.mandate(at.now, *duty)));
+        let interim = agent.interim().iter().map(|(address, it)| (*address, agent.interim_mandate(at.now, it.term)));
+        let serving = duties.chain(interim).filter_map(|(address, mandate)| match mandate {
+            Mandate::Speak { until: Until::At(until), term: Some(term), tenure, preference }
+                if !node.broken.contains(&address) =>
+            {
+                // A route with the worst preference yields to any other.
+                Some((address, (until, term, tenure == Tenure::Ending || preference.med == Some(u32::MAX))))
+            }
+            Mandate::Speak { .. } | Mandate::Bind { .. } | Mandate::Silent(_) => None,
         });
         let serving: BTreeMap<_, _> = serving.filter(|(_, (until, ..))| at.now < *until).collect();
         let terms = |all: &BTreeMap<IpAddr, (Instant, u64, bool)>| {

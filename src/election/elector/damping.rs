@@ -1,0 +1,50 @@
+//! Delays the handovers that health causes, if they would repeat or if all nodes share the fault.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use super::DWELL;
+use crate::time::Instant;
+
+/// The dwell time applies to a leader whose takeover was the last of this many changes of holder within [`WINDOW`].
+const MOVES: usize = 3;
+const WINDOW: Duration = Duration::from_secs(45);
+/// A renewal that takes this long shows that the lease store has stalled, which fails the health check on every node.
+pub(super) const STALL: Duration = Duration::from_secs(2);
+/// How long after a stall the leader's health check gets to recover.
+const RECOVERY: Duration = Duration::from_secs(5);
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct Damping {
+    holder: Option<String>,
+    /// When the holder last changed, oldest first.
+    moves: VecDeque<Instant>,
+    recovered_at: Option<Instant>,
+}
+
+impl Damping {
+    pub(super) fn see_holder(&mut self, now: Instant, holder: &str) {
+        if self.holder.replace(holder.to_owned()).is_some_and(|before| before != holder) {
+            self.moves.push_back(now);
+            self.moves.drain(..self.moves.len().saturating_sub(MOVES));
+        }
+    }
+
+    /// Records how long a successful write was awaited.
+    pub(super) fn see_write(&mut self, now: Instant, waited: Duration) {
+        if waited >= STALL {
+            self.recovered_at = Some(now + RECOVERY);
+        }
+    }
+
+    /// From when a leader that acquired the lease at `taken_at` may hand over.
+    pub(super) fn movable_at(&self, taken_at: Instant) -> Instant {
+        let is_repeated = self.moves.len() == MOVES && self.moves.front().is_some_and(|at| taken_at < *at + WINDOW);
+        if is_repeated { taken_at + DWELL } else { taken_at }
+    }
+
+    /// Like [`Self::movable_at`], for a failed health check.
+    pub(super) fn unfit_at(&self, taken_at: Instant) -> Instant {
+        self.movable_at(taken_at).max(self.recovered_at.unwrap_or(taken_at))
+    }
+}

@@ -1,0 +1,114 @@
+//! Connects the elector to the failure detector and to the other candidates' sessions.
+
+use tokio::sync::watch;
+
+use super::{LeaseElection, moment};
+use crate::clock::now;
+use crate::election::Leadership;
+use crate::election::candidacy::Rivals;
+use crate::election::elector::{Event, Loss};
+use crate::election::rivalry::Rivalry;
+use crate::liveness::{Client, Incident, Liveness, Medium};
+use crate::publish;
+use crate::vip::Mandate;
+
+/// How an election fails over, apart from its timers.
+#[derive(Clone, Debug)]
+pub(crate) struct Policy {
+    pub(crate) liveness: Liveness,
+    pub(crate) rivals: watch::Receiver<Rivals>,
+    pub(crate) medium: Medium,
+    pub(crate) wants_holdover: bool,
+    /// Whether a leader that loses some BGP sessions hands over.
+    pub(crate) compares_sessions: bool,
+}
+
+/// The leadership and the holdover mandate. They are published together, so that there is no gap between them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Authority {
+    pub(crate) leadership: Leadership,
+    pub(crate) holdover: Option<Mandate>,
+}
+
+#[derive(Debug)]
+pub(super) struct Failover {
+    client: Client,
+    rivals: watch::Receiver<Rivals>,
+    rivalry: Option<Rivalry>,
+    authority: watch::Sender<Authority>,
+}
+
+impl Failover {
+    /// Without heartbeats.
+    pub(super) fn new(lease: String) -> Self {
+        Self {
+            client: Liveness::default().client(lease),
+            rivals: watch::channel(Rivals::default()).1,
+            rivalry: None,
+            authority: watch::Sender::new(Authority { leadership: Leadership::UNKNOWN, holdover: None }),
+        }
+    }
+
+    /// Waits for a change of the evidence or the candidates. Cancel-safe.
+    pub(super) async fn changed(&mut self) {
+        tokio::select! {
+            Ok(()) = self.client.liveness.evidence.changed() => {}
+            Ok(()) = self.rivals.changed() => {}
+            else => std::future::pending().await,
+        }
+    }
+}
+
+impl LeaseElection {
+    pub(crate) fn with_policy(mut self, policy: Policy) -> Self {
+        self.elector.set_medium(policy.medium, policy.wants_holdover);
+        self.failover.client = policy.liveness.client(self.config.lease().to_string());
+        (self.failover.rivals, self.failover.rivalry) =
+            (policy.rivals, policy.compares_sessions.then(Rivalry::default));
+        self
+    }
+
+    pub(crate) fn authority(&self) -> watch::Receiver<Authority> {
+        self.failover.authority.subscribe()
+    }
+
+    /// Passes the evidence and the candidates to the elector.
+    pub(super) fn update_failover(&mut self) {
+        let Failover { client, rivals, rivalry, .. } = &mut self.failover;
+        let (rivals, others) = (rivals.borrow_and_update(), self.circumstances.others.borrow());
+        let rivals = || others.fit.iter().map(|candidate| rivals.get(&candidate.node));
+        let candidates = rivals().filter_map(|rival| rival?.contact.clone()).collect();
+        let best = rivals().next().flatten().map_or(0, |rival| rival.sessions);
+        let own = self.circumstances.condition.borrow().heard_by;
+        self.elector.set_outranked(rivalry.as_mut().and_then(|rivalry| rivalry.see(now(), own, best)));
+        let evidence = client.liveness.evidence.borrow_and_update().clone();
+        self.elector.set_evidence(moment(), evidence, candidates);
+    }
+
+    /// Publishes the elector's state. The fence comes first, because it decides whether unbinding resets connections.
+    pub(super) fn publish_failover(&mut self, leadership: Leadership) {
+        let at = now();
+        self.failover.client.report(self.elector.protection(at));
+        self.failover.client.set_interest(self.elector.interest(at));
+        publish::set(&self.failover.authority, Authority { leadership, holdover: self.elector.holdover(at) });
+    }
+
+    /// Records what an event means for failover. Returns whether that replaces its usual log message.
+    pub(super) fn note_failover(&mut self, event: &Event) -> bool {
+        let is_fenced = self.elector.protection(now()).is_some_and(|protection| protection.is_fenced);
+        match event {
+            Event::BecameHolder { .. } if self.elector.take_early_takeover() => {
+                self.failover.client.record(Incident::EarlyTakeover, None);
+                false
+            }
+            Event::Lost(Loss::Expired) if is_fenced => {
+                let reason = "no successor acknowledged a heartbeat in time";
+                publish::change(&self.history, |history| history.lost = Some(reason.to_owned()));
+                let lease = self.config.lease().to_string();
+                tracing::warn!(lease, reason, event = "lease_lost", "lease lost");
+                true
+            }
+            _ => false,
+        }
+    }
+}

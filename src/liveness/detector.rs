@@ -1,0 +1,197 @@
+//! The heartbeat state machine, for all leaders and successors that a process deals with. Early or repeated calls are
+//! harmless.
+
+mod probing;
+mod sender;
+mod watcher;
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use super::contact::{Contact, Group, Key};
+use super::evidence::{Evidence, Interest, Path};
+use super::message::{Body, Message};
+use crate::time::Instant;
+use probing::Probing;
+pub(super) use probing::{Probe, Probed, Reach};
+use sender::Sender;
+use watcher::Watcher;
+
+/// The length of a promise in intervals, from the receipt of the heartbeat.
+const PROMISED: u32 = 5;
+/// The leader relies on a promise for this many intervals after it sent the heartbeat. The rest is for the withdrawal.
+const RELIED_ON: u32 = 4;
+/// After this many intervals without a heartbeat or an acknowledgement, a node tests its own path.
+const SUSPECTED: u32 = 2;
+/// The number of peers, apart from silent leaders, whose hosts are probed.
+const PROBED_PEERS: usize = 2;
+
+/// What to do next.
+#[derive(Debug, Default)]
+pub(super) struct Actions {
+    pub(super) messages: Vec<(Key, Message)>,
+    pub(super) probe: Option<Probe>,
+    pub(super) deadline: Option<Instant>,
+}
+
+#[derive(Debug)]
+pub(super) struct Detector {
+    key: Key,
+    interval: Duration,
+    /// This process, or why it cannot receive heartbeats.
+    own: Result<Contact, String>,
+    /// Since when it has been unable to, after it once could.
+    lost_at: Option<Instant>,
+    interest: Interest,
+    addresses: BTreeMap<Key, SocketAddr>,
+    senders: BTreeMap<Key, Sender>,
+    watchers: BTreeMap<Key, Watcher>,
+    /// Whether a recent acknowledgement existed at the last poll.
+    was_acknowledged: bool,
+    probing: Probing,
+}
+
+impl Detector {
+    pub(super) fn new(key: Key, interval: Duration) -> Self {
+        Self {
+            key,
+            interval,
+            own: Err("starting".to_owned()),
+            lost_at: None,
+            interest: Interest::default(),
+            addresses: BTreeMap::new(),
+            senders: BTreeMap::new(),
+            watchers: BTreeMap::new(),
+            was_acknowledged: false,
+            probing: Probing::new(interval),
+        }
+    }
+
+    pub(super) fn set_own(&mut self, now: Instant, own: Result<Contact, String>) {
+        self.lost_at = if own.is_ok() { None } else { self.lost_at.or(self.own.is_ok().then_some(now)) };
+        self.own = own;
+    }
+
+    pub(super) fn set_interest(&mut self, now: Instant, mut interest: Interest) {
+        interest.groups.retain(|group| group.rank(self.key).is_some());
+        self.addresses = interest.contacts().map(|one| (one.key, one.address)).collect();
+        self.addresses.remove(&self.key);
+        self.senders.retain(|key, _| interest.targets.iter().any(|target| target.key == *key));
+        for target in &interest.targets {
+            self.senders.entry(target.key).or_insert_with(|| Sender::new(now, self.interval));
+        }
+        // A promise must be remembered for as long as it is in force.
+        self.watchers.retain(|key, watcher| self.addresses.contains_key(key) || watcher.is_bound(now));
+        for group in &interest.groups {
+            self.watchers.entry(group.leader.key).or_insert_with(|| Watcher::new(now, self.interval));
+        }
+        for (key, watcher) in &mut self.watchers {
+            let groups = interest.groups.iter().filter(|group| group.leader.key == *key);
+            let others = groups.clone().filter_map(|group| Some(group.other(self.key)?.key)).collect();
+            watcher.monitor(groups.count().gt(&0).then_some(others));
+        }
+        self.interest = interest;
+    }
+
+    /// The address of a process whose packets are accepted.
+    pub(super) fn address(&self, key: Key) -> Option<SocketAddr> {
+        self.addresses.get(&key).copied()
+    }
+
+    /// Handles an authenticated message, and returns the response.
+    pub(super) fn handle(&mut self, now: Instant, from: Key, message: Message) -> Option<Message> {
+        let body = match message.body {
+            Body::Heartbeat { interval } => {
+                let watcher = self.watchers.entry(from).or_insert_with(|| Watcher::new(now, interval));
+                let is_replaced = self.interest.replaced.contains(&from);
+                watcher.promise(now, &message, interval).then_some(Body::Acknowledgement { is_replaced })?
+            }
+            Body::Query { leader } => {
+                let is_silent = self.watchers.get(&leader).is_none_or(|watcher| !watcher.is_bound(now));
+                Body::Answer { leader, is_silent }
+            }
+            Body::Acknowledgement { .. } | Body::Answer { .. } if message.stamp > now => return None,
+            Body::Acknowledgement { is_replaced } => {
+                self.probing.prove(message.stamp);
+                self.senders.get_mut(&from)?.acknowledge(now, &message, is_replaced);
+                return None;
+            }
+            Body::Answer { leader, is_silent } => {
+                self.probing.prove(message.stamp);
+                self.watchers.get_mut(&leader)?.answer(from, &message, is_silent);
+                return None;
+            }
+        };
+        Some(Message { body, stamp: message.stamp, is_store_failing: self.interest.is_store_failing })
+    }
+
+    pub(super) fn handle_probe(&mut self, probed: &Probed) {
+        self.probing.finish(probed);
+    }
+
+    pub(super) fn poll(&mut self, now: Instant) -> Actions {
+        let is_store_failing = self.interest.is_store_failing;
+        let message = |body| Message { body, stamp: now, is_store_failing };
+        let mut messages = Vec::new();
+        for (key, sender) in &mut self.senders {
+            messages.extend(sender.send(now).then_some((*key, message(Body::Heartbeat { interval: self.interval }))));
+        }
+        let is_acknowledged = self.senders.values().any(|sender| sender.is_recent(now));
+        let mut is_doubtful = std::mem::replace(&mut self.was_acknowledged, is_acknowledged)
+            && !is_acknowledged
+            && !self.senders.is_empty();
+        for (leader, watcher) in &mut self.watchers {
+            is_doubtful |= watcher.suspect(now);
+            messages.extend(watcher.query(now).into_iter().map(|to| (to, message(Body::Query { leader: *leader }))));
+        }
+        if is_doubtful {
+            self.probing.doubt(now);
+        }
+        let (probe, probe_at) = self.probe(now);
+        let senders = self.senders.values().flat_map(Sender::deadlines);
+        let all =
+            senders.chain(self.watchers.values().flat_map(Watcher::deadlines)).chain([probe_at, self.unaddressed_at()]);
+        Actions { messages, probe, deadline: all.flatten().filter(|at| now < *at).min() }
+    }
+
+    /// When the loss of this node's address counts. Network managers remove and add addresses when they reload.
+    fn unaddressed_at(&self) -> Option<Instant> {
+        self.lost_at.map(|at| at + self.interval * SUSPECTED)
+    }
+
+    /// The probe to start now, and when to ask again.
+    fn probe(&mut self, now: Instant) -> (Option<Probe>, Option<Instant>) {
+        if self.own.is_err() || self.addresses.is_empty() {
+            return (None, None);
+        }
+        let is_suspected = |group: &&Group| self.watchers.get(&group.leader.key).is_some_and(Watcher::is_suspected);
+        let suspected = self.interest.groups.iter().filter(is_suspected);
+        let leaders = suspected.clone().filter(|group| group.arp).map(|group| group.leader.address.ip()).collect();
+        let closest = self.interest.targets.iter().chain(suspected.filter_map(|group| group.other(self.key)));
+        let peers = closest.chain(self.interest.contacts()).filter(|one| one.key != self.key);
+        let peers = peers.map(|one| one.address.ip()).take(PROBED_PEERS);
+        self.probing.poll(now, leaders, peers)
+    }
+
+    pub(super) fn evidence(&self, now: Instant) -> Evidence {
+        let silence = |(key, watcher): (&Key, &Watcher)| {
+            let is_host_silent = self.address(*key).is_some_and(|address| self.probing.is_silent(address.ip()));
+            Some((*key, watcher.silence(now, is_host_silent)?))
+        };
+        Evidence {
+            own: self.own.clone().ok(),
+            problem: self.own.clone().err(),
+            interval: self.interval,
+            promises: self.senders.iter().filter_map(|(key, sender)| Some((*key, sender.promise(now)?))).collect(),
+            path: if self.unaddressed_at().is_some_and(|at| now >= at) {
+                Path::Unaddressed
+            } else {
+                self.probing.path()
+            },
+            has_witness: self.probing.has_witness(),
+            silent: self.watchers.iter().filter_map(silence).collect(),
+            is_store_doubted: self.watchers.values().any(|watcher| watcher.doubts_store(now)),
+        }
+    }
+}

@@ -1,0 +1,148 @@
+//! The agent's side of early takeover and holdover.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use super::super::duties::Duty;
+use super::super::eligibility::Candidate;
+use super::super::plan::Node;
+use super::super::planner::SMALL_CLUSTER;
+use super::super::report::{Profile, State};
+use super::super::succession::{Estate, Interim, candidates};
+use super::{Agent, Inputs};
+use crate::election::fence::standby_prepend;
+use crate::election::{fenced, last_choice};
+use crate::liveness::{Evidence, Extension, Interest, Medium, Protection};
+use crate::time::{Instant, Until};
+use crate::vip::{Leftovers, Mandate, Preference, Tenure};
+
+/// The number of this node's addresses by which candidates for its successors are ranked.
+const SAMPLE: usize = 32;
+
+impl Agent {
+    pub(in super::super) fn set_evidence(&mut self, now: Instant, evidence: Arc<Evidence>) {
+        let before = self.membership.until();
+        self.membership.guard.set_evidence(now, evidence);
+        self.is_dirty |= before != self.membership.until();
+    }
+
+    /// Whether an owner that this node monitors needs it to know if the API works.
+    pub(super) fn is_needed_by_owner(&self) -> bool {
+        let evidence = self.membership.guard.evidence();
+        evidence.is_store_doubted || !evidence.silent.is_empty() || !self.succession.interim().is_empty()
+    }
+
+    /// Extends this node's ownership and checks on the owners that it monitors.
+    pub(super) fn tend_failover(&mut self, now: Instant) {
+        let Some(medium) = self.settings.strategy.map(|_| self.settings.medium) else { return };
+        // Routers may prefer a stale route, and no node would notice.
+        let is_safe = medium == Medium::Arp || self.is_alone || self.membership.guard.is_outage_shared();
+        if self.settings.has_holdover && is_safe {
+            self.membership.hold_over(now);
+        }
+        let lifetime = (self.settings.has_holdover && medium == Medium::Arp).then_some(self.settings.lease.duration);
+        let known = (self.membership.guard.evidence(), &self.membership.store);
+        self.is_dirty |= self.succession.assess(now, known, &self.roster, lifetime);
+        self.is_dirty |= std::mem::replace(&mut self.was_failing, known.1.is_failing(now)) != self.was_failing;
+    }
+
+    /// Ranks the candidates for this node's successors, and updates the addresses that it serves for failed owners.
+    pub(super) fn evaluate_failover(&mut self, now: Instant, inputs: &Inputs<'_>, profile: &Profile) {
+        let (node, plan) =
+            (self.settings.node.as_str(), self.plan.as_ref().filter(|_| self.mode == super::Mode::Placed));
+        let own = inputs.demands.iter().filter(|demand| self.duties.all().contains_key(&demand.address));
+        let sample: Vec<_> = own.take(SAMPLE).collect();
+        let can_serve = |name: &str, profile: &Profile| {
+            let candidate = Candidate { name, profile, labels: inputs.inventory.get(name).map(|node| &node.labels) };
+            sample.iter().filter(|demand| candidate.obstacle(demand, || false).is_none()).count()
+        };
+        // In a large cluster an owner knows only the coordinator, which cannot monitor every node all the time.
+        let is_crowded = plan.is_some_and(|plan| plan.epochs.len() > SMALL_CLUSTER) && !self.is_coordinator;
+        self.is_unmonitored = is_crowded && !self.was_failing;
+        let is_monitored = !sample.is_empty() && !self.is_unmonitored;
+        let ranked = if is_monitored { candidates((node, profile), &self.roster, can_serve) } else { Vec::new() };
+        let has_time = !self.is_late(now);
+        let is_entitled = &|address| has_time && self.duties.all().contains_key(&address);
+        let (roster, demands, inventory) = (&self.roster, inputs.demands, inputs.inventory);
+        self.succession.update(now, &Estate { node, profile, plan, roster, demands, inventory, is_entitled });
+        self.membership.guard.set_candidates(ranked);
+    }
+
+    /// The other members, and the groups that they have named.
+    pub(in super::super) fn directory(&self) -> Interest {
+        let others = || self.roster.iter().map(|(_, one)| &one.report).filter(|one| one.node != self.settings.node);
+        Interest {
+            peers: others().filter_map(|one| one.contact.clone()).collect(),
+            groups: others().filter(|one| one.state == State::Active).filter_map(|one| one.group.clone()).collect(),
+            replaced: self.succession.replaced_keys(&self.roster),
+            ..Interest::default()
+        }
+    }
+
+    /// This node's own heartbeats.
+    pub(in super::super) fn interest(&self, now: Instant) -> Interest {
+        let (targets, is_store_failing) = (self.membership.guard.targets(), self.membership.store.is_failing(now));
+        Interest { targets, is_store_failing, ..Interest::default() }
+    }
+
+    /// `None` if this node serves nothing.
+    pub(in super::super) fn protection(&self, now: Instant) -> Option<Protection> {
+        let is_unleased = !self.duties().is_empty() && self.extension(now).is_some_and(|it| it.is_unleased);
+        let mut protection = self.membership.guard.protection(is_unleased || !self.interim().is_empty());
+        if let Some(reason) = protection.reason.as_mut().filter(|_| self.is_unmonitored) {
+            *reason = format!("more than {SMALL_CLUSTER} nodes own Service addresses");
+        }
+        (!self.duties().is_empty() || !self.interim().is_empty()).then_some(protection)
+    }
+
+    pub(super) fn extension(&self, now: Instant) -> Option<Extension> {
+        self.membership.extension(now).filter(|_| self.settings.has_holdover)
+    }
+
+    /// The addresses that this node serves in place of a failed owner.
+    pub(in super::super) const fn interim(&self) -> &BTreeMap<IpAddr, Interim> {
+        self.succession.interim()
+    }
+
+    /// The failed owners whose addresses this node serves.
+    pub(in super::super) fn replaced(&self) -> impl Iterator<Item = &Node> {
+        self.succession.replaced().into_iter()
+    }
+
+    /// Whether this node has evidence that allows it to revoke the member's epoch before it expires.
+    pub(in super::super) fn has_failed(&self, node: &str) -> bool {
+        self.succession.failed().any(|failed| **failed == *node)
+    }
+
+    /// The mandate for an address that the plan gives to this node.
+    pub(in super::super) fn mandate(&self, now: Instant, Duty { term, prepend, tenure, limit }: Duty) -> Mandate {
+        let speak = |until: Instant, tenure, preference| {
+            let until = Until::At(limit.map_or(until, |limit| limit.min(until)));
+            Mandate::Speak { until, term: Some(term), tenure, preference }
+        };
+        // An address that no node has served yet may belong to another host.
+        match (self.extension(now).filter(|_| tenure != Tenure::First), self.membership.until()) {
+            (Some(Extension { until, is_unleased: true }), _) => {
+                let tenure = if self.settings.uses_arp { Tenure::Ending } else { tenure };
+                speak(until, tenure, last_choice(standby_prepend(self.settings.fence)))
+            }
+            (Some(Extension { until, .. }), _) | (None, Some(until)) => speak(until, tenure, fenced(term, prepend)),
+            (None, None) => Mandate::Silent(Leftovers::Keep),
+        }
+    }
+
+    /// The mandate for an address that this node serves in place of a failed owner. Once the API works, the address is
+    /// yielded to whichever node announces it.
+    pub(in super::super) fn interim_mandate(&self, now: Instant, term: u64) -> Mandate {
+        let Some(Extension { until, .. }) = self.succession.extension(now) else {
+            return Mandate::Silent(Leftovers::Remove);
+        };
+        let tenure = if self.membership.store.is_failing(now) { Tenure::Settled } else { Tenure::Ending };
+        Mandate::Speak { until: Until::At(until), term: Some(term), tenure, preference: Preference::default() }
+    }
+
+    pub(super) fn failover_deadline(&self, now: Instant) -> Option<Instant> {
+        self.membership.failover_deadline(now).into_iter().chain(self.succession.deadline(now)).min()
+    }
+}
