@@ -70,6 +70,21 @@ groups:
         annotations:
           summary: "no other node can take over the lease {{ $labels.lease }} from {{ $labels.instance }}"
           description: 'The VIPs have no failover target. Check whether the other nodes are down, unhealthy or drained.'
+      - alert: VipcastFailoverDegraded
+        # A node without healthy candidates raises VipcastNoSuccessor instead.
+        expr: vipcast_failover_degraded == 1 and on (cluster, instance) vipcast_lease_fit_others > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "failover from {{ $labels.instance }} waits for the lease timer"
+          description: 'No successor monitors the node by heartbeats. See the failover line of `sudo vipcast status`.'
+      - alert: VipcastHoldover
+        expr: vipcast_holdover == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} serves addresses without a valid lease"
+          description: 'The node cannot reach the lease store, and does not see changes to Services. Check the API servers and etcd.'
       - alert: VipcastConfigurationRefused
         expr: vipcast_configuration_refused == 1
         for: 1m

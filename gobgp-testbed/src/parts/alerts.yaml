@@ -42,6 +42,20 @@ tests:
       - eval_time: 2m
         alertname: VipcastNoSuccessor
         exp_alerts: []
+  # Heartbeats to n1 are blocked, n2 is the only node of its cluster, and n3 is in holdover.
+  - interval: 15s
+    input_series:
+      - {series: 'vipcast_failover_degraded{cluster="a", instance="n1"}', values: 1+0x60}
+      - {series: 'vipcast_lease_fit_others{cluster="a", instance="n1", lease="kube-system/lock"}', values: 2+0x60}
+      - {series: 'vipcast_failover_degraded{cluster="b", instance="n2"}', values: 1+0x60}
+      - {series: 'vipcast_lease_fit_others{cluster="b", instance="n2", lease="kube-system/lock"}', values: 0+0x60}
+      - {series: 'vipcast_holdover{cluster="c", instance="n3"}', values: 1+0x60}
+    promql_expr_test:
+      - expr: 'count by (alertname, instance) (ALERTS{alertstate="firing", alertname=~"VipcastFailoverDegraded|VipcastHoldover"})'
+        eval_time: 12m
+        exp_samples:
+          - {labels: '{alertname="VipcastFailoverDegraded", instance="n1"}', value: 1}
+          - {labels: '{alertname="VipcastHoldover", instance="n3"}', value: 1}
   # The control-plane instances are down; the Services instance is up.
   - interval: 15s
     input_series:
