@@ -134,7 +134,8 @@ impl Lab {
         }
         fabric.nft(
             "table bridge lab { set from { type ifname; }; set to { type ifname; }; \
-             chain forward { type filter hook forward priority 0; iifname @from drop; oifname @to drop; }; }",
+             chain forward { type filter hook forward priority 0; iifname @from drop; oifname @to drop; }; \
+             chain rules { type filter hook forward priority 1; }; }",
         )?;
         let ops = Host::create(&run, "ops")?;
         let client = Host::create(&run, "client")?;
@@ -176,11 +177,28 @@ impl Lab {
         Self::add_routes(host)
     }
 
+    /// Removes a node's own IPv4 address from its data link, as an expired DHCP lease does.
+    ///
+    /// # Errors
+    /// If a network command fails.
+    pub fn remove_address(&self, host: &Host, number: u8) -> Result<()> {
+        host.ip(&format!("address del {}/24 dev {}", node_address(number), Net::Data.device())).map(drop)
+    }
+
+    /// Undoes [`Lab::remove_address`].
+    ///
+    /// # Errors
+    /// If a network command fails.
+    pub fn restore_address(&self, host: &Host, number: u8) -> Result<()> {
+        host.ip(&format!("address add {}/24 dev {}", node_address(number), Net::Data.device()))?;
+        Self::add_routes(host)
+    }
+
     fn add_routes(host: &Host) -> Result<()> {
         // Replies to the client always go through BIRD, whichever router forwarded the request.
-        host.ip(&format!("route add default via {}", Net::Data.v4(2)))?;
-        host.ip(&format!("-6 route add default via {}", Net::Data.v6(2)))?;
-        host.ip(&format!("route add 10.80.0.0/24 via {}", Net::Data.v4(9)))?;
+        host.ip(&format!("route replace default via {}", Net::Data.v4(2)))?;
+        host.ip(&format!("-6 route replace default via {}", Net::Data.v6(2)))?;
+        host.ip(&format!("route replace 10.80.0.0/24 via {}", Net::Data.v4(9)))?;
         Ok(())
     }
 
@@ -301,13 +319,35 @@ impl Lab {
         self.edit_cut("delete", host, net, cut)
     }
 
-    /// Undoes all cuts.
+    /// Drops all frames between two hosts on a network, until [`Lab::heal_all`].
+    ///
+    /// # Errors
+    /// If `nft` fails.
+    pub fn partition(&self, one: &Host, other: &Host, net: Net) -> Result<()> {
+        let ports = format!("{{ \"{}\", \"{}\" }}", net.port(one), net.port(other));
+        self.fabric.nft(&format!("add rule bridge lab rules iifname {ports} oifname {ports} drop"))
+    }
+
+    /// Drops this share of the frames from and to the nodes at random, until [`Lab::heal_all`].
+    ///
+    /// # Errors
+    /// If `nft` fails.
+    pub fn lose(&self, net: Net, percent: u8) -> Result<()> {
+        let ports: Vec<String> = self.nodes.iter().map(|node| format!("\"{}\"", net.port(node))).collect();
+        let (ports, chance) = (ports.join(", "), format!("numgen random mod 100 < {percent} drop"));
+        // A frame between two nodes must meet only one of the rules.
+        self.fabric.nft(&format!(
+            "add rule bridge lab rules iifname {{ {ports} }} {chance}; \
+             add rule bridge lab rules iifname != {{ {ports} }} oifname {{ {ports} }} {chance}"
+        ))
+    }
+
+    /// Undoes all cuts, partitions and packet loss.
     ///
     /// # Errors
     /// If `nft` fails.
     pub fn heal_all(&self) -> Result<()> {
-        self.fabric.nft("flush set bridge lab from")?;
-        self.fabric.nft("flush set bridge lab to")
+        self.fabric.nft("flush set bridge lab from; flush set bridge lab to; flush chain bridge lab rules")
     }
 
     fn edit_cut(&self, verb: &str, host: &Host, net: Net, cut: Cut) -> Result<()> {

@@ -3,7 +3,8 @@
 //! From the bottom up: [`run`] owns the directory, namespaces and cleanup of one run, [`host`] is a network namespace
 //! with its processes, [`lab`] connects the hosts, and [`parts`] drives the programs on them. [`site`] adds routers and
 //! vipcast, [`fabric`] a leaf-spine topology, [`cluster`] three Kubernetes nodes and [`lan`] an ARP VIP with clients.
-//! [`scenarios`], [`demo`], [`bench`], [`interop`] and [`fixtures`] implement the commands.
+//! [`nodes`] injects faults. [`scenarios`], [`demo`], [`bench`], [`interop`] and [`fixtures`] implement
+//! the commands.
 //!
 //! The testbed never changes the machine's own network. It treats vipcast as a black box with flags, a log and an exit
 //! code.
@@ -15,10 +16,12 @@ pub mod demo;
 pub mod events;
 pub mod fabric;
 pub mod fixtures;
+pub mod heartbeats;
 pub mod host;
 pub mod interop;
 pub mod lab;
 pub mod lan;
+pub mod nodes;
 pub mod outcome;
 pub mod parts;
 pub mod paths;

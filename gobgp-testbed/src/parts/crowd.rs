@@ -106,6 +106,17 @@ impl Observer {
         }
     }
 
+    /// Sends one request for each address.
+    ///
+    /// # Errors
+    /// If the socket fails.
+    pub fn request(&self, addresses: &[Ipv4Addr]) -> Result<()> {
+        for address in addresses {
+            self.socket.send_to(&[&self.request[..], &address.octets()].concat(), &self.broadcast)?;
+        }
+        Ok(())
+    }
+
     /// Requests each address once, and returns the addresses for which each node replied.
     ///
     /// # Errors
@@ -114,9 +125,7 @@ impl Observer {
         let mut replies: BTreeMap<u8, BTreeSet<Ipv4Addr>> = BTreeMap::new();
         self.received()?;
         for group in addresses.chunks(GROUP) {
-            for address in group {
-                self.socket.send_to(&[&self.request[..], &address.octets()].concat(), &self.broadcast)?;
-            }
+            self.request(group)?;
             let (sent, mut is_late) = (clock::now(), false);
             while !is_late && !group.iter().all(|address| replies.values().any(|of_node| of_node.contains(address))) {
                 sleep(Duration::from_millis(1));

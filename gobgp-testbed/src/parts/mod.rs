@@ -37,6 +37,7 @@ pub mod pki;
 pub mod probe;
 pub mod prometheus;
 pub mod readme;
+pub mod responders;
 pub mod rib;
 pub mod router;
 pub mod rtnl;

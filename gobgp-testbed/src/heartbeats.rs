@@ -1,0 +1,76 @@
+//! Reads from vipcast's log whether a leader is ready for an early takeover.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+
+use crate::events::{event, field};
+use crate::process::Process;
+use crate::wait;
+
+/// The default UDP port of the heartbeats.
+pub const PORT: u16 = 7470;
+/// The environment variable for the heartbeat interval in milliseconds. 0 leaves only the lease timer.
+pub const INTERVAL: &str = "vip_heartbeat_interval";
+
+/// What a node owns. Each has its own lease and its own successors.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Role {
+    /// The control-plane VIP.
+    Leader,
+    /// Service addresses, under the node's member Lease.
+    ServiceOwner,
+}
+
+impl Role {
+    fn has(self, lease: &str) -> bool {
+        match self {
+            Self::Leader => !lease.contains("svcs-lock"),
+            Self::ServiceOwner => lease.contains("-member."),
+        }
+    }
+}
+
+/// Waits until the process's latest report for this role names `count` successors, and returns them.
+///
+/// # Errors
+/// If the wait times out or the process exits.
+pub fn wait_ready(vipcast: &Process, role: Role, count: usize, within: Duration) -> Result<Vec<String>> {
+    wait::until(&format!("fast failover with {count} successors for {role:?}"), within, || {
+        vipcast.alive()?;
+        let successors = successors(&vipcast.said(), role)?;
+        ensure!(successors.len() == count, "the successors are {successors:?}");
+        Ok(successors)
+    })
+}
+
+/// The current successors. A fallback or the loss of the lease cancels an earlier report.
+fn successors(log: &str, role: Role) -> Result<Vec<String>> {
+    let reports = [event("fast_failover_ready"), event("fast_failover_unavailable"), event("lease_lost")];
+    let is_report = |line: &&str| {
+        reports.iter().any(|report| report.matches(line)) && field(line, "lease").is_some_and(|name| role.has(&name))
+    };
+    let line = log.lines().rfind(is_report).context("nothing was reported")?;
+    let [ready, ..] = &reports;
+    ensure!(ready.matches(line), "the latest report is {line}");
+    Ok(field(line, "successors").unwrap_or_default().split_terminator(',').map(str::to_owned).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_latest_report_for_a_role_counts() {
+        let lines = [
+            r#"{"event":"fast_failover_ready","lease":"kube-system/plndr-cp-lock","successors":"n2,n3"}"#,
+            r#"{"event":"fast_failover_ready","lease":"kube-system/plndr-svcs-lock-member.n1","successors":"n3"}"#,
+            r#"{"event":"lease_lost","lease":"kube-system/plndr-svcs-lock"}"#,
+            r#"{"event":"lease_lost","lease":"kube-system/plndr-cp-lock"}"#,
+        ];
+        let after = |count: usize, role| successors(&lines[..count].join("\n"), role).ok().map(|all| all.join(" "));
+        assert_eq!([after(0, Role::Leader), after(1, Role::ServiceOwner), after(4, Role::Leader)], [None, None, None]);
+        assert_eq!(after(3, Role::Leader).as_deref(), Some("n2 n3"));
+        assert_eq!(after(4, Role::ServiceOwner).as_deref(), Some("n3"));
+    }
+}

@@ -1,0 +1,130 @@
+//! vipcast on the three nodes of a site, and the faults that can be injected on one node.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::rc::Rc;
+
+use anyhow::{Context, Result};
+
+use crate::lab::{Cut, Net};
+use crate::parts::vipcast::Spec;
+use crate::process::Process;
+use crate::site::Site;
+
+/// A fault of one node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Fault {
+    /// SIGKILL.
+    Killed,
+    /// SIGSTOP.
+    Frozen,
+    /// The node's links disappear and vipcast is killed. Its API server is unreachable, but keeps running.
+    PowerLoss,
+    /// The data link keeps its carrier and drops frames. The API stays reachable.
+    SilentLink(Cut),
+    /// The node's own IPv4 address is removed from the data link.
+    AddressLost,
+    /// The management link drops all frames.
+    ApiLost,
+    /// Both links drop all frames.
+    CutOff,
+    /// The data network drops all frames between this node and another. Both still reach every other host.
+    PartitionedFrom(u8),
+}
+
+impl fmt::Display for Fault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Killed => f.write_str("killed"),
+            Self::Frozen => f.write_str("frozen"),
+            Self::PowerLoss => f.write_str("power loss"),
+            Self::SilentLink(Cut::Both) => f.write_str("silent link"),
+            Self::SilentLink(Cut::FromHost) => f.write_str("outbound frames dropped"),
+            Self::SilentLink(Cut::ToHost) => f.write_str("inbound frames dropped"),
+            Self::AddressLost => f.write_str("own address lost"),
+            Self::ApiLost => f.write_str("API unreachable"),
+            Self::CutOff => f.write_str("cut off"),
+            Self::PartitionedFrom(other) => write!(f, "partitioned from n{other}"),
+        }
+    }
+}
+
+/// The vipcast processes and their flags, by node number.
+#[derive(Debug, Default)]
+pub struct Nodes(BTreeMap<u8, (Spec, Rc<Process>)>);
+
+impl Nodes {
+    /// Starts vipcast on a node.
+    ///
+    /// # Errors
+    /// If the program is missing.
+    pub fn start(&mut self, site: &mut Site, number: u8, spec: Spec) -> Result<()> {
+        let process = site.vipcast(number, &spec)?;
+        self.0.insert(number, (spec, process));
+        Ok(())
+    }
+
+    /// Starts a node's vipcast again with the same flags, after it has exited.
+    ///
+    /// # Errors
+    /// If it was never started.
+    pub fn restart(&mut self, site: &mut Site, number: u8) -> Result<()> {
+        let (spec, _) = self.0.remove(&number).with_context(|| format!("n{number} runs no vipcast"))?;
+        self.start(site, number, spec)
+    }
+
+    /// The latest process on a node.
+    ///
+    /// # Errors
+    /// If none was started.
+    pub fn vipcast(&self, number: u8) -> Result<&Process> {
+        self.0.get(&number).map(|(_, process)| process.as_ref()).with_context(|| format!("n{number} runs no vipcast"))
+    }
+
+    /// The latest process on each node.
+    pub fn all(&self) -> impl Iterator<Item = &Process> {
+        self.0.values().map(|(_, process)| process.as_ref())
+    }
+
+    /// Injects a fault.
+    ///
+    /// # Errors
+    /// If a network command fails or the process has exited.
+    pub fn inject(&self, site: &Site, number: u8, fault: Fault) -> Result<()> {
+        let (lab, node, vipcast) = (&site.lab, site.node(number)?, self.vipcast(number)?);
+        vipcast.alive()?;
+        match fault {
+            Fault::Killed => vipcast.kill(),
+            Fault::Frozen => vipcast.freeze()?,
+            Fault::PowerLoss => {
+                // The process must not see one link go before the other.
+                vipcast.freeze()?;
+                lab.power_off(node)?;
+                vipcast.kill();
+            }
+            Fault::SilentLink(cut) => lab.cut(node, Net::Data, cut)?,
+            Fault::AddressLost => lab.remove_address(node, number)?,
+            Fault::ApiLost => lab.cut(node, Net::Management, Cut::Both)?,
+            Fault::CutOff => [Net::Management, Net::Data].iter().try_for_each(|net| lab.cut(node, *net, Cut::Both))?,
+            Fault::PartitionedFrom(other) => lab.partition(node, site.node(other)?, Net::Data)?,
+        }
+        Ok(())
+    }
+
+    /// Undoes a fault. Undoing any fault that drops frames undoes all of them.
+    ///
+    /// # Errors
+    /// If a network command fails.
+    pub fn heal(&mut self, site: &mut Site, number: u8, fault: Fault) -> Result<()> {
+        match fault {
+            Fault::Killed => self.restart(site, number),
+            Fault::Frozen => self.vipcast(number)?.thaw(),
+            Fault::PowerLoss => {
+                site.lab.power_on(site.node(number)?, number)?;
+                self.restart(site, number)
+            }
+            Fault::AddressLost => site.lab.restore_address(site.node(number)?, number),
+            Fault::SilentLink(_) | Fault::ApiLost | Fault::CutOff | Fault::PartitionedFrom(_) => site.lab.heal_all(),
+        }
+    }
+}

@@ -1,0 +1,109 @@
+//! Records continuously which nodes answer ARP requests for some addresses.
+//!
+//! This is ownership as a client sees it, whether a node stops answering by unbinding the address or by other means.
+
+use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::thread::{self, JoinHandle, sleep};
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+
+use super::crowd::{Kind, Observer};
+use crate::clock;
+use crate::site::Site;
+
+/// The observer's number on the data network. It has its own host, so that the replies update no client's ARP cache.
+const OBSERVER: u8 = 74;
+/// The interval between two requests for an address.
+const INTERVAL: Duration = Duration::from_millis(20);
+
+/// The replies to one request.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Sample {
+    /// When the request was sent.
+    pub at: Duration,
+    /// The requested address.
+    pub address: Ipv4Addr,
+    /// The nodes that replied.
+    pub nodes: BTreeSet<u8>,
+}
+
+/// A recording in progress. It ends when this is dropped.
+#[derive(Debug)]
+pub struct Responders {
+    samples: Arc<Mutex<Vec<Sample>>>,
+    thread: JoinHandle<()>,
+}
+
+impl Responders {
+    /// Starts to request these addresses.
+    ///
+    /// # Errors
+    /// If the packet socket cannot be opened.
+    pub fn watch(site: &mut Site, addresses: Vec<Ipv4Addr>) -> Result<Self> {
+        let observer = Observer::start(&site.host("observer", OBSERVER)?, OBSERVER)?;
+        let samples = Arc::default();
+        let shared = Arc::downgrade(&samples);
+        let thread = thread::spawn(move || {
+            if let Err(error) = record(&observer, &addresses, &shared) {
+                println!("    the ARP observer failed: {error:#}");
+            }
+        });
+        Ok(Self { samples, thread })
+    }
+
+    /// The samples since `from`, oldest first.
+    ///
+    /// # Errors
+    /// If the recording has failed.
+    pub fn since(&self, from: Duration) -> Result<Vec<Sample>> {
+        ensure!(!self.thread.is_finished(), "the ARP observer has stopped");
+        let samples = self.samples.lock().unwrap_or_else(PoisonError::into_inner);
+        Ok(samples.split_at(samples.partition_point(|sample| sample.at < from)).1.to_vec())
+    }
+}
+
+fn record(observer: &Observer, addresses: &[Ipv4Addr], samples: &Weak<Mutex<Vec<Sample>>>) -> Result<()> {
+    while let Some(samples) = samples.upgrade() {
+        let at = clock::now();
+        observer.request(addresses)?;
+        sleep(INTERVAL);
+        let packets = observer.received()?;
+        let sample = |&address| {
+            let replies = packets.iter().filter(|packet| packet.kind == Kind::Reply(address));
+            Sample { at, address, nodes: replies.map(|packet| packet.node).collect() }
+        };
+        samples.lock().unwrap_or_else(PoisonError::into_inner).extend(addresses.iter().map(sample));
+    }
+    Ok(())
+}
+
+/// The longest time from the first to the last of consecutive samples of `address` that all meet `condition`.
+#[must_use]
+pub fn longest(samples: &[Sample], address: Ipv4Addr, condition: impl Fn(&Sample) -> bool) -> Duration {
+    let of_address: Vec<&Sample> = samples.iter().filter(|sample| sample.address == address).collect();
+    let runs = of_address.split(|sample| !condition(sample));
+    runs.filter_map(|run| Some(run.last()?.at.saturating_sub(run.first()?.at))).max().unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_run_ends_at_the_first_sample_of_its_address_that_does_not_match() {
+        let (one, other) = (Ipv4Addr::new(10, 0, 0, 1), Ipv4Addr::new(10, 0, 0, 2));
+        let replies: [(Ipv4Addr, &[u8]); 6] =
+            [(one, &[1, 2]), (other, &[3]), (one, &[1, 2]), (one, &[2]), (one, &[2, 3]), (other, &[1, 3])];
+        let sample = |(secs, (address, nodes)): (u64, (Ipv4Addr, &[u8]))| Sample {
+            at: Duration::from_secs(secs),
+            address,
+            nodes: nodes.iter().copied().collect(),
+        };
+        let samples: Vec<Sample> = (0..).zip(replies).map(sample).collect();
+        let dual = |address| longest(&samples, address, |sample| sample.nodes.len() > 1).as_secs();
+        assert_eq!([dual(one), dual(other)], [2, 0]);
+    }
+}
