@@ -44,6 +44,12 @@ pub fn vip() -> IpAddr {
     IpAddr::V4(Net::Data.v4(NUMBER))
 }
 
+/// The IPv6 VIP of a dual-stack cluster.
+#[must_use]
+pub fn vip6() -> IpAddr {
+    IpAddr::V6(Net::Data.v6(NUMBER))
+}
+
 /// A fault that is injected on the leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Failure {

@@ -53,7 +53,7 @@ struct Stage {
 
 /// Waits until the cluster names all three API servers: fresh ones take up to ten seconds to enter themselves, and a
 /// vipcast that starts before looks again after five minutes only.
-fn all_named(cluster: &Cluster) -> Result<()> {
+pub(super) fn all_named(cluster: &Cluster) -> Result<()> {
     const SLICE: &str = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices/kubernetes";
     wait::until("three API servers in the EndpointSlice", SOON * 2, || {
         let (code, slice) = cluster.api(1)?.request("GET", SLICE, None)?;

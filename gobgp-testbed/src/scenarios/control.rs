@@ -105,6 +105,13 @@ impl Control {
         Ok(())
     }
 
+    /// Asserts that `vipcast status --ready` succeeds.
+    pub(super) fn expect_ready(&self) -> Result<()> {
+        let said = self.run(&["status", "--ready"])?;
+        ensure!(said.code == 0, "{} is not ready: {said:?}", self.node.name());
+        Ok(())
+    }
+
     /// Runs `vipcast drain`, which must not return before the drain is complete.
     pub(super) fn drain(&self) -> Result<()> {
         self.order(&["drain"])?;

@@ -22,6 +22,7 @@ mod crashes;
 mod dhcp;
 mod expect;
 mod fabric;
+mod fast;
 mod files;
 mod foretold;
 mod forms;
@@ -500,6 +501,7 @@ fn all() -> impl Iterator<Item = &'static Scenario> {
         .chain(leaving::LEAVING)
         .chain(lan::LAN)
         .chain(neighbours::NEIGHBOURS)
+        .chain(fast::FAST)
         .chain(tables::TABLES)
         .chain(coexistence::COEXISTENCE)
         .chain(services::SERVICES)

@@ -18,7 +18,7 @@ use crate::cluster::Cluster;
 use crate::events::event;
 use crate::host::Host;
 use crate::lab::{Net, VIP, node_address};
-use crate::lan::{self, Failure, Lan, Speaker};
+use crate::lan::{self, Failure, Lan, Speaker, vip6};
 use crate::outcome::timing;
 use crate::parts::capture::Capture;
 use crate::parts::probe::Probe;
@@ -95,11 +95,6 @@ pub(super) const NEIGHBOURS: &[Scenario] = &[
         run: Run::Cluster(with_bgp),
     },
 ];
-
-/// The IPv6 address beside the IPv4 one.
-fn vip6() -> IpAddr {
-    IpAddr::V6(Net::Data.v6(75))
-}
 
 fn environment(name: &'static str, value: impl ToString) -> (&'static str, String) {
     (name, value.to_string())

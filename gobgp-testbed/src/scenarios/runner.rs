@@ -40,6 +40,8 @@ const ONE_PER_CPU: &[&str] = &[
     "52-reload-peers",
     "56-ordinary-cluster",
     "70-lan",
+    "72-fast",
+    "73-holdover",
     "80-services-graceful-restart",
     "80-services-networks",
     "80-services-upgrade",
@@ -69,6 +71,8 @@ const EXCLUSIVE: &[&str] = &[
     "60-rtnl-held",
     // The virtual machine uses all CPUs.
     "71-lan-vlan-on-bond",
+    // Saturates all CPUs.
+    "72-fast-steady",
 ];
 
 /// Prints the name and description of every scenario.

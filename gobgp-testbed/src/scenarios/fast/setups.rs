@@ -1,0 +1,72 @@
+//! The configurations that scenarios 72 and 73 share. Each starts three nodes and a client.
+
+use std::net::IpAddr;
+
+use anyhow::Result;
+
+use super::client::Client;
+use super::stage::Stage;
+use crate::cluster::Cluster;
+use crate::heartbeats::Role;
+use crate::lab::{Net, VIP, VIP6};
+use crate::lan;
+use crate::parts::router::{Conf, Kind, Router};
+use crate::parts::service::Service;
+use crate::parts::vipcast::Spec;
+
+/// Host numbers on the data network.
+pub(super) const CONTROL_PLANE: u8 = 75;
+const SERVICE: u8 = 76;
+pub(super) const NEIGHBOURS: [u8; 2] = [70, 71];
+/// The control-plane VIP in [`bgp_service`], where the Service has [`VIP`].
+pub(super) const OTHER_VIP: &str = "10.88.0.41";
+
+/// Adds flags to a configuration.
+pub(super) type Configure = fn(Spec) -> Spec;
+
+fn start(cluster: &mut Cluster, role: Role, spec: impl Fn(&Cluster, u8) -> Result<Spec>) -> Result<Stage> {
+    let specs = (1..=3).map(|number| spec(cluster, number)).collect::<Result<Vec<_>>>()?;
+    Stage::start(&mut cluster.site, role, specs)
+}
+
+fn create_service(cluster: &Cluster, address: IpAddr) -> Result<()> {
+    Service::at(&cluster.api(1)?, "web", &address.to_string())?.set_endpoints("a", &[("n3", true, true)])
+}
+
+/// A dual-stack control-plane VIP, advertised to BIRD.
+pub(super) fn bgp(cluster: &mut Cluster, configure: Configure) -> Result<(Stage, Client)> {
+    let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let stage = start(cluster, Role::Leader, |cluster, number| {
+        Ok(configure(cluster.spec(number, &[&bird])?.flag("address", format!("{VIP},{VIP6}"))))
+    })?;
+    Ok((stage, Client::routed(&cluster.site)?.dual_stack()?))
+}
+
+/// A dual-stack control-plane VIP in ARP mode.
+pub(super) fn arp(cluster: &mut Cluster) -> Result<(Stage, Client)> {
+    let client = Client::on_lan(&mut cluster.site, NEIGHBOURS[0], CONTROL_PLANE)?.dual_stack()?;
+    let stage = start(cluster, Role::Leader, |cluster, number| {
+        Ok(cluster.lan_spec(number, Net::Data.device())?.flag("address", format!("{},{}", lan::vip(), lan::vip6())))
+    })?;
+    Ok((stage, client))
+}
+
+/// A Service and a control-plane VIP in ARP mode. The client is the Service's.
+pub(super) fn arp_service(cluster: &mut Cluster, configure: Configure) -> Result<(Stage, Client)> {
+    create_service(cluster, Net::Data.v4(SERVICE).into())?;
+    let client = Client::on_lan(&mut cluster.site, NEIGHBOURS[0], SERVICE)?;
+    let stage = start(cluster, Role::ServiceOwner, |cluster, number| {
+        Ok(configure(cluster.lan_spec(number, Net::Data.device())?.flag("address", lan::vip()).switch("services")))
+    })?;
+    Ok((stage, client))
+}
+
+/// An elected Service and a control-plane VIP, advertised to this router. The client is the Service's.
+pub(super) fn bgp_service(cluster: &mut Cluster, bird: &Router) -> Result<(Stage, Client)> {
+    create_service(cluster, VIP.into())?;
+    let stage = start(cluster, Role::ServiceOwner, |cluster, number| {
+        let spec = cluster.spec(number, &[bird])?.flag("address", OTHER_VIP);
+        Ok(spec.switch("services").switch("servicesElection").switch("bgpAttachIPToInterface"))
+    })?;
+    Ok((stage, Client::routed(&cluster.site)?))
+}

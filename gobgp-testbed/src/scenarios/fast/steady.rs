@@ -1,0 +1,147 @@
+//! Faults that must not move the VIP.
+
+use std::io::Read as _;
+use std::net::UdpSocket;
+use std::path::Path;
+use std::thread::{available_parallelism, sleep};
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use socket2::{Domain, Protocol, Socket, Type};
+
+use super::client::{Client, UNNOTICED};
+use super::setups::{self, NEIGHBOURS};
+use super::stage::{EARLY, Stage, wait_failover};
+use crate::cluster::Cluster;
+use crate::events::event;
+use crate::heartbeats::PORT;
+use crate::host::Host;
+use crate::lab::{Cut, Net, node_address};
+use crate::nodes::Fault;
+use crate::outcome::SetupFailed;
+use crate::scenarios::SOON;
+use crate::scenarios::expect::Undo;
+use crate::site::Site;
+use crate::wait;
+
+/// How long a fault lasts: four times the delay of an early takeover.
+const FAULT: Duration = Duration::from_secs(2);
+
+/// Injects a fault, given the leader, and returns when it is over.
+type Row = fn(&mut Site, &Stage, u8) -> Result<()>;
+
+/// Each row with its timing bound. A leader that loses its successors may fence itself until its next write.
+const ROWS: [(&str, Row, Duration); 6] = [
+    ("a follower's link is dead", dead_follower_link, UNNOTICED),
+    ("datagrams from an unknown host", unknown_host, UNNOTICED),
+    ("saturated CPUs", saturate, EARLY),
+    ("5% packet loss", lossy, UNNOTICED),
+    ("a firewall drops heartbeats", firewall, EARLY),
+    ("all followers die", no_followers, EARLY),
+];
+
+pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
+    let setup = setups::bgp(cluster, |spec| spec)?;
+    rows(cluster, "BGP", &setup)?;
+    drop(setup);
+    cluster.reset().context(SetupFailed)?;
+    let setup = setups::arp(cluster)?;
+    rows(cluster, "ARP", &setup)
+}
+
+fn rows(cluster: &mut Cluster, mode: &str, (stage, client): &(Stage, Client)) -> Result<()> {
+    let leader = stage.wait_ready(&cluster.site, client)?;
+    let transitions = cluster.wait_holder(&format!("n{leader}"), SOON)?.transitions();
+    for (name, row, bound) in ROWS {
+        let what = format!("{mode}, {name}");
+        stage.wait_ready(&cluster.site, client).with_context(|| format!("before the row {what:?}"))?;
+        let connection = client.connect()?;
+        row(&mut cluster.site, stage, leader).context(what.clone())?;
+        connection.expect_undisturbed(&what, bound)?;
+        let lease = cluster.lease()?.context("there is no Lease")?;
+        ensure!(lease.transitions() == transitions, "{what}: the Lease changed hands: {:#}", lease.0);
+    }
+    stage.nodes.all().try_for_each(|vipcast| vipcast.never_logged(&event("early_takeover")))
+}
+
+fn dead_follower_link(site: &mut Site, stage: &Stage, leader: u8) -> Result<()> {
+    stage.nodes.inject(site, leader % 3 + 1, Fault::SilentLink(Cut::Both))?;
+    sleep(FAULT);
+    site.lab.heal_all()
+}
+
+/// Sends every node copies of a real heartbeat: unchanged, truncated at each length, and with each byte inverted.
+fn unknown_host(site: &mut Site, _: &Stage, leader: u8) -> Result<()> {
+    let mut datagrams = Vec::new();
+    for number in [leader, leader % 3 + 1] {
+        let real = receive_heartbeat(site.node(number)?)?;
+        for index in 0..real.len() {
+            datagrams.push(real.iter().take(index).copied().collect());
+            datagrams.push((0..).zip(&real).map(|(at, byte)| if at == index { !byte } else { *byte }).collect());
+        }
+        datagrams.push(real);
+    }
+    let socket = site.host("neighbour2", NEIGHBOURS[1])?.inside(|| Ok(UdpSocket::bind("0.0.0.0:0")?))?;
+    for datagram in &datagrams {
+        (1..=3).try_for_each(|number| socket.send_to(datagram, (node_address(number), PORT)).map(drop))?;
+        sleep(Duration::from_millis(1));
+    }
+    sleep(FAULT / 2);
+    Ok(())
+}
+
+/// The payload of the next IPv4 datagram to a node's heartbeat port.
+fn receive_heartbeat(node: &Host) -> Result<Vec<u8>> {
+    let mut socket = node.inside(|| Ok(Socket::new(Domain::IPV4, Type::RAW, Some(Protocol::UDP))?))?;
+    socket.set_read_timeout(Some(FAULT))?;
+    wait::until(&format!("a heartbeat to {}", node.name()), SOON, || {
+        let mut packet = [0; 2048];
+        let length = socket.read(&mut packet)?;
+        let udp = packet.get(usize::from(packet[0] & 0x0f) * 4..length).context("a short packet")?;
+        ensure!(udp.get(2..4) == Some(&PORT.to_be_bytes()[..]), "a datagram to another port");
+        Ok(udp.get(8..).context("a short datagram")?.to_vec())
+    })
+}
+
+fn saturate(site: &mut Site, _: &Stage, _: u8) -> Result<()> {
+    let spin = |_| {
+        site.lab.ops.spawn("busy", Path::new("/bin/sh"), |command| {
+            command.args(["-c", "while :; do :; done"]);
+        })
+    };
+    let loops = (0..2 * available_parallelism()?.get()).map(spin).collect::<Result<Vec<_>>>()?;
+    wait::holds("the busy loops", FAULT, || loops.iter().try_for_each(|process| process.alive()))
+}
+
+fn lossy(site: &mut Site, _: &Stage, _: u8) -> Result<()> {
+    site.lab.lose(Net::Data, 5)?;
+    sleep(FAULT * 2);
+    site.lab.heal_all()
+}
+
+fn firewall(site: &mut Site, stage: &Stage, leader: u8) -> Result<()> {
+    let vipcast = stage.nodes.vipcast(leader)?;
+    let mark = vipcast.log().mark();
+    let chain = format!("chain input {{ type filter hook input priority 0; udp dport {PORT}-{} drop; }}", PORT + 7);
+    let _rules = site.lab.nodes.iter().map(|node| Undo::table(node, &chain)).collect::<Result<Vec<_>>>()?;
+    sleep(FAULT);
+    vipcast.wait_log_since(mark, &event("fast_failover_unavailable"), SOON)?;
+    expect_lease_timer(site.node(leader)?)
+}
+
+fn no_followers(site: &mut Site, stage: &Stage, leader: u8) -> Result<()> {
+    (1..=3)
+        .filter(|number| *number != leader)
+        .try_for_each(|number| stage.nodes.inject(site, number, Fault::Killed))?;
+    sleep(FAULT);
+    expect_lease_timer(site.node(leader)?)
+}
+
+/// The leader's status reports the fallback, and why.
+fn expect_lease_timer(leader: &Host) -> Result<()> {
+    let failover = wait_failover(leader, "mode", "lease_timer")?;
+    let reason = failover.get("reason").and_then(|reason| reason.as_str()).unwrap_or_default();
+    ensure!(!reason.is_empty(), "the status gives no reason: {failover}");
+    println!("    lease timer: {reason}");
+    Ok(())
+}
