@@ -3,7 +3,7 @@
 //! From the bottom up: [`run`] owns the directory, namespaces and cleanup of one run, [`host`] is a network namespace
 //! with its processes, [`lab`] connects the hosts, and [`parts`] drives the programs on them. [`site`] adds routers and
 //! vipcast, [`fabric`] a leaf-spine topology, [`cluster`] three Kubernetes nodes and [`lan`] an ARP VIP with clients.
-//! [`nodes`] injects faults. [`scenarios`], [`demo`], [`bench`], [`interop`] and [`fixtures`] implement
+//! [`nodes`] injects faults. [`scenarios`], [`soak`], [`demo`], [`bench`], [`interop`] and [`fixtures`] implement
 //! the commands.
 //!
 //! The testbed never changes the machine's own network. It treats vipcast as a black box with flags, a log and an exit
@@ -29,4 +29,5 @@ pub mod process;
 pub mod run;
 pub mod scenarios;
 pub mod site;
+pub mod soak;
 pub mod wait;

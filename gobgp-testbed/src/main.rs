@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use anyhow::{Context, Result, bail, ensure};
-use gobgp_testbed::{bench, demo, fixtures, interop, parts, run, scenarios};
+use gobgp_testbed::{bench, demo, fixtures, interop, parts, run, scenarios, soak};
 
 const HELP: &str = "\
 Test vipcast against real routers and Kubernetes API servers in network namespaces
@@ -15,6 +15,7 @@ Tests:
                                 Only set-up and timing failures are retried, once
   list                          List the scenarios
   interop [NAME...]             Test every router with every session type; a full run writes docs/interop.md
+  soak MINUTES [--seed N]       Inject random faults into an ARP cluster and check ownership continuously
   churn COUNT                   Open COUNT connections with malformed messages and report vipcast's resource use
 
 Benchmarks (reports go to target/bench/; published figures are in docs/benchmarks.md):
@@ -79,6 +80,7 @@ fn command(args: &[String]) -> Result<ExitCode> {
         ["handover"] => scenarios::handovers(20)?,
         ["handover", count] => scenarios::handovers(count.parse().context("handover takes a number")?)?,
         ["interop", names @ ..] => interop::play(names)?,
+        ["soak", arguments @ ..] => soak::run(arguments)?,
         ["list"] => scenarios::list(),
         ["clean"] => run::clean()?,
         // Internal commands that the testbed runs as child processes.

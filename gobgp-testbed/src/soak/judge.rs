@@ -1,0 +1,114 @@
+//! Checks the ARP replies of one round of the soak test for dual ownership.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use anyhow::{Result, bail, ensure};
+
+use super::plan::{Action, Round};
+use crate::nodes::Fault;
+use crate::parts::responders::{Sample, longest};
+
+/// A handover overlaps by 30 ms. The rest is for a busy machine.
+const HANDOVER: Duration = Duration::from_millis(300);
+/// Linux can keep an expired address for 1 s, and the nodes of a healed partition need as long to find each other.
+const LATE: Duration = Duration::from_millis(1300);
+
+/// The longest times of one round, over all addresses.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Impact {
+    /// No node answered.
+    outage: Duration,
+    /// Two nodes that could reach each other answered.
+    dual: Duration,
+}
+
+impl Impact {
+    pub(super) fn worst(self, other: Self) -> Self {
+        Self { outage: self.outage.max(other.outage), dual: self.dual.max(other.dual) }
+    }
+}
+
+impl fmt::Display for Impact {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "outage {} ms, dual ownership {} ms", self.outage.as_millis(), self.dual.as_millis())
+    }
+}
+
+/// Fails if two nodes that could reach each other answered for one address for longer than the round permits.
+///
+/// A node that answers the observer has a working link, so only a partial partition separates two such nodes.
+pub(super) fn judge(round: &Round, samples: &[Sample], healed: Duration, addresses: &[Ipv4Addr]) -> Result<Impact> {
+    let are_partitioned = |sample: &Sample| {
+        let separates = |(action, _): &(Action, Duration)| match *action {
+            Action::Node(one, Fault::PartitionedFrom(other)) => sample.nodes == BTreeSet::from([one, other]),
+            Action::Node(..) | Action::EtcdStall | Action::RollingRestart => false,
+        };
+        sample.at < healed && round.0.iter().any(separates)
+    };
+    let limit = limit(round);
+    addresses.iter().try_fold(Impact::default(), |worst, &address| {
+        let dual = longest(samples, address, |sample| sample.nodes.len() > 1 && !are_partitioned(sample));
+        ensure!(dual <= limit, "two nodes answered for {address} for {dual:?}; the limit is {limit:?}");
+        Ok(worst.worst(Impact { outage: longest(samples, address, |sample| sample.nodes.is_empty()), dual }))
+    })
+}
+
+/// Two faults can partition the LAN during an API outage, and a dead process leaves its address to the kernel.
+fn limit(round: &Round) -> Duration {
+    match round.0[..] {
+        [(Action::Node(_, Fault::Killed | Fault::Frozen), _)] | [_, _, ..] => LATE,
+        [] | [_] => HANDOVER,
+    }
+}
+
+/// The one node that answered for `address` in these samples, if no other did and it still does.
+pub(super) fn sole_owner(samples: &[Sample], address: Ipv4Addr) -> Result<u8> {
+    let of_address = || samples.iter().filter(|sample| sample.address == address);
+    let nodes: Vec<u8> =
+        of_address().flat_map(|sample| &sample.nodes).copied().collect::<BTreeSet<_>>().into_iter().collect();
+    let [owner] = nodes[..] else { bail!("{nodes:?} answer for {address}") };
+    ensure!(
+        of_address().all(|sample| !sample.nodes.is_empty()),
+        "n{owner} answers for {address} only part of the time"
+    );
+    Ok(owner)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 75);
+
+    /// One sample every 100 ms.
+    fn samples(replies: &[&[u8]]) -> Vec<Sample> {
+        let sample = |(tick, nodes): (u32, &&[u8])| Sample {
+            at: Duration::from_millis(100) * tick,
+            address: ADDRESS,
+            nodes: nodes.iter().copied().collect(),
+        };
+        (0..).zip(replies).map(sample).collect()
+    }
+
+    #[test]
+    fn dual_ownership_is_permitted_only_within_the_limit_or_across_a_partition() {
+        let both = samples(&[&[1_u8, 2][..]; 10]);
+        let passes = |fault, healed| {
+            let round = Round(vec![(Action::Node(1, fault), Duration::ZERO)]);
+            judge(&round, &both, Duration::from_millis(healed), &[ADDRESS]).is_ok()
+        };
+        assert_eq!([passes(Fault::CutOff, 1000), passes(Fault::Killed, 1000)], [false, true]);
+        assert_eq!([passes(Fault::PartitionedFrom(2), 1000), passes(Fault::PartitionedFrom(3), 1000)], [true, false]);
+        assert!(!passes(Fault::PartitionedFrom(2), 200));
+    }
+
+    #[test]
+    fn an_owner_answers_every_request_alone() {
+        let owner = |replies: &[&[u8]]| sole_owner(&samples(replies), ADDRESS).ok();
+        assert_eq!(owner(&[&[2], &[2]]), Some(2));
+        assert_eq!([owner(&[]), owner(&[&[2], &[]]), owner(&[&[1], &[2]])], [None; 3]);
+    }
+}
