@@ -15,8 +15,10 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 
 use crate::cluster::Cluster;
+use crate::heartbeats::{self, Role};
 use crate::host::Host;
 use crate::lab::{Cut, Net};
+use crate::parts::etcd::Etcd;
 use crate::parts::probe::Probe;
 use crate::parts::router::Kind;
 use crate::parts::{keepalived, kubevip, metallb};
@@ -35,7 +37,7 @@ const PING: Duration = Duration::from_millis(2);
 const PATIENCE: Duration = Duration::from_secs(60);
 /// How long the probes continue after a failover.
 const AFTERWARDS: Duration = Duration::from_secs(1);
-/// An unhealthy leader hands over only after it has led for 10 s.
+/// After repeated moves, an unhealthy leader hands over only when it has led for 10 s.
 const LED: Duration = Duration::from_secs(11);
 
 /// The VIP, an address in the nodes' subnet.
@@ -69,12 +71,28 @@ pub enum Failure {
     ServerKilled,
     /// The node loses power.
     PowerLoss,
+    /// The leader's LAN link keeps its carrier and drops all frames.
+    SilentLink,
+    /// The leader loses its own address on the LAN.
+    AddressLost,
+    /// The node loses power while its member leads a stacked etcd. Requires [`Cluster::stack_etcd`].
+    EtcdLeaderLost,
 }
 
 impl Failure {
     /// The failures that the benchmark measures.
-    pub const ALL: [Self; 7] =
-        [Self::Stopped, Self::Killed, Self::Frozen, Self::ApiLost, Self::NoCarrier, Self::ServerDead, Self::PowerLoss];
+    pub const ALL: [Self; 10] = [
+        Self::Stopped,
+        Self::Killed,
+        Self::Frozen,
+        Self::ApiLost,
+        Self::NoCarrier,
+        Self::SilentLink,
+        Self::AddressLost,
+        Self::ServerDead,
+        Self::PowerLoss,
+        Self::EtcdLeaderLost,
+    ];
 
     fn needs_a_settled_holder(self) -> bool {
         matches!(self, Self::NoCarrier | Self::ServerDead | Self::ServerKilled)
@@ -92,6 +110,9 @@ impl fmt::Display for Failure {
             Self::ServerDead => "server-dead",
             Self::ServerKilled => "server-killed",
             Self::PowerLoss => "power-loss",
+            Self::SilentLink => "silent-link",
+            Self::AddressLost => "address-lost",
+            Self::EtcdLeaderLost => "etcd-leader-lost",
         })
     }
 }
@@ -103,8 +124,8 @@ pub enum Speaker {
     Vipcast(PathBuf),
     /// Another program that accepts kube-vip's environment variables.
     Other(PathBuf),
-    /// keepalived, with VRRP advertisements every second.
-    Keepalived,
+    /// keepalived, with this interval between VRRP advertisements, in seconds.
+    Keepalived(&'static str),
     /// MetalLB, for a Service.
     Metallb,
 }
@@ -121,14 +142,18 @@ impl Speaker {
         !matches!(self, Self::Metallb)
     }
 
-    /// Whether it can detect this failure.
+    /// Whether it is measured with this failure, which requires that it fails over.
     #[must_use]
     pub fn feels(&self, failure: Failure) -> bool {
-        !matches!(
-            (self, failure),
-            (Self::Keepalived | Self::Metallb, Failure::ApiLost | Failure::ServerDead | Failure::ServerKilled)
-                | (Self::Other(_), Failure::NoCarrier)
-        )
+        match failure {
+            Failure::Stopped | Failure::Killed | Failure::Frozen | Failure::PowerLoss => true,
+            Failure::ApiLost | Failure::ServerDead | Failure::ServerKilled | Failure::EtcdLeaderLost => {
+                self.has_lease()
+            }
+            Failure::NoCarrier => !matches!(self, Self::Other(_)),
+            Failure::SilentLink => matches!(self, Self::Vipcast(_) | Self::Keepalived(_)),
+            Failure::AddressLost => matches!(self, Self::Vipcast(_)),
+        }
     }
 }
 
@@ -137,7 +162,7 @@ impl fmt::Display for Speaker {
         match self {
             Self::Vipcast(_) => f.write_str("vipcast"),
             Self::Other(path) => write!(f, "{}", path.file_name().unwrap_or(path.as_os_str()).display()),
-            Self::Keepalived => f.write_str("keepalived"),
+            Self::Keepalived(_) => f.write_str("keepalived"),
             Self::Metallb => f.write_str("MetalLB"),
         }
     }
@@ -238,7 +263,7 @@ impl<'a> Lan<'a> {
         let (environment, node) = (self.environment(number)?, self.cluster.site.node(number)?);
         let process = match &self.speaker {
             Speaker::Vipcast(program) | Speaker::Other(program) => kubevip::start(node, program, environment)?,
-            Speaker::Keepalived => keepalived::start(node, number, vip(), "1")?,
+            Speaker::Keepalived(interval) => keepalived::start(node, number, vip(), interval)?,
             Speaker::Metallb => metallb::start(self.cluster, number, vip())?,
         };
         let _ = process.hurry();
@@ -327,9 +352,16 @@ impl<'a> Lan<'a> {
         })
     }
 
-    /// With vipcast, waits until the leader reports both other nodes as healthy.
-    fn wait_others(&self, holder: u8) -> Result<()> {
+    /// With vipcast, waits until both other nodes are the leader's successors and healthy candidates.
+    ///
+    /// # Errors
+    /// If the wait times out.
+    pub fn wait_others(&self, holder: u8) -> Result<()> {
+        if !matches!(self.speaker, Speaker::Vipcast(_)) {
+            return Ok(());
+        }
         let speaker = self.speaker(holder)?;
+        heartbeats::wait_ready(speaker, Role::Leader, 2, PATIENCE)?;
         wait::until("the leader to see two healthy candidates", PATIENCE, || {
             let nodes = speaker.candidates();
             ensure!(nodes.len() >= 2, "it knows {nodes:?}");
@@ -343,9 +375,10 @@ impl<'a> Lan<'a> {
     /// If the cluster does not converge.
     pub fn fail(&mut self, failure: Failure) -> Result<Toll> {
         let holder = self.settle(if failure.needs_a_settled_holder() { LED } else { Duration::ZERO })?;
-        if matches!(self.speaker, Speaker::Vipcast(_)) {
-            self.wait_others(holder)?;
+        if failure == Failure::EtcdLeaderLost {
+            self.stacked_etcd()?.move_leader(usize::from(holder) - 1)?;
         }
+        self.wait_others(holder)?;
         let (near, far) = (self.ask(vip())?, Probe::start(&self.cluster.site.lab.client, vip(), PING)?);
         for probe in [&near, &far] {
             probe.wait_answer(holder, Duration::ZERO, PATIENCE)?;
@@ -396,7 +429,10 @@ impl<'a> Lan<'a> {
             Failure::NoCarrier => self.cluster.site.lab.carrier(&node, Net::Data, false),
             Failure::ServerDead => self.server(holder)?.process()?.freeze(),
             Failure::ServerKilled => self.server(holder).map(|server| server.kill()),
-            Failure::PowerLoss => {
+            Failure::SilentLink => self.cluster.site.lab.cut(&node, Net::Data, Cut::Both),
+            Failure::AddressLost => self.cluster.site.lab.remove_address(&node, holder),
+            // The etcd member keeps running without links, which its peers cannot distinguish from its death.
+            Failure::PowerLoss | Failure::EtcdLeaderLost => {
                 self.speaker(holder)?.freeze()?;
                 self.cluster.site.lab.power_off(&node)?;
                 self.speaker(holder)?.kill();
@@ -415,12 +451,16 @@ impl<'a> Lan<'a> {
             }
             Failure::Killed => self.speak(holder),
             Failure::Frozen => self.speaker(holder)?.thaw(),
-            Failure::ApiLost => self.cluster.site.lab.heal_all(),
+            Failure::ApiLost | Failure::SilentLink => self.cluster.site.lab.heal_all(),
+            Failure::AddressLost => self.cluster.site.lab.restore_address(&node, holder),
             Failure::NoCarrier => self.cluster.site.lab.carrier(&node, Net::Data, true),
             Failure::ServerDead => self.server(holder)?.process()?.thaw(),
             Failure::ServerKilled => self.server(holder)?.restart(),
-            Failure::PowerLoss => {
+            Failure::PowerLoss | Failure::EtcdLeaderLost => {
                 self.cluster.site.lab.power_on(&node, holder)?;
+                if failure == Failure::EtcdLeaderLost {
+                    self.stacked_etcd()?.wait_healthy(PATIENCE)?;
+                }
                 let server = self.server(holder)?;
                 server.restart()?;
                 server.wait_ready(PATIENCE)?;
@@ -444,6 +484,10 @@ impl<'a> Lan<'a> {
             let _ = self.cluster.site.node(holder)?.ip(&format!("address del {address}"));
         }
         Ok(())
+    }
+
+    fn stacked_etcd(&self) -> Result<&Etcd> {
+        self.cluster.stacked.as_ref().context("etcd does not run on the nodes")
     }
 
     fn server(&mut self, number: u8) -> Result<&mut crate::parts::apiserver::ApiServer> {

@@ -24,8 +24,8 @@ Benchmarks (reports go to target/bench/; published figures are in docs/benchmark
   bench failover [--speaker PROGRAM] [--runs N] [--case NAME] [--only CONTESTANT]
                                 Measure BGP failover with two routers (1 hour)
   bench failover --redraw       Regenerate the report and chart from target/bench/failover.csv
-  bench lan [--speaker PROGRAM] [--runs N]
-                                Compare ARP failover with keepalived (25 minutes)
+  bench lan [--speaker NAME] [--case NAME] [--runs N]
+                                Compare ARP failover with keepalived, kube-vip and MetalLB (70 minutes)
   bench balancer                Compare the load balancer with HAProxy (4 minutes)
   bench bfd                     Measure BFD detection time and overhead (2 minutes)
   bench bfd-soak                Run BFD under CPU load, with and without real-time scheduling (10 minutes)

@@ -80,7 +80,7 @@ impl Plan {
         if let Some(speaker) = &self.speaker {
             let program = speaker.canonicalize().with_context(|| format!("failed to find {}", speaker.display()))?;
             let name = program.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
-            all.push(Contestant { name, program, standby: false });
+            all.push(Contestant { name, program, standby: false, heartbeats: false });
         }
         let names: Vec<&str> = all.iter().map(|one| one.name.as_str()).chain([keepalived::NAME]).collect();
         ensure!(

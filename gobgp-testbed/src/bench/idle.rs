@@ -10,6 +10,7 @@ use anyhow::{Context, Result, ensure};
 use super::figures::{API_CALLS, FOLLOWER_CPU, FOLLOWER_MEMORY, Figure, Figures, LEADER_CPU, LEADER_MEMORY, Who};
 use super::{RUNS, TIMEOUT};
 use crate::cluster::Cluster;
+use crate::heartbeats::{self, Role};
 use crate::lab::{NODE_AS, Net, node_address};
 use crate::parts::router::{Conf, Kind, Neighbor, Router};
 use crate::process::Process;
@@ -26,7 +27,9 @@ pub(super) fn measure(cluster: &mut Cluster, figures: &mut Figures) -> Result<()
     let alone = with_gobgpd(cluster, &router, figures)?;
     let vipcasts = start(cluster, &router)?;
     let leader = cluster.wait_leader(TIMEOUT)?;
-    println!("  n{leader} leads");
+    let process = vipcasts.get(usize::from(leader) - 1).context("the leader is not a known node")?;
+    let successors = heartbeats::wait_ready(process, Role::Leader, 2, TIMEOUT)?;
+    println!("  n{leader} leads and exchanges heartbeats with {}", successors.join(" and "));
     let before = Calls::now(cluster)?;
     for run in 1..=RUNS {
         println!("  three nodes, run {run} of {RUNS}: {} s", WINDOW.as_secs());

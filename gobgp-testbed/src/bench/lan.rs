@@ -4,13 +4,13 @@ use std::fmt::Write as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 
 use super::{idle, median_and_worst};
 use crate::cluster::Cluster;
 use crate::lan::{Failure, Lan, Speaker, Toll};
-use crate::paths;
 use crate::site::{Site, check_tools};
+use crate::{heartbeats, paths};
 
 /// Default number of runs.
 const RUNS: usize = 10;
@@ -34,43 +34,79 @@ struct Figures {
     idle: Option<(u64, f64)>,
 }
 
-/// `[--speaker NAME].. [--runs N]`.
+/// A program and its settings.
+#[derive(Debug, Clone)]
+struct Contestant {
+    name: String,
+    speaker: Speaker,
+    environment: Vec<(&'static str, String)>,
+    /// Whether it has a shorter detection interval than by default. That affects only [`DETECTED`].
+    is_tuned: bool,
+}
+
+/// The failures that heartbeats or VRRP advertisements detect.
+const DETECTED: [Failure; 3] = [Failure::SilentLink, Failure::AddressLost, Failure::PowerLoss];
+const DEFAULT_SPEAKERS: [&str; 6] =
+    ["vipcast", "vipcast-40ms", "keepalived", "keepalived-100ms", "kube-vip", "metallb"];
+
+impl Contestant {
+    fn named(name: &str) -> Result<Self> {
+        let plain =
+            |speaker: Speaker| Self { name: speaker.to_string(), speaker, environment: Vec::new(), is_tuned: false };
+        let tuned = |speaker, environment| Self { name: name.to_owned(), speaker, environment, is_tuned: true };
+        Ok(match name {
+            "vipcast" => plain(Speaker::Vipcast(paths::vipcast()?)),
+            "vipcast-40ms" => tuned(Speaker::Vipcast(paths::vipcast()?), vec![(heartbeats::INTERVAL, "40".to_owned())]),
+            "keepalived" => plain(Speaker::Keepalived("1")),
+            "keepalived-100ms" => tuned(Speaker::Keepalived("0.1"), Vec::new()),
+            "kube-vip" => plain(Speaker::Other(paths::cached("kube-vip")?)),
+            "metallb" => plain(Speaker::Metallb),
+            path => {
+                let context = || format!("{path:?} is neither a program nor one of {DEFAULT_SPEAKERS:?}");
+                plain(Speaker::Other(PathBuf::from(path).canonicalize().with_context(context)?))
+            }
+        })
+    }
+
+    fn is_measured_with(&self, failure: Failure) -> bool {
+        self.speaker.feels(failure) && (!self.is_tuned || DETECTED.contains(&failure))
+    }
+}
+
+/// `[--speaker NAME].. [--case NAME].. [--runs N]`.
 ///
 /// # Errors
 /// If the arguments are invalid or the cluster does not converge.
 pub fn play(words: &[&str]) -> Result<()> {
-    let (mut runs, mut speakers) = (RUNS, Vec::new());
+    let (mut runs, mut contestants, mut cases) = (RUNS, Vec::new(), Vec::new());
     for pair in words.chunks(2) {
         match pair {
-            ["--speaker", "vipcast"] => speakers.push(Speaker::Vipcast(paths::vipcast()?)),
-            ["--speaker", "keepalived"] => speakers.push(Speaker::Keepalived),
-            ["--speaker", "metallb"] => speakers.push(Speaker::Metallb),
-            ["--speaker", path] => speakers.push(Speaker::Other(PathBuf::from(path).canonicalize()?)),
+            ["--speaker", name] => contestants.push(Contestant::named(name)?),
+            ["--case", name] => cases.push(case(name)?),
             ["--runs", number] => runs = number.parse().context("--runs takes a number")?,
-            other => anyhow::bail!("invalid arguments {other:?}; expected --speaker or --runs, each with a value"),
+            other => bail!("invalid arguments {other:?}; expected --speaker, --case or --runs, each with a value"),
         }
     }
     ensure!(runs > 0, "--runs must be at least 1");
-    if speakers.is_empty() {
-        let kube_vip = Speaker::Other(paths::cached("kube-vip")?);
-        speakers = vec![Speaker::Vipcast(paths::vipcast()?), Speaker::Keepalived, kube_vip, Speaker::Metallb];
+    if contestants.is_empty() {
+        contestants = DEFAULT_SPEAKERS.into_iter().map(Contestant::named).collect::<Result<_>>()?;
     }
     check_tools()?;
     let description = super::description()?;
     println!("{description}");
     let mut cluster = Cluster::start(Site::build()?)?;
     let mut text = format!("{INTRODUCTION}Measured with {description}.\n");
-    for speaker in speakers {
-        println!("{speaker}:");
-        cluster.reset()?;
+    for contestant in contestants {
+        let Contestant { name, speaker, .. } = &contestant;
+        println!("{name}:");
         let mut figures = Figures::default();
-        if let Err(error) = measure(&mut cluster, &speaker, runs, &mut figures) {
+        if let Err(error) = measure(&mut cluster, &contestant, &cases, runs, &mut figures) {
             println!("{}", cluster.report());
             // Keep partial results if another program fails to recover.
-            ensure!(!matches!(speaker, Speaker::Vipcast(_)) && !figures.tolls.is_empty(), "{speaker}: {error:#}");
-            println!("stopped measuring {speaker}: {error:#}");
+            ensure!(!matches!(speaker, Speaker::Vipcast(_)) && !figures.tolls.is_empty(), "{name}: {error:#}");
+            println!("stopped measuring {name}: {error:#}");
         }
-        text += &table(&speaker, &figures);
+        text += &table(&contestant, &figures);
     }
     println!("\n{text}");
     if runs >= RUNS && words.is_empty() {
@@ -79,15 +115,54 @@ pub fn play(words: &[&str]) -> Result<()> {
     Ok(())
 }
 
-fn measure(cluster: &mut Cluster, speaker: &Speaker, runs: usize, figures: &mut Figures) -> Result<()> {
-    let mut lan = Lan::start(cluster, speaker.clone(), Vec::new())?;
-    let holder = lan.settle(Duration::ZERO)?;
-    let process = lan.speaker(holder)?;
-    let used = idle::watch(&[process])?.into_iter().sum();
-    figures.idle = Some((process.resident_kib()?, used));
+fn case(name: &str) -> Result<Failure> {
+    let known = Failure::ALL.map(|failure| failure.to_string()).join(", ");
+    let case = Failure::ALL.into_iter().find(|failure| failure.to_string() == name);
+    case.with_context(|| format!("unknown case {name:?}; expected one of {known}"))
+}
+
+/// Measures these cases or, if there are none, all cases, the idle leader and start-up.
+fn measure(
+    cluster: &mut Cluster,
+    contestant: &Contestant,
+    cases: &[Failure],
+    runs: usize,
+    figures: &mut Figures,
+) -> Result<()> {
+    let is_chosen =
+        |failure: &Failure| contestant.is_measured_with(*failure) && (cases.is_empty() || cases.contains(failure));
+    let (stacked, external): (Vec<Failure>, Vec<Failure>) =
+        Failure::ALL.into_iter().filter(is_chosen).partition(|failure| *failure == Failure::EtcdLeaderLost);
+    let Contestant { speaker, environment, .. } = contestant;
+    if !external.is_empty() {
+        cluster.reset()?;
+        let mut lan = Lan::start(cluster, speaker.clone(), environment.clone())?;
+        if cases.is_empty() {
+            let holder = lan.settle(Duration::ZERO)?;
+            lan.wait_others(holder)?;
+            let process = lan.speaker(holder)?;
+            let used = idle::watch(&[process])?.into_iter().sum();
+            figures.idle = Some((process.resident_kib()?, used));
+        }
+        fail(&mut lan, speaker, &external, runs, figures)?;
+        for run in (1..=runs).filter(|_| cases.is_empty() && !contestant.is_tuned) {
+            let took = lan.start_anew()?;
+            println!("  start, run {run}: {took:.1?}");
+            figures.starts.push(took);
+        }
+    }
+    if !stacked.is_empty() {
+        cluster.reset()?;
+        cluster.stack_etcd()?;
+        fail(&mut Lan::start(cluster, speaker.clone(), environment.clone())?, speaker, &stacked, runs, figures)?;
+    }
+    Ok(())
+}
+
+fn fail(lan: &mut Lan<'_>, speaker: &Speaker, failures: &[Failure], runs: usize, figures: &mut Figures) -> Result<()> {
     // Interleave the faults so that background noise affects them equally.
     for run in 1..=runs {
-        for failure in Failure::ALL.into_iter().filter(|failure| speaker.feels(*failure)) {
+        for &failure in failures {
             let toll = lan.fail(failure).with_context(|| format!("failed at {failure}, run {run}"))?;
             match speaker.binds() {
                 true => println!("  {failure}, run {run}: {toll}"),
@@ -98,18 +173,16 @@ fn measure(cluster: &mut Cluster, speaker: &Speaker, runs: usize, figures: &mut 
             figures.tolls.push((failure, toll));
         }
     }
-    for run in 1..=runs {
-        let took = lan.start_anew()?;
-        println!("  start, run {run}: {took:.1?}");
-        figures.starts.push(took);
-    }
     Ok(())
 }
 
-fn table(speaker: &Speaker, figures: &Figures) -> String {
-    let runs = figures.tolls.iter().filter(|(one, _)| *one == Failure::Stopped).count();
+fn table(Contestant { name, speaker, .. }: &Contestant, figures: &Figures) -> String {
+    let Some((first, _)) = figures.tolls.first() else {
+        return format!("\n## {name}\n\nNone of the selected cases applies.\n");
+    };
+    let runs = figures.tolls.iter().filter(|(one, _)| one == first).count();
     let mut text = format!(
-        "\n## {speaker}, {runs} runs\n\n| failure | LAN outage | routed outage | dual ownership | pings lost | stale \
+        "\n## {name}, {runs} runs\n\n| failure | LAN outage | routed outage | dual ownership | pings lost | stale \
          replies |\n|---|---|---|---|---|---|\n"
     );
     for failure in Failure::ALL {
@@ -128,7 +201,10 @@ fn table(speaker: &Speaker, figures: &Figures) -> String {
         };
         let _ = writeln!(text, "| {failure} | {near} | {far} | {rest} |");
     }
-    let _ = writeln!(text, "\nStartup to first reply, with no previous owner: {}.", summary(figures.starts.clone()));
+    text.push('\n');
+    if !figures.starts.is_empty() {
+        let _ = writeln!(text, "Startup to first reply, with no previous owner: {}.", summary(figures.starts.clone()));
+    }
     if let Some((memory, used)) = figures.idle {
         let _ = writeln!(text, "Idle leader: {memory} KiB resident, {used:.2} % of a core.");
     }

@@ -196,12 +196,30 @@ impl Etcd {
     /// # Errors
     /// If no member responds.
     pub fn leader(&self) -> Result<usize> {
-        let (host, _) = self.seats.first().context("an etcd without members")?;
-        let list = ["--endpoints", &self.endpoints(), "endpoint", "status"];
-        let said = host.exec(ETCDCTL, &list)?;
-        // endpoint, id, version, size, is leader, ...
+        let said = self.status()?;
         let leads = |line: &str| line.split(", ").nth(4) == Some("true");
         said.lines().position(leads).with_context(|| format!("no leader in {said:?}"))
+    }
+
+    /// Makes the member with this index the etcd leader.
+    ///
+    /// # Errors
+    /// If a member does not respond or the transfer fails.
+    pub fn move_leader(&self, index: usize) -> Result<()> {
+        if self.leader()? == index {
+            return Ok(());
+        }
+        let ((host, _), status) = (self.seats.get(index).context("no such member")?, self.status()?);
+        let id = status.lines().nth(index).and_then(|line| line.split(", ").nth(1)).context("no member ID")?;
+        host.exec(ETCDCTL, &["--endpoints", &self.endpoints(), "move-leader", id])?;
+        ensure!(self.leader()? == index, "the etcd leader did not move");
+        Ok(())
+    }
+
+    /// One line per member: endpoint, ID, version, size, whether it leads, and more.
+    fn status(&self) -> Result<String> {
+        let (host, _) = self.seats.first().context("an etcd without members")?;
+        host.exec(ETCDCTL, &["--endpoints", &self.endpoints(), "endpoint", "status"])
     }
 }
 

@@ -13,10 +13,11 @@ pub(super) enum Case {
     PowerLoss,
     NoCarrier,
     UplinkSilent,
+    AddressLost,
 }
 
 impl Case {
-    pub(super) const ALL: [Self; 8] = [
+    pub(super) const ALL: [Self; 9] = [
         Self::Stopped,
         Self::Killed,
         Self::Frozen,
@@ -25,6 +26,7 @@ impl Case {
         Self::PowerLoss,
         Self::NoCarrier,
         Self::UplinkSilent,
+        Self::AddressLost,
     ];
 
     /// What `vipcast check` calls it.
@@ -35,13 +37,13 @@ impl Case {
             Self::Frozen => "vipcast frozen",
             Self::NodeFrozen | Self::CutOff | Self::PowerLoss => "node isolated or powered off",
             Self::NoCarrier => "uplink carrier lost, API reachable",
-            Self::UplinkSilent => "silent uplink failure, API reachable",
+            Self::UplinkSilent | Self::AddressLost => "silent uplink failure, API reachable",
         }
     }
 
     /// Whether the handover requires the leader's dwell time to have elapsed.
     pub(super) fn needs_a_settled_leader(self) -> bool {
-        matches!(self, Self::NoCarrier | Self::UplinkSilent)
+        self == Self::NoCarrier
     }
 
     /// Describes the fault and its expected effect.
@@ -52,11 +54,11 @@ impl Case {
                  advertises. kube-vip withdraws first."
             }
             Self::Killed => {
-                "SIGKILL. The kernel closes the sessions, so routers drop the route immediately. The next leader \
-                 waits for the Lease to expire."
+                "SIGKILL. The kernel closes the sessions, so routers drop the route immediately. A successor takes \
+                 the Lease when the heartbeats stop; kube-vip waits for it to expire."
             }
             Self::Frozen => {
-                "SIGSTOP. The kernel keeps serving clients. When the Lease expires, the new leader's lower MED moves \
+                "SIGSTOP. The kernel keeps serving clients. A successor takes the Lease, and its lower MED moves \
                  the traffic; the stale route remains until the hold timer expires."
             }
             Self::NodeFrozen => {
@@ -76,8 +78,12 @@ impl Case {
                  hands over."
             }
             Self::UplinkSilent => {
-                "The uplink drops all packets without carrier loss while the API stays reachable. The leader hands \
-                 over when BFD or the hold timer ends its sessions."
+                "The uplink drops all packets without carrier loss while the API stays reachable. The leader \
+                 fences itself when its heartbeats go unacknowledged, and a successor takes the Lease."
+            }
+            Self::AddressLost => {
+                "The node's own address is removed from the uplink while the API stays reachable. Sessions and \
+                 heartbeats stop, as with a silent uplink."
             }
         }
     }
@@ -94,6 +100,7 @@ impl fmt::Display for Case {
             Self::PowerLoss => "power-loss",
             Self::NoCarrier => "no-carrier",
             Self::UplinkSilent => "uplink-silent",
+            Self::AddressLost => "address-lost",
         })
     }
 }

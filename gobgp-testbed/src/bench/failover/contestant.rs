@@ -21,13 +21,16 @@ pub(super) struct Contestant {
     pub program: PathBuf,
     /// Whether standby routes and BFD are enabled.
     pub standby: bool,
+    /// Whether it is vipcast, which reports when it is ready for an early takeover.
+    pub heartbeats: bool,
 }
 
 impl Contestant {
     /// vipcast with and without standby routes.
     pub(super) fn vipcasts() -> Result<Vec<Self>> {
         let program = paths::vipcast()?;
-        let one = |name: &str, standby| Self { name: name.to_owned(), program: program.clone(), standby };
+        let one =
+            |name: &str, standby| Self { name: name.to_owned(), program: program.clone(), standby, heartbeats: true };
         Ok(vec![one("vipcast", false), one("vipcast with standby", true)])
     }
 

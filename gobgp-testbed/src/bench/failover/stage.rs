@@ -15,6 +15,7 @@ use super::contestant::{Contestant, HOLD};
 use super::samples::Sample;
 use crate::bench::TIMEOUT;
 use crate::cluster::Cluster;
+use crate::heartbeats::{self, Role};
 use crate::host::Host;
 use crate::lab::{Cut, Net, VIP, node_address};
 use crate::parts::bfd::Session;
@@ -34,7 +35,7 @@ const LOOK: Duration = Duration::from_millis(100);
 const AFTERWARDS: Duration = Duration::from_secs(1);
 /// Runs differ in when they begin after a renewal; one lease renewal takes place each second.
 const PHASE: Duration = Duration::from_millis(130);
-/// Exceeds the 10 s dwell time during which a leader does not hand over.
+/// Exceeds the 10 s dwell time, during which a leader does not hand over after repeated moves.
 const LED: Duration = Duration::from_secs(11);
 
 /// One contestant on three nodes.
@@ -91,6 +92,9 @@ impl<'a> Stage<'a> {
     /// Fails the leader, waits for a successor, restores the node and waits for convergence.
     pub(super) fn play(&mut self, case: Case, run: u32) -> Result<Vec<Sample>> {
         let leader = self.settle(case.needs_a_settled_leader())?;
+        if self.contestant.heartbeats {
+            heartbeats::wait_ready(self.speaker(leader)?, Role::Leader, 2, TIMEOUT)?;
+        }
         sleep(PHASE * run);
         let before = self.cluster.lease()?.context("there is no Lease")?.transitions();
         let clients = self.clients.iter();
@@ -210,6 +214,7 @@ impl<'a> Stage<'a> {
             }
             Case::NoCarrier => self.cluster.site.lab.carrier(&node, Net::Data, false),
             Case::UplinkSilent => self.cluster.site.lab.cut(&node, Net::Data, Cut::Both),
+            Case::AddressLost => self.cluster.site.lab.remove_address(&node, leader),
         }
     }
 
@@ -246,6 +251,7 @@ impl<'a> Stage<'a> {
                 self.speak(leader)
             }
             Case::NoCarrier => self.cluster.site.lab.carrier(&node, Net::Data, true),
+            Case::AddressLost => self.cluster.site.lab.restore_address(&node, leader),
         }
     }
 }
