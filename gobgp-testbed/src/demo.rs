@@ -9,6 +9,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use crate::cluster::Cluster;
+use crate::heartbeats::{self, Role};
 use crate::host::Host;
 use crate::lab::{VIP, node_address};
 use crate::parts::probe::Probe;
@@ -96,14 +97,22 @@ pub fn play(has_kubernetes: bool, keep: bool) -> Result<()> {
         timeline.say("start", &format!("vipcast on n{number}"));
     }
     let leader = timeline.watch_until_served(&ground, None)?;
+    let process = vipcasts.get(usize::from(leader) - 1).context("the leader is not a known node")?;
+    let successors = heartbeats::wait_ready(process, Role::Leader, 2, PATIENCE)?;
+    timeline.say("ready", &format!("n{leader} exchanges heartbeats with its successors, {}", successors.join(" and ")));
     timeline.watch(&ground, QUIET)?;
     timeline.say("kill -9", &format!("vipcast on the leader, n{leader}"));
     let killed = clock::now();
-    vipcasts.get(usize::from(leader) - 1).context("the leader is not a known node")?.kill();
+    process.kill();
     let next = timeline.watch_until_served(&ground, Some(leader))?;
     timeline.watch(&ground, QUIET)?;
     let silence = timeline.probe.silence(killed, clock::now())?;
-    println!("\nVIP {VIP} moved from n{leader} to n{next}; the longest outage was {:.2} s", silence.as_secs_f64());
+    let failover = timeline.probe.wait_answer(next, killed, PATIENCE)?.saturating_sub(killed);
+    println!(
+        "\nVIP {VIP} failed over from n{leader} to n{next} in {:.2} s; the longest outage was {:.2} s",
+        failover.as_secs_f64(),
+        silence.as_secs_f64()
+    );
     if keep {
         leave(ground, timeline, vipcasts, next);
     } else {
