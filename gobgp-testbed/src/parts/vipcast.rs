@@ -9,8 +9,8 @@ use anyhow::Result;
 use super::etcd::Etcd;
 use crate::host::Host;
 use crate::lab::Net;
-use crate::paths;
 use crate::process::Process;
+use crate::{heartbeats, paths};
 
 /// For `ip netns exec`, which starts it.
 const PATH: &str = "/usr/sbin:/usr/bin:/sbin:/bin";
@@ -102,6 +102,12 @@ impl Spec {
         let others: Vec<String> = (1..=3).filter(|other| *other != number).map(member).collect();
         let spec = self.without("leaderElection=false").flag("leaderElectionType", "members");
         spec.flag("localPeer", member(number)).flag("remotePeers", others.join(","))
+    }
+
+    /// Turns heartbeats off, so that a lease changes hands only by handover or expiry.
+    #[must_use]
+    pub fn lease_timer_only(self) -> Self {
+        self.env(heartbeats::INTERVAL, 0)
     }
 
     /// Removes all peers.

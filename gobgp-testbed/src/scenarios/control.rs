@@ -149,8 +149,9 @@ impl Control {
 /// What stands for every time, port, term and version.
 pub(super) const MASKED: &str = "*";
 
-/// What is counted as it goes, and so is another thing at each look.
-const COUNTS: [&str; 9] = [
+/// Fields that can differ between two requests, such as counters. Scenarios 72 and 73 check `failover`.
+const COUNTS: [&str; 10] = [
+    "failover",
     "heard",
     "messages",
     "notifications",

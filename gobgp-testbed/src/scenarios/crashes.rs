@@ -10,6 +10,7 @@ use super::{Run, SOON, Scenario};
 use crate::cluster::Cluster;
 use crate::lab::node_address;
 use crate::parts::router::{Conf, Kind, Router};
+use crate::parts::vipcast::Spec;
 use crate::process::Process;
 use crate::site::PREFIX;
 use crate::{clock, wait};
@@ -18,7 +19,8 @@ use crate::{clock, wait};
 pub(super) const CRASHES: &[Scenario] = &[
     Scenario {
         name: "43-resume",
-        shows: "a killed and restarted leader resumes immediately; after a second crash it waits like any candidate",
+        shows: "without heartbeats, a killed and restarted leader resumes immediately; after a second crash it waits \
+             like any candidate",
         run: Run::Cluster(resume_once),
     },
     Scenario {
@@ -37,33 +39,37 @@ struct Stage {
     one: Rc<Process>,
 }
 
+/// Adds flags to every node.
+type Configure = fn(Spec) -> Spec;
+
 /// n1 leads; n2 and n3 are there. The figure is a first start's, from start to route.
-fn stage(cluster: &mut Cluster) -> Result<Stage> {
+fn stage(cluster: &mut Cluster, configure: Configure) -> Result<Stage> {
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let begin = clock::now();
-    let one = start(cluster, &bird, 1)?;
+    let one = start(cluster, &bird, 1, configure)?;
     bird.wait_best(PREFIX, node_address(1), SOON)?;
     figure("first start to the route in BIRD", clock::since(begin));
     for number in [2, 3] {
-        start(cluster, &bird, number)?;
+        start(cluster, &bird, number, configure)?;
         bird.wait_established(node_address(number), SOON)?;
     }
     Ok(Stage { bird, one })
 }
 
-fn start(cluster: &mut Cluster, bird: &Router, number: u8) -> Result<Rc<Process>> {
-    let spec = cluster.spec(number, &[bird])?;
+fn start(cluster: &mut Cluster, bird: &Router, number: u8, configure: Configure) -> Result<Rc<Process>> {
+    let spec = configure(cluster.spec(number, &[bird])?);
     cluster.site.vipcast(number, &spec)
 }
 
 /// The first crash costs as little as a start; within a minute of it the second leaves the lease to expire.
 fn resume_once(cluster: &mut Cluster) -> Result<()> {
-    let stage = stage(cluster)?;
+    // With heartbeats, a successor would take the lease before the process is back.
+    let stage = stage(cluster, Spec::lease_timer_only)?;
     let before = cluster.lease()?.context("no Lease")?.transitions();
     stage.one.kill();
     stage.bird.wait_gone(PREFIX, None, SOON)?;
     let begin = clock::now();
-    let one = start(cluster, &stage.bird, 1)?;
+    let one = start(cluster, &stage.bird, 1, Spec::lease_timer_only)?;
     stage.bird.wait_best(PREFIX, node_address(1), SOON)?;
     figure("restart within the lease to the route in BIRD", clock::since(begin));
     let lease = cluster.lease()?.context("no Lease")?;
@@ -71,7 +77,7 @@ fn resume_once(cluster: &mut Cluster) -> Result<()> {
     ensure!(lease.annotation("vipcast.io/resumed").is_some(), "the record does not count it: {:#}", lease.0);
     one.kill();
     let killed = clock::now();
-    let one = start(cluster, &stage.bird, 1)?;
+    let one = start(cluster, &stage.bird, 1, Spec::lease_timer_only)?;
     let next = cluster.wait_holder_other_than(1, SOON)?;
     figure("second crash to the next holder", clock::since(killed));
     stage.bird.wait_best(PREFIX, node_address(next), SOON)?;
@@ -82,12 +88,12 @@ fn resume_once(cluster: &mut Cluster) -> Result<()> {
 
 /// Each process is killed two seconds after its start, whether it leads or not.
 fn crash_loop(cluster: &mut Cluster) -> Result<()> {
-    let mut stage = stage(cluster)?;
+    let mut stage = stage(cluster, |spec| spec)?;
     let before = cluster.lease()?.context("no Lease")?.transitions();
     let begin = clock::now();
     for _ in 0..CRASHES_IN_A_ROW {
         stage.one.kill();
-        stage.one = start(cluster, &stage.bird, 1)?;
+        stage.one = start(cluster, &stage.bird, 1, |spec| spec)?;
         let until = clock::now() + LIFE;
         let one = Rc::clone(&stage.one);
         wait::until("the end of its short life", LIFE + SOON, || {

@@ -48,7 +48,7 @@ fn check(site: &mut Site) -> Result<()> {
             "5 s is not shorter than the 5 s of --leaseDuration",
         ),
         (
-            good().flag("bgpHoldTimer", 90),
+            good().lease_timer_only().flag("bgpHoldTimer", 90),
             2,
             "10.77.0.1:179: a silent uplink failure is detected after 90 s, by the hold time of 90 s, which exceeds \
              the lease of 5 s and causes an outage of up to 91.6 s",
@@ -59,7 +59,11 @@ fn check(site: &mut Site) -> Result<()> {
             "10.77.0.1:179: the BFD detection time of 100 s (100 x 1 s) is not shorter than the 9 s",
         ),
         (good().flag("bgpHoldTimer", 9).flag("bgpKeepAliveInterval", 6), 2, "6 s is more than a third of the 9 s"),
-        (good().switch("bgpStandby"), 2, "without BFD, this router switches to a standby route only after"),
+        (
+            good().lease_timer_only().switch("bgpStandby"),
+            2,
+            "without BFD, this router switches to a standby route only after",
+        ),
     ];
     let before = node.addresses("lo")?;
     for (spec, code, words) in cases {

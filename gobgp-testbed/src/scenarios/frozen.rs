@@ -133,7 +133,7 @@ fn supervised(site: &mut Site) -> Result<()> {
 
 /// Every thread of the runtime blocks: only the watchdog's own thread is left, and it needs no more.
 fn hung(cluster: &mut Cluster) -> Result<()> {
-    let pair = Pair::start(cluster, &ROUTERS, 60)?;
+    let pair = Pair::with_lease_timer(cluster, &ROUTERS, 60)?;
     let mark = pair.one.log().mark();
     let hang = clock::now();
     pair.one.signal(Signal::USR2)?;

@@ -79,7 +79,7 @@ pub(super) const HEALTH: &[Scenario] = &[
     },
     Scenario {
         name: "40-all-flap",
-        shows: "health checks flap on all nodes: the dwell time limits VIP moves",
+        shows: "health checks flap on all nodes: after three moves, the dwell time limits further ones",
         run: Run::Cluster(moves::all_flap),
     },
 ];

@@ -26,7 +26,7 @@ fn session_reset() -> Pattern {
 
 /// Nothing gets through in either network: no withdrawal can, and the stale route stands until the hold time.
 pub(super) fn cut_off(cluster: &mut Cluster) -> Result<()> {
-    let pair = Pair::start(cluster, &Kind::ALL, LONG_HOLD)?;
+    let pair = Pair::with_lease_timer(cluster, &Kind::ALL, LONG_HOLD)?;
     let node = cluster.site.node(1)?.clone();
     let mark = pair.one.log().mark();
     let cut = clock::now();
@@ -78,7 +78,7 @@ pub(super) fn management_cut(cluster: &mut Cluster) -> Result<()> {
 
 /// The API is out of reach, and what the routers send is dropped: no acknowledgement comes, yet they hear us.
 pub(super) fn deaf(cluster: &mut Cluster) -> Result<()> {
-    let pair = Pair::start(cluster, &[Kind::Gobgpd, Kind::Bird], LONG_HOLD)?;
+    let pair = Pair::with_lease_timer(cluster, &[Kind::Gobgpd, Kind::Bird], LONG_HOLD)?;
     let node = cluster.site.node(1)?.clone();
     let mark = pair.one.log().mark();
     cluster.site.lab.cut(&node, Net::Data, Cut::ToHost)?;
@@ -111,7 +111,7 @@ pub(super) fn one_way_in(cluster: &mut Cluster) -> Result<()> {
 /// The routers' or the node's own hold timer ends the sessions; then it hands over to the node that is heard.
 fn one_way(cluster: &mut Cluster, cut: Cut) -> Result<()> {
     const HOLD: u16 = 3;
-    let pair = Pair::start(cluster, &[Kind::Gobgpd, Kind::Bird], HOLD)?;
+    let pair = Pair::with_lease_timer(cluster, &[Kind::Gobgpd, Kind::Bird], HOLD)?;
     let node = cluster.site.node(1)?.clone();
     let mark = pair.one.log().mark();
     let start = clock::now();

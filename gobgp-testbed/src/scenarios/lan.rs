@@ -56,8 +56,8 @@ pub(super) const LAN: &[Scenario] = &[
     },
     Scenario {
         name: "70-lan-power-loss",
-        shows: "the leader's node fails: another node takes over when the lease expires",
-        run: Run::Cluster(|cluster| play(cluster, Failure::PowerLoss, Duration::from_millis(6000), 1)),
+        shows: "the leader's node fails: a successor takes over before the lease expires",
+        run: Run::Cluster(|cluster| play(cluster, Failure::PowerLoss, Duration::from_millis(2500), 1)),
     },
 ];
 

@@ -13,6 +13,7 @@ use crate::events::event;
 use crate::lab::{VIP, node_address};
 use crate::outcome::timing;
 use crate::parts::router::{Conf, Kind, Path, Router};
+use crate::parts::vipcast::Spec;
 use crate::process::Process;
 use crate::site::PREFIX;
 use crate::{clock, wait};
@@ -28,11 +29,16 @@ struct Stage {
 }
 
 fn stage(cluster: &mut Cluster, nodes: &[u8], bird: Conf) -> Result<Stage> {
+    stage_with(cluster, nodes, bird, |spec| spec)
+}
+
+fn stage_with(cluster: &mut Cluster, nodes: &[u8], bird: Conf, configure: fn(Spec) -> Spec) -> Result<Stage> {
     let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
     let bird = cluster.site.router(Kind::Bird, bird)?;
     let mut vipcasts = Vec::new();
     for number in nodes {
-        vipcasts.push(start(cluster, *number, &[&gobgpd, &bird])?);
+        let spec = configure(cluster.spec(*number, &[&gobgpd, &bird])?);
+        vipcasts.push(cluster.site.vipcast(*number, &spec)?);
         if vipcasts.len() == 1 {
             let holder = cluster.site.node(*number)?.name().to_owned();
             cluster.wait_holder(&holder, SOON)?;
@@ -41,11 +47,6 @@ fn stage(cluster: &mut Cluster, nodes: &[u8], bird: Conf) -> Result<Stage> {
         bird.wait_established(node_address(*number), SOON)?;
     }
     Ok(Stage { gobgpd, bird, vipcasts })
-}
-
-fn start(cluster: &mut Cluster, number: u8, routers: &[&Router]) -> Result<Rc<Process>> {
-    let spec = cluster.spec(number, routers)?;
-    cluster.site.vipcast(number, &spec)
 }
 
 /// The one path a router must have: by this node, and nothing else.
@@ -133,7 +134,6 @@ pub(super) fn kill(cluster: &mut Cluster) -> Result<()> {
     let first = expect_only(&stage.gobgpd, 1, None)?;
     let one = stage.vipcasts.first().context("no vipcast")?;
     one.kill();
-    // Before the lease is over nobody else may announce: the route is gone, not moved.
     wait_session_closed(&stage.gobgpd)?;
     cluster.site.node(1)?.expect_address(LO, VIP_ADDRESS, true)?;
     let next = wait::until("another node to hold the Lease", SOON, || {
@@ -146,7 +146,7 @@ pub(super) fn kill(cluster: &mut Cluster) -> Result<()> {
     ensure!(second < first, "the later term's MED {second} is not below {first}");
     // The dead leader's address is there until it comes back as a follower.
     cluster.site.node(1)?.expect_address(LO, VIP_ADDRESS, true)?;
-    start(cluster, 1, &[&stage.gobgpd, &stage.bird])?;
+    cluster.site.vipcast(1, &cluster.spec(1, &[&stage.gobgpd, &stage.bird])?)?;
     wait::until("the old address to be cleaned", SOON, || {
         cluster.site.node(1)?.expect_address(LO, VIP_ADDRESS, false)
     })?;
@@ -155,14 +155,14 @@ pub(super) fn kill(cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
-/// A killed leader that is back within its lease resumes at once, in a later term.
+/// Without heartbeats, a killed leader that is back within its lease resumes at once, in a later term.
 pub(super) fn restart(cluster: &mut Cluster) -> Result<()> {
-    let stage = stage(cluster, &[1, 2, 3], Conf::new(Kind::Bird))?;
+    let stage = stage_with(cluster, &[1, 2, 3], Conf::new(Kind::Bird), Spec::lease_timer_only)?;
     let first = expect_only(&stage.gobgpd, 1, None)?;
     stage.vipcasts.first().context("no vipcast")?.kill();
     wait_session_closed(&stage.gobgpd)?;
     let begin = clock::now();
-    start(cluster, 1, &[&stage.gobgpd, &stage.bird])?;
+    cluster.site.vipcast(1, &cluster.spec(1, &[&stage.gobgpd, &stage.bird])?.lease_timer_only())?;
     let second = expect_only(&stage.bird, 1, BIRD_PREF)?;
     let took = clock::since(begin);
     println!("    figure: restart to the route's return in BIRD {} ms", took.as_millis());

@@ -139,7 +139,7 @@ const ALL: &[Scenario] = &[
     },
     Scenario {
         name: "03-restart",
-        shows: "a killed leader that restarts within its lease resumes immediately",
+        shows: "without heartbeats, a killed leader that restarts within its lease resumes immediately",
         run: Run::Cluster(lifecycle::restart),
     },
     Scenario {

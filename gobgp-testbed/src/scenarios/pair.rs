@@ -9,6 +9,7 @@ use anyhow::{Context, Result, ensure};
 use super::SOON;
 use super::expect::external;
 use crate::cluster::{Cluster, SPEAKS};
+use crate::heartbeats::{self, Role};
 use crate::lab::{VIP, node_address};
 use crate::parts::api::Lease;
 use crate::parts::probe::Probe;
@@ -49,13 +50,29 @@ pub(super) struct Moved {
 }
 
 impl Pair {
-    /// With these routers and this hold time on both sides. All of them have n1's route and nothing else.
+    /// With these routers and this hold time on both sides. All of them have n1's route and nothing else, and n2
+    /// is ready for an early takeover.
     pub(super) fn start(cluster: &mut Cluster, kinds: &[Kind], hold: u16) -> Result<Self> {
+        let pair = Self::start_with(cluster, kinds, hold, |spec| spec)?;
+        heartbeats::wait_ready(&pair.one, Role::Leader, 1, SOON)?;
+        Ok(pair)
+    }
+
+    /// The same without heartbeats, for scenarios that test the lease deadline or the hold timer.
+    pub(super) fn with_lease_timer(cluster: &mut Cluster, kinds: &[Kind], hold: u16) -> Result<Self> {
+        Self::start_with(cluster, kinds, hold, Spec::lease_timer_only)
+    }
+
+    fn start_with(cluster: &mut Cluster, kinds: &[Kind], hold: u16, configure: fn(Spec) -> Spec) -> Result<Self> {
         let conf = |kind| Conf { hold, ..Conf::new(kind) };
         let routers: Vec<_> = kinds.iter().map(|&kind| cluster.site.router(kind, conf(kind))).collect::<Result<_>>()?;
-        let one = start(cluster, 1, &routers, hold)?;
+        let start = |cluster: &mut Cluster, number| {
+            let spec = configure(spec(cluster, number, &routers, hold)?);
+            cluster.site.vipcast(number, &spec)
+        };
+        let one = start(cluster, 1)?;
         lease_of(cluster, "n1", SOON)?;
-        let two = start(cluster, 2, &routers, hold)?;
+        let two = start(cluster, 2)?;
         for router in &routers {
             router.wait_established(node_address(1), SOON)?;
             router.wait_established(node_address(2), SOON)?;
@@ -170,11 +187,6 @@ fn expect_table(router: &Router, routes: &[Route]) -> Result<()> {
         ensure!(paths == expected, "{paths:?}");
         Ok(())
     })
-}
-
-fn start(cluster: &mut Cluster, number: u8, routers: &[Rc<Router>], hold: u16) -> Result<Rc<Process>> {
-    let spec = spec(cluster, number, routers, hold)?;
-    cluster.site.vipcast(number, &spec)
 }
 
 /// How a node's vipcast is started, with these routers and this hold time.

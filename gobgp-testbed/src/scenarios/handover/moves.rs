@@ -21,7 +21,7 @@ use crate::{clock, wait};
 /// Within this time a silent connection must have been reset.
 const NOT_HANGING: Duration = Duration::from_secs(3);
 
-/// A leader keeps what it took for 10 s, fit or not.
+/// After three moves within 30 s, a leader keeps the lease for 10 s, healthy or not.
 const DWELL: Duration = Duration::from_secs(11);
 
 /// Three nodes behind one router, and the crowd.
@@ -89,12 +89,12 @@ impl<'a> Stage<'a> {
         wait_known(self.vipcast(number)?, count)
     }
 
-    /// Waits until the leader has led for so long that it gives the lease away when it is not fit.
+    /// Waits until no dwell time can delay a handover by an unhealthy leader.
     pub(super) fn wait_dwelt(&self) -> Result<()> {
         wait::until("the leader's dwell time to be over", 2 * DWELL, || {
             let lease = self.cluster.lease()?.context("no Lease")?;
             let led = clock::wall().saturating_sub(lease.time("acquireTime")?);
-            ensure!(led > DWELL, "n{} has led for {led:?}", self.leader);
+            ensure!(lease.transitions() == 0 || led > DWELL, "n{} has led for {led:?}", self.leader);
             Ok(())
         })
     }

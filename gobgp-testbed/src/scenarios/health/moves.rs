@@ -29,7 +29,8 @@ const UNNOTICED: Duration = Duration::from_millis(300);
 const AFTERMATH: Duration = Duration::from_secs(4);
 /// How long a health check is left to come and go.
 const FLAPPING: Duration = Duration::from_secs(25);
-/// A holder that is not fit stays for this long after it took over.
+/// After this many moves within 30 s, an unhealthy leader hands over only when it has led for [`DWELL`].
+const UNDAMPED_MOVES: u64 = 3;
 const DWELL: Duration = Duration::from_secs(10);
 
 /// gobgpd and BIRD, vipcast on three nodes, n1 leading, the client's ping.
@@ -38,8 +39,6 @@ struct Stage {
     bird: Rc<Router>,
     vipcasts: Vec<Rc<Process>>,
     probe: Probe,
-    /// When it served first.
-    served: Duration,
 }
 
 /// Sets it, each vipcast with what `dress` gives it, and waits until the others have said that they are fit.
@@ -55,11 +54,11 @@ fn stage(cluster: &mut Cluster, dress: impl Fn(Spec) -> Spec) -> Result<Stage> {
         gobgpd.wait_established(node_address(number), SOON)?;
     }
     let probe = Probe::start(&cluster.site.lab.client, IpAddr::V4(VIP), EVERY)?;
-    let served = probe.wait_answer(1, Duration::ZERO, SOON)?;
+    probe.wait_answer(1, Duration::ZERO, SOON)?;
     for number in [2, 3] {
         fitness(cluster, number, "fit")?;
     }
-    Ok(Stage { gobgpd, bird, vipcasts, probe, served })
+    Ok(Stage { gobgpd, bird, vipcasts, probe })
 }
 
 /// Waits until a node says so of itself, in a Lease of its own.
@@ -74,16 +73,6 @@ fn fitness(cluster: &Cluster, number: u8, expected: &str) -> Result<()> {
 }
 
 impl Stage {
-    /// Waits until n1 may let go of what it took.
-    fn dwelt(self) -> Result<Self> {
-        wait::until("the dwell time to be over", DWELL * 2, || {
-            let since = clock::since(self.served);
-            ensure!(since > DWELL, "{since:?}");
-            Ok(())
-        })?;
-        Ok(self)
-    }
-
     /// Waits until another node than n1 leads and both routers have its route alone; which.
     fn moved(&self, cluster: &Cluster) -> Result<u8> {
         let leader = cluster.wait_holder_other_than(1, SOON)?;
@@ -125,7 +114,7 @@ impl Stage {
 
 /// The one that leads loses its own API server; the lease can be written through the others.
 pub(in crate::scenarios) fn own_api(cluster: &mut Cluster) -> Result<()> {
-    let stage = stage(cluster, |spec| spec)?.dwelt()?;
+    let stage = stage(cluster, |spec| spec)?;
     let start = clock::now();
     cluster.servers.get_mut(0).context("no API server")?.kill();
     let leader = stage.moved(cluster)?;
@@ -143,7 +132,7 @@ pub(in crate::scenarios) fn own_api(cluster: &mut Cluster) -> Result<()> {
 
 /// The leader's uplink loses its carrier; its link to the API lives.
 pub(in crate::scenarios) fn uplink(cluster: &mut Cluster) -> Result<()> {
-    let stage = stage(cluster, |spec| spec)?.dwelt()?;
+    let stage = stage(cluster, |spec| spec)?;
     let node = cluster.site.node(1)?.clone();
     let mark = stage.vipcasts.first().context("no vipcast")?.log().mark();
     let start = clock::now();
@@ -190,7 +179,7 @@ pub(in crate::scenarios) fn all_flap(cluster: &mut Cluster) -> Result<()> {
     servers.iter().try_for_each(|server| server.set(Answer::Half))?;
     wait::holds("no more moves than the dwell time allows", FLAPPING, || {
         let moves = Stage::moves(cluster)?.saturating_sub(before);
-        let allowed = 1 + clock::since(start).as_secs() / DWELL.as_secs();
+        let allowed = UNDAMPED_MOVES + clock::since(start).as_secs() / DWELL.as_secs();
         ensure!(moves <= allowed, "{moves} moves after {:?}", clock::since(start));
         Ok(())
     })?;
@@ -200,7 +189,7 @@ pub(in crate::scenarios) fn all_flap(cluster: &mut Cluster) -> Result<()> {
 /// Nobody is fit: the holder stays.
 pub(in crate::scenarios) fn none_fit(cluster: &mut Cluster) -> Result<()> {
     let servers = servers(cluster, Answer::Good)?;
-    let stage = stage(cluster, checked)?.dwelt()?;
+    let stage = stage(cluster, checked)?;
     let before = Stage::moves(cluster)?;
     let start = clock::now();
     // The leader last: as long as another is fit it would hand over.
