@@ -84,14 +84,20 @@ pub(crate) struct Holdover {
 }
 
 impl Holdover {
-    /// The state after a confirmed write that entitles the owner until this time.
-    pub(crate) const fn leased(until: Instant) -> Self {
-        Self { leased_until: Some(until), until: None }
+    /// Applies a confirmed write that entitles the owner until this time. A write that waited out the outage may grant
+    /// less than the extension has left.
+    pub(crate) fn renew(&mut self, until: Instant) {
+        (self.leased_until, self.until) = (Some(until), self.until.filter(|extended| *extended > until));
     }
 
     /// Ownership that rests on no Lease.
     pub(crate) fn unleased(now: Instant) -> Self {
         Self { leased_until: Some(now), until: Some(now + HORIZON) }
+    }
+
+    /// Whether the owner would be withdrawing by now without holdover.
+    fn has_expired(&self, now: Instant) -> bool {
+        Some(now + WITHDRAW_LEAD) >= self.leased_until
     }
 
     fn end(&self) -> Option<Instant> {
@@ -101,7 +107,7 @@ impl Holdover {
     /// Extends the ownership if it is about to end because the store fails. Once it has ended, for example in a frozen
     /// process, it stays so.
     pub(crate) fn extend(&mut self, now: Instant, store: &StoreHealth) {
-        let is_needed = self.until.is_some() || store.is_failing(now);
+        let is_needed = (self.until.is_some() && self.has_expired(now)) || store.is_failing(now);
         if is_needed && self.end().is_some_and(|end| now < end && end <= now + MARGIN) {
             self.until = Some(now + HORIZON);
         }
@@ -110,7 +116,7 @@ impl Holdover {
     /// The ownership at `now`, if the Lease alone does not grant it.
     pub(crate) fn extension(&self, now: Instant, guard: &Guard) -> Option<Extension> {
         let until = self.end().filter(|end| now < *end && !guard.is_cut_off())?;
-        let is_unleased = guard.is_fenced() || Some(now + WITHDRAW_LEAD) >= self.leased_until;
+        let is_unleased = guard.is_fenced() || self.has_expired(now);
         (self.until.is_some() || guard.is_fenced()).then_some(Extension { until, is_unleased })
     }
 

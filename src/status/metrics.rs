@@ -273,6 +273,18 @@ mod tests {
     use super::*;
     use crate::status::document::tests::example;
 
+    #[test]
+    fn the_failover_metrics_are_documented_and_show_the_state() {
+        let (address, counts) = (Some("10.0.0.1:7470".to_owned()), [("self_fenced".to_owned(), 2)].into());
+        let failover = Failover { leases: 1, holdover: true, address, counts, ..Failover::default() };
+        let text = render_with(&example(), Some(&failover));
+        let samples = ["vipcast_failover_degraded 1", "vipcast_holdover 1", r#"events_total{kind="self_fenced"} 2"#];
+        assert!(samples.iter().all(|sample| text.contains(sample)), "{text}");
+        for (name, help) in text.lines().filter_map(|line| line.strip_prefix("# HELP vipcast_")?.split_once(' ')) {
+            assert!(include_str!("../../docs/monitoring.md").contains(&format!("{name}` | {help} |")), "{name}");
+        }
+    }
+
     /// Names and labels are what dashboards and alerts read.
     #[test]
     fn the_example_as_metrics() {

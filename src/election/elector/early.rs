@@ -170,7 +170,10 @@ impl Elector {
     pub(super) fn confirm_failover(&mut self, now: Instant, write: &Write, until: Instant) {
         let (notice, failover) = (Notice::of(&write.record), &mut self.failover);
         failover.guard.confirmed(now, write.sent, notice.group);
-        failover.holdover = if notice.holdover { Holdover::leased(until) } else { Holdover::default() };
+        match notice.holdover {
+            true => failover.holdover.renew(until),
+            false => failover.holdover = Holdover::default(),
+        }
         if matches!(write.kind, Kind::Claim { .. }) {
             failover.is_early = failover.watched.take().is_some_and(|watched| watched.claim == Claim::Early);
         }

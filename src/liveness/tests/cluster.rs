@@ -35,6 +35,8 @@ pub(super) struct Node {
     /// The node cannot reach the lease store.
     pub(super) is_cut_off: bool,
     request: Option<(Instant, Action)>,
+    /// The first write that timed out in a stalled lease store, which applies it when it resumes.
+    queued: Option<Record>,
     inputs: VecDeque<Input>,
     seen: Option<Version>,
     deadline: Option<Instant>,
@@ -176,31 +178,38 @@ impl Cluster {
 
     /// Executes a node's request in the lease store, and delivers its watch events.
     fn serve(&mut self, index: usize) {
+        let is_up = !self.is_stalled && !self.nodes[index].is_cut_off;
+        if let Some(record) = self.nodes[index].queued.take_if(|_| !self.is_stalled) {
+            let _ = self.write(record);
+        }
         let node = &mut self.nodes[index];
-        let is_up = !self.is_stalled && !node.is_cut_off;
         if let Some(record) = self.record.as_ref().filter(|it| is_up && node.seen.as_ref() != Some(&it.version)) {
             node.seen = Some(record.version.clone());
             node.inputs.push_back(Input::Seen { version: record.version.clone(), record: Some(record.clone()) });
         }
         let Some((_, action)) = node.request.take_if(|(sent, _)| is_up || self.now >= *sent + TIMEOUT) else { return };
-        node.inputs.push_back(match action {
+        let input = match action {
             Action::Get { attempt } => {
                 Input::Got { attempt, result: is_up.then(|| self.record.clone()).ok_or_else(String::new) }
             }
+            Action::Create { attempt, record } | Action::Update { attempt, record } if is_up => {
+                Input::Wrote { attempt, result: self.write(record) }
+            }
             Action::Create { attempt, record } | Action::Update { attempt, record } => {
-                let stored = self.record.as_ref().map(|record| record.version.clone()).unwrap_or_default();
-                let result = match is_up {
-                    false => Err(WriteError::Failed(String::new())),
-                    true if stored != record.version => Err(WriteError::Conflict),
-                    true => {
-                        self.version += 1;
-                        Ok(self.record.insert(Record { version: Version(self.version.to_string()), ..record }).clone())
-                    }
-                };
-                Input::Wrote { attempt, result }
+                node.queued = node.queued.take().or((!node.is_cut_off).then_some(record));
+                Input::Wrote { attempt, result: Err(WriteError::Failed(String::new())) }
             }
             Action::Report(_) => return,
-        });
+        };
+        self.nodes[index].inputs.push_back(input);
+    }
+
+    fn write(&mut self, record: Record) -> Result<Record, WriteError> {
+        if self.record.as_ref().map(|stored| stored.version.clone()).unwrap_or_default() != record.version {
+            return Err(WriteError::Conflict);
+        }
+        self.version += 1;
+        Ok(self.record.insert(Record { version: Version(self.version.to_string()), ..record }).clone())
     }
 
     /// A running node has the settled tenure only while the Lease names it. Two that can reach each other do not both

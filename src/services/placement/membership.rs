@@ -218,7 +218,8 @@ impl Membership {
                 let is_active = report.state == State::Active;
                 if is_active && Some(report.epoch) == self.epoch {
                     let until = sent + self.config.entitlement(at.now.saturating_since(sent));
-                    (self.until, self.holdover) = (Some(until), Holdover::leased(until));
+                    self.until = Some(until);
+                    self.holdover.renew(until);
                 }
                 self.guard.confirmed(at.now, sent, report.group.clone());
                 self.store.succeeded(at.now);
