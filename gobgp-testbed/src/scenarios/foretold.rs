@@ -51,7 +51,7 @@ fn check(site: &mut Site) -> Result<()> {
             good().lease_timer_only().flag("bgpHoldTimer", 90),
             2,
             "10.77.0.1:179: a silent uplink failure is detected after 90 s, by the hold time of 90 s, which exceeds \
-             the lease of 5 s and causes an outage of up to 91.6 s",
+             the lease of 5 s and, without heartbeats, causes an outage of up to 91.6 s",
         ),
         (
             good().flag("bgpHoldTimer", 9).flag("bgpPeerOptions", "*;bfd;bfd-tx=1000;bfd-multiplier=100"),
