@@ -324,7 +324,7 @@ async fn build(
     let store = register.map(|store| services.with_owners(&config, store));
     let standing = Standing::begin(tasks, settings, &facts, store, services.leases, &conditions, &node_state);
     let placement = services.placement.map(|it| it.start(tasks, conditions.for_services.clone(), &standing));
-    let loaded = watch::Sender::new(Loaded::first(now()));
+    let (loaded, liveness) = (watch::Sender::new(Loaded::first(now())), node_state.liveness.clone());
     let sources = Sources {
         elections: standing.elections.clone(),
         neighbours: services.neighbours.unwrap_or_else(|| standing.neighbours.clone()),
@@ -338,7 +338,7 @@ async fn build(
         moves: moves.clone(),
         drains: switch.drains().subscribe(),
         loaded: loaded.subscribe(),
-        failover: node_state.liveness.summary(),
+        failover: liveness.summary(),
         node_state,
     };
     serve_status(tasks, &config, sources, kubernetes, (handle.clone(), switch));
@@ -347,7 +347,19 @@ async fn build(
     let live = Reloader::new(remake, reported, hang_ups, (config, id), ends).run();
     let live = tasks.spawn("configuration reloader", live);
     let restarts = features.graceful_restart.is_some();
-    Ok(Node { facts, served, speaker: handle, live, standing, placement, moves, unlabelled, restarts, return_path })
+    Ok(Node {
+        facts,
+        served,
+        speaker: handle,
+        live,
+        standing,
+        liveness,
+        placement,
+        moves,
+        unlabelled,
+        restarts,
+        return_path,
+    })
 }
 
 /// Starts the event history and the status endpoints.

@@ -11,6 +11,7 @@ use crate::announce::{Moves, State};
 use crate::bgp::SpeakerHandle;
 use crate::clock::{now, sleep_until};
 use crate::election::groups::Standing;
+use crate::liveness::Liveness;
 use crate::services::placement;
 use crate::tasks::Tasks;
 use crate::vip::{Facts, Leftovers, Vip};
@@ -32,6 +33,8 @@ const DETACH_TIMEOUT: Duration = Duration::from_secs(4);
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The timeout for removing the Node labels.
 const UNLABEL_TIMEOUT: Duration = Duration::from_secs(1);
+/// The timeout for a leader to stop naming this node as its only successor.
+const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(2);
 /// The name of the speaker task, which exits on request.
 pub(super) const SPEAKER: &str = "BGP speaker";
 
@@ -43,6 +46,7 @@ pub(super) struct Node {
     /// Stops configuration reloads.
     pub(super) live: AbortHandle,
     pub(super) standing: Standing,
+    pub(super) liveness: Liveness,
     pub(super) placement: Option<placement::Handle>,
     /// The state of the Elastic IPs, if they replace BGP.
     pub(super) moves: Option<watch::Receiver<Moves>>,
@@ -64,6 +68,10 @@ impl Node {
         tokio::select! {
             () = self.standing.hand_over(placed) => {}
             () = sleep_until(now() + HANDOVER_TIMEOUT) => tracing::warn!(event = "shutdown_handover_timeout", "handover timed out; shutting down without a successor"),
+        }
+        tokio::select! {
+            () = self.liveness.released() => {}
+            () = sleep_until(now() + SUCCESSOR_TIMEOUT) => {}
         }
         let deadline = now() + CLOSE_TIMEOUT;
         let restarts = self.restarts && !self.speaker.is_about_to_go();

@@ -26,7 +26,8 @@ use crate::liveness::{Client, Contact, Interest, Liveness};
 use crate::publish;
 use crate::vip::{Condition, ObjectName};
 
-/// The annotation with the candidate's [`Contact`], as JSON.
+/// The annotation with the candidate's instance ID and [`Contact`], as JSON. An older release preserves the annotation,
+/// but under another instance ID.
 const HEARTBEAT: &str = "vipcast.io/heartbeat";
 
 /// What another candidate publishes for failover.
@@ -98,8 +99,8 @@ impl Candidacy {
         let rival = |lease: &Lease| {
             let note = self.note(lease.clone()).filter(|note| note.candidate.node != self.node)?;
             let contact = lease.metadata.annotations.as_ref()?.get(HEARTBEAT);
-            let contact = contact.and_then(|text| serde_json::from_str(text).ok());
-            // An older release on that node preserves the annotation; its key then simply never answers.
+            let contact = contact.and_then(|text| serde_json::from_str::<(String, Contact)>(text).ok());
+            let contact = contact.filter(|(instance, _)| *instance == note.candidate.instance).map(|(_, it)| it);
             Some((note.candidate.node, Rival { contact, sessions: note.heard_by }))
         };
         let is_changed = self.rivals.send_if_modified(|all| match seen {
@@ -243,7 +244,7 @@ impl Candidacy {
         annotations.insert(FITNESS.to_owned(), candidates::word(condition.fitness).to_owned());
         annotations.insert(REASON.to_owned(), condition.reason.clone());
         annotations.insert(HEARD_BY.to_owned(), condition.heard_by.to_string());
-        let contact = self.contact().and_then(|contact| serde_json::to_string(&contact).ok());
+        let contact = self.contact().and_then(|contact| serde_json::to_string(&(&self.instance, contact)).ok());
         for (key, value) in [(PAGE, self.page.clone()), (HEARTBEAT, contact)] {
             match value {
                 Some(value) => annotations.insert(key.to_owned(), value),

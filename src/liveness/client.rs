@@ -83,6 +83,11 @@ impl Liveness {
         self.summary.subscribe()
     }
 
+    /// Waits until no leader depends on this process's acknowledgements alone.
+    pub(crate) async fn released(&mut self) {
+        let _ = self.evidence.wait_for(|evidence| !evidence.is_sole_successor).await;
+    }
+
     /// Registers a user of the detector. `lease` names it in the status.
     pub(crate) fn client(&self, lease: String) -> Client {
         let mut id = 0;

@@ -26,6 +26,8 @@ const RELIED_ON: u32 = 4;
 const SUSPECTED: u32 = 2;
 /// The number of peers, apart from silent leaders, whose hosts are probed.
 const PROBED_PEERS: usize = 2;
+/// After a dead path has recovered, leaders get this long to be heard again. The fault may have affected all nodes.
+const RECOVERY: Duration = Duration::from_millis(2500);
 
 /// What to do next.
 #[derive(Debug, Default)]
@@ -50,6 +52,9 @@ pub(super) struct Detector {
     /// Whether a recent acknowledgement existed at the last poll.
     was_acknowledged: bool,
     probing: Probing,
+    /// When the path last stopped being dead.
+    dead_at: Option<Instant>,
+    was_dead: bool,
 }
 
 impl Detector {
@@ -65,6 +70,8 @@ impl Detector {
             watchers: BTreeMap::new(),
             was_acknowledged: false,
             probing: Probing::new(interval),
+            dead_at: None,
+            was_dead: false,
         }
     }
 
@@ -134,6 +141,7 @@ impl Detector {
         let is_store_failing = self.interest.is_store_failing;
         let message = |body| Message { body, stamp: now, is_store_failing };
         let mut messages = Vec::new();
+        self.follow_path(now);
         for (key, sender) in &mut self.senders {
             messages.extend(sender.send(now).then_some((*key, message(Body::Heartbeat { interval: self.interval }))));
         }
@@ -150,9 +158,26 @@ impl Detector {
         }
         let (probe, probe_at) = self.probe(now);
         let senders = self.senders.values().flat_map(Sender::deadlines);
-        let all =
-            senders.chain(self.watchers.values().flat_map(Watcher::deadlines)).chain([probe_at, self.unaddressed_at()]);
+        let all = senders.chain(self.watchers.values().flat_map(Watcher::deadlines)).chain([
+            probe_at,
+            self.unaddressed_at(),
+            self.recovered_at(),
+        ]);
         Actions { messages, probe, deadline: all.flatten().filter(|at| now < *at).min() }
+    }
+
+    /// Discards what was observed while this node's own path was dead.
+    fn follow_path(&mut self, now: Instant) {
+        let is_dead = self.probing.path() == Path::Dead;
+        if std::mem::replace(&mut self.was_dead, is_dead) && !is_dead {
+            self.dead_at = Some(now);
+            self.probing.forget_misses();
+            self.watchers.values_mut().for_each(|watcher| watcher.postpone(now, now + RECOVERY));
+        }
+    }
+
+    fn recovered_at(&self) -> Option<Instant> {
+        self.dead_at.map(|at| at + RECOVERY)
     }
 
     /// When the loss of this node's address counts. Network managers remove and add addresses when they reload.
@@ -179,7 +204,10 @@ impl Detector {
             let is_host_silent = self.address(*key).is_some_and(|address| self.probing.is_silent(address.ip()));
             Some((*key, watcher.silence(now, is_host_silent)?))
         };
+        let is_heard = |group: &Group| self.watchers.get(&group.leader.key).is_some_and(|it| !it.is_suspected());
         Evidence {
+            is_recovering: self.senders.is_empty() && self.recovered_at().is_some_and(|at| now < at),
+            is_sole_successor: self.interest.groups.iter().any(|group| group.successors.len() == 1 && is_heard(group)),
             own: self.own.clone().ok(),
             problem: self.own.clone().err(),
             interval: self.interval,

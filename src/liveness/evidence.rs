@@ -50,6 +50,11 @@ pub(crate) struct Evidence {
     pub(crate) path: Path,
     /// Whether a gateway or router has answered a probe, so that this node can test its path without its peers.
     pub(crate) has_witness: bool,
+    /// Whether a node that holds no lease has only just regained its path. After a fault that all nodes shared, it must
+    /// not become healthy before the leader does.
+    pub(crate) is_recovering: bool,
+    /// Whether a live leader would have to fence itself if this process exited.
+    pub(crate) is_sole_successor: bool,
     /// The monitored leaders to which this process has no promise in force.
     pub(crate) silent: BTreeMap<Key, Silence>,
     /// Whether a leader reports that it cannot reach the lease store.
@@ -131,8 +136,10 @@ impl Evidence {
     /// Why this node cannot carry traffic, if that is known for sure.
     pub(crate) const fn outage(&self) -> Option<&'static str> {
         match self.path {
-            Path::Dead if self.has_witness => Some("neither the gateway nor another node answers on the data path"),
             Path::Unaddressed => Some("the node has lost its own address on the data path"),
+            _ if self.has_witness && (self.is_recovering || matches!(self.path, Path::Dead)) => {
+                Some("neither the gateway nor another node answers on the data path")
+            }
             Path::Works | Path::Checking | Path::Dead => None,
         }
     }

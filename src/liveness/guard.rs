@@ -136,13 +136,9 @@ impl Guard {
         self.fenced_at.map(|at| at + self.evidence.interval * GIVE_WAY)
     }
 
-    /// The candidates that acknowledge heartbeats. Those already named come first, so that the group is stable.
-    fn responsive(&self) -> Vec<&Contact> {
-        let is_responsive = |one: &&Contact| self.promise(one).is_some_and(|it| it.quality != Quality::Overdue);
-        let mut all: Vec<&Contact> = self.candidates.iter().filter(is_responsive).collect();
-        all.sort_by_key(|one| self.named().position(|named| named == *one).unwrap_or(usize::MAX));
-        all.truncate(MAX_SUCCESSORS);
-        all
+    /// The candidates that acknowledge heartbeats, best first.
+    fn responsive(&self) -> impl Iterator<Item = &Contact> {
+        self.candidates.iter().filter(|one| self.promise(one).is_some_and(|it| it.quality != Quality::Overdue))
     }
 
     /// The group to name in a write that is sent now.
@@ -154,7 +150,7 @@ impl Guard {
         let is_proven = |one: &&Contact| {
             self.named().any(|named| named == *one) || self.promise(one).is_some_and(|it| it.quality == Quality::Steady)
         };
-        let successors: Vec<Contact> = self.responsive().into_iter().filter(is_proven).cloned().collect();
+        let successors: Vec<Contact> = self.responsive().filter(is_proven).take(MAX_SUCCESSORS).cloned().collect();
         // Two nodes alone cannot tell whose link has failed.
         let is_decisive = successors.len() + usize::from(self.evidence.has_witness) >= 2;
         let leader = self.evidence.own.clone().filter(|_| is_decisive)?;
@@ -163,8 +159,10 @@ impl Guard {
 
     /// When to write next, if a renewal is due at `renew_at`.
     pub(crate) fn write_at(&self, renew_at: Instant) -> Instant {
+        // Successors that are shutting down must be removed from the record before they exit.
+        let is_deserted = self.named().next().is_some() && self.named().all(|one| !self.candidates.contains(one));
         match self.evidence.path {
-            _ if !self.is_threatened() => renew_at,
+            _ if !self.is_threatened() && !is_deserted => renew_at,
             Path::Works => Instant::from_boot(Duration::ZERO),
             // A renewal would only make the successors' claims conflict.
             Path::Checking | Path::Dead | Path::Unaddressed => self.gives_way_until().unwrap_or(renew_at),
@@ -173,8 +171,8 @@ impl Guard {
 
     /// The processes to send heartbeats to while the Lease is held.
     pub(crate) fn targets(&self) -> Vec<Contact> {
-        let responsive = self.responsive();
-        let more = if responsive.len() < MAX_SUCCESSORS { MAX_TARGETS } else { 0 };
+        let more = if self.responsive().count() < MAX_SUCCESSORS { MAX_TARGETS } else { MAX_SUCCESSORS };
+        let responsive = self.responsive().take(MAX_SUCCESSORS);
         self.named().chain(responsive).chain(self.candidates.iter().take(more)).cloned().collect()
     }
 
@@ -187,7 +185,7 @@ impl Guard {
 
     /// Why the stored record names no successors.
     fn obstacle(&self) -> String {
-        match (&self.evidence.problem, self.candidates.first(), self.responsive().len()) {
+        match (&self.evidence.problem, self.candidates.first(), self.responsive().count()) {
             (Some(problem), ..) => problem.clone(),
             (None, None, _) => "no other healthy node runs a vipcast with heartbeats on this network".to_owned(),
             (None, Some(Contact { node, address, .. }), 0) => {

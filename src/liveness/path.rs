@@ -99,16 +99,17 @@ fn on_lan(links: &Links, name: &str, prefers_v6: bool, before: Option<&DataPath>
     }
 }
 
-/// With BGP, the local address of a session. It stays in use if the session goes down. Unnumbered sessions use an
-/// address on `lo`.
+/// With BGP, the local address of a session, in IPv4 if any peer has that family so that all nodes choose alike. It
+/// stays in use if the session goes down. Unnumbered sessions use an address on `lo`.
 fn by_sessions(links: &Links, peers: &Statuses, before: Option<&DataPath>) -> DataPath {
     let is_own = |ip: &IpAddr| links.values().any(|link| link.has(*ip));
     let sessions = || peers.iter().filter(|(_, peer)| peer.established());
     let locals = || sessions().filter_map(|(_, peer)| Some(peer.local?.ip().to_canonical())).filter(is_own);
     let loopback = || links.values().filter(|link| link.name == "lo").flat_map(Link::own).find(is_routable);
     let kept = before.and_then(|path| path.address.clone().ok()).filter(is_own);
-    let used = kept.filter(|kept| locals().any(|ip| ip == *kept)).or_else(|| locals().find(is_routable));
-    let address = used.or(kept).or_else(|| locals().next().and_then(|_| loopback()));
+    let has_v4_peer = peers.keys().any(|key| key.host.address().is_some_and(|ip| ip.is_ipv4()));
+    let used = || locals().filter(|ip| ip.is_ipv4() || !has_v4_peer).find(is_routable);
+    let address = kept.or_else(used).or_else(|| locals().find(|ip| !is_routable(ip)).and_then(|_| loopback()));
     let routers: BTreeSet<IpAddr> = sessions().filter_map(|(key, _)| key.host.address()).take(MAX_ROUTERS).collect();
     DataPath {
         address: address.ok_or_else(|| "no BGP session has a routable local address for heartbeats".to_owned()),

@@ -78,6 +78,30 @@ fn a_pause_of_all_nodes_moves_nothing() {
 }
 
 #[test]
+fn a_failure_of_the_whole_lan_moves_nothing() {
+    for tenths in [6, 13, 34, 82, 87] {
+        for medium in [Medium::Bgp, Medium::Arp] {
+            let mut cluster = Cluster::new(3, medium, tenths.into());
+            for (is_unplugged, time) in [(true, SECOND * tenths / 10), (false, SECOND * 5)] {
+                cluster.network.hosts.iter_mut().for_each(|host| host.is_unplugged = is_unplugged);
+                cluster.run(time);
+            }
+            assert_eq!((cluster.owners(), cluster.transitions()), (vec![0], 0), "{tenths} {medium:?}");
+        }
+    }
+}
+
+#[test]
+fn two_nodes_fall_back_to_the_lease_timer_when_their_gateway_is_gone() {
+    let mut cluster = Cluster::new(2, Medium::Bgp, 0);
+    cluster.network.cuts.extend([(GATEWAY, 0), (GATEWAY, 1)]);
+    cluster.run(SECOND * 35);
+    cluster.power_off(1);
+    cluster.run(SECOND);
+    assert_eq!(cluster.owners(), [0]);
+}
+
+#[test]
 fn in_arp_mode_a_frozen_leader_is_not_replaced_while_its_kernel_answers() {
     let results = after(|cluster| cluster.network.hosts[0].is_frozen = true, SECOND * 3);
     assert_eq!(results.iter().map(|(_, transitions, _)| *transitions).collect::<Vec<_>>(), [1, 1, 1, 0, 0, 0]);

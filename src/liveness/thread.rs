@@ -174,13 +174,13 @@ fn open(ip: IpAddr, first: u16) -> io::Result<(UdpSocket, SocketAddr)> {
 }
 
 /// Probes the next hops towards the hosts and the witnesses. Blocks.
-fn carry_out(Probe { started, hosts, timeout }: &Probe, path: &DataPath) -> Probed {
+fn carry_out(Probe { started, hosts, timeout, is_urgent }: &Probe, path: &DataPath) -> Probed {
     let next_hop = |address: &IpAddr| {
         let hop = NextHop::towards(*address).filter(|hop| path.link.is_none_or(|link| hop.link == link))?;
         Some((*address, hop))
     };
     let hops: BTreeMap<IpAddr, NextHop> = hosts.iter().chain(&path.witnesses).filter_map(next_hop).collect();
-    let answers = neighbors::probe(hops.values().copied().collect(), *timeout).unwrap_or_default();
+    let answers = neighbors::probe(hops.values().copied().collect(), *timeout, *is_urgent).unwrap_or_default();
     let reach = |host: &IpAddr| match hops.get(host).filter(|hop| hop.address == *host).and_then(|hop| answers.get(hop))
     {
         Some(true) => (*host, Reach::Answered),

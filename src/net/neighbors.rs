@@ -73,7 +73,7 @@ impl NextHop {
     }
 
     /// Makes the kernel send a probe. Returns `false` for an entry that an operator or another program maintains.
-    fn solicit(self, socket: &mut Socket) -> io::Result<bool> {
+    fn solicit(self, socket: &mut Socket, is_urgent: bool) -> io::Result<bool> {
         let (state, flags) = self.entry(socket)?;
         let mut update = |state, flags, request_flags| {
             let mut message = self.message();
@@ -85,6 +85,8 @@ impl NextHop {
             NeighbourState::None | NeighbourState::Incomplete | NeighbourState::Failed => {
                 update(NeighbourState::None, NeighbourFlags::Use, NLM_F_CREATE)?;
             }
+            // Restarting resets the kernel's counter, so an entry with an outdated MAC address would never be replaced.
+            NeighbourState::Probe if !is_urgent => {}
             // The entry stays valid, so traffic continues. Only a change of state sends a packet.
             NeighbourState::Reachable | NeighbourState::Stale | NeighbourState::Delay | NeighbourState::Probe => {
                 update(NeighbourState::Stale, NeighbourFlags::empty(), 0)?;
@@ -97,9 +99,15 @@ impl NextHop {
 }
 
 /// Sends one probe to each neighbor, and returns whether it answered in time. Those that cannot be probed are left out.
-pub(crate) fn probe(neighbors: BTreeSet<NextHop>, timeout: Duration) -> io::Result<BTreeMap<NextHop, bool>> {
+/// Unless `is_urgent`, a probe that the kernel is still repeating is not restarted.
+pub(crate) fn probe(
+    neighbors: BTreeSet<NextHop>,
+    timeout: Duration,
+    is_urgent: bool,
+) -> io::Result<BTreeMap<NextHop, bool>> {
     let mut socket = Socket::open(NETLINK_ROUTE)?;
-    let solicited = neighbors.into_iter().filter(|neighbor| neighbor.solicit(&mut socket).unwrap_or_default());
+    let solicited =
+        neighbors.into_iter().filter(|neighbor| neighbor.solicit(&mut socket, is_urgent).unwrap_or_default());
     let mut answers: BTreeMap<NextHop, bool> = solicited.map(|neighbor| (neighbor, false)).collect();
     let deadline = now() + timeout;
     while now() < deadline && answers.values().any(|has_answered| !has_answered) {

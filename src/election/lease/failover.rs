@@ -89,7 +89,10 @@ impl LeaseElection {
     pub(super) fn publish_failover(&mut self, leadership: Leadership) {
         let at = now();
         self.failover.client.report(self.elector.protection(at));
-        self.failover.client.set_interest(self.elector.interest(at));
+        let mut interest = self.elector.interest(at);
+        // A store that rejects requests is reachable.
+        interest.is_store_failing &= self.refused.is_none();
+        self.failover.client.set_interest(interest);
         publish::set(&self.failover.authority, Authority { leadership, holdover: self.elector.holdover(at) });
     }
 

@@ -14,7 +14,7 @@ const QUICK_PROBES: u8 = 3;
 /// The number of probes without any answer after which the path is dead. They end before a promise does.
 const DEAD_AFTER: u8 = 2;
 const SLOW_INTERVAL: Duration = Duration::from_secs(1);
-/// How often a node without a witness looks for one.
+/// How often a node checks whether it has a witness.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(30);
 
 /// A request to probe these hosts and the witnesses.
@@ -23,6 +23,8 @@ pub(in crate::liveness) struct Probe {
     pub(in crate::liveness) started: Instant,
     pub(in crate::liveness) hosts: BTreeSet<IpAddr>,
     pub(in crate::liveness) timeout: Duration,
+    /// Whether to probe a neighbor again while the kernel still awaits its answer.
+    pub(in crate::liveness) is_urgent: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,6 +52,8 @@ pub(super) struct Probing {
     /// The number of consecutive probes that each suspected leader's host has missed.
     misses: BTreeMap<IpAddr, u8>,
     has_witness: bool,
+    /// The number of consecutive probes that a peer answered and the witness did not.
+    witness_misses: u8,
     /// When the last probe started, and whether it is still running.
     last: Option<(Instant, bool)>,
     /// The number of quick probes that are left.
@@ -58,7 +62,15 @@ pub(super) struct Probing {
 
 impl Probing {
     pub(super) const fn new(interval: Duration) -> Self {
-        Self { interval, doubt: None, misses: BTreeMap::new(), has_witness: false, last: None, quick: 0 }
+        Self {
+            interval,
+            doubt: None,
+            misses: BTreeMap::new(),
+            has_witness: false,
+            witness_misses: 0,
+            last: None,
+            quick: 0,
+        }
     }
 
     pub(super) fn doubt(&mut self, now: Instant) {
@@ -82,21 +94,24 @@ impl Probing {
         let pause = match self.doubt.is_some() || !leaders.is_empty() {
             true if self.quick > 0 => self.interval * 4 / 5,
             true => SLOW_INTERVAL,
-            false if self.has_witness => return (None, None),
+            false if self.has_witness && self.witness_misses > 0 => SLOW_INTERVAL,
             false => SEARCH_INTERVAL,
         };
+        let is_urgent = self.quick > 0;
         match self.last {
             Some((_, true)) => return (None, None),
             Some((started, false)) if now < started + pause => return (None, Some(started + pause)),
             Some(_) | None => (self.last, self.quick) = (Some((now, true)), self.quick.saturating_sub(1)),
         }
         leaders.extend(peers.filter(|_| self.doubt.is_some() || self.misses.is_empty()));
-        (Some(Probe { started: now, hosts: leaders, timeout: self.interval / 2 }), None)
+        (Some(Probe { started: now, hosts: leaders, timeout: self.interval / 2, is_urgent }), None)
     }
 
     pub(super) fn finish(&mut self, Probed { started, hosts, is_witnessed }: &Probed) {
         self.last = Some((*started, false));
-        self.has_witness |= is_witnessed;
+        let is_answered = hosts.values().any(|reach| *reach == Reach::Answered);
+        self.witness_misses = if *is_witnessed { 0 } else { self.witness_misses.saturating_add(is_answered.into()) };
+        self.has_witness = *is_witnessed || (self.has_witness && self.witness_misses < QUICK_PROBES);
         for (host, misses) in &mut self.misses {
             match hosts.get(host) {
                 Some(Reach::Silent) => *misses = misses.saturating_add(1),
@@ -104,7 +119,7 @@ impl Probing {
                 None => {}
             }
         }
-        if *is_witnessed || hosts.values().any(|reach| *reach == Reach::Answered) {
+        if *is_witnessed || is_answered {
             return self.prove(*started);
         }
         match &mut self.doubt {
@@ -113,6 +128,10 @@ impl Probing {
             None if self.has_witness && !self.misses.is_empty() => self.doubt = Some((*started, 1)),
             Some(_) | None => {}
         }
+    }
+
+    pub(super) fn forget_misses(&mut self) {
+        self.misses.clear();
     }
 
     pub(super) const fn path(&self) -> Path {

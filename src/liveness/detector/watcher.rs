@@ -27,6 +27,8 @@ pub(super) struct Watcher {
 
 #[derive(Debug)]
 struct Suspicion {
+    /// Since when heartbeats could have arrived and did not.
+    since: Instant,
     /// When the leader counts as silent.
     from: Instant,
     /// When the last query was sent.
@@ -69,9 +71,17 @@ impl Watcher {
         if begins {
             // If this node was paused, the leader may have been too, and gets time to send again.
             let from = (self.heard + self.interval * PROMISED).max(now + self.interval * SUSPECTED);
-            self.suspicion = Some(Suspicion { from, asked: None, answers: BTreeMap::new() });
+            self.suspicion = Some(Suspicion { since: self.heard, from, asked: None, answers: BTreeMap::new() });
         }
         begins
+    }
+
+    /// Starts a suspicion anew, so that the leader counts as silent only `from` then.
+    pub(super) fn postpone(&mut self, now: Instant, from: Instant) {
+        if let Some(suspicion) = &mut self.suspicion {
+            *suspicion =
+                Suspicion { since: now, from: from.max(suspicion.from), asked: None, answers: BTreeMap::new() };
+        }
     }
 
     pub(super) const fn is_suspected(&self) -> bool {
@@ -104,14 +114,14 @@ impl Watcher {
     }
 
     pub(super) fn silence(&self, now: Instant, is_host_silent: bool) -> Option<Silence> {
-        let Suspicion { from, asked, answers } = self.suspicion.as_ref()?;
+        let Suspicion { since, from, asked, answers } = self.suspicion.as_ref()?;
         let opinion = |key: &Key| {
             let answer = answers.get(key);
             let is_absent = now >= answer.map_or(*from, |(asked, _)| *asked) + self.interval * PROMISED;
             Some((*key, if is_absent { Opinion::Absent } else { answer?.1 }))
         };
         let opinions = self.others.iter().flatten().filter_map(opinion).collect();
-        Some(Silence { since: self.heard, checked_at: (*asked)?, opinions, is_host_silent })
+        Some(Silence { since: *since, checked_at: (*asked)?, opinions, is_host_silent })
     }
 
     /// Whether the leader reports that it cannot reach the lease store.

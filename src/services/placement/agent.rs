@@ -301,7 +301,7 @@ impl Agent {
                     self.note_outage(at.now);
                 }
                 let is_own = |node: &Node| **node == *self.settings.node;
-                self.is_alone = self.listed.is_some()
+                self.is_alone = self.listed == Some(Scope::All)
                     && self.roster.iter().all(|(node, one)| is_own(node) || one.report.state == State::Revoked);
                 self.denials = 0;
             }
@@ -394,6 +394,7 @@ impl Agent {
         };
         self.progress = self.duties.progress(at.now, (plan, self.progress.applied), &self.settings.node, &local);
         self.evaluate_failover(at.now, inputs, profile);
+        self.progress.replaces = self.replaced().map(ToString::to_string).collect();
         let follows_leases = self.mode == Mode::Leases && self.settings.strategy == Some(Strategy::Spread);
         self.progress.follows_leases = follows_leases.then(|| self.fell_back_at.unwrap_or_default());
         self.decision = self.decide(at, inputs).unwrap_or_default();
@@ -531,10 +532,7 @@ impl Agent {
         }
         Ok(match revoke {
             Some(member) => {
-                let is_replaced = self.replaced().any(|node| **node == *member.report.node);
-                let (state, replaced_by) = (State::Revoked, is_replaced.then(|| self.settings.node.clone()));
-                let report =
-                    Report { state, progress: Progress::default(), group: None, replaced_by, ..member.report.clone() };
+                let report = Report { state: State::Revoked, progress: Progress::default(), ..member.report.clone() };
                 Command::Revoke { version: member.version.clone(), report: Box::new(report) }
             }
             None => {

@@ -265,16 +265,21 @@ impl Driver {
             let (Channels { reconciled, inventory, .. }, state) =
                 (&mut self.setup.channels, &mut self.setup.node_state);
             is_changed = tokio::select! {
-                response = self.member.result() => { self.agent.handle_response(moment(), response); false }
-                result = self.coordinator.result() => { self.agent.handle_result(now(), result); false }
+                response = self.member.result() => {
+                    self.update_evidence();
+                    self.agent.handle_response(moment(), response);
+                    false
+                }
+                result = self.coordinator.result() => {
+                    self.heartbeats.handle_result(result.is_ok());
+                    self.agent.handle_result(now(), result);
+                    false
+                }
                 Some(Some(event)) = OptionFuture::from(self.watch.as_mut().map(|(_, events)| events.next())) => {
                     self.agent.see(moment(), event);
                     false
                 }
-                Ok(()) = self.heartbeats.evidence.changed(), if is_elected => {
-                    self.agent.set_evidence(now(), self.heartbeats.evidence.borrow().clone());
-                    false
-                }
+                Ok(()) = self.heartbeats.evidence.changed(), if is_elected => false,
                 Ok(()) = inventory.changed() => true,
                 Ok(()) = state.links.changed() => true,
                 () = churn(reconciled, (&mut state.served, &mut state.peers), is_elected, rest.end()) => true,
@@ -293,6 +298,7 @@ impl Driver {
         let reconciled = self.setup.channels.reconciled.borrow().clone();
         let inventory = self.setup.channels.inventory.borrow().clone();
         let stage = *self.stage.borrow();
+        self.update_evidence();
         if is_changed {
             self.profile = inventory.as_ref().and_then(|inventory| self.observe(&reconciled, inventory, stage));
             self.agent.invalidate();
@@ -325,6 +331,12 @@ impl Driver {
         }
         self.follow(stage);
         deadline
+    }
+
+    /// The agent must never act on an outdated promise, however many other inputs are waiting.
+    fn update_evidence(&mut self) {
+        let evidence = self.heartbeats.evidence.borrow_and_update().clone();
+        self.agent.set_evidence(now(), evidence);
     }
 
     fn observe(&self, reconciled: &Reconciled, inventory: &Inventory, stage: Stage) -> Option<Profile> {

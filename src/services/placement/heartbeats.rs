@@ -20,28 +20,30 @@ pub(super) struct Heartbeats {
     records: Records,
     /// The owners whose addresses this node serves, as last reported.
     replaced: BTreeSet<Node>,
-    /// The owners whose early revocation has been reported.
-    revoked: BTreeSet<String>,
+    /// The owner whose epoch the command in flight revokes early.
+    revoking: Option<String>,
 }
 
 impl Heartbeats {
     pub(super) fn new(liveness: &Liveness, records: Records, node: &str) -> Self {
-        let mut evidence = liveness.evidence.clone();
-        evidence.mark_changed();
+        let evidence = liveness.evidence.clone();
         let (own, directory) = (liveness.client(records.member(node).to_string()), liveness.client(String::new()));
-        Self { own, directory, evidence, records, replaced: BTreeSet::new(), revoked: BTreeSet::new() }
+        Self { own, directory, evidence, records, replaced: BTreeSet::new(), revoking: None }
+    }
+
+    /// Applies the result of a command.
+    pub(super) fn handle_result(&mut self, has_succeeded: bool) {
+        if let Some(node) = self.revoking.take().filter(|_| has_succeeded) {
+            self.own.record(Incident::EarlyTakeover, Some(&self.records.member(&node).to_string()));
+        }
     }
 
     /// Publishes the agent's state after a poll. `is_changed` is the poll's result, and `command` is about to be sent.
     pub(super) fn follow(&mut self, agent: &Agent, is_changed: bool, command: Option<&Command>) {
         self.own.report(agent.protection(now()));
         self.own.set_interest(agent.interest(now()));
-        self.revoked.retain(|node| agent.has_failed(node));
-        if let Some(Command::Revoke { report, .. }) = command
-            && agent.has_failed(&report.node)
-            && self.revoked.insert(report.node.clone())
-        {
-            self.own.record(Incident::EarlyTakeover, Some(&self.records.member(&report.node).to_string()));
+        if let Some(Command::Revoke { report, .. }) = command {
+            self.revoking = agent.has_failed(&report.node).then(|| report.node.clone());
         }
         if is_changed {
             self.directory.set_interest(agent.directory());

@@ -183,7 +183,8 @@ impl Membership {
                 == (epoch, state, content.profile, content.progress, &contact)
         });
         let write_at = self.guard.write_at(self.renew_at);
-        if is_current && now < write_at {
+        // A fenced node whose path is dead stays silent, so that its epoch is revoked and its addresses move at once.
+        if (is_current || self.guard.is_fenced()) && now < write_at {
             return Err(Some(write_at));
         }
         let group = self.guard.group(now).filter(|_| state == State::Active && content.is_owner);
@@ -199,7 +200,6 @@ impl Membership {
             progress: content.progress.clone(),
             contact,
             group,
-            replaced_by: None,
         });
         // An idle epoch can be revoked as soon as the write is stored.
         self.until = self.until.filter(|_| state == State::Active);

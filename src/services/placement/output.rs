@@ -38,7 +38,10 @@ pub(crate) struct Placements {
 pub(super) enum Role {
     Serve(Duty),
     /// The owner has failed during an API outage, and this node serves the address in the owner's term.
-    Interim(u64),
+    Interim {
+        term: u64,
+        is_defended: bool,
+    },
     /// The address may be assigned to this node, so a binding from a previous process stays.
     Await,
     /// Another node owns the address; this node could serve it.
@@ -52,7 +55,7 @@ impl Role {
             Self::Serve(Duty { term, prepend, tenure, limit }) => {
                 format!("{term} {prepend} {tenure:?} {:?}", limit.map(|at| at.since_boot().as_millis()))
             }
-            Self::Interim(_) | Self::Await | Self::Standby | Self::Idle => format!("{self:?}"),
+            Self::Interim { .. } | Self::Await | Self::Standby | Self::Idle => format!("{self:?}"),
         })
     }
 
@@ -60,7 +63,7 @@ impl Role {
     pub(super) fn mandate(self, now: Instant, agent: &Agent, standby: Option<Mandate>) -> Mandate {
         match self {
             Self::Serve(duty) => agent.mandate(now, duty),
-            Self::Interim(term) => agent.interim_mandate(now, term),
+            Self::Interim { term, is_defended } => agent.interim_mandate(now, term, is_defended),
             Self::Await => Mandate::Silent(Leftovers::Keep),
             Self::Standby => standby.unwrap_or(Mandate::Silent(Leftovers::Remove)),
             Self::Idle => Mandate::Silent(Leftovers::Remove),
@@ -239,7 +242,7 @@ impl View<'_> {
     fn role(&self, demand: &Demand) -> Role {
         let is_eligible = |profile| self.candidate(self.node(), profile).obstacle(demand, || false).is_none();
         if let Some(interim) = self.agent.interim().get(&demand.address) {
-            return Role::Interim(interim.term);
+            return Role::Interim { term: interim.term, is_defended: interim.is_defended };
         }
         match (self.agent.duties().get(&demand.address), self.entry(demand.address)) {
             (Some(duty), _) if demand.local_problem.is_none() => Role::Serve(*duty),

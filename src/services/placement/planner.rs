@@ -188,9 +188,10 @@ impl Planner {
             let silent_since = silent_before.get(&node).copied().unwrap_or(now);
             let has_failed = match roster.get(&node) {
                 Some(member) if member.report.state == State::Revoked => {
-                    // After an API outage, the node that serves the addresses needs time to renew.
-                    let substitute = member.report.replaced_by.as_ref().and_then(|name| roster.get(name));
-                    match substitute.is_none_or(|one| one.is_alive(now)) || round.is_due(revoke_from) {
+                    // After an API outage, its successors need time to report whether they serve its addresses.
+                    let mut successors = member.report.group.iter().flat_map(|group| &group.successors);
+                    let have_renewed = successors.all(|one| roster.get(&one.node).is_none_or(|one| one.is_alive(now)));
+                    match have_renewed || round.is_due(revoke_from) {
                         true => gone.insert(node),
                         false => round.suspects.insert(node),
                     };
@@ -287,8 +288,13 @@ impl Planner {
             }
             let is_young = !newcomers.is_empty() && unit.iter().all(|one| self.young_until.contains_key(&one.address));
             let substitute = |demand: &&Demand| {
-                let name = roster.get(&round.orphans.get(&demand.address)?.owner)?.report.replaced_by.as_deref()?;
-                roster.alive(now).map(|(node, _)| node).find(|node| ***node == *name)
+                let owner = &round.orphans.get(&demand.address)?.owner;
+                let has_endpoint = |node: &str| demand.endpoints.as_ref().is_none_or(|nodes| nodes.contains(node));
+                let successors = &roster.get(owner)?.report.group.as_ref()?.successors;
+                successors.iter().filter(|one| has_endpoint(&one.node)).find_map(|one| {
+                    let mut members = roster.alive(now).filter(|(node, _)| ***node == *one.node);
+                    members.find(|(_, member)| member.report.progress.replaces.contains(&**owner)).map(|(node, _)| node)
+                })
             };
             let current = entries.find_map(Entry::destination).or_else(|| unit.iter().find_map(substitute));
             let Choice { node, unserved } = chooser.choose(&unit, current, is_young.then_some(&newcomers));

@@ -37,9 +37,6 @@ pub(super) struct Report {
     /// The nodes that may revoke the epoch before it expires.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) group: Option<Group>,
-    /// In a revoked record, the successor that has served the node's addresses during an API outage.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) replaced_by: Option<String>,
 }
 
 impl Report {
@@ -158,6 +155,9 @@ pub(super) struct Progress {
     /// Set while the node follows per-Service leases, to the revision of the plan that it ignores.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) follows_leases: Option<u64>,
+    /// The failed owners whose addresses the node has taken during an API outage.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) replaces: BTreeSet<String>,
     /// Addresses that, as of `applied`, are not yet announced or not yet withdrawn.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub(super) pending: BTreeSet<IpAddr>,

@@ -22,6 +22,7 @@ struct Vacancy {
     version: Version,
     /// A live successor that ranks before this node, and takes the addresses that it can serve.
     senior: Option<Node>,
+    is_host_silent: bool,
 }
 
 /// An address that this node serves in place of its owner. It keeps the owner's term, so any later one outranks it.
@@ -29,6 +30,9 @@ struct Vacancy {
 pub(super) struct Interim {
     pub(super) owner: Node,
     pub(super) term: u64,
+    /// Whether the owner's host is silent. If it answers, the owner may be alive and may only have named other
+    /// successors, so the address is not defended against it.
+    pub(super) is_defended: bool,
     version: Version,
 }
 
@@ -111,14 +115,15 @@ impl Succession {
         self.interim.retain(|address, interim| {
             !self.vacancies.contains_key(&interim.owner) && estate.awaits(*address, interim)
         });
+        self.interim.values_mut().for_each(|interim| interim.is_defended = false);
         for demand in estate.demands.iter().take_while(|_| !self.vacancies.is_empty()) {
             let entry = estate.plan.and_then(|plan| plan.entries.get(&demand.address));
             let Some(entry) = entry.filter(|entry| !entry.needs_probe && entry.destination().is_some()) else {
                 continue;
             };
             if let Some(vacancy) = self.vacancies.get(&entry.owner).filter(|it| estate.inherits(demand, entry, it)) {
-                let interim =
-                    Interim { owner: entry.owner.clone(), term: entry.term, version: vacancy.version.clone() };
+                let (version, is_defended) = (vacancy.version.clone(), vacancy.is_host_silent);
+                let interim = Interim { owner: entry.owner.clone(), term: entry.term, is_defended, version };
                 self.interim.insert(demand.address, interim);
             }
         }
@@ -169,8 +174,9 @@ fn vacancy(now: Instant, evidence: &Evidence, owner: &Member, lifetime: Duration
         Some((_, Some(Opinion::Agrees { .. } | Opinion::Disagrees) | None)) => return None,
         Some((_, Some(Opinion::Absent))) | None => None,
     };
-    let is_gone = silence.is_host_silent || now >= silence.since + lifetime;
-    (is_gone && evidence.path == Path::Works).then(|| Vacancy { version: owner.version.clone(), senior })
+    let (is_host_silent, version) = (silence.is_host_silent, owner.version.clone());
+    let is_gone = is_host_silent || now >= silence.since + lifetime;
+    (is_gone && evidence.path == Path::Works).then_some(Vacancy { version, senior, is_host_silent })
 }
 
 impl Estate<'_> {

@@ -57,8 +57,11 @@ impl Agent {
             let candidate = Candidate { name, profile, labels: inputs.inventory.get(name).map(|node| &node.labels) };
             sample.iter().filter(|demand| candidate.obstacle(demand, || false).is_none()).count()
         };
-        // In a large cluster an owner knows only the coordinator, which cannot monitor every node all the time.
-        let is_crowded = plan.is_some_and(|plan| plan.epochs.len() > SMALL_CLUSTER) && !self.is_coordinator;
+        // In a large cluster an owner knows only the coordinator. That cannot monitor every node all the time, and its
+        // failure must not fence all routes.
+        let is_large = plan.is_some_and(|plan| plan.is_large) && !self.is_coordinator;
+        let has_many_owners = plan.is_some_and(|plan| plan.epochs.len() > SMALL_CLUSTER);
+        let is_crowded = is_large && (has_many_owners || self.settings.medium != Medium::Arp);
         self.is_unmonitored = is_crowded && !self.was_failing;
         let is_monitored = !sample.is_empty() && !self.is_unmonitored;
         let ranked = if is_monitored { candidates((node, profile), &self.roster, can_serve) } else { Vec::new() };
@@ -82,8 +85,9 @@ impl Agent {
 
     /// This node's own heartbeats.
     pub(in super::super) fn interest(&self, now: Instant) -> Interest {
-        let (targets, is_store_failing) = (self.membership.guard.targets(), self.membership.store.is_failing(now));
-        Interest { targets, is_store_failing, ..Interest::default() }
+        // A store that rejects requests is reachable.
+        let is_store_failing = self.membership.store.is_failing(now) && !self.is_denied();
+        Interest { targets: self.membership.guard.targets(), is_store_failing, ..Interest::default() }
     }
 
     /// `None` if this node serves nothing.
@@ -91,7 +95,9 @@ impl Agent {
         let is_unleased = !self.duties().is_empty() && self.extension(now).is_some_and(|it| it.is_unleased);
         let mut protection = self.membership.guard.protection(is_unleased || !self.interim().is_empty());
         if let Some(reason) = protection.reason.as_mut().filter(|_| self.is_unmonitored) {
-            *reason = format!("more than {SMALL_CLUSTER} nodes own Service addresses");
+            *reason = format!(
+                "with more than {SMALL_CLUSTER} nodes, only the coordinator and a few ARP owners have successors"
+            );
         }
         (!self.duties().is_empty() || !self.interim().is_empty()).then_some(protection)
     }
@@ -121,6 +127,10 @@ impl Agent {
             let until = Until::At(limit.map_or(until, |limit| limit.min(until)));
             Mandate::Speak { until, term: Some(term), tenure, preference }
         };
+        if tenure == Tenure::Ending && self.membership.guard.evidence().outage().is_some() {
+            // This node would not hear its successor, and would answer beside it if the path recovered.
+            return Mandate::Silent(Leftovers::Remove);
+        }
         // An address that no node has served yet may belong to another host.
         match (self.extension(now).filter(|_| tenure != Tenure::First), self.membership.until()) {
             (Some(Extension { until, is_unleased: true }), _) => {
@@ -134,11 +144,12 @@ impl Agent {
 
     /// The mandate for an address that this node serves in place of a failed owner. Once the API works, the address is
     /// yielded to whichever node announces it.
-    pub(in super::super) fn interim_mandate(&self, now: Instant, term: u64) -> Mandate {
+    pub(in super::super) fn interim_mandate(&self, now: Instant, term: u64, is_defended: bool) -> Mandate {
         let Some(Extension { until, .. }) = self.succession.extension(now) else {
             return Mandate::Silent(Leftovers::Remove);
         };
-        let tenure = if self.membership.store.is_failing(now) { Tenure::Settled } else { Tenure::Ending };
+        let tenure =
+            if is_defended && self.membership.store.is_failing(now) { Tenure::Settled } else { Tenure::Ending };
         Mandate::Speak { until: Until::At(until), term: Some(term), tenure, preference: Preference::default() }
     }
 

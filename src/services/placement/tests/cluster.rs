@@ -321,7 +321,10 @@ impl Cluster {
             return node.serving.retain(|address, _| is_own(address));
         }
         let duties = agent.duties().iter().map(|(address, duty)| (*address, agent.mandate(at.now, *duty)));
-        let interim = agent.interim().iter().map(|(address, it)| (*address, agent.interim_mandate(at.now, it.term)));
+        let interim = agent
+            .interim()
+            .iter()
+            .map(|(address, it)| (*address, agent.interim_mandate(at.now, it.term, it.is_defended)));
         let serving = duties.chain(interim).filter_map(|(address, mandate)| match mandate {
             Mandate::Speak { until: Until::At(until), term: Some(term), tenure, preference }
                 if !node.broken.contains(&address) =>

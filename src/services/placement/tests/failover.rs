@@ -29,7 +29,7 @@ fn longest_downtime(cluster: &Cluster) -> Duration {
 
 #[test]
 fn the_addresses_of_an_owner_that_loses_power_move_within_a_second() {
-    for (nodes, medium) in [(2, Medium::Arp), (3, Medium::Arp), (3, Medium::Bgp), (20, Medium::Bgp)] {
+    for (nodes, medium) in [(2, Medium::Arp), (3, Medium::Arp), (3, Medium::Bgp), (20, Medium::Arp)] {
         let mut cluster = monitored(nodes, medium, (0..6).map(demand).collect());
         let failed = owners(&cluster).into_iter().flatten().find(|node| *node != cluster.coordinator()).unwrap();
         cluster.power_off(failed);
@@ -86,4 +86,16 @@ fn the_last_node_takes_over_from_both_others_during_an_api_outage() {
         cluster.run(SECOND * 2);
     }
     assert_eq!(owners(&cluster), [Some(2); 6]);
+}
+
+#[test]
+fn a_successor_that_alone_lacks_the_api_does_not_contest_a_live_owner() {
+    let mut cluster = monitored(2, Medium::Arp, (0..4).map(demand).collect());
+    let cut_off = 1 - cluster.coordinator();
+    cluster.nodes[cut_off].is_cut_off = true;
+    // The cluster checks at every step that at most one node defends an address.
+    cluster.run(SECOND * 40);
+    cluster.nodes[cut_off].is_cut_off = false;
+    cluster.run(SECOND * 6);
+    assert_eq!(owners(&cluster), [Some(1 - cut_off); 4]);
 }
