@@ -71,6 +71,9 @@ const EXCLUSIVE: &[&str] = &[
     "60-rtnl-held",
     // The virtual machine uses all CPUs.
     "71-lan-vlan-on-bond",
+    // Dual ownership is measured in milliseconds.
+    "72-fast-arp",
+    "72-fast-services",
     // Saturates all CPUs.
     "72-fast-steady",
 ];

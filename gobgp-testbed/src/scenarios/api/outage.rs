@@ -80,7 +80,7 @@ impl Outage {
         let med = stage.expect_only(1)?;
         let start = clock::now();
         (self.begin)(cluster)?;
-        gone_at_the_deadline(&stage, start)?;
+        gone_at_the_deadline(&stage, start, clock::since(start))?;
         stays_gone(&stage, OUTAGE.saturating_sub(clock::since(start)))?;
         stage.expect_same_sessions()?;
         let silent_since = stage.last_answer()?;
@@ -108,15 +108,16 @@ fn first_ready(cluster: &Cluster) -> Result<Duration> {
     })
 }
 
-/// The route leaves both routers when the last renewal is old enough: not earlier, not later.
-fn gone_at_the_deadline(stage: &Stage, start: Duration) -> Result<()> {
+/// The route leaves both routers when the last renewal is old enough: not earlier, not later. The servers fail one
+/// after another, so a renewal can succeed until `onset` after `start`.
+fn gone_at_the_deadline(stage: &Stage, start: Duration, onset: Duration) -> Result<()> {
     for router in [&stage.gobgpd, &stage.bird] {
         router.wait_gone(PREFIX, None, SPEAKS + SOON)?;
     }
     let lasted = stage.last_answer()?.saturating_sub(start);
     figure("from the outage to the VIP's last answer", lasted);
     stage.vipcast(stage.leader)?.wait_log(&event("lease_lost").field_has("reason", "renew"), SOON)?;
-    ensure!(lasted <= SPEAKS + NOISE, "the VIP answered for {lasted:?} of the outage, past the lease deadline");
+    ensure!(lasted <= onset + SPEAKS + NOISE, "the VIP answered for {lasted:?} of the outage, past the lease deadline");
     timing!(lasted >= SPEAKS.saturating_sub(RETRY + NOISE), "the VIP answered for only {lasted:?} of the outage");
     Ok(())
 }

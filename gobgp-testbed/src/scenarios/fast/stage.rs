@@ -10,7 +10,6 @@ use super::client::Client;
 use crate::events::event;
 use crate::heartbeats::{self, Role};
 use crate::host::Host;
-use crate::lab::Cut;
 use crate::nodes::{Fault, Nodes};
 use crate::outcome::timing;
 use crate::parts::vipcast::Spec;
@@ -81,7 +80,7 @@ impl Stage {
         }
         sleep(RETURN.saturating_sub(clock::since(from)));
         self.nodes.heal(site, old, fault)?;
-        if matches!(fault, Fault::SilentLink(Cut::Both) | Fault::CutOff) {
+        if fault == Fault::CutOff {
             self.nodes.vipcast(old)?.wait_log_since(mark(old)?, &event("self_fenced"), SOON)?;
         }
         sleep(AFTERMATH);

@@ -8,6 +8,7 @@ use rustix::process::Signal;
 use super::moves::Stage;
 use crate::cluster::Cluster;
 use crate::events::event;
+use crate::heartbeats::{self, Role};
 use crate::lab::{Cut, Net, node_address};
 use crate::outcome::timing;
 use crate::parts::api::{LEASES, Lease};
@@ -33,6 +34,7 @@ fn leave(vipcast: &Process) -> Result<()> {
 /// The first candidate was killed a moment ago, and still counts as fit: the second one takes the lease.
 pub(super) fn dead_candidate(cluster: &mut Cluster) -> Result<()> {
     let mut stage = Stage::build(cluster, Kind::Bird)?;
+    heartbeats::wait_ready(stage.vipcast(1)?, Role::Leader, 2, SOON)?;
     stage.vipcast(2)?.kill();
     let tolls = stage.move_by("SIGTERM with a dead candidate", |stage| leave(stage.vipcast(1)?))?;
     let said = stage.vipcast(1)?.said();
@@ -74,6 +76,7 @@ pub(super) fn half_heard(cluster: &mut Cluster) -> Result<()> {
 /// The first candidate stands still, and wakes up when the second one has the lease: it takes nothing.
 pub(super) fn two_offers(cluster: &mut Cluster) -> Result<()> {
     let mut stage = Stage::build(cluster, Kind::Bird)?;
+    heartbeats::wait_ready(stage.vipcast(1)?, Role::Leader, 2, SOON)?;
     stage.vipcast(2)?.freeze()?;
     let tolls = stage.move_by("SIGTERM with a frozen candidate", |stage| leave(stage.vipcast(1)?))?;
     ensure!(stage.leader == 3, "n{} leads", stage.leader);
