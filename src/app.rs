@@ -346,20 +346,8 @@ async fn build(
     let ends = reload::Ends { speaker, facts: facts_tx, vips: vips_tx, served: served.clone(), current, loaded };
     let live = Reloader::new(remake, reported, hang_ups, (config, id), ends).run();
     let live = tasks.spawn("configuration reloader", live);
-    let restarts = features.graceful_restart.is_some();
-    Ok(Node {
-        facts,
-        served,
-        speaker: handle,
-        live,
-        standing,
-        liveness,
-        placement,
-        moves,
-        unlabelled,
-        restarts,
-        return_path,
-    })
+    let (speaker, restarts) = (handle, features.graceful_restart.is_some());
+    Ok(Node { facts, served, speaker, live, standing, liveness, placement, moves, unlabelled, restarts, return_path })
 }
 
 /// Starts the event history and the status endpoints.

@@ -25,7 +25,8 @@ mod holdover;
 mod message;
 #[cfg(feature = "daemon")]
 mod path;
-#[cfg(all(test, feature = "daemon"))]
+#[cfg(test)]
+#[cfg(feature = "daemon")]
 pub(crate) mod tests;
 #[cfg(feature = "daemon")]
 mod thread;

@@ -172,18 +172,11 @@ impl Group {
         let rule = if self.purpose == Purpose::ControlPlane { rule } else { rule.without_bootstrap() };
         let (election, releaser) =
             LeaseElection::in_store(config, &node.name, node.instance.clone(), node.store.clone(), circumstances);
-        let election = election.with_policy(Policy {
-            liveness: node.liveness.clone(),
-            rivals: rivals.clone(),
-            medium: node.medium,
-            wants_holdover: if *name == self.main.lease() { self.holdover.0 } else { self.holdover.1 },
-            compares_sessions: self.purpose == Purpose::ControlPlane,
-        });
-        let (history, access) = (election.history(), election.access());
+        let election = election.with_policy(self.policy(name, rivals.clone()));
         let flow = MandatePublisher {
             authority: election.authority(),
-            history,
-            access,
+            history: election.history(),
+            access: election.access(),
             failure: election.failure(),
             holder: election.holder(),
             condition,
@@ -198,6 +191,17 @@ impl Group {
         tasks.spawn(presence::forward(name.clone(), node.presences.clone(), silent, announced));
         tasks.spawn(flow.follow(name.clone(), rule, node.facts.clone(), node.elections.clone()));
         Running { releaser, silent: silent_rx, eligible, tasks }
+    }
+
+    /// How the election for one lease fails over.
+    fn policy(&self, name: &ObjectName, rivals: watch::Receiver<Rivals>) -> Policy {
+        Policy {
+            liveness: self.node.liveness.clone(),
+            rivals,
+            medium: self.node.medium,
+            wants_holdover: if *name == self.main.lease() { self.holdover.0 } else { self.holdover.1 },
+            compares_sessions: self.purpose == Purpose::ControlPlane,
+        }
     }
 
     /// Removes the published state of an ended election.

@@ -309,6 +309,12 @@ impl Cluster {
         if let Some((network, _)) = &mut self.network {
             network.set_interest(at.now, index, agent.directory().merge(&agent.interest(at.now)));
         }
+        self.announce(index, agent);
+    }
+
+    /// Makes the host answer for the addresses that its agent serves.
+    fn announce(&mut self, index: usize, agent: &mut Agent) {
+        let (at, node) = (self.moment(), &mut self.nodes[index]);
         // Addresses of a previous process stay until the plan gives them to another node.
         if agent.membership().until().is_none() && self.network.is_none() {
             let is_own = |address: &IpAddr| {
