@@ -35,7 +35,8 @@ const TABLE: &[(&str, &str)] = &[
     ("http", "listen"),
     ("kube", "config"),
     ("listen", ""),
-    ("liveness", "bgp config net sockopt vip"),
+    // Only its simulation imports the elector.
+    ("liveness", "bgp config election net sockopt vip"),
     ("names", ""),
     ("net", "wire"),
     ("node_state", "announce bgp config liveness net vip"),
