@@ -163,11 +163,12 @@ fn an_unhealthy_leader_hands_over_at_once_unless_the_lease_store_has_stalled() {
         let mut e = holder();
         let renewal = ours(10, TERM_A, 1000, 3000, 0);
         assert_eq!(timeout(&mut e, 3000), [update(3, renewal.clone())]);
-        handle(&mut e, response, wrote(3, with_version(renewal, 11)));
+        let mut pending = handle(&mut e, response, wrote(3, with_version(renewal, 11)));
         e.set_others(at(response), fit(&[candidate("node-b", "b1")]));
         e.set_fitness(at(response + 100), Fitness::Unfit);
-        let offered_at = (response + 100..).step_by(100).find(|now| {
-            for action in timeout(&mut e, *now) {
+        let offered_at = (response + 100..12_000).step_by(100).find(|now| {
+            pending.extend(timeout(&mut e, *now));
+            for action in std::mem::take(&mut pending) {
                 if let Action::Update { attempt, record } = action {
                     handle(&mut e, *now, wrote(attempt.0, with_version(record, attempt.0 + 8)));
                 }
