@@ -9,6 +9,8 @@ use crate::time::Instant;
 /// The dwell time applies to a leader whose takeover was the last of this many changes of holder within [`WINDOW`].
 const MOVES: usize = 3;
 const WINDOW: Duration = Duration::from_secs(45);
+/// Otherwise a leader stays this long. A third holder would make its predecessor withdraw before routers have switched.
+const SETTLE: Duration = Duration::from_millis(1500);
 /// A renewal that takes this long shows that the lease store has stalled, which fails the health check on every node.
 pub(super) const STALL: Duration = Duration::from_secs(2);
 /// How long after a stall the leader's health check gets to recover.
@@ -40,7 +42,7 @@ impl Damping {
     /// From when a leader that acquired the lease at `taken_at` may hand over.
     pub(super) fn movable_at(&self, taken_at: Instant) -> Instant {
         let is_repeated = self.moves.len() == MOVES && self.moves.front().is_some_and(|at| taken_at < *at + WINDOW);
-        if is_repeated { taken_at + DWELL } else { taken_at }
+        taken_at + if is_repeated { DWELL } else { SETTLE }
     }
 
     /// Like [`Self::movable_at`], for a failed health check.
