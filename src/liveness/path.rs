@@ -3,15 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use ipnetwork::IpNetwork;
 use tokio::sync::watch;
 
 use super::client::Liveness;
 use super::thread::{self, Channels, Settings};
 use crate::bgp::{PeerKey, PeerStatus};
 use crate::config::{Config, Features};
-use crate::net::neighbors::BEYOND_THE_GATEWAY;
-use crate::net::{Link, Links};
+use crate::net::{BEYOND_THE_GATEWAY, Link, Links, is_routable};
 use crate::publish;
 use crate::tasks::Tasks;
 
@@ -71,20 +69,11 @@ pub(crate) fn start(
     liveness
 }
 
-fn is_routable(ip: &IpAddr) -> bool {
-    match ip {
-        IpAddr::V4(v4) => !v4.is_loopback() && !v4.is_link_local(),
-        IpAddr::V6(v6) => !v6.is_loopback() && !v6.is_unicast_link_local(),
-    }
-}
-
 /// In ARP mode, the node's address on the VIPs' interface. The family never changes, so that losing the address counts
 /// as a failure.
 fn on_lan(links: &Links, name: &str, prefers_v6: bool, before: Option<&DataPath>) -> DataPath {
     let link = links.iter().find(|(_, link)| link.is_named(name));
-    let networks = link.map(|(_, link)| link.addresses()).unwrap_or_default();
-    let is_subnet = |network: &&IpNetwork| **network != IpNetwork::from(network.ip());
-    let own: Vec<IpAddr> = networks.iter().filter(is_subnet).map(IpNetwork::ip).filter(is_routable).collect();
+    let own: Vec<IpAddr> = link.into_iter().flat_map(|(_, link)| link.subnet_addresses()).map(|net| net.ip()).collect();
     let family = before.and_then(|path| path.witnesses.first()).map(IpAddr::is_ipv6);
     let kept = before.and_then(|path| path.address.clone().ok()).filter(|ip| own.contains(ip));
     let of_family = |is_v6| own.iter().copied().find(|ip| ip.is_ipv6() == is_v6);
@@ -125,7 +114,7 @@ mod tests {
     #[test]
     fn the_other_family_does_not_replace_a_lost_address() {
         let with = |all: &[&str], before: Option<&DataPath>| {
-            let networks: Vec<IpNetwork> = all.iter().map(|text| text.parse().unwrap()).collect();
+            let networks: Vec<ipnetwork::IpNetwork> = all.iter().map(|text| text.parse().unwrap()).collect();
             on_lan(&[(2, Link::new("eth0", true, &networks))].into(), "eth0", false, before)
         };
         let first = with(&["fe80::1/64", "2001:db8::1/64", "10.0.0.9/32", "10.0.0.1/24"], None);

@@ -23,6 +23,8 @@ use super::{Error, dump, netlink};
 const UNROUTED_V4: [Ipv4Addr; 2] = [Ipv4Addr::new(240, 0, 0, 1), Ipv4Addr::new(203, 0, 113, 1)];
 const UNROUTED_V6: [Ipv6Addr; 2] =
     [Ipv6Addr::new(0x4000, 0, 0, 0, 0, 0, 0, 1), Ipv6Addr::new(0x3fff, 0, 0, 0, 0, 0, 0, 1)];
+/// One destination per family whose next hop is the default gateway.
+pub(crate) const BEYOND_THE_GATEWAY: [IpAddr; 2] = [IpAddr::V4(UNROUTED_V4[0]), IpAddr::V6(UNROUTED_V6[0])];
 
 /// The interfaces of the default routes.
 #[derive(Clone, Copy, Debug)]

@@ -154,6 +154,19 @@ impl Link {
         usable.sort_by_key(|own| Reverse(own.rank));
         usable.into_iter().map(|own| own.network).collect()
     }
+
+    /// The usable, routable addresses that are not host prefixes, in order of preference.
+    pub(crate) fn subnet_addresses(&self) -> impl Iterator<Item = IpNetwork> {
+        self.addresses().into_iter().filter(|net| *net != IpNetwork::from(net.ip()) && is_routable(&net.ip()))
+    }
+}
+
+/// Whether an address is neither a loopback nor a link-local address.
+pub(crate) const fn is_routable(ip: &IpAddr) -> bool {
+    match ip {
+        IpAddr::V4(v4) => !v4.is_loopback() && !v4.is_link_local(),
+        IpAddr::V6(v6) => !v6.is_loopback() && !v6.is_unicast_link_local(),
+    }
 }
 
 /// Watches all links.

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::IpAddr;
 use std::time::Duration;
 
 use rtnetlink::packet_core::{NLM_F_CREATE, Parseable as _};
@@ -18,9 +18,6 @@ use super::interface::route_lookup;
 use super::netlink::Socket;
 use crate::clock::now;
 
-/// Reserved destinations whose next hop is the default gateway. Nothing is sent to them.
-pub(crate) const BEYOND_THE_GATEWAY: [IpAddr; 2] =
-    [IpAddr::V4(Ipv4Addr::new(240, 0, 0, 1)), IpAddr::V6(Ipv6Addr::new(0x4000, 0, 0, 0, 0, 0, 0, 1))];
 /// How often the state of a probed entry is read.
 const POLL_INTERVAL: Duration = Duration::from_millis(4);
 

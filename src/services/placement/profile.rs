@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use ipnetwork::IpNetwork;
 use tokio::sync::watch;
 
 use super::duties::Local;
@@ -96,12 +95,7 @@ impl Observed<'_> {
     fn attachments(&self, default: &str) -> Vec<Attachment> {
         let named: BTreeSet<&str> = self.demands.iter().filter_map(|demand| demand.interface.as_deref()).collect();
         let attachment = |(index, link): (&u32, &crate::net::Link)| {
-            let is_subnet = |net: &IpNetwork| match net.ip() {
-                ip if *net == IpNetwork::from(ip) || ip.is_loopback() => false,
-                IpAddr::V4(ip) => !ip.is_link_local(),
-                IpAddr::V6(ip) => !ip.is_unicast_link_local(),
-            };
-            let subnets = link.addresses().into_iter().filter(|net| !default.is_empty() && is_subnet(net));
+            let subnets = link.subnet_addresses().filter(|_| !default.is_empty());
             let subnets: BTreeSet<_> = subnets.map(|net| (net.network(), net.prefix())).collect();
             let is_named = link.names().any(|name| name == default || named.contains(name.as_str()));
             (is_named || !subnets.is_empty()).then(|| {
