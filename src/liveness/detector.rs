@@ -52,8 +52,8 @@ pub(super) struct Detector {
     /// Whether a recent acknowledgement existed at the last poll.
     was_acknowledged: bool,
     probing: Probing,
-    /// When the path last stopped being dead.
-    dead_at: Option<Instant>,
+    /// The end of the recovery period that began when the path last stopped being dead.
+    recovered_at: Option<Instant>,
     was_dead: bool,
 }
 
@@ -70,7 +70,7 @@ impl Detector {
             watchers: BTreeMap::new(),
             was_acknowledged: false,
             probing: Probing::new(interval),
-            dead_at: None,
+            recovered_at: None,
             was_dead: false,
         }
     }
@@ -96,7 +96,7 @@ impl Detector {
         for (key, watcher) in &mut self.watchers {
             let groups = interest.groups.iter().filter(|group| group.leader.key == *key);
             let others = groups.clone().filter_map(|group| Some(group.other(self.key)?.key)).collect();
-            watcher.monitor(groups.count().gt(&0).then_some(others));
+            watcher.monitor((groups.count() > 0).then_some(others));
         }
         self.interest = interest;
     }
@@ -161,7 +161,7 @@ impl Detector {
         let all = senders.chain(self.watchers.values().flat_map(Watcher::deadlines)).chain([
             probe_at,
             self.unaddressed_at(),
-            self.recovered_at(),
+            self.recovered_at,
         ]);
         Actions { messages, probe, deadline: all.flatten().filter(|at| now < *at).min() }
     }
@@ -170,14 +170,10 @@ impl Detector {
     fn follow_path(&mut self, now: Instant) {
         let is_dead = self.probing.path() == Path::Dead;
         if std::mem::replace(&mut self.was_dead, is_dead) && !is_dead {
-            self.dead_at = Some(now);
+            self.recovered_at = Some(now + RECOVERY);
             self.probing.forget_misses();
             self.watchers.values_mut().for_each(|watcher| watcher.postpone(now, now + RECOVERY));
         }
-    }
-
-    fn recovered_at(&self) -> Option<Instant> {
-        self.dead_at.map(|at| at + RECOVERY)
     }
 
     /// When the loss of this node's address counts. Network managers remove and add addresses when they reload.
@@ -206,7 +202,7 @@ impl Detector {
         };
         let is_heard = |group: &Group| self.watchers.get(&group.leader.key).is_some_and(|it| !it.is_suspected());
         Evidence {
-            is_recovering: self.senders.is_empty() && self.recovered_at().is_some_and(|at| now < at),
+            is_recovering: self.senders.is_empty() && self.recovered_at.is_some_and(|at| now < at),
             is_sole_successor: self.interest.groups.iter().any(|group| group.successors.len() == 1 && is_heard(group)),
             own: self.own.clone().ok(),
             problem: self.own.clone().err(),

@@ -92,6 +92,13 @@ pub(crate) enum Path {
     Unaddressed,
 }
 
+impl Path {
+    /// Whether the path is known to pass no traffic.
+    pub(crate) const fn is_down(self) -> bool {
+        matches!(self, Self::Dead | Self::Unaddressed)
+    }
+}
+
 /// What is known about a leader that has stopped sending heartbeats.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Silence {

@@ -107,7 +107,7 @@ impl Guard {
     fn check(&mut self, now: Instant) {
         self.fenced_at = (!self.is_covered(|_| true)).then(|| self.fenced_at.unwrap_or(now));
         let is_stuck = |one| self.promise(one).is_some_and(|promise| promise.is_store_failing && !promise.is_replaced);
-        let is_dead = matches!(self.evidence.path, Path::Dead | Path::Unaddressed);
+        let is_dead = self.evidence.path.is_down();
         // No successor replaces a leader whose kernel answers its ARP probes.
         let may_be_replaced = self.is_cut_off || is_dead || self.medium != Medium::Arp;
         self.is_cut_off = self.is_fenced() && may_be_replaced && !self.named().all(is_stuck);

@@ -76,7 +76,7 @@ impl Watcher {
         begins
     }
 
-    /// Starts a suspicion anew, so that the leader counts as silent only `from` then.
+    /// Restarts the current suspicion, if any. The leader counts as silent no earlier than `from`.
     pub(super) fn postpone(&mut self, now: Instant, from: Instant) {
         if let Some(suspicion) = &mut self.suspicion {
             *suspicion =

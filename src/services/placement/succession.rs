@@ -101,7 +101,7 @@ impl Succession {
                 .extend(lifetime.and_then(|time| vacancy(now, evidence, member, time)).map(|it| (node.clone(), it)));
         }
         self.holdover.extend(now, store);
-        let is_cut_off = matches!(evidence.path, Path::Dead | Path::Unaddressed);
+        let is_cut_off = evidence.path.is_down();
         let is_over = !self.interim.is_empty() && (is_cut_off || self.extension(now).is_none());
         if is_over {
             self.interim.clear();
