@@ -26,6 +26,11 @@ pub(crate) enum Medium {
 }
 
 impl Medium {
+    /// Whether addresses are announced by ARP and NDP.
+    pub(crate) const fn uses_arp(self) -> bool {
+        matches!(self, Self::Arp | Self::Both)
+    }
+
     pub(crate) const fn of(config: &Config) -> Self {
         match (config.arp.is_some(), config.has_routes()) {
             (true, true) => Self::Both,

@@ -40,8 +40,6 @@ pub(super) struct Settings {
     pub(super) strategy: Option<Strategy>,
     /// The configured step of the AS path fence.
     pub(super) fence: Option<u8>,
-    /// Whether addresses are announced by ARP and NDP.
-    pub(super) uses_arp: bool,
     pub(super) medium: Medium,
     /// Whether owners keep serving while the API is down.
     pub(super) has_holdover: bool,
@@ -162,11 +160,11 @@ pub(super) struct Agent {
 
 impl Agent {
     pub(super) fn new(settings: Settings) -> Self {
-        let Settings { lease, node, instance, strategy, fence, uses_arp, medium, .. } = &settings;
+        let Settings { lease, node, instance, strategy, fence, medium, .. } = &settings;
         let start = Instant::from_boot(Duration::ZERO);
         Self {
             membership: Membership::new(lease.clone(), node, instance, *medium),
-            planner: strategy.map(|strategy| Planner::new(lease.clone(), node, strategy, *fence, *uses_arp)),
+            planner: strategy.map(|strategy| Planner::new(lease.clone(), node, strategy, *fence, medium.uses_arp())),
             settings,
             roster: Roster::default(),
             listed: None,
@@ -312,7 +310,7 @@ impl Agent {
         self.membership.handle(at, response);
         self.is_dirty |= was_late && !self.is_late(at.now);
         if before.0 != self.membership.epoch() || before.2 != self.membership.is_taken() {
-            match extension.filter(|_| self.settings.uses_arp) {
+            match extension.filter(|_| self.settings.medium.uses_arp()) {
                 Some(extension) => self.duties.hand_over(extension.until),
                 None => self.duties.retire(before.1.unwrap_or(at.now)),
             }
@@ -498,7 +496,7 @@ impl Agent {
             if member.report.state == State::Idle {
                 return None;
             }
-            let needs_probe = self.settings.uses_arp && demand.history == History::New;
+            let needs_probe = self.settings.medium.uses_arp() && demand.history == History::New;
             plan.epochs.insert(owner.clone(), member.report.epoch);
             let entry = Entry { owner, term, prepend: 0, needs_probe, phase: Phase::Starting { since } };
             plan.entries.entry(demand.address).or_insert(entry);

@@ -75,7 +75,7 @@ impl Setup {
         interface: &str,
         (store, channels, node_state): (SharedStore, Channels, NodeState),
     ) -> Self {
-        let (bgp, uses_arp) = (config.bgp.is_on.then_some(&config.bgp), config.arp.is_some());
+        let (bgp, medium) = (config.bgp.is_on.then_some(&config.bgp), Medium::of(config));
         let strategy = match services.election {
             _ if !config.places_services() => None,
             Election::None => None,
@@ -83,24 +83,15 @@ impl Setup {
             Election::Each => Some(Strategy::Spread),
         };
         let interface = match &services.interface {
-            _ if !uses_arp => "",
+            _ if !medium.uses_arp() => "",
             Interface::Named(name) => name,
             Interface::Usual | Interface::None => interface,
         };
         let stale_seconds = bgp.map_or(0, |bgp| stale_bound(Some(bgp.hold_time)).as_secs());
         let (node, fence) = (config.node_name.clone(), bgp.and_then(|bgp| bgp.as_path_fence));
-        let (instance, medium, has_holdover) = (String::new(), Medium::of(config), features.services_holdover);
+        let (instance, has_holdover) = (String::new(), features.services_holdover);
         Self {
-            settings: Settings {
-                lease: lease.clone(),
-                node,
-                instance,
-                strategy,
-                fence,
-                uses_arp,
-                medium,
-                has_holdover,
-            },
+            settings: Settings { lease: lease.clone(), node, instance, strategy, fence, medium, has_holdover },
             services: services.clone(),
             fixed: Profile {
                 interface: interface.to_owned(),
@@ -488,7 +479,7 @@ impl Driver {
         let (agent, previous) = (&self.agent, *self.reply.borrow());
         let is_entitled = agent.membership().until().is_some_and(|until| now() < until);
         if stage == Stage::Stop && matches!(previous, Reply::Running | Reply::HandedOver) {
-            self.lingers = agent.settings().uses_arp && is_entitled && self.output.is_serving();
+            self.lingers = agent.settings().medium.uses_arp() && is_entitled && self.output.is_serving();
         }
         let mandates = self.mandates(&self.output);
         self.setup.channels.facts.send_if_modified(|facts| {

@@ -260,7 +260,8 @@ impl View<'_> {
         let unserved = self.agent.unserved().get(&verdict.name);
         let entries: Vec<Option<&Entry>> = verdict.served.iter().map(|address| self.entry(*address)).collect();
         // Until the LAN is probed, the status must not make kube-proxy capture the address's traffic.
-        let is_unprobed = |entry: &Option<&Entry>| entry.map_or(self.agent.settings().uses_arp, |one| one.needs_probe);
+        let is_unprobed =
+            |entry: &Option<&Entry>| entry.map_or(self.agent.settings().medium.uses_arp(), |one| one.needs_probe);
         let is_conflicting = verdict.served.iter().any(|address| !verdict.addresses.contains(address));
         let is_awaited = unserved.is_none() && !is_conflicting && entries.iter().any(is_unprobed);
         verdict.is_status_wrong = self.reconciled.outdated.contains(&verdict.name) && !is_awaited;

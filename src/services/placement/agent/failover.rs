@@ -134,7 +134,7 @@ impl Agent {
         // An address that no node has served yet may belong to another host.
         match (self.extension(now).filter(|_| tenure != Tenure::First), self.membership.until()) {
             (Some(Extension { until, is_unleased: true }), _) => {
-                let tenure = if self.settings.uses_arp { Tenure::Ending } else { tenure };
+                let tenure = if self.settings.medium.uses_arp() { Tenure::Ending } else { tenure };
                 speak(until, tenure, last_choice(standby_prepend(self.settings.fence)))
             }
             (Some(Extension { until, .. }), _) | (None, Some(until)) => speak(until, tenure, fenced(term, prepend)),

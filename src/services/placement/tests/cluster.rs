@@ -134,11 +134,10 @@ impl Cluster {
         let (name, strategy) = (node.name.clone(), Some(self.strategy));
         let (fence, has_holdover) = (Some(3), self.network.is_some());
         let medium = self.network.as_ref().map_or(Medium::Arp, |(_, medium)| *medium);
-        let uses_arp = medium == Medium::Arp;
         if let Some((network, _)) = &mut self.network {
             network.start(self.now, index);
         }
-        let settings = Settings { lease, node: name, instance, strategy, fence, uses_arp, medium, has_holdover };
+        let settings = Settings { lease, node: name, instance, strategy, fence, medium, has_holdover };
         node.agent = Some(Agent::new(settings));
         (node.scope, node.deadline, node.is_frozen) = (None, Some(self.now), false);
         node.messages.clear();
