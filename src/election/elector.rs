@@ -403,7 +403,7 @@ impl Elector {
             self.end_parting();
         }
         self.fence_by(now, term, &record);
-        let held = self.holding(now, write, record, term);
+        let held = self.holding(now, write, record, term, until);
         let (until, gives_way) = (held.until, held.gives_way.is_some());
         self.view = View::Ours(held);
         self.tend_failover(now);
@@ -422,9 +422,8 @@ impl Elector {
         self.give_up_at().into_iter().chain(self.give_way_at()).min()
     }
 
-    /// The leader state after `write` succeeded.
-    fn holding(&self, now: Instant, write: &Write, record: Record, term: u64) -> Holding {
-        let until = write.sent + self.config.entitlement(now.saturating_since(write.sent));
+    /// The leader state after a successful `write`, whose entitlement ends at `until`.
+    fn holding(&self, now: Instant, write: &Write, record: Record, term: u64, until: Instant) -> Holding {
         let before = match &self.view {
             View::Ours(held) => Some(held),
             View::Unknown | View::Gone { .. } | View::Theirs { .. } => None,
