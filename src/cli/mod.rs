@@ -152,13 +152,20 @@ impl Invocation {
     /// Builds the configuration from the current file and host state.
     fn read(&self, learned: &Learned) -> Result<Checked, Mistakes> {
         let raw = file::lay_under(&self.raw, learned)?;
-        check(&raw, self.command, &facts::read(&raw, learned)).map(|checked| apply_kubernetes_addr(&raw, checked))
+        self.check(&raw, &facts::read(&raw, learned))
     }
 
-    /// Builds the configuration for another host. Only the configuration file must exist locally.
-    fn read_for_elsewhere(&self) -> Result<Checked, Mistakes> {
-        let raw = file::lay_under(&self.raw, &Learned::default())?;
-        check(&raw, self.command, &Facts::elsewhere(&raw)).map(|checked| apply_kubernetes_addr(&raw, checked))
+    /// Builds the configuration for `check`, with the options that it came from. If `offline`, it is for another host,
+    /// and only the configuration file must exist locally.
+    fn read_for_check(&self, offline: bool) -> Result<(Checked, RawConfig), Mistakes> {
+        let learned = Learned::default();
+        let raw = file::lay_under(&self.raw, &learned)?;
+        let facts = if offline { Facts::elsewhere(&raw) } else { facts::read(&raw, &learned) };
+        Ok((self.check(&raw, &facts)?, raw))
+    }
+
+    fn check(&self, raw: &RawConfig, facts: &Facts) -> Result<Checked, Mistakes> {
+        check(raw, self.command, facts).map(|checked| apply_kubernetes_addr(raw, checked))
     }
 }
 
@@ -172,10 +179,7 @@ fn apply_kubernetes_addr(raw: &RawConfig, mut checked: Checked) -> Checked {
 
 /// Runs `check`: prints the findings and, for a valid configuration, the outage estimates.
 fn inspect(words: Result<Invocation, Mistakes>, form: CheckForm) -> ExitCode {
-    let checked = words.and_then(|words| match form.offline {
-        true => Ok((words.read_for_elsewhere()?, file::lay_under(&words.raw, &Learned::default())?)),
-        false => Ok((words.read(&Learned::default())?, file::lay_under(&words.raw, &Learned::default())?)),
-    });
+    let checked = words.and_then(|words| words.read_for_check(form.offline));
     let (inspection, more) = match checked {
         Ok((Checked { config, warnings, notes }, raw)) => {
             let words = Inspection::of_words(&warnings, &notes);
