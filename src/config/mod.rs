@@ -38,6 +38,8 @@ pub use health::{HealthConfig, HealthTarget};
 #[cfg(feature = "daemon")]
 pub(crate) use items::distance;
 pub use metal::{MetalConfig, MetalDevice, MetalProject};
+#[cfg(feature = "daemon")]
+pub(crate) use outages::describe_outages;
 pub use outages::{Failure, Outage, OutageEstimate, ROUTER_SLACK, outage_table, outages};
 pub use password::{FilePassword, password_files};
 pub(crate) use peer::before_colon;
@@ -92,5 +94,3 @@ pub fn outlook_table(rows: &[OutageEstimate]) -> String {
 
 #[cfg(test)]
 mod tests;
-#[cfg(feature = "daemon")]
-pub(crate) use outages::describe_outages;
