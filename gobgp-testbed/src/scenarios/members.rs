@@ -72,6 +72,9 @@ const KILLED: Duration = Duration::from_millis(950 + BUSY);
 const DEAD: Duration = Duration::from_millis(2100 + BUSY);
 /// How soon the service of docs/examples starts a process again.
 const RESTART: Duration = Duration::from_millis(500);
+/// When a majority is killed and restarted. It abstains for one lease duration. If the leader died between the two phases
+/// of a renewal, the surviving member learns of that renewal only then, and waits for it to expire.
+const MAJORITY_RESTARTED: Duration = Duration::from_millis(500 + 2 * 2100 + 500 + BUSY);
 /// For how long two have the address while it moves: 30 ms, and what the machine takes for the rest.
 const HANDOVER: Duration = Duration::from_millis(300);
 /// So many pings may be lost while it moves several times: a tenth of a second.
@@ -211,7 +214,7 @@ fn start_again(
     sleep(RESTART);
     [holder, other].into_iter().try_for_each(|number| replace(site, nodes, number))?;
     wait::holds("the lease to be held again", Duration::from_secs(4), || Ok(()))?;
-    served(visitors, "two killed and started again", killed, DEAD)?;
+    served(visitors, "two killed and started again", killed, MAJORITY_RESTARTED)?;
 
     // The address is still there, so somebody may have held the lease: nobody votes for as long as that may last.
     let killed = clock::now();
