@@ -34,6 +34,21 @@ pub(super) struct Interim {
     /// successors, so the address is not defended against it.
     pub(super) is_defended: bool,
     version: Version,
+    /// Whether `version` is a renewal that appeared while the owner was silent.
+    is_late_renewal: bool,
+}
+
+impl Interim {
+    /// A renewal that waited in the API can be stored after its sender has died. Only one can, because each is a
+    /// compare-and-swap, so the next one shows that the owner is alive.
+    fn discount_late_renewal(&mut self, evidence: &Evidence, roster: &Roster) {
+        let is_silent =
+            |one: &&Member| one.report.contact.as_ref().is_some_and(|it| evidence.silent.contains_key(&it.key));
+        let renewed = roster.get(&self.owner).filter(|one| !self.is_late_renewal && one.version != self.version);
+        if let Some(owner) = renewed.filter(is_silent) {
+            (self.version, self.is_late_renewal) = (owner.version.clone(), true);
+        }
+    }
 }
 
 /// The inputs of [`Succession::update`].
@@ -100,6 +115,7 @@ impl Succession {
             vacancies
                 .extend(lifetime.and_then(|time| vacancy(now, evidence, member, time)).map(|it| (node.clone(), it)));
         }
+        self.interim.values_mut().for_each(|interim| interim.discount_late_renewal(evidence, roster));
         self.holdover.extend(now, store);
         let is_cut_off = evidence.path.is_down();
         let is_over = !self.interim.is_empty() && (is_cut_off || self.extension(now).is_none());
@@ -123,7 +139,8 @@ impl Succession {
             };
             if let Some(vacancy) = self.vacancies.get(&entry.owner).filter(|it| estate.inherits(demand, entry, it)) {
                 let (version, is_defended) = (vacancy.version.clone(), vacancy.is_host_silent);
-                let interim = Interim { owner: entry.owner.clone(), term: entry.term, is_defended, version };
+                let (owner, term) = (entry.owner.clone(), entry.term);
+                let interim = Interim { owner, term, is_defended, version, is_late_renewal: false };
                 self.interim.insert(demand.address, interim);
             }
         }

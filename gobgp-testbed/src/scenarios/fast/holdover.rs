@@ -70,9 +70,10 @@ fn owner_dies(cluster: &mut Cluster, stage: &mut Stage, client: &Client) -> Resu
 
     let connection = client.connect()?;
     cluster.etcd.thaw()?;
+    // A former owner that returns before the plan has changed continues its epoch, and gets the address back.
+    wait_failover(cluster.site.node(next)?, "holdover", false)?;
     stage.nodes.heal(&mut cluster.site, old, Fault::PowerLoss)?;
     sleep(AFTERMATH);
-    wait_failover(cluster.site.node(next)?, "holdover", false)?;
     connection.expect_undisturbed("the API and the former owner return", UNNOTICED)?;
     client.expect_only(what, next, moved)?;
     client.expect_one_responder(what, from, HANDOVER)

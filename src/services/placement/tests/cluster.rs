@@ -186,6 +186,12 @@ impl Cluster {
         self.notify(&Event::MemberGone(name), true);
     }
 
+    /// Stores a renewal that a node sent earlier.
+    pub(super) fn store_late_renewal(&mut self, index: usize) {
+        let (Stored { version, value }, _, is_broadcast) = self.members[&self.nodes[index].name].clone();
+        self.write(Some(&version), value, is_broadcast).unwrap();
+    }
+
     /// The nodes that answer for an address.
     pub(super) fn owners(&self, address: IpAddr) -> Vec<usize> {
         let answers = |node: &Node| node.serving.get(&address).is_some_and(|(until, ..)| self.now < *until);

@@ -64,7 +64,7 @@ fn a_route_is_not_held_over_while_other_nodes_have_the_api() {
 #[test]
 fn successors_replace_owners_that_fail_during_an_api_outage_and_keep_their_addresses() {
     let demands = (0..6).map(demand).chain([on(&[0, 1], demand(6)), on(&[0, 2], demand(7))]).collect::<Vec<_>>();
-    for failed in 0..3 {
+    for (failed, has_late_renewal) in (0..3).flat_map(|failed| [(failed, false), (failed, true)]) {
         let mut cluster = monitored(3, Medium::Arp, demands.clone());
         set_outage(&mut cluster, true, SECOND * 8);
         cluster.power_off(failed);
@@ -72,8 +72,12 @@ fn successors_replace_owners_that_fail_during_an_api_outage_and_keep_their_addre
         let during = owners(&cluster);
         assert!(during.iter().all(Option::is_some) && longest_downtime(&cluster) < SECOND, "{failed}: {during:?}");
         cluster.downtime.clear();
+        if has_late_renewal {
+            cluster.store_late_renewal(failed);
+        }
         set_outage(&mut cluster, false, SECOND * 8);
-        assert_eq!((owners(&cluster), longest_downtime(&cluster)), (during, Duration::ZERO), "{failed}");
+        let after = (owners(&cluster), longest_downtime(&cluster));
+        assert_eq!(after, (during, Duration::ZERO), "{failed} {has_late_renewal}");
     }
 }
 
