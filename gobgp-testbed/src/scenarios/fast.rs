@@ -6,6 +6,7 @@ mod setups;
 mod stage;
 mod steady;
 mod takeover;
+mod upgrade;
 
 use super::{Run, Scenario};
 
@@ -42,6 +43,12 @@ pub(super) const FAST: &[Scenario] = &[
         shows: "BGP and ARP: nothing moves with a follower's dead link, 5% loss, saturated CPUs, datagrams from an \
              unknown host, a firewall that drops heartbeats, or no followers",
         run: Run::Cluster(steady::run),
+    },
+    Scenario {
+        name: "72-fast-upgrade",
+        shows: "BGP: a rolling upgrade from the previous release and the rollback lose no traffic, and its leader is not \
+             preempted",
+        run: Run::Cluster(upgrade::run),
     },
     Scenario {
         name: "73-holdover-arp",

@@ -1,0 +1,84 @@
+//! A rolling upgrade of the control plane from the release before heartbeats, and the rollback.
+
+use std::thread::sleep;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+
+use super::client::{Client, UNNOTICED};
+use crate::cluster::Cluster;
+use crate::events::event;
+use crate::lab::{Cut, VIP, VIP6, node_address};
+use crate::nodes::{Fault, Nodes};
+use crate::outcome::{skip, timing};
+use crate::parts::api::LEASES;
+use crate::parts::router::{Conf, Kind};
+use crate::scenarios::SOON;
+use crate::{clock, paths, wait};
+
+/// Four times the delay of an early takeover, and shorter than the lease.
+const SILENCE: Duration = Duration::from_secs(2);
+
+pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
+    let Ok(previous) = paths::cached("vipcast-previous") else {
+        return skip("the previous release was not built, because this checkout lacks its commit");
+    };
+    let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let start = |cluster: &mut Cluster, nodes: &mut Nodes, number, is_previous: bool| {
+        let spec = cluster.spec(number, &[&bird])?.flag("address", format!("{VIP},{VIP6}"));
+        nodes.start(&mut cluster.site, number, if is_previous { spec.program(previous.clone()) } else { spec })?;
+        bird.wait_established(node_address(number), SOON)?;
+        wait_candidate(cluster, number)
+    };
+    let replace = |cluster: &mut Cluster, nodes: &mut Nodes, number, is_previous| {
+        nodes.vipcast(number)?.leave(SOON)?;
+        start(cluster, nodes, number, is_previous)
+    };
+    let mut nodes = Nodes::default();
+    (1..=3).try_for_each(|number| start(cluster, &mut nodes, number, true))?;
+    let client = Client::routed(&cluster.site)?.dual_stack()?;
+    let leader = client.owner()?;
+    let followers = [leader % 3 + 1, (leader + 1) % 3 + 1];
+    let expect_no_outage = |what: &str, from| {
+        let outage = client.outage(what, from)?;
+        timing!(outage < UNNOTICED, "{what}: the outage lasted {outage:?}");
+        anyhow::Ok(())
+    };
+
+    let from = clock::now();
+    followers.iter().try_for_each(|number| replace(cluster, &mut nodes, *number, false))?;
+    expect_no_outage("upgrade of the followers", from)?;
+    expect_not_preempted(cluster, &mut nodes, leader)?;
+    client.owner()?;
+
+    let from = clock::now();
+    replace(cluster, &mut nodes, leader, false)?;
+    nodes.vipcast(cluster.wait_leader(SOON)?)?.wait_log(&event("fast_failover_ready"), SOON)?;
+    expect_no_outage("upgrade of the leader", from)?;
+
+    let from = clock::now();
+    followers.iter().chain([&leader]).try_for_each(|number| replace(cluster, &mut nodes, *number, true))?;
+    expect_no_outage("rollback", from)
+}
+
+/// Waits until a node is a healthy candidate, and the others have had time to notice.
+fn wait_candidate(cluster: &Cluster, number: u8) -> Result<()> {
+    let is_healthy = || {
+        let lease = cluster.api(1)?.lease_at(&format!("{LEASES}/plndr-cp-lock.n{number}"))?;
+        ensure!(lease.is_some_and(|lease| lease.annotation("vipcast.io/fitness") == Some("fit")), "it is not");
+        Ok(())
+    };
+    let what = format!("n{number} to be a healthy candidate");
+    wait::until(&what, SOON, || wait::holds(&what, Duration::from_secs(1), is_healthy))
+}
+
+/// A leader of the previous release does not fence itself, so it must keep its Lease when its data link fails.
+fn expect_not_preempted(cluster: &mut Cluster, nodes: &mut Nodes, leader: u8) -> Result<()> {
+    let transitions = cluster.wait_holder(&format!("n{leader}"), SOON)?.transitions();
+    nodes.inject(&cluster.site, leader, Fault::SilentLink(Cut::Both))?;
+    sleep(SILENCE);
+    nodes.heal(&mut cluster.site, leader, Fault::SilentLink(Cut::Both))?;
+    let lease = cluster.lease()?.context("there is no Lease")?;
+    ensure!(lease.transitions() == transitions, "the previous release was preempted: {:#}", lease.0);
+    Ok(())
+}
