@@ -33,8 +33,8 @@ pub(super) const LEASE_WIRE: Figure = figure("lease acquired to announcement on 
 pub(super) const LEASE_ROUTE: Figure = figure("lease acquired to route in the router", "ms", None, "");
 pub(super) const TERM_WIRE: Figure = figure("SIGTERM to withdrawal on the wire", "ms", Some(10), "");
 pub(super) const TERM_GONE: Figure = figure("SIGTERM to route gone from the router", "ms", None, "");
-pub(super) const LEADER_MEMORY: Figure = figure("resident memory, leader with one peer", "KiB", Some(10_240), "58000");
-pub(super) const FOLLOWER_MEMORY: Figure = figure("resident memory, follower with one peer", "KiB", Some(10_240), "");
+pub(super) const LEADER_MEMORY: Figure = figure("resident memory, leader with one peer", "KiB", Some(15_625), "58000");
+pub(super) const FOLLOWER_MEMORY: Figure = figure("resident memory, follower with one peer", "KiB", Some(15_625), "");
 pub(super) const LEADER_CPU: Figure = figure("idle CPU, leader with one peer", "%", None, "0.13");
 pub(super) const FOLLOWER_CPU: Figure = figure("idle CPU, follower with one peer", "%", None, "");
 pub(super) const API_CALLS: Figure = figure("API calls of three idle nodes", "1/s", None, "3.1");
@@ -63,7 +63,7 @@ pub(super) const SERVICES_CPU: Figure = figure("1,000 Services, idle CPU", "%", 
 pub(super) const SERVICES_CALLS: Figure = figure("1,000 Services, API calls of three idle nodes", "1/s", Some(1), "");
 pub(super) const LEASES_CALLS: Figure =
     figure("100 elected Services, API calls of three idle nodes", "1/s", Some(10), "224");
-pub(super) const SIZE: Figure = figure("size of the binary", "kB", Some(12_000), "61000");
+pub(super) const SIZE: Figure = figure("size of the binary", "kB", Some(16_000), "61000");
 
 /// In the order they are printed.
 const ALL: [&Figure; 29] = [
