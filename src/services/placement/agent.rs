@@ -3,6 +3,7 @@
 //! The agent performs no I/O. It takes watch events, responses and the time, and returns requests. Early or repeated
 //! calls are harmless.
 
+mod echo;
 mod failover;
 
 use std::collections::BTreeMap;
@@ -26,6 +27,7 @@ use crate::liveness::Medium;
 use crate::services::demand::{Demand, History};
 use crate::time::{Instant, Until, lifetime};
 use crate::vip::ObjectName;
+use echo::Echo;
 
 /// How long addresses stay after kube-vip or an older vipcast has taken over, so that it can announce them first.
 const FALLBACK_OVERLAP: Duration = Duration::from_millis(1500);
@@ -114,6 +116,8 @@ pub(super) struct Actions {
     pub(super) deadline: Option<Instant>,
     /// Whether the mode, the plan, the duties or the members have changed since the last call.
     pub(super) is_changed: bool,
+    /// Whether the watch is to be replaced, because it has missed a change.
+    pub(super) is_watch_stale: bool,
 }
 
 #[derive(Debug)]
@@ -147,6 +151,7 @@ pub(super) struct Agent {
     decision: Decision,
     /// The last command and when it was sent, until the watch shows its effect. `true` while it is in flight.
     sent: Option<(Instant, Option<Version>, bool)>,
+    echo: Echo,
     /// Since when no older vipcast has been present, while the plan is suspended.
     upgraded_since: Option<Instant>,
     succession: Succession,
@@ -184,6 +189,7 @@ impl Agent {
             is_coordinator: false,
             decision: Decision::default(),
             sent: None,
+            echo: Echo::default(),
             upgraded_since: None,
             succession: Succession::default(),
             is_alone: false,
@@ -327,6 +333,9 @@ impl Agent {
             self.note_outage(now);
         }
         let failure = result.err().filter(|failure| *failure != Failure::Conflict);
+        if failure.is_none() {
+            self.echo.confirm(now);
+        }
         self.is_dirty |= failure != self.command_failure;
         self.command_failure = failure;
     }
@@ -349,11 +358,12 @@ impl Agent {
             Some(_) | None => State::Idle,
         };
         let request = self.membership.poll(at.now, Content { state, profile, progress: &self.progress, is_owner });
+        let is_watch_stale = self.echo.is_missed(at.now, &self.roster);
         let command = self.command(at.now);
         let waits = [request.as_ref().err().copied(), command.as_ref().err().copied()];
-        let timers = [self.next_evaluation(), self.failover_deadline(at.now)];
+        let timers = [self.next_evaluation(), self.failover_deadline(at.now), self.echo.deadline()];
         let deadline = waits.into_iter().flatten().chain(timers).flatten().min();
-        Actions { request: request.ok(), command: command.ok(), deadline, is_changed }
+        Actions { request: request.ok(), command: command.ok(), deadline, is_changed, is_watch_stale }
     }
 
     fn next_evaluation(&self) -> Option<Instant> {
@@ -528,6 +538,7 @@ impl Agent {
             }
             Some(_) | None => self.sent = Some((now, version.clone(), true)),
         }
+        self.echo.sending(revoke.map(|member| (member.report.node.clone(), member.version.clone())));
         Ok(match revoke {
             Some(member) => {
                 let report = Report { state: State::Revoked, progress: Progress::default(), ..member.report.clone() };

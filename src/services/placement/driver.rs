@@ -304,6 +304,7 @@ impl Driver {
         if self.agent.settings().strategy.is_some() {
             self.heartbeats.follow(&self.agent, is_changed, actions.command.as_ref());
         }
+        self.watch.take_if(|_| actions.is_watch_stale);
         self.send(actions, is_holder);
         self.update_watch(is_holder);
         if is_changed {

@@ -188,10 +188,10 @@ impl Planner {
             let silent_since = silent_before.get(&node).copied().unwrap_or(now);
             let has_failed = match roster.get(&node) {
                 Some(member) if member.report.state == State::Revoked => {
-                    // After an API outage, its successors need time to report whether they serve its addresses.
-                    let mut successors = member.report.group.iter().flat_map(|group| &group.successors);
-                    let have_renewed = successors.all(|one| roster.get(&one.node).is_none_or(|one| one.is_alive(now)));
-                    match have_renewed || round.is_due(revoke_from) {
+                    // After an API outage, its successors need time to report that they serve its ARP addresses. That
+                    // they have renewed proves nothing, because the write may date from before their takeover.
+                    let may_be_replaced = self.probes && member.report.group.is_some();
+                    match !may_be_replaced || round.is_due(revoke_from) {
                         true => gone.insert(node),
                         false => round.suspects.insert(node),
                     };

@@ -156,6 +156,11 @@ impl Succession {
         self.failed.keys()
     }
 
+    /// Whether an owner has failed while none of its successors reaches the API.
+    pub(super) fn has_vacancy(&self) -> bool {
+        !self.vacancies.is_empty()
+    }
+
     pub(super) const fn interim(&self) -> &BTreeMap<IpAddr, Interim> {
         &self.interim
     }

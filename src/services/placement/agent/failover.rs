@@ -45,6 +45,9 @@ impl Agent {
         let known = (self.membership.guard.evidence(), &self.membership.store);
         self.is_dirty |= self.succession.assess(now, known, &self.roster, lifetime);
         self.is_dirty |= std::mem::replace(&mut self.was_failing, known.1.is_failing(now)) != self.was_failing;
+        if self.succession.has_vacancy() {
+            self.note_outage(now);
+        }
     }
 
     /// Ranks the candidates for this node's successors, and updates the addresses that it serves for failed owners.

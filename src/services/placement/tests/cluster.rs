@@ -44,6 +44,8 @@ pub(super) struct Node {
     pub(super) is_denied: bool,
     /// Requests work, but watch events are held back.
     pub(super) is_lagging: bool,
+    /// The current watch delivers nothing more.
+    pub(super) has_dead_watch: bool,
     /// The process does not run, but resumes later.
     pub(super) is_frozen: bool,
     /// The node believes that it holds the Services lease, whether or not it does.
@@ -95,6 +97,7 @@ impl Cluster {
             is_cut_off: false,
             is_denied: false,
             is_lagging: false,
+            has_dead_watch: false,
             is_frozen: false,
             usurps: false,
             broken: BTreeSet::new(),
@@ -270,7 +273,8 @@ impl Cluster {
     fn deliver(&mut self, index: usize, agent: &mut Agent) -> bool {
         let (at, node) = (self.moment(), &mut self.nodes[index]);
         node.needs_list |= node.is_cut_off;
-        let Some(scope) = node.scope.filter(|_| !node.is_cut_off && !node.is_lagging) else { return false };
+        let is_silent = node.is_cut_off || node.is_lagging || node.has_dead_watch;
+        let Some(scope) = node.scope.filter(|_| !is_silent) else { return false };
         if std::mem::take(&mut node.needs_list) {
             let members = self.members.values().filter(|(.., is_broadcast)| scope == Scope::All || *is_broadcast);
             let members = members.map(|(report, time, _)| Sighting { report: report.clone(), renewed: Some(*time) });
@@ -307,8 +311,8 @@ impl Cluster {
         node.messages.extend(actions.request.map(|request| Message::Request(request, is_holder)));
         node.messages.extend(actions.command.map(Message::Command));
         let scope = agent.scope(Some(&node.profile), is_holder);
-        if std::mem::replace(&mut node.scope, scope) != scope {
-            node.needs_list = true;
+        if std::mem::replace(&mut node.scope, scope) != scope || actions.is_watch_stale {
+            (node.needs_list, node.has_dead_watch) = (true, false);
             agent.restart_watch(scope);
         }
         if let Some((network, _)) = &mut self.network {

@@ -40,6 +40,15 @@ fn the_addresses_of_an_owner_that_loses_power_move_within_a_second() {
 }
 
 #[test]
+fn watches_that_die_with_the_owner_are_replaced_at_once() {
+    let mut cluster = monitored(3, Medium::Arp, (0..6).map(demand).collect());
+    cluster.nodes.iter_mut().for_each(|node| node.has_dead_watch = true);
+    cluster.power_off((cluster.coordinator() + 1) % 3);
+    cluster.run(SETTLE);
+    assert!(longest_downtime(&cluster) < SECOND * 5 / 4, "{:?}", cluster.downtime);
+}
+
+#[test]
 fn an_api_outage_of_any_length_costs_nothing_and_moves_nothing() {
     for (nodes, medium) in [(1, Medium::Bgp), (3, Medium::Arp), (3, Medium::Bgp), (5, Medium::Bgp), (20, Medium::Bgp)] {
         for seconds in [5, 40] {
@@ -78,6 +87,22 @@ fn successors_replace_owners_that_fail_during_an_api_outage_and_keep_their_addre
         set_outage(&mut cluster, false, SECOND * 8);
         let after = (owners(&cluster), longest_downtime(&cluster));
         assert_eq!(after, (during, Duration::ZERO), "{failed} {has_late_renewal}");
+    }
+}
+
+#[test]
+fn a_substitute_keeps_its_addresses_whichever_node_reaches_the_api_first() {
+    for (failed, first) in [(0, 1), (0, 2), (1, 0), (1, 2), (2, 0), (2, 1)] {
+        let mut cluster = monitored(3, Medium::Arp, (0..3).map(demand).collect());
+        set_outage(&mut cluster, true, SECOND * 2);
+        cluster.power_off(failed);
+        cluster.run(SECOND);
+        let during = owners(&cluster);
+        cluster.downtime.clear();
+        cluster.nodes[first].is_cut_off = false;
+        cluster.run(SECOND / 2);
+        set_outage(&mut cluster, false, SECOND * 8);
+        assert_eq!((owners(&cluster), longest_downtime(&cluster)), (during, Duration::ZERO), "{failed} {first}");
     }
 }
 
