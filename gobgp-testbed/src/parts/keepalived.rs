@@ -25,6 +25,10 @@ pub fn start(node: &Host, number: u8, address: IpAddr, interval: &str) -> Result
     );
     std::fs::write(&file, text)?;
     let pid = |name: &str| node.file(name).display().to_string();
+    // keepalived refuses to start while a killed predecessor that these files name has not been reaped.
+    for name in ["keepalived.pid", "vrrp.pid"] {
+        let _ = std::fs::remove_file(node.file(name));
+    }
     let process = node.spawn("keepalived", Path::new(&program), |command| {
         command.args(["--dont-fork", "--log-console", "--vrrp", "--use-file"]).arg(&file);
         command.args(["--pid", &pid("keepalived.pid"), "--vrrp_pid", &pid("vrrp.pid")]);
