@@ -341,7 +341,7 @@ async fn build(
         failover: liveness.summary(),
         node_state,
     };
-    serve_status(tasks, &config, sources, kubernetes, (handle.clone(), switch));
+    serve_status(tasks, settings, sources, kubernetes, (handle.clone(), switch));
     let (speaker, facts_tx) = (handle.clone(), facts.clone());
     let ends = reload::Ends { speaker, facts: facts_tx, vips: vips_tx, served: served.clone(), current, loaded };
     let live = Reloader::new(remake, reported, hang_ups, (config, id), ends).run();
@@ -353,7 +353,7 @@ async fn build(
 /// Starts the event history and the status endpoints.
 fn serve_status(
     tasks: &mut Tasks,
-    config: &Config,
+    (config, features): (&Config, &Features),
     sources: Sources,
     kubernetes: Option<Kubernetes>,
     (speaker, switch): (SpeakerHandle, Switch),
@@ -361,8 +361,8 @@ fn serve_status(
     let recorder = kubernetes.map(|kubernetes| EventRecorder::new(config.node_name.clone(), kubernetes.notices));
     let (write, log) = history::begin();
     tasks.spawn("event history", history::keep(sources.clone(), write, recorder));
-    let node = config.node_name.clone();
-    let source = Arc::new(StatusSource { node, started: now(), sources, log, speaker, switch });
+    let (node, features) = (config.node_name.clone(), features.clone());
+    let source = Arc::new(StatusSource { node, started: now(), sources, log, speaker, switch, features });
     let answers = answer(config, source);
     tasks.spawn("status endpoints", answers);
 }

@@ -6,6 +6,7 @@ use tokio::sync::watch;
 
 use super::Node;
 use crate::bgp::{PeerKey, SpeakerConfig, SpeakerHandle};
+use crate::config::Features;
 use crate::drain::Switch;
 use crate::net;
 use crate::status::document::Status;
@@ -25,6 +26,7 @@ pub(crate) struct StatusSource {
     pub(crate) log: watch::Receiver<EventLog>,
     pub(crate) speaker: SpeakerHandle,
     pub(crate) switch: Switch,
+    pub(crate) features: Features,
 }
 
 impl Node for StatusSource {
@@ -43,7 +45,9 @@ impl Node for StatusSource {
 
     fn failover(&self) -> Option<Failover> {
         let evidence = self.sources.node_state.liveness.evidence.borrow().clone();
-        self.sources.elections.borrow().are_on.then(|| Failover::new(&self.sources.failover.borrow(), &evidence))
+        let heartbeats = self.features.heartbeat_interval.is_some();
+        let are_on = self.sources.elections.borrow().are_on;
+        are_on.then(|| Failover::new(&self.sources.failover.borrow(), &evidence, heartbeats))
     }
 
     fn drain(&self, persistent: bool) -> Result<(), String> {

@@ -33,6 +33,8 @@ pub struct Failover {
     pub(crate) holdover: bool,
     /// Whether it has lost its successors and has not renewed since.
     pub(crate) fenced: bool,
+    /// Whether heartbeats are enabled, even if they do not work.
+    pub(crate) heartbeats: bool,
     /// Where it receives heartbeats.
     pub(crate) address: Option<String>,
     /// The number of incidents since startup, by kind.
@@ -74,7 +76,7 @@ mod summary {
     use crate::liveness::{Evidence, Incident, Summary};
 
     impl Failover {
-        pub(crate) fn new(Summary { leases, incidents }: &Summary, evidence: &Evidence) -> Self {
+        pub(crate) fn new(Summary { leases, incidents }: &Summary, evidence: &Evidence, heartbeats: bool) -> Self {
             let all = || leases.values();
             let idle = || evidence.problem.clone().unwrap_or_else(|| "this node holds no lease".to_owned());
             let reason = all().find_map(|lease| lease.reason.clone()).or_else(|| leases.is_empty().then(idle));
@@ -87,6 +89,7 @@ mod summary {
                 successors: successors.into_iter().cloned().collect(),
                 holdover: all().any(|lease| lease.is_holding_over),
                 fenced: all().any(|lease| lease.is_fenced),
+                heartbeats,
                 address: evidence.own.as_ref().map(|own| own.address.to_string()),
                 counts: Incident::ALL.map(count).into(),
             }
@@ -105,7 +108,7 @@ mod tests {
         let blocked = Protection { reason: Some("blocked".to_owned()), is_holding_over: true, ..Protection::default() };
         let of = |all: &[&Protection]| {
             let leases = all.iter().enumerate().map(|(name, one)| (name.to_string(), (*one).clone())).collect();
-            Failover::new(&Summary { leases, ..Summary::default() }, &Evidence::default())
+            Failover::new(&Summary { leases, ..Summary::default() }, &Evidence::default(), true)
         };
         assert_eq!(of(&[]).describe(), None);
         assert_eq!(of(&[&monitored]).describe().unwrap(), "by heartbeats; successors: n2");

@@ -102,7 +102,7 @@ fn of_node(page: &Page, status: &Status) {
 }
 
 fn of_failover(page: &Page, failover: &Failover) {
-    let is_slow = failover.leases > 0 && failover.mode == Detection::LeaseTimer && failover.address.is_some();
+    let is_slow = failover.leases > 0 && failover.mode == Detection::LeaseTimer && failover.heartbeats;
     let help = "Whether this node holds a lease that no successor monitors, although heartbeats are on.";
     page.one("vipcast_failover_degraded", help, yes(is_slow));
     let help = "Number of nodes that monitor this node by heartbeats.";
@@ -276,13 +276,24 @@ mod tests {
     #[test]
     fn the_failover_metrics_are_documented_and_show_the_state() {
         let (address, counts) = (Some("10.0.0.1:7470".to_owned()), [("self_fenced".to_owned(), 2)].into());
-        let failover = Failover { leases: 1, holdover: true, address, counts, ..Failover::default() };
+        let failover = Failover { leases: 1, holdover: true, heartbeats: true, address, counts, ..Failover::default() };
         let text = render_with(&example(), Some(&failover));
         let samples = ["vipcast_failover_degraded 1", "vipcast_holdover 1", r#"events_total{kind="self_fenced"} 2"#];
         assert!(samples.iter().all(|sample| text.contains(sample)), "{text}");
         for (name, help) in text.lines().filter_map(|line| line.strip_prefix("# HELP vipcast_")?.split_once(' ')) {
             assert!(include_str!("../../docs/monitoring.md").contains(&format!("{name}` | {help} |")), "{name}");
         }
+    }
+
+    #[test]
+    fn a_leader_without_a_heartbeat_address_is_degraded_unless_heartbeats_are_off() {
+        let degraded = |(leases, heartbeats)| {
+            let page = Page(Registry::new());
+            of_failover(&page, &Failover { leases, heartbeats, address: None, ..Failover::default() });
+            let text = TextEncoder::new().encode_to_string(&page.0.gather()).unwrap();
+            text.lines().find_map(|line| line.strip_prefix("vipcast_failover_degraded ")).unwrap().to_owned()
+        };
+        assert_eq!([(1, true), (1, false), (0, true)].map(degraded), ["1", "0", "0"]);
     }
 
     /// Names and labels are what dashboards and alerts read.
