@@ -85,6 +85,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} serves addresses without a valid lease"
           description: 'The node cannot reach the lease store, and does not see changes to Services. Check the API servers and etcd.'
+      - alert: VipcastHookFailing
+        expr: vipcast_hooks_failing > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "a hook keeps failing on {{ $labels.instance }}"
+          description: 'A floating IP may point at another node. See the hooks lines of `sudo vipcast status`.'
       - alert: VipcastConfigurationRefused
         expr: vipcast_configuration_refused == 1
         for: 1m

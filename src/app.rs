@@ -26,6 +26,7 @@ use crate::drain::{self, Switch, cordon};
 use crate::election::groups::Standing;
 use crate::election::store;
 use crate::health;
+use crate::hooks;
 use crate::http::{self, Alive};
 use crate::kube::context::Kubernetes;
 use crate::kube::nodes::NodeWatch;
@@ -43,7 +44,7 @@ use crate::status::snapshot::Sources;
 use crate::status::{history, node_labels};
 use crate::tasks::Tasks;
 use crate::vip::{Facts, Mandate, Vip};
-use shutdown::{Node, SPEAKER};
+use shutdown::{LastSteps, Node, SPEAKER};
 
 // Deprecated paths of items that moved.
 #[doc(hidden)]
@@ -289,16 +290,14 @@ fn first_facts(config: &Config) -> Facts {
 async fn build(
     config: Config,
     features: &Features,
-    source: Source,
+    Source { remake, reported, hang_ups, vips: vips_tx }: Source,
     nodes: &NodeWatch,
     tasks: &mut Tasks,
 ) -> Result<Node, Error> {
-    let Source { remake, reported, hang_ups, vips: vips_tx } = source;
-    let vips = config.vip_addresses();
-    vips_tx.send_replace(vips.clone());
+    vips_tx.send_replace(config.vip_addresses());
     let (facts, facts_rx) = watch::channel(first_facts(&config));
     let Outlet { id, interface, speaker: handle, links, served, moves, is_clean, fenced } =
-        announce(tasks, &config, features, &vips, facts_rx).await?;
+        announce(tasks, &config, features, &config.vip_addresses(), facts_rx).await?;
     let current = watch::Sender::new(config.clone());
     tasks.spawn("password file watcher", passwords::follow(current.subscribe(), handle.clone()));
     let switch = Switch::new(config.control_socket.as_deref());
@@ -325,7 +324,9 @@ async fn build(
     let standing = Standing::begin(tasks, settings, &facts, store, services.leases, &conditions, &node_state);
     let placement = services.placement.map(|it| it.start(tasks, conditions.for_services.clone(), &standing));
     let (loaded, liveness) = (watch::Sender::new(Loaded::first(now())), node_state.liveness.clone());
+    let hooks = features.hooks.as_ref().map(|hooks| hooks::start(tasks, hooks, &config.node_name, &node_state));
     let sources = Sources {
+        hooks: hooks.as_ref().map(|hooks| hooks.progress.clone()),
         elections: standing.elections.clone(),
         neighbours: services.neighbours.unwrap_or_else(|| standing.neighbours.clone()),
         member,
@@ -344,10 +345,10 @@ async fn build(
     serve_status(tasks, settings, sources, kubernetes, (handle.clone(), switch));
     let (speaker, facts_tx) = (handle.clone(), facts.clone());
     let ends = reload::Ends { speaker, facts: facts_tx, vips: vips_tx, served: served.clone(), current, loaded };
-    let live = Reloader::new(remake, reported, hang_ups, (config, id), ends).run();
-    let live = tasks.spawn("configuration reloader", live);
+    let reloader = Reloader::new(remake, reported, hang_ups, (config, id), ends);
+    let (live, last) = (tasks.spawn("configuration reloader", reloader.run()), LastSteps { moves, unlabelled, hooks });
     let (speaker, restarts) = (handle, features.graceful_restart.is_some());
-    Ok(Node { facts, served, speaker, live, standing, liveness, placement, moves, unlabelled, restarts, return_path })
+    Ok(Node { facts, served, speaker, live, standing, liveness, placement, restarts, return_path, last })
 }
 
 /// Starts the event history and the status endpoints.
@@ -362,7 +363,9 @@ fn serve_status(
     let (write, log) = history::begin();
     tasks.spawn("event history", history::keep(sources.clone(), write, recorder));
     let (node, features) = (config.node_name.clone(), features.clone());
-    let source = Arc::new(StatusSource { node, started: now(), sources, log, speaker, switch, features });
+    let pool = config.services.as_ref().and_then(|services| services.pool.as_ref());
+    let pool = pool.map(|pool| format!("{}/{}", pool.namespace, pool.name));
+    let source = Arc::new(StatusSource { node, started: now(), sources, log, speaker, switch, features, pool });
     let answers = answer(config, source);
     tasks.spawn("status endpoints", answers);
 }

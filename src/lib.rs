@@ -51,6 +51,8 @@ mod drain;
 #[cfg(feature = "daemon")]
 mod files;
 #[cfg(feature = "daemon")]
+mod hooks;
+#[cfg(feature = "daemon")]
 pub mod http;
 #[cfg(feature = "daemon")]
 pub mod kube;

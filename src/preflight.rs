@@ -5,6 +5,7 @@
 
 mod api;
 mod document;
+mod features;
 mod host;
 mod lan;
 mod peers;

@@ -2,7 +2,7 @@
 
 pub mod document;
 pub mod events;
-#[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon serves the document"))]
+pub mod extras;
 pub mod failover;
 #[cfg(feature = "daemon")]
 pub(crate) mod history;

@@ -33,6 +33,8 @@ const DETACH_TIMEOUT: Duration = Duration::from_secs(4);
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The timeout for removing the Node labels.
 const UNLABEL_TIMEOUT: Duration = Duration::from_secs(1);
+/// The timeout for the loss hooks, after the leases are released.
+const HOOKS_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout for a leader to stop naming this node as its only successor.
 const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(2);
 /// The name of the speaker task, which exits on request.
@@ -48,14 +50,20 @@ pub(super) struct Node {
     pub(super) standing: Standing,
     pub(super) liveness: Liveness,
     pub(super) placement: Option<placement::Handle>,
-    /// The state of the Elastic IPs, if they replace BGP.
-    pub(super) moves: Option<watch::Receiver<Moves>>,
-    /// Whether all Node labels have been removed, if labelling is enabled.
-    pub(super) unlabelled: Option<watch::Receiver<bool>>,
     /// Whether BGP Graceful Restart is enabled.
     pub(super) restarts: bool,
     /// Removed last, once nothing attracts traffic.
     pub(super) return_path: Option<crate::return_path::Handle>,
+    pub(super) last: LastSteps,
+}
+
+/// What is awaited after the leases are released, because the next leader does not depend on it.
+pub(super) struct LastSteps {
+    /// The state of the Elastic IPs, if they replace BGP.
+    pub(super) moves: Option<watch::Receiver<Moves>>,
+    /// Whether all Node labels have been removed, if labelling is enabled.
+    pub(super) unlabelled: Option<watch::Receiver<bool>>,
+    pub(super) hooks: Option<crate::hooks::Handle>,
 }
 
 impl Node {
@@ -98,19 +106,7 @@ impl Node {
         self.unbound().await;
         let placed = OptionFuture::from(self.placement.as_mut().map(placement::Handle::release));
         tokio::join!(self.standing.release(now() + RELEASE_TIMEOUT), placed);
-        // The next leader does not depend on this step: it reassigns the address from any device.
-        if let Some(moves) = &mut self.moves {
-            tokio::select! {
-                _ = moves.wait_for(|moves| moves.values().all(|moved| moved.here == Some(false))) => {}
-                () = sleep_until(now() + DETACH_TIMEOUT) => tracing::warn!(event = "shutdown_elastic_ip_timeout", "timed out releasing an Elastic IP; it stays assigned to this device"),
-            }
-        }
-        if let Some(unlabelled) = &mut self.unlabelled {
-            tokio::select! {
-                _ = unlabelled.wait_for(|unlabelled| *unlabelled) => {}
-                () = sleep_until(now() + UNLABEL_TIMEOUT) => tracing::warn!(event = "shutdown_labels_timeout", "timed out removing Node labels"),
-            }
-        }
+        self.last.wait().await;
     }
 
     /// Waits until this process's VIPs are unbound.
@@ -128,6 +124,28 @@ impl Node {
                 let left = served.borrow().bound.difference(&foreign).map(ToString::to_string).collect::<Vec<_>>();
                 tracing::warn!(addresses = left.join(","), event = "shutdown_unbind_timeout", "timed out removing VIPs; remove them with `ip address del`");
             }
+        }
+    }
+}
+
+impl LastSteps {
+    async fn wait(mut self) {
+        // The next leader reassigns the address from any device.
+        if let Some(moves) = &mut self.moves {
+            tokio::select! {
+                _ = moves.wait_for(|moves| moves.values().all(|moved| moved.here == Some(false))) => {}
+                () = sleep_until(now() + DETACH_TIMEOUT) => tracing::warn!(event = "shutdown_elastic_ip_timeout", "timed out releasing an Elastic IP; it stays assigned to this device"),
+            }
+        }
+        if let Some(unlabelled) = &mut self.unlabelled {
+            tokio::select! {
+                _ = unlabelled.wait_for(|unlabelled| *unlabelled) => {}
+                () = sleep_until(now() + UNLABEL_TIMEOUT) => tracing::warn!(event = "shutdown_labels_timeout", "timed out removing Node labels"),
+            }
+        }
+        tokio::select! {
+            _ = OptionFuture::from(self.hooks.map(crate::hooks::Handle::finish)) => {}
+            () = sleep_until(now() + HOOKS_TIMEOUT) => tracing::warn!(event = "shutdown_hooks_timeout", "timed out waiting for the loss hooks"),
         }
     }
 }

@@ -108,9 +108,7 @@ pub(super) fn ask(ask: &Ask, variable: Option<&str>) -> Result<String, String> {
     let path = socket(ask, variable)?;
     let answer = match &ask.what {
         What::Status { .. } => client::ask_for_document(&path, &Request::new(Command::Status)),
-        What::Drain { persistent, timeout } => {
-            client::drain(&path, *persistent, *timeout).map(|status| Document { status, failover: None })
-        }
+        What::Drain { persistent, timeout } => client::drain(&path, *persistent, *timeout).map(Document::from),
         What::Undrain => client::ask_for_document(&path, &Request::new(Command::Undrain)),
         What::Log(level) => {
             client::ask_for_document(&path, &Request { level: Some(level.clone()), ..Request::new(Command::Log) })
@@ -126,7 +124,7 @@ pub(super) fn ask(ask: &Ask, variable: Option<&str>) -> Result<String, String> {
                     .map_err(|error| format!("failed to encode the status: {error}"))?,
             ) + "\n"
         }
-        What::Status { json: false, .. } => table::render_with(status, document.failover.as_ref()),
+        What::Status { json: false, .. } => table::render_with(&document),
         What::Drain { .. } => drained(status),
         What::Undrain => undrained(status),
         What::Log(level) => format!("{}: log level set to {level}\n", status.node),

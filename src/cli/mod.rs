@@ -182,9 +182,10 @@ fn inspect(words: Result<Invocation, Mistakes>, form: CheckForm) -> ExitCode {
     let checked = words.and_then(|words| words.read_for_check(form.offline));
     let (inspection, more) = match checked {
         Ok((Checked { config, warnings, notes }, raw)) => {
-            let words = Inspection::of_words(&warnings, &notes);
+            let features = Features::read(&raw, &config);
+            let words = Inspection::of_words(&warnings, &notes).with_features(&features, form.offline);
             let inspection = if form.offline { words } else { words.look(&config) };
-            (inspection, format!("\n{}", describe_outages(&config, &Features::read(&raw, &config))))
+            (inspection, format!("\n{}", describe_outages(&config, &features)))
         }
         Err(mistakes) if !form.json => return report_errors(&mistakes),
         Err(mistakes) => (Inspection::of_mistakes(&mistakes), String::new()),

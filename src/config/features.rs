@@ -3,6 +3,8 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use super::hooks::Hooks;
+
 /// Optional features of the daemon. The default is what an empty configuration yields.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Features {
@@ -30,6 +32,25 @@ pub(crate) struct Features {
     pub(crate) services_holdover: bool,
     /// The settings of the Services lease, which also name the member Leases if there is no election.
     pub(crate) services_lease: Option<super::LeaseConfig>,
+    pub(crate) priority: Priority,
+    /// `None` without a hook.
+    pub(crate) hooks: Option<Hooks>,
+}
+
+/// A node's claim to the control-plane VIP, compared with equally healthy nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Priority {
+    /// Higher is preferred.
+    pub(crate) value: u8,
+    /// How long the node must be healthy before a leader with a lower priority hands over. `None`: never.
+    pub(crate) failback: Option<Duration>,
+}
+
+impl Default for Priority {
+    /// keepalived's default priority, which also applies to older releases.
+    fn default() -> Self {
+        Self { value: 100, failback: None }
+    }
 }
 
 impl Features {
@@ -37,8 +58,8 @@ impl Features {
     #[cfg(feature = "daemon")]
     pub(crate) fn differences(&self, other: &Self) -> Vec<&'static super::options::Spec> {
         use super::options::{
-            ARP_BURST_RATE, EXCLUDE_LABEL, GRACEFUL_RESTART, HEARTBEAT_INTERVAL, HEARTBEAT_PORT, KUBE_PROXY_HEALTH,
-            PRESERVE, RETURN_PATH, SERVICES_HOLDOVER, SERVICES_INTERFACE, SHARE_VIP,
+            ARP_BURST_RATE, EXCLUDE_LABEL, FAILBACK_DELAY, GRACEFUL_RESTART, HEARTBEAT_INTERVAL, HEARTBEAT_PORT,
+            KUBE_PROXY_HEALTH, NODE_PRIORITY, PRESERVE, RETURN_PATH, SERVICES_HOLDOVER, SERVICES_INTERFACE, SHARE_VIP,
         };
         let all = [
             (self.arp_burst_rate != other.arp_burst_rate, &ARP_BURST_RATE),
@@ -52,8 +73,11 @@ impl Features {
             (self.heartbeat_port != other.heartbeat_port, &HEARTBEAT_PORT),
             (self.preserves_vip != other.preserves_vip, &PRESERVE),
             (self.services_holdover != other.services_holdover, &SERVICES_HOLDOVER),
+            (self.priority.value != other.priority.value, &NODE_PRIORITY),
+            (self.priority.failback != other.priority.failback, &FAILBACK_DELAY),
         ];
-        all.into_iter().filter_map(|(differs, spec)| differs.then_some(spec)).collect()
+        let hooks = Hooks::differences(self.hooks.as_ref(), other.hooks.as_ref());
+        all.into_iter().filter_map(|(differs, spec)| differs.then_some(spec)).chain(hooks).collect()
     }
 }
 
@@ -79,6 +103,8 @@ impl Default for Features {
             preserves_vip: false,
             services_holdover: true,
             services_lease: None,
+            priority: Priority::default(),
+            hooks: None,
         }
     }
 }

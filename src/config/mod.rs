@@ -11,6 +11,8 @@ mod features;
 mod file;
 mod finding;
 mod health;
+#[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon runs hooks"))]
+pub(crate) mod hooks;
 mod items;
 mod metal;
 mod mpbgp;
@@ -31,7 +33,7 @@ pub use crate::vip::Attributes;
 pub use capabilities::Capability;
 pub(crate) use check::virtual_ip;
 pub use check::{Checked, Command, Facts, check};
-pub(crate) use features::Features;
+pub(crate) use features::{Features, Priority};
 pub use file::{File, FileWords, Place, schema};
 pub use finding::{Finding, Mistakes};
 pub use health::{HealthConfig, HealthTarget};

@@ -6,6 +6,7 @@ mod announce;
 mod balancer;
 mod bgp;
 mod control_plane;
+mod hooks;
 mod ignored;
 mod services;
 
@@ -13,6 +14,7 @@ pub(crate) use announce::*;
 pub(crate) use balancer::*;
 pub(crate) use bgp::*;
 pub(crate) use control_plane::*;
+pub(crate) use hooks::*;
 pub(crate) use ignored::*;
 pub(crate) use services::*;
 
@@ -322,7 +324,8 @@ macro_rules! options {
 use options;
 
 /// The tables, each in a file of its own.
-const TABLES: [&[&Spec]; 6] = [CONTROL_PLANE_ROWS, BGP_ROWS, ANNOUNCE_ROWS, SERVICE_ROWS, BALANCER_ROWS, GONE_ROWS];
+const TABLES: [&[&Spec]; 7] =
+    [CONTROL_PLANE_ROWS, HOOK_ROWS, BGP_ROWS, ANNOUNCE_ROWS, SERVICE_ROWS, BALANCER_ROWS, GONE_ROWS];
 
 /// All options.
 pub static OPTIONS: &[&Spec] = &ALL;

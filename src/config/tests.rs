@@ -16,9 +16,11 @@ mod fallback;
 mod fences;
 mod file;
 mod health;
+mod hooks;
 mod local;
 mod metal;
 mod mistakes;
+mod priority;
 mod provided;
 mod register;
 mod timings;
@@ -54,6 +56,17 @@ fn lines(findings: &[Finding]) -> Vec<String> {
 
 pub(super) fn config(flags: &[(&str, &str)], variables: &[(&str, &str)]) -> Config {
     checked(flags, variables, &facts()).unwrap().config
+}
+
+fn features(flags: &[(&str, &str)]) -> Features {
+    Features::read(&raw(flags, &[]), &config(flags, &[]))
+}
+
+/// The features of `BASE` and a file with these sections.
+fn features_of_file(sections: &str) -> Features {
+    let file = File::parse("c.yaml", &format!("apiVersion: vipcast.io/v1alpha1\nkind: Config\n{sections}")).unwrap();
+    let raw = raw(BASE, &[]).with_file(file.words("node-1", None));
+    Features::read(&raw, &check(&raw, Command::Manager, &facts()).unwrap().config)
 }
 
 fn warnings(flags: &[(&str, &str)], variables: &[(&str, &str)]) -> Vec<String> {

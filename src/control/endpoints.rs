@@ -28,10 +28,8 @@ type Make = fn(&Document) -> Page;
 
 /// All pages, by path.
 const PAGES: [(&str, Make); 4] = [
-    ("/", |all| Page::new("text/html; charset=utf-8", page::render_with(&all.status, all.failover.as_ref()))),
-    ("/metrics", |all| {
-        Page::new("text/plain; version=0.0.4; charset=utf-8", metrics::render_with(&all.status, all.failover.as_ref()))
-    }),
+    ("/", |all| Page::new("text/html; charset=utf-8", page::render_with(all))),
+    ("/metrics", |all| Page::new("text/plain; version=0.0.4; charset=utf-8", metrics::render_with(all))),
     ("/status", |status| {
         Page::new("application/json", escape_json(&serde_json::to_string_pretty(status).unwrap_or_default()))
     }),
@@ -68,7 +66,7 @@ async fn print_on_demand<N: Node>(node: Arc<N>) {
     };
     loop {
         signals.next().await;
-        let text = table::render_with(&node.status(), node.failover().as_ref());
+        let text = table::render_with(&document(node.as_ref()));
         // A full pipe must not block the runtime. Signals that arrive meanwhile are merged into one.
         let _ = tokio::task::spawn_blocking(move || std::io::stdout().write_all(text.as_bytes())).await;
     }

@@ -6,10 +6,12 @@ use tokio::sync::watch;
 
 use super::Node;
 use crate::bgp::{PeerKey, SpeakerConfig, SpeakerHandle};
+use crate::clock::now;
 use crate::config::Features;
 use crate::drain::Switch;
 use crate::net;
 use crate::status::document::Status;
+use crate::status::extras::{Extras, Hooks, Priority};
 use crate::status::failover::Failover;
 use crate::status::history::EventLog;
 use crate::status::report::{Report, moment};
@@ -27,6 +29,8 @@ pub(crate) struct StatusSource {
     pub(crate) speaker: SpeakerHandle,
     pub(crate) switch: Switch,
     pub(crate) features: Features,
+    /// The ConfigMap with the address pools, as `NAMESPACE/NAME`.
+    pub(crate) pool: Option<String>,
 }
 
 impl Node for StatusSource {
@@ -48,6 +52,15 @@ impl Node for StatusSource {
         let heartbeats = self.features.heartbeat_interval.is_some();
         let are_on = self.sources.elections.borrow().are_on;
         are_on.then(|| Failover::new(&self.sources.failover.borrow(), &evidence, heartbeats))
+    }
+
+    fn extras(&self) -> Extras {
+        let hooks = self.features.hooks.as_ref().zip(self.sources.hooks.as_ref());
+        Extras {
+            priority: Priority::new(self.features.priority, &self.sources.elections.borrow(), now()),
+            hooks: hooks.map(|(hooks, progress)| Hooks::new(hooks, &progress.borrow())),
+            pool: self.pool.clone(),
+        }
     }
 
     fn drain(&self, persistent: bool) -> Result<(), String> {

@@ -17,6 +17,7 @@ use tokio::task::JoinSet;
 use super::location;
 use super::protocol::{Command, LONGEST_REQUEST, Request, Response};
 use crate::status::document::{Status, VERSION};
+use crate::status::extras::Extras;
 use crate::status::failover::{Document, Failover};
 
 /// The maximum number of concurrent connections. Others wait in the backlog; a slot is freed within [`DEADLINE`].
@@ -40,6 +41,10 @@ pub trait Node: Send + Sync + 'static {
     fn failover(&self) -> Option<Failover> {
         None
     }
+    /// The state of the optional features that are on.
+    fn extras(&self) -> Extras {
+        Extras::default()
+    }
     /// Drains the node. A persistent drain survives a restart. May block.
     ///
     /// # Errors
@@ -58,7 +63,7 @@ pub trait Node: Send + Sync + 'static {
 }
 
 pub(super) fn document(node: &impl Node) -> Document {
-    Document { status: node.status(), failover: node.failover() }
+    Document { status: node.status(), failover: node.failover(), extras: node.extras() }
 }
 
 /// The control socket server.

@@ -5,16 +5,18 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::StreamExt as _;
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1 as meta;
 use k8s_openapi::jiff::Timestamp;
 use kube::api::ObjectMeta;
+use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use crate::clock::{self, Timer};
-use crate::config::LeaseConfig;
+use crate::config::{LeaseConfig, Priority};
 use crate::election::candidates::{self, FITNESS, GONE_AFTER, HEARD_BY, LEASE, Note, PAGE, PERIOD, REASON, Table};
 use crate::election::lease::moment;
 use crate::election::record::{INSTANCE, MicroTime, Version};
@@ -24,11 +26,38 @@ use crate::election::{Candidate, Census, Neighbour, Others, names};
 use crate::kube::{CallError, Endpoints, Refusal, Scope, Seen, Select};
 use crate::liveness::{Client, Contact, Interest, Liveness};
 use crate::publish;
+use crate::time::Instant;
 use crate::vip::{Condition, ObjectName};
 
 /// The annotation with the candidate's instance ID and [`Contact`], as JSON. An older release preserves the annotation,
 /// but under another instance ID.
 const HEARTBEAT: &str = "vipcast.io/heartbeat";
+/// The annotation with a [`StoredPriority`]. It is absent for the default priority without fail-back.
+const PRIORITY: &str = "vipcast.io/priority";
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct StoredPriority {
+    /// The process that it applies to, because an older release preserves the annotation.
+    instance: String,
+    priority: u8,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    failback_seconds: Option<u32>,
+}
+
+impl StoredPriority {
+    fn encode(instance: &str, priority: Priority) -> Option<String> {
+        let failback_seconds = priority.failback.and_then(|delay| delay.as_secs().try_into().ok());
+        let stored = Self { instance: instance.to_owned(), priority: priority.value, failback_seconds };
+        serde_json::to_string(&stored).ok().filter(|_| priority != Priority::default())
+    }
+
+    fn decode(instance: &str, text: &str) -> Option<Priority> {
+        let stored = serde_json::from_str::<Self>(text).ok().filter(|stored| stored.instance == instance)?;
+        let failback = stored.failback_seconds.map(|seconds| Duration::from_secs(seconds.into()));
+        Some(Priority { value: stored.priority, failback })
+    }
+}
 
 /// What another candidate publishes for failover.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,6 +65,9 @@ pub(crate) struct Rival {
     pub(crate) contact: Option<Contact>,
     /// The number of its BGP sessions.
     pub(crate) sessions: usize,
+    pub(crate) priority: Priority,
+    /// When it was last seen to write its Lease. Tracked only if it has fail-back enabled.
+    pub(crate) written: Option<Instant>,
 }
 
 /// By node.
@@ -49,6 +81,7 @@ pub struct Candidacy {
     instance: String,
     store: SharedStore,
     page: Option<String>,
+    priority: Priority,
     census: watch::Sender<Census>,
     /// Whether to watch the other candidates.
     observes: watch::Receiver<bool>,
@@ -74,6 +107,7 @@ impl Candidacy {
             node: identity.to_lowercase(),
             store,
             page: None,
+            priority: Priority::default(),
             census,
             observes,
             heartbeats,
@@ -84,6 +118,11 @@ impl Candidacy {
     /// Publishes where this node receives heartbeats, and accepts those of the other candidates.
     pub(crate) fn with_liveness(self, liveness: &Liveness) -> Self {
         Self { heartbeats: liveness.client(String::new()), ..self }
+    }
+
+    /// Publishes this node's priority.
+    pub(crate) fn with_priority(self, priority: Priority) -> Self {
+        Self { priority, ..self }
     }
 
     pub(crate) fn rivals(&self) -> watch::Receiver<Rivals> {
@@ -98,10 +137,15 @@ impl Candidacy {
     fn see_rivals(&self, seen: &Seen<Lease>) {
         let rival = |lease: &Lease| {
             let note = self.note(lease.clone()).filter(|note| note.candidate.node != self.node)?;
-            let contact = lease.metadata.annotations.as_ref()?.get(HEARTBEAT);
-            let contact = contact.and_then(|text| serde_json::from_str::<(String, Contact)>(text).ok());
+            let annotations = lease.metadata.annotations.as_ref()?;
+            let contact =
+                annotations.get(HEARTBEAT).and_then(|text| serde_json::from_str::<(String, Contact)>(text).ok());
             let contact = contact.filter(|(instance, _)| *instance == note.candidate.instance).map(|(_, it)| it);
-            Some((note.candidate.node, Rival { contact, sessions: note.heard_by }))
+            let priority =
+                annotations.get(PRIORITY).and_then(|it| StoredPriority::decode(&note.candidate.instance, it));
+            let priority = priority.unwrap_or_default();
+            let written = (priority.failback.is_some() && !matches!(seen, Seen::All { .. })).then(clock::now);
+            Some((note.candidate.node, Rival { contact, sessions: note.heard_by, priority, written }))
         };
         let is_changed = self.rivals.send_if_modified(|all| match seen {
             Seen::All { items, .. } => std::mem::replace(all, items.iter().filter_map(rival).collect()) != *all,
@@ -164,7 +208,7 @@ impl Candidacy {
                 Some(seen) = notes.next() => self.take(&mut table, seen),
                 () = due.until(table.next_deadline(clock::now())) => {}
             }
-            heard.publish(&table);
+            heard.publish(&table, &self.rivals.borrow());
             publish::set(&self.census, table.census(moment()));
         }
     }
@@ -245,7 +289,8 @@ impl Candidacy {
         annotations.insert(REASON.to_owned(), condition.reason.clone());
         annotations.insert(HEARD_BY.to_owned(), condition.heard_by.to_string());
         let contact = self.contact().and_then(|contact| serde_json::to_string(&(&self.instance, contact)).ok());
-        for (key, value) in [(PAGE, self.page.clone()), (HEARTBEAT, contact)] {
+        let priority = StoredPriority::encode(&self.instance, self.priority);
+        for (key, value) in [(PAGE, self.page.clone()), (HEARTBEAT, contact), (PRIORITY, priority)] {
             match value {
                 Some(value) => annotations.insert(key.to_owned(), value),
                 None => annotations.remove(key),
@@ -280,9 +325,9 @@ pub struct Heard {
 }
 
 impl Heard {
-    fn publish(&self, table: &Table) {
+    fn publish(&self, table: &Table, rivals: &Rivals) {
         let now = clock::now();
-        let others = table.others(now);
+        let others = table.by_priority(now, |node| rivals.get(node).map(|rival| rival.priority).unwrap_or_default());
         if self.others.borrow().fit != others.fit {
             let nodes: Vec<&str> = others.fit.iter().map(|candidate| candidate.node.as_str()).collect();
             tracing::info!(

@@ -8,6 +8,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::config::Priority;
 use crate::election::record::{MicroTime, Version};
 use crate::election::releases::{Census, is_placing};
 use crate::election::{Candidate, Neighbour, Others};
@@ -173,10 +174,21 @@ impl Table {
     /// may have failed long ago and come last. An older release would take all Services, so it follows even those.
     #[must_use]
     pub fn others(&self, now: Instant) -> Others {
+        self.by_priority(now, |_| Priority::default())
+    }
+
+    /// Like [`Self::others`]; among candidates with equally many routers, a higher priority comes first. If
+    /// priorities differ, being known only from a list just breaks ties, or a new leader would ignore them for 12 s.
+    pub(crate) fn by_priority(&self, now: Instant, priority: impl Fn(&str) -> Priority) -> Others {
         let living = self.entries.values().filter(|entry| entry.fit_since.is_some() && !entry.is_gone(now));
         let mut fit: Vec<&Entry> = living.collect();
         let is_older = |entry: &Entry| !is_placing(&entry.note.candidate.instance);
-        fit.sort_by_key(|entry| (is_older(entry), !entry.alive, Reverse(entry.note.heard_by), entry.fit_since));
+        let value = |entry: &Entry| priority(&entry.note.candidate.node).value;
+        let are_equal = fit.first().is_none_or(|first| fit.iter().all(|entry| value(entry) == value(first)));
+        fit.sort_by_key(|entry| {
+            let rank = Reverse((entry.note.heard_by, value(entry)));
+            (is_older(entry), are_equal && !entry.alive, rank, !entry.alive, entry.fit_since)
+        });
         let fit = fit.into_iter().map(|entry| entry.note.candidate.clone()).collect();
         Others { fit, are_unknown: now >= self.unknown_at() }
     }

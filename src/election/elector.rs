@@ -12,6 +12,7 @@
 //!   announcing until the successor has advertised its routes.
 //! - A leader that has named successors in the record fences itself when their promises end, and they may then claim
 //!   the lease before it expires (`early`).
+//! - A healthy leader does the same for a candidate with a higher priority that asks for fail-back.
 //! - An unhealthy leader that knows no other vipcast withdraws and releases the lease (`yielding`).
 //!
 //! The elector does no I/O and reads no clock. After losing the lease it campaigns again. Early or repeated calls have
@@ -36,6 +37,7 @@ use std::time::Duration;
 use crate::config::LeaseConfig;
 use crate::election::Others;
 use crate::election::fence::Fence;
+use crate::election::priority::Ranking;
 use crate::election::record::{Record, Version};
 use crate::time::Instant;
 use crate::vip::Fitness;
@@ -112,6 +114,7 @@ pub struct Elector {
     damping: Damping,
     /// From when a healthy leader hands over, because the best candidate has more BGP sessions.
     outranked_at: Option<Instant>,
+    ranking: Ranking,
     /// When standby routes expire: see [`Leadership::Follower`].
     standby_until: Option<Instant>,
     /// Until when a sibling may be serving under the lease.
@@ -154,6 +157,7 @@ impl Elector {
             failover: Failover::default(),
             damping: Damping::default(),
             outranked_at: None,
+            ranking: Ranking::default(),
             standby_until: None,
             shared_until: None,
             open: Vec::new(),

@@ -16,6 +16,8 @@ mod mandate;
 pub mod members;
 #[cfg(feature = "daemon")]
 pub(crate) mod names;
+#[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon has priorities"))]
+mod priority;
 pub mod record;
 #[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon places Services"))]
 mod releases;

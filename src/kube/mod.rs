@@ -33,6 +33,7 @@ mod throttle;
 pub(crate) mod tls;
 mod url;
 mod validity;
+pub(crate) mod web;
 
 pub use backend_probe::Pulse;
 pub use client::Vips;

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::document::Status;
+use super::extras::Extras;
 
 /// How other nodes detect that this one has failed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -66,6 +67,14 @@ pub(crate) struct Document {
     pub(crate) status: Status,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) failover: Option<Failover>,
+    #[serde(flatten)]
+    pub(crate) extras: Extras,
+}
+
+impl From<Status> for Document {
+    fn from(status: Status) -> Self {
+        Self { status, failover: None, extras: Extras::default() }
+    }
 }
 
 #[cfg(feature = "daemon")]
@@ -117,6 +126,7 @@ mod tests {
         let document = Document {
             status: serde_json::from_str(include_str!("example.json")).unwrap(),
             failover: Some(of(&[&monitored])),
+            extras: crate::status::extras::tests::example(),
         };
         let json = serde_json::to_string(&document).unwrap();
         assert!(json.contains(r#""failover":{"mode":"heartbeat","#), "{json}");

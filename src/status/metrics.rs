@@ -6,7 +6,8 @@ use prometheus::{CounterVec, GaugeVec, Opts, Registry, Result, TextEncoder};
 
 use super::document::{BUILD, Balancer, BalancerServer, Counts, Leadership, Peer, Role, Status, Vip};
 use super::events::Kind;
-use super::failover::{Detection, Failover};
+use super::extras::Extras;
+use super::failover::{Detection, Document, Failover};
 use super::process;
 
 /// The maximum number of VIPs, and of leases, with their own series. Control-plane VIPs come first; totals include all.
@@ -18,13 +19,14 @@ const STATES: [&str; 6] = ["IDLE", "CONNECT", "ACTIVE", "OPENSENT", "OPENCONFIRM
 /// Renders the Prometheus text format.
 #[must_use]
 pub fn render(status: &Status) -> String {
-    render_with(status, None)
+    render_with(&status.clone().into())
 }
 
-/// Like [`render`], with the state of failover.
-pub(crate) fn render_with(status: &Status, failover: Option<&Failover>) -> String {
+/// Like [`render`], with the state of failover and of optional features.
+pub(crate) fn render_with(Document { status, failover, extras }: &Document) -> String {
     let page = Page(Registry::new());
-    failover.inspect(|failover| of_failover(&page, failover));
+    failover.iter().for_each(|failover| of_failover(&page, failover));
+    of_extras(&page, extras);
     process::add(&page);
     let dropped = [(vec![], total(crate::telemetry::dropped_lines()))];
     page.counter("vipcast_log_lines_dropped_total", "Log lines dropped because stderr was not writable.", &[], dropped);
@@ -110,6 +112,27 @@ fn of_failover(page: &Page, failover: &Failover) {
     page.one("vipcast_holdover", "Whether this node serves addresses without a valid lease.", yes(failover.holdover));
     let counts = failover.counts.iter().map(|(kind, number)| (vec![kind.clone()], total(*number)));
     page.counter("vipcast_failover_events_total", "Number of failover events, by kind.", &["kind"], counts);
+}
+
+fn of_extras(page: &Page, Extras { priority, hooks, .. }: &Extras) {
+    if let Some(priority) = priority {
+        page.one("vipcast_node_priority", "This node's priority for the control-plane VIP.", priority.value.into());
+        let help = "Whether this leader is waiting to hand over to a node with a higher priority.";
+        page.one("vipcast_failback_pending", help, yes(priority.failback.is_some()));
+    }
+    if let Some(hooks) = hooks {
+        let attempts = hooks.attempts.iter().flat_map(|(event, counts)| {
+            counts.iter().map(move |(result, number)| (vec![event.clone(), result.clone()], total(*number)))
+        });
+        let help = "Number of attempts to run a hook, by event and result.";
+        page.counter("vipcast_hook_attempts_total", help, &["event", "result"], attempts);
+        page.one("vipcast_hooks_pending", "Number of hooks that are running or waiting.", count(hooks.pending));
+        page.one(
+            "vipcast_hooks_failing",
+            "Number of VIPs whose hook failed at its last attempt.",
+            count(hooks.failing.len()),
+        );
+    }
 }
 
 fn of_balancers(page: &Page, balancers: &[Balancer]) {
@@ -274,11 +297,20 @@ mod tests {
     use crate::status::document::tests::example;
 
     #[test]
-    fn the_failover_metrics_are_documented_and_show_the_state() {
+    fn the_failover_and_feature_metrics_are_documented_and_show_the_state() {
         let (address, counts) = (Some("10.0.0.1:7470".to_owned()), [("self_fenced".to_owned(), 2)].into());
         let failover = Failover { leases: 1, holdover: true, heartbeats: true, address, counts, ..Failover::default() };
-        let text = render_with(&example(), Some(&failover));
-        let samples = ["vipcast_failover_degraded 1", "vipcast_holdover 1", r#"events_total{kind="self_fenced"} 2"#];
+        let extras = crate::status::extras::tests::example();
+        let text = render_with(&Document { status: example(), failover: Some(failover), extras });
+        let samples = [
+            "vipcast_failover_degraded 1",
+            "vipcast_holdover 1",
+            r#"events_total{kind="self_fenced"} 2"#,
+            "vipcast_node_priority 150",
+            "vipcast_failback_pending 1",
+            r#"vipcast_hook_attempts_total{event="gain",result="failure"} 2"#,
+            "vipcast_hooks_failing 1",
+        ];
         assert!(samples.iter().all(|sample| text.contains(sample)), "{text}");
         for (name, help) in text.lines().filter_map(|line| line.strip_prefix("# HELP vipcast_")?.split_once(' ')) {
             assert!(include_str!("../../docs/monitoring.md").contains(&format!("{name}` | {help} |")), "{name}");

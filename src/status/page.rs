@@ -3,7 +3,7 @@
 use std::fmt::{Display, Write as _};
 
 use super::document::{Balancer, BalancerServer, Leadership, OtherNode, Peer, Service, Status, Vip, state_label};
-use super::failover::Failover;
+use super::failover::{Document, Failover};
 use super::table::{age, drain, held};
 use crate::text::escape;
 
@@ -14,11 +14,11 @@ const REFRESH_SECONDS: u8 = 5;
 /// Renders the HTML page.
 #[must_use]
 pub fn render(status: &Status) -> String {
-    render_with(status, None)
+    render_with(&status.clone().into())
 }
 
-/// Like [`render`], with the state of failover.
-pub(crate) fn render_with(status: &Status, failover: Option<&Failover>) -> String {
+/// Like [`render`], with the state of failover and of optional features.
+pub(crate) fn render_with(Document { status, failover, extras }: &Document) -> String {
     let Status {
         node,
         vipcast,
@@ -44,7 +44,8 @@ pub(crate) fn render_with(status: &Status, failover: Option<&Failover>) -> Strin
     section(&mut page, "Virtual IPs", vips.iter().map(of_vip));
     let leases = leadership.iter().chain(other_leases);
     section(&mut page, "Leases", leases.map(|lease| of_lease(lease, node)));
-    section(&mut page, "Failover", failover.and_then(Failover::describe).map(|line| item("", line, [""; 0])));
+    section(&mut page, "Failover", failover.iter().filter_map(Failover::describe).map(|line| item("", line, [""; 0])));
+    section(&mut page, "Optional features", extras.describe().iter().map(|(name, line)| item("", name, [line])));
     section(&mut page, "Other nodes", other_nodes.iter().map(of_neighbour));
     section(&mut page, "Routers", peers.iter().map(of_peer));
     let servers =

@@ -12,6 +12,7 @@ use crate::drain::Drains;
 use crate::election::Neighbour;
 use crate::election::groups::Elections;
 use crate::health::Health;
+use crate::hooks::Progress;
 use crate::liveness::Summary;
 use crate::node_state::NodeState;
 use crate::paxos::Member;
@@ -68,6 +69,8 @@ pub(crate) struct Sources {
     pub(crate) drains: watch::Receiver<Drains>,
     pub(crate) loaded: watch::Receiver<Loaded>,
     pub(crate) failover: watch::Receiver<Summary>,
+    /// `None` without a hook.
+    pub(crate) hooks: Option<watch::Receiver<Progress>>,
 }
 
 impl Sources {

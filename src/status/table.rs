@@ -4,7 +4,8 @@ use super::document::{
     BalancerServer, Configuration, Drain, Event, Leadership, Mode, Peer, Role, Said, Service, Since, Status, Vip,
     state_label,
 };
-use super::failover::Failover;
+use super::extras::Extras;
+use super::failover::{Document, Failover};
 use crate::text::escape;
 
 /// The column at which lines wrap.
@@ -15,13 +16,13 @@ const EVENTS: usize = 12;
 /// Renders the output of `vipcast status`.
 #[must_use]
 pub fn render(status: &Status) -> String {
-    render_with(status, None)
+    render_with(&status.clone().into())
 }
 
-/// Like [`render`], with the state of failover.
-pub(crate) fn render_with(status: &Status, failover: Option<&Failover>) -> String {
+/// Like [`render`], with the state of failover and of optional features.
+pub(crate) fn render_with(Document { status, failover, extras }: &Document) -> String {
     let mut text = Text::default();
-    head(&mut text, status, failover);
+    head(&mut text, status, failover.as_ref(), extras);
     text.rows(
         &["VIP", "BOUND", "ANNOUNCED TO", "SINCE"],
         status.vips.iter().flat_map(|vip| vip_rows(vip, &status.peers)),
@@ -56,7 +57,7 @@ pub(crate) fn render_with(status: &Status, failover: Option<&Failover>) -> Strin
     text.0
 }
 
-fn head(text: &mut Text, status: &Status, failover: Option<&Failover>) {
+fn head(text: &mut Text, status: &Status, failover: Option<&Failover>, extras: &Extras) {
     let up = age(&status.started);
     text.line("", &format!("vipcast {} on {}, up {up}, {}", status.vipcast, status.node, status.time));
     match (&status.leadership, status.mode) {
@@ -80,6 +81,7 @@ fn head(text: &mut Text, status: &Status, failover: Option<&Failover>) {
         text.field("", &format!("last failure {} ago: {error}", age(at)));
     }
     text.field("drain", &drain(&status.drain));
+    extras.describe().iter().for_each(|(name, line)| text.field(name, line));
     configuration(text, &status.configuration);
     text.blank();
 }

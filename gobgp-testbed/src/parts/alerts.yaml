@@ -56,6 +56,15 @@ tests:
         exp_samples:
           - {labels: '{alertname="VipcastFailoverDegraded", instance="n1"}', value: 1}
           - {labels: '{alertname="VipcastHoldover", instance="n3"}', value: 1}
+  # A hook fails on n1 until it is fixed, and on n2 until a retry succeeds.
+  - interval: 15s
+    input_series:
+      - {series: 'vipcast_hooks_failing{cluster="a", instance="n1"}', values: 1+0x20}
+      - {series: 'vipcast_hooks_failing{cluster="a", instance="n2"}', values: '1+0x4 0+0x15'}
+    promql_expr_test:
+      - expr: 'count by (instance) (ALERTS{alertstate="firing", alertname="VipcastHookFailing"})'
+        eval_time: 2m
+        exp_samples: [{labels: '{instance="n1"}', value: 1}]
   # The control-plane instances are down; the Services instance is up.
   - interval: 15s
     input_series:

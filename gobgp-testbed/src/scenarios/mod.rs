@@ -31,6 +31,7 @@ mod graceful_restart;
 mod handover;
 mod hard;
 mod health;
+mod hooks;
 mod image;
 mod in_etcd;
 mod incoming;
@@ -52,6 +53,7 @@ mod nobody_better;
 mod onlookers;
 mod pair;
 mod parts;
+mod priority;
 mod readme;
 mod reload;
 mod resolver;
@@ -502,6 +504,7 @@ fn all() -> impl Iterator<Item = &'static Scenario> {
         .chain(lan::LAN)
         .chain(neighbours::NEIGHBOURS)
         .chain(fast::FAST)
+        .chain([&priority::PRIORITY, &hooks::HOOKS])
         .chain(tables::TABLES)
         .chain(coexistence::COEXISTENCE)
         .chain(services::SERVICES)

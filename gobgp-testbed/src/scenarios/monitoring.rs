@@ -220,7 +220,7 @@ fn alerts(cluster: &mut Cluster) -> Result<()> {
     vipcasts.last().context("no vipcast")?.kill();
     fires("VipcastGone")?;
     // These need another set-up. The rules' own test cases make them fire, and a unit test checks their metrics.
-    seen.extend(["VipcastFailoverDegraded", "VipcastHoldover"].map(str::to_owned));
+    seen.extend(["VipcastFailoverDegraded", "VipcastHoldover", "VipcastHookFailing"].map(str::to_owned));
     let all = RULES.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")).map(str::to_owned);
     ensure!(seen == all.collect(), "there are rules for others too: {seen:?}");
     without_election(cluster, &prometheus, &bird)

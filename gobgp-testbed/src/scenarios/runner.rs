@@ -42,6 +42,7 @@ const ONE_PER_CPU: &[&str] = &[
     "70-lan",
     "72-fast",
     "73-holdover",
+    "74-priority",
     "80-services-graceful-restart",
     "80-services-networks",
     "80-services-upgrade",

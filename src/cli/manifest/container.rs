@@ -12,7 +12,8 @@ use super::options::Options;
 use super::secrets::{DIRECTORY, NAME, Secrets, own_directory};
 use super::{What, environment, mistake};
 use crate::config::Mistakes;
-use crate::config::options::{CONTROL_SOCKET, KUBECONFIG, NODE_NAME};
+use crate::config::hooks::Program;
+use crate::config::options::{CONTROL_SOCKET, GAIN_COMMAND, KUBECONFIG, LOSS_COMMAND, NODE_NAME};
 
 /// The container's name is kube-vip's: `kubectl apply` merges containers by name.
 const CONTAINER: &str = "kube-vip";
@@ -20,6 +21,8 @@ const CONTAINER: &str = "kube-vip";
 const ADMIN_CONF: &str = "/etc/kubernetes/admin.conf";
 /// The Secret of the vendor's cloud controller manager.
 const CLOUD_SECRET: &str = "metal-cloud-config";
+/// Hook programs in this directory come from the image. Others are mounted from the node.
+const IMAGE_HOOKS: &str = "/hooks";
 /// The highest built-in priority class.
 const PRIORITY: &str = "system-node-critical";
 
@@ -180,8 +183,33 @@ fn mount(words: &Options<'_>, secrets: &Secrets, mounts: &mut Mounts, notes: &mu
         }
     }
     configuration(words, mounts, notes);
+    hook_programs(words, mounts, notes)?;
     if words.is_given(&NODE_NAME) {
         notes.push("note: --nodeName is omitted, because each pod uses the name of its node".to_owned());
+    }
+    Ok(())
+}
+
+/// Mounts the programs of the hooks from the node.
+fn hook_programs(words: &Options<'_>, mounts: &mut Mounts, notes: &mut Vec<String>) -> Result<(), Mistakes> {
+    for spec in [&GAIN_COMMAND, &LOSS_COMMAND] {
+        let programs = words.values(spec).into_iter().filter_map(|text| Program::parse(text).ok());
+        for Program { path, .. } in programs.filter(|program| !program.path.starts_with(IMAGE_HOOKS)) {
+            let is_above = |(_, mount): &&(Volume, VolumeMount)| path.starts_with(&mount.mount_path);
+            match mounts.0.iter().find(is_above) {
+                Some((Volume { host_path: Some(_), .. }, _)) => continue,
+                Some((_, VolumeMount { mount_path, .. })) => {
+                    let text = format!("{path:?} is hidden by the volume at {mount_path}; move the program elsewhere");
+                    return Err(mistake(spec, text));
+                }
+                None => {}
+            }
+            mounts.host("hook", &path.to_string_lossy(), "File", &path.to_string_lossy());
+            notes.push(format!(
+                "note: {path:?} is mounted from the node and must be a static binary, because the vipcast image has no \
+                 shell or C library; for a script, build an image that has it under {IMAGE_HOOKS}"
+            ));
+        }
     }
     Ok(())
 }

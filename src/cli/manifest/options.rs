@@ -7,8 +7,9 @@ use super::config_file::{self, ReadFile};
 use super::secrets::own_directory;
 use super::{Wanted, mistake};
 use crate::config::options::{
-    ADDRESS, ARP, BGP, CONTROL_PLANE, CONTROL_SOCKET, Class, ETCD_CA, ETCD_CERT, ETCD_KEY, HEALTH_CA, HTTP, Kind,
-    LB_METHOD, MEMBER_KEY, METAL_CA, OPTIONS, SERVICES, SERVICES_NAMESPACE, Spec, TABLE, VIP, named,
+    ADDRESS, ARP, BGP, CONTROL_PLANE, CONTROL_SOCKET, Class, ETCD_CA, ETCD_CERT, ETCD_KEY, HEALTH_CA, HOOK_CA,
+    HOOK_HEADERS, HTTP, Kind, LB_METHOD, MEMBER_KEY, METAL_CA, OPTIONS, SERVICES, SERVICES_NAMESPACE, Spec, TABLE, VIP,
+    named,
 };
 use crate::config::{Checked, Command, Config, Facts, Mistakes, Origin, RawConfig, Register};
 use crate::config::{GRACE_PERIOD, LEAVING, check, go_bool, password_files};
@@ -210,12 +211,13 @@ impl<'a> Options<'a> {
         let directory = self.text("config_file").and_then(own_directory);
         let nested = self.referenced_files().into_iter().map(|(_, path)| path.to_owned());
         let nested = nested.filter(|path| directory.is_some() && own_directory(path) == directory);
-        files.chain(nested).filter(|path| Some(path.as_str()) != cloud).collect()
+        let headers = self.values(&HOOK_HEADERS).into_iter().map(str::to_owned);
+        files.chain(nested).chain(headers).filter(|path| Some(path.as_str()) != cloud).collect()
     }
 
     /// The certificate and key files that options refer to, each with its flag.
     pub fn referenced_files(&self) -> Vec<(&'static str, &str)> {
-        let specs = [&HEALTH_CA, &METAL_CA, &ETCD_CA, &ETCD_CERT, &ETCD_KEY, &MEMBER_KEY];
+        let specs = [&HEALTH_CA, &METAL_CA, &ETCD_CA, &ETCD_CERT, &ETCD_KEY, &MEMBER_KEY, &HOOK_CA];
         specs.into_iter().flat_map(|spec| self.values(spec).into_iter().map(move |path| (spec.flag, path))).collect()
     }
 

@@ -8,9 +8,10 @@ use std::path::Path;
 
 use super::options::Options;
 use super::{What, mistake};
+use crate::config::hooks::Url;
 use crate::config::options::{
-    BGP_PEER_OPTIONS, BGP_PEERS, Kind, METAL_AUTH_TOKEN, METAL_KEY, OPTIONS, PEER_ADDRESS, PEER_PASS, PEER_PASS_FILE,
-    Spec, named,
+    BGP_PEER_OPTIONS, BGP_PEERS, GAIN_BODY, GAIN_COMMAND, GAIN_URL, Kind, LOSS_BODY, LOSS_COMMAND, LOSS_URL,
+    METAL_AUTH_TOKEN, METAL_KEY, OPTIONS, PEER_ADDRESS, PEER_PASS, PEER_PASS_FILE, Spec, named,
 };
 use crate::config::{Mistakes, with_password_file, without_passwords};
 
@@ -52,6 +53,13 @@ impl Secrets {
         if words.wanted.password_in_manifest {
             return Ok(secrets);
         }
+        let has_credentials =
+            |spec: &&'static Spec| Url::parse(words.raw.get(spec).text).is_ok_and(|url| url.has_credentials());
+        if let Some(spec) = [&GAIN_URL, &LOSS_URL].into_iter().find(has_credentials) {
+            let text = "the URL contains credentials, which the manifest would expose; move them to --hookHeadersFile, or \
+                 set --passwordInManifest";
+            return Err(mistake(spec, text));
+        }
         if words.has(&PEER_PASS) {
             secrets.of_single(words);
         }
@@ -64,8 +72,11 @@ impl Secrets {
                  them and add them manually, or set --passwordInManifest";
             return Err(mistake(spec, text));
         }
+        // The pod needs its hooks. They are secret only because they may hold credentials.
+        let handled =
+            [&PEER_PASS, &GAIN_COMMAND, &GAIN_URL, &GAIN_BODY, &LOSS_COMMAND, &LOSS_URL, &LOSS_BODY].map(|it| it.flag);
         let is_other =
-            |spec: &&&'static Spec| spec.kind == Kind::Secret && spec.flag != PEER_PASS.flag && words.has(spec);
+            |spec: &&&'static Spec| spec.kind == Kind::Secret && !handled.contains(&spec.flag) && words.has(spec);
         secrets.options.extend(OPTIONS.iter().filter(is_other).map(|spec| (spec.flag, Kept::Out)));
         secrets.of_cloud(words);
         Ok(secrets)

@@ -361,6 +361,29 @@ fn arp_on_loopback_prints_a_manifest_with_a_warning() {
     assert!(matches!(&notes[..], [note] if note.starts_with("warning: --interface")), "{notes:?}");
 }
 
+#[test]
+fn hooks_are_passed_on_with_their_files_but_without_credentials() {
+    let line = |url: &str| {
+        format!(
+            "manifest pod {MAIN_JOB} --bgppeers 10.77.0.1:65001 --gainHookURL {url} --hookHeadersFile \
+             /etc/vipcast/headers --hookCA /ca.crt --lossHookCommand /opt/hook"
+        )
+    };
+    let pod: Value = serde_saphyr::from_str(&printed(&line("https://api.example/{{vip}}")).yaml).unwrap();
+    let container = &pod["spec"]["containers"][0];
+    let value =
+        |name: &str| &container["env"].as_array().unwrap().iter().find(|it| it["name"] == name).unwrap()["value"];
+    assert_eq!([value("gain_hook_url"), value("loss_hook_command")], ["https://api.example/{{vip}}", "/opt/hook"]);
+    let mounts = json!(["/etc/kubernetes/admin.conf", "/run/vipcast", "/etc/vipcast", "/ca.crt", "/opt/hook"]);
+    assert_eq!(column(&container["volumeMounts"], "mountPath"), mounts);
+    let expected = "--gainHookURL (gain_hook_url): the URL contains credentials, which the manifest would expose; move \
+                    them to --hookHeadersFile, or set --passwordInManifest";
+    for url in ["https://me:Sesame@api.example", "https://api.example/?token=Sesame"] {
+        assert_eq!(refused(&line(url), &[]), [expected]);
+        assert!(printed(&(line(url) + " --passwordInManifest")).yaml.contains(url));
+    }
+}
+
 /// Every option that is given comes out again, by its variable, or as an argument where it has none.
 #[test]
 fn no_option_is_lost() {

@@ -21,7 +21,10 @@ pub(super) fn features(r: &mut Reader<'_>, config: &Config) -> Option<Features> 
     let (return_path, label, shares) = (r.switch(&RETURN_PATH), r.switch(&EXCLUDE_LABEL), r.switch(&SHARE_VIP));
     let (heartbeat_interval, port) = (heartbeat_interval(r), r.number(&HEARTBEAT_PORT, 1..=65_535, "a UDP port"));
     let (preserves_vip, services_holdover) = (preserves_vip(r, config), r.switch(&SERVICES_HOLDOVER));
+    let (priority, hooks) = (super::priority::priority(r, config), super::hooks::hooks(r, config));
     Some(Features {
+        priority: priority?,
+        hooks: hooks?,
         heartbeat_interval: heartbeat_interval?,
         heartbeat_port: u16::try_from(port?).ok()?,
         preserves_vip: preserves_vip?,

@@ -10,7 +10,7 @@ use crate::config::check;
 use crate::config::mpbgp::MpBgp;
 use crate::config::options::{
     ADDRESS, ARP, BGP, CONTROL_PLANE, HEALTH_ADDRESS, LEADER_ELECTION, LOAD_BALANCERS, LOG, METAL as METAL_ON,
-    SERVICES, TABLE, named,
+    SERVICES, Spec, TABLE, named,
 };
 use crate::config::peer::{BGP_PORT, asn, password_rules};
 use crate::config::scalar::{decimal, go_bool, is_interface_name};
@@ -52,6 +52,7 @@ const ASN: Form = number(1, U32);
 /// `leaseDurationSeconds` is an int32 in the API.
 const SECONDS: Form = number(1, 2_147_483_647);
 const TEXTS: Form = Form::List { of: &Form::Text, least: 1, alone: true };
+const COMMAND: Form = Form::List { of: &Form::Secret, least: 1, alone: true };
 const FAMILIES: Form = Form::List { of: &Form::Word(&["ipv4", "ipv6"]), least: 1, alone: true };
 
 /// The whole document.
@@ -101,6 +102,7 @@ static SECTIONS: &[Field] = &[
         "TCP load balancers, in the syntax of --loadBalancers: 8443;backends=10.0.0.1:6443 10.0.0.2:6443",
     ),
     own("health", Form::Keys(&[HEALTH]), "health check of the server behind the VIPs"),
+    own("hooks", Form::Keys(&[HOOKS]), "commands or HTTP calls that run when this node gains or loses a VIP"),
     own("node", Form::Keys(&[NODE]), "node identity and Kubernetes API access"),
     own("control", Form::Keys(&[CONTROL]), "control socket and HTTP endpoints"),
     own("log", Form::Keys(&[LOGS]), "logs"),
@@ -227,6 +229,8 @@ static ELECTION: &[Field] = &[
     option("retryPeriodSeconds", SECONDS, "leaseRetry"),
     option("heartbeatMilliseconds", number(0, 10_000), "heartbeatInterval"),
     option("heartbeatPort", PORT, "heartbeatPort"),
+    option("priority", number(1, 255), "nodePriority"),
+    option("failbackDelaySeconds", Form::NumberOr { from: 0, to: 86_400, word: "off" }, "failbackDelay"),
     option("preserveVIP", Form::Switch, "preserveVipOnLeadershipLoss"),
     option("type", Form::Word(&["kubernetes", "etcd", "members"]), "leaderElectionType"),
     option("etcdEndpoints", Form::Text, "etcdEndpoints"),
@@ -244,6 +248,30 @@ static HEALTH: &[Field] = &[
     option("caFile", Form::Text, "controlPlaneHealthCheckCAPath"),
     option("serverName", Form::Text, "controlPlaneHealthCheckServerName"),
     option("failOpen", Form::Switch, "controlPlaneHealthCheckFailOpen"),
+];
+
+static HOOKS: &[Field] = &[
+    own("gain", Form::Keys(&[GAIN]), "what runs when this node gains a VIP"),
+    own("loss", Form::Keys(&[LOSS]), "what runs when this node loses a VIP"),
+    option("addresses", TEXTS, "hookAddresses"),
+    option("timeoutSeconds", number(1, 600), "hookTimeout"),
+    option("retries", number(0, 100_000), "hookRetries"),
+    option("headersFile", Form::Text, "hookHeadersFile"),
+    option("caFile", Form::Text, "hookCA"),
+];
+
+static GAIN: &[Field] = &[
+    option("command", COMMAND, "gainHookCommand"),
+    option("url", Form::Secret, "gainHookURL"),
+    option("method", Form::Text, "gainHookMethod"),
+    option("body", Form::Secret, "gainHookBody"),
+];
+
+static LOSS: &[Field] = &[
+    option("command", COMMAND, "lossHookCommand"),
+    option("url", Form::Secret, "lossHookURL"),
+    option("method", Form::Text, "lossHookMethod"),
+    option("body", Form::Secret, "lossHookBody"),
 ];
 
 static NODE: &[Field] = &[
@@ -315,6 +343,16 @@ fn joined(node: &Node) -> String {
     }
 }
 
+/// The value of an option. A list is joined by commas or, for a command, whose items may contain any character, as JSON.
+fn option_value(spec: &Spec, node: &Node) -> String {
+    let items: Vec<&str> = node.items().iter().map(text).collect();
+    match &node.value {
+        Value::List(_) if spec.kind.is_list() => items.join(","),
+        Value::List(_) => serde_json::Value::from(items).to_string(),
+        Value::Null | Value::Scalar { .. } | Value::Map(_) => text(node).to_owned(),
+    }
+}
+
 fn is_off(node: &Node) -> bool {
     go_bool(text(node)) == Some(false)
 }
@@ -326,7 +364,7 @@ fn walk(form: &Form, node: &Node, file: &Source, words: &mut FileWords) {
         match (field.target, field.form) {
             (Target::Option(flag), _) => {
                 if let Some(spec) = named(flag) {
-                    words.set(spec, text(value), file.place(value));
+                    words.set(spec, option_value(spec, value), file.place(value));
                 }
             }
             (Target::Own, Form::Keys(_)) => walk(&field.form, value, file, words),

@@ -67,6 +67,12 @@ options! { CONTROL_PLANE_ROWS:
              failover to the lease timer").default("100").ours();
         HEARTBEAT_PORT = value("heartbeatPort", &["vip_heartbeat_port"], "PORT",
             "UDP port for heartbeats; if it is in use, one of the next seven").default("7470").ours();
+        NODE_PRIORITY = list("nodePriority", &["vip_node_priority"], "[NODE=]NUMBER",
+            "priority for the control-plane VIP, 1 to 255; among equally healthy nodes the highest takes over; a list \
+             such as cp1=200,cp2=150 sets it by node name").default("100").ours();
+        FAILBACK_DELAY = value("failbackDelay", &["vip_failback_delay"], "SECONDS",
+            "take the control-plane VIP from a leader with a lower priority, by handover, once this node has been \
+             healthy for this long; or off").default("off").ours();
         PRESERVE = switch("preserveVipOnLeadershipLoss", &["vip_preserve_on_leadership_loss"],
             "in ARP mode, keep the control-plane VIP while the lease cannot be renewed, until another node announces it")
             .since("v1.0.2").differs("the address still expires if vipcast dies; no effect with --bgp or --table");

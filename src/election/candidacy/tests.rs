@@ -137,3 +137,12 @@ async fn a_note_outlives_conflicts_deletion_and_an_api_that_was_away() {
     mood.send_replace(Mood::Serves);
     note(&etcd, "node-a", "drained").await;
 }
+
+#[test]
+fn a_stored_priority_applies_to_one_process_and_the_default_is_not_stored() {
+    let priority = Priority { value: 200, failback: Some(Duration::from_secs(30)) };
+    let text = StoredPriority::encode("n1/a", priority).unwrap();
+    assert_eq!(text, r#"{"instance":"n1/a","priority":200,"failbackSeconds":30}"#);
+    assert_eq!(["n1/a", "n1/b"].map(|instance| StoredPriority::decode(instance, &text)), [Some(priority), None]);
+    assert_eq!(StoredPriority::encode("n1/a", Priority::default()), None);
+}

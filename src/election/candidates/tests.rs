@@ -191,3 +191,16 @@ fn neither_a_clock_that_is_set_back_nor_a_restored_etcd_makes_a_candidate_silent
     table.set(at(41), at_version(91, fit("n2", 60)));
     assert_eq!(nodes(&table, 65), ["n2"]);
 }
+
+#[test]
+fn priority_ranks_below_health_and_sessions_and_above_seniority() {
+    let mut table = Table::new(at(0), "n1");
+    table.replace(at(0), &Version::default(), vec![fit("n5", 1)]);
+    table.set(at(1), fit("n2", 1));
+    table.set(at(2), Note { heard_by: fit("n3", 1).heard_by + 1, ..fit("n3", 1) });
+    table.set(at(3), note("n4", 1, Fitness::Unfit, 1));
+    let priority = |node: &str| Priority { value: if node >= "n4" { 200 } else { 100 }, failback: None };
+    let ranked: Vec<String> = table.by_priority(at(3), priority).fit.into_iter().map(|one| one.node).collect();
+    assert_eq!(ranked, ["n3", "n5", "n2"]);
+    assert_eq!(nodes(&table, 3), ["n3", "n2", "n5"]);
+}

@@ -202,6 +202,11 @@ impl Elector {
         }
     }
 
+    /// Whether heartbeats have shown that the leader has failed.
+    pub(super) fn is_claim_early(&self) -> bool {
+        self.failover.watched.as_ref().is_some_and(|watched| watched.claim == Claim::Early)
+    }
+
     /// The request that leads to a claim, which is due at `at` as far as the record's expiry goes.
     pub(super) fn claim_step(&self, at: Instant) -> (Instant, Want) {
         let watched = self.failover.watched.as_ref().filter(|_| matches!(self.view, View::Theirs { .. }));

@@ -11,6 +11,7 @@ use super::damping::STALL;
 use super::sharing::is_same_holder;
 use super::types::{Event, Holding, Kind, Loss, Moment, Write};
 use super::{Elector, Leaving, Past, View};
+use crate::election::priority::Failback;
 use crate::election::record::Record;
 use crate::election::{Candidate, Others};
 use crate::time::Instant;
@@ -66,11 +67,33 @@ impl Elector {
         self.outranked_at = at;
     }
 
+    /// The comparison of priorities, for the caller to update before the next input.
+    #[cfg(any(feature = "daemon", test))]
+    pub(crate) const fn ranking(&mut self) -> &mut crate::election::priority::Ranking {
+        &mut self.ranking
+    }
+
+    /// The pending fail-back of a healthy leader. A handover to a candidate with more sessions takes precedence.
+    pub(crate) fn failback(&self) -> Option<Failback> {
+        let View::Ours(held) = &self.view else { return None };
+        let is_steady =
+            self.live && (self.leaving, self.fitness, self.outranked_at) == (Leaving::No, Fitness::Fit, None);
+        let Failback { to, at } = self.ranking.failback(held.taken_at)?;
+        (is_steady && self.others.fit.contains(&to))
+            .then(|| Failback { to, at: at.max(self.damping.movable_at(held.taken_at)) })
+    }
+
+    /// The candidates that may receive an offer, most preferred first.
+    fn successors(&self) -> impl Iterator<Item = &Candidate> {
+        // A healthy leader knows of only one that it is better.
+        let count = if (self.leaving, self.fitness) == (Leaving::No, Fitness::Fit) { 1 } else { usize::MAX };
+        let failback = self.failback();
+        self.others.fit.iter().filter(move |one| failback.as_ref().is_none_or(|it| it.to == **one)).take(count)
+    }
+
     /// The most preferred healthy candidate that has not received an offer.
     fn next_successor(&self) -> Option<&Candidate> {
-        // A healthy leader knows only of the first that it is better.
-        let count = if (self.leaving, self.fitness) == (Leaving::No, Fitness::Fit) { 1 } else { usize::MAX };
-        self.others.fit.iter().take(count).find(|successor| !self.offers.tried.contains(&successor.instance))
+        self.successors().find(|successor| !self.offers.tried.contains(&successor.instance))
     }
 
     /// Whether a handover offer is outstanding or has just been accepted.
@@ -127,7 +150,10 @@ impl Elector {
             (Leaving::HandingOver, _) | (Leaving::No, Fitness::Drained) => held.taken_at,
             (Leaving::No, Fitness::Unfit) => self.damping.unfit_at(held.taken_at),
             (Leaving::No, Fitness::Unheard) => self.damping.movable_at(held.taken_at),
-            (Leaving::No, Fitness::Fit) => self.outranked_at?.max(self.damping.movable_at(held.taken_at)),
+            (Leaving::No, Fitness::Fit) => match self.outranked_at {
+                Some(at) => at.max(self.damping.movable_at(held.taken_at)),
+                None => self.failback()?.at,
+            },
             (Leaving::No, Fitness::Unknown | Fitness::Starting)
             | (Leaving::HandedOver | Leaving::Asked | Leaving::Done, _) => return None,
         };
@@ -145,7 +171,7 @@ impl Elector {
             (self.leaving, self.fitness) == (Leaving::No, Fitness::Unfit) && self.failover.store.waited(now) >= STALL;
         let is_due = self.live && !is_stalled && self.offer_at(held).is_some_and(|at| now >= at);
         // Start over once all candidates have been tried.
-        let to = self.next_successor().or_else(|| self.others.fit.first());
+        let to = self.next_successor().or_else(|| self.successors().next());
         to.filter(|_| is_due).cloned()
     }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::types::{Holding, Moment};
-use super::{Elector, Leaving, View};
+use super::{Elector, Leaving, Past, View};
 use crate::election::Leadership;
 use crate::election::record::Record;
 use crate::time::Instant;
@@ -15,6 +15,8 @@ const UNHEARD_WAITS: u32 = 2;
 const DRAINED_WAITS: u32 = 4;
 /// The delay for an unhealthy node. As a last resort, one node serves even if all API servers are slow.
 const UNFIT_WAITS: Duration = Duration::from_secs(30);
+/// A node waits this fraction of a retry period for each candidate that outranks it, so that the best one claims first.
+const PRIORITY_STEPS: u32 = 3;
 
 impl Elector {
     /// Updates this node's health. The elector claims nothing before the first call.
@@ -60,12 +62,25 @@ impl Elector {
         matches!(self.leaving, Leaving::No | Leaving::HandingOver | Leaving::HandedOver)
     }
 
+    /// How long this node leaves a free lease to candidates with a higher priority. It is less than the retry period for
+    /// which standby routes outlast the lease.
+    fn priority_delay(&self) -> Duration {
+        let ahead = match &self.view {
+            // Successors claim in the order that the leader gave them.
+            View::Theirs { .. } if self.is_claim_early() => 0,
+            View::Theirs { record, past: Past::Plain | Past::WentBack, .. } => self.ranking.ahead(record.spec.holder()),
+            View::Gone { .. } => self.ranking.ahead(None),
+            View::Theirs { past: Past::Predecessor | Past::Sibling, .. } | View::Unknown | View::Ours(_) => 0,
+        };
+        self.config.retry_period / PRIORITY_STEPS * u32::try_from(ahead).unwrap_or(u32::MAX).min(PRIORITY_STEPS - 1)
+    }
+
     /// When this node may claim a lease that is vacant from `free_at`. `None` if it is not eligible.
     pub(super) fn claim_at(&self, free_at: Instant) -> Option<Instant> {
         let nobody_is_fit = self.others.fit.is_empty();
         let after = |waits| Some(free_at + self.config.retry_period * waits);
         match self.fitness {
-            Fitness::Fit | Fitness::Starting => Some(free_at),
+            Fitness::Fit | Fitness::Starting => Some(free_at + self.priority_delay()),
             Fitness::Unheard if nobody_is_fit => after(UNHEARD_WAITS),
             Fitness::Drained if nobody_is_fit => after(DRAINED_WAITS),
             Fitness::Unfit if nobody_is_fit => after(DRAINED_WAITS + 1).max(Some(free_at + UNFIT_WAITS)),

@@ -39,7 +39,7 @@ impl MandatePublisher {
         loop {
             // The leadership is published first, so reading it second never pairs a new holder with an old role.
             let holder = *self.holder.borrow_and_update();
-            let Authority { leadership, holdover } = self.authority.borrow_and_update().clone();
+            let Authority { leadership, holdover, failback } = self.authority.borrow_and_update().clone();
             let (fitness, access) = (self.condition.borrow_and_update().fitness, *self.access.borrow_and_update());
             let history = self.history.borrow_and_update().clone();
             let mandate = rule.mandate(now(), &leadership, fitness, access).at(tenure(&history));
@@ -49,7 +49,7 @@ impl MandatePublisher {
             set(&facts, nodes.clone(), mandate);
             let candidates = self.others.borrow_and_update().fit.clone();
             let failure = self.failure.borrow_and_update().clone();
-            let election = ElectionState { leadership, history, candidates, failure, holder };
+            let election = ElectionState { leadership, history, candidates, failure, holder, failback };
             elections.send_if_modified(|elections| {
                 let before = elections.all.insert(lease.clone(), election.clone());
                 before.map(without_timestamps) != Some(without_timestamps(election))

@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 use super::flow::MandatePublisher;
 use super::{Error, Node, Tasks, presence};
 use crate::clock::{now, sleep_until};
-use crate::config::LeaseConfig;
+use crate::config::{LeaseConfig, Priority};
 use crate::election::candidacy::Rivals;
 use crate::election::lease::failover::Policy;
 use crate::election::{
@@ -38,6 +38,8 @@ pub(crate) struct Group {
     pub(super) leases: watch::Receiver<Leases>,
     /// Control plane or Services.
     pub(super) purpose: Purpose,
+    /// This node's priority. Only the control plane has one.
+    pub(super) priority: Option<Priority>,
     /// This node's health for this group's VIPs.
     pub(super) condition: watch::Receiver<Condition>,
     pub(super) node: Node,
@@ -76,7 +78,7 @@ impl Group {
         let node = &self.node;
         let candidacy = Candidacy::in_store(self.main.clone(), &node.name, node.instance.clone(), node.store.clone());
         let candidacy = candidacy.with_page(node.page.clone()).with_census(self.census.clone());
-        let candidacy = candidacy.with_liveness(&node.liveness);
+        let candidacy = candidacy.with_liveness(&node.liveness).with_priority(self.priority.unwrap_or_default());
         let others_rx = (others_rx, candidacy.rivals());
         // All groups see the same nodes, so only one publishes them. Without a main lease there is only one group.
         let is_main = node.elections.borrow().main.as_ref().is_none_or(|main| *main == self.main.lease());
@@ -201,6 +203,7 @@ impl Group {
             medium: self.node.medium,
             wants_holdover: if *name == self.main.lease() { self.holdover.0 } else { self.holdover.1 },
             compares_sessions: self.purpose == Purpose::ControlPlane,
+            priority: self.priority.map(|priority| priority.value),
         }
     }
 

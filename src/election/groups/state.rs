@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::election::history::History;
 use crate::election::lease::failure::FailedCall;
+use crate::election::priority::Failback;
 use crate::election::{Candidate, Holder, Leadership};
 use crate::time::Instant;
 use crate::vip::ObjectName;
@@ -18,6 +19,8 @@ pub(crate) struct ElectionState {
     pub(crate) candidates: Vec<Candidate>,
     pub(crate) failure: Option<FailedCall>,
     pub(crate) holder: Holder,
+    /// The pending handover to a node with a higher priority.
+    pub(crate) failback: Option<Failback>,
 }
 
 impl ElectionState {
@@ -40,7 +43,7 @@ impl Default for ElectionState {
     /// Before anything is known.
     fn default() -> Self {
         let (leadership, holder) = (Leadership::UNKNOWN, Holder::Unknown);
-        Self { leadership, history: History::default(), candidates: Vec::new(), failure: None, holder }
+        Self { leadership, history: History::default(), candidates: Vec::new(), failure: None, holder, failback: None }
     }
 }
 

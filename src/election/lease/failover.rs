@@ -5,8 +5,9 @@ use tokio::sync::watch;
 use super::{LeaseElection, moment};
 use crate::clock::now;
 use crate::election::Leadership;
-use crate::election::candidacy::Rivals;
+use crate::election::candidacy::{Rival, Rivals};
 use crate::election::elector::{Event, Loss};
+use crate::election::priority::{Contender, Failback};
 use crate::election::rivalry::Rivalry;
 use crate::liveness::{Client, Incident, Liveness, Medium};
 use crate::publish;
@@ -21,6 +22,8 @@ pub(crate) struct Policy {
     pub(crate) wants_holdover: bool,
     /// Whether a leader that loses some BGP sessions hands over.
     pub(crate) compares_sessions: bool,
+    /// This node's priority, if priorities apply to the lease.
+    pub(crate) priority: Option<u8>,
 }
 
 /// The leadership and the holdover mandate. They are published together, so that there is no gap between them.
@@ -28,6 +31,7 @@ pub(crate) struct Policy {
 pub(crate) struct Authority {
     pub(crate) leadership: Leadership,
     pub(crate) holdover: Option<Mandate>,
+    pub(crate) failback: Option<Failback>,
 }
 
 #[derive(Debug)]
@@ -35,6 +39,7 @@ pub(super) struct Failover {
     client: Client,
     rivals: watch::Receiver<Rivals>,
     rivalry: Option<Rivalry>,
+    priority: Option<u8>,
     authority: watch::Sender<Authority>,
 }
 
@@ -45,7 +50,12 @@ impl Failover {
             client: Liveness::default().client(lease),
             rivals: watch::channel(Rivals::default()).1,
             rivalry: None,
-            authority: watch::Sender::new(Authority { leadership: Leadership::UNKNOWN, holdover: None }),
+            priority: None,
+            authority: watch::Sender::new(Authority {
+                leadership: Leadership::UNKNOWN,
+                holdover: None,
+                failback: None,
+            }),
         }
     }
 
@@ -63,6 +73,7 @@ impl LeaseElection {
     pub(crate) fn with_policy(mut self, policy: Policy) -> Self {
         self.elector.set_medium(policy.medium, policy.wants_holdover);
         self.failover.client = policy.liveness.client(self.config.lease().to_string());
+        self.failover.priority = policy.priority;
         (self.failover.rivals, self.failover.rivalry) =
             (policy.rivals, policy.compares_sessions.then(Rivalry::default));
         self
@@ -74,14 +85,22 @@ impl LeaseElection {
 
     /// Passes the evidence and the candidates to the elector.
     pub(super) fn update_failover(&mut self) {
-        let Failover { client, rivals, rivalry, .. } = &mut self.failover;
-        let (rivals, others) = (rivals.borrow_and_update(), self.circumstances.others.borrow());
-        let rivals = || others.fit.iter().map(|candidate| rivals.get(&candidate.node));
+        let Failover { client, rivals, rivalry, priority, .. } = &mut self.failover;
+        let (known, others) = (rivals.borrow_and_update(), self.circumstances.others.borrow());
+        let rivals = || others.fit.iter().map(|candidate| known.get(&candidate.node));
         let candidates = rivals().filter_map(|rival| rival?.contact.clone()).collect();
         let best = rivals().next().flatten().map_or(0, |rival| rival.sessions);
         let own = self.circumstances.condition.borrow().heard_by;
         self.elector.set_outranked(rivalry.as_mut().and_then(|rivalry| rivalry.see(now(), own, best)));
         let evidence = client.liveness.evidence.borrow_and_update().clone();
+        if let Some(priority) = *priority {
+            let contenders = others.fit.iter().filter_map(|candidate| {
+                let Rival { contact, sessions, priority, written } = known.get(&candidate.node)?;
+                let answers = contact.as_ref().is_some_and(|contact| evidence.promises.contains_key(&contact.key));
+                Some(Contender { candidate, priority: *priority, sessions: *sessions, answers, written: *written })
+            });
+            self.elector.ranking().update(now(), (priority, own), &contenders.collect::<Vec<_>>());
+        }
         self.elector.set_evidence(moment(), evidence, candidates);
     }
 
@@ -93,7 +112,8 @@ impl LeaseElection {
         // A store that rejects requests is reachable.
         interest.is_store_failing &= self.refused.is_none();
         self.failover.client.set_interest(interest);
-        publish::set(&self.failover.authority, Authority { leadership, holdover: self.elector.holdover(at) });
+        let (holdover, failback) = (self.elector.holdover(at), self.elector.failback());
+        publish::set(&self.failover.authority, Authority { leadership, holdover, failback });
     }
 
     /// Records what an event means for failover. Returns whether that replaces its usual log message.
@@ -109,6 +129,11 @@ impl LeaseElection {
                 publish::change(&self.history, |history| history.lost = Some(reason.to_owned()));
                 let lease = self.config.lease().to_string();
                 tracing::warn!(lease, reason, event = "lease_lost", "lease lost");
+                true
+            }
+            Event::Offered { to } if self.elector.failback().is_some() => {
+                let (lease, reason) = (self.config.lease().to_string(), "fail-back to a higher priority");
+                tracing::info!(lease, to, reason, event = "handover_offered", "offering the lease to a successor");
                 true
             }
             _ => false,

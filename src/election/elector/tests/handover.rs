@@ -406,3 +406,52 @@ fn a_killed_holder_resumes_its_lease_once_a_minute() {
     assert_eq!(e.leadership(ms(5000)), nobody());
     assert_eq!(e.next_deadline(), Some(ms(20_000)));
 }
+
+/// Tells the elector of healthy candidates with these priorities. Those named in `failback` ask for it after 20 s.
+fn rank(e: &mut Elector, when: u64, all: &[(&Candidate, u8)], failback: &[&str]) {
+    use crate::config::Priority;
+    use crate::election::priority::Contender;
+
+    let contenders = all.iter().map(|&(candidate, value)| {
+        let failback = failback.contains(&candidate.node.as_str()).then_some(Duration::from_secs(20));
+        Contender { candidate, priority: Priority { value, failback }, sessions: 0, answers: true, written: None }
+    });
+    e.ranking().update(ms(when), (100, 0), &contenders.collect::<Vec<_>>());
+    e.set_others(at(when), fit(&all.iter().map(|(one, _)| (*one).clone()).collect::<Vec<_>>()));
+}
+
+/// Confirms every renewal until `end`, and returns the offers with their times.
+fn offers_until(e: &mut Elector, end: u64) -> Vec<(u64, Action)> {
+    let mut offers = Vec::new();
+    while let Some(when) = e.next_deadline().filter(|when| *when <= ms(end)) {
+        let when = u64::try_from(when.since_boot().as_millis()).unwrap();
+        let [Action::Update { attempt, record }] = &timeout(e, when)[..] else { panic!("no renewal at {when}") };
+        let reports = handle(e, when, wrote(attempt.0, with_version(record.clone(), when)));
+        offers.extend(reports.into_iter().map(|report| (when, report)));
+    }
+    offers
+}
+
+#[test]
+fn a_healthy_leader_fails_back_after_the_delay_and_only_to_a_node_that_asks() {
+    let (b, c) = (candidate("node-b", "b1"), candidate("node-c", "c1"));
+    let mut e = holder();
+    rank(&mut e, 1500, &[(&b, 200), (&c, 150)], &[]);
+    assert_eq!(offers_until(&mut e, 60_000), []);
+    rank(&mut e, 60_000, &[(&b, 200), (&c, 150)], &["node-c"]);
+    assert_eq!(offers_until(&mut e, 95_000), [(80_000, offered("node-c")), (90_000, offered("node-c"))]);
+    rank(&mut e, 95_000, &[(&b, 100), (&c, 50)], &["node-b", "node-c"]);
+    assert_eq!(offers_until(&mut e, 150_000), []);
+}
+
+#[test]
+fn an_expired_lease_is_left_briefly_to_each_higher_priority_except_its_holder() {
+    let all = ["node-b", "node-c", "node-d", "node-e"].map(|node| candidate(node, node));
+    let claim_at = |count| {
+        let mut e = elector();
+        handle(&mut e, 1000, seen(record(10, "node-b", 15, 1000)));
+        rank(&mut e, 1000, &all.iter().take(count).map(|one| (one, 200)).collect::<Vec<_>>(), &[]);
+        e.next_deadline().unwrap().since_boot().as_millis()
+    };
+    assert_eq!([0, 1, 2, 3, 4].map(claim_at), [16_000, 16_000, 16_666, 17_333, 17_333]);
+}

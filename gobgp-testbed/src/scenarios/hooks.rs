@@ -1,0 +1,128 @@
+//! Scenario 75: hooks on gaining and losing a VIP. The Equinix Metal mock stands in for a provider's floating IP API.
+
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use serde_json::json;
+
+use super::control::Control;
+use super::expect::figure;
+use super::{Run, SOON, Scenario};
+use crate::events::event;
+use crate::lab::Net;
+use crate::nodes::{Fault, Nodes};
+use crate::outcome::timing;
+use crate::parts::metal::{self, Metal, TOKEN, What};
+use crate::parts::probe::Probe;
+use crate::parts::vipcast::Spec;
+use crate::site::Site;
+use crate::{clock, lan, wait};
+
+pub(super) const HOOKS: Scenario = Scenario {
+    name: "75-hooks",
+    shows: "an HTTPS hook is retried until it assigns a floating IP, and no output has its token; a hanging command \
+         times out, delays no handover and is killed on loss; the lease timer respects priorities",
+    run: Run::Site(run),
+};
+
+/// Records the event and the process ID in the file `$1`, and hangs on n3 after a gain.
+const SCRIPT: &str = r#"echo "$VIPCAST_NODE $2 $VIPCAST_VIP$bgp_peerpass $$" >>"$1"
+[ "$VIPCAST_NODE $2" != "n3 gain" ] || exec sleep 600"#;
+/// A gap between replies that a busy machine can cause.
+const UNNOTICED: Duration = Duration::from_millis(500);
+
+fn spec(site: &Site, number: u8, record: &Path) -> Spec {
+    let command = json!(["/bin/sh", "-c", SCRIPT, "hook", record, "{{event}}"]);
+    let spec = site.spec(number, &[]).without("bgp").switch("arp").flag("interface", Net::Data.device());
+    let spec = spec.flag("address", lan::vip()).among_members(number).lease_timer_only().flag("log", -4);
+    let spec = spec.flag("nodePriority", "n1=200,n3=150").env("bgp_peerpass", "not-for-hooks");
+    spec.flag("gainHookCommand", &command).flag("lossHookCommand", &command).flag("hookTimeout", 3)
+}
+
+fn run(site: &mut Site) -> Result<()> {
+    let vip = lan::vip();
+    let api = Metal::start(site, &metal::state(0, &[(&vip.to_string(), 32)]))?;
+    api.set_faults(&[metal::Fault::always("POST", What::Status(503, TOKEN))])?;
+    let (record, headers) = (site.node(1)?.file("hooks.txt"), site.node(1)?.file("headers"));
+    fs::write(&record, "")?;
+    fs::write(&headers, format!("X-Auth-Token: {TOKEN}\n"))?;
+    let first = spec(site, 1, &record).without("gainHookCommand").switch("startAsLeader").flag("failbackDelay", 0);
+    let first = first.flag("gainHookURL", format!("{}/devices/{}/ips", api.url(), metal::device(1)));
+    let first = first.flag("gainHookBody", r#"{"address": "{{vip}}"}"#).flag("hookCA", api.authority.display());
+    let mut nodes = Nodes::default();
+    nodes.start(site, 1, first.flag("hookHeadersFile", headers.display()))?;
+    for number in [2, 3] {
+        let spec = spec(site, number, &record);
+        nodes.start(site, number, spec)?;
+    }
+    let probe = Probe::start(&site.host("neighbour", 70)?, vip, Duration::from_millis(10))?;
+    probe.wait_answer(1, clock::now(), SOON)?;
+    retries(site, &nodes, &api)?;
+
+    // Shutdown waits for the loss hook, and the successor's hanging gain hook does not delay the handover.
+    Control::of(site.node(1)?).wait(Duration::ZERO, "/leadership/fit_others", &json!(["n3", "n2"]))?;
+    fs::write(&record, "")?;
+    let stopped = clock::now();
+    nodes.vipcast(1)?.leave(SOON)?;
+    pids(&record, "n1 loss")?;
+    probe.wait_answer(3, stopped, SOON)?;
+    nodes.vipcast(3)?.wait_log(&event("hook_failed").mentions("timed out after 3 s"), SOON)?;
+    wait::until("the retry of the gain hook", SOON, || pids(&record, "n3 gain")?.get(1).cloned().context("none yet"))?;
+    let (third, drained) = (Control::of(site.node(3)?), clock::now());
+    third.order(&["drain"])?;
+    probe.wait_answer(2, drained, SOON)?;
+    wait::until("the loss hook to replace the gain hook", SOON, || {
+        pids(&record, "n3 loss")?;
+        let mut running = pids(&record, "n3 gain")?;
+        running.retain(|pid| Path::new("/proc").join(pid).exists());
+        ensure!(running.is_empty(), "the processes {running:?} remain");
+        pids(&record, "n2 gain")
+    })?;
+    let outage = probe.silence(stopped, clock::now())?;
+    figure("longest gap between replies in two handovers with a hanging hook", outage);
+    timing!(outage < UNNOTICED, "the outage lasted {outage:?}");
+    third.order(&["undrain"])?;
+    lease_timer(site, &mut nodes, &record)
+}
+
+/// The provider fails until the status has shown it. Its error message echoes the token.
+fn retries(site: &Site, nodes: &Nodes, api: &Metal) -> Result<()> {
+    let (node, control) = (site.node(1)?, Control::of(site.node(1)?));
+    control.wait(Duration::ZERO, "/hooks/failing/0/reason", &json!("HTTP 503 Service Unavailable"))?;
+    let page = |path: &str| node.exec("curl", &["-sSf", "--max-time", "10", &format!("http://127.0.0.1:2112{path}")]);
+    let metrics = wait::until("the metric", SOON, || {
+        Some(page("/metrics")?).filter(|text| text.contains("\nvipcast_hooks_failing 1\n")).context("it is not 1")
+    })?;
+    let outputs = [metrics, page("/")?, page("/status")?, control.run(&["status"])?.out];
+    ensure!(outputs.iter().skip(1).all(|text| text.contains("HTTP 503")), "{outputs:#?}");
+    api.set_faults(&[])?;
+    control.wait(Duration::ZERO, "/hooks/attempts/gain/success", &json!(1))?;
+    ensure!(api.holder(lan::vip())? == Some(1), "the floating IP is not assigned to n1");
+    nodes.vipcast(1)?.wait_log(&event("hook_output").mentions("***"), SOON)?;
+    let leak = outputs.into_iter().chain([nodes.vipcast(1)?.said()]).find(|text| text.contains(TOKEN));
+    ensure!(leak.is_none(), "the token is in {leak:?}");
+    Ok(())
+}
+
+/// n1 fails back and is killed. Without heartbeats, n2 and n3 see its lease expire at the same time.
+fn lease_timer(site: &mut Site, nodes: &mut Nodes, record: &Path) -> Result<()> {
+    let first = spec(site, 1, record).flag("failbackDelay", 0);
+    nodes.start(site, 1, first)?;
+    wait::until("n1 to gain the VIP again", SOON, || pids(record, "n1 gain").and(pids(record, "n2 loss")))?;
+    Control::of(site.node(2)?).wait(Duration::ZERO, "/leadership/fit_others", &json!(["n3"]))?;
+    fs::write(record, "")?;
+    nodes.inject(site, 1, Fault::Killed)?;
+    wait::until("a successor's gain hook", SOON, || pids(record, "n3 gain").or_else(|_| pids(record, "n2 gain")))?;
+    timing!(pids(record, "n3 gain").is_ok(), "n2 claimed the lease before n3");
+    Ok(())
+}
+
+/// The processes that have run the script for a node and an event. Fails if there is none.
+fn pids(record: &Path, what: &str) -> Result<Vec<String>> {
+    let (text, prefix) = (fs::read_to_string(record)?, format!("{what} {} ", lan::vip()));
+    let pids: Vec<String> = text.lines().filter_map(|line| line.strip_prefix(&prefix)).map(str::to_owned).collect();
+    ensure!(!pids.is_empty(), "no {prefix:?} in {text:?}");
+    Ok(pids)
+}
