@@ -43,6 +43,8 @@ pub mod cli;
 #[cfg(feature = "daemon")]
 pub mod clock;
 #[cfg(feature = "daemon")]
+mod cluster;
+#[cfg(feature = "daemon")]
 pub mod dhcp;
 #[cfg(feature = "daemon")]
 pub mod dns;

@@ -5,9 +5,9 @@ use std::ffi::{OsStr, OsString};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, ArgAction, ArgMatches, Command as Clap};
 
-use super::completion;
 use super::control::{self, Ask};
-use super::manifest::{self, Wanted};
+use super::manifest::{self, Wanted, viewer};
+use super::{cluster, completion};
 use crate::config::options::{ARP_TAKE, Kind, OPTIONS, SINGLE_NODE, Spec};
 use crate::config::{Command, Finding, compatibility, distance, reference};
 
@@ -60,6 +60,13 @@ pub enum Request {
     Manifest(Wanted, Vec<(&'static Spec, String)>),
 }
 
+/// A [`Request`], or one that the public type has no variant for.
+pub(super) enum Parsed {
+    /// With a warning if positional arguments were ignored.
+    Request(Request, Option<Finding>),
+    Cluster(cluster::Wanted),
+}
+
 /// The argument of `reference`.
 const PAGE: &str = "page";
 /// The argument of `completion`.
@@ -76,30 +83,35 @@ const PRECEDENCE: &str = "As in kube-vip, an environment variable takes preceden
 /// # Errors
 /// The usage error to print. It omits option values.
 pub fn parse(words: impl IntoIterator<Item = OsString>) -> Result<Request, String> {
-    parse_with_warning(words).map(|(request, _)| request)
+    match parse_all(words)? {
+        Parsed::Request(request, _) => Ok(request),
+        Parsed::Cluster(_) => Err("error: `status --cluster` is available only in the vipcast program\n".to_owned()),
+    }
 }
 
-/// Like [`parse`], with a warning if positional arguments were ignored.
-pub(super) fn parse_with_warning(
-    words: impl IntoIterator<Item = OsString>,
-) -> Result<(Request, Option<Finding>), String> {
+/// Like [`parse`], for every command line.
+pub(super) fn parse_all(words: impl IntoIterator<Item = OsString>) -> Result<Parsed, String> {
     let mut words: Vec<OsString> = words.into_iter().collect();
     if words.get(1).is_some_and(|word| [OsStr::new("/kube-vip"), OsStr::new("/vipcast")].contains(&word.as_os_str())) {
         words.remove(1);
     }
+    cluster::adapt_plugin(&mut words);
     match command().try_get_matches_from(words) {
         Ok(matches) if matches.subcommand().is_none() && flags(&matches).next().is_some() => {
             Err("error: flags without a command; did you mean `vipcast manager` with them?\n".to_owned())
         }
-        Ok(matches) => match (positional_warning(&matches), unsafe_switch(&matches)) {
-            (Some(_), Some(flag)) => Err(format!(
-                "error: unexpected argument (not shown, in case it is part of a password)\n\n  tip: \"--{flag} false\" \
+        Ok(matches) => {
+            match (positional_warning(&matches), unsafe_switch(&matches)) {
+                (Some(_), Some(flag)) => Err(format!(
+                    "error: unexpected argument (not shown, in case it is part of a password)\n\n  tip: \"--{flag} false\" \
                  would enable the flag; write --{flag}=false or --{flag}=true\n"
-            )),
-            (warning, _) => Ok((request(&matches), warning)),
-        },
+                )),
+                (warning, _) => Ok(cluster::wanted(&matches)
+                    .map_or_else(|| Parsed::Request(request(&matches), warning), Parsed::Cluster)),
+            }
+        }
         Err(error) if matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion) => {
-            Ok((Request::Print(error.to_string()), None))
+            Ok(Parsed::Request(Request::Print(error.to_string()), None))
         }
         Err(error) => Err(stray(&error).unwrap_or_else(|| error.to_string() + &slip(&error).unwrap_or_default())),
     }
@@ -149,6 +161,11 @@ fn slip(error: &clap::Error) -> Option<String> {
 fn request(matches: &ArgMatches) -> Request {
     // As in kube-vip, flags may also precede the subcommand.
     let run = |command, own: &ArgMatches| Request::Run(command, flags(matches).chain(flags(own)).collect());
+    if let Some(("manifest", group)) = matches.subcommand()
+        && let Some((viewer::NAME, own)) = group.subcommand()
+    {
+        return Request::Print(viewer::generate(own));
+    }
     match matches.subcommand() {
         Some(("manager", own)) => run(Command::Manager, own),
         Some(("start", own)) => run(Command::Start, own),

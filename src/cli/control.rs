@@ -65,9 +65,12 @@ pub(super) fn commands() -> [Clap; 4] {
     let timeout = Arg::new("timeout").long("timeout").value_name("SECONDS").default_value("60");
     [
         Clap::new("status")
-            .about("Show this node's VIPs, leases, health and BGP sessions")
+            .about("Show this node's VIPs, leases, health and BGP sessions, or with --cluster those of all nodes")
             .args([socket(), json, output.help("output format").default_value("table")])
-            .arg(ready.help("exit with status 1 unless this node is healthy or drained")),
+            .arg(ready.help(
+                "exit with status 1 unless this node is healthy or drained; with --cluster, unless every VIP is up",
+            ))
+            .args(super::cluster::args()),
         Clap::new("drain").about("Move all VIPs off this node and wait for completion").args([
             socket(),
             persistent.help("stay drained across restarts until `undrain`; stored in a file next to the socket"),
@@ -86,10 +89,7 @@ pub(super) fn commands() -> [Clap; 4] {
 /// Builds the request for the subcommand `name`.
 pub(super) fn wanted(name: &str, matches: &ArgMatches) -> Ask {
     let what = match name {
-        "status" => {
-            let form = matches.get_one::<String>("output").is_some_and(|form| form == "json");
-            What::Status { json: matches.get_flag("json") || form, ready: matches.get_flag("ready") }
-        }
+        "status" => What::Status { json: wants_json(matches), ready: matches.get_flag("ready") },
         "drain" => {
             let timeout = matches.get_one::<u32>("timeout").copied().unwrap_or_default();
             What::Drain { persistent: matches.get_flag("persistent"), timeout: Duration::from_secs(timeout.into()) }
@@ -98,6 +98,11 @@ pub(super) fn wanted(name: &str, matches: &ArgMatches) -> Ask {
         _ => What::Log(matches.get_one::<String>(LEVEL).cloned().unwrap_or_default()),
     };
     Ask { socket: matches.get_one::<String>(CONTROL_SOCKET.flag).map(PathBuf::from), what }
+}
+
+/// Whether `status` is to print JSON.
+pub(super) fn wants_json(matches: &ArgMatches) -> bool {
+    matches.get_flag("json") || matches.get_one::<String>("output").is_some_and(|form| form == "json")
 }
 
 /// Sends the request and returns the output. `variable` is the value of `control_socket`.

@@ -3,6 +3,7 @@
 //! The only place that reads arguments and environment.
 
 mod args;
+mod cluster;
 mod completion;
 mod control;
 mod facts;
@@ -29,9 +30,12 @@ pub use manifest::Wanted;
 
 /// The program's entry point. Exits with 1 for invalid options and with 0 for help.
 pub fn main() -> ExitCode {
-    let parsed = args::parse_with_warning(std::env::args_os());
-    let warning = parsed.as_ref().ok().and_then(|(_, warning)| warning.clone());
-    match parsed.map(|(request, _)| request) {
+    let (request, warning) = match args::parse_all(std::env::args_os()) {
+        Ok(args::Parsed::Cluster(wanted)) => return cluster::run(wanted),
+        Ok(args::Parsed::Request(request, warning)) => (Ok(request), warning),
+        Err(text) => (Err(text), None),
+    };
+    match request {
         Ok(Request::Print(text)) => print(&text),
         Ok(Request::Version) => print(&version()),
         Ok(Request::Schema) => print(&schema()),

@@ -152,7 +152,10 @@ fn wrong_words_are_named_and_values_are_not() {
 #[test]
 fn the_daemon_ignores_positional_arguments_with_a_warning() {
     assert_eq!(words("manager --arp false"), run(Command::Manager, &[("arp", "true")]));
-    let warning = |line: &str| args::parse_with_warning(line.split(' ').map(OsString::from)).unwrap().1;
+    let warning = |line: &str| match args::parse_all(line.split(' ').map(OsString::from)).unwrap() {
+        args::Parsed::Request(_, warning) => warning,
+        args::Parsed::Cluster(_) => None,
+    };
     assert_eq!(warning("vipcast manager --arp"), None);
     let text = warning("vipcast check --peerPass open sesame").unwrap().text;
     assert!(text.starts_with("1 ignored") && !text.contains("sesame"), "{text}");

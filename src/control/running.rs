@@ -17,7 +17,8 @@ use crate::status::history::EventLog;
 use crate::status::report::{Report, moment};
 use crate::status::snapshot::Sources;
 use crate::telemetry;
-use crate::time::Instant;
+use crate::time::{Instant, Until};
+use crate::vip::{Facts, Mandate};
 
 /// Implements the control requests of a running node.
 #[derive(Debug)]
@@ -60,6 +61,7 @@ impl Node for StatusSource {
             priority: Priority::new(self.features.priority, &self.sources.elections.borrow(), now()),
             hooks: hooks.map(|(hooks, progress)| Hooks::new(hooks, &progress.borrow())),
             pool: self.pool.clone(),
+            standby: standby(&self.sources.node_state.facts.borrow()),
         }
     }
 
@@ -76,6 +78,12 @@ impl Node for StatusSource {
     fn log(&self, level: &str) -> Result<(), String> {
         telemetry::log_from(level)
     }
+}
+
+/// The VIPs whose mandate has a deadline but no term.
+fn standby(facts: &Facts) -> Vec<String> {
+    let is_standby = |nodes| matches!(facts.mandate(nodes), Mandate::Speak { term: None, until: Until::At(_), .. });
+    facts.claims.iter().filter(|claim| is_standby(&claim.nodes)).map(|claim| claim.vip.address().to_string()).collect()
 }
 
 /// The configured peer descriptions.

@@ -43,7 +43,7 @@ pub(super) struct Credentials {
 }
 
 /// The default kubeconfig.
-const KUBEADM: &str = "/etc/kubernetes/admin.conf";
+pub(super) const KUBEADM: &str = "/etc/kubernetes/admin.conf";
 /// The kubeconfigs of k3s and RKE2, tried if the default does not exist.
 const RANCHER: [&str; 2] = ["/etc/rancher/k3s/k3s.yaml", "/etc/rancher/rke2/rke2.yaml"];
 /// Tried next, relative to the home directory, as in kube-vip.
@@ -132,7 +132,12 @@ fn service_account(path: &Path) -> Result<Source, CredentialsError> {
 }
 
 impl Source {
-    fn credentials(&self) -> Result<Credentials, String> {
+    /// A context that no single file selects, so it is never read again.
+    pub fn fixed(context: CurrentContext) -> Self {
+        Self { path: PathBuf::new(), context, content: Vec::new() }
+    }
+
+    pub fn credentials(&self) -> Result<Credentials, String> {
         let CurrentContext { cluster, user, namespace } = &self.context;
         let trust = match cluster.ca()?.filter(|pem| !pem.is_empty()) {
             _ if cluster.insecure_skip_tls_verify == Some(true) => Trust::Insecure,

@@ -150,28 +150,54 @@ pub(super) struct CurrentContext {
     pub namespace: Text,
 }
 
+/// A parsed kubeconfig.
+pub(super) struct File<'a> {
+    path: &'a Path,
+    documents: Vec<Document>,
+}
+
+impl<'a> File<'a> {
+    pub fn parse(bytes: &[u8], path: &'a Path) -> Result<Self, String> {
+        Ok(Self { path, documents: documents(&decode(bytes).ok_or("the file is neither UTF-8 nor UTF-16")?)? })
+    }
+}
+
 /// Parses the content of the kubeconfig at `path`. Returns `None` if it selects no cluster.
 pub(super) fn parse(bytes: &[u8], path: &Path) -> Result<Option<CurrentContext>, String> {
-    let documents = documents(&decode(bytes).ok_or("the file is neither UTF-8 nor UTF-16")?)?;
+    select(&[File::parse(bytes, path)?], None)
+}
+
+/// Selects the `wanted` or else the current context. As in kubectl, the first file that defines a name wins.
+pub(super) fn select(files: &[File<'_>], wanted: Option<&str>) -> Result<Option<CurrentContext>, String> {
+    let documents = || files.iter().flat_map(|file| file.documents.iter().map(|document| (file.path, document)));
     let find = |list: fn(&Document) -> &Entries, name: &str| {
-        documents.iter().flat_map(list).flatten().flatten().find(|entry| entry.name.0 == name)
+        documents().find_map(|(path, document)| {
+            let entry = list(document).iter().flatten().flatten().find(|entry| entry.name.0 == name)?;
+            Some((path.parent().unwrap_or(path), entry))
+        })
     };
-    let name = documents.iter().find_map(|document| document.current_context.get()).unwrap_or_default();
+    let name = wanted.or_else(|| documents().find_map(|(_, document)| document.current_context.get()));
+    let name = name.unwrap_or_default();
     let context = match find(|document| &document.contexts, name) {
-        Some(entry) => entry.context.clone().unwrap_or_default(),
+        Some((_, entry)) => entry.context.clone().unwrap_or_default(),
         None if name.is_empty() => Context::default(),
+        None if wanted.is_some() => {
+            return Err(format!("--context {name:?} is not defined; see `kubectl config get-contexts`"));
+        }
         None => return Err(format!("current-context {name:?} is not defined; add it to contexts")),
     };
-    let cluster = find(|document| &document.clusters, &context.cluster.0).and_then(|entry| entry.cluster.as_deref());
-    let Some(mut cluster) = cluster.filter(|cluster| **cluster != Cluster::default()).cloned() else { return Ok(None) };
-    let user = find(|document| &document.users, &context.user.0).and_then(|entry| entry.user.as_deref());
-    let mut user = user.cloned().unwrap_or_default();
-    // A command without a slash is looked up in PATH.
-    let command = user.exec.as_mut().map(|exec| &mut exec.command).filter(|command| command.0.contains('/'));
-    let files =
-        [&mut cluster.certificate_authority, &mut user.client_certificate, &mut user.client_key, &mut user.token_file];
-    for file in files.into_iter().chain(command) {
-        file.resolve_against(path.parent().unwrap_or(path));
+    let Some((directory, entry)) = find(|document| &document.clusters, &context.cluster.0) else { return Ok(None) };
+    let Some(mut cluster) = entry.cluster.as_deref().filter(|it| **it != Cluster::default()).cloned() else {
+        return Ok(None);
+    };
+    cluster.certificate_authority.resolve_against(directory);
+    let mut user = User::default();
+    if let Some((directory, entry)) = find(|document| &document.users, &context.user.0) {
+        user = entry.user.as_deref().cloned().unwrap_or_default();
+        // A command without a slash is looked up in PATH.
+        let command = user.exec.as_mut().map(|exec| &mut exec.command).filter(|command| command.0.contains('/'));
+        let files = [&mut user.client_certificate, &mut user.client_key, &mut user.token_file];
+        files.into_iter().chain(command).for_each(|file| file.resolve_against(directory));
     }
     Ok(Some(CurrentContext { cluster, user, namespace: context.namespace }))
 }

@@ -34,6 +34,7 @@ pub(crate) mod tls;
 mod url;
 mod validity;
 pub(crate) mod web;
+pub(crate) mod workstation;
 
 pub use backend_probe::Pulse;
 pub use client::Vips;

@@ -82,7 +82,7 @@ impl Status {
 }
 
 /// The term that text output uses for a value of [`Fitness::state`].
-pub(super) fn state_label(state: &str) -> &str {
+pub(crate) fn state_label(state: &str) -> &str {
     match state {
         "fit" => "healthy",
         "unfit" => "unhealthy",

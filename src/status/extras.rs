@@ -17,6 +17,9 @@ pub struct Extras {
     /// The ConfigMap with the address pools, as `NAMESPACE/NAME`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) pool: Option<String>,
+    /// The VIPs for which this node advertises standby routes, without owning them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) standby: Vec<String>,
 }
 
 /// This node's priority for the control-plane VIP.

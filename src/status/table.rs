@@ -245,7 +245,7 @@ fn times(count: u64) -> String {
 }
 
 /// How long ago, in at most two units.
-pub(super) fn age(since: &Since) -> String {
+pub(crate) fn age(since: &Since) -> String {
     let seconds = since.seconds_ago;
     if seconds < 10.0 {
         return format!("{seconds:.1} s");
@@ -261,15 +261,15 @@ pub(super) fn age(since: &Since) -> String {
 }
 
 #[derive(Default)]
-struct Text(String);
+pub(crate) struct Text(pub(crate) String);
 
 impl Text {
-    fn blank(&mut self) {
+    pub(crate) fn blank(&mut self) {
         self.0.push('\n');
     }
 
     /// Columns as wide as their widest cell.
-    fn rows(&mut self, head: &[&str], rows: impl IntoIterator<Item = Vec<String>>) {
+    pub(crate) fn rows(&mut self, head: &[&str], rows: impl IntoIterator<Item = Vec<String>>) {
         let head: Vec<String> = head.iter().map(|&word| word.to_owned()).collect();
         let rows = rows.into_iter().map(|row| row.iter().map(|cell| escape(cell)).collect());
         let all: Vec<Vec<String>> = std::iter::once(head).chain(rows).collect();
@@ -284,12 +284,12 @@ impl Text {
     }
 
     /// Adds a value with a label of at most eight characters.
-    fn field(&mut self, name: &str, value: &str) {
+    pub(crate) fn field(&mut self, name: &str, value: &str) {
         self.hanging(&format!("{name:8}"), value);
     }
 
     /// Adds wrapped text, indenting continuation lines by two more spaces.
-    fn line(&mut self, indent: &str, sentence: &str) {
+    pub(crate) fn line(&mut self, indent: &str, sentence: &str) {
         self.broken(indent, &format!("{indent}  "), sentence);
     }
 

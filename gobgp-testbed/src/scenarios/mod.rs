@@ -51,6 +51,7 @@ mod neighbours;
 mod nexthops;
 mod nobody_better;
 mod onlookers;
+mod overview;
 mod pair;
 mod parts;
 mod priority;
@@ -504,7 +505,7 @@ fn all() -> impl Iterator<Item = &'static Scenario> {
         .chain(lan::LAN)
         .chain(neighbours::NEIGHBOURS)
         .chain(fast::FAST)
-        .chain([&priority::PRIORITY, &hooks::HOOKS])
+        .chain([&priority::PRIORITY, &hooks::HOOKS, &overview::OVERVIEW])
         .chain(tables::TABLES)
         .chain(coexistence::COEXISTENCE)
         .chain(services::SERVICES)

@@ -37,6 +37,7 @@ pub(in super::super) fn commands() -> [Clap; 3] {
                 switch(ROLE, "generate Roles and RoleBindings instead of a ClusterRole"),
                 switch(ROLE_BINDING, "bind the ClusterRole only in the namespaces that need it"),
             ]),
+            super::viewer::command(),
         ]),
         group("kubeadm", "Generate the static pod for a kubeadm control plane").subcommands([
             pod("init", "Generate the static pod for the first node"),

@@ -12,6 +12,7 @@ mod options;
 mod rbac;
 mod sample;
 mod secrets;
+pub(super) mod viewer;
 mod yaml;
 
 pub(super) use command::{commands, wanted};

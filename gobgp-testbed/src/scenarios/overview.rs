@@ -1,0 +1,166 @@
+//! Scenario 91: `vipcast status --cluster` on a workstation, as a kubectl plugin with the generated permissions.
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::Output;
+
+use anyhow::{Context, Result, ensure};
+use serde_json::{Value, json};
+
+use super::expect::{Undo, figure};
+use super::services::pool::{POOL, make_pool};
+use super::{Run, SOON, Scenario};
+use crate::cluster::Cluster;
+use crate::host::{Host, capture};
+use crate::lab::{Net, VIP};
+use crate::parts::router::{Conf, Kind};
+use crate::parts::service::Service;
+use crate::{clock, paths, wait};
+
+pub(super) const OVERVIEW: Scenario = Scenario {
+    name: "91-cluster-status",
+    shows: "kubectl vipcast lists owners, nodes and pools with the generated RBAC rules, directly, through the API \
+         server's proxy and without the API; it marks unreachable nodes",
+    run: Run::Cluster(run),
+};
+
+const PODS: &str = "/api/v1/namespaces/kube-system/pods";
+const ACCOUNT: &str = "/api/v1/namespaces/kube-system/serviceaccounts";
+
+/// A host with kubectl, the plugin and a kubeconfig.
+struct Workstation {
+    host: Host,
+    plugins: PathBuf,
+    kubeconfig: PathBuf,
+    admin: PathBuf,
+}
+
+impl Workstation {
+    fn new(cluster: &Cluster) -> Result<Self> {
+        let host = cluster.site.lab.ops.clone();
+        let (plugins, kubeconfig) = (host.file("plugins"), host.file("viewer.conf"));
+        fs::create_dir_all(&plugins)?;
+        let _ = fs::remove_file(plugins.join("kubectl-vipcast"));
+        std::os::unix::fs::symlink(paths::vipcast()?, plugins.join("kubectl-vipcast"))?;
+        let user = cluster.pki.client("viewer", Some("vipcast-viewer"))?;
+        cluster.pki.kubeconfig(&kubeconfig, &format!("https://{}:6443", Net::Management.v4(11)), &user)?;
+        Ok(Self { host, plugins, kubeconfig, admin: cluster.admin_kubeconfig(1)? })
+    }
+
+    /// Runs `kubectl vipcast`.
+    fn run(&self, words: &[&str]) -> Result<Output> {
+        let mut command = self.host.command(paths::cached("kubectl")?);
+        command.env("PATH", format!("{}:/usr/sbin:/usr/bin:/sbin:/bin", self.plugins.display()));
+        Ok(command.env("KUBECONFIG", &self.kubeconfig).arg("vipcast").args(words).output()?)
+    }
+
+    /// Applies or deletes the output of `vipcast manifest viewer` as an administrator.
+    fn permissions(&self, verb: &str, flags: &[&str]) -> Result<()> {
+        let file = self.host.file("viewer.yaml");
+        fs::write(&file, self.host.exec(paths::vipcast()?, &[&["manifest", "viewer"], flags].concat())?)?;
+        let mut command = self.host.command(paths::cached("kubectl")?);
+        command.env("KUBECONFIG", &self.admin).arg("--cache-dir").arg(self.host.file("cache"));
+        capture(command.args([verb, "-f"]).arg(&file)).map(drop)
+    }
+
+    /// Waits until the JSON document has these values, and returns it.
+    fn wait(&self, words: &[&str], expected: &[(&str, Value)]) -> Result<Value> {
+        wait::until(&format!("the overview to have {expected:?}"), SOON, || {
+            let output = self.run(&[&["-o", "json", "--timeout", "2"], words].concat())?;
+            let document: Value = serde_json::from_slice(&output.stdout).with_context(|| format!("{output:?}"))?;
+            ensure!(expected.iter().all(|(pointer, it)| document.pointer(pointer) == Some(it)), "{document:#}");
+            Ok(document)
+        })
+    }
+}
+
+fn run(cluster: &mut Cluster) -> Result<()> {
+    let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let (api, workstation) = (cluster.api(1)?, Workstation::new(cluster)?);
+    api.grant_events()?;
+    make_pool(&api)?;
+    Service::create(&api, "web", &[], &json!({}))?.set_endpoints("a", &[("n3", true, true)])?;
+    Service::at(&api, "empty", "10.90.2.1")?;
+    for number in 1..=3 {
+        let spec = cluster.spec(number, &[&bird])?.switch("services").switch("servicesElection").switch("bgpStandby");
+        let spec = spec.flag("prometheusHTTPServer", format!("{}:2112", Net::Management.v4(10 + number)));
+        cluster.site.vipcast(number, &spec.flag("servicesPool", "kubevip"))?;
+        cluster.wait_holder("n1", SOON)?;
+    }
+    let denied = workstation.run(&[])?;
+    let is_explained = String::from_utf8_lossy(&denied.stderr).contains("forbidden; `vipcast manifest viewer");
+    ensure!(denied.status.code() == Some(1) && is_explained, "without permissions: {denied:?}");
+    workstation.permissions("apply", &["--proxy"])?;
+    let result = direct(&workstation).and_then(|()| firewalled(cluster, &workstation));
+    // A reset of the cluster keeps these objects.
+    workstation.permissions("delete", &[])?;
+    api.delete(&format!("{POOL}/kubevip"))?;
+    api.delete(&format!("{PODS}/kube-vip-n1?gracePeriodSeconds=0"))?;
+    result
+}
+
+fn direct(workstation: &Workstation) -> Result<()> {
+    let pool = json!({"config_map": "kube-system/kubevip", "key": "range-global", "family": "IPv4", "size": 40, "used": 1, "error": null});
+    let expected = [
+        (
+            "/vips/0",
+            json!({"address": VIP, "control_plane": true, "services": [], "state": "up", "owners": ["n1"], "standby": ["n2", "n3"], "reasons": []}),
+        ),
+        ("/vips/1/services", json!(["default/web"])),
+        ("/vips/1/state", json!("up")),
+        ("/vips/2/address", json!("10.90.2.1")),
+        ("/vips/2/state", json!("down")),
+        ("/nodes/2/state", json!("fit")),
+        ("/nodes/2/vipcast", json!(env!("CARGO_PKG_VERSION"))),
+        ("/nodes/2/peers/0/state", json!("Established")),
+        ("/pools", json!([pool])),
+        ("/warnings", json!([])),
+    ];
+    let document = workstation.wait(&[], &expected)?;
+    let count = |pointer| document.pointer(pointer).and_then(Value::as_array).map(Vec::len);
+    ensure!(["/vips", "/vips/1/owners", "/nodes"].map(count) == [Some(3), Some(1), Some(3)], "{document:#}");
+    let started = clock::now();
+    let output = workstation.run(&["status", "--ready"])?;
+    figure("kubectl vipcast status with three nodes", clock::since(started));
+    let table = String::from_utf8_lossy(&output.stdout);
+    println!("{table}");
+    let is_explained = table.lines().any(|line| line.starts_with("  10.90.2.1: ") && line.contains("endpoint"));
+    ensure!(output.status.code() == Some(1) && is_explained, "{output:?}");
+
+    // Without the API, one node leads to the others.
+    let down = workstation.run(&["--server", &format!("https://{}:1", Net::Management.v4(11))])?;
+    ensure!(String::from_utf8_lossy(&down.stderr).contains("or --node NODE without the API"), "{down:?}");
+    let seed = Net::Management.v4(12).to_string();
+    workstation
+        .wait(&["--node", &seed], &[("/vips/0/owners", json!(["n1"])), ("/nodes/2/reachable", json!(true))])
+        .map(drop)
+}
+
+/// A firewall keeps the workstation from the leader's status port, until the leader's pod gives it a way around.
+fn firewalled(cluster: &Cluster, workstation: &Workstation) -> Result<()> {
+    let (api, address) = (cluster.api(1)?, Net::Management.v4(11));
+    let rule = format!("ip daddr {address} tcp dport 2112 drop");
+    let _filter =
+        Undo::table(&workstation.host, &format!("chain output {{ type filter hook output priority 0; {rule}; }}"))?;
+    let expected = [
+        ("/leases/0/holder", json!("n1")),
+        ("/nodes/0/reachable", json!(false)),
+        ("/nodes/0/reason", json!(format!("{address}:2112: timed out after 2 s"))),
+        ("/nodes/0/last_report/state", json!("fit")),
+        ("/vips/0/state", json!("unknown")),
+        ("/vips/0/owners", json!(["n1"])),
+    ];
+    workstation.wait(&[], &expected)?;
+    // These nodes have no kubelet, which would create the mirror pod and its status.
+    api.create(ACCOUNT, &json!({"metadata": {"name": "default"}}))?;
+    let spec = json!({"hostNetwork": true, "nodeName": "n1", "containers": [{"name": "kube-vip", "image": "vipcast"}]});
+    api.create(PODS, &json!({"metadata": {"name": "kube-vip-n1"}, "spec": spec}))?;
+    api.merge(
+        &format!("{PODS}/kube-vip-n1/status"),
+        &json!({"status": {"podIP": address, "podIPs": [{"ip": address}]}}),
+    )?;
+    let started = clock::now();
+    workstation.wait(&[], &[("/nodes/0/reachable", json!(true)), ("/vips/0/state", json!("up"))])?;
+    figure("through the API server's proxy", clock::since(started));
+    Ok(())
+}
