@@ -33,11 +33,15 @@ mod thread;
 
 #[cfg(feature = "daemon")]
 pub(crate) use client::{Client, Incident, Liveness, Summary};
-pub(crate) use contact::{Contact, Group, Key};
+#[cfg(feature = "daemon")]
+pub(crate) use contact::Key;
+pub(crate) use contact::{Contact, Group};
 pub(crate) use evidence::{Evidence, Interest};
 #[cfg(feature = "daemon")]
 pub(crate) use evidence::{Opinion, Path};
 pub(crate) use guard::{Guard, Protection};
-pub(crate) use holdover::{Extension, Holdover, Medium, StoreHealth};
+#[cfg(feature = "daemon")]
+pub(crate) use holdover::Extension;
+pub(crate) use holdover::{Holdover, Medium, StoreHealth};
 #[cfg(feature = "daemon")]
 pub(crate) use path::start;

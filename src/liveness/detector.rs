@@ -14,7 +14,9 @@ use super::evidence::{Evidence, Interest, Path};
 use super::message::{Body, Message};
 use crate::time::Instant;
 use probing::Probing;
-pub(super) use probing::{Probe, Probed, Reach};
+#[cfg(feature = "daemon")]
+pub(super) use probing::Reach;
+pub(super) use probing::{Probe, Probed};
 use sender::Sender;
 use watcher::Watcher;
 
