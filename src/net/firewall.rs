@@ -1,9 +1,10 @@
-//! nftables tables for the Service port filter and the load balancer's redirect.
+//! nftables tables for the Service port filter, the load balancer's redirect, the return path and egress.
 //!
 //! Each table is owned by a netlink socket (`NFT_TABLE_F_OWNER`, Linux 5.12), so the kernel removes it when the process exits
-//! and `nft flush ruleset` leaves it alone.
+//! and `nft flush ruleset` leaves it alone. Only the egress guard has no owner.
 
 mod batch;
+mod egress;
 mod expr;
 mod return_path;
 mod rules;
@@ -71,7 +72,7 @@ impl Firewall {
         tokio::task::spawn_blocking(work).await.unwrap_or_else(|error| (None, Err(io::Error::other(error))))
     }
 
-    /// Drops all traffic to the listed addresses except ICMP and the listed ports.
+    /// Drops all traffic to the listed addresses except ICMP, replies and the listed ports.
     ///
     /// # Errors
     /// If the kernel rejects the update. The previous rules then stay in force.
@@ -101,10 +102,14 @@ impl Firewall {
         }
         batch.add_table();
         fill(&mut batch);
-        self.socket.send(&batch.end())?;
-        self.drain_replies()?;
+        self.commit(batch)?;
         self.exists = true;
         Ok(())
+    }
+
+    fn commit(&self, batch: Batch) -> io::Result<()> {
+        self.socket.send(&batch.end())?;
+        self.drain_replies()
     }
 
     /// Returns the first error. The kernel processes a batch during `send`, and replies only to messages that it rejects.

@@ -8,7 +8,7 @@ use std::os::unix::net::UnixDatagram;
 use futures::TryStreamExt;
 use ipnetwork::IpNetwork;
 use rtnetlink::Handle;
-use rtnetlink::packet_core::{DefaultNla, Parseable as _};
+use rtnetlink::packet_core::{DefaultNla, Emitable as _, NLA_F_NESTED, Parseable as _};
 use rtnetlink::packet_route::address::AddressMessage;
 use rtnetlink::packet_route::link::{LinkAttribute, LinkMessage};
 use rtnetlink::packet_route::route::{RouteAddress, RouteAttribute, RouteFlags, RouteHeader, RouteMessage, RouteType};
@@ -69,7 +69,7 @@ pub(super) fn route_lookup(address: IpAddr) -> RouteMessage {
     request
 }
 
-const fn family_of(address: IpAddr) -> AddressFamily {
+pub(super) const fn family_of(address: IpAddr) -> AddressFamily {
     if address.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 }
 }
 
@@ -99,6 +99,22 @@ pub(super) fn link_lookup(name: &str) -> LinkMessage {
         LinkAttribute::Other(DefaultNla::new(libc::IFLA_ALT_IFNAME, name.bytes().chain([0]).collect()))
     });
     request
+}
+
+/// Sets an `IPV4_DEVCONF_*` option. It uses netlink, because /proc/sys is read-only in an unprivileged container.
+pub(super) fn set_ipv4_option(interface: &str, (option, value): (u16, u32)) -> LinkMessage {
+    // From linux/socket.h and linux/if_link.h.
+    const AF_INET: u16 = 2;
+    const IFLA_INET_CONF: u16 = 1;
+    let nest = |kind: u16, inner: DefaultNla| {
+        let mut bytes = vec![0; inner.buffer_len()];
+        inner.emit(&mut bytes);
+        DefaultNla::new(kind | NLA_F_NESTED, bytes)
+    };
+    let setting = DefaultNla::new(option, value.to_ne_bytes().to_vec());
+    let mut link = link_lookup(interface);
+    link.attributes.push(LinkAttribute::Other(nest(libc::IFLA_AF_SPEC, nest(AF_INET, nest(IFLA_INET_CONF, setting)))));
+    link
 }
 
 pub(super) fn link_name(link: &LinkMessage) -> Option<&String> {

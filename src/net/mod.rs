@@ -7,8 +7,10 @@ mod address;
 mod anchor;
 mod arp_responder;
 mod connections;
+pub(crate) mod conntrack;
 mod datagrams;
 mod dump;
+pub(crate) mod egress;
 mod error;
 mod firewall;
 mod identity;
@@ -26,6 +28,8 @@ mod pacer;
 mod removals;
 pub(crate) mod return_path;
 mod routes;
+mod step;
+pub(crate) mod vlan;
 
 pub use crate::wire::arp::Mac;
 pub use address::{Addresses, Binding, Form};
@@ -45,6 +49,7 @@ pub(crate) use ndp_responder::NdpResponder;
 pub(crate) use pacer::Pacer;
 pub use removals::removals;
 pub use routes::Table;
+pub(crate) use step::StepError;
 
 /// Drives a netlink socket on a blocking thread until its handles are dropped. A request can block for seconds on the
 /// RTNL lock, which must not stall the runtime's workers.

@@ -26,9 +26,12 @@ pub(super) use slot::{MARK_MASK, Slot};
 
 use super::Firewall;
 use super::netlink::Socket;
+use super::step::{StepError as Error, removed};
 
 /// The protocol number of vipcast's rules and routes, which also marks its addresses.
 const PROTOCOL: u8 = 0x76;
+
+const NFTABLES: &str = "version 5.12 or later, with the modules nf_tables, nft_ct and nft_fib_inet";
 
 /// An IP version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -44,7 +47,7 @@ impl IpVersion {
         if address.is_ipv4() { Self::V4 } else { Self::V6 }
     }
 
-    const fn family(self) -> AddressFamily {
+    pub(super) const fn family(self) -> AddressFamily {
         match self {
             Self::V4 => AddressFamily::Inet,
             Self::V6 => AddressFamily::Inet6,
@@ -65,38 +68,6 @@ pub(crate) struct Network {
     pub(crate) name: String,
     /// The next hop for each IP version that has one. A point-to-point link needs no address.
     pub(crate) gateways: BTreeMap<IpVersion, Option<IpAddr>>,
-}
-
-/// A failed step. The text follows "failed to ".
-#[derive(Debug, thiserror::Error)]
-#[error("{what}: {source}{}", self.hint())]
-pub(crate) struct Error {
-    what: String,
-    /// The kernel features that the step depends on.
-    requires: &'static str,
-    source: io::Error,
-}
-
-impl Error {
-    fn hint(&self) -> String {
-        match self.source.raw_os_error() {
-            Some(libc::EPERM) => "; grant CAP_NET_ADMIN".to_owned(),
-            Some(libc::EOPNOTSUPP | libc::EAFNOSUPPORT | libc::EPROTONOSUPPORT | libc::ENOENT) => {
-                format!("; the kernel needs {}", self.requires)
-            }
-            _ => String::new(),
-        }
-    }
-
-    fn routing(what: impl Into<String>) -> impl FnOnce(io::Error) -> Self {
-        let requires = "CONFIG_IP_MULTIPLE_TABLES and CONFIG_IPV6_MULTIPLE_TABLES";
-        move |source| Self { what: what.into(), requires, source }
-    }
-
-    fn nftables(source: io::Error) -> Self {
-        let requires = "version 5.12 or later, with the modules nf_tables, nft_ct and nft_fib_inet";
-        Self { what: "install the nftables rules".to_owned(), requires, source }
-    }
 }
 
 /// This process's part of the kernel state. All methods block.
@@ -133,7 +104,7 @@ impl ReturnPath {
         }
         let routed = route(&slots, &mut errors);
         errors.extend(routed.err());
-        errors.extend(self.mark(slots, vips).map_err(Error::nftables).err());
+        errors.extend(self.mark(slots, vips).map_err(Error::of("install the nftables rules", NFTABLES)).err());
         errors
     }
 
@@ -180,9 +151,7 @@ impl Kernel<'_> {
 
     /// Sends a removal, which also succeeds if the object is already gone.
     fn remove(&mut self, what: String, message: RouteNetlinkMessage) {
-        let is_gone =
-            |error: &io::Error| matches!(error.raw_os_error(), Some(libc::ENOENT | libc::ESRCH | libc::ENODEV));
-        let error = self.socket.request(message, 0, |_| ()).err().filter(|error| !is_gone(error));
+        let error = removed(self.socket.request(message, 0, |_| ())).err();
         self.errors.extend(error.map(Error::routing(what)));
     }
 

@@ -1,13 +1,18 @@
-//! Encodes an nftables transaction on one table of the `inet` family.
+//! Encodes an nftables transaction on one table.
+
+use std::time::Duration;
 
 use netlink_packet_netfilter::nftables::{
     ChainAttribute, ChainMessage, DataAttribute, Expressions, Hook, HookNumber, InetHookNumber, ListAttribute,
-    NfTablesMessage, RuleAttribute, RuleMessage, SetAttribute, SetElementAttribute, SetElementList, SetElementMessage,
-    SetMessage, TableAttribute, TableFlags, TableMessage,
+    NfTablesMessage, RuleAttribute, RuleMessage, SetAttribute, SetElementAttribute, SetElementFlags, SetElementList,
+    SetElementMessage, SetFlags, SetMessage, TableAttribute, TableFlags, TableMessage,
 };
 use netlink_packet_netfilter::none::ControlMessage;
 use netlink_packet_netfilter::{NetfilterHeader, NetfilterMessage, NetfilterProtoFamily, NetfilterSubsystem};
 use rtnetlink::packet_core::{NLM_F_APPEND, NLM_F_CREATE, NLM_F_REQUEST, NetlinkMessage};
+
+use super::expr::Family;
+use super::rules::{TYPE_IP6ADDR, TYPE_IPADDR};
 
 const NFNETLINK_V0: u8 = 0;
 /// Keeps the element list below the 64 KiB limit of a netlink attribute.
@@ -29,8 +34,18 @@ pub(super) struct KeyType {
     pub(super) length: u32,
 }
 
+impl KeyType {
+    pub(super) const fn address(family: Family) -> Self {
+        match family {
+            Family::V4 => Self { datatype: TYPE_IPADDR, length: 4 },
+            Family::V6 => Self { datatype: TYPE_IP6ADDR, length: 16 },
+        }
+    }
+}
+
 /// Messages that the kernel applies completely or not at all.
 pub(super) struct Batch {
+    family: NetfilterProtoFamily,
     table: String,
     bytes: Vec<u8>,
     last_set_id: u32,
@@ -38,7 +53,11 @@ pub(super) struct Batch {
 
 impl Batch {
     pub(super) fn begin(table: &str) -> Self {
-        let mut batch = Self { table: table.to_owned(), bytes: Vec::new(), last_set_id: 0 };
+        Self::begin_in(NetfilterProtoFamily::Inet, table)
+    }
+
+    pub(super) fn begin_in(family: NetfilterProtoFamily, table: &str) -> Self {
+        let mut batch = Self { family, table: table.to_owned(), bytes: Vec::new(), last_set_id: 0 };
         batch.control(ControlMessage::BatchBegin);
         batch
     }
@@ -48,13 +67,28 @@ impl Batch {
         self.bytes
     }
 
+    /// The kernel reports the errors in a batch that has no end, and then discards it.
+    pub(super) fn dry_run(self) -> Vec<u8> {
+        self.bytes
+    }
+
     pub(super) fn delete_table(&mut self) {
         let attributes = vec![TableAttribute::Name(self.table.clone())];
         self.request(NfTablesMessage::DeleteTable(TableMessage { attributes }), 0);
     }
 
+    /// Adds a table that disappears with the socket.
     pub(super) fn add_table(&mut self) {
-        let attributes = vec![TableAttribute::Name(self.table.clone()), TableAttribute::Flags(TableFlags::Owner)];
+        self.add_table_with(TableFlags::Owner);
+    }
+
+    /// Adds a table that outlives the process, unless it exists.
+    pub(super) fn add_persistent_table(&mut self) {
+        self.add_table_with(TableFlags::empty());
+    }
+
+    fn add_table_with(&mut self, flags: TableFlags) {
+        let attributes = vec![TableAttribute::Name(self.table.clone()), TableAttribute::Flags(flags)];
         self.request(NfTablesMessage::NewTable(TableMessage { attributes }), NLM_F_CREATE);
     }
 
@@ -83,21 +117,53 @@ impl Batch {
     }
 
     pub(super) fn add_set(&mut self, name: &str, key: KeyType, elements: &[Vec<u8>]) {
+        self.add_expiring_set(name, key, elements, None);
+    }
+
+    /// Adds a set whose elements expire after `lifetime`, if there is one.
+    pub(super) fn add_expiring_set(
+        &mut self,
+        name: &str,
+        key: KeyType,
+        elements: &[Vec<u8>],
+        lifetime: Option<Duration>,
+    ) {
+        let timeout = lifetime.map(|lifetime| SetAttribute::Timeout(lifetime.as_secs() * 1000));
+        let options = timeout.into_iter().flat_map(|timeout| [SetAttribute::Flags(SetFlags::Timeout), timeout]);
+        self.add_set_with(name, key, options, elements.iter().map(|key| vec![element_key(key)]));
+    }
+
+    /// Each interval has its first key and the key after its last, if there is one.
+    pub(super) fn add_interval_set(&mut self, name: &str, key: KeyType, intervals: &[(Vec<u8>, Option<Vec<u8>>)]) {
+        let end = |key: &Vec<u8>| vec![element_key(key), SetElementAttribute::Flags(SetElementFlags::IntervalEnd)];
+        let elements =
+            intervals.iter().flat_map(|(first, after)| [Some(vec![element_key(first)]), after.as_ref().map(end)]);
+        self.add_set_with(name, key, [SetAttribute::Flags(SetFlags::Interval)], elements.flatten());
+    }
+
+    fn add_set_with(
+        &mut self,
+        name: &str,
+        key: KeyType,
+        options: impl IntoIterator<Item = SetAttribute>,
+        elements: impl Iterator<Item = Vec<SetElementAttribute>>,
+    ) {
         self.last_set_id += 1;
-        let attributes = vec![
+        let mut attributes = vec![
             SetAttribute::Table(self.table.clone()),
             SetAttribute::Name(name.to_owned()),
             SetAttribute::KeyType(key.datatype),
             SetAttribute::KeyLen(key.length),
             SetAttribute::Id(self.last_set_id),
         ];
+        attributes.extend(options);
         self.request(NfTablesMessage::NewSet(SetMessage { attributes }), NLM_F_CREATE);
-        for chunk in elements.chunks(ELEMENTS_PER_MESSAGE) {
-            let element = |key| ListAttribute::Element(vec![SetElementAttribute::Key(DataAttribute::Value(key))]);
+        let mut elements = elements.map(ListAttribute::Element).peekable();
+        while elements.peek().is_some() {
             let attributes = vec![
                 SetElementList::Table(self.table.clone()),
                 SetElementList::Set(name.to_owned()),
-                SetElementList::Elements(chunk.iter().cloned().map(element).collect()),
+                SetElementList::Elements(elements.by_ref().take(ELEMENTS_PER_MESSAGE).collect()),
             ];
             self.request(NfTablesMessage::NewSetElement(SetElementMessage { attributes }), NLM_F_CREATE);
         }
@@ -110,7 +176,7 @@ impl Batch {
     }
 
     fn request(&mut self, message: NfTablesMessage, flags: u16) {
-        let header = NetfilterHeader::new(NetfilterProtoFamily::Inet, NFNETLINK_V0, 0);
+        let header = NetfilterHeader::new(self.family, NFNETLINK_V0, 0);
         self.push(NetfilterMessage::new(header, message), flags);
     }
 
@@ -122,4 +188,8 @@ impl Batch {
         message.serialize(&mut bytes);
         self.bytes.append(&mut bytes);
     }
+}
+
+fn element_key(key: &[u8]) -> SetElementAttribute {
+    SetElementAttribute::Key(DataAttribute::Value(key.to_vec()))
 }

@@ -4,26 +4,40 @@ use std::net::IpAddr;
 
 use netlink_packet_netfilter::NetfilterProtoFamily;
 use netlink_packet_netfilter::nftables::{
-    ChecksumType, Cmp, DataAttribute, Expressions, Immediate, Lookup, Meta, MetaKey, Operator, Payload, Register,
-    Verdict, VerdictAttribute,
+    Bitwise, ChecksumType, Cmp, DataAttribute, Expressions, Immediate, Lookup, Meta, MetaKey, Operator, Payload,
+    Register, Verdict, VerdictAttribute,
 };
 use rtnetlink::packet_core::DefaultNla;
 
-// netlink-packet-netfilter has no types for `nat` and `ct`. These attributes are from linux/netfilter/nf_tables.h.
+use super::rules::{IPPROTO_TCP, octets};
+
+// netlink-packet-netfilter has no types for `nat`, `ct` and `exthdr`. These attributes are from linux/netfilter/nf_tables.h.
 const NFTA_NAT_TYPE: u16 = 1;
 const NFTA_NAT_FAMILY: u16 = 2;
+const NFTA_NAT_REG_ADDR_MIN: u16 = 3;
 const NFTA_NAT_REG_PROTO_MIN: u16 = 5;
+const NFTA_EXTHDR_TYPE: u16 = 2;
+const NFTA_EXTHDR_OFFSET: u16 = 3;
+const NFTA_EXTHDR_LEN: u16 = 4;
+const NFTA_EXTHDR_OP: u16 = 6;
+const NFTA_EXTHDR_SREG: u16 = 7;
+const NFT_EXTHDR_OP_TCPOPT: u32 = 1;
 pub(super) const NFTA_CT_DREG: u16 = 1;
 pub(super) const NFTA_CT_KEY: u16 = 2;
 pub(super) const NFTA_CT_DIRECTION: u16 = 3;
 pub(super) const IP_CT_DIR_ORIGINAL: u8 = 0;
 const IP_CT_DIR_REPLY: u8 = 1;
 
+const IPV4_SOURCE_OFFSET: u32 = 12;
+const IPV6_SOURCE_OFFSET: u32 = 8;
 const IPV4_DESTINATION_OFFSET: u32 = 16;
 const IPV6_DESTINATION_OFFSET: u32 = 24;
 /// The same in TCP, UDP and SCTP.
 const DESTINATION_PORT_OFFSET: u32 = 2;
 const TCP_CHECKSUM_OFFSET: u32 = 16;
+const TCP_FLAGS_OFFSET: u32 = 13;
+const TCP_SYN: u8 = 2;
+const TCP_OPTION_MSS: u8 = 2;
 const PORT_LENGTH: u32 = 2;
 
 /// Every statement starts at this register. Longer values continue in the following registers.
@@ -41,6 +55,11 @@ impl Family {
         if address.is_ipv4() { Self::V4 } else { Self::V6 }
     }
 
+    /// `meta nfproto FAMILY`
+    pub(super) fn matches(self) -> Vec<Expressions> {
+        Field::Family.is(&[self.nfproto()])
+    }
+
     pub(super) fn nfproto(self) -> u8 {
         u8::from(match self {
             Self::V4 => NetfilterProtoFamily::IPv4,
@@ -56,6 +75,20 @@ pub(super) enum Field {
     Family,
     /// `meta l4proto`
     Protocol,
+    /// `iifname`
+    InputName,
+    /// `oifname`
+    OutputName,
+    /// `ip saddr` or `ip6 saddr`
+    Source(Family),
+    /// `ct original ip saddr`: the source before SNAT.
+    OriginalSource(Family),
+    /// `ct reply ip daddr`: the source after SNAT.
+    TranslatedSource(Family),
+    /// `ct status`
+    Status,
+    /// `tcp flags`
+    TcpFlags,
     /// `ip daddr` or `ip6 daddr`
     Destination(Family),
     /// `th dport`
@@ -71,7 +104,11 @@ pub(super) enum Field {
 impl Field {
     /// The bytes that it occupies in registers and in a concatenated set key.
     pub(super) const fn padded_length(self) -> u32 {
-        if matches!(self, Self::Destination(Family::V6)) { 4 * REGISTER_LENGTH } else { REGISTER_LENGTH }
+        if matches!(self, Self::Source(Family::V6) | Self::Destination(Family::V6)) {
+            4 * REGISTER_LENGTH
+        } else {
+            REGISTER_LENGTH
+        }
     }
 
     /// `FIELD == VALUE`
@@ -82,6 +119,11 @@ impl Field {
     /// `FIELD != VALUE`
     pub(super) fn is_not(self, value: &[u8]) -> Vec<Expressions> {
         self.compare(Operator::NotEqual, value)
+    }
+
+    /// `FIELD & BITS == 0`, for a field of 32 bits in host byte order.
+    pub(super) fn lacks(self, bits: u32) -> Vec<Expressions> {
+        vec![self.load(REGISTER.into()), and_xor(bits, 0), compare(Operator::Equal, 0)]
     }
 
     fn compare(self, operator: Operator, value: &[u8]) -> Vec<Expressions> {
@@ -111,6 +153,16 @@ impl Field {
         match self {
             Self::Family => meta(MetaKey::Nfproto),
             Self::Protocol => meta(MetaKey::L4Proto),
+            Self::InputName => meta(MetaKey::Iifname),
+            Self::OutputName => meta(MetaKey::Oifname),
+            Self::Source(Family::V4) => address(IPV4_SOURCE_OFFSET),
+            Self::Source(Family::V6) => address(IPV6_SOURCE_OFFSET),
+            Self::OriginalSource(Family::V4) => conntrack(libc::NFT_CT_SRC_IP, Some(IP_CT_DIR_ORIGINAL)),
+            Self::OriginalSource(Family::V6) => conntrack(libc::NFT_CT_SRC_IP6, Some(IP_CT_DIR_ORIGINAL)),
+            Self::TranslatedSource(Family::V4) => conntrack(libc::NFT_CT_DST_IP, Some(IP_CT_DIR_REPLY)),
+            Self::TranslatedSource(Family::V6) => conntrack(libc::NFT_CT_DST_IP6, Some(IP_CT_DIR_REPLY)),
+            Self::Status => conntrack(libc::NFT_CT_STATUS, None),
+            Self::TcpFlags => payload(libc::NFT_PAYLOAD_TRANSPORT_HEADER, TCP_FLAGS_OFFSET, 1),
             Self::Destination(Family::V4) => address(IPV4_DESTINATION_OFFSET),
             Self::Destination(Family::V6) => address(IPV6_DESTINATION_OFFSET),
             Self::DestinationPort => payload(libc::NFT_PAYLOAD_TRANSPORT_HEADER, DESTINATION_PORT_OFFSET, PORT_LENGTH),
@@ -132,6 +184,13 @@ pub(super) fn in_set(fields: &[Field], set: &str) -> Vec<Expressions> {
     expressions
 }
 
+/// `FIELD != @SET`
+pub(super) fn not_in_set(field: Field, set: &str) -> Vec<Expressions> {
+    let inverted = Lookup::Flags(libc::NFT_LOOKUP_F_INV.cast_unsigned());
+    let lookup = vec![Lookup::Set(set.to_owned()), Lookup::SourceRegister(REGISTER), inverted];
+    vec![field.load(REGISTER.into()), Expressions::Lookup(lookup)]
+}
+
 /// `accept` for `NF_ACCEPT`, `drop` for `NF_DROP`
 pub(super) fn verdict(code: i32) -> Vec<Expressions> {
     let code = VerdictAttribute::Code(Verdict::Other(code.cast_unsigned()));
@@ -140,12 +199,52 @@ pub(super) fn verdict(code: i32) -> Vec<Expressions> {
 
 /// `dnat to :PORT`. Unlike `redirect`, it keeps the address, so it also works on an unnumbered interface.
 pub(super) fn dnat_to_port(family: Family, port: u16) -> Vec<Expressions> {
+    vec![load_port(port), nat(libc::NFT_NAT_DNAT, family, NFTA_NAT_REG_PROTO_MIN)]
+}
+
+/// `snat to ADDRESS`
+pub(super) fn snat_to(address: IpAddr) -> Vec<Expressions> {
+    let load = immediate(REGISTER, DataAttribute::Value(octets(address)));
+    vec![load, nat(libc::NFT_NAT_SNAT, Family::of(address), NFTA_NAT_REG_ADDR_MIN)]
+}
+
+/// `snat to ip saddr`. Unlike `accept`, it keeps other tables from translating the connection.
+pub(super) fn snat_to_itself(family: Family) -> Vec<Expressions> {
+    vec![Field::Source(family).load(REGISTER.into()), nat(libc::NFT_NAT_SNAT, family, NFTA_NAT_REG_ADDR_MIN)]
+}
+
+/// `operand` tells what the register holds.
+fn nat(kind: i32, family: Family, operand: u16) -> Expressions {
     let attributes = vec![
-        be32(NFTA_NAT_TYPE, libc::NFT_NAT_DNAT.cast_unsigned()),
+        be32(NFTA_NAT_TYPE, kind.cast_unsigned()),
         be32(NFTA_NAT_FAMILY, family.nfproto().into()),
-        be32(NFTA_NAT_REG_PROTO_MIN, REGISTER.into()),
+        be32(operand, REGISTER.into()),
     ];
-    vec![load_port(port), Expressions::Other { expression_type: "nat".to_owned(), attributes }]
+    Expressions::Other { expression_type: "nat".to_owned(), attributes }
+}
+
+/// `tcp flags syn tcp option maxseg size set MSS`. The kernel never raises the value.
+pub(super) fn clamp_mss(mss: u16) -> Vec<Expressions> {
+    let attributes = vec![
+        DefaultNla::new(NFTA_EXTHDR_TYPE, vec![TCP_OPTION_MSS]),
+        be32(NFTA_EXTHDR_OFFSET, 2),
+        be32(NFTA_EXTHDR_LEN, 2),
+        be32(NFTA_EXTHDR_OP, NFT_EXTHDR_OP_TCPOPT),
+        be32(NFTA_EXTHDR_SREG, REGISTER.into()),
+    ];
+    let mut expressions = Field::Protocol.is(&[IPPROTO_TCP]);
+    expressions.extend([
+        Field::TcpFlags.load(REGISTER.into()),
+        bitwise(vec![TCP_SYN], vec![0]),
+        Expressions::Cmp(vec![
+            Cmp::SourceRegister(REGISTER),
+            Cmp::Op(Operator::NotEqual),
+            Cmp::Data(DataAttribute::Value(vec![0])),
+        ]),
+        immediate(REGISTER, DataAttribute::Value(mss.to_be_bytes().to_vec())),
+        Expressions::Other { expression_type: "exthdr".to_owned(), attributes },
+    ]);
+    expressions
 }
 
 /// `tcp dport set PORT`
@@ -171,4 +270,27 @@ fn immediate(register: Register, data: DataAttribute) -> Expressions {
 
 pub(super) fn be32(kind: u16, value: u32) -> DefaultNla {
     DefaultNla::new(kind, value.to_be_bytes().to_vec())
+}
+
+pub(super) fn compare(operator: Operator, value: u32) -> Expressions {
+    Expressions::Cmp(vec![Cmp::SourceRegister(REGISTER), Cmp::Op(operator), Cmp::Data(data(value))])
+}
+
+pub(super) fn and_xor(mask: u32, xor: u32) -> Expressions {
+    bitwise(mask.to_ne_bytes().to_vec(), xor.to_ne_bytes().to_vec())
+}
+
+fn bitwise(mask: Vec<u8>, xor: Vec<u8>) -> Expressions {
+    Expressions::Bitwise(vec![
+        Bitwise::SourceRegister(REGISTER),
+        Bitwise::DestinationRegister(REGISTER),
+        Bitwise::Length(u32::try_from(mask.len()).unwrap_or_default()),
+        Bitwise::Mask(DataAttribute::Value(mask)),
+        Bitwise::Xor(DataAttribute::Value(xor)),
+    ])
+}
+
+/// Marks, status bits and interface indexes are in host byte order.
+fn data(value: u32) -> DataAttribute {
+    DataAttribute::Value(value.to_ne_bytes().to_vec())
 }

@@ -5,17 +5,19 @@ use std::io;
 use std::net::IpAddr;
 
 use netlink_packet_netfilter::nftables::InetHookNumber::{LocalOut, PostRouting, PreRouting};
-use netlink_packet_netfilter::nftables::{Bitwise, Cmp, DataAttribute, Expressions, Lookup, Meta, MetaKey, Operator};
+use netlink_packet_netfilter::nftables::{Expressions, Lookup, Meta, MetaKey, Operator};
 use rtnetlink::packet_core::DefaultNla;
 
 use super::Firewall;
 use super::batch::{Batch, ChainType, KeyType};
-use super::expr::{Family, Field, IP_CT_DIR_ORIGINAL, NFTA_CT_DIRECTION, NFTA_CT_DREG, NFTA_CT_KEY, REGISTER, be32};
+use super::expr::{
+    Family, Field, IP_CT_DIR_ORIGINAL, NFTA_CT_DIRECTION, NFTA_CT_DREG, NFTA_CT_KEY, REGISTER, and_xor, be32, compare,
+};
 use super::rules::{TYPE_IP6ADDR, TYPE_IPADDR, octets};
 use crate::net::return_path::{IpVersion, MARK_MASK, Network, Slot};
 
 /// Runs after DNAT, so that route lookups see the same addresses as `rp_filter` and the reply do.
-const AFTER_DNAT: i32 = libc::NF_IP_PRI_NAT_DST + 10;
+pub(super) const AFTER_DNAT: i32 = libc::NF_IP_PRI_NAT_DST + 10;
 /// Runs after rules at the `mangle` priority, which may overwrite the whole mark.
 const AFTER_MANGLE: i32 = libc::NF_IP_PRI_MANGLE + 10;
 
@@ -103,7 +105,7 @@ fn is_for_vip(version: IpVersion) -> Vec<Expressions> {
 
 /// vipcast's bits of a mark.
 #[derive(Clone, Copy)]
-enum Mark {
+pub(super) enum Mark {
     /// `meta mark`
     Packet,
     /// `ct mark`
@@ -116,8 +118,13 @@ impl Mark {
         vec![self.load(), and_xor(MARK_MASK, 0), compare(Operator::Equal, value)]
     }
 
+    /// `MARK & MASK != VALUE`
+    pub(super) fn is_not(self, value: u32) -> Vec<Expressions> {
+        vec![self.load(), and_xor(MARK_MASK, 0), compare(Operator::NotEqual, value)]
+    }
+
     /// `MARK set MARK & ~MASK | VALUE`
-    fn set(self, value: u32) -> Vec<Expressions> {
+    pub(super) fn set(self, value: u32) -> Vec<Expressions> {
         let store = match self {
             Self::Packet => Expressions::Meta(vec![Meta::Key(MetaKey::Mark), Meta::SourceRegister(REGISTER)]),
             Self::Connection => conntrack(libc::NFT_CT_MARK, NFTA_CT_SREG, None),
@@ -152,23 +159,4 @@ fn outgoing_interface(address: u32) -> Expressions {
         be32(NFTA_FIB_FLAGS, address),
     ];
     Expressions::Other { expression_type: "fib".to_owned(), attributes }
-}
-
-fn compare(operator: Operator, value: u32) -> Expressions {
-    Expressions::Cmp(vec![Cmp::SourceRegister(REGISTER), Cmp::Op(operator), Cmp::Data(data(value))])
-}
-
-fn and_xor(mask: u32, xor: u32) -> Expressions {
-    Expressions::Bitwise(vec![
-        Bitwise::SourceRegister(REGISTER),
-        Bitwise::DestinationRegister(REGISTER),
-        Bitwise::Length(u32::BITS / 8),
-        Bitwise::Mask(data(mask)),
-        Bitwise::Xor(data(xor)),
-    ])
-}
-
-/// Marks and interface indexes are in host byte order.
-fn data(value: u32) -> DataAttribute {
-    DataAttribute::Value(value.to_ne_bytes().to_vec())
 }

@@ -17,17 +17,18 @@ const BEFORE_HOST_FIREWALL: i32 = libc::NF_IP_PRI_RAW - 10;
 const AFTER_HOST_FIREWALL: i32 = libc::NF_IP_PRI_NAT_SRC - 10;
 
 const IPPROTO_ICMP: u8 = 1;
-const IPPROTO_TCP: u8 = 6;
+pub(super) const IPPROTO_TCP: u8 = 6;
 const IPPROTO_ICMPV6: u8 = 58;
 
 // Data types of the `nft` tool. A concatenation packs the type of each part into TYPE_BITS bits.
 pub(super) const TYPE_IPADDR: u32 = 7;
 pub(super) const TYPE_IP6ADDR: u32 = 8;
-const TYPE_INET_PROTOCOL: u32 = 12;
-const TYPE_INET_SERVICE: u32 = 13;
-const TYPE_BITS: u32 = 6;
+pub(super) const TYPE_INET_PROTOCOL: u32 = 12;
+pub(super) const TYPE_INET_SERVICE: u32 = 13;
+pub(super) const TYPE_BITS: u32 = 6;
 
-/// Accepts the allowed ports, then drops everything else for their addresses except ICMP.
+/// Accepts the allowed ports, then drops everything else for their addresses except ICMP and the replies to egress
+/// connections.
 pub(super) fn port_filter(batch: &mut Batch, allowed: &BTreeSet<Allowed>) {
     const CHAIN: &str = "services";
     batch.add_chain(CHAIN, ChainType::Filter, PreRouting, BEFORE_KUBE_PROXY);
@@ -49,6 +50,9 @@ pub(super) fn port_filter(batch: &mut Batch, allowed: &BTreeSet<Allowed>) {
         addresses.dedup();
         batch.add_set(address_set, KeyType { datatype: address_type, length: address.padded_length() }, &addresses);
         let not_icmp = Field::Protocol.is_not(&[icmp]);
+        let is_reply = Field::Direction.is_not(&[IP_CT_DIR_ORIGINAL]);
+        // A packet without a conntrack entry has no direction, so the drop rule cannot test for it.
+        batch.add_rule(CHAIN, [is_family(), in_set(&[address], address_set), is_reply, verdict(libc::NF_ACCEPT)]);
         batch.add_rule(CHAIN, [is_family(), in_set(&[address], address_set), not_icmp, verdict(libc::NF_DROP)]);
     }
 }

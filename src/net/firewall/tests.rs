@@ -78,14 +78,16 @@ fn keys(messages: &[NfTablesMessage], set: &str) -> Vec<Vec<u8>> {
 }
 
 #[test]
-fn port_filter_accepts_listed_ports_and_drops_the_rest_except_icmp() {
+fn port_filter_accepts_listed_ports_and_drops_the_rest_except_icmp_and_replies() {
     let address = IpAddr::from([10, 0, 0, 1]);
     let allowed = [(6, 443), (17, 53)].map(|(protocol, port)| Allowed { address, protocol, port }).into();
     let messages = decode(|batch| rules::port_filter(batch, &allowed));
     let expected = [
         "services: meta 8 15; cmp 8 0 2; payload 8 1 16 4; meta 9 16; payload 10 2 2 2; lookup ports4 8; immediate 0 1",
+        "services: meta 8 15; cmp 8 0 2; payload 8 1 16 4; lookup addresses4 8; ct 8 1; cmp 8 1 0; immediate 0 1",
         "services: meta 8 15; cmp 8 0 2; payload 8 1 16 4; lookup addresses4 8; meta 8 16; cmp 8 1 1; immediate 0 0",
         "services: meta 8 15; cmp 8 0 10; payload 8 1 24 16; meta 12 16; payload 13 2 2 2; lookup ports6 8; immediate 0 1",
+        "services: meta 8 15; cmp 8 0 10; payload 8 1 24 16; lookup addresses6 8; ct 8 1; cmp 8 1 0; immediate 0 1",
         "services: meta 8 15; cmp 8 0 10; payload 8 1 24 16; lookup addresses6 8; meta 8 16; cmp 8 1 58; immediate 0 0",
     ];
     assert_eq!(bytecode(&messages), expected);

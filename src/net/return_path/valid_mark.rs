@@ -4,22 +4,19 @@
 
 use std::fs;
 
-use rtnetlink::packet_core::{DefaultNla, Emitable as _, NLA_F_NESTED, NLM_F_CREATE, NLM_F_EXCL};
+use rtnetlink::packet_core::{NLM_F_CREATE, NLM_F_EXCL};
 use rtnetlink::packet_route::RouteNetlinkMessage::{self, DelRule, NewRule, SetLink};
-use rtnetlink::packet_route::link::LinkAttribute;
 use rtnetlink::packet_route::rule::RuleAction;
 
 use super::IpVersion::V4;
 use super::rules::{self, Key};
 use super::slot::FIRST;
 use super::{Error, Kernel, Network, Slot};
-use crate::net::interface::link_lookup;
+use crate::net::interface::set_ipv4_option;
 
 const RECORD_PRIORITY: u32 = FIRST - 1;
 
-// From linux/socket.h, linux/if_link.h and linux/ip.h.
-const AF_INET: u16 = 2;
-const IFLA_INET_CONF: u16 = 1;
+/// From linux/ip.h.
 const IPV4_DEVCONF_SRC_VMARK: u16 = 24;
 
 pub(super) fn synchronize(kernel: &mut Kernel<'_>, networks: &[(Slot, Network)]) -> Result<(), Error> {
@@ -48,15 +45,6 @@ pub(super) fn synchronize(kernel: &mut Kernel<'_>, networks: &[(Slot, Network)])
     Ok(())
 }
 
-/// Uses netlink, because /proc/sys is read-only in an unprivileged container.
 fn set(interface: &str, is_on: bool) -> RouteNetlinkMessage {
-    let nest = |kind: u16, inner: DefaultNla| {
-        let mut bytes = vec![0; inner.buffer_len()];
-        inner.emit(&mut bytes);
-        DefaultNla::new(kind | NLA_F_NESTED, bytes)
-    };
-    let setting = DefaultNla::new(IPV4_DEVCONF_SRC_VMARK, u32::from(is_on).to_ne_bytes().to_vec());
-    let mut link = link_lookup(interface);
-    link.attributes.push(LinkAttribute::Other(nest(libc::IFLA_AF_SPEC, nest(AF_INET, nest(IFLA_INET_CONF, setting)))));
-    SetLink(link)
+    SetLink(set_ipv4_option(interface, (IPV4_DEVCONF_SRC_VMARK, is_on.into())))
 }

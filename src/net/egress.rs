@@ -1,0 +1,167 @@
+//! The kernel state that gives the connections of pods a Service's address as their source.
+//!
+//! ```text
+//! pod on the owner ─────────────────────────────────────────► SNAT ─► server
+//! pod elsewhere ─► mark ─► policy rule ─► tunnel ─► owner ──► SNAT ─► server
+//! ```
+//!
+//! The table with these rules disappears with the process. A second table, the guard, outlives it for a short time, so
+//! that a restart does not let forwarded pods leave with their node's address.
+
+mod plan;
+mod policy_rules;
+mod tunnel;
+
+use std::io;
+use std::os::linux::net::SocketAddrExt as _;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::time::Duration;
+
+pub(crate) use plan::{Hop, Plan, Policy, Route};
+use tunnel::Tunnel;
+
+use super::step::StepError;
+use super::{Firewall, conntrack};
+
+/// The name of the tunnel interface, of the guard table, and of the socket that reserves them.
+pub(super) const NAME: &str = "vipcast-egress";
+/// How long the guard stays in force after its last update.
+pub(super) const GUARD_LIFETIME: Duration = Duration::from_secs(60);
+/// How often [`Egress::apply`] must run while the plan has a tunnel. It also restores what other programs removed.
+pub(crate) const REFRESH_INTERVAL: Duration = Duration::from_secs(15);
+
+/// Packet marks, in the bits of the return path's marks but distinct from all of them.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Mark {
+    /// The packet came out of the tunnel and belongs to a known pod.
+    Admitted = 0x3a,
+    /// The packet goes to the owner.
+    ToOwner = 0x3c,
+    /// The packet is a reply that goes to the pod's node.
+    ToPod = 0x3e,
+}
+
+/// This process's part of the kernel state. All methods block.
+#[derive(Debug, Default)]
+pub(crate) struct Egress {
+    /// The table, with the plan and tunnel MTU that it was built from.
+    table: Option<(Firewall, Plan, u16)>,
+    forwarding: Option<Forwarding>,
+    /// The plan that the conntrack table agrees with.
+    flushed: Plan,
+}
+
+/// The guard and the tunnel, which only one process on a host can have.
+#[derive(Debug)]
+struct Forwarding {
+    tunnel: Tunnel,
+    /// An abstract Unix socket, which disappears with the process.
+    _claim: UnixDatagram,
+}
+
+/// The result of applying a plan.
+#[derive(Debug, Default)]
+pub(crate) struct Applied {
+    pub(crate) errors: Vec<StepError>,
+    /// The number of deleted conntrack entries.
+    pub(crate) flushed: usize,
+}
+
+impl Egress {
+    /// Makes the kernel state match `plan`. Pods on the owner are translated even if the tunnel fails.
+    pub(crate) fn apply(&mut self, plan: &Plan) -> Applied {
+        let mut applied = Applied::default();
+        applied.errors.extend(self.forward(plan).err());
+        match self.translate(plan).map_err(nftables).and_then(|()| self.flush(plan)) {
+            Ok(count) => applied.flushed = count,
+            Err(error) => applied.errors.push(error),
+        }
+        applied
+    }
+
+    /// Tests whether the kernel would accept the rules, without installing any.
+    pub(crate) fn check() -> Result<(), StepError> {
+        Firewall::check_egress().map_err(nftables)
+    }
+
+    /// Removes the tunnel and the guard of an earlier process, unless a running process uses them.
+    pub(crate) fn remove_leftovers() -> Result<(), StepError> {
+        Forwarding::claim().map_or(Ok(()), Forwarding::remove)
+    }
+
+    /// Removes kube-vip's egress tables, which outlive it.
+    pub(crate) fn remove_kube_vip_tables(instance: Option<&str>) -> Result<(), StepError> {
+        let prefix = instance.map_or_else(|| "kube_vip".to_owned(), |instance| format!("kube_vip_{instance}"));
+        Firewall::remove_kube_vip_tables(&prefix).map_err(StepError::of("remove kube-vip's nftables tables", NFTABLES))
+    }
+
+    /// The guard comes first, because it keeps the tunnel closed until the table admits packets.
+    fn forward(&mut self, plan: &Plan) -> Result<(), StepError> {
+        let Some(port) = plan.tunnel_port else { return self.forwarding.take().map_or(Ok(()), Forwarding::remove) };
+        let forwarding = self.forwarding.take().map_or_else(Forwarding::claim, Ok).map_err(StepError::of(
+            format!("reserve the interface {NAME}, which only one vipcast on a node can use"),
+            "Unix sockets",
+        ))?;
+        let forwarding = self.forwarding.insert(forwarding);
+        Firewall::guard_egress(plan).map_err(nftables)?;
+        forwarding.tunnel.synchronize(plan, port)
+    }
+
+    fn translate(&mut self, plan: &Plan) -> io::Result<()> {
+        let mtu = self.forwarding.as_ref().map_or(tunnel::MIN_MTU, |forwarding| forwarding.tunnel.mtu());
+        match &mut self.table {
+            _ if plan.is_empty() => self.table = None,
+            Some((_, known, known_mtu)) if known == plan && *known_mtu == mtu => {}
+            Some((firewall, known, known_mtu)) => {
+                firewall.translate_egress(plan, mtu)?;
+                (*known, *known_mtu) = (plan.clone(), mtu);
+            }
+            None => {
+                let mut firewall = Firewall::new()?;
+                firewall.translate_egress(plan, mtu)?;
+                self.table = Some((firewall, plan.clone(), mtu));
+            }
+        }
+        Ok(())
+    }
+
+    /// NAT applies only to the first packet of a connection, so existing entries would keep their source address.
+    fn flush(&mut self, plan: &Plan) -> Result<usize, StepError> {
+        let mut count = 0;
+        if self.flushed.policies != plan.policies {
+            count = conntrack::delete(|flow| plan.is_stale(&self.flushed, flow))?;
+        }
+        self.flushed.clone_from(plan);
+        Ok(count)
+    }
+}
+
+impl Forwarding {
+    fn claim() -> io::Result<Self> {
+        Ok(Self { _claim: UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(NAME)?)?, tunnel: Tunnel::default() })
+    }
+
+    fn remove(mut self) -> Result<(), StepError> {
+        self.tunnel.remove()?;
+        match Firewall::remove_egress_guard() {
+            // A kernel without nftables has no guard.
+            Err(error) if matches!(error.raw_os_error(), Some(libc::EOPNOTSUPP | libc::EPROTONOSUPPORT)) => Ok(()),
+            result => result.map_err(StepError::of(format!("remove the nftables table {NAME}"), NFTABLES)),
+        }
+    }
+}
+
+impl Drop for Egress {
+    /// Leaves the guard for the next process.
+    fn drop(&mut self) {
+        if let Some(Err(error)) = self.forwarding.as_mut().map(|forwarding| forwarding.tunnel.remove()) {
+            tracing::warn!(event = "egress_cleanup_failed", "failed to {error}");
+        }
+    }
+}
+
+const NFTABLES: &str = "version 5.12 or later, with the modules nf_tables, nft_ct, nft_nat and nft_chain_nat";
+
+fn nftables(source: io::Error) -> StepError {
+    StepError::of("install the nftables rules for egress", NFTABLES)(source)
+}
