@@ -333,6 +333,7 @@ async fn build(
         balancers: balance::setup::start(tasks, &config, api, &node_state),
         services: services.asked,
         placements: services.placements,
+        effects: services.effects,
         condition: conditions.shown,
         for_services: conditions.for_services,
         health: conditions.health,

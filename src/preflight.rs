@@ -10,6 +10,7 @@ mod host;
 mod lan;
 mod peers;
 mod permissions;
+mod service_features;
 mod store;
 mod vips;
 

@@ -6,13 +6,18 @@
 //! ```
 
 mod admission;
+mod annotations;
 #[cfg(feature = "daemon")]
 pub(crate) mod controller;
 mod demand;
 #[cfg(feature = "daemon")]
+pub(crate) mod effects;
+mod egress;
+#[cfg(feature = "daemon")]
 mod events;
 #[cfg(feature = "daemon")]
 mod firewall;
+mod flush;
 #[cfg(feature = "daemon")]
 mod follow;
 #[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon places Services"))]
@@ -23,10 +28,16 @@ mod limits;
 mod memory;
 #[cfg(feature = "daemon")]
 mod metrics;
+#[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon resolves names"))]
+mod names;
+#[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon watches endpoints"))]
+mod needs;
 #[cfg(feature = "daemon")]
 mod objects;
 #[cfg(feature = "daemon")]
 mod owners;
+#[cfg(feature = "daemon")]
+mod ownership;
 #[cfg(feature = "daemon")]
 pub(crate) mod placement;
 mod readiness;
@@ -36,6 +47,9 @@ mod request;
 mod rest;
 #[cfg(feature = "daemon")]
 mod status;
+#[cfg(feature = "daemon")]
+pub(crate) mod usage;
+mod vlan;
 #[cfg(feature = "daemon")]
 mod writer;
 

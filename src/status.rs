@@ -18,6 +18,7 @@ pub mod page;
 mod process;
 #[cfg(feature = "daemon")]
 pub(crate) mod report;
+pub(crate) mod service_features;
 #[cfg(feature = "daemon")]
 pub(crate) mod snapshot;
 pub mod table;

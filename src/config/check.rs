@@ -4,6 +4,7 @@ mod balancers;
 mod bgp;
 mod control;
 mod effects;
+mod egress;
 mod enabled;
 mod fallback;
 mod features;

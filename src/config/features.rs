@@ -35,6 +35,7 @@ pub(crate) struct Features {
     pub(crate) priority: Priority,
     /// `None` without a hook.
     pub(crate) hooks: Option<Hooks>,
+    pub(crate) egress: super::EgressConfig,
 }
 
 /// A node's claim to the control-plane VIP, compared with equally healthy nodes.
@@ -77,7 +78,11 @@ impl Features {
             (self.priority.failback != other.priority.failback, &FAILBACK_DELAY),
         ];
         let hooks = Hooks::differences(self.hooks.as_ref(), other.hooks.as_ref());
-        all.into_iter().filter_map(|(differs, spec)| differs.then_some(spec)).chain(hooks).collect()
+        all.into_iter()
+            .filter_map(|(differs, spec)| differs.then_some(spec))
+            .chain(hooks)
+            .chain(self.egress.differences(&other.egress))
+            .collect()
     }
 }
 
@@ -105,6 +110,7 @@ impl Default for Features {
             services_lease: None,
             priority: Priority::default(),
             hooks: None,
+            egress: super::EgressConfig::default(),
         }
     }
 }

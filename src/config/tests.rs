@@ -11,6 +11,7 @@ use super::*;
 use crate::vip::Vip;
 
 mod control;
+mod egress;
 mod eras;
 mod fallback;
 mod fences;

@@ -15,6 +15,7 @@ use crate::status::extras::{Extras, Hooks, Priority};
 use crate::status::failover::Failover;
 use crate::status::history::EventLog;
 use crate::status::report::{Report, moment};
+use crate::status::service_features::ServiceFeatures;
 use crate::status::snapshot::Sources;
 use crate::telemetry;
 use crate::time::{Instant, Until};
@@ -61,6 +62,7 @@ impl Node for StatusSource {
             priority: Priority::new(self.features.priority, &self.sources.elections.borrow(), now()),
             hooks: hooks.map(|(hooks, progress)| Hooks::new(hooks, &progress.borrow())),
             pool: self.pool.clone(),
+            service_features: ServiceFeatures::new(&self.sources.effects.borrow()),
             standby: standby(&self.sources.node_state.facts.borrow()),
         }
     }

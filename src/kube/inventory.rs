@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use ipnetwork::IpNetwork;
+
 /// The Nodes by name. Empty if the account cannot list them.
 pub(crate) type Inventory = BTreeMap<String, NodeInfo>;
 
@@ -11,4 +13,5 @@ pub(crate) struct NodeInfo {
     pub(crate) labels: BTreeMap<String, String>,
     /// False if the Node reports that it is not Ready, or that its network is unavailable.
     pub(crate) is_ready: bool,
+    pub(crate) pod_networks: Vec<IpNetwork>,
 }

@@ -42,6 +42,8 @@ struct Node {
 #[derive(Clone, Debug, Deserialize)]
 struct Spec {
     unschedulable: Option<bool>,
+    #[serde(rename = "podCIDRs")]
+    pod_networks: Option<Vec<String>>,
 }
 
 #[derive(Clone, Debug, Deserialize)]
@@ -73,7 +75,9 @@ impl Node {
             "NetworkUnavailable" => condition.status != "True",
             _ => true,
         });
-        NodeInfo { uid: self.uid().unwrap_or_default(), labels: self.labels().clone(), is_ready }
+        let pod_networks = self.spec.iter().flat_map(|spec| spec.pod_networks.iter().flatten());
+        let pod_networks = pod_networks.filter_map(|text| text.parse().ok()).collect();
+        NodeInfo { uid: self.uid().unwrap_or_default(), labels: self.labels().clone(), is_ready, pod_networks }
     }
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use super::host::is_root;
-use super::{Check, Verdict, permissions, store};
+use super::{Check, Verdict, permissions, service_features, store};
 use crate::config::{Config, Election, Register};
 use crate::health::monitor;
 use crate::kube::{Asker, Endpoint, Settings, Trouble, Validity, Vips, endpoints_now, validity};
@@ -63,6 +63,9 @@ pub(super) async fn look(config: &Config) -> (Vec<Check>, Option<bool>) {
     }
     if let Some(name) = config.services.as_ref().and_then(|services| services.pool.as_ref()) {
         checks.push(permissions::pool(config, name, endpoint).await);
+    }
+    if let Some(services) = &config.services {
+        checks.extend(service_features::look(services, endpoint).await);
     }
     (checks, is_held)
 }

@@ -24,14 +24,18 @@ use crate::net::{Link, gateways};
 use crate::node_state::{NodeState, page_at};
 use crate::publish;
 use crate::services::demand::Reconciled;
+use crate::services::effects::{Effects, Reporter};
 use crate::services::follow::reconcile;
 use crate::services::ipam::pool::Pool;
+use crate::services::ownership::Ownership;
 use crate::services::placement::{Channels, Placements, Setup};
 use crate::services::writer::Reporting;
-use crate::services::{Asked, Assigner, Host, Leaser, Whose, Writer, firewall, follow_pool, owners};
+use crate::services::{
+    Asked, Assigner, Host, Leaser, Whose, Writer, egress, firewall, flush, follow_pool, owners, vlan,
+};
 use crate::tasks::Tasks;
 use crate::time::Instant;
-use crate::vip::{Condition, Facts, Fitness, Nodes};
+use crate::vip::{Condition, Facts, Fitness, Nodes, ObjectName};
 
 /// Interval between reads of the default routes.
 const GATEWAY_POLL_INTERVAL: Duration = Duration::from_secs(60);
@@ -42,6 +46,7 @@ const CONFLICT_GRACE: Duration = Duration::from_secs(5);
 pub(crate) struct Services {
     pub(crate) asked: watch::Receiver<Arc<Asked>>,
     pub(crate) placements: watch::Receiver<Arc<Placements>>,
+    pub(crate) effects: watch::Receiver<Effects>,
     /// The leases that Services need.
     pub(crate) leases: watch::Receiver<Leases>,
     /// The other nodes, if no election reports them.
@@ -77,7 +82,9 @@ pub(crate) fn start(
     let (asked, placements, leases) =
         (watch::Sender::new(initial.clone()), watch::Sender::default(), watch::Sender::default());
     let (owners, owners_rx) = watch::channel(Owners::new());
+    let effects = watch::Sender::new(Effects::default());
     let mut outputs = Services {
+        effects: effects.subscribe(),
         asked: asked.subscribe(),
         placements: placements.subscribe(),
         leases: leases.subscribe(),
@@ -108,6 +115,10 @@ pub(crate) fn start(
         reconcile(cache, (services.clone(), api.clone()), host_rx, links, pool.clone(), reconciled_tx),
     );
 
+    let ownership = Ownership::new(&config.node_name, &reconciled, &outputs.placements, node_state);
+    let reporter = Reporter::new(config.node_name.clone(), effects, notices.clone());
+    fulfil_needs(tasks, (features, services), (nodes, &api), node_state, (ownership, reporter));
+
     let inventory = nodes.inventory(&api);
     let store = Arc::new(OwnedStore::new(Box::new(KubernetesStore::new(api.clone())), outputs.owners.clone()));
     let lease = services.lease.clone().or_else(|| features.services_lease.clone()).unwrap_or_else(default_lease);
@@ -127,6 +138,24 @@ pub(crate) fn start(
         tasks.spawn("Service firewall", firewall::guard(outputs.asked.clone(), node_state.served.clone()));
     }
     outputs
+}
+
+/// Starts the tasks for egress, conntrack flushes and VLANs. They sleep until a Service requests one.
+fn fulfil_needs(
+    tasks: &mut Tasks,
+    (features, services): (&Features, &ServicesConfig),
+    (nodes, api): (&NodeWatch, &Endpoints),
+    NodeState { links, .. }: &NodeState,
+    (ownership, reporter): (Ownership, Reporter),
+) {
+    let selection = ObjectName::new(services.namespace.as_deref().unwrap_or_default(), &services.class.name);
+    tasks.spawn("VLANs", vlan::task::run(selection.hash_with(""), ownership.clone(), links.clone(), reporter.clone()));
+    tasks.spawn("conntrack flush", flush::task::run(ownership.clone(), reporter.clone()));
+    let (config, inventory, nodes) = (features.egress.clone(), nodes.inventory(api), nodes.addresses(api));
+    tasks.spawn(
+        "egress",
+        egress::task::Task { config, ownership, nodes, inventory, links: links.clone(), reporter }.run(),
+    );
 }
 
 /// An empty cache with the optional features applied.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use super::Asked;
 use super::hints::Hints;
+use super::needs::Needs;
 use crate::vip::{Interface, ObjectName};
 
 /// An address of a Service that has endpoints. Services that share an address have one demand each.
@@ -45,4 +46,5 @@ pub(super) struct Reconciled {
     pub(super) demands: Vec<Demand>,
     /// The Services whose status needs an update, possibly after an address conflict probe.
     pub(super) outdated: BTreeSet<ObjectName>,
+    pub(super) needs: Arc<Needs>,
 }

@@ -13,14 +13,18 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
 use super::demand::Reconciled;
+use super::egress::Pods;
 use super::ipam::pool::Pool;
 use super::metrics::Metrics;
+use super::names::Lookup;
+use super::needs::PodCache;
 use super::rest::Rest;
 use super::{
     Asked, Host, Readiness, Service, Services, Slice, memory, object, objects, ready_of_endpoints, ready_of_slice,
 };
 use crate::clock::{Timer, now};
 use crate::config::{PoolName, ServicesConfig};
+use crate::dns;
 use crate::kube::follow::{Fallback, ListError, Source, Updates};
 use crate::kube::nodes::NodeWatch;
 use crate::kube::{Endpoints, Follow, Scope, Seen, Select};
@@ -44,6 +48,8 @@ enum Update {
     Endpoints(Seen<objects::Endpoints>),
     /// The account can list neither EndpointSlices nor Endpoints.
     EndpointsDenied,
+    /// A round of DNS lookups.
+    Names(Vec<(String, Lookup)>),
 }
 
 impl Update {
@@ -52,7 +58,7 @@ impl Update {
             Self::Services(seen) => matches!(**seen, Seen::All { .. }),
             Self::Slices(seen) => matches!(seen, Seen::All { .. }),
             Self::Endpoints(seen) => matches!(seen, Seen::All { .. }),
-            Self::EndpointsDenied => false,
+            Self::EndpointsDenied | Self::Names(_) => false,
         }
     }
 }
@@ -88,7 +94,9 @@ pub(super) async fn reconcile(
 ) -> io::Result<()> {
     let (queue_tx, mut queue) = mpsc::channel(QUEUE_DEPTH);
     // Dropping the set stops the watches.
-    let _watches = watches(&config, &api, &queue_tx);
+    let (relist, names) = (watch::Sender::new(()), watch::Sender::new(Vec::new()));
+    let mut watches = watches(&config, &api, &queue_tx, relist.subscribe());
+    watches.spawn(watch_names(names.subscribe(), queue_tx.clone()));
     let (mut timer, mut release_timer) = (Timer::new()?, Timer::new()?);
     let mut metrics = Metrics::new(prometheus::default_registry()).map_err(io::Error::other)?;
     let (mut last, mut rest, mut due, mut release_at) = (now(), Rest::new(), None, None);
@@ -124,6 +132,10 @@ pub(super) async fn reconcile(
             }
             () = timer.until(due.map(|due| rest.end().max(due))) => {
                 (last, due) = (now(), None);
+                if services.update_pod_cache() {
+                    relist.send_replace(());
+                }
+                publish::set(&names, services.names.all());
                 let host = host.borrow_and_update().clone();
                 let all = services.reconcile(&host);
                 metrics.reconciled(&reconciled.borrow().asked, &all.asked);
@@ -150,7 +162,13 @@ fn attach(services: &mut Services, links: &Links) -> bool {
     std::mem::replace(&mut services.attachments, attachments) != services.attachments
 }
 
-fn watches(config: &ServicesConfig, api: &Endpoints, queue: &mpsc::Sender<Update>) -> JoinSet<()> {
+/// A change of `relist` restarts the watch of the endpoints.
+fn watches(
+    config: &ServicesConfig,
+    api: &Endpoints,
+    queue: &mpsc::Sender<Update>,
+    mut relist: watch::Receiver<()>,
+) -> JoinSet<()> {
     let mut tasks = JoinSet::new();
     let scope = |select| Scope { namespace: config.namespace.clone().unwrap_or_default(), select };
     tasks.spawn(watch_services(api.clone(), scope(Select::All), queue.clone()));
@@ -160,8 +178,32 @@ fn watches(config: &ServicesConfig, api: &Endpoints, queue: &mpsc::Sender<Update
         true => [EndpointApi::Endpoints, EndpointApi::Slices],
         false => [EndpointApi::Slices, EndpointApi::Endpoints],
     };
-    tasks.spawn(watch_endpoints(api.clone(), scope, order, queue.clone()));
+    let (api, queue) = (api.clone(), queue.clone());
+    tasks.spawn(async move {
+        loop {
+            tokio::select! {
+                () = watch_endpoints(api.clone(), scope.clone(), order, queue.clone()) => return,
+                Ok(()) = relist.changed() => {}
+            }
+        }
+    });
     tasks
+}
+
+/// Resolves the DNS names of Services, while there are any.
+async fn watch_names(mut names: watch::Receiver<Vec<String>>, queue: mpsc::Sender<Update>) {
+    loop {
+        let all = names.borrow_and_update().clone();
+        let report = |results: Vec<io::Result<Vec<IpAddr>>>| {
+            let lookups = results.into_iter().map(|result| result.map_err(|error| error.to_string()));
+            // If the queue is full, the next round delivers the answers.
+            let _ = queue.try_send(Update::Names(all.iter().cloned().zip(lookups).collect()));
+        };
+        tokio::select! {
+            () = dns::watch(&all, report), if !all.is_empty() => {}
+            more = names.changed() => if more.is_err() { return },
+        }
+    }
 }
 
 async fn watch_services(api: Endpoints, scope: Scope, queue: mpsc::Sender<Update>) {
@@ -258,9 +300,16 @@ fn apply(services: &mut Services, update: Update) -> bool {
             Seen::New(one) | Seen::Changed(one) => services.see(&object(one)),
             Seen::Gone(one) => services.forget(&object(one).full_name()),
         },
-        Update::Slices(seen) => return apply_endpoints(services, seen, ready_of_slice),
-        Update::Endpoints(seen) => return apply_endpoints(services, seen, ready_of_endpoints),
+        Update::Slices(seen) => return apply_endpoints(services, seen, ready_of_slice, objects::pods_of_slice),
+        Update::Endpoints(seen) => {
+            return apply_endpoints(services, seen, ready_of_endpoints, objects::pods_of_endpoints);
+        }
         Update::EndpointsDenied => services.mark_endpoints_denied(),
+        Update::Names(lookups) => {
+            let outdated = services.names.update(now(), lookups);
+            outdated.iter().for_each(|object| services.see(object));
+            return !outdated.is_empty();
+        }
     }
     true
 }
@@ -270,10 +319,15 @@ fn apply_endpoints<K>(
     services: &mut Services,
     seen: Seen<K>,
     read: fn(&K) -> Option<(ObjectName, String, Readiness)>,
+    pods: fn(&K) -> Pods,
 ) -> bool {
     let (one, exists) = match seen {
         Seen::All { items, .. } => {
-            services.replace_endpoints(items.iter().filter_map(read));
+            let mut cache = std::mem::replace(&mut services.pods, PodCache::new());
+            cache.clear();
+            let note = |item| read(item).inspect(|(service, name, _)| cache.see(service, name, || pods(item)));
+            services.replace_endpoints(items.iter().filter_map(note));
+            services.pods = cache;
             return true;
         }
         Seen::New(one) | Seen::Changed(one) => (one, true),
@@ -281,6 +335,7 @@ fn apply_endpoints<K>(
     };
     let Some((service, name, readiness)) = read(&one) else { return false };
     let before = services.endpoint_summary(&service);
+    services.pods.see(&service, &name, || if exists { pods(&one) } else { Pods::new() });
     services.see_endpoints(service.clone(), name, exists.then_some(readiness));
     before != services.endpoint_summary(&service)
 }

@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::annotations::Annotations;
 use super::request::{INTERFACE, Object};
-use crate::config::{is_dns_subdomain, listed, shortened};
+use crate::config::{is_dns_subdomain, listed};
 
 /// A label selector for the nodes that may serve the Service.
 pub(super) const NODE_SELECTOR: &str = "vipcast.io/node-selector";
@@ -24,6 +25,8 @@ pub(super) struct Hints {
     pub(super) selector: Selector,
     pub(super) preferred: Vec<String>,
     pub(super) fails_back: bool,
+    /// The nodes with pods that need the address for egress. They rank before all others.
+    pub(super) near: BTreeSet<String>,
     /// Whether the interface is chosen by subnet.
     pub(super) selects_interface: bool,
 }
@@ -31,33 +34,35 @@ pub(super) struct Hints {
 impl Hints {
     /// Parses the annotations. An invalid one adds to `errors` and keeps its value from `previous`.
     pub(super) fn read(object: &Object, previous: &Self, errors: &mut Vec<String>) -> Self {
-        let text = |key: &str| object.annotations.get(key).map_or("", |text| text.trim());
-        let mut invalid = |key: &str, expected: &str| {
-            errors.push(format!("{key}: {} is invalid and has no effect; expected {expected}", shortened(text(key))));
-        };
-        let selector = Selector::parse(text(NODE_SELECTOR)).unwrap_or_else(|| {
-            invalid(NODE_SELECTOR, "a label selector such as rack=a,edge");
-            previous.selector.clone()
-        });
-        let mut preferred: Vec<String> = listed(text(PREFERRED_NODES)).map(str::to_lowercase).collect();
-        if preferred.len() > MAX_ITEMS || !preferred.iter().all(|node| is_dns_subdomain(node)) {
-            invalid(PREFERRED_NODES, "up to 32 node names, separated by commas");
-            preferred.clone_from(&previous.preferred);
+        let mut annotations = Annotations { object, errors };
+        let (selector, nodes) = (annotations.text(NODE_SELECTOR), annotations.text(PREFERRED_NODES));
+        let selector = Selector::parse(selector)
+            .or_else(|| annotations.invalid(NODE_SELECTOR, selector, "a label selector such as rack=a,edge"));
+        let preferred = Some(listed(nodes).map(str::to_lowercase).collect::<Vec<_>>())
+            .filter(|all| all.len() <= MAX_ITEMS && all.iter().all(|node| is_dns_subdomain(node)))
+            .or_else(|| annotations.invalid(PREFERRED_NODES, nodes, "up to 32 node names, separated by commas"));
+        Self {
+            selector: selector.unwrap_or_else(|| previous.selector.clone()),
+            preferred: preferred.unwrap_or_else(|| previous.preferred.clone()),
+            fails_back: annotations.switch(FAIL_BACK).unwrap_or(previous.fails_back),
+            near: BTreeSet::new(),
+            selects_interface: annotations.text(INTERFACE) == "auto",
         }
-        let fails_back = match text(FAIL_BACK) {
-            "true" => true,
-            "false" | "" => false,
-            _ => {
-                invalid(FAIL_BACK, "true or false");
-                previous.fails_back
-            }
-        };
-        Self { selector, preferred, fails_back, selects_interface: text(INTERFACE) == "auto" }
+    }
+
+    /// Makes the address follow the pods on these nodes.
+    pub(super) fn following(&self, near: BTreeSet<String>) -> Self {
+        Self { fails_back: true, near, ..self.clone() }
+    }
+
+    pub(super) fn has_preference(&self) -> bool {
+        !(self.preferred.is_empty() && self.near.is_empty())
     }
 
     /// The position of a node among the preferred ones. All other nodes share the last position.
     pub(super) fn preference(&self, node: &str) -> usize {
-        self.preferred.iter().position(|preferred| preferred == node).unwrap_or(MAX_ITEMS)
+        let distance = if self.near.is_empty() || self.near.contains(node) { 0 } else { MAX_ITEMS + 1 };
+        distance + self.preferred.iter().position(|preferred| preferred == node).unwrap_or(MAX_ITEMS)
     }
 }
 

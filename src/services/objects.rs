@@ -3,6 +3,7 @@
 use kube::api::ObjectMeta;
 use serde::Deserialize;
 
+use super::egress::Pods;
 use super::request::or_default;
 use super::{Object, Readiness, Spec, Status};
 use crate::kube::partial::{metadata, resource};
@@ -65,6 +66,8 @@ struct Subset {
     /// The ready addresses.
     #[serde(default, deserialize_with = "or_default")]
     addresses: Vec<Address>,
+    #[serde(default, deserialize_with = "or_default", rename = "notReadyAddresses")]
+    not_ready: Vec<Address>,
 }
 
 #[derive(Clone, Debug, Deserialize)]
@@ -129,6 +132,25 @@ pub fn ready_of_endpoints(endpoints: &Endpoints) -> Option<(ObjectName, String, 
     Some((ObjectName::new(namespace, name), name.to_owned(), readiness))
 }
 
+/// The endpoints of a slice that are on a node, ready or not.
+pub(super) fn pods_of_slice(slice: &Slice) -> Pods {
+    slice
+        .endpoints
+        .iter()
+        .filter_map(|endpoint| pod(endpoint.addresses.first()?, endpoint.node_name.as_ref()))
+        .collect()
+}
+
+/// The same for an Endpoints object.
+pub(super) fn pods_of_endpoints(endpoints: &Endpoints) -> Pods {
+    let all = endpoints.subsets.iter().flat_map(|subset| subset.addresses.iter().chain(&subset.not_ready));
+    all.filter_map(|address| pod(&address.ip, address.node_name.as_ref())).collect()
+}
+
+fn pod(address: &str, node: Option<&String>) -> Option<(std::net::IpAddr, String)> {
+    Some((address.parse().ok()?, node?.to_lowercase()))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -153,6 +175,10 @@ mod tests {
         let (.., readiness) = ready_of_endpoints(&serde_json::from_str(text).unwrap()).unwrap();
         assert_eq!(*readiness.nodes(), ["n1".to_owned()].into());
         assert_eq!(readiness.servers, [[10, 0, 0, 1].into()].into());
+        assert_eq!(
+            pods_of_endpoints(&serde_json::from_str(text).unwrap()).into_values().collect::<Vec<_>>(),
+            ["n1", "n2"]
+        );
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! Reconciles all Services: resolves address conflicts and decides which addresses this node serves.
 
+mod needs;
 mod verdict;
 
 use std::borrow::Cow;
@@ -15,6 +16,8 @@ use super::demand::{Demand, Reconciled};
 use super::hints::Hints;
 use super::ipam::record::Record;
 use super::limits::{MAX_ADDRESSES, MAX_ELECTED_ADDRESSES};
+use super::names::Names;
+use super::needs::{Needs, PodCache, Requests};
 use super::request::{ADDRESSES, Object, Origin, Port, Wanted, read};
 use crate::config::{Election, ServicesConfig};
 use crate::vip::{Claim, Interface, Nodes, ObjectName, PeerHost};
@@ -118,6 +121,10 @@ pub struct Services {
     hints: BTreeMap<ObjectName, Arc<Hints>>,
     /// Shared by the Services without placement annotations.
     no_hints: Arc<Hints>,
+    /// Only the Services that have any.
+    requests: BTreeMap<ObjectName, Requests>,
+    pub(super) pods: PodCache,
+    pub(super) names: Names,
     /// The interface that is attached to each of this host's subnets.
     pub(super) attachments: BTreeMap<IpNetwork, Arc<str>>,
     /// Whether Services that name no interface use the one that is attached to their subnet.
@@ -140,6 +147,7 @@ struct Outcome {
     asked: Asked,
     demands: Vec<Demand>,
     outdated: BTreeSet<ObjectName>,
+    needs: Needs,
 }
 
 /// The state of the endpoint cache.
@@ -206,6 +214,9 @@ impl Services {
             records: BTreeMap::new(),
             hints: BTreeMap::new(),
             no_hints: Arc::default(),
+            requests: BTreeMap::new(),
+            pods: PodCache::new(),
+            names: Names::default(),
             attachments: BTreeMap::new(),
             selects_interface: false,
             cluster_ips,
@@ -252,7 +263,12 @@ impl Services {
     fn read(&mut self, object: &Object) -> Option<(ObjectName, Arc<Wanted>)> {
         let name = object.full_name();
         let previous = self.hints.remove(&name).unwrap_or_default();
-        let mut wanted = read(object, &self.config)?;
+        let requests = self.requests.remove(&name).unwrap_or_default();
+        let mut wanted = self.read_with_names(object)?;
+        if wanted.origin != Origin::Over {
+            let requests = Requests::read(object, requests, &self.config, &mut wanted);
+            self.requests.extend((requests != Requests::default()).then(|| (name.clone(), requests)));
+        }
         let hints = Hints::read(object, &previous, &mut wanted.refusals);
         self.hints.extend((hints != Hints::default()).then(|| (name.clone(), Arc::new(hints))));
         if wanted.attributes.is_none() {
@@ -265,12 +281,27 @@ impl Services {
         Some((name, Arc::new(wanted)))
     }
 
+    /// Parses a Service with the addresses of its DNS names. Only the names of managed Services are resolved.
+    fn read_with_names(&mut self, object: &Object) -> Option<Wanted> {
+        let wanted = read(object, &self.config);
+        if wanted.as_ref().is_none_or(|wanted| wanted.origin == Origin::Over) {
+            self.names.forget(&object.full_name());
+            return wanted;
+        }
+        let Some((resolved, warnings)) = self.names.substitute(object) else { return wanted };
+        let mut wanted = read(&resolved, &self.config)?;
+        wanted.refusals.extend(warnings);
+        Some(wanted)
+    }
+
     /// Removes a Service.
     pub fn forget(&mut self, name: &ObjectName) {
         self.all.remove(name);
         self.edits.remove(name);
         self.hints.remove(name);
         self.records.remove(name);
+        self.requests.remove(name);
+        self.names.forget(name);
         self.admission.forget(name);
         self.cluster_ips.remove(name);
     }
@@ -302,13 +333,15 @@ impl Services {
     /// What reconciliation reads from the endpoints of a Service. If it stays the same, so does the result.
     #[cfg(feature = "daemon")]
     pub(super) fn endpoint_summary(&self, service: &ObjectName) -> impl PartialEq + use<> {
+        let pods = self.egress_pods(service);
         let family = |wanted: &Arc<Wanted>, address: &IpAddr| {
             let readiness = self.readiness(service, &[*address]);
-            (readiness.is_there(), wanted.is_local.then(|| readiness.nodes().clone()))
+            (readiness.is_there(), (wanted.is_local || pods.is_some()).then(|| readiness.nodes().clone()))
         };
         let wanted = self.all.get(service);
         let families = wanted.map(|wanted| wanted.addresses.iter().map(|one| family(wanted, one)).collect::<Vec<_>>());
-        (families, self.slices(service).flat_map(|slice| slice.servers.clone()).collect::<BTreeSet<IpAddr>>())
+        let servers: BTreeSet<IpAddr> = self.slices(service).flat_map(|slice| slice.servers.clone()).collect();
+        (families, servers, pods)
     }
 
     /// Computes the desired state for this host.
@@ -327,7 +360,7 @@ impl Services {
             self.own.extend(host.addresses.iter().filter(|address| !served.contains(address)));
         }
         let asked = Asked { is_incomplete, reserved: self.reserved(host), ..Asked::default() };
-        let mut outcome = Outcome { asked, demands: Vec::new(), outdated: BTreeSet::new() };
+        let mut outcome = Outcome { asked, demands: Vec::new(), outdated: BTreeSet::new(), needs: Needs::default() };
         if !is_incomplete {
             outcome.asked.verdicts.reserve_exact(self.all.len());
             self.add_services(&mut outcome, host);
@@ -339,7 +372,8 @@ impl Services {
             asked.leases.retain(|_, able| able.as_ref().is_none_or(|able| !able.is_empty()));
             self.had = asked.verdicts.iter().flat_map(|verdict| verdict.addresses.iter().copied()).collect();
         }
-        Reconciled { asked: Arc::new(outcome.asked), demands: outcome.demands, outdated: outcome.outdated }
+        let Outcome { asked, demands, outdated, needs } = outcome;
+        Reconciled { asked: Arc::new(asked), demands, outdated, needs: Arc::new(needs) }
     }
 
     /// Resolves address conflicts between Services, and adds each Service with the addresses that it keeps.
@@ -426,10 +460,17 @@ impl Services {
     fn readiness(&self, service: &ObjectName, addresses: &[IpAddr]) -> Cow<'_, Readiness> {
         let has = |is_v6: bool| addresses.iter().any(|address| address.is_ipv6() == is_v6);
         let mut slices = self.slices(service).filter(|slice| slice.is_v6.is_none_or(has));
-        match (slices.next(), slices.next()) {
+        let mut readiness = match (slices.next(), slices.next()) {
             (Some(only), None) => Cow::Borrowed(only),
             (first, second) => Cow::Owned(Readiness::join(first.into_iter().chain(second).chain(slices))),
+        };
+        if !readiness.is_there() {
+            // A pod may need its egress address to become ready.
+            for (_, node) in self.egress_pods(service).iter().flatten().filter(|(pod, _)| has(pod.is_ipv6())) {
+                readiness.to_mut().see(Some(node), false, true);
+            }
         }
+        readiness
     }
 
     /// Addresses that no Service can have.

@@ -9,7 +9,7 @@ use super::ipam::record::{ALLOCATED, Record};
 use crate::config::{ServicesConfig, attributes, listed, shortened, virtual_ip};
 use crate::vip::{Attributes, Interface, ObjectName};
 
-/// Comma-separated addresses. Takes precedence over all other sources.
+/// Comma-separated addresses and DNS names. Takes precedence over all other sources.
 pub(super) const ADDRESSES: &str = "kube-vip.io/loadbalancerIPs";
 /// Excludes the Service from vipcast.
 const IGNORE: &str = "kube-vip.io/ignore";
@@ -38,18 +38,10 @@ const HARDWARE: &str = "kube-vip.io/hwaddr";
 pub const ASSIGNED: &str = "vipcast.io/Assigned";
 
 /// Unsupported kube-vip annotations, each with an explanation.
-const UNSUPPORTED: [(&str, &str); 4] = [
-    (
-        "kube-vip.io/serviceVLAN",
-        "vipcast does not create VLANs; set kube-vip.io/serviceInterface to an existing VLAN interface",
-    ),
-    ("kube-vip.io/egress", "egress from the Service address is not supported"),
-    ("kube-vip.io/flush-conntrack", "flushing conntrack entries is not supported"),
-    ("kube-vip.io/forwardUPNP", "UPnP port forwarding is not supported"),
-];
+const UNSUPPORTED: [(&str, &str); 1] = [("kube-vip.io/forwardUPNP", "UPnP port forwarding is not supported")];
 
 /// Maximum number of addresses per Service.
-const MAX_ADDRESSES: usize = 16;
+pub(super) const MAX_ADDRESSES: usize = 16;
 /// Maximum length of an error about the BGP options, in characters.
 const MAX_ERROR_CHARS: usize = 200;
 

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::service_features::ServiceFeatures;
+
 /// The number of failing hooks that the text and the web page list.
 const SHOWN: usize = 5;
 
@@ -20,6 +22,8 @@ pub struct Extras {
     /// The VIPs for which this node advertises standby routes, without owning them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) standby: Vec<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) service_features: Option<ServiceFeatures>,
 }
 
 /// This node's priority for the control-plane VIP.
@@ -88,6 +92,7 @@ impl Extras {
             let more = failing.len().saturating_sub(SHOWN);
             lines.extend((more > 0).then(|| ("", format!("{more} more are failing; use --json for all"))));
         }
+        lines.extend(self.service_features.iter().flat_map(ServiceFeatures::describe));
         lines
     }
 }
@@ -143,7 +148,9 @@ pub(crate) mod tests {
         serde_json::from_str(&format!(
             r#"{{"priority":{{"value":150,"failback_delay_seconds":30,"failback":{{"to":"n1","seconds_left":11.9}}}},
                 "hooks":{{"targets":{{"gain":"POST https://api.example"}},"attempts":{{"gain":{{"failure":2}}}},
-                "pending":1,"failing":[{failing}]}}}}"#
+                "pending":1,"failing":[{failing}]}},
+                "service_features":{{"vlans":["eth0.100"],"conntrack_entries_deleted":3,"problems":["a/web: no module"],
+                "egress":[{{"service":"a/web","address":"10.0.0.80","owner":"n2","state":"forwarded","pods":1}}]}}}}"#
         ))
         .unwrap()
     }
@@ -157,6 +164,10 @@ pub(crate) mod tests {
             "hooks|0 succeeded, 2 failed, 1 pending",
             "|on gain: POST https://api.example",
             "|gain hook for 10.0.0.9 failed (attempt 2, retrying): HTTP 423 Locked",
+            "egress|a/web as 10.0.0.80, owner n2: 1 pod forwarded",
+            "VLANs|eth0.100",
+            "flush|conntrack entries deleted: 3",
+            "issues|a/web: no module",
         ];
         assert_eq!(lines, expected);
         assert_eq!(Extras::default().describe(), []);

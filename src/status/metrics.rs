@@ -9,6 +9,7 @@ use super::events::Kind;
 use super::extras::Extras;
 use super::failover::{Detection, Document, Failover};
 use super::process;
+use super::service_features::ServiceFeatures;
 
 /// The maximum number of VIPs, and of leases, with their own series. Control-plane VIPs come first; totals include all.
 const MAX_SERIES: usize = 1000;
@@ -114,7 +115,8 @@ fn of_failover(page: &Page, failover: &Failover) {
     page.counter("vipcast_failover_events_total", "Number of failover events, by kind.", &["kind"], counts);
 }
 
-fn of_extras(page: &Page, Extras { priority, hooks, .. }: &Extras) {
+fn of_extras(page: &Page, Extras { priority, hooks, service_features, .. }: &Extras) {
+    service_features.iter().for_each(|features| of_service_features(page, features));
     if let Some(priority) = priority {
         page.one("vipcast_node_priority", "This node's priority for the control-plane VIP.", priority.value.into());
         let help = "Whether this leader is waiting to hand over to a node with a higher priority.";
@@ -133,6 +135,23 @@ fn of_extras(page: &Page, Extras { priority, hooks, .. }: &Extras) {
             count(hooks.failing.len()),
         );
     }
+}
+
+fn of_service_features(page: &Page, features: &ServiceFeatures) {
+    let pods = features.egress.iter().take(MAX_SERIES).map(|one| {
+        (vec![one.service.clone(), one.address.clone().unwrap_or_default(), one.state.clone()], count(one.pods))
+    });
+    let help = "Number of pods whose egress this node handles, by Service, address and state.";
+    page.gauge("vipcast_egress_pods", help, &["service", "address", "state"], pods);
+    page.one(
+        "vipcast_service_vlans",
+        "Number of requested VLAN interfaces that this node has.",
+        count(features.vlans.len()),
+    );
+    let help = "Number of problems with egress, VLANs and conntrack flushes on this node.";
+    page.one("vipcast_service_feature_problems", help, count(features.problems.len()));
+    let (help, deleted) = ("Number of stale conntrack entries deleted.", total(features.conntrack_entries_deleted));
+    page.counter("vipcast_conntrack_entries_deleted_total", help, &[], [(vec![], deleted)]);
 }
 
 fn of_balancers(page: &Page, balancers: &[Balancer]) {
@@ -310,6 +329,7 @@ mod tests {
             "vipcast_failback_pending 1",
             r#"vipcast_hook_attempts_total{event="gain",result="failure"} 2"#,
             "vipcast_hooks_failing 1",
+            r#"vipcast_egress_pods{address="10.0.0.80",service="a/web",state="forwarded"} 1"#,
         ];
         assert!(samples.iter().all(|sample| text.contains(sample)), "{text}");
         for (name, help) in text.lines().filter_map(|line| line.strip_prefix("# HELP vipcast_")?.split_once(' ')) {

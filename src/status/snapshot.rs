@@ -18,6 +18,7 @@ use crate::node_state::NodeState;
 use crate::paxos::Member;
 use crate::reload::Loaded;
 use crate::services::Asked;
+use crate::services::effects::Effects;
 use crate::services::placement::Placements;
 use crate::time::Instant;
 use crate::vip::{Condition, Facts};
@@ -69,6 +70,7 @@ pub(crate) struct Sources {
     pub(crate) drains: watch::Receiver<Drains>,
     pub(crate) loaded: watch::Receiver<Loaded>,
     pub(crate) failover: watch::Receiver<Summary>,
+    pub(crate) effects: watch::Receiver<Effects>,
     /// `None` without a hook.
     pub(crate) hooks: Option<watch::Receiver<Progress>>,
 }

@@ -22,7 +22,9 @@ pub(super) fn features(r: &mut Reader<'_>, config: &Config) -> Option<Features> 
     let (heartbeat_interval, port) = (heartbeat_interval(r), r.number(&HEARTBEAT_PORT, 1..=65_535, "a UDP port"));
     let (preserves_vip, services_holdover) = (preserves_vip(r, config), r.switch(&SERVICES_HOLDOVER));
     let (priority, hooks) = (super::priority::priority(r, config), super::hooks::hooks(r, config));
+    let egress = super::egress::egress(r);
     Some(Features {
+        egress: egress?,
         priority: priority?,
         hooks: hooks?,
         heartbeat_interval: heartbeat_interval?,

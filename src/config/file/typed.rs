@@ -167,6 +167,7 @@ static SERVICES_KEYS: &[Field] = &[
     option("shareControlPlaneVIP", Form::Switch, "servicesShareControlPlaneVIP"),
     option("holdover", Form::Switch, "servicesHoldover"),
     option("kubeProxyHealthAddress", Form::Text, "kubeProxyHealthAddress"),
+    own("egress", Form::Keys(&[EGRESS]), "settings for Services with egress"),
 ];
 
 static WHERE: &[Field] = &[
@@ -248,6 +249,15 @@ static HEALTH: &[Field] = &[
     option("caFile", Form::Text, "controlPlaneHealthCheckCAPath"),
     option("serverName", Form::Text, "controlPlaneHealthCheckServerName"),
     option("failOpen", Form::Switch, "controlPlaneHealthCheckFailOpen"),
+];
+
+static EGRESS: &[Field] = &[
+    option("podNetworks", TEXTS, "egress_podcidr"),
+    option("serviceNetworks", TEXTS, "egress_servicecidr"),
+    option("alwaysExcludeCluster", Form::Switch, "egress_enableinternalsnat"),
+    option("removeKubeVipTables", Form::Switch, "egress_clean"),
+    option("kubeVipInstance", Form::Text, "instanceName"),
+    option("tunnelPort", PORT, "egressTunnelPort"),
 ];
 
 static HOOKS: &[Field] = &[

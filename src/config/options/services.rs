@@ -2,9 +2,6 @@
 
 use super::options;
 
-/// Why the egress options have no effect.
-const EGRESS: &str = "egress traffic uses the node's address, not a Service's";
-
 options! { SERVICE_ROWS:
     Services {
         SERVICES = switch("services", &["svc_enable"], "announce the addresses of Services of type LoadBalancer")
@@ -60,16 +57,23 @@ options! { SERVICE_ROWS:
         UPNP = switch("enable_upnp", &["enable_upnp", "enableUPNP"], "forward ports with UPnP").bare()
             .ignored("UPnP is not supported").differs("`enableUPNP` until v0.9");
         EGRESS_NFTABLES = switch("egressWithNftables", &["egress_withnftables"], "use nftables for egress")
-            .anyway(EGRESS).since("v1.2.2");
-        EGRESS_PODS = value("egress_podcidr", &["egress_podcidr"], "CIDR", "pod CIDR").bare().ignored(EGRESS);
-        EGRESS_SERVICES = value("egress_servicecidr", &["egress_servicecidr"], "CIDR", "Service CIDR").bare()
-            .ignored(EGRESS);
-        EGRESS_SNAT = switch("egress_enableinternalsnat", &["egress_enableinternalsnat"], "apply SNAT to internal traffic too").bare()
-            .ignored(EGRESS);
-        EGRESS_CLEAN = switch("egress_clean", &["egress_clean", "EGRESS_CLEAN"], "remove rules at start").bare()
-            .ignored(EGRESS);
+            .anyway("vipcast always uses nftables").since("v1.2.2");
+        EGRESS_PODS = list("egress_podcidr", &["egress_podcidr"], "CIDR",
+            "pod networks that egress does not translate, besides the podCIDRs of the Nodes").bare()
+            .differs("all entries count, and there is no default");
+        EGRESS_SERVICES = list("egress_servicecidr", &["egress_servicecidr"], "CIDR",
+            "Service networks that egress does not translate, besides what kube-proxy redirects").bare()
+            .differs("all entries count, and there is no default");
+        EGRESS_SNAT = switch("egress_enableinternalsnat", &["egress_enableinternalsnat"],
+            "never translate connections to pods and Services, whatever the annotations say").bare();
+        EGRESS_CLEAN = switch("egress_clean", &["egress_clean", "EGRESS_CLEAN"],
+            "remove kube-vip's nftables egress tables at startup").bare()
+            .differs("vipcast's own rules are always removed");
+        EGRESS_PORT = value("egressTunnelPort", &["egress_tunnel_port"], "PORT",
+            "UDP port on which nodes forward egress traffic to the owner; the same on all nodes").default("7480").ours();
         INSTANCE_NAME = value("instanceName", &["instance_name", "INSTANCE_NAME"], "NAME",
-            "instance name in nftables table names").anyway("each process has tables of its own").since("v1.2.2");
+            "instance name in the kube-vip tables that egress_clean removes").since("v1.2.2")
+            .differs("each vipcast process has tables of its own");
         IPTABLES_BACKEND = value("iptables_backend", &["iptables_backend"], "NAME", "nft or legacy").bare()
             .anyway("vipcast always uses nftables");
         OUTSIDE_CLUSTER = switch("OutSideCluster", &[], "watch Services using a kubeconfig")

@@ -110,8 +110,7 @@ fn todays_extras() {
         "vip_arpRate: has no effect without --arp",
         "bgp_attach_ip_to_interface (--bgpAttachIPToInterface): has no effect without --services",
         "debounce_time (--debounceTime): has no effect: simultaneous changes are always batched",
-        "egress_withnftables (--egressWithNftables): has no effect: egress traffic uses the node's address, not a \
-         Service's",
+        "egress_withnftables (--egressWithNftables): has no effect: vipcast always uses nftables",
         "lb_port (--lbPort): has no effect without --enableLoadBalancer",
         "lb_fwdmethod (--lbForwardingMethod): has no effect: vipcast proxies each connection, which is equivalent to \
          masquerade",

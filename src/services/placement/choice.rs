@@ -109,7 +109,7 @@ impl<'a> Chooser<'a> {
         current: Option<&Node>,
         newcomers: Option<&BTreeSet<Node>>,
     ) -> Choice<'d> {
-        let hints = unit.iter().map(|demand| &demand.hints).find(|hints| !hints.preferred.is_empty());
+        let hints = unit.iter().map(|demand| &demand.hints).find(|hints| hints.has_preference());
         let preference = |node: &str| hints.map_or(0, |hints| hints.preference(node));
         let fails_back = hints.is_some_and(|hints| hints.fails_back);
         if let Some(node) = current.filter(|node| !fails_back && newcomers.is_none() && self.is_ideal(node, unit)) {

@@ -68,6 +68,7 @@ impl Services {
         if addresses.is_empty() {
             why_not = Some(self.no_address_reason(wanted, refusals.is_empty()));
         }
+        refusals.extend(self.add_needs(&mut outcome.needs, (name, wanted), &nodes, &addresses));
         let may_write = self.config.writes_status && (!has_conflict || wanted.is_assigned);
         let is_outdated = may_write && is_status_wrong(wanted, &addresses, outcome);
         outcome.outdated.extend(is_outdated.then(|| name.clone()));
@@ -128,7 +129,7 @@ impl Services {
             address,
             endpoints: wanted.is_local.then(|| readiness.nodes().clone()),
             interface: if let Some(Interface::Named(name)) = &wanted.interface { Some(name.clone()) } else { None },
-            hints: self.hints.get(name).unwrap_or(&self.no_hints).clone(),
+            hints: self.placement_hints((name, wanted), &readiness),
             group: wanted.lease.clone(),
             history,
             binding,

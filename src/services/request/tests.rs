@@ -88,13 +88,13 @@ fn what_cannot_be_is_refused_by_name_and_the_rest_counts() {
     let words = format!("10.0.0.9,10.0.0.9,fd00::9,web.example.com,127.0.0.1,{long}");
     let wanted = balanced(&[
         (ADDRESSES, &words),
-        ("kube-vip.io/egress", "true"),
+        ("kube-vip.io/forwardUPNP", "true"),
         (OPTIONS, "med=5;communty=65000:1"),
         (INTERFACE, "a name that is none"),
         (LEASE, "Not a name"),
     ]);
     let expected = [
-        "kube-vip.io/egress has no effect: egress from the Service address is not supported".to_owned(),
+        "kube-vip.io/forwardUPNP has no effect: UPnP port forwarding is not supported".to_owned(),
         "kube-vip.io/leaseName: \"Not a name\" is not a valid lease name; using the default lease".to_owned(),
         "\"fd00::9\" is an IPv6 address, but spec.ipFamilies does not include that family".to_owned(),
         "\"web.example.com\" is not an IP address; expected a value such as 10.0.0.40 or 2001:db8::40".to_owned(),
@@ -110,7 +110,7 @@ fn what_cannot_be_is_refused_by_name_and_the_rest_counts() {
 #[test]
 fn who_is_served_where_its_pods_are_shares_no_lease() {
     let local = r#"{"type": "LoadBalancer", "externalTrafficPolicy": "Local"}"#;
-    let wanted = service(local, "{}", &[(LEASE, "shared"), ("kube-vip.io/egress", "false")]).unwrap();
+    let wanted = service(local, "{}", &[(LEASE, "shared"), ("kube-vip.io/forwardUPNP", "false")]).unwrap();
     let refused = "kube-vip.io/leaseName has no effect with externalTrafficPolicy Local: the pods of Services that share a \
                    lease may be on different nodes";
     assert_eq!((wanted.lease, wanted.refusals), (None, vec![refused.to_owned()]));
