@@ -6,6 +6,7 @@
 pub mod balancer;
 pub mod bfd;
 mod crowd;
+mod egress;
 pub mod failover;
 mod figures;
 mod idle;
@@ -48,7 +49,7 @@ enum Measure {
     Cluster(fn(&mut Cluster, &mut Figures) -> Result<()>),
 }
 
-const PARTS: [Part; 5] = [
+const PARTS: [Part; 6] = [
     Part { name: "start", shows: "startup and shutdown latency", measure: Measure::Cluster(start::measure) },
     Part { name: "table", shows: "10,000 VIPs with one and four routers", measure: Measure::Site(table::measure) },
     Part { name: "idle", shows: "memory, CPU and API requests", measure: Measure::Cluster(idle::measure) },
@@ -58,6 +59,7 @@ const PARTS: [Part; 5] = [
         measure: Measure::Cluster(services::measure),
     },
     Part { name: "crowd", shows: "200 and 2,000 addresses in ARP mode", measure: Measure::Cluster(crowd::measure) },
+    Part { name: "egress", shows: "throughput and failover of egress", measure: Measure::Cluster(egress::measure) },
 ];
 
 /// Runs all benchmarks, or the named ones, and prints the results as a table and as CSV.

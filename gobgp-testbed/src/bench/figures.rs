@@ -63,10 +63,22 @@ pub(super) const SERVICES_CPU: Figure = figure("1,000 Services, idle CPU", "%", 
 pub(super) const SERVICES_CALLS: Figure = figure("1,000 Services, API calls of three idle nodes", "1/s", Some(1), "");
 pub(super) const LEASES_CALLS: Figure =
     figure("100 elected Services, API calls of three idle nodes", "1/s", Some(10), "224");
+pub(super) const EGRESS_MASQUERADED: Figure = figure("egress, throughput of plain masquerading", "Mbit/s", None, "");
+pub(super) const EGRESS_OWNER: Figure = figure("egress, throughput on the owner", "Mbit/s", None, "");
+pub(super) const EGRESS_RATIO: Figure =
+    figure("egress, on the owner to plain masquerading (aim 90 or more)", "%", None, "");
+pub(super) const EGRESS_FORWARDED: Figure = figure("egress, throughput from another node", "Mbit/s", None, "");
+pub(super) const EGRESS_RULE: Figure =
+    figure("egress, new endpoint to its first translated connection", "ms", None, "");
+/// By ARP and by BGP.
+pub(super) const EGRESS_FAILOVER: [Figure; 2] = [
+    figure("egress, owner's power loss to a new connection, ARP", "ms", Some(1500), ""),
+    figure("egress, owner's power loss to a new connection, BGP", "ms", Some(1500), ""),
+];
 pub(super) const SIZE: Figure = figure("size of the binary", "kB", Some(16_000), "61000");
 
 /// In the order they are printed.
-const ALL: [&Figure; 29] = [
+const ALL: [&Figure; 36] = [
     &ESTABLISHED,
     &FIRST_UPDATE,
     &ROUTE_ALONE,
@@ -95,6 +107,13 @@ const ALL: [&Figure; 29] = [
     &SERVICES_CPU,
     &SERVICES_CALLS,
     &LEASES_CALLS,
+    &EGRESS_MASQUERADED,
+    &EGRESS_OWNER,
+    &EGRESS_RATIO,
+    &EGRESS_FORWARDED,
+    &EGRESS_RULE,
+    &EGRESS_FAILOVER[0],
+    &EGRESS_FAILOVER[1],
     &SIZE,
 ];
 

@@ -99,7 +99,7 @@ impl Kubeadm {
             self.wait(&format!("wait node/n{number} --for=jsonpath={{.spec.podCIDR}}"))?;
             let subnet = self.kubectl(&format!("get node n{number} -o jsonpath={{.spec.podCIDR}}"))?;
             let network = json!({"cniVersion": "1.0.0", "name": "pods", "plugins": [
-                {"type": "bridge", "bridge": BRIDGE, "isDefaultGateway": true, "hairpinMode": true,
+                {"type": "bridge", "bridge": BRIDGE, "isDefaultGateway": true, "hairpinMode": true, "ipMasq": true,
                  "ipam": {"type": "host-local", "subnet": subnet}},
                 {"type": "portmap", "capabilities": {"portMappings": true}},
             ]});

@@ -1,6 +1,7 @@
 //! Scenario 56: kubeadm bootstrap. The static pod starts before the API server and RBAC exist, while kubeadm already
 //! connects through the VIP.
 
+mod egress;
 mod machines;
 mod members;
 mod ordinary;

@@ -43,6 +43,7 @@ const ONE_PER_CPU: &[&str] = &[
     "72-fast",
     "73-holdover",
     "74-priority",
+    "80-services-egress",
     "80-services-graceful-restart",
     "80-services-networks",
     "80-services-upgrade",
@@ -72,6 +73,7 @@ const EXCLUSIVE: &[&str] = &[
     "60-rtnl-held",
     // The virtual machine uses all CPUs.
     "71-lan-vlan-on-bond",
+    "80-services-vlan",
     // Dual ownership is measured in milliseconds.
     "72-fast-arp",
     "72-fast-services",

@@ -2,6 +2,8 @@
 
 mod crowd;
 mod edits;
+mod egress;
+mod extras;
 mod lan;
 mod life;
 mod permissions;
@@ -168,6 +170,33 @@ pub(super) const SERVICES: &[Scenario] = &[
         name: "80-services-beside",
         shows: "vipcast takes over the Services lease from kube-vip and ignores Services of MetalLB's class",
         run: Run::Cluster(life::beside),
+    },
+    Scenario {
+        name: "80-services-egress-owner",
+        shows: "--arp: pods on the owner leave with the Service's addresses as kube-vip's annotations select, also open \
+             flows and unready pods",
+        run: Run::Cluster(egress::on_the_owner),
+    },
+    Scenario {
+        name: "80-services-egress-all-nodes",
+        shows: "--bgp: pods on other nodes leave through the owner, and never with a node's address during a crash, a \
+             power loss or without an owner",
+        run: Run::Cluster(egress::from_all_nodes),
+    },
+    Scenario {
+        name: "80-services-names",
+        shows: "a Service follows its DNS name, and keeps its address while the name does not resolve",
+        run: Run::Cluster(extras::names),
+    },
+    Scenario {
+        name: "80-services-flush",
+        shows: "flush-conntrack deletes the selected entries on the node that takes the Service over",
+        run: Run::Cluster(extras::flush),
+    },
+    Scenario {
+        name: "80-services-vlan",
+        shows: "serviceVLAN creates the interface (Debian kernel), and removes only its own, also after a crash",
+        run: Run::Cluster(extras::vlan),
     },
 ];
 

@@ -37,6 +37,7 @@ pub(super) fn run(site: &mut Site) -> Result<()> {
     step("ARP", || {
         let service = Net::Data.v4(80).into();
         expose(&cluster, "--arp", service)?;
+        super::egress::run(site, &cluster)?;
         observe(site, &cluster, service, &bootstrap_warnings)
     })?;
     step("BGP", || {

@@ -1,0 +1,115 @@
+//! Pods, an egress Service and a server behind the router, for the egress scenarios and benchmark.
+
+use std::net::IpAddr;
+use std::rc::Rc;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use serde_json::json;
+
+use super::pods::{Pod, PodNetwork};
+use super::router::{Conf, Kind, Router};
+use super::service::{ADDRESSES, Service};
+use super::vipcast::Spec;
+use super::witness::{self, Witness};
+use crate::cluster::Cluster;
+use crate::lab::Net;
+use crate::process::Process;
+use crate::wait;
+
+/// The annotation that turns egress on.
+pub const EGRESS: &str = "kube-vip.io/egress";
+/// The annotation that forwards pods on other nodes.
+pub const ALL_NODES: &str = "vipcast.io/egress-all-nodes";
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How the nodes announce the Service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Medium {
+    /// ARP and NDP.
+    Arp,
+    /// BGP with `--servicesElection`. The addresses are not bound.
+    Bgp,
+}
+
+/// Three nodes with a pod network, and the server outside.
+#[derive(Debug)]
+pub struct Stage {
+    /// The pod network.
+    pub network: PodNetwork,
+    /// The server, on the lab's client host.
+    pub witness: Witness,
+    /// The IPv4 and IPv6 address of the Service.
+    pub vips: [IpAddr; 2],
+    medium: Medium,
+    router: Rc<Router>,
+}
+
+/// The IPv4 and IPv6 address of the server.
+#[must_use]
+pub fn server() -> [IpAddr; 2] {
+    [Net::Client.v4(10).into(), Net::Client.v6(10).into()]
+}
+
+impl Stage {
+    /// Starts everything but vipcast.
+    ///
+    /// # Errors
+    /// If a program is missing or a network command fails.
+    pub fn start(cluster: &mut Cluster, medium: Medium) -> Result<Self> {
+        let router = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+        cluster.api(1)?.grant_events()?;
+        let vips = match medium {
+            Medium::Arp => [Net::Data.v4(76).into(), Net::Data.v6(76).into()],
+            Medium::Bgp => ["10.90.0.1".parse()?, "fd90::1".parse()?],
+        };
+        let witness = Witness::start(&cluster.site.lab.client)?;
+        Ok(Self { network: PodNetwork::start(cluster)?, witness, vips, medium, router })
+    }
+
+    /// The flags of a node.
+    ///
+    /// # Errors
+    /// If there is no such node.
+    pub fn spec(&self, cluster: &Cluster, number: u8) -> Result<Spec> {
+        let spec = match self.medium {
+            Medium::Arp => cluster.lan_spec(number, Net::Data.device())?,
+            Medium::Bgp => cluster.spec(number, &[&self.router])?.switch("servicesElection"),
+        };
+        // kube-proxy may start later than vipcast, which would move the address.
+        Ok(spec.without("address").without("controlplane").switch("services").flag("kubeProxyHealthAddress", "off"))
+    }
+
+    /// Starts vipcast on a node.
+    ///
+    /// # Errors
+    /// If the program is missing.
+    pub fn vipcast(&self, cluster: &mut Cluster, number: u8) -> Result<Rc<Process>> {
+        let spec = self.spec(cluster, number)?;
+        cluster.site.vipcast(number, &spec)
+    }
+
+    /// Creates the dual-stack Service `web` with these annotations besides its addresses.
+    ///
+    /// # Errors
+    /// If the API server rejects it.
+    pub fn service(&self, cluster: &Cluster, annotations: &[(&str, &str)]) -> Result<Service> {
+        let families = json!({"ipFamilyPolicy": "RequireDualStack", "ipFamilies": ["IPv4", "IPv6"]});
+        let addresses = format!("{},{}", self.vips[0], self.vips[1]);
+        Service::create(&cluster.api(1)?, "web", &[&[(ADDRESSES, addresses.as_str())], annotations].concat(), &families)
+    }
+}
+
+/// Waits until the server sees a pod's new connections from these addresses, one per family.
+///
+/// # Errors
+/// If the wait times out.
+pub fn wait_sources(pod: &Pod, expected: [IpAddr; 2]) -> Result<()> {
+    server().into_iter().zip(expected).try_for_each(|(server, expected)| {
+        wait::until(&format!("{} to leave with {expected}", pod.host.name()), TIMEOUT, || {
+            let source = witness::source(&pod.host, server)?;
+            ensure!(source == expected, "it leaves with {source}");
+            Ok(())
+        })
+    })
+}

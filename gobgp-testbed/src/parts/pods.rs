@@ -1,0 +1,147 @@
+//! A dual-stack pod network on the lab's nodes: the CNI `bridge` plugin with masquerading, routes between the nodes,
+//! and kube-proxy. Pods are network namespaces, and the caller writes their endpoints.
+
+use std::fs::{self, File};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use anyhow::Result;
+use serde_json::json;
+
+use super::api::NODES;
+use super::kubeproxy;
+use super::service::Service;
+use crate::cluster::Cluster;
+use crate::host::{Host, capture};
+use crate::lab::{Net, node_address, node_address6};
+use crate::paths;
+use crate::process::Process;
+
+const BRIDGE: &str = "cni0";
+const CNI_PLUGINS: &str = "/usr/lib/cni";
+/// The networks of all nodes' pods.
+const NETWORKS: [&str; 2] = ["10.244.0.0/16", "fd00:244::/32"];
+
+/// Dropping it stops kube-proxy and removes the bridges and routes.
+#[derive(Debug)]
+pub struct PodNetwork {
+    nodes: Vec<Host>,
+    _proxies: Vec<Process>,
+}
+
+/// A pod.
+#[derive(Debug)]
+pub struct Pod {
+    /// Its network namespace.
+    pub host: Host,
+    /// Its IPv4 and IPv6 address.
+    pub addresses: [IpAddr; 2],
+    node: u8,
+}
+
+fn subnets(node: u8) -> [String; 2] {
+    [format!("10.244.{node}.0/24"), format!("fd00:244:{node}::/64")]
+}
+
+impl PodNetwork {
+    /// Creates the Nodes and starts kube-proxy. The nodes filter by reverse path strictly, as some distributions do.
+    ///
+    /// # Errors
+    /// If a program is missing or a network command fails.
+    pub fn start(cluster: &Cluster) -> Result<Self> {
+        let (api, nodes, mut proxies) = (cluster.api(1)?, cluster.site.lab.nodes.clone(), Vec::new());
+        for (node, number) in nodes.iter().zip(1..) {
+            let addresses =
+                [node_address(number), node_address6(number)].map(|ip| json!({"type": "InternalIP", "address": ip}));
+            let object = json!({
+                "apiVersion": "v1", "kind": "Node", "metadata": {"name": node.name()},
+                "spec": {"podCIDRs": subnets(number)}, "status": {"addresses": addresses},
+            });
+            api.create(NODES, &object)?;
+            node.sysctl(&["net.ipv6.conf.all.forwarding=1", "net.ipv4.conf.all.rp_filter=1"])?;
+            proxies.push(kubeproxy::start(node, Net::Data.v4(10 + number), &cluster.admin_kubeconfig(number)?)?);
+        }
+        let network = Self { nodes, _proxies: proxies };
+        network.add_routes()?;
+        Ok(network)
+    }
+
+    /// Routes each node's pod subnets to it. A node loses these routes when it is powered off.
+    ///
+    /// # Errors
+    /// If a network command fails.
+    pub fn add_routes(&self) -> Result<()> {
+        for (node, own) in self.nodes.iter().zip(1..) {
+            for other in (1..=3).filter(|other| *other != own) {
+                for (subnet, gateway) in subnets(other).iter().zip([node_address(other), node_address6(other)]) {
+                    node.ip(&format!("route replace {subnet} via {gateway}"))?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Starts a pod on a node, with `last` as the last part of its addresses.
+    ///
+    /// # Errors
+    /// If the CNI plugin is missing or fails.
+    pub fn pod(&self, cluster: &Cluster, node: u8, last: u8) -> Result<Pod> {
+        let host = cluster.site.lab.host(&format!("pod{node}-{last}"), &[])?;
+        let v6 = |last: u8| Ipv6Addr::new(0xfd00, 0x244, node.into(), 0, 0, 0, 0, last.into());
+        let v4 = |last: u8| Ipv4Addr::new(10, 244, node, last);
+        let config = json!({
+            "cniVersion": "1.0.0", "name": "pods", "type": "bridge", "bridge": BRIDGE, "isDefaultGateway": true, "ipMasq": true,
+            "ipam": {"type": "static", "addresses": [
+                {"address": format!("{}/24", v4(last)), "gateway": v4(1)},
+                {"address": format!("{}/64", v6(last)), "gateway": v6(1)},
+            ]},
+        });
+        let file = host.file("cni.json");
+        fs::write(&file, config.to_string())?;
+        let plugin = paths::debian(CNI_PLUGINS, "containernetworking-plugins")?.join("bridge");
+        let mut command = cluster.site.node(node)?.command(plugin);
+        command.envs([
+            ("CNI_COMMAND", "ADD"),
+            ("CNI_IFNAME", "eth0"),
+            ("CNI_PATH", CNI_PLUGINS),
+            ("CNI_CONTAINERID", host.name()),
+        ]);
+        capture(command.env("CNI_NETNS", format!("/run/netns/{}", host.namespace())).stdin(File::open(file)?))?;
+        Ok(Pod { host, addresses: [v4(last).into(), v6(last).into()], node })
+    }
+}
+
+impl Drop for PodNetwork {
+    fn drop(&mut self) {
+        // Later scenarios reuse the nodes. Only a node that had a pod has the bridge.
+        for node in &self.nodes {
+            let _ = node.ip(&format!("link del {BRIDGE}"));
+            for (family, network) in ["-4", "-6"].into_iter().zip(NETWORKS) {
+                let _ = node.ip(&format!("{family} route flush root {network}"));
+            }
+            let _ = node.sysctl(&[
+                "net.ipv4.ip_forward=0",
+                "net.ipv6.conf.all.forwarding=0",
+                "net.ipv4.conf.all.rp_filter=0",
+            ]);
+        }
+    }
+}
+
+/// Makes `pods` the endpoints of a Service at `port`, in both families.
+///
+/// # Errors
+/// If the API server rejects a slice.
+pub fn set_endpoints(service: &Service, port: u16, pods: &[&Pod], is_ready: bool) -> Result<()> {
+    let nodes: Vec<String> = pods.iter().map(|pod| format!("n{}", pod.node)).collect();
+    let endpoints: Vec<_> = nodes.iter().map(|node| (node.as_str(), is_ready, is_ready)).collect();
+    // The address of a slice without pods only selects its family.
+    for (family, (slice, none)) in [("v4", "0.0.0.0"), ("v6", "::")].into_iter().enumerate() {
+        let address = |index: usize| {
+            pods.get(index)
+                .and_then(|pod| pod.addresses.get(family))
+                .map_or_else(|| none.to_owned(), ToString::to_string)
+        };
+        service.set_backends(slice, port, address, &endpoints)?;
+    }
+    Ok(())
+}

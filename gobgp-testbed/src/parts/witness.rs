@@ -1,0 +1,168 @@
+//! A TCP and UDP server that records the source address of each client and reports it back.
+
+use std::collections::BTreeSet;
+use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
+use std::net::{IpAddr, Ipv6Addr, Shutdown, SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use socket2::SockRef;
+
+use crate::host::Host;
+
+/// The TCP and UDP port.
+pub const PORT: u16 = 8080;
+/// How often the server checks whether it has to stop.
+const POLL: Duration = Duration::from_millis(50);
+/// The timeout of one exchange.
+const TIMEOUT: Duration = Duration::from_secs(1);
+/// The timeout of each read and write of a transfer.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
+/// The number of bytes that the server sends after an upload.
+const DOWNLOAD: u64 = 256 << 10;
+
+/// Stops when it is dropped.
+#[derive(Debug)]
+pub struct Witness {
+    shared: Arc<Shared>,
+    threads: Vec<JoinHandle<()>>,
+}
+
+#[derive(Debug, Default)]
+struct Shared {
+    sources: Mutex<BTreeSet<IpAddr>>,
+    is_stopped: AtomicBool,
+}
+
+impl Shared {
+    /// Returns the line that reports the source.
+    fn record(&self, peer: SocketAddr) -> String {
+        let source = peer.ip().to_canonical();
+        self.sources.lock().unwrap_or_else(PoisonError::into_inner).insert(source);
+        format!("{source}\n")
+    }
+}
+
+impl Witness {
+    /// Listens on all addresses of a host.
+    ///
+    /// # Errors
+    /// If the port is in use.
+    pub fn start(host: &Host) -> Result<Self> {
+        let any = (Ipv6Addr::UNSPECIFIED, PORT);
+        let (tcp, udp) = host.inside(|| Ok((TcpListener::bind(any)?, UdpSocket::bind(any)?)))?;
+        SockRef::from(&tcp).set_read_timeout(Some(POLL))?;
+        udp.set_read_timeout(Some(POLL))?;
+        let shared = Arc::new(Shared::default());
+        let repeat = |mut serve: Box<dyn FnMut(&Shared) + Send>| {
+            let shared = Arc::clone(&shared);
+            thread::spawn(move || {
+                while !shared.is_stopped.load(Ordering::Relaxed) {
+                    serve(&shared);
+                }
+            })
+        };
+        let streams = repeat(Box::new(move |shared| {
+            if let Ok((stream, peer)) = tcp.accept() {
+                let line = shared.record(peer);
+                thread::spawn(move || serve(stream, &line));
+            }
+        }));
+        let datagrams = repeat(Box::new(move |shared| {
+            let mut buffer = [0; 4096];
+            if let Ok((length, peer)) = udp.recv_from(&mut buffer) {
+                // The reply is as long as the request. The client notices if it is lost.
+                let _ = udp.send_to(format!("{:length$}", shared.record(peer)).as_bytes(), peer);
+            }
+        }));
+        Ok(Self { shared, threads: vec![streams, datagrams] })
+    }
+
+    /// The source addresses since the last call.
+    #[must_use]
+    pub fn take_sources(&self) -> BTreeSet<IpAddr> {
+        std::mem::take(&mut self.shared.sources.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+}
+
+impl Drop for Witness {
+    fn drop(&mut self) {
+        self.shared.is_stopped.store(true, Ordering::Relaxed);
+        self.threads.drain(..).for_each(|thread| drop(thread.join()));
+    }
+}
+
+fn serve(mut stream: TcpStream, line: &str) -> io::Result<()> {
+    stream.set_read_timeout(Some(TRANSFER_TIMEOUT))?;
+    stream.write_all(line.as_bytes())?;
+    if io::copy(&mut BufReader::with_capacity(1 << 20, &stream), &mut io::sink())? > 0 {
+        io::copy(&mut io::repeat(0).take(DOWNLOAD), &mut stream)?;
+    }
+    Ok(())
+}
+
+/// Opens a connection and returns it with the source address that the server saw.
+///
+/// # Errors
+/// If there is no answer within `timeout`.
+pub fn connect(from: &Host, to: SocketAddr, timeout: Duration) -> Result<(TcpStream, IpAddr)> {
+    let stream = from.inside(|| Ok(TcpStream::connect_timeout(&to, timeout)?))?;
+    stream.set_read_timeout(Some(timeout.max(TIMEOUT)))?;
+    let mut line = String::new();
+    BufReader::new(&stream).read_line(&mut line)?;
+    Ok((stream, line.trim().parse()?))
+}
+
+/// The source address of a new TCP connection.
+///
+/// # Errors
+/// If there is no answer within a second.
+pub fn source(from: &Host, server: IpAddr) -> Result<IpAddr> {
+    Ok(connect(from, SocketAddr::new(server, PORT), TIMEOUT)?.1)
+}
+
+/// Uploads this many mebibytes, and then receives the server's download.
+///
+/// # Errors
+/// If the transfer stalls or is incomplete.
+pub fn transfer(from: &Host, server: IpAddr, mebibytes: u32) -> Result<()> {
+    let (mut stream, _) = connect(from, SocketAddr::new(server, PORT), TRANSFER_TIMEOUT)?;
+    stream.set_write_timeout(Some(TRANSFER_TIMEOUT))?;
+    let block = vec![0; 1 << 20];
+    (0..mebibytes).try_for_each(|_| stream.write_all(&block))?;
+    stream.shutdown(Shutdown::Write)?;
+    let received = io::copy(&mut stream, &mut io::sink())?;
+    ensure!(received == DOWNLOAD, "received {received} of {DOWNLOAD} bytes");
+    Ok(())
+}
+
+/// A UDP flow, which keeps its conntrack entry.
+#[derive(Debug)]
+pub struct Flow(UdpSocket);
+
+impl Flow {
+    /// Sends nothing yet.
+    ///
+    /// # Errors
+    /// If the host has no route to the server.
+    pub fn open(from: &Host, server: IpAddr) -> Result<Self> {
+        let socket = from.inside(|| Ok(UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0))?))?;
+        socket.connect((server, PORT))?;
+        socket.set_read_timeout(Some(TIMEOUT / 3))?;
+        Ok(Self(socket))
+    }
+
+    /// Exchanges datagrams of this length, and returns the source address that the server saw.
+    ///
+    /// # Errors
+    /// If there is no reply.
+    pub fn source(&self, length: usize) -> Result<IpAddr> {
+        let mut buffer = [0; 4096];
+        self.0.send(&vec![0; length])?;
+        let received = self.0.recv(&mut buffer)?;
+        Ok(std::str::from_utf8(buffer.get(..received).unwrap_or_default())?.trim().parse()?)
+    }
+}

@@ -1,0 +1,48 @@
+//! Egress of a pod that the kubelet starts, with the generated RBAC rules and DaemonSet.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use serde_json::json;
+
+use crate::lab::Net;
+use crate::parts::egress::{ALL_NODES, EGRESS, server};
+use crate::parts::kubeadm::{Kubeadm, POD_TIMEOUT};
+use crate::parts::node::BUSYBOX;
+use crate::parts::service::ADDRESSES;
+use crate::parts::witness::{PORT, Witness};
+use crate::scenarios::expect::figure;
+use crate::site::Site;
+use crate::{clock, wait};
+
+/// The pod never becomes ready, and connects to the server every 20 ms.
+pub(super) fn run(site: &Site, cluster: &Kubeadm) -> Result<()> {
+    let (witness, vip) = (Witness::start(&site.lab.client)?, IpAddr::V4(Net::Data.v4(81)));
+    cluster.apply(&json!({
+        "apiVersion": "v1", "kind": "Service",
+        "metadata": {"name": "mail", "annotations": {ADDRESSES: vip, EGRESS: "true", ALL_NODES: "true"}},
+        "spec": {"type": "LoadBalancer", "selector": {"app": "mail"}, "ports": [{"port": 25}]},
+    }))?;
+    let script = format!("while :; do /busybox nc -w 1 {} {PORT} </dev/null; /busybox usleep 20000; done", server()[0]);
+    let container = json!({
+        "name": "mail", "image": BUSYBOX, "args": ["sh", "-c", script], "readinessProbe": {"tcpSocket": {"port": 25}},
+    });
+    cluster.apply(&json!({
+        "apiVersion": "v1", "kind": "Pod", "metadata": {"name": "mail", "labels": {"app": "mail"}},
+        "spec": {"terminationGracePeriodSeconds": 0, "containers": [container]},
+    }))?;
+    let mut first = None;
+    while !wait::until("a connection from the pod", POD_TIMEOUT, || {
+        let sources = witness.take_sources();
+        ensure!(!sources.is_empty(), "there is none");
+        Ok(sources.contains(&vip))
+    })? {
+        ensure!(clock::since(*first.get_or_insert_with(clock::now)) < POD_TIMEOUT, "the pod does not leave with {vip}");
+    }
+    figure(
+        "a new pod's first connection to its first with the Service's address",
+        first.map_or(Duration::ZERO, clock::since),
+    );
+    cluster.wait("delete pod/mail service/mail")
+}

@@ -1,0 +1,254 @@
+//! Egress from a Service's address, seen by a server behind the router.
+
+use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+
+use super::lan::wait_host;
+use super::*;
+use crate::heartbeats::{Role, wait_ready};
+use crate::host::Host;
+use crate::outcome::timing;
+use crate::parts::egress::{ALL_NODES, EGRESS, Medium, Stage, server, wait_sources};
+use crate::parts::pods::{Pod, set_endpoints};
+use crate::parts::witness::{self, Flow, PORT, Witness};
+use crate::scenarios::expect::Undo;
+
+const PORTS: &str = "kube-vip.io/egress-destination-ports";
+const SELECTOR: &str = "vipcast.io/node-selector";
+const TUNNEL_PORT: u16 = 7480;
+
+/// The addresses that the CNI plugin masquerades with.
+fn of_node(number: u8) -> [IpAddr; 2] {
+    [node_address(number), node_address6(number)]
+}
+
+fn annotate(service: &Service, annotations: &Value) -> Result<()> {
+    service.patch(&json!({"metadata": {"annotations": annotations}}))
+}
+
+fn wait_flow(flow: &Flow, length: usize, expected: IpAddr) -> Result<()> {
+    wait::until(&format!("the UDP flow to leave with {expected}"), SOON, || {
+        let source = flow.source(length)?;
+        ensure!(source == expected, "it leaves with {source}");
+        Ok(())
+    })
+}
+
+/// Waits until a node has no table, interface or policy rule of vipcast, apart from the `expected` lines.
+fn wait_clean(node: &Host, expected: &[&str]) -> Result<()> {
+    wait::until(&format!("{} to have no egress state", node.name()), SOON, || {
+        let all = [node.exec("nft", &["list", "tables"])?, node.ip("-br link")?, node.ip("rule")?, node.ip("-6 rule")?]
+            .concat();
+        let left: Vec<&str> = all.lines().filter(|line| line.contains("vipcast") || line.contains("fwmark")).collect();
+        ensure!(left == expected, "it has {left:?}");
+        Ok(())
+    })
+}
+
+/// kube-vip's annotations, in ARP mode and behind the port filter.
+pub(super) fn on_the_owner(cluster: &mut Cluster) -> Result<()> {
+    let stage = Stage::start(cluster, Medium::Arp)?;
+    let pod = |node, last| stage.network.pod(cluster, node, last);
+    let (first, second, bystander, remote) = (pod(2, 5)?, pod(2, 6)?, pod(2, 7)?, pod(3, 5)?);
+    let n2 = cluster.site.node(2)?.clone();
+    n2.nft("table ip kube_vip_v4 { chain kube_vip_snat_uid { type nat hook postrouting priority 100; }; }")?;
+    let mut vipcasts = Vec::new();
+    for number in 1..=3 {
+        let spec = stage.spec(cluster, number)?.switch("onlyAllowTrafficServicePorts").env("egress_clean", true);
+        vipcasts.push(cluster.site.vipcast(number, &spec)?);
+    }
+    let web = stage.service(cluster, &[("vipcast.io/preferred-nodes", "n1")])?;
+    set_endpoints(&web, PORT, &[&first, &second], true)?;
+    web.wait_status(&stage.vips.map(|vip| vip.to_string()).each_ref().map(String::as_str), SOON)?;
+    wait_sources(&first, of_node(2))?;
+    let flows = [Flow::open(&first.host, server()[0])?, Flow::open(&first.host, server()[1])?];
+    let wait_flows = |all: [IpAddr; 2]| flows.iter().zip(all).try_for_each(|(flow, source)| wait_flow(flow, 1, source));
+    wait_flows(of_node(2))?;
+
+    // The address moves to the pods although they are not ready, and their open flows change their source.
+    set_endpoints(&web, PORT, &[&first, &second], false)?;
+    annotate(&web, &json!({EGRESS: "true"}))?;
+    wait_sources(&first, stage.vips)?;
+    wait_sources(&second, stage.vips)?;
+    wait_flows(stage.vips)?;
+    wait_sources(&bystander, of_node(2))?;
+    ensure!(!n2.exec("nft", &["list", "tables"])?.contains("kube_vip"), "kube-vip's table remains");
+    expect_metrics(&n2, &[r#"vipcast_egress_pods{address="10.77.0.76",service="default/web",state="translated"} 2"#])?;
+    let check = stage.spec(cluster, 2)?.check().start_as("check", &n2)?;
+    check.wait_exit(SOON)?;
+    ensure!(check.said().contains("nftables NAT and conntrack work"), "vipcast check printed {}", check.said());
+    stays_in_the_cluster(cluster, &first, &remote, stage.vips)?;
+
+    narrow(&web, &first, &flows[0], stage.vips)?;
+    wait_flows(stage.vips)?;
+    set_endpoints(&web, PORT, &[&second], true)?;
+    wait_flows(of_node(2))?;
+    set_endpoints(&web, PORT, &[&remote], true)?;
+    wait_sources(&remote, stage.vips)?;
+    wait_sources(&second, of_node(2))?;
+    vipcasts.last().context("no vipcast")?.kill();
+    wait_clean(cluster.site.node(3)?, &[])
+}
+
+/// Connections to pods, Services and nodes are not translated.
+fn stays_in_the_cluster(cluster: &Cluster, pod: &Pod, remote: &Pod, vips: [IpAddr; 2]) -> Result<()> {
+    let (on_pod, on_node) = (Witness::start(&remote.host)?, Witness::start(cluster.site.node(1)?)?);
+    let inner = Service::create(
+        &cluster.api(1)?,
+        "inner",
+        &[],
+        &json!({"type": "ClusterIP", "allocateLoadBalancerNodePorts": null}),
+    )?;
+    set_endpoints(&inner, PORT, &[remote], true)?;
+    let cluster_ip =
+        inner.object()?.pointer("/spec/clusterIP").and_then(Value::as_str).context("no ClusterIP")?.parse()?;
+    let direct = [remote.addresses, of_node(1)].concat().into_iter().map(|address| SocketAddr::new(address, PORT));
+    for target in direct.chain([SocketAddr::new(cluster_ip, 80)]) {
+        wait::until(&format!("{target} to answer"), SOON, || {
+            witness::connect(&pod.host, target, Duration::from_secs(1))
+        })?;
+    }
+    let sources = &on_pod.take_sources() | &on_node.take_sources();
+    ensure!(vips.iter().all(|vip| !sources.contains(vip)), "connections within the cluster came from {sources:?}");
+    Ok(())
+}
+
+/// The annotations that select destinations, and a malformed one.
+fn narrow(web: &Service, pod: &Pod, udp: &Flow, vips: [IpAddr; 2]) -> Result<()> {
+    let ([v4, v6], [node4, node6]) = (vips, of_node(2));
+    for (key, value, expected) in [
+        ("kube-vip.io/egress-denied-networks", "10.79.0.0/25, 10.79.0.10/32", [node4, v6]),
+        ("kube-vip.io/egress-allowed-networks", "10.79.0.0/24,fd80::/64", [v4, node6]),
+        ("kube-vip.io/egress-ipv6", "true", [node4, v6]),
+    ] {
+        annotate(web, &json!({key: value}))?;
+        wait_sources(pod, expected)?;
+        annotate(web, &json!({key: null}))?;
+    }
+    annotate(web, &json!({PORTS: format!("udp:{PORT},tcp:443")}))?;
+    wait_sources(pod, of_node(2))?;
+    wait_flow(udp, 1, v4)?;
+    annotate(web, &json!({PORTS: PORT.to_string()}))?;
+    let expected = "expected up to 256 ports such as tcp:443,udp:5060,sctp:2905";
+    web.wait_event(&format!("Warning Refused: {PORTS}: \"{PORT}\" is invalid and has no effect; {expected}"), SOON)?;
+    let sources = [witness::source(&pod.host, server()[0])?, udp.source(1)?];
+    ensure!(sources == [node4, v4], "a malformed annotation changed the sources to {sources:?}");
+    annotate(web, &json!({PORTS: null}))
+}
+
+/// Forwarding to the owner, in BGP mode.
+pub(super) fn from_all_nodes(cluster: &mut Cluster) -> Result<()> {
+    let stage = Stage::start(cluster, Medium::Bgp)?;
+    let pod = |node, last| stage.network.pod(cluster, node, last);
+    let (near, far, bystander) = (pod(2, 5)?, pod(3, 5)?, pod(3, 6)?);
+    let (n2, n3) = (cluster.site.node(2)?.clone(), cluster.site.node(3)?.clone());
+    let preference = [("vipcast.io/preferred-nodes", "n2,n1"), ("vipcast.io/fail-back", "true")];
+    let web = stage.service(cluster, &[&[(EGRESS, "true"), (ALL_NODES, "true")], &preference[..]].concat())?;
+    set_endpoints(&web, PORT, &[&near, &far], true)?;
+    let owner = stage.vipcast(cluster, 2)?;
+    wait_host(&web, 2)?;
+    let (standby, mut forwarder) = (stage.vipcast(cluster, 1)?, stage.vipcast(cluster, 3)?);
+    wait_sources(&near, stage.vips)?;
+    wait_sources(&far, stage.vips)?;
+    wait_sources(&bystander, of_node(3))?;
+    stays_in_the_cluster(cluster, &far, &near, stage.vips)?;
+    expect_status(&n3, stage.vips)?;
+    fits_the_tunnel(cluster, &far, stage.vips)?;
+    only_nodes_may_forward(cluster, &stage, &far, &bystander)?;
+
+    let is_dropped = |why: &str| {
+        let has_no_answer = || {
+            ensure!(server().iter().all(|server| witness::source(&far.host, *server).is_err()), "the server answers");
+            Ok(())
+        };
+        wait::until(&format!("connections to be dropped {why}"), SOON, has_no_answer)
+    };
+    annotate(&web, &json!({SELECTOR: "missing"}))?;
+    is_dropped("without an owner")?;
+    annotate(&web, &json!({SELECTOR: null}))?;
+    wait_host(&web, 2)?;
+    wait_sources(&far, stage.vips)?;
+    forwarder.kill();
+    is_dropped("while vipcast is down")?;
+    forwarder = stage.vipcast(cluster, 3)?;
+    wait_sources(&far, stage.vips)?;
+
+    wait_ready(&owner, Role::ServiceOwner, 2, SOON)?;
+    let from = clock::now();
+    cluster.site.lab.power_off(&n2)?;
+    owner.kill();
+    let target = SocketAddr::new(server()[0], PORT);
+    wait::until("a new connection", SOON, || witness::connect(&far.host, target, Duration::from_millis(50)))?;
+    figure("new connections after the owner's power loss", clock::since(from));
+    timing!(clock::since(from) < Duration::from_secs(4), "failover took {:?}", clock::since(from));
+    wait_sources(&far, stage.vips)?;
+    let sources = stage.witness.take_sources();
+    ensure!(sources == stage.vips.into(), "the pod left with {sources:?}");
+
+    // A stopped process leaves only the guard. The next one removes what a killed one left, if nothing needs it.
+    standby.leave(SOON)?;
+    wait_clean(cluster.site.node(1)?, &["table inet vipcast-egress"])?;
+    wait_sources(&far, stage.vips)?;
+    forwarder.kill();
+    web.delete()?;
+    cluster.site.lab.power_on_all()?;
+    for number in 1..=3 {
+        stage.vipcast(cluster, number)?;
+        wait_clean(cluster.site.node(number)?, &[])?;
+    }
+    wait_sources(&far, of_node(3))
+}
+
+fn expect_status(node: &Host, vips: [IpAddr; 2]) -> Result<()> {
+    let status: Value = serde_json::from_str(&Control::of(node).run(&["status", "--json"])?.out)?;
+    let expected = vips
+        .map(|vip| json!({"service": "default/web", "address": vip, "owner": "n2", "state": "forwarded", "pods": 1}));
+    ensure!(status.pointer("/service_features/egress") == Some(&json!(expected)), "{status:#}");
+    Ok(())
+}
+
+/// TCP works even if both ends ignore ICMP errors, and UDP datagrams are fragmented.
+fn fits_the_tunnel(cluster: &Cluster, pod: &Pod, vips: [IpAddr; 2]) -> Result<()> {
+    let filter = "chain input { type filter hook input priority 0; icmp type destination-unreachable drop; \
+                  icmpv6 type packet-too-big drop; }";
+    let filters = [Undo::table(&pod.host, filter)?, Undo::table(&cluster.site.lab.client, filter)?];
+    server().into_iter().try_for_each(|server| witness::transfer(&pod.host, server, 1))?;
+    drop(filters);
+    server().into_iter().zip(vips).try_for_each(|(server, vip)| wait_flow(&Flow::open(&pod.host, server)?, 4000, vip))
+}
+
+/// The owner accepts a tunnelled packet from a node, but not from another host or a pod, nor for an unrelated pod.
+fn only_nodes_may_forward(cluster: &mut Cluster, stage: &Stage, member: &Pod, bystander: &Pod) -> Result<()> {
+    let (neighbour, node) = (cluster.site.host("neighbour", 70)?, cluster.site.node(3)?);
+    let send = |from: &Host, pod: &Pod| {
+        let packet = tunnelled(pod.addresses[0], server()[0])?;
+        from.inside(|| {
+            Ok(UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?.send_to(&packet, (node_address(2), TUNNEL_PORT))?)
+        })
+    };
+    let _earlier = stage.witness.take_sources();
+    wait::holds("the server to receive nothing", Duration::from_millis(500), || {
+        [(&neighbour, member), (&bystander.host, member), (node, bystander)]
+            .into_iter()
+            .try_for_each(|(from, pod)| send(from, pod).map(drop))?;
+        let sources = stage.witness.take_sources();
+        ensure!(sources.is_empty(), "it received packets from {sources:?}");
+        Ok(())
+    })?;
+    wait::until("the same packet from a node to arrive", SOON, || {
+        send(node, member)?;
+        ensure!(stage.witness.take_sources() == [stage.vips[0]].into(), "it has not arrived");
+        Ok(())
+    })
+}
+
+/// A VXLAN-GPE payload with an empty UDP datagram for the server.
+fn tunnelled(from: IpAddr, to: IpAddr) -> Result<Vec<u8>> {
+    let (IpAddr::V4(from), IpAddr::V4(to)) = (from, to) else { anyhow::bail!("{from} or {to} is not IPv4") };
+    let header = |checksum: u16| {
+        [&[0x45, 0, 0, 28, 0, 0, 0, 0, 64, 17][..], &checksum.to_be_bytes(), &from.octets(), &to.octets()].concat()
+    };
+    let sum: u32 = header(0).as_chunks().0.iter().map(|word| u32::from(u16::from_be_bytes(*word))).sum();
+    let checksum = !u16::try_from((sum & 0xffff) + (sum >> 16))?;
+    Ok([&[0x0c, 0, 0, 1, 0, 0, 118, 0][..], &header(checksum), &[0x30, 0x39], &PORT.to_be_bytes(), &[0, 8, 0, 0]]
+        .concat())
+}

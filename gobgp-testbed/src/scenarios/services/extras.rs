@@ -1,0 +1,142 @@
+//! DNS names in `loadbalancerIPs`, `flush-conntrack` and `serviceVLAN`.
+
+use std::net::{Ipv6Addr, UdpSocket};
+
+use super::lan::{lan_spec, owners, wait_host, wait_owner};
+use super::*;
+use crate::parts::machine;
+use crate::parts::service::SERVICES;
+use crate::paths;
+use crate::scenarios::expect::Undo;
+
+/// A Service follows its name, and keeps its address through a resolver failure and a restart.
+pub(super) fn names(cluster: &mut Cluster) -> Result<()> {
+    let (api, nodes) = (cluster.api(1)?, cluster.site.lab.nodes.clone());
+    api.grant_events()?;
+    let [old, new] = [76, 77].map(|last| IpAddr::V4(Net::Data.v4(last)));
+    let six = Net::Data.v6(76).to_string();
+    let resolve = |lines: String| nodes.iter().try_for_each(|node| node.names(&lines));
+    resolve(format!("{old} web.test\n{six} web.test\n"))?;
+    let families = json!({"ipFamilyPolicy": "RequireDualStack", "ipFamilies": ["IPv4", "IPv6"]});
+    let web = Service::create(&api, "web", &[(ADDRESSES, "web.test")], &families)?;
+    web.set_endpoints("a", &[("n3", true, true)])?;
+    let start = |cluster: &mut Cluster, number| cluster.site.vipcast(number, &lan_spec(cluster, number)?);
+    let vipcasts = [start(cluster, 1)?, start(cluster, 2)?];
+    web.wait_status(&[&old.to_string(), &six], SOON)?;
+    wait_owner(cluster, old)?;
+
+    resolve(format!("{new} web.test\n{six} web.test\n"))?;
+    web.wait_status(&[&new.to_string(), &six], SOON)?;
+    wait_owner(cluster, new)?;
+    wait::until("the old address to be unbound", SOON, || {
+        ensure!(owners(cluster, old)?.is_empty(), "a node has it");
+        Ok(())
+    })?;
+
+    resolve(String::new())?;
+    vipcasts.iter().try_for_each(|vipcast| vipcast.leave(SOON))?;
+    start(cluster, 3)?;
+    wait_host(&web, 3)?;
+    let warning = format!("Warning Refused: {ADDRESSES}: \"web.test\" cannot be resolved: ");
+    wait::until("a warning about the name", SOON, || {
+        let events = web.events()?;
+        ensure!(events.iter().any(|event| event.starts_with(&warning)), "{events:#?}");
+        Ok(())
+    })?;
+    web.wait_status(&[&new.to_string(), &six], Duration::ZERO)?;
+    cluster.site.node(3)?.expect_address(Net::Data.device(), new, true)
+}
+
+/// The node that takes a Service over deletes the selected entries, in both families.
+pub(super) fn flush(cluster: &mut Cluster) -> Result<()> {
+    let (api, node) = (cluster.api(1)?, cluster.site.node(2)?.clone());
+    let vips = [IpAddr::V4(Net::Data.v4(76)), IpAddr::V6(Net::Data.v6(76))];
+    let _tracking = Undo::table(&node, "chain output { type filter hook output priority 0; ct state new; }")?;
+    let addresses = format!("{},{}", vips[0], vips[1]);
+    let annotations = [
+        (ADDRESSES, addresses.as_str()),
+        ("kube-vip.io/flush-conntrack", "true"),
+        ("kube-vip.io/egress-source-ports", "udp:5060"),
+    ];
+    let families = json!({"ipFamilyPolicy": "RequireDualStack", "ipFamilies": ["IPv4", "IPv6"]});
+    let web = Service::create(&api, "web", &annotations, &families)?;
+    web.set_endpoints("a", &[("n3", true, true)])?;
+    web.set_endpoints6("six", &[("n3", true, true)])?;
+    let first = cluster.site.vipcast(1, &lan_spec(cluster, 1)?)?;
+    wait_host(&web, 1)?;
+    cluster.site.vipcast(2, &lan_spec(cluster, 2)?)?.wait_log(&event("placement_active"), SOON)?;
+    let socket = node.inside(|| Ok(UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0))?))?;
+    for (vip, port) in vips.into_iter().flat_map(|vip| [(vip, 5060), (vip, 5061)]) {
+        socket.send_to(b"x", (vip, port))?;
+    }
+    let source = format!("sport={} dport=", socket.local_addr()?.port());
+    let expect_entries = |expected: [usize; 2]| {
+        let table = node.exec("cat", &["/proc/thread-self/net/nf_conntrack"])?;
+        ensure!([5060, 5061].map(|port| table.matches(&format!("{source}{port} ")).count()) == expected, "{table}");
+        Ok(())
+    };
+    expect_entries([2, 2])?;
+    first.term()?;
+    wait::until("the entries for port 5060 to be deleted", SOON, || expect_entries([0, 2]))?;
+    expect_metrics(&node, &["vipcast_conntrack_entries_deleted_total 2"])
+}
+
+/// `lan0` has a neighbour in VLAN 100. The administrator has created `lan0.200`.
+const VLAN: &str = r#"
+set -e
+has() { ip link show $1 >/dev/null 2>&1; }
+start() {
+    $PROGRAM $WORDS &
+    vipcast=$!
+}
+request() {
+    curl -fsS $CURL -X PATCH -H 'Content-Type: application/merge-patch+json' -o /dev/null \
+        -d '{"metadata": {"annotations": {"kube-vip.io/serviceVLAN": "'$1'"}}}'
+}
+ip link set lo up
+ip link set eth0 up
+ip address add 10.0.2.15/24 dev eth0
+ip route add default via 10.0.2.2
+ip netns add lan
+ip link add lan0 up type veth peer name switch netns lan
+ip link add link lan0 name lan0.200 up type vlan id 200
+ip -n lan link set switch up
+ip -n lan link add link switch name vlan up type vlan id 100
+ip -n lan address add 192.168.50.1/24 dev vlan
+export control_socket=/run/vipcast.sock
+start
+until ip netns exec lan arping -qc 1 -w 1 -I vlan 192.168.50.75; do :; done
+echo "seen: $(ip -o -4 address show to 192.168.50.75 | awk '{ print $2, $4 }')"
+echo "seen: $($PROGRAM status | grep -o 'VLANs.*' | tr -s ' ')"
+kill -KILL $vipcast
+request lan0.200
+start
+while has lan0.100; do sleep 0.2; done
+until ip -4 address show dev lan0.200 | grep -q 192.168.50.75; do sleep 0.2; done
+echo 'seen: the unused VLAN is removed after a crash'
+request lan0.300
+until ip -4 address show dev lan0.300 2>/dev/null | grep -q 192.168.50.75; do sleep 0.2; done
+has lan0.200 && echo "seen: the administrator's VLAN stays"
+"#;
+
+pub(super) fn vlan(cluster: &mut Cluster) -> Result<()> {
+    let api = cluster.api(1)?;
+    let annotations = [(ADDRESSES, "192.168.50.75"), ("kube-vip.io/serviceVLAN", "lan0.100")];
+    Service::create(&api, "web", &annotations, &json!({}))?.set_endpoints("a", &[("n3", true, true)])?;
+    let words = lan_spec(cluster, 1)?.flag("interface", "eth0").flag("nodeName", "n1").words().join(" ");
+    let (authority, certificate, key) =
+        (api.authority.display(), api.client.certificate.display(), api.client.key.display());
+    let curl = format!("--cacert {authority} --cert {certificate} --key {key} {}{SERVICES}/web", api.server);
+    let script = VLAN.replace("$WORDS", &words).replace("$PROGRAM", &paths::vipcast()?.display().to_string());
+    let machine = machine::start(cluster.site.node(1)?, &script.replace("$CURL", &curl))?;
+    machine.wait_exit(Duration::from_secs(180))?;
+    let expected = [
+        "lan0.100 192.168.50.75/32",
+        "VLANs lan0.100",
+        "the unused VLAN is removed after a crash",
+        "the administrator's VLAN stays",
+    ];
+    let seen = machine::seen(&machine);
+    ensure!(seen == expected, "{seen:?}; full output: {}", machine.said());
+    Ok(())
+}
