@@ -47,6 +47,8 @@ pub(super) fn measure(cluster: &mut Cluster, figures: &mut Figures) -> Result<()
             // Spreads the failures over the heartbeat interval.
             sleep(Duration::from_millis(1000 + 20 * u64::from(run)));
             let from = clock::now();
+            // A running owner would notice that its first link is gone, and give up fast failover over the second.
+            owner.freeze()?;
             cluster.site.lab.power_off(cluster.site.node(2)?)?;
             owner.kill();
             let figure = if medium == Medium::Arp { &EGRESS_FAILOVER[0] } else { &EGRESS_FAILOVER[1] };

@@ -174,6 +174,8 @@ pub(super) fn from_all_nodes(cluster: &mut Cluster) -> Result<()> {
 
     wait_ready(&owner, Role::ServiceOwner, 2, SOON)?;
     let from = clock::now();
+    // A running owner would notice that its first link is gone, and give up fast failover over the second.
+    owner.freeze()?;
     cluster.site.lab.power_off(&n2)?;
     owner.kill();
     let target = SocketAddr::new(server()[0], PORT);
