@@ -10,12 +10,13 @@ mod hosts;
 mod servers;
 
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
 use std::path::Path;
 use std::time::Duration;
 
 use futures::future::join_all;
 use tokio::net::TcpStream;
+use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use self::cache::Cache;
@@ -34,6 +35,8 @@ const WATCH_INTERVAL: Duration = Duration::from_secs(3);
 const FIRST_RETRY: Duration = Duration::from_millis(500);
 
 static CACHE: Cache = Cache::new();
+/// A lookup in the C library outlives its timeout, and must not fill the thread pool that address renewals need.
+static LIBC_THREADS: Semaphore = Semaphore::const_new(16);
 
 /// Resolves a host name or an IP literal, with or without brackets, to at least one address. IPv4 addresses come first.
 /// Takes at most five seconds. The error does not repeat the name.
@@ -96,7 +99,15 @@ async fn lookup_name(name: &str) -> io::Result<Vec<IpAddr>> {
 }
 
 async fn lookup_in_libc(name: &str) -> Option<Vec<IpAddr>> {
-    let found = timeout(LIBC_TIMEOUT, tokio::net::lookup_host((name, 0))).await.ok()?.ok()?;
+    let lookup = async {
+        let (permit, name) = (LIBC_THREADS.acquire().await.ok()?, name.to_owned());
+        let resolve = move || {
+            let _permit = permit;
+            (name, 0).to_socket_addrs()
+        };
+        tokio::task::spawn_blocking(resolve).await.ok()?.ok()
+    };
+    let found = timeout(LIBC_TIMEOUT, lookup).await.ok()??;
     let addresses: Vec<IpAddr> = found.map(|address| address.ip()).collect();
     (!addresses.is_empty()).then_some(addresses)
 }
