@@ -72,12 +72,17 @@ impl Firewall {
         tokio::task::spawn_blocking(work).await.unwrap_or_else(|error| (None, Err(io::Error::other(error))))
     }
 
-    /// Drops all traffic to the listed addresses except ICMP, replies and the listed ports.
+    /// Drops all traffic to the listed addresses except ICMP and the listed ports.
     ///
     /// # Errors
     /// If the kernel rejects the update. The previous rules then stay in force.
     pub fn allow(&mut self, allowed: &BTreeSet<Allowed>) -> io::Result<()> {
-        self.replace(|batch| rules::port_filter(batch, allowed))
+        self.filter_ports(allowed, false)
+    }
+
+    /// Like [`Self::allow`], but can also accept the replies to egress connections.
+    pub(crate) fn filter_ports(&mut self, allowed: &BTreeSet<Allowed>, accepts_replies: bool) -> io::Result<()> {
+        self.replace(|batch| rules::port_filter(batch, allowed, accepts_replies))
     }
 
     /// Redirects TCP connections for port `from` of `addresses` to the local port `to`, including the node's own connections.

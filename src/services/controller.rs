@@ -115,6 +115,10 @@ pub(crate) fn start(
         reconcile(cache, (services.clone(), api.clone()), host_rx, links, pool.clone(), reconciled_tx),
     );
 
+    if services.closes_ports {
+        let filter = firewall::guard(outputs.asked.clone(), reconciled.clone(), node_state.served.clone());
+        tasks.spawn("Service firewall", filter);
+    }
     let ownership = Ownership::new(&config.node_name, &reconciled, &outputs.placements, node_state);
     let reporter = Reporter::new(config.node_name.clone(), effects, notices.clone());
     fulfil_needs(tasks, (features, services), (nodes, &api), node_state, (ownership, reporter));
@@ -134,9 +138,6 @@ pub(crate) fn start(
     let writer =
         Writer { api, node: config.node_name.clone(), asked: outputs.asked.clone(), facts: facts.subscribe(), notices };
     write(tasks, services, (pool, interface), writer, &outputs.placements);
-    if services.closes_ports {
-        tasks.spawn("Service firewall", firewall::guard(outputs.asked.clone(), node_state.served.clone()));
-    }
     outputs
 }
 

@@ -10,6 +10,7 @@ use tokio::sync::watch;
 use crate::announce::State;
 use crate::clock::{now, sleep_until};
 use crate::net::{Allowed, Firewall};
+use crate::services::demand::Reconciled;
 use crate::services::{Asked, Port};
 use crate::vip::Vip;
 
@@ -17,17 +18,23 @@ use crate::vip::Vip;
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Keeps the nftables port filter in sync with the Services.
-pub(crate) async fn guard(mut asked: watch::Receiver<Arc<Asked>>, mut served: watch::Receiver<State>) {
-    let (mut firewall, mut allowed, mut is_reported) = (None, BTreeSet::new(), false);
+pub(super) async fn guard(
+    mut asked: watch::Receiver<Arc<Asked>>,
+    mut reconciled: watch::Receiver<Arc<Reconciled>>,
+    mut served: watch::Receiver<State>,
+) {
+    let (mut firewall, mut allowed, mut accepts_replies, mut is_reported) = (None, BTreeSet::new(), false, false);
     loop {
         let wanted = wanted(&asked.borrow_and_update(), &served.borrow_and_update().bound, &allowed);
+        let has_egress = !wanted.is_empty() && !reconciled.borrow_and_update().needs.egress.is_empty();
         let mut retry = false;
-        if wanted != allowed {
+        if wanted != allowed || has_egress != accepts_replies {
             let result;
             let allowed_now = wanted.clone();
-            (firewall, result) = Firewall::change(firewall, move |table| table.allow(&allowed_now)).await;
+            (firewall, result) =
+                Firewall::change(firewall, move |table| table.filter_ports(&allowed_now, has_egress)).await;
             match result {
-                Ok(()) => (allowed, is_reported) = (wanted, false),
+                Ok(()) => (allowed, accepts_replies, is_reported) = (wanted, has_egress, false),
                 Err(error) => {
                     if !is_reported {
                         tracing::error!(
@@ -42,6 +49,7 @@ pub(crate) async fn guard(mut asked: watch::Receiver<Arc<Asked>>, mut served: wa
         }
         tokio::select! {
             more = asked.changed() => if more.is_err() { return },
+            Ok(()) = reconciled.changed() => {}
             more = served.changed() => if more.is_err() { return },
             () = sleep_until(now() + RETRY_INTERVAL), if retry => {}
         }

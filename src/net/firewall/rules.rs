@@ -27,9 +27,9 @@ pub(super) const TYPE_INET_PROTOCOL: u32 = 12;
 pub(super) const TYPE_INET_SERVICE: u32 = 13;
 pub(super) const TYPE_BITS: u32 = 6;
 
-/// Accepts the allowed ports, then drops everything else for their addresses except ICMP and the replies to egress
-/// connections.
-pub(super) fn port_filter(batch: &mut Batch, allowed: &BTreeSet<Allowed>) {
+/// Accepts the allowed ports, then drops everything else for their addresses except ICMP and, optionally, replies.
+/// Recognizing replies turns on connection tracking for the whole host.
+pub(super) fn port_filter(batch: &mut Batch, allowed: &BTreeSet<Allowed>, accepts_replies: bool) {
     const CHAIN: &str = "services";
     batch.add_chain(CHAIN, ChainType::Filter, PreRouting, BEFORE_KUBE_PROXY);
     for (family, port_set, address_set, address_type, icmp) in [
@@ -50,9 +50,11 @@ pub(super) fn port_filter(batch: &mut Batch, allowed: &BTreeSet<Allowed>) {
         addresses.dedup();
         batch.add_set(address_set, KeyType { datatype: address_type, length: address.padded_length() }, &addresses);
         let not_icmp = Field::Protocol.is_not(&[icmp]);
-        let is_reply = Field::Direction.is_not(&[IP_CT_DIR_ORIGINAL]);
-        // A packet without a conntrack entry has no direction, so the drop rule cannot test for it.
-        batch.add_rule(CHAIN, [is_family(), in_set(&[address], address_set), is_reply, verdict(libc::NF_ACCEPT)]);
+        if accepts_replies {
+            // A packet without a conntrack entry has no direction, so the drop rule cannot test for it.
+            let is_reply = Field::Direction.is_not(&[IP_CT_DIR_ORIGINAL]);
+            batch.add_rule(CHAIN, [is_family(), in_set(&[address], address_set), is_reply, verdict(libc::NF_ACCEPT)]);
+        }
         batch.add_rule(CHAIN, [is_family(), in_set(&[address], address_set), not_icmp, verdict(libc::NF_DROP)]);
     }
 }
