@@ -88,7 +88,9 @@ impl Requests {
         if let Some(flush) = &self.flush {
             needs.flushes.extend(addresses.iter().map(|address| (target(*address), flush.clone())));
         }
-        match self.vlan.as_ref().filter(|vlan| needs.vlans.iter().all(|(known, _)| known != *vlan)) {
+        // A Service whose addresses were all refused gets no interface. One that waits for DHCP needs it first.
+        let is_refused = addresses.is_empty() && !wanted.addresses.is_empty();
+        match self.vlan.as_ref().filter(|vlan| !is_refused && needs.vlans.iter().all(|(known, _)| known != *vlan)) {
             Some(vlan) if needs.vlans.len() < MAX_VLANS => needs.vlans.push((vlan.clone(), service.clone())),
             Some(vlan) => warnings.push(format!(
                 "{VLAN}: {} would exceed the limit of {MAX_VLANS} VLANs; create the interface on the nodes",
