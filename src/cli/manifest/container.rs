@@ -204,7 +204,8 @@ fn hook_programs(words: &Options<'_>, mounts: &mut Mounts, notes: &mut Vec<Strin
                 }
                 None => {}
             }
-            mounts.host("hook", &path.to_string_lossy(), "File", &path.to_string_lossy());
+            // With the type File, a node that lacks the program could not start vipcast at all.
+            mounts.host("hook", &path.to_string_lossy(), "FileOrCreate", &path.to_string_lossy());
             notes.push(format!(
                 "note: {path:?} is mounted from the node and must be a static binary, because the vipcast image has no \
                  shell or C library; for a script, build an image that has it under {IMAGE_HOOKS}"
