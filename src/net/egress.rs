@@ -72,6 +72,8 @@ impl Egress {
     pub(crate) fn apply(&mut self, plan: &Plan) -> Applied {
         let mut applied = Applied::default();
         applied.errors.extend(self.forward(plan).err());
+        let local = (plan.tunnel_port.is_some() && self.forwarding.is_none()).then(|| plan.without_tunnel());
+        let plan = local.as_ref().unwrap_or(plan);
         match self.translate(plan).map_err(nftables).and_then(|()| self.flush(plan)) {
             Ok(count) => applied.flushed = count,
             Err(error) => applied.errors.push(error),

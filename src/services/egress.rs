@@ -53,7 +53,11 @@ impl Request {
     /// `None` if egress is off. If any annotation is invalid, the `previous` request stays in force.
     pub(super) fn read(annotations: &mut Annotations<'_>, previous: Option<Arc<Self>>) -> Option<Arc<Self>> {
         match annotations.switch(EGRESS) {
-            Some(true) => Self::read_details(annotations).map(Arc::new).or(previous),
+            Some(true) => match Self::read_details(annotations) {
+                (request, true) => Some(Arc::new(request)),
+                // Otherwise a restart would let forwarded pods leave with their node's address.
+                (valid_part, false) => previous.or_else(|| valid_part.covers_all_nodes.then(|| Arc::new(valid_part))),
+            },
             Some(false) if annotations.switch(ALL_NODES) == Some(true) => {
                 annotations.errors.push(format!("{ALL_NODES} has no effect; also set {EGRESS} to true"));
                 None
@@ -63,17 +67,18 @@ impl Request {
         }
     }
 
-    fn read_details(annotations: &mut Annotations<'_>) -> Option<Self> {
-        let (all_nodes, v6) = (annotations.switch(ALL_NODES), annotations.switch(IPV6));
-        let (allowed, denied) = (annotations.networks(ALLOWED), annotations.networks(DENIED));
-        Some(Self {
-            ports: annotations.ports(DESTINATION_PORTS)?,
-            covers_all_nodes: all_nodes?,
-            only_v6: Some(v6?).filter(|_| !annotations.text(IPV6).is_empty()),
-            allowed: allowed?,
-            denied: denied?,
+    /// Returns the valid settings, and whether all are valid.
+    fn read_details(annotations: &mut Annotations<'_>) -> (Self, bool) {
+        let known_errors = annotations.errors.len();
+        let request = Self {
+            covers_all_nodes: annotations.switch(ALL_NODES).unwrap_or_default(),
+            only_v6: annotations.switch(IPV6).filter(|_| !annotations.text(IPV6).is_empty()),
+            allowed: annotations.networks(ALLOWED).unwrap_or_default(),
+            denied: annotations.networks(DENIED).unwrap_or_default(),
+            ports: annotations.ports(DESTINATION_PORTS).unwrap_or_default(),
             includes_cluster: !matches!(annotations.text(INCLUDES_CLUSTER), "" | "false"),
-        })
+        };
+        (request, annotations.errors.len() == known_errors)
     }
 
     pub(super) fn covers(&self, is_v6: bool) -> bool {
@@ -121,6 +126,13 @@ mod tests {
         assert_eq!(read(&all, None), (Some(Arc::new(expected)), Vec::new()));
         assert_eq!(read(&all[..1], None), (Some(Arc::default()), Vec::new()));
         assert_eq!(read(&all[1..], Some(Arc::default())), (None, Vec::new()));
+    }
+
+    #[test]
+    fn forwarding_survives_a_restart_with_an_invalid_annotation() {
+        let valid = [(EGRESS, "true"), (ALL_NODES, "true"), (DENIED, "10.0.0.9")];
+        let (request, errors) = read(&[&valid[..], &[(DESTINATION_PORTS, "443")]].concat(), None);
+        assert_eq!((request, errors.len()), (read(&valid, None).0, 1));
     }
 
     #[test]

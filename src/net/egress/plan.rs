@@ -64,6 +64,18 @@ impl Plan {
         self.policies.is_empty() && self.tunnel_port.is_none()
     }
 
+    /// The plan for a node whose tunnel belongs to another process. Packets that needed it are dropped.
+    pub(super) fn without_tunnel(&self) -> Self {
+        let mut plan = Self { tunnel_port: None, ..self.clone() };
+        for policy in &mut plan.policies {
+            policy.remote_pods.clear();
+            if matches!(policy.route, Route::Via(_)) {
+                policy.route = Route::Elsewhere;
+            }
+        }
+        plan
+    }
+
     /// Whether a connection has another source address than it would get now. While an address has no owner, its
     /// connections are kept, because this node may resume.
     pub(super) fn is_stale(&self, previous: &Self, flow: &Flow) -> bool {
@@ -165,6 +177,13 @@ mod tests {
         assert_eq!(stale(&none, &plan(Route::Elsewhere, |_| ())), [false, false, true]);
         assert_eq!(stale(&here, &plan(Route::Nowhere, |_| ())), [false; 3]);
         assert_eq!(stale(&via, &plan(Route::Nowhere, guard)), [false; 3]);
+    }
+
+    #[test]
+    fn without_the_tunnel_forwarded_pods_stay_guarded() {
+        let (hop, guard) = (Hop { from: ip(NODE), to: ip("10.0.0.2") }, |policy: &mut Policy| policy.is_guarded = true);
+        let forwarding = Plan { tunnel_port: Some(7480), ..plan(Route::Via(hop), guard) };
+        assert_eq!(forwarding.without_tunnel(), plan(Route::Elsewhere, guard));
     }
 
     #[test]

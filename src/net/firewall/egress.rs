@@ -47,9 +47,11 @@ impl Firewall {
                 }
                 selected.push((number, policy, selector));
             }
+            selected.retain(|(_, policy, _)| policy.is_guarded);
+            if plan.tunnel_port.is_some() || !selected.is_empty() {
+                steer(batch, &selected, plan.tunnel_port.is_some());
+            }
             if let Some(port) = plan.tunnel_port {
-                selected.retain(|(_, policy, _)| policy.is_guarded);
-                steer(batch, &selected);
                 protect_tunnel(batch, &plan.nodes, port, mtu);
             }
         })
@@ -103,7 +105,7 @@ impl Firewall {
 }
 
 /// Admits the expected packets from the tunnel, and marks those that have to enter it.
-fn steer(batch: &mut Batch, selected: &[(usize, &Policy, Statement)]) {
+fn steer(batch: &mut Batch, selected: &[(usize, &Policy, Statement)], has_tunnel: bool) {
     batch.add_chain(PREROUTING, ChainType::Filter, PreRouting, AFTER_DNAT);
     let mark = |mark: Mark| [Packet.set(mark as u32), verdict(libc::NF_ACCEPT)].concat();
     let is_reply_to = |family: Family, set: &str| {
@@ -130,7 +132,9 @@ fn steer(batch: &mut Batch, selected: &[(usize, &Policy, Statement)]) {
             Route::Elsewhere | Route::Nowhere => outbound.push([selector.clone(), verdict(libc::NF_DROP)].concat()),
         }
     }
-    batch.add_rule(PREROUTING, [from_tunnel(), verdict(libc::NF_DROP)]);
+    if has_tunnel {
+        batch.add_rule(PREROUTING, [from_tunnel(), verdict(libc::NF_DROP)]);
+    }
     outbound.into_iter().for_each(|rule| batch.add_rule(PREROUTING, [rule]));
 }
 
@@ -143,8 +147,11 @@ fn protect_tunnel(batch: &mut Batch, nodes: &BTreeSet<IpAddr>, port: u16, mtu: u
         let is_tunnel =
             [Field::Protocol.is(&[IPPROTO_UDP]), Field::DestinationPort.is(&port.to_be_bytes()), family.matches()]
                 .concat();
-        batch.add_rule(INPUT, [is_tunnel.clone(), not_in_set(Field::Source(family), set), verdict(libc::NF_DROP)]);
-        // Masquerading would give a pod's packet the address of a node.
+        // Masquerading would give a pod's packet the address of a node. Its own node can drop only those to other nodes'
+        // addresses, so the tunnel must not be reachable at any other address, such as a VIP.
+        for field in [Field::Source(family), Field::Destination(family)] {
+            batch.add_rule(INPUT, [is_tunnel.clone(), not_in_set(field, set), verdict(libc::NF_DROP)]);
+        }
         batch.add_rule(FORWARD, [is_tunnel, in_set(&[Field::Destination(family)], set), verdict(libc::NF_DROP)]);
         batch.add_rule(FORWARD, [into_tunnel(), family.matches(), clamp_mss(mtu.saturating_sub(headers))]);
         batch.add_rule(POSTROUTING, [into_tunnel(), family.matches(), snat_to_itself(family)]);

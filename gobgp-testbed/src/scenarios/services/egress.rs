@@ -130,7 +130,7 @@ fn narrow(web: &Service, pod: &Pod, udp: &Flow, vips: [IpAddr; 2]) -> Result<()>
     annotate(web, &json!({PORTS: PORT.to_string()}))?;
     let expected = "expected up to 256 ports such as tcp:443,udp:5060,sctp:2905";
     web.wait_event(&format!("Warning Refused: {PORTS}: \"{PORT}\" is invalid and has no effect; {expected}"), SOON)?;
-    let sources = [witness::source(&pod.host, server()[0])?, udp.source(1)?];
+    let sources = wait::until("replies", SOON, || Ok([witness::source(&pod.host, server()[0])?, udp.source(1)?]))?;
     ensure!(sources == [node4, v4], "a malformed annotation changed the sources to {sources:?}");
     annotate(web, &json!({PORTS: null}))
 }
@@ -221,21 +221,24 @@ fn fits_the_tunnel(cluster: &Cluster, pod: &Pod, vips: [IpAddr; 2]) -> Result<()
 /// The owner accepts a tunnelled packet from a node, but not from another host or a pod, nor for an unrelated pod.
 fn only_nodes_may_forward(cluster: &mut Cluster, stage: &Stage, member: &Pod, bystander: &Pod) -> Result<()> {
     let (neighbour, node) = (cluster.site.host("neighbour", 70)?, cluster.site.node(3)?);
-    let send = |from: &Host, pod: &Pod| {
+    let (owner, vip) = (cluster.site.node(2)?, Net::Data.v4(99));
+    owner.ip(&format!("address add {vip}/32 dev {}", Net::Data.device()))?;
+    let send_to = |to: IpAddr, from: &Host, pod: &Pod| {
         let packet = tunnelled(pod.addresses[0], server()[0])?;
-        from.inside(|| {
-            Ok(UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?.send_to(&packet, (node_address(2), TUNNEL_PORT))?)
-        })
+        from.inside(|| Ok(UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?.send_to(&packet, (to, TUNNEL_PORT))?))
     };
+    let send = |from: &Host, pod: &Pod| send_to(node_address(2), from, pod);
     let _earlier = stage.witness.take_sources();
     wait::holds("the server to receive nothing", Duration::from_millis(500), || {
         [(&neighbour, member), (&bystander.host, member), (node, bystander)]
             .into_iter()
             .try_for_each(|(from, pod)| send(from, pod).map(drop))?;
+        send_to(vip.into(), &bystander.host, member)?;
         let sources = stage.witness.take_sources();
         ensure!(sources.is_empty(), "it received packets from {sources:?}");
         Ok(())
     })?;
+    owner.ip(&format!("address del {vip}/32 dev {}", Net::Data.device()))?;
     wait::until("the same packet from a node to arrive", SOON, || {
         send(node, member)?;
         ensure!(stage.witness.take_sources() == [stage.vips[0]].into(), "it has not arrived");
