@@ -140,9 +140,12 @@ impl<'a> Watch<'a> {
         lines
     }
 
-    /// Fails if the session changed at all.
+    /// Fails if the session changed at all. A router reports a new session before vipcast does, so the last steps of the
+    /// handshake do not count.
     pub(super) fn undisturbed(&self) -> Result<()> {
-        let changes = self.changes();
+        let is_handshake =
+            |line: &String| field(line, "to").is_some_and(|to| to == "OpenConfirm" || to == "Established");
+        let changes: Vec<String> = self.changes().into_iter().skip_while(is_handshake).collect();
         ensure!(changes.is_empty(), "the session with {} was disturbed: {changes:#?}", self.peer);
         Ok(())
     }
