@@ -94,6 +94,7 @@ fn expect_status(field: &Field<'_>, began: Duration, node: u8, holder: u8, other
             "peers": [with(peer(kind, &[PREFIX]), json!({"hold_time_seconds": HOLD, "bfd": bfd}))],
         }),
     );
+    let expected = if node == holder { expected } else { with(expected, json!({"standby": [VIP]})) };
     ensure!(document == expected, "n{node}: {document:#} instead of {expected:#}");
     Ok(())
 }
