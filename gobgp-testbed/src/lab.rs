@@ -14,7 +14,8 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use anyhow::Result;
+use anyhow::{Context, Result};
+use serde_json::Value;
 
 use crate::host::Host;
 use crate::run::Run;
@@ -27,6 +28,9 @@ pub const VIP6: Ipv6Addr = Ipv6Addr::new(0xfd88, 0, 0, 0, 0, 0, 0, 0x40);
 pub const NODE_AS: u32 = 65000;
 /// Node `n` has the default TTL `n` × 10 + 100, so the client can identify the node that answers a ping.
 const NODE_TTL_STEP: u8 = 10;
+
+/// The routing protocol number with which vipcast marks its routes and rules.
+const VIPCAST_PROTOCOL: u8 = 0x76;
 
 /// The networks to which every node is connected.
 const NODE_NETS: [Net; 2] = [Net::Data, Net::Management];
@@ -199,6 +203,35 @@ impl Lab {
         host.ip(&format!("route replace default via {}", Net::Data.v4(2)))?;
         host.ip(&format!("-6 route replace default via {}", Net::Data.v6(2)))?;
         host.ip(&format!("route replace 10.80.0.0/24 via {}", Net::Data.v4(9)))?;
+        Ok(())
+    }
+
+    /// Removes the addresses, routes, rules and interfaces that a killed vipcast leaves on a node.
+    pub(crate) fn remove_leftovers(host: &Host, number: u8) -> Result<()> {
+        let is_own = |address: IpAddr| {
+            let is_link_local = matches!(address, IpAddr::V6(address) if address.is_unicast_link_local());
+            let is_of = |net: Net| address == net.v4(10 + number) || address == net.v6(10 + number);
+            address.is_loopback() || is_link_local || NODE_NETS.into_iter().any(is_of)
+        };
+        let links: Vec<Value> = serde_json::from_str(&host.ip("-j address show")?)?;
+        for link in links {
+            let device = link.get("ifname").and_then(Value::as_str).context("ip printed a link without a name")?;
+            if device.starts_with("vipcast") {
+                host.ip(&format!("link del {device}"))?;
+                continue;
+            }
+            for info in link.get("addr_info").and_then(Value::as_array).into_iter().flatten() {
+                let address: IpAddr = info["local"].as_str().unwrap_or_default().parse()?;
+                if !is_own(address) {
+                    // Fails if the address has just expired.
+                    let _ = host.ip(&format!("address del {address}/{} dev {device}", info["prefixlen"]));
+                }
+            }
+        }
+        for family in ["-4", "-6"] {
+            host.ip(&format!("{family} route flush table all proto {VIPCAST_PROTOCOL}"))?;
+            host.ip(&format!("{family} rule flush protocol {VIPCAST_PROTOCOL}"))?;
+        }
         Ok(())
     }
 

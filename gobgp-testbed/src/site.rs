@@ -150,12 +150,13 @@ impl Site {
         Node::start(&host, names)
     }
 
-    /// Stops vipcast and the routers, restores the network and removes leftover addresses.
+    /// Stops vipcast and the routers, and restores the network, so that no scenario depends on the one before it.
     ///
     /// # Errors
     /// If a cleanup step fails.
     pub fn reset(&mut self) -> Result<()> {
-        self.vipcasts.clear();
+        // The scenario may still hold a reference.
+        self.vipcasts.drain(..).for_each(|vipcast| vipcast.kill());
         self.routers.clear();
         self.full_nodes.clear();
         self.lab.heal_all()?;
@@ -169,23 +170,17 @@ impl Site {
             }
         }
         self.lab.client_via(Kind::Bird.number())?;
-        for (node, number) in self.lab.nodes.iter().zip(11..) {
+        for (node, number) in self.lab.nodes.iter().zip(1..) {
             self.lab.carrier(node, Net::Data, true)?;
             self.lab.carrier(node, Net::Management, true)?;
-            // Remove the addresses that a killed vipcast left bound.
-            for address in node.addresses("lo")?.into_iter().filter(|address| !address.is_loopback()) {
-                node.ip(&format!("address del {address} dev lo"))?;
-            }
-            let (device, own) = (Net::Data.device(), Net::Data.v4(number));
-            for address in node.addresses(device)?.into_iter().filter(|address| address.is_ipv4() && *address != own) {
-                // The address may have just expired.
-                let _ = node.ip(&format!("address del {address}/32 dev {device}"));
-            }
+            Lab::remove_leftovers(node, number)?;
             node.nft("flush ruleset")?;
+            // Enabled by kubeadm nodes and kube-proxy.
+            node.sysctl(&["net.ipv4.ip_forward=0", "net.ipv4.conf.all.route_localnet=0"])?;
             // A failed scenario may have left the node drained.
             let _ = std::fs::remove_file(vipcast::socket("vipcast", node).with_extension("drained"));
         }
-        Ok(())
+        self.other_hosts.values().try_for_each(|host| host.ip("route flush proto boot").map(drop))
     }
 
     /// Diagnostics for a failed scenario: the routers' tables, the nodes' addresses and the end of each log.
