@@ -10,7 +10,7 @@ use super::figures::{
     BIND, Figure, Figures, GONE_FOUR, GONE_ONE, MEMORY_FOUR, MEMORY_ONE, TABLE_FOUR, TABLE_ONE, UNBIND, Who,
 };
 use super::{TIMEOUT, millis};
-use crate::events::event;
+use crate::events::{event, field};
 use crate::host::Host;
 use crate::lab::{NODE_AS, Net};
 use crate::parts::capture::{Capture, What};
@@ -111,7 +111,12 @@ impl Stage {
         let start = clock::now();
         let vipcast = spec.start(&self.node)?;
         // Asking the kernel again and again would slow it down.
-        vipcast.wait_log(&event("address_bound").field_has("count", ""), TIMEOUT)?;
+        wait::until("all addresses to be bound", TIMEOUT, || {
+            let count = |line: &String| field(line, "count").map_or(Ok(1), |count| count.parse::<usize>());
+            let bound = vipcast.logged(&event("address_bound")).iter().map(count).sum::<Result<usize, _>>()?;
+            ensure!(bound >= VIPS, "{bound} are bound");
+            Ok(())
+        })?;
         figures.add(&BIND, Who::Vipcast, millis(start, clock::now()));
         let (routers, table) = self.start_routers()?;
         figures.add(size.table, Who::Vipcast, table);
