@@ -438,6 +438,7 @@ impl Elector {
             until: before.map_or(until, |held| until.max(held.until)),
             renew_at: write.sent + self.config.retry_period,
             taken_at: now,
+            settled_at: now + handover::OVERLAP,
             is_last_resort: false,
             owes_word: false,
             announced: false,
@@ -447,11 +448,13 @@ impl Elector {
         match (&write.kind, before) {
             (Kind::Claim { origin, is_last_resort, .. }, _) => Holding {
                 owes_word: matches!(origin, Origin::Offer { .. }),
+                settled_at: if matches!(origin, Origin::Offer { .. }) { now + damping::SETTLE } else { new.settled_at },
                 is_last_resort: *is_last_resort && self.fitness == Fitness::Unfit,
                 ..new
             },
             (Kind::Renewal { offer, acknowledges, .. }, Some(held)) => Holding {
                 taken_at: held.taken_at,
+                settled_at: if *acknowledges { held.settled_at.min(new.settled_at) } else { held.settled_at },
                 is_last_resort: held.is_last_resort,
                 owes_word: held.owes_word && !acknowledges,
                 announced: held.announced,

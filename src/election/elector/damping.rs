@@ -4,13 +4,15 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use super::DWELL;
+use super::types::Holding;
 use crate::time::Instant;
 
 /// The dwell time applies to a leader whose takeover was the last of this many changes of holder within [`WINDOW`].
 const MOVES: usize = 3;
 const WINDOW: Duration = Duration::from_secs(45);
-/// Otherwise a leader stays this long. A third holder would make its predecessor withdraw before routers have switched.
-const SETTLE: Duration = Duration::from_millis(1500);
+/// The longest that a leader waits for its predecessor to stop advertising. A third holder would make the predecessor
+/// withdraw before routers have switched.
+pub(super) const SETTLE: Duration = Duration::from_millis(1500);
 /// A renewal that takes this long shows that the lease store has stalled, which fails the health check on every node.
 pub(super) const STALL: Duration = Duration::from_secs(2);
 /// How long after a stall the leader's health check gets to recover.
@@ -39,14 +41,14 @@ impl Damping {
         }
     }
 
-    /// From when a leader that acquired the lease at `taken_at` may hand over.
-    pub(super) fn movable_at(&self, taken_at: Instant) -> Instant {
+    /// From when the leader may hand over.
+    pub(super) fn movable_at(&self, &Holding { taken_at, settled_at, .. }: &Holding) -> Instant {
         let is_repeated = self.moves.len() == MOVES && self.moves.front().is_some_and(|at| taken_at < *at + WINDOW);
-        taken_at + if is_repeated { DWELL } else { SETTLE }
+        if is_repeated { taken_at + DWELL } else { settled_at }
     }
 
     /// Like [`Self::movable_at`], for a failed health check.
-    pub(super) fn unfit_at(&self, taken_at: Instant) -> Instant {
-        self.movable_at(taken_at).max(self.recovered_at.unwrap_or(taken_at))
+    pub(super) fn unfit_at(&self, held: &Holding) -> Instant {
+        self.movable_at(held).max(self.recovered_at.unwrap_or(held.taken_at))
     }
 }

@@ -19,7 +19,7 @@ use crate::vip::Fitness;
 
 /// How long the old leader stays entitled after the successor's acknowledgement. Routers may need 500 ms to select the
 /// new routes, and withdrawal starts 250 ms before expiry.
-const OVERLAP: Duration = Duration::from_millis(750);
+pub(super) const OVERLAP: Duration = Duration::from_millis(750);
 
 /// The number of retry periods allowed for writing an offer during shutdown.
 const WRITING: u32 = 2;
@@ -79,8 +79,7 @@ impl Elector {
         let is_steady =
             self.live && (self.leaving, self.fitness, self.outranked_at) == (Leaving::No, Fitness::Fit, None);
         let Failback { to, at } = self.ranking.failback(held.taken_at)?;
-        (is_steady && self.others.fit.contains(&to))
-            .then(|| Failback { to, at: at.max(self.damping.movable_at(held.taken_at)) })
+        (is_steady && self.others.fit.contains(&to)).then(|| Failback { to, at: at.max(self.damping.movable_at(held)) })
     }
 
     /// The candidates that may receive an offer, most preferred first.
@@ -148,10 +147,10 @@ impl Elector {
     fn offer_at(&self, held: &Holding) -> Option<Instant> {
         let from = match (self.leaving, self.fitness) {
             (Leaving::HandingOver, _) | (Leaving::No, Fitness::Drained) => held.taken_at,
-            (Leaving::No, Fitness::Unfit) => self.damping.unfit_at(held.taken_at),
-            (Leaving::No, Fitness::Unheard) => self.damping.movable_at(held.taken_at),
+            (Leaving::No, Fitness::Unfit) => self.damping.unfit_at(held),
+            (Leaving::No, Fitness::Unheard) => self.damping.movable_at(held),
             (Leaving::No, Fitness::Fit) => match self.outranked_at {
-                Some(at) => at.max(self.damping.movable_at(held.taken_at)),
+                Some(at) => at.max(self.damping.movable_at(held)),
                 None => self.failback()?.at,
             },
             (Leaving::No, Fitness::Unknown | Fitness::Starting)

@@ -263,6 +263,27 @@ fn an_offer_is_taken_at_once_and_acknowledged_when_the_routes_are_out() {
     assert_eq!(e.next_deadline(), Some(ms(5200)));
 }
 
+#[test]
+fn an_unhealthy_new_leader_hands_over_once_its_predecessor_has_stopped() {
+    for (acknowledged_at, expected) in [(None, 4600), (Some(3300), 4050), (Some(4400), 4600)] {
+        let mut e = elector();
+        timeout(&mut e, 0);
+        handle(&mut e, 0, got(1, Some(record(10, "node-b", 15, 0))));
+        handle(&mut e, 3000, seen(offer_of_b(11, 2900, "a1")));
+        let claim = with_version(claim_from_b(11, 3000), 12);
+        handle(&mut e, 3100, wrote(2, claim.clone()));
+        let now = acknowledged_at.unwrap_or(3100);
+        if acknowledged_at.is_some() {
+            e.announced(at(now), EPOCH + 3);
+            let [Action::Update { record, .. }] = &actions(&mut e)[..] else { panic!("no acknowledgement") };
+            handle(&mut e, now, wrote(3, with_version(record.clone(), 13)));
+        }
+        e.set_others(at(now), fit(&[candidate("node-c", "c1")]));
+        e.set_fitness(at(now), Fitness::Unfit);
+        assert_eq!((actions(&mut e), e.next_deadline()), (vec![], Some(ms(expected))));
+    }
+}
+
 /// The watch shows what we wrote before the answer comes, and our routes are out in between.
 #[test]
 fn a_late_answer_takes_back_no_word() {
