@@ -24,7 +24,6 @@ const TABLE: &[(&str, &str)] = &[
     ("claims", "config services vip"),
     ("cli", "app cluster config control kube net preflight reload sockopt status telemetry"),
     ("clock", ""),
-    // Only a test imports the allocator.
     ("cluster", "config election kube services status"),
     ("config", "bgp vip wire"),
     ("control", "bgp config drain http net shutdown status telemetry vip"),

@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use ipnetwork::IpNetwork;
 use serde::Serialize;
+
+use crate::services::ipam::pool::{Pool, Range};
 
 /// One address family of one key of a ConfigMap.
 #[derive(Debug, PartialEq, Eq, Serialize)]
@@ -20,13 +21,9 @@ pub(super) struct Usage {
     pub(super) error: Option<String>,
 }
 
-/// The first and the last address.
-type Range = (IpAddr, IpAddr);
-
 /// The usage of each pool in a ConfigMap's `data`.
 pub(super) fn usage(config_map: &str, data: &BTreeMap<String, String>, taken: &BTreeSet<IpAddr>) -> Vec<Usage> {
-    let skips_ends = data.get("skip-end-ips-in-cidr").is_some_and(|text| text.trim() == "true");
-    let mut all = Vec::new();
+    let (pool, mut all) = (Pool::new(data.clone()), Vec::new());
     for (key, text) in data.iter().filter(|(key, _)| key.starts_with("cidr-") || key.starts_with("range-")) {
         let row = |family, size, used, error| Usage {
             config_map: config_map.to_owned(),
@@ -36,7 +33,7 @@ pub(super) fn usage(config_map: &str, data: &BTreeMap<String, String>, taken: &B
             used,
             error,
         };
-        match ranges(text, skips_ends) {
+        match pool.parse(text).map(merged) {
             Err(word) => all.push(row(None, 0, 0, Some(format!("{word:?} is not a valid range")))),
             Ok(ranges) if matches!(ranges[..], [(_, last)] if last.is_unspecified()) => {
                 all.push(row(Some("DHCP"), 0, 0, None))
@@ -54,33 +51,15 @@ pub(super) fn usage(config_map: &str, data: &BTreeMap<String, String>, taken: &B
     all
 }
 
-/// Sorted ranges that do not overlap, or the invalid entry.
-fn ranges(text: &str, skips_ends: bool) -> Result<Vec<Range>, String> {
-    let lines = text.lines().map(|line| line.split('#').next().unwrap_or_default().trim().trim_start_matches("- "));
-    let lines: Vec<String> = lines.map(|line| line.split('-').map(str::trim).collect::<Vec<_>>().join("-")).collect();
-    let words = lines.iter().flat_map(|line| line.split([',', ' ', '\t'])).filter(|word| !word.is_empty());
-    let mut all: Vec<Range> = words.map(|word| range(word, skips_ends).ok_or(word)).collect::<Result<_, _>>()?;
+/// Sorts ranges and joins those that overlap.
+fn merged(mut all: Vec<Range>) -> Vec<Range> {
     all.sort_unstable();
     all.dedup_by(|(first, last), (_, end)| {
         let overlaps = first <= end;
         *end = if overlaps { *last.max(end) } else { *end };
         overlaps
     });
-    Ok(all)
-}
-
-fn range(word: &str, skips_ends: bool) -> Option<Range> {
-    if let Some((first, last)) = word.split_once('-') {
-        let (first, last): Range = (first.parse().ok()?, last.parse().ok()?);
-        return (first.is_ipv4() == last.is_ipv4() && first <= last).then_some((first, last));
-    }
-    Some(match word.parse().ok()? {
-        IpNetwork::V4(net) if skips_ends && net.prefix() < 31 => {
-            let inner = [net.network().to_bits() + 1, net.broadcast().to_bits() - 1];
-            inner.map(|bits| IpAddr::V4(bits.into())).into()
-        }
-        network => (network.network(), network.broadcast()),
-    })
+    all
 }
 
 /// IPv4 addresses that end in 0 or 255 are never allocated.
@@ -97,7 +76,7 @@ fn size(range: &Range) -> u128 {
 mod tests {
     use super::*;
     use crate::services::Wanted;
-    use crate::services::ipam::pool::{Pool, Taken};
+    use crate::services::ipam::pool::Taken;
 
     fn data(text: &str, skips_ends: bool) -> BTreeMap<String, String> {
         [("cidr-global".to_owned(), text.to_owned()), ("skip-end-ips-in-cidr".to_owned(), skips_ends.to_string())]

@@ -27,7 +27,7 @@ pub struct Grant {
 pub type Taken = BTreeMap<IpAddr, Vec<Arc<Wanted>>>;
 
 /// From the first to the last address, both of one family.
-type Range = (IpAddr, IpAddr);
+pub(crate) type Range = (IpAddr, IpAddr);
 
 /// `0.0.0.0/32`: each gets its address by DHCP.
 const BY_DHCP: Range = (IpAddr::V4(Ipv4Addr::UNSPECIFIED), IpAddr::V4(Ipv4Addr::UNSPECIFIED));
@@ -145,18 +145,20 @@ impl Pool {
                  cidr-global"
             ));
         };
+        let invalid = |word: String| {
+            format!(
+                "pool {key}: {} is not a valid range; expected a value such as 10.0.0.0/24 or 10.0.0.10-10.0.0.20",
+                shortened(&word)
+            )
+        };
+        Ok((key, self.parse(text).map_err(invalid)?))
+    }
+
+    /// The ranges in the value of a `cidr-` or `range-` key, or the invalid entry.
+    pub(crate) fn parse(&self, text: &str) -> Result<Vec<Range>, String> {
         let edge = u128::from(self.is_on("skip-end-ips-in-cidr", "true"));
         let read = |word: &str| if word.contains('/') { cidr(word, edge) } else { range(word) };
-        let entries = entries(text);
-        let ranges = entries.iter().map(String::as_str).map(|word| {
-            read(word).ok_or_else(|| {
-                format!(
-                    "pool {key}: {} is not a valid range; expected a value such as 10.0.0.0/24 or 10.0.0.10-10.0.0.20",
-                    shortened(word)
-                )
-            })
-        });
-        Ok((key, ranges.collect::<Result<_, _>>()?))
+        entries(text).into_iter().map(|word| read(&word).ok_or(word)).collect()
     }
 
     /// The usable addresses in search order.
