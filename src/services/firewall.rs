@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::TryFutureExt as _;
 use tokio::sync::watch;
 
 use crate::announce::State;
@@ -26,7 +27,8 @@ pub(super) async fn guard(
     let (mut firewall, mut allowed, mut accepts_replies, mut is_reported) = (None, BTreeSet::new(), false, false);
     loop {
         let wanted = wanted(&asked.borrow_and_update(), &served.borrow_and_update().bound, &allowed);
-        let has_egress = !wanted.is_empty() && !reconciled.borrow_and_update().needs.egress.is_empty();
+        let lacks_egress = reconciled.borrow().needs.egress.is_empty();
+        let has_egress = !wanted.is_empty() && !lacks_egress;
         let mut retry = false;
         if wanted != allowed || has_egress != accepts_replies {
             let result;
@@ -49,7 +51,7 @@ pub(super) async fn guard(
         }
         tokio::select! {
             more = asked.changed() => if more.is_err() { return },
-            Ok(()) = reconciled.changed() => {}
+            Ok(()) = reconciled.wait_for(|all| all.needs.egress.is_empty() != lacks_egress).map_ok(drop) => {}
             more = served.changed() => if more.is_err() { return },
             () = sleep_until(now() + RETRY_INTERVAL), if retry => {}
         }
