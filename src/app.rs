@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 use std::process::ExitCode;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::TryFutureExt as _;
 use tokio::sync::watch;
@@ -17,7 +18,7 @@ use crate::announce::{Announcer, Moves, State, restart, speaker};
 use crate::balance;
 use crate::bgp::{Speaker, SpeakerHandle};
 use crate::claims;
-use crate::clock::now;
+use crate::clock::{now, sleep_until};
 use crate::config::{Config, Election, Features, PeerSettings, Register};
 use crate::control::endpoints::answer;
 use crate::control::running::StatusSource;
@@ -32,6 +33,7 @@ use crate::kube::context::Kubernetes;
 use crate::kube::nodes::NodeWatch;
 use crate::listen::everywhere;
 use crate::liveness;
+use crate::memory;
 use crate::net::{Addresses, Identity, Links, removals, router_id};
 use crate::node_state::NodeState;
 use crate::provider::{self, Reported};
@@ -54,6 +56,9 @@ pub use {
     crate::reload::read_password_file,
     crate::sockopt::local_addresses,
 };
+
+/// The time from readiness until the memory that startup needed is released.
+const STARTUP: Duration = Duration::from_secs(3);
 
 /// Why the daemon could not start, or had to stop.
 #[derive(Debug, thiserror::Error)]
@@ -126,6 +131,10 @@ async fn daemon(config: Config, remake: Remake) -> Result<(), Error> {
         }
     };
     systemd::ready(&mut tasks);
+    tokio::spawn(async {
+        sleep_until(now() + STARTUP).await;
+        memory::release();
+    });
     let ended = tokio::select! {
         signal = signals.next() => {
             tracing::info!(signal, event = "shutdown_started", "shutting down gracefully; a second signal forces an immediate exit");

@@ -61,6 +61,8 @@ pub mod kube;
 #[cfg(feature = "daemon")]
 pub mod listen;
 #[cfg(feature = "daemon")]
+mod memory;
+#[cfg(feature = "daemon")]
 pub mod names;
 #[cfg(feature = "daemon")]
 pub mod net;

@@ -25,8 +25,6 @@ mod hints;
 pub mod ipam;
 mod limits;
 #[cfg(feature = "daemon")]
-mod memory;
-#[cfg(feature = "daemon")]
 mod metrics;
 #[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon resolves names"))]
 mod names;

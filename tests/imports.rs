@@ -8,7 +8,7 @@ use std::fs;
 use std::path::Path;
 
 /// Utilities that every module may import.
-const UTILITIES: &[&str] = &["backoff", "clock", "dns", "files", "publish", "tasks", "text", "time"];
+const UTILITIES: &[&str] = &["backoff", "clock", "dns", "files", "memory", "publish", "tasks", "text", "time"];
 
 /// The other modules that each module may import.
 const TABLE: &[(&str, &str)] = &[
@@ -39,6 +39,7 @@ const TABLE: &[(&str, &str)] = &[
     ("listen", ""),
     // Only its simulation imports the elector.
     ("liveness", "bgp config election net sockopt vip"),
+    ("memory", ""),
     ("names", ""),
     ("net", "wire"),
     ("node_state", "announce bgp config liveness net vip"),

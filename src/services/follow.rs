@@ -19,15 +19,14 @@ use super::metrics::Metrics;
 use super::names::Lookup;
 use super::needs::PodCache;
 use super::rest::Rest;
-use super::{
-    Asked, Host, Readiness, Service, Services, Slice, memory, object, objects, ready_of_endpoints, ready_of_slice,
-};
+use super::{Asked, Host, Readiness, Service, Services, Slice, object, objects, ready_of_endpoints, ready_of_slice};
 use crate::clock::{Timer, now};
 use crate::config::{PoolName, ServicesConfig};
 use crate::dns;
 use crate::kube::follow::{Fallback, ListError, Source, Updates};
 use crate::kube::nodes::NodeWatch;
 use crate::kube::{Endpoints, Follow, Scope, Seen, Select};
+use crate::memory;
 use crate::net::{Link, Links};
 use crate::publish;
 use crate::vip::ObjectName;
@@ -128,7 +127,7 @@ pub(super) async fn reconcile(
             }
             () = release_timer.until(release_at) => {
                 release_at = None;
-                tokio::task::spawn_blocking(memory::release);
+                memory::release();
             }
             () = timer.until(due.map(|due| rest.end().max(due))) => {
                 (last, due) = (now(), None);
