@@ -38,13 +38,13 @@ impl Medium for Bgp {
     }
 
     fn told(&mut self) -> Option<Told> {
-        let peers = self.peers.borrow_and_update();
+        // The same lock order as in the peers.
+        let (routes, peers) = (self.routes.borrow(), self.peers.borrow_and_update());
         let outstanding = peers.values().flat_map(|peer| peer.outstanding.iter().map(|route| Vip::new(route.ip())));
         let up: Vec<(&PeerKey, &PeerStatus)> = peers.iter().filter(|(_, peer)| peer.established()).collect();
         // The terms in which at least one peer has received a route.
         let spoken: BTreeSet<u64> =
             up.iter().flat_map(|(_, peer)| peer.announced.values().filter_map(|told| told.term)).collect();
-        let routes = self.routes.borrow();
         let out = routes.iter().filter_map(|(route, announcement)| {
             let term = announcement.term.filter(|term| spoken.contains(term))?;
             let mut listeners = up.iter().filter(|(key, _)| announcement.attributes.is_for(&key.host)).peekable();

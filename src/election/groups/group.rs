@@ -243,7 +243,8 @@ impl Placement {
                 let eligible = self.eligible.borrow_and_update();
                 let is_held = matches!(*self.leadership.borrow_and_update(), Leadership::Held { .. });
                 let share = Share { lease: &self.lease, able: eligible.as_ref(), node: &self.node, is_held };
-                share.stand(&self.condition.borrow_and_update(), &self.others.borrow_and_update())
+                let condition = self.condition.borrow_and_update().clone();
+                share.stand(&condition, &self.others.borrow_and_update())
             };
             publish::set(&eligible_others, others);
             publish::set(&condition, stands);
