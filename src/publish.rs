@@ -2,6 +2,14 @@
 
 use tokio::sync::watch;
 
+/// Copies the current value and releases the lock at once.
+///
+/// `borrow().clone()` holds the lock until the end of the statement. A second borrow of the same channel in that
+/// statement deadlocks if a publisher is waiting.
+pub(crate) fn get<T: Clone>(from: &watch::Receiver<T>) -> T {
+    from.borrow().clone()
+}
+
 /// Publishes this value in place of the last one.
 pub fn set<T: PartialEq>(to: &watch::Sender<T>, value: T) {
     to.send_if_modified(|known| {

@@ -16,6 +16,7 @@ use crate::hooks::Progress;
 use crate::liveness::Summary;
 use crate::node_state::NodeState;
 use crate::paxos::Member;
+use crate::publish::get;
 use crate::reload::Loaded;
 use crate::services::Asked;
 use crate::services::effects::Effects;
@@ -78,29 +79,29 @@ pub(crate) struct Sources {
 impl Sources {
     /// Copies the current values, so that readers do not block publishers.
     pub(crate) fn snapshot(&self) -> Snapshot {
-        Snapshot { facts: self.node_state.facts.borrow().clone(), ..self.without_facts() }
+        Snapshot { facts: get(&self.node_state.facts), ..self.without_facts() }
     }
 
     /// A snapshot without the facts, which are large, change with every renewal and produce no events.
     pub(crate) fn without_facts(&self) -> Snapshot {
         Snapshot {
             facts: Facts::default(),
-            served: self.node_state.served.borrow().clone(),
-            elections: self.elections.borrow().clone(),
-            neighbours: self.neighbours.borrow().clone(),
+            served: get(&self.node_state.served),
+            elections: get(&self.elections),
+            neighbours: get(&self.neighbours),
             is_mute: self.member.as_ref().is_some_and(|member| !member.votes()),
             lacks: self.member.as_ref().and_then(Member::lacks),
             balancers: self.balancers.clone(),
-            services: self.services.borrow().clone(),
-            placements: self.placements.borrow().clone(),
-            condition: self.condition.borrow().clone(),
-            for_services: self.for_services.borrow().clone(),
-            health: self.health.borrow().clone(),
-            peers: self.node_state.peers.borrow().clone(),
-            moves: self.moves.as_ref().map(|moves| moves.borrow().clone()),
-            drains: self.drains.borrow().clone(),
-            loaded: self.loaded.borrow().clone(),
-            failover: self.failover.borrow().clone(),
+            services: get(&self.services),
+            placements: get(&self.placements),
+            condition: get(&self.condition),
+            for_services: get(&self.for_services),
+            health: get(&self.health),
+            peers: get(&self.node_state.peers),
+            moves: self.moves.as_ref().map(get),
+            drains: get(&self.drains),
+            loaded: get(&self.loaded),
+            failover: get(&self.failover),
         }
     }
 
@@ -142,5 +143,59 @@ impl Snapshot {
             loaded: Loaded::first(at),
             failover: Summary::default(),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc::sync_channel;
+    use std::thread;
+    use std::time::Duration;
+
+    use super::*;
+    use crate::clock::now;
+    use crate::liveness::Liveness;
+
+    fn closed<T: Default>() -> watch::Receiver<T> {
+        watch::channel(T::default()).1
+    }
+
+    /// On a node that serves only Services, both conditions come from one channel.
+    #[test]
+    fn a_snapshot_does_not_deadlock_with_the_publisher_of_a_shared_condition() {
+        let (publisher, condition) = watch::channel(Condition::default());
+        let sources = Sources {
+            node_state: NodeState {
+                facts: closed(),
+                served: closed(),
+                links: closed(),
+                peers: closed(),
+                vips: closed(),
+                drained: closed(),
+                liveness: Liveness::default(),
+            },
+            elections: closed(),
+            neighbours: closed(),
+            member: None,
+            balancers: Arc::default(),
+            services: closed(),
+            placements: closed(),
+            for_services: condition.clone(),
+            condition,
+            health: watch::channel(Health::OFF).1,
+            moves: None,
+            drains: closed(),
+            loaded: watch::channel(Loaded::first(now())).1,
+            failover: closed(),
+            effects: closed(),
+            hooks: None,
+        };
+        thread::spawn(move || while publisher.send(Condition::default()).is_ok() {});
+        let (done, result) = sync_channel(1);
+        thread::spawn(move || {
+            (0..20_000).for_each(|_| drop(sources.snapshot()));
+            done.send(())
+        });
+        assert_eq!(result.recv_timeout(Duration::from_secs(60)), Ok(()));
     }
 }
