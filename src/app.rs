@@ -18,7 +18,7 @@ use crate::announce::{Announcer, Moves, State, restart, speaker};
 use crate::balance;
 use crate::bgp::{Speaker, SpeakerHandle};
 use crate::claims;
-use crate::clock::{now, sleep_until};
+use crate::clock::now;
 use crate::config::{Config, Election, Features, PeerSettings, Register};
 use crate::control::endpoints::answer;
 use crate::control::running::StatusSource;
@@ -132,7 +132,7 @@ async fn daemon(config: Config, remake: Remake) -> Result<(), Error> {
     };
     systemd::ready(&mut tasks);
     tokio::spawn(async {
-        sleep_until(now() + STARTUP).await;
+        tokio::time::sleep(STARTUP).await;
         memory::release();
     });
     let ended = tokio::select! {
