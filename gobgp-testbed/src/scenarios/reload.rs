@@ -399,8 +399,7 @@ fn often(site: &mut Site) -> Result<()> {
     is_up()?;
     wait::until("descriptors and threads to be as before", SOON, || {
         let after = open(&node.vipcast)?;
-        // The first count may include a short-lived descriptor.
-        ensure!(after.0 <= before.0 && after.1 == before.1, "{after:?} instead of {before:?}");
+        ensure!(after == before, "{after:?} instead of {before:?}");
         Ok(())
     })?;
     println!("    {} descriptors, threads {:?}: as before {} changes", before.0, before.1, 4 * ROUNDS);
