@@ -14,12 +14,18 @@ use crate::config::{Config, Election, Features};
 const MAX_RESTART_TIME: u64 = 4095;
 /// With a shorter interval in milliseconds, scheduling delays alone would cause failovers.
 const MIN_HEARTBEAT_INTERVAL: u64 = 20;
+const MAX_HEARTBEAT_INTERVAL: u64 = 10_000;
+/// The default interval for the default lease, and for shorter ones.
+const BASE_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
+/// The default number of heartbeats per lease duration.
+const HEARTBEATS_PER_LEASE: u32 = 50;
 
 pub(super) fn features(r: &mut Reader<'_>, config: &Config) -> Option<Features> {
     let rate = r.number(&ARP_BURST_RATE, 1..=100_000, "a number of packets per second");
     let (graceful_restart, kube_proxy_health) = (graceful_restart(r, config), kube_proxy_health(r));
     let (return_path, label, shares) = (r.switch(&RETURN_PATH), r.switch(&EXCLUDE_LABEL), r.switch(&SHARE_VIP));
-    let (heartbeat_interval, port) = (heartbeat_interval(r), r.number(&HEARTBEAT_PORT, 1..=65_535, "a UDP port"));
+    let heartbeat_interval = heartbeat_interval(r, config);
+    let port = r.number(&HEARTBEAT_PORT, 1..=65_535, "a UDP port");
     let (preserves_vip, services_holdover) = (preserves_vip(r, config), r.switch(&SERVICES_HOLDOVER));
     let (priority, hooks) = (super::priority::priority(r, config), super::hooks::hooks(r, config));
     let egress = super::egress::egress(r);
@@ -42,8 +48,20 @@ pub(super) fn features(r: &mut Reader<'_>, config: &Config) -> Option<Features> 
     })
 }
 
-fn heartbeat_interval(r: &mut Reader<'_>) -> Option<Option<Duration>> {
-    match r.number(&HEARTBEAT_INTERVAL, 0..=10_000, "a number of milliseconds")? {
+/// Operators lengthen the lease to ride out pauses, so the detection time grows with it.
+fn default_heartbeat_interval(config: &Config) -> Duration {
+    let of_services = config.services.as_ref().and_then(|services| services.lease.as_ref());
+    let lease = config.election.as_ref().or(of_services);
+    let duration = lease.map_or(Duration::ZERO, |lease| lease.duration);
+    let interval = duration / HEARTBEATS_PER_LEASE;
+    interval.clamp(BASE_HEARTBEAT_INTERVAL, Duration::from_millis(MAX_HEARTBEAT_INTERVAL))
+}
+
+fn heartbeat_interval(r: &mut Reader<'_>, config: &Config) -> Option<Option<Duration>> {
+    if r.text(&HEARTBEAT_INTERVAL).is_none() {
+        return Some(Some(default_heartbeat_interval(config)));
+    }
+    match r.number(&HEARTBEAT_INTERVAL, 0..=MAX_HEARTBEAT_INTERVAL, "a number of milliseconds")? {
         0 => Some(None),
         millis @ 1..MIN_HEARTBEAT_INTERVAL => {
             let remedy = format!("use at least {MIN_HEARTBEAT_INTERVAL}, or 0 to turn heartbeats off");

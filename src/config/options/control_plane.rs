@@ -64,7 +64,7 @@ options! { CONTROL_PLANE_ROWS:
             .differs("seconds, as in kube-vip's code");
         HEARTBEAT_INTERVAL = value("heartbeatInterval", &["vip_heartbeat_interval"], "MILLISECONDS",
             "interval of the heartbeats by which successors monitor the leader; they take over after five; 0 leaves \
-             failover to the lease timer").default("100").ours();
+             failover to the lease timer; if unset, a fiftieth of the lease duration and at least 100").ours();
         HEARTBEAT_PORT = value("heartbeatPort", &["vip_heartbeat_port"], "PORT",
             "UDP port for heartbeats; if it is in use, one of the next seven").default("7470").ours();
         NODE_PRIORITY = list("nodePriority", &["vip_node_priority"], "[NODE=]NUMBER",

@@ -60,3 +60,14 @@ fn checks_that_take_long_are_named_with_the_worst_case() {
     assert_eq!(failures("28"), [text]);
     assert_eq!(failures("26"), Vec::<String>::new());
 }
+
+#[test]
+fn the_default_heartbeat_interval_grows_with_the_lease() {
+    let millis = |duration, more: &[(&'static str, &'static str)]| {
+        let options = [&[("leaderElection", "true"), ("leaseDuration", duration)], more].concat();
+        features(&options).heartbeat_interval.map(|interval| interval.as_millis())
+    };
+    assert_eq!(["4", "5", "15", "600"].map(|duration| millis(duration, &[])), [100, 100, 300, 10_000].map(Some));
+    assert_eq!(millis("15", &[("heartbeatInterval", "100")]), Some(100));
+    assert_eq!(millis("15", &[("heartbeatInterval", "0")]), None);
+}
