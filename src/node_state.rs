@@ -10,7 +10,8 @@ use crate::bgp::{PeerKey, PeerStatus};
 use crate::config::Config;
 use crate::liveness::Liveness;
 use crate::net::{Identity, Links};
-use crate::vip::Facts;
+use crate::publish;
+use crate::vip::{Facts, Peering};
 
 /// Subscriptions to the node-wide state.
 #[derive(Clone, Debug)]
@@ -25,6 +26,36 @@ pub(crate) struct NodeState {
     /// Whether the node is drained.
     pub(crate) drained: watch::Receiver<bool>,
     pub(crate) liveness: Liveness,
+}
+
+impl NodeState {
+    /// Follows this node's AS numbers. The value is `None` without BGP.
+    pub(crate) fn watch_peering(&self, config: &Config) -> watch::Receiver<Option<Peering>> {
+        let (sender, receiver) = watch::channel(None);
+        if !config.bgp.is_on {
+            return receiver;
+        }
+        let local_as = config.bgp.local_as;
+        let mut peers = self.peers.clone();
+        sender.send_replace(Some(peering(local_as, &peers.borrow_and_update())));
+        tokio::spawn(async move {
+            while peers.changed().await.is_ok() {
+                let current = peering(local_as, &peers.borrow_and_update());
+                publish::set(&sender, Some(current));
+            }
+        });
+        receiver
+    }
+}
+
+fn peering(local_as: u32, peers: &BTreeMap<PeerKey, PeerStatus>) -> Peering {
+    let mut peering = Peering { local_as, ..Peering::default() };
+    for (key, status) in peers {
+        let Some(asn) = status.remote_as() else { continue };
+        peering.router_as.insert(asn);
+        peering.has_local_router |= key.host.address().is_some_and(|address| address.is_loopback());
+    }
+    peering
 }
 
 /// The URL of this node's status page, if other hosts can reach it.

@@ -12,6 +12,8 @@ pub(crate) struct Features {
     pub(crate) arp_burst_rate: u32,
     /// The restart time of BGP Graceful Restart (RFC 4724), if it is enabled.
     pub(crate) graceful_restart: Option<Duration>,
+    /// Whether the AS-path fence turns on when it is needed. False if `--bgpASPathFence` is set, to a step or to `off`.
+    pub(crate) detects_path_fence: bool,
     /// Whether replies leave through the network on which the request arrived.
     pub(crate) symmetric_return_path: bool,
     /// Whether Service addresses go on the interface that is attached to their subnet.
@@ -59,12 +61,14 @@ impl Features {
     #[cfg(feature = "daemon")]
     pub(crate) fn differences(&self, other: &Self) -> Vec<&'static super::options::Spec> {
         use super::options::{
-            ARP_BURST_RATE, EXCLUDE_LABEL, FAILBACK_DELAY, GRACEFUL_RESTART, HEARTBEAT_INTERVAL, HEARTBEAT_PORT,
-            KUBE_PROXY_HEALTH, NODE_PRIORITY, PRESERVE, RETURN_PATH, SERVICES_HOLDOVER, SERVICES_INTERFACE, SHARE_VIP,
+            ARP_BURST_RATE, AS_PATH_FENCE, EXCLUDE_LABEL, FAILBACK_DELAY, GRACEFUL_RESTART, HEARTBEAT_INTERVAL,
+            HEARTBEAT_PORT, KUBE_PROXY_HEALTH, NODE_PRIORITY, PRESERVE, RETURN_PATH, SERVICES_HOLDOVER,
+            SERVICES_INTERFACE, SHARE_VIP,
         };
         let all = [
             (self.arp_burst_rate != other.arp_burst_rate, &ARP_BURST_RATE),
             (self.graceful_restart != other.graceful_restart, &GRACEFUL_RESTART),
+            (self.detects_path_fence != other.detects_path_fence, &AS_PATH_FENCE),
             (self.symmetric_return_path != other.symmetric_return_path, &RETURN_PATH),
             (self.selects_interface != other.selects_interface, &SERVICES_INTERFACE),
             (self.honors_exclude_label != other.honors_exclude_label, &EXCLUDE_LABEL),
@@ -98,6 +102,7 @@ impl Default for Features {
         Self {
             arp_burst_rate: 2000,
             graceful_restart: None,
+            detects_path_fence: true,
             symmetric_return_path: false,
             selects_interface: false,
             honors_exclude_label: false,

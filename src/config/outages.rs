@@ -331,9 +331,9 @@ pub fn outage_table(rows: &[OutageEstimate], has_routers: bool) -> String {
     );
     text.push_str(match has_routers {
         true => {
-            " A router that peers with both nodes prefers the new leader's route by MED.\nIf the nodes are behind \
-             routers in different ASes (a leaf per rack), set --bgpASPathFence; otherwise the stale\nroute stays \
-             until its own router detects the failure.\n"
+            " A router that peers with both nodes prefers the new leader's route by MED.\nIf the nodes or their \
+             routers are in different ASes (a leaf per rack), the AS-path fence turns on. With\n--bgpASPathFence \
+             off, the stale route then stays until its own router detects the failure.\n"
         }
         false => "\n",
     });

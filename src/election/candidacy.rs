@@ -12,6 +12,7 @@ use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1 as meta;
 use k8s_openapi::jiff::Timestamp;
 use kube::api::ObjectMeta;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
@@ -27,11 +28,13 @@ use crate::kube::{CallError, Endpoints, Refusal, Scope, Seen, Select};
 use crate::liveness::{Client, Contact, Interest, Liveness};
 use crate::publish;
 use crate::time::Instant;
-use crate::vip::{Condition, ObjectName};
+use crate::vip::{Condition, Fitness, ObjectName, Peering};
 
 /// The annotation with the candidate's instance ID and [`Contact`], as JSON. An older release preserves the annotation,
 /// but under another instance ID.
 const HEARTBEAT: &str = "vipcast.io/heartbeat";
+/// The annotation with the candidate's instance ID and [`Peering`], as JSON. It is absent without BGP.
+const PEERING: &str = "vipcast.io/peering";
 /// The annotation with a [`StoredPriority`]. It is absent for the default priority without fail-back.
 const PRIORITY: &str = "vipcast.io/priority";
 
@@ -59,10 +62,23 @@ impl StoredPriority {
     }
 }
 
+/// Encodes an annotation that is valid only for the process `instance`.
+fn encode_for(instance: &str, value: Option<&impl Serialize>) -> Option<String> {
+    serde_json::to_string(&(instance, value?)).ok()
+}
+
+/// Decodes an annotation, unless a process other than `instance` wrote it.
+fn decode_for<T: DeserializeOwned>(instance: &str, text: Option<&String>) -> Option<T> {
+    let (author, value): (String, T) = serde_json::from_str(text?).ok()?;
+    (author == instance).then_some(value)
+}
+
 /// What another candidate publishes for failover.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Rival {
     pub(crate) contact: Option<Contact>,
+    pub(crate) peering: Option<Peering>,
+    pub(crate) fitness: Fitness,
     /// The number of its BGP sessions.
     pub(crate) sessions: usize,
     pub(crate) priority: Priority,
@@ -86,6 +102,7 @@ pub struct Candidacy {
     /// Whether to watch the other candidates.
     observes: watch::Receiver<bool>,
     heartbeats: Client,
+    peering: watch::Receiver<Option<Peering>>,
     rivals: watch::Sender<Rivals>,
 }
 
@@ -111,6 +128,7 @@ impl Candidacy {
             census,
             observes,
             heartbeats,
+            peering: watch::channel(None).1,
             rivals,
         }
     }
@@ -118,6 +136,11 @@ impl Candidacy {
     /// Publishes where this node receives heartbeats, and accepts those of the other candidates.
     pub(crate) fn with_liveness(self, liveness: &Liveness) -> Self {
         Self { heartbeats: liveness.client(String::new()), ..self }
+    }
+
+    /// Publishes this node's AS numbers.
+    pub(crate) fn with_peering(self, peering: watch::Receiver<Option<Peering>>) -> Self {
+        Self { peering, ..self }
     }
 
     /// Publishes this node's priority.
@@ -138,14 +161,14 @@ impl Candidacy {
         let rival = |lease: &Lease| {
             let note = self.note(lease.clone()).filter(|note| note.candidate.node != self.node)?;
             let annotations = lease.metadata.annotations.as_ref()?;
-            let contact =
-                annotations.get(HEARTBEAT).and_then(|text| serde_json::from_str::<(String, Contact)>(text).ok());
-            let contact = contact.filter(|(instance, _)| *instance == note.candidate.instance).map(|(_, it)| it);
+            let contact = decode_for(&note.candidate.instance, annotations.get(HEARTBEAT));
+            let peering = decode_for(&note.candidate.instance, annotations.get(PEERING));
             let priority =
                 annotations.get(PRIORITY).and_then(|it| StoredPriority::decode(&note.candidate.instance, it));
             let priority = priority.unwrap_or_default();
             let written = (priority.failback.is_some() && !matches!(seen, Seen::All { .. })).then(clock::now);
-            Some((note.candidate.node, Rival { contact, sessions: note.heard_by, priority, written }))
+            let rival = Rival { contact, peering, fitness: note.fitness, sessions: note.heard_by, priority, written };
+            Some((note.candidate.node, rival))
         };
         let is_changed = self.rivals.send_if_modified(|all| match seen {
             Seen::All { items, .. } => std::mem::replace(all, items.iter().filter_map(rival).collect()) != *all,
@@ -262,7 +285,9 @@ impl Candidacy {
 
     async fn publish_health(&self, mut writer: Writer, mut own: watch::Receiver<Condition>) -> io::Result<()> {
         let (mut due, mut evidence) = (Timer::new()?, self.heartbeats.liveness.evidence.clone());
+        let mut peering = self.peering.clone();
         loop {
+            peering.mark_unchanged();
             let (condition, contact) = (own.borrow_and_update().clone(), self.contact());
             let pause = match writer.write(self, &condition).await {
                 Ok(()) => PERIOD.mul_f64(rand::random_range(0.9..=1.0)),
@@ -271,6 +296,7 @@ impl Candidacy {
             let next = clock::now() + pause;
             tokio::select! {
                 Ok(()) = own.changed() => {}
+                Ok(()) = peering.changed() => {}
                 true = async { evidence.wait_for(|evidence| evidence.own != contact).await.is_ok() } => {}
                 () = due.until(Some(next)) => {}
             }
@@ -288,9 +314,11 @@ impl Candidacy {
         annotations.insert(FITNESS.to_owned(), candidates::word(condition.fitness).to_owned());
         annotations.insert(REASON.to_owned(), condition.reason.clone());
         annotations.insert(HEARD_BY.to_owned(), condition.heard_by.to_string());
-        let contact = self.contact().and_then(|contact| serde_json::to_string(&(&self.instance, contact)).ok());
+        let contact = encode_for(&self.instance, self.contact().as_ref());
+        let peering = encode_for(&self.instance, publish::get(&self.peering).as_ref());
         let priority = StoredPriority::encode(&self.instance, self.priority);
-        for (key, value) in [(PAGE, self.page.clone()), (HEARTBEAT, contact), (PRIORITY, priority)] {
+        for (key, value) in [(PAGE, self.page.clone()), (HEARTBEAT, contact), (PEERING, peering), (PRIORITY, priority)]
+        {
             match value {
                 Some(value) => annotations.insert(key.to_owned(), value),
                 None => annotations.remove(key),

@@ -57,14 +57,30 @@ pub struct Fence {
     asn: Option<u32>,
     /// The configured step. If `None`, fencing is enabled only when needed.
     step: Option<u8>,
+    need: Need,
     /// How long routers keep this node's routes after it fails, if known.
     stale: Option<Duration>,
     /// For each observed prepend count, when the routes with that count expire.
     standing: BTreeMap<u8, Instant>,
     /// The annotations of the last observed holder.
     last: Option<Notes>,
+    /// The term of the last record of another holder.
+    last_term: Option<u64>,
     /// This node's latest term. It still applies during a handover, after the successor's record arrives.
     held: Option<Held>,
+}
+
+/// Whether fencing is wanted without a configured step.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon compares the nodes' ASes"))]
+enum Need {
+    /// Only if the previous holder's record calls for it.
+    #[default]
+    Unknown,
+    /// Some router cannot compare this node's MED with that of another candidate.
+    Detected,
+    /// The operator has turned fencing off.
+    Refused,
 }
 
 /// The fencing state of one term.
@@ -75,6 +91,8 @@ struct Held {
     path: Option<u8>,
     /// When earlier leaders' routes expire. `None` if the full margin already applies.
     clear_at: Option<Instant>,
+    /// The same time for a term without fencing. A longer path would lose to those routes.
+    unfenced_until: Instant,
 }
 
 impl Fence {
@@ -83,6 +101,22 @@ impl Fence {
     #[must_use]
     pub fn new(asn: u32, step: Option<u8>) -> Self {
         Self { asn: Some(asn), step, ..Self::default() }
+    }
+
+    /// Creates a fence that never prepends.
+    #[cfg(feature = "daemon")]
+    pub(crate) fn off(asn: u32) -> Self {
+        Self { need: Need::Refused, ..Self::new(asn, None) }
+    }
+
+    /// Turns fencing on for good, also in the current term. Returns whether that is a change.
+    #[cfg(feature = "daemon")]
+    pub(crate) fn require(&mut self) -> bool {
+        let is_new = self.need == Need::Unknown && self.step.is_none();
+        if is_new {
+            self.need = Need::Detected;
+        }
+        is_new
     }
 
     /// Sets how long routers may keep this node's routes after it fails: the maximum over all sessions so far.
@@ -96,8 +130,15 @@ impl Fence {
         let notes = if of_vipcast { record.notes() } else { Notes::default() };
         let ours = self.stale.unwrap_or_default();
         let stale = notes.stale.unwrap_or_else(|| ours.max(STRANGER));
+        let was_unfenced = self.last.is_some_and(|last| last.prepend.is_none());
+        let is_same_term = self.last_term.is_some() && self.last_term == record.term();
+        if was_unfenced && is_same_term && notes.prepend.is_some() {
+            // The holder has replaced its short path: see `engage`.
+            self.standing.remove(&0);
+        }
         self.stand(now, notes.prepend.unwrap_or(0), record.spec.duration().unwrap_or_default() + stale);
         self.last = Some(notes);
+        self.last_term = record.term();
     }
 
     /// The annotations for a claim.
@@ -120,7 +161,7 @@ impl Fence {
         if self.held.is_none_or(|held| held.term != term) {
             notices = self.begin(now, term, record.notes().prepend);
         }
-        let path = self.held.and_then(|held| held.path).unwrap_or(0);
+        let path = self.prepend();
         self.stand(now, path, record.spec.duration().unwrap_or_default() + self.stale.unwrap_or_default());
         self.last = Some(record.notes());
         notices
@@ -128,12 +169,33 @@ impl Fence {
 
     fn begin(&mut self, now: Instant, term: u64, path: Option<u8>) -> Vec<Notice> {
         let clear_at = self.clear_at(now);
-        let differs = self.other_as().filter(|_| self.step.is_none());
+        let differs = self.other_as().filter(|_| self.step.is_none() && self.need == Need::Unknown);
         let spent = clear_at.filter(|_| path == Some(0) && self.shortest(now) == Some(0));
         let is_full = path.is_none_or(|path| path >= self.full());
-        self.held = Some(Held { term, path, clear_at: clear_at.filter(|_| !is_full) });
+        let unfenced_until = clear_at.unwrap_or(now);
+        self.held = Some(Held { term, path, clear_at: clear_at.filter(|_| !is_full), unfenced_until });
         let spent = spent.map(|at| Notice::Spent { clear_in: at.saturating_since(now) });
         differs.map(|(theirs, ours)| Notice::OtherAs { theirs, ours }).into_iter().chain(spent).collect()
+    }
+
+    /// When a term that began without fencing gets the full margin.
+    fn engage_at(&self) -> Option<Instant> {
+        let held = self.held?;
+        (self.need == Need::Detected && held.path.is_none()).then_some(held.unfenced_until)
+    }
+
+    /// Lengthens the path of a term that began without fencing.
+    ///
+    /// The short path is forgotten at once. If a router misses the update, no successor could beat that path anyway.
+    pub(super) fn engage(&mut self, now: Instant) {
+        if self.engage_at().is_none_or(|at| now < at) {
+            return;
+        }
+        let full = self.full();
+        if let Some(held) = &mut self.held {
+            held.path = Some(full);
+        }
+        self.standing.remove(&0);
     }
 
     /// Restores the full margin once all stale routes have expired.
@@ -147,7 +209,7 @@ impl Fence {
     /// When [`Self::handle_timeout`] has something to do.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
-        self.held.and_then(|held| held.clear_at)
+        self.held.and_then(|held| held.clear_at).or(self.engage_at())
     }
 
     /// The prepend count while this node leads.
@@ -165,7 +227,12 @@ impl Fence {
 
     /// Configured, in use, or needed.
     fn is_on(&self) -> bool {
-        self.step.is_some() || self.last.is_some_and(|last| last.prepend.is_some()) || self.other_as().is_some()
+        let is_in_use = self.last.is_some_and(|last| last.prepend.is_some());
+        match self.need {
+            Need::Unknown => self.step.is_some() || is_in_use || self.other_as().is_some(),
+            Need::Detected => true,
+            Need::Refused => false,
+        }
     }
 
     /// The last holder's AS and the local AS, if they differ.

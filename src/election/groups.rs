@@ -24,7 +24,7 @@ use crate::liveness::{Liveness, Medium};
 use crate::node_state::{NodeState, page_of};
 use crate::tasks::{Error, Tasks};
 use crate::time::Instant;
-use crate::vip::{Condition, Facts, Fitness, Mandate, Nodes};
+use crate::vip::{Condition, Facts, Fitness, Mandate, Nodes, Peering};
 pub(crate) use group::Leases;
 use group::{Group, Purpose};
 use presence::Presences;
@@ -84,7 +84,7 @@ impl Standing {
             control_plane: None,
         };
         let Some(store) = store else { return standing };
-        let node = Node::new(tasks, config, store, facts, (elections, neighbours), node_state);
+        let node = Node::new(tasks, (config, features), store, facts, (elections, neighbours), node_state);
         if let Some(main) = config.election.clone() {
             let all = claims::leases(config).into_iter().map(|lease| (lease.lease(), None)).collect();
             let leases = watch::channel(all).1;
@@ -136,6 +136,7 @@ pub(crate) struct Node {
     instance: String,
     store: SharedStore,
     fence: Fence,
+    peering: watch::Receiver<Option<Peering>>,
     /// The AS prepend count of standby routes, if they are enabled.
     standby: Option<u8>,
     /// How long routers may keep this node's routes after it fails.
@@ -153,7 +154,7 @@ pub(crate) struct Node {
 impl Node {
     fn new(
         tasks: &mut Tasks,
-        config: &Config,
+        (config, features): (&Config, &Features),
         store: SharedStore,
         facts: &watch::Sender<Facts>,
         (elections, neighbours): (watch::Sender<Elections>, watch::Sender<Vec<Neighbour>>),
@@ -164,11 +165,14 @@ impl Node {
         let (presences, presences_rx) = watch::channel(Presences::new());
         tokio::spawn(presence::follow(node_state.served.clone(), facts.subscribe(), presences));
         let bgp = &config.bgp;
+        let is_fence_off = bgp.as_path_fence.is_none() && !features.detects_path_fence;
+        let fence = if is_fence_off { Fence::off(bgp.local_as) } else { Fence::new(bgp.local_as, bgp.as_path_fence) };
         Self {
             name: config.node_name.clone(),
             instance: instance::for_control_plane(config),
             store,
-            fence: Fence::new(bgp.local_as, bgp.as_path_fence),
+            fence,
+            peering: node_state.watch_peering(config),
             standby: bgp.standby.then(|| standby_prepend(bgp.as_path_fence)),
             stale,
             presences: presences_rx,

@@ -4,11 +4,15 @@ mod attributes;
 mod condition;
 mod desired;
 mod lifetimes;
+#[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon has BGP sessions"))]
+mod peering;
 
 pub use attributes::{Attributes, PeerHost, Preference};
 pub use condition::{Condition, Fitness};
 pub use desired::{Facts, WITHDRAW_LEAD, desired, desired_of};
 pub use lifetimes::Lifetimes;
+#[cfg(feature = "daemon")]
+pub(crate) use peering::Peering;
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -136,6 +136,7 @@ impl Peer {
         }
         match input {
             Input::Received(Message::Open(open)) => {
+                self.traffic.received_open(open.asn);
                 self.restart.iter_mut().for_each(|restart| restart.receive(open, &self.settings));
             }
             Input::Received(Message::Update(update)) => self.note_update(&update.outcome),

@@ -102,6 +102,14 @@ impl PeerStatus {
     pub const fn established(&self) -> bool {
         matches!(self.state, StateName::Established)
     }
+
+    /// The router's AS number, once a session has been established.
+    pub(crate) fn remote_as(&self) -> Option<u32> {
+        if self.established_count == 0 {
+            return None;
+        }
+        self.traffic.remote_as()
+    }
 }
 
 /// The status of all peers, each written by its own task.

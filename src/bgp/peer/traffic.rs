@@ -28,7 +28,14 @@ pub struct Counts {
 
 /// The counts of one peer.
 #[derive(Clone, Debug, Default)]
-pub struct Traffic(Arc<Mutex<Counts>>);
+pub struct Traffic(Arc<Mutex<Observed>>);
+
+#[derive(Debug, Default)]
+struct Observed {
+    counts: Counts,
+    /// The AS number in the last OPEN that was received.
+    remote_as: Option<u32>,
+}
 
 /// Always equal, so that counter updates do not count as status changes.
 impl PartialEq for Traffic {
@@ -43,25 +50,33 @@ impl Traffic {
     /// Returns a snapshot of the counters.
     #[must_use]
     pub fn counts(&self) -> Counts {
-        self.lock().clone()
+        self.lock().counts.clone()
+    }
+
+    pub(super) fn remote_as(&self) -> Option<u32> {
+        self.lock().remote_as
+    }
+
+    pub(super) fn received_open(&self, asn: u32) {
+        self.lock().remote_as = Some(asn);
     }
 
     pub(super) fn sent(&self, kind: MessageType, count: u64) {
-        *self.lock().messages.entry((Direction::Sent, kind)).or_default() += count;
+        *self.lock().counts.messages.entry((Direction::Sent, kind)).or_default() += count;
     }
 
     pub(super) fn received(&self, now: Instant, kind: MessageType) {
-        let mut counts = self.lock();
+        let counts = &mut self.lock().counts;
         counts.heard = Some(now);
         *counts.messages.entry((Direction::Received, kind)).or_default() += 1;
     }
 
     pub(super) fn notified(&self, direction: Direction, notification: &Notification) {
         let code = (notification.code, notification.subcode);
-        *self.lock().notifications.entry((direction, code)).or_default() += 1;
+        *self.lock().counts.notifications.entry((direction, code)).or_default() += 1;
     }
 
-    fn lock(&self) -> MutexGuard<'_, Counts> {
+    fn lock(&self) -> MutexGuard<'_, Observed> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use super::reader::Reader;
 use crate::config::options::{
-    ARP_BURST_RATE, EXCLUDE_LABEL, GRACEFUL_RESTART, HEARTBEAT_INTERVAL, HEARTBEAT_PORT, KUBE_PROXY_HEALTH, PRESERVE,
-    RETURN_PATH, SERVICES_HOLDOVER, SERVICES_INTERFACE, SHARE_VIP,
+    ARP_BURST_RATE, AS_PATH_FENCE, EXCLUDE_LABEL, GRACEFUL_RESTART, HEARTBEAT_INTERVAL, HEARTBEAT_PORT,
+    KUBE_PROXY_HEALTH, PRESERVE, RETURN_PATH, SERVICES_HOLDOVER, SERVICES_INTERFACE, SHARE_VIP,
 };
 use crate::config::{Config, Election, Features};
 
@@ -39,6 +39,7 @@ pub(super) fn features(r: &mut Reader<'_>, config: &Config) -> Option<Features> 
         services_holdover: services_holdover?,
         arp_burst_rate: u32::try_from(rate?).ok()?,
         graceful_restart: graceful_restart?,
+        detects_path_fence: r.text(&AS_PATH_FENCE).is_none(),
         symmetric_return_path: return_path?,
         selects_interface: r.text(&SERVICES_INTERFACE) == Some("auto"),
         honors_exclude_label: label?,

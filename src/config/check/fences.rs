@@ -6,12 +6,12 @@ use crate::config::outages::by_router;
 use crate::config::scalar::decimal;
 use crate::config::{Attributes, Config, PeerSettings};
 
-/// The AS-path fence's step; `Some(None)`: off.
+/// The AS-path fence's step. `Some(None)` if the option is `off` or unset.
 pub(super) fn as_path(r: &mut Reader<'_>) -> Option<Option<u8>> {
-    let text = r.text(&AS_PATH_FENCE)?;
-    if text == "off" {
-        return Some(None);
-    }
+    let text = match r.text(&AS_PATH_FENCE) {
+        None | Some("off") => return Some(None),
+        Some(text) => text,
+    };
     let step = decimal(text).and_then(|step| u8::try_from(step).ok()).filter(|step| (1..=10).contains(step));
     if step.is_none() {
         let expected = "expected off, or the number of prepends removed at each takeover, 1 to 10";

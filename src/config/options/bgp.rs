@@ -63,8 +63,7 @@ options! { BGP_ROWS:
             .default("0").ours();
         AS_PATH_FENCE = value("bgpASPathFence", &["bgp_as_path_fence"], "STEP",
             "shorten the AS path by this many prepends at each takeover, for routers that do not compare MED: 1 to \
-             10 (3 for a leaf-spine fabric), or off; enabled automatically after a leader in another AS").default("off")
-            .ours();
+             10, or off; if unset, 3 when the nodes or their routers are in different ASes").ours();
     }
     KubeVip {
         ZEBRA = switch("zebra", &["zebra_enable"], "send routes to FRR's zebra").turns(Zebra).since("v1.0.0");

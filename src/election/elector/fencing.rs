@@ -19,6 +19,12 @@ impl Elector {
         self.fence.set_stale(stale);
     }
 
+    /// Turns the fence on, unless the operator has configured it. Returns whether that is a change.
+    #[cfg(feature = "daemon")]
+    pub(crate) fn require_fence(&mut self) -> bool {
+        self.fence.require()
+    }
+
     /// Adds fencing annotations that are valid both before and after the write.
     pub(super) fn note_routes(&self, now: Instant, (mut record, kind): (Record, Kind)) -> (Record, Kind) {
         let notes: Option<Notes> = match kind {
@@ -40,6 +46,9 @@ impl Elector {
 
     /// Processes the fence's deadline.
     pub(super) fn tend_fence(&mut self, now: Instant) {
+        if matches!(self.view, View::Ours(_)) {
+            self.fence.engage(now);
+        }
         if let Some(notice @ Notice::Restored) = self.fence.handle_timeout(now)
             && self.live
         {

@@ -218,3 +218,55 @@ fn without_anything_configured_nothing_is_noted() {
     assert_eq!(fence.took(at(0), 1, &record("n1", 0, Notes::default())), []);
     assert_eq!((fence.prepend(), fence.renewal(at(1)), fence.next_deadline()), (0, Notes::default(), None));
 }
+
+/// Writes the renewal of `node` with its term, as the elector does.
+#[cfg(feature = "daemon")]
+fn renew_in_term(nodes: &mut Nodes, second: u64, node: usize, term: u64) {
+    let now = at(second);
+    nodes.0[node].engage(now);
+    let mut record = record(&format!("n{node}"), i64::try_from(second).unwrap(), nodes.0[node].renewal(now));
+    record.annotations.insert(crate::election::record::TERM.to_owned(), term.to_string());
+    for (index, fence) in nodes.0.iter_mut().enumerate() {
+        if index == node {
+            fence.took(now, term, &record);
+        } else {
+            fence.observe(now, &record);
+        }
+    }
+}
+
+#[test]
+#[cfg(feature = "daemon")]
+fn a_fence_that_turns_on_during_the_first_term_has_its_whole_margin() {
+    let mut nodes = Nodes::new([None; 3]);
+    assert_eq!(nodes.take(0, 0, 1), (0, vec![]));
+    renew_in_term(&mut nodes, 1, 0, 1);
+    assert!(nodes.0.iter_mut().all(Fence::require));
+    renew_in_term(&mut nodes, 2, 0, 1);
+    assert_eq!(nodes.0[0].prepend(), 12);
+    assert_eq!(nodes.take(3, 1, 2), (9, vec![]));
+    assert_eq!(nodes.take(4, 2, 3), (6, vec![]));
+}
+
+#[test]
+#[cfg(feature = "daemon")]
+fn a_path_is_not_lengthened_while_a_stale_short_one_may_exist() {
+    let mut nodes = Nodes::new([None; 2]);
+    nodes.take(0, 0, 1);
+    nodes.take(5, 1, 2);
+    assert!(nodes.0[1].require());
+    assert_eq!(nodes.0[1].next_deadline(), Some(at(23)));
+    renew_in_term(&mut nodes, 22, 1, 2);
+    assert_eq!(nodes.0[1].prepend(), 0);
+    renew_in_term(&mut nodes, 23, 1, 2);
+    assert_eq!((nodes.0[1].prepend(), nodes.0[1].next_deadline()), (12, None));
+}
+
+#[test]
+#[cfg(feature = "daemon")]
+fn a_fence_that_is_turned_off_stays_off() {
+    let mut nodes = Nodes(vec![fence(AS, Some(3)), Fence::off(AS + 1)]);
+    assert_eq!(nodes.take(0, 0, 1), (12, vec![]));
+    assert!(!nodes.0[1].require());
+    assert_eq!(nodes.take(5, 1, 2), (0, vec![]));
+}

@@ -79,6 +79,7 @@ impl Group {
         let candidacy = Candidacy::in_store(self.main.clone(), &node.name, node.instance.clone(), node.store.clone());
         let candidacy = candidacy.with_page(node.page.clone()).with_census(self.census.clone());
         let candidacy = candidacy.with_liveness(&node.liveness).with_priority(self.priority.unwrap_or_default());
+        let candidacy = candidacy.with_peering(node.peering.clone());
         let others_rx = (others_rx, candidacy.rivals());
         // All groups see the same nodes, so only one publishes them. Without a main lease there is only one group.
         let is_main = node.elections.borrow().main.as_ref().is_none_or(|main| *main == self.main.lease());
@@ -200,6 +201,7 @@ impl Group {
         Policy {
             liveness: self.node.liveness.clone(),
             rivals,
+            peering: self.node.peering.clone(),
             medium: self.node.medium,
             wants_holdover: if *name == self.main.lease() { self.holdover.0 } else { self.holdover.1 },
             compares_sessions: self.purpose == Purpose::ControlPlane,

@@ -11,13 +11,14 @@ use crate::election::priority::{Contender, Failback};
 use crate::election::rivalry::Rivalry;
 use crate::liveness::{Client, Incident, Liveness, Medium};
 use crate::publish;
-use crate::vip::Mandate;
+use crate::vip::{Mandate, Peering};
 
 /// How an election fails over, apart from its timers.
 #[derive(Clone, Debug)]
 pub(crate) struct Policy {
     pub(crate) liveness: Liveness,
     pub(crate) rivals: watch::Receiver<Rivals>,
+    pub(crate) peering: watch::Receiver<Option<Peering>>,
     pub(crate) medium: Medium,
     pub(crate) wants_holdover: bool,
     /// Whether a leader that loses some BGP sessions hands over.
@@ -38,6 +39,7 @@ pub(crate) struct Authority {
 pub(super) struct Failover {
     client: Client,
     rivals: watch::Receiver<Rivals>,
+    peering: watch::Receiver<Option<Peering>>,
     rivalry: Option<Rivalry>,
     priority: Option<u8>,
     authority: watch::Sender<Authority>,
@@ -49,6 +51,7 @@ impl Failover {
         Self {
             client: Liveness::default().client(lease),
             rivals: watch::channel(Rivals::default()).1,
+            peering: watch::channel(None).1,
             rivalry: None,
             priority: None,
             authority: watch::Sender::new(Authority {
@@ -64,6 +67,7 @@ impl Failover {
         tokio::select! {
             Ok(()) = self.client.liveness.evidence.changed() => {}
             Ok(()) = self.rivals.changed() => {}
+            Ok(()) = self.peering.changed() => {}
             else => std::future::pending().await,
         }
     }
@@ -74,6 +78,7 @@ impl LeaseElection {
         self.elector.set_medium(policy.medium, policy.wants_holdover);
         self.failover.client = policy.liveness.client(self.config.lease().to_string());
         self.failover.priority = policy.priority;
+        self.failover.peering = policy.peering;
         (self.failover.rivals, self.failover.rivalry) =
             (policy.rivals, policy.compares_sessions.then(Rivalry::default));
         self
@@ -83,8 +88,25 @@ impl LeaseElection {
         self.failover.authority.subscribe()
     }
 
+    /// Turns the AS-path fence on if routers could not compare this node's MED with that of some candidate.
+    fn update_fence(&mut self) {
+        let Some(own) = self.failover.peering.borrow_and_update().clone() else { return };
+        let differs = |rival: &Rival| rival.peering.as_ref().is_some_and(|theirs| own.needs_path_fence(theirs));
+        let rivals = self.failover.rivals.borrow();
+        let Some((node, _)) = rivals.iter().find(|(_, rival)| differs(rival)) else { return };
+        if self.elector.require_fence() {
+            tracing::info!(
+                lease = self.config.lease().to_string(),
+                node,
+                event = "path_fence_enabled",
+                "routers cannot compare MED between this node and another candidate; enabling the AS path fence"
+            );
+        }
+    }
+
     /// Passes the evidence and the candidates to the elector.
     pub(super) fn update_failover(&mut self) {
+        self.update_fence();
         let Failover { client, rivals, rivalry, priority, .. } = &mut self.failover;
         let (known, others) = (rivals.borrow_and_update(), self.circumstances.others.borrow());
         let rivals = || others.fit.iter().map(|candidate| known.get(&candidate.node));
@@ -95,7 +117,7 @@ impl LeaseElection {
         let evidence = client.liveness.evidence.borrow_and_update().clone();
         if let Some(priority) = *priority {
             let contenders = others.fit.iter().filter_map(|candidate| {
-                let Rival { contact, sessions, priority, written } = known.get(&candidate.node)?;
+                let Rival { contact, sessions, priority, written, .. } = known.get(&candidate.node)?;
                 let answers = contact.as_ref().is_some_and(|contact| evidence.promises.contains_key(&contact.key));
                 Some(Contender { candidate, priority: *priority, sessions: *sessions, answers, written: *written })
             });

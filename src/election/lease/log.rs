@@ -106,7 +106,7 @@ fn fence(lease: &str, notice: Notice) {
             ours,
             event = "predecessor_other_as",
             "the previous leader is in another AS and routers do not compare MED across ASes; enabling the AS path \
-             fence. Set --bgpASPathFence (bgp_as_path_fence) on all nodes to cover the first failover too"
+             fence. It was off for this failover, because the nodes had not seen each other's AS numbers"
         ),
         Notice::Restored => {
             tracing::info!(lease, event = "path_fence_restored", "AS path fence reset")

@@ -1,0 +1,50 @@
+//! A node's autonomous systems, which decide whether routers can compare its routes with another node's by MED.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+/// The AS numbers on both sides of a node's BGP sessions. Nodes publish it in their Leases.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct Peering {
+    pub(crate) local_as: u32,
+    /// The ASes of the routers with which a session has been established. A peer that never answers does not count.
+    pub(crate) router_as: BTreeSet<u32>,
+    /// Whether one of those routers runs on the node itself.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_local_router: bool,
+}
+
+impl Peering {
+    /// Whether only the AS path can make routers prefer one of the two nodes' routes.
+    ///
+    /// Routers compare MED within one neighboring AS, and do not pass it on to other ASes (RFC 4271 §5.1.4).
+    pub(crate) fn needs_path_fence(&self, other: &Self) -> bool {
+        if self.local_as != other.local_as || self.has_local_router || other.has_local_router {
+            return true;
+        }
+        let are_known = !self.router_as.is_empty() && !other.router_as.is_empty();
+        are_known && self.router_as.is_disjoint(&other.router_as)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn peering(local_as: u32, router_as: &[u32]) -> Peering {
+        Peering { local_as, router_as: router_as.iter().copied().collect(), has_local_router: false }
+    }
+
+    #[test]
+    fn the_fence_is_needed_unless_one_as_receives_both_routes_from_one_as() {
+        let own = peering(65000, &[65101, 65102]);
+        assert!(!own.needs_path_fence(&own));
+        assert!(!own.needs_path_fence(&peering(65000, &[65102])));
+        assert!(!own.needs_path_fence(&peering(65000, &[])));
+        assert!(own.needs_path_fence(&peering(65000, &[65103])));
+        assert!(own.needs_path_fence(&peering(65001, &[])));
+        assert!(own.needs_path_fence(&Peering { has_local_router: true, ..own.clone() }));
+    }
+}
