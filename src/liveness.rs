@@ -10,8 +10,8 @@
 //!                      UDP, neighbor probes ▼
 //! ```
 //!
-//! Heartbeats only supply evidence; the lease store remains the arbiter. All but `auth`, `client`, `path` and `thread`
-//! is pure.
+//! Heartbeats only supply evidence; the lease store remains the arbiter. All but `auth`, `client`, `path`,
+//! `sockets` and `thread` is pure.
 
 #[cfg(feature = "daemon")]
 mod auth;
@@ -25,6 +25,9 @@ mod holdover;
 mod message;
 #[cfg(feature = "daemon")]
 mod path;
+mod rack;
+#[cfg(feature = "daemon")]
+mod sockets;
 #[cfg(test)]
 #[cfg(feature = "daemon")]
 pub(crate) mod tests;

@@ -3,6 +3,7 @@
 
 mod probing;
 mod sender;
+mod uplink;
 mod watcher;
 
 use std::collections::BTreeMap;
@@ -18,6 +19,7 @@ use probing::Probing;
 pub(super) use probing::Reach;
 pub(super) use probing::{Probe, Probed};
 use sender::Sender;
+use uplink::UplinkMonitor;
 use watcher::Watcher;
 
 /// The length of a promise in intervals, from the receipt of the heartbeat.
@@ -31,10 +33,26 @@ const PROBED_PEERS: usize = 2;
 /// After a dead path has recovered, leaders get this long to be heard again. The fault may have affected all nodes.
 const RECOVERY: Duration = Duration::from_millis(2500);
 
+/// On which pairs of addresses a request is sent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Paths {
+    /// The one that carried the last response.
+    Working,
+    All,
+}
+
+/// A heartbeat or a query.
+#[derive(Debug)]
+pub(super) struct Request {
+    pub(super) to: Key,
+    pub(super) paths: Paths,
+    pub(super) message: Message,
+}
+
 /// What to do next.
 #[derive(Debug, Default)]
 pub(super) struct Actions {
-    pub(super) messages: Vec<(Key, Message)>,
+    pub(super) requests: Vec<Request>,
     pub(super) probe: Option<Probe>,
     pub(super) deadline: Option<Instant>,
 }
@@ -48,12 +66,15 @@ pub(super) struct Detector {
     /// Since when it has been unable to, after it once could.
     lost_at: Option<Instant>,
     interest: Interest,
-    addresses: BTreeMap<Key, SocketAddr>,
+    addresses: BTreeMap<Key, Vec<SocketAddr>>,
     senders: BTreeMap<Key, Sender>,
     watchers: BTreeMap<Key, Watcher>,
     /// Whether a recent acknowledgement existed at the last poll.
     was_acknowledged: bool,
+    /// Whether, at the last poll, heartbeats went to other racks and none was acknowledged.
+    was_remote_missing: bool,
     probing: Probing,
+    uplink: UplinkMonitor,
     /// The end of the recovery period that began when the path last stopped being dead.
     recovered_at: Option<Instant>,
     was_dead: bool,
@@ -71,7 +92,9 @@ impl Detector {
             senders: BTreeMap::new(),
             watchers: BTreeMap::new(),
             was_acknowledged: false,
+            was_remote_missing: false,
             probing: Probing::new(interval),
+            uplink: UplinkMonitor::new(interval),
             recovered_at: None,
             was_dead: false,
         }
@@ -80,11 +103,18 @@ impl Detector {
     pub(super) fn set_own(&mut self, now: Instant, own: Result<Contact, String>) {
         self.lost_at = if own.is_ok() { None } else { self.lost_at.or(self.own.is_ok().then_some(now)) };
         self.own = own;
+        self.update_uplink(now);
+    }
+
+    fn update_uplink(&mut self, now: Instant) {
+        if let Ok(own) = &self.own {
+            self.uplink.update(now, &own.rack, &self.interest.peers);
+        }
     }
 
     pub(super) fn set_interest(&mut self, now: Instant, mut interest: Interest) {
         interest.groups.retain(|group| group.rank(self.key).is_some());
-        self.addresses = interest.contacts().map(|one| (one.key, one.address)).collect();
+        self.addresses = interest.contacts().map(|one| (one.key, one.addresses())).collect();
         self.addresses.remove(&self.key);
         self.senders.retain(|key, _| interest.targets.iter().any(|target| target.key == *key));
         for target in &interest.targets {
@@ -101,15 +131,17 @@ impl Detector {
             watcher.monitor((groups.count() > 0).then_some(others));
         }
         self.interest = interest;
+        self.update_uplink(now);
     }
 
-    /// The address of a process whose packets are accepted.
-    pub(super) fn address(&self, key: Key) -> Option<SocketAddr> {
-        self.addresses.get(&key).copied()
+    /// The addresses of a process whose packets are accepted.
+    pub(super) fn addresses(&self, key: Key) -> Option<&[SocketAddr]> {
+        self.addresses.get(&key).map(Vec::as_slice)
     }
 
     /// Handles an authenticated message, and returns the response.
     pub(super) fn handle(&mut self, now: Instant, from: Key, message: Message) -> Option<Message> {
+        self.uplink.record_contact(from);
         let body = match message.body {
             Body::Heartbeat { interval } => {
                 let watcher = self.watchers.entry(from).or_insert_with(|| Watcher::new(now, interval));
@@ -123,11 +155,13 @@ impl Detector {
             Body::Acknowledgement { .. } | Body::Answer { .. } if message.stamp > now => return None,
             Body::Acknowledgement { is_replaced } => {
                 self.probing.prove(message.stamp);
+                self.uplink.record_answer(from, message.stamp);
                 self.senders.get_mut(&from)?.acknowledge(now, &message, is_replaced);
                 return None;
             }
             Body::Answer { leader, is_silent } => {
                 self.probing.prove(message.stamp);
+                self.uplink.record_answer(from, message.stamp);
                 self.watchers.get_mut(&leader)?.answer(from, &message, is_silent);
                 return None;
             }
@@ -141,19 +175,34 @@ impl Detector {
 
     pub(super) fn poll(&mut self, now: Instant) -> Actions {
         let is_store_failing = self.interest.is_store_failing;
-        let message = |body| Message { body, stamp: now, is_store_failing };
-        let mut messages = Vec::new();
+        let request = |to, paths, body| Request { to, paths, message: Message { body, stamp: now, is_store_failing } };
+        let mut requests = Vec::new();
         self.follow_path(now);
         for (key, sender) in &mut self.senders {
-            messages.extend(sender.send(now).then_some((*key, message(Body::Heartbeat { interval: self.interval }))));
+            if let Some(paths) = sender.send(now) {
+                requests.push(request(*key, paths, Body::Heartbeat { interval: self.interval }));
+            }
         }
         let is_acknowledged = self.senders.values().any(|sender| sender.is_recent(now));
         let mut is_doubtful = std::mem::replace(&mut self.was_acknowledged, is_acknowledged)
             && !is_acknowledged
             && !self.senders.is_empty();
         for (leader, watcher) in &mut self.watchers {
-            is_doubtful |= watcher.suspect(now);
-            messages.extend(watcher.query(now).into_iter().map(|to| (to, message(Body::Query { leader: *leader }))));
+            if watcher.suspect(now) {
+                is_doubtful = true;
+                // A successor without an uplink must not become the next leader.
+                if self.uplink.is_remote(*leader) {
+                    self.uplink.suspect(now);
+                }
+            }
+            for to in watcher.query(now) {
+                requests.push(request(to, Paths::All, Body::Query { leader: *leader }));
+            }
+        }
+        self.check_uplink(now);
+        // Every release answers a query, and answering promises nothing.
+        for to in self.uplink.poll(now) {
+            requests.push(request(to, Paths::All, Body::Query { leader: self.key }));
         }
         if is_doubtful {
             self.probing.doubt(now);
@@ -164,17 +213,31 @@ impl Detector {
             probe_at,
             self.unaddressed_at(),
             self.recovered_at,
+            self.uplink.deadline(now),
         ]);
-        Actions { messages, probe, deadline: all.flatten().filter(|at| now < *at).min() }
+        Actions { requests, probe, deadline: all.flatten().filter(|at| now < *at).min() }
+    }
+
+    /// Suspects the uplink when no node in another rack acknowledges heartbeats.
+    fn check_uplink(&mut self, now: Instant) {
+        let mut remote = self.senders.iter().filter(|(key, _)| self.uplink.is_remote(**key)).peekable();
+        let has_remote = remote.peek().is_some();
+        let is_acknowledged = remote.any(|(_, sender)| sender.is_recent(now));
+        let is_missing = has_remote && !is_acknowledged;
+        if is_missing && !self.was_remote_missing {
+            self.uplink.suspect(now);
+        }
+        self.was_remote_missing = is_missing;
     }
 
     /// Discards what was observed while this node's own path was dead.
     fn follow_path(&mut self, now: Instant) {
         let is_dead = self.probing.path() == Path::Dead;
         if std::mem::replace(&mut self.was_dead, is_dead) && !is_dead {
-            self.recovered_at = Some(now + RECOVERY);
+            let recovered_at = now + RECOVERY.max(self.interval * PROMISED);
+            self.recovered_at = Some(recovered_at);
             self.probing.forget_misses();
-            self.watchers.values_mut().for_each(|watcher| watcher.postpone(now, now + RECOVERY));
+            self.watchers.values_mut().for_each(|watcher| watcher.postpone(now, recovered_at));
         }
     }
 
@@ -199,14 +262,16 @@ impl Detector {
 
     pub(super) fn evidence(&self, now: Instant) -> Evidence {
         let silence = |(key, watcher): (&Key, &Watcher)| {
-            let is_host_silent = self.address(*key).is_some_and(|address| self.probing.is_silent(address.ip()));
+            let address = self.addresses(*key).and_then(<[SocketAddr]>::first);
+            let is_host_silent = address.is_some_and(|address| self.probing.is_silent(address.ip()));
             Some((*key, watcher.silence(now, is_host_silent)?))
         };
         let is_heard = |group: &Group| self.watchers.get(&group.leader.key).is_some_and(|it| !it.is_suspected());
         Evidence {
             is_recovering: self.senders.is_empty() && self.recovered_at.is_some_and(|at| now < at),
             is_sole_successor: self.interest.groups.iter().any(|group| group.successors.len() == 1 && is_heard(group)),
-            own: self.own.clone().ok(),
+            is_isolated: self.uplink.is_isolated(now),
+            own: self.own.clone().ok().map(|own| Contact { uplink: self.uplink.state(now), ..own }),
             problem: self.own.clone().err(),
             interval: self.interval,
             promises: self.senders.iter().filter_map(|(key, sender)| Some((*key, sender.promise(now)?))).collect(),

@@ -53,6 +53,8 @@ pub(crate) struct Evidence {
     /// Whether a node that holds no lease has only just regained its path. After a fault that all nodes shared, it must
     /// not become healthy before the leader does.
     pub(crate) is_recovering: bool,
+    /// Whether this node's rack is cut off from the others, which still reach each other.
+    pub(crate) is_isolated: bool,
     /// Whether a live leader would have to fence itself if this process exited.
     pub(crate) is_sole_successor: bool,
     /// The monitored leaders to which this process has no promise in force.
@@ -146,6 +148,9 @@ impl Evidence {
             Path::Unaddressed => Some("the node has lost its own address on the data path"),
             _ if self.has_witness && (self.is_recovering || matches!(self.path, Path::Dead)) => {
                 Some("neither the gateway nor another node answers on the data path")
+            }
+            _ if self.is_isolated => {
+                Some("no node in another rack answers, although those racks reach each other; check this rack's uplink")
             }
             Path::Works | Path::Checking | Path::Dead => None,
         }

@@ -141,26 +141,47 @@ impl Guard {
         self.candidates.iter().filter(|one| self.promise(one).is_some_and(|it| it.quality != Quality::Overdue))
     }
 
+    /// Chooses up to `count` of `candidates` and keeps their order. A rack fails as a whole, so it prefers one node
+    /// from each other rack, then more from those racks, and only then this node's own rack.
+    fn choose<'a>(&self, candidates: impl Iterator<Item = &'a Contact>, count: usize) -> Vec<&'a Contact> {
+        let own = self.evidence.own.as_ref().map(|own| &own.rack);
+        let mut left: Vec<(usize, &Contact)> = candidates.enumerate().collect();
+        let mut chosen: Vec<(usize, &Contact)> = Vec::new();
+        while chosen.len() < count && !left.is_empty() {
+            let is_remote = |one: &Contact| own.is_some_and(|own| own.is_apart(&one.rack));
+            let is_new = |one: &Contact| chosen.iter().all(|(_, other)| other.rack.is_apart(&one.rack));
+            let in_new_rack = left.iter().position(|(_, one)| is_remote(one) && is_new(one));
+            let index = in_new_rack.or_else(|| left.iter().position(|(_, one)| is_remote(one)));
+            chosen.push(left.remove(index.unwrap_or(0)));
+        }
+        chosen.sort_by_key(|(rank, _)| *rank);
+        chosen.into_iter().map(|(_, one)| one).collect()
+    }
+
+    fn is_named(&self, contact: &Contact) -> bool {
+        self.named().any(|named| named.key == contact.key)
+    }
+
     /// The group to name in a write that is sent now.
     pub(crate) fn group(&self, now: Instant) -> Option<Group> {
         if self.is_threatened() && self.evidence.path != Path::Works {
             let named = self.exposed.iter().find_map(|exposure| exposure.group.clone());
             return named.filter(|_| self.gives_way_until().is_none_or(|until| now < until));
         }
-        let is_proven = |one: &&Contact| {
-            self.named().any(|named| named == *one) || self.promise(one).is_some_and(|it| it.quality == Quality::Steady)
-        };
-        let successors: Vec<Contact> = self.responsive().filter(is_proven).take(MAX_SUCCESSORS).cloned().collect();
+        let is_proven =
+            |one: &&Contact| self.is_named(one) || self.promise(one).is_some_and(|it| it.quality == Quality::Steady);
+        let chosen = self.choose(self.responsive().filter(is_proven), MAX_SUCCESSORS);
+        let successors: Vec<Contact> = chosen.into_iter().map(Contact::for_group).collect();
         // Two nodes alone cannot tell whose link has failed.
         let is_decisive = successors.len() + usize::from(self.evidence.has_witness) >= 2;
-        let leader = self.evidence.own.clone().filter(|_| is_decisive)?;
+        let leader = self.evidence.own.as_ref().filter(|_| is_decisive)?.for_group();
         Some(Group { leader, successors, arp: self.medium != Medium::Bgp })
     }
 
     /// When to write next, if a renewal is due at `renew_at`.
     pub(crate) fn write_at(&self, renew_at: Instant) -> Instant {
         // Successors that are shutting down must be removed from the record before they exit.
-        let is_deserted = self.named().next().is_some() && self.named().all(|one| !self.candidates.contains(one));
+        let is_deserted = self.named().next().is_some() && !self.candidates.iter().any(|one| self.is_named(one));
         match self.evidence.path {
             _ if !self.is_threatened() && !is_deserted => renew_at,
             Path::Works => Instant::from_boot(Duration::ZERO),
@@ -172,8 +193,9 @@ impl Guard {
     /// The processes to send heartbeats to while the Lease is held.
     pub(crate) fn targets(&self) -> Vec<Contact> {
         let more = if self.responsive().count() < MAX_SUCCESSORS { MAX_TARGETS } else { MAX_SUCCESSORS };
-        let responsive = self.responsive().take(MAX_SUCCESSORS);
-        self.named().chain(responsive).chain(self.candidates.iter().take(more)).cloned().collect()
+        let responsive = self.choose(self.responsive(), MAX_SUCCESSORS);
+        let preferred = self.choose(self.candidates.iter(), more);
+        self.named().chain(responsive).chain(preferred).cloned().collect()
     }
 
     pub(crate) fn protection(&self, is_holding_over: bool) -> Protection {

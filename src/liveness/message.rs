@@ -43,6 +43,10 @@ pub(super) enum Body {
 }
 
 impl Message {
+    pub(super) const fn is_response(&self) -> bool {
+        matches!(self.body, Body::Acknowledgement { .. } | Body::Answer { .. })
+    }
+
     pub(super) fn encode(&self) -> Vec<u8> {
         let (kind, is_yes, tail) = match self.body {
             Body::Heartbeat { interval } => {

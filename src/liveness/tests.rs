@@ -1,6 +1,7 @@
 //! Early takeover and holdover, on a simulated cluster.
 
 mod cluster;
+mod fabric;
 pub(crate) mod network;
 
 use std::time::Duration;

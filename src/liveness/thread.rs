@@ -5,27 +5,25 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::OptionFuture;
-use tokio::net::UdpSocket;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
 use super::auth::Keyring;
-use super::contact::{Contact, Key};
-use super::detector::{Actions, Detector, Probe, Probed, Reach};
+use super::contact::Contact;
+use super::detector::{Actions, Detector, Probe, Probed, Reach, Request};
 use super::evidence::{Evidence, Interest};
-use super::message::Message;
 use super::path::DataPath;
+use super::sockets::{BindError, Pair, Sockets};
 use crate::clock::{Timer, now};
 use crate::net::neighbors::{self, NextHop};
+use crate::publish;
 use crate::sockopt::scheduling::run_before_others;
 
-/// The number of consecutive ports that are tried, because several processes may run on one host.
-const PORTS: u16 = 8;
 /// The maximum number of packets read between timer checks.
 const BURST: usize = 256;
 /// The pause after a full [`BURST`], so that a flood cannot monopolize a CPU.
@@ -34,8 +32,6 @@ const FLOOD_PAUSE: Duration = Duration::from_millis(1);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Larger than any packet.
 const BUFFER_SIZE: usize = 512;
-/// DSCP CS6, network control.
-const TRAFFIC_CLASS: u32 = 0xc0;
 
 pub(super) struct Settings {
     pub(super) node: String,
@@ -57,7 +53,7 @@ pub(super) async fn run(settings: Settings, channels: Channels) -> io::Result<()
         let _ = run_before_others();
         let keyring = Keyring::generate();
         let detector = Detector::new(keyring.public(), settings.interval);
-        let thread = Thread { settings, channels, keyring, detector, socket: None, probe: None };
+        let thread = Thread { settings, channels, keyring, detector, sockets: Sockets::default(), probe: None };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build();
         let _ = ended.send(runtime.and_then(|runtime| runtime.block_on(thread.run())));
     })?;
@@ -69,7 +65,7 @@ struct Thread {
     channels: Channels,
     keyring: Keyring,
     detector: Detector,
-    socket: Option<UdpSocket>,
+    sockets: Sockets,
     probe: Option<JoinHandle<Probed>>,
 }
 
@@ -82,8 +78,8 @@ impl Thread {
             }
             self.receive();
             let at = now();
-            let Actions { messages, probe, deadline } = self.detector.poll(at);
-            messages.iter().for_each(|(to, message)| self.send(*to, message));
+            let Actions { requests, probe, deadline } = self.detector.poll(at);
+            requests.iter().for_each(|request| self.send(request));
             if let Some(probe) = probe {
                 let path = self.channels.path.borrow().clone();
                 self.probe = Some(tokio::task::spawn_blocking(move || carry_out(&probe, &path)));
@@ -93,7 +89,7 @@ impl Thread {
                 self.channels.evidence.send_replace(Arc::new(evidence));
             }
             tokio::select! {
-                Some(_) = OptionFuture::from(self.socket.as_ref().map(UdpSocket::readable)) => {}
+                () = self.sockets.readable() => {}
                 Some(probed) = OptionFuture::from(self.probe.as_mut()) => {
                     self.probe = None;
                     self.detector.handle_probe(&probed.map_err(io::Error::other)?);
@@ -105,72 +101,62 @@ impl Thread {
                     }
                     let all = self.channels.interests.borrow().values().fold(Interest::default(), Interest::merge);
                     self.detector.set_interest(now(), all);
-                    self.keyring.retain(|key| self.detector.address(key).is_some());
+                    self.keyring.retain(|key| self.detector.addresses(key).is_some());
+                    self.sockets.retain(|key| self.detector.addresses(key).is_some());
                 }
                 () = timer.until(deadline.into_iter().chain(retry_at).min()) => {}
             }
         }
     }
 
-    /// Binds the socket to the node's address on the data path. Returns `false` if that should be tried again.
+    /// Binds a socket to each of the node's addresses on the data path. Returns `false` if that should be tried again.
     fn bind(&mut self) -> bool {
-        let address = self.channels.path.borrow().address.clone();
-        let bound = self.socket.as_ref().and_then(|socket| socket.local_addr().ok());
-        if bound.is_some_and(|bound| Ok(bound.ip()) == address) {
-            return true;
-        }
-        self.socket = None;
-        let (port, has_address) = (self.settings.port, address.is_ok());
-        let result = address.and_then(|ip| {
-            let failure = |error| format!("cannot receive heartbeats on {ip}: {error}; set another --heartbeatPort");
-            open(ip, port).map_err(failure)
-        });
-        let own = result.map(|(socket, address)| {
-            self.socket = Some(socket);
-            Contact { node: self.settings.node.clone(), address, key: self.keyring.public() }
-        });
+        let path = publish::get(&self.channels.path);
+        let wanted = path.addresses.as_deref().unwrap_or_default();
+        let result = self.sockets.bind(wanted, self.settings.port);
+        let mut bound = self.sockets.addresses();
+        let own = match (bound.next(), &result) {
+            (Some(first), _) => {
+                let contact = Contact::new(self.settings.node.clone(), first, self.keyring.public());
+                Ok(Contact { other_addresses: bound.collect(), rack: path.rack, ..contact })
+            }
+            (None, Err(BindError { ip, cause })) => {
+                Err(format!("cannot receive heartbeats on {ip}: {cause}; set another --heartbeatPort"))
+            }
+            (None, Ok(())) => Err(path.addresses.err().unwrap_or_default()),
+        };
         self.detector.set_own(now(), own);
-        self.socket.is_some() || !has_address
+        result.is_ok()
     }
 
     fn receive(&mut self) {
         let mut buffer = [0; BUFFER_SIZE];
         for _ in 0..BURST {
-            let Some(Ok(length)) = self.socket.as_ref().map(|socket| socket.try_recv(&mut buffer)) else { return };
-            let packet = buffer.get(..length).unwrap_or_default();
-            if let Some((from, message)) = self.keyring.open(packet, |key| self.detector.address(key).is_some())
-                && let Some(response) = self.detector.handle(now(), from, message)
-            {
-                self.send(from, &response);
-            }
+            let Some((length, pair)) = self.sockets.receive(&mut buffer) else { return };
+            self.handle(buffer.get(..length).unwrap_or_default(), pair);
         }
         std::thread::sleep(FLOOD_PAUSE);
     }
 
-    /// Sends to the address in the peer's Lease, never to a packet's source. An error is the same as a lost packet.
-    fn send(&mut self, to: Key, message: &Message) {
-        if let (Some(socket), Some(address)) = (&self.socket, self.detector.address(to))
-            && let Some(packet) = self.keyring.seal(to, message)
-        {
-            let _ = socket2::SockRef::from(socket).send_to(&packet, &address.into());
+    fn handle(&mut self, packet: &[u8], pair: Pair) {
+        let is_known = |key| self.detector.addresses(key).is_some();
+        let Some((from, message)) = self.keyring.open(packet, is_known) else { return };
+        let response = self.detector.handle(now(), from, message);
+        let published = self.detector.addresses(from).unwrap_or_default();
+        if message.is_response() {
+            self.sockets.confirm(from, published, pair);
+        }
+        if let Some(packet) = response.and_then(|response| self.keyring.seal(from, &response)) {
+            self.sockets.respond(published, pair, &packet);
         }
     }
-}
 
-fn open(ip: IpAddr, first: u16) -> io::Result<(UdpSocket, SocketAddr)> {
-    let mut result = Err(io::ErrorKind::AddrInUse.into());
-    for port in first..=first.saturating_add(PORTS - 1) {
-        result = std::net::UdpSocket::bind((ip, port));
-        if !result.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse) {
-            break;
+    fn send(&mut self, request: &Request) {
+        let Some(published) = self.detector.addresses(request.to) else { return };
+        if let Some(packet) = self.keyring.seal(request.to, &request.message) {
+            self.sockets.request(request.to, published, request.paths, &packet);
         }
     }
-    let socket = result?;
-    socket.set_nonblocking(true)?;
-    let options = socket2::SockRef::from(&socket);
-    if ip.is_ipv4() { options.set_tos_v4(TRAFFIC_CLASS) } else { options.set_tclass_v6(TRAFFIC_CLASS) }?;
-    let address = socket.local_addr()?;
-    Ok((UdpSocket::from_std(socket)?, address))
 }
 
 /// Probes the next hops towards the hosts and the witnesses. Blocks.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{PROMISED, RELIED_ON, SUSPECTED};
+use super::{PROMISED, Paths, RELIED_ON, SUSPECTED};
 use crate::liveness::evidence::{Promise, Quality};
 use crate::liveness::message::Message;
 use crate::time::Instant;
@@ -53,11 +53,16 @@ impl Sender {
         retry.filter(|at| Some(*at) < self.expires_at()).map_or(tick, |at| at.min(tick))
     }
 
-    /// Whether to send a heartbeat now.
-    pub(super) fn send(&mut self, now: Instant) -> bool {
-        let is_due = now >= self.send_at();
-        self.sent = is_due.then_some(now).or(self.sent);
-        is_due
+    /// The paths on which to send a heartbeat now, if one is due.
+    pub(super) fn send(&mut self, now: Instant) -> Option<Paths> {
+        if now < self.send_at() {
+            return None;
+        }
+        // Timestamps in messages are rounded down.
+        let acknowledged = self.acknowledged.map(|(sent, _)| sent + Duration::from_micros(1));
+        let was_acknowledged = acknowledged > self.sent;
+        self.sent = Some(now);
+        Some(if was_acknowledged { Paths::Working } else { Paths::All })
     }
 
     pub(super) fn acknowledge(&mut self, now: Instant, message: &Message, is_replaced: bool) {

@@ -52,8 +52,12 @@ impl Watcher {
         now < self.heard + self.interval * PROMISED
     }
 
-    /// Returns whether the heartbeat is new, and so is to be acknowledged.
+    /// Returns whether the heartbeat is to be acknowledged.
     pub(super) fn promise(&mut self, now: Instant, heartbeat: &Message, interval: Duration) -> bool {
+        // A copy arrives on another path, whose way back may be the only one that works. It extends nothing.
+        if self.last == Some(*heartbeat) {
+            return self.is_bound(now);
+        }
         let is_new = self.last.is_none_or(|last| last.stamp < heartbeat.stamp);
         if is_new {
             (self.interval, self.heard, self.last, self.suspicion) = (interval, now, Some(*heartbeat), None);

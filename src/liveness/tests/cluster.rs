@@ -66,11 +66,23 @@ pub(super) struct Cluster {
 impl Cluster {
     /// A cluster in which n0 leads and has named its successors. With [`Medium::Arp`], holdover is on.
     pub(super) fn new(count: usize, medium: Medium, seed: u64) -> Self {
+        Self::on(Network::new(count, seed), medium, seed)
+    }
+
+    /// The same with BGP on a fabric. `racks` has the rack of each node.
+    pub(super) fn on_fabric(racks: &[u32]) -> Self {
+        let mut network = Network::new(racks.len(), 0);
+        network.racks = racks.to_vec();
+        Self::on(network, Medium::Bgp, 10)
+    }
+
+    fn on(network: Network, medium: Medium, seed: u64) -> Self {
+        let count = network.hosts.len();
         let mut cluster = Self {
             now: Instant::from_boot(Duration::from_secs(1000)),
             medium,
             defect: None,
-            network: Network::new(count, seed),
+            network,
             nodes: (0..count).map(|_| Node::default()).collect(),
             record: None,
             version: 0,
@@ -101,6 +113,11 @@ impl Cluster {
         (self.nodes[index].elector, self.nodes[index].serving) = (None, None);
         self.network.kill(index);
         self.network.hosts[index].is_off = true;
+    }
+
+    /// The nodes that know that their rack has lost its uplink.
+    pub(super) fn isolated(&self) -> Vec<usize> {
+        (0..self.nodes.len()).filter(|index| self.network.hosts[*index].evidence.is_isolated).collect()
     }
 
     pub(super) fn owners(&self) -> Vec<usize> {
@@ -134,7 +151,7 @@ impl Cluster {
         let is_awake = has_news || !node.inputs.is_empty() || node.deadline.is_none_or(|due| at.now >= due);
         let Some(mut elector) = node.elector.take_if(|_| is_awake && !is_frozen) else { return };
         let others = (0..self.nodes.len()).filter(|other| *other != index);
-        let peers: Vec<_> = others.filter_map(|other| self.network.contact(other).cloned()).collect();
+        let peers: Vec<_> = others.filter_map(|other| self.network.published(other)).collect();
         let node = &mut self.nodes[index];
         if has_news {
             let mut evidence = Evidence::clone(&self.network.hosts[index].evidence);
@@ -229,7 +246,8 @@ impl Cluster {
         let dual = self.dual_since.filter(|since| self.now > *since + ANNOUNCE_INTERVAL + POLL_INTERVAL * 2);
         let violation = usurper.or_else(|| dual.map(|_| format!("{owners:?} keep answering")));
         self.violation = self.violation.take().or(violation.map(|text| format!("{text} at {:?}", self.now)));
-        if !owners.iter().any(|index| network.passes(GATEWAY, *index) && network.passes(*index, GATEWAY)) {
+        let has_gateway = |index: usize| network.passes(GATEWAY, index) && network.passes(index, GATEWAY);
+        if !owners.iter().any(|index| has_gateway(*index) && network.has_uplink(*index)) {
             self.downtime += STEP;
         }
     }

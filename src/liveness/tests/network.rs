@@ -1,4 +1,4 @@
-//! A simulated LAN with a gateway, on which each host runs the shipped detector.
+//! A simulated LAN with a gateway, or a fabric with a leaf per rack, on which each host runs the shipped detector.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -10,6 +10,7 @@ use rand::{RngExt as _, SeedableRng as _};
 
 use super::super::detector::{Detector, Probe, Probed, Reach};
 use super::super::message::Message;
+use super::super::rack::Rack;
 use super::super::{Contact, Evidence, Interest, Key};
 use crate::time::Instant;
 
@@ -40,6 +41,10 @@ pub(crate) struct Network {
     pub(crate) cuts: BTreeSet<(usize, usize)>,
     /// The probability that a packet is lost.
     pub(crate) loss: f64,
+    /// The rack of each host. Empty for a single LAN.
+    pub(super) racks: Vec<u32>,
+    /// The racks whose leaf has lost its uplink.
+    pub(super) isolated: BTreeSet<u32>,
     random: StdRng,
 }
 
@@ -50,13 +55,34 @@ fn address(index: usize) -> IpAddr {
 impl Network {
     pub(crate) fn new(count: usize, seed: u64) -> Self {
         let hosts = (0..count).map(|_| Host::default()).collect();
-        Self { hosts, cuts: BTreeSet::new(), loss: 0.0, random: StdRng::seed_from_u64(seed) }
+        let random = StdRng::seed_from_u64(seed);
+        Self { hosts, cuts: BTreeSet::new(), loss: 0.0, racks: Vec::new(), isolated: BTreeSet::new(), random }
+    }
+
+    fn rack(&self, index: usize) -> Rack {
+        Rack { router_as: self.racks.get(index).copied().into_iter().collect(), ..Rack::default() }
+    }
+
+    /// Whether the host's leaf reaches the spine, behind which the clients are.
+    pub(super) fn has_uplink(&self, index: usize) -> bool {
+        self.racks.get(index).is_none_or(|rack| !self.isolated.contains(rack))
+    }
+
+    fn is_routed(&self, from: usize, to: usize) -> bool {
+        from != GATEWAY && to != GATEWAY && self.racks.get(from) != self.racks.get(to)
+    }
+
+    /// What the process on this host publishes in its Lease.
+    pub(super) fn published(&self, index: usize) -> Option<Contact> {
+        self.contact(index)?;
+        self.hosts[index].evidence.own.clone()
     }
 
     /// Starts a process on the host `n<index>`.
     pub(crate) fn start(&mut self, now: Instant, index: usize) {
         let key = Key(self.random.random());
-        let contact = Contact { node: format!("n{index}"), address: SocketAddr::new(address(index), 7470), key };
+        let contact = Contact::new(format!("n{index}"), SocketAddr::new(address(index), 7470), key);
+        let contact = Contact { rack: self.rack(index), ..contact };
         let mut detector = Detector::new(key, INTERVAL);
         detector.set_own(now, Ok(contact.clone()));
         let Host { is_unplugged, is_firewalled, .. } = self.hosts[index];
@@ -75,7 +101,8 @@ impl Network {
     /// Whether a frame gets from one host to the other.
     pub(crate) fn passes(&self, from: usize, to: usize) -> bool {
         let is_up = |index: usize| self.hosts.get(index).is_none_or(|host| !host.is_off && !host.is_unplugged);
-        is_up(from) && is_up(to) && !self.cuts.contains(&(from, to))
+        let has_route = !self.is_routed(from, to) || (self.has_uplink(from) && self.has_uplink(to));
+        is_up(from) && is_up(to) && has_route && !self.cuts.contains(&(from, to))
     }
 
     fn delivers(&mut self, from: usize, to: usize) -> bool {
@@ -98,14 +125,15 @@ impl Network {
         let Some((own, mut detector)) = host.process.take_if(|_| is_awake && !host.is_frozen) else { return false };
         let mut outbox = Vec::new();
         for (from, bytes) in std::mem::take(&mut host.inbox) {
-            let message = detector.address(from).and(Message::decode(&bytes));
+            let message = detector.addresses(from).and(Message::decode(&bytes));
             outbox.extend(message.and_then(|message| Some((from, detector.handle(now, from, message)?))));
         }
         if let Some(probe) = probe {
             detector.handle_probe(&self.answer(index, &probe));
         }
         let actions = detector.poll(now);
-        for (key, message) in outbox.into_iter().chain(actions.messages) {
+        let requests = actions.requests.into_iter().map(|request| (request.to, request.message));
+        for (key, message) in outbox.into_iter().chain(requests) {
             let to = (0..self.hosts.len()).find(|to| self.contact(*to).is_some_and(|contact| contact.key == key));
             if let Some(to) = to.filter(|to| !self.hosts[*to].is_firewalled && !self.hosts[index].is_firewalled)
                 && self.delivers(index, to)
@@ -120,10 +148,10 @@ impl Network {
     }
 
     fn answer(&mut self, index: usize, probe: &Probe) -> Probed {
-        let count = self.hosts.len();
+        let on_link: Vec<usize> = (0..self.hosts.len()).filter(|to| !self.is_routed(index, *to)).collect();
         let mut answers = |to: usize| self.delivers(index, to) && self.delivers(to, index);
         let is_witnessed = answers(GATEWAY);
-        let probed = (0..count).filter(|to| probe.hosts.contains(&address(*to)));
+        let probed = on_link.into_iter().filter(|to| probe.hosts.contains(&address(*to)));
         let hosts = probed.map(|to| (address(to), if answers(to) { Reach::Answered } else { Reach::Silent })).collect();
         Probed { started: probe.started, hosts, is_witnessed }
     }

@@ -1,0 +1,142 @@
+//! The heartbeat sockets, one per address of this node, and the choice of a path to each other process.
+//!
+//! A path is a pair of addresses. Requests use the path that last carried a response, and all paths after a miss. A
+//! response returns on the path of its request. Packets go only to addresses that a Lease lists.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::task::Poll;
+
+use tokio::net::UdpSocket;
+
+use super::contact::Key;
+use super::detector::Paths;
+
+/// The number of consecutive ports that are tried, because several processes may run on one host.
+const PORTS: u16 = 8;
+/// DSCP CS6, network control.
+const TRAFFIC_CLASS: u32 = 0xc0;
+
+/// The two ends of a path.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Pair {
+    local: SocketAddr,
+    remote: SocketAddr,
+}
+
+struct Socket {
+    address: SocketAddr,
+    udp: UdpSocket,
+}
+
+/// An address on which no socket could be opened.
+pub(super) struct BindError {
+    pub(super) ip: IpAddr,
+    pub(super) cause: io::Error,
+}
+
+#[derive(Default)]
+pub(super) struct Sockets {
+    /// In order of preference.
+    open: Vec<Socket>,
+    working: BTreeMap<Key, Pair>,
+}
+
+impl Sockets {
+    /// Opens a socket on each of `addresses` that has none, and closes the others. Returns the first failure.
+    pub(super) fn bind(&mut self, addresses: &[IpAddr], port: u16) -> Result<(), BindError> {
+        let mut before = std::mem::take(&mut self.open);
+        let mut result = Ok(());
+        for &ip in addresses {
+            let socket = match before.iter().position(|socket| socket.address.ip() == ip) {
+                Some(index) => Ok(before.swap_remove(index)),
+                None => open(ip, port),
+            };
+            match socket {
+                Ok(socket) => self.open.push(socket),
+                Err(cause) => result = result.and(Err(BindError { ip, cause })),
+            }
+        }
+        result
+    }
+
+    pub(super) fn addresses(&self) -> impl Iterator<Item = SocketAddr> {
+        self.open.iter().map(|socket| socket.address)
+    }
+
+    /// Forgets the paths to other processes.
+    pub(super) fn retain(&mut self, is_known: impl Fn(Key) -> bool) {
+        self.working.retain(|key, _| is_known(*key));
+    }
+
+    /// Waits until a packet may have arrived. Cancel-safe.
+    pub(super) async fn readable(&self) {
+        std::future::poll_fn(|context| {
+            let is_ready = self.open.iter().any(|socket| socket.udp.poll_recv_ready(context).is_ready());
+            if is_ready { Poll::Ready(()) } else { Poll::Pending }
+        })
+        .await;
+    }
+
+    /// Reads a waiting packet, and returns its length and the path on which it arrived.
+    pub(super) fn receive(&self, buffer: &mut [u8]) -> Option<(usize, Pair)> {
+        self.open.iter().find_map(|socket| {
+            let (length, remote) = socket.udp.try_recv_from(buffer).ok()?;
+            Some((length, Pair { local: socket.address, remote }))
+        })
+    }
+
+    /// Records that a response from `key`, which has the addresses `published`, has arrived on `pair`.
+    pub(super) fn confirm(&mut self, key: Key, published: &[SocketAddr], pair: Pair) {
+        if published.contains(&pair.remote) {
+            self.working.insert(key, pair);
+        }
+    }
+
+    /// Sends a request to `key`, which has the addresses `published`.
+    pub(super) fn request(&self, key: Key, published: &[SocketAddr], paths: Paths, packet: &[u8]) {
+        let working = self.working.get(&key).filter(|pair| published.contains(&pair.remote));
+        if let (Paths::Working, Some(pair)) = (paths, working) {
+            return self.send(*pair, packet);
+        }
+        for local in self.addresses() {
+            for &remote in published.iter().filter(|remote| remote.is_ipv4() == local.is_ipv4()) {
+                self.send(Pair { local, remote }, packet);
+            }
+        }
+    }
+
+    /// Responds to a request that has arrived on `pair`. Its source may be forged, or translated by NAT.
+    pub(super) fn respond(&self, published: &[SocketAddr], pair: Pair, packet: &[u8]) {
+        if published.contains(&pair.remote) {
+            return self.send(pair, packet);
+        }
+        for &remote in published {
+            self.send(Pair { remote, ..pair }, packet);
+        }
+    }
+
+    /// An error is the same as a lost packet.
+    fn send(&self, pair: Pair, packet: &[u8]) {
+        if let Some(socket) = self.open.iter().find(|socket| socket.address == pair.local) {
+            let _ = socket2::SockRef::from(&socket.udp).send_to(packet, &pair.remote.into());
+        }
+    }
+}
+
+fn open(ip: IpAddr, first: u16) -> io::Result<Socket> {
+    let mut result = Err(io::ErrorKind::AddrInUse.into());
+    for port in first..=first.saturating_add(PORTS - 1) {
+        result = std::net::UdpSocket::bind((ip, port));
+        if !result.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse) {
+            break;
+        }
+    }
+    let socket = result?;
+    socket.set_nonblocking(true)?;
+    let options = socket2::SockRef::from(&socket);
+    if ip.is_ipv4() { options.set_tos_v4(TRAFFIC_CLASS) } else { options.set_tclass_v6(TRAFFIC_CLASS) }?;
+    let address = socket.local_addr()?;
+    Ok(Socket { address, udp: UdpSocket::from_std(socket)? })
+}
