@@ -15,11 +15,11 @@ use crate::net::error::{EADDRNOTAVAIL, ENODEV, ESRCH, Error, kernel};
 use crate::net::listed::AddressEntry;
 use crate::net::local_route::LocalRoute;
 
-/// How long connections survive on an address that was unbound by a fence.
+/// How long after the end of a fence an address may take to be bound again. Its connections survive until then.
 const FENCE_GRACE: Duration = Duration::from_secs(3);
 
 impl Addresses {
-    /// While this holds `true`, unbinding resets connections only if the address is not bound again soon.
+    /// While this holds `true`, unbinding resets connections only if the address is not bound again after the fence.
     pub(crate) fn fenced(&self) -> watch::Sender<bool> {
         self.fenced.clone()
     }
@@ -27,7 +27,10 @@ impl Addresses {
     /// Without the address no reset can be sent, but local clients and servers still see their connections end.
     fn reset_later(&self, mut addresses: BTreeSet<IpAddr>) {
         let (bound, shared) = (self.bound.clone(), self.shared.clone());
+        let mut fenced = self.fenced.subscribe();
         tokio::spawn(async move {
+            // A fence ends when this node has renewed its lease, or has learned that another node holds it.
+            let _ = fenced.wait_for(|is_fenced| !is_fenced).await.map(drop);
             tokio::time::sleep(FENCE_GRACE).await;
             addresses.retain(|address| !locked(&bound).contains_key(address));
             addresses.retain(|address| !locked(&shared).routed.contains(address));
