@@ -91,6 +91,8 @@ const PURE: &[&str] = &[
     "src/liveness/guard.rs",
     "src/liveness/holdover.rs",
     "src/liveness/message.rs",
+    "src/liveness/rack.rs",
+    "src/election/recovery.rs",
     "src/election/priority.rs",
     "src/election/rivalry.rs",
     "src/hooks/schedule.rs",

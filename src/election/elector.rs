@@ -239,6 +239,7 @@ impl Elector {
             }
             Err(_) => {
                 self.check = true;
+                self.note_store_failure();
                 self.pause(now, sent);
             }
         }
@@ -267,7 +268,10 @@ impl Elector {
                 self.hurry(now, sent);
                 self.learn(now, None, None, Freshness::Certain);
             }
-            (Err(WriteError::Failed(_)), _) => self.pause(now, sent),
+            (Err(WriteError::Failed(_)), _) => {
+                self.note_store_failure();
+                self.pause(now, sent);
+            }
         }
     }
 

@@ -235,7 +235,7 @@ impl LeaseElection {
             let next = self.elector.next_deadline().into_iter().chain(self.elector.failover_deadline(polled)).min();
             tokio::select! {
                 biased;
-                () = self.failover.changed() => self.update_failover(),
+                () = self.failover.changed() => self.update_inputs(),
                 response = requests.response() => self.handle_response(response),
                 Some(input) = seen.recv() => self.take(input),
                 Ok(()) = self.order.changed() => self.apply_order(),
@@ -253,20 +253,25 @@ impl LeaseElection {
 
     /// Passes the current [`Circumstances`] to the elector.
     fn update_inputs(&mut self) {
-        let Circumstances { condition, others, silent, announced, stale, fence: _ } = &mut self.circumstances;
+        let condition = self.circumstances.condition.borrow_and_update().clone();
+        let others = self.circumstances.others.borrow_and_update().clone();
+        let rivals = self.failover.rivals();
+        // The grace must be known before the elector learns of a successor.
+        let fit = self.assess_candidates(&condition, others.fit, &rivals);
+        self.update_fence(&rivals);
+        let Circumstances { silent, announced, stale, .. } = &mut self.circumstances;
         self.elector.set_stale(*stale.borrow_and_update());
-        self.elector.set_fitness(moment(), condition.borrow_and_update().fitness);
-        let others = others.borrow_and_update().clone();
         // If this node runs the only API server, yielding the lease cannot help.
         let are_unknown = others.are_unknown && self.endpoints.has_others();
-        self.elector.set_others(moment(), Others { are_unknown, ..others });
+        self.elector.set_fitness(moment(), condition.fitness);
+        self.elector.set_others(moment(), Others { fit: fit.clone(), are_unknown });
         if *silent.borrow_and_update() {
             self.elector.silent(moment());
         }
         if let Some(term) = *announced.borrow_and_update() {
             self.elector.announced(moment(), term);
         }
-        self.update_failover();
+        self.update_failover(&condition, &fit, &rivals);
     }
 
     fn apply_order(&mut self) {

@@ -19,6 +19,8 @@ pub(crate) mod names;
 #[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon has priorities"))]
 mod priority;
 pub mod record;
+#[cfg(feature = "daemon")]
+mod recovery;
 #[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon places Services"))]
 mod releases;
 #[cfg(feature = "daemon")]

@@ -124,6 +124,29 @@ fn holdover_outlasts_any_outage_of_the_lease_store_and_nothing_moves() {
     }
 }
 
+#[test]
+fn after_an_outage_of_the_lease_store_the_leader_gets_time_to_renew() {
+    for tenths in [44, 47, 60, 93, 200] {
+        let mut cluster = Cluster::new(3, Medium::Bgp, tenths.into());
+        cluster.is_refusing = true;
+        cluster.run(SECOND * tenths / 10);
+        // The leader is the last to reconnect.
+        (cluster.is_refusing, cluster.nodes[0].is_refused) = (false, true);
+        cluster.run(SECOND);
+        cluster.nodes[0].is_refused = false;
+        cluster.run(SECOND * 6);
+        assert_eq!((cluster.owners(), cluster.transitions()), (vec![0], 0), "{tenths}");
+    }
+}
+
+#[test]
+fn a_leader_that_alone_loses_the_lease_store_is_replaced_at_expiry() {
+    let mut cluster = Cluster::new(3, Medium::Bgp, 0);
+    cluster.nodes[0].is_refused = true;
+    cluster.run(SECOND * 52 / 10);
+    assert_eq!((cluster.owners(), cluster.transitions()), (vec![1], 1));
+}
+
 fn inject_fault(cluster: &mut Cluster, random: &mut StdRng) {
     let count = cluster.nodes.len();
     let index = cluster.owners().first().copied().filter(|_| random.random()).unwrap_or(random.random_range(0..count));

@@ -23,7 +23,10 @@ pub(super) struct Damping {
     holder: Option<String>,
     /// When the holder last changed, oldest first.
     moves: VecDeque<Instant>,
+    /// When the time to recover from a stall of the lease store ends.
     recovered_at: Option<Instant>,
+    /// When the time to recover from a fault that the other candidates had too ends.
+    pub(super) grace_until: Option<Instant>,
 }
 
 impl Damping {
@@ -47,8 +50,9 @@ impl Damping {
         if is_repeated { taken_at + DWELL } else { settled_at }
     }
 
-    /// Like [`Self::movable_at`], for a failed health check.
+    /// Like [`Self::movable_at`], for a leader that is unhealthy or has no BGP session.
     pub(super) fn unfit_at(&self, held: &Holding) -> Instant {
-        self.movable_at(held).max(self.recovered_at.unwrap_or(held.taken_at))
+        let delays = self.recovered_at.into_iter().chain(self.grace_until);
+        delays.fold(self.movable_at(held), Instant::max)
     }
 }

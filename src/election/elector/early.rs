@@ -12,11 +12,11 @@ use crate::election::mandate::fence;
 use crate::election::record::Record;
 use crate::liveness::{Contact, Evidence, Group, Guard, Holdover, Interest, Medium, Protection, StoreHealth};
 use crate::time::{Instant, Until};
-use crate::vip::{Mandate, Tenure};
+use crate::vip::{Fitness, Mandate, Tenure};
 
 /// The annotation with a [`Notice`].
 const FAILOVER: &str = "vipcast.io/failover";
-/// The number of retry periods that a leader in holdover gets to renew after the lease store has recovered.
+/// The number of retry periods that a leader gets to renew after the lease store has recovered.
 const HEAD_START: u32 = 2;
 
 /// What a leader tells the other candidates.
@@ -47,14 +47,20 @@ struct Watched {
     seen_at: Instant,
     group: Option<Group>,
     claim: Claim,
+    /// Whether this node had a fault at that time.
+    was_failing: bool,
 }
 
 /// What a claim has to wait for, apart from the record's expiry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Claim {
     Nothing,
-    /// A read, which shows whether the lease store has been down.
+    /// A read at expiry, which shows whether the lease store has been down. The leader is in holdover if so.
     Read,
+    /// A read at this time, when a renewal is overdue. The leader is not to blame if the read fails too.
+    Check(Instant),
+    /// The end of an outage in which a request has failed.
+    Recovery,
     Time(Instant),
     /// The leader has failed, and the record counts as expired.
     Early,
@@ -65,6 +71,8 @@ pub(super) struct Failover {
     pub(super) guard: Guard,
     pub(super) store: StoreHealth,
     allows_holdover: bool,
+    /// Whether a leader gets time to renew after an outage of the lease store.
+    checks_store: bool,
     holdover: Holdover,
     watched: Option<Watched>,
     /// Whether the current term began with an early takeover.
@@ -75,6 +83,7 @@ impl Elector {
     /// Call it before the first input. Holdover requires ARP alone, because no other medium reveals a successor.
     pub(crate) fn set_medium(&mut self, medium: Medium, wants_holdover: bool) {
         self.failover.guard = Guard::new(medium);
+        self.failover.checks_store = true;
         self.failover.allows_holdover = wants_holdover && medium == Medium::Arp;
     }
 
@@ -182,8 +191,17 @@ impl Elector {
     /// Applies a changed record of another process.
     pub(super) fn watch_leader(&mut self, now: Instant, record: &Record) {
         let Notice { group, holdover, .. } = Notice::of(record);
-        let claim = if holdover { Claim::Read } else { Claim::Nothing };
-        self.failover.watched = Some(Watched { seen_at: now, group, claim });
+        let has_leader = record.spec.holder().is_some_and(|holder| holder != self.author.identity);
+        let duration = record.spec.duration().unwrap_or_default().max(self.config.duration);
+        let claim = if holdover {
+            Claim::Read
+        } else if has_leader && self.failover.checks_store {
+            Claim::Check(now + duration / 2)
+        } else {
+            Claim::Nothing
+        };
+        let was_failing = matches!(self.fitness, Fitness::Unheard | Fitness::Unfit);
+        self.failover.watched = Some(Watched { seen_at: now, group, claim, was_failing });
         self.failover.guard.reset();
         self.failover.store.succeeded(now);
     }
@@ -194,12 +212,46 @@ impl Elector {
         if !matches!(self.view, View::Ours(_)) {
             self.failover.store.succeeded(now);
         }
-        if let (View::Theirs { free_at, .. }, Some(watched)) = (&self.view, &mut self.failover.watched)
-            && watched.claim == Claim::Read
-            && sent >= *free_at
-        {
-            watched.claim = Claim::Time(if was_failing { now + self.config.retry_period * HEAD_START } else { now });
+        let (View::Theirs { free_at, .. }, Some(watched)) = (&self.view, &mut self.failover.watched) else { return };
+        let is_due = match watched.claim {
+            Claim::Read => sent >= *free_at,
+            Claim::Recovery => true,
+            Claim::Check(at) if sent >= at => {
+                watched.claim = Claim::Time(now);
+                false
+            }
+            Claim::Check(_) | Claim::Nothing | Claim::Time(_) | Claim::Early => false,
+        };
+        if is_due {
+            let head_start = if was_failing { self.config.retry_period * HEAD_START } else { Duration::ZERO };
+            watched.claim = Claim::Time(now + head_start);
         }
+    }
+
+    /// Applies a request that the lease store did not answer, or rejected for another reason than a conflict.
+    pub(super) fn note_store_failure(&mut self) {
+        if let Some(watched) = &mut self.failover.watched
+            && self.failover.checks_store
+            && matches!(watched.claim, Claim::Check(_) | Claim::Time(_))
+        {
+            watched.claim = Claim::Recovery;
+        }
+    }
+
+    /// When to test the lease store, whether or not this node may claim the lease.
+    pub(super) fn store_check_at(&self) -> Option<Instant> {
+        let View::Theirs { .. } = self.view else { return None };
+        match self.failover.watched.as_ref()?.claim {
+            Claim::Check(at) => Some(at),
+            Claim::Recovery => Some(self.not_before),
+            Claim::Nothing | Claim::Read | Claim::Time(_) | Claim::Early => None,
+        }
+    }
+
+    /// Whether this node had a fault when the current record appeared. An offer in it was made on outdated information,
+    /// and the leader has probably recovered together with this node.
+    pub(super) fn was_failing_when_seen(&self) -> bool {
+        self.failover.watched.as_ref().is_some_and(|watched| watched.was_failing)
     }
 
     /// Whether heartbeats have shown that the leader has failed.
@@ -213,7 +265,7 @@ impl Elector {
         match watched.map(|watched| watched.claim) {
             Some(Claim::Read) => (at, Want::Read),
             Some(Claim::Time(time)) => (at.max(time), Want::Claim),
-            Some(Claim::Nothing | Claim::Early) | None => (at, Want::Claim),
+            Some(Claim::Nothing | Claim::Check(_) | Claim::Recovery | Claim::Early) | None => (at, Want::Claim),
         }
     }
 }

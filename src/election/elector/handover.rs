@@ -67,6 +67,12 @@ impl Elector {
         self.outranked_at = at;
     }
 
+    /// Sets until when a leader with a fault keeps the lease, because the other candidates had the fault too.
+    #[cfg(feature = "daemon")]
+    pub(crate) const fn set_grace(&mut self, until: Option<Instant>) {
+        self.damping.grace_until = until;
+    }
+
     /// The comparison of priorities, for the caller to update before the next input.
     #[cfg(any(feature = "daemon", test))]
     pub(crate) const fn ranking(&mut self) -> &mut crate::election::priority::Ranking {
@@ -147,8 +153,7 @@ impl Elector {
     fn offer_at(&self, held: &Holding) -> Option<Instant> {
         let from = match (self.leaving, self.fitness) {
             (Leaving::HandingOver, _) | (Leaving::No, Fitness::Drained) => held.taken_at,
-            (Leaving::No, Fitness::Unfit) => self.damping.unfit_at(held),
-            (Leaving::No, Fitness::Unheard) => self.damping.movable_at(held),
+            (Leaving::No, Fitness::Unfit | Fitness::Unheard) => self.damping.unfit_at(held),
             (Leaving::No, Fitness::Fit) => match self.outranked_at {
                 Some(at) => at.max(self.damping.movable_at(held)),
                 None => self.failback()?.at,
@@ -166,8 +171,8 @@ impl Elector {
     /// The candidate to offer the lease to in a renewal sent at `now`.
     pub(super) fn next_offer(&self, now: Instant) -> Option<Candidate> {
         let View::Ours(held) = &self.view else { return None };
-        let is_stalled =
-            (self.leaving, self.fitness) == (Leaving::No, Fitness::Unfit) && self.failover.store.waited(now) >= STALL;
+        let has_fault = self.leaving == Leaving::No && matches!(self.fitness, Fitness::Unfit | Fitness::Unheard);
+        let is_stalled = has_fault && self.failover.store.waited(now) >= STALL;
         let is_due = self.live && !is_stalled && self.offer_at(held).is_some_and(|at| now >= at);
         // Start over once all candidates have been tried.
         let to = self.next_successor().or_else(|| self.successors().next());
@@ -189,7 +194,8 @@ impl Elector {
         match &self.view {
             View::Theirs { past: Past::WentBack, .. } => false,
             View::Theirs { record, .. } => {
-                self.fitness == Fitness::Fit && record.offered_to() == Some(&self.author.instance)
+                let can_accept = self.fitness == Fitness::Fit && !self.was_failing_when_seen();
+                can_accept && record.offered_to() == Some(&self.author.instance)
             }
             View::Unknown | View::Gone { .. } | View::Ours(_) => false,
         }

@@ -4,14 +4,15 @@ use tokio::sync::watch;
 
 use super::{LeaseElection, moment};
 use crate::clock::now;
-use crate::election::Leadership;
 use crate::election::candidacy::{Rival, Rivals};
 use crate::election::elector::{Event, Loss};
 use crate::election::priority::{Contender, Failback};
+use crate::election::recovery::{Health, Recovery};
 use crate::election::rivalry::Rivalry;
-use crate::liveness::{Client, Incident, Liveness, Medium};
+use crate::election::{Candidate, Leadership};
+use crate::liveness::{Client, Contact, Incident, Liveness, Medium};
 use crate::publish;
-use crate::vip::{Mandate, Peering};
+use crate::vip::{Condition, Mandate, Peering};
 
 /// How an election fails over, apart from its timers.
 #[derive(Clone, Debug)]
@@ -40,6 +41,7 @@ pub(super) struct Failover {
     client: Client,
     rivals: watch::Receiver<Rivals>,
     peering: watch::Receiver<Option<Peering>>,
+    recovery: Recovery,
     rivalry: Option<Rivalry>,
     priority: Option<u8>,
     authority: watch::Sender<Authority>,
@@ -52,6 +54,7 @@ impl Failover {
             client: Liveness::default().client(lease),
             rivals: watch::channel(Rivals::default()).1,
             peering: watch::channel(None).1,
+            recovery: Recovery::default(),
             rivalry: None,
             priority: None,
             authority: watch::Sender::new(Authority {
@@ -60,6 +63,10 @@ impl Failover {
                 failback: None,
             }),
         }
+    }
+
+    pub(super) fn rivals(&mut self) -> Rivals {
+        self.rivals.borrow_and_update().clone()
     }
 
     /// Waits for a change of the evidence or the candidates. Cancel-safe.
@@ -89,10 +96,9 @@ impl LeaseElection {
     }
 
     /// Turns the AS-path fence on if routers could not compare this node's MED with that of some candidate.
-    fn update_fence(&mut self) {
+    pub(super) fn update_fence(&mut self, rivals: &Rivals) {
         let Some(own) = self.failover.peering.borrow_and_update().clone() else { return };
         let differs = |rival: &Rival| rival.peering.as_ref().is_some_and(|theirs| own.needs_path_fence(theirs));
-        let rivals = self.failover.rivals.borrow();
         let Some((node, _)) = rivals.iter().find(|(_, rival)| differs(rival)) else { return };
         if self.elector.require_fence() {
             tracing::info!(
@@ -104,26 +110,40 @@ impl LeaseElection {
         }
     }
 
-    /// Passes the evidence and the candidates to the elector.
-    pub(super) fn update_failover(&mut self) {
-        self.update_fence();
-        let Failover { client, rivals, rivalry, priority, .. } = &mut self.failover;
-        let (known, others) = (rivals.borrow_and_update(), self.circumstances.others.borrow());
-        let rivals = || others.fit.iter().map(|candidate| known.get(&candidate.node));
-        let candidates = rivals().filter_map(|rival| rival?.contact.clone()).collect();
-        let best = rivals().next().flatten().map_or(0, |rival| rival.sessions);
-        let own = self.circumstances.condition.borrow().heard_by;
-        self.elector.set_outranked(rivalry.as_mut().and_then(|rivalry| rivalry.see(now(), own, best)));
+    /// Returns those of the `healthy` candidates that can serve, best first, and sets the elector's grace.
+    pub(super) fn assess_candidates(
+        &mut self,
+        own: &Condition,
+        mut healthy: Vec<Candidate>,
+        rivals: &Rivals,
+    ) -> Vec<Candidate> {
+        let recovery = &mut self.failover.recovery;
+        let others = rivals.iter().map(|(node, it)| (node, Health { fitness: it.fitness, sessions: it.sessions }));
+        recovery.update(now(), Health { fitness: own.fitness, sessions: own.heard_by }, others);
+        self.elector.set_grace(recovery.grace_until(healthy.iter().map(|one| one.node.as_str())));
+        healthy.retain(|one| !recovery.is_failing(&one.node));
+        // A node in a rack without uplink is still healthy until the loss has been confirmed.
+        let contact = |one: &Candidate| rivals.get(&one.node).and_then(|rival| rival.contact.as_ref());
+        healthy.sort_by_key(|one| contact(one).is_some_and(Contact::has_lost_uplink));
+        healthy
+    }
+
+    /// Passes the evidence and the `healthy` candidates to the elector.
+    pub(super) fn update_failover(&mut self, own: &Condition, healthy: &[Candidate], rivals: &Rivals) {
+        let Failover { client, rivalry, priority, .. } = &mut self.failover;
+        let best = healthy.first().and_then(|one| rivals.get(&one.node)).map_or(0, |rival| rival.sessions);
+        self.elector.set_outranked(rivalry.as_mut().and_then(|rivalry| rivalry.see(now(), own.heard_by, best)));
         let evidence = client.liveness.evidence.borrow_and_update().clone();
         if let Some(priority) = *priority {
-            let contenders = others.fit.iter().filter_map(|candidate| {
-                let Rival { contact, sessions, priority, written, .. } = known.get(&candidate.node)?;
+            let contenders = healthy.iter().filter_map(|candidate| {
+                let Rival { contact, sessions, priority, written, .. } = rivals.get(&candidate.node)?;
                 let answers = contact.as_ref().is_some_and(|contact| evidence.promises.contains_key(&contact.key));
                 Some(Contender { candidate, priority: *priority, sessions: *sessions, answers, written: *written })
             });
-            self.elector.ranking().update(now(), (priority, own), &contenders.collect::<Vec<_>>());
+            self.elector.ranking().update(now(), (priority, own.heard_by), &contenders.collect::<Vec<_>>());
         }
-        self.elector.set_evidence(moment(), evidence, candidates);
+        let contacts = healthy.iter().filter_map(|one| rivals.get(&one.node)?.contact.clone()).collect();
+        self.elector.set_evidence(moment(), evidence, contacts);
     }
 
     /// Publishes the elector's state. The fence comes first, because it decides whether unbinding resets connections.

@@ -34,6 +34,8 @@ pub(super) struct Node {
     elector: Option<Elector>,
     /// The node cannot reach the lease store.
     pub(super) is_cut_off: bool,
+    /// The lease store refuses the node's connections.
+    pub(super) is_refused: bool,
     request: Option<(Instant, Action)>,
     /// The first write that timed out in a stalled lease store, which applies it when it resumes.
     queued: Option<Record>,
@@ -56,6 +58,8 @@ pub(super) struct Cluster {
     version: u64,
     /// Requests wait until the lease store resumes or they time out.
     pub(super) is_stalled: bool,
+    /// Requests fail at once.
+    pub(super) is_refusing: bool,
     dual_since: Option<Instant>,
     /// The first violation of single ownership.
     pub(super) violation: Option<String>,
@@ -87,6 +91,7 @@ impl Cluster {
             record: None,
             version: 0,
             is_stalled: false,
+            is_refusing: false,
             dual_since: None,
             violation: None,
             downtime: Duration::ZERO,
@@ -195,7 +200,8 @@ impl Cluster {
 
     /// Executes a node's request in the lease store, and delivers its watch events.
     fn serve(&mut self, index: usize) {
-        let is_up = !self.is_stalled && !self.nodes[index].is_cut_off;
+        let is_refused = self.is_refusing || self.nodes[index].is_refused;
+        let is_up = !self.is_stalled && !self.nodes[index].is_cut_off && !is_refused;
         if let Some(record) = self.nodes[index].queued.take_if(|_| !self.is_stalled) {
             let _ = self.write(record);
         }
@@ -204,7 +210,10 @@ impl Cluster {
             node.seen = Some(record.version.clone());
             node.inputs.push_back(Input::Seen { version: record.version.clone(), record: Some(record.clone()) });
         }
-        let Some((_, action)) = node.request.take_if(|(sent, _)| is_up || self.now >= *sent + TIMEOUT) else { return };
+        let Some((_, action)) = node.request.take_if(|(sent, _)| is_up || is_refused || self.now >= *sent + TIMEOUT)
+        else {
+            return;
+        };
         let input = match action {
             Action::Get { attempt } => {
                 Input::Got { attempt, result: is_up.then(|| self.record.clone()).ok_or_else(String::new) }
@@ -213,7 +222,7 @@ impl Cluster {
                 Input::Wrote { attempt, result: self.write(record) }
             }
             Action::Create { attempt, record } | Action::Update { attempt, record } => {
-                node.queued = node.queued.take().or((!node.is_cut_off).then_some(record));
+                node.queued = node.queued.take().or((!node.is_cut_off && !is_refused).then_some(record));
                 Input::Wrote { attempt, result: Err(WriteError::Failed(String::new())) }
             }
             Action::Report(_) => return,
