@@ -11,8 +11,9 @@ Test vipcast against real routers and Kubernetes API servers in network namespac
 Usage: testbed COMMAND
 
 Tests:
-  test [--workers N] [NAME...]  Run all scenarios, or those whose name contains a NAME, in parallel.
-                                Only set-up and timing failures are retried, once
+  test [--workers N] [--repeat N] [NAME...]
+                                Run all scenarios, or those whose name contains a NAME, in parallel. Only set-up and
+                                timing failures are retried, once. --repeat runs each N times, without retries
   list                          List the scenarios
   interop [NAME...]             Test every router with every session type; a full run writes docs/interop.md
   soak MINUTES [--seed N]       Inject random faults into an ARP cluster and check ownership continuously
@@ -63,11 +64,7 @@ fn command(args: &[String]) -> Result<ExitCode> {
             ensure!(unknown.is_none(), "demo accepts only --keep and --kubernetes, got {options:?}");
             demo::play(has("--kubernetes"), has("--keep"))?;
         }
-        ["test", "--workers", count, names @ ..] => {
-            let count = count.parse().context("--workers takes a number")?;
-            return scenarios::run_tests(names, Some(count));
-        }
-        ["test", names @ ..] => return scenarios::run_tests(names, None),
+        ["test", arguments @ ..] => return scenarios::run_tests(arguments),
         ["bench", "failover", options @ ..] => bench::failover::play(options)?,
         ["bench", "lan", options @ ..] => bench::lan::play(options)?,
         ["bench", "balancer"] => bench::balancer::play()?,

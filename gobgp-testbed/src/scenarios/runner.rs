@@ -1,8 +1,10 @@
 //! The test runner: selects scenarios, schedules them on worker processes and prints the results.
 
+mod options;
 mod report;
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::path::Path;
 use std::process::ExitCode;
 use std::sync::{Mutex, PoisonError};
@@ -11,6 +13,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 
+use self::options::Options;
 use self::report::{Attempt, Report, cause};
 use super::worker::{Worker, log_path};
 use super::{Run, Scenario, all, bad_input};
@@ -98,14 +101,16 @@ pub fn churn(count: u32) -> Result<()> {
     bad_input::churn(&mut site, count)
 }
 
-/// Runs the scenarios that match `filters`, or all of them, on `workers` processes (default: by CPU count).
+/// Runs `test [--workers N] [--repeat N] [NAME...]`.
 ///
-/// A scenario that failed in set-up or only missed a timing bound is retried once, alone. Any other failure is final.
+/// A scenario that failed in set-up or only missed a timing bound is retried once, alone. Any other failure is final,
+/// and so is every failure with `--repeat`.
 ///
 /// # Errors
-/// If no scenario matches or a required tool is missing.
-pub fn run_tests(filters: &[&str], workers: Option<usize>) -> Result<ExitCode> {
-    let selected: Vec<&Scenario> = all().filter(|scenario| is_selected(scenario.name, filters)).collect();
+/// If an argument is invalid, no scenario matches or a required tool is missing.
+pub fn run_tests(arguments: &[&str]) -> Result<ExitCode> {
+    let Options { filters, workers, repeat } = Options::parse(arguments)?;
+    let selected = Job::list(all().filter(|scenario| is_selected(scenario.name, &filters)), repeat);
     ensure!(!selected.is_empty(), "no scenario matches {filters:?}; see `testbed list`");
     check_tools()?;
     let cpus = available_parallelism().map_or(1, usize::from);
@@ -114,23 +119,24 @@ pub fn run_tests(filters: &[&str], workers: Option<usize>) -> Result<ExitCode> {
     let retry_dir = run.dir().join("retry");
     std::fs::create_dir(&retry_dir)?;
     let mut known = load_durations();
-    let is_among = |names: &[&str], scenario: &Scenario| names.iter().any(|name| scenario.name.starts_with(name));
-    let (exclusive, others): (Vec<&Scenario>, Vec<_>) =
-        selected.iter().partition(|scenario| is_among(EXCLUSIVE, scenario));
-    let (timed, ordinary) = others.into_iter().partition(|scenario| is_among(ONE_PER_CPU, scenario));
+    let is_among = |names: &[&str], job: &Job| names.iter().any(|name| job.scenario.name.starts_with(name));
+    let (exclusive, others): (Vec<Job>, Vec<_>) = selected.iter().partition(|job| is_among(EXCLUSIVE, job));
+    let (timed, ordinary) = others.into_iter().partition(|job| is_among(ONE_PER_CPU, job));
     let run_phase =
-        |dir: &Path, scenarios, workers| run_parallel(dir, Plan::new(scenarios, &known), workers, !filters.is_empty());
+        |dir: &Path, jobs, workers| run_parallel(dir, Plan::new(jobs, &known), workers, !filters.is_empty());
     let mut attempts = Vec::new();
-    for (scenarios, workers) in [(ordinary, workers), (timed, workers.min(cpus)), (exclusive, 1)] {
-        attempts.extend(run_phase(run.dir(), scenarios, workers));
+    for (jobs, workers) in [(ordinary, workers), (timed, workers.min(cpus)), (exclusive, 1)] {
+        attempts.extend(run_phase(run.dir(), jobs, workers));
     }
     ensure!(attempts.len() == selected.len(), "only {} of {} scenarios ran", attempts.len(), selected.len());
-    let report = Report::with_retries(attempts, |names| {
+    let retry = |names: &[&'static str]| {
         if !names.is_empty() {
             println!("Retrying one at a time: {}", names.join(" "));
         }
-        run_phase(&retry_dir, all().filter(|scenario| names.contains(&scenario.name)).collect(), 1)
-    });
+        run_phase(&retry_dir, Job::list(all().filter(|scenario| names.contains(&scenario.name)), None), 1)
+    };
+    let report =
+        if repeat.is_some() { Report::without_retries(attempts) } else { Report::with_retries(attempts, retry) };
     if report.needs_logs() {
         run.keep_logs();
         println!("`gobgp-testbed/run test NAME` runs one scenario; `gobgp-testbed/run clean` removes the logs.");
@@ -152,26 +158,56 @@ fn is_selected(name: &str, filters: &[&str]) -> bool {
 }
 
 /// Prints the result line, preceded by the scenario's log if it failed or `verbose` is set.
-fn print_attempt(attempt: &Attempt, log: &str, verbose: bool) {
-    let Attempt { name, outcome, duration, .. } = attempt;
+fn print_attempt(job: Job, attempt: &Attempt, log: &str, verbose: bool) {
+    let Attempt { outcome, duration, .. } = attempt;
     let is_shown = |line: &&str| verbose || outcome.is_failure() || line.contains(SKIP_PREFIX);
     let output: String = log.split_inclusive('\n').filter(is_shown).collect();
-    println!("{output}{name}: {outcome}, {:.1} s", duration.as_secs_f64());
+    println!("{output}{job}: {outcome}, {:.1} s", duration.as_secs_f64());
 }
 
-/// The pending scenarios, as stacks with the slowest on top.
+/// One run of a scenario.
+#[derive(Debug, Clone, Copy)]
+struct Job {
+    scenario: &'static Scenario,
+    /// Counts from 1, with `--repeat`.
+    repetition: Option<usize>,
+}
+
+impl Job {
+    fn list(scenarios: impl Iterator<Item = &'static Scenario>, repeat: Option<usize>) -> Vec<Self> {
+        let repetitions: Vec<Option<usize>> = match repeat {
+            // Jobs are taken from the end.
+            Some(count) => (1..=count).rev().map(Some).collect(),
+            None => vec![None],
+        };
+        scenarios
+            .flat_map(|scenario| repetitions.iter().map(move |&repetition| Self { scenario, repetition }))
+            .collect()
+    }
+}
+
+impl fmt::Display for Job {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.repetition {
+            Some(repetition) => write!(f, "{}.{repetition}", self.scenario.name),
+            None => f.write_str(self.scenario.name),
+        }
+    }
+}
+
+/// The pending jobs, as stacks with the slowest on top.
 struct Plan {
-    on_site: Vec<&'static Scenario>,
-    on_cluster: Vec<&'static Scenario>,
+    on_site: Vec<Job>,
+    on_cluster: Vec<Job>,
     /// The number of workers that run a cluster.
     clusters: usize,
 }
 
 impl Plan {
-    fn new(mut scenarios: Vec<&'static Scenario>, known: &BTreeMap<String, Duration>) -> Self {
+    fn new(mut jobs: Vec<Job>, known: &BTreeMap<String, Duration>) -> Self {
         // Assume that a scenario without a recorded duration is slow.
-        scenarios.sort_by_key(|scenario| known.get(scenario.name).copied().unwrap_or(Duration::MAX));
-        let (on_site, on_cluster) = scenarios.iter().partition(|scenario| matches!(scenario.run, Run::Site(_)));
+        jobs.sort_by_key(|job| known.get(job.scenario.name).copied().unwrap_or(Duration::MAX));
+        let (on_site, on_cluster) = jobs.iter().partition(|job| matches!(job.scenario.run, Run::Site(_)));
         Self { on_site, on_cluster, clusters: 0 }
     }
 
@@ -181,7 +217,7 @@ impl Plan {
 
     /// Returns a worker's next scenario. Half of the workers start a cluster right away. The others start one when only
     /// cluster scenarios remain, unless the existing clusters are about to finish them.
-    fn next(&mut self, has_cluster: &mut bool, workers: usize) -> Option<&'static Scenario> {
+    fn next(&mut self, has_cluster: &mut bool, workers: usize) -> Option<Job> {
         let is_wanted = self.clusters < workers / 2 || self.on_site.is_empty();
         if !*has_cluster && is_wanted && self.on_cluster.len() > self.clusters {
             *has_cluster = true;
@@ -207,10 +243,11 @@ fn serve(dir: &Path, plan: &Mutex<Plan>, workers: usize, verbose: bool) -> Vec<A
     let (mut attempts, mut idle, mut has_cluster) = (Vec::new(), None, false);
     loop {
         let next = plan.lock().unwrap_or_else(PoisonError::into_inner).next(&mut has_cluster, workers);
-        let Some(Scenario { name, .. }) = next else { break };
+        let Some(job) = next else { break };
+        let label = job.to_string();
         let start = clock::now();
         let result = idle.take().map_or_else(|| Worker::start(dir), Ok).and_then(|mut worker| {
-            let outcome = worker.run(name)?;
+            let outcome = worker.run(&label)?;
             match outcome {
                 // A scenario that was aborted has not cleaned up, and must not fail the next one.
                 Outcome::Failed | Outcome::SetupFailed => worker.stop(),
@@ -219,11 +256,11 @@ fn serve(dir: &Path, plan: &Mutex<Plan>, workers: usize, verbose: bool) -> Vec<A
             Ok(outcome)
         });
         let outcome = result.as_ref().copied().unwrap_or(Outcome::Failed);
-        let (duration, log) = (clock::since(start), log_path(dir, name));
+        let (duration, log) = (clock::since(start), log_path(dir, &label));
         let worker_error = result.err().map(|error| format!("  {error:#}\n")).unwrap_or_default();
         let output = Log::at(log.clone()).text() + &worker_error;
-        let attempt = Attempt { name, outcome, duration, log, cause: cause(outcome, &output) };
-        print_attempt(&attempt, &output, verbose);
+        let attempt = Attempt { name: job.scenario.name, outcome, duration, log, cause: cause(outcome, &output) };
+        print_attempt(job, &attempt, &output, verbose);
         attempts.push(attempt);
     }
     if let Some(worker) = idle {
@@ -254,14 +291,21 @@ mod tests {
     #[test]
     fn every_scenario_is_scheduled_for_any_worker_count() {
         for workers in 1..9 {
-            let mut plan = Plan::new(all().collect(), &BTreeMap::new());
+            let mut plan = Plan::new(Job::list(all(), None), &BTreeMap::new());
             let mut has_cluster = vec![false; workers];
             let mut scheduled = Vec::new();
             while let Some(next) = has_cluster.iter_mut().rev().find_map(|has| plan.next(has, workers)) {
-                scheduled.push(next.name);
+                scheduled.push(next.scenario.name);
             }
             assert_eq!(scheduled.len(), all().count(), "{workers} workers");
         }
+    }
+
+    #[test]
+    fn every_repetition_has_its_own_log() {
+        let jobs = Job::list(all().filter(|scenario| scenario.name == "03-kill"), Some(2));
+        assert_eq!(jobs.iter().map(Job::to_string).collect::<Vec<_>>(), ["03-kill.2", "03-kill.1"]);
+        assert!(all().all(|scenario| !scenario.name.contains('.')), "a dot in a name would read as a repetition");
     }
 
     #[test]

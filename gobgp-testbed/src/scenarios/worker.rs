@@ -1,5 +1,5 @@
 //! A worker is a child process with its own network namespaces that runs one scenario at a time. Its standard input is
-//! a socket on which it receives scenario names and returns outcomes, one per line.
+//! a socket on which it receives jobs and returns outcomes, one per line.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Write, stdin};
@@ -18,9 +18,9 @@ use crate::outcome::{ERROR_PREFIX, Outcome, SetupFailed};
 use crate::paths;
 use crate::site::Site;
 
-/// The file with a scenario's output, followed by diagnostics and the error if it failed.
-pub(super) fn log_path(dir: &Path, name: &str) -> PathBuf {
-    dir.join(format!("{name}.log"))
+/// The file with a job's output, followed by diagnostics and the error if it failed.
+pub(super) fn log_path(dir: &Path, job: &str) -> PathBuf {
+    dir.join(format!("{job}.log"))
 }
 
 /// The runner's handle to a worker process.
@@ -39,13 +39,13 @@ impl Worker {
         Ok(Self { child: child.context("failed to start a worker")?, socket: BufReader::new(ours) })
     }
 
-    /// Runs a scenario in the worker.
+    /// Runs a job in the worker: `NAME` for a scenario, or `NAME.N` for one of its repetitions.
     ///
     /// # Errors
     /// If the worker exits, for example after a panic.
-    pub(super) fn run(&mut self, name: &str) -> Result<Outcome> {
+    pub(super) fn run(&mut self, job: &str) -> Result<Outcome> {
         let mut reply = String::new();
-        writeln!(self.socket.get_mut(), "{name}").and_then(|()| self.socket.read_line(&mut reply))?;
+        writeln!(self.socket.get_mut(), "{job}").and_then(|()| self.socket.read_line(&mut reply))?;
         match Outcome::ALL.into_iter().find(|outcome| outcome.to_string() == reply.trim_end()) {
             Some(outcome) => Ok(outcome),
             None => bail!("the worker exited unexpectedly ({})", self.child.wait()?),
@@ -70,10 +70,11 @@ pub fn work(dir: &Path) -> Result<()> {
     set_parent_process_death_signal(Some(Signal::KILL))?;
     let mut socket = UnixStream::from(stdin().as_fd().try_clone_to_owned()?);
     let mut environment = Environment::default();
-    for name in BufReader::new(socket.try_clone()?).lines() {
-        let name = name?;
+    for job in BufReader::new(socket.try_clone()?).lines() {
+        let job = job?;
+        let name = job.split_once('.').map_or(job.as_str(), |(name, _)| name);
         let scenario = all().find(|scenario| scenario.name == name);
-        let file = File::create(log_path(dir, &name))?;
+        let file = File::create(log_path(dir, &job))?;
         dup2_stdout(&file)?;
         dup2_stderr(&file)?;
         let outcome = environment.run(scenario.with_context(|| format!("there is no scenario {name}"))?);

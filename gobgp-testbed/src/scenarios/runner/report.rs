@@ -1,5 +1,6 @@
 //! The retry policy and the summary of a test run.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -60,6 +61,27 @@ impl Report {
         Self { first, retries }
     }
 
+    /// Completes a run in which every attempt counts.
+    pub(super) const fn without_retries(first: Vec<Attempt>) -> Self {
+        Self { first, retries: Vec::new() }
+    }
+
+    /// Prints how often each scenario passed, if any ran more than once.
+    fn describe_repetitions(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut outcomes: BTreeMap<&str, Vec<Outcome>> = BTreeMap::new();
+        for attempt in &self.first {
+            outcomes.entry(attempt.name).or_default().push(attempt.outcome);
+        }
+        if outcomes.len() == self.first.len() {
+            return Ok(());
+        }
+        for (name, outcomes) in outcomes {
+            let passed = outcomes.iter().filter(|outcome| **outcome == Outcome::Passed).count();
+            writeln!(f, "{name}: passed {passed} of {}", outcomes.len())?;
+        }
+        Ok(())
+    }
+
     fn retry_of(&self, first: &Attempt) -> Option<&Attempt> {
         self.retries.iter().find(|retry| retry.name == first.name)
     }
@@ -97,8 +119,10 @@ impl fmt::Display for Report {
                 retry.describe(f)?;
             }
         }
-        let first = |outcome| self.first.iter().filter(|attempt| attempt.outcome == outcome).count();
-        let (setup, timing) = (first(Outcome::SetupFailed), first(Outcome::TimingFailed));
+        self.describe_repetitions(f)?;
+        let retried = || self.first.iter().filter(|first| self.retry_of(first).is_some());
+        let after = |outcome| retried().filter(|first| first.outcome == outcome).count();
+        let (setup, timing) = (after(Outcome::SetupFailed), after(Outcome::TimingFailed));
         writeln!(f, "{} retried ({setup} set-up, {timing} timing)", self.retries.len())?;
         let count = |outcome| self.results().filter(|attempt| attempt.outcome == outcome).count();
         let (passed, skipped) = (count(Outcome::Passed), count(Outcome::Skipped));
@@ -139,6 +163,26 @@ mod tests {
                 assert_eq!((report.is_success(), report.needs_logs()), (retry == Passed, true), "{report}");
             }
         }
+    }
+
+    #[test]
+    fn every_repetition_counts() {
+        let attempt = |(name, outcome): (&'static str, Outcome)| Attempt {
+            name,
+            outcome,
+            duration: Duration::ZERO,
+            log: "a.2.log".into(),
+            cause: Vec::new(),
+        };
+        let attempts = [("b", Passed), ("a", Passed), ("a", TimingFailed), ("b", Passed)];
+        let report = Report::without_retries(attempts.map(attempt).into());
+        let expected = "\
+a: FAILED (timing), log: a.2.log
+a: passed 1 of 2
+b: passed 2 of 2
+0 retried (0 set-up, 0 timing)
+3 passed, 1 failed, 0 skipped";
+        assert_eq!((report.is_success(), report.to_string().as_str()), (false, expected));
     }
 
     #[test]

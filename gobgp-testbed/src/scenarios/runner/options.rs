@@ -1,0 +1,49 @@
+//! The arguments of `testbed test`.
+
+use anyhow::{Context, Result, bail};
+
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Options<'a> {
+    /// Scenario names or parts of them. None selects all scenarios.
+    pub(super) filters: Vec<&'a str>,
+    /// The default depends on the number of CPUs.
+    pub(super) workers: Option<usize>,
+    /// How often each scenario runs, without retries.
+    pub(super) repeat: Option<usize>,
+}
+
+impl<'a> Options<'a> {
+    pub(super) fn parse(arguments: &[&'a str]) -> Result<Self> {
+        let mut options = Self::default();
+        let mut arguments = arguments.iter().copied();
+        while let Some(argument) = arguments.next() {
+            match argument {
+                "--workers" => options.workers = Some(count(argument, arguments.next())?),
+                "--repeat" => options.repeat = Some(count(argument, arguments.next())?),
+                _ if argument.starts_with("--") => bail!("test accepts --workers N and --repeat N, got {argument:?}"),
+                _ => options.filters.push(argument),
+            }
+        }
+        Ok(options)
+    }
+}
+
+fn count(option: &str, value: Option<&str>) -> Result<usize> {
+    let value = value.unwrap_or_default();
+    let count = value.parse().ok().filter(|count| *count > 0);
+    count.with_context(|| format!("{option} takes a number of at least 1, got {value:?}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn options_and_names_come_in_any_order() {
+        let parsed = Options::parse(&["72", "--repeat", "10", "bfd", "--workers", "1"]).unwrap();
+        assert_eq!(parsed, Options { filters: vec!["72", "bfd"], workers: Some(1), repeat: Some(10) });
+        for invalid in [&["--repeat"][..], &["--repeat", "0"], &["--workers", "bfd"], &["--often"]] {
+            assert!(Options::parse(invalid).is_err(), "{invalid:?}");
+        }
+    }
+}
