@@ -22,6 +22,9 @@ use crate::wait;
 /// Timeout for starting three API servers on a slow machine.
 const API_START: Duration = Duration::from_secs(240);
 
+/// The number of API servers.
+const SERVERS: u8 = 3;
+
 /// A site with etcd and one API server per node.
 #[derive(Debug)]
 pub struct Cluster {
@@ -70,6 +73,15 @@ impl Cluster {
     #[must_use]
     pub fn etcd_host(&self) -> &Host {
         &self.etcd_host
+    }
+
+    /// A node's API server.
+    ///
+    /// # Errors
+    /// If the node has none.
+    pub fn server(&mut self, number: u8) -> Result<&mut ApiServer> {
+        let server = usize::from(number).checked_sub(1).and_then(|index| self.servers.get_mut(index));
+        server.with_context(|| format!("no API server on n{number}"))
     }
 
     /// An administrator's client for a node's API server.
@@ -137,13 +149,13 @@ impl Cluster {
         })
     }
 
-    /// Writes a kubeconfig for vipcast's user and the node's local API server.
+    /// Writes a kubeconfig for vipcast's user and the node's local API server. A fourth node uses n3's.
     ///
     /// # Errors
     /// If it cannot be written.
     pub fn kubeconfig(&self, number: u8) -> Result<PathBuf> {
         let file = self.site.node(number)?.file("vipcast.conf");
-        self.pki.kubeconfig(&file, &server(number), &self.user)?;
+        self.pki.kubeconfig(&file, &server(number.min(SERVERS)), &self.user)?;
         Ok(file)
     }
 
@@ -164,7 +176,8 @@ impl Cluster {
     /// If there is no such node.
     pub fn spec(&self, number: u8, routers: &[&Router]) -> Result<Spec> {
         let spec = self.site.spec(number, routers).without("leaderElection=false").switch("leaderElection");
-        let spec = spec.without("controlPlaneHealthCheckAddress");
+        // A fourth node has no API server to check.
+        let spec = if number <= SERVERS { spec.without("controlPlaneHealthCheckAddress") } else { spec };
         Ok(spec
             .flag("k8sConfigPath", self.kubeconfig(number)?.display())
             .flag("leaseDuration", 5)

@@ -1,113 +1,220 @@
-//! A leaf-spine fabric of routers of one implementation, each in its own AS:
+//! A leaf-spine fabric with one AS per rack. [`Layout::THREE_RACKS`] is:
 //!
 //! ```text
-//!   n1 ─────── leaf1  AS 65101 ── 10.81.1.0/24 ──┐
-//!                                                ├── spine  AS 65100 ── client
-//!   n2, n3 ─── leaf2  AS 65102 ── 10.81.2.0/24 ──┘
+//!   n1 ── 10.82.1.0/24 ── leaf1  AS 65101 ──┐
+//!   n2 ── 10.82.2.0/24 ── leaf2  AS 65102 ──┼── spine  AS 65100 ── client
+//!   n3 ── 10.82.3.0/24 ── leaf3  AS 65103 ──┘
 //! ```
 //!
-//! The spine receives the routes of the two racks from different neighbour ASes.
+//! BGP carries the VIPs and pod networks. Static routes, which follow the carrier, stand in for an IGP between the
+//! nodes. A leaf keeps its carrier when a node loses power, so the node's routes stay until the hold timer expires.
+//! The API servers remain on the management network. The fabric forwards only IPv4.
 
-use std::net::{IpAddr, Ipv4Addr};
+mod host_router;
+mod layout;
+mod setup;
+
+use std::net::IpAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
 use crate::host::Host;
-use crate::lab::{Net, VIP, node_address};
+use crate::lab::{Lab, Net, VIP};
+use crate::outcome::SetupFailed;
 use crate::parts::bfd::Bfd;
-use crate::parts::router::{Conf, Kind, Neighbor, Path, Router};
+use crate::parts::router::{Kind, Path, Router};
 use crate::parts::vipcast::Spec;
 use crate::site::{PREFIX, Site};
 use crate::wait;
 
-const SPINE_AS: u32 = 65100;
-/// The spine's host number on the client network.
-const SPINE: u8 = 9;
-/// In seconds, for all routers of the fabric.
-const KEEPALIVE: u16 = 2;
-/// The nodes' gateway without a fabric: BIRD.
-const LAB_GATEWAY: u8 = 2;
+pub use layout::{Attachment, HostRouter, Layout, Leaf, Links, NodeAs, Side};
 
-/// The routers of the fabric. Dropping it restores the nodes' routes.
+/// Timeout for the sessions between the fabric's routers.
+const CONVERGENCE: Duration = Duration::from_secs(20);
+
+/// The routers of a fabric. [`Site::reset`] stops them and reconnects the nodes; drop this first.
 #[derive(Debug)]
 pub struct Fabric {
-    /// The leaf of n1, and the leaf of n2 and n3.
-    pub leaves: [Rc<Router>; 2],
     /// Connects the leaves to the client.
     pub spine: Rc<Router>,
+    /// The topology.
+    pub layout: Layout,
+    leaves: Vec<(Leaf, Rc<Router>)>,
     nodes: Vec<Host>,
-    bfd: Option<Bfd>,
 }
 
 impl Fabric {
-    /// Connects and starts the three routers with this hold time and BFD between leaves and nodes, and routes the
-    /// client and the nodes through them.
+    /// Starts two leaves on the data network, one for n1 and one for n2 and n3, with this hold time and BFD.
     ///
     /// # Errors
-    /// If a network command fails or a router does not start.
+    /// As [`Fabric::start`].
     pub fn build(site: &mut Site, kind: Kind, hold: u16, bfd: Option<Bfd>) -> Result<Self> {
-        // A router detects a half-open session when it sends its next KEEPALIVE.
-        let keepalive = Some(hold.min(KEEPALIVE * 3) / 3);
-        let spine_host = site.lab.forwarding_host("spine", &[(Net::Client, SPINE)])?;
-        let neighbors = [1, 2].map(|rack| toward(up(rack, 1), leaf_as(rack), false)).to_vec();
-        let leaf_hosts = [1, 2].map(|rack| wire(site, &spine_host, rack));
-        let conf =
-            Conf { asn: SPINE_AS, router_id: Net::Client.v4(SPINE), hold, keepalive, neighbors, ..Conf::new(kind) };
-        let spine = site.router_on(&spine_host, kind, conf)?;
+        let attachment = Attachment::SharedLan;
+        Self::start(site, Layout { kind, hold, bfd, racks: &[1, 2, 2], attachment, ..Layout::THREE_RACKS })
+    }
+
+    /// Connects and starts the routers, routes the client and the nodes through them, and waits for convergence.
+    ///
+    /// # Errors
+    /// If the layout is contradictory, a network command fails or a router does not start.
+    pub fn start(site: &mut Site, layout: Layout) -> Result<Self> {
+        let is_dual_homed = matches!(layout.attachment, Attachment::DualHomed(_));
+        ensure!(
+            is_dual_homed || layout.host_router != Some(HostRouter::BesideVipcast),
+            "two speakers on a node need two addresses, so the nodes must be dual-homed"
+        );
+        while site.lab.nodes.len() < layout.racks.len() {
+            site.lab.add_node()?;
+        }
+        let spine = setup::spine(site, &layout)?;
         let mut leaves = Vec::new();
-        for (rack, host) in (1..).zip(leaf_hosts) {
-            let mut neighbors: Vec<_> =
-                nodes_of(rack).iter().map(|&node| Neighbor { bfd, ..Neighbor::new(node_address(node)) }).collect();
-            neighbors.push(toward(up(rack, 2), SPINE_AS, true));
-            let router_id = leaf_address(rack);
-            let conf = Conf { asn: leaf_as(rack), router_id, hold, keepalive, neighbors, ..Conf::new(kind) };
-            leaves.push(site.router_on(&host?, kind, conf)?);
+        for leaf in layout.leaves() {
+            leaves.push((leaf, setup::leaf(site, &layout, leaf)?));
         }
-        let leaves: [Rc<Router>; 2] = leaves.try_into().ok().context("two leaves")?;
-        let fabric = Self { leaves, spine, nodes: site.lab.nodes.clone(), bfd };
-        for (node, number) in fabric.nodes.iter().zip(1..) {
-            node.ip(&format!("route replace default via {}", leaf_address(rack_of(number))))?;
-        }
-        site.lab.client_via(SPINE)?;
-        for rack in [1, 2] {
-            fabric.spine.wait_established(up(rack, 1), Duration::from_secs(20))?;
+        let fabric = Self { spine, layout, leaves, nodes: site.lab.nodes.clone() };
+        layout.nodes().try_for_each(|node| setup::node(site, &layout, node))?;
+        fabric.wait_uplinks().context(SetupFailed)?;
+        if layout.host_router.is_some() {
+            for node in layout.nodes() {
+                wait::until("the pod routes", CONVERGENCE, || Self::expect_pods(&site.lab, node))
+                    .context(SetupFailed)?;
+            }
         }
         Ok(fabric)
     }
 
-    /// The flags of a node that peers only with its leaf.
-    #[must_use]
-    pub fn peered(&self, spec: Spec, node: u8) -> Spec {
-        let rack = rack_of(node);
-        let bfd =
-            self.bfd.map(|Bfd { tx, rx, multiplier }| format!(":::true;{rx};{tx};{multiplier}")).unwrap_or_default();
-        spec.peer_text(format!("{}:{}::false{bfd}", leaf_address(rack), leaf_as(rack)))
+    /// Waits until the spine has a session with every leaf.
+    ///
+    /// # Errors
+    /// If the wait times out.
+    pub fn wait_uplinks(&self) -> Result<()> {
+        let wait = |(leaf, _): &(Leaf, _)| self.spine.wait_established(leaf.uplink_address().into(), CONVERGENCE);
+        self.leaves.iter().try_for_each(wait)
     }
 
-    /// The leaf of a node's rack.
+    /// Adds the AS number and peers of a node: its leaves, or its host router.
     #[must_use]
+    pub fn peered(&self, spec: Spec, node: u8) -> Spec {
+        let layout = &self.layout;
+        let mut spec = spec.flag("localAS", layout.local_as(node));
+        if layout.attachment != Attachment::SharedLan {
+            // The site's router IDs are addresses on the data network.
+            spec = spec.without("bgpRouterID");
+        }
+        if layout.host_router == Some(HostRouter::OnlyPeer) {
+            let peer = format!("{}:{}", host_router::LISTEN, layout.external_as(node));
+            return spec.peer_text(peer).flag("sourceIP", host_router::SOURCE);
+        }
+        self.peers(node).into_iter().fold(spec, Spec::peer_text)
+    }
+
+    /// A node's leaves in the syntax of `--bgppeers`.
+    #[must_use]
+    pub fn peers(&self, node: u8) -> Vec<String> {
+        let layout = &self.layout;
+        let bfd = layout.bfd.map(|Bfd { tx, rx, multiplier }| format!(":::true;{rx};{tx};{multiplier}"));
+        let bfd = bfd.unwrap_or_default();
+        let peer = |leaf: Leaf| format!("{}:{}::false{bfd}", layout.link(node, leaf).gateway, leaf.asn());
+        layout.leaves_in(layout.rack_of(node)).into_iter().map(peer).collect()
+    }
+
+    /// The spine and all leaves.
+    pub fn routers(&self) -> impl Iterator<Item = &Rc<Router>> {
+        std::iter::once(&self.spine).chain(self.leaves.iter().map(|(_, router)| router))
+    }
+
+    /// The first leaf of a node's rack.
+    ///
+    /// # Panics
+    /// If the layout has no such node.
+    #[must_use]
+    #[expect(clippy::expect_used, reason = "node numbers come from the layout")]
     pub fn leaf_of(&self, node: u8) -> &Rc<Router> {
-        let [first, second] = &self.leaves;
-        if rack_of(node) == 1 { first } else { second }
+        self.router(Leaf::first(self.layout.rack_of(node))).expect("every node has a leaf")
+    }
+
+    fn router(&self, leaf: Leaf) -> Result<&Rc<Router>> {
+        let found = self.leaves.iter().find(|(known, _)| *known == leaf);
+        found.map(|(_, router)| router).with_context(|| format!("the fabric has no {leaf:?}"))
+    }
+
+    /// The address from which a node peers with [`Fabric::leaf_of`].
+    #[must_use]
+    pub fn session_address(&self, node: u8) -> IpAddr {
+        self.layout.link(node, Leaf::first(self.layout.rack_of(node))).address.into()
+    }
+
+    /// The spine's next hop toward [`Fabric::leaf_of`].
+    #[must_use]
+    pub fn spine_next_hop(&self, node: u8) -> IpAddr {
+        Leaf::first(self.layout.rack_of(node)).uplink_address().into()
+    }
+
+    /// Removes or restores the carrier of a leaf's link to the spine.
+    ///
+    /// # Errors
+    /// If a network command fails.
+    pub fn uplink_carrier(lab: &Lab, leaf: Leaf, up: bool) -> Result<()> {
+        lab.segment_carrier(&leaf.name(), up)
+    }
+
+    /// Drops all frames between these leaves and the spine, without loss of carrier, until [`Lab::heal_all`].
+    ///
+    /// # Errors
+    /// If a network command fails.
+    pub fn cut_uplinks(lab: &Lab, leaves: &[Leaf]) -> Result<()> {
+        lab.cut_segments(&leaves.iter().map(|leaf| leaf.name()).collect::<Vec<_>>())
+    }
+
+    /// A leaf loses power for good: the spine and its nodes lose carrier.
+    ///
+    /// # Errors
+    /// If the leaves share the data network, or a network command fails.
+    pub fn power_off(&self, lab: &Lab, leaf: Leaf) -> Result<()> {
+        ensure!(self.layout.attachment != Attachment::SharedLan, "a leaf on the data network has no links of its own");
+        let router = self.router(leaf)?;
+        router.freeze()?;
+        Self::uplink_carrier(lab, leaf, false)?;
+        for node in self.layout.nodes_in(leaf.rack) {
+            lab.segment_carrier(&self.layout.link(node, leaf).segment, false)?;
+        }
+        router.kill();
+        Ok(())
+    }
+
+    /// Asserts that the client reaches the pods of a node that has a host router.
+    ///
+    /// # Errors
+    /// If a ping gets no reply.
+    pub fn expect_pods(lab: &Lab, node: u8) -> Result<()> {
+        let pod = host_router::pod_address(node).to_string();
+        lab.client
+            .exec("ping", &["-c", "1", "-W", "1", &pod])
+            .with_context(|| format!("n{node}'s pods are cut off"))?;
+        Ok(())
     }
 
     /// Asserts that every best path leads to this node: directly on its leaf, through that leaf on the spine, and
-    /// through the spine on the other leaf. Returns the paths in that order.
+    /// through the spine on a leaf of another rack. Returns the paths in that order.
     ///
     /// # Errors
     /// If a router has another best path. The error names the router and the path.
     pub fn expect_all_toward(&self, node: u8) -> Result<[Path; 3]> {
-        let (rack, other) = (rack_of(node), 3 - rack_of(node));
-        let [first, second] = &self.leaves;
-        let (own, far) = if rack == 1 { (first, second) } else { (second, first) };
+        let own = Leaf::first(self.layout.rack_of(node));
+        let far = self.leaves.iter().find(|(leaf, _)| leaf.rack != own.rack);
+        let (far, far_router) = far.context("the fabric has only one rack")?;
         let best = |router: &Router, next_hop: IpAddr| -> Result<Path> {
             let paths = router.paths(PREFIX)?;
             let best = paths.iter().find(|path| path.best && path.next_hop == next_hop).cloned();
             best.with_context(|| format!("{} has {paths:?}", router.host().name()))
         };
-        Ok([best(own, node_address(node))?, best(&self.spine, up(rack, 1))?, best(far, up(other, 2))?])
+        Ok([
+            best(self.router(own)?, self.session_address(node))?,
+            best(&self.spine, self.spine_next_hop(node))?,
+            best(far_router, far.spine_address().into())?,
+        ])
     }
 
     /// Waits until every best path leads to this node.
@@ -125,7 +232,7 @@ impl Fabric {
     pub fn expect_standing(&self, node: u8, best: bool) -> Result<()> {
         let leaf = self.leaf_of(node);
         let paths = leaf.paths(PREFIX)?;
-        let stands = paths.iter().any(|path| path.next_hop == node_address(node) && path.best == best);
+        let stands = paths.iter().any(|path| path.next_hop == self.session_address(node) && path.best == best);
         ensure!(stands, "of n{node} {} has {paths:?}", leaf.host().name());
         Ok(())
     }
@@ -136,52 +243,20 @@ impl Fabric {
     /// If the spine has no route.
     pub fn spine_toward(&self) -> Result<u8> {
         let best = self.spine.best(PREFIX)?.with_context(|| format!("the spine has no route to {VIP}"))?;
-        [1, 2].into_iter().find(|&rack| best.next_hop == up(rack, 1)).with_context(|| format!("{best:?}"))
+        let leaf = self.leaves.iter().find(|(leaf, _)| best.next_hop == leaf.uplink_address());
+        leaf.map(|(leaf, _)| leaf.rack).with_context(|| format!("{best:?}"))
     }
 }
 
 impl Drop for Fabric {
     fn drop(&mut self) {
-        for node in &self.nodes {
-            let _ = node.ip(&format!("route replace default via {}", Net::Data.v4(LAB_GATEWAY)));
+        for (node, number) in self.nodes.iter().zip(1..) {
+            if self.layout.attachment == Attachment::SharedLan {
+                let _ = node.ip(&format!("route replace default via {}", Net::Data.v4(Kind::Bird.number())));
+            }
+            if self.layout.host_router.is_some() {
+                let _ = node.ip(&format!("route del local {} dev lo", host_router::pod_network(number)));
+            }
         }
     }
-}
-
-/// Creates a leaf's host on its rack network and connects it to the spine.
-fn wire(site: &Site, spine: &Host, rack: u8) -> Result<Host> {
-    let device = format!("leaf{rack}");
-    let leaf = site.lab.forwarding_host(&device, &[(Net::Data, 20 + rack)])?;
-    site.lab.cable(&leaf, spine, &device)?;
-    for (host, end) in [(&leaf, 1), (spine, 2)] {
-        host.ip(&format!("address add {}/24 dev {device}", up(rack, end)))?;
-    }
-    leaf.ip(&format!("route add {}/24 via {}", Net::Client.v4(0), up(rack, 2)))?;
-    Ok(leaf)
-}
-
-/// A neighbour entry for another router, which exports the nodes' routes.
-fn toward(address: IpAddr, asn: u32, dial: bool) -> Neighbor {
-    Neighbor { asn, dial, transit: true, ..Neighbor::new(address) }
-}
-
-/// The addresses of a rack's uplink: 1 is the leaf and 2 the spine.
-fn up(rack: u8, end: u8) -> IpAddr {
-    IpAddr::from([10, 81, rack, end])
-}
-
-fn leaf_as(rack: u8) -> u32 {
-    SPINE_AS + u32::from(rack)
-}
-
-fn leaf_address(rack: u8) -> Ipv4Addr {
-    Net::Data.v4(20 + rack)
-}
-
-fn nodes_of(rack: u8) -> &'static [u8] {
-    if rack == 1 { &[1] } else { &[2, 3] }
-}
-
-fn rack_of(node: u8) -> u8 {
-    if node == 1 { 1 } else { 2 }
 }

@@ -11,14 +11,20 @@
 //! ```
 //!
 //! All links end in bridges of the host `fabric`, so that a link can be cut without its ends losing carrier.
+//! [`Lab::rewire`] moves a node from the data network to a routed [fabric](crate::fabric).
 
+mod wiring;
+
+use std::cell::RefCell;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use crate::host::Host;
 use crate::run::Run;
+
+pub use wiring::{Uplink, Wiring};
 
 /// The VIP of all scenarios, outside every network of the lab.
 pub const VIP: Ipv4Addr = Ipv4Addr::new(10, 88, 0, 40);
@@ -26,6 +32,10 @@ pub const VIP: Ipv4Addr = Ipv4Addr::new(10, 88, 0, 40);
 pub const VIP6: Ipv6Addr = Ipv6Addr::new(0xfd88, 0, 0, 0, 0, 0, 0, 0x40);
 /// The nodes' AS number.
 pub const NODE_AS: u32 = 65000;
+/// The number of nodes that every lab has.
+const NODES: u8 = 3;
+/// The number of nodes after [`Lab::add_node`].
+const MAX_NODES: u8 = 4;
 /// Node `n` has the default TTL `n` × 10 + 100, so the client can identify the node that answers a ping.
 const NODE_TTL_STEP: u8 = 10;
 
@@ -60,7 +70,7 @@ impl Net {
         }
     }
 
-    fn bridge(self) -> String {
+    pub(crate) fn bridge(self) -> String {
         format!("br{}", self.octet())
     }
 
@@ -118,8 +128,9 @@ pub struct Lab {
     pub ops: Host,
     /// The client of the VIP.
     pub client: Host,
-    /// `n1`, `n2`, `n3`.
+    /// `n1`, `n2`, `n3`, and `n4` after [`Lab::add_node`].
     pub nodes: Vec<Host>,
+    changes: RefCell<wiring::Changes>,
     /// Last, so that it is dropped after its hosts.
     pub run: Run,
 }
@@ -143,22 +154,28 @@ impl Lab {
         )?;
         let ops = Host::create(&run, "ops")?;
         let client = Host::create(&run, "client")?;
-        let mut lab = Self { fabric, ops, client, nodes: Vec::new(), run };
+        let mut lab = Self { fabric, ops, client, nodes: Vec::new(), changes: RefCell::default(), run };
         lab.attach(&lab.ops, Net::Management, 2)?;
         lab.attach(&lab.client, Net::Client, 10)?;
         lab.client_via(2)?;
-        for number in 1..=3 {
-            let node = lab.node(number)?;
-            lab.nodes.push(node);
+        for _ in 0..NODES {
+            lab.add_node()?;
         }
         Ok(lab)
     }
 
-    fn node(&self, number: u8) -> Result<Host> {
+    /// Creates the next node. A fourth one runs no API server, and is removed when the site is reset.
+    ///
+    /// # Errors
+    /// If there are four nodes already, or a network command fails.
+    pub fn add_node(&mut self) -> Result<()> {
+        let number = u8::try_from(self.nodes.len())? + 1;
+        ensure!(number <= MAX_NODES, "the lab has room for {MAX_NODES} nodes");
         let host = self.host(&format!("n{number}"), &[])?;
         host.sysctl(&[&format!("net.ipv4.ip_default_ttl={}", 100 + NODE_TTL_STEP * number)])?;
         self.power_on(&host, number)?;
-        Ok(host)
+        self.nodes.push(host);
+        Ok(())
     }
 
     /// Connects a node, initially and after [`Lab::power_off`].
@@ -166,10 +183,8 @@ impl Lab {
     /// # Errors
     /// If a network command fails.
     pub fn power_on(&self, host: &Host, number: u8) -> Result<()> {
-        for net in NODE_NETS {
-            self.attach(host, net, 10 + number)?;
-        }
-        Self::add_routes(host)
+        self.renew_uplink(host, number)?;
+        self.attach(host, Net::Management, 10 + number)
     }
 
     /// Recreates a node's data link under the same name, as `netplan apply` does with a bond.
@@ -177,6 +192,9 @@ impl Lab {
     /// # Errors
     /// If a network command fails.
     pub fn renew_uplink(&self, host: &Host, number: u8) -> Result<()> {
+        if let Some(wiring) = self.wiring(host) {
+            return self.attach_uplinks(host, number, &wiring);
+        }
         self.attach(host, Net::Data, 10 + number)?;
         Self::add_routes(host)
     }
@@ -186,6 +204,9 @@ impl Lab {
     /// # Errors
     /// If a network command fails.
     pub fn remove_address(&self, host: &Host, number: u8) -> Result<()> {
+        if let Some(wiring) = self.wiring(host) {
+            return wiring.remove_addresses(host);
+        }
         host.ip(&format!("address del {}/24 dev {}", node_address(number), Net::Data.device())).map(drop)
     }
 
@@ -194,6 +215,9 @@ impl Lab {
     /// # Errors
     /// If a network command fails.
     pub fn restore_address(&self, host: &Host, number: u8) -> Result<()> {
+        if let Some(wiring) = self.wiring(host) {
+            return wiring.configure(host);
+        }
         host.ip(&format!("address add {}/24 dev {}", node_address(number), Net::Data.device()))?;
         Self::add_routes(host)
     }
@@ -241,11 +265,31 @@ impl Lab {
     /// If a network command fails.
     pub fn power_on_all(&self) -> Result<()> {
         for (node, number) in self.nodes.iter().zip(1..) {
-            if node.ip(&format!("link show {}", Net::Data.device())).is_err() {
+            if !Self::has_power(node) {
                 self.power_on(node, number)?;
             }
         }
         Ok(())
+    }
+
+    fn has_power(node: &Host) -> bool {
+        node.ip(&format!("link show {}", Net::Data.device())).is_ok()
+    }
+
+    /// A host's devices on a network. Only a rewired node has more than one.
+    fn devices(&self, host: &Host, net: Net) -> Vec<String> {
+        match self.wiring(host) {
+            Some(wiring) if net == Net::Data => wiring.devices().collect(),
+            _ => vec![net.device().to_owned()],
+        }
+    }
+
+    /// The bridge ports of [`Lab::devices`].
+    fn ports(&self, host: &Host, net: Net) -> Vec<String> {
+        if net == Net::Data {
+            return self.devices(host, net).iter().map(|device| wiring::port(host, device)).collect();
+        }
+        vec![net.port(host)]
     }
 
     /// Removes a node's links and addresses, so that it sends nothing more, not even a TCP reset. The caller must kill
@@ -254,8 +298,8 @@ impl Lab {
     /// # Errors
     /// If a network command fails.
     pub fn power_off(&self, host: &Host) -> Result<()> {
-        for net in NODE_NETS {
-            host.ip(&format!("link del {}", net.device()))?;
+        for device in NODE_NETS.into_iter().flat_map(|net| self.devices(host, net)) {
+            host.ip(&format!("link del {device}"))?;
         }
         for address in host.addresses("lo")?.into_iter().filter(|address| !address.is_loopback()) {
             host.ip(&format!("address del {address} dev lo"))?;
@@ -357,7 +401,13 @@ impl Lab {
     /// # Errors
     /// If `nft` fails.
     pub fn partition(&self, one: &Host, other: &Host, net: Net) -> Result<()> {
-        let ports = format!("{{ \"{}\", \"{}\" }}", net.port(one), net.port(other));
+        if let (Net::Data, Some(one), Some(other)) = (net, self.wiring(one), self.wiring(other)) {
+            // Routers lie between the two, so only the addresses identify their packets.
+            let addresses: Vec<String> = one.addresses().chain(other.addresses()).map(|ip| ip.to_string()).collect();
+            let both = format!("{{ {} }}", addresses.join(", "));
+            return self.fabric.nft(&format!("add rule bridge lab rules ip saddr {both} ip daddr {both} drop"));
+        }
+        let ports = nft_set(&[net.port(one), net.port(other)]);
         self.fabric.nft(&format!("add rule bridge lab rules iifname {ports} oifname {ports} drop"))
     }
 
@@ -366,13 +416,26 @@ impl Lab {
     /// # Errors
     /// If `nft` fails.
     pub fn lose(&self, net: Net, percent: u8) -> Result<()> {
-        let ports: Vec<String> = self.nodes.iter().map(|node| format!("\"{}\"", net.port(node))).collect();
-        let (ports, chance) = (ports.join(", "), format!("numgen random mod 100 < {percent} drop"));
+        let ports: Vec<String> = self.nodes.iter().flat_map(|node| self.ports(node, net)).collect();
+        let (ports, chance) = (nft_set(&ports), format!("numgen random mod 100 < {percent} drop"));
         // A frame between two nodes must meet only one of the rules.
         self.fabric.nft(&format!(
-            "add rule bridge lab rules iifname {{ {ports} }} {chance}; \
-             add rule bridge lab rules iifname != {{ {ports} }} oifname {{ {ports} }} {chance}"
+            "add rule bridge lab rules iifname {ports} {chance}; \
+             add rule bridge lab rules iifname != {ports} oifname {ports} {chance}"
         ))
+    }
+
+    /// Drops all frames from and to these hosts on these networks from the same instant, until [`Lab::heal_all`].
+    ///
+    /// # Errors
+    /// If `nft` fails.
+    pub fn cut_all(&self, hosts: &[Host], nets: &[Net]) -> Result<()> {
+        let mut ports = Vec::new();
+        for host in hosts {
+            ports.extend(nets.iter().flat_map(|net| self.ports(host, *net)));
+        }
+        let ports = nft_set(&ports);
+        self.fabric.nft(&format!("add element bridge lab from {ports}; add element bridge lab to {ports}"))
     }
 
     /// Undoes all cuts, partitions and packet loss.
@@ -384,14 +447,18 @@ impl Lab {
     }
 
     fn edit_cut(&self, verb: &str, host: &Host, net: Net, cut: Cut) -> Result<()> {
-        let port = net.port(host);
+        let ports = self.ports(host, net);
         if matches!(cut, Cut::FromHost | Cut::Both) {
-            self.fabric.nft(&format!("{verb} element bridge lab from {{ \"{port}\" }}"))?;
+            self.edit_set(verb, "from", &ports)?;
         }
         if matches!(cut, Cut::ToHost | Cut::Both) {
-            self.fabric.nft(&format!("{verb} element bridge lab to {{ \"{port}\" }}"))?;
+            self.edit_set(verb, "to", &ports)?;
         }
         Ok(())
+    }
+
+    fn edit_set(&self, verb: &str, set: &str, ports: &[String]) -> Result<()> {
+        self.fabric.nft(&format!("{verb} element bridge lab {set} {}", nft_set(ports)))
     }
 
     /// Removes or restores the carrier of a host's link, like unplugging a cable.
@@ -400,15 +467,20 @@ impl Lab {
     /// If a network command fails.
     pub fn carrier(&self, host: &Host, net: Net, up: bool) -> Result<()> {
         let state = if up { "up" } else { "down" };
-        self.fabric.ip(&format!("link set {} {state}", net.port(host))).map(drop)
+        self.ports(host, net).iter().try_for_each(|port| self.fabric.ip(&format!("link set {port} {state}")).map(drop))
     }
+}
+
+/// These interface names as an nftables set.
+fn nft_set(ports: &[String]) -> String {
+    format!("{{ \"{}\" }}", ports.join("\", \""))
 }
 
 /// The node that sent a packet which arrived with this TTL over at most nine routers.
 #[must_use]
 pub fn node_by_ttl(ttl: u8) -> Option<u8> {
     let number = ttl.checked_sub(91)? / NODE_TTL_STEP;
-    (1..=3).contains(&number).then_some(number)
+    (1..=MAX_NODES).contains(&number).then_some(number)
 }
 
 /// The BGP address of node `number` (1 to 3).
@@ -436,8 +508,8 @@ mod tests {
 
     #[test]
     fn the_ttl_tells_the_node() {
-        let seen = [255, 130, 129, 121, 120, 119, 110, 101, 100, 64].map(node_by_ttl);
+        let seen = [255, 138, 130, 129, 121, 120, 119, 110, 101, 100, 64].map(node_by_ttl);
         let none = None;
-        assert_eq!(seen, [none, Some(3), Some(3), Some(3), Some(2), Some(2), Some(1), Some(1), none, none]);
+        assert_eq!(seen, [none, Some(4), Some(3), Some(3), Some(3), Some(2), Some(2), Some(1), Some(1), none, none]);
     }
 }

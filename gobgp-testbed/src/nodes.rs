@@ -1,4 +1,4 @@
-//! vipcast on the three nodes of a site, and the faults that can be injected on one node.
+//! vipcast on the nodes of a site, and the faults that can be injected on one node.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -96,17 +96,28 @@ impl Nodes {
         match fault {
             Fault::Killed => vipcast.kill(),
             Fault::Frozen => vipcast.freeze()?,
-            Fault::PowerLoss => {
-                // The process must not see one link go before the other.
-                vipcast.freeze()?;
-                lab.power_off(node)?;
-                vipcast.kill();
-            }
+            Fault::PowerLoss => self.power_off_together(site, &[number])?,
             Fault::SilentLink(cut) => lab.cut(node, Net::Data, cut)?,
             Fault::AddressLost => lab.remove_address(node, number)?,
             Fault::ApiLost => lab.cut(node, Net::Management, Cut::Both)?,
             Fault::CutOff => [Net::Management, Net::Data].iter().try_for_each(|net| lab.cut(node, *net, Cut::Both))?,
             Fault::PartitionedFrom(other) => lab.partition(node, site.node(other)?, Net::Data)?,
+        }
+        Ok(())
+    }
+
+    /// Injects [`Fault::PowerLoss`] on several nodes at once.
+    ///
+    /// # Errors
+    /// If a network command fails or a process has exited.
+    pub fn power_off_together(&self, site: &Site, numbers: &[u8]) -> Result<()> {
+        // No process must see one link go before another.
+        for number in numbers {
+            self.vipcast(*number)?.freeze()?;
+        }
+        for number in numbers {
+            site.lab.power_off(site.node(*number)?)?;
+            self.vipcast(*number)?.kill();
         }
         Ok(())
     }

@@ -48,7 +48,7 @@ impl Site {
         })
     }
 
-    /// Node 1, 2 or 3.
+    /// A node by its number, from 1.
     ///
     /// # Errors
     /// If there is no such node.
@@ -160,6 +160,7 @@ impl Site {
         self.routers.clear();
         self.full_nodes.clear();
         self.lab.heal_all()?;
+        self.lab.restore_wiring()?;
         self.lab.power_on_all()?;
         for host in self.router_hosts.values().filter(|host| matches!(host.name(), "bird" | "frr")) {
             // FRR's routes depend on nexthop objects and are deleted with them; `route flush` cannot remove them.
@@ -188,7 +189,7 @@ impl Site {
     pub fn report(&self) -> String {
         let mut text = String::new();
         for router in &self.routers {
-            text += &format!("{}\n", router.report(PREFIX));
+            text += &format!("on {}, {}\n", router.host().name(), router.report(PREFIX));
         }
         for node in &self.lab.nodes {
             text += &format!("{} has on lo: {:?}\n", node.name(), node.addresses("lo"));

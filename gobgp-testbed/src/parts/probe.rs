@@ -27,7 +27,7 @@ pub struct Answer {
     pub sent: Duration,
     /// When the reply arrived.
     pub received: Duration,
-    /// The responding node (1 to 3), for IPv4 only.
+    /// The responding node (1 to 4), for IPv4 only.
     pub node: Option<u8>,
 }
 
@@ -43,9 +43,8 @@ impl Probe {
     /// # Errors
     /// If the helper cannot be started.
     pub fn start(host: &Host, target: IpAddr, every: Duration) -> Result<Self> {
-        // Separate logs allow probes of both families at once.
-        let name = if target.is_ipv4() { "probe" } else { "probe6" };
-        let process = host.spawn(name, &paths::myself()?, |command| {
+        // Separate logs allow probes of several targets at once.
+        let process = host.spawn(&format!("probe-{target}"), &paths::myself()?, |command| {
             command.args(["probe", &target.to_string(), &every.as_micros().to_string()]);
         })?;
         // On a busy machine, a delayed request would look like an outage. Real-time scheduling is best effort.

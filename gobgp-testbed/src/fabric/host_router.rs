@@ -1,0 +1,58 @@
+//! A BIRD on a node that stands in for Calico's.
+
+use std::fmt::Write as _;
+use std::net::Ipv4Addr;
+
+use super::layout::{HostRouter, Layout};
+
+/// Where [`HostRouter::OnlyPeer`] accepts vipcast's session.
+pub(super) const LISTEN: Ipv4Addr = Ipv4Addr::LOCALHOST;
+/// The source address of that session. BIRD does not peer with its own address.
+pub(super) const SOURCE: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
+
+/// A node's pod network. Calico allocates blocks of this size.
+pub(super) fn pod_network(node: u8) -> String {
+    format!("10.244.{node}.0/26")
+}
+
+/// An address in [`pod_network`].
+pub(super) const fn pod_address(node: u8) -> Ipv4Addr {
+    Ipv4Addr::new(10, 244, node, 1)
+}
+
+/// BIRD's configuration. It installs no routes, because the node's default route leads to all pods.
+pub(super) fn config(layout: &Layout, role: HostRouter, node: u8) -> String {
+    let (asn, own) = (layout.external_as(node), layout.node_address(node));
+    let timers =
+        format!("hold time {}; connect delay time 1; connect retry time 1; error wait time 1, 2;", layout.hold);
+    let mut text = format!(
+        "log stderr all;\nrouter id {own};\nprotocol device {{ scan time 1; }}\n\
+         protocol static pods {{ ipv4; route {} blackhole; }}\n",
+        pod_network(node)
+    );
+    for leaf in layout.leaves_in(layout.rack_of(node)) {
+        let link = layout.link(node, leaf);
+        let (source, hops) = match role {
+            HostRouter::BesideVipcast => (own, "multihop 2"),
+            HostRouter::OnlyPeer => (link.address, "direct"),
+        };
+        let _ = writeln!(
+            text,
+            "protocol bgp peer{} {{ local {source} as {asn}; neighbor {} as {}; {hops}; {timers}\n\
+             ipv4 {{ import none; export all; next hop address {}; }}; }}",
+            leaf.number(),
+            link.gateway,
+            leaf.asn(),
+            link.address,
+        );
+    }
+    if role == HostRouter::OnlyPeer {
+        let _ = writeln!(
+            text,
+            "protocol bgp peer0 {{ local {LISTEN} as {asn}; neighbor {SOURCE} as {}; multihop; passive; {timers}\n\
+             ipv4 {{ import all; export none; }}; }}",
+            layout.local_as(node)
+        );
+    }
+    text
+}

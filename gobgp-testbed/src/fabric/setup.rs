@@ -1,0 +1,110 @@
+//! Creates the hosts, links, static routes and routers of a fabric.
+
+use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
+use std::rc::Rc;
+
+use anyhow::Result;
+
+use super::host_router;
+use super::layout::{Attachment, HostRouter, Layout, Leaf, SPINE_AS};
+use crate::host::Host;
+use crate::lab::Net;
+use crate::parts::router::{Conf, Kind, Neighbor, Router};
+use crate::site::Site;
+
+/// The spine's host number on the client network.
+const SPINE: u8 = 9;
+/// The longest keepalive interval of the fabric's routers, in seconds. A router detects a half-open session when it
+/// sends its next KEEPALIVE.
+const KEEPALIVE: u16 = 2;
+
+/// Starts the spine, with a link for each leaf, and routes the client through it.
+pub(super) fn spine(site: &mut Site, layout: &Layout) -> Result<Rc<Router>> {
+    let host = site.lab.forwarding_host("spine", &[(Net::Client, SPINE)])?;
+    let mut neighbors = Vec::new();
+    for leaf in layout.leaves() {
+        let device = leaf.name();
+        site.lab.connect(&host, &device, &leaf.name())?;
+        host.ip(&format!("address add {}/24 dev {device}", leaf.spine_address()))?;
+        if let Some(network) = layout.routed_links(leaf) {
+            host.ip(&format!("route add {network} via {}", leaf.uplink_address()))?;
+        }
+        neighbors.push(transit(leaf.uplink_address(), leaf.asn()));
+    }
+    for node in layout.nodes() {
+        let Some(address) = layout.loopback(node) else { continue };
+        let leaves = layout.leaves_in(layout.rack_of(node));
+        let next_hops: Vec<String> =
+            leaves.iter().map(|leaf| format!("nexthop via {}", leaf.uplink_address())).collect();
+        host.ip(&format!("route add {address} {}", next_hops.join(" ")))?;
+    }
+    site.lab.client_via(SPINE)?;
+    site.router_on(&host, layout.kind, conf(layout, SPINE_AS, Net::Client.v4(SPINE), neighbors))
+}
+
+/// Starts a leaf, with links to the spine and for its nodes.
+pub(super) fn leaf(site: &mut Site, layout: &Layout, leaf: Leaf) -> Result<Rc<Router>> {
+    let host = if layout.attachment == Attachment::SharedLan {
+        site.lab.forwarding_host(&leaf.name(), &[(Net::Data, leaf.host_number())])?
+    } else {
+        let host = site.lab.forwarding_host(&leaf.name(), &[])?;
+        add_downlinks(site, layout, leaf, &host)?;
+        host
+    };
+    site.lab.connect(&host, "spine", &leaf.name())?;
+    host.ip(&format!("address add {}/24 dev spine", leaf.uplink_address()))?;
+    host.ip(&format!("route add default via {}", leaf.spine_address()))?;
+    let mut neighbors = vec![Neighbor { dial: true, ..transit(leaf.spine_address(), SPINE_AS) }];
+    for node in layout.nodes_in(leaf.rack) {
+        let (address, asn) = (layout.link(node, leaf).address, layout.external_as(node));
+        neighbors.push(Neighbor { asn, bfd: layout.bfd, ..Neighbor::new(address.into()) });
+        if layout.host_router == Some(HostRouter::BesideVipcast) {
+            neighbors.push(Neighbor { asn, multihop: Some(2), ..Neighbor::new(layout.node_address(node).into()) });
+        }
+    }
+    site.router_on(&host, layout.kind, conf(layout, leaf.asn(), Net::Data.v4(leaf.host_number()), neighbors))
+}
+
+fn add_downlinks(site: &Site, layout: &Layout, leaf: Leaf, host: &Host) -> Result<()> {
+    let mut connected = BTreeSet::new();
+    for node in layout.nodes_in(leaf.rack) {
+        let link = layout.link(node, leaf);
+        if connected.insert(link.segment.clone()) {
+            site.lab.connect(host, &link.segment, &link.segment)?;
+            host.ip(&format!("address add {}/{} dev {}", link.gateway, link.prefix, link.segment))?;
+        }
+        if let Some(address) = layout.loopback(node) {
+            host.ip(&format!("route add {address} via {}", link.address))?;
+        }
+    }
+    Ok(())
+}
+
+/// Routes a node through its leaves, and starts its host router.
+pub(super) fn node(site: &mut Site, layout: &Layout, number: u8) -> Result<()> {
+    let host = site.node(number)?.clone();
+    if layout.attachment == Attachment::SharedLan {
+        let link = layout.link(number, Leaf::first(layout.rack_of(number)));
+        host.ip(&format!("route replace default via {}", link.gateway))?;
+    } else {
+        site.lab.rewire(&host, number, layout.wiring(number))?;
+    }
+    if let Some(role) = layout.host_router {
+        // The node answers in place of its pods.
+        host.ip(&format!("route replace local {} dev lo", host_router::pod_network(number)))?;
+        let text = Some(host_router::config(layout, role, number));
+        site.router_on(&host, Kind::Bird, Conf { text, ..Conf::new(Kind::Bird) })?;
+    }
+    Ok(())
+}
+
+fn conf(layout: &Layout, asn: u32, router_id: Ipv4Addr, neighbors: Vec<Neighbor>) -> Conf {
+    let keepalive = Some(KEEPALIVE.min(layout.hold / 3));
+    Conf { asn, router_id, hold: layout.hold, keepalive, neighbors, ..Conf::new(layout.kind) }
+}
+
+/// A neighbour entry for another router, to which the nodes' routes are exported.
+fn transit(address: Ipv4Addr, asn: u32) -> Neighbor {
+    Neighbor { asn, transit: true, ..Neighbor::new(address.into()) }
+}
