@@ -4,7 +4,8 @@
 
 readonly RUST_MIN=1.95 GO_MIN=1.26
 readonly CARGO_DENY=0.20.2 CARGO_FUZZ=0.13.2 CARGO_SBOM=0.10.0 METALLB=0.16.2
-readonly PREVIOUS=baa83df
+# The releases that the upgrade scenarios start from: the last one without heartbeats, and the latest one.
+readonly PREVIOUS=baa83df LATEST=79f0222
 
 # Each line has a Debian package and a file or command that it installs. Packages for the demo:
 readonly BASICS="
@@ -183,20 +184,22 @@ build_metallb() {
     echo "$METALLB" >"$bin/.metallb-speaker.stamp"
 }
 
-# The release that the upgrade scenarios start from. It shares the target directory for its dependencies, so it must be
-# built before the current sources. A shallow clone lacks its commit, and those scenarios are then reported as skipped.
-build_previous() {
-    local directory=$TESTBED_CACHE/previous
-    ! up_to_date vipcast-previous "$PREVIOUS" || return 0
-    git -C "$repo" cat-file -e "$PREVIOUS^{commit}" 2>/dev/null || return 0
+# build_release NAME COMMIT: builds an earlier release for the upgrade scenarios. It shares the target directory for its
+# dependencies, so it must be built before the current sources. A shallow clone lacks the commit, and those scenarios are
+# then reported as skipped.
+build_release() {
+    local name=$1 commit=$2 directory=$TESTBED_CACHE/previous
+    ! up_to_date "$name" "$commit" || return 0
+    git -C "$repo" cat-file -e "$commit^{commit}" 2>/dev/null || return 0
     rm -rf "$directory"
     mkdir -p "$directory"
-    git -C "$repo" archive "$PREVIOUS" | tar -x -C "$directory"
-    quiet "building the previous release (about 2 minutes)" \
+    # With the times of the commit, cargo would take the release that it built before for this one.
+    git -C "$repo" archive "$commit" | tar -x --touch -C "$directory"
+    quiet "building the release $commit (about 2 minutes)" \
         "$cargo" build --locked --manifest-path "$directory/Cargo.toml" --target-dir "${target:?}" --bin vipcast
-    cp --remove-destination "$target/debug/vipcast" "$bin/vipcast-previous"
+    cp --remove-destination "$target/debug/vipcast" "$bin/$name"
     rm -r "$directory"
-    echo "$PREVIOUS" >"$bin/.vipcast-previous.stamp"
+    echo "$commit" >"$bin/.$name.stamp"
 }
 
 # Debian's kernel and an initramfs, for scenarios that need features the host kernel may lack.

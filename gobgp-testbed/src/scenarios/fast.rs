@@ -1,11 +1,14 @@
-//! Scenarios 72 and 73: early takeover by heartbeats, and holdover during an API outage.
+//! Scenarios 72, 73, 75 and 76: early takeover by heartbeats, holdover during an API outage, failover on a routed
+//! fabric, and events that must move nothing.
 
 mod client;
 mod holdover;
+mod racks;
 mod setups;
 mod stage;
 mod steady;
 mod takeover;
+mod unmoved;
 mod upgrade;
 
 use super::{Run, Scenario};
@@ -61,5 +64,55 @@ pub(super) const FAST: &[Scenario] = &[
         shows: "an elected Service survives frozen etcd while the control-plane VIP is withdrawn; at 15/10/2, nothing \
              moves after a 7 s freeze",
         run: Run::Cluster(holdover::bgp),
+    },
+    Scenario {
+        name: "75-fabric-power-loss",
+        shows: "three racks, or one AS per node: a power loss costs under 1 s from the first failover on",
+        run: Run::Cluster(racks::power_loss),
+    },
+    Scenario {
+        name: "75-fabric-leaf-down",
+        shows: "dual-homed nodes: losing a leaf moves nothing, and a power loss then costs under 1 s",
+        run: Run::Cluster(racks::leaf_down),
+    },
+    Scenario {
+        name: "75-fabric-unrouted-links",
+        shows: "dual-homed nodes whose /31 links are not routed: a power loss costs under 1 s",
+        run: Run::Cluster(racks::unrouted_links),
+    },
+    Scenario {
+        name: "75-fabric-rack-loss",
+        shows: "a rack with the leader and another node loses power: the outage is under 1 s",
+        run: Run::Cluster(racks::rack_loss),
+    },
+    Scenario {
+        name: "75-fabric-uplink-loss",
+        shows: "the leader's leaf loses its uplink while the API stays reachable: the VIP moves within 5 s",
+        run: Run::Cluster(racks::uplink_loss),
+    },
+    Scenario {
+        name: "75-fabric-host-router",
+        shows: "a BIRD on the host is the only peer: the route and heartbeats work, and a power loss costs under 1 s",
+        run: Run::Cluster(racks::host_router),
+    },
+    Scenario {
+        name: "75-fabric-upgrade",
+        shows: "three racks: a rolling upgrade from 79f0222 and the rollback lose no ping to the VIP or to Services",
+        run: Run::Cluster(upgrade::on_fabric),
+    },
+    Scenario {
+        name: "76-steady-router",
+        shows: "the only router restarts four times: neither the control-plane VIP nor an elected Service moves",
+        run: Run::Cluster(unmoved::router_restarts),
+    },
+    Scenario {
+        name: "76-steady-blackout",
+        shows: "lease 15/10/2: the fabric drops everything for 5 s, and a connection to the VIP survives",
+        run: Run::Cluster(unmoved::blackout),
+    },
+    Scenario {
+        name: "76-steady-pause",
+        shows: "lease 15/10/2: the leader's VM pauses for 0.8 s, and nothing moves",
+        run: Run::Cluster(unmoved::pause),
     },
 ];

@@ -46,6 +46,8 @@ const ONE_PER_CPU: &[&str] = &[
     "72-fast",
     "73-holdover",
     "74-priority",
+    "75-fabric",
+    "76-steady",
     "80-services-egress",
     "80-services-graceful-restart",
     "80-services-networks",

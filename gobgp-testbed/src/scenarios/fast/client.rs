@@ -46,7 +46,12 @@ impl Client {
 
     /// A client behind BIRD, for [`VIP`].
     pub(super) fn routed(site: &Site) -> Result<Self> {
-        let (host, address) = (site.lab.client.clone(), VIP.into());
+        Self::routed_to(site, VIP.into())
+    }
+
+    /// A client behind BIRD or a fabric.
+    pub(super) fn routed_to(site: &Site, address: IpAddr) -> Result<Self> {
+        let host = site.lab.client.clone();
         Ok(Self { probe: Probe::start(&host, address, PING)?, probe6: None, host, address, responders: None })
     }
 
@@ -92,6 +97,13 @@ impl Client {
             longest = longest.max(outage);
         }
         Ok(longest)
+    }
+
+    /// Asserts that every IPv4 ping since `from` was answered.
+    pub(super) fn expect_no_loss(&self, what: &str, from: Duration) -> Result<()> {
+        let lost = self.probe.lost(from)?;
+        ensure!(lost == 0, "{what}: {lost} pings to {} were lost", self.address);
+        Ok(())
     }
 
     /// Asserts that `owner`, and no other node, has replied since `from`.

@@ -1,18 +1,20 @@
 //! The configurations that scenarios 72 and 73 share. Each starts three nodes and a client.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use anyhow::Result;
 
 use super::client::Client;
 use super::stage::Stage;
 use crate::cluster::Cluster;
-use crate::heartbeats::Role;
+use crate::events::event;
+use crate::heartbeats::{self, Role};
 use crate::lab::{Net, VIP, VIP6};
 use crate::lan;
 use crate::parts::router::{Conf, Kind, Router};
 use crate::parts::service::Service;
 use crate::parts::vipcast::Spec;
+use crate::scenarios::SOON;
 
 /// Host numbers on the data network.
 pub(super) const CONTROL_PLANE: u8 = 75;
@@ -20,6 +22,9 @@ const SERVICE: u8 = 76;
 pub(super) const NEIGHBOURS: [u8; 2] = [70, 71];
 /// The control-plane VIP in [`bgp_service`], where the Service has [`VIP`].
 pub(super) const OTHER_VIP: &str = "10.88.0.41";
+
+/// The addresses of [`elected_services`].
+const ELECTED: [Ipv4Addr; 2] = [Ipv4Addr::new(10, 88, 0, 51), Ipv4Addr::new(10, 88, 0, 52)];
 
 /// Adds flags to a configuration.
 pub(super) type Configure = fn(Spec) -> Spec;
@@ -69,4 +74,27 @@ pub(super) fn bgp_service(cluster: &mut Cluster, bird: &Router) -> Result<(Stage
         Ok(spec.switch("services").switch("servicesElection").switch("bgpAttachIPToInterface"))
     })?;
     Ok((stage, Client::routed(&cluster.site)?))
+}
+
+/// Adds elected Services to a node in BGP mode. Their addresses are bound, so that they answer pings.
+pub(super) fn with_elected_services(spec: Spec) -> Spec {
+    spec.switch("services").switch("servicesElection").switch("bgpAttachIPToInterface")
+}
+
+/// Creates two Services in BGP mode and waits until their owners have successors. Returns their clients.
+pub(super) fn elected_services(cluster: &Cluster, stage: &Stage) -> Result<Vec<Client>> {
+    // A new Service would move to a node that joins after it.
+    for vipcast in stage.nodes.all() {
+        vipcast.wait_log(&event("placement_active"), SOON)?;
+    }
+    let mut clients = Vec::new();
+    for (address, number) in ELECTED.into_iter().zip(1..) {
+        let service = Service::at(&cluster.api(1)?, &format!("web-{number}"), &address.to_string())?;
+        service.set_endpoints("a", &[("n3", true, true)])?;
+        clients.push(Client::routed_to(&cluster.site, address.into())?);
+    }
+    for client in &clients {
+        heartbeats::wait_ready(stage.nodes.vipcast(client.owner()?)?, Role::ServiceOwner, 2, SOON)?;
+    }
+    Ok(clients)
 }

@@ -1,4 +1,4 @@
-//! A rolling upgrade of the control plane from the release before heartbeats, and the rollback.
+//! Rolling upgrades from earlier releases in BGP mode, and their rollbacks.
 
 use std::thread::sleep;
 use std::time::Duration;
@@ -6,8 +6,11 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 
 use super::client::{Client, UNNOTICED};
+use super::racks::Racks;
+use super::setups;
 use crate::cluster::Cluster;
 use crate::events::event;
+use crate::fabric::Layout;
 use crate::lab::{Cut, VIP, VIP6, node_address};
 use crate::nodes::{Fault, Nodes};
 use crate::outcome::{skip, timing};
@@ -19,6 +22,7 @@ use crate::{clock, paths, wait};
 /// Four times the delay of an early takeover, and shorter than the lease.
 const SILENCE: Duration = Duration::from_secs(2);
 
+/// From the release before heartbeats.
 pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     let Ok(previous) = paths::cached("vipcast-previous") else {
         return skip("the previous release was not built, because this checkout lacks its commit");
@@ -59,6 +63,34 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     let from = clock::now();
     followers.iter().chain([&leader]).try_for_each(|number| replace(cluster, &mut nodes, *number, true))?;
     expect_no_outage("rollback", from)
+}
+
+/// From the latest release, with a control-plane VIP and elected Services in three racks.
+pub(super) fn on_fabric(cluster: &mut Cluster) -> Result<()> {
+    let Ok(latest) = paths::cached("vipcast-79f0222") else {
+        return skip("the release 79f0222 was not built, because this checkout lacks its commit");
+    };
+    let released = |spec| setups::with_elected_services(spec).program(latest.clone());
+    let mut racks = Racks::start(cluster, Layout::THREE_RACKS, released)?;
+    racks.wait_ready(cluster)?;
+    let services = setups::elected_services(cluster, &racks.stage)?;
+    for (step, program) in [("upgrade", paths::vipcast()?), ("rollback", latest.clone())] {
+        for node in 1..=3 {
+            let (what, from) = (format!("{step} of n{node}"), clock::now());
+            let spec = racks.fabric.peered(cluster.spec(node, &[])?, node);
+            let spec = setups::with_elected_services(spec).program(program.clone());
+            racks.stage.nodes.vipcast(node)?.leave(SOON)?;
+            racks.stage.nodes.start(&mut cluster.site, node, spec)?;
+            racks.stage.nodes.vipcast(node)?.wait_log(&event("placement_active"), SOON)?;
+            wait_candidate(cluster, node)?;
+            // Heartbeats must work between the two releases.
+            racks.wait_ready(cluster).context(what.clone())?;
+            for client in std::iter::once(&racks.client).chain(&services) {
+                client.expect_no_loss(&what, from)?;
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Waits until a node is a healthy candidate, and the others have had time to notice.

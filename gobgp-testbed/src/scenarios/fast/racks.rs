@@ -1,0 +1,205 @@
+//! Failures on a routed fabric, with the README's flags, BIRD routers and no BFD.
+
+use std::net::IpAddr;
+use std::thread::sleep;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+
+use super::client::Client;
+use super::stage::{Stage, status, wait_failover};
+use crate::cluster::Cluster;
+use crate::events::event;
+use crate::fabric::{Attachment, Fabric, HostRouter, Layout, Leaf, Links, NodeAs};
+use crate::heartbeats::Role;
+use crate::nodes::Fault;
+use crate::outcome::{SetupFailed, timing};
+use crate::parts::vipcast::Spec;
+use crate::scenarios::SOON;
+use crate::scenarios::api::all_named;
+use crate::{clock, wait};
+
+/// The longest outage when a node or a rack loses power.
+const POWER_LOSS: Duration = Duration::from_secs(1);
+/// The longest outage when the leader's leaf loses its uplink.
+const UPLINK_LOSS: Duration = Duration::from_secs(5);
+/// How long the client watches the new leader, for traffic that returns to a stale route.
+const AFTERMATH: Duration = Duration::from_secs(1);
+/// How long the nodes run with one leaf before the leader fails.
+const DEGRADED: Duration = Duration::from_secs(4);
+
+/// A control-plane VIP on a fabric.
+pub(super) struct Racks {
+    pub(super) stage: Stage,
+    pub(super) client: Client,
+    pub(super) fabric: Fabric,
+}
+
+impl Racks {
+    /// Starts a new cluster that n1 leads. Routers prefer n1's route to an equal one, because its leaf has the lowest
+    /// router ID, so only a fence displaces it.
+    pub(super) fn start(cluster: &mut Cluster, layout: Layout, configure: impl Fn(Spec) -> Spec) -> Result<Self> {
+        all_named(cluster)?;
+        let fabric = Fabric::start(&mut cluster.site, layout)?;
+        let spec = |cluster: &Cluster, node| anyhow::Ok(configure(fabric.peered(cluster.spec(node, &[])?, node)));
+        let first = spec(cluster, 1)?;
+        let mut stage = Stage::start(&mut cluster.site, Role::Leader, [first])?;
+        let client = Client::routed(&cluster.site)?;
+        client.owner().context("the first node's route does not work")?;
+        for node in layout.nodes().skip(1) {
+            let spec = spec(cluster, node)?;
+            stage.nodes.start(&mut cluster.site, node, spec)?;
+        }
+        Ok(Self { stage, client, fabric })
+    }
+
+    /// Waits until the leader has two successors and knows all other nodes as healthy candidates. Returns the leader.
+    pub(super) fn wait_ready(&self, cluster: &Cluster) -> Result<u8> {
+        let leader = self.stage.wait_ready(&cluster.site, &self.client)?;
+        let others = self.fabric.layout.nodes().count() - 1;
+        wait::until("the leader to know all candidates", SOON, || {
+            let candidates = self.stage.nodes.vipcast(leader)?.candidates();
+            ensure!(candidates.len() >= others, "it knows {candidates:?}");
+            Ok(leader)
+        })
+    }
+
+    /// Measures the outage from a fault of the leader until another node alone has answered for a while.
+    fn measure(&self, what: &str, old: u8, bound: Duration, inject: impl FnOnce() -> Result<()>) -> Result<u8> {
+        let from = clock::now();
+        inject()?;
+        let (next, moved) = self.client.wait_other(old, from).with_context(|| what.to_owned())?;
+        sleep(AFTERMATH);
+        let outage = self.client.outage(what, from)?;
+        timing!(outage < bound, "{what}: the outage lasted {outage:?}; the bound is {bound:?}");
+        self.client.expect_only(what, next, moved)?;
+        Ok(next)
+    }
+
+    /// Powers the leader off, and checks that a successor replaced it before the lease expired.
+    fn lose_power(&self, cluster: &Cluster, what: &str, leader: u8) -> Result<()> {
+        let what = format!("{what}, n{leader} loses power");
+        let inject = || self.stage.nodes.inject(&cluster.site, leader, Fault::PowerLoss);
+        let next = self.measure(&what, leader, POWER_LOSS, inject)?;
+        self.expect_early(&what, next)
+    }
+
+    fn expect_early(&self, what: &str, next: u8) -> Result<()> {
+        let takeovers = self.stage.nodes.vipcast(next)?.logged(&event("early_takeover"));
+        ensure!(!takeovers.is_empty(), "{what}: n{next} took over only by the lease timer");
+        Ok(())
+    }
+
+    fn expect_pods(&self, cluster: &Cluster) -> Result<()> {
+        self.fabric.layout.nodes().try_for_each(|node| Fabric::expect_pods(&cluster.site.lab, node))
+    }
+
+    /// Stops everything, so that the next layout starts with a cluster that has never failed over.
+    pub(super) fn remove(self, cluster: &mut Cluster) -> Result<()> {
+        drop(self);
+        cluster.reset().context(SetupFailed)
+    }
+}
+
+pub(super) fn power_loss(cluster: &mut Cluster) -> Result<()> {
+    let one_as_per_node = Layout { racks: &[1, 1, 1], node_as: NodeAs::PerNode, ..Layout::THREE_RACKS };
+    let mut racks = Racks::start(cluster, Layout::THREE_RACKS, |spec| spec)?;
+    let first = racks.wait_ready(cluster)?;
+    racks.lose_power(cluster, "three racks", first)?;
+    racks.stage.nodes.heal(&mut cluster.site, first, Fault::PowerLoss)?;
+    racks.lose_power(cluster, "three racks, second failover", racks.wait_ready(cluster)?)?;
+    racks.remove(cluster)?;
+
+    let racks = Racks::start(cluster, one_as_per_node, |spec| spec)?;
+    racks.lose_power(cluster, "one AS per node", racks.wait_ready(cluster)?)
+}
+
+fn dual_homed(racks: &'static [u8], links: Links) -> Layout {
+    let host_router = Some(HostRouter::BesideVipcast);
+    Layout { racks, attachment: Attachment::DualHomed(links), host_router, ..Layout::THREE_RACKS }
+}
+
+/// All nodes are in one rack, so losing a leaf gives no node an advantage.
+pub(super) fn leaf_down(cluster: &mut Cluster) -> Result<()> {
+    let racks = Racks::start(cluster, dual_homed(&[1, 1, 1], Links::Routed), |spec| spec)?;
+    let leader = racks.wait_ready(cluster)?;
+    racks.expect_pods(cluster)?;
+    let leaf = heartbeat_leaf(cluster, &racks.fabric.layout, leader)?;
+    let (what, from) = ("one of two leaves loses power", clock::now());
+    racks.fabric.power_off(&cluster.site.lab, leaf)?;
+    sleep(DEGRADED);
+    let outage = racks.client.outage(what, from)?;
+    racks.client.expect_only(what, leader, from)?;
+    timing!(outage < POWER_LOSS, "{what}: the outage lasted {outage:?}");
+    racks.lose_power(cluster, "one of two leaves is down", leader)
+}
+
+/// The leaf whose link has a node's heartbeat address. If that is on `lo`, the leaf of the first peer.
+fn heartbeat_leaf(cluster: &Cluster, layout: &Layout, node: u8) -> Result<Leaf> {
+    let reported = status(cluster.site.node(node)?, "/failover/address")?;
+    let reported = reported.as_str().context("the status has no heartbeat address")?;
+    let address: IpAddr = reported.split(':').next().unwrap_or_default().parse()?;
+    let rack = layout.rack_of(node);
+    let leaf = layout.leaves_in(rack).into_iter().find(|leaf| layout.link(node, *leaf).address == address);
+    Ok(leaf.unwrap_or(Leaf::first(rack)))
+}
+
+pub(super) fn unrouted_links(cluster: &mut Cluster) -> Result<()> {
+    let racks = Racks::start(cluster, dual_homed(&[1, 2, 3], Links::Unrouted), |spec| spec)?;
+    let leader = racks.wait_ready(cluster)?;
+    racks.expect_pods(cluster)?;
+    racks.lose_power(cluster, "the /31 links are not routed", leader)
+}
+
+/// n2 shares the leader's rack, and would be its first successor by name. etcd runs outside the racks.
+pub(super) fn rack_loss(cluster: &mut Cluster) -> Result<()> {
+    let layout = Layout { racks: &[1, 1, 2, 3], ..Layout::THREE_RACKS };
+    let racks = Racks::start(cluster, layout, |spec| spec)?;
+    let leader = racks.wait_ready(cluster)?;
+    ensure!(leader == 1, "the VIP moved to n{leader} while the other nodes joined");
+    // The leader needs a renewal or two to name the nodes that joined last.
+    sleep(Duration::from_secs(2));
+    racks.wait_ready(cluster)?;
+    let what = "the rack of n1 and n2 loses power";
+    let next = racks.measure(what, leader, POWER_LOSS, || {
+        let failed: Vec<u8> = layout.nodes_in(1).collect();
+        racks.stage.nodes.power_off_together(&cluster.site, &failed)?;
+        racks.fabric.power_off(&cluster.site.lab, Leaf::first(1))
+    })?;
+    racks.expect_early(what, next)
+}
+
+/// The leaf keeps its session with the leader and answers ARP, and the leader keeps renewing its lease.
+pub(super) fn uplink_loss(cluster: &mut Cluster) -> Result<()> {
+    let racks = Racks::start(cluster, Layout::THREE_RACKS, |spec| spec)?;
+    let lab = &cluster.site.lab;
+    let leaf_of = |node| Leaf::first(racks.fabric.layout.rack_of(node));
+
+    let leader = racks.wait_ready(cluster)?;
+    let what = format!("the uplink of n{leader}'s leaf loses carrier");
+    let next = racks.measure(&what, leader, UPLINK_LOSS, || Fabric::uplink_carrier(lab, leaf_of(leader), false))?;
+    let healed = clock::now();
+    Fabric::uplink_carrier(lab, leaf_of(leader), true)?;
+    racks.fabric.wait_uplinks()?;
+    racks.wait_ready(cluster)?;
+    racks.client.expect_only("the uplink returns", next, healed)?;
+
+    let what = format!("the uplink of n{next}'s leaf drops all frames");
+    racks.measure(&what, next, UPLINK_LOSS, || Fabric::cut_uplinks(lab, &[leaf_of(next)])).map(drop)
+}
+
+/// vipcast sees the same two AS numbers on every node, and the host's BIRD does not pass a MED on to the leaves. Only
+/// the operator knows that the routes need the AS-path fence.
+pub(super) fn host_router(cluster: &mut Cluster) -> Result<()> {
+    let attachments = [("one uplink", Attachment::RackSubnet), ("two uplinks", Attachment::DualHomed(Links::Unrouted))];
+    for (name, attachment) in attachments {
+        let layout = Layout { attachment, host_router: Some(HostRouter::OnlyPeer), ..Layout::THREE_RACKS };
+        let racks = Racks::start(cluster, layout, |spec| spec.flag("bgpASPathFence", 3)).context(name)?;
+        let leader = racks.wait_ready(cluster).context(name)?;
+        wait_failover(cluster.site.node(leader)?, "mode", "heartbeat")?;
+        racks.expect_pods(cluster)?;
+        racks.lose_power(cluster, &format!("a BIRD on the host with {name}"), leader)?;
+        racks.remove(cluster)?;
+    }
+    Ok(())
+}

@@ -1,0 +1,178 @@
+//! Events that give no cause for a move: a router restarts, or a pause is shorter than the lease.
+
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::{SocketAddr, TcpStream};
+use std::thread::sleep;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+
+use super::client::Client;
+use super::racks::Racks;
+use super::setups;
+use super::stage::Stage;
+use crate::clock;
+use crate::cluster::Cluster;
+use crate::fabric::{Fabric, Layout};
+use crate::heartbeats::Role;
+use crate::host::Host;
+use crate::lab::{Net, VIP};
+use crate::parts::router::{Conf, Kind};
+use crate::parts::visitor;
+use crate::scenarios::SOON;
+use crate::scenarios::expect::figure;
+
+/// How long an address is watched after everything has recovered.
+const AFTERMATH: Duration = Duration::from_millis(1500);
+const BLACKOUT: Duration = Duration::from_secs(5);
+const PAUSE: Duration = Duration::from_millis(800);
+/// TCP backs off for 6.3 s in a [`BLACKOUT`], which together with a keepalive interval exceeds a hold time of 9 s.
+const HOLD: u16 = 30;
+
+/// How the router's daemon ends.
+#[derive(Debug, Clone, Copy)]
+enum Exit {
+    /// SIGTERM: it sends a Cease and removes its kernel routes.
+    Stopped,
+    Killed,
+}
+
+/// Each restart with the time for which the daemon stays away.
+const RESTARTS: [(Exit, Duration); 4] = [
+    (Exit::Stopped, Duration::ZERO),
+    (Exit::Killed, Duration::ZERO),
+    (Exit::Stopped, Duration::from_secs(1)),
+    (Exit::Killed, Duration::from_secs(4)),
+];
+
+pub(super) fn router_restarts(cluster: &mut Cluster) -> Result<()> {
+    let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let specs = (1..=3).map(|node| Ok(setups::with_elected_services(cluster.spec(node, &[&bird])?)));
+    let specs = specs.collect::<Result<Vec<_>>>()?;
+    let stage = Stage::start(&mut cluster.site, Role::Leader, specs)?;
+    let plane = Client::routed(&cluster.site)?;
+    stage.wait_ready(&cluster.site, &plane)?;
+    let services = setups::elected_services(cluster, &stage)?;
+    let clients: Vec<&Client> = std::iter::once(&plane).chain(&services).collect();
+    let owners = clients.iter().map(|client| client.owner()).collect::<Result<Vec<u8>>>()?;
+    let transitions = transitions(cluster)?;
+    for (exit, away) in RESTARTS {
+        let (what, from) = (format!("BIRD {exit:?} for {away:?}"), clock::now());
+        match exit {
+            Exit::Stopped => bird.stop()?,
+            Exit::Killed => bird.kill(),
+        }
+        sleep(away);
+        bird.restart()?;
+        stage.wait_ready(&cluster.site, &plane).context(what.clone())?;
+        sleep(AFTERMATH);
+        plane.outage(&what, from)?;
+        expect_transitions(cluster, &what, transitions)?;
+        for (client, owner) in clients.iter().zip(&owners) {
+            client.owner()?;
+            client.expect_only(&what, *owner, from)?;
+        }
+    }
+    Ok(())
+}
+
+/// Injects a fault, given the leader, and returns when it is over.
+type Row = fn(&mut Cluster, &Racks, u8) -> Result<()>;
+
+pub(super) fn blackout(cluster: &mut Cluster) -> Result<()> {
+    let rows: [(&str, Row); 3] = [
+        ("the nodes' links drop everything for 5 s", |cluster, _, _| cut_nodes(cluster, &[Net::Data])),
+        ("the spine's links drop everything for 5 s", cut_spine),
+        ("both networks drop everything for 5 s", |cluster, _, _| cut_nodes(cluster, &[Net::Data, Net::Management])),
+    ];
+    within_a_long_lease(cluster, &rows)
+}
+
+pub(super) fn pause(cluster: &mut Cluster) -> Result<()> {
+    let row: (&str, Row) = ("the leader's VM pauses for 0.8 s", pause_node);
+    within_a_long_lease(cluster, &[row; 3])
+}
+
+fn within_a_long_lease(cluster: &mut Cluster, rows: &[(&'static str, Row)]) -> Result<()> {
+    let racks = Racks::start(cluster, Layout { hold: HOLD, ..Layout::THREE_RACKS }, |spec| {
+        let spec = spec.flag("leaseDuration", 15).flag("leaseRenewDuration", 10).flag("leaseRetry", 2);
+        spec.flag("bgpHoldTimer", HOLD).without("bgpKeepAliveInterval")
+    })?;
+    let leader = racks.wait_ready(cluster)?;
+    let transitions = transitions(cluster)?;
+    for (what, row) in rows {
+        let mut connection = Echo::connect(&cluster.site.lab.client)?;
+        let from = clock::now();
+        row(cluster, &racks, leader)?;
+        racks.wait_ready(cluster).context(*what)?;
+        sleep(AFTERMATH);
+        racks.client.outage(what, from)?;
+        racks.client.expect_only(what, leader, from)?;
+        expect_transitions(cluster, what, transitions)?;
+        connection.exchange().with_context(|| format!("{what}: the connection broke"))?;
+    }
+    Ok(())
+}
+
+fn cut_nodes(cluster: &Cluster, nets: &[Net]) -> Result<()> {
+    let lab = &cluster.site.lab;
+    lab.cut_all(&lab.nodes, nets)?;
+    sleep(BLACKOUT);
+    lab.heal_all()
+}
+
+/// Every node still reaches its leaf and the API.
+fn cut_spine(cluster: &mut Cluster, racks: &Racks, _: u8) -> Result<()> {
+    Fabric::cut_uplinks(&cluster.site.lab, &racks.fabric.layout.leaves())?;
+    sleep(BLACKOUT);
+    cluster.site.lab.heal_all()
+}
+
+fn pause_node(cluster: &mut Cluster, racks: &Racks, leader: u8) -> Result<()> {
+    let (node, vipcast) = (cluster.site.node(leader)?.clone(), racks.stage.nodes.vipcast(leader)?);
+    let from = clock::now();
+    vipcast.freeze()?;
+    cluster.server(leader)?.process()?.freeze()?;
+    cluster.site.lab.cut_all(&[node], &[Net::Data, Net::Management])?;
+    sleep(PAUSE.saturating_sub(clock::since(from)));
+    cluster.site.lab.heal_all()?;
+    cluster.server(leader)?.process()?.thaw()?;
+    vipcast.thaw()?;
+    figure("pause", clock::since(from));
+    Ok(())
+}
+
+fn transitions(cluster: &Cluster) -> Result<u64> {
+    Ok(cluster.lease()?.context("there is no Lease")?.transitions())
+}
+
+fn expect_transitions(cluster: &Cluster, what: &str, before: u64) -> Result<()> {
+    let lease = cluster.lease()?.context("there is no Lease")?;
+    ensure!(lease.transitions() == before, "{what}: the Lease changed hands: {:#}", lease.0);
+    Ok(())
+}
+
+/// A connection to the VIP on which the client sends. A client that only receives would miss a reset that was dropped.
+struct Echo(BufReader<TcpStream>);
+
+impl Echo {
+    fn connect(client: &Host) -> Result<Self> {
+        let server = SocketAddr::from((VIP, visitor::PORT));
+        let mut stream = client.inside(|| Ok(TcpStream::connect_timeout(&server, SOON)?))?;
+        stream.set_read_timeout(Some(SOON))?;
+        // Selects the echo service, which first sends the node's name.
+        stream.write_all(b"e")?;
+        let mut echo = Self(BufReader::new(stream));
+        echo.0.read_line(&mut String::new())?;
+        echo.exchange()?;
+        Ok(echo)
+    }
+
+    fn exchange(&mut self) -> Result<()> {
+        let mut reply = String::new();
+        self.0.get_mut().write_all(b"ping\n")?;
+        self.0.read_line(&mut reply)?;
+        ensure!(reply == "ping\n", "the server replied {reply:?}");
+        Ok(())
+    }
+}
