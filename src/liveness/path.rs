@@ -117,7 +117,7 @@ fn by_sessions(links: &Links, peers: &Statuses, default_source: Identity, before
     let locals: Vec<IpAddr> =
         established.iter().filter_map(|(_, peer)| Some(peer.local?.ip().to_canonical())).collect();
     let routers = peers.keys().filter_map(|key| key.host.address());
-    let has_v4_router = routers.filter(is_routable).any(|ip| ip.is_ipv4());
+    let has_v4_router = routers.filter(|ip| !ip.is_loopback()).any(|ip| ip.is_ipv4());
     let sources = [default_source.v4.map(IpAddr::V4), default_source.v6.map(IpAddr::V6)];
     let sources: Vec<IpAddr> = sources.into_iter().flatten().collect();
     let node_addresses = node_addresses(links, &sources);
@@ -239,6 +239,16 @@ mod tests {
         assert_eq!(one_link.addresses, Ok(ips(&["10.2.0.1", "10.9.0.1"])));
         let no_link = by_sessions(&links(&[all[0]]), &sessions(&[]), management, Some(&one_link));
         assert!(no_link.addresses.is_err());
+    }
+
+    #[test]
+    fn an_ipv6_session_that_comes_up_first_does_not_decide_the_family() {
+        let all = links(&[("bond0", "10.66.0.1/31"), ("bond0", "2001:db8::1/127")]);
+        let mut peers = sessions(&[("2001:db8::1", "2001:db8::"), ("10.66.0.1", "169.254.255.1")]);
+        let both = by_sessions(&all, &peers, Identity::default(), None);
+        assert_eq!(both.addresses, Ok(ips(&["10.66.0.1"])));
+        peers.first_entry().unwrap().get_mut().state = StateName::Connect;
+        assert!(by_sessions(&all, &peers, Identity::default(), None).addresses.is_err());
     }
 
     #[test]
