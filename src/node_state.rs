@@ -1,5 +1,7 @@
 //! Node-wide state that health, elections, Services and status all read.
 
+mod silence;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
@@ -44,6 +46,13 @@ impl NodeState {
                 publish::set(&sender, Some(current));
             }
         });
+        receiver
+    }
+
+    /// Follows the number of established sessions whose router has fallen silent.
+    pub(crate) fn watch_silent_sessions(&self) -> watch::Receiver<usize> {
+        let (sender, receiver) = watch::channel(0);
+        tokio::spawn(silence::count(self.peers.clone(), sender));
         receiver
     }
 }

@@ -137,6 +137,7 @@ pub(crate) struct Node {
     store: SharedStore,
     fence: Fence,
     peering: watch::Receiver<Option<Peering>>,
+    silent_sessions: watch::Receiver<usize>,
     /// The AS prepend count of standby routes, if they are enabled.
     standby: Option<u8>,
     /// How long routers may keep this node's routes after it fails.
@@ -173,6 +174,7 @@ impl Node {
             store,
             fence,
             peering: node_state.watch_peering(config),
+            silent_sessions: node_state.watch_silent_sessions(),
             standby: bgp.standby.then(|| standby_prepend(bgp.as_path_fence)),
             stale,
             presences: presences_rx,

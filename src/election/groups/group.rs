@@ -74,8 +74,8 @@ impl Group {
         let (releaser, order, handed_over) = Releaser::new();
         let (others, others_rx) = watch::channel(Others::default());
         let (published, published_rx) = watch::channel(Condition::default());
-        tokio::spawn(publish_condition(self.condition.clone(), order.clone(), published));
         let node = &self.node;
+        tokio::spawn(publish_condition(self.condition.clone(), node.silent_sessions.clone(), order.clone(), published));
         let candidacy = Candidacy::in_store(self.main.clone(), &node.name, node.instance.clone(), node.store.clone());
         let candidacy = candidacy.with_page(node.page.clone()).with_census(self.census.clone());
         let candidacy = candidacy.with_liveness(&node.liveness).with_priority(self.priority.unwrap_or_default());
@@ -261,15 +261,19 @@ impl Placement {
     }
 }
 
-/// Publishes this node's health for the other candidates, and reports it as drained during shutdown.
+/// Publishes this node's health for the other candidates, and reports it as drained during shutdown. A session whose
+/// router is silent does not count.
 async fn publish_condition(
     mut condition: watch::Receiver<Condition>,
+    mut silent_sessions: watch::Receiver<usize>,
     mut order: watch::Receiver<Order>,
     published: watch::Sender<Condition>,
 ) {
     loop {
+        let mut own = condition.borrow_and_update().clone();
+        own.heard_by = own.heard_by.saturating_sub(*silent_sessions.borrow_and_update());
         let now = match *order.borrow_and_update() {
-            Order::Stand => condition.borrow_and_update().clone(),
+            Order::Stand => own,
             Order::HandOver | Order::Release(_) => Condition {
                 fitness: Fitness::Drained,
                 reason: "vipcast is shutting down".to_owned(),
@@ -279,6 +283,7 @@ async fn publish_condition(
         publish::set(&published, now);
         tokio::select! {
             Ok(()) = condition.changed() => {}
+            Ok(()) = silent_sessions.changed() => {}
             Ok(()) = order.changed() => {}
             else => return,
         }
