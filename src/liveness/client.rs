@@ -159,8 +159,9 @@ impl Client {
             (true, false) => tracing::info!(lease, event = "holdover_ended", "holdover ended"),
             (false, false) | (true, true) => {}
         }
+        let has_resumed = before.is_fenced && !now.is_fenced && *now != Protection::default();
         match &now.reason {
-            _ if before.successors == now.successors => {}
+            _ if before.successors == now.successors && !has_resumed => {}
             Some(reason) => {
                 tracing::info!(
                     lease,
