@@ -35,7 +35,7 @@ pub struct Profile {
     pub next_hop_v6: Option<NextHop>,
     /// The path attributes configured for the peer.
     pub attributes: Attributes,
-    /// Allows a loopback next hop. Only useful for peers on this host, as in tests.
+    /// Allows a loopback next hop, for a peer on this host.
     pub loopback_next_hop: bool,
 }
 

@@ -74,7 +74,7 @@ pub struct PeerSettings {
     pub shutdown_text: Option<String>,
     /// How long routes carry the GRACEFUL_SHUTDOWN community (RFC 8326) before they are withdrawn on shutdown.
     pub graceful_shutdown: Option<Duration>,
-    /// Allows a loopback next hop. Only useful for peers on this host, as in tests.
+    /// Allows a loopback next hop even if neither end of the session is a loopback address.
     pub loopback_next_hop: bool,
 }
 

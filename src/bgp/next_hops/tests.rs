@@ -84,7 +84,7 @@ fn ipv4_routes_have_the_ipv6_next_hop_where_that_is_agreed() {
 #[test]
 fn the_next_hop_of_the_other_family_is_on_the_interface_of_the_session() {
     let host: HostAddresses = [
-        ("lo", vec!["127.0.0.1/8"]),
+        ("lo", vec!["127.0.0.1/8", "::1/128"]),
         ("eth0", vec!["10.0.0.7/24"]),
         ("eth1", vec!["192.0.2.7/24", "2001:db8:99::1/128", "2001:db8::7/64", "2001:db8::8/64", "fe80::7/64"]),
         ("eth1.5", vec!["fe80::7/64", "198.51.100.7/24"]),
@@ -108,6 +108,8 @@ fn the_next_hop_of_the_other_family_is_on_the_interface_of_the_session() {
     assert_eq!(beside("2001:db8::7", "2001:db8:1::1", None), are("192.0.2.7", ""));
     assert_eq!(beside("fe80::7", "fe80::1", Some("eth1")), are("192.0.2.7", "fe80::7"));
     assert_eq!(beside("fe80::7", "fe80::1", Some("eth1.5")), are("198.51.100.7", "fe80::7"));
+    assert_eq!(beside("127.0.0.2", "127.0.0.1", None), are("::1", ""));
+    assert_eq!(beside("::1", "::1", None), are("127.0.0.1", ""));
     // No other interface helps out.
     assert_eq!(beside("fd00:17::1", "fd00:17::2", None), are("172.17.0.1", ""));
     assert_eq!(beside("10.0.0.7", "10.0.0.1", None), are("", ""));

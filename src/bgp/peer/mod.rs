@@ -310,6 +310,7 @@ impl Peer {
     /// Creates the Adj-RIB-Out of a newly established session from the negotiated parameters.
     fn come_up(&mut self, side: Side, negotiated: &Negotiated) {
         let Some(hops) = self.next_hops(side, negotiated) else { return };
+        let loopback_next_hop = self.allows_loopback_next_hop(side);
         let Link::Live(live) = &mut self.links[side] else { return };
         let _ = socket::set_user_timeout(live.connection.stream(), user_timeout(negotiated.hold_time));
         live.adj_out = Some(AdjOut::new(Profile {
@@ -320,16 +321,24 @@ impl Peer {
             next_hop_v4: hops.v4,
             next_hop_v6: hops.v6,
             attributes: self.settings.attributes.clone(),
-            loopback_next_hop: self.settings.loopback_next_hop,
+            loopback_next_hop,
         }));
         self.restart.iter_mut().for_each(Restart::established);
         self.routes_new = true;
     }
 
+    /// Whether the next hop may be a loopback address. A session with a loopback address at either end leads to a
+    /// routing daemon on this host, which replaces the next hop when it advertises the route.
+    fn allows_loopback_next_hop(&self, side: Side) -> bool {
+        let is_from_loopback = self.links[side].local().is_some_and(|local| local.ip().is_loopback());
+        self.settings.loopback_next_hop || is_from_loopback || self.target.peer.ip().is_loopback()
+    }
+
     /// Selects a session's next hops from the current local addresses.
     fn next_hops(&self, side: Side, negotiated: &Negotiated) -> Option<NextHops> {
         let (is_vip, settings) = (self.is_vip(), &self.settings);
-        let may_be = |hop: IpAddr| !is_vip(hop) && (settings.loopback_next_hop || !hop.is_loopback());
+        let allows_loopback = self.allows_loopback_next_hop(side);
+        let may_be = |hop: IpAddr| !is_vip(hop) && (allows_loopback || !hop.is_loopback());
         let interface = match &settings.source {
             LocalEnd::Interface(name) => Some(primary_name(name)),
             LocalEnd::Any | LocalEnd::Address(_) => None,

@@ -101,7 +101,6 @@ pub(super) fn settings(listener: &TcpListener) -> PeerSettings {
     let local = listener.local_addr().unwrap();
     PeerSettings {
         avoid_source: vec![vip().ip()],
-        loopback_next_hop: true,
         ..PeerSettings::new(PeerHost::Address(local.ip()), local.port(), Some(65000))
     }
 }

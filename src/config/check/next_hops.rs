@@ -6,7 +6,7 @@ use super::reader::Reader;
 use super::vips::class;
 use crate::config::mpbgp::{Mode, MpBgp, Wrong};
 use crate::config::options::{MPBGP_IPV4, MPBGP_IPV6, MPBGP_NEXTHOP, SOURCE_IF, SOURCE_IP, Spec};
-use crate::config::{LocalEnd, PeerSettings};
+use crate::config::{LocalEnd, PeerHost, PeerSettings};
 use crate::vip::Vip;
 
 /// The global MP-BGP options, or `None` on error.
@@ -68,7 +68,7 @@ pub(super) fn set(r: &Reader<'_>, peer: &mut PeerSettings, given: MpBgp, vips: &
         (Some(Mode::Fixed), _) => {}
     }
     for address in [given.ipv4.map(IpAddr::from), given.ipv6.map(IpAddr::from)].into_iter().flatten() {
-        usable(address, vips).map_err(|why| format!("the next hop {address} {why}"))?;
+        usable(address, &peer.host, vips).map_err(|why| format!("the next hop {address} {why}"))?;
     }
     (peer.next_hop_v4, peer.next_hop_v6) = (given.ipv4, given.ipv6);
     let own = peer.host.address().and_then(|host| match host {
@@ -81,12 +81,14 @@ pub(super) fn set(r: &Reader<'_>, peer: &mut PeerSettings, given: MpBgp, vips: &
     Ok(())
 }
 
-/// Validates a next hop. The error text follows the address.
-pub(super) fn usable(address: IpAddr, vips: &[Vip]) -> Result<(), String> {
+/// Validates a next hop for the peer at `host`. The error text follows the address.
+pub(super) fn usable(address: IpAddr, host: &PeerHost, vips: &[Vip]) -> Result<(), String> {
     if vips.iter().any(|vip| vip.address() == address) {
         return Err("is a VIP; expected an address of this node".to_owned());
     }
+    let is_local_daemon = host.address().is_some_and(|peer| peer.is_loopback());
     match class(address) {
+        Some(_) if is_local_daemon && address.is_loopback() => Ok(()),
         Some(class) => Err(format!("is {class}; expected a routable address")),
         None => Ok(()),
     }

@@ -211,7 +211,7 @@ fn source(r: &mut Reader<'_>, vips: &[Vip]) -> Option<LocalEnd> {
 
 pub(super) const OWN: &str = "; expected one of this node's own addresses";
 
-/// Why `ip` cannot be a source address. Loopback addresses are allowed for tests.
+/// Why `ip` cannot be a source address. A loopback address reaches a routing daemon on this host.
 pub(super) fn unfit(ip: IpAddr, vips: &[Vip]) -> Option<&'static str> {
     let is_vip = vips.iter().any(|vip| vip.address() == ip);
     if is_vip { Some("a virtual IP") } else { class(ip).filter(|_| !ip.is_loopback()) }

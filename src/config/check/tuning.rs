@@ -311,7 +311,7 @@ fn apply(
         Setting::TtlSecurity(hops) => peer.hops = Hops::Security(hops),
         Setting::NextHop { v4, v6 } => {
             for address in [v4.map(IpAddr::from), v6.map(IpAddr::from)].into_iter().flatten() {
-                usable(address, vips).map_err(|why| format!("next-hop {address} {why}"))?;
+                usable(address, &peer.host, vips).map_err(|why| format!("next-hop {address} {why}"))?;
             }
             (peer.next_hop_v4, peer.next_hop_v6) = (v4, v6);
         }

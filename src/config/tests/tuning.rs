@@ -160,6 +160,14 @@ fn next_hops_as_kube_vip_has_them() {
 }
 
 #[test]
+fn a_loopback_next_hop_is_valid_for_a_loopback_peer() {
+    let next_hop = |flags: &[(&str, &str)]| config(flags, &[]).bgp.peers[0].next_hop_v4;
+    let fixed = next_hop(&[("bgppeers", "127.0.0.1:1:::179:mpbgp_nexthop=fixed;mpbgp_ipv4=127.0.0.2")]);
+    let option = next_hop(&[("bgppeers", "127.0.0.1:1"), ("bgpPeerOptions", "*;next-hop=127.0.0.2")]);
+    assert_eq!([fixed, option], [Some(Ipv4Addr::new(127, 0, 0, 2)); 2]);
+}
+
+#[test]
 fn what_is_wrong_with_next_hops_is_said() {
     let peer = |options: &str| format!("10.0.0.1:1:::179:{options}");
     let said = |text: &str| vec![format!("--bgppeers (bgp_peers): peer 1 (10.0.0.1): {text}")];
