@@ -1,4 +1,6 @@
-//! vipcast next to the node's own addresses and next to other instances with the same node name.
+//! vipcast next to the node's own addresses, its routing daemons, and other instances with the same node name.
+
+mod local_daemon;
 
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
 
@@ -31,6 +33,11 @@ pub(super) const COEXISTENCE: &[Scenario] = &[
         name: "03-interface-altname",
         shows: "short and long altnames work as --interface and as the BGP source interface",
         run: Run::Site(altnames),
+    },
+    Scenario {
+        name: "07-local-daemon",
+        shows: "docs/routers.md: a BIRD on the node receives both VIPs over 127.0.0.1 or ::1 and passes them to the router",
+        run: Run::Site(local_daemon::over_loopback),
     },
     Scenario {
         name: "08-shared-lease",
