@@ -170,10 +170,31 @@ pub(super) fn multihop(site: &mut Site) -> Result<()> {
     routers.iter().try_for_each(|(router, peer)| wire::spoofed_from_afar(site, router, &vipcast, *peer))
 }
 
+/// FRR replaces a neighbor's BFD session when BGP is first established, and treats that as a failure if the session is
+/// Up. A stalled bgpd gives bfdd the time to bring it up, if vipcast lets it.
+fn start_with_slow_bgpd(site: &mut Site) -> Result<Pair> {
+    /// Longer than bfdd's transmit interval while a session is not Up.
+    const STALL: Duration = Duration::from_millis(1500);
+    let (kind, node) = (Kind::Frr, node_address(NODE));
+    let neighbors = vec![Neighbor { bfd: Some(FAST), ..Neighbor::new(node) }];
+    let router = site.router(kind, Conf { neighbors, ..Conf::new(kind) })?;
+    router.wait_bfd(node, "registered", SOON, |_| true)?;
+    let spec = site.spec(NODE, &[]).peer_text(peer_text(kind.address(), kind.asn(), false, FAST, ""));
+    router.processes().last().context("no bgpd")?.freeze()?;
+    let vipcast = site.vipcast(NODE, &spec)?;
+    vipcast.wait_log(&event("session_state").field("to", "OpenSent"), SOON)?;
+    std::thread::sleep(STALL);
+    router.thaw()?;
+    let pair = Pair { router, vipcast, peer: kind.address(), node };
+    pair.wait_up()?;
+    pair.vipcast.never_logged(&event("bfd_down"))?;
+    pair.vipcast.never_logged(&event("session_state").field("to", "Idle"))?;
+    Ok(pair)
+}
+
 /// FRR's operator takes BFD down: BGP stays. vipcast leaves: FRR is told that this, too, is meant, and reads our Cease.
 pub(super) fn admin_down(site: &mut Site) -> Result<()> {
-    let pairs = Pair::start(site, &[Kind::Frr], FAST)?;
-    let pair = pairs.first().context("a pair")?;
+    let pair = &start_with_slow_bgpd(site)?;
     let watch = Watch::new(&pair.vipcast, pair.peer);
     let mark = pair.vipcast.log().mark();
     let profile = |word| pair.router.tell_bfdd(&["configure terminal", "bfd", "profile n0", word]);

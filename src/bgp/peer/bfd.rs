@@ -11,6 +11,7 @@ use crate::bgp::next_hops::is_link_local;
 use crate::bgp::settings::{Connect, Hops, LocalEnd, PeerSettings};
 use crate::bgp::socket::is_on_our_link;
 use crate::bgp::speaker::TTL_MULTIHOP;
+use crate::clock;
 use crate::net::primary_name;
 use crate::time::Instant;
 use crate::wire::bfd;
@@ -28,6 +29,20 @@ const DEFAULT_TTL: u8 = 64;
 /// How often the BFD path is refreshed while strict mode blocks a passive peer. Active peers do so on each attempt.
 const PATH_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The delay from Established to the first BFD packet. When a neighbor is first established, FRR replaces its BFD
+/// session. It signals Down instead of AdminDown (RFC 5880 §6.8.16), so a session that is already Up resets BGP.
+const START_DELAY: Duration = Duration::from_secs(1);
+
+/// The delay from a connection to the first BFD packet if BGP is not established, as the router may be waiting for BFD.
+const STALLED_START_DELAY: Duration = Duration::from_secs(3);
+
+/// A path on which BFD is about to start.
+#[derive(Debug)]
+struct PendingStart {
+    path: Path,
+    at: Instant,
+}
+
 /// A peer's BFD session.
 #[derive(Debug)]
 pub(super) struct Bfd {
@@ -35,6 +50,7 @@ pub(super) struct Bfd {
     is_strict: bool,
     /// The most recently set path.
     path: Option<Path>,
+    pending: Option<PendingStart>,
     /// Whether the path never failed, or was Up for [`STABLE_AFTER`] before its last failure. A flapping path is
     /// subject to the normal reconnect backoff.
     is_steady: bool,
@@ -51,12 +67,55 @@ impl Bfd {
         let wanted = settings.bfd?;
         let mut handle = service?.session(wanted, now);
         let told = handle.status();
-        Some(Self { handle, is_strict: wanted.strict, path: None, is_steady: true, told, said: None, aim_at: None })
+        Some(Self {
+            handle,
+            is_strict: wanted.strict,
+            path: None,
+            pending: None,
+            is_steady: true,
+            told,
+            said: None,
+            aim_at: None,
+        })
     }
 
-    /// When the next path refresh is due.
-    pub(super) const fn next_deadline(&self) -> Option<Instant> {
-        self.aim_at
+    /// When the next path refresh or the pending start is due.
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        let start = self.pending.as_ref().map(|pending| pending.at);
+        [self.aim_at, start].into_iter().flatten().min()
+    }
+
+    /// Runs BFD on `path` from now on.
+    fn start(&mut self, path: Path) {
+        self.pending = None;
+        if self.path.as_ref() != Some(&path) {
+            self.handle.aim(path.clone());
+            self.path = Some(path);
+        }
+    }
+
+    /// Handles a new BGP connection over `path`.
+    fn connected(&mut self, now: Instant, path: Path) {
+        if self.is_strict || self.path.as_ref() == Some(&path) {
+            return self.start(path);
+        }
+        // Further connections do not postpone the start.
+        let at = self.pending.as_ref().map_or(now + STALLED_START_DELAY, |pending| pending.at);
+        self.pending = Some(PendingStart { path, at });
+    }
+
+    /// Handles the establishment of the BGP session.
+    pub(super) fn established(&mut self, now: Instant) {
+        if let Some(pending) = &mut self.pending {
+            pending.at = now + START_DELAY;
+        }
+    }
+
+    /// Starts BFD on the pending path if that is due.
+    pub(super) fn start_if_due(&mut self, now: Instant) {
+        if let Some(pending) = self.pending.take_if(|pending| now >= pending.at) {
+            self.start(pending.path);
+        }
     }
 
     /// Cancels the path refresh.
@@ -75,7 +134,7 @@ impl Bfd {
 
 impl Peer {
     /// Sets the BFD path to a connection's endpoints. BFD keeps running there if the connection is lost.
-    pub(super) fn aim_bfd(&mut self, local: SocketAddr, remote: SocketAddr) {
+    pub(super) fn aim_bfd(&mut self, now: Instant, local: SocketAddr, remote: SocketAddr) {
         let Some(bfd) = &mut self.bfd else { return };
         let scope = match local {
             SocketAddr::V6(v6) if v6.ip().is_unicast_link_local() => v6.scope_id(),
@@ -87,10 +146,7 @@ impl Peer {
         };
         let reach = reach(self.settings.hops, self.ibgp, || is_neighbour(remote.ip()));
         let path = Path { local: local.ip(), remote: remote.ip(), scope, interface, reach };
-        if bfd.path.as_ref() != Some(&path) {
-            bfd.handle.aim(path.clone());
-            bfd.path = Some(path);
-        }
+        bfd.connected(now, path);
     }
 
     /// Returns the reason if strict mode blocks BGP because BFD is not Up. In that case it also refreshes the BFD path,
@@ -98,7 +154,7 @@ impl Peer {
     pub(super) fn held_by_bfd(&mut self) -> Option<String> {
         self.bfd.as_ref().filter(|bfd| bfd.is_strict && !bfd.handle.is_up())?;
         match self.target.ends(&self.is_vip()) {
-            Ok((local, remote)) => self.aim_bfd(local, remote),
+            Ok((local, remote)) => self.aim_bfd(clock::now(), local, remote),
             Err(error) => return Some(error.to_string()),
         }
         let told = &self.bfd.as_ref()?.told;
@@ -224,7 +280,6 @@ mod tests {
     use crate::bgp::socket::Target;
     use crate::bgp::watchdog::Watchdog;
     use crate::bgp::{HostAddresses, RouteSet, fsm};
-    use crate::clock;
     use crate::vip::PeerHost;
 
     /// A peer on the loopback whose BFD is strict, and that does not answer.
@@ -305,6 +360,27 @@ mod tests {
         peer.take_order(false);
         assert!(!peer.admits(clock::now()));
         assert_eq!(peer.bfd.as_ref().unwrap().next_deadline(), None);
+    }
+
+    #[tokio::test]
+    async fn bfd_starts_a_second_after_established_or_three_after_a_stalled_connection() {
+        let (local_end, remote) = ("127.0.0.4:0".parse().unwrap(), "127.0.0.1:179".parse().unwrap());
+        let start = clock::now();
+        let at = |millis| start + Duration::from_millis(millis);
+        for (established, due) in [(Some(at(100)), 1100), (Some(at(2900)), 3900), (None, 3000)] {
+            let (mut peer, _) = strict(Connect::Active, LocalEnd::Any);
+            peer.bfd.as_mut().unwrap().is_strict = false;
+            peer.aim_bfd(at(0), local_end, remote);
+            peer.aim_bfd(at(50), local_end, remote);
+            let bfd = peer.bfd.as_mut().unwrap();
+            established.into_iter().for_each(|now| bfd.established(now));
+            bfd.start_if_due(at(due - 1));
+            assert_eq!((bfd.path.is_some(), bfd.next_deadline()), (false, Some(at(due))));
+            bfd.start_if_due(at(due));
+            // A reconnect on the same path does not interrupt BFD.
+            peer.aim_bfd(at(5000), local_end, remote);
+            assert_eq!((local(&peer), peer.bfd.as_ref().unwrap().next_deadline()), (Some(local_end.ip()), None));
+        }
     }
 
     #[test]

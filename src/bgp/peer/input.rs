@@ -74,7 +74,7 @@ impl Peer {
         let unheard = self.target.lowest_ttl.map_or(user_timeout(None), |_| GTSM_OPEN_TIMEOUT);
         socket::set_user_timeout(connection.stream(), unheard)?;
         let guard = self.wiring.watchdog.guard(connection.stream())?;
-        self.aim_bfd(local, connection.stream().peer_addr()?);
+        self.aim_bfd(clock::now(), local, connection.stream().peer_addr()?);
         Ok((guard, local))
     }
 

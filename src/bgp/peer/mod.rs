@@ -183,6 +183,7 @@ impl Peer {
             self.act(now);
             self.end_drain(now);
             self.end_deferral();
+            self.bfd.iter_mut().for_each(|bfd| bfd.start_if_due(now));
             for side in Side::ALL {
                 self.take_routes(now, side);
                 self.write(side);
@@ -252,7 +253,7 @@ impl Peer {
             match action {
                 Action::Dial => self.dial(now),
                 Action::Send(message) => self.send(now, side, message),
-                Action::Up(negotiated) => self.come_up(side, &negotiated),
+                Action::Up(negotiated) => self.come_up(now, side, &negotiated),
                 Action::Resend(family) => {
                     if let Some(adj) = self.links[side].adj_out() {
                         adj.resend(family);
@@ -308,7 +309,7 @@ impl Peer {
     }
 
     /// Creates the Adj-RIB-Out of a newly established session from the negotiated parameters.
-    fn come_up(&mut self, side: Side, negotiated: &Negotiated) {
+    fn come_up(&mut self, now: Instant, side: Side, negotiated: &Negotiated) {
         let Some(hops) = self.next_hops(side, negotiated) else { return };
         let loopback_next_hop = self.allows_loopback_next_hop(side);
         let Link::Live(live) = &mut self.links[side] else { return };
@@ -324,6 +325,7 @@ impl Peer {
             loopback_next_hop,
         }));
         self.restart.iter_mut().for_each(Restart::established);
+        self.bfd.iter_mut().for_each(|bfd| bfd.established(now));
         self.routes_new = true;
     }
 
