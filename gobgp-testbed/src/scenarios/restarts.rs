@@ -79,11 +79,11 @@ pub(super) fn link_flaps(cluster: &mut Cluster) -> Result<()> {
     short_flaps(cluster, &vipcast, &probe)?;
     routers.iter().try_for_each(|router| expect_n1(cluster, router))?;
     let node = cluster.site.node(1)?;
+    let watches = kinds.map(|kind| Watch::new(&vipcast, kind.address()));
     cluster.site.lab.carrier(node, Net::Data, false)?;
-    for router in &routers {
-        let peer = router.kind().address();
+    for (router, watch) in routers.iter().zip(&watches) {
         router.wait_gone(PREFIX, None, Duration::from_secs(40))?;
-        Watch::new(&vipcast, peer).wait_failure()?;
+        watch.wait_failure()?;
     }
     let up = clock::now();
     cluster.site.lab.carrier(node, Net::Data, true)?;

@@ -50,6 +50,13 @@ pub const OPEN_TIMEOUT: Duration = Duration::from_secs(240);
 /// closes the session right after Established.
 pub const STABLE_AFTER: Duration = Duration::from_secs(10);
 
+/// The delay between attempts to restore a lost session while the peer is unreachable or drops the connection without
+/// a NOTIFICATION, as a restarting router does. With the backoff, nodes would return up to 10 s after the router.
+const RECOVERY_INTERVAL: Duration = Duration::from_millis(500);
+
+/// How long after the loss of a session [`RECOVERY_INTERVAL`] applies. This covers the reboot of a switch.
+const RECOVERY_PERIOD: Duration = Duration::from_secs(600);
+
 /// The SendHoldTime (RFC 9687) if the hold time is zero. Otherwise the hold time is used, because a peer that has not
 /// read for that long has missed every KEEPALIVE.
 pub const SEND_HOLD_WITHOUT_HOLD: Duration = Duration::from_secs(90);
@@ -304,6 +311,8 @@ pub struct Fsm {
     side: Side,
     state: State,
     backoff: Backoff,
+    /// When the last session with the peer was lost.
+    lost_at: Option<Instant>,
     jitter: Jitter,
     actions: VecDeque<Action>,
 }
@@ -315,7 +324,7 @@ impl Fsm {
     pub fn new(config: Config, side: Side) -> Self {
         let jitter = Jitter::new(config.seed);
         let state = State::Idle { retry_at: None };
-        Self { config, side, state, backoff: Backoff::default(), jitter, actions: VecDeque::new() }
+        Self { config, side, state, backoff: Backoff::default(), lost_at: None, jitter, actions: VecDeque::new() }
     }
 
     /// The current state.

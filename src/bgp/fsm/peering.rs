@@ -209,6 +209,8 @@ impl Peering {
         if was_stable && self.side(side).name() != StateName::Established {
             self.machines[side.other()].forgive();
         }
+        // The router may have opened the lost session, but only this node retries promptly.
+        self.machines.outgoing.lost_at = self.machines.outgoing.lost_at.max(self.machines.incoming.lost_at);
         if was_held && !self.is_held(Side::Outgoing) {
             // Process a retry that became due while attempts were suspended.
             self.machines.outgoing.handle_timeout(now);

@@ -4,8 +4,8 @@ use std::mem;
 
 use super::negotiation::SHORTEST_KEEPALIVE;
 use super::{
-    Action, CONNECT_TIMEOUT, Close, Fsm, Input, Negotiated, OPEN_TIMEOUT, Reason, Reset, STABLE_AFTER, Side, State,
-    StateName, Timers,
+    Action, CONNECT_TIMEOUT, Close, Fsm, Input, Negotiated, OPEN_TIMEOUT, RECOVERY_INTERVAL, RECOVERY_PERIOD, Reason,
+    Reset, STABLE_AFTER, Side, State, StateName, Timers,
 };
 use crate::backoff;
 use crate::time::Instant;
@@ -336,8 +336,19 @@ impl Fsm {
     }
 
     fn retry(&mut self, now: Instant, from: StateName, reason: Reason) -> State {
-        let retry_at = now + self.backoff.delay(&mut self.jitter);
-        self.enter(from, State::Idle { retry_at: Some(retry_at) }, reason)
+        let is_recovering = self.lost_at.is_some_and(|at| now - at < RECOVERY_PERIOD);
+        let is_unreachable =
+            from != StateName::Established && matches!(reason, Reason::Down(_) | Reason::ConnectTimeout);
+        // Flapping sessions and NOTIFICATIONs always back off.
+        let delay = if is_recovering && is_unreachable {
+            self.jitter.of(RECOVERY_INTERVAL)
+        } else {
+            self.backoff.delay(&mut self.jitter)
+        };
+        if from == StateName::Established {
+            self.lost_at = Some(now);
+        }
+        self.enter(from, State::Idle { retry_at: Some(now + delay) }, reason)
     }
 
     fn enter(&mut self, from: StateName, state: State, reason: Reason) -> State {

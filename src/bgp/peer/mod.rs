@@ -16,6 +16,7 @@ mod input;
 mod link;
 mod output;
 mod probe;
+mod repeats;
 mod restart;
 mod status;
 mod stop;
@@ -56,6 +57,7 @@ use admission::arrival;
 use attempt::{Attempt, PasswordProbe};
 use bfd::Bfd;
 use link::Link;
+use repeats::RepeatedFailure;
 use restart::Restart;
 use stop::Stopping;
 
@@ -112,6 +114,7 @@ pub(super) struct Peer {
     dropped: Option<u64>,
     /// Probes the new password while the session uses the old one.
     trial: Option<PasswordProbe>,
+    repeats: RepeatedFailure,
     bfd: Option<Bfd>,
     restart: Option<Restart>,
     /// The desired routes may have changed since the Adj-RIB-Out was last updated.
@@ -149,6 +152,7 @@ impl Peer {
             attempt: None,
             dropped: None,
             trial: None,
+            repeats: RepeatedFailure::default(),
             bfd,
             routes_new: true,
             routes_open: true,
@@ -411,7 +415,9 @@ impl Peer {
         let on_purpose = matches!(reason, Reason::Stopped | Reason::ConfigChanged) || self.stopping.is_some();
         // Losing collision resolution is not a failure.
         let failed = to == StateName::Idle && !on_purpose && self.fsm.state().name() < StateName::OpenConfirm;
-        if failed {
+        if !self.repeats.should_log(to, failed.then_some(text.as_str())) {
+            tracing::debug!(%peer, description, connection, %from, %to, reason = %text, event = "session_state", "session state changed");
+        } else if failed {
             tracing::warn!(%peer, description, connection, %from, %to, reason = %text, event = "session_state", "session state changed");
         } else {
             tracing::info!(%peer, description, connection, %from, %to, reason = %text, event = "session_state", "session state changed");

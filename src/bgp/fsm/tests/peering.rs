@@ -256,9 +256,16 @@ fn a_stable_session_of_one_side_resets_the_back_off_of_both() {
     now = now + STABLE_AFTER;
     peering.handle(now, Incoming, Input::Received(Message::Notification(peer_cease())));
     assert_eq!(peering.side(Side::Outgoing).name(), StateName::Connect, "it was due long ago");
-    peering.handle(now, Side::Outgoing, Input::Down("refused".into()));
-    let State::Idle { retry_at: Some(at) } = *peering.side(Side::Outgoing) else { panic!("not waiting") };
-    assert!(at - now <= Duration::from_millis(250), "{:?}", at - now);
+    // A NOTIFICATION uses the backoff, and a closed connection the recovery interval.
+    for (failure, full) in
+        [(Input::Received(Message::Notification(peer_cease())), 250), (Input::Down("closed".into()), 500)]
+    {
+        let (mut peering, full) = (peering.clone(), Duration::from_millis(full));
+        peering.handle(now, Side::Outgoing, Input::Connected);
+        peering.handle(now, Side::Outgoing, failure);
+        let State::Idle { retry_at: Some(at) } = *peering.side(Side::Outgoing) else { panic!("not waiting") };
+        assert!(at - now >= full * 3 / 4 && at - now <= full, "{:?}", at - now);
+    }
 }
 
 #[test]

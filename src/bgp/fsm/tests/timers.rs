@@ -155,6 +155,35 @@ fn the_back_off_doubles_to_ten_seconds() {
     assert_eq!(delays(&mut fsm, T0, 8), expected);
 }
 
+#[test]
+fn a_lost_session_is_retried_twice_a_second_for_ten_minutes() {
+    let mut fsm = in_state(config(), Established);
+    fsm.handle(T0, Input::Down("closed".into()));
+    let mut jitter = Jitter::new(config().seed);
+    // The keepalive timer has drawn one.
+    jitter.of(secs(1));
+    let mut expected = vec![jitter.of(Duration::from_millis(250))];
+    while expected.iter().sum::<Duration>() < secs(600) {
+        expected.push(jitter.of(Duration::from_millis(500)));
+    }
+    expected.extend([500, 1000, 2000].map(|ms| jitter.of(Duration::from_millis(ms))));
+    assert_eq!(delays(&mut fsm, T0, expected.len()), expected);
+}
+
+#[test]
+fn a_peer_that_rejects_the_next_session_is_retried_with_the_back_off() {
+    let mut fsm = in_state(config(), Established);
+    fsm.handle(T0, Input::Down("closed".into()));
+    for full in [500, 1000, 2000].map(Duration::from_millis) {
+        let now = fsm.next_deadline().unwrap();
+        fsm.handle_timeout(now);
+        fsm.handle(now, Input::Connected);
+        fsm.handle(now, Input::Received(Message::Notification(peer_cease())));
+        let delay = fsm.next_deadline().unwrap() - now;
+        assert!(delay >= full * 3 / 4 && delay <= full, "{delay:?} of {full:?}");
+    }
+}
+
 /// Fails twice, comes up, stays up for `up`, and returns the delay after that.
 fn delay_after_a_session_of(up: Duration) -> Duration {
     let mut fsm = in_state(Config { hold_time: 0, ..config() }, Connect);
