@@ -40,7 +40,12 @@ groups:
           summary: "{{ $labels.instance }} does not announce {{ $labels.address }} to all peers, or has an address conflict"
           description: 'Run `sudo vipcast status` on the node to identify the peer or the conflicting host.'
       - alert: VipcastSessionDown
-        expr: kube_vip_manager_bgp_session_info{state="ESTABLISHED"} == 0
+        # While the node has a session, peers that never came up are ignored. A restart of vipcast hides a lost peer only after a day.
+        expr: >-
+          kube_vip_manager_bgp_session_info{state="ESTABLISHED"} == 0
+          unless on (cluster, instance, peer) (
+            max_over_time(vipcast_bgp_sessions_total[1d]) == 0
+            and on (cluster, instance) kube_vip_manager_bgp_session_info{state="ESTABLISHED"} == 1)
         for: 1m
         labels: {severity: warning}
         annotations:

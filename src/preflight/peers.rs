@@ -9,9 +9,9 @@ use std::time::Duration;
 use futures::future::join_all;
 use tokio::time::sleep;
 
-use super::Check;
+use super::{Check, Verdict};
 use crate::announce::{backends, speaker};
-use crate::bgp::{PeerSettings, Reach, SpeakerConfig, reach};
+use crate::bgp::{Error, PeerSettings, Reach, SpeakerConfig, reach};
 use crate::clock::now;
 use crate::config::{Config, Connect};
 use crate::net::{Identity, router_id};
@@ -50,8 +50,38 @@ pub(super) async fn look(config: &Config) -> Vec<Check> {
             }
         }
     };
-    checks.extend(join_all(speaker.peers.iter().map(one)).await);
+    checks.extend(judge(join_all(speaker.peers.iter().map(one)).await));
     checks
+}
+
+/// The result of checking one peer.
+struct PeerCheck {
+    check: Check,
+    reachability: Reachability,
+}
+
+/// Whether this node can have a session with a peer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Reachability {
+    Usable,
+    /// The peer does not answer or does not know this node, like the router of another rack.
+    Unreachable,
+    /// The peer was not probed, or has another problem.
+    Other,
+}
+
+/// Unreachable peers are only a warning if another peer is usable, because all racks may share one peer list.
+fn judge(peers: Vec<PeerCheck>) -> Vec<Check> {
+    let has_usable = peers.iter().any(|peer| peer.reachability == Reachability::Usable);
+    let judged = |PeerCheck { mut check, reachability }| {
+        if has_usable && reachability == Reachability::Unreachable {
+            let remedy = check.remedy.map(|remedy| format!("; otherwise {remedy}")).unwrap_or_default();
+            check.remedy = Some(format!("ignore this if the router serves another rack{remedy}"));
+            check.verdict = Verdict::Warning;
+        }
+        check
+    };
+    peers.into_iter().map(judged).collect()
 }
 
 async fn identity(config: &Config) -> Check {
@@ -71,8 +101,8 @@ async fn identity(config: &Config) -> Check {
     }
 }
 
-fn taken(check: String, owner: &str) -> Check {
-    match owner {
+fn taken(check: String, owner: &str) -> PeerCheck {
+    let check = match owner {
         "vipcast" => Check::good(check, "has a session with the running vipcast; not probed"),
         "kube-vip" => Check::warning(check, "has a session with the running kube-vip; not probed")
             .remedy("stop kube-vip before starting vipcast: a router accepts one session per address pair"),
@@ -80,15 +110,18 @@ fn taken(check: String, owner: &str) -> Check {
             "a router accepts one session per address pair, and MetalLB, Calico or Cilium may hold it: use another \
              --sourceIP or another peer",
         ),
-    }
+    };
+    let reachability = if check.verdict == Verdict::Wrong { Reachability::Other } else { Reachability::Usable };
+    PeerCheck { check, reachability }
 }
 
-async fn dial(check: String, peer: &PeerSettings, speaker: &SpeakerConfig) -> Check {
+async fn dial(check: String, peer: &PeerSettings, speaker: &SpeakerConfig) -> PeerCheck {
+    let unknown = |why| PeerCheck { check: Check::unknown(&check, why), reachability: Reachability::Other };
     if peer.host.address().is_none() {
-        return Check::unknown(check, "unnumbered peer, discovered at run time");
+        return unknown("unnumbered peer, discovered at run time");
     }
     if peer.connect == Connect::Passive {
-        return Check::unknown(check, "passive peer, which connects once vipcast is running");
+        return unknown("passive peer, which connects once vipcast is running");
     }
     let end = now() + IDLE;
     let reached = loop {
@@ -97,6 +130,20 @@ async fn dial(check: String, peer: &PeerSettings, speaker: &SpeakerConfig) -> Ch
             reached => break reached,
         }
     };
+    let is_unreachable = matches!(
+        reached,
+        Ok(Reach::Closes | Reach::Rejects(_) | Reach::Refused | Reach::Silent | Reach::OutOfReach | Reach::Failed(_))
+    );
+    let check = describe(check, peer, reached);
+    let reachability = match check.verdict {
+        Verdict::Good => Reachability::Usable,
+        _ if is_unreachable => Reachability::Unreachable,
+        _ => Reachability::Other,
+    };
+    PeerCheck { check, reachability }
+}
+
+fn describe(check: String, peer: &PeerSettings, reached: Result<Reach, Error>) -> Check {
     match reached {
         Ok(Reach::Answers { asn: Some(asn), .. }) if peer.asn.is_some_and(|expected| expected != asn) => {
             Check::wrong(check, format!("is in AS {asn}, not {}", peer.asn.unwrap_or_default()))

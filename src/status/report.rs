@@ -221,8 +221,11 @@ impl Report<'_> {
         if peers().next().is_none() && !self.snapshot.peers.is_empty() {
             return Some("the VIP's peers option matches none of this node's peers".to_owned());
         }
+        let is_advertised = peers().any(|(_, peer)| peer.announced.contains_key(&route));
         let why = |key: &PeerKey, peer: &PeerStatus| {
-            if peer.announced.contains_key(&route) {
+            // A peer list that all racks share has routers that this node never reaches.
+            let is_unused = is_advertised && !peer.established() && peer.established_count == 0;
+            if is_unused || peer.announced.contains_key(&route) {
                 return None;
             }
             Some(match (peer.unsendable.get(&route), peer.established(), &peer.last_error) {

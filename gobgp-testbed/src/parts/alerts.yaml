@@ -42,6 +42,23 @@ tests:
       - eval_time: 2m
         alertname: VipcastNoSuccessor
         exp_alerts: []
+  # n1 never reaches one peer, and lost another before it restarted. n2 has never had a session.
+  - interval: 15s
+    input_series:
+      - {series: 'kube_vip_manager_bgp_session_info{instance="n1", peer="up", state="ESTABLISHED"}', values: 1+0x9}
+      - {series: 'vipcast_bgp_sessions_total{instance="n1", peer="up"}', values: 1+0x9}
+      - {series: 'kube_vip_manager_bgp_session_info{instance="n1", peer="never", state="ESTABLISHED"}', values: 0+0x9}
+      - {series: 'vipcast_bgp_sessions_total{instance="n1", peer="never"}', values: 0+0x9}
+      - {series: 'kube_vip_manager_bgp_session_info{instance="n1", peer="lost", state="ESTABLISHED"}', values: 1 0+0x8}
+      - {series: 'vipcast_bgp_sessions_total{instance="n1", peer="lost"}', values: 1 1 0+0x7}
+      - {series: 'kube_vip_manager_bgp_session_info{instance="n2", peer="never", state="ESTABLISHED"}', values: 0+0x9}
+      - {series: 'vipcast_bgp_sessions_total{instance="n2", peer="never"}', values: 0+0x9}
+    promql_expr_test:
+      - expr: 'count by (instance, peer) (ALERTS{alertstate="firing", alertname="VipcastSessionDown"})'
+        eval_time: 2m
+        exp_samples:
+          - {labels: '{instance="n1", peer="lost"}', value: 1}
+          - {labels: '{instance="n2", peer="never"}', value: 1}
   # Heartbeats to n1 are blocked, n2 is the only node of its cluster, and n3 is in holdover.
   - interval: 15s
     input_series:

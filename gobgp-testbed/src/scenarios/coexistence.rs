@@ -1,6 +1,7 @@
 //! vipcast next to the node's own addresses, its routing daemons, and other instances with the same node name.
 
 mod local_daemon;
+mod racks;
 
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
 
@@ -38,6 +39,11 @@ pub(super) const COEXISTENCE: &[Scenario] = &[
         name: "07-local-daemon",
         shows: "docs/routers.md: a BIRD on the node receives both VIPs over 127.0.0.1 or ::1 and passes them to the router",
         run: Run::Site(local_daemon::over_loopback),
+    },
+    Scenario {
+        name: "07-shared-peer-list",
+        shows: "peers that never come up leave the VIP up; a lost session does not, and returns promptly with its router",
+        run: Run::Site(racks::shared_peer_list),
     },
     Scenario {
         name: "08-shared-lease",

@@ -300,7 +300,6 @@ fn status(site: &mut Site) -> Result<()> {
     // Between two attempts, or in one.
     let state = document.pointer("/peers/2/state").and_then(Value::as_str).unwrap_or_default().to_owned();
     ensure!(["Idle", "Connect"].contains(&state.as_str()), "the session with the third is {state}");
-    let silent = format!("{}:179 is {state}: {SILENT}", frr.kind().address());
     let unsent = format!("not sent to {}:179: the peer did not negotiate this address family", bird.kind().address());
     let no_session = json!({
         "state": state, "times_up": 0, "hold_time_seconds": null, "last_error": SILENT, "local": null,
@@ -310,8 +309,9 @@ fn status(site: &mut Site) -> Result<()> {
         anycast("n1"),
         json!({
             "vips": [
-                with(vip("10.88.0.40", &[Kind::Gobgpd, Kind::Bird]), json!({"why_not": silent})),
-                with(vip("fd88::40", &[Kind::Gobgpd]), json!({"why_not": format!("{unsent}; {silent}")})),
+                // A peer that was never established does not count against a VIP.
+                vip("10.88.0.40", &[Kind::Gobgpd, Kind::Bird]),
+                with(vip("fd88::40", &[Kind::Gobgpd]), json!({"why_not": unsent})),
             ],
             "peers": [
                 with(peer(Kind::Gobgpd, &both), json!({"description": "spine 1"})),

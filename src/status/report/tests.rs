@@ -246,12 +246,13 @@ fn a_vip_with_a_lease_of_its_own_goes_by_that() {
 #[test]
 fn why_a_peer_does_not_have_what_it_should() {
     let with = |peer: PeerStatus| Snapshot { peers: [(key(1), told()), (key(2), peer)].into(), ..holder() }.why_not();
-    let idle = PeerStatus { last_error: Some("connect: refused".to_owned()), ..peer(StateName::Idle) };
+    let lost = |state| PeerStatus { established_count: 1, ..peer(state) };
+    let idle = PeerStatus { last_error: Some("connect: refused".to_owned()), ..lost(StateName::Idle) };
     let unsendable = [(vip().network(), Why::NoNextHop)].into();
     let cases = [
         (told(), None),
         (idle, Some("10.77.0.2:179 is Idle: connect: refused")),
-        (peer(StateName::Connect), Some("10.77.0.2:179 is Connect")),
+        (lost(StateName::Connect), Some("10.77.0.2:179 is Connect")),
         (peer(StateName::Established), Some("advertising to 10.77.0.2:179")),
         (
             PeerStatus { unsendable, ..peer(StateName::Established) },
@@ -265,6 +266,16 @@ fn why_a_peer_does_not_have_what_it_should() {
     assert_eq!(unbound(BTreeMap::new()).as_deref(), Some("binding the VIP"));
     let failure = [(vip(), Failure { text: "no such device".to_owned(), is_everywhere: false })].into();
     assert_eq!(unbound(failure).as_deref(), Some("failed to bind the VIP: no such device"));
+}
+
+#[test]
+fn a_peer_that_was_never_established_counts_only_while_no_peer_has_the_route() {
+    let with = |first| Snapshot { peers: [(key(1), first), (key(2), peer(StateName::Connect))].into(), ..holder() };
+    let status = with(told()).report();
+    let states: Vec<&str> = status.peers.iter().map(|peer| peer.state.as_str()).collect();
+    assert_eq!((&status.vips[0].why_not, states), (&None, vec!["Established", "Connect"]));
+    let why_not = with(peer(StateName::Idle)).why_not();
+    assert_eq!(why_not.as_deref(), Some("10.77.0.1:179 is Idle; 10.77.0.2:179 is Connect"));
 }
 
 #[test]

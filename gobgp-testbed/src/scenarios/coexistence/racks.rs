@@ -1,0 +1,68 @@
+//! One peer list for all racks, of which each node reaches only a part.
+
+use std::net::IpAddr;
+use std::thread::sleep;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use serde_json::{Value, json};
+
+use crate::events::event;
+use crate::lab::{Net, node_address};
+use crate::outcome::timing;
+use crate::parts::router::{Conf, Kind};
+use crate::scenarios::SOON;
+use crate::scenarios::control::Control;
+use crate::scenarios::expect::figure;
+use crate::scenarios::inspection::inspect;
+use crate::site::{PREFIX, Site};
+use crate::{clock, wait};
+
+/// How long a router is down. With a doubling delay, the next attempt would come 3 s or more after its return.
+const DOWNTIME: Duration = Duration::from_secs(8);
+/// The retry interval of 0.5 s, and time for the handshake on a busy machine.
+const RECONNECT: Duration = Duration::from_millis(1500);
+
+pub(super) fn shared_peer_list(site: &mut Site) -> Result<()> {
+    let bird = site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let frr = site.router(Kind::Frr, Conf::new(Kind::Frr))?;
+    // The routers of other racks: one refuses connections, and the other is in another subnet.
+    site.router_host(Kind::Gobgpd)?;
+    let elsewhere = [Kind::Gobgpd.address(), IpAddr::from(Net::Far.v4(2))];
+    let spec = elsewhere.iter().fold(site.spec(1, &[&bird, &frr]), |spec, peer| spec.peer(*peer, 65001, "", false));
+    let node = site.node(1)?.clone();
+    let (_, findings) = inspect(&node, &spec, false)?;
+    let peers = findings.iter().filter(|(check, _)| check.starts_with("peer "));
+    let verdicts: Vec<&str> = peers.map(|(_, (verdict, _))| verdict.as_str()).collect();
+    ensure!(verdicts == ["warning", "good", "good", "warning"], "{findings:#?}");
+
+    let (began, control) = (clock::now(), Control::of(&node));
+    let vipcast = site.vipcast(1, &spec)?;
+    [&bird, &frr].iter().try_for_each(|router| router.wait_best(PREFIX, node_address(1), SOON).map(drop))?;
+    let status = control.wait(began, "/vips/0/why_not", &Value::Null)?;
+    let peers = status.get("peers").and_then(Value::as_array).context("no peers")?;
+    let times_up: Vec<_> = peers.iter().filter_map(|peer| peer.get("times_up")?.as_u64()).collect();
+    ensure!(times_up == [0, 1, 1, 0], "{status:#}");
+    control.expect_ready()?;
+
+    bird.kill();
+    wait::until("the lost session to count against the VIP", SOON, || {
+        let status = control.status(began)?;
+        let why_not = status.pointer("/vips/0/why_not").and_then(Value::as_str).unwrap_or_default();
+        ensure!(why_not.starts_with("10.77.0.2:179 is ") && !why_not.contains("; 10."), "{why_not:?}");
+        Ok(())
+    })?;
+    sleep(DOWNTIME);
+    bird.restart()?;
+    let restarted = clock::now();
+    bird.wait_established(node_address(1), SOON)?;
+    let delay = clock::since(restarted);
+    figure("router restart to session", delay);
+    timing!(delay < RECONNECT, "the session returned after {delay:?}");
+    control.wait(began, "/vips/0/why_not", &json!(null))?;
+
+    let refused = event("session_state").field("peer", "10.77.0.1:179").level("WARN");
+    let warnings = vipcast.logged(&refused);
+    ensure!(warnings.len() == 3, "{warnings:#?}");
+    vipcast.leave(SOON)
+}
