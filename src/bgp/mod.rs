@@ -32,6 +32,8 @@ mod finder;
 #[cfg(feature = "daemon")]
 mod listener;
 #[cfg(feature = "daemon")]
+mod other_speaker;
+#[cfg(feature = "daemon")]
 mod peer;
 #[cfg(feature = "daemon")]
 mod reach;
@@ -64,6 +66,8 @@ pub use reach::{Reach, reach};
 pub use socket::is_on_our_link;
 #[cfg(feature = "daemon")]
 pub use speaker::{Speaker, SpeakerHandle};
+#[cfg(feature = "daemon")]
+pub(crate) use {other_speaker::REMEDY as CONFLICT_REMEDY, reach::connected_speaker};
 
 /// The complete set of routes to advertise.
 pub type RouteSet = BTreeMap<IpNetwork, Announcement>;

@@ -1,5 +1,6 @@
 //! A single connection attempt to a peer, for preflight checks.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -9,6 +10,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::error::Error;
+use super::other_speaker::{self, BGP_PORT, Ends, OtherSpeaker};
 use super::settings::{PeerSettings, SpeakerConfig};
 use crate::wire::bgp::{Inbox, MAX_LEN, Message, Session, decode};
 
@@ -62,6 +64,22 @@ pub async fn reach(peer: &PeerSettings, config: &SpeakerConfig, limit: Duration)
             Ok(Some(error)) | Err(error) => failed(&error),
         },
     })
+}
+
+/// Finds another process that is connected to the peer from the session's source address. [`reach`] can end that
+/// process's session.
+pub(crate) fn connected_speaker(peer: &PeerSettings, config: &SpeakerConfig) -> io::Result<Option<OtherSpeaker>> {
+    // Without a route or a source address, no connection is possible.
+    let Ok((local, remote)) = peer.target(config).ends(&|address| peer.avoid_source.contains(&address)) else {
+        return Ok(None);
+    };
+    for listen_port in BTreeSet::from([BGP_PORT, config.listen_port]) {
+        let found = other_speaker::find(Ends { local, remote }, listen_port)?;
+        if found.is_some_and(|other| other.is_connected) {
+            return Ok(found);
+        }
+    }
+    Ok(None)
 }
 
 async fn hear(mut stream: TcpStream) -> io::Result<Reach> {

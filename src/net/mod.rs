@@ -29,6 +29,7 @@ mod removals;
 pub(crate) mod return_path;
 mod routes;
 mod step;
+pub(crate) mod tcp_sockets;
 pub(crate) mod vlan;
 
 pub use crate::wire::arp::Mac;

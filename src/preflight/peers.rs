@@ -1,9 +1,6 @@
 //! Preflight checks of BGP peers: reachability, AS number, and sessions of other speakers on this host.
 
-use std::collections::BTreeMap;
-use std::fs;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::path::Path;
+use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -11,7 +8,7 @@ use tokio::time::sleep;
 
 use super::{Check, Verdict};
 use crate::announce::{backends, speaker};
-use crate::bgp::{Error, PeerSettings, Reach, SpeakerConfig, reach};
+use crate::bgp::{CONFLICT_REMEDY, Error, PeerSettings, Reach, SpeakerConfig, connected_speaker, reach};
 use crate::clock::now;
 use crate::config::{Config, Connect};
 use crate::net::{Identity, router_id};
@@ -30,27 +27,10 @@ pub(super) async fn look(config: &Config) -> Vec<Check> {
         return vec![Check::unknown("peers", text)];
     }
     let mut checks = vec![identity(config).await];
-    let sessions = sessions();
     let id = config.bgp.router_id.unwrap_or(Ipv4Addr::LOCALHOST);
     let speaker = speaker::settings(config, id);
-    let (speaker, sessions) = (&speaker, &sessions);
-    let one = |peer: &PeerSettings| {
-        let peer = peer.clone();
-        async move {
-            let check = format!("peer {}", peer.name());
-            let at = peer.host.address().map(|address| SocketAddr::new(address, peer.port));
-            // Match both outgoing and incoming connections.
-            let is_it = |session: &&Session| {
-                let is_ours = session.local == speaker.listen_port;
-                at.is_some_and(|at| session.remote == at || (is_ours && session.remote.ip() == at.ip()))
-            };
-            match sessions.iter().find(is_it) {
-                Some(session) => taken(check, &session.owner),
-                None => dial(check, &peer, speaker).await,
-            }
-        }
-    };
-    checks.extend(judge(join_all(speaker.peers.iter().map(one)).await));
+    let peers = speaker.peers.iter().map(|peer| probe(format!("peer {}", peer.name()), peer, &speaker));
+    checks.extend(judge(join_all(peers).await));
     checks
 }
 
@@ -106,25 +86,28 @@ fn taken(check: String, owner: &str) -> PeerCheck {
         "vipcast" => Check::good(check, "has a session with the running vipcast; not probed"),
         "kube-vip" => Check::warning(check, "has a session with the running kube-vip; not probed")
             .remedy("stop kube-vip before starting vipcast: a router accepts one session per address pair"),
-        owner => Check::wrong(check, format!("already has a session with {owner} on this host; not probed")).remedy(
-            "a router accepts one session per address pair, and MetalLB, Calico or Cilium may hold it: use another \
-             --sourceIP or another peer",
-        ),
+        owner => Check::wrong(check, format!("already has a session with {owner} on this host; not probed"))
+            .remedy(format!("a router accepts one session per address, so vipcast would stay down: {CONFLICT_REMEDY}")),
     };
     let reachability = if check.verdict == Verdict::Wrong { Reachability::Other } else { Reachability::Usable };
     PeerCheck { check, reachability }
 }
 
-async fn dial(check: String, peer: &PeerSettings, speaker: &SpeakerConfig) -> PeerCheck {
-    let unknown = |why| PeerCheck { check: Check::unknown(&check, why), reachability: Reachability::Other };
+async fn probe(check: String, peer: &PeerSettings, speaker: &SpeakerConfig) -> PeerCheck {
+    let unknown = |why: &str| PeerCheck { check: Check::unknown(&check, why), reachability: Reachability::Other };
     if peer.host.address().is_none() {
         return unknown("unnumbered peer, discovered at run time");
     }
-    if peer.connect == Connect::Passive {
-        return unknown("passive peer, which connects once vipcast is running");
-    }
     let end = now() + IDLE;
     let reached = loop {
+        match connected_speaker(peer, speaker) {
+            Ok(Some(other)) => return taken(check, other.process_name().as_deref().unwrap_or("another process")),
+            Ok(None) => {}
+            Err(error) => return unknown(&format!("not probed, because listing this host's sessions failed: {error}")),
+        }
+        if peer.connect == Connect::Passive {
+            return unknown("passive peer, which connects once vipcast is running");
+        }
         match reach(peer, speaker, TIMEOUT).await {
             Ok(Reach::Closes) if now() < end => sleep(Duration::from_secs(1)).await,
             reached => break reached,
@@ -173,96 +156,5 @@ fn describe(check: String, peer: &PeerSettings, reached: Result<Reach, Error>) -
             .remedy("check that the router is up, is not filtered, and does not require a TCP-MD5 password"),
         Ok(Reach::Failed(why)) => Check::wrong(check, format!("cannot be reached: {why}")),
         Err(error) => Check::wrong(check, format!("failed to {error}")),
-    }
-}
-
-/// An established TCP connection of this host.
-struct Session {
-    /// The local port.
-    local: u16,
-    remote: SocketAddr,
-    /// The process's name.
-    owner: String,
-}
-
-fn sessions() -> Vec<Session> {
-    let tables = ["/proc/self/net/tcp", "/proc/self/net/tcp6"].map(|path| fs::read_to_string(path).unwrap_or_default());
-    let established: Vec<(u16, SocketAddr, u64)> =
-        tables.iter().flat_map(|table| table.lines().filter_map(connection)).collect();
-    if established.is_empty() {
-        return Vec::new();
-    }
-    let owners = owners();
-    let owner = |inode| owners.get(&inode).cloned().unwrap_or_else(|| "another process".to_owned());
-    established.into_iter().map(|(local, remote, inode)| Session { local, remote, owner: owner(inode) }).collect()
-}
-
-/// Parses an established connection in `/proc/net/tcp` into local port, remote address and socket inode.
-fn connection(line: &str) -> Option<(u16, SocketAddr, u64)> {
-    const ESTABLISHED: &str = "01";
-    let words: Vec<&str> = line.split_whitespace().collect();
-    let (local, remote, state, inode) = (words.get(1)?, words.get(2)?, words.get(3)?, words.get(9)?);
-    (*state == ESTABLISHED).then_some(())?;
-    let (address, port) = remote.split_once(':')?;
-    let number = |port| u16::from_str_radix(port, 16).ok();
-    let local = number(local.rsplit_once(':')?.1)?;
-    Some((local, SocketAddr::new(in_hex(address)?, number(port)?), inode.parse().ok()?))
-}
-
-/// An address as the kernel prints it: 32-bit words in the host's byte order.
-fn in_hex(text: &str) -> Option<IpAddr> {
-    let word = |at: usize| Some(u32::from_str_radix(text.get(at..at + 8)?, 16).ok()?.to_ne_bytes());
-    match text.len() {
-        8 => Some(IpAddr::V4(Ipv4Addr::from(word(0)?))),
-        32 => {
-            let words = [word(0)?, word(8)?, word(16)?, word(24)?];
-            let octets: [u8; 16] = words.concat().try_into().ok()?;
-            let v6 = Ipv6Addr::from(octets);
-            Some(v6.to_ipv4_mapped().map_or(IpAddr::V6(v6), IpAddr::V4))
-        }
-        _ => None,
-    }
-}
-
-/// Maps socket inodes to process names, for the processes that this user may inspect.
-fn owners() -> BTreeMap<u64, String> {
-    let mut owners = BTreeMap::new();
-    for process in fs::read_dir("/proc").into_iter().flatten().flatten() {
-        let Ok(files) = fs::read_dir(process.path().join("fd")) else { continue };
-        let inodes = files.flatten().filter_map(|file| socket_inode(&fs::read_link(file.path()).ok()?));
-        let inodes: Vec<u64> = inodes.collect();
-        if inodes.is_empty() {
-            continue;
-        }
-        let name = fs::read_to_string(process.path().join("comm")).unwrap_or_default().trim().to_owned();
-        owners.extend(inodes.into_iter().map(|inode| (inode, name.clone())));
-    }
-    owners
-}
-
-fn socket_inode(link: &Path) -> Option<u64> {
-    link.to_str()?.strip_prefix("socket:[")?.strip_suffix(']')?.parse().ok()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    #[cfg(target_endian = "little")]
-    fn reads_the_kernels_table_of_connections() {
-        let head = "  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid  timeout inode";
-        let up = "   1: 0B004D0A:A0E6 01004D0A:00B3 01 00000000:00000000 02:000A8B6C 00000000     0        0 41235 2";
-        let syn = up.replace(" 01 ", " 02 ");
-        assert_eq!(
-            [head, up, &syn].map(connection),
-            [None, Some((41190, "10.77.0.1:179".parse().unwrap(), 41235)), None]
-        );
-        let address = |text: &str| Some(text.parse::<IpAddr>().unwrap());
-        assert_eq!(in_hex("B80D0120000000000000000001000000"), address("2001:db8::1"));
-        assert_eq!(in_hex("0000000000000000FFFF00000100000A"), address("10.0.0.1"));
-        assert_eq!(in_hex("0A"), None);
-        assert_eq!(socket_inode(Path::new("socket:[41235]")), Some(41235));
-        assert_eq!(socket_inode(Path::new("/dev/null")), None);
     }
 }

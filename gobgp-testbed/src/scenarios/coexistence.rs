@@ -1,6 +1,7 @@
 //! vipcast next to the node's own addresses, its routing daemons, and other instances with the same node name.
 
 mod local_daemon;
+mod other_speaker;
 mod racks;
 
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
@@ -44,6 +45,16 @@ pub(super) const COEXISTENCE: &[Scenario] = &[
         name: "07-shared-peer-list",
         shows: "peers that never come up leave the VIP up; a lost session does not, and returns promptly with its router",
         run: Run::Site(racks::shared_peer_list),
+    },
+    Scenario {
+        name: "07-beside-cni",
+        shows: "vipcast and `check` leave a CNI's sessions with FRR and BIRD alone, whichever starts first, and name the remedy",
+        run: Run::Site(other_speaker::beside_a_cni),
+    },
+    Scenario {
+        name: "07-beside-predecessor",
+        shows: "a second vipcast leaves the first one's sessions alone, and connects as soon as that has gone",
+        run: Run::Site(other_speaker::beside_a_predecessor),
     },
     Scenario {
         name: "08-shared-lease",

@@ -85,6 +85,11 @@ impl Bfd {
         [self.aim_at, start].into_iter().flatten().min()
     }
 
+    /// Whether BFD is running or about to start.
+    pub(super) const fn has_path(&self) -> bool {
+        self.path.is_some() || self.pending.is_some()
+    }
+
     /// Runs BFD on `path` from now on.
     fn start(&mut self, path: Path) {
         self.pending = None;
@@ -169,6 +174,10 @@ impl Peer {
     /// Whether strict mode blocks incoming connections. A passive peer has no outgoing attempts to log the reason and
     /// retry the BFD setup, so both are done here.
     pub(super) fn waits_for_bfd(&mut self, now: Instant) -> bool {
+        // BFD must not start for a blocked session, whose connections are rejected in any case.
+        if self.conflict.is_blocked() {
+            return false;
+        }
         let why = self.held_by_bfd();
         let Some(bfd) = &mut self.bfd else { return false };
         if self.settings.connect == Connect::Passive {

@@ -11,7 +11,9 @@
 mod admission;
 mod attempt;
 mod bfd;
+mod conflict;
 mod connection;
+mod hold_off;
 mod input;
 mod link;
 mod output;
@@ -56,6 +58,7 @@ use crate::wire::bgp::Outgoing;
 use admission::arrival;
 use attempt::{Attempt, PasswordProbe};
 use bfd::Bfd;
+use conflict::Conflict;
 use link::Link;
 use repeats::RepeatedFailure;
 use restart::Restart;
@@ -115,6 +118,7 @@ pub(super) struct Peer {
     /// Probes the new password while the session uses the old one.
     trial: Option<PasswordProbe>,
     repeats: RepeatedFailure,
+    conflict: Conflict,
     bfd: Option<Bfd>,
     restart: Option<Restart>,
     /// The desired routes may have changed since the Adj-RIB-Out was last updated.
@@ -139,6 +143,7 @@ impl Peer {
         Ok(Self {
             local_as: machine.local_as,
             ibgp: machine.is_ibgp(),
+            conflict: Conflict::new(Duration::from_secs(machine.hold_time.into())),
             fsm: Peering::new(machine, settings.connect),
             keys: Keys::new(settings.password.clone()),
             target,
@@ -187,6 +192,7 @@ impl Peer {
             self.act(now);
             self.end_drain(now);
             self.end_deferral();
+            self.recheck_conflict(now);
             self.bfd.iter_mut().for_each(|bfd| bfd.start_if_due(now));
             for side in Side::ALL {
                 self.take_routes(now, side);
@@ -226,6 +232,7 @@ impl Peer {
             () = Restart::changed(&mut self.restart) => return,
             () = Bfd::changed(&mut self.bfd) => return self.hear_bfd(clock::now()),
             answer = PasswordProbe::answer(&mut self.trial) => return self.tried(clock::now(), answer),
+            attempts = self.conflict.attempts() => return self.on_attempts(clock::now(), attempts),
             stream = arrival(&mut self.wiring.incoming), if admits => return self.admit(clock::now(), stream),
             event = self.links.outgoing.event() => (Side::Outgoing, event),
             event = self.links.incoming.event() => (Side::Incoming, event),
@@ -249,7 +256,7 @@ impl Peer {
         let stopping = self.stopping.as_ref().and_then(Stopping::next_deadline);
         let links = self.links.iter().filter_map(Link::next_deadline).min();
         let bfd = self.bfd.as_ref().and_then(Bfd::next_deadline);
-        [self.fsm.next_deadline(), links, stopping, bfd].into_iter().flatten().min()
+        [self.fsm.next_deadline(), links, stopping, bfd, self.conflict.next_deadline()].into_iter().flatten().min()
     }
 
     fn act(&mut self, now: Instant) {
@@ -281,7 +288,7 @@ impl Peer {
     }
 
     fn connect(&mut self, now: Instant) {
-        if let Some(why) = self.held_by_bfd() {
+        if let Some(why) = self.outgoing_conflict(now).or_else(|| self.held_by_bfd()) {
             return self.fsm.handle(now, Side::Outgoing, Input::Down(why));
         }
         self.begin_attempt(now);
@@ -407,7 +414,10 @@ impl Peer {
     }
 
     fn changed(&mut self, now: Instant, side: Side, from: StateName, to: StateName, reason: &Reason) {
-        let text = self.explain(from, reason);
+        let mut text = self.explain(from, reason);
+        if let Some(hint) = self.note_conflict(now, to, reason) {
+            text = format!("{text}; {hint}");
+        }
         self.note_password(side, from, to, reason);
         let (peer, description) = (self.settings.key(), self.settings.description());
         // Log the direction only if both are possible.

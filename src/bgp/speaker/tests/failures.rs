@@ -298,3 +298,24 @@ fn a_withdrawal_is_delivered_though_the_peer_does_not_read_what_follows() {
     drop(script);
     running.stop("");
 }
+
+#[test]
+fn a_collision_without_a_second_connection_names_the_remedy_and_is_retried() {
+    let listener = listen();
+    let peer = settings(&listener);
+    let running = Running::start(vec![peer.clone()], routes(Until::Forever));
+    let script = Script::accept(&listener);
+    script.expect(&our_open());
+    script.send(&frame(3, "0607"));
+    let error = running.wait(&peer, |status| status.last_error.is_some()).last_error.unwrap();
+    let (cease, hint) = error.split_once("; ").unwrap();
+    assert!(cease.ends_with("(6/7)"), "{cease}");
+    assert_eq!(
+        hint,
+        "the router has another session with this address; if that persists, it is another BGP speaker's: give vipcast \
+         a second address of the node with --sourceIP, or peer with the other speaker at 127.0.0.1"
+    );
+    // The router's other session may be a stale one of this node, so the first Cease causes no hold-off.
+    drop(Script::with_route(&listener));
+    running.stop("");
+}

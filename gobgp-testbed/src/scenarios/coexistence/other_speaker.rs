@@ -1,0 +1,183 @@
+//! vipcast beside other BGP speakers that peer with the same routers from the node's address.
+
+use std::net::{IpAddr, SocketAddr, TcpStream};
+use std::rc::Rc;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use serde_json::Value;
+
+use crate::events::event;
+use crate::host::Host;
+use crate::lab::{NODE_AS, Net, node_address};
+use crate::outcome::timing;
+use crate::parts::router::{Conf, Kind, Neighbor, Router};
+use crate::parts::vipcast::Spec;
+use crate::process::Process;
+use crate::scenarios::SOON;
+use crate::scenarios::bfd::{FAST, peer_text};
+use crate::scenarios::control::Control;
+use crate::scenarios::expect::{Undo, Watch, figure};
+use crate::scenarios::inspection::inspect;
+use crate::site::{PREFIX, Site};
+use crate::{clock, wait};
+
+const KINDS: [Kind; 2] = [Kind::Frr, Kind::Bird];
+/// The route that the CNI advertises.
+const PODS: &str = "10.244.1.0/24";
+/// The host number of the node's second address.
+const SECOND: u8 = 111;
+/// Long enough for several connection attempts, and for a new session to start watching for other speakers.
+const SETTLE: Duration = Duration::from_secs(2);
+/// The interval at which a blocked session checks again, and time for the handshake on a busy machine.
+const TAKEOVER: Duration = Duration::from_secs(2);
+
+struct Stage {
+    node: Host,
+    routers: Vec<Rc<Router>>,
+    spec: Spec,
+}
+
+impl Stage {
+    fn new(site: &mut Site) -> Result<Self> {
+        let neighbors = [node_address(1), Net::Data.v4(SECOND).into()].map(Neighbor::new).to_vec();
+        let mut spec = site.spec(1, &[]);
+        let mut routers = Vec::new();
+        for kind in KINDS {
+            routers.push(site.router(kind, Conf { neighbors: neighbors.clone(), ..Conf::new(kind) })?);
+            spec = spec.peer_text(peer_text(kind.address(), kind.asn(), false, FAST, ""));
+        }
+        Ok(Self { node: site.node(1)?.clone(), routers, spec })
+    }
+
+    fn wait_route(&self, prefix: &str, next_hop: IpAddr) -> Result<()> {
+        self.routers.iter().try_for_each(|router| router.wait_best(prefix, next_hop, SOON).map(drop))
+    }
+
+    /// Changes whenever a router's session with the node's address does.
+    fn session_marks(&self) -> Result<Vec<String>> {
+        self.routers.iter().map(|router| router.up_mark(node_address(1))).collect()
+    }
+
+    fn check(&self, spec: &Spec, verdict: &str, text: &str) -> Result<()> {
+        let (_, findings) = inspect(&self.node, spec, false)?;
+        for kind in KINDS {
+            let found = findings.get(&format!("peer {}:179", kind.address())).context("a peer is missing")?;
+            ensure!(found.0 == verdict && found.1.starts_with(text), "{kind}: {found:?}");
+        }
+        Ok(())
+    }
+}
+
+fn wait_conflict(vipcast: &Process, mark: u64, reason: &str) -> Result<()> {
+    for kind in KINDS {
+        let conflict = event("bgp_speaker_conflict").field("peer", format!("{}:179", kind.address()));
+        vipcast.wait_log_since(mark, &conflict.field_has("reason", reason).mentions("--sourceIP"), SOON)?;
+    }
+    Ok(())
+}
+
+/// BIRD as Calico runs it: it listens on port 179, connects as well, and offers Graceful Restart.
+fn cni() -> Conf {
+    let session = |kind: Kind| {
+        format!(
+            "protocol bgp {kind}_router {{ local as {NODE_AS}; neighbor {} as {}; graceful restart on;\n\
+             connect delay time 1; connect retry time 1; error wait time 1, 2; ipv4 {{ import none; export all; }}; }}\n",
+            kind.address(),
+            kind.asn()
+        )
+    };
+    let text = format!(
+        "log stderr all;\nrouter id {};\nprotocol device {{}}\nprotocol static {{ ipv4; route {PODS} blackhole; }}\n{}",
+        node_address(1),
+        KINDS.map(session).concat()
+    );
+    Conf { text: Some(text), ..Conf::new(Kind::Bird) }
+}
+
+/// The CNI is there first, restarts, is removed, and then starts after vipcast.
+pub(super) fn beside_a_cni(site: &mut Site) -> Result<()> {
+    let (stage, own) = (Stage::new(site)?, node_address(1));
+    let cni = site.router_on(&stage.node, Kind::Bird, cni())?;
+    stage.wait_route(PODS, own)?;
+    let marks = stage.session_marks()?;
+    stage.check(&stage.spec, "wrong", "already has a session with bird on this host")?;
+    with_second_address(&stage)?;
+
+    let began = clock::now();
+    let vipcast = site.vipcast(1, &stage.spec)?;
+    let watches = KINDS.map(|kind| Watch::from_start(&vipcast, kind.address()));
+    wait_conflict(&vipcast, vipcast.began(), "another BGP speaker on this node is connected")?;
+    wait::holds("the CNI's sessions", SETTLE, || {
+        let now = stage.session_marks()?;
+        ensure!(now == marks, "{now:?}, before {marks:?}");
+        Ok(())
+    })?;
+    let status = Control::of(&stage.node).status(began)?;
+    let error = status.pointer("/peers/0/last_error").and_then(Value::as_str).unwrap_or_default();
+    ensure!(error.contains("--sourceIP"), "{status:#}");
+
+    let mark = vipcast.log().mark();
+    cni.kill();
+    wait_conflict(&vipcast, mark, "waiting for another BGP speaker")?;
+    cni.restart()?;
+    wait_conflict(&vipcast, mark, "another BGP speaker on this node is connected")?;
+    stage.wait_route(PODS, own)?;
+    watches.iter().try_for_each(Watch::never_up)?;
+
+    cni.stop()?;
+    let stopped = clock::now();
+    stage.wait_route(PREFIX, own)?;
+    figure("CNI stopped to vipcast's route", clock::since(stopped));
+    std::thread::sleep(SETTLE);
+
+    let (mark, started) = (vipcast.log().mark(), clock::now());
+    cni.restart()?;
+    stage.wait_route(PODS, own)?;
+    figure("CNI started after vipcast to its route", clock::since(started));
+    wait_conflict(&vipcast, mark, "another BGP speaker on this node is connected")?;
+    wait::until("vipcast to release the BFD port", SOON, || {
+        let sockets = stage.node.exec("ss", &["-Huln", "sport", "=", ":3784"])?;
+        ensure!(sockets.is_empty(), "{sockets}");
+        Ok(())
+    })?;
+    vipcast.leave(SOON)
+}
+
+/// The documented remedy passes `check` and works.
+fn with_second_address(stage: &Stage) -> Result<()> {
+    let second = IpAddr::from(Net::Data.v4(SECOND));
+    let address = format!("{second}/24 dev {}", Net::Data.device());
+    let _added = Undo::ip(&stage.node, &format!("address add {address}"), &format!("address del {address}"))?;
+    let spec = stage.spec.clone().flag("sourceIP", second);
+    stage.check(&spec, "good", &format!("is reachable from {second}"))?;
+    let vipcast = spec.start_as("second", &stage.node)?;
+    stage.wait_route(PREFIX, second)?;
+    vipcast.leave(SOON)
+}
+
+/// A second process waits for the first, and loses no time once that has gone. Neither it nor a port probe makes the
+/// first yield.
+pub(super) fn beside_a_predecessor(site: &mut Site) -> Result<()> {
+    let (stage, own) = (Stage::new(site)?, node_address(1));
+    let first = site.vipcast(1, &stage.spec)?;
+    stage.wait_route(PREFIX, own)?;
+    std::thread::sleep(SETTLE);
+    let watches = KINDS.map(|kind| Watch::new(&first, kind.address()));
+    for kind in KINDS {
+        drop(stage.node.inside(|| Ok(TcpStream::connect(SocketAddr::new(kind.address(), 179))?))?);
+    }
+    let second = stage.spec.start_as("second", &stage.node)?;
+    wait_conflict(&second, second.began(), "another BGP speaker on this node is connected")?;
+    wait::holds("the first process's sessions", SETTLE, || watches.iter().try_for_each(Watch::undisturbed))?;
+
+    first.leave(SOON)?;
+    let left = clock::now();
+    for kind in KINDS {
+        Watch::from_start(&second, kind.address()).wait_words(&["to=Established"])?;
+    }
+    let delay = clock::since(left);
+    figure("first process gone to the second's sessions", delay);
+    timing!(delay < TAKEOVER, "the sessions came up after {delay:?}");
+    second.leave(SOON)
+}

@@ -1,0 +1,183 @@
+//! Lists the TCP sockets of all processes in this network namespace, and reports those that close (sock_diag).
+
+use std::io;
+use std::net::SocketAddr;
+
+use netlink_packet_sock_diag::inet::{ExtensionFlags, InetRequest, InetResponseHeader, SocketId, StateFlags};
+use netlink_packet_sock_diag::{AF_INET, AF_INET6, IPPROTO_TCP, SockDiagMessage, TCP_ESTABLISHED, TCP_SYN_SENT};
+use rtnetlink::packet_core::{Emitable as _, NetlinkBuffer, NlasIterator, Parseable as _};
+use rtnetlink::sys::protocols::NETLINK_SOCK_DIAG;
+use rtnetlink::sys::{AsyncSocket as _, AsyncSocketExt as _, TokioSocket};
+use socket2::{SockFilter, SockRef};
+
+use super::netlink::Socket;
+
+/// The attributes INET_DIAG_INFO and INET_DIAG_CGROUP_ID.
+const INFO: u16 = 2;
+const CGROUP_ID: u16 = 21;
+/// The offset of `tcpi_data_segs_out` in `struct tcp_info` (Linux 4.6).
+const DATA_SEGMENTS_OUT: usize = 156;
+/// The multicast groups SKNLGRP_INET_TCP_DESTROY and SKNLGRP_INET6_TCP_DESTROY, as a bit mask.
+const DESTROY_GROUPS: u32 = 0b101;
+/// The offset of `idiag_dport` in a netlink message.
+const REMOTE_PORT: u32 = 22;
+
+/// A TCP socket. IPv4-mapped addresses are given as IPv4.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct TcpSocket {
+    pub(crate) local: SocketAddr,
+    pub(crate) remote: SocketAddr,
+    /// The index of the interface that the socket is bound to, or 0.
+    pub(crate) interface: u32,
+    pub(crate) state: TcpState,
+    /// 0 if no process has the socket open.
+    pub(crate) inode: u32,
+    /// The cgroup of the process that created the socket (Linux 5.8).
+    pub(crate) cgroup: Option<u64>,
+    /// Whether any payload was sent. Known only for [`ClosedSockets`].
+    pub(crate) has_sent_data: bool,
+}
+
+/// The state of a [`TcpSocket`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum TcpState {
+    Connecting,
+    Established,
+    /// Listening, closing or closed.
+    Other,
+}
+
+/// Which sockets to list. The kernel applies the filter.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Selector {
+    ListeningOn(u16),
+    /// The connections with this local port.
+    LocalPort(u16),
+    /// The connections with this remote port.
+    RemotePort(u16),
+}
+
+/// Lists sockets of both families. Blocks while the kernel walks its socket table.
+pub(crate) fn list(selector: Selector) -> io::Result<Vec<TcpSocket>> {
+    let connections = !(StateFlags::LISTEN | StateFlags::SYN_RECV | StateFlags::TIME_WAIT | StateFlags::CLOSE);
+    let (states, source_port, destination_port) = match selector {
+        Selector::ListeningOn(port) => (StateFlags::LISTEN, port, 0),
+        Selector::LocalPort(port) => (connections, port, 0),
+        Selector::RemotePort(port) => (connections, 0, port),
+    };
+    let mut netlink = Socket::open(NETLINK_SOCK_DIAG)?;
+    let mut sockets = Vec::new();
+    for (family, any) in [(AF_INET, SocketId::new_v4()), (AF_INET6, SocketId::new_v6())] {
+        let socket_id = SocketId { source_port, destination_port, ..any };
+        let extensions = ExtensionFlags::empty();
+        let request = InetRequest { family, protocol: IPPROTO_TCP, extensions, states: states.clone(), socket_id };
+        sockets.extend(netlink.dump(SockDiagMessage::InetRequest(request), parse)?);
+    }
+    Ok(sockets)
+}
+
+/// A subscription to closed connections. While it exists, the kernel does extra work for each socket that it frees.
+pub(crate) struct ClosedSockets(TokioSocket);
+
+impl ClosedSockets {
+    /// Subscribes to the connections with this remote port. Must be called inside a tokio runtime.
+    pub(crate) fn to_port(port: u16) -> io::Result<Self> {
+        const LOAD_HALF_WORD: u16 = 0x28;
+        const JUMP_IF_EQUAL: u16 = 0x15;
+        const RETURN: u16 = 0x06;
+        let mut subscription = TokioSocket::new(NETLINK_SOCK_DIAG)?;
+        let socket = subscription.socket_mut();
+        SockRef::from(&*socket).attach_filter(&[
+            SockFilter::new(LOAD_HALF_WORD, 0, 0, REMOTE_PORT),
+            SockFilter::new(JUMP_IF_EQUAL, 0, 1, port.into()),
+            SockFilter::new(RETURN, 0, 0, u32::MAX),
+            SockFilter::new(RETURN, 0, 0, 0),
+        ])?;
+        socket.set_no_enobufs(true)?;
+        socket.bind(&rtnetlink::sys::SocketAddr::new(0, DESTROY_GROUPS))?;
+        Ok(Self(subscription))
+    }
+
+    /// Waits for the next closed connection.
+    pub(crate) async fn next(&self) -> io::Result<TcpSocket> {
+        loop {
+            let (datagram, _) = self.0.recv_from_full().await?;
+            let message = NetlinkBuffer::new_checked(datagram.as_slice());
+            if let Some(socket) = message.ok().and_then(|message| parse(message.payload())) {
+                return Ok(socket);
+            }
+        }
+    }
+}
+
+fn parse(payload: &[u8]) -> Option<TcpSocket> {
+    let header = InetResponseHeader::parse(payload).ok()?;
+    let id = &header.socket_id;
+    let mut socket = TcpSocket {
+        local: SocketAddr::new(id.source_address.to_canonical(), id.source_port),
+        remote: SocketAddr::new(id.destination_address.to_canonical(), id.destination_port),
+        interface: id.interface_id,
+        state: match header.state {
+            TCP_SYN_SENT => TcpState::Connecting,
+            TCP_ESTABLISHED => TcpState::Established,
+            _ => TcpState::Other,
+        },
+        inode: header.inode,
+        cgroup: None,
+        has_sent_data: false,
+    };
+    for attribute in NlasIterator::new(payload.get(header.buffer_len()..)?).map_while(Result::ok) {
+        match attribute.kind() {
+            CGROUP_ID => socket.cgroup = attribute.value().try_into().ok().map(u64::from_ne_bytes),
+            INFO => {
+                let segments = attribute.value().get(DATA_SEGMENTS_OUT..DATA_SEGMENTS_OUT + size_of::<u32>());
+                socket.has_sent_data = segments.is_some_and(|count| count.iter().any(|byte| *byte != 0));
+            }
+            _ => {}
+        }
+    }
+    Some(socket)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write as _;
+    use std::net::{TcpListener, TcpStream};
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn sockets_are_selected_by_port_in_both_families() {
+        for address in ["127.0.0.1", "::ffff:127.0.0.1", "::1"] {
+            let listener = TcpListener::bind((address, 0)).unwrap();
+            let client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+            let _accepted = listener.accept().unwrap();
+            let canonical = |end: SocketAddr| SocketAddr::new(end.ip().to_canonical(), end.port());
+            let [from, to] = [client.local_addr(), client.peer_addr()].map(|end| canonical(end.unwrap()));
+            let listed = |selector| -> Vec<_> {
+                let ours = list(selector).unwrap().into_iter().filter(|it| it.local == to || it.remote == to);
+                ours.map(|socket| (socket.local, socket.state)).collect()
+            };
+            assert_eq!(listed(Selector::ListeningOn(to.port())), [(to, TcpState::Other)]);
+            assert_eq!(listed(Selector::LocalPort(to.port())), [(to, TcpState::Established)]);
+            assert_eq!(listed(Selector::RemotePort(to.port())), [(from, TcpState::Established)]);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_closed_connection_is_reported_with_whether_it_sent_data() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let server = listener.local_addr().unwrap();
+        let closed = ClosedSockets::to_port(server.port()).unwrap();
+        for payload in [&b""[..], b"OPEN"] {
+            let mut client = TcpStream::connect(server).unwrap();
+            let local = client.local_addr().unwrap();
+            client.write_all(payload).unwrap();
+            drop(listener.accept().unwrap());
+            drop(client);
+            let socket = tokio::time::timeout(Duration::from_secs(30), closed.next()).await.unwrap().unwrap();
+            assert_eq!((socket.local, socket.remote, socket.has_sent_data), (local, server, !payload.is_empty()));
+        }
+    }
+}
