@@ -1,5 +1,6 @@
 # shellcheck shell=bash
-# Release artifacts. Sourced by gobgp-testbed/run, which defines say, die, quiet, cargo_tool, $repo, $cargo, $bin and $target.
+# Release artifacts. Sourced by gobgp-testbed/run, which defines say, die, quiet, cargo_tool, $repo, $cargo, $bin, $target
+# and $everything.
 
 readonly BUILDERS="
 buildah buildah
@@ -22,6 +23,7 @@ run_image() {
     for architecture; do
         [ "$architecture" = "$(dpkg --print-architecture)" ] || try_elsewhere "$architecture"
     done
+    quiet "name resolution beside NSS modules" try_beside_nss "$target/image/vipcast"
     unlock
     VIPCAST_BIN=$target/image/vipcast loud "image scenarios" "$testbed" test 59-image
 }
@@ -206,6 +208,29 @@ try_release() {
     systemd-analyze verify --man=no "$root/lib/systemd/system/vipcast.service" 2>&1 | { ! grep vipcast.service; }
     "${dpkg[@]}" --purge vipcast
     rm -r "$root"
+    try_static
+}
+
+# Links the debug build statically, as the Containerfile does, and tests that it never uses the host's NSS modules.
+try_static() {
+    local program=$target/testbed/vipcast-static
+    "$cargo" build --locked "${everything[@]}" --lib --tests
+    rustc --edition 2024 -C target-feature=+crt-static -C strip=debuginfo -L "dependency=$target/debug/deps" \
+        --extern "vipcast=$target/debug/libvipcast.rlib" -o "$program" src/main.rs
+    try_beside_nss "$program"
+    rm "$program"
+}
+
+# try_beside_nss PROGRAM: runs a static binary on a host whose nsswitch.conf names a module from Debian.
+try_beside_nss() {
+    local module=$TESTBED_CACHE/libnss-myhostname
+    # Installing the package would change this machine's nsswitch.conf.
+    if [ ! -d "$module" ]; then
+        (cd "$(mktemp -d)" && apt-get update && apt-get download libnss-myhostname && dpkg-deb -x ./*.deb "$module" &&
+            rm -r "$PWD")
+    fi
+    unshare --mount --net --uts bash "$repo/gobgp-testbed/src/parts/nss.sh" "$1" \
+        "$(dirname "$(find "$module" -name libnss_myhostname.so.2)")"
 }
 
 # Generates the man page from the command help and the option table.

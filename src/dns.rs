@@ -1,23 +1,24 @@
 //! Host name resolution for the whole program.
 //!
-//! A name is looked up in the hosts file, then in the cache, then in DNS. A name that none of them knows goes to the C
-//! library, which covers the other sources in `nsswitch.conf` (mDNS, `myhostname`) and link-local name servers.
+//! A name is looked up in the hosts file, then in the cache, then in DNS. `localhost` and this host's name resolve even
+//! if none of them lists it. The C library is never used: it would load the modules that `nsswitch.conf` names, which
+//! crashes a statically linked program.
 //! Changes to the hosts file and to `resolv.conf` take effect without a restart.
 
 mod cache;
 mod directory;
 mod hosts;
+mod local;
 mod servers;
 
+use std::fs::File;
 use std::io;
-use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
+use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::time::Duration;
 
 use futures::future::join_all;
 use tokio::net::TcpStream;
-use tokio::sync::Semaphore;
-use tokio::time::timeout;
 
 use self::cache::Cache;
 pub use self::directory::Directory;
@@ -27,19 +28,17 @@ use crate::files;
 
 const HOSTS_FILE: &str = "/etc/hosts";
 const RESOLV_CONF: &str = "/etc/resolv.conf";
+const HOST_NAME: &str = "/proc/sys/kernel/hostname";
 const MAX_FILE_SIZE: u64 = 1 << 20;
-const LIBC_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often watched names are checked. A check sends a query only if the cached answer has expired.
 const WATCH_INTERVAL: Duration = Duration::from_secs(3);
 /// The first retry delay for a watched name that does not resolve; it doubles up to [`WATCH_INTERVAL`].
 const FIRST_RETRY: Duration = Duration::from_millis(500);
 
 static CACHE: Cache = Cache::new();
-/// A lookup in the C library outlives its timeout, and must not fill the thread pool that address renewals need.
-static LIBC_THREADS: Semaphore = Semaphore::const_new(16);
 
 /// Resolves a host name or an IP literal, with or without brackets, to at least one address. IPv4 addresses come first.
-/// Takes at most five seconds. The error does not repeat the name.
+/// Takes at most three seconds. The error does not repeat the name.
 pub(crate) async fn lookup(host: &str) -> io::Result<Vec<IpAddr>> {
     let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
     if let Ok(address) = host.parse() {
@@ -47,7 +46,7 @@ pub(crate) async fn lookup(host: &str) -> io::Result<Vec<IpAddr>> {
     }
     let mut addresses = match lookup_name(host).await {
         Ok(addresses) => addresses,
-        Err(error) => lookup_in_libc(host).await.ok_or(error)?,
+        Err(error) => lookup_own_name(host, &error).await.ok_or(error)?,
     };
     addresses.sort_by_key(IpAddr::is_ipv6);
     Ok(addresses)
@@ -86,9 +85,13 @@ pub(crate) async fn watch(names: &[String], mut report: impl FnMut(Vec<io::Resul
 }
 
 async fn lookup_name(name: &str) -> io::Result<Vec<IpAddr>> {
-    let listed = hosts::find(&read(HOSTS_FILE).await?, name);
+    let wanted = name.to_owned();
+    let listed = read_file(HOSTS_FILE, move |path| hosts::find(File::open(path)?, &wanted)).await?;
     if !listed.is_empty() {
         return Ok(listed);
+    }
+    if local::is_localhost(name) {
+        return Ok(local::LOOPBACK.into());
     }
     if let Some(cached) = CACHE.get(name, now()) {
         return Ok(cached);
@@ -98,25 +101,33 @@ async fn lookup_name(name: &str) -> io::Result<Vec<IpAddr>> {
     Ok(answer.addresses)
 }
 
-async fn lookup_in_libc(name: &str) -> Option<Vec<IpAddr>> {
-    let lookup = async {
-        let (permit, name) = (LIBC_THREADS.acquire().await.ok()?, name.to_owned());
-        let resolve = move || {
-            let _permit = permit;
-            (name, 0).to_socket_addrs()
-        };
-        tokio::task::spawn_blocking(resolve).await.ok()?.ok()
-    };
-    let found = timeout(LIBC_TIMEOUT, lookup).await.ok()??;
-    let addresses: Vec<IpAddr> = found.map(|address| address.ip()).collect();
-    (!addresses.is_empty()).then_some(addresses)
+/// Resolves this host's name after the regular lookup has failed with `error`.
+async fn lookup_own_name(name: &str, error: &io::Error) -> Option<Vec<IpAddr>> {
+    let host_name = read(HOST_NAME).await.ok()?;
+    if !host_name.trim().eq_ignore_ascii_case(name.trim_end_matches('.')) {
+        return None;
+    }
+    if error.kind() == io::ErrorKind::NotFound {
+        return Some(local::own_addresses());
+    }
+    // DNS may know another address. A `Directory` ignores loopback addresses, and so keeps that one during an outage.
+    Some(local::LOOPBACK.into())
 }
 
-/// Reads a resolver configuration file. A missing file counts as empty.
+/// Reads a small text file.
 async fn read(path: &'static str) -> io::Result<String> {
-    match tokio::task::spawn_blocking(move || files::read(Path::new(path), MAX_FILE_SIZE)).await? {
-        Ok(bytes) => Ok(String::from_utf8_lossy(&bytes).into_owned()),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
+    let bytes = read_file(path, |path| files::read(path, MAX_FILE_SIZE)).await?;
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+/// Runs `reader` on a blocking thread. A missing file counts as empty.
+async fn read_file<T: Default + Send + 'static>(
+    path: &'static str,
+    reader: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
+    match tokio::task::spawn_blocking(move || reader(Path::new(path))).await? {
+        Ok(content) => Ok(content),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(T::default()),
         Err(error) => Err(io::Error::new(error.kind(), format!("failed to read {path}: {error}"))),
     }
 }

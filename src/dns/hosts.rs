@@ -3,17 +3,26 @@
 //! As in glibc and Go, an entry overrides DNS for both address families. hickory would still query DNS for the family
 //! that the file does not list, and would wait for it while DNS is down.
 
+use std::io::{self, BufRead as _, BufReader, Read};
 use std::net::IpAddr;
 
+/// Files with block lists have several megabytes. The rest of a larger file is ignored.
+const MAX_SIZE: u64 = 16 << 20;
+
 /// The addresses of all lines that list `name`, ignoring case and a trailing dot.
-pub(super) fn find(file: &str, name: &str) -> Vec<IpAddr> {
+pub(super) fn find(file: impl Read, name: &str) -> io::Result<Vec<IpAddr>> {
+    let mut addresses = Vec::new();
+    for line in BufReader::new(file.take(MAX_SIZE)).split(b'\n') {
+        addresses.extend(address_in(&String::from_utf8_lossy(&line?), name));
+    }
+    Ok(addresses)
+}
+
+fn address_in(line: &str, name: &str) -> Option<IpAddr> {
+    let mut fields = line.split('#').next()?.split_whitespace();
+    let address = fields.next()?.parse().ok()?;
     let matches = |entry: &str| entry.trim_end_matches('.').eq_ignore_ascii_case(name.trim_end_matches('.'));
-    let address = |line: &str| {
-        let mut fields = line.split('#').next()?.split_whitespace();
-        let address = fields.next()?.parse::<IpAddr>().ok()?;
-        fields.any(matches).then_some(address)
-    };
-    file.lines().filter_map(address).collect()
+    fields.any(matches).then_some(address)
 }
 
 #[cfg(test)]
@@ -23,7 +32,14 @@ mod tests {
     #[test]
     fn names_and_aliases_match_but_comments_do_not() {
         let file = "10.0.0.1\tAPI.lab cp_1 # old\r\n#10.0.0.2 api.lab\nbroken api.lab\nfd00::1 api.lab.\n";
-        let found = ["api.lab", "api.lab.", "cp_1", "api", "old"].map(|name| format!("{:?}", find(file, name)));
+        let found = ["api.lab", "api.lab.", "cp_1", "api", "old"]
+            .map(|name| format!("{:?}", find(file.as_bytes(), name).unwrap()));
         assert_eq!(found, ["[10.0.0.1, fd00::1]", "[10.0.0.1, fd00::1]", "[10.0.0.1]", "[]", "[]"]);
+    }
+
+    #[test]
+    fn an_entry_after_a_large_block_list_is_found() {
+        let file = "0.0.0.0 blocked.example\n".repeat(50_000) + "10.0.0.1 api";
+        assert_eq!(find(file.as_bytes(), "api").unwrap(), [IpAddr::from([10, 0, 0, 1])]);
     }
 }

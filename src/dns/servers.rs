@@ -4,6 +4,7 @@
 //! fallback server override an internal zone, or spends the whole timeout on a first server that drops packets.
 
 use std::io::{self, ErrorKind};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV6, UdpSocket};
 use std::time::Duration;
 
 use futures::StreamExt as _;
@@ -16,7 +17,7 @@ use hickory_resolver::proto::rr::Name;
 use hickory_resolver::system_conf::parse_resolv_conf;
 use tokio::time::timeout;
 
-use super::{Answer, RESOLV_CONF};
+use super::{Answer, RESOLV_CONF, local};
 
 /// How long a server has to answer before the next one is queried too.
 const FAILOVER_DELAY: Duration = Duration::from_millis(400);
@@ -27,6 +28,7 @@ const QUERY_TIMEOUT: Duration = Duration::from_millis(2000);
 const SERVER_TIMEOUT: Duration = Duration::from_millis(2200);
 /// `MAXNS` in resolv.conf(5).
 const MAX_SERVERS: usize = 3;
+const PORT: u16 = 53;
 
 /// The contents of `resolv.conf`.
 pub(super) struct NameServers {
@@ -37,14 +39,19 @@ pub(super) struct NameServers {
 
 impl NameServers {
     pub(super) fn parse(resolv_conf: &str) -> io::Result<Self> {
-        let (config, mut options) = parse_resolv_conf(resolv_conf)
+        // hickory provides only the search list and the options, but rejects a file without a name server.
+        let (config, mut options) = parse_resolv_conf(format!("nameserver 127.0.0.1\n{resolv_conf}"))
             .map_err(|error| io::Error::other(format!("cannot use {RESOLV_CONF}: {error}")))?;
-        let (local_domain, mut search, mut servers) = config.into_parts();
+        let (local_domain, mut search, _) = config.into_parts();
         // resolv.conf(5): the local domain is the default search list, not an addition to it.
         if search.is_empty() {
             search.extend(local_domain);
         }
-        servers.truncate(MAX_SERVERS);
+        let mut servers: Vec<_> = resolv_conf.lines().filter_map(name_server).take(MAX_SERVERS).collect();
+        // resolv.conf(5): the default is the name server on the local machine.
+        if servers.is_empty() {
+            servers.push(NameServerConfig::udp_and_tcp(Ipv4Addr::LOCALHOST.into()));
+        }
         options.timeout = QUERY_TIMEOUT;
         options.attempts = 0;
         options.cache_size = 0;
@@ -94,6 +101,33 @@ impl NameServers {
             _ => Err(NetError::Message("the response contains no address")),
         }
     }
+}
+
+/// Parses a `nameserver` line. hickory has no place for the zone of a link-local address, so the connections to such a
+/// server are bound to an address on its link.
+fn name_server(line: &str) -> Option<NameServerConfig> {
+    let mut words = line.split(['#', ';']).next()?.split_whitespace();
+    if words.next()? != "nameserver" {
+        return None;
+    }
+    let mut parts = words.next()?.split('%');
+    let mut server = NameServerConfig::udp_and_tcp(parts.next()?.parse().ok()?);
+    if let (IpAddr::V6(address), Some(index)) = (server.ip, parts.next().and_then(interface_index)) {
+        let source = local::source_towards(SocketAddrV6::new(address, PORT, 0, index).into());
+        for connection in &mut server.connections {
+            connection.bind_addr = source;
+        }
+    }
+    Some(server)
+}
+
+/// A zone is the index or the name of an interface (RFC 4007 §11.2).
+fn interface_index(zone: &str) -> Option<u32> {
+    if let Ok(index) = zone.parse() {
+        return Some(index);
+    }
+    let socket = UdpSocket::bind(SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0))).ok()?;
+    rustix::net::netdevice::name_to_index(&socket, zone).ok()
 }
 
 #[cfg(test)]
@@ -163,6 +197,15 @@ mod tests {
             assert_eq!(query(&[Serves(1)], name).await, Ok(answer(1)), "{name}");
         }
         assert_eq!(query(&[Serves(1)], "cp_1.").await.unwrap_err(), "name server 127.0.0.1: no such host");
+    }
+
+    #[test]
+    fn invalid_lines_are_skipped_and_the_default_server_is_local() {
+        let servers = |text| NameServers::parse(text).unwrap().servers.iter().map(|one| one.ip).collect::<Vec<_>>();
+        assert_eq!(servers(""), [IpAddr::from(Ipv4Addr::LOCALHOST)]);
+        let text =
+            "#nameserver 10.0.0.9\nnameserver\nnameserver dns\n nameserver 10.0.0.1;old\nnameserver fe80::1%no-such.7";
+        assert_eq!(servers(text), ["10.0.0.1", "fe80::1"].map(|text| text.parse::<IpAddr>().unwrap()));
     }
 
     #[tokio::test]

@@ -109,7 +109,7 @@ pub(super) fn find(path: &Path) -> Result<Source, CredentialsError> {
 
 fn alternative(path: &Path) -> Option<PathBuf> {
     // A container may have no home directory.
-    let in_home = [std::env::home_dir().unwrap_or_default().join(IN_HOME), Path::new("/").join(IN_HOME)];
+    let in_home = [files::home_dir().unwrap_or_default().join(IN_HOME), Path::new("/").join(IN_HOME)];
     let candidates = RANCHER.map(PathBuf::from).into_iter().chain(in_home);
     candidates.filter(|_| path == Path::new(KUBEADM)).find(|candidate| candidate.is_file())
 }

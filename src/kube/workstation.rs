@@ -34,7 +34,7 @@ impl Selection {
     }
 
     fn context(&self) -> Result<CurrentContext, String> {
-        let default = [std::env::home_dir().unwrap_or_default().join(".kube/config")];
+        let default = [files::home_dir().unwrap_or_default().join(".kube/config")];
         let paths = if self.files.is_empty() { &default[..] } else { &self.files };
         let read = |path| match files::read(path, kubeconfig::MAX_BYTES.into()) {
             Err(error) if error.kind() == ErrorKind::NotFound => None,

@@ -19,14 +19,15 @@ use crate::{clock, paths};
 
 pub(super) const RESOLVER: Scenario = Scenario {
     name: "61-resolver",
-    shows: "a VIP name resolves through a search domain and a CNAME although the first name server drops packets, and a \
-            changed record takes effect when its TTL expires",
+    shows: "a VIP name resolves through a search domain, a CNAME and a link-local name server although the first one \
+            drops packets, and a changed record takes effect when its TTL expires",
     run: Run::Site(run),
 };
 
 /// The host numbers of the name servers.
 const DROPPING: u8 = 232;
 const WORKING: u8 = 233;
+const LINK_LOCAL: &str = "fe80::53";
 const TTL: Duration = Duration::from_secs(8);
 
 fn run(site: &mut Site) -> Result<()> {
@@ -34,7 +35,9 @@ fn run(site: &mut Site) -> Result<()> {
     site.host("dns1", DROPPING)?
         .nft("table ip dns { chain input { type filter hook input priority 0; policy drop; }; }")?;
     node.names("")?;
-    let [first, second] = [DROPPING, WORKING].map(|number| Net::Data.v4(number));
+    let device = Net::Data.device();
+    server.ip(&format!("address add {LINK_LOCAL}/64 dev {device} nodad"))?;
+    let (first, second) = (Net::Data.v4(DROPPING), format!("{LINK_LOCAL}%{device}"));
     let resolv_conf = format!("nameserver {first}\nnameserver {second}\nsearch other.test lab.test\n");
     let bird = site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let [before, after] = [40, 41].map(|number| IpAddr::from([10, 88, 0, number]));

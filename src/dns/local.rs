@@ -1,0 +1,47 @@
+//! The names that a host has without any configuration, as systemd's `myhostname` module provides them.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+
+/// Documentation addresses, which only a default route matches.
+const BEYOND_THE_GATEWAY: [IpAddr; 2] =
+    [IpAddr::V4(Ipv4Addr::new(198, 51, 100, 1)), IpAddr::V6(Ipv6Addr::new(0x3fff, 0, 0, 0, 0, 0, 0, 1))];
+pub(super) const LOOPBACK: [IpAddr; 2] = [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)];
+
+/// Whether a name always means the loopback addresses (RFC 6761 §6.3).
+pub(super) fn is_localhost(name: &str) -> bool {
+    let name = name.trim_end_matches('.').to_ascii_lowercase();
+    let name = name.strip_suffix(".localdomain").unwrap_or(&name);
+    name == "localhost" || name.ends_with(".localhost")
+}
+
+/// The source addresses of the default routes, or the loopback addresses if there is no such route.
+pub(super) fn own_addresses() -> Vec<IpAddr> {
+    let sources = BEYOND_THE_GATEWAY.into_iter().filter_map(|target| source_towards(SocketAddr::new(target, 53)));
+    let addresses: Vec<IpAddr> = sources.map(|source| source.ip()).collect();
+    if addresses.is_empty() { LOOPBACK.into() } else { addresses }
+}
+
+/// The source address that the kernel would choose, with its scope and port 0. Sends nothing.
+pub(super) fn source_towards(target: SocketAddr) -> Option<SocketAddr> {
+    let any: IpAddr = if target.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind(SocketAddr::new(any, 0)).ok()?;
+    socket.connect(target).ok()?;
+    let mut source = socket.local_addr().ok()?;
+    source.set_port(0);
+    Some(source)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_localhost_domain_is_reserved() {
+        for name in ["localhost", "LocalHost.", "api.localhost", "localhost.localdomain"] {
+            assert!(is_localhost(name), "{name}");
+        }
+        for name in ["notlocalhost", "localhost.example", "n1.localdomain", ""] {
+            assert!(!is_localhost(name), "{name}");
+        }
+    }
+}
