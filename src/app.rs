@@ -323,7 +323,9 @@ async fn build(
     };
     let (settings, api) = ((&config, features), kubernetes.as_ref());
     let services = services::controller::start(tasks, settings, api, nodes, &facts, &node_state, &interface);
-    let return_path = features.symmetric_return_path.then(|| return_path::start(tasks, &node_state, &interface));
+    let return_path = features
+        .symmetric_return_path
+        .then(|| return_path::start(tasks, &node_state, &interface, features.egress.fwmark_mask));
     let conditions = health::monitor::watch(tasks, &config, services.asked.clone(), &node_state, &interface);
     tasks.spawn("draining", drain::carry_out(switch.drains(), handle.clone(), drained.clone()));
     let (register, member) = store::open(tasks, &config, api, &node_state.vips, is_clean).map_err(Error::Register)?;

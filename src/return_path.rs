@@ -9,6 +9,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use crate::clock::{now, sleep_until};
+use crate::net::MarkMask;
 use crate::net::return_path::{Network, ReturnPath, default_routes};
 use crate::node_state::NodeState;
 use crate::tasks::Tasks;
@@ -35,14 +36,15 @@ impl Handle {
 }
 
 /// Starts the task. `interface` is the default interface of VIPs.
-pub(crate) fn start(tasks: &mut Tasks, node: &NodeState, interface: &str) -> Handle {
+pub(crate) fn start(tasks: &mut Tasks, node: &NodeState, interface: &str, fwmark_mask: u32) -> Handle {
     let (stop, stopped) = watch::channel(());
-    tasks.spawn("return path", run(node.clone(), interface.to_owned(), stopped));
+    tasks.spawn("return path", run(node.clone(), interface.to_owned(), MarkMask::new(fwmark_mask), stopped));
     Handle(stop)
 }
 
-async fn run(mut node: NodeState, interface: String, mut stop: watch::Receiver<()>) -> io::Result<()> {
-    let (mut state, mut applied, mut resync_at) = (Reconciler::default(), None, now());
+async fn run(mut node: NodeState, interface: String, mask: MarkMask, mut stop: watch::Receiver<()>) -> io::Result<()> {
+    let mut state = Reconciler { mask, kernel: ReturnPath::new(mask), active: Vec::new(), problems: BTreeSet::new() };
+    let (mut applied, mut resync_at) = (None, now());
     loop {
         let demand = demand(&mut node, &interface);
         if applied.as_ref() != Some(&demand) || now() >= resync_at {
@@ -75,8 +77,8 @@ fn demand(node: &mut NodeState, interface: &str) -> Demand {
 }
 
 /// The kernel state and what was last logged about it.
-#[derive(Default)]
 struct Reconciler {
+    mask: MarkMask,
     kernel: ReturnPath,
     active: Vec<Network>,
     problems: BTreeSet<Problem>,
@@ -109,7 +111,8 @@ impl Reconciler {
         demand: &Demand,
         mut problems: BTreeSet<Problem>,
     ) -> io::Result<()> {
-        let (mut kernel, wanted, vips) = (std::mem::take(&mut self.kernel), networks.clone(), demand.vips.clone());
+        let mut kernel = std::mem::replace(&mut self.kernel, ReturnPath::new(self.mask));
+        let (wanted, vips) = (networks.clone(), demand.vips.clone());
         let work = move || (kernel.apply(&wanted, &vips), kernel);
         let errors;
         (errors, self.kernel) = tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?;

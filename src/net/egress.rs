@@ -21,7 +21,7 @@ pub(crate) use plan::{Hop, Plan, Policy, Route};
 use tunnel::Tunnel;
 
 use super::step::StepError;
-use super::{Firewall, conntrack};
+use super::{Firewall, MarkMask, conntrack};
 
 /// The name of the tunnel interface, of the guard table, and of the socket that reserves them.
 pub(super) const NAME: &str = "vipcast-egress";
@@ -30,20 +30,10 @@ pub(super) const GUARD_LIFETIME: Duration = Duration::from_secs(60);
 /// How often [`Egress::apply`] must run while the plan has a tunnel. It also restores what other programs removed.
 pub(crate) const REFRESH_INTERVAL: Duration = Duration::from_secs(15);
 
-/// Packet marks, in the bits of the return path's marks but distinct from all of them.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Mark {
-    /// The packet came out of the tunnel and belongs to a known pod.
-    Admitted = 0x3a,
-    /// The packet goes to the owner.
-    ToOwner = 0x3c,
-    /// The packet is a reply that goes to the pod's node.
-    ToPod = 0x3e,
-}
-
 /// This process's part of the kernel state. All methods block.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Egress {
+    mask: MarkMask,
     /// The table, with the plan and tunnel MTU that it was built from.
     table: Option<(Firewall, Plan, u16)>,
     forwarding: Option<Forwarding>,
@@ -68,6 +58,10 @@ pub(crate) struct Applied {
 }
 
 impl Egress {
+    pub(crate) fn new(mask: MarkMask) -> Self {
+        Self { mask, table: None, forwarding: None, flushed: Plan::default() }
+    }
+
     /// Makes the kernel state match `plan`. Pods on the owner are translated even if the tunnel fails.
     pub(crate) fn apply(&mut self, plan: &Plan) -> Applied {
         let mut applied = Applied::default();
@@ -105,8 +99,8 @@ impl Egress {
             "Unix sockets",
         ))?;
         let forwarding = self.forwarding.insert(forwarding);
-        Firewall::guard_egress(plan).map_err(nftables)?;
-        forwarding.tunnel.synchronize(plan, port)
+        Firewall::guard_egress(plan, self.mask).map_err(nftables)?;
+        forwarding.tunnel.synchronize(plan, port, self.mask)
     }
 
     fn translate(&mut self, plan: &Plan) -> io::Result<()> {
@@ -115,12 +109,12 @@ impl Egress {
             _ if plan.is_empty() => self.table = None,
             Some((_, known, known_mtu)) if known == plan && *known_mtu == mtu => {}
             Some((firewall, known, known_mtu)) => {
-                firewall.translate_egress(plan, mtu)?;
+                firewall.translate_egress(plan, self.mask, mtu)?;
                 (*known, *known_mtu) = (plan.clone(), mtu);
             }
             None => {
                 let mut firewall = Firewall::new()?;
-                firewall.translate_egress(plan, mtu)?;
+                firewall.translate_egress(plan, self.mask, mtu)?;
                 self.table = Some((firewall, plan.clone(), mtu));
             }
         }

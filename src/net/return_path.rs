@@ -22,11 +22,11 @@ use rtnetlink::sys::protocols::NETLINK_ROUTE;
 
 pub(crate) use defaults::{DefaultRoute, default_routes};
 use slot::Claim;
-pub(super) use slot::{MARK_MASK, Slot};
+pub(super) use slot::Slot;
 
-use super::Firewall;
 use super::netlink::Socket;
 use super::step::{StepError as Error, removed};
+use super::{Firewall, MarkMask};
 
 /// The protocol number of vipcast's rules and routes, which also marks its addresses.
 const PROTOCOL: u8 = 0x76;
@@ -71,8 +71,9 @@ pub(crate) struct Network {
 }
 
 /// This process's part of the kernel state. All methods block.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct ReturnPath {
+    mask: MarkMask,
     /// By interface index.
     claims: BTreeMap<u32, Claim>,
     marking: Option<Marking>,
@@ -87,6 +88,10 @@ struct Marking {
 }
 
 impl ReturnPath {
+    pub(crate) const fn new(mask: MarkMask) -> Self {
+        Self { mask, claims: BTreeMap::new(), marking: None }
+    }
+
     /// Makes the kernel state match `networks`, and removes what exited processes have left. An error on one network
     /// does not affect the others.
     pub(crate) fn apply(&mut self, networks: &[Network], vips: &BTreeSet<IpAddr>) -> Vec<Error> {
@@ -94,7 +99,7 @@ impl ReturnPath {
         self.claims.retain(|index, _| networks.iter().any(|network| network.index == *index));
         let mut slots = Vec::new();
         for network in networks {
-            match self.claims.remove(&network.index).map_or_else(Claim::first_free, Ok) {
+            match self.claims.remove(&network.index).map_or_else(|| Claim::first_free(self.mask), Ok) {
                 Ok(claim) => {
                     slots.push((claim.slot(), network.clone()));
                     self.claims.insert(network.index, claim);
@@ -102,10 +107,19 @@ impl ReturnPath {
                 Err(error) => errors.push(Error::routing(format!("reserve a packet mark for {}", network.name))(error)),
             }
         }
-        let routed = route(&slots, &mut errors);
+        let routed = self.route(&slots, &mut errors);
         errors.extend(routed.err());
         errors.extend(self.mark(slots, vips).map_err(Error::of("install the nftables rules", NFTABLES)).err());
         errors
+    }
+
+    /// Synchronizes routes, rules and `src_valid_mark`. A failed change goes to `errors`; a failed listing ends the attempt.
+    fn route(&mut self, networks: &[(Slot, Network)], errors: &mut Vec<Error>) -> Result<(), Error> {
+        let socket = Socket::open(NETLINK_ROUTE).map_err(Error::routing("open a netlink socket"))?;
+        let mut kernel = Kernel { socket, errors, own: networks.iter().map(|(slot, _)| *slot).collect() };
+        routes::synchronize(&mut kernel, networks)?;
+        rules::synchronize(&mut kernel, self.mask, networks)?;
+        valid_mark::synchronize(&mut kernel, networks)
     }
 
     fn mark(&mut self, networks: Vec<(Slot, Network)>, vips: &BTreeSet<IpAddr>) -> io::Result<()> {
@@ -113,26 +127,17 @@ impl ReturnPath {
             _ if networks.is_empty() => self.marking = None,
             Some(known) if known.networks == networks && known.vips == *vips => {}
             Some(known) => {
-                known.firewall.mark_return_path(&networks, vips)?;
+                known.firewall.mark_return_path(self.mask, &networks, vips)?;
                 (known.networks, known.vips) = (networks, vips.clone());
             }
             None => {
                 let mut firewall = Firewall::new()?;
-                firewall.mark_return_path(&networks, vips)?;
+                firewall.mark_return_path(self.mask, &networks, vips)?;
                 self.marking = Some(Marking { firewall, networks, vips: vips.clone() });
             }
         }
         Ok(())
     }
-}
-
-/// Synchronizes routes, rules and `src_valid_mark`. A failed change goes to `errors`; a failed listing ends the attempt.
-fn route(networks: &[(Slot, Network)], errors: &mut Vec<Error>) -> Result<(), Error> {
-    let socket = Socket::open(NETLINK_ROUTE).map_err(Error::routing("open a netlink socket"))?;
-    let mut kernel = Kernel { socket, errors, own: networks.iter().map(|(slot, _)| *slot).collect() };
-    routes::synchronize(&mut kernel, networks)?;
-    rules::synchronize(&mut kernel, networks)?;
-    valid_mark::synchronize(&mut kernel, networks)
 }
 
 /// One synchronization attempt.

@@ -6,10 +6,10 @@
 //! ```
 
 use std::io::{Read, Write};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream};
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
 use super::expect::Undo;
@@ -89,13 +89,51 @@ fn run(cluster: &Cluster, stage: &Stage) -> Result<()> {
     for_services.never_logged(&event("return_path_failed"))?;
     for_services.kill();
     ensure!(kernel_state(node)? != untouched, "the killed process left no rules to clean up");
+    // The next process finds rules with its own priorities but other marks, as after an upgrade.
+    let other_marks = control_plane.clone().env("vip_fwmark_mask", "0x7e").start(node)?;
+    wait_answers(remote, &host)?;
+    other_marks.kill();
     let vipcast = control_plane.start(node)?;
+    wait::until("the rules with the other marks to be replaced", SOON, || {
+        let state = kernel_state(node)?;
+        ensure!(!state.contains("/0x7e") && state.matches("fwmark 0x1002/0x100e").count() == 2, "{state}");
+        Ok(())
+    })?;
+    wait_answers(remote, &host)?;
+    ignores_foreign_marks(node)?;
+    adopts_a_legacy_connection(stage, four)?;
     wait_answers(remote, &host)?;
     vipcast.leave(SOON)?;
     vipcast.never_logged(&event("return_path_failed"))?;
     let left = kernel_state(node)?;
     ensure!(left == untouched, "the kernel state was\n{untouched}\nand is\n{left}");
     Ok(())
+}
+
+/// The marks of KubeSpan, wg-quick and Cilium's IPsec do not select a route of vipcast.
+fn ignores_foreign_marks(node: &Host) -> Result<()> {
+    for destination in addresses(REMOTE, 2) {
+        for mark in ["0x20", "0x40", "0xca6c", "0x1e00"] {
+            let route = node.ip(&format!("route get {destination} mark {mark}"))?;
+            ensure!(!route.contains(LAN), "the mark {mark} selects {route}");
+        }
+    }
+    Ok(())
+}
+
+/// The server can send first on a connection that has the mark of a release without `--fwmarkMask`.
+fn adopts_a_legacy_connection(Stage { node, remote, .. }: &Stage, vip: IpAddr) -> Result<()> {
+    let listener = node.inside(|| Ok(TcpListener::bind((Ipv4Addr::UNSPECIFIED, 0))?))?;
+    let port = listener.local_addr()?.port();
+    // The handshake's last packet overwrites the mark.
+    let rule = format!("tcp dport {port} tcp flags ack ct mark set 0x40");
+    let legacy = Undo::table(node, &format!("chain input {{ type filter hook input priority 0; {rule}; }}"))?;
+    let mut client = remote.inside(|| Ok(TcpStream::connect_timeout(&SocketAddr::new(vip, port), SOON)?))?;
+    let (mut server, _) = listener.accept()?;
+    drop(legacy);
+    server.write_all(b"x")?;
+    client.set_read_timeout(Some(SOON))?;
+    client.read_exact(&mut [0]).context("the server's data did not arrive")
 }
 
 fn for_services(control_plane: &Spec) -> Spec {

@@ -49,6 +49,7 @@ fn is_unused(r: &Reader<'_>, spec: &'static Spec) -> bool {
         _ if is(&[&BGP, &ARP, &TABLE, &SERVICES, &LOAD_BALANCER, &METAL]) => false,
         (Class::Of(_) | Class::Anyway(_) | Class::Ignored(_), _) => true,
         (Class::Turns(Mode::Zebra), _) | (_, Group::Bgp) if is_bgp_off(r) => true,
+        _ if is(&[&options::FWMARK_MASK]) => !(enabled::has_services(r) || enabled::is_on(r, &options::RETURN_PATH)),
         (_, Group::Arp) => !enabled::has_arp(r),
         (_, Group::Table) => !enabled::has_table(r),
         (_, Group::Services) => !enabled::has_services(r),

@@ -89,6 +89,7 @@ static SECTIONS: &[Field] = &[
     ),
     option("interface", Form::Text, "interface"),
     option("symmetricReturnPath", Form::Switch, "symmetricReturnPath"),
+    option("fwmarkMask", Form::Text, "fwmarkMask"),
     option("apiPort", PORT, "port"),
     own("bgp", Form::Keys(&[BGP_KEYS]), "enables BGP mode"),
     own("arp", Form::Keys(&[ARP_KEYS]), "enables ARP/NDP mode"),

@@ -15,6 +15,9 @@ options! { ANNOUNCE_ROWS:
             "maximum gratuitous ARP packets per second and interface after a takeover").default("2000").ours();
         RETURN_PATH = switch("symmetricReturnPath", &["vip_symmetric_return_path"],
             "send replies from a VIP through the network on which the request arrived").ours();
+        FWMARK_MASK = value("fwmarkMask", &["vip_fwmark_mask"], "MASK",
+            "bits of the packet and connection marks for --symmetricReturnPath and egress; at least four")
+            .default("0x101e").ours();
     }
     Table {
         TABLE = switch("table", &["vip_routingtable"],

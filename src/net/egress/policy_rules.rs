@@ -8,10 +8,10 @@ use rtnetlink::packet_route::RouteNetlinkMessage::{DelRule, GetRule, NewRule};
 use rtnetlink::packet_route::route::RouteProtocol;
 use rtnetlink::packet_route::rule::{RuleAction, RuleAttribute, RuleMessage};
 
-use super::Mark;
+use crate::net::fwmark::{EgressMark, Fwmark, MarkMask};
 use crate::net::mark::{PROTOCOL, whole_length};
 use crate::net::netlink::Socket;
-use crate::net::return_path::{IpVersion, MARK_MASK};
+use crate::net::return_path::IpVersion;
 use crate::net::step::{StepError, removed};
 
 /// The table with a route to each remote pod. The tables of forwarded addresses follow it.
@@ -24,22 +24,24 @@ pub(super) struct Rule {
     version: IpVersion,
     /// The pod whose packets go to an owner; `None` for replies.
     source: Option<IpAddr>,
+    mark: Fwmark,
     table: u32,
 }
 
 impl Rule {
-    pub(super) const fn to_owner(pod: IpAddr, table: u32) -> Self {
-        Self { version: IpVersion::of(pod), source: Some(pod), table }
+    pub(super) fn to_owner(pod: IpAddr, mask: MarkMask, table: u32) -> Self {
+        Self { version: IpVersion::of(pod), source: Some(pod), mark: mask.egress(EgressMark::ToOwner), table }
     }
 
     /// The rule for replies to all pods of this one's family.
-    pub(super) const fn to_pods(pod: IpAddr) -> Self {
-        Self { version: IpVersion::of(pod), source: None, table: REPLY_TABLE }
+    pub(super) fn to_pods(pod: IpAddr, mask: MarkMask) -> Self {
+        Self { version: IpVersion::of(pod), source: None, mark: mask.egress(EgressMark::ToPod), table: REPLY_TABLE }
     }
 
     /// `None` for any other rule.
     fn read(version: IpVersion, message: &RuleMessage) -> Option<Self> {
-        let (mut rule, has) = (Self { version, source: None, table: 0 }, |one| message.attributes.contains(&one));
+        let mut rule = Self { version, source: None, mark: Fwmark::of_rule(message)?, table: 0 };
+        let has = |attribute| message.attributes.contains(&attribute);
         for attribute in &message.attributes {
             match attribute {
                 RuleAttribute::Source(source) => rule.source = Some(*source),
@@ -51,13 +53,13 @@ impl Rule {
     }
 
     fn message(self) -> RuleMessage {
-        use RuleAttribute::{FwMark, FwMask, Priority, Protocol, Source, Table};
+        use RuleAttribute::{Priority, Protocol, Source, Table};
         let mut rule = RuleMessage::default();
         (rule.header.family, rule.header.action) = (self.version.family(), RuleAction::ToTable);
         rule.header.src_len = self.source.map_or(0, whole_length);
-        let mark = if self.source.is_some() { Mark::ToOwner } else { Mark::ToPod };
         let protocol = Protocol(RouteProtocol::from(PROTOCOL));
-        rule.attributes = vec![Priority(PRIORITY), protocol, FwMark(mark as u32), FwMask(MARK_MASK), Table(self.table)];
+        rule.attributes = vec![Priority(PRIORITY), protocol, Table(self.table)];
+        rule.attributes.extend(self.mark.rule_attributes());
         rule.attributes.extend(self.source.map(Source));
         rule
     }

@@ -23,6 +23,7 @@ use rtnetlink::sys::protocols::NETLINK_ROUTE;
 
 use super::policy_rules::{self, REPLY_TABLE};
 use super::{Hop, NAME, Plan, Route};
+use crate::net::MarkMask;
 use crate::net::interface::{family_of, link_lookup, set_ipv4_option};
 use crate::net::mark::PROTOCOL;
 use crate::net::netlink::Socket;
@@ -58,9 +59,9 @@ impl Tunnel {
         self.mtu.unwrap_or(MIN_MTU)
     }
 
-    pub(super) fn synchronize(&mut self, plan: &Plan, port: u16) -> Result<(), StepError> {
+    pub(super) fn synchronize(&mut self, plan: &Plan, port: u16, mask: MarkMask) -> Result<(), StepError> {
         let mut socket = open()?;
-        let (routes, rules) = self.routing(plan);
+        let (routes, rules) = self.routing(plan, mask);
         let hops: BTreeSet<Hop> = routes.values().copied().collect();
         let mtu = hops.into_iter().filter_map(|hop| path_mtu(&mut socket, hop)).min().unwrap_or(MIN_MTU).max(MIN_MTU);
         let index = self.set_up(&mut socket, port, mtu).map_err(|error| {
@@ -94,7 +95,7 @@ impl Tunnel {
     }
 
     /// An address keeps its table while it is forwarded, so that a failover changes no rule.
-    fn routing(&mut self, plan: &Plan) -> (BTreeMap<Key, Hop>, BTreeSet<policy_rules::Rule>) {
+    fn routing(&mut self, plan: &Plan, mask: MarkMask) -> (BTreeMap<Key, Hop>, BTreeSet<policy_rules::Rule>) {
         let (mut routes, mut rules) = (BTreeMap::new(), BTreeSet::new());
         self.tables.retain(|address, _| plan.policies.iter().any(|policy| policy.address == *address));
         for policy in &plan.policies {
@@ -105,10 +106,10 @@ impl Tunnel {
                 let free = (REPLY_TABLE + 1..u32::MAX).find(is_free).unwrap_or(u32::MAX);
                 let table = *self.tables.entry(policy.address).or_insert(free);
                 routes.insert((table, default), hop);
-                rules.extend(policy.local_pods.iter().map(|pod| policy_rules::Rule::to_owner(*pod, table)));
+                rules.extend(policy.local_pods.iter().map(|pod| policy_rules::Rule::to_owner(*pod, mask, table)));
             }
             routes.extend(policy.remote_pods.iter().map(|(pod, hop)| ((REPLY_TABLE, (*pod).into()), *hop)));
-            rules.extend(policy.remote_pods.keys().map(|pod| policy_rules::Rule::to_pods(*pod)));
+            rules.extend(policy.remote_pods.keys().map(|pod| policy_rules::Rule::to_pods(*pod, mask)));
         }
         (routes, rules)
     }

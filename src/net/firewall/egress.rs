@@ -15,7 +15,8 @@ use super::batch::{Batch, ChainType, KeyType};
 use super::expr::{Family, Field, IP_CT_DIR_ORIGINAL, clamp_mss, in_set, not_in_set, snat_to, snat_to_itself, verdict};
 use super::return_path::{AFTER_DNAT, Mark::Packet};
 use super::rules::{TYPE_BITS, TYPE_INET_PROTOCOL, TYPE_INET_SERVICE, octets};
-use crate::net::egress::{GUARD_LIFETIME, Mark, NAME, Plan, Policy, Route};
+use crate::net::egress::{GUARD_LIFETIME, NAME, Plan, Policy, Route};
+use crate::net::fwmark::{EgressMark, MarkMask};
 use crate::net::step::removed;
 
 /// The first NAT chain that translates a connection wins, and CNI plugins masquerade at the standard priority.
@@ -34,7 +35,7 @@ type Statement = Vec<Expressions>;
 
 impl Firewall {
     /// Translates, marks or drops the connections of the plan's pods. `mtu` is that of the tunnel.
-    pub(in crate::net) fn translate_egress(&mut self, plan: &Plan, mtu: u16) -> io::Result<()> {
+    pub(in crate::net) fn translate_egress(&mut self, plan: &Plan, mask: MarkMask, mtu: u16) -> io::Result<()> {
         self.replace(|batch| {
             add_shared_sets(batch, plan);
             batch.add_chain(POSTROUTING, ChainType::Nat, PostRouting, BEFORE_MASQUERADING);
@@ -49,7 +50,7 @@ impl Firewall {
             }
             selected.retain(|(_, policy, _)| policy.is_guarded);
             if plan.tunnel_port.is_some() || !selected.is_empty() {
-                steer(batch, &selected, plan.tunnel_port.is_some());
+                steer(batch, mask, &selected, plan.tunnel_port.is_some());
             }
             if let Some(port) = plan.tunnel_port {
                 protect_tunnel(batch, &plan.nodes, port, mtu);
@@ -59,18 +60,25 @@ impl Firewall {
 
     /// Replaces the guard. It drops what would leave with another address than the Service's, and what comes out of the
     /// tunnel without having been admitted. It has no owner, so its pods expire instead.
-    pub(in crate::net) fn guard_egress(plan: &Plan) -> io::Result<()> {
+    pub(in crate::net) fn guard_egress(plan: &Plan, mask: MarkMask) -> io::Result<()> {
         let mut batch = Batch::begin(NAME);
         batch.add_persistent_table();
         batch.delete_table();
         batch.add_persistent_table();
         add_shared_sets(&mut batch, plan);
         batch.add_chain(PREROUTING, ChainType::Filter, PreRouting, AFTER_DNAT + 1);
-        batch.add_rule(PREROUTING, [from_tunnel(), Packet.is_not(Mark::Admitted as u32), verdict(libc::NF_DROP)]);
+        let is_not_admitted = Packet.is_not(mask.egress(EgressMark::Admitted));
+        batch.add_rule(PREROUTING, [from_tunnel(), is_not_admitted, verdict(libc::NF_DROP)]);
         batch.add_chain(POSTROUTING, ChainType::Filter, PostRouting, AFTER_SNAT);
         batch.add_rule(POSTROUTING, [into_tunnel(), verdict(libc::NF_ACCEPT)]);
         for (number, policy) in plan.policies.iter().enumerate().filter(|(_, policy)| policy.is_guarded) {
-            let selector = add_selector(&mut batch, (number, policy), policy.local_pods.iter(), Some(GUARD_LIFETIME));
+            let selector = add_selector(
+                &mut batch,
+                (plan, mask),
+                (number, policy),
+                policy.local_pods.iter(),
+                Some(GUARD_LIFETIME),
+            );
             let is_leak = Field::Source(Family::of(policy.address)).is_not(&octets(policy.address));
             batch.add_rule(POSTROUTING, [selector, is_leak, verdict(libc::NF_DROP)]);
         }
@@ -105,9 +113,9 @@ impl Firewall {
 }
 
 /// Admits the expected packets from the tunnel, and marks those that have to enter it.
-fn steer(batch: &mut Batch, selected: &[(usize, &Policy, Statement)], has_tunnel: bool) {
+fn steer(batch: &mut Batch, mask: MarkMask, selected: &[(usize, &Policy, Statement)], has_tunnel: bool) {
     batch.add_chain(PREROUTING, ChainType::Filter, PreRouting, AFTER_DNAT);
-    let mark = |mark: Mark| [Packet.set(mark as u32), verdict(libc::NF_ACCEPT)].concat();
+    let mark = |mark| [Packet.set(mask.egress(mark)), verdict(libc::NF_ACCEPT)].concat();
     let is_reply_to = |family: Family, set: &str| {
         let is_reply = Field::Direction.is_not(&[IP_CT_DIR_ORIGINAL]);
         [is_reply, family.matches(), in_set(&[Field::OriginalSource(family)], set)].concat()
@@ -120,14 +128,14 @@ fn steer(batch: &mut Batch, selected: &[(usize, &Policy, Statement)], has_tunnel
             Route::Here => {
                 let set = format!("remote{number}");
                 add_addresses(batch, &set, family, policy.remote_pods.keys(), None);
-                batch.add_rule(PREROUTING, [from_tunnel(), selector.clone(), mark(Mark::Admitted)]);
+                batch.add_rule(PREROUTING, [from_tunnel(), selector.clone(), mark(EgressMark::Admitted)]);
                 let is_translated = Field::TranslatedSource(family).is(&octets(policy.address));
-                outbound.push([is_reply_to(family, &set), is_translated, mark(Mark::ToPod)].concat());
+                outbound.push([is_reply_to(family, &set), is_translated, mark(EgressMark::ToPod)].concat());
             }
             Route::Via(_) => {
                 let is_reply = is_reply_to(family, &format!("pods{number}"));
-                batch.add_rule(PREROUTING, [from_tunnel(), is_reply, mark(Mark::Admitted)]);
-                outbound.push([selector.clone(), mark(Mark::ToOwner)].concat());
+                batch.add_rule(PREROUTING, [from_tunnel(), is_reply, mark(EgressMark::Admitted)]);
+                outbound.push([selector.clone(), mark(EgressMark::ToOwner)].concat());
             }
             Route::Elsewhere | Route::Nowhere => outbound.push([selector.clone(), verdict(libc::NF_DROP)].concat()),
         }

@@ -14,7 +14,8 @@ use super::expr::{
     Family, Field, IP_CT_DIR_ORIGINAL, NFTA_CT_DIRECTION, NFTA_CT_DREG, NFTA_CT_KEY, REGISTER, and_xor, be32, compare,
 };
 use super::rules::{TYPE_IP6ADDR, TYPE_IPADDR, octets};
-use crate::net::return_path::{IpVersion, MARK_MASK, Network, Slot};
+use crate::net::fwmark::{Fwmark, MarkMask};
+use crate::net::return_path::{IpVersion, Network, Slot};
 
 /// Runs after DNAT, so that route lookups see the same addresses as `rp_filter` and the reply do.
 pub(super) const AFTER_DNAT: i32 = libc::NF_IP_PRI_NAT_DST + 10;
@@ -38,6 +39,7 @@ impl Firewall {
     /// Marks the connections to `vips` that arrive on one of `networks` while the route to the client leads elsewhere.
     pub(in crate::net) fn mark_return_path(
         &mut self,
+        mask: MarkMask,
         networks: &[(Slot, Network)],
         vips: &BTreeSet<IpAddr>,
     ) -> io::Result<()> {
@@ -51,14 +53,28 @@ impl Firewall {
                 batch.add_set(set_name(version), KeyType { datatype, length }, &elements);
             }
             for (slot, network) in networks {
-                add_network(batch, *slot, network);
+                adopt_legacy_connections(batch, mask, *slot, network);
+                add_network(batch, mask, *slot, network);
             }
         })
     }
 }
 
-fn add_network(batch: &mut Batch, slot: Slot, network: &Network) {
+/// Replaces the mark of connections that an earlier release accepted, whose next packet may be a reply.
+fn adopt_legacy_connections(batch: &mut Batch, mask: MarkMask, slot: Slot, network: &Network) {
+    use Mark::Connection;
+    let Some(legacy) = mask.legacy_network(slot.number()) else { return };
+    let replace = [Connection.set(Fwmark { value: 0, ..legacy }), Connection.set(mask.network(slot.number()))].concat();
+    for version in network.gateways.keys() {
+        for chain in [PREROUTING, OUTPUT] {
+            batch.add_rule(chain, [Connection.is(legacy), is_for_vip(*version), replace.clone()]);
+        }
+    }
+}
+
+fn add_network(batch: &mut Batch, mask: MarkMask, slot: Slot, network: &Network) {
     use Mark::{Connection, Packet};
+    let (mark, hairpin) = (mask.network(slot.number()), mask.hairpin(slot.number()));
     let arrived = || vec![meta(MetaKey::Iif), compare(Operator::Equal, network.index)];
     for version in network.gateways.keys() {
         let rule = [
@@ -66,21 +82,21 @@ fn add_network(batch: &mut Batch, slot: Slot, network: &Network) {
             Field::Direction.is(&[IP_CT_DIR_ORIGINAL]),
             is_for_vip(*version),
             vec![outgoing_interface(NFTA_FIB_F_SADDR), compare(Operator::NotEqual, network.index)],
-            Connection.set(slot.mark()),
-            Packet.set(slot.mark()),
+            Connection.set(mark),
+            Packet.set(mark),
         ];
         batch.add_rule(PREROUTING, rule);
     }
     let leaves_again = vec![outgoing_interface(NFTA_FIB_F_DADDR), compare(Operator::Equal, network.index)];
-    batch.add_rule(PREROUTING, [arrived(), Packet.is(slot.mark()), leaves_again, Packet.set(slot.hairpin_mark())]);
+    batch.add_rule(PREROUTING, [arrived(), Packet.is(mark), leaves_again, Packet.set(hairpin)]);
 
     let is_reply = || Field::Direction.is_not(&[IP_CT_DIR_ORIGINAL]);
     for chain in [PREROUTING, OUTPUT] {
-        batch.add_rule(chain, [Connection.is(slot.mark()), is_reply(), Packet.set(slot.mark())]);
+        batch.add_rule(chain, [Connection.is(mark), is_reply(), Packet.set(mark)]);
     }
-    batch.add_rule(PREROUTING, [arrived(), Connection.is(slot.mark()), is_reply(), Packet.set(slot.hairpin_mark())]);
+    batch.add_rule(PREROUTING, [arrived(), Connection.is(mark), is_reply(), Packet.set(hairpin)]);
     // A tunnel such as VXLAN routes its outer packet by the inner packet's mark.
-    batch.add_rule(POSTROUTING, [Connection.is(slot.mark()), Packet.set(0)]);
+    batch.add_rule(POSTROUTING, [Connection.is(mark), Packet.set(mask.unmarked())]);
 }
 
 const fn set_name(version: IpVersion) -> &'static str {
@@ -114,22 +130,22 @@ pub(super) enum Mark {
 
 impl Mark {
     /// `MARK & MASK == VALUE`
-    fn is(self, value: u32) -> Vec<Expressions> {
-        vec![self.load(), and_xor(MARK_MASK, 0), compare(Operator::Equal, value)]
+    fn is(self, Fwmark { value, mask }: Fwmark) -> Vec<Expressions> {
+        vec![self.load(), and_xor(mask, 0), compare(Operator::Equal, value)]
     }
 
     /// `MARK & MASK != VALUE`
-    pub(super) fn is_not(self, value: u32) -> Vec<Expressions> {
-        vec![self.load(), and_xor(MARK_MASK, 0), compare(Operator::NotEqual, value)]
+    pub(super) fn is_not(self, Fwmark { value, mask }: Fwmark) -> Vec<Expressions> {
+        vec![self.load(), and_xor(mask, 0), compare(Operator::NotEqual, value)]
     }
 
     /// `MARK set MARK & ~MASK | VALUE`
-    pub(super) fn set(self, value: u32) -> Vec<Expressions> {
+    pub(super) fn set(self, Fwmark { value, mask }: Fwmark) -> Vec<Expressions> {
         let store = match self {
             Self::Packet => Expressions::Meta(vec![Meta::Key(MetaKey::Mark), Meta::SourceRegister(REGISTER)]),
             Self::Connection => conntrack(libc::NFT_CT_MARK, NFTA_CT_SREG, None),
         };
-        vec![self.load(), and_xor(!MARK_MASK, value), store]
+        vec![self.load(), and_xor(!mask, value), store]
     }
 
     fn load(self) -> Expressions {

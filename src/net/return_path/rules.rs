@@ -5,13 +5,15 @@ use rtnetlink::packet_route::RouteNetlinkMessage::{DelRule, GetRule, NewRule};
 use rtnetlink::packet_route::route::{RouteHeader, RouteProtocol};
 use rtnetlink::packet_route::rule::{RuleAction, RuleAttribute, RuleMessage};
 
-use super::{Error, IpVersion, Kernel, MARK_MASK, Network, PROTOCOL, Slot};
+use super::{Error, IpVersion, Kernel, Network, PROTOCOL, Slot};
+use crate::net::fwmark::{Fwmark, MarkMask};
 
-/// Identifies one of vipcast's rules. The priority determines everything else.
+/// Identifies one of vipcast's rules. The mark tells it from a rule that a process with another mask has left.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Key {
     pub(super) priority: u32,
     pub(super) interface: Option<String>,
+    pub(super) mark: Option<Fwmark>,
 }
 
 impl Key {
@@ -25,7 +27,7 @@ impl Key {
                 _ => {}
             }
         }
-        Some(Self { priority: priority?, interface }).filter(|_| is_ours)
+        is_ours.then_some(Self { priority: priority?, interface, mark: Fwmark::of_rule(rule) })
     }
 
     /// A message that selects this rule for removal.
@@ -35,6 +37,7 @@ impl Key {
         rule.attributes =
             vec![RuleAttribute::Priority(self.priority), RuleAttribute::Protocol(RouteProtocol::from(PROTOCOL))];
         rule.attributes.extend(self.interface.clone().map(RuleAttribute::Iifname));
+        rule.attributes.extend(self.mark.into_iter().flat_map(Fwmark::rule_attributes));
         rule
     }
 
@@ -46,10 +49,10 @@ impl Key {
     }
 }
 
-pub(super) fn synchronize(kernel: &mut Kernel<'_>, networks: &[(Slot, Network)]) -> Result<(), Error> {
+pub(super) fn synchronize(kernel: &mut Kernel<'_>, mask: MarkMask, networks: &[(Slot, Network)]) -> Result<(), Error> {
     for version in IpVersion::ALL {
         let routed = networks.iter().filter(|(_, network)| network.gateways.contains_key(&version));
-        let wanted: Vec<_> = routed.flat_map(|(slot, network)| rules(version, *slot, &network.name)).collect();
+        let wanted: Vec<_> = routed.flat_map(|(slot, network)| rules(version, mask, *slot, &network.name)).collect();
         let present = match list(kernel, version) {
             // A kernel without rules for this version has no leftovers either.
             Err(_) if wanted.is_empty() => continue,
@@ -77,30 +80,20 @@ pub(super) fn list(kernel: &mut Kernel<'_>, version: IpVersion) -> Result<Vec<Ke
 
 /// The kernel looks a marked request up twice: to forward it, with the network's interface as `iif`, and in reverse for
 /// `rp_filter`, with the outgoing interface as `iif`. Only the reverse lookup and replies may use the network's table.
-fn rules(version: IpVersion, slot: Slot, interface: &str) -> [(Key, RuleMessage); 4] {
-    use RuleAttribute::{FwMark, FwMask, Goto, SuppressPrefixLen, Table};
-    let first = slot.first_priority();
-    let rule = |priority, interface: Option<&str>, action, more| {
-        let key = Key { priority, interface: interface.map(str::to_owned) };
+fn rules(version: IpVersion, mask: MarkMask, slot: Slot, interface: &str) -> [(Key, RuleMessage); 4] {
+    use RuleAttribute::{Goto, SuppressPrefixLen, Table};
+    let (first, number) = (slot.first_priority(), slot.number());
+    let rule = |priority, interface: Option<&str>, mark, action, more| {
+        let key = Key { priority, interface: interface.map(str::to_owned), mark };
         let rule = key.rule(version, action, more);
         (key, rule)
     };
     let (end, main) = (first + 3, Table(RouteHeader::RT_TABLE_MAIN.into()));
     [
-        rule(end, None, RuleAction::Nop, Vec::new()),
-        rule(first, Some(interface), RuleAction::Goto, vec![FwMark(slot.mark()), FwMask(MARK_MASK), Goto(end)]),
+        rule(end, None, None, RuleAction::Nop, Vec::new()),
+        rule(first, Some(interface), Some(mask.network(number)), RuleAction::Goto, vec![Goto(end)]),
         // On a hairpin both lookups have the same `iif`, but the backend has a more specific route than the default.
-        rule(
-            first + 1,
-            None,
-            RuleAction::ToTable,
-            vec![FwMark(slot.hairpin_mark()), FwMask(MARK_MASK), main, SuppressPrefixLen(0)],
-        ),
-        rule(
-            first + 2,
-            None,
-            RuleAction::ToTable,
-            vec![FwMark(slot.mark()), FwMask(Slot::either_mask()), Table(slot.table())],
-        ),
+        rule(first + 1, None, Some(mask.hairpin(number)), RuleAction::ToTable, vec![main, SuppressPrefixLen(0)]),
+        rule(first + 2, None, Some(mask.network_or_hairpin(number)), RuleAction::ToTable, vec![Table(slot.table())]),
     ]
 }

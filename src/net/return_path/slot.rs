@@ -4,12 +4,8 @@ use std::io::{self, ErrorKind};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
-/// The bits of the packet and connection marks that vipcast changes.
-pub(in crate::net) const MARK_MASK: u32 = 0x7e;
-/// Set in every mark, so that the small numbers that administrators choose never match.
-const MARKED: u32 = 0x40;
-/// Set if the packet's other endpoint is also reached through the network's interface.
-const HAIRPIN: u32 = 0x20;
+use crate::net::MarkMask;
+
 const SLOTS: u32 = 16;
 /// The first routing table and the first rule priority.
 pub(super) const FIRST: u32 = 1180;
@@ -36,17 +32,8 @@ impl Slot {
         FIRST + self.0 * RULES_PER_SLOT
     }
 
-    pub(in crate::net) const fn mark(self) -> u32 {
-        MARKED | self.0 << 1
-    }
-
-    pub(in crate::net) const fn hairpin_mark(self) -> u32 {
-        self.mark() | HAIRPIN
-    }
-
-    /// The mask under which both marks equal [`Self::mark`].
-    pub(super) const fn either_mask() -> u32 {
-        MARK_MASK & !HAIRPIN
+    pub(in crate::net) const fn number(self) -> u32 {
+        self.0
     }
 }
 
@@ -64,11 +51,17 @@ impl Claim {
         Ok(Self { slot, _socket: UnixDatagram::bind_addr(&name)? })
     }
 
-    pub(super) fn first_free() -> io::Result<Self> {
-        let is_taken =
-            |claim: &io::Result<Self>| claim.as_ref().is_err_and(|error| error.kind() == ErrorKind::AddrInUse);
-        let free = (0..SLOTS).map(Slot).map(Self::new).find(|claim| !is_taken(claim));
-        free.unwrap_or_else(|| Err(io::Error::other(format!("all {SLOTS} are in use on this node"))))
+    /// Claims the first free slot for which `mask` has a mark.
+    pub(super) fn first_free(mask: MarkMask) -> io::Result<Self> {
+        let count = mask.networks().min(SLOTS);
+        for slot in (0..count).map(Slot) {
+            match Self::new(slot) {
+                Err(error) if error.kind() == ErrorKind::AddrInUse => {}
+                result => return result,
+            }
+        }
+        let remedy = if count < SLOTS { "; add a free bit to --fwmarkMask" } else { "" };
+        Err(io::Error::other(format!("all {count} are in use on this node{remedy}")))
     }
 
     pub(super) const fn slot(&self) -> Slot {
@@ -78,17 +71,7 @@ impl Claim {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
     use super::*;
-
-    #[test]
-    fn marks_are_distinct_and_avoid_the_bits_of_other_programs() {
-        let marks: BTreeSet<u32> = (0..SLOTS).map(Slot).flat_map(|slot| [slot.mark(), slot.hairpin_mark()]).collect();
-        assert_eq!((marks.len(), marks.iter().fold(0, |all, mark| all | mark)), (32, MARK_MASK));
-        let (kube_proxy, calico, cilium_magic, portmap, aws) = (0xc000, 0xffff_0000, 0x0f00, 0x2000, 0x80);
-        assert_eq!(MARK_MASK & (kube_proxy | calico | cilium_magic | portmap | aws), 0);
-    }
 
     #[test]
     fn only_reserved_tables_and_priorities_belong_to_a_slot() {

@@ -34,7 +34,7 @@ pub(super) fn synchronize(kernel: &mut Kernel<'_>, networks: &[(Slot, Network)])
         if fs::read_to_string(&path).map_err(Error::routing(format!("read {path}")))?.trim() != "0" {
             continue;
         }
-        let record = Key { priority: RECORD_PRIORITY, interface: Some(name.clone()) };
+        let record = Key { priority: RECORD_PRIORITY, interface: Some(name.clone()), mark: None };
         let rule = NewRule(record.rule(V4, RuleAction::Nop, Vec::new()));
         if records.contains(&record)
             || kernel.change("add an IPv4 policy rule".to_owned(), rule, NLM_F_CREATE | NLM_F_EXCL)

@@ -13,7 +13,7 @@ use crate::config::EgressConfig;
 use crate::kube::inventory::Inventory;
 use crate::kube::nodes::NodeAddresses;
 use crate::net::egress::{Egress, Plan, REFRESH_INTERVAL};
-use crate::net::{Link, Links, StepError, is_routable};
+use crate::net::{Link, Links, MarkMask, StepError, is_routable};
 use crate::services::Whose;
 use crate::services::effects::{EgressState, Feature, Problem, RETRY_INTERVAL, Reporter};
 use crate::services::needs::Needs;
@@ -35,7 +35,8 @@ impl Task {
     /// Runs until the process exits.
     pub(in crate::services) async fn run(mut self) -> io::Result<()> {
         self.clean_up().await?;
-        let (mut kernel, mut applied, mut errors, mut due) = (Egress::default(), Plan::default(), Vec::new(), None);
+        let mut kernel = Egress::new(MarkMask::new(self.config.fwmark_mask));
+        let (mut applied, mut errors, mut due) = (Plan::default(), Vec::new(), None);
         let mut logged = Vec::new();
         loop {
             let needs = self.ownership.needs().await;

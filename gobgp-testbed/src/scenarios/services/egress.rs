@@ -154,6 +154,7 @@ pub(super) fn from_all_nodes(cluster: &mut Cluster) -> Result<()> {
     expect_status(&n3, stage.vips)?;
     fits_the_tunnel(cluster, &far, stage.vips)?;
     only_nodes_may_forward(cluster, &stage, &far, &bystander)?;
+    avoids_kubespan_marks([&n2, &n3], &far, stage.vips)?;
 
     let is_dropped = |why: &str| {
         let has_no_answer = || {
@@ -206,6 +207,13 @@ fn expect_status(node: &Host, vips: [IpAddr; 2]) -> Result<()> {
         .map(|vip| json!({"service": "default/web", "address": vip, "owner": "n2", "state": "forwarded", "pods": 1}));
     ensure!(status.pointer("/service_features/egress") == Some(&json!(expected)), "{status:#}");
     Ok(())
+}
+
+/// KubeSpan would not encrypt a tunnel packet that has one of its marks.
+fn avoids_kubespan_marks(nodes: [&Host; 2], pod: &Pod, vips: [IpAddr; 2]) -> Result<()> {
+    let chain = "chain output { type filter hook output priority 0; meta mark & 0x60 != 0 drop; }";
+    let _filters = nodes.map(|node| Undo::table(node, chain)).into_iter().collect::<Result<Vec<_>>>()?;
+    wait_sources(pod, vips)
 }
 
 /// TCP works even if both ends ignore ICMP errors, and UDP datagrams are fragmented.
