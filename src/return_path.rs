@@ -10,12 +10,13 @@ use tokio::sync::watch;
 
 use crate::clock::{now, sleep_until};
 use crate::net::MarkMask;
+use crate::net::monitor::{Monitor, Subject};
 use crate::net::return_path::{Network, ReturnPath, default_routes};
 use crate::node_state::NodeState;
 use crate::tasks::Tasks;
 use plan::Demand;
 
-/// How often gateways are read and the kernel state is verified. Network managers remove foreign rules without notice.
+/// How often gateways are read and the kernel state is verified, for changes that cause no notification.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(30);
 /// The same while something is missing.
 const RETRY_INTERVAL: Duration = Duration::from_secs(3);
@@ -44,6 +45,7 @@ pub(crate) fn start(tasks: &mut Tasks, node: &NodeState, interface: &str, fwmark
 
 async fn run(mut node: NodeState, interface: String, mask: MarkMask, mut stop: watch::Receiver<()>) -> io::Result<()> {
     let mut state = Reconciler { mask, kernel: ReturnPath::new(mask), active: Vec::new(), problems: BTreeSet::new() };
+    let mut monitor = Monitor::open(Subject::ReturnPath);
     let (mut applied, mut resync_at) = (None, now());
     loop {
         let demand = demand(&mut node, &interface);
@@ -56,6 +58,7 @@ async fn run(mut node: NodeState, interface: String, mask: MarkMask, mut stop: w
             biased;
             _ = stop.changed() => return state.apply(Vec::new(), &Demand::default(), BTreeSet::new()).await,
             () = sleep_until(resync_at) => {}
+            () = monitor.changed() => resync_at = now(),
             Ok(()) = node.facts.changed() => {}
             Ok(()) = node.served.changed() => {}
             Ok(()) = node.links.changed() => {}

@@ -11,6 +11,7 @@ use tokio::sync::watch;
 use super::job::{KERNEL_TIMEOUT, with_timeout};
 use super::medium::{Audience, Medium, Order, Orders, Told};
 use crate::clock::{Timer, now};
+use crate::net::monitor::{Monitor, Subject};
 use crate::net::{self, Addresses};
 use crate::publish;
 use crate::time::{Instant, Said};
@@ -129,6 +130,7 @@ impl Installer {
     /// If a timer cannot be created.
     pub async fn run(mut self) -> std::io::Result<()> {
         let mut timer = Timer::new()?;
+        let mut monitor = Monitor::open(Subject::Routes { protocol: self.table.protocol });
         loop {
             let wanted = self.wanted.borrow_and_update().clone();
             self.ours.extend(&wanted);
@@ -146,6 +148,7 @@ impl Installer {
             publish::change(&self.routes, |routes| (routes.wanted, routes.failure) = (wanted, failure));
             tokio::select! {
                 more = self.wanted.changed() => if more.is_err() { return Ok(()) },
+                () = monitor.changed() => {}
                 () = timer.until(Some(next)) => {}
             }
         }

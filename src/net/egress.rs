@@ -18,6 +18,7 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::time::Duration;
 
 pub(crate) use plan::{Hop, Plan, Policy, Route};
+pub(super) use tunnel::ADDRESS as TUNNEL_ADDRESS;
 use tunnel::Tunnel;
 
 use super::step::StepError;
@@ -27,7 +28,7 @@ use super::{Firewall, MarkMask, conntrack};
 pub(super) const NAME: &str = "vipcast-egress";
 /// How long the guard stays in force after its last update.
 pub(super) const GUARD_LIFETIME: Duration = Duration::from_secs(60);
-/// How often [`Egress::apply`] must run while the plan has a tunnel. It also restores what other programs removed.
+/// How often [`Egress::apply`] must run while the plan has a tunnel.
 pub(crate) const REFRESH_INTERVAL: Duration = Duration::from_secs(15);
 
 /// This process's part of the kernel state. All methods block.

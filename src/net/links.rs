@@ -313,7 +313,7 @@ fn read(message: &LinkMessage) -> Option<(u32, Link)> {
 }
 
 /// The type of a virtual link, or `None` for a physical device.
-fn kind_of(message: &LinkMessage) -> Option<&InfoKind> {
+pub(super) fn kind_of(message: &LinkMessage) -> Option<&InfoKind> {
     let infos =
         message.attributes.iter().find_map(|a| if let LinkAttribute::LinkInfo(i) = a { Some(i) } else { None })?;
     infos.iter().find_map(|info| if let LinkInfo::Kind(kind) = info { Some(kind) } else { None })

@@ -21,6 +21,7 @@ mod links;
 mod listed;
 mod local_route;
 mod mark;
+pub(crate) mod monitor;
 mod ndp_responder;
 pub(crate) mod neighbors;
 mod netlink;

@@ -17,6 +17,8 @@ use super::error::{Error, refused};
 const BUFFER_SIZE: usize = 1 << 16;
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_DUMP_ATTEMPTS: usize = 10;
+/// The sequence number of all requests. Notifications repeat it, which tells vipcast's changes from other programs'.
+pub(super) const SEQUENCE: u32 = u32::from_be_bytes(*b"vipc");
 
 /// A netlink socket with one request in flight at a time.
 pub(super) struct Socket {
@@ -147,6 +149,7 @@ fn retry_interrupted<T>(mut attempt: impl FnMut(&mut Vec<T>) -> io::Result<Reply
 fn encode(message: impl NetlinkSerializable, flags: u16) -> Vec<u8> {
     let mut message = NetlinkMessage::new(NetlinkHeader::default(), NetlinkPayload::InnerMessage(message));
     message.header.flags = NLM_F_REQUEST | flags;
+    message.header.sequence_number = SEQUENCE;
     message.finalize();
     let mut bytes = vec![0; message.buffer_len()];
     message.serialize(&mut bytes);

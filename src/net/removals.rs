@@ -1,4 +1,4 @@
-//! Watches for address changes that affect bound VIPs.
+//! Watches for address and route changes that affect bound VIPs.
 
 use std::net::IpAddr;
 
@@ -6,19 +6,30 @@ use futures::{Stream, StreamExt, future};
 use rtnetlink::MulticastGroup;
 use rtnetlink::packet_core::NetlinkPayload;
 use rtnetlink::packet_route::{AddressFamily, RouteNetlinkMessage};
+use rtnetlink::sys::AsyncSocket as _;
+use socket2::SockRef;
 
-use super::mark::{address_of, is_node_address};
+use super::local_route::LocalRoute;
+use super::mark::{PROTOCOL, address_of, is_node_address};
+use super::monitor::filter;
 use super::{ANCHOR, Error, drive};
 
-/// Yields each address that is removed from the host. `None` means that all VIPs need verifying: notifications were lost,
+/// Yields each address or local route that is removed from the host. `None` means that all VIPs need verifying: notifications were lost,
 /// an anchor took its routes with it, or an IPv4 address of the node changed, which affects their scope and order.
 /// Must be called inside a tokio runtime.
 ///
 /// # Errors
 /// If a netlink socket cannot be opened.
 pub fn removals() -> Result<impl Stream<Item = Option<IpAddr>> + Send + Unpin + 'static, Error> {
-    let groups = [MulticastGroup::Ipv4Ifaddr, MulticastGroup::Ipv6Ifaddr];
-    let (connection, _, messages) = rtnetlink::new_multicast_connection(&groups)?;
+    use MulticastGroup::{Ipv4Ifaddr, Ipv4Route, Ipv6Ifaddr, Ipv6Route};
+    let groups = [Ipv4Ifaddr, Ipv6Ifaddr, Ipv4Route, Ipv6Route];
+    let (mut connection, _, messages) = rtnetlink::new_multicast_connection(&groups)?;
+    let wanted = [
+        filter::Match::any(libc::RTM_NEWADDR),
+        filter::Match::any(libc::RTM_DELADDR),
+        filter::Match::removed_route(PROTOCOL),
+    ];
+    SockRef::from(connection.socket_mut().socket_ref()).attach_filter(&filter::accepting(&wanted))?;
     drive(connection);
     Ok(messages.filter_map(|(message, _)| {
         future::ready(match message.payload {
@@ -27,6 +38,9 @@ pub fn removals() -> Result<impl Stream<Item = Option<IpAddr>> + Send + Unpin + 
             ) if message.header.family == AddressFamily::Inet && is_node_address(&message) => Some(None),
             NetlinkPayload::InnerMessage(RouteNetlinkMessage::DelAddress(message)) => {
                 address_of(&message).map(|address| (address != ANCHOR).then_some(address))
+            }
+            NetlinkPayload::InnerMessage(RouteNetlinkMessage::DelRoute(message)) => {
+                LocalRoute::read(&message).map(|route| Some(route.address))
             }
             NetlinkPayload::Overrun(_) => Some(None),
             _ => None,

@@ -17,6 +17,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::IpAddr;
 
+use rtnetlink::packet_core::{NLM_F_CREATE, NLM_F_EXCL};
+use rtnetlink::packet_route::rule::RuleMessage;
 use rtnetlink::packet_route::{AddressFamily, RouteNetlinkMessage};
 use rtnetlink::sys::protocols::NETLINK_ROUTE;
 
@@ -77,6 +79,8 @@ pub(crate) struct ReturnPath {
     /// By interface index.
     claims: BTreeMap<u32, Claim>,
     marking: Option<Marking>,
+    /// The interfaces on which a vipcast process has turned `src_valid_mark` on.
+    changed_interfaces: BTreeSet<String>,
 }
 
 /// The nftables table and what it was built from.
@@ -89,7 +93,7 @@ struct Marking {
 
 impl ReturnPath {
     pub(crate) const fn new(mask: MarkMask) -> Self {
-        Self { mask, claims: BTreeMap::new(), marking: None }
+        Self { mask, claims: BTreeMap::new(), marking: None, changed_interfaces: BTreeSet::new() }
     }
 
     /// Makes the kernel state match `networks`, and removes what exited processes have left. An error on one network
@@ -119,7 +123,7 @@ impl ReturnPath {
         let mut kernel = Kernel { socket, errors, own: networks.iter().map(|(slot, _)| *slot).collect() };
         routes::synchronize(&mut kernel, networks)?;
         rules::synchronize(&mut kernel, self.mask, networks)?;
-        valid_mark::synchronize(&mut kernel, networks)
+        valid_mark::synchronize(&mut kernel, networks, &mut self.changed_interfaces)
     }
 
     fn mark(&mut self, networks: Vec<(Slot, Network)>, vips: &BTreeSet<IpAddr>) -> io::Result<()> {
@@ -148,10 +152,20 @@ struct Kernel<'a> {
 }
 
 impl Kernel<'_> {
-    /// Sends a change and returns whether it succeeded.
-    fn change(&mut self, what: String, message: RouteNetlinkMessage, flags: u16) -> bool {
-        let result = self.socket.request(message, flags, |_| ());
-        result.map_err(|error| self.errors.push(Error::routing(what)(error))).is_ok()
+    fn change(&mut self, what: String, message: RouteNetlinkMessage, flags: u16) {
+        let error = self.socket.request(message, flags, |_| ()).err();
+        self.errors.extend(error.map(Error::routing(what)));
+    }
+
+    /// Returns whether the rule exists afterwards. All processes restore a shared rule at the same moment.
+    fn add_rule(&mut self, version: IpVersion, rule: RuleMessage) -> bool {
+        match self.socket.request(RouteNetlinkMessage::NewRule(rule), NLM_F_CREATE | NLM_F_EXCL, |_| ()) {
+            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
+                self.errors.push(Error::routing(format!("add an {version} policy rule"))(error));
+                false
+            }
+            Ok(()) | Err(_) => true,
+        }
     }
 
     /// Sends a removal, which also succeeds if the object is already gone.

@@ -12,7 +12,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
-use super::expect::Undo;
+use super::expect::{Undo, figure};
 use super::{Run, SOON, Scenario};
 use crate::cluster::Cluster;
 use crate::events::event;
@@ -24,12 +24,12 @@ use crate::parts::service::{ADDRESSES, Service};
 use crate::parts::vipcast::Spec;
 use crate::parts::{kubeproxy, visitor};
 use crate::process::Process;
-use crate::wait;
+use crate::{clock, wait};
 
 pub(super) const RETURN_PATH: Scenario = Scenario {
     name: "80-services-return-path",
     shows: "--symmetricReturnPath: routed clients on a second network reach host listeners and kube-proxy's backends \
-         under strict rp_filter; no state remains after an exit or a crash",
+         under strict rp_filter; removed state returns at once, and none remains after an exit or a crash",
     run: Run::Cluster(return_path),
 };
 
@@ -102,6 +102,8 @@ fn run(cluster: &Cluster, stage: &Stage) -> Result<()> {
     wait_answers(remote, &host)?;
     ignores_foreign_marks(node)?;
     adopts_a_legacy_connection(stage, four)?;
+    restores_removed_state(node)?;
+    slows_down_in_a_contest(node, &vipcast)?;
     wait_answers(remote, &host)?;
     vipcast.leave(SOON)?;
     vipcast.never_logged(&event("return_path_failed"))?;
@@ -134,6 +136,44 @@ fn adopts_a_legacy_connection(Stage { node, remote, .. }: &Stage, vip: IpAddr) -
     server.write_all(b"x")?;
     client.set_read_timeout(Some(SOON))?;
     client.read_exact(&mut [0]).context("the server's data did not arrive")
+}
+
+/// Removes the rules and routes as systemd-networkd does. They return long before the periodic check.
+fn restores_removed_state(node: &Host) -> Result<()> {
+    let expected = kernel_state(node)?;
+    for removal in ["-4 rule flush protocol 118", "-6 rule flush protocol 118", "-4 route flush table 1180"] {
+        let removed_at = clock::now();
+        node.ip(removal)?;
+        wait_state(node, &expected)?;
+        figure(&format!("restored after ip {removal}"), clock::since(removed_at));
+    }
+    Ok(())
+}
+
+/// A program that removes a rule whenever it appears gets it back only once a second, after a burst.
+fn slows_down_in_a_contest(node: &Host, vipcast: &Process) -> Result<()> {
+    const BURST: u64 = 8;
+    let (expected, started) = (kernel_state(node)?, clock::now());
+    let mut removals = 0;
+    wait::until("vipcast to report the contest", SOON, || {
+        removals += u64::from(node.ip("-4 rule delete priority 1182").is_ok());
+        vipcast.wait_log(&event("kernel_state_contested"), Duration::ZERO)
+    })?;
+    wait::holds("the restorations to be rate limited", Duration::from_secs(2), || {
+        removals += u64::from(node.ip("-4 rule delete priority 1182").is_ok());
+        let limit = 1 + BURST + clock::since(started).as_secs();
+        ensure!(removals <= limit, "the rule was removed {removals} times");
+        Ok(())
+    })?;
+    wait_state(node, &expected)
+}
+
+fn wait_state(node: &Host, expected: &str) -> Result<()> {
+    wait::promptly("the kernel state to return", Duration::from_secs(2), || {
+        let found = kernel_state(node)?;
+        ensure!(found == expected, "it was\n{expected}\nand is\n{found}");
+        Ok(())
+    })
 }
 
 fn for_services(control_plane: &Spec) -> Spec {

@@ -75,6 +75,14 @@ fn announce(cluster: &mut Cluster, node: &Host, daemon: Daemon) -> Result<()> {
     figure("from start to the route at the router", clock::since(start));
     expect_table(node, &[&VIP.to_string(), SERVICE, STRANGE])?;
     node.expect_address("lo", IpAddr::V4(VIP), true)?;
+    // A periodic check could restore the route once by chance, but not twice.
+    for _ in 0..2 {
+        node.ip(&format!("route del {VIP}/32 {TABLE}"))?;
+        wait::promptly("the removed route to return", Duration::from_secs(2), || {
+            ensure!(!node.ip(&format!("route show {VIP}/32 {TABLE}"))?.is_empty(), "it is missing");
+            Ok(())
+        })?;
+    }
 
     cluster.servers.first_mut().context("no API server")?.kill();
     wait_withdrawn(&gobgpd)?;

@@ -36,7 +36,7 @@ const TTL: u8 = 64;
 /// `TUNNEL_CSUM`: IPv6 requires the UDP checksum, and receive offload depends on it.
 const CHECKSUM: u16 = 1;
 /// `rp_filter` drops all packets on an interface without an IPv4 address. This one is never a source or a node IP.
-const ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 118, 0, 2);
+pub(in crate::net) const ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 118, 0, 2);
 /// `IPV4_DEVCONF_RP_FILTER`. Loose mode is the highest value, so it overrides `all.rp_filter`.
 const RP_FILTER: (u16, u32) = (8, 2);
 const REQUIRES: &str = "the module vxlan and CONFIG_LWTUNNEL";

@@ -13,6 +13,7 @@ use rtnetlink::packet_core::{NLM_F_APPEND, NLM_F_CREATE, NLM_F_REQUEST, NetlinkM
 
 use super::expr::Family;
 use super::rules::{TYPE_IP6ADDR, TYPE_IPADDR};
+use crate::net::netlink::SEQUENCE;
 
 const NFNETLINK_V0: u8 = 0;
 /// Keeps the element list below the 64 KiB limit of a netlink attribute.
@@ -183,6 +184,7 @@ impl Batch {
     fn push(&mut self, message: NetfilterMessage, flags: u16) {
         let mut message: NetlinkMessage<NetfilterMessage> = message.into();
         message.header.flags = NLM_F_REQUEST | flags;
+        message.header.sequence_number = SEQUENCE;
         message.finalize();
         let mut bytes = vec![0; message.buffer_len()];
         message.serialize(&mut bytes);

@@ -1,7 +1,7 @@
 //! Keeps the policy rules that select a network's table by packet mark.
 
-use rtnetlink::packet_core::{NLM_F_CREATE, NLM_F_EXCL, Parseable as _};
-use rtnetlink::packet_route::RouteNetlinkMessage::{DelRule, GetRule, NewRule};
+use rtnetlink::packet_core::Parseable as _;
+use rtnetlink::packet_route::RouteNetlinkMessage::{DelRule, GetRule};
 use rtnetlink::packet_route::route::{RouteHeader, RouteProtocol};
 use rtnetlink::packet_route::rule::{RuleAction, RuleAttribute, RuleMessage};
 
@@ -64,7 +64,7 @@ pub(super) fn synchronize(kernel: &mut Kernel<'_>, mask: MarkMask, networks: &[(
             kernel.remove_unless_foreign(slot, what, DelRule(key.selector(version)));
         }
         for (_, rule) in wanted.into_iter().filter(|(key, _)| !present.contains(key)) {
-            kernel.change(format!("add an {version} policy rule"), NewRule(rule), NLM_F_CREATE | NLM_F_EXCL);
+            kernel.add_rule(version, rule);
         }
     }
     Ok(())

@@ -13,6 +13,7 @@ use crate::config::EgressConfig;
 use crate::kube::inventory::Inventory;
 use crate::kube::nodes::NodeAddresses;
 use crate::net::egress::{Egress, Plan, REFRESH_INTERVAL};
+use crate::net::monitor::{Monitor, Subject};
 use crate::net::{Link, Links, MarkMask, StepError, is_routable};
 use crate::services::Whose;
 use crate::services::effects::{EgressState, Feature, Problem, RETRY_INTERVAL, Reporter};
@@ -37,12 +38,15 @@ impl Task {
         self.clean_up().await?;
         let mut kernel = Egress::new(MarkMask::new(self.config.fwmark_mask));
         let (mut applied, mut errors, mut due) = (Plan::default(), Vec::new(), None);
+        let mut monitor = Monitor::default();
         let mut logged = Vec::new();
         loop {
             let needs = self.ownership.needs().await;
             let Outcome { plan, states, mut problems } = self.plan(&needs);
             if plan != applied || due.is_some_and(|at| now() >= at) {
                 let (has_tunnel, had_tunnel) = (plan.tunnel_port.is_some(), applied.tunnel_port.is_some());
+                // Without a tunnel there is only the owned table, which no other program can change.
+                monitor.watch(has_tunnel.then_some(Subject::Egress));
                 let result;
                 (result, kernel, applied) = spawn_blocking(move || (kernel.apply(&plan), kernel, plan)).await?;
                 self.reporter.flushed(result.flushed);
@@ -61,6 +65,7 @@ impl Task {
             let is_used = !needs.egress.is_empty();
             tokio::select! {
                 () = self.ownership.changed(is_used, due) => {}
+                () = monitor.changed() => due = Some(now()),
                 Ok(()) = self.nodes.changed(), if is_used => {}
                 Ok(()) = self.inventory.changed(), if is_used => {}
                 Ok(()) = self.links.changed(), if is_used => {}

@@ -7,6 +7,7 @@ use tokio::sync::watch;
 
 use crate::clock::now;
 use crate::net::Links;
+use crate::net::monitor::{Monitor, Subject};
 use crate::net::vlan::{self, Vlan};
 use crate::services::effects::{Feature, Problem, RETRY_INTERVAL, Reporter};
 use crate::services::ownership::Ownership;
@@ -20,6 +21,7 @@ pub(in crate::services) async fn run(
     mut reporter: Reporter,
 ) -> io::Result<()> {
     let (mut applied, mut retry_at) = (None, None);
+    let mut monitor = Monitor::default();
     loop {
         let needs = ownership.needs().await;
         let (mut wanted, mut present) = (BTreeMap::new(), Vec::new());
@@ -29,9 +31,9 @@ pub(in crate::services) async fn run(
             present.extend(index(&name).map(|_| name.clone()));
             wanted.extend(index(&request.parent).map(|parent| (name, Vlan { parent, tag: request.tag })));
         }
-        let state = Some((wanted.clone(), present.clone()));
-        if state != applied || retry_at.is_some_and(|at| now() >= at) {
-            applied = state;
+        monitor.watch((!wanted.is_empty()).then_some(Subject::Vlans));
+        if applied.as_ref() != Some(&wanted) || retry_at.is_some_and(|at| now() >= at) {
+            applied = Some(wanted.clone());
             let errors = tokio::task::spawn_blocking(move || vlan::synchronize(instance, &wanted)).await?;
             retry_at = (!errors.is_empty()).then(|| now() + RETRY_INTERVAL);
             let problem = |(name, error): &(String, _)| {
@@ -40,10 +42,11 @@ pub(in crate::services) async fn run(
                 Problem { service, text: format!("failed to {error}") }
             };
             reporter.set_problems(Feature::Vlan, errors.iter().map(problem).collect());
-            reporter.change(|effects| effects.vlans = present);
         }
+        reporter.change(|effects| effects.vlans = present);
         tokio::select! {
             () = ownership.changed(false, retry_at) => {}
+            () = monitor.changed() => retry_at = Some(now()),
             Ok(()) = links.changed(), if !needs.vlans.is_empty() => {}
         }
     }

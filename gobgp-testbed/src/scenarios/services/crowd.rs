@@ -45,6 +45,14 @@ pub(super) fn crowd(cluster: &mut Cluster) -> Result<()> {
         let more = create(few..MANY)?;
         wait_bound(&n1, 0, clients.all.len() + 1).map(|()| more)
     })?;
+    for address in clients.pinged {
+        let family = if address.is_ipv4() { "-4" } else { "-6" };
+        n1.ip(&format!("route del local {address} table local proto 118"))?;
+        wait::promptly("the removed route to return", Duration::from_secs(3), || {
+            ensure!(!n1.ip(&format!("{family} route show table local to {address}"))?.is_empty(), "it is missing");
+            Ok(())
+        })?;
+    }
     clients.expect_served(1)?;
     expect_no_source(&n1)?;
     clients.expect_rest()?;

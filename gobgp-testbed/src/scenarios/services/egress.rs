@@ -155,6 +155,7 @@ pub(super) fn from_all_nodes(cluster: &mut Cluster) -> Result<()> {
     fits_the_tunnel(cluster, &far, stage.vips)?;
     only_nodes_may_forward(cluster, &stage, &far, &bystander)?;
     avoids_kubespan_marks([&n2, &n3], &far, stage.vips)?;
+    restores_removed_state(&n3, &far, stage.vips)?;
 
     let is_dropped = |why: &str| {
         let has_no_answer = || {
@@ -213,6 +214,37 @@ fn expect_status(node: &Host, vips: [IpAddr; 2]) -> Result<()> {
 fn avoids_kubespan_marks(nodes: [&Host; 2], pod: &Pod, vips: [IpAddr; 2]) -> Result<()> {
     let chain = "chain output { type filter hook output priority 0; meta mark & 0x60 != 0 drop; }";
     let _filters = nodes.map(|node| Undo::table(node, chain)).into_iter().collect::<Result<Vec<_>>>()?;
+    wait_sources(pod, vips)
+}
+
+/// Each part of a forwarding node's state returns long before the periodic refresh.
+fn restores_removed_state(node: &Host, pod: &Pod, vips: [IpAddr; 2]) -> Result<()> {
+    let state = || -> Result<String> {
+        let mut lines = vec![node.ip("-br -4 address show dev vipcast-egress")?];
+        for family in ["-4", "-6"] {
+            lines.push(node.ip(&format!("{family} rule show"))?);
+            lines.push(node.ip(&format!("{family} route show table all proto 118"))?);
+        }
+        lines.push(node.exec("nft", &["list chain inet vipcast-egress postrouting"])?);
+        Ok(lines.concat())
+    };
+    let expected = state()?;
+    for (program, arguments) in [
+        ("ip", "-4 rule flush protocol 118"),
+        ("ip", "-6 route flush table all proto 118"),
+        ("ip", "-4 address flush dev vipcast-egress"),
+        ("ip", "link set vipcast-egress down"),
+        ("ip", "link delete vipcast-egress"),
+        ("nft", "flush table inet vipcast-egress"),
+        ("nft", "delete table inet vipcast-egress"),
+    ] {
+        node.exec(program, &arguments.split(' ').collect::<Vec<_>>())?;
+        wait::promptly(&format!("the state to return after {program} {arguments}"), Duration::from_secs(2), || {
+            let found = state()?;
+            ensure!(found == expected, "it was\n{expected}\nand is\n{found}");
+            Ok(())
+        })?;
+    }
     wait_sources(pod, vips)
 }
 

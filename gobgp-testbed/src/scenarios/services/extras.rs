@@ -117,6 +117,9 @@ echo 'seen: the unused VLAN is removed after a crash'
 request lan0.300
 until ip -4 address show dev lan0.300 2>/dev/null | grep -q 192.168.50.75; do sleep 0.2; done
 has lan0.200 && echo "seen: the administrator's VLAN stays"
+ip link delete lan0.300
+until has lan0.300; do sleep 0.2; done
+echo 'seen: a deleted VLAN returns'
 "#;
 
 pub(super) fn vlan(cluster: &mut Cluster) -> Result<()> {
@@ -135,6 +138,7 @@ pub(super) fn vlan(cluster: &mut Cluster) -> Result<()> {
         "VLANs lan0.100",
         "the unused VLAN is removed after a crash",
         "the administrator's VLAN stays",
+        "a deleted VLAN returns",
     ];
     let seen = machine::seen(&machine);
     ensure!(seen == expected, "{seen:?}; full output: {}", machine.said());
