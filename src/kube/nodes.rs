@@ -27,7 +27,7 @@ const HOSTNAME: &str = "kubernetes.io/hostname";
 /// The impact of a denied list of all Nodes.
 pub(crate) const WITHOUT_ADDRESSES: &str = "Service addresses are not checked against the addresses of other nodes";
 
-/// The IP addresses of all nodes by name. `None` until the first list; empty if the account cannot list Nodes.
+/// The IP addresses of all nodes by name, InternalIPs first. `None` until the first list; empty if the account cannot list Nodes.
 pub(crate) type NodeAddresses = Option<BTreeMap<String, Vec<IpAddr>>>;
 
 /// The fields of a Node that vipcast reads.
@@ -62,10 +62,12 @@ struct Condition {
 resource!(Node, ClusterResourceScope, "Node", "", "nodes");
 
 impl Node {
-    /// Its IP addresses, without the hostnames in the same list.
+    /// Its IP addresses, without the hostnames in the same list. InternalIPs come first, because other nodes may
+    /// have no route to an ExternalIP.
     fn addresses(&self) -> Vec<IpAddr> {
         let all = self.status.iter().flat_map(|status| status.addresses.iter().flatten());
-        all.filter_map(|entry| entry.address.parse().ok()).collect()
+        let (internal, others): (Vec<_>, Vec<_>) = all.partition(|entry| entry.type_ == "InternalIP");
+        internal.into_iter().chain(others).filter_map(|entry| entry.address.parse().ok()).collect()
     }
 
     fn info(&self) -> NodeInfo {

@@ -50,8 +50,12 @@ impl PodNetwork {
     pub fn start(cluster: &Cluster) -> Result<Self> {
         let (api, nodes, mut proxies) = (cluster.api(1)?, cluster.site.lab.nodes.clone(), Vec::new());
         for (node, number) in nodes.iter().zip(1..) {
-            let addresses =
-                [node_address(number), node_address6(number)].map(|ip| json!({"type": "InternalIP", "address": ip}));
+            // As behind a NAT gateway, the nodes cannot reach each other's ExternalIP.
+            let addresses = json!([
+                {"type": "ExternalIP", "address": Ipv4Addr::new(192, 0, 2, number)},
+                {"type": "InternalIP", "address": node_address(number)},
+                {"type": "InternalIP", "address": node_address6(number)},
+            ]);
             let object = json!({
                 "apiVersion": "v1", "kind": "Node", "metadata": {"name": node.name()},
                 "spec": {"podCIDRs": subnets(number)}, "status": {"addresses": addresses},

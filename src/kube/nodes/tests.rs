@@ -34,6 +34,14 @@ fn only_an_unschedulable_node_is_cordoned() {
 }
 
 #[test]
+fn internal_addresses_come_first_in_their_own_order() {
+    let all = [("ExternalIP", "203.0.113.1"), ("InternalIP", "fd00::1"), ("InternalIP", "10.0.0.1")];
+    let all = all.map(|(kind, address)| json!({"type": kind, "address": address}));
+    let node: Node = serde_json::from_value(json!({"metadata": {"name": "n1"}, "status": {"addresses": all}})).unwrap();
+    assert_eq!(json!(node.addresses()), json!(["fd00::1", "10.0.0.1", "203.0.113.1"]));
+}
+
+#[test]
 fn addresses_exclude_hostnames_and_are_published_only_on_change() {
     let all = json!([{"type": "Hostname", "address": "n1"}, {"type": "InternalIP", "address": "10.0.0.1"}]);
     let node: Node = serde_json::from_value(json!({"metadata": {"name": "n1"}, "status": {"addresses": all}})).unwrap();

@@ -20,7 +20,7 @@ const UNROUTED: [&str; 5] = ["169.254.0.0/16", "224.0.0.0/4", "255.255.255.255/3
 pub(super) struct Cluster<'a> {
     pub(super) node: &'a str,
     pub(super) config: &'a EgressConfig,
-    /// The addresses of the Nodes.
+    /// The addresses of the Nodes, InternalIPs first.
     pub(super) nodes: BTreeMap<String, Vec<IpAddr>>,
     /// The pod networks of the Nodes.
     pub(super) pod_networks: BTreeMap<String, Vec<IpNetwork>>,
