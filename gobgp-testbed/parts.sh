@@ -235,7 +235,7 @@ first_root() (
     local part modules=lib/modules/$release
     # A module that is missing is built into the kernel.
     for part in modules.{order,builtin} kernel/{crypto,lib} kernel/drivers/{virtio,net} \
-        kernel/fs/{9p,fscache,netfs} kernel/net/{802,8021q,9p,bridge,core,llc,tls}; do
+        kernel/fs/{9p,fscache,netfs} kernel/net/{802,8021q,9p,bridge,core,ipv4,ipv6,llc,netfilter,tls}; do
         [ ! -e "$modules/$part" ] || cp -r --parents "$modules/$part" root
     done
     busybox depmod -b root "$release"

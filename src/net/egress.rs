@@ -157,7 +157,8 @@ impl Drop for Egress {
     }
 }
 
-const NFTABLES: &str = "version 5.12 or later, with the modules nf_tables, nft_ct, nft_nat and nft_chain_nat";
+const NFTABLES: &str =
+    "version 5.12 or later, with the modules nf_tables, nft_ct, nft_nat, nft_chain_nat and, for IPVS, nft_fib_inet";
 
 fn nftables(source: io::Error) -> StepError {
     StepError::of("install the nftables rules for egress", NFTABLES)(source)

@@ -31,6 +31,8 @@ pub(super) enum EgressMark {
     ToOwner,
     /// It came out of the tunnel and belongs to a known pod.
     Admitted,
+    /// It was sent to an address of this node, and IPVS may pass it on to an endpoint.
+    ToService,
 }
 
 impl Fwmark {
@@ -124,7 +126,7 @@ impl MarkMask {
 mod tests {
     use std::collections::BTreeSet;
 
-    use super::EgressMark::{Admitted, ToOwner, ToPod};
+    use super::EgressMark::{Admitted, ToOwner, ToPod, ToService};
     use super::*;
 
     const DEFAULT: MarkMask = MarkMask::new(0x101e);
@@ -132,14 +134,14 @@ mod tests {
     fn all(mask: MarkMask) -> Vec<Fwmark> {
         let slots = 0..mask.networks().min(16);
         let return_path = slots.flat_map(|slot| [mask.network(slot), mask.hairpin(slot)]);
-        return_path.chain([ToPod, ToOwner, Admitted].map(|mark| mask.egress(mark))).collect()
+        return_path.chain([ToPod, ToOwner, Admitted, ToService].map(|mark| mask.egress(mark))).collect()
     }
 
     #[test]
     fn the_default_marks_are_the_documented_ones() {
         let values: Vec<u32> = all(DEFAULT).iter().map(|mark| mark.value).collect();
         let networks = (1..=7).flat_map(|number| [0x1000 | number << 1, 0x1010 | number << 1]);
-        assert_eq!(values, networks.chain([0x1e, 0x1c, 0x1a]).collect::<Vec<_>>());
+        assert_eq!(values, networks.chain([0x1e, 0x1c, 0x1a, 0x18]).collect::<Vec<_>>());
         assert_eq!(DEFAULT.network_or_hairpin(0), Fwmark { value: 0x1002, mask: 0x100e });
     }
 

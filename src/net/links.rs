@@ -71,6 +71,8 @@ pub fn without_carrier(links: &Links, index: u32) -> Option<String> {
 
 /// The dummy interface on which kube-proxy binds Service addresses in IPVS mode.
 const IPVS: &str = "kube-ipvs0";
+/// The same for kube-router.
+const KUBE_ROUTER_IPVS: &str = "kube-dummy-if";
 
 /// An address of a link. vipcast's VIPs and other addresses that cannot be a source are not tracked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -120,6 +122,11 @@ impl Link {
     /// Whether `name` is the primary name or an altname.
     pub(crate) fn is_named(&self, name: &str) -> bool {
         self.names().any(|known| known == name)
+    }
+
+    /// Whether it exists to hold the Service addresses of IPVS.
+    pub(crate) fn is_for_ipvs(&self) -> bool {
+        self.name == IPVS || self.name == KUBE_ROUTER_IPVS
     }
 
     /// Whether it has this address.

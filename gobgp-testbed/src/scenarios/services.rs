@@ -184,6 +184,11 @@ pub(super) const SERVICES: &[Scenario] = &[
         run: Run::Cluster(egress::from_all_nodes),
     },
     Scenario {
+        name: "80-services-ipvs",
+        shows: "with kube-proxy in IPVS mode (Debian kernel), a forwarded egress pod reaches ClusterIPs, also after a crash",
+        run: Run::Cluster(egress::ipvs::reaches_cluster_ips),
+    },
+    Scenario {
         name: "80-services-names",
         shows: "a Service follows its DNS name, and keeps its address while the name does not resolve",
         run: Run::Cluster(extras::names),

@@ -20,6 +20,8 @@ pub(crate) struct Plan {
     pub(crate) tunnel_port: Option<u16>,
     /// The addresses that may send into the tunnel.
     pub(crate) nodes: BTreeSet<IpAddr>,
+    /// Whether IPVS implements Services on this node.
+    pub(crate) has_ipvs: bool,
 }
 
 /// The connections that leave with one address.

@@ -13,7 +13,7 @@ use netlink_packet_netfilter::nftables::InetHookNumber::{Forward, LocalIn, PostR
 use super::Firewall;
 use super::batch::{Batch, ChainType, KeyType};
 use super::expr::{Family, Field, IP_CT_DIR_ORIGINAL, clamp_mss, in_set, not_in_set, snat_to, snat_to_itself, verdict};
-use super::return_path::{AFTER_DNAT, Mark::Packet};
+use super::return_path::{AFTER_DNAT, Mark::Packet, is_for_this_host};
 use super::rules::{TYPE_BITS, TYPE_INET_PROTOCOL, TYPE_INET_SERVICE, octets};
 use crate::net::egress::{GUARD_LIFETIME, NAME, Plan, Policy, Route};
 use crate::net::fwmark::{EgressMark, MarkMask};
@@ -27,6 +27,7 @@ const IPPROTO_UDP: u8 = 17;
 const DNAT: u32 = 0x20;
 
 const PREROUTING: &str = "prerouting";
+const IPVS: &str = "ipvs";
 const INPUT: &str = "input";
 const FORWARD: &str = "forward";
 const POSTROUTING: &str = "postrouting";
@@ -37,12 +38,12 @@ impl Firewall {
     /// Translates, marks or drops the connections of the plan's pods. `mtu` is that of the tunnel.
     pub(in crate::net) fn translate_egress(&mut self, plan: &Plan, mask: MarkMask, mtu: u16) -> io::Result<()> {
         self.replace(|batch| {
-            add_shared_sets(batch, plan);
+            add_shared(batch, plan);
             batch.add_chain(POSTROUTING, ChainType::Nat, PostRouting, BEFORE_MASQUERADING);
             let mut selected = Vec::new();
             for (number, policy) in plan.policies.iter().enumerate().filter(|(_, policy)| policy.has_rules()) {
                 let pods = policy.local_pods.iter().chain(policy.remote_pods.keys());
-                let selector = add_selector(batch, (number, policy), pods, None);
+                let selector = add_selector(batch, (plan, mask), (number, policy), pods, None);
                 if policy.route == Route::Here {
                     batch.add_rule(POSTROUTING, [selector.clone(), snat_to(policy.address)]);
                 }
@@ -65,7 +66,7 @@ impl Firewall {
         batch.add_persistent_table();
         batch.delete_table();
         batch.add_persistent_table();
-        add_shared_sets(&mut batch, plan);
+        add_shared(&mut batch, plan);
         batch.add_chain(PREROUTING, ChainType::Filter, PreRouting, AFTER_DNAT + 1);
         let is_not_admitted = Packet.is_not(mask.egress(EgressMark::Admitted));
         batch.add_rule(PREROUTING, [from_tunnel(), is_not_admitted, verdict(libc::NF_DROP)]);
@@ -178,7 +179,11 @@ fn interface_name() -> Vec<u8> {
     NAME.bytes().chain(std::iter::repeat(0)).take(libc::IFNAMSIZ).collect()
 }
 
-fn add_shared_sets(batch: &mut Batch, plan: &Plan) {
+/// Adds what the selectors of all policies share.
+fn add_shared(batch: &mut Batch, plan: &Plan) {
+    if plan.has_ipvs {
+        batch.add_chain(IPVS, ChainType::Filter, PreRouting, AFTER_DNAT - 1);
+    }
     for family in [Family::V4, Family::V6] {
         add_networks(batch, &shared_set("exempt", family), family, &plan.exempt);
         add_networks(batch, &shared_set("cluster", family), family, &plan.cluster);
@@ -192,6 +197,7 @@ fn shared_set(name: &str, family: Family) -> String {
 /// Adds a policy's sets, and returns the matches for its connections. They apply after DNAT.
 fn add_selector<'a>(
     batch: &mut Batch,
+    (plan, mask): (&Plan, MarkMask),
     (number, policy): (usize, &Policy),
     pods: impl Iterator<Item = &'a IpAddr>,
     lifetime: Option<Duration>,
@@ -207,6 +213,9 @@ fn add_selector<'a>(
     ];
     if !policy.includes_cluster {
         matches.extend([Field::Status.lacks(DNAT), not_in_set(destination, &shared_set("cluster", family))]);
+        if plan.has_ipvs {
+            matches.push(exclude_ipvs(batch, mask, family, &name("pods")));
+        }
     }
     if !policy.allowed.is_empty() {
         add_networks(batch, &name("allowed"), family, &policy.allowed);
@@ -223,6 +232,24 @@ fn add_selector<'a>(
         matches.push(in_set(&[Field::Protocol, Field::DestinationPort], &name("ports")));
     }
     matches.concat()
+}
+
+/// Marks the packets that `pods` send to this node, and returns the match for all others.
+///
+/// IPVS binds Service addresses to the node and translates them after routing, without the DNAT status. Before routing
+/// such a packet is known by its local destination, and afterwards only by this mark.
+fn exclude_ipvs(batch: &mut Batch, mask: MarkMask, family: Family, pods: &str) -> Statement {
+    let mark = mask.egress(EgressMark::ToService);
+    let rule = [
+        Field::InputName.is_not(&interface_name()),
+        Field::Direction.is(&[IP_CT_DIR_ORIGINAL]),
+        family.matches(),
+        in_set(&[Field::OriginalSource(family)], pods),
+        is_for_this_host(),
+        Packet.set(mark),
+    ];
+    batch.add_rule(IPVS, rule);
+    Packet.is_not(mark)
 }
 
 fn add_addresses<'a>(

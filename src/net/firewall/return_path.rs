@@ -32,6 +32,7 @@ const NFTA_FIB_DREG: u16 = 1;
 const NFTA_FIB_RESULT: u16 = 2;
 const NFTA_FIB_FLAGS: u16 = 3;
 const NFT_FIB_RESULT_OIF: u32 = 1;
+const NFT_FIB_RESULT_ADDRTYPE: u32 = 3;
 const NFTA_FIB_F_SADDR: u32 = 1;
 const NFTA_FIB_F_DADDR: u32 = 2;
 
@@ -167,12 +168,18 @@ fn conntrack(key: i32, register: u16, direction: Option<DefaultNla>) -> Expressi
     Expressions::Other { expression_type: "ct".to_owned(), attributes }
 }
 
+/// `fib daddr type local`
+pub(super) fn is_for_this_host() -> Vec<Expressions> {
+    vec![fib(NFTA_FIB_F_DADDR, NFT_FIB_RESULT_ADDRTYPE), compare(Operator::Equal, libc::RTN_LOCAL.into())]
+}
+
 /// `fib saddr oif` or `fib daddr oif`
 fn outgoing_interface(address: u32) -> Expressions {
-    let attributes = vec![
-        be32(NFTA_FIB_DREG, REGISTER.into()),
-        be32(NFTA_FIB_RESULT, NFT_FIB_RESULT_OIF),
-        be32(NFTA_FIB_FLAGS, address),
-    ];
+    fib(address, NFT_FIB_RESULT_OIF)
+}
+
+fn fib(address: u32, result: u32) -> Expressions {
+    let attributes =
+        vec![be32(NFTA_FIB_DREG, REGISTER.into()), be32(NFTA_FIB_RESULT, result), be32(NFTA_FIB_FLAGS, address)];
     Expressions::Other { expression_type: "fib".to_owned(), attributes }
 }

@@ -28,6 +28,8 @@ pub(super) struct Cluster<'a> {
     pub(super) own: BTreeSet<IpAddr>,
     /// The API servers and the control-plane VIPs.
     pub(super) control_plane: BTreeSet<IpAddr>,
+    /// Whether IPVS implements Services on this node.
+    pub(super) has_ipvs: bool,
 }
 
 #[derive(Debug, Default)]
@@ -66,6 +68,7 @@ impl Cluster<'_> {
             (plan.tunnel_port, plan.nodes) = (Some(self.config.tunnel_port), nodes);
         }
         if !plan.policies.is_empty() {
+            plan.has_ipvs = self.has_ipvs;
             let unrouted = UNROUTED.iter().filter_map(|text| text.parse().ok());
             plan.exempt = hosts.into_iter().map(IpNetwork::from).chain(unrouted).collect();
             let configured = self.config.pod_networks.iter().chain(&self.config.service_networks);
@@ -210,6 +213,7 @@ mod tests {
             pod_networks: [("n1".to_owned(), vec!["10.244.1.0/24".parse().unwrap()])].into(),
             own: [ip("10.0.0.1")].into(),
             control_plane: BTreeSet::new(),
+            has_ipvs: false,
         };
         cluster.plan(assignments, &[(ip(VIP), location)].into())
     }

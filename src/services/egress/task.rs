@@ -102,12 +102,14 @@ impl Task {
         let inventory = self.inventory.borrow_and_update().clone().unwrap_or_default();
         let nodes = self.nodes.borrow_and_update().clone().unwrap_or_default();
         let own = self.links.borrow_and_update().values().flat_map(Link::own).filter(is_routable).collect();
+        let has_ipvs = self.links.borrow().values().any(Link::is_for_ipvs);
         let cluster = Cluster {
             node: self.ownership.node(),
             config: &self.config,
             nodes,
             pod_networks: inventory.iter().map(|(name, node)| (name.clone(), node.pod_networks.clone())).collect(),
             own,
+            has_ipvs,
             control_plane: reserved.map(|(address, _)| *address).collect(),
         };
         cluster.plan(&needs.egress, &locations)

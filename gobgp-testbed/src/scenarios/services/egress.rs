@@ -1,5 +1,7 @@
 //! Egress from a Service's address, seen by a server behind the router.
 
+pub(super) mod ipvs;
+
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 
 use super::lan::wait_host;

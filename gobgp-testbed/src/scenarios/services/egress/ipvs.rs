@@ -1,0 +1,122 @@
+//! Egress forwarding beside kube-proxy in IPVS mode, in a virtual machine because the host's kernel may lack IPVS.
+//!
+//! The machine is the Node `vm`, with the pod of an egress Service whose owner is n2.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use serde_json::{Value, json};
+
+use super::super::lan::wait_host;
+use super::SELECTOR;
+use crate::cluster::Cluster;
+use crate::lab::{Net, node_address};
+use crate::parts::api::{Api, NODES};
+use crate::parts::egress::{ALL_NODES, EGRESS};
+use crate::parts::machine;
+use crate::parts::service::{ADDRESSES, Service};
+use crate::paths;
+
+const POD: &str = "10.244.1.5";
+/// The endpoints of two ClusterIP Services: a pod, and a server outside the cluster.
+const ENDPOINTS: [(&str, &str); 2] = [("inner", "10.244.1.6"), ("outer", "192.0.2.6")];
+
+const SCRIPT: &str = r#"
+set -e
+attach() {
+    ip netns add $1
+    ip link add $1 up type veth peer name eth0 netns $1
+    ip address add 169.254.1.1/32 dev $1
+    ip route add $2 dev $1
+    ip -n $1 link set eth0 up
+    ip -n $1 address add $2/32 dev eth0
+    ip -n $1 route add default via 169.254.1.1 dev eth0 onlink
+    ip netns exec $1 busybox nc -ll -p 80 -e echo $1 &
+}
+visit() { ip netns exec pod busybox nc -w 3 $1 80 </dev/null 2>/dev/null || echo nobody; }
+report() { echo "seen: $1: $(visit $INNER) $(visit $OUTER) $(visit 192.0.2.6)"; }
+ip link set lo up
+ip link set eth0 up
+ip address add 10.0.2.15/24 dev eth0
+ip route add default via 10.0.2.2
+sysctl -qw net.ipv4.ip_forward=1
+$PROXY --kubeconfig=$KUBECONFIG --hostname-override=vm --proxy-mode=ipvs --cluster-cidr=10.244.0.0/16 \
+    --conntrack-max-per-core=0 >/run/proxy.log 2>&1 &
+proxy=$!
+attach pod 10.244.1.5
+attach inner 10.244.1.6
+attach outer 192.0.2.6
+until [ "$(visit $INNER) $(visit $OUTER)" = 'inner outer' ]; do kill -0 $proxy || { cat /run/proxy.log; exit; }; done
+echo "seen: $(grep -c Masq /proc/net/ip_vs | sed 's/^[1-9].*/IPVS has endpoints/')"
+report 'without egress'
+export control_socket=/run/vipcast.sock
+$PROGRAM $WORDS &
+vipcast=$!
+until ip rule | grep -q 10.244.1.5 && [ "$(nft list tables | grep -c vipcast)" = 2 ]; do sleep 0.5; done
+report forwarded
+kill -KILL $vipcast
+wait $vipcast || true
+report 'after a crash'
+"#;
+
+pub(in crate::scenarios::services) fn reaches_cluster_ips(cluster: &mut Cluster) -> Result<()> {
+    let api = cluster.api(1)?;
+    create_node(&api, "vm", "10.0.2.15", "10.244.1.0/24")?;
+    create_node(&api, "n2", &node_address(2).to_string(), "10.244.2.0/24")?;
+    let mut script = SCRIPT.to_owned();
+    for (name, endpoint) in ENDPOINTS {
+        script = script.replace(&format!("${}", name.to_uppercase()), &create_cluster_ip(&api, name, endpoint)?);
+    }
+    let vip = Net::Data.v4(76).to_string();
+    let annotations = [(ADDRESSES, vip.as_str()), (EGRESS, "true"), (ALL_NODES, "true"), (SELECTOR, "name=n2")];
+    let web = Service::create(&api, "web", &annotations, &json!({}))?;
+    web.set_backends("a", 80, |_| POD.to_owned(), &[("vm", true, true)])?;
+
+    let spec = |number| -> Result<_> {
+        let spec = cluster.lan_spec(number, Net::Data.device())?.without("address").without("controlplane");
+        // The emulated CPU starves the other processes.
+        let spec =
+            spec.flag("leaseDuration", 60).flag("leaseRenewDuration", 40).flag("leaseRetry", 5).lease_timer_only();
+        Ok(spec.switch("services").flag("kubeProxyHealthAddress", "off"))
+    };
+    let (forwarder, owner) = (spec(1)?.flag("interface", "eth0").flag("nodeName", "vm"), spec(2)?);
+    cluster.site.vipcast(2, &owner)?;
+    wait_host(&web, 2)?;
+    for (name, path) in [
+        ("$PROGRAM", paths::vipcast()?),
+        ("$PROXY", paths::cached("kube-proxy")?),
+        ("$KUBECONFIG", cluster.admin_kubeconfig(1)?),
+    ] {
+        script = script.replace(name, &path.display().to_string());
+    }
+    let machine = machine::start(cluster.site.node(1)?, &script.replace("$WORDS", &forwarder.words().join(" ")))?;
+    machine.wait_exit(Duration::from_secs(420))?;
+
+    // The direct connection to the outside server shows that egress is in force: it enters the tunnel or is dropped.
+    let expected = [
+        "IPVS has endpoints",
+        "without egress: inner outer outer",
+        "forwarded: inner outer nobody",
+        "after a crash: inner outer nobody",
+    ];
+    let seen = machine::seen(&machine);
+    ensure!(seen == expected, "{seen:?}; full output: {}", machine.said());
+    Ok(())
+}
+
+fn create_node(api: &Api, name: &str, address: &str, pod_network: &str) -> Result<()> {
+    let node = json!({
+        "apiVersion": "v1", "kind": "Node", "metadata": {"name": name, "labels": {"name": name}},
+        "spec": {"podCIDRs": [pod_network]}, "status": {"addresses": [{"type": "InternalIP", "address": address}]},
+    });
+    api.create(NODES, &node).map(drop)
+}
+
+/// Creates a Service with one endpoint, and returns its ClusterIP.
+fn create_cluster_ip(api: &Api, name: &str, endpoint: &str) -> Result<String> {
+    let service =
+        Service::create(api, name, &[], &json!({"type": "ClusterIP", "allocateLoadBalancerNodePorts": null}))?;
+    service.set_backends("a", 80, |_| endpoint.to_owned(), &[("vm", true, true)])?;
+    let object = service.object()?;
+    Ok(object.pointer("/spec/clusterIP").and_then(Value::as_str).context("no ClusterIP")?.to_owned())
+}
