@@ -1,4 +1,5 @@
 //! The HTTP client for one server: TLS, authentication, User-Agent, and one retry with reloaded credentials after a 401.
+//! The Kubernetes API client also confirms each 401 and 403; see [`startup`].
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -19,9 +20,11 @@ use tower::BoxError;
 
 use super::auth::{Authenticator, Secrets};
 use super::connector::Connector;
+use super::startup::{self, Phase, READYZ, Rejections};
 use super::throttle;
 use super::tls::{self, Identity, Trust};
 use super::url::BaseUrl;
+use crate::clock;
 
 /// The current VIPs. No API call or health check goes to a VIP, because it would reach the leader's node.
 pub type Vips = watch::Receiver<Vec<IpAddr>>;
@@ -48,6 +51,10 @@ impl ClientOptions {
         Self { url, trust, server_name: None, aliases: Vec::new(), proxy: None, auth: None, namespace: None }
     }
 
+    fn default_namespace(&self) -> String {
+        self.namespace.as_deref().unwrap_or("default").to_owned()
+    }
+
     /// The name that the server's certificate is verified against.
     pub fn verified_name(&self) -> Option<ServerName<'static>> {
         self.server_name.clone().or_else(|| server_name(self.url.host()).ok())
@@ -61,28 +68,70 @@ pub(super) fn server_name(name: &str) -> Result<ServerName<'static>, String> {
 
 /// Builds a client that passes every response on. Blocks if it reads the system's CAs.
 pub(super) fn http_client(options: ClientOptions, vips: Vips) -> Result<Client, String> {
-    build(options, vips, false)
+    let namespace = options.default_namespace();
+    let connector = Connector::new(vips, options.proxy.clone(), &options.trust)?;
+    let transport = Arc::new(Transport::new(options, connector)?);
+    let service = tower::service_fn(move |request: Request<Body>| {
+        let transport = transport.clone();
+        async move {
+            let (head, body) = request.into_parts();
+            transport.call(head, body.collect_bytes().await?).await
+        }
+    });
+    Ok(Client::new(service, namespace))
 }
 
 /// Builds a Kubernetes API client, whose errors also carry `Retry-After`. Blocks like [`http_client`].
 pub(super) fn api_client(options: ClientOptions, vips: Vips) -> Result<Client, String> {
-    build(options, vips, true)
+    let namespace = options.default_namespace();
+    let connector = Connector::new(vips, options.proxy.clone(), &options.trust)?;
+    let api = Arc::new(ApiTransport {
+        anonymous: Transport::new(ClientOptions { auth: None, ..options.clone() }, connector.clone())?,
+        authenticated: Transport::new(options, connector)?,
+        rejections: Mutex::default(),
+    });
+    let service = tower::service_fn(move |request| {
+        let api = api.clone();
+        async move { throttle::check(api.call(request).await?).await }
+    });
+    Ok(Client::new(service, namespace))
 }
 
-fn build(options: ClientOptions, vips: Vips, is_api: bool) -> Result<Client, String> {
-    let ClientOptions { url, trust, server_name, aliases, proxy, auth, namespace } = options;
-    let connector = Connector::new(vips, proxy, &trust)?;
-    let tls = tls::anonymous_config(&trust, aliases)?;
-    let transport =
-        Arc::new(Transport { base: url.to_string(), connector, tls, server_name, auth, pool: Mutex::new(None) });
-    let service = tower::service_fn(move |request| {
-        let transport = transport.clone();
-        async move {
-            let response = transport.call(request).await?;
-            if is_api { throttle::check(response).await } else { Ok(response) }
+/// Passes a 401 or 403 on only if it comes from a server that has finished starting.
+struct ApiTransport {
+    authenticated: Transport,
+    /// Requests `/readyz` if the server rejects the credentials.
+    anonymous: Transport,
+    rejections: Mutex<Rejections>,
+}
+
+impl ApiTransport {
+    async fn call(&self, request: Request<Body>) -> Result<Response<Incoming>, BoxError> {
+        let (head, body) = request.into_parts();
+        let body = body.collect_bytes().await?;
+        let response = match self.authenticated.call(head.clone(), body.clone()).await {
+            Ok(response) => response,
+            Err(error) => {
+                self.rejections.lock().await.reset();
+                return Err(error);
+            }
+        };
+        let status = response.status();
+        let prober = match status {
+            _ if head.uri.path() == READYZ => return Ok(response),
+            StatusCode::UNAUTHORIZED => &self.anonymous,
+            StatusCode::FORBIDDEN => &self.authenticated,
+            _ => return Ok(response),
+        };
+        // Dropping an unread body would close the connection.
+        throttle::read_body(response.into_body()).await;
+        let phase = prober.startup_phase().await?;
+        if !self.rejections.lock().await.record(clock::now(), phase) {
+            return Err(startup::not_ready(&format!("it returned {status}")).into());
         }
-    });
-    Ok(Client::new(service, namespace.as_deref().unwrap_or("default")))
+        // The startup may have ended after the rejection. A rejected write has no effect, so it is safe to repeat.
+        self.authenticated.call(head, body).await
+    }
 }
 
 type Pool = legacy::Client<HttpsConnector<Connector>, Body>;
@@ -98,11 +147,22 @@ struct Transport {
 }
 
 impl Transport {
-    async fn call(&self, request: Request<Body>) -> Result<Response<Incoming>, BoxError> {
-        let (mut head, body) = request.into_parts();
+    fn new(options: ClientOptions, connector: Connector) -> Result<Self, String> {
+        let ClientOptions { url, trust, server_name, aliases, auth, .. } = options;
+        let tls = tls::anonymous_config(&trust, aliases)?;
+        Ok(Self { base: url.to_string(), connector, tls, server_name, auth, pool: Mutex::new(None) })
+    }
+
+    async fn startup_phase(&self) -> Result<Phase, BoxError> {
+        let (head, ()) = Request::get(READYZ).body(())?.into_parts();
+        let response = self.call(head, Bytes::new()).await?;
+        let status = response.status();
+        Ok(Phase::from_readyz(status, &throttle::read_body(response.into_body()).await))
+    }
+
+    async fn call(&self, mut head: Parts, body: Bytes) -> Result<Response<Incoming>, BoxError> {
         head.uri = format!("{}{}", self.base, head.uri.path_and_query().map_or("/", |path| path.as_str())).parse()?;
         head.headers.insert(USER_AGENT, HeaderValue::from_static(AGENT));
-        let body = body.collect_bytes().await?;
         let Some(auth) = &self.auth else { return self.send(head, body, &Secrets::default()).await };
         let secrets = auth.secrets(None).await?;
         let response = self.send(head.clone(), body.clone(), &secrets).await?;

@@ -7,14 +7,13 @@ use std::fmt;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Duration;
 
-use k8s_openapi::api::authorization::v1::SelfSubjectAccessReview;
 use k8s_openapi::api::core::v1::{Event, EventSource, ObjectReference};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 use kube::api::{Api, ObjectMeta, PostParams};
 use tokio::sync::mpsc;
 
-use super::rights::{EVENT_CREATE, Right, Rule};
+use super::rights::{self, EVENT_CREATE, Right, Rule};
 use super::{CallError, Endpoints, Route};
 use crate::clock::{now, sleep_until};
 use crate::time::Instant;
@@ -214,12 +213,9 @@ impl Permissions {
             Some(_) | None => {}
         }
         let question = EVENT_CREATE.question(Some(namespace));
-        let answer = route.call(REQUEST_TIMEOUT, |client| {
-            let question = question.clone();
-            async move { Api::<SelfSubjectAccessReview>::all(client).create(&PostParams::default(), &question).await }
-        });
+        let answer = route.call(REQUEST_TIMEOUT, |client| rights::review(client, question.clone()));
         let may = match answer.await {
-            Ok(answer) => answer.status.is_some_and(|status| status.allowed),
+            Ok(is_allowed) => is_allowed,
             Err(error @ CallError::Failed(_)) => return Err(error),
             Err(CallError::Answer(_) | CallError::Denied(_)) => false,
         };

@@ -5,6 +5,12 @@ use std::time::Duration;
 
 use kube::core::Status;
 
+use super::startup::NOT_READY_REASON;
+
+/// The start of the error for a 401.
+const AUTHENTICATION_FAILED: &str =
+    "authentication failed; renew the token or client certificate (kubeadm certs renew)";
+
 /// Why an API call failed.
 #[derive(Clone, Debug, thiserror::Error, PartialEq, Eq)]
 pub enum CallError {
@@ -14,8 +20,8 @@ pub enum CallError {
     /// The server failed or did not respond. The next call uses the next server.
     #[error("{0}")]
     Failed(String),
-    /// Permission denied (403). This also fails over, because a server that has just started has not loaded RBAC rules
-    /// yet.
+    /// Permission denied (403) by a server that has finished starting. This also fails over, because the servers'
+    /// authorizers may differ.
     #[error("{0}")]
     Denied(String),
 }
@@ -55,6 +61,15 @@ impl CallError {
     pub(super) fn timeout(limit: Duration) -> Self {
         Self::Failed(format!("timed out after {limit:?}"))
     }
+
+    /// Whether the server rejected the account (401 or 403), which only an administrator can fix.
+    pub(super) fn is_account_error(&self) -> bool {
+        match self {
+            Self::Denied(_) => true,
+            Self::Failed(text) => text.starts_with(AUTHENTICATION_FAILED),
+            Self::Answer(_) => false,
+        }
+    }
 }
 
 impl From<kube::Error> for CallError {
@@ -73,12 +88,8 @@ pub(super) fn status_error(status: &Status) -> CallError {
         (409, _) => Refusal::Conflict,
         (404, "NotFound") => Refusal::NotFound(status.message.clone()),
         (410, _) => Refusal::Expired,
-        (401, _) => {
-            return failed(
-                status,
-                "authentication failed; renew the token or client certificate (kubeadm certs renew)",
-            );
-        }
+        (503, NOT_READY_REASON) => return CallError::Failed(status.message.clone()),
+        (401, _) => return failed(status, AUTHENTICATION_FAILED),
         (403, _) => {
             let remedy = super::rights::remedy(&status.message).map(|rule| format!("; {rule}")).unwrap_or_default();
             return CallError::Denied(text(status, "not permitted") + &remedy);

@@ -37,8 +37,6 @@ const MAX_DENIED_BACKOFF: Duration = Duration::from_secs(16);
 const FAILOVER_RETRIES: u32 = 3;
 /// A watch that lasts this long resets the backoff.
 const STABLE_AFTER: Duration = Duration::from_secs(1);
-/// A 403 that lasts this long is accepted even if no server reports ready, because `/readyz` may be forbidden too.
-const STARTUP_GRACE: Duration = Duration::from_secs(15);
 
 /// The objects to watch.
 #[derive(Clone, Debug)]
@@ -112,8 +110,6 @@ pub struct Follow<K> {
     failures: u32,
     /// Earliest time of the next list. It is not part of `state`, so that cancelling a wait does not skip the backoff.
     retry_at: Option<Instant>,
-    /// Start of the current run of 403 responses.
-    forbidden_since: Option<Instant>,
     /// What stops working if the list is denied, for the log. `None` if the caller reports denials.
     impact: Option<&'static str>,
     /// The last error that was logged.
@@ -149,11 +145,10 @@ impl<K> Follow<K> {
             route,
             scope,
             api,
-            policy: Policy { timeout, allows_slow: false, trusts_denial: false },
+            policy: Policy { timeout, allows_slow: false },
             state: State::List,
             failures: 0,
             retry_at: None,
-            forbidden_since: None,
             impact: Some("retrying"),
             logged: None,
         }
@@ -232,12 +227,10 @@ where
         let (api, namespace) = (self.api, &self.scope.namespace);
         match self.policy.list(&mut self.route, params, |client| api(client, namespace)).await {
             Ok((version, items)) => {
-                (self.policy.trusts_denial, self.forbidden_since) = (false, None);
                 self.state = State::Open { from: version.clone() };
                 Ok(Seen::All { version, items })
             }
             Err(error) => {
-                self.update_trust(&error);
                 let impact = if matches!(error, ListError::Denied(_)) { self.impact } else { Some("retrying") };
                 if let (true, Some(impact)) = (self.record_failure(&error), impact) {
                     let (kind, namespace) = (Self::plural(), &self.scope.namespace);
@@ -310,18 +303,6 @@ where
         };
         self.state = State::Watching(Watch { version, ..watch });
         seen
-    }
-
-    /// Decides whether the next denial of a list needs confirmation.
-    fn update_trust(&mut self, error: &ListError) {
-        self.policy.trusts_denial = match error {
-            ListError::Denied(_) => true,
-            ListError::Transient(CallError::Denied(_)) => {
-                now() >= *self.forbidden_since.get_or_insert_with(now) + STARTUP_GRACE
-            }
-            // An unreachable endpoint in the rotation does not interrupt a run of denials from the others.
-            ListError::Transient(_) => self.policy.trusts_denial,
-        };
     }
 
     /// Schedules the retry, and returns whether the error still has to be logged. The route logs endpoint failures.

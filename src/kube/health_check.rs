@@ -19,6 +19,7 @@ use super::connector::RESOLVES_TO_VIP;
 use super::credentials::{self, Credentials, CredentialsError};
 use super::fault::chain;
 use super::local::{self, SERVER_NAME};
+use super::startup;
 use super::tls::Trust;
 use super::url::BaseUrl;
 use crate::clock;
@@ -67,6 +68,8 @@ pub struct Asker {
     loading: Option<JoinHandle<Result<Credentials, Trouble>>>,
     /// When the files are to be read again.
     load_at: Instant,
+    /// When the server last refused a connection.
+    refused_at: Option<Instant>,
 }
 
 /// The current client and what it was built from.
@@ -87,7 +90,7 @@ impl Asker {
     /// Creates the check without any I/O.
     #[must_use]
     pub fn new(question: Question) -> Self {
-        Self { question, session: None, loading: None, load_at: clock::now() }
+        Self { question, session: None, loading: None, load_at: clock::now(), refused_at: None }
     }
 
     /// Runs one check. Cancel-safe.
@@ -98,6 +101,9 @@ impl Asker {
         let result = self.try_ask().await;
         if result.is_err() {
             self.load_at = clock::now();
+        }
+        if matches!(result, Err(Trouble::Refused(_))) {
+            self.refused_at = Some(clock::now());
         }
         result
     }
@@ -133,6 +139,9 @@ impl Asker {
         }
         // Start anonymously next time: the credentials may have expired.
         self.session = None;
+        if self.refused_at.is_some_and(|at| clock::now() < at + startup::GRACE) {
+            return Err(Trouble::Failed(format!("{} (the server has just started)", response.status)));
+        }
         let hint = "allow anonymous access to this path, or grant it to the kubeconfig's user";
         Err(Trouble::Failed(format!("{} ({hint})", response.status)))
     }

@@ -2,7 +2,7 @@
 //!
 //! [`Endpoints::new`] returns the server list and the [`Keeper`] that maintains it. Each caller uses its own [`Route`],
 //! which bounds a call by a timeout and fails over to the next server. One call may send its request more than once: to
-//! further servers if the first is slow, and again with reloaded credentials after a 401. Writes must therefore be
+//! further servers if the first is slow, and again to confirm a 401 or 403. Writes must therefore be
 //! idempotent or conditional; see [`Refusal::Doubled`]. Retrying a failed call is up to the caller.
 
 mod auth;
@@ -29,6 +29,7 @@ pub(crate) mod nodes;
 pub(crate) mod partial;
 pub mod rights;
 mod route;
+mod startup;
 mod throttle;
 pub(crate) mod tls;
 mod url;

@@ -6,8 +6,10 @@ use std::time::Duration;
 use k8s_openapi::api::authorization::v1::{ResourceAttributes, SelfSubjectAccessReview, SelfSubjectAccessReviewSpec};
 use kube::Client;
 use kube::api::{Api, PostParams};
+use kube::client::Body;
 
 use super::fault::CallError;
+use super::startup::{self, Phase, READYZ};
 
 /// A verb on a resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,9 +52,28 @@ pub const EVENT_CREATE: Right = Right { group: "", resource: "events", verb: "cr
 /// # Errors
 /// If the access review fails or takes longer than `limit`.
 pub async fn may(client: Client, right: Right, namespace: Option<&str>, limit: Duration) -> Result<bool, CallError> {
-    let (api, params) = (Api::<SelfSubjectAccessReview>::all(client), PostParams::default());
-    let answer = tokio::time::timeout(limit, api.create(&params, &right.question(namespace))).await;
-    let review = answer.map_err(|_| CallError::timeout(limit))?.map_err(CallError::from)?;
+    let answer = tokio::time::timeout(limit, review(client, right.question(namespace))).await;
+    answer.map_err(|_| CallError::timeout(limit))?.map_err(CallError::from)
+}
+
+/// Runs an access review. A refusal is confirmed like a 403: a starting server may have loaded only some RBAC rules.
+pub(super) async fn review(client: Client, question: SelfSubjectAccessReview) -> kube::Result<bool> {
+    if is_allowed(&client, &question).await? {
+        return Ok(true);
+    }
+    let request = http::Request::get(READYZ).body(Body::empty()).map_err(kube::Error::HttpError)?;
+    let (head, body) = client.send(request).await?.into_parts();
+    let body = body.collect_bytes().await?;
+    match Phase::from_readyz(head.status, &String::from_utf8_lossy(&body)) {
+        Phase::Starting => Err(startup::not_ready("it refused an access review")),
+        // The review itself was authorized, so a rejection of `/readyz` is deliberate.
+        Phase::Started | Phase::Unknown => is_allowed(&client, &question).await,
+    }
+}
+
+async fn is_allowed(client: &Client, question: &SelfSubjectAccessReview) -> kube::Result<bool> {
+    let api = Api::<SelfSubjectAccessReview>::all(client.clone());
+    let review = api.create(&PostParams::default(), question).await?;
     Ok(review.status.is_some_and(|status| status.allowed))
 }
 

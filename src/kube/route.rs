@@ -36,8 +36,8 @@ pub struct Route {
     trigger: RefreshTrigger,
     /// The name of the endpoint in use; `None`: the first.
     current: Option<String>,
-    /// The last logged error of each failing endpoint.
-    faults: BTreeMap<String, Said>,
+    /// The last logged errors of each failing endpoint.
+    faults: BTreeMap<String, FaultLog>,
     probe: Option<JoinHandle<bool>>,
     probed_at: Option<Instant>,
     /// Kept per route, so that a throttled list never delays a lease renewal.
@@ -45,6 +45,20 @@ pub struct Route {
     max_delay: Option<Duration>,
     renews_lease: bool,
     last_success: Option<Instant>,
+}
+
+/// Rate-limits the two kinds of error separately, so that an outage does not delay the report of a missing permission.
+#[derive(Debug, Default)]
+struct FaultLog {
+    account: Said,
+    server: Said,
+}
+
+impl FaultLog {
+    fn should_log(&mut self, now: Instant, error: &CallError) -> bool {
+        let throttle = if error.is_account_error() { &mut self.account } else { &mut self.server };
+        throttle.is_news(now, &error.to_string())
+    }
 }
 
 impl Route {
@@ -110,8 +124,8 @@ impl Route {
         }
         match &result {
             // Hedging did not help, so stay: a slow connection attempt may complete in time for the next call.
-            Err(error) if *error == CallError::timeout(limit) => self.leave_for(&error.to_string(), Some(first)),
-            Err(CallError::Failed(reason) | CallError::Denied(reason)) => self.leave(reason),
+            Err(error) if *error == CallError::timeout(limit) => self.leave_for(error, Some(first)),
+            Err(error @ (CallError::Failed(_) | CallError::Denied(_))) => self.leave_for(error, None),
             Ok(_) | Err(CallError::Answer(_)) if by.name == first.name => self.record_success(&by.name),
             Ok(_) | Err(CallError::Answer(_)) => {
                 self.switch(
@@ -125,13 +139,14 @@ impl Route {
 
     /// Fails over to the next endpoint and logs `reason`.
     pub fn leave(&mut self, reason: &str) {
-        self.leave_for(reason, None);
+        self.leave_for(&CallError::Failed(reason.to_owned()), None);
     }
 
     /// Takes `better`, or the next in order.
-    fn leave_for(&mut self, reason: &str, better: Option<Endpoint>) {
+    fn leave_for(&mut self, error: &CallError, better: Option<Endpoint>) {
         let Some((left, next)) = self.rotate(better) else { return };
-        if self.faults.entry(left.name.clone()).or_default().is_news(clock::now(), reason) {
+        if self.faults.entry(left.name.clone()).or_default().should_log(clock::now(), error) {
+            let reason = error.to_string();
             tracing::warn!(purpose = self.purpose, endpoint = %left.name, next = %next.name, reason, event = "api_call_failed", "API call failed");
         }
     }

@@ -31,7 +31,8 @@ pub(super) async fn check(response: Response<Incoming>) -> Result<Response<Incom
     Err(kube::Error::Api(status.with_code(code.as_u16()).boxed()).into())
 }
 
-async fn read_body(body: Incoming) -> String {
+/// Reads a short response body. Returns an empty string if that fails.
+pub(super) async fn read_body(body: Incoming) -> String {
     let body = Limited::new(body, MAX_BODY_BYTES).collect().await;
     body.map(|body| String::from_utf8_lossy(&body.to_bytes()).into_owned()).unwrap_or_default()
 }

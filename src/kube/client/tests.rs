@@ -6,7 +6,7 @@ use tokio::net::TcpListener;
 
 use super::*;
 use crate::kube::fault::chain;
-use crate::kube::{Endpoint, credentials};
+use crate::kube::{CallError, Endpoint, credentials};
 
 /// A temporary directory.
 pub(in crate::kube) struct Dir(pub PathBuf);
@@ -164,4 +164,43 @@ async fn proxy_url_opens_a_tunnel() {
     get(&client(&dir, &cluster, "")).await.unwrap();
     assert!(proxy.requests()[0].starts_with(&proxy.url.replace("http://", "CONNECT ")));
     assert_eq!(proxy.headers("proxy-authorization"), ["Basic dTpwQA=="]);
+}
+
+/// The result of one write, and the request lines that the server received.
+async fn write_to(status: fn(usize, &str) -> &'static str) -> (Result<String, CallError>, Vec<String>) {
+    let server = Server::start(status).await;
+    let request = Request::put("/lease").body(Vec::new()).unwrap();
+    let result = server.endpoint().client.request_text(request).await.map_err(CallError::from);
+    let lines = server.requests().iter().map(|head| head.split(" HTTP/").next().unwrap().to_owned()).collect();
+    (result, lines)
+}
+
+#[tokio::test]
+async fn a_rejection_by_a_starting_server_is_a_server_failure() {
+    let failed = |status| {
+        Err(CallError::Failed(format!("the API server is not ready and may be starting (it returned {status})")))
+    };
+    let requests = ["PUT /lease", "GET /readyz"].map(str::to_owned).to_vec();
+    assert_eq!(write_to(|_, _| "403 Forbidden").await, (failed("403 Forbidden"), requests.clone()));
+    assert_eq!(write_to(|_, _| "401 Unauthorized").await, (failed("401 Unauthorized"), requests));
+}
+
+#[tokio::test]
+async fn a_request_succeeds_if_the_startup_ends_just_after_the_rejection() {
+    let (result, requests) = write_to(|count, _| if count == 0 { "403 Forbidden" } else { "200 OK" }).await;
+    assert_eq!(result, Ok("ok".to_owned()));
+    assert_eq!(requests, ["PUT /lease", "GET /readyz", "PUT /lease"]);
+}
+
+#[tokio::test]
+async fn a_ready_server_is_believed_at_once() {
+    let (result, _) = write_to(|_, head| if head.contains(READYZ) { "200 OK" } else { "403 Forbidden" }).await;
+    assert!(matches!(result, Err(CallError::Denied(_))), "{result:?}");
+
+    // The credentials are rejected on every path.
+    let server = Server::start(|_, head| if head.contains("Bearer") { "401 Unauthorized" } else { "200 OK" }).await;
+    let dir = Dir::new("expired");
+    let request = Request::get("/lease").body(Vec::new()).unwrap();
+    let error = CallError::from(client(&dir, &server.url, "token: old").request_text(request).await.unwrap_err());
+    assert!(error.is_account_error(), "{error}");
 }

@@ -36,8 +36,6 @@ pub(super) struct Policy {
     pub(super) timeout: Duration,
     /// Wait beyond `timeout` for a server that still responds to other requests.
     pub(super) allows_slow: bool,
-    /// Accept a 403 or 404 without checking that the server is ready.
-    pub(super) trusts_denial: bool,
 }
 
 /// The state of a request when endpoint failover has settled on a server.
@@ -55,7 +53,7 @@ pub(crate) async fn list_all<K>(
 where
     K: Clone + Debug + DeserializeOwned + Send + 'static,
 {
-    let policy = Policy { timeout, allows_slow: true, trusts_denial: false };
+    let policy = Policy { timeout, allows_slow: true };
     match policy.list(route, ListParams::default(), api).await {
         Ok((_, items)) => Ok(items),
         Err(ListError::Denied(error) | ListError::Transient(error)) => Err(error),
@@ -95,8 +93,7 @@ impl Policy {
         request: impl Fn(Client) -> BoxFuture<'static, kube::Result<T>>,
     ) -> Result<T, ListError> {
         let reply = route.call(self.timeout, |client| {
-            let repeat = (!self.trusts_denial).then(|| request(client.clone()));
-            let mut pending = classify(client.clone(), request(client.clone()), repeat).boxed();
+            let mut pending = classify(client.clone(), request(client.clone())).boxed();
             async move {
                 let is_alive = async {
                     // By now the route has given the other servers a chance to reply first.
@@ -141,24 +138,21 @@ impl Policy {
     }
 }
 
-/// Separates a lasting denial from that of a starting API server, which denies everything until its RBAC caches have
-/// synced. With `repeat`, a denial counts only if the server reports ready and then denies the request again.
+/// Separates a denial from other failures. The client has confirmed a 403. A 404 counts only if the server is ready,
+/// because a proxy without a backend may return it too.
 async fn classify<T>(
     client: Client,
     request: BoxFuture<'static, kube::Result<T>>,
-    repeat: Option<BoxFuture<'static, kube::Result<T>>>,
 ) -> kube::Result<Result<T, ListError>> {
-    let result = match (request.await, repeat) {
-        (Err(error), Some(repeat)) if is_denial(&error) => match readyz(&client).await {
-            Some(http::StatusCode::OK) => repeat.await,
-            Some(_) | None => return Err(error),
-        },
-        (result, _) => result,
+    let error = match request.await {
+        Err(error) if is_denial(&error) => error,
+        result => return result.map(Ok),
     };
-    match result {
-        Err(error) if is_denial(&error) => Ok(Err(ListError::Denied(error.into()))),
-        result => result.map(Ok),
+    let is_forbidden = matches!(&error, kube::Error::Api(status) if status.code == 403);
+    if is_forbidden || readyz(&client).await == Some(http::StatusCode::OK) {
+        return Ok(Err(ListError::Denied(error.into())));
     }
+    Err(error)
 }
 
 /// Whether a request for a collection was forbidden, or its API is not served.

@@ -112,9 +112,7 @@ async fn only_a_ready_server_is_believed_when_it_denies_a_list() {
     };
     assert_eq!(outcome(|_, uri| failure(if uri == "/readyz" { 200 } else { 403 })).await, Err(true));
     assert_eq!(outcome(|_, uri| failure(if uri == "/readyz" { 200 } else { 404 })).await, Err(true));
-    assert_eq!(outcome(|_, uri| failure(if uri == "/readyz" { 500 } else { 403 })).await, Err(false));
-    // The server became ready between the list and the probe.
-    assert_eq!(outcome(|number, _| if number == 0 { failure(403) } else { page("a", "") }).await, Ok(()));
+    assert_eq!(outcome(|_, uri| failure(if uri == "/readyz" { 500 } else { 404 })).await, Err(false));
 }
 
 #[tokio::test]

@@ -198,3 +198,11 @@ async fn what_it_is_to_believe_is_named_where_it_is_missing() {
     assert_eq!(fault, format!("{named}/ca.crt: no certificate found; expected PEM"));
     std::fs::remove_dir_all(&dir).unwrap();
 }
+
+#[tokio::test]
+async fn a_server_that_has_just_started_causes_no_permission_advice() {
+    let server = Server::saying("403 Forbidden", "x").await;
+    let mut asker = asker(&server.url, None);
+    asker.refused_at = Some(clock::now());
+    assert_eq!(asker.ask().await, failed("403 Forbidden (the server has just started)"));
+}
