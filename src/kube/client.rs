@@ -84,7 +84,7 @@ pub(super) fn http_client(options: ClientOptions, vips: Vips) -> Result<Client, 
 /// Builds a Kubernetes API client, whose errors also carry `Retry-After`. Blocks like [`http_client`].
 pub(super) fn api_client(options: ClientOptions, vips: Vips) -> Result<Client, String> {
     let namespace = options.default_namespace();
-    let connector = Connector::new(vips, options.proxy.clone(), &options.trust)?;
+    let connector = Connector::new(vips, options.proxy.clone(), &options.trust)?.with_keepalive();
     let api = Arc::new(ApiTransport {
         anonymous: Transport::new(ClientOptions { auth: None, ..options.clone() }, connector.clone())?,
         authenticated: Transport::new(options, connector)?,

@@ -21,6 +21,7 @@ use tower::{BoxError, Service, ServiceExt as _};
 
 use super::auth;
 use super::client::Vips;
+use super::keepalive;
 use super::tls::{self, Trust};
 use super::url::BaseUrl;
 
@@ -33,13 +34,19 @@ pub(super) const RESOLVES_TO_VIP: &str = "resolves to the virtual IP";
 pub(super) struct Connector {
     vips: Vips,
     proxy: Option<(BaseUrl, Arc<ClientConfig>)>,
+    has_keepalive: bool,
 }
 
 impl Connector {
     /// As in client-go, an HTTPS proxy is verified with the cluster's CAs.
     pub fn new(vips: Vips, proxy: Option<BaseUrl>, trust: &Trust) -> Result<Self, String> {
         let proxy = proxy.map(|url| tls::client_config(trust, None).map(|tls| (url, Arc::new(tls))));
-        Ok(Self { vips, proxy: proxy.transpose()? })
+        Ok(Self { vips, proxy: proxy.transpose()?, has_keepalive: false })
+    }
+
+    /// Enables TCP [`keepalive`] on all connections.
+    pub fn with_keepalive(self) -> Self {
+        Self { has_keepalive: true, ..self }
     }
 }
 
@@ -58,6 +65,11 @@ impl Service<Uri> for Connector {
         tcp.enforce_http(false);
         tcp.set_nodelay(true);
         tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));
+        if self.has_keepalive {
+            tcp.set_keepalive(Some(keepalive::INTERVAL));
+            tcp.set_keepalive_interval(Some(keepalive::INTERVAL));
+            tcp.set_keepalive_retries(Some(keepalive::PROBES));
+        }
         let Some((proxy, tls)) = &self.proxy else {
             return tcp.oneshot(server).map_ok(MaybeHttpsStream::Http).err_into().boxed();
         };

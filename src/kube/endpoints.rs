@@ -15,6 +15,7 @@ use super::credentials::{self, Credentials};
 use super::local::{self, Resolved, SERVER_NAME, is_own};
 use super::rights;
 use super::route::Route;
+use super::staleness::Staleness;
 use super::url::BaseUrl;
 use order::{Candidates, Origin, Target};
 
@@ -68,6 +69,7 @@ pub struct Endpoints {
     /// The address of this node's API server.
     local: watch::Receiver<Option<SocketAddr>>,
     trigger: RefreshTrigger,
+    staleness: Staleness,
 }
 
 /// Requests a refresh from the [`Keeper`].
@@ -105,7 +107,9 @@ impl Endpoints {
         let (tx, list) = watch::channel(Arc::from([]));
         let trigger = RefreshTrigger::default();
         let (local_tx, local) = watch::channel(None);
+        let staleness = Staleness::default();
         let keeper = Keeper {
+            staleness: staleness.clone(),
             local: local_tx,
             has_local: false,
             settings,
@@ -117,14 +121,19 @@ impl Endpoints {
             uses_super_admin: false,
             port_warning_logged: false,
         };
-        (Self { list, local, trigger }, keeper)
+        (Self { list, local, trigger, staleness }, keeper)
     }
 
     /// A fixed list that is never refreshed.
     #[must_use]
     pub fn fixed(list: Vec<Endpoint>) -> Self {
         let (_, list) = watch::channel(Arc::from(list));
-        Self { list, local: watch::channel(None).1, trigger: RefreshTrigger::default() }
+        Self {
+            list,
+            local: watch::channel(None).1,
+            trigger: RefreshTrigger::default(),
+            staleness: Staleness::default(),
+        }
     }
 
     /// The current endpoints.
@@ -170,7 +179,7 @@ impl Endpoints {
     /// Creates a route for one caller. `purpose` appears in its log lines.
     #[must_use]
     pub fn route(&self, purpose: &'static str) -> Route {
-        Route::new(purpose, self.list.clone(), self.trigger.clone())
+        Route::new(purpose, self.list.clone(), self.trigger.clone(), self.staleness.clone())
     }
 }
 
@@ -180,6 +189,7 @@ pub struct Keeper {
     settings: Settings,
     tx: watch::Sender<Arc<[Endpoint]>>,
     trigger: RefreshTrigger,
+    staleness: Staleness,
     local: watch::Sender<Option<SocketAddr>>,
     /// Whether the local API server has ever accepted a connection.
     has_local: bool,
@@ -197,7 +207,8 @@ impl Keeper {
     /// Maintains the list forever. Failures are logged and retried.
     pub async fn run(mut self) {
         // A failed discovery call must not trigger another refresh.
-        let mut route = Route::new("endpoint list", self.tx.subscribe(), RefreshTrigger::default());
+        let mut route =
+            Route::new("endpoint list", self.tx.subscribe(), RefreshTrigger::default(), self.staleness.clone());
         loop {
             let pause = match self.refresh(&mut route).await {
                 Ok(()) => MIN_REFRESH_INTERVAL,

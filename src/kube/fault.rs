@@ -5,8 +5,10 @@ use std::time::Duration;
 
 use kube::core::Status;
 
-use super::startup::NOT_READY_REASON;
+use super::startup::{NOT_READY, NOT_READY_REASON};
 
+/// How hyper reports that it could not open a connection.
+const CONNECT_FAILED: &str = "client error (Connect)";
 /// The start of the error for a 401.
 const AUTHENTICATION_FAILED: &str =
     "authentication failed; renew the token or client certificate (kubeadm certs renew)";
@@ -60,6 +62,11 @@ impl CallError {
     /// The call took longer than `limit`.
     pub(super) fn timeout(limit: Duration) -> Self {
         Self::Failed(format!("timed out after {limit:?}"))
+    }
+
+    /// Whether the server is down or starting, so that a retry causes it no work.
+    pub(super) fn is_server_down(&self) -> bool {
+        matches!(self, Self::Failed(text) if text.contains(CONNECT_FAILED) || text.starts_with(NOT_READY))
     }
 
     /// Whether the server rejected the account (401 or 403), which only an administrator can fix.

@@ -5,6 +5,7 @@
 
 mod fallback;
 mod list;
+mod restore;
 
 use std::fmt::Debug;
 use std::time::Duration;
@@ -15,18 +16,24 @@ use k8s_openapi::serde::de::DeserializeOwned;
 use k8s_openapi::{ClusterResourceScope, NamespaceResourceScope};
 use kube::Client;
 use kube::api::{Api, ListParams, Resource, WatchEvent, WatchParams};
+use tokio::sync::{broadcast, watch};
 
 use super::fault::{CallError, Refusal};
 use super::route::Route;
+use super::staleness::Failover;
 use crate::clock::{now, sleep_until};
 use crate::time::Instant;
 pub(crate) use fallback::{Fallback, Source, Updates};
 use list::Policy;
 pub(super) use list::is_denial;
 pub(crate) use list::{ListError, list_all};
+use restore::{Cache, revision, went_back};
 
 /// Server-side timeout of a watch.
 const WATCH_SECONDS: u32 = 290;
+/// A watch that ends sooner is not resumed. Its server has stopped, possibly for an etcd restore, and a server accepts a
+/// `resourceVersion` that is ahead of etcd and then stays silent.
+const RESUMABLE_AFTER: Duration = Duration::from_secs(WATCH_SECONDS as u64 - 10);
 /// Default idle timeout of a watch. The API server sends a bookmark every minute.
 pub const QUIET: Duration = Duration::from_secs(90);
 /// The first retry delay.
@@ -37,6 +44,12 @@ const MAX_DENIED_BACKOFF: Duration = Duration::from_secs(16);
 const FAILOVER_RETRIES: u32 = 3;
 /// A watch that lasts this long resets the backoff.
 const STABLE_AFTER: Duration = Duration::from_secs(1);
+/// The shortest interval between lists while the watch cache is ahead of etcd.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The interval is at least this many times the duration of a list, which limits the load in a large cluster.
+const POLL_FACTOR: u32 = 4;
+/// A name that no object has, for a list that returns only its `resourceVersion`.
+const NO_OBJECT: &str = "-";
 
 /// The objects to watch.
 #[derive(Clone, Debug)]
@@ -114,6 +127,10 @@ pub struct Follow<K> {
     impact: Option<&'static str>,
     /// The last error that was logged.
     logged: Option<ListError>,
+    /// The `resourceVersion` of the last list or event.
+    revision: Option<u64>,
+    restores: watch::Receiver<()>,
+    cache: Cache,
 }
 
 enum State<K> {
@@ -127,6 +144,20 @@ struct Watch<K> {
     /// The `resourceVersion` to resume from.
     version: String,
     opened: Instant,
+    /// The name of the endpoint that serves the watch.
+    server: Option<String>,
+    failovers: broadcast::Receiver<Failover>,
+}
+
+/// Waits until another request finds `server` unavailable.
+async fn failover_from(server: Option<&str>, failovers: &mut broadcast::Receiver<Failover>) -> Failover {
+    loop {
+        match failovers.recv().await {
+            Ok(failover) if Some(failover.from.as_str()) == server => return failover,
+            Ok(_) | Err(broadcast::error::RecvError::Lagged(_)) => {}
+            Err(broadcast::error::RecvError::Closed) => std::future::pending().await,
+        }
+    }
 }
 
 impl<K> Debug for State<K> {
@@ -142,6 +173,9 @@ impl<K> Debug for State<K> {
 impl<K> Follow<K> {
     fn with_api(route: Route, scope: Scope, timeout: Duration, api: fn(Client, &str) -> Api<K>) -> Self {
         Self {
+            restores: route.staleness().restores(),
+            revision: None,
+            cache: Cache::Trusted,
             route,
             scope,
             api,
@@ -222,23 +256,76 @@ where
             sleep_until(retry_at).await;
             self.retry_at = None;
         }
-        let (field_selector, label_selector) = self.scope.select.selectors();
-        let params = ListParams { field_selector, label_selector, ..ListParams::default() };
-        let (api, namespace) = (self.api, &self.scope.namespace);
-        match self.policy.list(&mut self.route, params, |client| api(client, namespace)).await {
-            Ok((version, items)) => {
-                self.state = State::Open { from: version.clone() };
-                Ok(Seen::All { version, items })
-            }
-            Err(error) => {
-                let impact = if matches!(error, ListError::Denied(_)) { self.impact } else { Some("retrying") };
-                if let (true, Some(impact)) = (self.record_failure(&error), impact) {
-                    let (kind, namespace) = (Self::plural(), &self.scope.namespace);
-                    tracing::warn!(kind, namespace, reason = %error, event = "list_denied", "cannot list {kind}; {impact}");
-                }
-                Err(error)
+        let result = self.fetch().await;
+        if let Err(error) = &result {
+            let impact = if matches!(error, ListError::Denied(_)) { self.impact } else { Some("retrying") };
+            if let (true, Some(impact)) = (self.record_failure(error), impact) {
+                let (kind, namespace) = (Self::plural(), &self.scope.namespace);
+                tracing::warn!(kind, namespace, reason = %error, event = "list_denied", "cannot list {kind}; {impact}");
             }
         }
+        result
+    }
+
+    /// Lists the objects, and decides whether a watch follows.
+    async fn fetch(&mut self) -> Result<Seen<K>, ListError> {
+        if self.restores.has_changed().unwrap_or(false) {
+            self.restores.mark_unchanged();
+            self.cache.doubt();
+        }
+        let cached = match self.cache {
+            Cache::Trusted => None,
+            Cache::Suspect | Cache::Ahead => self.cache_revision().await?,
+        };
+        let (field_selector, label_selector) = self.scope.select.selectors();
+        let params = ListParams { field_selector, label_selector, ..ListParams::default() };
+        let (api, namespace, started) = (self.api, &self.scope.namespace, now());
+        let (version, items) = self.policy.list(&mut self.route, params, |client| api(client, namespace)).await?;
+
+        let listed = revision(&version);
+        if self.cache == Cache::Trusted && went_back(self.revision, listed) {
+            self.route.report_restore();
+        }
+        self.revision = listed;
+        if went_back(cached, listed) {
+            self.poll(now() - started);
+        } else {
+            self.cache = Cache::Trusted;
+            self.state = State::Open { from: version.clone() };
+        }
+        Ok(Seen::All { version, items })
+    }
+
+    /// The `resourceVersion` of the server's watch cache.
+    async fn cache_revision(&mut self) -> Result<Option<u64>, ListError> {
+        let name = match &self.scope.select {
+            // The account may be restricted to this name.
+            Select::Named(name) => name.as_str(),
+            Select::Labels(_) | Select::All => NO_OBJECT,
+        };
+        let params = ListParams::default().fields(&format!("metadata.name={name}")).match_any();
+        let (api, namespace) = (self.api, &self.scope.namespace);
+        let list = self.policy.send(&mut self.route, |client| {
+            let (api, params) = (api(client, namespace), params.clone());
+            async move { api.list(&params).await }.boxed()
+        });
+        Ok(list.await?.metadata.resource_version.as_deref().and_then(revision))
+    }
+
+    /// Schedules another list in place of a watch.
+    fn poll(&mut self, list_duration: Duration) {
+        if self.cache != Cache::Ahead {
+            let (kind, namespace) = (Self::plural(), &self.scope.namespace);
+            tracing::warn!(
+                kind,
+                namespace,
+                event = "watch_cache_stale",
+                "the API server's watch cache is ahead of etcd; polling {kind} instead. Restart the API servers after \
+                 an etcd restore"
+            );
+        }
+        self.cache = Cache::Ahead;
+        self.retry_at = Some(now() + (list_duration * POLL_FACTOR).clamp(POLL_INTERVAL, QUIET));
     }
 
     async fn open(&mut self, from: String) {
@@ -253,7 +340,8 @@ where
         match events.await {
             Ok(events) => {
                 self.logged = None;
-                self.state = State::Watching(Watch { events, version: from, opened: now() });
+                let (server, failovers) = (self.route.server(), self.route.staleness().failovers());
+                self.state = State::Watching(Watch { events, version: from, opened: now(), server, failovers });
             }
             Err(error) => {
                 if self.record_failure(&error) {
@@ -266,7 +354,18 @@ where
 
     /// Waits for one event and sets the next state.
     async fn receive(&mut self, mut watch: Watch<K>, quiet: Duration) -> Option<Seen<K>> {
-        let received = tokio::time::timeout(quiet, watch.events.next()).await;
+        let received = tokio::select! {
+            biased;
+            Ok(()) = self.restores.changed() => {
+                self.cache.doubt();
+                return None;
+            }
+            failover = failover_from(watch.server.as_deref(), &mut watch.failovers) => {
+                self.route.fail_over(failover);
+                return None;
+            }
+            received = tokio::time::timeout(quiet, watch.events.next()) => received,
+        };
         let is_stable = now() >= watch.opened + STABLE_AFTER;
         if is_stable {
             self.failures = 0;
@@ -277,7 +376,7 @@ where
                 self.route.leave(&format!("watch failed: {error}"));
                 self.back_off(self.max_backoff());
             }
-            Ok(None) if is_stable => self.state = State::Open { from: watch.version },
+            Ok(None) if now() >= watch.opened + RESUMABLE_AFTER => self.state = State::Open { from: watch.version },
             Ok(None) => self.back_off(self.max_backoff()),
             Err(_) => self.route.doubt(&format!("no watch event for {quiet:?}")),
         }
@@ -301,6 +400,7 @@ where
                 return None;
             }
         };
+        self.revision = revision(&version);
         self.state = State::Watching(Watch { version, ..watch });
         seen
     }
@@ -312,6 +412,10 @@ where
             ListError::Transient(CallError::Answer(refusal)) => *refusal != Refusal::Expired,
             ListError::Transient(CallError::Failed(_) | CallError::Denied(_)) => false,
         };
+        if matches!(error, ListError::Transient(error) if error.is_server_down()) {
+            // Keep the delay short, so that the watch returns with the server.
+            self.failures = self.failures.min(FAILOVER_RETRIES);
+        }
         self.back_off(if is_lasting { MAX_DENIED_BACKOFF } else { self.max_backoff() });
         is_lasting && self.logged.replace(error.clone()).as_ref() != Some(error)
     }

@@ -14,6 +14,7 @@ use tokio::task::JoinHandle;
 
 use super::endpoints::{Endpoint, RefreshTrigger};
 use super::fault::{CallError, Refusal};
+use super::staleness::{Failover, Staleness};
 use super::throttle::{self, Throttle};
 use crate::clock;
 use crate::time::{Instant, Said};
@@ -34,6 +35,7 @@ pub struct Route {
     purpose: &'static str,
     list: watch::Receiver<Arc<[Endpoint]>>,
     trigger: RefreshTrigger,
+    staleness: Staleness,
     /// The name of the endpoint in use; `None`: the first.
     current: Option<String>,
     /// The last logged errors of each failing endpoint.
@@ -62,11 +64,17 @@ impl FaultLog {
 }
 
 impl Route {
-    pub(super) fn new(purpose: &'static str, list: watch::Receiver<Arc<[Endpoint]>>, trigger: RefreshTrigger) -> Self {
+    pub(super) fn new(
+        purpose: &'static str,
+        list: watch::Receiver<Arc<[Endpoint]>>,
+        trigger: RefreshTrigger,
+        staleness: Staleness,
+    ) -> Self {
         Self {
             purpose,
             list,
             trigger,
+            staleness,
             current: None,
             faults: BTreeMap::new(),
             probe: None,
@@ -137,6 +145,31 @@ impl Route {
         result
     }
 
+    /// Reports that a `resourceVersion` went back, which restarts all watches.
+    pub(crate) fn report_restore(&self) {
+        self.staleness.report_restore();
+    }
+
+    pub(super) const fn staleness(&self) -> &Staleness {
+        &self.staleness
+    }
+
+    /// The name of the endpoint in use.
+    pub(super) fn server(&self) -> Option<String> {
+        let list = self.list.borrow();
+        list.get(self.position(&list)).map(|endpoint| endpoint.name.clone())
+    }
+
+    /// Switches to the server that another route has found ready.
+    pub(super) fn fail_over(&mut self, Failover { from, to }: Failover) {
+        let reason = "another request found the server unavailable";
+        tracing::info!(
+            purpose = self.purpose, endpoint = from, next = %to.name, reason, event = "api_failover", "switching to another API server"
+        );
+        self.current = Some(to.name);
+        self.probed_at.get_or_insert_with(clock::now);
+    }
+
     /// Fails over to the next endpoint and logs `reason`.
     pub fn leave(&mut self, reason: &str) {
         self.leave_for(&CallError::Failed(reason.to_owned()), None);
@@ -173,6 +206,10 @@ impl Route {
         let next = better.unwrap_or_else(in_order);
         self.current = Some(next.name.clone());
         self.probed_at.get_or_insert_with(clock::now);
+        // A server that throttles is alive, and has asked for no further requests.
+        if self.throttle.remaining(clock::now(), &left.name).is_zero() {
+            self.staleness.suspect(left.clone(), list.clone());
+        }
         Some((left.clone(), next))
     }
 

@@ -17,11 +17,24 @@ use crate::vip::ObjectName;
 pub(crate) struct KubernetesStore {
     endpoints: Endpoints,
     route: Route,
+    /// The Lease that this session last read or wrote, and its `resourceVersion`.
+    last: Option<(ObjectName, u64)>,
 }
 
 impl KubernetesStore {
     pub(crate) fn new(endpoints: Endpoints) -> Self {
-        Self { route: endpoints.route("lease").for_leases(), endpoints }
+        Self { route: endpoints.route("lease").for_leases(), endpoints, last: None }
+    }
+
+    /// Detects an etcd restore, which leaves watches silent. Reads and writes are linearizable, so nothing else lowers
+    /// the version of a Lease.
+    fn check_version(&mut self, lease: &Lease) {
+        let Some(version) = lease.metadata.resource_version.as_ref().and_then(|text| text.parse().ok()) else { return };
+        let name = name_of(lease);
+        if self.last.as_ref().is_some_and(|(last_name, last_version)| *last_name == name && version < *last_version) {
+            self.route.report_restore();
+        }
+        self.last = Some((name, version));
     }
 }
 
@@ -29,20 +42,24 @@ impl LeaseStore for KubernetesStore {
     fn session(&self, purpose: &'static str) -> Box<dyn LeaseStore> {
         let route = self.endpoints.route(purpose).for_leases();
         let route = if purpose == RENEWALS { route.for_lease_renewal() } else { route };
-        Box::new(Self { endpoints: self.endpoints.clone(), route })
+        Box::new(Self { endpoints: self.endpoints.clone(), route, last: None })
     }
 
     fn get(&mut self, name: ObjectName, timeout: Duration) -> Call<'_, Option<Lease>> {
         Box::pin(async move {
             match self.route.call(timeout, |client| read(client, name.clone())).await {
                 Err(CallError::Answer(Refusal::NotFound(_))) => Ok(None),
-                result => result.map(Some),
+                result => result.inspect(|lease| self.check_version(lease)).map(Some),
             }
         })
     }
 
     fn put(&mut self, lease: Lease, timeout: Duration) -> Call<'_, Lease> {
-        Box::pin(self.route.call(timeout, move |client| write(client, lease.clone(), PostParams::default())))
+        Box::pin(async move {
+            let stored = self.route.call(timeout, |client| write(client, lease.clone(), PostParams::default())).await?;
+            self.check_version(&stored);
+            Ok(stored)
+        })
     }
 
     fn watch(

@@ -204,3 +204,13 @@ async fn a_ready_server_is_believed_at_once() {
     let error = CallError::from(client(&dir, &server.url, "token: old").request_text(request).await.unwrap_err());
     assert!(error.is_account_error(), "{error}");
 }
+
+#[tokio::test]
+async fn a_refused_connection_means_that_the_server_is_down() {
+    let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
+    let client = anonymous(&format!("http://{}", listener.local_addr().unwrap()), Vec::new());
+    drop(listener);
+    let request = Request::get("/version").body(Vec::new()).unwrap();
+    let error = CallError::from(client.request_text(request).await.unwrap_err());
+    assert!(error.is_server_down(), "{error}");
+}

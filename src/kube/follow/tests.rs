@@ -136,3 +136,75 @@ fn backoff_is_jittered_and_doubles_up_to_the_maximum() {
         assert_ne!(delays.iter().min(), delays.iter().max());
     }
 }
+
+fn list_at(version: u64) -> (u16, Value) {
+    (200, json!({"metadata": {"resourceVersion": version.to_string()}, "items": []}))
+}
+
+/// Each request as `list`, `cache` or `watch`.
+fn kinds(requests: &Requests) -> Vec<&'static str> {
+    let kind = |query: &String| match query {
+        _ if query.contains("watch=true") => "watch",
+        _ if query.contains("resourceVersion=0") => "cache",
+        _ => "list",
+    };
+    requests.lock().unwrap().iter().map(kind).collect()
+}
+
+fn event_at(version: u64) -> (u16, Value) {
+    let object = json!({"metadata": {"name": "a", "resourceVersion": version.to_string()}});
+    (200, json!({"type": "ADDED", "object": object}))
+}
+
+#[tokio::test]
+async fn after_a_restore_lists_replace_the_watch_until_etcd_has_caught_up_with_the_cache() {
+    let (mut follow, requests) = scripted(Duration::ZERO, |number, _| match number {
+        0 => list_at(50),
+        // Restored. The next watch would replay an event that the restore undid.
+        2 => list_at(10),
+        1 | 3 => event_at(60),
+        4 | 6 => list_at(60),
+        5 => list_at(11),
+        7 => list_at(61),
+        _ => event_at(62),
+    });
+    let mut versions = Vec::new();
+    for _ in 0..6 {
+        versions.push(match follow.next(LIMIT).await {
+            Seen::All { version, .. } => format!("list {version}"),
+            event => format!("event {}", event.only().unwrap().metadata.resource_version.unwrap()),
+        });
+    }
+    assert_eq!(versions, ["list 50", "event 60", "list 10", "list 11", "list 61", "event 62"]);
+    assert_eq!(kinds(&requests), ["list", "watch", "list", "watch", "cache", "list", "cache", "list", "watch"]);
+}
+
+/// Whether a watch moves after its server stops answering requests, while another request is under way.
+async fn moves_with_another_request(other_server: Mood) -> bool {
+    let (first, second) = (Etcd::new(), Etcd::new());
+    let (mood, moods) = watch::channel(Mood::Serves);
+    let servers = vec![first.serve(moods).await, second.serve(watch::channel(other_server).1).await];
+    let endpoints = Endpoints::fixed(servers);
+    let scope = Scope { namespace: "kube-system".to_owned(), select: Select::All };
+    let mut updates = Follow::<Lease>::new(endpoints.route("watch"), scope, LIMIT).into_updates(None);
+    updates.next().await.unwrap().unwrap();
+    let next = tokio::spawn(async move { updates.next().await });
+    while !first.requests().iter().any(|request| request.contains("watch=true")) {
+        tokio::task::yield_now().await;
+    }
+
+    mood.send_replace(Mood::Hangs);
+    let get = |client: Client| async move { Api::<Lease>::namespaced(client, "kube-system").get("a").await };
+    endpoints.route("other").call(LIMIT / 3, get).await.unwrap_err();
+    tokio::time::timeout(LIMIT * 2, next).await.is_ok()
+}
+
+#[tokio::test]
+async fn a_watch_leaves_a_frozen_server_for_a_ready_one() {
+    assert!(moves_with_another_request(Mood::Serves).await);
+}
+
+#[tokio::test]
+async fn a_watch_stays_if_no_other_server_is_ready() {
+    assert!(!moves_with_another_request(Mood::Hangs).await);
+}

@@ -33,7 +33,7 @@ use super::proto::{
 use crate::config::EtcdConfig;
 use crate::dns;
 use crate::kube::tls::{self, Identity, Trust};
-use crate::kube::{CallError, Vips};
+use crate::kube::{CallError, Vips, keepalive};
 
 /// The error for an endpoint without gRPC.
 const HTTP_ONLY: &str = "the endpoint serves only HTTP (etcd's --listen-client-http-urls port, or a proxy), but the \
@@ -149,6 +149,7 @@ impl Endpoint {
         let attempts = addresses.into_iter().map(|address| Box::pin(TcpStream::connect(address)));
         let (tcp, _) = select_ok(attempts).await?;
         tcp.set_nodelay(true)?;
+        keepalive::enable(&tcp)?;
         Ok(tcp)
     }
 

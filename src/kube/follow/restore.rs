@@ -1,0 +1,34 @@
+//! Decides whether a watch can be trusted after an etcd restore. Performs no I/O.
+//!
+//! An API server that is not restarted keeps its watch cache, which is then ahead of etcd. A watch from the version of
+//! a new list replays the changes that the restore undid, and misses all later ones until etcd has caught up.
+
+/// What is known about the API server's watch cache.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Cache {
+    #[default]
+    Trusted,
+    /// etcd was restored, and the cache has not been compared with it yet.
+    Suspect,
+    /// The cache is ahead of etcd.
+    Ahead,
+}
+
+impl Cache {
+    /// Applies the report of a restore.
+    pub(super) fn doubt(&mut self) {
+        if *self == Self::Trusted {
+            *self = Self::Suspect;
+        }
+    }
+}
+
+/// A `resourceVersion` as a number. Versions in any other format are never compared.
+pub(super) fn revision(version: &str) -> Option<u64> {
+    version.parse().ok()
+}
+
+/// Whether a consistent list is older than a version that was seen before it was requested.
+pub(super) fn went_back(earlier: Option<u64>, list: Option<u64>) -> bool {
+    earlier.zip(list).is_some_and(|(earlier, list)| list < earlier)
+}

@@ -1,0 +1,109 @@
+//! Passes evidence that watches are stale from the requests that find it to all watches.
+//!
+//! A stale watch is silent, like an idle one. TCP keepalive finds a dead host, but not a frozen server, a dead server
+//! behind a proxy, a server that has lost etcd, or a restored etcd. Only other requests notice those.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use tokio::sync::{broadcast, watch};
+
+use super::endpoints::Endpoint;
+
+/// How long a suspected server may take to pass `/readyz`. An API with 2 s of latency is still usable.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(2500);
+/// Unread failovers per watch. A watch that misses one is told again after the next failed request.
+const QUEUE_DEPTH: usize = 8;
+
+/// A server is not ready, and another one is.
+#[derive(Clone, Debug)]
+pub(super) struct Failover {
+    /// The name of the failed endpoint.
+    pub(super) from: String,
+    pub(super) to: Endpoint,
+}
+
+/// Shared by all routes of one endpoint list.
+#[derive(Clone, Debug)]
+pub(super) struct Staleness {
+    /// The names of the endpoints that are being probed.
+    suspects: watch::Sender<BTreeSet<String>>,
+    failovers: broadcast::Sender<Failover>,
+    restores: watch::Sender<()>,
+}
+
+impl Default for Staleness {
+    fn default() -> Self {
+        Self {
+            suspects: watch::Sender::default(),
+            failovers: broadcast::Sender::new(QUEUE_DEPTH),
+            restores: watch::Sender::default(),
+        }
+    }
+}
+
+impl Staleness {
+    /// Probes a server after a request to it was slow or failed. Its watches move if it is not ready and another server
+    /// is, so they stay if all servers are slow.
+    pub(super) fn suspect(&self, suspect: Endpoint, servers: Arc<[Endpoint]>) {
+        if servers.len() < 2 || self.failovers.receiver_count() == 0 {
+            return;
+        }
+        let is_new = self.suspects.send_if_modified(|suspects| suspects.insert(suspect.name.clone()));
+        if is_new {
+            tokio::spawn(self.clone().probe(suspect, servers));
+        }
+    }
+
+    async fn probe(self, suspect: Endpoint, servers: Arc<[Endpoint]>) {
+        // Limits the rate of probes if the server responds or refuses at once.
+        let cooldown = tokio::time::sleep(PROBE_TIMEOUT);
+        if !suspect.is_ready(PROBE_TIMEOUT).await
+            && let Some(to) = replacement(&suspect, &servers).await
+        {
+            // The last watch may have ended meanwhile.
+            let _ = self.failovers.send(Failover { from: suspect.name.clone(), to });
+        }
+        cooldown.await;
+        self.suspects.send_if_modified(|suspects| suspects.remove(&suspect.name));
+    }
+
+    /// Reports that a `resourceVersion` went back, as it does when etcd is restored from a snapshot.
+    pub(super) fn report_restore(&self) {
+        tracing::warn!(
+            event = "etcd_restored",
+            "a resource version went back, so etcd was restored; listing all objects again. Restart any API server \
+             that ran before the restore, because its cache is stale"
+        );
+        self.restores.send_replace(());
+    }
+
+    /// Subscribes to later failovers. Servers are probed only while a subscription exists.
+    pub(super) fn failovers(&self) -> broadcast::Receiver<Failover> {
+        self.failovers.subscribe()
+    }
+
+    /// Subscribes to later restores.
+    pub(super) fn restores(&self) -> watch::Receiver<()> {
+        self.restores.subscribe()
+    }
+}
+
+/// The first other server to pass `/readyz`.
+async fn replacement(failed: &Endpoint, servers: &[Endpoint]) -> Option<Endpoint> {
+    let mut probes = FuturesUnordered::new();
+    for server in servers {
+        if server.name != failed.name {
+            probes.push(async move { server.is_ready(PROBE_TIMEOUT).await.then_some(server) });
+        }
+    }
+    while let Some(result) = probes.next().await {
+        if let Some(ready) = result {
+            return Some(ready.clone());
+        }
+    }
+    None
+}
