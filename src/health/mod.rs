@@ -18,6 +18,8 @@ mod probe;
 #[cfg(feature = "daemon")]
 mod served;
 mod serving;
+#[cfg(feature = "daemon")]
+pub(crate) mod vip_port;
 
 pub use connectivity::{BLIP, GRACE, Heard, Hearing, Sessions};
 pub use gate::{Failure, Gate, Health, Outcome, Rules, State};

@@ -11,6 +11,7 @@ use crate::bgp::{PeerKey, PeerStatus};
 use crate::clock::{Timer, now};
 use crate::config::{Config, HealthConfig, HealthTarget, ServicesConfig};
 use crate::health::served;
+use crate::health::vip_port::{VipCheck, VipPort};
 use crate::health::{self, Ability, Ask, Health, Heard, Outcome, Rules, Serving, Sessions, probe};
 use crate::kube::local::is_loopback_api;
 use crate::kube::{Asker, Question, Trouble, Vips};
@@ -134,7 +135,8 @@ fn check(tasks: &mut Tasks, config: &Config, vips: Vips) -> watch::Receiver<Heal
         return health;
     };
     tx.send_replace(Health::UNKNOWN);
-    let asker = Asker::new(question(&check, config, vips));
+    let vip_port = VipPort::new(config, vips.clone());
+    let asker = VipCheck { check: Asker::new(question(&check, config, vips)), vip_port };
     let rules = Rules { period: check.period, fall: check.fall, rise: check.rise };
     let timeout = check.timeout;
     tasks.spawn("health check", probe(rules, timeout, asker, tx, None));

@@ -166,7 +166,7 @@ impl Asker {
 async fn load(question: Question) -> Result<Credentials, Trouble> {
     let mut url = server(&question.url)?;
     if question.kubeconfig.is_some() && local::is_loopback_api(&question.url, url.port()) {
-        let address = local::address(url.port(), local::kubernetes_addr().await.as_ref(), &question.vips);
+        let address = local::api_address(url.port(), &question.vips).await;
         if address.ip() != std::net::Ipv4Addr::LOCALHOST {
             url = server(&address.to_string())?;
         }

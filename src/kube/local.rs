@@ -61,6 +61,11 @@ pub(super) fn address(port: u16, kubernetes_addr: Option<&Resolved>, vips: &Vips
     SocketAddr::new(own.min().unwrap_or(Ipv4Addr::LOCALHOST.into()), port)
 }
 
+/// Like [`address`], with the configured `kubernetes_addr`.
+pub(crate) async fn api_address(port: u16, vips: &Vips) -> SocketAddr {
+    address(port, kubernetes_addr().await.as_ref(), vips)
+}
+
 /// Whether the kernel would use `address` as the source to reach it, as it does for its own. Sends no packet.
 pub(super) fn is_own(address: IpAddr) -> bool {
     let any: IpAddr = match address {

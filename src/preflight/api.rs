@@ -8,6 +8,7 @@ use super::host::is_root;
 use super::{Check, Verdict, permissions, service_features, store};
 use crate::config::{Config, Election, Register};
 use crate::health::monitor;
+use crate::health::vip_port::{Reachability, VipPort, loopback_only};
 use crate::kube::{Asker, Endpoint, Settings, Trouble, Validity, Vips, endpoints_now, validity};
 
 /// The timeout of an API request.
@@ -81,7 +82,7 @@ async fn health(config: &Config) -> Option<Check> {
     let mut asker = Asker::new(monitor::question(check, config, vips(config)));
     let url = check.target.url();
     Some(match tokio::time::timeout(check.timeout, asker.ask()).await {
-        Ok(Ok(())) => Check::good(name, format!("{url} returns 200")),
+        Ok(Ok(())) => vip_port(config, name, &url).await,
         Ok(Err(Trouble::Fault(why))) => {
             // Missing credentials may still appear, but invalid ones must be fixed.
             let is_awaited = config.election.is_some() && validity(&config.kubeconfig).is_err();
@@ -98,6 +99,23 @@ async fn health(config: &Config) -> Option<Check> {
         Err(_) => Check::warning(name, format!("{url}: timed out after {:?}", check.timeout))
             .remedy("this node is unhealthy until the URL returns 200"),
     })
+}
+
+/// The result of a health check that has passed, which also depends on whether clients could connect to the VIPs.
+async fn vip_port(config: &Config, name: &'static str, url: &str) -> Check {
+    let reachability = match VipPort::new(config, vips(config)) {
+        Some(vip_port) => vip_port.reachability().await,
+        None => Reachability::Reachable,
+    };
+    match reachability {
+        Reachability::Reachable => Check::good(name, format!("{url} returns 200")),
+        Reachability::NeedsForwarding(vip) => {
+            Check::warning(name, format!("{url} returns 200, but nothing would accept connections to {vip}"))
+                .remedy("add --enableLoadBalancer, unless a proxy or a DNAT rule forwards the VIP to the API server")
+        }
+        Reachability::LoopbackOnly(vip) => Check::warning(name, loopback_only(vip))
+            .remedy("this node is unhealthy for the control-plane VIP, as a worker should be"),
+    }
 }
 
 /// Checks the kubeconfig and the validity period of its client certificate.

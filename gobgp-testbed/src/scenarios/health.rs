@@ -5,6 +5,7 @@ mod claim;
 mod credentials;
 mod hardened;
 mod moves;
+mod proxy;
 mod start;
 
 use super::{Run, Scenario};
@@ -51,6 +52,11 @@ pub(super) const HEALTH: &[Scenario] = &[
         name: "40-unfit-claims-last",
         shows: "a node with a dead API server leaves a free lease to others for 30 s; the first healthy node takes over",
         run: Run::Cluster(claim::unfit_last),
+    },
+    Scenario {
+        name: "40-worker-proxy",
+        shows: "a worker with an API proxy on loopback is no candidate for the VIP, unless it runs the load balancer",
+        run: Run::Cluster(proxy::worker_proxy),
     },
     Scenario {
         name: "40-start",
