@@ -174,6 +174,17 @@ impl Etcd {
         host.exec(ETCDCTL, &["--endpoints", &endpoint, "snapshot", "save", &file.display().to_string()]).map(drop)
     }
 
+    /// Raises the revision by `count` writes, as a busy cluster does.
+    ///
+    /// # Errors
+    /// If a request fails.
+    pub fn advance_revision(&self, count: usize) -> Result<()> {
+        let (host, address) = self.seats.first().context("an etcd without members")?;
+        // curl repeats the request for each number in the range. The key is "pad" in base64.
+        let url = format!("{}/v3/kv/put?[1-{count}]", Self::endpoint(*address));
+        host.exec("curl", &["-fsS", "--fail-early", "-d", r#"{"key": "cGFk"}"#, &url]).map(drop)
+    }
+
     /// Kills a single-member etcd, restores a snapshot and restarts it on the same endpoint.
     ///
     /// # Errors

@@ -4,7 +4,9 @@ mod lease;
 mod outage;
 mod own;
 mod quorum;
+mod restart;
 mod slow;
+mod watches;
 
 use std::net::IpAddr;
 use std::rc::Rc;
@@ -19,8 +21,8 @@ pub(super) use own::{own_frozen, own_killed};
 pub(super) use quorum::quorum;
 pub(super) use slow::{slow, slow_from_the_start};
 
-use super::SOON;
 use super::expect::external;
+use super::{Run, SOON, Scenario};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::{VIP, node_address};
@@ -31,6 +33,31 @@ use crate::parts::vipcast::Spec;
 use crate::process::Process;
 use crate::site::PREFIX;
 use crate::{clock, wait};
+
+/// The scenarios in which nodes recover from a fault of an API server.
+pub(super) const RECOVERY: &[Scenario] = &[
+    Scenario {
+        name: "06-api-restart-arp",
+        shows: "--arp: the only API server restarts; no lease or address moves, and no permission advice is logged",
+        run: Run::Cluster(restart::restart_arp),
+    },
+    Scenario { name: "06-api-restart-bgp", shows: "the same with --bgp", run: Run::Cluster(restart::restart_bgp) },
+    Scenario {
+        name: "06-watch-power-loss",
+        shows: "the watched API server's host goes silent: a new Service is advertised within 5 s",
+        run: Run::Cluster(watches::watch_power_loss),
+    },
+    Scenario {
+        name: "06-watch-frozen",
+        shows: "the same if the API server is frozen and its kernel still answers",
+        run: Run::Cluster(watches::watch_frozen),
+    },
+    Scenario {
+        name: "06-watch-restored",
+        shows: "the same after an etcd restore, which also withdraws a Service that it undid",
+        run: Run::Cluster(watches::watch_restored),
+    },
+];
 
 /// Between two pings.
 const EVERY: Duration = Duration::from_millis(5);

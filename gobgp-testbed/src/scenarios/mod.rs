@@ -477,6 +477,7 @@ fn all() -> impl Iterator<Item = &'static Scenario> {
         .chain(crashes::CRASHES)
         .chain(hard::HARD)
         .chain(foretold::FORETOLD)
+        .chain(api::RECOVERY)
         .chain(health::HEALTH)
         .chain(onlookers::ONLOOKERS)
         .chain(fabric::FABRIC)

@@ -1,0 +1,158 @@
+//! The only API server restarts. It rejects requests with 403 until it has loaded the RBAC rules.
+
+use std::net::IpAddr;
+use std::rc::Rc;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+
+use crate::cluster::Cluster;
+use crate::events::event;
+use crate::lab::Net;
+use crate::parts::api::LEASES;
+use crate::parts::apiserver::{ApiServer, PORT};
+use crate::parts::router::{Conf, Kind, Router};
+use crate::parts::service::Service;
+use crate::parts::vipcast::Spec;
+use crate::process::Process;
+use crate::scenarios::SOON;
+use crate::wait;
+
+const RESTARTS: usize = 2;
+const SERVICES: u8 = 6;
+/// The shortest outage, which outlasts every lease.
+const OUTAGE: Duration = Duration::from_secs(5);
+/// How long nothing may move once the server is ready: more than a lease duration.
+const AFTERMATH: Duration = Duration::from_secs(8);
+const API_START: Duration = Duration::from_secs(240);
+/// Parts of the messages that blame the account.
+const ADVICE: [&str; 5] = ["add the rule", "not permitted", "renew the token", "allow anonymous", "_denied"];
+
+/// The holders of the two Leases, and the nodes that have each address.
+#[derive(Debug, PartialEq, Eq)]
+struct Ownership {
+    holders: Vec<String>,
+    owners: Vec<Vec<u8>>,
+}
+
+struct Stage {
+    device: &'static str,
+    /// The control-plane VIP, then the addresses of the Services.
+    addresses: Vec<IpAddr>,
+    vipcasts: Vec<Rc<Process>>,
+}
+
+pub(in crate::scenarios) fn restart_arp(cluster: &mut Cluster) -> Result<()> {
+    let addresses = (0..=SERVICES).map(|number| IpAddr::V4(Net::Data.v4(100 + number))).collect();
+    run(cluster, Net::Data.device(), addresses, None)
+}
+
+pub(in crate::scenarios) fn restart_bgp(cluster: &mut Cluster) -> Result<()> {
+    let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let addresses = (0..=SERVICES).map(|number| IpAddr::from([10, 90, 0, 100 + number])).collect();
+    run(cluster, "lo", addresses, Some(&bird))
+}
+
+fn run(cluster: &mut Cluster, device: &'static str, addresses: Vec<IpAddr>, router: Option<&Router>) -> Result<()> {
+    cluster.servers.iter_mut().skip(1).for_each(ApiServer::kill);
+    let api = cluster.api(1)?;
+    api.grant_events()?;
+    let (vip, of_services) = addresses.split_first().context("no addresses")?;
+    for (number, address) in of_services.iter().enumerate() {
+        let service = Service::at(&api, &format!("web-{number}"), &address.to_string())?;
+        service.set_endpoints("a", &[("n1", true, true)])?;
+    }
+    let mut vipcasts = Vec::new();
+    for number in 1..=3 {
+        let spec = spec(cluster, number, router)?.flag("address", vip);
+        vipcasts.push(cluster.site.vipcast(number, &spec)?);
+    }
+    let stage = Stage { device, addresses, vipcasts };
+    let before = stage.settle(cluster)?;
+    for restart in 1..=RESTARTS {
+        stage.restart(cluster, &before).with_context(|| format!("restart {restart}"))?;
+    }
+    Ok(())
+}
+
+/// All nodes use and check n1's API server, so they all become unhealthy and recover in any order.
+fn spec(cluster: &Cluster, number: u8, router: Option<&Router>) -> Result<Spec> {
+    let spec = match router {
+        Some(router) => cluster.spec(number, &[router])?,
+        None => cluster.lan_spec(number, Net::Data.device())?,
+    };
+    Ok(spec
+        .switch("services")
+        .switch("servicesElection")
+        .flag("k8sConfigPath", cluster.kubeconfig(1)?.display())
+        .flag("controlPlaneHealthCheckAddress", format!("https://{}:{PORT}/readyz", Net::Management.v4(11)))
+        .flag("controlPlaneHealthCheckCAPath", cluster.pki.authority.display())
+        .flag("controlPlaneHealthCheckPeriodSeconds", 1))
+}
+
+impl Stage {
+    fn ownership(&self, cluster: &Cluster) -> Result<Ownership> {
+        let mut holders = Vec::new();
+        for name in ["plndr-cp-lock", "plndr-svcs-lock"] {
+            let lease = cluster.api(1)?.lease_at(&format!("{LEASES}/{name}"))?.context("there is no Lease")?;
+            holders.push(lease.holder().to_owned());
+        }
+        let mut owners = vec![Vec::new(); self.addresses.len()];
+        for number in 1..=3 {
+            let bound = cluster.site.node(number)?.addresses(self.device)?;
+            for (address, nodes) in self.addresses.iter().zip(&mut owners) {
+                if bound.contains(address) {
+                    nodes.push(number);
+                }
+            }
+        }
+        Ok(Ownership { holders, owners })
+    }
+
+    /// Waits until each address has one owner and the Services are spread evenly, so that no planned move is left.
+    fn settle(&self, cluster: &Cluster) -> Result<Ownership> {
+        wait::until("the Services to be spread over the nodes", SOON * 3, || {
+            let ownership = self.ownership(cluster)?;
+            ensure!(ownership.owners.iter().all(|nodes| nodes.len() == 1), "{ownership:?}");
+            let serves = |number: u8| ownership.owners.iter().skip(1).any(|nodes| nodes.contains(&number));
+            ensure!((1..=3).all(serves), "{ownership:?}");
+            wait::holds("the owners to stay", Duration::from_secs(3), || self.expect(cluster, &ownership))?;
+            Ok(ownership)
+        })
+    }
+
+    fn expect(&self, cluster: &Cluster, expected: &Ownership) -> Result<()> {
+        let found = self.ownership(cluster)?;
+        ensure!(found == *expected, "expected {expected:?}, found {found:?}");
+        Ok(())
+    }
+
+    fn restart(&self, cluster: &mut Cluster, before: &Ownership) -> Result<()> {
+        let marks: Vec<u64> = self.vipcasts.iter().map(|vipcast| vipcast.log().mark()).collect();
+        let server = cluster.servers.first_mut().context("no API server")?;
+        server.kill();
+        wait::holds("all nodes to keep running", OUTAGE, || self.vipcasts.iter().try_for_each(|one| one.alive()))?;
+        server.restart()?;
+        server.wait_ready(API_START)?;
+        wait::holds("all nodes to leave the addresses to their owners", AFTERMATH, || {
+            self.undisturbed(&marks, before)
+        })?;
+        wait::until("the owners to serve again", SOON, || self.expect(cluster, before))?;
+        self.undisturbed(&marks, before)
+    }
+
+    /// Fails if a node has logged permission advice or bound another node's address since its mark.
+    fn undisturbed(&self, marks: &[u64], before: &Ownership) -> Result<()> {
+        for ((vipcast, mark), number) in self.vipcasts.iter().zip(marks).zip(1..) {
+            let log = vipcast.log().since(*mark);
+            let advice = log.lines().find(|line| ADVICE.iter().any(|text| line.contains(text)));
+            ensure!(advice.is_none(), "n{number} logged permission advice: {advice:?}");
+            for (address, owners) in self.addresses.iter().zip(&before.owners) {
+                if !owners.contains(&number) {
+                    vipcast.never_logged_since(*mark, &event("address_bound").vip(address))?;
+                }
+            }
+        }
+        Ok(())
+    }
+}
