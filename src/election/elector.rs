@@ -104,6 +104,8 @@ pub struct Elector {
     live: bool,
     leaving: Leaving,
     fitness: Fitness,
+    /// Whether this node runs no API server for the VIP's clients.
+    is_worker: bool,
     others: Others,
     /// The handover offers made so far.
     offers: Offers,
@@ -150,6 +152,7 @@ impl Elector {
             live: false,
             leaving: Leaving::No,
             fitness: Fitness::Unknown,
+            is_worker: false,
             others: Others::default(),
             offers: Offers::default(),
             parting: None,

@@ -90,8 +90,8 @@ impl Standing {
             let leases = watch::channel(all).1;
             let (purpose, condition) = (Purpose::ControlPlane, conditions.for_control_plane.clone());
             let (holdover, priority) = ((features.preserves_vip, features.preserves_vip), Some(features.priority));
-            let group =
-                Group { main, leases, purpose, priority, condition, node: node.clone(), holdover, census: None };
+            let (api_health, node) = (Some(conditions.health.clone()), node.clone());
+            let group = Group { main, leases, purpose, priority, condition, api_health, node, holdover, census: None };
             standing.control_plane = Some(group.start(tasks));
         }
         if let Some(main) = of_services {
@@ -100,7 +100,8 @@ impl Standing {
             let census = Some((census, standing.services.observes.subscribe()));
             // With placement, the main lease only elects the coordinator.
             let holdover = (features.services_holdover && !config.places_services(), features.services_holdover);
-            let group = Group { main, leases, purpose, priority: None, condition, node, holdover, census };
+            let group =
+                Group { main, leases, purpose, priority: None, condition, api_health: None, node, holdover, census };
             standing.services.releaser = Some(group.start(tasks));
         }
         standing

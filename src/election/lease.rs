@@ -259,6 +259,7 @@ impl LeaseElection {
         // The grace must be known before the elector learns of a successor.
         let fit = self.assess_candidates(&condition, others.fit, &rivals);
         self.update_fence(&rivals);
+        self.update_role();
         let Circumstances { silent, announced, stale, .. } = &mut self.circumstances;
         self.elector.set_stale(*stale.borrow_and_update());
         // If this node runs the only API server, yielding the lease cannot help.

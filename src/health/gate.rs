@@ -73,6 +73,12 @@ impl Health {
 
     /// The state if the check is disabled.
     pub const OFF: Self = Self { state: State::Off, ..Self::UNKNOWN };
+
+    /// Whether the node has refused connections to the API since startup, as a worker does.
+    #[cfg(feature = "daemon")]
+    pub(crate) fn is_worker(&self) -> bool {
+        !self.was_good && self.last_error.as_ref().is_some_and(|error| error.is_refused)
+    }
 }
 
 /// Applies the rise and fall thresholds to check results.

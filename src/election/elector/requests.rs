@@ -42,7 +42,10 @@ impl Elector {
             (Leaving::No, View::Theirs { .. }) if self.is_offered() => Some((at_once, Want::Take)),
             (Leaving::No, View::Gone { free_at, .. } | View::Theirs { free_at, .. }) => match self.store_check_at() {
                 Some(at) => Some((at, Want::Read)),
-                None => Some(self.claim_step(self.claim_at(*free_at)?)),
+                None => {
+                    let (at, want) = self.claim_step(self.claim_at(*free_at)?);
+                    Some((at + self.worker_delay(), want))
+                }
             },
         }
     }

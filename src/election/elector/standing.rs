@@ -29,6 +29,18 @@ impl Elector {
         self.plan(at);
     }
 
+    /// Records whether this node runs no API server. It takes effect with the next input.
+    #[cfg(any(feature = "daemon", test))]
+    pub(crate) const fn set_worker(&mut self, is_worker: bool) {
+        self.is_worker = is_worker;
+    }
+
+    /// How much longer a worker waits than other unhealthy nodes. It refuses all clients, while a node whose API server
+    /// is merely slow still serves them.
+    pub(super) const fn worker_delay(&self) -> Duration {
+        if self.is_worker { self.config.duration } else { Duration::ZERO }
+    }
+
     /// This node's leadership state at `now`.
     #[must_use]
     pub fn leadership(&self, now: Instant) -> Leadership {

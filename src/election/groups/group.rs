@@ -19,6 +19,7 @@ use crate::election::lease::failover::Policy;
 use crate::election::{
     Candidacy, Census, Circumstances, Heard, Leadership, LeaseElection, Order, Others, Releaser, Rule, Share,
 };
+use crate::health::Health;
 use crate::publish;
 use crate::vip::{Condition, Fitness, Nodes, ObjectName};
 
@@ -42,6 +43,8 @@ pub(crate) struct Group {
     pub(super) priority: Option<Priority>,
     /// This node's health for this group's VIPs.
     pub(super) condition: watch::Receiver<Condition>,
+    /// The health check of the local API server. Only the control plane depends on it.
+    pub(super) api_health: Option<watch::Receiver<Health>>,
     pub(super) node: Node,
     /// Whether the main lease's leader, and those of the other leases, keep serving while the lease store is down.
     pub(super) holdover: (bool, bool),
@@ -202,6 +205,7 @@ impl Group {
             liveness: self.node.liveness.clone(),
             rivals,
             peering: self.node.peering.clone(),
+            api_health: self.api_health.clone(),
             medium: self.node.medium,
             wants_holdover: if *name == self.main.lease() { self.holdover.0 } else { self.holdover.1 },
             compares_sessions: self.purpose == Purpose::ControlPlane,

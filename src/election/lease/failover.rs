@@ -10,6 +10,7 @@ use crate::election::priority::{Contender, Failback};
 use crate::election::recovery::{Health, Recovery};
 use crate::election::rivalry::Rivalry;
 use crate::election::{Candidate, Leadership};
+use crate::health::Health as ApiHealth;
 use crate::liveness::{Client, Contact, Incident, Liveness, Medium};
 use crate::publish;
 use crate::vip::{Condition, Mandate, Peering};
@@ -20,6 +21,8 @@ pub(crate) struct Policy {
     pub(crate) liveness: Liveness,
     pub(crate) rivals: watch::Receiver<Rivals>,
     pub(crate) peering: watch::Receiver<Option<Peering>>,
+    /// The health check of the local API server, if the lease depends on it.
+    pub(crate) api_health: Option<watch::Receiver<ApiHealth>>,
     pub(crate) medium: Medium,
     pub(crate) wants_holdover: bool,
     /// Whether a leader that loses some BGP sessions hands over.
@@ -41,6 +44,7 @@ pub(super) struct Failover {
     client: Client,
     rivals: watch::Receiver<Rivals>,
     peering: watch::Receiver<Option<Peering>>,
+    api_health: Option<watch::Receiver<ApiHealth>>,
     recovery: Recovery,
     rivalry: Option<Rivalry>,
     priority: Option<u8>,
@@ -54,6 +58,7 @@ impl Failover {
             client: Liveness::default().client(lease),
             rivals: watch::channel(Rivals::default()).1,
             peering: watch::channel(None).1,
+            api_health: None,
             recovery: Recovery::default(),
             rivalry: None,
             priority: None,
@@ -86,6 +91,7 @@ impl LeaseElection {
         self.failover.client = policy.liveness.client(self.config.lease().to_string());
         self.failover.priority = policy.priority;
         self.failover.peering = policy.peering;
+        self.failover.api_health = policy.api_health;
         (self.failover.rivals, self.failover.rivalry) =
             (policy.rivals, policy.compares_sessions.then(Rivalry::default));
         self
@@ -93,6 +99,11 @@ impl LeaseElection {
 
     pub(crate) fn authority(&self) -> watch::Receiver<Authority> {
         self.failover.authority.subscribe()
+    }
+
+    pub(super) fn update_role(&mut self) {
+        let is_worker = self.failover.api_health.as_ref().is_some_and(|health| health.borrow().is_worker());
+        self.elector.set_worker(is_worker);
     }
 
     /// Turns the AS-path fence on if routers could not compare this node's MED with that of some candidate.

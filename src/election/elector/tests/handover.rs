@@ -391,6 +391,20 @@ fn where_nobody_is_fit_those_stand_that_no_router_hears_then_drained_ones_then_t
 }
 
 #[test]
+fn a_worker_claims_one_lease_duration_after_an_unhealthy_control_plane_node() {
+    for (is_worker, from) in [(false, 45_000), (true, 60_000)] {
+        let mut e = elector();
+        e.set_worker(is_worker);
+        e.set_fitness(at(0), Fitness::Unfit);
+        actions(&mut e);
+        handle(&mut e, 0, got(1, Some(record(10, "node-b", 15, 0))));
+        assert_eq!(e.next_deadline(), Some(ms(from)));
+        assert_eq!(timeout(&mut e, from - 1), []);
+        assert_eq!(timeout(&mut e, from).len(), 1);
+    }
+}
+
+#[test]
 fn nothing_is_claimed_before_the_first_check() {
     let mut e = elector();
     e.set_fitness(at(0), Fitness::Unknown);
