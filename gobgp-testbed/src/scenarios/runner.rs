@@ -78,6 +78,7 @@ const EXCLUSIVE: &[&str] = &[
     "60-rtnl-held",
     // The virtual machine uses all CPUs.
     "71-lan-vlan-on-bond",
+    "80-services-ipvs",
     "80-services-vlan",
     // Dual ownership is measured in milliseconds.
     "72-fast-arp",
