@@ -1,4 +1,4 @@
-//! Checks the ARP replies of one round of the soak test for dual ownership.
+//! Checks the replies of one round of the soak test for dual ownership.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -37,23 +37,35 @@ impl fmt::Display for Impact {
     }
 }
 
-/// Fails if two nodes that could reach each other answered for one address for longer than the round permits.
+/// The result of one round.
+#[derive(Debug, Default)]
+pub(super) struct Verdict {
+    pub(super) impact: Impact,
+    pub(super) findings: Vec<String>,
+}
+
+/// Reports a finding if two nodes that could reach each other answered for one address for longer than the round permits.
 ///
 /// A node that answers the observer has a working link, so only a partial partition separates two such nodes.
-pub(super) fn judge(round: &Round, samples: &[Sample], healed: Duration, addresses: &[Ipv4Addr]) -> Result<Impact> {
+pub(super) fn judge(round: &Round, samples: &[Sample], healed: Duration, addresses: &[Ipv4Addr]) -> Verdict {
     let are_partitioned = |sample: &Sample| {
         let separates = |(action, _): &(Action, Duration)| match *action {
             Action::Node(one, Fault::PartitionedFrom(other)) => sample.nodes == BTreeSet::from([one, other]),
-            Action::Node(..) | Action::EtcdStall | Action::RollingRestart => false,
+            _ => false,
         };
         sample.at < healed && round.0.iter().any(separates)
     };
     let limit = limit(round);
-    addresses.iter().try_fold(Impact::default(), |worst, &address| {
+    let mut verdict = Verdict::default();
+    for &address in addresses {
         let dual = longest(samples, address, |sample| sample.nodes.len() > 1 && !are_partitioned(sample));
-        ensure!(dual <= limit, "two nodes answered for {address} for {dual:?}; the limit is {limit:?}");
-        Ok(worst.worst(Impact { outage: longest(samples, address, |sample| sample.nodes.is_empty()), dual }))
-    })
+        if dual > limit {
+            verdict.findings.push(format!("two nodes answered for {address} for {dual:.0?}; the limit is {limit:?}"));
+        }
+        let outage = longest(samples, address, |sample| sample.nodes.is_empty());
+        verdict.impact = verdict.impact.worst(Impact { outage, dual });
+    }
+    verdict
 }
 
 /// Two faults can partition the LAN during an API outage, and a dead process leaves its address to the kernel.
@@ -98,7 +110,7 @@ mod tests {
         let both = samples(&[&[1_u8, 2][..]; 10]);
         let passes = |fault, healed| {
             let round = Round(vec![(Action::Node(1, fault), Duration::ZERO)]);
-            judge(&round, &both, Duration::from_millis(healed), &[ADDRESS]).is_ok()
+            judge(&round, &both, Duration::from_millis(healed), &[ADDRESS]).findings.is_empty()
         };
         assert_eq!([passes(Fault::CutOff, 1000), passes(Fault::Killed, 1000)], [false, true]);
         assert_eq!([passes(Fault::PartitionedFrom(2), 1000), passes(Fault::PartitionedFrom(3), 1000)], [true, false]);

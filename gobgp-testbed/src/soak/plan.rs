@@ -6,6 +6,7 @@
 use std::fmt;
 use std::time::Duration;
 
+use super::options::Mode;
 use crate::lab::Cut;
 use crate::nodes::Fault;
 
@@ -20,6 +21,18 @@ pub(super) enum Action {
     EtcdStall,
     /// Stops and starts each node in turn.
     RollingRestart,
+    /// Kills this node's API server.
+    ApiRestart(u8),
+    /// Kills this node's kube-proxy.
+    ProxyRestart(u8),
+    /// Stops the router that all clients use.
+    RouterRestart,
+    /// Stops the BGP daemon of this node's leaf.
+    LeafRestart(u8),
+    /// The uplink of this node's leaf drops all frames.
+    UplinkLoss(u8),
+    /// The data links of all nodes drop all frames.
+    Blackout,
 }
 
 impl Action {
@@ -36,6 +49,12 @@ impl Action {
             Self::Node(_, Fault::CutOff) => "full partition",
             Self::EtcdStall => "etcd stall",
             Self::RollingRestart => "rolling restart",
+            Self::ApiRestart(_) => "API server restart",
+            Self::ProxyRestart(_) => "kube-proxy restart",
+            Self::RouterRestart => "router restart",
+            Self::LeafRestart(_) => "leaf restart",
+            Self::UplinkLoss(_) => "leaf uplink loss",
+            Self::Blackout => "blackout",
         }
     }
 }
@@ -48,7 +67,13 @@ impl fmt::Display for Round {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let describe = |(action, duration): &(Action, Duration)| match action {
             Action::Node(number, fault) => format!("n{number} {fault}, {duration:.1?}"),
-            Action::EtcdStall | Action::RollingRestart => format!("{}, {duration:.1?}", action.kind()),
+            Action::ApiRestart(number)
+            | Action::ProxyRestart(number)
+            | Action::LeafRestart(number)
+            | Action::UplinkLoss(number) => format!("n{number} {}, {duration:.1?}", action.kind()),
+            Action::EtcdStall | Action::RollingRestart | Action::RouterRestart | Action::Blackout => {
+                format!("{}, {duration:.1?}", action.kind())
+            }
         };
         f.write_str(&self.0.iter().map(describe).collect::<Vec<_>>().join(", then also "))
     }
@@ -56,25 +81,32 @@ impl fmt::Display for Round {
 
 /// An endless series of rounds, from a splitmix64 generator.
 #[derive(Debug)]
-pub(super) struct Plan(u64);
+pub(super) struct Plan {
+    state: u64,
+    mode: Mode,
+}
 
 impl Plan {
-    pub(super) const fn new(seed: u64) -> Self {
-        Self(seed)
+    pub(super) const fn new(seed: u64, mode: Mode) -> Self {
+        Self { state: seed, mode }
     }
 
-    /// The next round, given the owner of each address. Half of the rounds have two faults, on different targets.
+    /// The next round, given the owner of each address. A third of the rounds have two faults, on different targets.
     pub(super) fn next_round(&mut self, owners: &[u8]) -> Round {
         let owner = self.pick(owners).unwrap_or(1);
         let node = if self.below(4) == 0 { after(owner) } else { owner };
         let (first, second) = (self.fault(node), self.fault(after(node)));
-        let actions = match self.below(10) {
+        let actions = match self.below(18) {
             0 => vec![Action::RollingRestart],
             1 => vec![Action::EtcdStall],
             2..=4 => vec![first],
             5 | 6 => vec![Action::EtcdStall, first],
             7 => vec![first, Action::EtcdStall],
-            _ => vec![first, second],
+            8 | 9 => vec![first, second],
+            10 => vec![Action::RouterRestart],
+            11 => vec![Action::Blackout],
+            12..=16 => vec![self.infrastructure(node)],
+            _ => vec![second, self.infrastructure(node)],
         };
         Round(actions.into_iter().map(|action| (action, self.duration())).collect())
     }
@@ -95,6 +127,15 @@ impl Plan {
         Action::Node(node, self.pick(&faults).unwrap_or(Fault::Killed))
     }
 
+    /// A fault of a program or router on which a node depends.
+    fn infrastructure(&mut self, node: u8) -> Action {
+        let mut actions = vec![Action::ApiRestart(node), Action::ProxyRestart(node)];
+        if self.mode == Mode::Bgp {
+            actions.extend([Action::LeafRestart(node), Action::UplinkLoss(node)]);
+        }
+        self.pick(&actions).unwrap_or(Action::ApiRestart(node))
+    }
+
     /// One of [`DURATIONS`], plus up to half of it.
     fn duration(&mut self) -> Duration {
         let base = self.pick(&DURATIONS).unwrap_or_default();
@@ -107,8 +148,8 @@ impl Plan {
     }
 
     fn below(&mut self, bound: u64) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let z = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        self.state = self.state.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let z = (self.state ^ (self.state >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         let z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         (z ^ (z >> 31)) % bound.max(1)
     }
@@ -124,21 +165,23 @@ mod tests {
 
     use super::*;
 
-    fn rounds(seed: u64) -> Vec<Round> {
-        let mut plan = Plan::new(seed);
+    fn rounds(seed: u64, mode: Mode) -> Vec<Round> {
+        let mut plan = Plan::new(seed, mode);
         (0..200).map(|_| plan.next_round(&[1, 2, 2, 3])).collect()
     }
 
     #[test]
     fn a_seed_fixes_the_rounds() {
-        assert_eq!(rounds(7), rounds(7));
-        assert_ne!(rounds(7), rounds(8));
+        assert_eq!(rounds(7, Mode::Arp), rounds(7, Mode::Arp));
+        assert_ne!(rounds(7, Mode::Arp), rounds(8, Mode::Arp));
     }
 
     #[test]
     fn every_kind_of_fault_occurs() {
-        let kinds: BTreeSet<&str> =
-            rounds(7).into_iter().flat_map(|round| round.0).map(|(one, _)| one.kind()).collect();
-        assert_eq!(kinds.len(), 10, "{kinds:?}");
+        for (mode, count) in [(Mode::Arp, 14), (Mode::Bgp, 16)] {
+            let kinds: BTreeSet<&str> =
+                rounds(7, mode).into_iter().flat_map(|round| round.0).map(|(one, _)| one.kind()).collect();
+            assert_eq!(kinds.len(), count, "{kinds:?}");
+        }
     }
 }

@@ -1,0 +1,192 @@
+//! The cluster of the soak test: injects and heals the faults of a round, and waits for recovery.
+
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+use std::thread::sleep;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use serde_json::json;
+
+use super::cause::Injected;
+use super::judge;
+use super::network::Network;
+use super::options::Options;
+use super::plan::{Action, Round};
+use crate::cluster::Cluster;
+use crate::events::event;
+use crate::fabric::{Fabric, Leaf};
+use crate::lab::Net;
+use crate::nodes::Nodes;
+use crate::parts::api::NODES;
+use crate::parts::kubeproxy;
+use crate::parts::service::Service;
+use crate::parts::vipcast;
+use crate::process::Process;
+use crate::site::step;
+use crate::{clock, paths, wait};
+
+/// After the last fault is healed, every address must have one owner within this time.
+const RECOVERY: Duration = Duration::from_secs(60);
+/// A round lasts this much longer than the recovery, so that a delayed move is not blamed on the next one.
+const AFTERMATH: Duration = Duration::from_secs(4);
+/// How long one node must answer for an address to count as its owner.
+const CALM: Duration = Duration::from_secs(2);
+/// For this long, a new Service moves to nodes that join.
+const SPREADING: Duration = Duration::from_secs(30);
+
+/// Three nodes with vipcast, an API server and kube-proxy.
+pub(super) struct Stage<'a> {
+    pub(super) cluster: &'a mut Cluster,
+    pub(super) network: Network,
+    addresses: [Ipv4Addr; 4],
+    nodes: Nodes,
+    proxies: BTreeMap<u8, Process>,
+}
+
+impl<'a> Stage<'a> {
+    pub(super) fn start(cluster: &'a mut Cluster, options: Options) -> Result<Self> {
+        let network = Network::start(&mut cluster.site, options.mode)?;
+        let addresses = options.mode.addresses();
+        let mut stage = Self { cluster, network, addresses, nodes: Nodes::default(), proxies: BTreeMap::new() };
+        stage.cluster.api(1)?.grant_events()?;
+        step("kube-proxy and vipcast", || (1..=3).try_for_each(|node| stage.start_node(node, options)))?;
+        step("three Services", || stage.create_services())?;
+        Ok(stage)
+    }
+
+    fn start_node(&mut self, node: u8, options: Options) -> Result<()> {
+        let addresses = json!([{"type": "InternalIP", "address": self.network.node_address(node)}]);
+        let status = json!({"addresses": addresses, "conditions": [{"type": "Ready", "status": "True"}]});
+        let object =
+            json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": format!("n{node}")}, "status": status});
+        self.cluster.api(1)?.create(NODES, &object)?;
+        self.start_proxy(node)?;
+        self.wait_proxy(node)?;
+        let [plane, ..] = self.addresses;
+        let spec = self.network.spec(self.cluster, node)?.flag("address", plane);
+        let spec = spec.switch("services").switch("servicesElection");
+        self.nodes.start(&mut self.cluster.site, node, spec.env("vip_preserve_on_leadership_loss", options.preserves()))
+    }
+
+    fn create_services(&self) -> Result<()> {
+        for vipcast in self.nodes.all() {
+            vipcast.wait_log(&event("placement_active"), RECOVERY)?;
+        }
+        for (number, address) in self.addresses.iter().enumerate().skip(1) {
+            let service = Service::at(&self.cluster.api(1)?, &format!("web-{number}"), &address.to_string())?;
+            service.set_endpoints("a", &[("n3", true, true)])?;
+        }
+        sleep(SPREADING);
+        Ok(())
+    }
+
+    fn start_proxy(&mut self, node: u8) -> Result<()> {
+        let (host, kubeconfig) = (self.cluster.site.node(node)?, self.cluster.admin_kubeconfig(node)?);
+        self.proxies.insert(node, kubeproxy::start(host, self.network.node_address(node), &kubeconfig)?);
+        Ok(())
+    }
+
+    fn wait_proxy(&self, node: u8) -> Result<()> {
+        wait::until(&format!("kube-proxy on n{node} to be healthy"), RECOVERY, || {
+            self.proxies.values().try_for_each(Process::alive)?;
+            let host = self.cluster.site.node(node)?;
+            host.exec("curl", &["-sSf", "--max-time", "2", "http://127.0.0.1:10256/healthz"]).map(drop)
+        })
+    }
+
+    /// Injects the round's faults one after the other, then heals them all.
+    pub(super) fn inject(&mut self, round: &Round) -> Result<Vec<Injected>> {
+        let mut begun = Vec::new();
+        for &(action, duration) in &round.0 {
+            begun.push((action, clock::now()));
+            self.begin(action, duration)?;
+            sleep(duration);
+        }
+        let mut injected = Vec::new();
+        for (action, start) in begun {
+            self.heal(action)?;
+            injected.push(Injected { action, lasted: clock::since(start) });
+        }
+        Ok(injected)
+    }
+
+    fn begin(&mut self, action: Action, duration: Duration) -> Result<()> {
+        let site = &self.cluster.site;
+        match action {
+            Action::Node(node, fault) => self.nodes.inject(site, node, fault)?,
+            Action::EtcdStall => self.cluster.etcd.freeze()?,
+            Action::RollingRestart => self.restart_all(duration)?,
+            Action::ApiRestart(node) => self.cluster.server(node)?.kill(),
+            Action::ProxyRestart(node) => drop(self.proxies.remove(&node)),
+            Action::RouterRestart => self.network.stop_router(site)?,
+            Action::LeafRestart(node) => self.network.fabric()?.leaf_of(node).stop()?,
+            Action::UplinkLoss(node) => {
+                let leaf = Leaf::first(self.network.fabric()?.layout.rack_of(node));
+                Fabric::cut_uplinks(&site.lab, &[leaf])?;
+            }
+            Action::Blackout => site.lab.cut_all(&site.lab.nodes, &[Net::Data])?,
+        }
+        Ok(())
+    }
+
+    fn heal(&mut self, action: Action) -> Result<()> {
+        match action {
+            Action::Node(node, fault) => self.nodes.heal(&mut self.cluster.site, node, fault),
+            Action::EtcdStall => self.cluster.etcd.thaw(),
+            Action::RollingRestart => Ok(()),
+            Action::ApiRestart(node) => self.cluster.server(node)?.restart(),
+            Action::ProxyRestart(node) => self.start_proxy(node),
+            Action::RouterRestart => self.network.restart_router(&self.cluster.site),
+            Action::LeafRestart(node) => self.network.fabric()?.leaf_of(node).restart(),
+            Action::UplinkLoss(_) | Action::Blackout => self.cluster.site.lab.heal_all(),
+        }
+    }
+
+    fn restart_all(&mut self, pause: Duration) -> Result<()> {
+        (1..=3).try_for_each(|number| {
+            self.nodes.vipcast(number)?.leave(RECOVERY)?;
+            self.nodes.restart(&mut self.cluster.site, number)?;
+            sleep(pause);
+            Ok(())
+        })
+    }
+
+    /// Waits until all programs are back and the addresses have stopped moving. Returns the owners.
+    pub(super) fn wait_served(&self, healed: Duration) -> Result<Vec<u8>> {
+        self.cluster.servers.iter().try_for_each(|server| server.wait_ready(RECOVERY * 2))?;
+        (1..=3).try_for_each(|node| self.wait_proxy(node))?;
+        sleep(CALM.saturating_sub(clock::since(healed)));
+        let start = clock::now();
+        loop {
+            let owners = self.wait_converged()?;
+            sleep(AFTERMATH);
+            if self.owners().is_ok_and(|later| later == owners) {
+                return Ok(owners);
+            }
+            ensure!(clock::since(start) < RECOVERY, "the addresses do not stay with their owners");
+        }
+    }
+
+    /// Waits until all nodes are ready, every address has one owner, and the network leads only to it.
+    fn wait_converged(&self) -> Result<Vec<u8>> {
+        for host in &self.cluster.site.lab.nodes {
+            let socket = vipcast::socket("vipcast", host).display().to_string();
+            wait::until(&format!("vipcast on {} to be ready", host.name()), RECOVERY, || {
+                self.nodes.all().try_for_each(Process::alive)?;
+                host.exec(paths::vipcast()?, &["status", "--ready", "--controlSocket", &socket])
+            })?;
+        }
+        let owners = wait::until("one owner for every address", RECOVERY, || self.owners())?;
+        wait::until("the network to lead to the owners", self.network.convergence(), || {
+            self.network.expect_converged(&owners)
+        })?;
+        Ok(owners)
+    }
+
+    fn owners(&self) -> Result<Vec<u8>> {
+        self.nodes.all().try_for_each(Process::alive)?;
+        let samples = self.network.samples(clock::now().saturating_sub(CALM))?;
+        self.addresses.iter().map(|address| judge::sole_owner(&samples, *address)).collect()
+    }
+}
