@@ -8,6 +8,7 @@ mod contestant;
 mod document;
 mod keepalived;
 mod plot;
+mod routers;
 mod samples;
 mod stage;
 
@@ -21,6 +22,7 @@ use crate::parts::outages::Outages;
 use crate::site::{Site, check_tools};
 use case::Case;
 use contestant::Contestant;
+use routers::Topology;
 use stage::Stage;
 
 /// Default number of runs per case.
@@ -31,6 +33,7 @@ const LIMIT: Duration = Duration::from_secs(30);
 /// The selected programs and cases.
 #[derive(Debug, PartialEq, Eq)]
 struct Plan {
+    topology: Topology,
     speaker: Option<PathBuf>,
     runs: u32,
     cases: Vec<Case>,
@@ -40,8 +43,10 @@ struct Plan {
 
 impl Plan {
     fn read(words: &[&str]) -> Result<Self> {
-        let mut plan = Self { speaker: None, runs: RUNS, cases: Vec::new(), only: None };
-        for pair in words.chunks(2) {
+        let (switches, pairs): (Vec<&str>, Vec<&str>) = words.iter().partition(|word| **word == "--fabric");
+        let topology = if switches.is_empty() { Topology::Lan } else { Topology::Fabric };
+        let mut plan = Self { topology, speaker: None, runs: RUNS, cases: Vec::new(), only: None };
+        for pair in pairs.chunks(2) {
             match pair {
                 ["--speaker", path] => plan.speaker = Some(PathBuf::from(path)),
                 ["--runs", number] => plan.runs = number.parse().context("--runs takes a number")?,
@@ -53,14 +58,17 @@ impl Plan {
                 ["--only", name] => plan.only = Some((*name).to_owned()),
                 other => {
                     bail!(
-                        "invalid arguments {other:?}; expected --speaker, --runs, --case or --only, each with a value"
+                        "invalid arguments {other:?}; expected --fabric, or --speaker, --runs, --case or --only with a value"
                     )
                 }
             }
         }
         ensure!(plan.runs > 0, "--runs must be at least 1");
+        if let Some(case) = plan.cases.iter().find(|case| !case.exists_in(topology)) {
+            bail!("the case {case} needs --fabric");
+        }
         if plan.cases.is_empty() {
-            plan.cases.extend(Case::ALL);
+            plan.cases = cases_in(topology);
         }
         Ok(plan)
     }
@@ -71,8 +79,9 @@ impl Plan {
 
     /// Whether the run is complete enough to write a report.
     fn is_whole(&self) -> bool {
-        let Self { speaker, runs, cases, only } = self;
-        speaker.is_none() && *runs >= RUNS && *cases == Case::ALL && only.is_none()
+        let Self { topology, speaker, runs, cases, only } = self;
+        let has_all_cases = *topology == Topology::Lan && *cases == cases_in(Topology::Lan);
+        has_all_cases && speaker.is_none() && *runs >= RUNS && only.is_none()
     }
 
     fn contestants(&self) -> Result<Vec<Contestant>> {
@@ -82,7 +91,10 @@ impl Plan {
             let name = program.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
             all.push(Contestant { name, program, standby: false, heartbeats: false });
         }
-        let names: Vec<&str> = all.iter().map(|one| one.name.as_str()).chain([keepalived::NAME]).collect();
+        let mut names: Vec<&str> = all.iter().map(|one| one.name.as_str()).collect();
+        if self.topology == Topology::Lan {
+            names.push(keepalived::NAME);
+        }
         ensure!(
             names.iter().any(|name| self.wants(name)),
             "unknown program {:?}; expected one of {names:?}",
@@ -91,6 +103,10 @@ impl Plan {
         all.retain(|one| self.wants(&one.name));
         Ok(all)
     }
+}
+
+fn cases_in(topology: Topology) -> Vec<Case> {
+    Case::ALL.into_iter().filter(|case| case.exists_in(topology)).collect()
 }
 
 /// The predicted outages for each program.
@@ -115,14 +131,14 @@ pub fn play(words: &[&str]) -> Result<()> {
     let mut cluster = Cluster::start(Site::build()?)?;
     let mut samples = Vec::new();
     let predicted = predicted()?;
-    if plan.wants(keepalived::NAME) && plan.cases.contains(&Case::CutOff) {
+    if plan.topology == Topology::Lan && plan.wants(keepalived::NAME) && plan.cases.contains(&Case::CutOff) {
         println!("{}:", keepalived::NAME);
         samples.extend(keepalived::measure(&mut cluster.site, plan.runs).context("failed to measure keepalived")?);
     }
     for contestant in &contestants {
         println!("{}:", contestant.name);
         cluster.reset()?;
-        let mut stage = Stage::start(&mut cluster, contestant)?;
+        let mut stage = Stage::start(&mut cluster, contestant, plan.topology)?;
         // Case after case, again and again: what a machine does meanwhile is spread over all of them.
         for run in 1..=plan.runs {
             for case in &plan.cases {
@@ -147,11 +163,13 @@ mod tests {
 
     #[test]
     fn the_words_say_what_is_tried() {
-        let whole = Plan { speaker: None, runs: RUNS, cases: Case::ALL.to_vec(), only: None };
+        let whole =
+            Plan { topology: Topology::Lan, speaker: None, runs: RUNS, cases: cases_in(Topology::Lan), only: None };
         assert!(whole.is_whole());
         assert_eq!(Plan::read(&[]).unwrap(), whole);
         let words = ["--speaker", "/x", "--runs", "3", "--case", "killed", "--case", "cut-off", "--only", "x"];
         let some = Plan {
+            topology: Topology::Lan,
             speaker: Some(PathBuf::from("/x")),
             runs: 3,
             cases: vec![Case::Killed, Case::CutOff],
@@ -159,6 +177,9 @@ mod tests {
         };
         assert_eq!(Plan::read(&words).unwrap(), some);
         assert!(!some.is_whole());
+        let on_fabric = Plan::read(&["--runs", "10", "--fabric"]).unwrap();
+        assert_eq!((on_fabric.is_whole(), on_fabric.cases), (false, Case::ALL.to_vec()));
+        assert!(Plan::read(&["--case", "leaf-uplink"]).is_err());
         for wrong in [&["--runs", "0"][..], &["--runs"], &["--runs", "x"], &["--case", "x"], &["x", "y"]] {
             assert!(Plan::read(wrong).is_err(), "{wrong:?}");
         }

@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use super::routers::Topology;
+
 /// One way to lose a leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Case {
@@ -14,10 +16,11 @@ pub(super) enum Case {
     NoCarrier,
     UplinkSilent,
     AddressLost,
+    LeafUplink,
 }
 
 impl Case {
-    pub(super) const ALL: [Self; 9] = [
+    pub(super) const ALL: [Self; 10] = [
         Self::Stopped,
         Self::Killed,
         Self::Frozen,
@@ -27,7 +30,13 @@ impl Case {
         Self::NoCarrier,
         Self::UplinkSilent,
         Self::AddressLost,
+        Self::LeafUplink,
     ];
+
+    /// Whether it can be injected in this topology.
+    pub(super) fn exists_in(self, topology: Topology) -> bool {
+        self != Self::LeafUplink || topology == Topology::Fabric
+    }
 
     /// What `vipcast check` calls it.
     pub(super) fn predicted_as(self) -> &'static str {
@@ -37,7 +46,7 @@ impl Case {
             Self::Frozen => "vipcast frozen",
             Self::NodeFrozen | Self::CutOff | Self::PowerLoss => "node isolated or powered off",
             Self::NoCarrier => "uplink carrier lost, API reachable",
-            Self::UplinkSilent | Self::AddressLost => "silent uplink failure, API reachable",
+            Self::UplinkSilent | Self::AddressLost | Self::LeafUplink => "silent uplink failure, API reachable",
         }
     }
 
@@ -85,6 +94,10 @@ impl Case {
                 "The node's own address is removed from the uplink while the API stays reachable. Sessions and \
                  heartbeats stop, as with a silent uplink."
             }
+            Self::LeafUplink => {
+                "The link between the leader's leaf and the spine drops all packets while the API stays reachable. \
+                 The leader keeps its BGP session, and only the other nodes can tell that it is cut off."
+            }
         }
     }
 }
@@ -101,6 +114,7 @@ impl fmt::Display for Case {
             Self::NoCarrier => "no-carrier",
             Self::UplinkSilent => "uplink-silent",
             Self::AddressLost => "address-lost",
+            Self::LeafUplink => "leaf-uplink",
         })
     }
 }

@@ -71,7 +71,7 @@ pub(super) fn document(description: &str, samples: &[Sample], predicted: &[(Stri
     text.push_str("![Client outage by case, program and router](failover.svg)\n\n");
     text += &tables(samples, predicted);
     text.push_str("## Cases\n\n");
-    for case in Case::ALL {
+    for case in Case::ALL.into_iter().filter(|case| samples.iter().any(|sample| sample.case == *case)) {
         let _ = writeln!(text, "- **{case}**: {}", case.explained());
     }
     text

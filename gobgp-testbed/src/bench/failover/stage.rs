@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::process::Command;
-use std::rc::Rc;
 use std::thread::sleep;
 use std::time::Duration;
 
@@ -11,19 +10,17 @@ use anyhow::{Context, Result, ensure};
 
 use super::LIMIT;
 use super::case::Case;
-use super::contestant::{Contestant, HOLD};
+use super::contestant::Contestant;
+use super::routers::{Routers, Topology};
 use super::samples::Sample;
 use crate::bench::TIMEOUT;
 use crate::cluster::Cluster;
 use crate::heartbeats::{self, Role};
 use crate::host::Host;
 use crate::lab::{Cut, Net, VIP, node_address};
-use crate::parts::bfd::Session;
 use crate::parts::probe::{Answer, Probe};
-use crate::parts::rib::Rib;
-use crate::parts::router::{Conf, Kind, Neighbor, Router};
+use crate::parts::router::Kind;
 use crate::process::Process;
-use crate::scenarios::bfd::FAST;
 use crate::site::PREFIX;
 use crate::{clock, wait};
 
@@ -42,36 +39,24 @@ const LED: Duration = Duration::from_secs(11);
 pub(super) struct Stage<'a> {
     cluster: &'a mut Cluster,
     contestant: &'a Contestant,
-    routers: Vec<Rc<Router>>,
-    /// gobgpd's table, where it takes part.
-    rib: Option<Rib>,
-    /// One by each router that forwards.
-    clients: Vec<(Kind, Host)>,
+    routers: Routers,
     speakers: BTreeMap<u8, Process>,
 }
 
 impl<'a> Stage<'a> {
-    pub(super) fn start(cluster: &'a mut Cluster, contestant: &'a Contestant) -> Result<Self> {
-        let kinds = contestant.routers();
-        let bfd = contestant.standby.then_some(FAST);
-        let neighbors = |_: &Kind| (1..=3).map(|node| Neighbor { bfd, ..Neighbor::new(node_address(node)) }).collect();
-        let prompt = contestant.standby;
-        let conf = |kind| Conf { hold: HOLD, neighbors: neighbors(&kind), prompt, ..Conf::new(kind) };
-        let site = &mut cluster.site;
-        let routers: Vec<_> = kinds.iter().map(|kind| site.router(*kind, conf(*kind))).collect::<Result<_>>()?;
-        routers.iter().try_for_each(|router| router.hurry())?;
-        let gobgpd = routers.iter().find(|router| router.kind() == Kind::Gobgpd);
-        let rib = gobgpd.map(|router| Rib::watch(router)).transpose()?;
-        let second = site.lab.host("client-frr", &[(Net::Client, 11)])?;
-        second.ip(&format!("route add default via {}", Net::Client.v4(Kind::Frr.number())))?;
-        let clients = vec![(Kind::Bird, site.lab.client.clone()), (Kind::Frr, second)];
-        let mut stage = Self { cluster, contestant, routers, rib, clients, speakers: BTreeMap::new() };
+    pub(super) fn start(cluster: &'a mut Cluster, contestant: &'a Contestant, topology: Topology) -> Result<Self> {
+        let routers = Routers::start(&mut cluster.site, contestant, topology)?;
+        let mut stage = Self { cluster, contestant, routers, speakers: BTreeMap::new() };
         (1..=3).try_for_each(|number| stage.speak(number))?;
         Ok(stage)
     }
 
     fn speak(&mut self, number: u8) -> Result<()> {
-        let environment = self.contestant.environment(number, &self.cluster.kubeconfig(number)?);
+        let mut environment = self.contestant.environment(number, &self.cluster.kubeconfig(number)?);
+        if let Routers::Fabric(fabric) = &self.routers {
+            // The later value of a variable takes precedence.
+            environment.push(("bgp_peers", fabric.peers(number).join(",")));
+        }
         let arrange = |command: &mut Command| {
             command.arg("manager").env_clear().env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin").envs(environment);
         };
@@ -97,9 +82,9 @@ impl<'a> Stage<'a> {
         }
         sleep(PHASE * run);
         let before = self.cluster.lease()?.context("there is no Lease")?.transitions();
-        let clients = self.clients.iter();
-        let probes: Vec<(Kind, Probe)> = clients
-            .map(|(kind, host)| Ok((*kind, Probe::start(host, IpAddr::V4(VIP), PING)?)))
+        let clients = self.routers.clients(&self.cluster.site).into_iter();
+        let probes: Vec<(String, Probe)> = clients
+            .map(|(router, host)| Ok((router, Probe::start(&host, IpAddr::V4(VIP), PING)?)))
             .collect::<Result<_>>()?;
         for (_, probe) in &probes {
             probe.hurry()?;
@@ -112,22 +97,22 @@ impl<'a> Stage<'a> {
         self.undo(case, leader)?;
         self.settle(false)?;
         let moves = self.cluster.lease()?.context("there is no Lease")?.transitions().saturating_sub(before);
-        let sample = |router: Kind, silence, strays| {
+        let sample = |router: String, silence, strays| {
             let program = self.contestant.name.clone();
-            Sample { program, case, router: router.to_string(), run, silence, strays, moves }
+            Sample { program, case, router, run, silence, strays, moves }
         };
         let mut samples = Vec::new();
-        for ((kind, probe), next) in probes.iter().zip(next) {
+        for ((router, probe), next) in probes.iter().zip(next) {
             let silence = next.map(|_| probe.silence(from, end)).transpose()?;
             let strays =
                 next.map(|next| strays(&probe.answers().unwrap_or_default(), leader, next)).unwrap_or_default();
-            samples.push(sample(*kind, silence, strays));
+            samples.push(sample(router.clone(), silence, strays));
         }
-        if let Some(rib) = &self.rib {
+        if let Routers::Lan { rib: Some(rib), .. } = &self.routers {
             let moved = rib.wait("the next node's route", from, Duration::ZERO, |change| {
                 change.prefix == PREFIX && !change.gone && change.next_hop != Some(node_address(leader))
             });
-            samples.push(sample(Kind::Gobgpd, moved.ok().map(|change| change.at.saturating_sub(from)), 0));
+            samples.push(sample(Kind::Gobgpd.to_string(), moved.ok().map(|change| change.at.saturating_sub(from)), 0));
         }
         let shown: Vec<String> = samples.iter().map(|one| format!("{} {:?}", one.router, one.silence)).collect();
         println!("  {case}, run {run}: n{leader}; {}; moves {moves}, strays {}", shown.join(", "), total(&samples));
@@ -136,26 +121,12 @@ impl<'a> Stage<'a> {
 
     /// Waits until all sessions are up and the leader has the best path. Returns the leader.
     fn settle(&self, led: bool) -> Result<u8> {
-        for router in &self.routers {
-            (1..=3).try_for_each(|number| router.wait_established(node_address(number), TIMEOUT))?;
-        }
-        let wanted = if self.contestant.standby { 3 } else { 1 };
-        // A session that is up has no BFD yet: until it has, only the next holder moves the traffic.
-        for router in self.routers.iter().filter(|_| self.contestant.standby) {
-            (1..=3).try_for_each(|number| {
-                router.wait_bfd(node_address(number), "up", TIMEOUT, Session::is_up).map(drop)
-            })?;
-        }
+        self.routers.wait_sessions(self.contestant)?;
         wait::until("the leader to serve traffic", TIMEOUT, || {
             let lease = self.cluster.lease()?.context("there is no Lease")?;
             let leader: Option<u8> = lease.holder().strip_prefix('n').and_then(|number| number.parse().ok());
             let leader = leader.with_context(|| format!("it is held by {:?}", lease.holder()))?;
-            for router in &self.routers {
-                let paths = router.paths(PREFIX)?;
-                let best = paths.iter().find(|path| path.best).map(|path| path.next_hop);
-                let served = best == Some(node_address(leader)) && paths.len() == wanted;
-                ensure!(served, "n{leader} holds the lease, {} has {paths:?}", router.kind());
-            }
+            self.routers.expect_toward(leader, self.contestant)?;
             let since = clock::wall().saturating_sub(lease.time("acquireTime")?);
             ensure!(!led || since >= LED, "n{leader} has held the lease for {since:?}");
             Ok(leader)
@@ -163,7 +134,7 @@ impl<'a> Stage<'a> {
     }
 
     /// Waits until another node has answered every client and holds the lease; each client's first such answer.
-    fn await_next(&self, probes: &[(Kind, Probe)], leader: u8, from: Duration) -> Result<Vec<Option<Duration>>> {
+    fn await_next(&self, probes: &[(String, Probe)], leader: u8, from: Duration) -> Result<Vec<Option<Duration>>> {
         let first = |probe: &Probe| -> Result<Option<Duration>> {
             let answers = probe.answers()?;
             let next = answers.iter().find(|one| one.sent >= from && one.node.is_some_and(|node| node != leader));
@@ -200,7 +171,7 @@ impl<'a> Stage<'a> {
             Case::Frozen => self.speaker(leader)?.freeze(),
             Case::NodeFrozen => {
                 self.speaker(leader)?.freeze()?;
-                self.server(leader)?.process()?.freeze()?;
+                self.cluster.server(leader)?.process()?.freeze()?;
                 self.cut_off(&node)
             }
             Case::CutOff => self.cut_off(&node),
@@ -209,23 +180,19 @@ impl<'a> Stage<'a> {
                 self.speaker(leader)?.freeze()?;
                 self.cluster.site.lab.power_off(&node)?;
                 self.speaker(leader)?.kill();
-                self.server(leader)?.kill();
+                self.cluster.server(leader)?.kill();
                 Ok(())
             }
             Case::NoCarrier => self.cluster.site.lab.carrier(&node, Net::Data, false),
             Case::UplinkSilent => self.cluster.site.lab.cut(&node, Net::Data, Cut::Both),
             Case::AddressLost => self.cluster.site.lab.remove_address(&node, leader),
+            Case::LeafUplink => self.routers.cut_uplink(&self.cluster.site, leader),
         }
     }
 
     fn cut_off(&self, node: &Host) -> Result<()> {
         self.cluster.site.lab.cut(node, Net::Data, Cut::Both)?;
         self.cluster.site.lab.cut(node, Net::Management, Cut::Both)
-    }
-
-    fn server(&mut self, number: u8) -> Result<&mut crate::parts::apiserver::ApiServer> {
-        let index = usize::from(number).saturating_sub(1);
-        self.cluster.servers.get_mut(index).with_context(|| format!("no API server on n{number}"))
     }
 
     fn undo(&mut self, case: Case, leader: u8) -> Result<()> {
@@ -239,13 +206,13 @@ impl<'a> Stage<'a> {
             Case::Frozen => self.speaker(leader)?.thaw(),
             Case::NodeFrozen => {
                 self.cluster.site.lab.heal_all()?;
-                self.server(leader)?.process()?.thaw()?;
+                self.cluster.server(leader)?.process()?.thaw()?;
                 self.speaker(leader)?.thaw()
             }
-            Case::CutOff | Case::UplinkSilent => self.cluster.site.lab.heal_all(),
+            Case::CutOff | Case::UplinkSilent | Case::LeafUplink => self.cluster.site.lab.heal_all(),
             Case::PowerLoss => {
                 self.cluster.site.lab.power_on(&node, leader)?;
-                let server = self.server(leader)?;
+                let server = self.cluster.server(leader)?;
                 server.restart()?;
                 server.wait_ready(TIMEOUT)?;
                 self.speak(leader)

@@ -1,0 +1,117 @@
+//! The routers and clients of the failover benchmark.
+
+use std::net::IpAddr;
+use std::rc::Rc;
+
+use anyhow::{Result, bail, ensure};
+
+use super::contestant::{Contestant, HOLD};
+use crate::bench::TIMEOUT;
+use crate::fabric::{Fabric, Layout, Leaf};
+use crate::host::Host;
+use crate::lab::{Net, node_address};
+use crate::parts::bfd::Session;
+use crate::parts::rib::Rib;
+use crate::parts::router::{Conf, Kind, Neighbor, Router};
+use crate::scenarios::bfd::FAST;
+use crate::site::{PREFIX, Site};
+
+/// Where the nodes are.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Topology {
+    /// On one LAN with all routers.
+    Lan,
+    /// In three racks.
+    Fabric,
+}
+
+pub(super) enum Routers {
+    Lan {
+        routers: Vec<Rc<Router>>,
+        /// gobgpd's table, if it takes part.
+        rib: Option<Rib>,
+        /// The site's own client is behind BIRD.
+        frr_client: Host,
+    },
+    Fabric(Fabric),
+}
+
+impl Routers {
+    pub(super) fn start(site: &mut Site, contestant: &Contestant, topology: Topology) -> Result<Self> {
+        let bfd = contestant.standby.then_some(FAST);
+        if topology == Topology::Fabric {
+            let fabric = Fabric::start(site, Layout { hold: HOLD, bfd, ..Layout::THREE_RACKS })?;
+            fabric.routers().try_for_each(|router| router.hurry())?;
+            return Ok(Self::Fabric(fabric));
+        }
+        let mut routers = Vec::new();
+        for &kind in contestant.routers() {
+            let neighbors = (1..=3).map(|node| Neighbor { bfd, ..Neighbor::new(node_address(node)) }).collect();
+            let router =
+                site.router(kind, Conf { hold: HOLD, neighbors, prompt: contestant.standby, ..Conf::new(kind) })?;
+            router.hurry()?;
+            routers.push(router);
+        }
+        let gobgpd = routers.iter().find(|router| router.kind() == Kind::Gobgpd);
+        let rib = gobgpd.map(|router| Rib::watch(router)).transpose()?;
+        let frr_client = site.lab.host("client-frr", &[(Net::Client, 11)])?;
+        frr_client.ip(&format!("route add default via {}", Net::Client.v4(Kind::Frr.number())))?;
+        Ok(Self::Lan { routers, rib, frr_client })
+    }
+
+    /// The clients, each with the name of its column in the tables.
+    pub(super) fn clients(&self, site: &Site) -> Vec<(String, Host)> {
+        let client = site.lab.client.clone();
+        match self {
+            Self::Lan { frr_client, .. } => {
+                vec![(Kind::Bird.to_string(), client), (Kind::Frr.to_string(), frr_client.clone())]
+            }
+            Self::Fabric(_) => vec![("fabric".to_owned(), client)],
+        }
+    }
+
+    /// A node's peers, each with the address under which it knows the node.
+    fn peers_of(&self, node: u8) -> Vec<(&Router, IpAddr)> {
+        match self {
+            Self::Lan { routers, .. } => routers.iter().map(|router| (router.as_ref(), node_address(node))).collect(),
+            Self::Fabric(fabric) => vec![(fabric.leaf_of(node), fabric.session_address(node))],
+        }
+    }
+
+    /// Waits until all BGP and BFD sessions are up.
+    pub(super) fn wait_sessions(&self, contestant: &Contestant) -> Result<()> {
+        if let Self::Fabric(fabric) = self {
+            fabric.wait_uplinks()?;
+        }
+        for (router, address) in (1..=3).flat_map(|node| self.peers_of(node)) {
+            router.wait_established(address, TIMEOUT)?;
+            if contestant.standby {
+                // Until BFD is up, only the next leader moves the traffic.
+                router.wait_bfd(address, "up", TIMEOUT, Session::is_up)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Asserts that the routers forward to the leader, and have no routes of other nodes except standby routes.
+    pub(super) fn expect_toward(&self, leader: u8, contestant: &Contestant) -> Result<()> {
+        for node in 1..=3 {
+            for (router, address) in self.peers_of(node) {
+                let paths = router.paths(PREFIX)?;
+                let is_best = paths.iter().find(|path| path.next_hop == address).map(|path| path.best);
+                let expected = if node == leader { Some(true) } else { contestant.standby.then_some(false) };
+                ensure!(is_best == expected, "n{leader} holds the lease, {} has {paths:?}", router.host().name());
+            }
+        }
+        match self {
+            Self::Lan { .. } => Ok(()),
+            Self::Fabric(fabric) => fabric.expect_all_toward(leader).map(drop),
+        }
+    }
+
+    /// Drops all frames between a node's leaf and the spine.
+    pub(super) fn cut_uplink(&self, site: &Site, node: u8) -> Result<()> {
+        let Self::Fabric(fabric) = self else { bail!("a LAN has no leaves") };
+        Fabric::cut_uplinks(&site.lab, &[Leaf::first(fabric.layout.rack_of(node))])
+    }
+}
