@@ -5,10 +5,11 @@ use std::rc::Rc;
 use std::thread::sleep;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 
 use crate::cluster::Cluster;
+use crate::fabric::{Fabric, Layout};
 use crate::heartbeats::{self, Role};
 use crate::host::Host;
 use crate::lab::{VIP, node_address};
@@ -27,6 +28,68 @@ const QUIET: Duration = Duration::from_secs(3);
 const GAP: Duration = Duration::from_millis(100);
 /// Timeout for the VIP to come up or move.
 const PATIENCE: Duration = Duration::from_secs(30);
+
+/// The arguments of `testbed demo`.
+#[derive(Debug, Default)]
+struct Options {
+    kubernetes: bool,
+    fabric: bool,
+    keep: bool,
+}
+
+impl Options {
+    fn parse(arguments: &[&str]) -> Result<Self> {
+        let mut options = Self::default();
+        for argument in arguments {
+            match *argument {
+                "--kubernetes" => options.kubernetes = true,
+                "--fabric" => options.fabric = true,
+                "--keep" => options.keep = true,
+                _ => bail!("demo accepts only --kubernetes, --fabric and --keep, got {argument:?}"),
+            }
+        }
+        Ok(options)
+    }
+}
+
+/// The routers between the client and the nodes.
+enum Network {
+    OneRouter(Rc<Router>),
+    ThreeRacks(Fabric),
+}
+
+impl Network {
+    fn start(site: &mut Site, is_fabric: bool) -> Result<Self> {
+        if is_fabric {
+            return step("a spine and three leaves", || Fabric::start(site, Layout::THREE_RACKS)).map(Self::ThreeRacks);
+        }
+        step("BIRD", || site.router(Kind::Bird, Conf::new(Kind::Bird))).map(Self::OneRouter)
+    }
+
+    /// The client's router.
+    fn router(&self) -> &Router {
+        match self {
+            Self::OneRouter(router) => router,
+            Self::ThreeRacks(fabric) => &fabric.spine,
+        }
+    }
+
+    /// That router's next hop toward a node.
+    fn next_hop(&self, node: u8) -> IpAddr {
+        match self {
+            Self::OneRouter(_) => node_address(node),
+            Self::ThreeRacks(fabric) => fabric.spine_next_hop(node),
+        }
+    }
+
+    /// Adds a node's peer.
+    fn peered(&self, spec: Spec, node: u8) -> Spec {
+        match self {
+            Self::OneRouter(router) => spec.peer(router.kind().address(), router.asn(), "", false),
+            Self::ThreeRacks(fabric) => fabric.peered(spec, node),
+        }
+    }
+}
 
 /// The election backend.
 enum Ground {
@@ -52,10 +115,10 @@ impl Ground {
         }
     }
 
-    fn spec(&self, number: u8, router: &Router) -> Result<Spec> {
+    fn spec(&self, number: u8) -> Result<Spec> {
         match self {
-            Self::Members(site) => Ok(site.spec(number, &[router]).among_members(number)),
-            Self::Kubernetes(cluster) => cluster.spec(number, &[router]),
+            Self::Members(site) => Ok(site.spec(number, &[]).among_members(number)),
+            Self::Kubernetes(cluster) => cluster.spec(number, &[]),
         }
     }
 
@@ -77,22 +140,24 @@ impl Ground {
     }
 }
 
-/// Runs the demo. With `keep`, everything is left running.
+/// Runs `demo [--kubernetes] [--fabric] [--keep]`.
 ///
 /// # Errors
-/// If a component fails to start or the VIP does not move.
-pub fn play(has_kubernetes: bool, keep: bool) -> Result<()> {
+/// If an argument is invalid, a component fails to start or the VIP does not move.
+pub fn play(arguments: &[&str]) -> Result<()> {
+    let options = Options::parse(arguments)?;
     check_tools()?;
-    let servers = if has_kubernetes { "three API servers, " } else { "" };
-    println!("creating three nodes, {servers}a router and a client in network namespaces");
-    let mut ground = Ground::build(has_kubernetes)?;
-    let bird = step("BIRD", || ground.site().router(Kind::Bird, Conf::new(Kind::Bird)))?;
+    let servers = if options.kubernetes { "three API servers, " } else { "" };
+    let routers = if options.fabric { "a leaf-spine fabric" } else { "a router" };
+    println!("creating three nodes, {servers}{routers} and a client in network namespaces");
+    let mut ground = Ground::build(options.kubernetes)?;
+    let network = Network::start(ground.site(), options.fabric)?;
     let probe = Probe::start(&ground.site().lab.client, IpAddr::V4(VIP), Duration::from_millis(2))?;
     println!("\n  time s  event");
-    let mut timeline = Timeline::new(Rc::clone(&bird), probe);
+    let mut timeline = Timeline::new(network, probe);
     let mut vipcasts = Vec::new();
     for number in 1..=3 {
-        let spec = ground.spec(number, &bird)?;
+        let spec = timeline.network.peered(ground.spec(number)?, number);
         vipcasts.push(ground.site().vipcast(number, &spec)?);
         timeline.say("start", &format!("vipcast on n{number}"));
     }
@@ -113,7 +178,7 @@ pub fn play(has_kubernetes: bool, keep: bool) -> Result<()> {
         failover.as_secs_f64(),
         silence.as_secs_f64()
     );
-    if keep {
+    if options.keep {
         leave(ground, timeline, vipcasts, next);
     } else {
         println!("cleaning up");
@@ -129,8 +194,9 @@ fn leave(mut ground: Ground, timeline: Timeline, vipcasts: Vec<Rc<Process>>, lea
     println!("  {} status --controlSocket {dir}/n{leader}-vipcast.sock", program());
     println!("  ip netns exec {} curl -s http://127.0.0.1:2112/metrics", run.namespace(&format!("n{leader}")));
     println!("  ip netns exec {} ping {VIP}", run.namespace("client"));
-    println!("  birdc -s {dir}/bird-bird.ctl show route for {VIP} all");
-    println!("  ls {dir}      the logs: n1-vipcast.log, bird-bird.log ...");
+    let router = timeline.network.router().host().name();
+    println!("  birdc -s {dir}/{router}-bird.ctl show route for {VIP} all");
+    println!("  ls {dir}      the logs: n1-vipcast.log, {router}-bird.log ...");
     println!("To stop it: gobgp-testbed/run clean");
     run.leave_running();
     // Dropping the owner would stop the processes and delete the namespaces.
@@ -144,7 +210,7 @@ fn program() -> String {
 /// Prints state changes as they occur.
 struct Timeline {
     start: Duration,
-    router: Rc<Router>,
+    network: Network,
     probe: Probe,
     lease: String,
     route: String,
@@ -154,10 +220,10 @@ struct Timeline {
 }
 
 impl Timeline {
-    fn new(router: Rc<Router>, probe: Probe) -> Self {
+    fn new(network: Network, probe: Probe) -> Self {
         Self {
             start: clock::now(),
-            router,
+            network,
             probe,
             lease: String::new(),
             route: String::new(),
@@ -181,12 +247,15 @@ impl Timeline {
             self.say("lease", &if lease.is_empty() { "no holder".to_owned() } else { format!("held by {lease}") });
             self.lease = lease;
         }
-        let route = match self.router.best(PREFIX)? {
+        let route = match self.network.router().best(PREFIX)? {
             None => String::new(),
             Some(path) => format!("via {} AS path {:?} MED {:?}", path.next_hop, path.as_path, path.med.unwrap_or(0)),
         };
         if route != self.route {
-            self.say("BIRD", &format!("{PREFIX} {}", if route.is_empty() { "withdrawn" } else { &route }));
+            self.say(
+                self.network.router().host().name(),
+                &format!("{PREFIX} {}", if route.is_empty() { "withdrawn" } else { &route }),
+            );
             self.route = route;
         }
         self.look_at_ping()
@@ -228,7 +297,7 @@ impl Timeline {
         loop {
             self.look(ground)?;
             if let Some(node) = self.server.filter(|node| Some(*node) != before) {
-                let routed = self.route.starts_with(&format!("via {} ", node_address(node)));
+                let routed = self.route.starts_with(&format!("via {} ", self.network.next_hop(node)));
                 if routed && self.lease == format!("n{node}") {
                     return Ok(node);
                 }

@@ -2,7 +2,7 @@
 //!
 //! From the bottom up: [`run`] owns the directory, namespaces and cleanup of one run, [`host`] is a network namespace
 //! with its processes, [`lab`] connects the hosts, and [`parts`] drives the programs on them. [`site`] adds routers and
-//! vipcast, [`fabric`] a leaf-spine topology, [`cluster`] three Kubernetes nodes and [`lan`] an ARP VIP with clients.
+//! vipcast, [`fabric`] leaf-spine topologies, [`cluster`] three Kubernetes nodes and [`lan`] an ARP VIP with clients.
 //! [`nodes`] injects faults. [`scenarios`], [`soak`], [`demo`], [`bench`], [`interop`] and [`fixtures`] implement
 //! the commands.
 //!

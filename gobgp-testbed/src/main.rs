@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, bail};
 use gobgp_testbed::{bench, demo, fixtures, interop, parts, run, scenarios, soak};
 
 const HELP: &str = "\
@@ -16,14 +16,15 @@ Tests:
                                 timing failures are retried, once. --repeat runs each N times, without retries
   list                          List the scenarios
   interop [NAME...]             Test every router with every session type; a full run writes docs/interop.md
-  soak MINUTES [--seed N]       Inject random faults into an ARP cluster and check ownership continuously
+  soak MINUTES [--mode arp|bgp] [--seed N]
+                                Inject random faults, and check ownership and the cause of every move
   churn COUNT                   Open COUNT connections with malformed messages and report vipcast's resource use
 
 Benchmarks (reports go to target/bench/; published figures are in docs/benchmarks.md):
   bench [PART...]               Print the medians of several runs (parts: start, table, idle, services)
   bench scale [PART...]         Measure the cost of Services by their number and by nodes (parts: local, nodes, bgp)
-  bench failover [--speaker PROGRAM] [--runs N] [--case NAME] [--only CONTESTANT]
-                                Measure BGP failover with two routers (1 hour)
+  bench failover [--fabric] [--speaker PROGRAM] [--runs N] [--case NAME] [--only CONTESTANT]
+                                Measure BGP failover with two routers (1 hour), or in three racks
   bench failover --redraw       Regenerate the report and chart from target/bench/failover.csv
   bench lan [--speaker NAME] [--case NAME] [--runs N]
                                 Compare ARP failover with keepalived, kube-vip and MetalLB (70 minutes)
@@ -34,8 +35,10 @@ Benchmarks (reports go to target/bench/; published figures are in docs/benchmark
                                 with BIRD and FRR
 
 Other commands:
-  demo [--kubernetes] [--keep]  Start three nodes with one VIP and kill the leader. --kubernetes uses a Lease
-                                instead of the member election; --keep leaves the nodes running
+  demo [--kubernetes] [--fabric] [--keep]
+                                Start three nodes with one VIP and kill the leader. --kubernetes uses a Lease
+                                instead of the member election; --fabric puts each node in its own rack;
+                                --keep leaves the nodes running
   fixtures DIR [ROUTER...]      Record and decode BGP messages from routers into DIR (bgp-fixtures/)
   clean                         Remove namespaces, processes and logs left by earlier runs
 
@@ -58,12 +61,7 @@ fn main() -> ExitCode {
 fn command(args: &[String]) -> Result<ExitCode> {
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
     match args.as_slice() {
-        ["demo", options @ ..] => {
-            let has = |option| options.contains(&option);
-            let unknown = options.iter().find(|option| !["--keep", "--kubernetes"].contains(option));
-            ensure!(unknown.is_none(), "demo accepts only --keep and --kubernetes, got {options:?}");
-            demo::play(has("--kubernetes"), has("--keep"))?;
-        }
+        ["demo", arguments @ ..] => demo::play(arguments)?,
         ["test", arguments @ ..] => return scenarios::run_tests(arguments),
         ["bench", "failover", options @ ..] => bench::failover::play(options)?,
         ["bench", "lan", options @ ..] => bench::lan::play(options)?,
