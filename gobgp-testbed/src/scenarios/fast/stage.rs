@@ -63,6 +63,19 @@ impl Stage {
         })
     }
 
+    /// Waits until exactly one successor has revoked the epoch of `owner` early. Both try, and the coordinator chooses
+    /// the next owner independently of the winner. `marks` holds a position in each node's log.
+    fn wait_early_revocation(&self, owner: u8, marks: &[u64]) -> Result<()> {
+        let revocation = event("early_takeover").field("lease", format!("kube-system/plndr-svcs-lock-member.n{owner}"));
+        wait::until(&format!("one successor to revoke the epoch of n{owner}"), SOON, || {
+            let logs = self.nodes.all().zip(marks);
+            let lines: Vec<String> =
+                logs.flat_map(|(vipcast, mark)| vipcast.logged_since(*mark, &revocation)).collect();
+            ensure!(lines.len() == 1, "the nodes logged {lines:#?}");
+            Ok(())
+        })
+    }
+
     /// Injects a fault on the owner, waits for a successor, heals the fault and checks that traffic does not return.
     pub(super) fn fail_over(&mut self, site: &mut Site, client: &Client, fault: Fault) -> Result<()> {
         let old = self.wait_ready(site, client)?;
@@ -76,7 +89,12 @@ impl Stage {
         timing!(outage < EARLY, "{what}: the outage lasted {outage:?}");
         // An owner that can still write its lease may hand over instead.
         if matches!(fault, Fault::Killed | Fault::PowerLoss | Fault::CutOff) {
-            self.nodes.vipcast(next)?.wait_log_since(mark(next)?, &event("early_takeover"), SOON)?;
+            match self.role {
+                Role::Leader => {
+                    self.nodes.vipcast(next)?.wait_log_since(mark(next)?, &event("early_takeover"), SOON)?;
+                }
+                Role::ServiceOwner => self.wait_early_revocation(old, &marks)?,
+            }
         }
         sleep(RETURN.saturating_sub(clock::since(from)));
         self.nodes.heal(site, old, fault)?;

@@ -25,6 +25,8 @@ use crate::vip::{Mandate, Tenure};
 /// The length of one step. A request takes one step to reach the API, and its response another.
 pub(super) const STEP: Duration = Duration::from_millis(20);
 const LEASE_DURATION: Duration = Duration::from_secs(5);
+/// The API's limit on the size of an object's annotations.
+const MAX_ANNOTATIONS: usize = 256 * 1024;
 
 enum Message {
     Request(Request, bool),
@@ -56,7 +58,8 @@ pub(super) struct Node {
     scope: Option<Scope>,
     needs_list: bool,
     events: VecDeque<Event>,
-    messages: Vec<Message>,
+    /// The messages under way, each with its time of arrival.
+    messages: Vec<(Instant, Message)>,
     deadline: Option<Instant>,
     /// The addresses that the host answers for: until when, in which term, and whether it is handing them over.
     serving: BTreeMap<IpAddr, (Instant, u64, bool)>,
@@ -79,6 +82,10 @@ pub(super) struct Cluster {
     pub(super) load: (usize, usize),
     /// For how long each requested address has had no node, in total.
     pub(super) downtime: BTreeMap<IpAddr, Duration>,
+    /// How long a request waits in the API.
+    pub(super) latency: Duration,
+    /// The configured step of the AS path fence, for processes that start later.
+    pub(super) fence: Option<u8>,
     /// With a network, nodes exchange heartbeats and holdover is on.
     pub(super) network: Option<(Network, Medium)>,
 }
@@ -122,6 +129,8 @@ impl Cluster {
             is_changed: true,
             load: (0, 0),
             downtime: BTreeMap::new(),
+            latency: Duration::ZERO,
+            fence: Some(3),
             network: None,
         }
     }
@@ -135,7 +144,7 @@ impl Cluster {
         let lease = LeaseConfig { name: "lock".into(), namespace: "ns".into(), duration, renew_deadline, retry_period };
         let instance = format!("{}/p{}.{}.w", node.name, self.version, node.boots);
         let (name, strategy) = (node.name.clone(), Some(self.strategy));
-        let (fence, has_holdover) = (Some(3), self.network.is_some());
+        let (fence, has_holdover) = (self.fence, self.network.is_some());
         let medium = self.network.as_ref().map_or(Medium::Arp, |(_, medium)| *medium);
         if let Some((network, _)) = &mut self.network {
             network.start(self.now, index);
@@ -248,13 +257,14 @@ impl Cluster {
             agent.set_evidence(at.now, network.hosts[index].evidence.clone());
             is_awake = true;
         }
-        for message in std::mem::take(&mut self.nodes[index].messages) {
+        let arrived: Vec<_> = self.nodes[index].messages.extract_if(.., |(due, _)| at.now >= *due).collect();
+        for (_, message) in arrived {
             match message {
                 Message::Response(response) => agent.handle_response(at, response),
                 Message::Result(result) => agent.handle_result(at.now, result),
                 request => {
                     let response = self.serve(request, index);
-                    self.nodes[index].messages.push(response);
+                    self.nodes[index].messages.push((at.now, response));
                     continue;
                 }
             }
@@ -308,8 +318,9 @@ impl Cluster {
         let actions = agent.poll(at, &inputs);
         let node = &mut self.nodes[index];
         node.deadline = actions.deadline;
-        node.messages.extend(actions.request.map(|request| Message::Request(request, is_holder)));
-        node.messages.extend(actions.command.map(Message::Command));
+        let due = at.now + self.latency;
+        node.messages.extend(actions.request.map(|request| (due, Message::Request(request, is_holder))));
+        node.messages.extend(actions.command.map(|command| (due, Message::Command(command))));
         let scope = agent.scope(Some(&node.profile), is_holder);
         if std::mem::replace(&mut node.scope, scope) != scope || actions.is_watch_stale {
             (node.needs_list, node.has_dead_watch) = (true, false);
@@ -387,6 +398,9 @@ impl Cluster {
                 if version != self.plan.as_ref().map(|plan| plan.version.clone()) =>
             {
                 Message::Result(Err(Failure::Conflict))
+            }
+            Message::Command(Command::Plan { plan, .. }) if plan.encode().len() > MAX_ANNOTATIONS => {
+                Message::Result(Err(Failure::Denied("annotations: too long".to_owned())))
             }
             Message::Command(Command::Plan { plan, .. }) => {
                 let (version, value) = (self.next_version(), Plan::decode(&plan.encode()).unwrap());
