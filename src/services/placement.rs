@@ -24,6 +24,7 @@ mod output;
 mod plan;
 mod planner;
 mod profile;
+mod proxy;
 mod records;
 mod report;
 mod roster;

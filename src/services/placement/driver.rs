@@ -18,7 +18,8 @@ use super::duties::Local;
 use super::heartbeats::Heartbeats;
 use super::membership::{Failure, Response};
 use super::output::{Output, Placements, View};
-use super::profile::{self, Observed, Proxy};
+use super::profile::{self, Observed};
+use super::proxy::{self, Proxy};
 use super::records::Records;
 use super::report::{Profile, State};
 use super::shutdown::{Handle, Reply, Stage};
@@ -123,7 +124,7 @@ impl Setup {
     ) -> Handle {
         let (proxy_tx, proxy) = watch::channel(if self.proxy.is_some() { Proxy::Unknown } else { Proxy::Healthy });
         if let Some(address) = self.proxy {
-            tasks.spawn("kube-proxy health check", profile::check_proxy(address, proxy_tx));
+            tasks.spawn("kube-proxy health check", proxy::monitor(address, proxy_tx));
         }
         self.settings.instance.clone_from(&standing.services.instance);
         let (handle, stage, reply) = Handle::new(self.settings.lease.duration);

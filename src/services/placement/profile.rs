@@ -1,62 +1,21 @@
 //! Describes this node for placement: its health, its networks and the state of its addresses.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, SocketAddr};
-use std::time::Duration;
-
-use tokio::sync::watch;
+use std::net::IpAddr;
 
 use super::duties::Local;
+use super::proxy::Proxy;
 use super::report::{Attachment, Impairment, Profile};
 use crate::announce::State;
 use crate::bgp::{PeerKey, PeerStatus};
 use crate::kube::inventory::NodeInfo;
-use crate::kube::{Asker, Question};
 use crate::net::{Links, without_carrier};
-use crate::publish;
 use crate::services::demand::Demand;
 use crate::vip::{Fitness, Vip};
 
 const EXCLUDE_LABEL: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
-/// The interval and timeout of kube-proxy's health check.
-const PROXY_INTERVAL: Duration = Duration::from_secs(2);
-/// The number of failed checks after which a kube-proxy that was healthy counts as down. It rides out a quick restart.
-const PROXY_FAILURES: u32 = 2;
 /// The maximum number of interfaces in a profile.
 const MAX_LINKS: usize = 64;
-
-/// The result of kube-proxy's health check.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Proxy {
-    Unknown,
-    Healthy,
-    /// It fails, or this node has none.
-    Down,
-}
-
-/// Checks kube-proxy's health endpoint until the process exits.
-pub(super) async fn check_proxy(address: SocketAddr, state: watch::Sender<Proxy>) {
-    let (url, vips) = (format!("http://{address}/healthz"), watch::channel(Vec::new()).1);
-    let mut asker = Asker::new(Question { url, server_name: None, ca: None, kubeconfig: None, vips });
-    let mut failures = PROXY_FAILURES;
-    loop {
-        let result = tokio::time::timeout(PROXY_INTERVAL, asker.ask()).await;
-        let result = result.map_or_else(|_| Err("timed out".to_owned()), |one| one.map_err(|error| error.to_string()));
-        failures = if result.is_ok() { 0 } else { failures.saturating_add(1) };
-        let next = if failures < PROXY_FAILURES { Proxy::Healthy } else { Proxy::Down };
-        match (*state.borrow(), next, result) {
-            (Proxy::Healthy, Proxy::Down, Err(reason)) => tracing::warn!(
-                reason,
-                event = "kube_proxy_unhealthy",
-                "kube-proxy is unhealthy; Services move to other nodes if any can serve them"
-            ),
-            (Proxy::Down, Proxy::Healthy, _) => tracing::info!(event = "kube_proxy_healthy", "kube-proxy is healthy"),
-            _ => {}
-        }
-        publish::set(&state, next);
-        tokio::time::sleep(PROXY_INTERVAL).await;
-    }
-}
 
 /// The inputs of a profile that change at run time.
 pub(super) struct Observed<'a> {

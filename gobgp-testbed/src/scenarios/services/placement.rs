@@ -58,6 +58,12 @@ fn start_proxy(cluster: &Cluster, number: u8) -> Result<Process> {
     kubeproxy::start(cluster.site.node(number)?, Net::Management.v4(10 + number), &cluster.admin_kubeconfig(number)?)
 }
 
+/// Makes kube-proxy's health endpoint report an error, as it does before the cluster autoscaler deletes a Node.
+fn fail_proxy(api: &Api, number: u8) -> Result<()> {
+    let taint = json!({"key": "ToBeDeletedByClusterAutoscaler", "effect": "NoSchedule"});
+    api.merge(&format!("{NODES}/n{number}"), &json!({"spec": {"taints": [taint]}}))
+}
+
 fn stop_forwarding(cluster: &Cluster) -> Result<()> {
     cluster.site.lab.nodes.iter().try_for_each(|node| node.sysctl(&["net.ipv4.ip_forward=0"]))
 }
@@ -193,12 +199,18 @@ pub(super) fn health(cluster: &mut Cluster) -> Result<()> {
     wait_on(cluster, address, &[2])?;
     let from = clock::now();
     proxies[1].kill();
+    wait::holds("the address to stay while kube-proxy may restart", Duration::from_secs(29), || {
+        ensure!(owners(cluster, address)? == [2], "it moved after {:?}", clock::since(from));
+        Ok(())
+    })?;
     wait_on(cluster, address, &[1])?;
     figure("move after kube-proxy was killed", clock::since(from));
-    timing!(clock::since(from) < Duration::from_secs(8), "the move took {:?}", clock::since(from));
-    proxies[0].kill();
+    timing!(clock::since(from) < Duration::from_secs(36), "the move took {:?}", clock::since(from));
+    let from = clock::now();
+    fail_proxy(&api, 1)?;
     vipcasts.first().context("no vipcast")?.wait_log(&event("kube_proxy_unhealthy"), SOON)?;
     wait_on(cluster, address, &[2])?;
+    timing!(clock::since(from) < Duration::from_secs(8), "the move took {:?}", clock::since(from));
     for vipcast in &vipcasts {
         vipcast.never_logged(&event("address_unbound").vip(plane))?;
     }
@@ -228,9 +240,9 @@ pub(super) fn ecmp(cluster: &mut Cluster) -> Result<()> {
     set_excluded(&api, 2, true)?;
     wait_nodes(&bird, ONE, &[1])?;
     set_excluded(&api, 2, false)?;
-    let proxy = start_proxy(cluster, 2)?;
+    let _proxy = start_proxy(cluster, 2)?;
     wait_nodes(&bird, ONE, &[2])?;
-    proxy.kill();
+    fail_proxy(&api, 2)?;
     wait_nodes(&bird, ONE, &[1, 2])?;
     vipcasts.first().context("no vipcast")?.never_logged(&event("route_withdrawn").field("prefix", prefix(TWO)))?;
     stop_forwarding(cluster)?;
