@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use super::choice::Strategy;
 use super::duties::{Duties, Duty, Local};
+use super::grace::Grace;
 use super::membership::{Content, Failure, Membership, Request, Response};
 use super::plan::{Entry, Node, Phase, Plan};
 use super::planner::{Decision, Planner, World, next_revision};
@@ -144,7 +145,7 @@ pub(super) struct Agent {
     command_failure: Option<Failure>,
     /// How often the member Lease was denied since the last successful write.
     denials: u32,
-    revoke_from: Instant,
+    grace: Grace,
     is_released: bool,
     is_coordinator: bool,
     planner: Option<Planner>,
@@ -170,6 +171,7 @@ impl Agent {
         Self {
             membership: Membership::new(lease.clone(), node, instance, *medium),
             planner: strategy.map(|strategy| Planner::new(lease.clone(), node, strategy, *fence, medium.uses_arp())),
+            grace: Grace::new(lease.retry_period),
             settings,
             roster: Roster::default(),
             listed: None,
@@ -184,7 +186,6 @@ impl Agent {
             member_failure: None,
             command_failure: None,
             denials: 0,
-            revoke_from: start,
             is_released: false,
             is_coordinator: false,
             decision: Decision::default(),
@@ -260,11 +261,6 @@ impl Agent {
         self.is_dirty = true;
     }
 
-    /// Notes that an API request has failed. Other nodes may have been unable to renew too.
-    fn note_outage(&mut self, now: Instant) {
-        self.revoke_from = now + self.settings.lease.retry_period * 2;
-    }
-
     /// Ends this node's epoch, so that its addresses can move at once. They must be withdrawn already.
     pub(super) const fn release(&mut self) {
         self.is_released = true;
@@ -298,12 +294,17 @@ impl Agent {
             Response::Wrote(_) => None,
         };
         match response {
-            Response::Failed(Failure::Unavailable(_)) => self.note_outage(at.now),
+            Response::Failed(Failure::Unavailable(_)) => self.grace.note_outage(at.now),
             Response::Failed(Failure::Denied(_)) => self.denials = self.denials.saturating_add(1),
             Response::Wrote(_) => {
                 if self.membership.store.waited(at.now) > self.settings.lease.retry_period {
-                    self.note_outage(at.now);
+                    self.grace.note_outage(at.now);
                 }
+                if let Some(sent) = self.membership.sent_at() {
+                    self.grace.note_renewal(sent);
+                }
+                // Each renewal may end the grace period of a silent member.
+                self.is_dirty |= self.is_coordinator && at.now < self.grace.until();
                 let is_own = |node: &Node| **node == *self.settings.node;
                 self.is_alone = self.listed == Some(Scope::All)
                     && self.roster.iter().all(|(node, one)| is_own(node) || one.report.state == State::Revoked);
@@ -314,6 +315,9 @@ impl Agent {
         let before = (self.membership.epoch(), self.membership.until(), self.membership.is_taken());
         let (was_late, extension) = (self.is_late(at.now), self.extension(at.now));
         self.membership.handle(at, response);
+        if self.membership.is_denied_briefly(at.now) {
+            self.grace.note_outage(at.now);
+        }
         self.is_dirty |= was_late && !self.is_late(at.now);
         if before.0 != self.membership.epoch() || before.2 != self.membership.is_taken() {
             match extension.filter(|_| self.settings.medium.uses_arp()) {
@@ -330,7 +334,7 @@ impl Agent {
     pub(super) fn handle_result(&mut self, now: Instant, result: Result<(), Failure>) {
         self.sent = self.sent.take().map(|(_, version, _)| (now, version, false));
         if matches!(result, Err(Failure::Unavailable(_))) {
-            self.note_outage(now);
+            self.grace.note_outage(now);
         }
         let failure = result.err().filter(|failure| *failure != Failure::Conflict);
         if failure.is_none() {
@@ -390,7 +394,7 @@ impl Agent {
         self.update_mode(at, inputs);
         let was_coordinator = std::mem::replace(&mut self.is_coordinator, inputs.term.is_some());
         if self.is_coordinator && !was_coordinator && self.has_long_expired_owner(at.now) {
-            self.note_outage(at.now);
+            self.grace.note_outage(at.now);
         }
         let plan = self.plan.as_ref().filter(|_| self.mode == Mode::Placed && !self.membership.is_taken());
         self.duties.update(at.now, plan, &self.settings.node, self.membership.epoch());
@@ -484,8 +488,8 @@ impl Agent {
             let plan = self.adopt(inputs, term_of_leases)?;
             return Some(Decision { is_made: true, plan, ..Decision::default() });
         }
-        let (roster, revoke_from) = (&self.roster, self.revoke_from);
-        let world = World { at, demands: inputs.demands, roster, inventory: inputs.inventory, term, revoke_from };
+        let (roster, grace) = (&self.roster, &self.grace);
+        let world = World { at, demands: inputs.demands, roster, inventory: inputs.inventory, term, grace };
         let mut decision = self.planner.as_mut()?.plan(self.plan.as_ref(), world);
         decision.plan.is_suspended = false;
         Some(decision)

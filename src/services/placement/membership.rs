@@ -89,6 +89,8 @@ pub(super) struct Membership {
     inherited_until: Option<Instant>,
     /// The request in flight: when it was sent, and the report if it is a write.
     in_flight: Option<(Instant, Option<Box<Report>>)>,
+    /// Since when the API has denied the requests.
+    denied_since: Option<Instant>,
     not_before: Instant,
     renew_at: Instant,
     pub(super) guard: Guard,
@@ -108,6 +110,7 @@ impl Membership {
             until: None,
             inherited_until: None,
             in_flight: None,
+            denied_since: None,
             not_before: start,
             renew_at: start,
             guard: Guard::new(medium),
@@ -146,6 +149,16 @@ impl Membership {
 
     pub(super) const fn is_taken(&self) -> bool {
         matches!(self.known, Known::Taken { .. })
+    }
+
+    /// When the request in flight was sent.
+    pub(super) fn sent_at(&self) -> Option<Instant> {
+        self.in_flight.as_ref().map(|(sent, _)| *sent)
+    }
+
+    /// Whether the API has only just begun to deny an active member, as a server does for a moment after it starts.
+    pub(super) fn is_denied_briefly(&self, now: Instant) -> bool {
+        self.until.is_some() && self.denied_since.is_some_and(|since| now < since + self.config.duration)
     }
 
     /// The state in the last confirmed write.
@@ -212,6 +225,12 @@ impl Membership {
 
     pub(super) fn handle(&mut self, at: Moment, response: Response) {
         let Some((sent, report)) = self.in_flight.take() else { return };
+        self.denied_since = match response {
+            Response::Failed(Failure::Denied(_)) => self.denied_since.or(Some(at.now)),
+            // An account may be allowed to read the Lease but not to write it.
+            Response::Read(_) | Response::Failed(Failure::Conflict) => self.denied_since,
+            Response::Wrote(_) | Response::Failed(Failure::Unavailable(_)) => None,
+        };
         match (response, report) {
             (Response::Read(stored), _) => self.learn(at, stored),
             (Response::Wrote(version), Some(report)) => {
@@ -232,10 +251,7 @@ impl Membership {
                 self.not_before = match failure {
                     Failure::Conflict => sent + MIN_INTERVAL,
                     Failure::Unavailable(_) => sent + self.config.retry_period / 4,
-                    // A server that has just started denies requests briefly.
-                    Failure::Denied(_) if self.until.is_some_and(|until| at.now < until) => {
-                        sent + self.config.retry_period / 4
-                    }
+                    Failure::Denied(_) if self.is_denied_briefly(at.now) => sent + self.config.retry_period / 4,
                     Failure::Denied(_) => sent + self.config.duration,
                 };
                 if !self.is_taken() {

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use super::choice::{Choice, Chooser, Strategy, units};
+use super::grace::Grace;
 use super::plan::{Entry, Node, Phase, Plan};
 use super::report::{Impairment, State};
 use super::roster::{Member, Roster};
@@ -34,8 +35,8 @@ pub(super) struct World<'a> {
     pub(super) inventory: &'a Inventory,
     /// The term of the Services lease, which exceeds the terms of all earlier holders.
     pub(super) term: u64,
-    /// No epoch is revoked before this time, so that all nodes can renew after an API outage.
-    pub(super) revoke_from: Instant,
+    /// Postpones revocations, so that all nodes can renew after an API outage.
+    pub(super) grace: &'a Grace,
 }
 
 /// The result of one round.
@@ -177,7 +178,7 @@ impl Planner {
 
     /// Finds the owners that have failed, and takes the addresses from those whose epoch has ended.
     fn check_owners(&mut self, round: &mut Round<'_>) {
-        let World { at: Moment { now, .. }, roster, revoke_from, .. } = round.world;
+        let World { at: Moment { now, .. }, roster, grace, .. } = round.world;
         let mut awaited: BTreeMap<Node, u64> = BTreeMap::new();
         for entry in round.decision.plan.entries.values() {
             let since = awaited.entry(entry.owner.clone()).or_default();
@@ -191,7 +192,7 @@ impl Planner {
                     // After an API outage, its successors need time to report that they serve its ARP addresses. That
                     // they have renewed proves nothing, because the write may date from before their takeover.
                     let may_be_replaced = self.probes && member.report.group.is_some();
-                    match !may_be_replaced || round.is_due(revoke_from) {
+                    match !may_be_replaced || round.is_due(grace.end_for(member.changed)) {
                         true => gone.insert(node),
                         false => round.suspects.insert(node),
                     };
@@ -199,7 +200,7 @@ impl Planner {
                 }
                 None => {
                     self.silent_since.insert(node.clone(), silent_since);
-                    match round.is_due((silent_since + self.config.duration).max(revoke_from)) {
+                    match round.is_due((silent_since + self.config.duration).max(grace.end_for(silent_since))) {
                         true => gone.insert(node),
                         false => round.suspects.insert(node),
                     };
@@ -211,7 +212,8 @@ impl Planner {
                 }
                 Some(member) => now >= member.expires_at(),
             };
-            if has_failed && round.is_due(revoke_from) {
+            let renewed_at = roster.get(&node).map_or(now, |member| member.changed);
+            if has_failed && round.is_due(grace.end_for(renewed_at)) {
                 round.decision.revoke.push(node.clone());
             }
             if has_failed || roster.get(&node).is_some_and(|member| !member.is_alive(now)) {
@@ -258,7 +260,7 @@ impl Planner {
             |member: &Member| member.report.state == State::Active && member.report.progress.applied < barrier;
         let behind: Vec<_> = world.roster.iter().filter(|(_, member)| is_behind(member)).collect();
         for (node, member) in &behind {
-            if world.at.now >= member.expires_at() && round.is_due(world.revoke_from) {
+            if world.at.now >= member.expires_at() && round.is_due(world.grace.end_for(member.changed)) {
                 round.decision.revoke.push((*node).clone());
             }
         }

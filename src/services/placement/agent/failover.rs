@@ -46,7 +46,7 @@ impl Agent {
         self.is_dirty |= self.succession.assess(now, known, &self.roster, lifetime);
         self.is_dirty |= std::mem::replace(&mut self.was_failing, known.1.is_failing(now)) != self.was_failing;
         if self.succession.has_vacancy() {
-            self.note_outage(now);
+            self.grace.note_outage(now);
         }
     }
 
