@@ -27,6 +27,7 @@ mod planner;
 mod profile;
 mod proxy;
 mod records;
+mod recovery;
 mod report;
 mod roster;
 mod shutdown;

@@ -5,6 +5,7 @@ mod client;
 mod holdover;
 mod racks;
 mod setups;
+mod shared;
 mod stage;
 mod steady;
 mod takeover;
@@ -29,6 +30,11 @@ pub(super) const FAST: &[Scenario] = &[
         name: "72-fast-services",
         shows: "early takeover of a Service, in ARP mode and by BGP with --servicesElection",
         run: Run::Cluster(takeover::services),
+    },
+    Scenario {
+        name: "72-fast-shared-faults",
+        shows: "an elected Service stays on its node when the only router restarts, and when the API servers do",
+        run: Run::Cluster(shared::run),
     },
     Scenario {
         name: "72-fast-stores",

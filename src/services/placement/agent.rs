@@ -16,6 +16,7 @@ use super::grace::Grace;
 use super::membership::{Content, Failure, Membership, Request, Response};
 use super::plan::{Entry, Node, Phase, Plan};
 use super::planner::{Decision, Planner, World, next_revision};
+use super::recovery::Recoveries;
 use super::report::{Impairment, Profile, Progress, Report, State, Stored};
 use super::roster::{Member, Roster, Sighting};
 use super::succession::Succession;
@@ -137,6 +138,9 @@ pub(super) struct Agent {
     fell_back_at: Option<u64>,
     duties: Duties,
     progress: Progress,
+    recoveries: Recoveries,
+    /// The profile to publish, as of the last evaluation.
+    profile: Profile,
     /// Whether an input has changed since the last evaluation.
     is_dirty: bool,
     evaluated_at: Instant,
@@ -181,6 +185,8 @@ impl Agent {
             fell_back_at: None,
             duties: Duties::default(),
             progress: Progress::default(),
+            recoveries: Recoveries::default(),
+            profile: Profile::default(),
             is_dirty: true,
             evaluated_at: start,
             member_failure: None,
@@ -361,7 +367,8 @@ impl Agent {
             Some(_) if is_busy => State::Active,
             Some(_) | None => State::Idle,
         };
-        let request = self.membership.poll(at.now, Content { state, profile, progress: &self.progress, is_owner });
+        let content = Content { state, profile: &self.profile, progress: &self.progress, is_owner };
+        let request = self.membership.poll(at.now, content);
         let is_watch_stale = self.echo.is_missed(at.now, &self.roster);
         let command = self.command(at.now);
         let waits = [request.as_ref().err().copied(), command.as_ref().err().copied()];
@@ -371,10 +378,8 @@ impl Agent {
     }
 
     fn next_evaluation(&self) -> Option<Instant> {
-        [self.roster.next_expiry(self.evaluated_at), self.duties.deadline(), self.decision.deadline]
-            .into_iter()
-            .flatten()
-            .min()
+        let expiry = self.roster.next_expiry(self.evaluated_at);
+        [expiry, self.duties.deadline(), self.decision.deadline, self.recoveries.deadline()].into_iter().flatten().min()
     }
 
     /// Whether too little of the entitlement is left to bind an address with a lifetime.
@@ -388,9 +393,13 @@ impl Agent {
 
     fn evaluate(&mut self, at: Moment, inputs: &Inputs<'_>, profile: &Profile) {
         (self.is_dirty, self.evaluated_at) = (false, at.now);
+        self.profile.clone_from(profile);
         if self.planner.is_none() {
+            // Only a coordinator reads suspicions.
+            self.profile.suspected.clear();
             return;
         }
+        self.profile.recovered = self.recoveries.update(at.now, profile);
         self.update_mode(at, inputs);
         let was_coordinator = std::mem::replace(&mut self.is_coordinator, inputs.term.is_some());
         if self.is_coordinator && !was_coordinator && self.has_long_expired_owner(at.now) {

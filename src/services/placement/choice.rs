@@ -6,8 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
-use super::eligibility::{Candidate, explain};
+use super::eligibility::{Candidate, Obstacle, explain};
 use super::plan::{Node, Plan};
+use super::planner::World;
+use super::recovery;
 use super::report::{Impairment, Penalty};
 use super::roster::{Member, Roster};
 use crate::kube::inventory::Inventory;
@@ -68,6 +70,12 @@ pub(super) struct Choice<'a> {
     pub(super) unserved: Vec<(&'a Demand, String)>,
 }
 
+/// An owner that other nodes outrank.
+struct Displaced<'a> {
+    member: &'a Member,
+    lacks_carrier: bool,
+}
+
 /// One round of choices, which tracks the load as it goes.
 pub(super) struct Chooser<'a> {
     now: Instant,
@@ -75,6 +83,8 @@ pub(super) struct Chooser<'a> {
     coordinator: &'a str,
     roster: &'a Roster,
     inventory: &'a Inventory,
+    /// Until when reports may have been delayed by an API outage.
+    unordered_until: Instant,
     alive: Members<'a>,
     lowest_penalty: Option<Penalty>,
     /// The number of addresses per node.
@@ -85,12 +95,9 @@ pub(super) struct Chooser<'a> {
 }
 
 impl<'a> Chooser<'a> {
-    pub(super) fn new(
-        (now, strategy, coordinator): (Instant, Strategy, &'a str),
-        plan: &Plan,
-        roster: &'a Roster,
-        inventory: &'a Inventory,
-    ) -> Self {
+    pub(super) fn new(strategy: Strategy, coordinator: &'a str, plan: &Plan, world: World<'a>) -> Self {
+        let World { roster, inventory, .. } = world;
+        let now = world.at.now;
         let alive: Vec<_> = roster.alive(now).collect();
         let lowest_penalty = alive.iter().map(|(_, member)| member.report.profile.penalty()).min();
         let mut load = BTreeMap::new();
@@ -98,7 +105,19 @@ impl<'a> Chooser<'a> {
             *load.entry(node.clone()).or_default() += 1;
         }
         let average = plan.entries.len() / alive.len().max(1);
-        Self { now, strategy, coordinator, roster, inventory, alive, lowest_penalty, load, average, deadline: None }
+        Self {
+            now,
+            strategy,
+            coordinator,
+            roster,
+            inventory,
+            unordered_until: world.grace.until(),
+            alive,
+            lowest_penalty,
+            load,
+            average,
+            deadline: None,
+        }
     }
 
     /// Chooses the node for `unit`. It stays on `current` unless another node is healthier, it fails back, or one of
@@ -116,12 +135,19 @@ impl<'a> Chooser<'a> {
             return Choice { node: Some(node.clone()), unserved: Vec::new() };
         }
         let (mut eligible, unserved) = self.eligible(unit, current);
+        if let Some(owner) = current.and_then(|node| self.displaced(node, unit, &eligible, &unserved)) {
+            eligible.retain(|(_, other)| self.is_better(other, &owner, unit));
+            if eligible.is_empty() {
+                return Choice { node: current.cloned(), unserved };
+            }
+        }
         let lowest = eligible.iter().map(|(_, member)| self.penalty(member, unit)).min();
         eligible.retain(|(_, member)| Some(self.penalty(member, unit)) == lowest);
         if let Some(current) = current.filter(|current| eligible.iter().any(|(node, _)| node == current)) {
             let remaining = self.load(current).saturating_sub(unit.len());
             let can_spare = self.strategy == Strategy::Spread && remaining >= self.average;
             let mut due = Vec::new();
+            eligible.retain(|(_, member)| member.report.profile.suspected.is_empty());
             eligible.retain(|(node, member)| {
                 let is_preferred = preference(node) < preference(current);
                 if newcomers.is_some_and(|all| all.contains(*node)) {
@@ -141,17 +167,65 @@ impl<'a> Chooser<'a> {
             Strategy::Pack => (preference(node), 0, Reverse((self.load(node), **node == *self.coordinator))),
             Strategy::Spread => (preference(node), self.load(node), Reverse((0, false))),
         };
-        let node = eligible.into_iter().map(|(node, _)| node).min_by_key(|node| rank(node)).cloned();
+        let is_suspect = |member: &Member| !member.report.profile.suspected.is_empty();
+        let best = eligible.into_iter().min_by_key(|(node, member)| (is_suspect(member), rank(node)));
+        let node = best.map(|(node, _)| node.clone());
         self.shift(current, node.as_ref(), unit.len() - unserved.len());
         Choice { node, unserved }
+    }
+
+    /// Whether a lost carrier is all that keeps `node` from serving `demand`.
+    pub(super) fn lacks_carrier(&self, node: &Node, demand: &Demand) -> bool {
+        let obstacle = self.roster.get(node).and_then(|member| self.obstacle(node, member, demand));
+        matches!(obstacle, Some(Obstacle::NoCarrier(_)))
+    }
+
+    /// The unit's owner, if its health or its carrier is about to cost it the unit.
+    fn displaced(
+        &self,
+        node: &Node,
+        unit: &[&Demand],
+        eligible: &Members<'a>,
+        unserved: &[(&Demand, String)],
+    ) -> Option<Displaced<'a>> {
+        let member = self.roster.get(node).filter(|member| member.is_alive(self.now))?;
+        let lowest = eligible.iter().map(|(_, other)| self.penalty(other, unit)).min()?;
+        let is_served = |demand: &&&Demand| !unserved.iter().any(|(other, _)| std::ptr::eq(**demand, *other));
+        let mut lacks_carrier = false;
+        for demand in unit.iter().filter(is_served) {
+            match self.obstacle(node, member, demand) {
+                None => {}
+                Some(Obstacle::NoCarrier(_)) => lacks_carrier = true,
+                Some(
+                    Obstacle::NoEndpoint | Obstacle::NotSelected | Obstacle::NoInterface(_) | Obstacle::OtherNetwork,
+                ) => {
+                    return None;
+                }
+            }
+        }
+        (lacks_carrier || lowest < self.penalty(member, unit)).then_some(Displaced { member, lacks_carrier })
+    }
+
+    /// Whether `other` is a better place than `owner`, apart from the faults that they share.
+    fn is_better(&self, other: &Member, owner: &Displaced<'_>, unit: &[&Demand]) -> bool {
+        let shared = recovery::shared(owner.member, other, self.unordered_until);
+        if owner.lacks_carrier && !shared.contains(&Impairment::Disconnected) {
+            return true;
+        }
+        let suspected = other.report.profile.suspected.iter().copied();
+        let of_other = suspected.fold(self.penalty(other, unit), Penalty::with);
+        let of_owner = shared.into_iter().fold(self.penalty(owner.member, unit), Penalty::without);
+        of_other < of_owner
+    }
+
+    fn obstacle(&self, node: &Node, member: &Member, demand: &Demand) -> Option<Obstacle> {
+        self.candidate(node, member).obstacle(demand, || self.is_on_a_lan(demand.address))
     }
 
     /// Whether `node` can serve the whole unit and no node is healthier. This spares most units a scan of all nodes.
     fn is_ideal(&self, node: &Node, unit: &[&Demand]) -> bool {
         self.roster.get(node).is_some_and(|member| {
-            let can_serve = |demand: &&Demand| {
-                self.candidate(node, member).obstacle(demand, || self.is_on_a_lan(demand.address)).is_none()
-            };
+            let can_serve = |demand: &&Demand| self.obstacle(node, member, demand).is_none();
             Some(self.penalty(member, unit)) == self.lowest_penalty && unit.iter().all(can_serve)
         })
     }

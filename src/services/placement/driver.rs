@@ -333,8 +333,10 @@ impl Driver {
     }
 
     fn observe(&self, reconciled: &Reconciled, inventory: &Inventory, stage: Stage) -> Option<Profile> {
+        let Condition { fitness, heard_by: sessions, .. } = publish::get(&self.condition);
         let observed = Observed {
-            fitness: self.condition.borrow().fitness,
+            fitness,
+            sessions,
             proxy: *self.proxy.borrow(),
             node: inventory.get(&self.agent.settings().node),
             honors_exclude_label: self.setup.honors_exclude_label,

@@ -272,10 +272,10 @@ impl Planner {
 
     /// Chooses a node for every demand, and starts the changes that lead there.
     fn place(&mut self, round: &mut Round<'_>) {
-        let World { at: Moment { now, .. }, demands, roster, inventory, .. } = round.world;
+        let World { at: Moment { now, .. }, demands, roster, .. } = round.world;
         self.young_until.retain(|_, until| now < *until);
         let plan = &round.decision.plan;
-        let mut chooser = Chooser::new((now, self.strategy, &self.node), plan, roster, inventory);
+        let mut chooser = Chooser::new(self.strategy, &self.node, plan, round.world);
         let is_moving = |entry: &Entry| entry.phase != Phase::Settled && !entry.needs_probe;
         let is_calm = !plan.entries.values().any(is_moving);
         let newcomers =
@@ -307,7 +307,10 @@ impl Planner {
                 round.decision.unserved.extend(problem.map(|problem| (demand.service.clone(), problem)));
             }
             for (demand, reason) in unserved {
-                ineligible.insert((demand.address, true));
+                // If no node has carrier, the owner is as likely as any other to get it back.
+                let served = plan.entries.get(&demand.address).filter(|entry| !entry.needs_probe);
+                let awaits_carrier = served.is_some_and(|entry| chooser.lacks_carrier(&entry.owner, demand));
+                ineligible.insert((demand.address, !awaits_carrier));
                 round.decision.unserved.entry(demand.service.clone()).or_insert(reason);
             }
         }
@@ -324,7 +327,7 @@ impl Planner {
     }
 
     /// Releases the addresses that have no target. `kept` holds those that are still requested, and tells whether that
-    /// is for lack of an eligible node rather than because their owner is suspect.
+    /// is for lack of an eligible node rather than because their owner is suspect or has no carrier.
     fn release(
         &mut self,
         round: &mut Round<'_>,

@@ -20,6 +20,8 @@ const MAX_LINKS: usize = 64;
 /// The inputs of a profile that change at run time.
 pub(super) struct Observed<'a> {
     pub(super) fitness: Fitness,
+    /// The number of established BGP sessions.
+    pub(super) sessions: usize,
     pub(super) proxy: Proxy,
     pub(super) node: Option<&'a NodeInfo>,
     pub(super) honors_exclude_label: bool,
@@ -47,7 +49,14 @@ impl Observed<'_> {
         ];
         let impairments =
             others.into_iter().filter_map(|(applies, one)| applies.then_some(one)).chain(fitness).collect();
-        Some(Profile { impairments, links: self.attachments(&fixed.interface), ..fixed.clone() })
+        let mut suspected = BTreeSet::new();
+        if self.proxy == Proxy::Suspect {
+            suspected.insert(Impairment::NoProxy);
+        }
+        if self.fitness == Fitness::Fit && fixed.asn.is_some() && self.sessions == 0 {
+            suspected.insert(Impairment::Disconnected);
+        }
+        Some(Profile { impairments, suspected, links: self.attachments(&fixed.interface), ..fixed.clone() })
     }
 
     /// The interfaces that matter for placement. Those of pods come and go, and are left out.

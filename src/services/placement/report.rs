@@ -66,6 +66,12 @@ pub(super) enum State {
 pub(super) struct Profile {
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub(super) impairments: BTreeSet<Impairment>,
+    /// Impairments that the node observes, but that have not lasted long enough to count.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) suspected: BTreeSet<Impairment>,
+    /// Impairments and suspicions that have ended in the last seconds.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) recovered: BTreeSet<Impairment>,
     /// The default interface for Service addresses. Empty without ARP.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(super) interface: String,
@@ -126,6 +132,10 @@ impl Penalty {
 
     pub(super) const fn with(self, impairment: Impairment) -> Self {
         Self(self.0 | 1 << impairment as u8)
+    }
+
+    pub(super) const fn without(self, impairment: Impairment) -> Self {
+        Self(self.0 & !(1 << impairment as u8))
     }
 }
 

@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::plan::Node;
-use super::report::{Report, State, Stored};
+use super::recovery::Fault;
+use super::report::{Profile, Report, State, Stored};
 use crate::election::candidates::GONE_AFTER;
 use crate::election::elector::Moment;
 use crate::election::record::{MicroTime, Version};
@@ -31,6 +32,10 @@ pub(super) struct Member {
     pub(super) is_plausible: bool,
     /// Since when the member has been alive with the same impairments.
     pub(super) steady_since: Instant,
+    /// When the member last reported a new fault, or was first observed.
+    pub(super) failed_at: Instant,
+    /// When it last reported the end of a fault, or was first observed.
+    pub(super) recovered_at: Instant,
 }
 
 impl Member {
@@ -45,6 +50,19 @@ impl Member {
     /// Whether the member can be given an address.
     pub(super) fn is_alive(&self, now: Instant) -> bool {
         self.is_plausible && now < self.expires_at()
+    }
+
+    /// Whether `next` has a fault that the member did not have.
+    fn fails_in(&self, next: &Profile) -> bool {
+        let profile = &self.report.profile;
+        profile != next && !Fault::all(next).is_subset(&Fault::all(profile))
+    }
+
+    /// Whether `next` shows the end of a fault, including one that the member could not report in time.
+    fn recovers_in(&self, next: &Profile) -> bool {
+        let profile = &self.report.profile;
+        let has_lost_fault = profile != next && !Fault::all(profile).is_subset(&Fault::all(next));
+        has_lost_fault || !next.recovered.is_subset(&profile.recovered)
     }
 }
 
@@ -72,12 +90,20 @@ impl Roster {
         }
         let is_recent = renewed.is_some_and(|time| time.seconds().abs_diff(at.wall.seconds()) <= GONE_AFTER.as_secs());
         let is_plausible = is_event || is_recent;
+        let failed_at = match before {
+            Some(before) if !before.fails_in(&report.profile) => before.failed_at,
+            Some(_) | None => now,
+        };
+        let recovered_at = match before {
+            Some(before) if !before.recovers_in(&report.profile) => before.recovered_at,
+            Some(_) | None => now,
+        };
         let before = before.filter(|before| before.is_alive(now) && is_plausible);
         let is_changed = before.is_none_or(|before| before.report != report);
         let steady = before.filter(|before| before.report.profile.impairments == report.profile.impairments);
         let steady_since = steady.map_or(now, |before| before.steady_since);
-        self.members
-            .insert(report.node.as_str().into(), Member { report, version, changed: now, is_plausible, steady_since });
+        let member = Member { report, version, changed: now, is_plausible, steady_since, failed_at, recovered_at };
+        self.members.insert(member.report.node.as_str().into(), member);
         is_changed
     }
 

@@ -143,7 +143,7 @@ fn only_attached_nodes_serve_an_address_on_a_lan() {
     cluster.kill(0);
     cluster.nodes[2].profile.links[1].has_carrier = false;
     cluster.run(FAILOVER * 2);
-    assert_eq!(owners(&cluster)[..4], [Some(1), Some(2), None, None]);
+    assert_eq!(owners(&cluster)[..4], [Some(1), Some(2), None, Some(2)]);
     let expected = [
         "no node can serve 10.0.1.0: no available node is attached to its subnet; restore such a node, or choose \
          another address",

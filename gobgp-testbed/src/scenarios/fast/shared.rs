@@ -1,0 +1,48 @@
+//! Faults that all nodes share, and that must not move an elected Service.
+
+use std::thread::sleep;
+use std::time::Duration;
+
+use anyhow::Result;
+
+use super::setups;
+use crate::clock;
+use crate::cluster::Cluster;
+use crate::lab::node_address;
+use crate::parts::router::{Conf, Kind};
+use crate::scenarios::SOON;
+use crate::scenarios::expect::Undo;
+
+/// Longer than a lost session is tolerated, and than a planned move takes.
+const NOTICED: Duration = Duration::from_secs(2);
+/// Longer than an owner's entitlement, so that it is in holdover.
+const API_OUTAGE: Duration = Duration::from_secs(5);
+
+pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
+    let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let (stage, client) = setups::bgp_service(cluster, &bird)?;
+    let owner = stage.wait_ready(&cluster.site, &client)?;
+    let from = clock::now();
+
+    // The owner's session returns last.
+    bird.kill();
+    let rule = format!("ip saddr {} tcp dport 179 reject with tcp reset", node_address(owner));
+    let filter = Undo::table(bird.host(), &format!("chain input {{ type filter hook input priority 0; {rule}; }}"))?;
+    sleep(NOTICED);
+    bird.restart()?;
+    let other = owner % 3 + 1;
+    bird.wait_established(node_address(other), SOON)?;
+    sleep(NOTICED);
+    drop(filter);
+    bird.wait_established(node_address(owner), SOON)?;
+    stage.wait_ready(&cluster.site, &client)?;
+    client.expect_only("the router restarts", owner, from)?;
+
+    cluster.servers.iter_mut().for_each(|server| server.kill());
+    sleep(API_OUTAGE);
+    cluster.servers.iter_mut().try_for_each(|server| server.restart())?;
+    cluster.servers.iter().try_for_each(|server| server.wait_ready(SOON * 4))?;
+    sleep(API_OUTAGE);
+    stage.wait_ready(&cluster.site, &client)?;
+    client.expect_only("the API servers restart", owner, from)
+}
