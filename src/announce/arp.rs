@@ -26,6 +26,9 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// How long an address stays bound after the successor announces it, for packets in flight. It is shorter than the
 /// successor's first repeat, which corrects any replies sent meanwhile.
 const HANDOVER_GRACE: Duration = Duration::from_millis(30);
+/// How long an owner in holdover may be off the LAN and still keep its addresses. Linux can report a restored carrier up
+/// to 1 s late. The owner then announces them again, and yields if a successor defends them.
+const MAX_FLAP: Duration = Duration::from_secs(2);
 /// How long a conflict is reported after its last packet.
 const CONFLICT_TTL: Duration = Duration::from_secs(30);
 
@@ -60,6 +63,8 @@ pub struct Arp {
     wiring: Wiring,
     /// The sockets, or the reason why they are unavailable.
     lan: Result<Lan, String>,
+    /// When the sockets were last usable.
+    lost_at: Option<Instant>,
     /// When to reopen the sockets after a failure.
     retry_at: Option<Instant>,
     announced: BTreeMap<Vip, Announced>,
@@ -82,6 +87,8 @@ struct Announced {
     until: Until,
     /// Whether a handover is in progress.
     is_ending: bool,
+    /// Whether the VIP is yielded only because the lease has expired, so that there may be no successor.
+    is_held_over: bool,
     /// When announcements began.
     since: Instant,
     is_service: bool,
@@ -99,6 +106,7 @@ impl Announced {
             term,
             until,
             is_ending: false,
+            is_held_over: false,
             since: now,
             is_service: false,
             cadence: Cadence::new(now),
@@ -144,6 +152,7 @@ impl Arp {
             is_watched,
             wiring,
             lan: Err(String::new()),
+            lost_at: None,
             retry_at: None,
             announced,
             queue: Queue::new(now()),
@@ -184,7 +193,7 @@ impl Arp {
                 self.announced.values_mut().for_each(|announced| announced.cadence = Cadence::new(now));
                 self.send_due();
             }
-            (Err(why), _) => (self.lan, self.retry_at) = (Err(why), None),
+            (Err(why), _) => self.close(why, None),
         }
         self.responders = Responders::default();
         self.update_relocated();
@@ -233,7 +242,26 @@ impl Arp {
                 "ARP/NDP socket failed; retrying"
             );
         }
-        (self.lan, self.retry_at) = (Err(why), Some(now() + RETRY_INTERVAL));
+        self.close(why, Some(now() + RETRY_INTERVAL));
+    }
+
+    fn close(&mut self, reason: String, retry_at: Option<Instant>) {
+        if self.lan.is_ok() {
+            self.lost_at = Some(now());
+        }
+        self.lan = Err(reason);
+        self.retry_at = retry_at;
+    }
+
+    /// Whether this node may have missed a successor's announcement, or need not wait for one that it cannot receive.
+    fn is_cut_off(&self, announced: &Announced, now: Instant) -> bool {
+        match (&self.lan, announced.is_held_over) {
+            (Ok(_), false) => announced.failure.is_some(),
+            // The socket still receives, and the announcement is retried.
+            (Ok(_), true) => false,
+            (Err(_), false) => true,
+            (Err(_), true) => self.lost_at.is_none_or(|at| now >= at + MAX_FLAP),
+        }
     }
 
     fn listen(&self) {
@@ -408,6 +436,8 @@ impl Arp {
             // A claim received before the handover began is not the successor's.
             announced.is_contested &= announced.is_ending || !is_ending;
             (announced.until, announced.is_ending) = (announcement.until, is_ending);
+            // Holdover has the worst preference, whereas a planned handover keeps that of its term.
+            announced.is_held_over = is_ending && announcement.preference.med == Some(u32::MAX);
         }
         self.gone.retain(|_, until| now < *until);
         self.send_due();
@@ -441,8 +471,7 @@ impl Arp {
             ..Told::default()
         };
         for (vip, announced) in &self.announced {
-            // A node that cannot reach the LAN need not wait for the successor's announcement.
-            if announced.is_contested || why_untold(announced).is_some() {
+            if announced.is_contested || self.is_cut_off(announced, now) {
                 told.heard.insert(*vip);
             }
             let conflict = announced.conflict.as_ref().filter(|conflict| now < conflict.heard + CONFLICT_TTL);
@@ -535,6 +564,21 @@ mod tests {
         let may = |(now, count, is_ending)| announced(count, is_ending).may_announce(at(now));
         assert_eq!([(9999, 5, false), (9999, 0, true)].map(may), [true; 2]);
         assert_eq!([(10_000, 0, false), (9999, 1, true)].map(may), [false; 2]);
+    }
+
+    #[tokio::test]
+    async fn a_short_carrier_loss_ends_a_handover_but_not_a_holdover() {
+        let (_links, links) = watch::channel(Links::new());
+        let mut arp = Arp::new("eth0", true, Wiring::new(Duration::from_secs(3), Duration::ZERO, links)).unwrap();
+        let handover = Announcement { tenure: Tenure::Ending, ..Announcement::new(Until::Forever) };
+        let mut holdover = handover.clone();
+        holdover.preference.med = Some(u32::MAX);
+        let [handed_over, held_over] = [1, 2].map(|last| Vip::new([192, 0, 2, last].into()));
+        arp.tell(&[(handed_over, &handover), (held_over, &holdover)], &BTreeSet::new());
+        arp.lost_at = Some(now());
+        assert_eq!(arp.told().heard, [handed_over].into());
+        arp.lost_at = Some(now().saturating_sub(MAX_FLAP));
+        assert_eq!(arp.told().heard, [handed_over, held_over].into());
     }
 
     #[tokio::test]

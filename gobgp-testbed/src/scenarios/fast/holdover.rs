@@ -11,7 +11,7 @@ use super::stage::{HANDOVER, Stage, wait_failover};
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::events::event;
-use crate::lab::node_address;
+use crate::lab::{Net, node_address};
 use crate::nodes::Fault;
 use crate::outcome::{SetupFailed, timing};
 use crate::parts::router::{Conf, Kind};
@@ -21,6 +21,8 @@ use crate::scenarios::SOON;
 const AFTERMATH: Duration = Duration::from_secs(5);
 /// The target is 2 s. Without a takeover, the address is down until the API returns.
 const OUTAGE_TAKEOVER: Duration = Duration::from_secs(4);
+/// Too short for a successor to take over.
+const FLAP: Duration = Duration::from_millis(100);
 
 /// Freezes etcd and waits until `owner` is in holdover. Returns when the freeze began.
 fn begin_outage(cluster: &Cluster, stage: &Stage, owner: u8) -> Result<Duration> {
@@ -57,10 +59,25 @@ pub(super) fn arp(cluster: &mut Cluster) -> Result<()> {
     owner_dies(cluster, &mut stage, &client)
 }
 
+/// Takes the carrier of an owner in holdover away for a moment.
+fn flap(cluster: &Cluster, client: &Client, owner: u8) -> Result<()> {
+    let (lab, node, from) = (&cluster.site.lab, cluster.site.node(owner)?, clock::now());
+    lab.carrier(node, Net::Data, false)?;
+    sleep(FLAP);
+    lab.carrier(node, Net::Data, true)?;
+    // The kernel reports the restored carrier up to 1 s late.
+    sleep(Duration::from_millis(1500));
+    let what = "a carrier flap while etcd is frozen";
+    let outage = client.outage(what, from)?;
+    timing!(outage < OUTAGE_TAKEOVER, "{what}: the outage lasted {outage:?}");
+    client.expect_only(what, owner, from)
+}
+
 fn owner_dies(cluster: &mut Cluster, stage: &mut Stage, client: &Client) -> Result<()> {
     let what = "the owner loses power while etcd is frozen";
     let old = stage.wait_ready(&cluster.site, client)?;
     begin_outage(cluster, stage, old)?;
+    flap(cluster, client, old)?;
     let from = clock::now();
     stage.nodes.inject(&cluster.site, old, Fault::PowerLoss)?;
     let (next, moved) = client.wait_other(old, from)?;

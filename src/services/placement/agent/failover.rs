@@ -15,7 +15,7 @@ use crate::election::fence::standby_prepend;
 use crate::election::{fenced, last_choice};
 use crate::liveness::{Evidence, Extension, Interest, Medium, Protection};
 use crate::time::{Instant, Until};
-use crate::vip::{Leftovers, Mandate, Preference, Tenure};
+use crate::vip::{Leftovers, Mandate, Tenure};
 
 /// The number of this node's addresses by which candidates for its successors are ranked.
 const SAMPLE: usize = 32;
@@ -153,7 +153,8 @@ impl Agent {
         };
         let tenure =
             if is_defended && self.membership.store.is_failing(now) { Tenure::Settled } else { Tenure::Ending };
-        Mandate::Speak { until: Until::At(until), term: Some(term), tenure, preference: Preference::default() }
+        // Like holdover, this rests on no Lease.
+        Mandate::Speak { until: Until::At(until), term: Some(term), tenure, preference: last_choice(0) }
     }
 
     pub(super) fn failover_deadline(&self, now: Instant) -> Option<Instant> {

@@ -346,6 +346,7 @@ impl Cluster {
             };
             return node.serving.retain(|address, _| is_own(address));
         }
+        let has_routes = agent.settings().medium != Medium::Arp;
         let duties = agent.duties().iter().map(|(address, duty)| (*address, agent.mandate(at.now, *duty)));
         let interim = agent
             .interim()
@@ -356,7 +357,8 @@ impl Cluster {
                 if !node.broken.contains(&address) =>
             {
                 // A route with the worst preference yields to any other.
-                Some((address, (until, term, tenure == Tenure::Ending || preference.med == Some(u32::MAX))))
+                let is_worst_route = has_routes && preference.med == Some(u32::MAX);
+                Some((address, (until, term, tenure == Tenure::Ending || is_worst_route)))
             }
             Mandate::Speak { .. } | Mandate::Bind { .. } | Mandate::Silent(_) => None,
         });
