@@ -80,7 +80,7 @@ pub struct Announcer<B, M, R> {
     departed: BTreeSet<Vip>,
     /// Bound VIPs that the kernel reported as removed, and that have not been checked since.
     missing: BTreeSet<Vip>,
-    /// VIPs that this process has bound before. They skip conflict detection.
+    /// VIPs that this process has bound since they were claimed. They skip conflict detection.
     ever_bound: BTreeSet<Vip>,
     /// Whether an address conflict prevents the first bind of a VIP.
     gives_way: bool,
@@ -274,7 +274,18 @@ impl<B: Binder, M: Medium, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<B
         }
         self.known.mandates.clone_from(mandates);
         (self.known.is_incomplete, self.known.is_leaving) = (*is_incomplete, *is_leaving);
+        drop(facts);
+        if has_other_claims {
+            self.forget_released();
+        }
         is_outdated
+    }
+
+    /// Forgets the addresses that are neither claimed nor bound. Another host may take them before their next claim.
+    fn forget_released(&mut self) {
+        let claimed: BTreeSet<Vip> = self.known.claims.iter().map(|claim| claim.vip).collect();
+        let state = self.state.borrow();
+        self.ever_bound.retain(|vip| claimed.contains(vip) || state.bound.contains(vip));
     }
 
     /// Verifies one address, or all, soon. The pause limits the rate if another program keeps removing it.
@@ -310,7 +321,11 @@ impl<B: Binder, M: Medium, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<B
         if self.is_plain_renewal(&done) {
             return self.facts.has_changed().unwrap_or(true);
         }
+        let has_unbound = done.work == Operation::Unbind;
         self.take(done);
+        if has_unbound {
+            self.forget_released();
+        }
         true
     }
 

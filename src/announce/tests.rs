@@ -363,6 +363,18 @@ async fn a_takeover_probes_no_batch_and_later_claims_are_probed_only_if_new() {
     assert_eq!(bench.probed(), ["bind 10.0.10.0 if it is free", "bind 10.0.10.2 if it is free"]);
 }
 
+#[tokio::test]
+async fn an_address_is_probed_again_for_a_later_service() {
+    let mut bench = bench(leader(Vec::new()), BTreeSet::new(), false);
+    for _ in 0..2 {
+        bench.facts.send_replace(leader(vec![Claim { is_new: true, ..service(2562) }]));
+        bench.bound_count(1).await;
+        bench.facts.send_replace(leader(Vec::new()));
+        bench.bound_count(0).await;
+    }
+    assert_eq!(bench.probed(), ["bind 10.0.10.2 if it is free"; 2]);
+}
+
 /// A control-plane VIP and `services` Services, whose lease lasts this long.
 fn crowd(services: u32, lasting: Duration) -> Facts {
     let claims = [Claim::new(vip(), Nodes::Fit)].into_iter().chain((0..services).map(service)).collect();

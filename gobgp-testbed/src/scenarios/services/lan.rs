@@ -161,7 +161,14 @@ pub(super) fn taken(cluster: &mut Cluster) -> Result<()> {
         service.wait_status(&[&address.to_string()], SOON)?;
         service.delete()?;
     }
-    Ok(())
+
+    // The node has bound the address before, but the other host has taken it back since.
+    wait_gone(cluster, theirs)?;
+    let _theirs_again = Undo::ip(&machine, &change("add"), &change("del"))?;
+    let later = service("later", theirs)?;
+    refused(&later, "--arpTakeAddress")?;
+    ensure!(owners(cluster, theirs)?.is_empty(), "a node has bound {theirs}");
+    later.delete()
 }
 
 pub(super) fn leaving(cluster: &mut Cluster) -> Result<()> {
