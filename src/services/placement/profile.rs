@@ -8,12 +8,14 @@ use super::proxy::Proxy;
 use super::report::{Attachment, Impairment, Profile};
 use crate::announce::State;
 use crate::bgp::{PeerKey, PeerStatus};
-use crate::kube::inventory::NodeInfo;
+use crate::kube::inventory::{Inventory, NodeInfo};
 use crate::net::{Links, without_carrier};
 use crate::services::demand::Demand;
 use crate::vip::{Fitness, Vip};
 
 const EXCLUDE_LABEL: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
+/// The label by which a node is found if its configured name is not that of its Node.
+const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
 /// The maximum number of interfaces in a profile.
 const MAX_LINKS: usize = 64;
 
@@ -23,7 +25,9 @@ pub(super) struct Observed<'a> {
     /// The number of established BGP sessions.
     pub(super) sessions: usize,
     pub(super) proxy: Proxy,
-    pub(super) node: Option<&'a NodeInfo>,
+    /// This node's name.
+    pub(super) node: &'a str,
+    pub(super) inventory: &'a Inventory,
     pub(super) honors_exclude_label: bool,
     pub(super) is_leaving: bool,
     pub(super) links: &'a Links,
@@ -40,11 +44,11 @@ impl Observed<'_> {
             Fitness::Starting | Fitness::Unheard | Fitness::Unfit => Some(Impairment::Disconnected),
             Fitness::Drained => Some(Impairment::Drained),
         };
-        let is_labelled = self.node.is_some_and(|node| node.labels.contains_key(EXCLUDE_LABEL));
+        let is_labelled = self.inventory.get(self.node).is_some_and(|node| node.labels.contains_key(EXCLUDE_LABEL));
         let others = [
             (self.honors_exclude_label && is_labelled, Impairment::Excluded),
             (self.proxy == Proxy::Down, Impairment::NoProxy),
-            (self.node.is_some_and(|node| !node.is_ready), Impairment::NotReady),
+            (!is_ready(self.node, self.inventory), Impairment::NotReady),
             (self.is_leaving, Impairment::Leaving),
         ];
         let impairments =
@@ -77,6 +81,17 @@ impl Observed<'_> {
     }
 }
 
+/// Whether the node's Node is ready. One that was deleted is not. An empty inventory shows nothing, because the account
+/// may be unable to list Nodes.
+fn is_ready(name: &str, inventory: &Inventory) -> bool {
+    let has_hostname =
+        |node: &&NodeInfo| node.labels.get(HOSTNAME_LABEL).is_some_and(|label| label.eq_ignore_ascii_case(name));
+    match inventory.get(name).or_else(|| inventory.values().find(has_hostname)) {
+        Some(node) => node.is_ready,
+        None => inventory.is_empty(),
+    }
+}
+
 /// The state of an address that the plan gives to this node.
 pub(super) fn local(address: IpAddr, state: &State, peers: &BTreeMap<PeerKey, PeerStatus>) -> Local {
     let vip = Vip::new(address);
@@ -94,5 +109,22 @@ pub(super) fn local(address: IpAddr, state: &State, peers: &BTreeMap<PeerKey, Pe
             None if is_bound || state.told.outstanding.contains(&vip) => Local::Partial,
             None => Local::Absent,
         },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_is_ready_if_its_node_is_or_if_no_nodes_are_known() {
+        let node = |hostname: &str, is_ready| {
+            let labels = [(HOSTNAME_LABEL.to_owned(), hostname.to_owned())].into();
+            (format!("{hostname}.example"), NodeInfo { labels, is_ready, ..NodeInfo::default() })
+        };
+        let inventory = Inventory::from([node("n1", true), node("n2", false)]);
+        let names = ["n1.example", "n1", "n2.example", "n2", "deleted"];
+        assert_eq!(names.map(|name| is_ready(name, &inventory)), [true, true, false, false, false]);
+        assert!(is_ready("n1", &Inventory::new()));
     }
 }

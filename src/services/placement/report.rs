@@ -112,7 +112,7 @@ pub(super) enum Impairment {
     Excluded,
     /// kube-proxy is unhealthy or absent.
     NoProxy,
-    /// The Node is NotReady or NetworkUnavailable.
+    /// The Node is NotReady, NetworkUnavailable or deleted.
     NotReady,
     /// The node failed to announce the address in question.
     Failed,

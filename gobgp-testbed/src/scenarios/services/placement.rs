@@ -211,6 +211,8 @@ pub(super) fn health(cluster: &mut Cluster) -> Result<()> {
     vipcasts.first().context("no vipcast")?.wait_log(&event("kube_proxy_unhealthy"), SOON)?;
     wait_on(cluster, address, &[2])?;
     timing!(clock::since(from) < Duration::from_secs(8), "the move took {:?}", clock::since(from));
+    api.delete(&format!("{NODES}/n2"))?;
+    wait_on(cluster, address, &[1])?;
     for vipcast in &vipcasts {
         vipcast.never_logged(&event("address_unbound").vip(plane))?;
     }
@@ -244,6 +246,14 @@ pub(super) fn ecmp(cluster: &mut Cluster) -> Result<()> {
     wait_nodes(&bird, ONE, &[2])?;
     fail_proxy(&api, 2)?;
     wait_nodes(&bird, ONE, &[1, 2])?;
+    set_condition(&api, 2, "Ready", "False")?;
+    wait_nodes(&bird, ONE, &[1])?;
+    api.delete(&format!("{NODES}/n2"))?;
+    wait::holds("a deleted Node to stay withdrawn", Duration::from_secs(2), || {
+        let paths = bird.paths(&prefix(ONE))?;
+        ensure!(paths.len() == 1, "the router has {paths:?}");
+        Ok(())
+    })?;
     vipcasts.first().context("no vipcast")?.never_logged(&event("route_withdrawn").field("prefix", prefix(TWO)))?;
     stop_forwarding(cluster)?;
     web.delete()
