@@ -406,7 +406,7 @@ impl Agent {
             self.grace.note_outage(at.now);
         }
         let plan = self.plan.as_ref().filter(|_| self.mode == Mode::Placed && !self.membership.is_taken());
-        self.duties.update(at.now, plan, &self.settings.node, self.membership.epoch());
+        self.duties.update(at.now, plan, &self.settings.node, self.membership.epoch(), &self.membership.store);
         // Binding also fails if renewals are late, which is no fault of the address.
         let is_late = self.is_late(at.now);
         let local = |address| match (inputs.local)(address) {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use super::plan::{Entry, Phase, Plan};
 use super::report::{Epoch, Progress};
+use crate::liveness::StoreHealth;
 use crate::time::Instant;
 use crate::vip::Tenure;
 
@@ -96,20 +97,33 @@ impl Duties {
     }
 
     /// Follows `plan`. Without a plan, only the duties that are already ending remain.
-    pub(super) fn update(&mut self, now: Instant, plan: Option<&Plan>, node: &str, epoch: Option<Epoch>) {
+    pub(super) fn update(
+        &mut self,
+        now: Instant,
+        plan: Option<&Plan>,
+        node: &str,
+        epoch: Option<Epoch>,
+        store: &StoreHealth,
+    ) {
         let before = std::mem::take(&mut self.all);
         let is_current = plan.is_some_and(|plan| epoch.is_some() && plan.epochs.get(node).copied() == epoch);
         let entry = |address: &IpAddr| plan?.entries.get(address);
+        // No successor can start while the API is down. The entitlement and holdover still limit the duty.
+        let is_stalled = is_current && store.is_failing(now);
+        let handed_over = |duty: Duty| {
+            let duty = duty.ending(now + HANDOVER_LIMIT)?;
+            Some(if is_stalled { Duty { limit: None, ..duty } } else { duty })
+        };
         for (address, duty) in before {
             let remaining = match entry(&address).map(|entry| (*entry.owner == *node, &entry.phase)) {
-                Some((true, Phase::Offered { .. })) => duty.ending(now + HANDOVER_LIMIT),
-                Some((false, Phase::Moving { from, .. })) if **from == *node => duty.ending(now + HANDOVER_LIMIT),
+                Some((true, Phase::Offered { .. })) => handed_over(duty),
+                Some((false, Phase::Moving { from, .. })) if **from == *node => handed_over(duty),
                 Some((true, Phase::Releasing { .. })) => None,
                 Some((false, _)) if duty.tenure == Tenure::Ending => Some(duty.limited(now + OVERLAP)),
                 Some((false, _)) => None,
                 Some((true, _)) | None => Some(duty).filter(|duty| duty.limit.is_some()),
             };
-            self.all.extend(remaining.filter(|duty| duty.limit.is_some_and(|at| now < at)).map(|duty| (address, duty)));
+            self.all.extend(remaining.filter(|duty| duty.limit.is_none_or(|at| now < at)).map(|duty| (address, duty)));
         }
         let own = plan.filter(|_| is_current).into_iter().flat_map(|plan| &plan.entries);
         for (address, Entry { term, prepend, needs_probe, phase, .. }) in own.filter(|(_, one)| *one.owner == *node) {
