@@ -160,8 +160,8 @@ pub(super) struct Agent {
     /// Since when no older vipcast has been present, while the plan is suspended.
     upgraded_since: Option<Instant>,
     succession: Succession,
-    /// Whether there was no other member at the last renewal.
-    is_alone: bool,
+    /// Whether the watch covered all members at the last renewal.
+    knows_members: bool,
     /// Whether requests for the member Lease were failing at the last poll.
     was_failing: bool,
     /// Whether too many nodes own addresses for this one to have successors.
@@ -199,7 +199,7 @@ impl Agent {
             echo: Echo::default(),
             upgraded_since: None,
             succession: Succession::default(),
-            is_alone: false,
+            knows_members: false,
             was_failing: false,
             is_unmonitored: false,
         }
@@ -311,9 +311,7 @@ impl Agent {
                 }
                 // Each renewal may end the grace period of a silent member.
                 self.is_dirty |= self.is_coordinator && at.now < self.grace.until();
-                let is_own = |node: &Node| **node == *self.settings.node;
-                self.is_alone = self.listed == Some(Scope::All)
-                    && self.roster.iter().all(|(node, one)| is_own(node) || one.report.state == State::Revoked);
+                self.knows_members = self.listed == Some(Scope::All);
                 self.denials = 0;
             }
             Response::Failed(Failure::Conflict) | Response::Read(_) => {}

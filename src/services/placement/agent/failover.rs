@@ -33,11 +33,17 @@ impl Agent {
         evidence.is_store_doubted || !evidence.silent.is_empty() || !self.succession.interim().is_empty()
     }
 
+    /// Whether no other node is known that could take over.
+    fn is_alone(&self) -> bool {
+        let mut others = self.roster.iter().filter(|(node, _)| ***node != *self.settings.node);
+        self.knows_members && others.all(|(_, member)| member.report.state == State::Revoked)
+    }
+
     /// Extends this node's ownership and checks on the owners that it monitors.
     pub(super) fn tend_failover(&mut self, now: Instant) {
         let Some(medium) = self.settings.strategy.map(|_| self.settings.medium) else { return };
         // Routers may prefer a stale route, and no node would notice.
-        let is_safe = medium == Medium::Arp || self.is_alone || self.membership.guard.is_outage_shared();
+        let is_safe = medium == Medium::Arp || self.is_alone() || self.membership.guard.is_outage_shared();
         if self.settings.has_holdover && is_safe {
             self.membership.hold_over(now);
         }
