@@ -1,12 +1,22 @@
 //! The plan: the owner of every placed address, and its stored form.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
 use super::report::Epoch;
+use crate::services::limits::MAX_ELECTED_ADDRESSES;
+
+/// The room for entries in the plan's annotation: enough for the maximum number of IPv6 addresses.
+pub(super) const ENTRY_BUDGET: usize = MAX_ELECTED_ADDRESSES * entry_size(&IpAddr::V6(Ipv6Addr::UNSPECIFIED));
+
+/// The longest stored form of the entry for `address`, in bytes.
+pub(super) const fn entry_size(address: &IpAddr) -> usize {
+    const FIELDS: usize = 39;
+    FIELDS + if address.is_ipv6() { 39 } else { 15 }
+}
 
 /// A node name.
 pub(super) type Node = Arc<str>;
@@ -165,7 +175,6 @@ impl Plan {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::services::limits::MAX_ELECTED_ADDRESSES;
 
     const STORED: &str = concat!(
         r#"{"revision":9,"barrier":1,"suspended":false,"large":false,"nodes":[["n1",11],["n2",22]],"stranded":["n2"],"#,

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::choice::{Choice, Chooser, Strategy, units};
 use super::grace::Grace;
-use super::plan::{Entry, Node, Phase, Plan};
+use super::plan::{ENTRY_BUDGET, Entry, Node, Phase, Plan, entry_size};
 use super::report::{Impairment, State};
 use super::roster::{Member, Roster};
 use crate::config::LeaseConfig;
@@ -321,7 +321,22 @@ impl Planner {
             round.is_due(deadline);
         }
         self.release(round, &targets, &ineligible.into_iter().collect());
+        self.steer_all(round, targets);
+    }
+
+    /// Steers the addresses that the plan has room for. One that outgrew its annotation could never be stored, and so
+    /// could not release any address either.
+    fn steer_all(&mut self, round: &mut Round<'_>, targets: BTreeMap<IpAddr, (Node, &Demand)>) {
+        let mut size: usize = round.decision.plan.entries.keys().chain(round.orphans.keys()).map(entry_size).sum();
         for (address, (node, demand)) in targets {
+            if !round.decision.plan.entries.contains_key(&address) && !round.orphans.contains_key(&address) {
+                if size + entry_size(&address) > ENTRY_BUDGET {
+                    let reason = format!("{address} waits for room in the placement plan; release other addresses");
+                    round.decision.unserved.insert(demand.service.clone(), reason);
+                    continue;
+                }
+                size += entry_size(&address);
+            }
             self.steer(round, address, node, demand);
         }
     }
