@@ -228,6 +228,7 @@ impl View<'_> {
             self.agent.roster().alive(self.now).any(|(_, one)| one.report.progress.follows_leases.is_some());
         leases.retain(|lease, _| is_lagging || !(self.is_placed)(&Nodes::Holder(lease.clone())));
         let entries = self.agent.plan().into_iter().flat_map(|plan| &plan.entries);
+        let entries = entries.filter(|(_, entry)| entry.destination().is_some());
         output.placements.owners = entries.map(|(address, entry)| (*address, entry.owner.clone())).collect();
         let members = self.agent.roster().alive(self.now);
         output.placements.conflicts = members.flat_map(|(_, one)| one.report.progress.conflicts.clone()).collect();

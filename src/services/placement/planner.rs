@@ -72,6 +72,8 @@ pub(super) struct Planner {
     young_until: BTreeMap<IpAddr, Instant>,
     /// The nodes that have served an address and have had their share of the recent ones.
     veterans: BTreeSet<Node>,
+    /// Since when each address that is kept only for its fence has had no owner.
+    vacant_since: BTreeMap<IpAddr, Instant>,
     /// When the routes of all previous owners have expired.
     stale_until: Option<Instant>,
     /// Until when new entries may be served by kube-vip or an older vipcast.
@@ -85,7 +87,7 @@ struct Round<'a> {
     decision: Decision,
     /// Owners that may have failed. Their entries stay unchanged until the epoch is renewed or revoked.
     suspects: BTreeSet<Node>,
-    /// The entries of revoked owners.
+    /// The entries of revoked owners, and released ones for which routers may still have an earlier owner's route.
     orphans: BTreeMap<IpAddr, Entry>,
     /// The step of the AS path fence, or zero.
     step: u8,
@@ -97,6 +99,11 @@ impl Round<'_> {
         let is_due = self.world.at.now >= at;
         self.decision.deadline = self.decision.deadline.into_iter().chain((!is_due).then_some(at)).min();
         is_due
+    }
+
+    /// The prepend count while routers have no stale route.
+    const fn full_prepend(&self) -> u8 {
+        self.step.saturating_mul(MARGIN)
     }
 
     /// A term that follows `previous`. Terms are roughly Unix seconds, like those of leases.
@@ -130,6 +137,7 @@ impl Planner {
             ineligible_since: BTreeMap::new(),
             young_until: BTreeMap::new(),
             veterans: BTreeSet::new(),
+            vacant_since: BTreeMap::new(),
             stale_until: None,
             inherits_until: None,
         }
@@ -159,6 +167,7 @@ impl Planner {
         if self.has_passed_barrier(&mut round) {
             self.place(&mut round);
         }
+        self.keep_fences(&mut round);
         self.restore_fence(&mut round, current);
         let plan = &mut round.decision.plan;
         let members = world.roster.iter().filter(|(_, member)| member.report.state != State::Revoked).count();
@@ -168,9 +177,10 @@ impl Planner {
         plan.epochs = named.into_iter().filter_map(|node| Some((node.clone(), epoch(node)?))).collect();
         let is_leaving = |node: &&Node| world.roster.get(node).is_some_and(|one| one.report.profile.is_leaving());
         plan.stranded = plan.epochs.keys().filter(is_leaving).cloned().collect();
-        for entry in
-            plan.entries.values().filter(|entry| !matches!(entry.phase, Phase::Settled | Phase::Starting { .. }))
-        {
+        let is_changing = |(address, entry): &(&IpAddr, &Entry)| {
+            !matches!(entry.phase, Phase::Settled | Phase::Starting { .. }) && !self.vacant_since.contains_key(address)
+        };
+        for (_, entry) in plan.entries.iter().filter(is_changing) {
             plan.stranded.retain(|node| entry.nodes().all(|named| named != node));
         }
         round.decision
@@ -236,7 +246,12 @@ impl Planner {
             let is_done = is_applied && !report.progress.pending.contains(&address);
             let restart = |entry: &Entry| round.succeed(entry, entry.owner.clone(), Phase::Starting { since });
             let entry = match &entry.phase {
-                Phase::Releasing { .. } if is_done => continue,
+                Phase::Releasing { .. } if is_done => {
+                    if entry.prepend < round.full_prepend() {
+                        round.orphans.insert(address, entry);
+                    }
+                    continue;
+                }
                 Phase::Offered { to, .. } if is_applied => match world.roster.get(to) {
                     Some(member) if member.is_alive(world.at.now) => {
                         round.succeed(&entry, to.clone(), Phase::Moving { since, from: entry.owner.clone() })
@@ -376,13 +391,16 @@ impl Planner {
             (Some(entry), _) => Entry { phase: Phase::Offered { since, to: node }, ..entry.clone() },
             (None, Some(orphan)) => {
                 self.young_until.remove(&address);
-                round.succeed(orphan, node, Phase::Starting { since })
+                let mut entry = round.succeed(orphan, node, Phase::Starting { since });
+                // Another host may have taken a released address.
+                entry.needs_probe |= self.probes && orphan.destination().is_none() && demand.history == History::New;
+                entry
             }
             (None, None) => {
                 let inherits = self.inherits_until.is_some_and(|until| now < until);
                 let is_new = demand.history == History::New || (demand.history == History::Unknown && !inherits);
                 self.young_until.insert(address, now + SPREAD_WINDOW);
-                let prepend = if inherits { 0 } else { round.step.saturating_mul(MARGIN) };
+                let prepend = if inherits { 0 } else { round.full_prepend() };
                 let phase = Phase::Starting { since };
                 Entry { owner: node, term: round.term(0), prepend, needs_probe: self.probes && is_new, phase }
             }
@@ -390,10 +408,41 @@ impl Planner {
         round.decision.plan.entries.insert(address, entry);
     }
 
+    /// Keeps an address without a new owner in the plan, as released, while routers may have a stale route to it. Its
+    /// next owner can then advertise a shorter path.
+    fn keep_fences(&mut self, round: &mut Round<'_>) {
+        let before = std::mem::take(&mut self.vacant_since);
+        if round.step == 0 {
+            return;
+        }
+        let lifetime = self.stale_route_lifetime(round.world.roster);
+        for (address, mut entry) in std::mem::take(&mut round.orphans) {
+            if round.decision.plan.entries.contains_key(&address) {
+                continue;
+            }
+            let since = before.get(&address).copied().unwrap_or(round.world.at.now);
+            self.vacant_since.insert(address, since);
+            if round.is_due(since + lifetime) {
+                continue;
+            }
+            if entry.destination().is_some() {
+                entry.phase = Phase::Releasing { since: round.revision };
+            }
+            round.decision.plan.entries.insert(address, entry);
+        }
+    }
+
+    /// How long routers may keep the route of a failed owner.
+    fn stale_route_lifetime(&self, roster: &Roster) -> Duration {
+        let longest = roster.iter().map(|(_, member)| member.report.profile.stale_seconds).max();
+        self.config.duration + Duration::from_secs(longest.unwrap_or_default().min(u32::MAX.into()))
+    }
+
     /// Returns all routes to the full prepend count once routers have dropped those of previous owners.
     fn restore_fence(&mut self, round: &mut Round<'_>, current: Option<&Plan>) {
-        let (full, plan) = (round.step.saturating_mul(MARGIN), &round.decision.plan);
-        let short = || plan.entries.iter().filter(|(_, entry)| entry.prepend < full);
+        let (full, plan) = (round.full_prepend(), &round.decision.plan);
+        let is_short = |entry: &Entry| entry.prepend < full && entry.destination().is_some();
+        let short = || plan.entries.iter().filter(|(_, entry)| is_short(entry));
         if short().next().is_none() {
             self.stale_until = None;
             return;
@@ -401,12 +450,17 @@ impl Planner {
         let is_new = |(address, entry): (&IpAddr, &Entry)| {
             current.and_then(|plan| plan.entries.get(address)).is_none_or(|before| before.owner != entry.owner)
         };
-        let stale = round.world.roster.iter().map(|(_, member)| member.report.profile.stale_seconds).max();
-        let stale = Duration::from_secs(stale.unwrap_or_default().min(u32::MAX.into()));
+        let lifetime = self.stale_route_lifetime(round.world.roster);
         let until = self.stale_until.filter(|_| !short().any(is_new));
-        let until = *self.stale_until.insert(until.unwrap_or(round.world.at.now + self.config.duration + stale));
+        let until = *self.stale_until.insert(until.unwrap_or(round.world.at.now + lifetime));
         if round.is_due(until) {
-            round.decision.plan.entries.values_mut().for_each(|entry| entry.prepend = entry.prepend.max(full));
+            round
+                .decision
+                .plan
+                .entries
+                .values_mut()
+                .filter(|entry| is_short(entry))
+                .for_each(|entry| entry.prepend = full);
         }
     }
 }
