@@ -54,6 +54,28 @@ impl Scope {
     }
 }
 
+/// What a write of the plan must match. The API server ignores the `resourceVersion` of an update if the Lease was
+/// deleted, and creates it; only the UID makes that a conflict. The agent passes both along as one opaque [`Version`].
+struct PlanVersion {
+    version: Version,
+    uid: String,
+}
+
+impl PlanVersion {
+    fn of(lease: &Lease) -> Self {
+        Self { version: stored(lease, ()).version, uid: lease.metadata.uid.clone().unwrap_or_default() }
+    }
+
+    fn encode(&self) -> Version {
+        Version(format!("{} {}", self.uid, self.version.0))
+    }
+
+    fn decode(Version(text): &Version) -> Self {
+        let (uid, version) = text.split_once(' ').unwrap_or(("", text));
+        Self { version: Version(version.to_owned()), uid: uid.to_owned() }
+    }
+}
+
 /// Names and converts the records of one set of Services.
 #[derive(Clone, Debug)]
 pub(super) struct Records {
@@ -97,7 +119,10 @@ impl Records {
     fn event(&self, scope: Scope, seen: Seen<Lease>) -> Option<Event> {
         let name = self.plan();
         let is_plan = |lease: &Lease| lease.metadata.name.as_deref() == Some(name.parts().1);
-        let plan = |lease: &Lease| stored(lease, annotation(lease, PLAN).and_then(Plan::decode));
+        let plan = |lease: &Lease| Stored {
+            version: PlanVersion::of(lease).encode(),
+            value: annotation(lease, PLAN).and_then(Plan::decode),
+        };
         Some(match seen {
             Seen::All { items, .. } => {
                 let members = items.iter().filter_map(|lease| self.sighting(lease)).collect();
@@ -145,12 +170,7 @@ impl Records {
     /// Executes a command of the coordinator.
     pub(super) async fn execute(&self, store: &mut dyn LeaseStore, command: Command) -> Result<(), Failure> {
         let lease = match command {
-            Command::Plan { version, plan } => {
-                let scopes = [Scope::All, Scope::Broadcast];
-                self.lease(Lease::default(), (self.plan(), version), (PLAN, plan.encode()), |scope| {
-                    scopes.contains(&scope)
-                })
-            }
+            Command::Plan { version, plan } => self.plan_lease(version.as_ref().map(PlanVersion::decode), &plan),
             Command::Revoke { version, report } => {
                 // The Lease is read for its owner reference; the write still requires the version that expired.
                 let lease = store.get(self.member(&report.node), self.timeout).await.map_err(failure)?;
@@ -182,6 +202,14 @@ impl Records {
             store.put(lease, self.timeout).await.map_err(failure)?;
         }
         Ok(())
+    }
+
+    fn plan_lease(&self, replaced: Option<PlanVersion>, plan: &Plan) -> Lease {
+        let mut lease = Lease::default();
+        let (version, uid) = replaced.map(|PlanVersion { version, uid }| (version, uid)).unzip();
+        lease.metadata.uid = uid;
+        let is_in = |scope| matches!(scope, Scope::All | Scope::Broadcast);
+        self.lease(lease, (self.plan(), version), (PLAN, plan.encode()), is_in)
     }
 
     fn member_lease(&self, lease: Lease, version: Option<Version>, report: &Report, is_coordinator: bool) -> Lease {
@@ -235,5 +263,26 @@ fn failure(error: CallError) -> Failure {
         }
         CallError::Answer(_) | CallError::Denied(_) => Failure::Denied(error.to_string()),
         CallError::Failed(text) => Failure::Unavailable(text),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_plan_write_requires_the_uid_and_version_that_the_watch_showed() {
+        let records = Records { namespace: "ns".to_owned(), base: "lock".to_owned(), timeout: Duration::ZERO };
+        let preconditions = |lease: &Lease| (lease.metadata.uid.clone(), lease.metadata.resource_version.clone());
+        let mut lease = records.plan_lease(None, &Plan::default());
+        assert_eq!(preconditions(&lease), (None, None));
+
+        lease.metadata.uid = Some("0b7c-41".to_owned());
+        lease.metadata.resource_version = Some("17".to_owned());
+        let Some(Event::Plan(Some(seen))) = records.event(Scope::All, Seen::New(lease.clone())) else {
+            panic!("the Lease is not the plan");
+        };
+        let update = records.plan_lease(Some(PlanVersion::decode(&seen.version)), &Plan::default());
+        assert_eq!(preconditions(&update), preconditions(&lease));
     }
 }
