@@ -463,10 +463,11 @@ impl Agent {
     /// The coordinator's decision; `None` if this node is not the coordinator or lacks information.
     fn decide(&mut self, at: Moment, inputs: &Inputs<'_>) -> Option<Decision> {
         let term = inputs.term.filter(|_| self.listed == Some(Scope::All) && !self.is_released)?;
-        // The first plan must not be made before this node is among the members.
+        // The first plan must not be made before this node is among the members, unless it cannot become one.
         let is_member =
             self.roster.get(&self.settings.node).is_some_and(|own| own.report.instance == self.settings.instance);
-        if !is_member && (self.plan.is_none() || self.denials == 0) {
+        let is_barred = self.membership.is_taken() || (self.plan.is_some() && self.denials > 0);
+        if !is_member && !is_barred {
             return None;
         }
         let revision = self.plan.as_ref().map_or(0, |plan| plan.revision);
