@@ -17,6 +17,7 @@ mod choice;
 mod driver;
 mod duties;
 mod eligibility;
+mod fencing;
 mod grace;
 mod heartbeats;
 mod log;

@@ -42,7 +42,7 @@ pub(super) struct Settings {
     pub(super) instance: String,
     /// `None` if there is no election, so that every eligible node advertises every address.
     pub(super) strategy: Option<Strategy>,
-    /// The configured step of the AS path fence.
+    /// The configured step of the AS path fence. Zero turns it off, and `None` leaves it to the coordinator.
     pub(super) fence: Option<u8>,
     pub(super) medium: Medium,
     /// Whether owners keep serving while the API is down.
@@ -393,8 +393,9 @@ impl Agent {
         (self.is_dirty, self.evaluated_at) = (false, at.now);
         self.profile.clone_from(profile);
         if self.planner.is_none() {
-            // Only a coordinator reads suspicions.
+            // Only a coordinator reads these.
             self.profile.suspected.clear();
+            self.profile.peering = None;
             return;
         }
         self.profile.recovered = self.recoveries.update(at.now, profile);

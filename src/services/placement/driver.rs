@@ -40,7 +40,7 @@ use crate::services::rest::Rest;
 use crate::services::{Asked, Verdict};
 use crate::tasks::Tasks;
 use crate::time::Instant;
-use crate::vip::{Condition, Facts, Fitness, Interface, Leftovers, Mandate, Nodes, ObjectName, Owner, Tenure};
+use crate::vip::{Condition, Facts, Fitness, Interface, Leftovers, Mandate, Nodes, ObjectName, Owner, Peering, Tenure};
 
 /// The channels between placement and the rest of the Service controller.
 pub(in crate::services) struct Channels {
@@ -58,6 +58,7 @@ pub(crate) struct Setup {
     services: ServicesConfig,
     /// The parts of the profile that never change.
     fixed: Profile,
+    peering: watch::Receiver<Option<Peering>>,
     honors_exclude_label: bool,
     proxy: Option<SocketAddr>,
     /// The prepend count of standby routes, if they are enabled.
@@ -89,7 +90,11 @@ impl Setup {
             Interface::Usual | Interface::None => interface,
         };
         let stale_seconds = bgp.map_or(0, |bgp| stale_bound(Some(bgp.hold_time)).as_secs());
-        let (node, fence) = (config.node_name.clone(), bgp.and_then(|bgp| bgp.as_path_fence));
+        let node = config.node_name.clone();
+        let fence = match bgp.and_then(|bgp| bgp.as_path_fence) {
+            None if !features.detects_path_fence => Some(0),
+            step => step,
+        };
         let (instance, has_holdover) = (String::new(), features.services_holdover);
         Self {
             settings: Settings { lease: lease.clone(), node, instance, strategy, fence, medium, has_holdover },
@@ -100,6 +105,7 @@ impl Setup {
                 stale_seconds,
                 ..Profile::default()
             },
+            peering: node_state.watch_peering(config),
             honors_exclude_label: features.honors_exclude_label,
             proxy: features.kube_proxy_health,
             standby: bgp.filter(|bgp| bgp.standby).map(|bgp| standby_prepend(bgp.as_path_fence)),
@@ -277,6 +283,7 @@ impl Driver {
                 () = churn(reconciled, (&mut state.served, &mut state.peers), is_elected, rest.end()) => true,
                 Ok(()) = self.condition.changed() => true,
                 Ok(()) = self.proxy.changed() => true,
+                Ok(()) = self.setup.peering.changed() => true,
                 Ok(()) = self.elections.changed() => std::mem::replace(&mut known, holders(&self.elections.borrow())) != known,
                 Ok(()) = self.census.changed() => true,
                 Ok(()) = self.stage.changed() => true,
@@ -337,6 +344,7 @@ impl Driver {
         let observed = Observed {
             fitness,
             sessions,
+            peering: publish::get(&self.setup.peering),
             proxy: *self.proxy.borrow(),
             node: &self.agent.settings().node,
             inventory,

@@ -5,13 +5,13 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use super::choice::{Choice, Chooser, Strategy, units};
+use super::fencing::Fence;
 use super::grace::Grace;
 use super::plan::{ENTRY_BUDGET, Entry, Node, Phase, Plan, entry_size};
 use super::report::{Impairment, State};
 use super::roster::{Member, Roster};
 use crate::config::LeaseConfig;
 use crate::election::elector::Moment;
-use crate::election::fence::{DEFAULT_STEP, MARGIN};
 use crate::election::record::LAST_TERM;
 use crate::kube::inventory::Inventory;
 use crate::services::demand::{Demand, History};
@@ -60,7 +60,7 @@ pub(super) struct Planner {
     config: LeaseConfig,
     node: String,
     strategy: Strategy,
-    /// The configured step of the AS path fence.
+    /// The configured step of the AS path fence. Zero turns it off.
     fence: Option<u8>,
     /// Whether addresses are probed for conflicts before their first use.
     probes: bool,
@@ -72,6 +72,10 @@ pub(super) struct Planner {
     young_until: BTreeMap<IpAddr, Instant>,
     /// The nodes that have served an address and have had their share of the recent ones.
     veterans: BTreeSet<Node>,
+    /// The addresses that this coordinator placed without the fence, and whose owners have not failed since.
+    unfenced: BTreeSet<IpAddr>,
+    /// The term of the Services lease in the last round.
+    term: u64,
     /// Since when each address that is kept only for its fence has had no owner.
     vacant_since: BTreeMap<IpAddr, Instant>,
     /// When the routes of all previous owners have expired.
@@ -89,8 +93,7 @@ struct Round<'a> {
     suspects: BTreeSet<Node>,
     /// The entries of revoked owners, and released ones for which routers may still have an earlier owner's route.
     orphans: BTreeMap<IpAddr, Entry>,
-    /// The step of the AS path fence, or zero.
-    step: u8,
+    fence: Fence,
 }
 
 impl Round<'_> {
@@ -101,11 +104,6 @@ impl Round<'_> {
         is_due
     }
 
-    /// The prepend count while routers have no stale route.
-    const fn full_prepend(&self) -> u8 {
-        self.step.saturating_mul(MARGIN)
-    }
-
     /// A term that follows `previous`. Terms are roughly Unix seconds, like those of leases.
     fn term(&self, previous: u64) -> u64 {
         self.world.at.wall.seconds().max(self.world.term).max(previous + 1).min(LAST_TERM)
@@ -114,7 +112,7 @@ impl Round<'_> {
     /// The entry that gives `previous`'s address to `owner`.
     fn succeed(&self, previous: &Entry, owner: Node, phase: Phase) -> Entry {
         let prepend =
-            if owner == previous.owner { previous.prepend } else { previous.prepend.saturating_sub(self.step) };
+            if owner == previous.owner { previous.prepend } else { previous.prepend.saturating_sub(self.fence.step) };
         Entry { owner, term: self.term(previous.term), prepend, needs_probe: previous.needs_probe, phase }
     }
 }
@@ -137,6 +135,8 @@ impl Planner {
             ineligible_since: BTreeMap::new(),
             young_until: BTreeMap::new(),
             veterans: BTreeSet::new(),
+            unfenced: BTreeSet::new(),
+            term: 0,
             vacant_since: BTreeMap::new(),
             stale_until: None,
             inherits_until: None,
@@ -150,19 +150,19 @@ impl Planner {
 
     /// Computes the successor of `current`.
     pub(super) fn plan(&mut self, current: Option<&Plan>, world: World<'_>) -> Decision {
-        let (now, revision) = (world.at.now, next_revision(current, world.roster));
+        let revision = next_revision(current, world.roster);
         // If no node has ever applied a plan, none can be following a lost one.
         let new = || Plan { barrier: if revision > 1 { revision } else { 0 }, ..Plan::default() };
-        let asns: BTreeSet<u32> = world.roster.alive(now).filter_map(|(_, one)| one.report.profile.asn).collect();
         let mut round = Round {
             world,
             revision,
             decision: Decision { is_made: true, plan: current.cloned().unwrap_or_else(new), ..Decision::default() },
             suspects: BTreeSet::new(),
             orphans: BTreeMap::new(),
-            step: self.fence.or((asns.len() > 1).then_some(DEFAULT_STEP)).unwrap_or_default(),
+            fence: Fence::new(self.fence, world.roster),
         };
         self.check_owners(&mut round);
+        self.adjust_fence(&mut round);
         self.advance(&mut round);
         if self.has_passed_barrier(&mut round) {
             self.place(&mut round);
@@ -247,7 +247,7 @@ impl Planner {
             let restart = |entry: &Entry| round.succeed(entry, entry.owner.clone(), Phase::Starting { since });
             let entry = match &entry.phase {
                 Phase::Releasing { .. } if is_done => {
-                    if entry.prepend < round.full_prepend() {
+                    if entry.prepend < round.fence.full {
                         round.orphans.insert(address, entry);
                     }
                     continue;
@@ -400,7 +400,10 @@ impl Planner {
                 let inherits = self.inherits_until.is_some_and(|until| now < until);
                 let is_new = demand.history == History::New || (demand.history == History::Unknown && !inherits);
                 self.young_until.insert(address, now + SPREAD_WINDOW);
-                let prepend = if inherits { 0 } else { round.full_prepend() };
+                let prepend = if inherits { 0 } else { round.fence.full };
+                if !inherits && prepend == 0 {
+                    self.unfenced.insert(address);
+                }
                 let phase = Phase::Starting { since };
                 Entry { owner: node, term: round.term(0), prepend, needs_probe: self.probes && is_new, phase }
             }
@@ -408,16 +411,32 @@ impl Planner {
         round.decision.plan.entries.insert(address, entry);
     }
 
+    /// Applies a change of the fence at once if no stale route can profit from it. The fence often turns on just after the
+    /// first placement, when a node in another rack joins.
+    fn adjust_fence(&mut self, round: &mut Round<'_>) {
+        let (full, entries) = (round.fence.full, &mut round.decision.plan.entries);
+        if self.term != round.world.term {
+            // Owners may have failed under another coordinator.
+            self.unfenced.clear();
+            self.term = round.world.term;
+        }
+        self.unfenced.retain(|address| entries.get(address).is_some_and(|entry| entry.prepend == 0));
+        for (address, entry) in entries {
+            let is_too_long = self.fence.is_some() && entry.prepend > full;
+            if is_too_long || self.unfenced.contains(address) {
+                entry.prepend = full;
+            }
+        }
+    }
+
     /// Keeps an address without a new owner in the plan, as released, while routers may have a stale route to it. Its
     /// next owner can then advertise a shorter path.
     fn keep_fences(&mut self, round: &mut Round<'_>) {
         let before = std::mem::take(&mut self.vacant_since);
-        if round.step == 0 {
-            return;
-        }
         let lifetime = self.stale_route_lifetime(round.world.roster);
         for (address, mut entry) in std::mem::take(&mut round.orphans) {
-            if round.decision.plan.entries.contains_key(&address) {
+            let is_fenced = round.fence.full > 0 || entry.prepend > 0;
+            if !is_fenced || round.decision.plan.entries.contains_key(&address) {
                 continue;
             }
             let since = before.get(&address).copied().unwrap_or(round.world.at.now);
@@ -440,7 +459,7 @@ impl Planner {
 
     /// Returns all routes to the full prepend count once routers have dropped those of previous owners.
     fn restore_fence(&mut self, round: &mut Round<'_>, current: Option<&Plan>) {
-        let (full, plan) = (round.full_prepend(), &round.decision.plan);
+        let (full, plan) = (round.fence.full, &round.decision.plan);
         let is_short = |entry: &Entry| entry.prepend < full && entry.destination().is_some();
         let short = || plan.entries.iter().filter(|(_, entry)| is_short(entry));
         if short().next().is_none() {

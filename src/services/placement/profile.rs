@@ -11,7 +11,7 @@ use crate::bgp::{PeerKey, PeerStatus};
 use crate::kube::inventory::{Inventory, NodeInfo};
 use crate::net::{Links, without_carrier};
 use crate::services::demand::Demand;
-use crate::vip::{Fitness, Vip};
+use crate::vip::{Fitness, Peering, Vip};
 
 const EXCLUDE_LABEL: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 /// The label by which a node is found if its configured name is not that of its Node.
@@ -24,6 +24,7 @@ pub(super) struct Observed<'a> {
     pub(super) fitness: Fitness,
     /// The number of established BGP sessions.
     pub(super) sessions: usize,
+    pub(super) peering: Option<Peering>,
     pub(super) proxy: Proxy,
     /// This node's name.
     pub(super) node: &'a str,
@@ -60,7 +61,13 @@ impl Observed<'_> {
         if self.fitness == Fitness::Fit && fixed.asn.is_some() && self.sessions == 0 {
             suspected.insert(Impairment::Disconnected);
         }
-        Some(Profile { impairments, suspected, links: self.attachments(&fixed.interface), ..fixed.clone() })
+        Some(Profile {
+            impairments,
+            suspected,
+            peering: self.peering.clone(),
+            links: self.attachments(&fixed.interface),
+            ..fixed.clone()
+        })
     }
 
     /// The interfaces that matter for placement. Those of pods come and go, and are left out.

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::election::record::Version;
 use crate::liveness::{Contact, Group};
+use crate::vip::Peering;
 
 /// A record with its `resourceVersion`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -81,6 +82,9 @@ pub(super) struct Profile {
     /// The local AS, with BGP.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) asn: Option<u32>,
+    /// The ASes on both sides of the BGP sessions.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) peering: Option<Peering>,
     /// How long routers may keep the node's routes after it fails.
     pub(super) stale_seconds: u64,
 }

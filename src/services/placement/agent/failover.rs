@@ -144,7 +144,8 @@ impl Agent {
         match (self.extension(now).filter(|_| tenure != Tenure::First), self.membership.until()) {
             (Some(Extension { until, is_unleased: true }), _) => {
                 let tenure = if self.settings.medium.uses_arp() { Tenure::Ending } else { tenure };
-                speak(until, tenure, last_choice(standby_prepend(self.settings.fence)))
+                let step = self.settings.fence.filter(|step| *step > 0);
+                speak(until, tenure, last_choice(standby_prepend(step)))
             }
             (Some(Extension { until, .. }), _) | (None, Some(until)) => speak(until, tenure, fenced(term, prepend)),
             (None, None) => Mandate::Silent(Leftovers::Keep),
