@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::requests::Want;
 use super::types::{Kind, Loss, Moment, Write};
 use super::{Elector, Leaving, Past, View};
-use crate::election::mandate::fence;
+use crate::election::mandate::{fence, last_choice};
 use crate::election::record::Record;
 use crate::liveness::{Contact, Evidence, Group, Guard, Holdover, Interest, Medium, Protection, StoreHealth};
 use crate::time::{Instant, Until};
@@ -124,7 +124,8 @@ impl Elector {
         let is_staying = self.leaving == Leaving::No && held.gives_way.is_none();
         let extension = self.failover.holdover.extension(now, &self.failover.guard).filter(|_| is_staying)?;
         let tenure = if extension.is_unleased || self.is_ending() { Tenure::Ending } else { Tenure::Settled };
-        let preference = fence(held.term, self.fence.prepend());
+        // Holdover is for ARP only. The worst preference tells the announcer that there may be no successor.
+        let preference = if extension.is_unleased { last_choice(0) } else { fence(held.term, self.fence.prepend()) };
         Some(Mandate::Speak { until: Until::At(extension.until), term: Some(held.term), tenure, preference })
     }
 
