@@ -59,6 +59,8 @@ pub(crate) struct Setup {
     /// The parts of the profile that never change.
     fixed: Profile,
     peering: watch::Receiver<Option<Peering>>,
+    /// The number of BGP sessions whose hold timer is about to expire.
+    silent_sessions: watch::Receiver<usize>,
     honors_exclude_label: bool,
     proxy: Option<SocketAddr>,
     /// The prepend count of standby routes, if they are enabled.
@@ -106,6 +108,7 @@ impl Setup {
                 ..Profile::default()
             },
             peering: node_state.watch_peering(config),
+            silent_sessions: node_state.watch_silent_sessions(),
             honors_exclude_label: features.honors_exclude_label,
             proxy: features.kube_proxy_health,
             standby: bgp.filter(|bgp| bgp.standby).map(|bgp| standby_prepend(bgp.as_path_fence)),
@@ -283,6 +286,7 @@ impl Driver {
                 () = churn(reconciled, (&mut state.served, &mut state.peers), is_elected, rest.end()) => true,
                 Ok(()) = self.condition.changed() => true,
                 Ok(()) = self.proxy.changed() => true,
+                Ok(()) = self.setup.silent_sessions.changed() => true,
                 Ok(()) = self.setup.peering.changed() => true,
                 Ok(()) = self.elections.changed() => std::mem::replace(&mut known, holders(&self.elections.borrow())) != known,
                 Ok(()) = self.census.changed() => true,
@@ -340,10 +344,10 @@ impl Driver {
     }
 
     fn observe(&self, reconciled: &Reconciled, inventory: &Inventory, stage: Stage) -> Option<Profile> {
-        let Condition { fitness, heard_by: sessions, .. } = publish::get(&self.condition);
+        let Condition { fitness, heard_by, .. } = publish::get(&self.condition);
         let observed = Observed {
             fitness,
-            sessions,
+            sessions: heard_by.saturating_sub(publish::get(&self.setup.silent_sessions)),
             peering: publish::get(&self.setup.peering),
             proxy: *self.proxy.borrow(),
             node: &self.agent.settings().node,

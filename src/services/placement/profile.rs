@@ -22,7 +22,7 @@ const MAX_LINKS: usize = 64;
 /// The inputs of a profile that change at run time.
 pub(super) struct Observed<'a> {
     pub(super) fitness: Fitness,
-    /// The number of established BGP sessions.
+    /// The number of established BGP sessions whose router is not silent.
     pub(super) sessions: usize,
     pub(super) peering: Option<Peering>,
     pub(super) proxy: Proxy,
