@@ -2,8 +2,9 @@
 
 mod cluster;
 mod failover;
+mod recovery;
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,7 +18,8 @@ use super::report::Impairment;
 use crate::kube::inventory::NodeInfo;
 use crate::services::demand::{Demand, History};
 use crate::services::hints::{Hints, Selector};
-use crate::vip::{Interface, ObjectName};
+use crate::services::limits::MAX_ELECTED_ADDRESSES;
+use crate::vip::{Interface, ObjectName, Peering};
 use cluster::{Cluster, subnet};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -296,6 +298,98 @@ fn the_as_path_is_shorter_after_a_takeover_and_is_restored_later() {
     assert!((first, route(&cluster).0) == (12, 9) && route(&cluster).1 > term, "{:?}", route(&cluster));
     cluster.run(FAILOVER);
     assert_eq!(route(&cluster).0, 12);
+}
+
+fn prepend(cluster: &Cluster) -> Option<u8> {
+    cluster.plan.as_ref().unwrap().value.entries.get(&address(0)).map(|entry| entry.prepend)
+}
+
+#[test]
+fn the_fence_is_on_from_the_first_failover_if_the_nodes_or_their_routers_are_in_different_ases() {
+    // The setting, the second node's AS and its router's, and the prepend counts before and after the failover.
+    let cases = [
+        (None, 65000, 65101, [0, 0]),
+        (None, 65001, 65101, [12, 9]),
+        (None, 65000, 65102, [12, 9]),
+        (Some(0), 65001, 65102, [0, 0]),
+        (Some(2), 65000, 65101, [8, 6]),
+    ];
+    for (fence, local_as, router_as, expected) in cases {
+        let mut cluster = Cluster::new(2, Strategy::Pack, vec![demand(0)]);
+        cluster.fence = fence;
+        for (index, (local_as, router_as)) in [(65000, 65101), (local_as, router_as)].into_iter().enumerate() {
+            let profile = &mut cluster.nodes[index].profile;
+            profile.peering = Some(Peering { local_as, router_as: [router_as].into(), ..Peering::default() });
+            profile.stale_seconds = 60;
+            cluster.start(index, false);
+            cluster.run(SETTLE);
+        }
+        let before = prepend(&cluster);
+        cluster.kill(0);
+        cluster.run(FAILOVER);
+        assert_eq!(owners(&cluster), [Some(1)]);
+        assert_eq!([before, prepend(&cluster)], expected.map(Some), "{fence:?} {local_as} {router_as}");
+    }
+}
+
+#[test]
+fn an_address_keeps_its_fence_while_no_node_can_serve_it() {
+    let mut cluster = running(4, Strategy::Pack, vec![on(&[0], demand(0))]);
+    cluster.nodes.iter_mut().for_each(|node| node.profile.stale_seconds = 30);
+    cluster.run(SETTLE);
+    cluster.kill(0);
+    cluster.run(FAILOVER + SETTLE);
+    // The coordinator changes again, so only the plan can carry the fence.
+    cluster.kill(1);
+    cluster.run(FAILOVER);
+    cluster.demands = vec![on(&[2], demand(0))];
+    cluster.run(SETTLE);
+    assert_eq!((owners(&cluster), prepend(&cluster)), (vec![Some(2)], Some(9)));
+
+    // The Service loses its endpoints while routers may still have the first owner's route.
+    cluster.demands.clear();
+    cluster.run(SETTLE);
+    assert!(cluster.owners(address(0)).is_empty());
+    cluster.demands = vec![on(&[3], demand(0))];
+    cluster.run(SETTLE);
+    assert_eq!((owners(&cluster), prepend(&cluster)), (vec![Some(3)], Some(6)));
+
+    cluster.demands.clear();
+    cluster.run(SECOND * 30 + FAILOVER + SETTLE);
+    assert_eq!(prepend(&cluster), None);
+}
+
+#[test]
+fn renumbering_the_maximum_number_of_ipv6_addresses_keeps_the_plan_within_its_annotation() {
+    let numbered = |network: u16| -> Vec<Demand> {
+        let one = |number: usize| {
+            let last = 0x1000 + u16::try_from(number).unwrap();
+            let address = Ipv6Addr::new(0x2001, 0x1db8, network, 0xffff, 0xffff, 0xffff, 0xffff, last).into();
+            Demand { address, ..demand(number) }
+        };
+        (0..MAX_ELECTED_ADDRESSES).map(one).collect()
+    };
+    let mut cluster = Cluster::new(1, Strategy::Pack, Vec::new());
+    cluster.start_all();
+    for network in [0xaaaa, 0xbbbb] {
+        cluster.demands = numbered(network);
+        cluster.run(SECOND);
+        assert_eq!(counts(&cluster), [MAX_ELECTED_ADDRESSES], "{network:x}");
+    }
+}
+
+#[test]
+fn a_coordinator_whose_node_name_is_taken_still_plans() {
+    let mut cluster = Cluster::new(3, Strategy::Spread, vec![on(&[1], demand(0))]);
+    cluster.nodes[0].name = "n1".to_owned();
+    for node in [2, 1, 0] {
+        cluster.start(node, node == 0);
+        cluster.run(SETTLE);
+    }
+    cluster.kill(2);
+    cluster.demands.push(demand(1));
+    cluster.run(FAILOVER + SETTLE);
+    assert_eq!((cluster.coordinator(), owners(&cluster)), (0, vec![Some(1); 2]));
 }
 
 /// API calls and watch events per second at rest, with 100 Services whose pods are on different nodes.

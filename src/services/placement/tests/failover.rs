@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
-use super::cluster::Cluster;
-use super::{SECOND, SETTLE, Strategy, demand, on, owners};
+use super::super::plan::Phase;
+use super::super::report::Impairment;
+use super::cluster::{Cluster, STEP};
+use super::{SECOND, SETTLE, Strategy, address, demand, on, owners, running};
 use crate::liveness::Medium;
 use crate::liveness::tests::network::Network;
 use crate::services::demand::Demand;
@@ -127,4 +129,72 @@ fn a_successor_that_alone_lacks_the_api_does_not_contest_a_live_owner() {
     cluster.nodes[cut_off].is_cut_off = false;
     cluster.run(SECOND * 6);
     assert_eq!(owners(&cluster), [Some(1 - cut_off); 4]);
+}
+
+#[test]
+fn a_dead_owner_is_replaced_while_the_api_is_slow() {
+    let demands = || (0..3).map(demand).collect();
+    let clusters = [running(3, Strategy::Spread, demands()), monitored(3, Medium::Arp, demands())];
+    for mut cluster in clusters {
+        let before = owners(&cluster);
+        cluster.latency = Duration::from_millis(1400);
+        cluster.run(SECOND * 20);
+        assert_eq!(owners(&cluster), before);
+        let failed = (cluster.coordinator() + 1) % 3;
+        cluster.power_off(failed);
+        cluster.run(SECOND * 25);
+        let entries = &cluster.plan.as_ref().unwrap().value.entries;
+        assert!(entries.values().all(|entry| *entry.owner != cluster.nodes[failed].name), "{entries:#?}");
+        assert!(owners(&cluster).iter().all(Option::is_some) && longest_downtime(&cluster) < SECOND * 12);
+    }
+}
+
+#[test]
+fn nothing_moves_if_a_restarted_api_server_denies_requests_at_first() {
+    for (medium, outage) in [(Medium::Arp, 2), (Medium::Arp, 8), (Medium::Bgp, 8)] {
+        for first in 0..3 {
+            let mut cluster = monitored(3, medium, (0..3).map(demand).collect());
+            let before = owners(&cluster);
+            set_outage(&mut cluster, true, SECOND * outage);
+            cluster.nodes.iter_mut().for_each(|node| node.is_denied = true);
+            cluster.nodes[first].is_denied = false;
+            set_outage(&mut cluster, false, SECOND / 2);
+            cluster.nodes.iter_mut().for_each(|node| node.is_denied = false);
+            cluster.run(SECOND * 10);
+            let after = (owners(&cluster), longest_downtime(&cluster));
+            assert_eq!(after, (before, Duration::ZERO), "{medium:?} {outage} {first}");
+        }
+    }
+}
+
+#[test]
+fn an_api_outage_during_a_planned_move_leaves_the_address_served() {
+    for medium in [Medium::Arp, Medium::Bgp] {
+        for steps in 0..10 {
+            let mut cluster = monitored(3, medium, vec![demand(0)]);
+            let owner = owners(&cluster)[0].unwrap();
+            cluster.nodes[owner].profile.impairments.insert(Impairment::Excluded);
+            cluster.run(STEP * steps);
+            set_outage(&mut cluster, true, SECOND * 30);
+            set_outage(&mut cluster, false, SECOND * 6);
+            assert_eq!(longest_downtime(&cluster), Duration::ZERO, "{medium:?} {steps}");
+            assert_ne!(owners(&cluster), [Some(owner)]);
+            assert_eq!(cluster.plan.as_ref().unwrap().value.entries[&address(0)].phase, Phase::Settled);
+        }
+    }
+}
+
+#[test]
+fn a_node_that_was_alone_needs_confirmation_for_holdover_once_another_has_joined() {
+    for fifths in 0..5 {
+        let mut cluster = Cluster::new(2, Strategy::Pack, vec![demand(0)]);
+        cluster.network = Some((Network::new(2, 0), Medium::Bgp));
+        cluster.start(0, false);
+        cluster.run(SETTLE + SECOND * fifths / 5);
+        cluster.start(1, false);
+        cluster.run(STEP * 10);
+        cluster.nodes[0].is_cut_off = true;
+        cluster.run(SECOND * 15);
+        assert_eq!(cluster.owners(address(0)), [1], "{fifths}");
+    }
 }
