@@ -103,8 +103,14 @@ pub(super) const FAST: &[Scenario] = &[
     },
     Scenario {
         name: "75-fabric-upgrade",
-        shows: "three racks: a rolling upgrade from 79f0222 and the rollback lose no ping to the VIP or to Services",
-        run: Run::Cluster(upgrade::on_fabric),
+        shows: "three racks with the AS-path fence: a rolling upgrade from 79f0222 and the rollback lose no ping to the \
+             VIP or to Services",
+        run: Run::Cluster(upgrade::fenced_fabric),
+    },
+    Scenario {
+        name: "75-fabric-upgrade-defaults",
+        shows: "as above, with the README's flags: each step loses at most two pings while the routers converge",
+        run: Run::Cluster(upgrade::default_fabric),
     },
     Scenario {
         name: "76-steady-router",

@@ -99,10 +99,13 @@ impl Client {
         Ok(longest)
     }
 
-    /// Asserts that every IPv4 ping since `from` was answered.
-    pub(super) fn expect_no_loss(&self, what: &str, from: Duration) -> Result<()> {
+    /// Asserts that at most `limit` IPv4 pings since `from` were lost.
+    pub(super) fn expect_loss_within(&self, what: &str, from: Duration, limit: usize) -> Result<()> {
         let lost = self.probe.lost(from)?;
-        ensure!(lost == 0, "{what}: {lost} pings to {} were lost", self.address);
+        if lost > 0 {
+            println!("    figure: {what}: pings to {} lost: {lost}", self.address);
+        }
+        ensure!(lost <= limit, "{what}: {lost} pings to {} were lost; the limit is {limit}", self.address);
         Ok(())
     }
 

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 
 use super::client::{Client, UNNOTICED};
 use super::racks::Racks;
-use super::setups;
+use super::setups::{self, Configure};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::fabric::Layout;
@@ -65,20 +65,35 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     expect_no_outage("rollback", from)
 }
 
-/// From the latest release, with a control-plane VIP and elected Services in three racks.
-pub(super) fn on_fabric(cluster: &mut Cluster) -> Result<()> {
+/// With the AS-path fence, the whole fabric prefers the successor's route before the old one is withdrawn.
+pub(super) fn fenced_fabric(cluster: &mut Cluster) -> Result<()> {
+    on_fabric(cluster, |spec| spec.flag("bgpASPathFence", 3), 0)
+}
+
+/// Without the flag, 79f0222 advertises the shortest possible path, which no successor's route can displace. Its leaf
+/// then has no route from the withdrawal until the spine sends the other one, which can cost a ping or two.
+pub(super) fn default_fabric(cluster: &mut Cluster) -> Result<()> {
+    on_fabric(cluster, |spec| spec, 2)
+}
+
+/// From 79f0222, with a control-plane VIP and elected Services in three racks. Each step may lose `limit` pings.
+fn on_fabric(cluster: &mut Cluster, configure: Configure, limit: usize) -> Result<()> {
     let Ok(latest) = paths::cached("vipcast-79f0222") else {
         return skip("the release 79f0222 was not built, because this checkout lacks its commit");
     };
-    let released = |spec| setups::with_elected_services(spec).program(latest.clone());
+    let released = |spec| configure(setups::with_elected_services(spec)).program(latest.clone());
     let mut racks = Racks::start(cluster, Layout::THREE_RACKS, released)?;
+    for router in racks.fabric.routers() {
+        // On a busy machine, a router that waits for a CPU would lose pings. Real-time scheduling is best effort.
+        let _ = router.hurry();
+    }
     racks.wait_ready(cluster)?;
     let services = setups::elected_services(cluster, &racks.stage)?;
     for (step, program) in [("upgrade", paths::vipcast()?), ("rollback", latest.clone())] {
         for node in 1..=3 {
             let (what, from) = (format!("{step} of n{node}"), clock::now());
             let spec = racks.fabric.peered(cluster.spec(node, &[])?, node);
-            let spec = setups::with_elected_services(spec).program(program.clone());
+            let spec = configure(setups::with_elected_services(spec)).program(program.clone());
             racks.stage.nodes.vipcast(node)?.leave(SOON)?;
             racks.stage.nodes.start(&mut cluster.site, node, spec)?;
             racks.stage.nodes.vipcast(node)?.wait_log(&event("placement_active"), SOON)?;
@@ -86,7 +101,7 @@ pub(super) fn on_fabric(cluster: &mut Cluster) -> Result<()> {
             // Heartbeats must work between the two releases.
             racks.wait_ready(cluster).context(what.clone())?;
             for client in std::iter::once(&racks.client).chain(&services) {
-                client.expect_no_loss(&what, from)?;
+                client.expect_loss_within(&what, from, limit)?;
             }
         }
     }
