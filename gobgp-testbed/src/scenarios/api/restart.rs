@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 
 use crate::cluster::Cluster;
 use crate::events::event;
-use crate::lab::Net;
+use crate::lab::{Net, node_address};
 use crate::parts::api::LEASES;
 use crate::parts::apiserver::{ApiServer, PORT};
 use crate::parts::router::{Conf, Kind, Router};
@@ -36,7 +36,8 @@ struct Ownership {
 }
 
 struct Stage {
-    device: &'static str,
+    /// The router in BGP mode.
+    router: Option<Rc<Router>>,
     /// The control-plane VIP, then the addresses of the Services.
     addresses: Vec<IpAddr>,
     vipcasts: Vec<Rc<Process>>,
@@ -44,16 +45,16 @@ struct Stage {
 
 pub(in crate::scenarios) fn restart_arp(cluster: &mut Cluster) -> Result<()> {
     let addresses = (0..=SERVICES).map(|number| IpAddr::V4(Net::Data.v4(100 + number))).collect();
-    run(cluster, Net::Data.device(), addresses, None)
+    run(cluster, addresses, None)
 }
 
 pub(in crate::scenarios) fn restart_bgp(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let addresses = (0..=SERVICES).map(|number| IpAddr::from([10, 90, 0, 100 + number])).collect();
-    run(cluster, "lo", addresses, Some(&bird))
+    run(cluster, addresses, Some(bird))
 }
 
-fn run(cluster: &mut Cluster, device: &'static str, addresses: Vec<IpAddr>, router: Option<&Router>) -> Result<()> {
+fn run(cluster: &mut Cluster, addresses: Vec<IpAddr>, router: Option<Rc<Router>>) -> Result<()> {
     cluster.servers.iter_mut().skip(1).for_each(ApiServer::kill);
     let api = cluster.api(1)?;
     api.grant_events()?;
@@ -64,10 +65,10 @@ fn run(cluster: &mut Cluster, device: &'static str, addresses: Vec<IpAddr>, rout
     }
     let mut vipcasts = Vec::new();
     for number in 1..=3 {
-        let spec = spec(cluster, number, router)?.flag("address", vip);
+        let spec = spec(cluster, number, router.as_deref())?.flag("address", vip);
         vipcasts.push(cluster.site.vipcast(number, &spec)?);
     }
-    let stage = Stage { device, addresses, vipcasts };
+    let stage = Stage { router, addresses, vipcasts };
     let before = stage.settle(cluster)?;
     for restart in 1..=RESTARTS {
         stage.restart(cluster, &before).with_context(|| format!("restart {restart}"))?;
@@ -97,19 +98,27 @@ impl Stage {
             let lease = cluster.api(1)?.lease_at(&format!("{LEASES}/{name}"))?.context("there is no Lease")?;
             holders.push(lease.holder().to_owned());
         }
-        let mut owners = vec![Vec::new(); self.addresses.len()];
-        for number in 1..=3 {
-            let bound = cluster.site.node(number)?.addresses(self.device)?;
-            for (address, nodes) in self.addresses.iter().zip(&mut owners) {
-                if bound.contains(address) {
-                    nodes.push(number);
-                }
-            }
-        }
+        let owners = self.addresses.iter().map(|address| self.owners(cluster, *address)).collect::<Result<_>>()?;
         Ok(Ownership { holders, owners })
     }
 
-    /// Waits until each address has one owner and the Services are spread evenly, so that no planned move is left.
+    fn owners(&self, cluster: &Cluster, address: IpAddr) -> Result<Vec<u8>> {
+        if let Some(router) = &self.router {
+            let paths = router.paths(&format!("{address}/32"))?;
+            return Ok((1..=3)
+                .filter(|number| paths.iter().any(|path| path.next_hop == node_address(*number)))
+                .collect());
+        }
+        let mut owners = Vec::new();
+        for number in 1..=3 {
+            if cluster.site.node(number)?.addresses(Net::Data.device())?.contains(&address) {
+                owners.push(number);
+            }
+        }
+        Ok(owners)
+    }
+
+    /// Waits until each address has one owner and each node has a Service, so that no planned move is left.
     fn settle(&self, cluster: &Cluster) -> Result<Ownership> {
         wait::until("the Services to be spread over the nodes", SOON * 3, || {
             let ownership = self.ownership(cluster)?;
@@ -141,7 +150,7 @@ impl Stage {
         self.undisturbed(&marks, before)
     }
 
-    /// Fails if a node has logged permission advice or bound another node's address since its mark.
+    /// Fails if a node has logged permission advice or served another node's address since its mark.
     fn undisturbed(&self, marks: &[u64], before: &Ownership) -> Result<()> {
         for ((vipcast, mark), number) in self.vipcasts.iter().zip(marks).zip(1..) {
             let log = vipcast.log().since(*mark);
@@ -150,6 +159,8 @@ impl Stage {
             for (address, owners) in self.addresses.iter().zip(&before.owners) {
                 if !owners.contains(&number) {
                     vipcast.never_logged_since(*mark, &event("address_bound").vip(address))?;
+                    let route = event("route_advertised").field("prefix", format!("{address}/32"));
+                    vipcast.never_logged_since(*mark, &route)?;
                 }
             }
         }
