@@ -107,7 +107,7 @@ pub fn run(config: Config, remake: Remake) -> ExitCode {
     }
 }
 
-async fn daemon(config: Config, remake: Remake) -> Result<(), Error> {
+async fn daemon(config: Config, mut remake: Remake) -> Result<(), Error> {
     let mut signals = Signals::new()?;
     let hang_ups = SignalStream::to_reload()?;
     let mut tasks = Tasks::default();
@@ -119,8 +119,8 @@ async fn daemon(config: Config, remake: Remake) -> Result<(), Error> {
     tasks.spawn("Node watch", node_watch);
     let mut node = tokio::select! {
         begun = async {
-            let (config, reported) = learn(config, &remake, vips.subscribe(), &nodes, &mut tasks).await;
-            let features = remake.fix_features(&reported.borrow().learned, &config);
+            let (config, reported) = learn(config, &mut remake, vips.subscribe(), &nodes, &mut tasks).await;
+            let features = remake.features().clone();
             build(config, &features, Source { remake, reported, hang_ups, vips }, &nodes, &mut tasks).await
         } => begun?,
         signal = signals.next() => {
@@ -163,7 +163,7 @@ async fn daemon(config: Config, remake: Remake) -> Result<(), Error> {
 /// the control socket reports what is missing.
 async fn learn(
     config: Config,
-    remake: &Remake,
+    remake: &mut Remake,
     vips: watch::Receiver<Vec<IpAddr>>,
     nodes: &NodeWatch,
     tasks: &mut Tasks,

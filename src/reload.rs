@@ -20,7 +20,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -46,23 +46,47 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Rebuilds the configuration from the original flags and environment, re-reading the files that they name.
 pub struct Remake {
-    make: Box<Make>,
+    read: Box<Read>,
     /// The configuration file to watch, if any.
     file: Option<PathBuf>,
-    /// Reads the raw options, from which the features derive.
-    options: Option<Box<ReadOptions>>,
-    /// The features that the daemon started with.
-    features: OnceLock<Features>,
+    /// The features that the daemon starts with. A reload only warns of changes to them.
+    features: Features,
 }
 
-type ReadOptions = dyn Fn(&Learned) -> Result<RawConfig, Mistakes> + Send + Sync;
-type Make = dyn Fn(&Learned) -> Result<Checked, Mistakes> + Send + Sync;
+type Read = dyn Fn(&Learned) -> Result<Reading, Mistakes> + Send + Sync;
+
+/// The result of one read of all inputs, so that the configuration and the features match.
+struct Reading {
+    checked: Checked,
+    /// The options from which the features derive. `None`: all features have their defaults.
+    options: Option<RawConfig>,
+}
+
+impl Reading {
+    fn features(&self) -> Features {
+        self.options.as_ref().map(|options| Features::read(options, &self.checked.config)).unwrap_or_default()
+    }
+}
 
 impl Remake {
     /// Wraps `make`, which reads files and may block.
     #[must_use]
     pub fn new(make: impl Fn(&Learned) -> Result<Checked, Mistakes> + Send + Sync + 'static) -> Self {
-        Self { make: Box::new(make), file: None, options: None, features: OnceLock::new() }
+        let read = move |learned: &Learned| Ok(Reading { checked: make(learned)?, options: None });
+        Self { read: Box::new(read), file: None, features: Features::default() }
+    }
+
+    /// Like [`Self::new`], for a source that also returns its options. `features` come from the same read as the
+    /// configuration that the daemon starts with.
+    pub(crate) fn with_features(
+        features: Features,
+        read: impl Fn(&Learned) -> Result<(Checked, RawConfig), Mistakes> + Send + Sync + 'static,
+    ) -> Self {
+        let read = move |learned: &Learned| {
+            let (checked, options) = read(learned)?;
+            Ok(Reading { checked, options: Some(options) })
+        };
+        Self { read: Box::new(read), file: None, features }
     }
 
     /// Sets the configuration file whose changes trigger a reload.
@@ -71,18 +95,9 @@ impl Remake {
         Self { file, ..self }
     }
 
-    /// Sets the source of the raw options. Without it, all features have their defaults.
-    pub(crate) fn with_options(
-        self,
-        read: impl Fn(&Learned) -> Result<RawConfig, Mistakes> + Send + Sync + 'static,
-    ) -> Self {
-        Self { options: Some(Box::new(read)), ..self }
-    }
-
-    /// Reads the features that belong to `config`. Later changes to them cause a warning.
-    pub(crate) fn fix_features(&self, learned: &Learned, config: &Config) -> Features {
-        let read = || Some(Features::read(&self.options.as_ref()?(learned).ok()?, config));
-        self.features.get_or_init(|| read().unwrap_or_default()).clone()
+    /// The features that belong to the initial configuration.
+    pub(crate) const fn features(&self) -> &Features {
+        &self.features
     }
 
     /// Builds the configuration from the current inputs.
@@ -90,12 +105,13 @@ impl Remake {
     /// # Errors
     /// All validation errors.
     pub fn make(&self, learned: &Learned) -> Result<Checked, Mistakes> {
-        let mut checked = (self.make)(learned)?;
-        if let (Some(read), Some(features)) = (&self.options, self.features.get()) {
-            let raw = read(learned)?;
+        let reading = (self.read)(learned)?;
+        let changed = self.features.differences(&reading.features());
+        let Reading { mut checked, options } = reading;
+        if let Some(options) = options {
             let text = "cannot change while vipcast runs; restart it to apply the new value";
-            let changed = features.differences(&Features::read(&raw, &checked.config)).into_iter();
-            checked.warnings.extend(changed.map(|spec| Finding { subject: raw.name(spec), text: text.to_owned() }));
+            let warning = |spec| Finding { subject: options.name(spec), text: text.to_owned() };
+            checked.warnings.extend(changed.into_iter().map(warning));
         }
         Ok(checked)
     }

@@ -102,11 +102,12 @@ fn manifest(wanted: &Wanted, flags: Vec<(&'static Spec, String)>) -> ExitCode {
 
 fn run(words: Result<Invocation, Mistakes>) -> ExitCode {
     let read = words.and_then(|words| {
-        let checked = words.read(&Learned::default())?;
-        Ok((words, checked))
+        let (checked, raw) = words.read(&Learned::default())?;
+        let features = Features::read(&raw, &checked.config);
+        Ok((words, checked, features))
     });
     match read {
-        Ok((words, Checked { config, warnings, notes })) => {
+        Ok((words, Checked { config, warnings, notes }, features)) => {
             crate::telemetry::init(config.log);
             if let Err(error) = crate::telemetry::write_in_background() {
                 report(format_args!("failed to start the log writer: {error}"));
@@ -119,10 +120,8 @@ fn run(words: Result<Invocation, Mistakes>) -> ExitCode {
                 tracing::debug!(option = subject, event = "config_note", "{text}");
             }
             let file = words.raw.file_path().map(Path::to_path_buf);
-            let again = words.clone();
-            let remake = Remake::new(move |learned| words.read(learned)).with_file(file);
-            let code =
-                crate::app::run(config, remake.with_options(move |learned| file::lay_under(&again.raw, learned)));
+            let remake = Remake::with_features(features, move |learned| words.read(learned)).with_file(file);
+            let code = crate::app::run(config, remake);
             crate::telemetry::flush();
             code
         }
@@ -131,7 +130,6 @@ fn run(words: Result<Invocation, Mistakes>) -> ExitCode {
 }
 
 /// The flags and variables that the process started with.
-#[derive(Clone)]
 struct Invocation {
     command: Command,
     raw: RawConfig,
@@ -153,10 +151,10 @@ fn words(
 }
 
 impl Invocation {
-    /// Builds the configuration from the current file and host state.
-    fn read(&self, learned: &Learned) -> Result<Checked, Mistakes> {
+    /// Builds the configuration from the current file and host state, with the options that it came from.
+    fn read(&self, learned: &Learned) -> Result<(Checked, RawConfig), Mistakes> {
         let raw = file::lay_under(&self.raw, learned)?;
-        self.check(&raw, &facts::read(&raw, learned))
+        Ok((self.check(&raw, &facts::read(&raw, learned))?, raw))
     }
 
     /// Builds the configuration for `check`, with the options that it came from. If `offline`, it is for another host,

@@ -235,7 +235,7 @@ fn offline_the_words_of_a_manifest_are_good_on_any_machine() {
         |checked: Result<Checked, Mistakes>| checked.map(|checked| checked.warnings).map_err(|found| found.0.len());
     assert_eq!(said(words.read_for_check(true).map(|(checked, _)| checked)), Ok(vec![]));
     // Here neither the interface nor the file is there.
-    assert_eq!(said(words.read(&Learned::default())), Err(2));
+    assert_eq!(said(words.read(&Learned::default()).map(|(checked, _)| checked)), Err(2));
 }
 
 #[test]

@@ -7,7 +7,7 @@ use tokio::sync::watch;
 use crate::clock::{now, sleep_until};
 use crate::config::{Checked, Config, Finding, Mistakes};
 use crate::provider::Reported;
-use crate::reload::Remake;
+use crate::reload::{Reading, Remake};
 use crate::time::Instant;
 
 /// The interval between attempts, which picks up file changes.
@@ -20,8 +20,9 @@ const MIN_LOG_INTERVAL: Duration = Duration::from_secs(5);
 const GRACE: Duration = Duration::from_secs(2);
 
 /// Waits until provider data completes the configuration. Publishes what is missing or invalid to `lacks`.
+/// `remake` gets the features of the completed configuration.
 pub(crate) async fn complete(
-    remake: &Remake,
+    remake: &mut Remake,
     reported: &mut watch::Receiver<Reported>,
     lacks: &watch::Sender<String>,
 ) -> Config {
@@ -31,7 +32,9 @@ pub(crate) async fn complete(
         let now_told = reported.borrow_and_update().clone();
         // This reads files and may block.
         match tokio::task::block_in_place(|| attempt(remake, &now_told)) {
-            Ok(Checked { config, warnings, .. }) => {
+            Ok(reading) => {
+                remake.features = reading.features();
+                let Checked { config, warnings, .. } = reading.checked;
                 for Finding { subject, text } in warnings {
                     tracing::warn!(option = subject, event = "config_warning", "{text}");
                 }
@@ -52,12 +55,12 @@ pub(crate) async fn complete(
 }
 
 /// Builds the configuration, or describes what is missing.
-fn attempt(remake: &Remake, reported: &Reported) -> Result<Checked, String> {
+fn attempt(remake: &Remake, reported: &Reported) -> Result<Reading, String> {
     let mut wrong = reported.troubles();
-    match remake.make(&reported.learned) {
+    match (remake.read)(&reported.learned) {
         // A host name may resolve to no usable VIP.
-        Ok(Checked { config, .. }) if config.names.is_some() && config.vips.is_empty() => {}
-        Ok(checked) if checked.config.is_complete(&reported.learned) => return Ok(checked),
+        Ok(Reading { checked: Checked { config, .. }, .. }) if config.names.is_some() && config.vips.is_empty() => {}
+        Ok(reading) if reading.checked.config.is_complete(&reported.learned) => return Ok(reading),
         Ok(_) => {}
         Err(Mistakes(mistakes)) => wrong.extend(mistakes.iter().map(ToString::to_string)),
     }
@@ -87,7 +90,49 @@ impl Line {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::{AtomicBool, Ordering};
+
     use super::*;
+    use crate::config::options::{NODE_PRIORITY, named};
+    use crate::config::{Command, Facts, Features, Learned, RawConfig, check};
+
+    /// A source with this node priority, which is unreadable after its first read.
+    fn readable_once(priority: &str) -> Remake {
+        let variables = [
+            ("address", "192.0.2.40"),
+            ("cp_enable", "true"),
+            ("vip_arp", "true"),
+            ("vip_interface", "eth0"),
+            ("vip_leaderelection", "true"),
+            ("vip_nodename", "n1"),
+        ];
+        let mut flags = variables.map(|(name, value)| (named(name).unwrap(), value.to_owned())).to_vec();
+        flags.push((&NODE_PRIORITY, priority.to_owned()));
+        let options = RawConfig::new(flags, Vec::new());
+        let checked = check(&options, Command::Manager, &Facts::elsewhere(&options)).unwrap();
+        let was_read = AtomicBool::new(false);
+        Remake::with_features(Features::default(), move |_| {
+            if was_read.swap(true, Ordering::Relaxed) {
+                return Err(Mistakes(vec![Finding { subject: "file".to_owned(), text: "unreadable".to_owned() }]));
+            }
+            Ok((checked.clone(), options.clone()))
+        })
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn the_features_come_from_the_same_read_as_the_configuration() {
+        let mut remake = readable_once("200");
+        complete(&mut remake, &mut watch::channel(Reported::default()).1, &watch::Sender::default()).await;
+        assert_eq!(remake.features().priority.value, 200);
+    }
+
+    #[test]
+    fn a_reload_reads_once_and_warns_of_changed_features() {
+        let warnings = readable_once("200").make(&Learned::default()).unwrap().warnings;
+        let changed = warnings.iter().filter(|warning| warning.text.starts_with("cannot change"));
+        let subjects: Vec<&str> = changed.map(|warning| warning.subject.as_str()).collect();
+        assert!(matches!(subjects[..], [subject] if subject.contains("--nodePriority")), "{warnings:?}");
+    }
 
     #[test]
     fn a_line_is_written_at_once_each_minute_and_soon_when_it_is_another() {
