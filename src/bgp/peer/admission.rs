@@ -63,9 +63,13 @@ impl Peer {
     }
 
     fn take_connection(&mut self, now: Instant, stream: TcpStream) {
+        // A router connects only if it has no session with this address, so a search for other speakers is not needed.
+        if let Some(reason) = self.conflict.reason() {
+            return self.turn_away(&stream, &Notification::plain(error::CEASE_CONNECTION_REJECTED), reason);
+        }
         let options = self.target.adopt(&stream).map_err(io::Error::other);
         let connection = Connection::new(stream);
-        match options.and_then(|()| self.recognise(now, &connection)).and_then(|()| self.vouch(&connection)) {
+        match options.and_then(|()| self.recognise(&connection)).and_then(|()| self.vouch(&connection)) {
             Ok((guard, local)) => {
                 self.links.incoming = Link::Live(Box::new(Live::new(connection, guard, local)));
                 self.fsm.handle(now, Side::Incoming, Input::Connected);
@@ -78,18 +82,12 @@ impl Peer {
     }
 
     /// Learns an unnumbered peer's address, and thus its BFD path, from an incoming connection. In strict mode,
-    /// connections are rejected until BFD is Up. They are also rejected while another speaker needs the addresses.
-    fn recognise(&mut self, now: Instant, connection: &Connection) -> io::Result<()> {
+    /// connections are rejected until BFD is Up.
+    fn recognise(&mut self, connection: &Connection) -> io::Result<()> {
         let remote = connection.stream().peer_addr()?;
-        let is_unnumbered = self.settings.host.interface().is_some();
-        if let (true, IpAddr::V6(address)) = (is_unnumbered, remote.ip()) {
-            self.found_at(address);
-        }
-        let mut obstacle = self.check_conflict(now, self.ends_from(connection.local()?));
-        if is_unnumbered && obstacle.is_none() {
-            obstacle = self.held_by_bfd();
-        }
-        match obstacle {
+        let (Some(_), IpAddr::V6(address)) = (self.settings.host.interface(), remote.ip()) else { return Ok(()) };
+        self.found_at(address);
+        match self.held_by_bfd() {
             Some(why) => Err(io::Error::other(why)),
             None => Ok(()),
         }

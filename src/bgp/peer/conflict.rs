@@ -70,6 +70,11 @@ impl Conflict {
         self.blocked.is_some()
     }
 
+    /// Why the session stays down, if it is blocked.
+    pub(super) fn reason(&self) -> Option<&str> {
+        self.blocked.as_ref().map(|blocked| blocked.reason.as_str())
+    }
+
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         self.blocked.as_ref().map(|blocked| blocked.recheck_at)
     }
@@ -106,7 +111,7 @@ impl Peer {
     }
 
     /// Returns the reason if another speaker rules out a session between `ends`.
-    pub(super) fn check_conflict(&mut self, now: Instant, ends: Ends) -> Option<String> {
+    fn check_conflict(&mut self, now: Instant, ends: Ends) -> Option<String> {
         let sighting = match other_speaker::find(ends, BGP_PORT) {
             Ok(Some(other)) if other.is_routing_daemon => Sighting::RoutingDaemon,
             Ok(Some(_)) => Sighting::Speaker,
@@ -193,7 +198,7 @@ impl Peer {
     }
 
     /// The ends of a session with this local address.
-    pub(super) fn ends_from(&self, local: SocketAddr) -> Ends {
+    fn ends_from(&self, local: SocketAddr) -> Ends {
         let mut remote = self.target.peer;
         if let (SocketAddr::V6(local), SocketAddr::V6(remote)) = (local, &mut remote) {
             remote.set_scope_id(local.scope_id());
