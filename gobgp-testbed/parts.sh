@@ -26,6 +26,7 @@ containerd      containerd
 runc            runc
 containernetworking-plugins /usr/lib/cni/bridge
 iptables        /usr/sbin/xtables-nft-multi
+ipset           ipset
 frr             /usr/lib/frr/bgpd
 openbgpd        /usr/sbin/bgpd
 exabgp          /usr/sbin/exabgp
