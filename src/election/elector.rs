@@ -445,6 +445,7 @@ impl Elector {
             until: before.map_or(until, |held| until.max(held.until)),
             renew_at: write.sent + self.config.retry_period,
             taken_at: now,
+            unbroken_since: now,
             settled_at: now + handover::OVERLAP,
             is_last_resort: false,
             owes_word: false,
@@ -461,6 +462,7 @@ impl Elector {
             },
             (Kind::Renewal { offer, acknowledges, .. }, Some(held)) => Holding {
                 taken_at: held.taken_at,
+                unbroken_since: if now < held.until { held.unbroken_since } else { now },
                 settled_at: if *acknowledges { held.settled_at.min(new.settled_at) } else { held.settled_at },
                 is_last_resort: held.is_last_resort,
                 owes_word: held.owes_word && !acknowledges,

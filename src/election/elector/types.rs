@@ -251,6 +251,8 @@ pub(super) struct Holding {
     pub renew_at: Instant,
     /// When we took it.
     pub taken_at: Instant,
+    /// Since when the entitlement has not lapsed, which shows that the lease store has been available.
+    pub unbroken_since: Instant,
     /// When routers have had time to select this term's routes, so that the lease may move again.
     pub settled_at: Instant,
     /// Whether this node acquired the lease as a last resort and is still unhealthy.

@@ -21,12 +21,13 @@ impl Elector {
         self.plan(at);
     }
 
-    /// When [`Self::give_way`] ends our entitlement.
+    /// When [`Self::give_way`] ends our entitlement. An outage of the lease store silences the other candidates too, so
+    /// they get the dwell time to reappear.
     pub(super) fn give_way_at(&self) -> Option<Instant> {
         let View::Ours(held) = &self.view else { return None };
         let is_in_the_way = self.others.are_unknown && self.others.fit.is_empty() && self.fitness == Fitness::Unfit;
         let stands = self.live && self.leaving == Leaving::No && held.offer.is_none() && !held.is_last_resort;
-        (is_in_the_way && stands).then_some(held.taken_at + DWELL)
+        (is_in_the_way && stands).then_some(held.unbroken_since + DWELL)
     }
 
     /// Steps down if this node must yield. The lease is released after the VIPs are withdrawn.

@@ -115,3 +115,17 @@ fn who_is_told_to_leave_meanwhile_gives_it_back_once() {
     let done = report(Event::Released { given_back: true });
     assert_eq!(handle(&mut e, 11_350, wrote(8, with_version(free, 16))), [done]);
 }
+
+#[test]
+fn after_an_outage_of_the_store_the_other_candidates_get_time_to_reappear() {
+    let mut e = holder();
+    e.set_fitness(at(2000), Fitness::Unfit);
+    timeout(&mut e, 3000);
+    assert_eq!(timeout(&mut e, 11_000), [report(Event::Lost(Loss::Expired))]);
+    e.set_others(at(27_000), Others { are_unknown: true, ..Others::default() });
+    let renewal = ours(10, TERM, 1000, 40_000, 0);
+    assert_eq!(handle(&mut e, 40_000, failed(3)), [update(4, renewal.clone())]);
+    let became = report(Event::BecameHolder { term: TERM });
+    assert_eq!(handle(&mut e, 40_100, wrote(4, with_version(renewal, 12))), [became]);
+    assert_eq!(e.give_way_at(), Some(ms(50_100)));
+}
