@@ -112,11 +112,14 @@ impl ApiTransport {
         let response = match self.authenticated.call(head.clone(), body.clone()).await {
             Ok(response) => response,
             Err(error) => {
-                self.rejections.lock().await.reset();
+                self.rejections.lock().await.record_connection_failure();
                 return Err(error);
             }
         };
         let status = response.status();
+        if status.is_success() {
+            self.rejections.lock().await.record_success();
+        }
         let prober = match status {
             _ if head.uri.path() == READYZ => return Ok(response),
             StatusCode::UNAUTHORIZED => &self.anonymous,

@@ -139,7 +139,7 @@ impl Asker {
         }
         // Start anonymously next time: the credentials may have expired.
         self.session = None;
-        if self.refused_at.is_some_and(|at| clock::now() < at + startup::GRACE) {
+        if self.refused_at.is_some_and(|at| clock::now() < at + startup::RESTART_GRACE) {
             return Err(Trouble::Failed(format!("{} (the server has just started)", response.status)));
         }
         let hint = "allow anonymous access to this path, or grant it to the kubeconfig's user";

@@ -18,7 +18,9 @@ pub(super) const NOT_READY_REASON: &str = "ServerNotReady";
 pub(super) const NOT_READY: &str = "the API server is not ready";
 
 /// Rejections count after this long even if `/readyz` is rejected too, because the account may have no access to it.
-pub(super) const GRACE: Duration = Duration::from_secs(15);
+const GRACE: Duration = Duration::from_secs(15);
+/// The same for a server that was down and has accepted no request since. An overloaded host starts slowly.
+pub(super) const RESTART_GRACE: Duration = Duration::from_secs(120);
 /// A longer pause ends a run of rejections. It exceeds the retry interval of a denied watch.
 const MAX_PAUSE: Duration = Duration::from_secs(30);
 /// The prefixes of the `/readyz` checks that fail until the server has loaded its caches.
@@ -50,7 +52,11 @@ impl Phase {
 
 /// One server's current run of rejections in [`Phase::Unknown`].
 #[derive(Debug, Default)]
-pub(super) struct Rejections(Option<Run>);
+pub(super) struct Rejections {
+    run: Option<Run>,
+    /// Whether a connection has failed since the last accepted request.
+    was_down: bool,
+}
 
 #[derive(Clone, Copy, Debug)]
 struct Run {
@@ -61,21 +67,27 @@ struct Run {
 impl Rejections {
     /// Records a rejection by a server in this phase, and returns whether the server's decisions can be trusted.
     pub(super) fn record(&mut self, now: Instant, phase: Phase) -> bool {
-        let previous = self.0.take().filter(|run| now <= run.last + MAX_PAUSE);
+        let previous = self.run.take().filter(|run| now <= run.last + MAX_PAUSE);
         match phase {
             Phase::Started => true,
             Phase::Starting => false,
             Phase::Unknown => {
                 let first = previous.map_or(now, |run| run.first);
-                self.0 = Some(Run { first, last: now });
-                now >= first + GRACE
+                self.run = Some(Run { first, last: now });
+                let grace = if self.was_down { RESTART_GRACE } else { GRACE };
+                now >= first + grace
             }
         }
     }
 
     /// Ends the run, because the server may be restarting.
-    pub(super) const fn reset(&mut self) {
-        self.0 = None;
+    pub(super) const fn record_connection_failure(&mut self) {
+        self.run = None;
+        self.was_down = true;
+    }
+
+    pub(super) const fn record_success(&mut self) {
+        self.was_down = false;
     }
 }
 
@@ -122,7 +134,13 @@ mod tests {
         ] {
             assert_eq!(rejections.record(at(seconds), phase), expected, "at {seconds} s");
         }
-        rejections.reset();
-        assert!(!rejections.record(at(120), Phase::Unknown));
+
+        rejections.record_connection_failure();
+        let trusted = [120, 150, 180, 210, 239, 240].map(|seconds| rejections.record(at(seconds), Phase::Unknown));
+        assert_eq!(trusted, [false, false, false, false, false, true]);
+
+        rejections.record_connection_failure();
+        rejections.record_success();
+        assert_eq!([250, 265].map(|seconds| rejections.record(at(seconds), Phase::Unknown)), [false, true]);
     }
 }
