@@ -188,13 +188,13 @@ pub(super) fn uplink_loss(cluster: &mut Cluster) -> Result<()> {
     racks.measure(&what, next, UPLINK_LOSS, || Fabric::cut_uplinks(lab, &[leaf_of(next)])).map(drop)
 }
 
-/// vipcast sees the same two AS numbers on every node, and the host's BIRD does not pass a MED on to the leaves. Only
-/// the operator knows that the routes need the AS-path fence.
+/// vipcast sees the same two AS numbers on every node, and the host's BIRD does not pass a MED on to the leaves. The
+/// AS-path fence must turn on because the peer is local.
 pub(super) fn host_router(cluster: &mut Cluster) -> Result<()> {
     let attachments = [("one uplink", Attachment::RackSubnet), ("two uplinks", Attachment::DualHomed(Links::Unrouted))];
     for (name, attachment) in attachments {
         let layout = Layout { attachment, host_router: Some(HostRouter::OnlyPeer), ..Layout::THREE_RACKS };
-        let racks = Racks::start(cluster, layout, |spec| spec.flag("bgpASPathFence", 3)).context(name)?;
+        let racks = Racks::start(cluster, layout, |spec| spec).context(name)?;
         let leader = racks.wait_ready(cluster).context(name)?;
         wait_failover(cluster.site.node(leader)?, "mode", "heartbeat")?;
         racks.expect_pods(cluster)?;
