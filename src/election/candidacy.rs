@@ -76,6 +76,7 @@ fn decode_for<T: DeserializeOwned>(instance: &str, text: Option<&String>) -> Opt
 /// What another candidate publishes for failover.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Rival {
+    pub(crate) instance: String,
     pub(crate) contact: Option<Contact>,
     pub(crate) peering: Option<Peering>,
     pub(crate) fitness: Fitness,
@@ -167,8 +168,10 @@ impl Candidacy {
                 annotations.get(PRIORITY).and_then(|it| StoredPriority::decode(&note.candidate.instance, it));
             let priority = priority.unwrap_or_default();
             let written = (priority.failback.is_some() && !matches!(seen, Seen::All { .. })).then(clock::now);
-            let rival = Rival { contact, peering, fitness: note.fitness, sessions: note.heard_by, priority, written };
-            Some((note.candidate.node, rival))
+            let Candidate { node, instance } = note.candidate;
+            let rival =
+                Rival { instance, contact, peering, fitness: note.fitness, sessions: note.heard_by, priority, written };
+            Some((node, rival))
         };
         let is_changed = self.rivals.send_if_modified(|all| match seen {
             Seen::All { items, .. } => std::mem::replace(all, items.iter().filter_map(rival).collect()) != *all,

@@ -58,7 +58,7 @@ impl History {
 pub(super) struct Recovery {
     own: History,
     grace: Duration,
-    /// By node.
+    /// By instance ID, because a restarted process may have another configuration.
     others: BTreeMap<String, History>,
 }
 
@@ -67,28 +67,28 @@ impl Recovery {
         self.own.update(now, own);
         self.grace = if own.fitness == Fitness::Unfit { CHECK_TIME } else { RECONNECT_TIME };
         let mut known = std::mem::take(&mut self.others);
-        for (node, health) in others {
-            let mut history = known.remove(node).unwrap_or_default();
+        for (instance, health) in others {
+            let mut history = known.remove(instance).unwrap_or_default();
             history.update(now, health);
-            self.others.insert(node.clone(), history);
+            self.others.insert(instance.clone(), history);
         }
     }
 
-    fn state_of(&self, node: &str) -> State {
-        self.others.get(node).map(|history| history.state).unwrap_or_default()
+    fn state_of(&self, instance: &str) -> State {
+        self.others.get(instance).map(|history| history.state).unwrap_or_default()
     }
 
     /// Whether a candidate cannot serve, even if it still reports that it is healthy.
-    pub(super) fn is_failing(&self, node: &str) -> bool {
-        matches!(self.state_of(node), State::FailingSince(_))
+    pub(super) fn is_failing(&self, instance: &str) -> bool {
+        matches!(self.state_of(instance), State::FailingSince(_))
     }
 
     /// Until when this node keeps the lease despite its fault. `None` if one of `successors` did not share the fault.
     pub(super) fn grace_until<'a>(&self, successors: impl Iterator<Item = &'a str>) -> Option<Instant> {
         let State::FailingSince(failed_at) = self.own.state else { return None };
         let mut recoveries = Vec::new();
-        for node in successors {
-            match self.state_of(node) {
+        for instance in successors {
+            match self.state_of(instance) {
                 State::RecoveredAt(at) if at >= failed_at => recoveries.push(at),
                 State::FailingSince(_) => {}
                 State::RecoveredAt(_) | State::NeverFailed => return None,
@@ -142,5 +142,9 @@ mod tests {
         });
         // In ARP mode a healthy node never has a session.
         assert_eq!(is_failing, [false, false, true]);
+
+        let restarted = "a/2".to_owned();
+        recovery.update(now, UP, [(&restarted, JUST_LOST)].into_iter());
+        assert!(!recovery.is_failing(&restarted));
     }
 }

@@ -129,10 +129,10 @@ impl LeaseElection {
         rivals: &Rivals,
     ) -> Vec<Candidate> {
         let recovery = &mut self.failover.recovery;
-        let others = rivals.iter().map(|(node, it)| (node, Health { fitness: it.fitness, sessions: it.sessions }));
+        let others = rivals.values().map(|it| (&it.instance, Health { fitness: it.fitness, sessions: it.sessions }));
         recovery.update(now(), Health { fitness: own.fitness, sessions: own.heard_by }, others);
-        self.elector.set_grace(recovery.grace_until(healthy.iter().map(|one| one.node.as_str())));
-        healthy.retain(|one| !recovery.is_failing(&one.node));
+        self.elector.set_grace(recovery.grace_until(healthy.iter().map(|one| one.instance.as_str())));
+        healthy.retain(|one| !recovery.is_failing(&one.instance));
         // A node in a rack without uplink is still healthy until the loss has been confirmed.
         let contact = |one: &Candidate| rivals.get(&one.node).and_then(|rival| rival.contact.as_ref());
         healthy.sort_by_key(|one| contact(one).is_some_and(Contact::has_lost_uplink));
