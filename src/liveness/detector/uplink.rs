@@ -17,6 +17,9 @@ const MAX_QUERIED: usize = 16;
 /// Queries are sent every interval for this many intervals, and then every [`SLOW_INTERVAL`].
 const QUICK_ROUNDS: u32 = 30;
 const SLOW_INTERVAL: Duration = Duration::from_secs(1);
+/// A report that is this old may be a failed node's, whose Lease stays for ever. It is checked only rarely.
+const OLD_REPORT: Duration = Duration::from_secs(300);
+const OLD_REPORT_INTERVAL: Duration = Duration::from_secs(30);
 /// A node counts as reachable until it has missed this many queries.
 const MISSED_QUERIES: u32 = 4;
 /// How long a third rack must be reachable before a loss is confirmed. Routing converges within this time.
@@ -141,7 +144,14 @@ impl UplinkMonitor {
 
     fn period(&self, now: Instant) -> Duration {
         let is_quick = self.quick_until.is_some_and(|until| now < until);
-        if is_quick { self.interval } else { SLOW_INTERVAL.max(self.interval) }
+        let are_reports_old = self.reports.values().all(|report| now >= report.seen_at + OLD_REPORT);
+        if is_quick {
+            self.interval
+        } else if self.lost_at.is_none() && are_reports_old {
+            OLD_REPORT_INTERVAL
+        } else {
+            SLOW_INTERVAL.max(self.interval)
+        }
     }
 
     /// When the next queries are due.

@@ -23,9 +23,9 @@ fn the_nodes_of_a_rack_without_uplink_learn_it_and_recover_with_it() {
         cluster.run(SECOND * 2);
         assert_eq!(cluster.isolated(), NONE);
         cluster.run(SECOND * 3 / 2);
-        for _ in 0..60 {
+        for _ in 0..40 {
             assert_eq!(cluster.isolated(), expected);
-            cluster.run(SECOND);
+            cluster.run(SECOND * 9);
         }
         cluster.network.isolated.clear();
         cluster.run(SECOND * 2);
