@@ -108,7 +108,8 @@ impl Duties {
         let before = std::mem::take(&mut self.all);
         let is_current = plan.is_some_and(|plan| epoch.is_some() && plan.epochs.get(node).copied() == epoch);
         let entry = |address: &IpAddr| plan?.entries.get(address);
-        // No successor can start while the API is down. The entitlement and holdover still limit the duty.
+        // While the API is down, nobody knows whether the successor has started. The entitlement and holdover still
+        // limit the duty, and a successor's announcement wins.
         let is_stalled = is_current && store.is_failing(now);
         let handed_over = |duty: Duty| {
             let duty = duty.ending(now + HANDOVER_LIMIT)?;

@@ -11,7 +11,7 @@ use super::super::planner::SMALL_CLUSTER;
 use super::super::report::{Profile, State};
 use super::super::succession::{Estate, Interim, candidates};
 use super::{Agent, Inputs};
-use crate::election::fence::standby_prepend;
+use crate::election::fence::{DEFAULT_STEP, standby_prepend};
 use crate::election::{fenced, last_choice};
 use crate::liveness::{Evidence, Extension, Interest, Medium, Protection};
 use crate::time::{Instant, Until};
@@ -143,9 +143,14 @@ impl Agent {
         // An address that no node has served yet may belong to another host.
         match (self.extension(now).filter(|_| tenure != Tenure::First), self.membership.until()) {
             (Some(Extension { until, is_unleased: true }), _) => {
-                let tenure = if self.settings.medium.uses_arp() { Tenure::Ending } else { tenure };
                 let step = self.settings.fence.filter(|step| *step > 0);
-                speak(until, tenure, last_choice(standby_prepend(step)))
+                let mut prepend = standby_prepend(step);
+                // If the outage has interrupted a move, the successor may be in holdover too, and its route must win.
+                if tenure == Tenure::Ending {
+                    prepend = prepend.saturating_add(step.unwrap_or(DEFAULT_STEP));
+                }
+                let tenure = if self.settings.medium.uses_arp() { Tenure::Ending } else { tenure };
+                speak(until, tenure, last_choice(prepend))
             }
             (Some(Extension { until, .. }), _) | (None, Some(until)) => speak(until, tenure, fenced(term, prepend)),
             (None, None) => Mandate::Silent(Leftovers::Keep),

@@ -211,6 +211,19 @@ impl Cluster {
     }
 
     /// Why the coordinator leaves Services unserved.
+    /// The prepend counts of all routes for the address, shortest first.
+    pub(super) fn prepends(&self, address: IpAddr) -> Vec<u8> {
+        let mut all = Vec::new();
+        for agent in self.nodes.iter().filter_map(|node| node.agent.as_ref()) {
+            let mandate = agent.duties().get(&address).map(|duty| agent.mandate(self.now, *duty));
+            if let Some(Mandate::Speak { preference, .. }) = mandate {
+                all.push(preference.prepend);
+            }
+        }
+        all.sort_unstable();
+        all
+    }
+
     pub(super) fn unserved(&self) -> Vec<String> {
         self.nodes[self.coordinator()].agent.as_ref().unwrap().unserved().values().cloned().collect()
     }

@@ -176,6 +176,8 @@ fn an_api_outage_during_a_planned_move_leaves_the_address_served() {
             cluster.nodes[owner].profile.impairments.insert(Impairment::Excluded);
             cluster.run(STEP * steps);
             set_outage(&mut cluster, true, SECOND * 30);
+            let prepends = cluster.prepends(address(0));
+            assert!(prepends.is_sorted_by(|a, b| a < b), "{medium:?} {steps}: equal routes {prepends:?}");
             set_outage(&mut cluster, false, SECOND * 6);
             assert_eq!(longest_downtime(&cluster), Duration::ZERO, "{medium:?} {steps}");
             assert_ne!(owners(&cluster), [Some(owner)]);
