@@ -159,9 +159,9 @@ fn as_of(node: u8) -> u32 {
     NODE_AS + 10 * u32::from(node)
 }
 
-/// The holder is cut off, and the next one is in another AS: first with the fence off, then on.
+/// The holder is cut off, and the next one is in another AS: with the fence off, by default, and configured.
 pub(super) fn other_as(cluster: &mut Cluster) -> Result<()> {
-    for fence in [None, Some(3)] {
+    for fence in [Some("off"), None, Some("3")] {
         cluster.reset()?;
         let mut routers = Vec::new();
         for kind in [Kind::Bird, Kind::Frr] {
@@ -170,11 +170,17 @@ pub(super) fn other_as(cluster: &mut Cluster) -> Result<()> {
             routers.push(cluster.site.router(kind, Conf { hold: LONG_HOLD, neighbors, ..Conf::new(kind) })?);
         }
         let second = two_ases(cluster, &routers, fence)?;
+        if fence.is_none() {
+            second.wait_log(&event("path_fence_enabled").field("node", "n1"), SOON)?;
+            wait::until("the Lease to record the long path", SOON, || {
+                let lease = cluster.lease()?.context("there is no Lease")?;
+                ensure!(lease.annotation("vipcast.io/prepend") == Some("12"), "it is {:#}", lease.0);
+                Ok(())
+            })?;
+        }
         cut_off(cluster, 1)?;
         wait_other(cluster, 1)?;
-        if fence.is_none() {
-            second.wait_log(&event("predecessor_other_as").field("theirs", 65010).field("ours", 65020), SOON)?;
-            second.wait_log(&event("path_fence_exhausted"), SOON)?;
+        if fence == Some("off") {
             wait::holds("both routers on the dead path", UNMOVED, || {
                 routers.iter().try_for_each(|router| expect_length(router, 1, 1))
             })?;
@@ -190,7 +196,7 @@ pub(super) fn other_as(cluster: &mut Cluster) -> Result<()> {
 }
 
 /// vipcast on n1, which leads, and on n2; the latter.
-fn two_ases(cluster: &mut Cluster, routers: &[Rc<Router>], fence: Option<u8>) -> Result<Rc<Process>> {
+fn two_ases(cluster: &mut Cluster, routers: &[Rc<Router>], fence: Option<&str>) -> Result<Rc<Process>> {
     let peers: Vec<&Router> = routers.iter().map(Rc::as_ref).collect();
     let mut started = Vec::new();
     for node in [1, 2] {
