@@ -173,8 +173,8 @@ pub(super) fn other_as(cluster: &mut Cluster) -> Result<()> {
         if fence.is_none() {
             second.wait_log(&event("path_fence_enabled").field("node", "n1"), SOON)?;
             wait::until("the Lease to record the long path", SOON, || {
-                let lease = cluster.lease()?.context("there is no Lease")?;
-                ensure!(lease.annotation("vipcast.io/prepend") == Some("12"), "it is {:#}", lease.0);
+                let prepend = noted(cluster)?;
+                ensure!(prepend.as_deref() == Some("12"), "it records {prepend:?}");
                 Ok(())
             })?;
         }
