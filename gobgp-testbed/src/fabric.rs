@@ -66,7 +66,7 @@ impl Fabric {
             "two speakers on a node need two addresses, so the nodes must be dual-homed"
         );
         while site.lab.nodes.len() < layout.racks.len() {
-            site.lab.add_node()?;
+            site.add_node()?;
         }
         let spine = setup::spine(site, &layout)?;
         let mut leaves = Vec::new();

@@ -130,6 +130,16 @@ impl Site {
         Ok(host)
     }
 
+    /// Adds a node until the next reset. It replaces an earlier scenario's host with the same address.
+    ///
+    /// # Errors
+    /// If the lab is full or a network command fails.
+    pub fn add_node(&mut self) -> Result<()> {
+        let number = u8::try_from(self.lab.nodes.len())? + 1;
+        self.other_hosts.remove(&(10 + number));
+        self.lab.add_node()
+    }
+
     /// Starts vipcast on a node. It stops when the scenario ends.
     ///
     /// # Errors
