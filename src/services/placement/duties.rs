@@ -31,6 +31,8 @@ pub(super) struct Duty {
     pub(super) tenure: Tenure,
     /// When the duty ends even if the node keeps renewing its Lease.
     pub(super) limit: Option<Instant>,
+    /// When this node began to serve the address in this term.
+    pub(super) since: Instant,
 }
 
 impl Duty {
@@ -115,7 +117,7 @@ impl Duties {
             let duty = duty.ending(now + HANDOVER_LIMIT)?;
             Some(if is_stalled { Duty { limit: None, ..duty } } else { duty })
         };
-        for (address, duty) in before {
+        for (&address, &duty) in &before {
             let remaining = match entry(&address).map(|entry| (*entry.owner == *node, &entry.phase)) {
                 Some((true, Phase::Offered { .. })) => handed_over(duty),
                 Some((false, Phase::Moving { from, .. })) if **from == *node => handed_over(duty),
@@ -130,7 +132,9 @@ impl Duties {
         for (address, Entry { term, prepend, needs_probe, phase, .. }) in own.filter(|(_, one)| *one.owner == *node) {
             if matches!(phase, Phase::Starting { .. } | Phase::Settled | Phase::Moving { .. }) {
                 let tenure = if *needs_probe { Tenure::First } else { Tenure::Settled };
-                self.all.insert(*address, Duty { term: *term, prepend: *prepend, tenure, limit: None });
+                let continued = before.get(address).filter(|duty| duty.term == *term);
+                let since = continued.map_or(now, |duty| duty.since);
+                self.all.insert(*address, Duty { term: *term, prepend: *prepend, tenure, limit: None, since });
             }
         }
     }

@@ -52,7 +52,7 @@ pub(super) enum Role {
 impl Role {
     fn key(self) -> Nodes {
         Nodes::placed(&match self {
-            Self::Serve(Duty { term, prepend, tenure, limit }) => {
+            Self::Serve(Duty { term, prepend, tenure, limit, since: _ }) => {
                 format!("{term} {prepend} {tenure:?} {:?}", limit.map(|at| at.since_boot().as_millis()))
             }
             Self::Interim { .. } | Self::Await | Self::Standby | Self::Idle => format!("{self:?}"),

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::super::duties::Duty;
 use super::super::eligibility::Candidate;
@@ -130,8 +131,16 @@ impl Agent {
         self.succession.failed().any(|failed| **failed == *node)
     }
 
+    /// Whether routers may still have a failed predecessor's route, which would beat the worst preference. This term's
+    /// own preference beats it, and still loses to that of any later term.
+    fn has_stale_rival(&self, now: Instant, duty: Duty) -> bool {
+        let stale_until = duty.since + Duration::from_secs(self.profile.stale_seconds);
+        self.settings.medium == Medium::Bgp && duty.tenure == Tenure::Settled && now < stale_until
+    }
+
     /// The mandate for an address that the plan gives to this node.
-    pub(in super::super) fn mandate(&self, now: Instant, Duty { term, prepend, tenure, limit }: Duty) -> Mandate {
+    pub(in super::super) fn mandate(&self, now: Instant, duty: Duty) -> Mandate {
+        let Duty { term, prepend, tenure, limit, .. } = duty;
         let speak = |until: Instant, tenure, preference| {
             let until = Until::At(limit.map_or(until, |limit| limit.min(until)));
             Mandate::Speak { until, term: Some(term), tenure, preference }
@@ -142,7 +151,7 @@ impl Agent {
         }
         // An address that no node has served yet may belong to another host.
         match (self.extension(now).filter(|_| tenure != Tenure::First), self.membership.until()) {
-            (Some(Extension { until, is_unleased: true }), _) => {
+            (Some(Extension { until, is_unleased: true }), _) if !self.has_stale_rival(now, duty) => {
                 let step = self.settings.fence.filter(|step| *step > 0);
                 let mut prepend = standby_prepend(step);
                 // If the outage has interrupted a move, the successor may be in holdover too, and its route must win.

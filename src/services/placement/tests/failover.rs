@@ -64,6 +64,18 @@ fn an_api_outage_of_any_length_costs_nothing_and_moves_nothing() {
 }
 
 #[test]
+fn a_new_owner_in_holdover_keeps_its_preference_until_the_stale_route_has_expired() {
+    let mut cluster = monitored(3, Medium::Bgp, vec![demand(0)]);
+    cluster.nodes.iter_mut().for_each(|node| node.profile.stale_seconds = 18);
+    cluster.power_off(owners(&cluster)[0].unwrap());
+    cluster.run(SECOND * 3);
+    set_outage(&mut cluster, true, SECOND * 14);
+    assert_eq!(cluster.prepends(address(0)), [0]);
+    cluster.run(SECOND * 3);
+    assert_eq!(cluster.prepends(address(0)), [15]);
+}
+
+#[test]
 fn a_route_is_not_held_over_while_other_nodes_have_the_api() {
     let mut cluster = monitored(3, Medium::Bgp, (0..3).map(demand).collect());
     let cut_off = (cluster.coordinator() + 1) % 3;
