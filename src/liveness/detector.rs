@@ -78,6 +78,8 @@ pub(super) struct Detector {
     /// The end of the recovery period that began when the path last stopped being dead.
     recovered_at: Option<Instant>,
     was_dead: bool,
+    /// Whether this process sent heartbeats when its path last died.
+    was_owner: bool,
 }
 
 impl Detector {
@@ -97,6 +99,7 @@ impl Detector {
             uplink: UplinkMonitor::new(interval),
             recovered_at: None,
             was_dead: false,
+            was_owner: false,
         }
     }
 
@@ -233,6 +236,10 @@ impl Detector {
     /// Discards what was observed while this node's own path was dead.
     fn follow_path(&mut self, now: Instant) {
         let is_dead = self.probing.path() == Path::Dead;
+        if is_dead && !self.was_dead {
+            // An owner's heartbeats end while no other node is healthy, so that cannot be decided later.
+            self.was_owner = !self.senders.is_empty();
+        }
         if std::mem::replace(&mut self.was_dead, is_dead) && !is_dead {
             let recovered_at = now + RECOVERY.max(self.interval * PROMISED);
             self.recovered_at = Some(recovered_at);
@@ -267,8 +274,9 @@ impl Detector {
             Some((*key, watcher.silence(now, is_host_silent)?))
         };
         let is_heard = |group: &Group| self.watchers.get(&group.leader.key).is_some_and(|it| !it.is_suspected());
+        let is_follower = !self.was_owner && self.senders.is_empty();
         Evidence {
-            is_recovering: self.senders.is_empty() && self.recovered_at.is_some_and(|at| now < at),
+            is_recovering: is_follower && self.recovered_at.is_some_and(|at| now < at),
             is_sole_successor: self.interest.groups.iter().any(|group| group.successors.len() == 1 && is_heard(group)),
             is_isolated: self.uplink.is_isolated(now),
             own: self.own.clone().ok().map(|own| Contact { uplink: self.uplink.state(now), ..own }),
