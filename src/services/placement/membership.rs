@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use super::report::{Epoch, Profile, Progress, Report, State, Stored};
+use super::report::{Epoch, Impairment, Profile, Progress, Report, State, Stored};
 use crate::config::LeaseConfig;
 use crate::election::candidates::{GONE_AFTER, PERIOD};
 use crate::election::elector::Moment;
@@ -17,6 +17,8 @@ use crate::time::Instant;
 
 /// The minimum interval between writes, which batches progress reports.
 const MIN_INTERVAL: Duration = Duration::from_millis(20);
+/// How long a fenced node only suspects that it is disconnected. The other fenced nodes report within this time.
+const SUSPICION_TIME: Duration = Duration::from_millis(500);
 
 /// A request for this node's member Lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -200,6 +202,15 @@ impl Membership {
         if (is_current || self.guard.is_fenced()) && now < write_at {
             return Err(Some(write_at));
         }
+        let was_connected =
+            stored.as_ref().is_none_or(|it| !it.profile.impairments.contains(&Impairment::Disconnected));
+        let mut profile = content.profile.clone();
+        // Nobody has revoked the epoch, so the other nodes may have lost their path too. Fenced nodes are silent and
+        // look healthy, and the first one to report must not lose its addresses to them.
+        if self.guard.is_fenced() && was_connected && profile.impairments.remove(&Impairment::Disconnected) {
+            profile.suspected.insert(Impairment::Disconnected);
+            self.not_before = now + SUSPICION_TIME;
+        }
         let group = self.guard.group(now).filter(|_| state == State::Active && content.is_owner);
         self.guard.sending(now, group.clone());
         self.store.sending(now);
@@ -209,7 +220,7 @@ impl Membership {
             epoch,
             state,
             duration_seconds: self.config.duration.as_secs(),
-            profile: content.profile.clone(),
+            profile,
             progress: content.progress.clone(),
             contact,
             group,
@@ -243,7 +254,7 @@ impl Membership {
                 self.guard.confirmed(at.now, sent, report.group.clone());
                 self.store.succeeded(at.now);
                 self.renew_at = sent + if is_active { self.config.retry_period } else { PERIOD };
-                self.not_before = sent + MIN_INTERVAL;
+                self.not_before = self.not_before.max(sent + MIN_INTERVAL);
                 self.known = Known::Writable { version: Some(version), report: Some(report) };
             }
             (Response::Wrote(_), None) => self.known = Known::Nothing,

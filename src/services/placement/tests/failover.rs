@@ -68,11 +68,29 @@ fn a_new_owner_in_holdover_keeps_its_preference_until_the_stale_route_has_expire
     let mut cluster = monitored(3, Medium::Bgp, vec![demand(0)]);
     cluster.nodes.iter_mut().for_each(|node| node.profile.stale_seconds = 18);
     cluster.power_off(owners(&cluster)[0].unwrap());
-    cluster.run(SECOND * 3);
-    set_outage(&mut cluster, true, SECOND * 14);
+    // The owner may have been the coordinator, which the model replaces by the lease timer.
+    cluster.run(SECOND * 8);
     assert_eq!(cluster.prepends(address(0)), [0]);
-    cluster.run(SECOND * 3);
+    set_outage(&mut cluster, true, SECOND * 9);
+    assert_eq!(cluster.prepends(address(0)), [0]);
+    cluster.run(SECOND * 10);
     assert_eq!(cluster.prepends(address(0)), [15]);
+}
+
+#[test]
+fn nothing_moves_if_all_owners_lose_their_path_and_the_api_stays() {
+    for first in 0..3 {
+        let mut cluster = monitored(3, Medium::Bgp, (0..3).map(demand).collect());
+        let before = owners(&cluster);
+        for index in [first, (first + 1) % 3, (first + 2) % 3] {
+            cluster.network.as_mut().unwrap().0.hosts[index].is_unplugged = true;
+            cluster.run(if index == first { STEP * 5 } else { Duration::ZERO });
+        }
+        cluster.run(SECOND);
+        cluster.nodes.iter_mut().for_each(|node| node.profile.impairments = [Impairment::Disconnected].into());
+        cluster.run(SECOND * 5);
+        assert_eq!(owners(&cluster), before, "{first}");
+    }
 }
 
 #[test]
