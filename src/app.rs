@@ -45,6 +45,7 @@ use crate::status::kube_events::EventRecorder;
 use crate::status::snapshot::Sources;
 use crate::status::{history, node_labels};
 use crate::tasks::Tasks;
+use crate::time::Until;
 use crate::vip::{Facts, Mandate, Vip};
 use shutdown::{LastSteps, Node, SPEAKER};
 
@@ -252,8 +253,8 @@ struct Outlet {
     moves: Option<watch::Receiver<Moves>>,
     /// Whether no earlier process left a virtual IP bound.
     is_clean: bool,
-    /// Set while a lease is fenced, so that unbinding does not reset connections at once.
-    fenced: watch::Sender<bool>,
+    /// Until when a lease was fenced, so that unbinding does not reset connections at once.
+    fenced: watch::Sender<Option<Until>>,
 }
 
 /// Starts the tasks that bind and announce VIPs according to `facts`.

@@ -7,7 +7,9 @@ use tokio::sync::watch;
 
 use super::evidence::{Evidence, Interest};
 use super::guard::Protection;
+use crate::clock;
 use crate::publish;
+use crate::time::Until;
 
 type Interests = BTreeMap<u64, Interest>;
 
@@ -57,7 +59,7 @@ pub(crate) struct Liveness {
     interests: watch::Sender<Interests>,
     pub(crate) evidence: watch::Receiver<Arc<Evidence>>,
     summary: watch::Sender<Summary>,
-    fenced: watch::Sender<bool>,
+    fenced: watch::Sender<Option<Until>>,
 }
 
 impl Default for Liveness {
@@ -71,7 +73,7 @@ impl Liveness {
     /// Also returns the detector's ends of the channels. `problem` says why there are no heartbeats until it runs.
     pub(super) fn new(
         problem: &str,
-        fenced: watch::Sender<bool>,
+        fenced: watch::Sender<Option<Until>>,
     ) -> (Self, watch::Receiver<Interests>, watch::Sender<Arc<Evidence>>) {
         let (interests, interests_rx) = watch::channel(Interests::new());
         let first = Evidence { problem: Some(problem.to_owned()), ..Evidence::default() };
@@ -145,7 +147,14 @@ impl Client {
                 Some(protection) => summary.leases.insert(self.lease.clone(), protection),
                 None => summary.leases.remove(&self.lease),
             };
-            publish::set(&self.liveness.fenced, summary.leases.values().any(|lease| lease.is_fenced));
+            let is_fenced = summary.leases.values().any(|lease| lease.is_fenced);
+            publish::change(&self.liveness.fenced, |until| {
+                if is_fenced {
+                    *until = Some(Until::Forever);
+                } else if *until == Some(Until::Forever) {
+                    *until = Some(Until::At(clock::now()));
+                }
+            });
         });
     }
 

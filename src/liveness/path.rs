@@ -16,6 +16,7 @@ use crate::config::{Config, Features};
 use crate::net::{BEYOND_THE_GATEWAY, Identity, Link, Links, is_routable};
 use crate::publish;
 use crate::tasks::Tasks;
+use crate::time::Until;
 
 /// The maximum number of routers that serve as witnesses.
 const MAX_ROUTERS: usize = 2;
@@ -41,14 +42,14 @@ pub(super) struct DataPath {
     pub(super) witnesses: BTreeSet<IpAddr>,
 }
 
-/// Starts the failure detector, unless it is off or nothing is elected. `interface` carries the VIPs. `fenced` is set
-/// while a lease is fenced.
+/// Starts the failure detector, unless it is off or nothing is elected. `interface` carries the VIPs. `fenced` tells
+/// until when a lease was fenced.
 pub(crate) fn start(
     tasks: &mut Tasks,
     (config, features): (&Config, &Features),
     interface: &str,
     (mut links, mut peers): (watch::Receiver<Links>, watch::Receiver<Statuses>),
-    fenced: watch::Sender<bool>,
+    fenced: watch::Sender<Option<Until>>,
 ) -> Liveness {
     let is_elected = config.election.is_some() || config.services.as_ref().is_some_and(|it| it.lease.is_some());
     let interval = match features.heartbeat_interval {

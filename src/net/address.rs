@@ -85,7 +85,7 @@ pub struct Addresses {
     form: Form,
     owner: Arc<Owner>,
     pacer: Pacer,
-    fenced: watch::Sender<bool>,
+    fenced: watch::Sender<Option<Until>>,
 }
 
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

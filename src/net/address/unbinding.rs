@@ -10,18 +10,29 @@ use rtnetlink::packet_route::address::{AddressAttribute, AddressMessage};
 use tokio::sync::watch;
 
 use super::{Addresses, MAX_IN_FLIGHT, locked};
+use crate::clock::now;
 use crate::net::connections;
 use crate::net::error::{EADDRNOTAVAIL, ENODEV, ESRCH, Error, kernel};
 use crate::net::listed::AddressEntry;
 use crate::net::local_route::LocalRoute;
+use crate::time::Until;
 
 /// How long after the end of a fence an address may take to be bound again. Its connections survive until then.
 const FENCE_GRACE: Duration = Duration::from_secs(3);
+/// How long after its end a fence still explains an unbinding. That waits for the withdrawal, which a dead path delivers
+/// only when it recovers and so ends the fence.
+const FENCE_LAG: Duration = Duration::from_secs(1);
 
 impl Addresses {
-    /// While this holds `true`, unbinding resets connections only if the address is not bound again after the fence.
-    pub(crate) fn fenced(&self) -> watch::Sender<bool> {
+    /// Holds the end of the last fence, which is `Forever` while it lasts. During a fence, unbinding resets connections
+    /// only if the address is not bound again afterwards.
+    pub(crate) fn fenced(&self) -> watch::Sender<Option<Until>> {
         self.fenced.clone()
+    }
+
+    fn was_just_fenced(&self) -> bool {
+        let until = *self.fenced.borrow();
+        until.is_some_and(|until| !until.is_over(now().saturating_sub(FENCE_LAG)))
     }
 
     /// Without the address no reset can be sent, but local clients and servers still see their connections end.
@@ -30,7 +41,7 @@ impl Addresses {
         let mut fenced = self.fenced.subscribe();
         tokio::spawn(async move {
             // A fence ends when this node has renewed its lease, or has learned that another node holds it.
-            let _ = fenced.wait_for(|is_fenced| !is_fenced).await.map(drop);
+            let _ = fenced.wait_for(|until| *until != Some(Until::Forever)).await.map(drop);
             tokio::time::sleep(FENCE_GRACE).await;
             addresses.retain(|address| !locked(&bound).contains_key(address));
             addresses.retain(|address| !locked(&shared).routed.contains(address));
@@ -60,7 +71,7 @@ impl Addresses {
             listed.get(address).is_some_and(|entries| entries.iter().all(|entry| is_removable(**address, entry)))
         };
         let mut going: BTreeSet<IpAddr> = addresses.iter().filter(goes).copied().collect();
-        if *self.fenced.borrow() {
+        if self.was_just_fenced() {
             self.reset_later(std::mem::take(&mut going));
         }
         let works = connections::end(going.clone()).await;
