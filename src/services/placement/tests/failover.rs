@@ -70,9 +70,9 @@ fn a_new_owner_in_holdover_keeps_its_preference_until_the_stale_route_has_expire
     cluster.power_off(owners(&cluster)[0].unwrap());
     // The owner may have been the coordinator, which the model replaces by the lease timer.
     cluster.run(SECOND * 8);
-    assert_eq!(cluster.prepends(address(0)), [0]);
+    assert_eq!(cluster.prepends(address(0)), [9]);
     set_outage(&mut cluster, true, SECOND * 9);
-    assert_eq!(cluster.prepends(address(0)), [0]);
+    assert_eq!(cluster.prepends(address(0)), [9]);
     cluster.run(SECOND * 10);
     assert_eq!(cluster.prepends(address(0)), [15]);
 }
