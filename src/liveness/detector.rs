@@ -77,7 +77,8 @@ pub(super) struct Detector {
     uplink: UplinkMonitor,
     /// The end of the recovery period that began when the path last stopped being dead.
     recovered_at: Option<Instant>,
-    was_dead: bool,
+    /// Since when the path has been dead.
+    died_at: Option<Instant>,
     /// Whether this process sent heartbeats when its path last died.
     was_owner: bool,
 }
@@ -98,7 +99,7 @@ impl Detector {
             probing: Probing::new(interval),
             uplink: UplinkMonitor::new(interval),
             recovered_at: None,
-            was_dead: false,
+            died_at: None,
             was_owner: false,
         }
     }
@@ -215,6 +216,7 @@ impl Detector {
         let all = senders.chain(self.watchers.values().flat_map(Watcher::deadlines)).chain([
             probe_at,
             self.unaddressed_at(),
+            self.unhealthy_at(),
             self.recovered_at,
             self.uplink.deadline(now),
         ]);
@@ -236,16 +238,22 @@ impl Detector {
     /// Discards what was observed while this node's own path was dead.
     fn follow_path(&mut self, now: Instant) {
         let is_dead = self.probing.path() == Path::Dead;
-        if is_dead && !self.was_dead {
+        if is_dead && self.died_at.is_none() {
+            self.died_at = Some(now);
             // An owner's heartbeats end while no other node is healthy, so that cannot be decided later.
             self.was_owner = !self.senders.is_empty();
         }
-        if std::mem::replace(&mut self.was_dead, is_dead) && !is_dead {
+        if !is_dead && self.died_at.take().is_some() {
             let recovered_at = now + RECOVERY.max(self.interval * PROMISED);
             self.recovered_at = Some(recovered_at);
             self.probing.forget_misses();
             self.watchers.values_mut().for_each(|watcher| watcher.postpone(now, recovered_at));
         }
+    }
+
+    /// When a dead path makes this node unhealthy. An owner is fenced by then, so a shorter blip starts no handover.
+    fn unhealthy_at(&self) -> Option<Instant> {
+        self.died_at.map(|at| at + self.interval * SUSPECTED)
     }
 
     /// When the loss of this node's address counts. Network managers remove and add addresses when they reload.
@@ -278,6 +286,7 @@ impl Detector {
         Evidence {
             is_recovering: is_follower && self.recovered_at.is_some_and(|at| now < at),
             is_sole_successor: self.interest.groups.iter().any(|group| group.successors.len() == 1 && is_heard(group)),
+            is_path_lost: self.unhealthy_at().is_some_and(|at| now >= at),
             is_isolated: self.uplink.is_isolated(now),
             own: self.own.clone().ok().map(|own| Contact { uplink: self.uplink.state(now), ..own }),
             problem: self.own.clone().err(),

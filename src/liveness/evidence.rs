@@ -48,6 +48,8 @@ pub(crate) struct Evidence {
     /// The promises to this process that are in force.
     pub(crate) promises: BTreeMap<Key, Promise>,
     pub(crate) path: Path,
+    /// Whether the path has been dead for longer than a blip.
+    pub(crate) is_path_lost: bool,
     /// Whether a gateway or router has answered a probe, so that this node can test its path without its peers.
     pub(crate) has_witness: bool,
     /// Whether a node that holds no lease has only just regained its path. After a fault that all nodes shared, it must
@@ -146,7 +148,7 @@ impl Evidence {
     pub(crate) const fn outage(&self) -> Option<&'static str> {
         match self.path {
             Path::Unaddressed => Some("the node has lost its own address on the data path"),
-            _ if self.has_witness && (self.is_recovering || matches!(self.path, Path::Dead)) => {
+            _ if self.has_witness && (self.is_recovering || self.is_path_lost) => {
                 Some("neither the gateway nor another node answers on the data path")
             }
             _ if self.is_isolated => {

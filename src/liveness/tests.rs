@@ -93,6 +93,20 @@ fn a_failure_of_the_whole_lan_moves_nothing() {
 }
 
 #[test]
+fn a_leader_is_fenced_before_a_dead_path_makes_it_unhealthy() {
+    for seed in 0..10 {
+        let mut cluster = Cluster::new(3, Medium::Bgp, seed);
+        cluster.network.hosts.iter_mut().for_each(|host| host.is_unplugged = true);
+        while !cluster.owners().is_empty() {
+            assert_eq!(cluster.network.hosts[0].evidence.outage(), None, "{seed}");
+            cluster.run(SECOND / 100);
+        }
+        cluster.run(SECOND / 2);
+        assert!(cluster.network.hosts[0].evidence.outage().is_some(), "{seed}");
+    }
+}
+
+#[test]
 fn two_nodes_fall_back_to_the_lease_timer_when_their_gateway_is_gone() {
     let mut cluster = Cluster::new(2, Medium::Bgp, 0);
     cluster.network.cuts.extend([(GATEWAY, 0), (GATEWAY, 1)]);
