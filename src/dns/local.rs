@@ -22,7 +22,7 @@ pub(super) fn own_addresses() -> Vec<IpAddr> {
 }
 
 /// The source address that the kernel would choose, with its scope and port 0. Sends nothing.
-pub(super) fn source_towards(target: SocketAddr) -> Option<SocketAddr> {
+pub(crate) fn source_towards(target: SocketAddr) -> Option<SocketAddr> {
     let any: IpAddr = if target.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     let socket = UdpSocket::bind(SocketAddr::new(any, 0)).ok()?;
     socket.connect(target).ok()?;

@@ -1,6 +1,6 @@
 //! Locates this node's API server: on loopback, or at the node address that `kubernetes_addr` names.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::OnceLock;
 use std::time::Duration;
 
@@ -68,12 +68,7 @@ pub(crate) async fn api_address(port: u16, vips: &Vips) -> SocketAddr {
 
 /// Whether the kernel would use `address` as the source to reach it, as it does for its own. Sends no packet.
 pub(super) fn is_own(address: IpAddr) -> bool {
-    let any: IpAddr = match address {
-        IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
-        IpAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
-    };
-    let socket = UdpSocket::bind((any, 0)).and_then(|socket| socket.connect((address, 9)).map(|()| socket));
-    socket.and_then(|socket| socket.local_addr()).is_ok_and(|from| from.ip() == address)
+    crate::dns::source_towards(SocketAddr::new(address, 9)).is_some_and(|source| source.ip() == address)
 }
 
 pub(super) async fn is_listening(address: SocketAddr) -> bool {

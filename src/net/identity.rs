@@ -1,7 +1,9 @@
 //! Derives the BGP router ID from the node's own addresses.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+
+use crate::dns;
 
 /// An address of each family that only the default route leads to (RFC 5737, RFC 3849): nothing is ever sent there.
 const DEFAULT_ROUTE_TARGETS: [IpAddr; 2] =
@@ -57,13 +59,7 @@ fn hashed(address: Ipv6Addr) -> Ipv4Addr {
 
 /// What the kernel would put as source on a packet to `peer`; nothing is sent.
 fn source_towards(peer: IpAddr) -> Option<IpAddr> {
-    let any: SocketAddr = match peer {
-        IpAddr::V4(_) => (Ipv4Addr::UNSPECIFIED, 0).into(),
-        IpAddr::V6(_) => (Ipv6Addr::UNSPECIFIED, 0).into(),
-    };
-    let socket = UdpSocket::bind(any).ok()?;
-    socket.connect((peer, 179)).ok()?;
-    socket.local_addr().ok().map(|a| a.ip())
+    dns::source_towards(SocketAddr::new(peer, 179)).map(|source| source.ip())
 }
 
 pub(super) fn is_global(address: IpAddr) -> bool {
