@@ -8,14 +8,13 @@ use socket2::{Domain, Protocol, SockFilter, Socket, Type};
 use tokio::io::unix::AsyncFd;
 
 use super::Mac;
-use super::lan::{DROP, IF_EQUAL, LOAD_BYTE, TAKE, link_address, received, watched};
+use super::lan::{DROP, IF_EQUAL, LOAD_BYTE, LOAD_HALF, TAKE, link_address, received, watched};
 use crate::wire::udp::{Datagram, UDP};
 
 /// ETH_P_IP and ETH_P_IPV6.
 const IPV4: u16 = 0x0800;
 const IPV6: u16 = 0x86dd;
 /// Classic BPF opcodes: load 16 bits at an absolute offset or after the IPv4 header, and load that header's length.
-const LOAD_HALF: u16 = 0x28;
 const LOAD_HALF_AFTER: u16 = 0x48;
 const HEADER_LENGTH: u16 = 0xb1;
 /// Longer packets are discarded.

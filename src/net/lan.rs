@@ -256,7 +256,8 @@ pub(super) fn ndp_socket(index: u32, icmp_type: u8) -> io::Result<Socket> {
 
 /// Classic BPF opcodes (linux/bpf_common.h).
 pub(super) const LOAD_BYTE: u16 = 0x30;
-const LOAD_WORD: u16 = 0x20;
+pub(super) const LOAD_HALF: u16 = 0x28;
+pub(super) const LOAD_WORD: u16 = 0x20;
 pub(super) const IF_EQUAL: u16 = 0x15;
 const END: u16 = 0x06;
 /// Return instructions that accept or drop the packet.

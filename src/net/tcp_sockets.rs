@@ -10,6 +10,7 @@ use rtnetlink::sys::protocols::NETLINK_SOCK_DIAG;
 use rtnetlink::sys::{AsyncSocket as _, AsyncSocketExt as _, TokioSocket};
 use socket2::{SockFilter, SockRef};
 
+use super::lan::{DROP, IF_EQUAL, LOAD_HALF, TAKE};
 use super::netlink::Socket;
 
 /// The attributes INET_DIAG_INFO and INET_DIAG_CGROUP_ID.
@@ -82,16 +83,13 @@ pub(crate) struct ClosedSockets(TokioSocket);
 impl ClosedSockets {
     /// Subscribes to the connections with this remote port. Must be called inside a tokio runtime.
     pub(crate) fn to_port(port: u16) -> io::Result<Self> {
-        const LOAD_HALF_WORD: u16 = 0x28;
-        const JUMP_IF_EQUAL: u16 = 0x15;
-        const RETURN: u16 = 0x06;
         let mut subscription = TokioSocket::new(NETLINK_SOCK_DIAG)?;
         let socket = subscription.socket_mut();
         SockRef::from(&*socket).attach_filter(&[
-            SockFilter::new(LOAD_HALF_WORD, 0, 0, REMOTE_PORT),
-            SockFilter::new(JUMP_IF_EQUAL, 0, 1, port.into()),
-            SockFilter::new(RETURN, 0, 0, u32::MAX),
-            SockFilter::new(RETURN, 0, 0, 0),
+            SockFilter::new(LOAD_HALF, 0, 0, REMOTE_PORT),
+            SockFilter::new(IF_EQUAL, 0, 1, port.into()),
+            TAKE,
+            DROP,
         ])?;
         socket.set_no_enobufs(true)?;
         socket.bind(&rtnetlink::sys::SocketAddr::new(0, DESTROY_GROUPS))?;

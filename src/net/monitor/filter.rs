@@ -4,13 +4,8 @@
 
 use socket2::SockFilter;
 
-use crate::net::lan::{DROP, TAKE};
+use crate::net::lan::{DROP, IF_EQUAL, LOAD_BYTE, LOAD_HALF, LOAD_WORD, TAKE};
 use crate::net::netlink::SEQUENCE;
-
-const LOAD_WORD: u16 = 0x20;
-const LOAD_HALF_WORD: u16 = 0x28;
-const LOAD_BYTE: u16 = 0x30;
-const IF_EQUAL: u16 = 0x15;
 
 // Offsets in `struct nlmsghdr`, and in the `struct rtmsg` that follows it.
 const TYPE: u32 = 4;
@@ -47,7 +42,7 @@ impl Match {
 
     /// Accepts a matching message, and otherwise continues after the last instruction.
     fn instructions(self) -> Vec<SockFilter> {
-        let load_type = SockFilter::new(LOAD_HALF_WORD, 0, 0, TYPE);
+        let load_type = SockFilter::new(LOAD_HALF, 0, 0, TYPE);
         let message_type = self.message_type.to_be().into();
         match self.field {
             None => vec![load_type, SockFilter::new(IF_EQUAL, 0, 1, message_type), TAKE],
