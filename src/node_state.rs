@@ -62,7 +62,7 @@ fn peering(local_as: u32, peers: &BTreeMap<PeerKey, PeerStatus>) -> Peering {
     for (key, status) in peers {
         let Some(asn) = status.remote_as() else { continue };
         peering.router_as.insert(asn);
-        peering.has_local_router |= key.host.address().is_some_and(|address| address.is_loopback());
+        peering.has_local_router |= key.host.is_loopback();
     }
     peering
 }

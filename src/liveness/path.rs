@@ -190,7 +190,7 @@ fn witnesses(established: &[(&PeerKey, &PeerStatus)], before: Option<&DataPath>)
 }
 
 fn rack(links: &Links, peers: &Statuses, addresses: &[IpAddr]) -> Rack {
-    let external = peers.iter().filter(|(key, _)| !key.host.address().is_some_and(|ip| ip.is_loopback()));
+    let external = peers.iter().filter(|(key, _)| !key.host.is_loopback());
     let router_as = external.filter_map(|(_, peer)| peer.remote_as()).collect();
     let networks = links.values().flat_map(Link::subnet_addresses).filter(|net| addresses.contains(&net.ip()));
     let shared = networks.filter(|net| net.prefix() + POINT_TO_POINT_BITS < IpNetwork::from(net.ip()).prefix());

@@ -73,6 +73,11 @@ impl PeerHost {
         }
     }
 
+    /// Whether it is a routing daemon on this node.
+    pub(crate) fn is_loopback(&self) -> bool {
+        self.address().is_some_and(|address| address.is_loopback())
+    }
+
     /// The interface of an unnumbered one.
     #[must_use]
     pub fn interface(&self) -> Option<&str> {

@@ -86,7 +86,7 @@ pub(super) fn usable(address: IpAddr, host: &PeerHost, vips: &[Vip]) -> Result<(
     if vips.iter().any(|vip| vip.address() == address) {
         return Err("is a VIP; expected an address of this node".to_owned());
     }
-    let is_local_daemon = host.address().is_some_and(|peer| peer.is_loopback());
+    let is_local_daemon = host.is_loopback();
     match class(address) {
         Some(_) if is_local_daemon && address.is_loopback() => Ok(()),
         Some(class) => Err(format!("is {class}; expected a routable address")),
