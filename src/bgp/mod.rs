@@ -69,6 +69,9 @@ pub use speaker::{Speaker, SpeakerHandle};
 #[cfg(feature = "daemon")]
 pub(crate) use {other_speaker::REMEDY as CONFLICT_REMEDY, reach::connected_speaker};
 
+/// BGP's port (RFC 4271 §8.2.1).
+pub(crate) const BGP_PORT: u16 = 179;
+
 /// The complete set of routes to advertise.
 pub type RouteSet = BTreeMap<IpNetwork, Announcement>;
 

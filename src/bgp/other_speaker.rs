@@ -11,9 +11,6 @@ use std::path::Path;
 
 use crate::net::tcp_sockets::{ClosedSockets, Selector, TcpSocket, TcpState, list};
 
-/// The port on which routing daemons accept sessions.
-pub(super) const BGP_PORT: u16 = 179;
-
 /// How to resolve a conflict.
 pub(crate) const REMEDY: &str =
     "give vipcast a second address of the node with --sourceIP, or peer with the other speaker at 127.0.0.1";

@@ -9,8 +9,9 @@ use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
+use super::BGP_PORT;
 use super::error::Error;
-use super::other_speaker::{self, BGP_PORT, Ends, OtherSpeaker};
+use super::other_speaker::{self, Ends, OtherSpeaker};
 use super::settings::{PeerSettings, SpeakerConfig};
 use crate::wire::bgp::{Inbox, MAX_LEN, Message, Session, decode};
 

@@ -11,9 +11,8 @@ use secrecy::SecretString;
 use super::mpbgp::{MpBgp, Wrong};
 use super::scalar::{decimal, go_bool, is_interface_name};
 use super::{Hops, PeerHost, PeerSettings, bfd};
+pub(super) use crate::bgp::BGP_PORT;
 
-/// BGP's port (RFC 4271 §8.2.1).
-pub(super) const BGP_PORT: u16 = 179;
 /// The warning for peer AS 0, which turns off the AS check in kube-vip.
 pub(super) const ANY_AS: &str = "AS 0 accepts a peer in any external AS; set the router's AS number";
 
