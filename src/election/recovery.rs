@@ -6,11 +6,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::backoff;
 use crate::time::Instant;
 use crate::vip::Fitness;
 
 /// How long the leader may need after another node to reconnect to a router. It covers the longest backoff.
-const RECONNECT_TIME: Duration = Duration::from_secs(12);
+const RECONNECT_TIME: Duration = backoff::LONGEST.saturating_add(Duration::from_secs(2));
 /// The same for passing the health check.
 const CHECK_TIME: Duration = Duration::from_secs(5);
 
