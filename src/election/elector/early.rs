@@ -214,19 +214,14 @@ impl Elector {
             self.failover.store.succeeded(now);
         }
         let (View::Theirs { free_at, .. }, Some(watched)) = (&self.view, &mut self.failover.watched) else { return };
-        let is_due = match watched.claim {
-            Claim::Read => sent >= *free_at,
-            Claim::Recovery => true,
-            Claim::Check(at) if sent >= at => {
-                watched.claim = Claim::Time(now);
-                false
-            }
-            Claim::Check(_) | Claim::Nothing | Claim::Time(_) | Claim::Early => false,
+        let head_start = if was_failing { self.config.retry_period * HEAD_START } else { Duration::ZERO };
+        let claim_at = match watched.claim {
+            Claim::Read if sent >= *free_at => now + head_start,
+            Claim::Recovery => now + head_start,
+            Claim::Check(at) if sent >= at => now,
+            Claim::Read | Claim::Check(_) | Claim::Nothing | Claim::Time(_) | Claim::Early => return,
         };
-        if is_due {
-            let head_start = if was_failing { self.config.retry_period * HEAD_START } else { Duration::ZERO };
-            watched.claim = Claim::Time(now + head_start);
-        }
+        watched.claim = Claim::Time(claim_at);
     }
 
     /// Applies a request that the lease store did not answer, or rejected for another reason than a conflict.
