@@ -289,7 +289,7 @@ impl Detector {
             is_path_lost: self.unhealthy_at().is_some_and(|at| now >= at),
             is_isolated: self.uplink.is_isolated(now),
             own: self.own.clone().ok().map(|own| Contact { uplink: self.uplink.state(now), ..own }),
-            problem: self.own.clone().err(),
+            problem: self.own.as_ref().err().cloned(),
             interval: self.interval,
             promises: self.senders.iter().filter_map(|(key, sender)| Some((*key, sender.promise(now)?))).collect(),
             path: if self.unaddressed_at().is_some_and(|at| now >= at) {
