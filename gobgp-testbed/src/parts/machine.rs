@@ -3,7 +3,7 @@
 
 use std::fs;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 
 use crate::host::Host;
 use crate::paths;
@@ -31,9 +31,13 @@ pub fn start(host: &Host, script: &str) -> Result<Process> {
     })
 }
 
-/// The script's output lines.
-#[must_use]
-pub fn seen(machine: &Process) -> Vec<String> {
-    let said = machine.said();
-    said.lines().filter_map(|line| Some(line.trim().strip_prefix(SEEN)?.to_owned())).collect()
+/// Asserts that the script reported exactly these lines.
+///
+/// # Errors
+/// If it reported others.
+pub fn expect_seen(machine: &Process, expected: &[&str]) -> Result<()> {
+    let output = machine.said();
+    let seen: Vec<&str> = output.lines().filter_map(|line| line.trim().strip_prefix(SEEN)).collect();
+    ensure!(seen == expected, "{seen:?}; full output: {output}");
+    Ok(())
 }

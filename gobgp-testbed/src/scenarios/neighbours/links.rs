@@ -134,7 +134,5 @@ pub(super) fn vlan_on_bond(cluster: &mut Cluster) -> Result<()> {
         "vipcast ended with 0",
         "nobody answers",
     ];
-    let seen = machine::seen(&machine);
-    ensure!(seen == expected, "{seen:?}; full output: {}", machine.said());
-    Ok(())
+    machine::expect_seen(&machine, &expected)
 }

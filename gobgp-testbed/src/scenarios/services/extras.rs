@@ -140,7 +140,5 @@ pub(super) fn vlan(cluster: &mut Cluster) -> Result<()> {
         "the administrator's VLAN stays",
         "a deleted VLAN returns",
     ];
-    let seen = machine::seen(&machine);
-    ensure!(seen == expected, "{seen:?}; full output: {}", machine.said());
-    Ok(())
+    machine::expect_seen(&machine, &expected)
 }

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use serde_json::{Value, json};
 
 use super::super::lan::wait_host;
@@ -99,9 +99,7 @@ pub(in crate::scenarios::services) fn reaches_cluster_ips(cluster: &mut Cluster)
         "forwarded: inner outer nobody",
         "after a crash: inner outer nobody",
     ];
-    let seen = machine::seen(&machine);
-    ensure!(seen == expected, "{seen:?}; full output: {}", machine.said());
-    Ok(())
+    machine::expect_seen(&machine, &expected)
 }
 
 fn create_node(api: &Api, name: &str, address: &str, pod_network: &str) -> Result<()> {
