@@ -138,7 +138,7 @@ impl Stage {
 
     fn restart(&self, cluster: &mut Cluster, before: &Ownership) -> Result<()> {
         let marks: Vec<u64> = self.vipcasts.iter().map(|vipcast| vipcast.log().mark()).collect();
-        let server = cluster.servers.first_mut().context("no API server")?;
+        let server = cluster.server(1)?;
         server.kill();
         wait::holds("all nodes to keep running", OUTAGE, || self.vipcasts.iter().try_for_each(|one| one.alive()))?;
         server.restart()?;

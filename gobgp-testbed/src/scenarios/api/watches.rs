@@ -3,7 +3,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 
 use super::{all_named, figure};
 use crate::clock;
@@ -79,7 +79,7 @@ pub(in crate::scenarios) fn watch_power_loss(cluster: &mut Cluster) -> Result<()
 /// The kernel still answers keepalive probes, so only the lease renewals notice.
 pub(in crate::scenarios) fn watch_frozen(cluster: &mut Cluster) -> Result<()> {
     let stage = Stage::start(cluster, with_election)?;
-    cluster.servers.first().context("no API server")?.process()?.freeze()?;
+    cluster.server(1)?.process()?.freeze()?;
     stage.expect_prompt_route("the API server froze")
 }
 

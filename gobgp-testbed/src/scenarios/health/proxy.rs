@@ -21,7 +21,7 @@ use crate::{clock, paths, wait};
 /// n1 is the worker, and starts first.
 pub(in crate::scenarios) fn worker_proxy(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
-    cluster.servers.first_mut().context("no API server")?.kill();
+    cluster.server(1)?.kill();
     let _proxy = start_proxy(cluster)?;
     let node = cluster.site.node(1)?.clone();
     let spec = cluster.spec(1, &[&bird])?.switch("services").flag("k8sConfigPath", cluster.kubeconfig(2)?.display());
