@@ -46,7 +46,8 @@ pub(crate) fn start(tasks: &mut Tasks, node: &NodeState, interface: &str, fwmark
 async fn run(mut node: NodeState, interface: String, mask: MarkMask, mut stop: watch::Receiver<()>) -> io::Result<()> {
     let mut state = Reconciler { mask, kernel: ReturnPath::new(mask), active: Vec::new(), problems: BTreeSet::new() };
     let mut monitor = Monitor::open(Subject::ReturnPath);
-    let (mut applied, mut resync_at) = (None, now());
+    let mut applied = None;
+    let mut resync_at = now();
     loop {
         let demand = demand(&mut node, &interface);
         if applied.as_ref() != Some(&demand) || now() >= resync_at {
@@ -115,7 +116,8 @@ impl Reconciler {
         mut problems: BTreeSet<Problem>,
     ) -> io::Result<()> {
         let mut kernel = std::mem::replace(&mut self.kernel, ReturnPath::new(self.mask));
-        let (wanted, vips) = (networks.clone(), demand.vips.clone());
+        let wanted = networks.clone();
+        let vips = demand.vips.clone();
         let work = move || (kernel.apply(&wanted, &vips), kernel);
         let errors;
         (errors, self.kernel) = tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?;

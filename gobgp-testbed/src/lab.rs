@@ -417,7 +417,8 @@ impl Lab {
     /// If `nft` fails.
     pub fn lose(&self, net: Net, percent: u8) -> Result<()> {
         let ports: Vec<String> = self.nodes.iter().flat_map(|node| self.ports(node, net)).collect();
-        let (ports, chance) = (nft_set(&ports), format!("numgen random mod 100 < {percent} drop"));
+        let ports = nft_set(&ports);
+        let chance = format!("numgen random mod 100 < {percent} drop");
         // A frame between two nodes must meet only one of the rules.
         self.fabric.nft(&format!(
             "add rule bridge lab rules iifname {ports} {chance}; \

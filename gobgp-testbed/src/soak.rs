@@ -48,7 +48,8 @@ pub fn run(arguments: &[&str]) -> Result<()> {
 
 /// Continues after a finding, for as long as the cluster recovers.
 fn run_rounds(stage: &mut Stage<'_>, options: Options, summary: &mut Summary) -> Result<()> {
-    let (mut plan, addresses) = (Plan::new(options.seed, options.mode), options.mode.addresses());
+    let mut plan = Plan::new(options.seed, options.mode);
+    let addresses = options.mode.addresses();
     let mut owners = stage.wait_served(clock::now())?;
     let start = clock::now();
     let mut from = start;

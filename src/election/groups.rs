@@ -90,7 +90,8 @@ impl Standing {
             let leases = watch::channel(all).1;
             let (purpose, condition) = (Purpose::ControlPlane, conditions.for_control_plane.clone());
             let (holdover, priority) = ((features.preserves_vip, features.preserves_vip), Some(features.priority));
-            let (api_health, node) = (Some(conditions.health.clone()), node.clone());
+            let api_health = Some(conditions.health.clone());
+            let node = node.clone();
             let group = Group { main, leases, purpose, priority, condition, api_health, node, holdover, census: None };
             standing.control_plane = Some(group.start(tasks));
         }

@@ -135,7 +135,8 @@ mod tests {
 
     #[test]
     fn a_candidate_fails_as_soon_as_it_loses_its_last_session() {
-        let (node, now) = ("a".to_owned(), Instant::from_boot(Duration::ZERO));
+        let node = "a".to_owned();
+        let now = Instant::from_boot(Duration::ZERO);
         let mut recovery = Recovery::default();
         let is_failing = [JUST_LOST, UP, JUST_LOST].map(|health| {
             recovery.update(now, UP, [(&node, health)].into_iter());

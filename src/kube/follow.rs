@@ -259,8 +259,10 @@ where
         let result = self.fetch().await;
         if let Err(error) = &result {
             let impact = if matches!(error, ListError::Denied(_)) { self.impact } else { Some("retrying") };
-            if let (true, Some(impact)) = (self.record_failure(error), impact) {
-                let (kind, namespace) = (Self::plural(), &self.scope.namespace);
+            let is_new = self.record_failure(error);
+            if is_new && let Some(impact) = impact {
+                let kind = Self::plural();
+                let namespace = &self.scope.namespace;
                 tracing::warn!(kind, namespace, reason = %error, event = "list_denied", "cannot list {kind}; {impact}");
             }
         }
@@ -279,7 +281,9 @@ where
         };
         let (field_selector, label_selector) = self.scope.select.selectors();
         let params = ListParams { field_selector, label_selector, ..ListParams::default() };
-        let (api, namespace, started) = (self.api, &self.scope.namespace, now());
+        let api = self.api;
+        let namespace = &self.scope.namespace;
+        let started = now();
         let (version, items) = self.policy.list(&mut self.route, params, |client| api(client, namespace)).await?;
 
         let listed = revision(&version);
@@ -306,7 +310,8 @@ where
         let params = ListParams::default().fields(&format!("metadata.name={name}")).match_any();
         let (api, namespace) = (self.api, &self.scope.namespace);
         let list = self.policy.send(&mut self.route, |client| {
-            let (api, params) = (api(client, namespace), params.clone());
+            let api = api(client, namespace);
+            let params = params.clone();
             async move { api.list(&params).await }.boxed()
         });
         Ok(list.await?.metadata.resource_version.as_deref().and_then(revision))
@@ -315,7 +320,8 @@ where
     /// Schedules another list in place of a watch.
     fn poll(&mut self, list_duration: Duration) {
         if self.cache != Cache::Ahead {
-            let (kind, namespace) = (Self::plural(), &self.scope.namespace);
+            let kind = Self::plural();
+            let namespace = &self.scope.namespace;
             tracing::warn!(
                 kind,
                 namespace,
@@ -340,7 +346,8 @@ where
         match events.await {
             Ok(events) => {
                 self.logged = None;
-                let (server, failovers) = (self.route.server(), self.route.staleness().failovers());
+                let server = self.route.server();
+                let failovers = self.route.staleness().failovers();
                 self.state = State::Watching(Watch { events, version: from, opened: now(), server, failovers });
             }
             Err(error) => {

@@ -38,7 +38,8 @@ pub(super) enum EgressMark {
 impl Fwmark {
     /// The mark that a policy rule selects, if any.
     pub(super) fn of_rule(rule: &RuleMessage) -> Option<Self> {
-        let (mut value, mut mask) = (None, None);
+        let mut value = None;
+        let mut mask = None;
         for attribute in &rule.attributes {
             match attribute {
                 RuleAttribute::FwMark(found) => value = Some(*found),
@@ -160,7 +161,9 @@ mod tests {
         let kubespan = [0x20, 0x40];
         let cilium = [0x0200, 0x0c00, 0x1e00, 0x3e00];
         let kube_ovn = [0x9_0001, 0x9_0002];
-        let (kube_proxy, wg_quick, tailscale) = (0x4000, 0xca6c, 0x8_0000);
+        let kube_proxy = 0x4000;
+        let wg_quick = 0xca6c;
+        let tailscale = 0x8_0000;
         for foreign in [&kubespan[..], &cilium, &kube_ovn, &[kube_proxy, wg_quick, tailscale]].concat() {
             assert!(all(DEFAULT).iter().all(|mark| foreign & mark.mask != mark.value), "{foreign:#x}");
         }

@@ -22,7 +22,8 @@ pub(super) const fn pod_address(node: u8) -> Ipv4Addr {
 
 /// BIRD's configuration. It installs no routes, because the node's default route leads to all pods.
 pub(super) fn config(layout: &Layout, role: HostRouter, node: u8) -> String {
-    let (asn, own) = (layout.external_as(node), layout.node_address(node));
+    let asn = layout.external_as(node);
+    let own = layout.node_address(node);
     let timers =
         format!("hold time {}; connect delay time 1; connect retry time 1; error wait time 1, 2;", layout.hold);
     let mut text = format!(

@@ -57,7 +57,8 @@ pub(super) fn leaf(site: &mut Site, layout: &Layout, leaf: Leaf) -> Result<Rc<Ro
     host.ip(&format!("route add default via {}", leaf.spine_address()))?;
     let mut neighbors = vec![Neighbor { dial: true, ..transit(leaf.spine_address(), SPINE_AS) }];
     for node in layout.nodes_in(leaf.rack) {
-        let (address, asn) = (layout.link(node, leaf).address, layout.external_as(node));
+        let address = layout.link(node, leaf).address;
+        let asn = layout.external_as(node);
         neighbors.push(Neighbor { asn, bfd: layout.bfd, ..Neighbor::new(address.into()) });
         if layout.host_router == Some(HostRouter::BesideVipcast) {
             neighbors.push(Neighbor { asn, multihop: Some(2), ..Neighbor::new(layout.node_address(node).into()) });

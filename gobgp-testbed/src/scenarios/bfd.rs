@@ -175,7 +175,8 @@ pub(super) fn multihop(site: &mut Site) -> Result<()> {
 fn start_with_slow_bgpd(site: &mut Site) -> Result<Pair> {
     /// Longer than bfdd's transmit interval while a session is not Up.
     const STALL: Duration = Duration::from_millis(1500);
-    let (kind, node) = (Kind::Frr, node_address(NODE));
+    let kind = Kind::Frr;
+    let node = node_address(NODE);
     let neighbors = vec![Neighbor { bfd: Some(FAST), ..Neighbor::new(node) }];
     let router = site.router(kind, Conf { neighbors, ..Conf::new(kind) })?;
     router.wait_bfd(node, "registered", SOON, |_| true)?;
@@ -223,7 +224,8 @@ pub(super) fn admin_down(site: &mut Site) -> Result<()> {
 
 /// Strict: no BGP before BFD.
 pub(super) fn strict(site: &mut Site) -> Result<()> {
-    let (kind, node) = (Kind::Frr, node_address(NODE));
+    let kind = Kind::Frr;
+    let node = node_address(NODE);
     let other = Neighbor { bfd: Some(FAST), ..Neighbor::new(node_address(3)) };
     let neighbors = vec![Neighbor::new(node), other];
     let router = site.router(kind, Conf { neighbors, ..Conf::new(kind) })?;

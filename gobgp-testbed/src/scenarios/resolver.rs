@@ -37,7 +37,8 @@ fn run(site: &mut Site) -> Result<()> {
     node.names("")?;
     let device = Net::Data.device();
     server.ip(&format!("address add {LINK_LOCAL}/64 dev {device} nodad"))?;
-    let (first, second) = (Net::Data.v4(DROPPING), format!("{LINK_LOCAL}%{device}"));
+    let first = Net::Data.v4(DROPPING);
+    let second = format!("{LINK_LOCAL}%{device}");
     let resolv_conf = format!("nameserver {first}\nnameserver {second}\nsearch other.test lab.test\n");
     let bird = site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let [before, after] = [40, 41].map(|number| IpAddr::from([10, 88, 0, number]));

@@ -153,7 +153,8 @@ fn restores_removed_state(node: &Host) -> Result<()> {
 /// A program that removes a rule whenever it appears gets it back only once a second, after a burst.
 fn slows_down_in_a_contest(node: &Host, vipcast: &Process) -> Result<()> {
     const BURST: u64 = 8;
-    let (expected, started) = (kernel_state(node)?, clock::now());
+    let expected = kernel_state(node)?;
+    let started = clock::now();
     let mut removals = 0;
     wait::until("vipcast to report the contest", SOON, || {
         removals += u64::from(node.ip("-4 rule delete priority 1182").is_ok());

@@ -259,7 +259,8 @@ fn serve(dir: &Path, plan: &Mutex<Plan>, workers: usize, verbose: bool) -> Vec<A
             Ok(outcome)
         });
         let outcome = result.as_ref().copied().unwrap_or(Outcome::Failed);
-        let (duration, log) = (clock::since(start), log_path(dir, &label));
+        let duration = clock::since(start);
+        let log = log_path(dir, &label);
         let worker_error = result.err().map(|error| format!("  {error:#}\n")).unwrap_or_default();
         let output = Log::at(log.clone()).text() + &worker_error;
         let attempt = Attempt { name: job.scenario.name, outcome, duration, log, cause: cause(outcome, &output) };

@@ -82,7 +82,8 @@ impl<'a> Stage<'a> {
     }
 
     fn start_proxy(&mut self, node: u8) -> Result<()> {
-        let (host, kubeconfig) = (self.cluster.site.node(node)?, self.cluster.admin_kubeconfig(node)?);
+        let host = self.cluster.site.node(node)?;
+        let kubeconfig = self.cluster.admin_kubeconfig(node)?;
         self.proxies.insert(node, kubeproxy::start(host, self.network.node_address(node), &kubeconfig)?);
         Ok(())
     }

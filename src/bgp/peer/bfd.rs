@@ -373,7 +373,8 @@ mod tests {
 
     #[tokio::test]
     async fn bfd_starts_a_second_after_established_or_three_after_a_stalled_connection() {
-        let (local_end, remote) = ("127.0.0.4:0".parse().unwrap(), "127.0.0.1:179".parse().unwrap());
+        let local_end = "127.0.0.4:0".parse().unwrap();
+        let remote = "127.0.0.1:179".parse().unwrap();
         let start = clock::now();
         let at = |millis| start + Duration::from_millis(millis);
         for (established, due) in [(Some(at(100)), 1100), (Some(at(2900)), 3900), (None, 3000)] {

@@ -144,7 +144,8 @@ impl Peer {
     fn block(&mut self, blocked: Blocked) {
         let reason = &blocked.reason;
         if self.conflict.blocked.as_ref().is_none_or(|before| before.reason != *reason) {
-            let (peer, description) = (self.settings.key(), self.settings.description());
+            let peer = self.settings.key();
+            let description = self.settings.description();
             tracing::warn!(%peer, description, reason, event = "bgp_speaker_conflict", "keeping the session down for another BGP speaker");
             self.wiring.report.update(|status| status.last_error = Some(reason.clone()));
         }
@@ -225,7 +226,8 @@ impl Peer {
     fn log_search_failure(&mut self, error: &io::Error) {
         if !self.conflict.has_logged_failure {
             self.conflict.has_logged_failure = true;
-            let (peer, description) = (self.settings.key(), self.settings.description());
+            let peer = self.settings.key();
+            let description = self.settings.description();
             tracing::warn!(
                 %peer,
                 description,

@@ -181,7 +181,8 @@ async fn after_a_restore_lists_replace_the_watch_until_etcd_has_caught_up_with_t
 
 /// Whether a watch moves after its server stops answering requests, while another request is under way.
 async fn moves_with_another_request(other_server: Mood) -> bool {
-    let (first, second) = (Etcd::new(), Etcd::new());
+    let first = Etcd::new();
+    let second = Etcd::new();
     let (mood, moods) = watch::channel(Mood::Serves);
     let servers = vec![first.serve(moods).await, second.serve(watch::channel(other_server).1).await];
     let endpoints = Endpoints::fixed(servers);

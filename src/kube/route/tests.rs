@@ -131,8 +131,10 @@ async fn lease_calls_honour_retry_after_for_up_to_ten_seconds() {
 
 #[test]
 fn an_outage_does_not_delay_the_report_of_a_missing_permission() {
-    let (mut log, now) = (FaultLog::default(), clock::now());
-    let (refused, denied) = (CallError::Failed("refused".to_owned()), CallError::Denied("not permitted".to_owned()));
+    let mut log = FaultLog::default();
+    let now = clock::now();
+    let refused = CallError::Failed("refused".to_owned());
+    let denied = CallError::Denied("not permitted".to_owned());
     let logged = [&refused, &denied, &denied, &refused].map(|error| log.should_log(now, error));
     assert_eq!(logged, [true, true, false, false]);
 }

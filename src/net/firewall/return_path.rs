@@ -75,7 +75,8 @@ fn adopt_legacy_connections(batch: &mut Batch, mask: MarkMask, slot: Slot, netwo
 
 fn add_network(batch: &mut Batch, mask: MarkMask, slot: Slot, network: &Network) {
     use Mark::{Connection, Packet};
-    let (mark, hairpin) = (mask.network(slot.number()), mask.hairpin(slot.number()));
+    let mark = mask.network(slot.number());
+    let hairpin = mask.hairpin(slot.number());
     let arrived = || vec![meta(MetaKey::Iif), compare(Operator::Equal, network.index)];
     for version in network.gateways.keys() {
         let rule = [

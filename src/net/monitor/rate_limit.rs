@@ -32,7 +32,8 @@ mod tests {
     #[test]
     fn a_burst_is_immediate_and_a_contest_is_slowed_until_it_ends() {
         let at = |seconds| Instant::from_boot(Duration::from_secs(seconds));
-        let (mut limit, mut now) = (RateLimit::default(), at(100));
+        let mut limit = RateLimit::default();
+        let mut now = at(100);
         let mut times = Vec::new();
         for _ in 0..11 {
             now = limit.reserve(now);

@@ -82,7 +82,8 @@ pub(super) fn list(kernel: &mut Kernel<'_>, version: IpVersion) -> Result<Vec<Ke
 /// `rp_filter`, with the outgoing interface as `iif`. Only the reverse lookup and replies may use the network's table.
 fn rules(version: IpVersion, mask: MarkMask, slot: Slot, interface: &str) -> [(Key, RuleMessage); 4] {
     use RuleAttribute::{Goto, SuppressPrefixLen, Table};
-    let (first, number) = (slot.first_priority(), slot.number());
+    let first = slot.first_priority();
+    let number = slot.number();
     let rule = |priority, interface: Option<&str>, mark, action, more| {
         let key = Key { priority, interface: interface.map(str::to_owned), mark };
         let rule = key.rule(version, action, more);

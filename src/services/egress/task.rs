@@ -37,7 +37,9 @@ impl Task {
     pub(in crate::services) async fn run(mut self) -> io::Result<()> {
         self.clean_up().await?;
         let mut kernel = Egress::new(MarkMask::new(self.config.fwmark_mask));
-        let (mut applied, mut errors, mut due) = (Plan::default(), Vec::new(), None);
+        let mut applied = Plan::default();
+        let mut errors = Vec::new();
+        let mut due = None;
         let mut monitor = Monitor::default();
         let mut logged = Vec::new();
         loop {

@@ -497,7 +497,8 @@ impl Agent {
             let plan = self.adopt(inputs, term_of_leases)?;
             return Some(Decision { is_made: true, plan, ..Decision::default() });
         }
-        let (roster, grace) = (&self.roster, &self.grace);
+        let roster = &self.roster;
+        let grace = &self.grace;
         let world = World { at, demands: inputs.demands, roster, inventory: inputs.inventory, term, grace };
         let mut decision = self.planner.as_mut()?.plan(self.plan.as_ref(), world);
         decision.plan.is_suspended = false;

@@ -414,7 +414,8 @@ impl Planner {
     /// Applies a change of the fence at once if no stale route can profit from it. The fence often turns on just after the
     /// first placement, when a node in another rack joins.
     fn adjust_fence(&mut self, round: &mut Round<'_>) {
-        let (full, entries) = (round.fence.full, &mut round.decision.plan.entries);
+        let full = round.fence.full;
+        let entries = &mut round.decision.plan.entries;
         if self.term != round.world.term {
             // Owners may have failed under another coordinator.
             self.unfenced.clear();
@@ -459,7 +460,8 @@ impl Planner {
 
     /// Returns all routes to the full prepend count once routers have dropped those of previous owners.
     fn restore_fence(&mut self, round: &mut Round<'_>, current: Option<&Plan>) {
-        let (full, plan) = (round.fence.full, &round.decision.plan);
+        let full = round.fence.full;
+        let plan = &round.decision.plan;
         let is_short = |entry: &Entry| entry.prepend < full && entry.destination().is_some();
         let short = || plan.entries.iter().filter(|(_, entry)| is_short(entry));
         if short().next().is_none() {

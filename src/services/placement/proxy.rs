@@ -73,7 +73,8 @@ impl History {
 
 /// Checks kube-proxy's health endpoint until the process exits.
 pub(super) async fn monitor(address: SocketAddr, state: watch::Sender<Proxy>) {
-    let (url, vips) = (format!("http://{address}/healthz"), watch::channel(Vec::new()).1);
+    let url = format!("http://{address}/healthz");
+    let vips = watch::channel(Vec::new()).1;
     let mut asker = Asker::new(Question { url, server_name: None, ca: None, kubeconfig: None, vips });
     let mut history = History::Down;
     loop {

@@ -37,7 +37,8 @@ struct Stage {
 impl Stage {
     fn start(cluster: &mut Cluster, arrange: fn(Spec) -> Spec) -> Result<Self> {
         all_named(cluster)?;
-        let (bird, api) = (cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?, cluster.api(3)?);
+        let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+        let api = cluster.api(3)?;
         // Nothing listens on n2's loopback at this port.
         let spec = services::spec(cluster, 2, &[&bird])?.flag("port", PORT + 1);
         let spec = arrange(spec.flag("k8sConfigPath", cluster.kubeconfig(1)?.display()));

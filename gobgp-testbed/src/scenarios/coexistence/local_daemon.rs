@@ -56,7 +56,9 @@ pub(super) fn over_loopback(site: &mut Site) -> Result<()> {
 
 /// The daemon's own session with the router.
 fn uplink() -> String {
-    let (own, router, asn) = (node_address(1), Kind::Frr.address(), Kind::Frr.asn());
+    let own = node_address(1);
+    let router = Kind::Frr.address();
+    let asn = Kind::Frr.asn();
     let export = "import none; export where source = RTS_BGP;";
     format!(
         "log stderr all;\nrouter id {own};\nprotocol device {{}}\n\

@@ -97,7 +97,8 @@ fn cni() -> Conf {
 
 /// The CNI is there first, restarts, is removed, and then starts after vipcast.
 pub(super) fn beside_a_cni(site: &mut Site) -> Result<()> {
-    let (stage, own) = (Stage::new(site)?, node_address(1));
+    let stage = Stage::new(site)?;
+    let own = node_address(1);
     let cni = site.router_on(&stage.node, Kind::Bird, cni())?;
     stage.wait_route(PODS, own)?;
     let marks = stage.session_marks()?;
@@ -131,7 +132,8 @@ pub(super) fn beside_a_cni(site: &mut Site) -> Result<()> {
     figure("CNI stopped to vipcast's route", clock::since(stopped));
     std::thread::sleep(SETTLE);
 
-    let (mark, started) = (vipcast.log().mark(), clock::now());
+    let mark = vipcast.log().mark();
+    let started = clock::now();
     cni.restart()?;
     stage.wait_route(PODS, own)?;
     figure("CNI started after vipcast to its route", clock::since(started));
@@ -159,7 +161,8 @@ fn with_second_address(stage: &Stage) -> Result<()> {
 /// A second process waits for the first, and loses no time once that has gone. Neither it nor a port probe makes the
 /// first yield.
 pub(super) fn beside_a_predecessor(site: &mut Site) -> Result<()> {
-    let (stage, own) = (Stage::new(site)?, node_address(1));
+    let stage = Stage::new(site)?;
+    let own = node_address(1);
     let first = site.vipcast(1, &stage.spec)?;
     stage.wait_route(PREFIX, own)?;
     std::thread::sleep(SETTLE);

@@ -36,7 +36,8 @@ pub(super) fn shared_peer_list(site: &mut Site) -> Result<()> {
     let verdicts: Vec<&str> = peers.map(|(_, (verdict, _))| verdict.as_str()).collect();
     ensure!(verdicts == ["warning", "good", "good", "warning"], "{findings:#?}");
 
-    let (began, control) = (clock::now(), Control::of(&node));
+    let began = clock::now();
+    let control = Control::of(&node);
     let vipcast = site.vipcast(1, &spec)?;
     [&bird, &frr].iter().try_for_each(|router| router.wait_best(PREFIX, node_address(1), SOON).map(drop))?;
     let status = control.wait(began, "/vips/0/why_not", &Value::Null)?;

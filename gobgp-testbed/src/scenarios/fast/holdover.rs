@@ -61,7 +61,9 @@ pub(super) fn arp(cluster: &mut Cluster) -> Result<()> {
 
 /// Takes the carrier of an owner in holdover away for a moment.
 fn flap(cluster: &Cluster, client: &Client, owner: u8) -> Result<()> {
-    let (lab, node, from) = (&cluster.site.lab, cluster.site.node(owner)?, clock::now());
+    let lab = &cluster.site.lab;
+    let node = cluster.site.node(owner)?;
+    let from = clock::now();
     lab.carrier(node, Net::Data, false)?;
     sleep(FLAP);
     lab.carrier(node, Net::Data, true)?;

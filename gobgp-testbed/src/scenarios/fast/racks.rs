@@ -125,7 +125,8 @@ pub(super) fn leaf_down(cluster: &mut Cluster) -> Result<()> {
     let leader = racks.wait_ready(cluster)?;
     racks.expect_pods(cluster)?;
     let leaf = heartbeat_leaf(cluster, &racks.fabric.layout, leader)?;
-    let (what, from) = ("one of two leaves loses power", clock::now());
+    let what = "one of two leaves loses power";
+    let from = clock::now();
     racks.fabric.power_off(&cluster.site.lab, leaf)?;
     sleep(DEGRADED);
     let outage = racks.client.outage(what, from)?;

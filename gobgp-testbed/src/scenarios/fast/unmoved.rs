@@ -57,7 +57,8 @@ pub(super) fn router_restarts(cluster: &mut Cluster) -> Result<()> {
     let owners = clients.iter().map(|client| client.owner()).collect::<Result<Vec<u8>>>()?;
     let transitions = transitions(cluster)?;
     for (exit, away) in RESTARTS {
-        let (what, from) = (format!("BIRD {exit:?} for {away:?}"), clock::now());
+        let what = format!("BIRD {exit:?} for {away:?}");
+        let from = clock::now();
         match exit {
             Exit::Stopped => bird.stop()?,
             Exit::Killed => bird.kill(),
@@ -129,7 +130,8 @@ fn cut_spine(cluster: &mut Cluster, racks: &Racks, _: u8) -> Result<()> {
 }
 
 fn pause_node(cluster: &mut Cluster, racks: &Racks, leader: u8) -> Result<()> {
-    let (node, vipcast) = (cluster.site.node(leader)?.clone(), racks.stage.nodes.vipcast(leader)?);
+    let node = cluster.site.node(leader)?.clone();
+    let vipcast = racks.stage.nodes.vipcast(leader)?;
     let from = clock::now();
     vipcast.freeze()?;
     cluster.server(leader)?.process()?.freeze()?;

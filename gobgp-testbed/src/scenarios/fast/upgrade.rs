@@ -91,7 +91,8 @@ fn on_fabric(cluster: &mut Cluster, configure: Configure, limit: usize) -> Resul
     let services = setups::elected_services(cluster, &racks.stage)?;
     for (step, program) in [("upgrade", paths::vipcast()?), ("rollback", latest.clone())] {
         for node in 1..=3 {
-            let (what, from) = (format!("{step} of n{node}"), clock::now());
+            let what = format!("{step} of n{node}");
+            let from = clock::now();
             let spec = racks.fabric.peered(cluster.spec(node, &[])?, node);
             let spec = configure(setups::with_elected_services(spec)).program(program.clone());
             racks.stage.nodes.vipcast(node)?.leave(SOON)?;

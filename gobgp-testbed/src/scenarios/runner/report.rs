@@ -122,7 +122,8 @@ impl fmt::Display for Report {
         self.describe_repetitions(f)?;
         let retried = || self.first.iter().filter(|first| self.retry_of(first).is_some());
         let after = |outcome| retried().filter(|first| first.outcome == outcome).count();
-        let (setup, timing) = (after(Outcome::SetupFailed), after(Outcome::TimingFailed));
+        let setup = after(Outcome::SetupFailed);
+        let timing = after(Outcome::TimingFailed);
         writeln!(f, "{} retried ({setup} set-up, {timing} timing)", self.retries.len())?;
         let count = |outcome| self.results().filter(|attempt| attempt.outcome == outcome).count();
         let (passed, skipped) = (count(Outcome::Passed), count(Outcome::Skipped));

@@ -260,7 +260,8 @@ fn a_stable_session_of_one_side_resets_the_back_off_of_both() {
     for (failure, full) in
         [(Input::Received(Message::Notification(peer_cease())), 250), (Input::Down("closed".into()), 500)]
     {
-        let (mut peering, full) = (peering.clone(), Duration::from_millis(full));
+        let mut peering = peering.clone();
+        let full = Duration::from_millis(full);
         peering.handle(now, Side::Outgoing, Input::Connected);
         peering.handle(now, Side::Outgoing, failure);
         let State::Idle { retry_at: Some(at) } = *peering.side(Side::Outgoing) else { panic!("not waiting") };

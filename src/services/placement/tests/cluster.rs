@@ -144,7 +144,8 @@ impl Cluster {
         let lease = LeaseConfig { name: "lock".into(), namespace: "ns".into(), duration, renew_deadline, retry_period };
         let instance = format!("{}/p{}.{}.w", node.name, self.version, node.boots);
         let (name, strategy) = (node.name.clone(), Some(self.strategy));
-        let (fence, has_holdover) = (self.fence, self.network.is_some());
+        let fence = self.fence;
+        let has_holdover = self.network.is_some();
         let medium = self.network.as_ref().map_or(Medium::Arp, |(_, medium)| *medium);
         if let Some((network, _)) = &mut self.network {
             network.start(self.now, index);

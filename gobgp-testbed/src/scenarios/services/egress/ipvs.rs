@@ -79,7 +79,8 @@ pub(in crate::scenarios::services) fn reaches_cluster_ips(cluster: &mut Cluster)
             spec.flag("leaseDuration", 60).flag("leaseRenewDuration", 40).flag("leaseRetry", 5).lease_timer_only();
         Ok(spec.switch("services").flag("kubeProxyHealthAddress", "off"))
     };
-    let (forwarder, owner) = (spec(1)?.flag("interface", "eth0").flag("nodeName", "vm"), spec(2)?);
+    let forwarder = spec(1)?.flag("interface", "eth0").flag("nodeName", "vm");
+    let owner = spec(2)?;
     cluster.site.vipcast(2, &owner)?;
     wait_host(&web, 2)?;
     for (name, path) in [
