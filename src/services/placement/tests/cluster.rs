@@ -211,7 +211,6 @@ impl Cluster {
         (0..self.nodes.len()).filter(|index| answers(&self.nodes[*index])).collect()
     }
 
-    /// Why the coordinator leaves Services unserved.
     /// The prepend counts of all routes for the address, shortest first.
     pub(super) fn prepends(&self, address: IpAddr) -> Vec<u8> {
         let mut all = Vec::new();
@@ -225,6 +224,7 @@ impl Cluster {
         all
     }
 
+    /// Why the coordinator leaves Services unserved.
     pub(super) fn unserved(&self) -> Vec<String> {
         self.nodes[self.coordinator()].agent.as_ref().unwrap().unserved().values().cloned().collect()
     }
