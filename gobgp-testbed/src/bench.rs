@@ -27,7 +27,7 @@ use crate::cluster::Cluster;
 use crate::host::capture;
 use crate::paths;
 use crate::site::{Site, check_tools};
-use figures::{Figures, SIZE, Who};
+use figures::{Measurements, Program, SIZE};
 
 /// Default number of runs.
 const RUNS: u32 = 5;
@@ -37,52 +37,64 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// One benchmark.
 struct Part {
     name: &'static str,
-    shows: &'static str,
+    description: &'static str,
     measure: Measure,
 }
 
 /// The environment that a benchmark needs.
 enum Measure {
     /// Hosts only.
-    Site(fn(&mut Site, &mut Figures) -> Result<()>),
+    Site(fn(&mut Site, &mut Measurements) -> Result<()>),
     /// Hosts with Kubernetes.
-    Cluster(fn(&mut Cluster, &mut Figures) -> Result<()>),
+    Cluster(fn(&mut Cluster, &mut Measurements) -> Result<()>),
 }
 
 const PARTS: [Part; 6] = [
-    Part { name: "start", shows: "startup and shutdown latency", measure: Measure::Cluster(start::measure) },
-    Part { name: "table", shows: "10,000 VIPs with one and four routers", measure: Measure::Site(table::measure) },
-    Part { name: "idle", shows: "memory, CPU and API requests", measure: Measure::Cluster(idle::measure) },
+    Part { name: "start", description: "startup and shutdown latency", measure: Measure::Cluster(start::measure) },
+    Part {
+        name: "table",
+        description: "10,000 VIPs with one and four routers",
+        measure: Measure::Site(table::measure),
+    },
+    Part { name: "idle", description: "memory, CPU and API requests", measure: Measure::Cluster(idle::measure) },
     Part {
         name: "services",
-        shows: "1,000 Services on three nodes with four routers",
+        description: "1,000 Services on three nodes with four routers",
         measure: Measure::Cluster(services::measure),
     },
-    Part { name: "crowd", shows: "200 and 2,000 addresses in ARP mode", measure: Measure::Cluster(crowd::measure) },
-    Part { name: "egress", shows: "throughput and failover of egress", measure: Measure::Cluster(egress::measure) },
+    Part {
+        name: "crowd",
+        description: "200 and 2,000 addresses in ARP mode",
+        measure: Measure::Cluster(crowd::measure),
+    },
+    Part {
+        name: "egress",
+        description: "throughput and failover of egress",
+        measure: Measure::Cluster(egress::measure),
+    },
 ];
 
 /// Runs all benchmarks, or the named ones, and prints the results as a table and as CSV.
 ///
 /// # Errors
 /// If a name is unknown or a measurement fails.
-pub fn play(names: &[&str]) -> Result<()> {
+pub fn run(names: &[&str]) -> Result<()> {
     let known: Vec<&str> = PARTS.iter().map(|part| part.name).collect();
     for name in names {
         ensure!(known.contains(name), "unknown benchmark {name:?}; expected one of {known:?}");
     }
     check_tools()?;
     describe()?;
-    let mut figures = Figures::default();
-    sizes(&mut figures)?;
+    let mut results = Measurements::default();
+    sizes(&mut results)?;
     let mut site = Site::build()?;
     let chosen = || PARTS.iter().filter(|part| names.is_empty() || names.contains(&part.name));
     for part in chosen() {
         if let Measure::Site(measure) = part.measure {
             begin(part);
-            let measured = site.reset().and_then(|()| measure(&mut site, &mut figures));
+            let measured = site.reset().and_then(|()| measure(&mut site, &mut results));
             let report = measured.is_err().then(|| site.report());
-            judge(part, measured, report, &mut site)?;
+            conclude_part(part, measured, report, &mut site)?;
         }
     }
     if chosen().any(|part| matches!(part.measure, Measure::Cluster(_))) {
@@ -90,22 +102,22 @@ pub fn play(names: &[&str]) -> Result<()> {
         for part in chosen() {
             if let Measure::Cluster(measure) = part.measure {
                 begin(part);
-                let measured = cluster.reset().and_then(|()| measure(&mut cluster, &mut figures));
+                let measured = cluster.reset().and_then(|()| measure(&mut cluster, &mut results));
                 let report = measured.is_err().then(|| cluster.report());
-                judge(part, measured, report, &mut cluster.site)?;
+                conclude_part(part, measured, report, &mut cluster.site)?;
             }
         }
     }
-    println!("\n{}\nRatio of medians, vipcast to gobgpd:\n{}\n{}", figures.table(), figures.ratios(), figures.csv());
+    println!("\n{}\nRatio of medians, vipcast to gobgpd:\n{}\n{}", results.table(), results.ratios(), results.csv());
     Ok(())
 }
 
 fn begin(part: &Part) {
-    println!("{}: {}", part.name, part.shows);
+    println!("{}: {}", part.name, part.description);
 }
 
 /// After a failure, print diagnostics and keep the logs.
-fn judge(part: &Part, measured: Result<()>, report: Option<String>, site: &mut Site) -> Result<()> {
+fn conclude_part(part: &Part, measured: Result<()>, report: Option<String>, site: &mut Site) -> Result<()> {
     if let Some(report) = report {
         println!("{report}");
         site.lab.run.keep_logs();
@@ -122,8 +134,8 @@ fn describe() -> Result<()> {
 /// Describes the build and the machine.
 pub(crate) fn description() -> Result<String> {
     let program = paths::vipcast()?;
-    let said = capture(Command::new(&program).arg("version"))?;
-    let version = said.lines().find_map(|line| line.strip_prefix("Version:")).unwrap_or(&said);
+    let output = capture(Command::new(&program).arg("version"))?;
+    let version = output.lines().find_map(|line| line.strip_prefix("Version:")).unwrap_or(&output);
     let kernel = capture(Command::new("uname").arg("-srm"))?;
     let load = std::fs::read_to_string("/proc/loadavg")?;
     let cores = std::thread::available_parallelism()?;
@@ -138,10 +150,11 @@ pub(crate) fn description() -> Result<String> {
     ))
 }
 
-fn sizes(figures: &mut Figures) -> Result<()> {
-    for (who, program) in [(Who::Vipcast, paths::vipcast()?), (Who::Gobgpd, paths::cached("gobgpd")?)] {
+fn sizes(results: &mut Measurements) -> Result<()> {
+    for (program_kind, program) in [(Program::Vipcast, paths::vipcast()?), (Program::Gobgpd, paths::cached("gobgpd")?)]
+    {
         let bytes = u32::try_from(std::fs::metadata(program)?.len())?;
-        figures.add(&SIZE, who, f64::from(bytes) / 1000.0);
+        results.add(&SIZE, program_kind, f64::from(bytes) / 1000.0);
     }
     Ok(())
 }

@@ -45,7 +45,7 @@ pub struct Cluster {
 
 /// How long a leader with the timers of [`Cluster::spec`] advertises after its last renewal: one retry period plus the
 /// renew deadline.
-pub const SPEAKS: Duration = Duration::from_secs(4);
+pub const ADVERTISE_WINDOW: Duration = Duration::from_secs(4);
 
 impl Cluster {
     /// Starts Kubernetes on a site and prints the progress.
@@ -93,7 +93,7 @@ impl Cluster {
         Ok(Api {
             host: self.site.lab.ops.clone(),
             server: server(number),
-            authority: self.pki.authority.clone(),
+            ca: self.pki.ca.clone(),
             client: self.admin.clone(),
         })
     }
@@ -208,15 +208,15 @@ impl Cluster {
     /// If the request fails.
     pub fn https_at(&self, address: SocketAddr) -> Result<u8> {
         let url = format!("https://{address}/version");
-        let authority = self.pki.authority.display().to_string();
-        let said = self
+        let ca = self.pki.ca.display().to_string();
+        let output = self
             .site
             .lab
             .client
-            .exec("curl", &["-sS", "--max-time", "3", "--cacert", &authority, "-w", "%{http_code} %{certs}", &url])?;
-        ensure!(said.contains("gitVersion") && said.contains("200 "), "the API server answered {said:?}");
-        let by = (1..=3).find(|number| said.contains(&format!("DNS:n{number}, ")));
-        by.with_context(|| format!("no node's name in the certificate {said:?}"))
+            .exec("curl", &["-sS", "--max-time", "3", "--cacert", &ca, "-w", "%{http_code} %{certs}", &url])?;
+        ensure!(output.contains("gitVersion") && output.contains("200 "), "the API server answered {output:?}");
+        let by = (1..=3).find(|number| output.contains(&format!("DNS:n{number}, ")));
+        by.with_context(|| format!("no node's name in the certificate {output:?}"))
     }
 
     /// Calls [`Site::reset`], restores etcd and the API servers, and deletes Leases and Nodes.
@@ -260,8 +260,8 @@ impl Cluster {
     /// If a component fails to start.
     pub fn stack_etcd(&mut self) -> Result<()> {
         let address = |number: u8| Net::Management.v4(10 + number);
-        let seats = self.site.lab.nodes.iter().cloned().zip((1..=3).map(address)).collect();
-        let etcd = self.stacked.insert(Etcd::start(seats)?);
+        let member_hosts = self.site.lab.nodes.iter().cloned().zip((1..=3).map(address)).collect();
+        let etcd = self.stacked.insert(Etcd::start(member_hosts)?);
         etcd.wait_healthy(Duration::from_secs(30))?;
         for (server, number) in self.servers.iter_mut().zip(1..) {
             server.move_to(&Etcd::endpoint(address(number)))?;

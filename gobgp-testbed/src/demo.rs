@@ -21,13 +21,13 @@ use crate::site::{PREFIX, Site, check_tools, step};
 use crate::{clock, paths};
 
 /// The polling interval.
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long the demo observes a stable cluster.
 const QUIET: Duration = Duration::from_secs(3);
 /// The shortest gap in the client's ping that is reported as an outage.
 const GAP: Duration = Duration::from_millis(100);
 /// Timeout for the VIP to come up or move.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The arguments of `testbed demo`.
 #[derive(Debug, Default)]
@@ -92,13 +92,13 @@ impl Network {
 }
 
 /// The election backend.
-enum Ground {
+enum Backend {
     /// The member election.
     Members(Box<Site>),
     Kubernetes(Box<Cluster>),
 }
 
-impl Ground {
+impl Backend {
     fn build(has_kubernetes: bool) -> Result<Self> {
         let site = Site::build()?;
         if has_kubernetes {
@@ -132,9 +132,9 @@ impl Ground {
         };
         let ask = |node: &Host| {
             let socket = socket("vipcast", node).display().to_string();
-            let said = node.exec(paths::vipcast().ok()?, &["status", "--json", "--controlSocket", &socket]).ok()?;
-            let said: Value = serde_json::from_str(&said).ok()?;
-            Some(said.pointer("/leadership/holder")?.as_str()?.to_owned())
+            let output = node.exec(paths::vipcast().ok()?, &["status", "--json", "--controlSocket", &socket]).ok()?;
+            let output: Value = serde_json::from_str(&output).ok()?;
+            Some(output.pointer("/leadership/holder")?.as_str()?.to_owned())
         };
         Ok(site.lab.nodes.iter().find_map(ask).unwrap_or_default())
     }
@@ -144,42 +144,43 @@ impl Ground {
 ///
 /// # Errors
 /// If an argument is invalid, a component fails to start or the VIP does not move.
-pub fn play(arguments: &[&str]) -> Result<()> {
+pub fn run(arguments: &[&str]) -> Result<()> {
     let options = Options::parse(arguments)?;
     check_tools()?;
     let servers = if options.kubernetes { "three API servers, " } else { "" };
     let routers = if options.fabric { "a leaf-spine fabric" } else { "a router" };
     println!("creating three nodes, {servers}{routers} and a client in network namespaces");
-    let mut ground = Ground::build(options.kubernetes)?;
-    let network = Network::start(ground.site(), options.fabric)?;
-    let probe = Probe::start(&ground.site().lab.client, IpAddr::V4(VIP), Duration::from_millis(2))?;
+    let mut backend = Backend::build(options.kubernetes)?;
+    let network = Network::start(backend.site(), options.fabric)?;
+    let probe = Probe::start(&backend.site().lab.client, IpAddr::V4(VIP), Duration::from_millis(2))?;
     println!("\n  time s  event");
     let mut timeline = Timeline::new(network, probe);
     let mut vipcasts = Vec::new();
     for number in 1..=3 {
-        let spec = timeline.network.peered(ground.spec(number)?, number);
-        vipcasts.push(ground.site().vipcast(number, &spec)?);
-        timeline.say("start", &format!("vipcast on n{number}"));
+        let spec = timeline.network.peered(backend.spec(number)?, number);
+        vipcasts.push(backend.site().vipcast(number, &spec)?);
+        timeline.print("start", &format!("vipcast on n{number}"));
     }
-    let leader = timeline.watch_until_served(&ground, None)?;
+    let leader = timeline.watch_until_served(&backend, None)?;
     let process = vipcasts.get(usize::from(leader) - 1).context("the leader is not a known node")?;
-    let successors = heartbeats::wait_ready(process, Role::Leader, 2, PATIENCE)?;
-    timeline.say("ready", &format!("n{leader} exchanges heartbeats with its successors, {}", successors.join(" and ")));
-    timeline.watch(&ground, QUIET)?;
-    timeline.say("kill -9", &format!("vipcast on the leader, n{leader}"));
+    let successors = heartbeats::wait_ready(process, Role::Leader, 2, TIMEOUT)?;
+    timeline
+        .print("ready", &format!("n{leader} exchanges heartbeats with its successors, {}", successors.join(" and ")));
+    timeline.watch(&backend, QUIET)?;
+    timeline.print("kill -9", &format!("vipcast on the leader, n{leader}"));
     let killed = clock::now();
     process.kill();
-    let next = timeline.watch_until_served(&ground, Some(leader))?;
-    timeline.watch(&ground, QUIET)?;
-    let silence = timeline.probe.silence(killed, clock::now())?;
-    let failover = timeline.probe.wait_answer(next, killed, PATIENCE)?.saturating_sub(killed);
+    let next = timeline.watch_until_served(&backend, Some(leader))?;
+    timeline.watch(&backend, QUIET)?;
+    let outage = timeline.probe.longest_gap(killed, clock::now())?;
+    let failover = timeline.probe.wait_answer(next, killed, TIMEOUT)?.saturating_sub(killed);
     println!(
         "\nVIP {VIP} failed over from n{leader} to n{next} in {:.2} s; the longest outage was {:.2} s",
         failover.as_secs_f64(),
-        silence.as_secs_f64()
+        outage.as_secs_f64()
     );
     if options.keep {
-        leave(ground, timeline, vipcasts, next);
+        leave_running(backend, timeline, vipcasts, next);
     } else {
         println!("cleaning up");
     }
@@ -187,8 +188,8 @@ pub fn play(arguments: &[&str]) -> Result<()> {
 }
 
 /// Prints commands for inspecting the demo, and leaves it running.
-fn leave(mut ground: Ground, timeline: Timeline, vipcasts: Vec<Rc<Process>>, leader: u8) {
-    let run = &mut ground.site().lab.run;
+fn leave_running(mut backend: Backend, timeline: Timeline, vipcasts: Vec<Rc<Process>>, leader: u8) {
+    let run = &mut backend.site().lab.run;
     let dir = run.dir().display().to_string();
     println!("\nThe demo is still running. To inspect it:");
     println!("  {} status --controlSocket {dir}/n{leader}-vipcast.sock", program());
@@ -200,7 +201,7 @@ fn leave(mut ground: Ground, timeline: Timeline, vipcasts: Vec<Rc<Process>>, lea
     println!("To stop it: gobgp-testbed/run clean");
     run.leave_running();
     // Dropping the owner would stop the processes and delete the namespaces.
-    std::mem::forget((ground, timeline, vipcasts));
+    std::mem::forget((backend, timeline, vipcasts));
 }
 
 fn program() -> String {
@@ -232,19 +233,19 @@ impl Timeline {
         }
     }
 
-    fn say(&self, who: &str, what: &str) {
-        self.say_at(clock::now(), who, what);
+    fn print(&self, actor: &str, what: &str) {
+        self.print_at(clock::now(), actor, what);
     }
 
-    fn say_at(&self, when: Duration, who: &str, what: &str) {
-        println!("{:8.2}  {who:8} {what}", when.saturating_sub(self.start).as_secs_f64());
+    fn print_at(&self, when: Duration, actor: &str, what: &str) {
+        println!("{:8.2}  {actor:8} {what}", when.saturating_sub(self.start).as_secs_f64());
     }
 
     /// Polls the lease, the router's table and the client's ping once.
-    fn look(&mut self, ground: &Ground) -> Result<()> {
-        let lease = ground.holder()?;
+    fn poll(&mut self, backend: &Backend) -> Result<()> {
+        let lease = backend.holder()?;
         if lease != self.lease {
-            self.say("lease", &if lease.is_empty() { "no holder".to_owned() } else { format!("held by {lease}") });
+            self.print("lease", &if lease.is_empty() { "no holder".to_owned() } else { format!("held by {lease}") });
             self.lease = lease;
         }
         let route = match self.network.router().best(PREFIX)? {
@@ -252,22 +253,22 @@ impl Timeline {
             Some(path) => format!("via {} AS path {:?} MED {:?}", path.next_hop, path.as_path, path.med.unwrap_or(0)),
         };
         if route != self.route {
-            self.say(
+            self.print(
                 self.network.router().host().name(),
                 &format!("{PREFIX} {}", if route.is_empty() { "withdrawn" } else { &route }),
             );
             self.route = route;
         }
-        self.look_at_ping()
+        self.poll_ping()
     }
 
-    fn look_at_ping(&mut self) -> Result<()> {
+    fn poll_ping(&mut self) -> Result<()> {
         let answers = self.probe.answers()?;
         for pair in answers.windows(2).skip(self.answers.saturating_sub(1)) {
             let [before, after] = pair else { continue };
             let gap = after.received.saturating_sub(before.received);
             if gap >= GAP {
-                self.say_at(after.received, "client", &format!("outage of {:.2} s ended", gap.as_secs_f64()));
+                self.print_at(after.received, "client", &format!("outage of {:.2} s ended", gap.as_secs_f64()));
             }
         }
         self.answers = answers.len();
@@ -276,26 +277,26 @@ impl Timeline {
             let first = answers.iter().rposition(|answer| answer.node != last.node).map_or(0, |before| before + 1);
             let first = answers.get(first).unwrap_or(last);
             let by = last.node.map_or_else(String::new, |node| format!("n{node}"));
-            self.say_at(first.received, "client", &format!("ping {VIP}: reply from {by}"));
+            self.print_at(first.received, "client", &format!("ping {VIP}: reply from {by}"));
             self.server = last.node;
         }
         Ok(())
     }
 
-    fn watch(&mut self, ground: &Ground, during: Duration) -> Result<()> {
+    fn watch(&mut self, backend: &Backend, during: Duration) -> Result<()> {
         let start = clock::now();
         while clock::since(start) < during {
-            self.look(ground)?;
-            sleep(LOOK);
+            self.poll(backend)?;
+            sleep(POLL_INTERVAL);
         }
         Ok(())
     }
 
     /// Polls until the lease, the router and the client agree on a node other than `before`.
-    fn watch_until_served(&mut self, ground: &Ground, before: Option<u8>) -> Result<u8> {
+    fn watch_until_served(&mut self, backend: &Backend, before: Option<u8>) -> Result<u8> {
         let start = clock::now();
         loop {
-            self.look(ground)?;
+            self.poll(backend)?;
             if let Some(node) = self.server.filter(|node| Some(*node) != before) {
                 let routed = self.route.starts_with(&format!("via {} ", self.network.next_hop(node)));
                 if routed && self.lease == format!("n{node}") {
@@ -303,13 +304,13 @@ impl Timeline {
                 }
             }
             ensure!(
-                clock::since(start) < PATIENCE,
-                "the VIP is not served after {PATIENCE:?}; lease {:?}, route {:?}, ping {:?}",
+                clock::since(start) < TIMEOUT,
+                "the VIP is not served after {TIMEOUT:?}; lease {:?}, route {:?}, ping {:?}",
                 self.lease,
                 self.route,
                 self.server
             );
-            sleep(LOOK);
+            sleep(POLL_INTERVAL);
         }
     }
 }

@@ -111,7 +111,7 @@ impl Process {
     /// Returns the matching lines that this process has logged.
     #[must_use]
     pub fn logged(&self, pattern: &Pattern) -> Vec<String> {
-        self.logged_since(self.began(), pattern)
+        self.logged_since(self.start_offset(), pattern)
     }
 
     /// Returns the matching lines after `mark`, a value of [`Log::mark`](crate::process::Log::mark).
@@ -127,7 +127,7 @@ impl Process {
     /// # Errors
     /// If the wait times out.
     pub fn wait_log(&self, pattern: &Pattern, timeout: Duration) -> Result<String> {
-        self.wait_log_since(self.began(), pattern, timeout)
+        self.wait_log_since(self.start_offset(), pattern, timeout)
     }
 
     /// Waits for the first matching line after `mark` and returns it.
@@ -148,7 +148,7 @@ impl Process {
     /// # Errors
     /// If it has.
     pub fn never_logged(&self, pattern: &Pattern) -> Result<()> {
-        self.never_logged_since(self.began(), pattern)
+        self.never_logged_since(self.start_offset(), pattern)
     }
 
     /// Asserts that no matching line follows `mark`.

@@ -229,7 +229,7 @@ impl Fabric {
     ///
     /// # Errors
     /// If the route is missing.
-    pub fn expect_standing(&self, node: u8, best: bool) -> Result<()> {
+    pub fn expect_leaf_route(&self, node: u8, best: bool) -> Result<()> {
         let leaf = self.leaf_of(node);
         let paths = leaf.paths(PREFIX)?;
         let stands = paths.iter().any(|path| path.next_hop == self.session_address(node) && path.best == best);

@@ -38,7 +38,7 @@ impl Role {
 pub fn wait_ready(vipcast: &Process, role: Role, count: usize, within: Duration) -> Result<Vec<String>> {
     wait::until(&format!("fast failover with {count} successors for {role:?}"), within, || {
         vipcast.alive()?;
-        let successors = successors(&vipcast.said(), role)?;
+        let successors = successors(&vipcast.output(), role)?;
         ensure!(successors.len() == count, "the successors are {successors:?}");
         Ok(successors)
     })

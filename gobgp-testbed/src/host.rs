@@ -92,7 +92,7 @@ impl Host {
         command.args(args);
         // A child inherits the thread's network namespace. `ip netns exec` would also mount /sys, which takes longer
         // than most commands.
-        self.inside(|| capture(&mut command))
+        self.in_namespace(|| capture(&mut command))
     }
 
     /// Runs `ip` with these space-separated arguments.
@@ -123,7 +123,7 @@ impl Host {
     ///
     /// # Errors
     /// If the namespace cannot be entered or `work` fails.
-    pub fn inside<T: Send>(&self, work: impl FnOnce() -> Result<T> + Send) -> Result<T> {
+    pub fn in_namespace<T: Send>(&self, work: impl FnOnce() -> Result<T> + Send) -> Result<T> {
         let namespace = File::open(Path::new("/run/netns").join(&self.0.namespace))?;
         let outcome = thread::scope(|scope| {
             let inside = scope.spawn(|| {

@@ -24,16 +24,16 @@ use crate::process::Process;
 use crate::site::check_tools;
 use crate::{clock, wait};
 use cell::{Cell, cells};
-use document::Verdict;
+use document::CellResult;
 
 /// The routers in the matrix.
 const KINDS: [Kind; 5] = [Kind::Gobgpd, Kind::Bird, Kind::Frr, Kind::Openbgpd, Kind::Exabgp];
 /// Timeout for establishing all sessions of one router.
 const UP: Duration = Duration::from_secs(60);
 /// How long they must stay up: more than twice the hold time of 9 s.
-const STAY: Duration = Duration::from_secs(20);
+const STABLE_FOR: Duration = Duration::from_secs(20);
 /// vipcast's message for a password mismatch.
-const SILENCE: &str = "connection timed out after 5 s; MD5: ";
+const MD5_TIMEOUT_MESSAGE: &str = "connection timed out after 5 s; MD5: ";
 /// How long vipcast advertises GRACEFUL_SHUTDOWN when it stops. The test observes this attribute change.
 const CHANGED_FOR: Duration = Duration::from_secs(6);
 
@@ -41,7 +41,7 @@ const CHANGED_FOR: Duration = Duration::from_secs(6);
 ///
 /// # Errors
 /// If a program does not start or a session has an unexpected result.
-pub fn play(names: &[&str]) -> Result<()> {
+pub fn run(names: &[&str]) -> Result<()> {
     check_tools()?;
     let chosen: Vec<Kind> =
         KINDS.into_iter().filter(|kind| names.is_empty() || names.contains(&kind.to_string().as_str())).collect();
@@ -84,7 +84,7 @@ impl Trial {
 }
 
 /// Tests all session types of one router concurrently.
-fn try_all(lab: &Lab, kind: Kind) -> Result<Vec<(Cell, Verdict)>> {
+fn try_all(lab: &Lab, kind: Kind) -> Result<Vec<(Cell, CellResult)>> {
     let _middle = lab.forwarding_host("middle", &[(Net::Data, 9), (Net::Far, 9)])?;
     let near = lab.host("near", &[(Net::Data, 99)])?;
     let distant = lab.host("distant", &[(Net::Far, 99)])?;
@@ -97,17 +97,17 @@ fn try_all(lab: &Lab, kind: Kind) -> Result<Vec<(Cell, Verdict)>> {
     let router = Router::start(kind, &host, Conf { hold: 90, neighbors, ..Conf::new(kind) })?;
     let mut trials = Vec::new();
     for cell in cells {
-        let node = if cell.far { &distant } else { &near };
+        let node = if cell.multihop { &distant } else { &near };
         cell.add_addresses(node)?;
         let process = Rc::new(cell.vipcast(kind).start_as(&format!("vipcast-{}", cell.index), node)?);
         trials.push(Trial { cell, process, failure: None });
     }
     let start = clock::now();
-    appear(&router, &mut trials);
+    expect_routes(&router, &mut trials);
     println!("  up: {:.1} s", clock::since(start).as_secs_f64());
-    stay(&mut trials)?;
-    change_and_go(&router, &mut trials)?;
-    Ok(trials.into_iter().map(|trial| (trial.cell, Verdict::of(trial.cell, trial.failure))).collect())
+    expect_stable(&mut trials)?;
+    expect_graceful_shutdown(&router, &mut trials)?;
+    Ok(trials.into_iter().map(|trial| (trial.cell, CellResult::of(trial.cell, trial.failure))).collect())
 }
 
 fn default_via(host: &Host, net: Net) -> Result<()> {
@@ -116,42 +116,42 @@ fn default_via(host: &Host, net: Net) -> Result<()> {
 }
 
 /// The router has the routes of every session that must be established, with the advertised attributes.
-fn appear(router: &Router, trials: &mut [Trial]) {
+fn expect_routes(router: &Router, trials: &mut [Trial]) {
     let start = clock::now();
-    for trial in trials.iter_mut().filter(|trial| trial.cell.md5.fits()) {
+    for trial in trials.iter_mut().filter(|trial| trial.cell.md5.can_establish()) {
         let left = UP.saturating_sub(clock::since(start));
         for prefix in trial.cell.prefixes() {
-            let there = wait::until("the route", left, || trial.cell.is_there(router, &prefix));
+            let there = wait::until("the route", left, || trial.cell.expect_route(router, &prefix));
             trial.check("appears", there);
         }
     }
 }
 
 /// No session drops, and no session that must fail is established.
-fn stay(trials: &mut [Trial]) -> Result<()> {
-    std::thread::sleep(STAY);
+fn expect_stable(trials: &mut [Trial]) -> Result<()> {
+    std::thread::sleep(STABLE_FOR);
     for trial in trials {
         trial.process.alive()?;
-        let (said, fits) = (trial.process.said(), trial.cell.md5.fits());
+        let (output, can_establish) = (trial.process.output(), trial.cell.md5.can_establish());
         let ups = trial.process.logged(&event("session_state").field("to", "Established")).len();
-        let stayed = if ups == usize::from(fits) { Ok(()) } else { Err(anyhow!("came up {ups} times")) };
+        let stayed = if ups == usize::from(can_establish) { Ok(()) } else { Err(anyhow!("came up {ups} times")) };
         trial.check("stays", stayed);
-        let silent = fits || said.contains(SILENCE);
+        let silent = can_establish || output.contains(MD5_TIMEOUT_MESSAGE);
         trial.check("finds silence", if silent { Ok(()) } else { Err(anyhow!("the expected log line is missing")) });
     }
     Ok(())
 }
 
 /// After SIGTERM, each instance updates its routes, withdraws them and exits.
-fn change_and_go(router: &Router, trials: &mut [Trial]) -> Result<()> {
+fn expect_graceful_shutdown(router: &Router, trials: &mut [Trial]) -> Result<()> {
     // Stop a few at a time, because the update is short-lived and polling is slow.
     for some in trials.chunks_mut(8) {
         some.iter().try_for_each(|trial| trial.process.term())?;
         let told = clock::now();
-        for trial in some.iter_mut().filter(|trial| trial.cell.md5.fits()) {
+        for trial in some.iter_mut().filter(|trial| trial.cell.md5.can_establish()) {
             for prefix in trial.cell.prefixes() {
                 let changed = wait::until("the change", CHANGED_FOR.saturating_sub(clock::since(told)), || {
-                    trial.cell.is_changed(router, &prefix)
+                    trial.cell.expect_updated_route(router, &prefix)
                 });
                 trial.check("changes", changed);
             }

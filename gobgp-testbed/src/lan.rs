@@ -25,20 +25,20 @@ use crate::parts::{keepalived, kubevip, metallb};
 use crate::process::Process;
 use crate::{clock, wait};
 
-pub use kernels::Kernels;
+pub use kernels::AddressMonitor;
 
 /// The host number of the VIP on the nodes' network.
 const NUMBER: u8 = 75;
 /// The host number of the neighbour that pings the VIP.
-const NEIGHBOUR: u8 = 70;
+const NEIGHBOR: u8 = 70;
 /// The ping interval.
 const PING: Duration = Duration::from_millis(2);
 /// Timeout for every wait.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the probes continue after a failover.
-const AFTERWARDS: Duration = Duration::from_secs(1);
+const OBSERVATION: Duration = Duration::from_secs(1);
 /// After repeated moves, an unhealthy leader hands over only when it has led for 10 s.
-const LED: Duration = Duration::from_secs(11);
+const DWELL_MARGIN: Duration = Duration::from_secs(11);
 
 /// The VIP, an address in the nodes' subnet.
 #[must_use]
@@ -94,7 +94,7 @@ impl Failure {
         Self::EtcdLeaderLost,
     ];
 
-    fn needs_a_settled_holder(self) -> bool {
+    fn needs_stable_holder(self) -> bool {
         matches!(self, Self::NoCarrier | Self::ServerDead | Self::ServerKilled)
     }
 }
@@ -144,7 +144,7 @@ impl Speaker {
 
     /// Whether it is measured with this failure, which requires that it fails over.
     #[must_use]
-    pub fn feels(&self, failure: Failure) -> bool {
+    pub fn fails_over_on(&self, failure: Failure) -> bool {
         match failure {
             Failure::Stopped | Failure::Killed | Failure::Frozen | Failure::PowerLoss => true,
             Failure::ApiLost | Failure::ServerDead | Failure::ServerKilled | Failure::EtcdLeaderLost => {
@@ -170,7 +170,7 @@ impl fmt::Display for Speaker {
 
 /// The measured impact of a failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Toll {
+pub struct Impact {
     /// The longest outage for a neighbour on the LAN.
     pub near: Duration,
     /// The longest outage for a client behind a router.
@@ -178,18 +178,18 @@ pub struct Toll {
     /// The number of lost pings, for both clients together.
     pub lost: usize,
     /// The duration of dual ownership.
-    pub doubled: Duration,
+    pub dual_owned: Duration,
     /// The number of pings that the old leader answered after another node's first reply.
-    pub strays: usize,
+    pub stale_replies: usize,
 }
 
-impl fmt::Display for Toll {
+impl fmt::Display for Impact {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { near, far, lost, doubled, strays } = self;
+        let Self { near, far, lost, dual_owned, stale_replies } = self;
         write!(
             f,
-            "outage {near:.1?} on the LAN, {far:.1?} behind the router; lost {lost}; dual ownership {doubled:.1?}; \
-             strays {strays}"
+            "outage {near:.1?} on the LAN, {far:.1?} behind the router; lost {lost}; dual ownership {dual_owned:.1?}; \
+             strays {stale_replies}"
         )
     }
 }
@@ -201,8 +201,8 @@ pub struct Lan<'a> {
     speaker: Speaker,
     more: Vec<(&'static str, String)>,
     speakers: BTreeMap<u8, Process>,
-    neighbour: Host,
-    kernels: Kernels,
+    neighbor: Host,
+    monitor: AddressMonitor,
     _asks_anew: Option<Process>,
 }
 
@@ -213,19 +213,19 @@ impl<'a> Lan<'a> {
     /// If a program fails to start.
     pub fn start(cluster: &'a mut Cluster, speaker: Speaker, more: Vec<(&'static str, String)>) -> Result<Self> {
         cluster.site.router_host(Kind::Bird)?;
-        let neighbour = cluster.site.host("neighbour", NEIGHBOUR)?;
+        let neighbor = cluster.site.host("neighbour", NEIGHBOR)?;
         let _asks_anew = if speaker.binds() {
             None
         } else {
             metallb::prepare(cluster, vip())?;
-            Some(forget(&neighbour)?)
+            Some(forget(&neighbor)?)
         };
-        let kernels = Kernels::watch(&cluster.site.lab)?;
-        let mut lan = Self { cluster, speaker, more, speakers: BTreeMap::new(), neighbour, kernels, _asks_anew };
+        let monitor = AddressMonitor::watch(&cluster.site.lab)?;
+        let mut lan = Self { cluster, speaker, more, speakers: BTreeMap::new(), neighbor, monitor, _asks_anew };
         for number in 1..=3 {
-            lan.speak(number)?;
+            lan.start_speaker(number)?;
             if lan.speaker.has_lease() {
-                lan.cluster.wait_leader(PATIENCE)?;
+                lan.cluster.wait_leader(TIMEOUT)?;
             }
         }
         Ok(lan)
@@ -251,22 +251,22 @@ impl<'a> Lan<'a> {
 
     /// The address changes that the nodes' kernels have reported.
     #[must_use]
-    pub const fn kernels(&self) -> &Kernels {
-        &self.kernels
+    pub const fn monitor(&self) -> &AddressMonitor {
+        &self.monitor
     }
 
     /// Starts the program on a node.
     ///
     /// # Errors
     /// If the program is missing.
-    pub fn speak(&mut self, number: u8) -> Result<()> {
+    pub fn start_speaker(&mut self, number: u8) -> Result<()> {
         let (environment, node) = (self.environment(number)?, self.cluster.site.node(number)?);
         let process = match &self.speaker {
             Speaker::Vipcast(program) | Speaker::Other(program) => kubevip::start(node, program, environment)?,
             Speaker::Keepalived(interval) => keepalived::start(node, number, vip(), interval)?,
             Speaker::Metallb => metallb::start(self.cluster, number, vip())?,
         };
-        let _ = process.hurry();
+        let _ = process.set_realtime();
         self.speakers.insert(number, process);
         Ok(())
     }
@@ -283,28 +283,28 @@ impl<'a> Lan<'a> {
     ///
     /// # Errors
     /// If it cannot be started.
-    pub fn ask(&self, address: IpAddr) -> Result<Probe> {
-        Probe::start(&self.neighbour, address, PING)
+    pub fn start_probe(&self, address: IpAddr) -> Result<Probe> {
+        Probe::start(&self.neighbor, address, PING)
     }
 
     /// Measures the time from program start to the first reply, while no node has the VIP.
     ///
     /// # Errors
     /// If a program fails to stop or start.
-    pub fn start_anew(&mut self) -> Result<Duration> {
-        let probe = self.ask(vip())?;
+    pub fn cold_start(&mut self) -> Result<Duration> {
+        let probe = self.start_probe(vip())?;
         for process in self.speakers.values() {
             process.term()?;
-            process.wait_exit(PATIENCE)?;
+            process.wait_exit(TIMEOUT)?;
         }
         self.speakers.clear();
         let from = clock::now();
-        self.speak(1)?;
-        let answer = wait::until("an answer", PATIENCE, || {
+        self.start_speaker(1)?;
+        let answer = wait::until("an answer", TIMEOUT, || {
             let answers = probe.answers()?;
             answers.iter().find(|answer| answer.sent >= from).copied().context("none yet")
         })?;
-        (2..=3).try_for_each(|number| self.speak(number))?;
+        (2..=3).try_for_each(|number| self.start_speaker(number))?;
         self.settle(Duration::ZERO)?;
         Ok(answer.received.saturating_sub(from))
     }
@@ -317,7 +317,7 @@ impl<'a> Lan<'a> {
         if !self.speaker.binds() {
             return self.wait_one_answering();
         }
-        wait::until("one node alone to have the address", PATIENCE, || {
+        wait::until("one node alone to have the address", TIMEOUT, || {
             let has = |number: &u8| -> Result<bool> {
                 let addresses = self.cluster.site.node(*number)?.addresses(Net::Data.device());
                 Ok(addresses.is_ok_and(|all| all.contains(&vip())))
@@ -339,10 +339,10 @@ impl<'a> Lan<'a> {
 
     /// Waits until one node has answered for longer than a restarted speaker needs to reclaim the address.
     fn wait_one_answering(&self) -> Result<u8> {
-        const CALM: Duration = Duration::from_secs(10);
-        let probe = self.ask(vip())?;
-        wait::until("one node alone to answer", PATIENCE, || {
-            let since = clock::now().saturating_sub(CALM);
+        const STABLE_FOR: Duration = Duration::from_secs(10);
+        let probe = self.start_probe(vip())?;
+        wait::until("one node alone to answer", TIMEOUT, || {
+            let since = clock::now().saturating_sub(STABLE_FOR);
             let first = probe.answers()?.first().context("no reply")?.sent;
             let nodes = probe.answered_by(since)?;
             match nodes.keys().collect::<Vec<_>>()[..] {
@@ -361,8 +361,8 @@ impl<'a> Lan<'a> {
             return Ok(());
         }
         let speaker = self.speaker(holder)?;
-        heartbeats::wait_ready(speaker, Role::Leader, 2, PATIENCE)?;
-        wait::until("the leader to see two healthy candidates", PATIENCE, || {
+        heartbeats::wait_ready(speaker, Role::Leader, 2, TIMEOUT)?;
+        wait::until("the leader to see two healthy candidates", TIMEOUT, || {
             let nodes = speaker.candidates();
             ensure!(nodes.len() >= 2, "it knows {nodes:?}");
             Ok(())
@@ -373,19 +373,19 @@ impl<'a> Lan<'a> {
     ///
     /// # Errors
     /// If the cluster does not converge.
-    pub fn fail(&mut self, failure: Failure) -> Result<Toll> {
-        let holder = self.settle(if failure.needs_a_settled_holder() { LED } else { Duration::ZERO })?;
+    pub fn fail(&mut self, failure: Failure) -> Result<Impact> {
+        let holder = self.settle(if failure.needs_stable_holder() { DWELL_MARGIN } else { Duration::ZERO })?;
         if failure == Failure::EtcdLeaderLost {
             self.stacked_etcd()?.move_leader(usize::from(holder) - 1)?;
         }
         self.wait_others(holder)?;
-        let (near, far) = (self.ask(vip())?, Probe::start(&self.cluster.site.lab.client, vip(), PING)?);
+        let (near, far) = (self.start_probe(vip())?, Probe::start(&self.cluster.site.lab.client, vip(), PING)?);
         for probe in [&near, &far] {
-            probe.wait_answer(holder, Duration::ZERO, PATIENCE)?;
+            probe.wait_answer(holder, Duration::ZERO, TIMEOUT)?;
         }
         let from = clock::now();
-        self.deal(failure, holder)?;
-        let next = wait::until("another node to answer", PATIENCE, || {
+        self.inject(failure, holder)?;
+        let next = wait::until("another node to answer", TIMEOUT, || {
             let answers = near.answers()?;
             let next = answers.iter().find(|one| one.sent >= from && one.node.is_some_and(|node| node != holder));
             next.copied().context("none does yet")
@@ -393,30 +393,30 @@ impl<'a> Lan<'a> {
         if failure == Failure::Frozen {
             sleep(Duration::from_secs(12).saturating_sub(clock::since(from)));
         }
-        sleep(AFTERWARDS);
-        self.undo(failure, holder)?;
+        sleep(OBSERVATION);
+        self.heal(failure, holder)?;
         if matches!(self.speaker, Speaker::Other(_)) {
-            self.tidy(holder)?;
+            self.clean_up_kube_vip(holder)?;
         }
         self.settle(Duration::ZERO)?;
-        sleep(AFTERWARDS);
+        sleep(OBSERVATION);
         let end = clock::now();
-        let strays = |probe: &Probe| -> Result<usize> {
+        let stale_replies = |probe: &Probe| -> Result<usize> {
             let answers = probe.answers()?;
             let next = answers.iter().find(|one| one.sent >= from && one.node.is_some_and(|node| node != holder));
             let next = next.context("no other node answered")?.received;
             Ok(answers.iter().filter(|one| one.received > next && one.node == Some(holder)).count())
         };
-        Ok(Toll {
-            near: near.silence(from, end)?,
-            far: far.silence(from, end)?,
+        Ok(Impact {
+            near: near.longest_gap(from, end)?,
+            far: far.longest_gap(from, end)?,
             lost: near.lost(from)? + far.lost(from)?,
-            doubled: self.kernels.doubled(from.min(next.received))?,
-            strays: strays(&near)? + strays(&far)?,
+            dual_owned: self.monitor.dual_owned(from.min(next.received))?,
+            stale_replies: stale_replies(&near)? + stale_replies(&far)?,
         })
     }
 
-    fn deal(&mut self, failure: Failure, holder: u8) -> Result<()> {
+    fn inject(&mut self, failure: Failure, holder: u8) -> Result<()> {
         let node = self.cluster.site.node(holder)?.clone();
         match failure {
             Failure::Stopped => self.speaker(holder)?.term(),
@@ -442,14 +442,14 @@ impl<'a> Lan<'a> {
         }
     }
 
-    fn undo(&mut self, failure: Failure, holder: u8) -> Result<()> {
+    fn heal(&mut self, failure: Failure, holder: u8) -> Result<()> {
         let node = self.cluster.site.node(holder)?.clone();
         match failure {
             Failure::Stopped => {
-                self.speaker(holder)?.wait_exit(PATIENCE)?;
-                self.speak(holder)
+                self.speaker(holder)?.wait_exit(TIMEOUT)?;
+                self.start_speaker(holder)
             }
-            Failure::Killed => self.speak(holder),
+            Failure::Killed => self.start_speaker(holder),
             Failure::Frozen => self.speaker(holder)?.thaw(),
             Failure::ApiLost | Failure::SilentLink => self.cluster.site.lab.heal_all(),
             Failure::AddressLost => self.cluster.site.lab.restore_address(&node, holder),
@@ -459,26 +459,26 @@ impl<'a> Lan<'a> {
             Failure::PowerLoss | Failure::EtcdLeaderLost => {
                 self.cluster.site.lab.power_on(&node, holder)?;
                 if failure == Failure::EtcdLeaderLost {
-                    self.stacked_etcd()?.wait_healthy(PATIENCE)?;
+                    self.stacked_etcd()?.wait_healthy(TIMEOUT)?;
                 }
                 let server = self.server(holder)?;
                 server.restart()?;
-                server.wait_ready(PATIENCE)?;
-                self.speak(holder)
+                server.wait_ready(TIMEOUT)?;
+                self.start_speaker(holder)
             }
         }
     }
 
     /// Acts as the kubelet and the operator for kube-vip, which exits when it loses the lease and leaves its address
     /// bound when it is killed.
-    fn tidy(&mut self, holder: u8) -> Result<()> {
-        sleep(AFTERWARDS);
+    fn clean_up_kube_vip(&mut self, holder: u8) -> Result<()> {
+        sleep(OBSERVATION);
         for number in 1..=3 {
             if self.speaker(number)?.exited()?.is_some() {
-                self.speak(number)?;
+                self.start_speaker(number)?;
             }
         }
-        if self.cluster.wait_leader(PATIENCE)? != holder {
+        if self.cluster.wait_leader(TIMEOUT)? != holder {
             let address = format!("{}/32 dev {}", vip(), Net::Data.device());
             // The address is usually already unbound.
             let _ = self.cluster.site.node(holder)?.ip(&format!("address del {address}"));
@@ -498,9 +498,9 @@ impl<'a> Lan<'a> {
 
 /// Makes a neighbour resolve the address repeatedly. With a cached entry, a node would keep answering pings even if
 /// nothing answered ARP requests.
-fn forget(neighbour: &Host) -> Result<Process> {
+fn forget(neighbor: &Host) -> Result<Process> {
     let script = format!("while :; do ip neigh del {} dev {}; sleep 0.02; done 2>/dev/null", vip(), Net::Data.device());
-    neighbour.spawn("asks-anew", Path::new("/bin/sh"), |command| {
+    neighbor.spawn("asks-anew", Path::new("/bin/sh"), |command| {
         command.args(["-c", &script]);
     })
 }

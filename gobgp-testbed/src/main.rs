@@ -61,20 +61,20 @@ fn main() -> ExitCode {
 fn command(args: &[String]) -> Result<ExitCode> {
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
     match args.as_slice() {
-        ["demo", arguments @ ..] => demo::play(arguments)?,
+        ["demo", arguments @ ..] => demo::run(arguments)?,
         ["test", arguments @ ..] => return scenarios::run_tests(arguments),
-        ["bench", "failover", options @ ..] => bench::failover::play(options)?,
-        ["bench", "lan", options @ ..] => bench::lan::play(options)?,
-        ["bench", "balancer"] => bench::balancer::play()?,
-        ["bench", "scale", parts @ ..] => bench::scale::play(parts)?,
+        ["bench", "failover", options @ ..] => bench::failover::run(options)?,
+        ["bench", "lan", options @ ..] => bench::lan::run(options)?,
+        ["bench", "balancer"] => bench::balancer::run()?,
+        ["bench", "scale", parts @ ..] => bench::scale::run(parts)?,
         ["bench", "bfd"] => bench::bfd::detection()?,
         ["bench", "bfd-soak"] => bench::bfd::soak()?,
-        ["bench", parts @ ..] => bench::play(parts)?,
+        ["bench", parts @ ..] => bench::run(parts)?,
         ["fixtures", directory, routers @ ..] => fixtures::refresh(std::path::Path::new(directory), routers)?,
         ["churn", count] => scenarios::churn(count.parse().context("churn takes a number of connections")?)?,
         ["handover"] => scenarios::handovers(20)?,
         ["handover", count] => scenarios::handovers(count.parse().context("handover takes a number")?)?,
-        ["interop", names @ ..] => interop::play(names)?,
+        ["interop", names @ ..] => interop::run(names)?,
         ["soak", arguments @ ..] => soak::run(arguments)?,
         ["list"] => scenarios::list(),
         ["clean"] => run::clean()?,
@@ -85,7 +85,7 @@ fn command(args: &[String]) -> Result<ExitCode> {
         ["metal", dir, certificate, key, port] => parts::metal::helper(dir, certificate, key, port)?,
         ["exabgp-log", file] => parts::exabgp::helper(file)?,
         ["load-server", port] => parts::load::server(port.parse()?)?,
-        ["load-idle", port, count] => parts::load::idlers(port.parse()?, count.parse()?)?,
+        ["load-idle", port, count] => parts::load::idle_clients(port.parse()?, count.parse()?)?,
         ["load", kind, port, clients, seconds] => {
             let time = std::time::Duration::from_secs_f64(seconds.parse()?);
             parts::load::client(kind, port.parse()?, clients.parse()?, time)?;
@@ -98,9 +98,9 @@ fn command(args: &[String]) -> Result<ExitCode> {
         ["serve", name] => parts::visitor::server(name)?,
         ["visit", target, micros] => {
             let every = micros.parse().context("the interval is a number of microseconds")?;
-            parts::visitor::visitors(target.parse()?, std::time::Duration::from_micros(every))?;
+            parts::visitor::run_probe(target.parse()?, std::time::Duration::from_micros(every))?;
         }
-        ["stay", target, manner] => parts::visitor::guest(target.parse()?, manner)?,
+        ["stay", target, pattern] => parts::visitor::run_persistent_client(target.parse()?, pattern)?,
         ["help" | "--help" | "-h"] | [] => println!("{HELP}"),
         _ => bail!("unknown command {args:?}; see `testbed help`"),
     }

@@ -48,7 +48,7 @@ pub fn durations() -> Result<PathBuf> {
 
 /// The file for a screenshot of the status page, from `TESTBED_PICTURE`.
 #[must_use]
-pub fn picture() -> Option<PathBuf> {
+pub fn screenshot() -> Option<PathBuf> {
     variable("TESTBED_PICTURE")
 }
 
@@ -80,7 +80,7 @@ pub fn etcd() -> Result<PathBuf> {
 pub fn vipcast() -> Result<PathBuf> {
     let path = match variable("VIPCAST_BIN") {
         Some(path) => path,
-        None => myself()?.parent().unwrap_or(Path::new(".")).join("vipcast"),
+        None => current_exe()?.parent().unwrap_or(Path::new(".")).join("vipcast"),
     };
     present(path.canonicalize().unwrap_or(path), "cargo build, or set VIPCAST_BIN")
 }
@@ -89,6 +89,6 @@ pub fn vipcast() -> Result<PathBuf> {
 ///
 /// # Errors
 /// If its path cannot be determined.
-pub fn myself() -> Result<PathBuf> {
+pub fn current_exe() -> Result<PathBuf> {
     env::current_exe().context("failed to find the testbed's own program")
 }

@@ -13,7 +13,7 @@ use anyhow::{Context, Result, bail, ensure};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 
 use crate::host::capture;
-use crate::wait::{self, Hopeless};
+use crate::wait::{self, Fatal};
 
 /// The real-time priority, from 1 to 99.
 const REAL_TIME: &str = "10";
@@ -67,13 +67,13 @@ impl Process {
 
     /// The log offset at which this process started, for [`Log::since`].
     #[must_use]
-    pub fn began(&self) -> u64 {
+    pub fn start_offset(&self) -> u64 {
         self.mark
     }
 
     /// The output of this process, without that of earlier processes in the same log.
     #[must_use]
-    pub fn said(&self) -> String {
+    pub fn output(&self) -> String {
         self.log.since(self.mark)
     }
 
@@ -127,7 +127,7 @@ impl Process {
     ///
     /// # Errors
     /// If the process has exited or `CAP_SYS_NICE` is missing.
-    pub fn hurry(&self) -> Result<()> {
+    pub fn set_realtime(&self) -> Result<()> {
         let pid = self.pid().to_string();
         capture(Command::new("chrt").args(["--rr", "--all-tasks", "--pid", REAL_TIME, &pid])).map(drop)
     }
@@ -152,7 +152,7 @@ impl Process {
     ///
     /// # Errors
     /// If the wait times out or the exit code is not 0.
-    pub fn leave(&self, within: Duration) -> Result<()> {
+    pub fn terminate(&self, within: Duration) -> Result<()> {
         self.term()?;
         let status = self.wait_exit(within)?;
         ensure!(status.code() == Some(0), "{} ended with {status}", self.name);
@@ -168,7 +168,7 @@ impl Process {
             None => Ok(()),
             Some(status) => {
                 let tail = self.log.tail(15);
-                Err(Hopeless(format!("{} ended ({status}); its log ends:\n{tail}", self.name)).into())
+                Err(Fatal(format!("{} ended ({status}); its log ends:\n{tail}", self.name)).into())
             }
         }
     }
@@ -262,8 +262,8 @@ impl Log {
         let text = self.text();
         let after =
             text.rmatch_indices("# ").find(|(at, _)| *at == 0 || text.get(..*at).is_some_and(|t| t.ends_with('\n')));
-        let said = after.and_then(|(at, _)| text.get(at..)?.split_once('\n'));
-        said.map(|(_, said)| said.to_owned()).unwrap_or_default()
+        let output = after.and_then(|(at, _)| text.get(at..)?.split_once('\n'));
+        output.map(|(_, output)| output.to_owned()).unwrap_or_default()
     }
 
     /// The last `count` lines.
@@ -278,10 +278,10 @@ impl Log {
     ///
     /// # Errors
     /// If the wait times out.
-    pub fn wait_line(&self, mark: u64, words: &[&str], within: Duration) -> Result<String> {
-        wait::until(&format!("a line with {words:?} in {}", self.path.display()), within, || {
+    pub fn wait_line(&self, mark: u64, fragments: &[&str], within: Duration) -> Result<String> {
+        wait::until(&format!("a line with {fragments:?} in {}", self.path.display()), within, || {
             let text = self.since(mark);
-            let line = text.lines().find(|line| words.iter().all(|word| line.contains(word)));
+            let line = text.lines().find(|line| fragments.iter().all(|fragment| line.contains(fragment)));
             line.map(str::to_owned).with_context(|| format!("its last line is {:?}", text.lines().last().unwrap_or("")))
         })
     }

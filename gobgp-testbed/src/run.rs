@@ -21,7 +21,7 @@ const PREFIX: &str = "vc-";
 /// Per-namespace files that `ip netns exec` mounts over those in /etc.
 pub(crate) const NETNS_FILES: &str = "/etc/netns";
 /// Sent to the reaper before a clean exit. Anything else indicates a crash.
-const GOOD_END: &[u8] = b"end";
+const CLEAN_EXIT: &[u8] = b"end";
 
 /// A run in progress. Dropping it cleans up; [`Run::keep_logs`] preserves the directory.
 #[derive(Debug)]
@@ -50,7 +50,7 @@ impl Run {
         flock(&lock, FlockOperation::NonBlockingLockExclusive)?;
         // Its own session protects it from Ctrl-C and a closing terminal.
         let reaper = Command::new("setsid")
-            .arg(paths::myself()?)
+            .arg(paths::current_exe()?)
             .args(["reap", &id])
             .stdin(Stdio::piped())
             .spawn()
@@ -86,7 +86,7 @@ impl Run {
     pub fn leave_running(&mut self) {
         if let Some(mut pipe) = self.reaper.stdin.take() {
             // Fails only if the reaper has already exited.
-            let _ = pipe.write_all(GOOD_END);
+            let _ = pipe.write_all(CLEAN_EXIT);
         }
         let _ = self.reaper.wait();
     }
@@ -108,7 +108,7 @@ impl Drop for Run {
 pub fn reap(id: &str) -> Result<()> {
     let mut told = Vec::new();
     std::io::stdin().read_to_end(&mut told)?;
-    if told != GOOD_END {
+    if told != CLEAN_EXIT {
         take_down(id, false)?;
         eprintln!("testbed: the run ended early; its namespaces, processes and files are removed");
     }

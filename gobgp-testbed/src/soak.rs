@@ -17,7 +17,7 @@ use crate::site::{Site, check_tools};
 use judge::Impact;
 use options::Options;
 use plan::Plan;
-use stage::Stage;
+use stage::SoakFixture;
 
 /// Runs `soak MINUTES [--mode arp|bgp] [--seed N]`.
 ///
@@ -29,9 +29,9 @@ pub fn run(arguments: &[&str]) -> Result<()> {
     check_tools()?;
     println!("{options}; vip_preserve_on_leadership_loss={}", options.preserves());
     let mut cluster = Cluster::start(Site::build()?)?;
-    let result = Stage::start(&mut cluster, options).and_then(|mut stage| {
+    let result = SoakFixture::start(&mut cluster, options).and_then(|mut fixture| {
         let mut summary = Summary::default();
-        let result = run_rounds(&mut stage, options, &mut summary);
+        let result = run_rounds(&mut fixture, options, &mut summary);
         summary.print();
         result?;
         ensure!(summary.findings.is_empty(), "{} findings, listed in the summary", summary.findings.len());
@@ -47,10 +47,10 @@ pub fn run(arguments: &[&str]) -> Result<()> {
 }
 
 /// Continues after a finding, for as long as the cluster recovers.
-fn run_rounds(stage: &mut Stage<'_>, options: Options, summary: &mut Summary) -> Result<()> {
+fn run_rounds(fixture: &mut SoakFixture<'_>, options: Options, summary: &mut Summary) -> Result<()> {
     let mut plan = Plan::new(options.seed, options.mode);
     let addresses = options.mode.addresses();
-    let mut owners = stage.wait_served(clock::now())?;
+    let mut owners = fixture.wait_served(clock::now())?;
     let start = clock::now();
     let mut from = start;
     while clock::since(start) < options.duration {
@@ -60,23 +60,23 @@ fn run_rounds(stage: &mut Stage<'_>, options: Options, summary: &mut Summary) ->
         for (action, _) in &round.0 {
             *summary.faults.entry(action.kind()).or_default() += 1;
         }
-        let injected = stage.inject(&round)?;
+        let injected = fixture.inject(&round)?;
         let healed = clock::now();
-        let served = stage.wait_served(healed);
-        let samples = stage.network.samples(from)?;
+        let served = fixture.wait_served(healed);
+        let samples = fixture.network.samples(from)?;
         from = clock::now();
-        let verdict = judge::judge(&round, &samples, healed, &addresses);
+        let result = judge::check_round(&round, &samples, healed, &addresses);
         let moves = cause::moves(&samples, &addresses, &owners);
-        println!("    {}, {} moves", verdict.impact, moves.len());
+        println!("    {}, {} moves", result.impact, moves.len());
         let needless = moves.iter().filter(|moved| !moved.has_cause(&injected));
-        for finding in verdict.findings.into_iter().chain(needless.map(|moved| format!("{moved} without a cause"))) {
+        for finding in result.findings.into_iter().chain(needless.map(|moved| format!("{moved} without a cause"))) {
             println!("    FINDING: {finding}");
             summary.findings.push(format!("{heading}: {finding}"));
         }
         // The findings are recorded even if the cluster did not recover.
         owners = served?;
-        summary.impacts.push(verdict.impact);
-        stage.network.forget(&stage.cluster.site)?;
+        summary.impacts.push(result.impact);
+        fixture.network.forget(&fixture.cluster.site)?;
     }
     Ok(())
 }

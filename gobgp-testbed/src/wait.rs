@@ -23,28 +23,28 @@ const GRACE_PERIOD: Duration = Duration::from_secs(30);
 
 /// An error that ends a wait immediately, such as the exit of the process that is waited for.
 #[derive(Debug)]
-pub struct Hopeless(pub String);
+pub struct Fatal(pub String);
 
-impl fmt::Display for Hopeless {
+impl fmt::Display for Fatal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }
 }
 
-impl Error for Hopeless {}
+impl Error for Fatal {}
 
 /// Polls `check` until it returns `Ok`. An `Err` means "not yet" and describes the current state.
 ///
 /// A timeout is a correctness failure, so choose a generous one and use [`promptly`] for a tight bound.
 ///
 /// # Errors
-/// If the wait times out or `check` returns [`Hopeless`].
+/// If the wait times out or `check` returns [`Fatal`].
 pub fn until<T>(what: &str, timeout: Duration, mut check: impl FnMut() -> Result<T>) -> Result<T> {
     let start = clock::now();
     loop {
         match check() {
             Ok(value) => return Ok(value),
-            Err(state) if clock::since(start) > timeout || state.is::<Hopeless>() => {
+            Err(state) if clock::since(start) > timeout || state.is::<Fatal>() => {
                 return Err(anyhow!("waited {:.1?} for {what}; last state: {state:#}", clock::since(start)));
             }
             Err(_) => sleep((clock::since(start) / INTERVAL_DIVISOR).clamp(MIN_INTERVAL, MAX_INTERVAL)),

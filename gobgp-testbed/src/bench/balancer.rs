@@ -19,11 +19,11 @@ const SECONDS: &str = "3";
 const SERVER: u16 = 9000;
 /// Number of concurrent idle connections.
 const IDLE: &str = "5000";
-const SOON: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 const REPORT: &str = "load-balancer.md";
 
 /// What is compared, and where each listens.
-const CONTESTANTS: [(&str, u16); 4] =
+const SUBJECTS: [(&str, u16); 4] =
     [("direct", SERVER), ("vipcast", 8443), ("HAProxy", 8444), ("HAProxy, splice", 8445)];
 /// Loads, with how many clients.
 const LOADS: [(&str, &str, &str); 3] =
@@ -44,14 +44,14 @@ struct Row {
 ///
 /// # Errors
 /// When something does not start, or a client fails.
-pub fn play() -> Result<()> {
+pub fn run() -> Result<()> {
     check_tools()?;
     let description = super::description()?;
     let mut site = Site::build()?;
     let bird = site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let node = site.node(1)?.clone();
-    let myself = paths::myself()?;
-    let server = node.spawn("server", &myself, |command| {
+    let current_exe = paths::current_exe()?;
+    let server = node.spawn("server", &current_exe, |command| {
         command.args(["load-server", &SERVER.to_string()]);
     })?;
     let spec = site.spec(1, &[&bird]).flag("loadBalancers", format!("8443;backends=127.0.0.1:{SERVER}"));
@@ -61,17 +61,17 @@ pub fn play() -> Result<()> {
     let (plain, spliced) = (plain?, spliced?);
     let processes = [&server, &*vipcast, &plain, &spliced];
     let mut rows: [Row; 4] = Default::default();
-    for (_, port) in CONTESTANTS {
-        wait::until("all listeners to start", SOON, || {
-            client(&node, &myself, "connections", port, "1", "0.1").map(drop)
+    for (_, port) in SUBJECTS {
+        wait::until("all listeners to start", TIMEOUT, || {
+            client(&node, &current_exe, "connections", port, "1", "0.1").map(drop)
         })?;
     }
     for round in 1..=ROUNDS {
         println!("round {round} of {ROUNDS}");
         for (load, _, clients) in LOADS {
-            for ((row, (_, port)), process) in rows.iter_mut().zip(CONTESTANTS).zip(processes) {
+            for ((row, (_, port)), process) in rows.iter_mut().zip(SUBJECTS).zip(processes) {
                 let before = cpu(process)?;
-                let rate = client(&node, &myself, load, port, clients, SECONDS)?;
+                let rate = client(&node, &current_exe, load, port, clients, SECONDS)?;
                 if load == "bytes" {
                     let spent = cpu(process)?.saturating_sub(before).as_secs_f64();
                     row.cost.push(spent / (rate * 3.0 / 1e9));
@@ -80,26 +80,26 @@ pub fn play() -> Result<()> {
             }
         }
     }
-    for ((row, (_, port)), process) in rows.iter_mut().zip(CONTESTANTS).zip(processes).skip(1) {
+    for ((row, (_, port)), process) in rows.iter_mut().zip(SUBJECTS).zip(processes).skip(1) {
         let before = memory(process)?;
-        let idlers = node.spawn("idlers", &myself, |command| {
+        let idle_clients = node.spawn("idlers", &current_exe, |command| {
             command.args(["load-idle", &port.to_string(), IDLE]);
         })?;
-        wait::until("idle connections", SOON * 4, || {
-            ensure!(idlers.said().contains("are open"), "{}", idlers.said());
+        wait::until("idle connections", TIMEOUT * 4, || {
+            ensure!(idle_clients.output().contains("are open"), "{}", idle_clients.output());
             Ok(())
         })?;
         row.memory = Some((memory(process)?, before));
-        idlers.kill();
+        idle_clients.kill();
     }
     let text = table(&rows)?;
     println!("\n{text}");
     write(&description, &text)
 }
 
-fn client(node: &Host, myself: &Path, load: &str, port: u16, clients: &str, seconds: &str) -> Result<f64> {
-    let said = node.exec(myself, &["load", load, &port.to_string(), clients, seconds])?;
-    said.trim().parse().with_context(|| format!("unexpected client output: {said:?}"))
+fn client(node: &Host, current_exe: &Path, load: &str, port: u16, clients: &str, seconds: &str) -> Result<f64> {
+    let output = node.exec(current_exe, &["load", load, &port.to_string(), clients, seconds])?;
+    output.trim().parse().with_context(|| format!("unexpected client output: {output:?}"))
 }
 
 fn haproxy(node: &Host, port: u16, option: &str) -> Result<Process> {
@@ -133,7 +133,7 @@ fn table(rows: &[Row]) -> Result<String> {
     let mut text = String::from("| |");
     LOADS.iter().for_each(|(_, unit, _)| text += &format!(" {unit} |"));
     text += " CPU s/GB | MB with 5,000 idle connections (with none) |\n|---|---|---|---|---|---|\n";
-    for (row, (name, _)) in rows.iter().zip(CONTESTANTS) {
+    for (row, (name, _)) in rows.iter().zip(SUBJECTS) {
         let of = |load| median(row.rates.get(load).map_or(&[][..], Vec::as_slice));
         let memory = row.memory.map_or_else(|| "–".to_owned(), |(idle, before)| format!("{idle:.0} ({before:.0})"));
         let cost = if row.memory.is_some() { format!("{:.2}", median(&row.cost)) } else { "–".to_owned() };

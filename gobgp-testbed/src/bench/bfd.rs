@@ -14,7 +14,7 @@ use crate::lab::{Cut, Net, node_address};
 use crate::parts::bfd::Bfd;
 use crate::parts::router::{Conf, Kind, Neighbor, Router};
 use crate::process::{Log, Process};
-use crate::scenarios::bfd::{FAST, NODE, Pair, moment, peer_text};
+use crate::scenarios::bfd::{FAST, NODE, Pair, log_time, peer_text};
 use crate::site::{PREFIX, Site};
 use crate::{clock, paths, wait};
 
@@ -57,8 +57,8 @@ fn cuts(site: &mut Site) -> Result<()> {
         let start = clock::now();
         site.lab.cut(&node, Net::Data, Cut::Both)?;
         for (pair, times) in pairs.iter().zip(&mut times) {
-            let said = pair.wait_log(mark, event("bfd_down"))?;
-            times.push(moment(&said)?.saturating_sub(start));
+            let output = pair.wait_log(mark, event("bfd_down"))?;
+            times.push(log_time(&output)?.saturating_sub(start));
         }
         site.lab.heal(&node, Net::Data, Cut::Both)?;
         pairs.iter().try_for_each(Pair::wait_up)?;
@@ -119,7 +119,7 @@ pub fn soak() -> Result<()> {
         let neighbors = vec![neighbor(with), neighbor(without)];
         routers.push(site.router(kind, Conf { neighbors, ..Conf::new(kind) })?);
     }
-    routers.iter().try_for_each(|router| router.hurry())?;
+    routers.iter().try_for_each(|router| router.set_realtime())?;
     let vipcasts = [("with", start(&site, with, true)?), ("without", start(&site, without, false)?)];
     for (router, node) in routers.iter().flat_map(|router| [(router, with), (router, without)]) {
         router.wait_bfd(node_address(node), "up", TIMEOUT, crate::parts::bfd::Session::is_up)?;
@@ -151,20 +151,21 @@ pub fn soak() -> Result<()> {
 
 /// Measures the worst wake-up latency of a top-priority thread, which reveals stalls of the whole machine.
 fn longest_stall() -> Result<Duration> {
-    const NAP: Duration = Duration::from_millis(5);
-    let nap = || -> Result<Duration> {
+    const SLEEP: Duration = Duration::from_millis(5);
+    let sleep_once = || -> Result<Duration> {
         let thread = rustix::thread::gettid().as_raw_nonzero().to_string();
         crate::host::capture(Command::new("chrt").args(["--rr", "--pid", "20", &thread]))?;
         let (start, mut longest) = (clock::now(), Duration::ZERO);
         while clock::since(start) < SOAK {
             let asleep = clock::now();
-            sleep(NAP);
-            longest = longest.max(clock::since(asleep).saturating_sub(NAP));
+            sleep(SLEEP);
+            longest = longest.max(clock::since(asleep).saturating_sub(SLEEP));
         }
         Ok(longest)
     };
     // In a thread of its own, so that nothing inherits the priority.
-    std::thread::scope(|scope| scope.spawn(nap).join()).unwrap_or_else(|_| bail!("the latency probe thread panicked"))
+    std::thread::scope(|scope| scope.spawn(sleep_once).join())
+        .unwrap_or_else(|_| bail!("the latency probe thread panicked"))
 }
 
 /// False positives counted from a log.
@@ -192,7 +193,7 @@ fn start(site: &Site, number: u8, real_time: bool) -> Result<Process> {
         if !real_time {
             command.args(["--bounding-set", "-sys_nice"]);
         }
-        command.arg("--").arg(program).args(spec.words());
+        command.arg("--").arg(program).args(spec.args());
     })?;
     let expected = if real_time { event("bfd_realtime") } else { event("bfd_not_realtime") };
     process.wait_log(&expected, TIMEOUT)?;

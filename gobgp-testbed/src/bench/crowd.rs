@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use serde_json::json;
 
-use super::figures::Figures;
+use super::figures::Measurements;
 use super::{idle, millis};
 use crate::cluster::Cluster;
 use crate::lab::Net;
@@ -41,7 +41,7 @@ enum Program {
     Metallb,
 }
 
-pub(super) fn measure(cluster: &mut Cluster, _: &mut Figures) -> Result<()> {
+pub(super) fn measure(cluster: &mut Cluster, _: &mut Measurements) -> Result<()> {
     let (api, host) = (cluster.api(1)?, cluster.site.host("neighbour", NEIGHBOR)?);
     let observer = Observer::start(&host, NEIGHBOR)?;
     metallb::prepare(cluster, crate::lan::vip())?;
@@ -73,7 +73,7 @@ fn row(cluster: &mut Cluster, observer: &Observer, program: Program, addresses: 
     sleep(SETTLE);
     // Both programs write one object per Service after they start.
     wait::until("the API servers to be idle", TIMEOUT, || {
-        let before = idle::Calls::now(cluster)?;
+        let before = idle::RequestCounts::now(cluster)?;
         sleep(Duration::from_secs(2));
         (before.per_second(cluster)? < 15.0).then_some(()).context("they are busy")
     })?;

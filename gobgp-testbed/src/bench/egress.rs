@@ -8,13 +8,14 @@ use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
 use super::figures::{
-    EGRESS_FAILOVER, EGRESS_FORWARDED, EGRESS_MASQUERADED, EGRESS_OWNER, EGRESS_RATIO, EGRESS_RULE, Figures, Who,
+    EGRESS_FAILOVER, EGRESS_FORWARDED, EGRESS_MASQUERADED, EGRESS_OWNER, EGRESS_RATIO, EGRESS_RULE, Measurements,
+    Program,
 };
 use super::{RUNS, TIMEOUT, millis};
 use crate::cluster::Cluster;
 use crate::heartbeats::{Role, wait_ready};
 use crate::lab::{node_address, node_address6};
-use crate::parts::egress::{ALL_NODES, EGRESS, Medium, Stage, server, wait_sources};
+use crate::parts::egress::{ALL_NODES, AnnounceMode, EGRESS, EgressFixture, server, wait_sources};
 use crate::parts::pods::{Pod, set_endpoints};
 use crate::parts::service::Service;
 use crate::parts::witness::{self, PORT};
@@ -25,24 +26,24 @@ const MEBIBYTES: u32 = 2048;
 /// The timeout of a connection attempt, which is the resolution of the delays.
 const ATTEMPT: Duration = Duration::from_millis(10);
 
-pub(super) fn measure(cluster: &mut Cluster, figures: &mut Figures) -> Result<()> {
-    for medium in [Medium::Arp, Medium::Bgp] {
-        println!("  {medium:?}");
-        let stage = Stage::start(cluster, medium)?;
-        let (near, far) = (stage.network.pod(cluster, 2, 5)?, stage.network.pod(cluster, 3, 5)?);
+pub(super) fn measure(cluster: &mut Cluster, results: &mut Measurements) -> Result<()> {
+    for mode in [AnnounceMode::Arp, AnnounceMode::Bgp] {
+        println!("  {mode:?}");
+        let fixture = EgressFixture::start(cluster, mode)?;
+        let (near, far) = (fixture.network.pod(cluster, 2, 5)?, fixture.network.pod(cluster, 3, 5)?);
         let preference = [("vipcast.io/preferred-nodes", "n2,n1"), ("vipcast.io/fail-back", "true")];
-        let web = stage.service(cluster, &[&[(EGRESS, "true"), (ALL_NODES, "true")], &preference[..]].concat())?;
+        let web = fixture.service(cluster, &[&[(EGRESS, "true"), (ALL_NODES, "true")], &preference[..]].concat())?;
         set_endpoints(&web, PORT, &[&near, &far], true)?;
-        stage.vipcast(cluster, 1)?;
-        stage.vipcast(cluster, 3)?;
+        fixture.vipcast(cluster, 1)?;
+        fixture.vipcast(cluster, 3)?;
         for run in 1..=RUNS {
-            let owner = stage.vipcast(cluster, 2)?;
+            let owner = fixture.vipcast(cluster, 2)?;
             wait_ready(&owner, Role::ServiceOwner, 2, TIMEOUT)?;
-            wait_sources(&near, stage.vips)?;
-            wait_sources(&far, stage.vips)?;
-            if medium == Medium::Arp {
-                throughput(&stage, &web, [&near, &far], figures)?;
-                new_pod(&stage, &web, [&near, &far], figures)?;
+            wait_sources(&near, fixture.vips)?;
+            wait_sources(&far, fixture.vips)?;
+            if mode == AnnounceMode::Arp {
+                throughput(&fixture, &web, [&near, &far], results)?;
+                new_pod(&fixture, &web, [&near, &far], results)?;
             }
             // Spreads the failures over the heartbeat interval.
             sleep(Duration::from_millis(1000 + 20 * u64::from(run)));
@@ -51,19 +52,24 @@ pub(super) fn measure(cluster: &mut Cluster, figures: &mut Figures) -> Result<()
             owner.freeze()?;
             cluster.site.lab.power_off(cluster.site.node(2)?)?;
             owner.kill();
-            let figure = if medium == Medium::Arp { &EGRESS_FAILOVER[0] } else { &EGRESS_FAILOVER[1] };
-            figures.add(figure, Who::Vipcast, millis(from, first_translated(&stage, &far)?));
+            let metric = if mode == AnnounceMode::Arp { &EGRESS_FAILOVER[0] } else { &EGRESS_FAILOVER[1] };
+            results.add(metric, Program::Vipcast, millis(from, first_translated(&fixture, &far)?));
             cluster.site.lab.power_on_all()?;
-            stage.network.add_routes()?;
+            fixture.network.add_routes()?;
         }
-        drop(stage);
+        drop(fixture);
         cluster.reset()?;
     }
     Ok(())
 }
 
 /// Compares the same pod with egress and without any of its rules.
-fn throughput(stage: &Stage, web: &Service, [near, far]: [&Pod; 2], figures: &mut Figures) -> Result<()> {
+fn throughput(
+    fixture: &EgressFixture,
+    web: &Service,
+    [near, far]: [&Pod; 2],
+    results: &mut Measurements,
+) -> Result<()> {
     let megabits_per_second = |pod: &Pod| {
         let from = clock::now();
         witness::transfer(&pod.host, server()[0], MEBIBYTES)?;
@@ -72,34 +78,34 @@ fn throughput(stage: &Stage, web: &Service, [near, far]: [&Pod; 2], figures: &mu
     let switch =
         |value: Option<&str>| web.patch(&json!({"metadata": {"annotations": {EGRESS: value, ALL_NODES: value}}}));
     let translated = megabits_per_second(near)?;
-    figures.add(&EGRESS_FORWARDED, Who::Vipcast, megabits_per_second(far)?);
+    results.add(&EGRESS_FORWARDED, Program::Vipcast, megabits_per_second(far)?);
     switch(None)?;
     wait_sources(near, [node_address(2), node_address6(2)])?;
     let masqueraded = megabits_per_second(near)?;
-    figures.add(&EGRESS_OWNER, Who::Vipcast, translated);
-    figures.add(&EGRESS_MASQUERADED, Who::Vipcast, masqueraded);
-    figures.add(&EGRESS_RATIO, Who::Vipcast, 100.0 * translated / masqueraded);
+    results.add(&EGRESS_OWNER, Program::Vipcast, translated);
+    results.add(&EGRESS_MASQUERADED, Program::Vipcast, masqueraded);
+    results.add(&EGRESS_RATIO, Program::Vipcast, 100.0 * translated / masqueraded);
     switch(Some("true"))?;
-    wait_sources(far, stage.vips)
+    wait_sources(far, fixture.vips)
 }
 
 /// Adds a running pod on another node to the endpoints. The time includes the API request.
-fn new_pod(stage: &Stage, web: &Service, [near, far]: [&Pod; 2], figures: &mut Figures) -> Result<()> {
+fn new_pod(fixture: &EgressFixture, web: &Service, [near, far]: [&Pod; 2], results: &mut Measurements) -> Result<()> {
     set_endpoints(web, PORT, &[near], true)?;
     wait_sources(far, [node_address(3), node_address6(3)])?;
     let (addresses, from) = ([near, far].map(|pod| pod.addresses[0].to_string()), clock::now());
     let address = |index: usize| addresses.get(index).cloned().unwrap_or_default();
     web.set_backends("v4", PORT, address, &[("n2", true, true), ("n3", false, false)])?;
-    figures.add(&EGRESS_RULE, Who::Vipcast, millis(from, first_translated(stage, far)?));
+    results.add(&EGRESS_RULE, Program::Vipcast, millis(from, first_translated(fixture, far)?));
     set_endpoints(web, PORT, &[near, far], true)
 }
 
 /// The time at which a new connection first arrives with the Service's address.
-fn first_translated(stage: &Stage, pod: &Pod) -> Result<Duration> {
+fn first_translated(fixture: &EgressFixture, pod: &Pod) -> Result<Duration> {
     wait::until("a connection from the Service's address", TIMEOUT, || {
         let (_, source) =
             witness::connect(&pod.host, SocketAddr::new(server()[0], PORT), ATTEMPT).context("no answer")?;
-        ensure!(source == stage.vips[0], "it came from {source}");
+        ensure!(source == fixture.vips[0], "it came from {source}");
         Ok(clock::now())
     })
 }

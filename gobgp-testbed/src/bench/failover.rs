@@ -21,9 +21,9 @@ use crate::cluster::Cluster;
 use crate::parts::outages::Outages;
 use crate::site::{Site, check_tools};
 use case::Case;
-use contestant::Contestant;
+use contestant::Subject;
 use routers::Topology;
-use stage::Stage;
+use stage::FailoverFixture;
 
 /// Default number of runs per case.
 const RUNS: u32 = 10;
@@ -42,8 +42,8 @@ struct Plan {
 }
 
 impl Plan {
-    fn read(words: &[&str]) -> Result<Self> {
-        let (switches, pairs): (Vec<&str>, Vec<&str>) = words.iter().partition(|word| **word == "--fabric");
+    fn read(args: &[&str]) -> Result<Self> {
+        let (switches, pairs): (Vec<&str>, Vec<&str>) = args.iter().partition(|word| **word == "--fabric");
         let topology = if switches.is_empty() { Topology::Lan } else { Topology::Fabric };
         let mut plan = Self { topology, speaker: None, runs: RUNS, cases: Vec::new(), only: None };
         for pair in pairs.chunks(2) {
@@ -73,8 +73,8 @@ impl Plan {
         Ok(plan)
     }
 
-    fn wants(&self, contestant: &str) -> bool {
-        self.only.as_ref().is_none_or(|only| only == contestant)
+    fn wants(&self, subject: &str) -> bool {
+        self.only.as_ref().is_none_or(|only| only == subject)
     }
 
     /// Whether the run is complete enough to write a report.
@@ -84,12 +84,12 @@ impl Plan {
         has_all_cases && speaker.is_none() && *runs >= RUNS && only.is_none()
     }
 
-    fn contestants(&self) -> Result<Vec<Contestant>> {
-        let mut all = Contestant::vipcasts()?;
+    fn subjects(&self) -> Result<Vec<Subject>> {
+        let mut all = Subject::vipcasts()?;
         if let Some(speaker) = &self.speaker {
             let program = speaker.canonicalize().with_context(|| format!("failed to find {}", speaker.display()))?;
             let name = program.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
-            all.push(Contestant { name, program, standby: false, heartbeats: false });
+            all.push(Subject { name, program, standby: false, heartbeats: false });
         }
         let mut names: Vec<&str> = all.iter().map(|one| one.name.as_str()).collect();
         if self.topology == Topology::Lan {
@@ -111,7 +111,7 @@ fn cases_in(topology: Topology) -> Vec<Case> {
 
 /// The predicted outages for each program.
 fn predicted() -> Result<Vec<(String, Outages)>> {
-    Contestant::vipcasts()?.into_iter().map(|one| Ok((one.name.clone(), one.outages()?))).collect()
+    Subject::vipcasts()?.into_iter().map(|one| Ok((one.name.clone(), one.outages()?))).collect()
 }
 
 /// Runs the cases and prints tables and CSV. A full run writes `target/bench/failover.*`; `--redraw` only
@@ -119,12 +119,12 @@ fn predicted() -> Result<Vec<(String, Outages)>> {
 ///
 /// # Errors
 /// If the arguments are invalid or the cluster does not converge.
-pub fn play(words: &[&str]) -> Result<()> {
-    if words == ["--redraw"] {
+pub fn run(args: &[&str]) -> Result<()> {
+    if args == ["--redraw"] {
         return document::redraw(&predicted()?);
     }
-    let plan = Plan::read(words)?;
-    let contestants = plan.contestants()?;
+    let plan = Plan::read(args)?;
+    let subjects = plan.subjects()?;
     check_tools()?;
     let description = super::description()?;
     println!("{description}");
@@ -135,16 +135,16 @@ pub fn play(words: &[&str]) -> Result<()> {
         println!("{}:", keepalived::NAME);
         samples.extend(keepalived::measure(&mut cluster.site, plan.runs).context("failed to measure keepalived")?);
     }
-    for contestant in &contestants {
-        println!("{}:", contestant.name);
+    for subject in &subjects {
+        println!("{}:", subject.name);
         cluster.reset()?;
-        let mut stage = Stage::start(&mut cluster, contestant, plan.topology)?;
+        let mut fixture = FailoverFixture::start(&mut cluster, subject, plan.topology)?;
         // Case after case, again and again: what a machine does meanwhile is spread over all of them.
         for run in 1..=plan.runs {
             for case in &plan.cases {
-                let taken = stage.play(*case, run);
+                let taken = fixture.run(*case, run);
                 if taken.is_err() {
-                    println!("{}", stage.report());
+                    println!("{}", fixture.report());
                 }
                 samples.extend(taken.with_context(|| format!("failed to measure {case}, run {run}"))?);
             }
@@ -162,12 +162,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_words_say_what_is_tried() {
+    fn arguments_select_cases() {
         let whole =
             Plan { topology: Topology::Lan, speaker: None, runs: RUNS, cases: cases_in(Topology::Lan), only: None };
         assert!(whole.is_whole());
         assert_eq!(Plan::read(&[]).unwrap(), whole);
-        let words = ["--speaker", "/x", "--runs", "3", "--case", "killed", "--case", "cut-off", "--only", "x"];
+        let args = ["--speaker", "/x", "--runs", "3", "--case", "killed", "--case", "cut-off", "--only", "x"];
         let some = Plan {
             topology: Topology::Lan,
             speaker: Some(PathBuf::from("/x")),
@@ -175,7 +175,7 @@ mod tests {
             cases: vec![Case::Killed, Case::CutOff],
             only: Some("x".to_owned()),
         };
-        assert_eq!(Plan::read(&words).unwrap(), some);
+        assert_eq!(Plan::read(&args).unwrap(), some);
         assert!(!some.is_whole());
         let on_fabric = Plan::read(&["--runs", "10", "--fabric"]).unwrap();
         assert_eq!((on_fabric.is_whole(), on_fabric.cases), (false, Case::ALL.to_vec()));

@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::figures::{API_CALLS, FOLLOWER_CPU, FOLLOWER_MEMORY, Figure, Figures, LEADER_CPU, LEADER_MEMORY, Who};
+use super::figures::{
+    API_CALLS, FOLLOWER_CPU, FOLLOWER_MEMORY, LEADER_CPU, LEADER_MEMORY, Measurements, Metric, Program,
+};
 use super::{RUNS, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::heartbeats::{self, Role};
@@ -20,17 +22,17 @@ use crate::{clock, wait};
 /// One run.
 const WINDOW: Duration = Duration::from_secs(20);
 /// Short enough to sample idle threads, which exit after 10 s.
-const LOOK: Duration = Duration::from_millis(500);
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 
-pub(super) fn measure(cluster: &mut Cluster, figures: &mut Figures) -> Result<()> {
+pub(super) fn measure(cluster: &mut Cluster, results: &mut Measurements) -> Result<()> {
     let router = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
-    let alone = with_gobgpd(cluster, &router, figures)?;
+    let alone = with_gobgpd(cluster, &router, results)?;
     let vipcasts = start(cluster, &router)?;
     let leader = cluster.wait_leader(TIMEOUT)?;
     let process = vipcasts.get(usize::from(leader) - 1).context("the leader is not a known node")?;
     let successors = heartbeats::wait_ready(process, Role::Leader, 2, TIMEOUT)?;
     println!("  n{leader} leads and exchanges heartbeats with {}", successors.join(" and "));
-    let before = Calls::now(cluster)?;
+    let before = RequestCounts::now(cluster)?;
     for run in 1..=RUNS {
         println!("  three nodes, run {run} of {RUNS}: {} s", WINDOW.as_secs());
         let processes: Vec<&Process> = vipcasts.iter().map(Rc::as_ref).collect();
@@ -38,11 +40,11 @@ pub(super) fn measure(cluster: &mut Cluster, figures: &mut Figures) -> Result<()
         for (number, (process, used)) in (1..=3).zip(vipcasts.iter().zip(used)) {
             let (memory, cpu) =
                 if number == leader { (&LEADER_MEMORY, &LEADER_CPU) } else { (&FOLLOWER_MEMORY, &FOLLOWER_CPU) };
-            add(figures, Who::Vipcast, memory, cpu, process, used)?;
+            add(results, Program::Vipcast, memory, cpu, process, used)?;
         }
     }
     // One mean over all windows: the API servers' own calls come in bursts.
-    figures.add(&API_CALLS, Who::Vipcast, before.per_second(cluster)? - alone);
+    results.add(&API_CALLS, Program::Vipcast, before.per_second(cluster)? - alone);
     ensure!(cluster.wait_leader(TIMEOUT)? == leader, "the leader changed during the measurement");
     Ok(())
 }
@@ -58,7 +60,7 @@ fn start(cluster: &mut Cluster, router: &Router) -> Result<Vec<Rc<Process>>> {
 }
 
 /// gobgpd as the client of one peer; meanwhile, the API calls per second that the API servers make by themselves.
-fn with_gobgpd(cluster: &Cluster, router: &Router, figures: &mut Figures) -> Result<f64> {
+fn with_gobgpd(cluster: &Cluster, router: &Router, results: &mut Measurements) -> Result<f64> {
     let kind = router.kind();
     let neighbors = vec![Neighbor { asn: kind.asn(), dial: true, ..Neighbor::new(kind.address()) }];
     let conf = Conf { asn: NODE_AS, router_id: Net::Data.v4(11), neighbors, ..Conf::new(Kind::Gobgpd) };
@@ -67,26 +69,26 @@ fn with_gobgpd(cluster: &Cluster, router: &Router, figures: &mut Figures) -> Res
     router.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     let processes = speaker.processes();
     let process = processes.first().context("gobgpd is not running")?;
-    let before = Calls::now(cluster)?;
+    let before = RequestCounts::now(cluster)?;
     for run in 1..=RUNS {
         println!("  gobgpd alone, run {run} of {RUNS}: {} s", WINDOW.as_secs());
         let used = watch(&[process])?.into_iter().sum();
-        add(figures, Who::Gobgpd, &LEADER_MEMORY, &LEADER_CPU, process, used)?;
+        add(results, Program::Gobgpd, &LEADER_MEMORY, &LEADER_CPU, process, used)?;
     }
     before.per_second(cluster)
 }
 
 fn add(
-    figures: &mut Figures,
-    who: Who,
-    memory: &'static Figure,
-    cpu: &'static Figure,
+    results: &mut Measurements,
+    program: Program,
+    memory: &'static Metric,
+    cpu: &'static Metric,
     process: &Process,
     used: f64,
 ) -> Result<()> {
     let kib = u32::try_from(process.resident_kib()?)?;
-    figures.add(memory, who, f64::from(kib));
-    figures.add(cpu, who, used);
+    results.add(memory, program, f64::from(kib));
+    results.add(cpu, program, used);
     Ok(())
 }
 
@@ -95,8 +97,8 @@ pub(super) fn watch(processes: &[&Process]) -> Result<Vec<f64>> {
     let start = clock::now();
     let mut meters: Vec<Meter> = processes.iter().map(|process| Meter::new(process)).collect::<Result<_>>()?;
     while clock::since(start) < WINDOW {
-        sleep(LOOK);
-        meters.iter_mut().try_for_each(Meter::look)?;
+        sleep(SAMPLE_INTERVAL);
+        meters.iter_mut().try_for_each(Meter::sample)?;
     }
     let took = clock::since(start).as_secs_f64();
     Ok(meters.iter().map(|meter| meter.used().as_secs_f64() / took * 100.0).collect())
@@ -115,7 +117,7 @@ impl<'a> Meter<'a> {
         Ok(Self { process, last: before.clone(), before })
     }
 
-    fn look(&mut self) -> Result<()> {
+    fn sample(&mut self) -> Result<()> {
         self.last.extend(self.process.cpu_by_thread()?);
         Ok(())
     }
@@ -127,12 +129,12 @@ impl<'a> Meter<'a> {
 }
 
 /// All API servers' counters of requests at one moment.
-pub(super) struct Calls {
+pub(super) struct RequestCounts {
     at: Duration,
     count: u64,
 }
 
-impl Calls {
+impl RequestCounts {
     pub(super) fn now(cluster: &Cluster) -> Result<Self> {
         let counts = (1..=3).map(|number| {
             let api = cluster.api(number)?;

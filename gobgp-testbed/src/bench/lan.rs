@@ -8,7 +8,7 @@ use anyhow::{Context, Result, bail, ensure};
 
 use super::{idle, median_and_worst};
 use crate::cluster::Cluster;
-use crate::lan::{Failure, Lan, Speaker, Toll};
+use crate::lan::{Failure, Impact, Lan, Speaker};
 use crate::site::{Site, check_tools};
 use crate::{heartbeats, paths};
 
@@ -27,8 +27,8 @@ address. Stale replies come from the old owner after the first reply from the ne
 
 /// The results for one program.
 #[derive(Debug, Default)]
-struct Figures {
-    tolls: Vec<(Failure, Toll)>,
+struct Measurements {
+    impacts: Vec<(Failure, Impact)>,
     starts: Vec<Duration>,
     /// Resident memory (KiB) and CPU use (percent) of the idle leader.
     idle: Option<(u64, f64)>,
@@ -36,7 +36,7 @@ struct Figures {
 
 /// A program and its settings.
 #[derive(Debug, Clone)]
-struct Contestant {
+struct Subject {
     name: String,
     speaker: Speaker,
     environment: Vec<(&'static str, String)>,
@@ -49,7 +49,7 @@ const DETECTED: [Failure; 3] = [Failure::SilentLink, Failure::AddressLost, Failu
 const DEFAULT_SPEAKERS: [&str; 6] =
     ["vipcast", "vipcast-40ms", "keepalived", "keepalived-100ms", "kube-vip", "metallb"];
 
-impl Contestant {
+impl Subject {
     fn named(name: &str) -> Result<Self> {
         let plain =
             |speaker: Speaker| Self { name: speaker.to_string(), speaker, environment: Vec::new(), is_tuned: false };
@@ -69,7 +69,7 @@ impl Contestant {
     }
 
     fn is_measured_with(&self, failure: Failure) -> bool {
-        self.speaker.feels(failure) && (!self.is_tuned || DETECTED.contains(&failure))
+        self.speaker.fails_over_on(failure) && (!self.is_tuned || DETECTED.contains(&failure))
     }
 }
 
@@ -77,39 +77,39 @@ impl Contestant {
 ///
 /// # Errors
 /// If the arguments are invalid or the cluster does not converge.
-pub fn play(words: &[&str]) -> Result<()> {
-    let (mut runs, mut contestants, mut cases) = (RUNS, Vec::new(), Vec::new());
-    for pair in words.chunks(2) {
+pub fn run(args: &[&str]) -> Result<()> {
+    let (mut runs, mut subjects, mut cases) = (RUNS, Vec::new(), Vec::new());
+    for pair in args.chunks(2) {
         match pair {
-            ["--speaker", name] => contestants.push(Contestant::named(name)?),
+            ["--speaker", name] => subjects.push(Subject::named(name)?),
             ["--case", name] => cases.push(case(name)?),
             ["--runs", number] => runs = number.parse().context("--runs takes a number")?,
             other => bail!("invalid arguments {other:?}; expected --speaker, --case or --runs, each with a value"),
         }
     }
     ensure!(runs > 0, "--runs must be at least 1");
-    if contestants.is_empty() {
-        contestants = DEFAULT_SPEAKERS.into_iter().map(Contestant::named).collect::<Result<_>>()?;
+    if subjects.is_empty() {
+        subjects = DEFAULT_SPEAKERS.into_iter().map(Subject::named).collect::<Result<_>>()?;
     }
     check_tools()?;
     let description = super::description()?;
     println!("{description}");
     let mut cluster = Cluster::start(Site::build()?)?;
     let mut text = format!("{INTRODUCTION}Measured with {description}.\n");
-    for contestant in contestants {
-        let Contestant { name, speaker, .. } = &contestant;
+    for subject in subjects {
+        let Subject { name, speaker, .. } = &subject;
         println!("{name}:");
-        let mut figures = Figures::default();
-        if let Err(error) = measure(&mut cluster, &contestant, &cases, runs, &mut figures) {
+        let mut results = Measurements::default();
+        if let Err(error) = measure(&mut cluster, &subject, &cases, runs, &mut results) {
             println!("{}", cluster.report());
             // Keep partial results if another program fails to recover.
-            ensure!(!matches!(speaker, Speaker::Vipcast(_)) && !figures.tolls.is_empty(), "{name}: {error:#}");
+            ensure!(!matches!(speaker, Speaker::Vipcast(_)) && !results.impacts.is_empty(), "{name}: {error:#}");
             println!("stopped measuring {name}: {error:#}");
         }
-        text += &table(&contestant, &figures);
+        text += &table(&subject, &results);
     }
     println!("\n{text}");
-    if runs >= RUNS && words.is_empty() {
+    if runs >= RUNS && args.is_empty() {
         super::report::write(REPORT, &text)?;
     }
     Ok(())
@@ -124,16 +124,16 @@ fn case(name: &str) -> Result<Failure> {
 /// Measures these cases or, if there are none, all cases, the idle leader and start-up.
 fn measure(
     cluster: &mut Cluster,
-    contestant: &Contestant,
+    subject: &Subject,
     cases: &[Failure],
     runs: usize,
-    figures: &mut Figures,
+    results: &mut Measurements,
 ) -> Result<()> {
     let is_chosen =
-        |failure: &Failure| contestant.is_measured_with(*failure) && (cases.is_empty() || cases.contains(failure));
+        |failure: &Failure| subject.is_measured_with(*failure) && (cases.is_empty() || cases.contains(failure));
     let (stacked, external): (Vec<Failure>, Vec<Failure>) =
         Failure::ALL.into_iter().filter(is_chosen).partition(|failure| *failure == Failure::EtcdLeaderLost);
-    let Contestant { speaker, environment, .. } = contestant;
+    let Subject { speaker, environment, .. } = subject;
     if !external.is_empty() {
         cluster.reset()?;
         let mut lan = Lan::start(cluster, speaker.clone(), environment.clone())?;
@@ -142,70 +142,78 @@ fn measure(
             lan.wait_others(holder)?;
             let process = lan.speaker(holder)?;
             let used = idle::watch(&[process])?.into_iter().sum();
-            figures.idle = Some((process.resident_kib()?, used));
+            results.idle = Some((process.resident_kib()?, used));
         }
-        fail(&mut lan, speaker, &external, runs, figures)?;
-        for run in (1..=runs).filter(|_| cases.is_empty() && !contestant.is_tuned) {
-            let took = lan.start_anew()?;
+        fail(&mut lan, speaker, &external, runs, results)?;
+        for run in (1..=runs).filter(|_| cases.is_empty() && !subject.is_tuned) {
+            let took = lan.cold_start()?;
             println!("  start, run {run}: {took:.1?}");
-            figures.starts.push(took);
+            results.starts.push(took);
         }
     }
     if !stacked.is_empty() {
         cluster.reset()?;
         cluster.stack_etcd()?;
-        fail(&mut Lan::start(cluster, speaker.clone(), environment.clone())?, speaker, &stacked, runs, figures)?;
+        fail(&mut Lan::start(cluster, speaker.clone(), environment.clone())?, speaker, &stacked, runs, results)?;
     }
     Ok(())
 }
 
-fn fail(lan: &mut Lan<'_>, speaker: &Speaker, failures: &[Failure], runs: usize, figures: &mut Figures) -> Result<()> {
+fn fail(
+    lan: &mut Lan<'_>,
+    speaker: &Speaker,
+    failures: &[Failure],
+    runs: usize,
+    results: &mut Measurements,
+) -> Result<()> {
     // Interleave the faults so that background noise affects them equally.
     for run in 1..=runs {
         for &failure in failures {
-            let toll = lan.fail(failure).with_context(|| format!("failed at {failure}, run {run}"))?;
+            let impact = lan.fail(failure).with_context(|| format!("failed at {failure}, run {run}"))?;
             match speaker.binds() {
-                true => println!("  {failure}, run {run}: {toll}"),
+                true => println!("  {failure}, run {run}: {impact}"),
                 false => {
-                    println!("  {failure}, run {run}: outage {:.1?} on the LAN, {:.1?} routed", toll.near, toll.far)
+                    println!("  {failure}, run {run}: outage {:.1?} on the LAN, {:.1?} routed", impact.near, impact.far)
                 }
             }
-            figures.tolls.push((failure, toll));
+            results.impacts.push((failure, impact));
         }
     }
     Ok(())
 }
 
-fn table(Contestant { name, speaker, .. }: &Contestant, figures: &Figures) -> String {
-    let Some((first, _)) = figures.tolls.first() else {
+fn table(Subject { name, speaker, .. }: &Subject, results: &Measurements) -> String {
+    let Some((first, _)) = results.impacts.first() else {
         return format!("\n## {name}\n\nNone of the selected cases applies.\n");
     };
-    let runs = figures.tolls.iter().filter(|(one, _)| one == first).count();
+    let runs = results.impacts.iter().filter(|(one, _)| one == first).count();
     let mut text = format!(
         "\n## {name}, {runs} runs\n\n| failure | LAN outage | routed outage | dual ownership | pings lost | stale \
          replies |\n|---|---|---|---|---|---|\n"
     );
     for failure in Failure::ALL {
-        let tolls: Vec<&Toll> = figures.tolls.iter().filter(|(one, _)| *one == failure).map(|(_, toll)| toll).collect();
-        let time = |of: fn(&Toll) -> Duration| summary(tolls.iter().map(|toll| of(toll)).collect());
-        let (lost, strays) = (tolls.iter().map(|toll| toll.lost), tolls.iter().map(|toll| toll.strays));
-        if tolls.is_empty() {
+        let impacts: Vec<&Impact> =
+            results.impacts.iter().filter(|(one, _)| *one == failure).map(|(_, impact)| impact).collect();
+        let time = |of: fn(&Impact) -> Duration| summary(impacts.iter().map(|impact| of(impact)).collect());
+        let (lost, stale_replies) =
+            (impacts.iter().map(|impact| impact.lost), impacts.iter().map(|impact| impact.stale_replies));
+        if impacts.is_empty() {
             continue;
         }
-        let (near, far) = (time(|toll| toll.near), time(|toll| toll.far));
+        let (near, far) = (time(|impact| impact.near), time(|impact| impact.far));
         let rest = if speaker.binds() {
-            let (doubled, lost) = (time(|toll| toll.doubled), lost.max().unwrap_or_default());
-            format!("{doubled} | at most {lost} | {}", strays.sum::<usize>())
+            let (dual_owned, lost) = (time(|impact| impact.dual_owned), lost.max().unwrap_or_default());
+            format!("{dual_owned} | at most {lost} | {}", stale_replies.sum::<usize>())
         } else {
             "– | – | –".to_owned()
         };
         let _ = writeln!(text, "| {failure} | {near} | {far} | {rest} |");
     }
     text.push('\n');
-    if !figures.starts.is_empty() {
-        let _ = writeln!(text, "Startup to first reply, with no previous owner: {}.", summary(figures.starts.clone()));
+    if !results.starts.is_empty() {
+        let _ = writeln!(text, "Startup to first reply, with no previous owner: {}.", summary(results.starts.clone()));
     }
-    if let Some((memory, used)) = figures.idle {
+    if let Some((memory, used)) = results.idle {
         let _ = writeln!(text, "Idle leader: {memory} KiB resident, {used:.2} % of a core.");
     }
     text
@@ -222,7 +230,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_median_of_an_even_number_is_the_worse_one_of_the_middle() {
+    fn even_count_median_is_upper_value() {
         let times = [4, 1, 3, 2].map(Duration::from_millis);
         assert_eq!(summary(times.to_vec()), "3 (4)");
     }

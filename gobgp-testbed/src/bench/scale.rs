@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 use serde_json::json;
 
 use super::TIMEOUT;
-use super::idle::Calls;
+use super::idle::RequestCounts;
 use crate::cluster::Cluster;
 use crate::lab::Net;
 use crate::parts::api::{Api, NODES};
@@ -19,7 +19,7 @@ use crate::site::{Site, check_tools};
 use crate::{clock, wait};
 
 /// The window for rates at rest: two periods of the slowest heartbeat.
-const REST: Duration = Duration::from_secs(24);
+const IDLE_WINDOW: Duration = Duration::from_secs(24);
 /// The window for the CPU time of endpoint changes: two periods of vipcast's address verification.
 const WINDOW: Duration = Duration::from_secs(30);
 /// The number of changes in that window. Those that change a route are further apart, so that no two share a batch.
@@ -34,7 +34,7 @@ const PARTS: [Part; 3] = [("local", local), ("nodes", nodes), ("bgp", bgp)];
 ///
 /// # Errors
 /// If a name is unknown or a measurement fails.
-pub fn play(names: &[&str]) -> Result<()> {
+pub fn run(names: &[&str]) -> Result<()> {
     let known = PARTS.map(|(name, _)| name);
     ensure!(names.iter().all(|name| known.contains(name)), "unknown part in {names:?}; expected any of {known:?}");
     check_tools()?;
@@ -75,10 +75,10 @@ fn metric(cluster: &Cluster, parts: &[&str]) -> Result<f64> {
 }
 
 /// API calls and delivered Lease watch events per second.
-fn at_rest(cluster: &Cluster) -> Result<(f64, f64)> {
+fn measure_idle(cluster: &Cluster) -> Result<(f64, f64)> {
     let events = || metric(cluster, &["apiserver_watch_events_total{", "\"leases\""]);
-    let (calls, before, from) = (Calls::now(cluster)?, events()?, clock::now());
-    sleep(REST);
+    let (calls, before, from) = (RequestCounts::now(cluster)?, events()?, clock::now());
+    sleep(IDLE_WINDOW);
     let events = (events()? - before) / clock::since(from).as_secs_f64();
     Ok((calls.per_second(cluster)?, events))
 }
@@ -95,7 +95,7 @@ fn wait_hosts(services: &[Service]) -> Result<()> {
 /// Elected Services with policy Local on three nodes.
 fn local(cluster: &mut Cluster) -> Result<()> {
     let watches = |cluster: &Cluster| metric(cluster, &["apiserver_longrunning_requests{", "verb=\"WATCH\""]);
-    let (api, (idle, _), unwatched) = (cluster.api(1)?, at_rest(cluster)?, watches(cluster)?);
+    let (api, (idle, _), unwatched) = (cluster.api(1)?, measure_idle(cluster)?, watches(cluster)?);
     for number in 1..=3 {
         cluster.site.vipcast(number, &elected(spec(cluster, number)?))?;
     }
@@ -105,7 +105,7 @@ fn local(cluster: &mut Cluster) -> Result<()> {
             services.push(service(&api, number, "Local", &format!("n{}", number % 3 + 1))?);
         }
         wait_hosts(&services)?;
-        let (calls, watches) = (at_rest(cluster)?.0 - idle, watches(cluster)? - unwatched);
+        let (calls, watches) = (measure_idle(cluster)?.0 - idle, watches(cluster)? - unwatched);
         let connections = |number| {
             let sockets = cluster.site.node(number)?.exec("ss", &["-Htnp", "state", "established"])?;
             Ok(sockets.lines().filter(|line| line.contains("\"vipcast\"")).count())
@@ -120,7 +120,7 @@ fn local(cluster: &mut Cluster) -> Result<()> {
 
 /// One process per node, first with an election and 100 Services, then with ECMP.
 fn nodes(cluster: &mut Cluster) -> Result<()> {
-    let (api, (idle, background)) = (cluster.api(1)?, at_rest(cluster)?);
+    let (api, (idle, background)) = (cluster.api(1)?, measure_idle(cluster)?);
     let host = |index: u8| {
         let name = format!("w{index}");
         api.create(NODES, &json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": name}}))?;
@@ -141,7 +141,7 @@ fn nodes(cluster: &mut Cluster) -> Result<()> {
             processes.push(start(&with_election, index)?);
         }
         wait_hosts(services.get(..count).unwrap_or_default())?;
-        let (calls, events) = at_rest(cluster)?;
+        let (calls, events) = measure_idle(cluster)?;
         println!(
             "{count} nodes that all serve: {:.0} API calls/s, {:.0} watch events/s",
             calls - idle,
@@ -152,8 +152,8 @@ fn nodes(cluster: &mut Cluster) -> Result<()> {
     let ecmp =
         spec(cluster, 1)?.switch("bgp").flag("localAS", 65000).peer(Kind::Bird.address(), Kind::Bird.asn(), "", false);
     let processes = (0..50).map(|index| start(&ecmp, index)).collect::<Result<Vec<_>>>()?;
-    sleep(REST / 2);
-    let (calls, events) = at_rest(cluster)?;
+    sleep(IDLE_WINDOW / 2);
+    let (calls, events) = measure_idle(cluster)?;
     let writes = || metric(cluster, &["apiserver_request_total{", "\"services\"", "subresource=\"status\"", "\"PUT\""]);
     let before = writes()?;
     for number in 100..120 {
@@ -170,8 +170,10 @@ fn nodes(cluster: &mut Cluster) -> Result<()> {
 
 /// The CPU time of an endpoint change on a node that advertises many Services.
 fn bgp(cluster: &mut Cluster) -> Result<()> {
-    let (api, bird) =
-        (cluster.api(1)?, cluster.site.router(Kind::Bird, Conf { hold: 90, bare: true, ..Conf::new(Kind::Bird) })?);
+    let (api, bird) = (
+        cluster.api(1)?,
+        cluster.site.router(Kind::Bird, Conf { hold: 90, no_kernel_routes: true, ..Conf::new(Kind::Bird) })?,
+    );
     let spec = spec(cluster, 1)?.switch("bgp").flag("localAS", 65000);
     let spec = spec.peer(Kind::Bird.address(), Kind::Bird.asn(), "", false).switch("disableServiceUpdates");
     let (changed, mut created) = (service(&api, 0, "Cluster", "n1")?, 1);

@@ -8,10 +8,10 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 
 use super::figures::{
-    Figures, LEASES_CALLS, SERVICE_ROUTE, SERVICES_CALLS, SERVICES_CPU, SERVICES_MEMORY, SERVICES_RESTART,
-    SERVICES_ROUTES, Who,
+    LEASES_CALLS, Measurements, Program, SERVICE_ROUTE, SERVICES_CALLS, SERVICES_CPU, SERVICES_MEMORY,
+    SERVICES_RESTART, SERVICES_ROUTES,
 };
-use super::idle::{Calls, watch};
+use super::idle::{RequestCounts, watch};
 use super::{RUNS, TIMEOUT, millis};
 use crate::cluster::Cluster;
 use crate::lab::{Net, node_address};
@@ -31,22 +31,22 @@ const NODES: usize = 3;
 /// The first router's number in the lab.
 const ROUTERS: u8 = 201;
 /// Window for counting API requests.
-const REST: Duration = Duration::from_secs(30);
+const IDLE_WINDOW: Duration = Duration::from_secs(30);
 
-pub(super) fn measure(cluster: &mut Cluster, figures: &mut Figures) -> Result<()> {
+pub(super) fn measure(cluster: &mut Cluster, results: &mut Measurements) -> Result<()> {
     let routers = routers(cluster)?;
     let api = cluster.api(1)?;
-    let alone = at_rest(cluster)?;
+    let alone = measure_idle(cluster)?;
     let mut vipcasts = start(cluster, &[])?;
     println!("  {SERVICES} Services");
     let services = (0..SERVICES).map(|number| service(&api, number)).collect::<Result<Vec<_>>>()?;
     let made = clock::now();
-    figures.add(&SERVICES_ROUTES, Who::Vipcast, millis(made, until_count(&routers, SERVICES * NODES)?));
+    results.add(&SERVICES_ROUTES, Program::Vipcast, millis(made, until_count(&routers, SERVICES * NODES)?));
     for run in 1..=RUNS {
         println!("  one more, and a restart: run {run} of {RUNS}");
         let more = service(&api, SERVICES)?;
         let made = clock::now();
-        figures.add(&SERVICE_ROUTE, Who::Vipcast, millis(made, until_count(&routers, (SERVICES + 1) * NODES)?));
+        results.add(&SERVICE_ROUTE, Program::Vipcast, millis(made, until_count(&routers, (SERVICES + 1) * NODES)?));
         more.delete()?;
         until_count(&routers, SERVICES * NODES)?;
         let first = vipcasts.first_mut().context("no vipcast")?;
@@ -56,13 +56,13 @@ pub(super) fn measure(cluster: &mut Cluster, figures: &mut Figures) -> Result<()
         let from = clock::now();
         let spec = spec(cluster, 1, &[])?;
         *first = cluster.site.vipcast(1, &spec)?;
-        figures.add(&SERVICES_RESTART, Who::Vipcast, millis(from, until_count(&routers, SERVICES * NODES)?));
+        results.add(&SERVICES_RESTART, Program::Vipcast, millis(from, until_count(&routers, SERVICES * NODES)?));
     }
-    figures.add(&SERVICES_CALLS, Who::Vipcast, at_rest(cluster)? - alone);
+    results.add(&SERVICES_CALLS, Program::Vipcast, measure_idle(cluster)? - alone);
     let processes: Vec<&Process> = vipcasts.iter().map(Rc::as_ref).collect();
     for (process, used) in processes.iter().zip(watch(&processes)?) {
-        figures.add(&SERVICES_CPU, Who::Vipcast, used);
-        figures.add(&SERVICES_MEMORY, Who::Vipcast, f64::from(u32::try_from(process.resident_kib()?)?));
+        results.add(&SERVICES_CPU, Program::Vipcast, used);
+        results.add(&SERVICES_MEMORY, Program::Vipcast, f64::from(u32::try_from(process.resident_kib()?)?));
     }
     services.iter().skip(WITH_LEASES).try_for_each(Service::delete)?;
     for vipcast in &vipcasts {
@@ -73,8 +73,8 @@ pub(super) fn measure(cluster: &mut Cluster, figures: &mut Figures) -> Result<()
     start(cluster, &["servicesElection"])?;
     until_count(&routers, WITH_LEASES)?;
     // Until they are spread.
-    sleep(REST);
-    figures.add(&LEASES_CALLS, Who::Vipcast, at_rest(cluster)? - alone);
+    sleep(IDLE_WINDOW);
+    results.add(&LEASES_CALLS, Program::Vipcast, measure_idle(cluster)? - alone);
     Ok(())
 }
 
@@ -83,7 +83,8 @@ fn routers(cluster: &Cluster) -> Result<Vec<Router>> {
     let router = |index: u8| {
         let host = cluster.site.lab.host(&format!("s{index}"), &[(Net::Data, ROUTERS + index)])?;
         let router_id = Net::Data.v4(ROUTERS + index);
-        let conf = Conf { router_id, hold: 90, bare: true, neighbors: neighbors.clone(), ..Conf::new(Kind::Bird) };
+        let conf =
+            Conf { router_id, hold: 90, no_kernel_routes: true, neighbors: neighbors.clone(), ..Conf::new(Kind::Bird) };
         Router::start(Kind::Bird, &host, conf)
     };
     (0..4).map(router).collect()
@@ -115,9 +116,9 @@ fn start(cluster: &mut Cluster, switches: &[&'static str]) -> Result<Vec<Rc<Proc
 }
 
 /// API requests per second.
-fn at_rest(cluster: &Cluster) -> Result<f64> {
-    let before = Calls::now(cluster)?;
-    sleep(REST);
+fn measure_idle(cluster: &Cluster) -> Result<f64> {
+    let before = RequestCounts::now(cluster)?;
+    sleep(IDLE_WINDOW);
     before.per_second(cluster)
 }
 

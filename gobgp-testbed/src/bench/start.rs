@@ -7,14 +7,15 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 
 use super::figures::{
-    ESTABLISHED, FIRST_UPDATE, Figures, LEASE_ROUTE, LEASE_WIRE, ROUTE_ALONE, ROUTE_LEASE, TERM_GONE, TERM_WIRE, Who,
+    ESTABLISHED, FIRST_UPDATE, LEASE_ROUTE, LEASE_WIRE, Measurements, Program, ROUTE_ALONE, ROUTE_LEASE, TERM_GONE,
+    TERM_WIRE,
 };
 use super::{RUNS, TIMEOUT, millis};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::host::Host;
 use crate::lab::{NODE_AS, Net, node_address};
-use crate::parts::capture::{Capture, Seen, What};
+use crate::parts::capture::{Capture, CapturedEvent, EventKind};
 use crate::parts::rib::{Change, Rib};
 use crate::parts::router::{Conf, Kind, Neighbor, Router};
 use crate::parts::vipcast::Spec;
@@ -22,7 +23,7 @@ use crate::site::PREFIX;
 use crate::{clock, wait};
 
 /// Node 1, the router, and what is seen of both.
-struct Stage {
+struct Fixture {
     node: Host,
     address: IpAddr,
     router: Rc<Router>,
@@ -30,37 +31,37 @@ struct Stage {
     rib: Rib,
 }
 
-pub(super) fn measure(cluster: &mut Cluster, figures: &mut Figures) -> Result<()> {
+pub(super) fn measure(cluster: &mut Cluster, results: &mut Measurements) -> Result<()> {
     let router = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
     let node = cluster.site.node(1)?.clone();
     let wire = Capture::start(&node, Net::Data)?;
     let rib = Rib::watch(&router)?;
     let leased = cluster.spec(1, &[&router])?;
     let alone = leased.clone().without("leaderElection");
-    let stage = Stage { node, address: node_address(1), router, wire, rib };
+    let fixture = Fixture { node, address: node_address(1), router, wire, rib };
     for run in 1..=RUNS {
         println!("  run {run} of {RUNS}");
-        stage.without_lease(&alone, figures)?;
-        stage.with_lease(&leased, figures)?;
-        stage.gobgpd(figures)?;
+        fixture.without_lease(&alone, results)?;
+        fixture.with_lease(&leased, results)?;
+        fixture.gobgpd(results)?;
     }
     Ok(())
 }
 
-impl Stage {
+impl Fixture {
     /// Measures startup without leader election, so only session setup delays the route.
-    fn without_lease(&self, spec: &Spec, figures: &mut Figures) -> Result<()> {
+    fn without_lease(&self, spec: &Spec, results: &mut Measurements) -> Result<()> {
         self.wait_ready()?;
         let start = clock::now();
         let vipcast = spec.start(&self.node)?;
-        self.session(start, Who::Vipcast, figures)?;
+        self.session(start, Program::Vipcast, results)?;
         vipcast.term()?;
         self.gone(start)?;
         vipcast.wait_exit(TIMEOUT).map(drop)
     }
 
     /// Measures startup with an uncontested Lease.
-    fn with_lease(&self, spec: &Spec, figures: &mut Figures) -> Result<()> {
+    fn with_lease(&self, spec: &Spec, results: &mut Measurements) -> Result<()> {
         self.wait_ready()?;
         let start = clock::now();
         let vipcast = spec.start(&self.node)?;
@@ -69,21 +70,21 @@ impl Stage {
         let line = vipcast.wait_log(&event("lease_acquired"), TIMEOUT)?;
         let held = line.split_whitespace().next().and_then(|text| clock::from_text(text).ok());
         let held = held.with_context(|| format!("no time stamp in {line:?}"))?;
-        figures.add(&ROUTE_LEASE, Who::Vipcast, millis(start, route));
-        figures.add(&LEASE_WIRE, Who::Vipcast, millis(held, announced));
-        figures.add(&LEASE_ROUTE, Who::Vipcast, millis(held, route));
+        results.add(&ROUTE_LEASE, Program::Vipcast, millis(start, route));
+        results.add(&LEASE_WIRE, Program::Vipcast, millis(held, announced));
+        results.add(&LEASE_ROUTE, Program::Vipcast, millis(held, route));
         let term = clock::now();
         vipcast.term()?;
-        let withdrawn = self.sent("the withdrawal", term, |what| what == What::Withdraw)?;
-        figures.add(&TERM_WIRE, Who::Vipcast, millis(term, withdrawn));
-        figures.add(&TERM_GONE, Who::Vipcast, millis(term, self.gone(term)?));
+        let withdrawn = self.sent("the withdrawal", term, |what| what == EventKind::Withdraw)?;
+        results.add(&TERM_WIRE, Program::Vipcast, millis(term, withdrawn));
+        results.add(&TERM_GONE, Program::Vipcast, millis(term, self.gone(term)?));
         let status = vipcast.wait_exit(TIMEOUT)?;
         ensure!(status.success(), "vipcast exited with {status}");
         Ok(())
     }
 
     /// The same from gobgpd. Leaving, it sends no withdrawal: its NOTIFICATION or the end of the connection is one.
-    fn gobgpd(&self, figures: &mut Figures) -> Result<()> {
+    fn gobgpd(&self, results: &mut Measurements) -> Result<()> {
         self.wait_ready()?;
         let kind = self.router.kind();
         let neighbors = vec![Neighbor { asn: kind.asn(), dial: true, ..Neighbor::new(kind.address()) }];
@@ -91,23 +92,25 @@ impl Stage {
         let start = clock::now();
         let speaker = Router::start(Kind::Gobgpd, &self.node, conf)?;
         speaker.originate(PREFIX, self.address, 7)?;
-        self.session(start, Who::Gobgpd, figures)?;
+        self.session(start, Program::Gobgpd, results)?;
         let term = clock::now();
         speaker.stop()?;
-        let ends = |what| matches!(what, What::Withdraw | What::Notification(..) | What::Fin | What::Reset);
+        let ends = |what| {
+            matches!(what, EventKind::Withdraw | EventKind::Notification(..) | EventKind::Fin | EventKind::Reset)
+        };
         let withdrawn = self.sent("the process to exit", term, ends)?;
-        figures.add(&TERM_WIRE, Who::Gobgpd, millis(term, withdrawn));
-        figures.add(&TERM_GONE, Who::Gobgpd, millis(term, self.gone(term)?));
+        results.add(&TERM_WIRE, Program::Gobgpd, millis(term, withdrawn));
+        results.add(&TERM_GONE, Program::Gobgpd, millis(term, self.gone(term)?));
         Ok(())
     }
 
-    fn session(&self, start: Duration, who: Who, figures: &mut Figures) -> Result<()> {
+    fn session(&self, start: Duration, program: Program, results: &mut Measurements) -> Result<()> {
         let route = self.route(start)?;
         let announced = self.announced(start)?;
         let established = established(&self.wire.seen()?, start, self.address)?;
-        figures.add(&ESTABLISHED, who, millis(start, established));
-        figures.add(&FIRST_UPDATE, who, millis(established, announced));
-        figures.add(&ROUTE_ALONE, who, millis(start, route));
+        results.add(&ESTABLISHED, program, millis(start, established));
+        results.add(&FIRST_UPDATE, program, millis(established, announced));
+        results.add(&ROUTE_ALONE, program, millis(start, route));
         Ok(())
     }
 
@@ -133,17 +136,17 @@ impl Stage {
     }
 
     fn announced(&self, from: Duration) -> Result<Duration> {
-        self.sent("the announcement", from, |what| what == What::Announce)
+        self.sent("the announcement", from, |what| what == EventKind::Announce)
     }
 
-    fn sent(&self, name: &str, from: Duration, wanted: impl Fn(What) -> bool) -> Result<Duration> {
+    fn sent(&self, name: &str, from: Duration, wanted: impl Fn(EventKind) -> bool) -> Result<Duration> {
         Ok(self.wire.wait(name, from, TIMEOUT, |seen| seen.from == self.address && wanted(seen.what))?.at)
     }
 }
 
 /// When both KEEPALIVEs that open the session had passed.
-fn established(seen: &[Seen], from: Duration, node: IpAddr) -> Result<Duration> {
-    let keepalives = seen.iter().filter(|seen| seen.at >= from && seen.what == What::Keepalive);
+fn established(seen: &[CapturedEvent], from: Duration, node: IpAddr) -> Result<Duration> {
+    let keepalives = seen.iter().filter(|seen| seen.at >= from && seen.what == EventKind::Keepalive);
     let first = |ours: bool| keepalives.clone().find(|seen| (seen.from == node) == ours).map(|seen| seen.at);
     let both = first(true).zip(first(false)).with_context(|| format!("no session in {seen:?}"))?;
     Ok(both.0.max(both.1))

@@ -7,13 +7,13 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 
 use super::figures::{
-    BIND, Figure, Figures, GONE_FOUR, GONE_ONE, MEMORY_FOUR, MEMORY_ONE, TABLE_FOUR, TABLE_ONE, UNBIND, Who,
+    BIND, GONE_FOUR, GONE_ONE, MEMORY_FOUR, MEMORY_ONE, Measurements, Metric, Program, TABLE_FOUR, TABLE_ONE, UNBIND,
 };
 use super::{TIMEOUT, millis};
 use crate::events::{event, field};
 use crate::host::Host;
 use crate::lab::{NODE_AS, Net};
-use crate::parts::capture::{Capture, What};
+use crate::parts::capture::{Capture, EventKind};
 use crate::parts::router::{Conf, Kind, Neighbor, Router};
 use crate::site::Site;
 use crate::{clock, wait};
@@ -31,9 +31,9 @@ const SYNS: &str = "tcp port 179 and tcp[tcpflags] & tcp-syn != 0";
 /// With how many routers, and where the figures go.
 struct Size {
     routers: u8,
-    table: &'static Figure,
-    gone: &'static Figure,
-    memory: &'static Figure,
+    table: &'static Metric,
+    gone: &'static Metric,
+    memory: &'static Metric,
 }
 
 const SIZES: [Size; 2] = [
@@ -42,21 +42,21 @@ const SIZES: [Size; 2] = [
 ];
 
 /// The node, its routers that are not running yet, and who dials them.
-struct Stage {
+struct Fixture {
     node: Host,
     routers: Vec<Host>,
     wire: Capture,
 }
 
-pub(super) fn measure(site: &mut Site, figures: &mut Figures) -> Result<()> {
+pub(super) fn measure(site: &mut Site, results: &mut Measurements) -> Result<()> {
     // Devices of hosts that went stay for a moment: each stage has names of its own.
     let mut names = (0_u32..).map(|number| format!("t{number}"));
-    let mut stage = |size: &Size| Stage::build(site, &names.next().unwrap_or_default(), size.routers);
+    let mut fixture = |size: &Size| Fixture::build(site, &names.next().unwrap_or_default(), size.routers);
     for run in 1..=RUNS {
         for size in &SIZES {
             println!("  run {run} of {RUNS}, {} routers", size.routers);
-            stage(size)?.vipcast(site, size, figures)?;
-            stage(size)?.gobgpd(size, figures)?;
+            fixture(size)?.vipcast(site, size, results)?;
+            fixture(size)?.gobgpd(size, results)?;
         }
     }
     Ok(())
@@ -72,7 +72,7 @@ fn address(index: u8) -> IpAddr {
     IpAddr::V4(Net::Data.v4(ROUTERS + index))
 }
 
-impl Stage {
+impl Fixture {
     fn build(site: &Site, name: &str, routers: u8) -> Result<Self> {
         let node = site.lab.host(name, &[(Net::Data, NODE)])?;
         let router = |index| site.lab.host(&format!("{name}r{index}"), &[(Net::Data, ROUTERS + index)]);
@@ -89,7 +89,13 @@ impl Stage {
         let mut routers = Vec::new();
         for (index, host) in (0..).zip(&self.routers) {
             let router_id = Net::Data.v4(ROUTERS + index);
-            let conf = Conf { router_id, hold: 90, bare: true, neighbors: neighbors.clone(), ..Conf::new(Kind::Bird) };
+            let conf = Conf {
+                router_id,
+                hold: 90,
+                no_kernel_routes: true,
+                neighbors: neighbors.clone(),
+                ..Conf::new(Kind::Bird)
+            };
             routers.push(Router::start(Kind::Bird, host, conf)?);
         }
         self.node.nft("delete table inet gate")?;
@@ -97,14 +103,14 @@ impl Stage {
         let syns = self.wire.seen()?;
         let mut longest = 0.0_f64;
         for (index, full) in (0..).zip(full) {
-            let is_dial = |seen: &&crate::parts::capture::Seen| seen.to == address(index) && seen.at < full;
-            let dialled = syns.iter().filter(|seen| seen.what == What::Syn).rfind(is_dial);
+            let is_dial = |seen: &&crate::parts::capture::CapturedEvent| seen.to == address(index) && seen.at < full;
+            let dialled = syns.iter().filter(|seen| seen.what == EventKind::Syn).rfind(is_dial);
             longest = longest.max(millis(dialled.context("the node did not connect")?.at, full));
         }
         Ok((routers, longest))
     }
 
-    fn vipcast(&self, site: &Site, size: &Size, figures: &mut Figures) -> Result<()> {
+    fn vipcast(&self, site: &Site, size: &Size, results: &mut Measurements) -> Result<()> {
         let list = vips().iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
         let spec = site.spec(NODE - 10, &[]).flag("address", list).flag("bgpHoldTimer", 90);
         let spec = (0..size.routers).fold(spec, |spec, index| spec.peer(address(index), Kind::Bird.asn(), "", false));
@@ -117,15 +123,15 @@ impl Stage {
             ensure!(bound >= VIPS, "{bound} are bound");
             Ok(())
         })?;
-        figures.add(&BIND, Who::Vipcast, millis(start, clock::now()));
+        results.add(&BIND, Program::Vipcast, millis(start, clock::now()));
         let (routers, table) = self.start_routers()?;
-        figures.add(size.table, Who::Vipcast, table);
-        figures.add(size.memory, Who::Vipcast, kib(vipcast.resident_kib()?)?);
+        results.add(size.table, Program::Vipcast, table);
+        results.add(size.memory, Program::Vipcast, kib(vipcast.resident_kib()?)?);
         let term = clock::now();
         vipcast.term()?;
-        figures.add(size.gone, Who::Vipcast, last(term, &until_count(&routers, 0)?));
+        results.add(size.gone, Program::Vipcast, last(term, &until_count(&routers, 0)?));
         let status = vipcast.wait_exit(TIMEOUT)?;
-        figures.add(&UNBIND, Who::Vipcast, millis(term, clock::now()));
+        results.add(&UNBIND, Program::Vipcast, millis(term, clock::now()));
         ensure!(status.success(), "vipcast exited with {status}");
         self.wait_bound(0)
     }
@@ -139,7 +145,7 @@ impl Stage {
     }
 
     /// The same from gobgpd, which is given the routes before the routers are there, and told to delete them.
-    fn gobgpd(&self, size: &Size, figures: &mut Figures) -> Result<()> {
+    fn gobgpd(&self, size: &Size, results: &mut Measurements) -> Result<()> {
         let asn = Kind::Bird.asn();
         let neighbor = |index| Neighbor { asn, dial: true, ..Neighbor::new(address(index)) };
         let neighbors = (0..size.routers).map(neighbor).collect();
@@ -148,12 +154,12 @@ impl Stage {
         let speaker = Router::start(Kind::Gobgpd, &self.node, conf)?;
         speaker.originate_all(id, &vips())?;
         let (routers, table) = self.start_routers()?;
-        figures.add(size.table, Who::Gobgpd, table);
+        results.add(size.table, Program::Gobgpd, table);
         let memory = speaker.processes().first().context("gobgpd is not running")?.resident_kib()?;
-        figures.add(size.memory, Who::Gobgpd, kib(memory)?);
+        results.add(size.memory, Program::Gobgpd, kib(memory)?);
         let start = clock::now();
         speaker.delete_all()?;
-        figures.add(size.gone, Who::Gobgpd, last(start, &until_count(&routers, 0)?));
+        results.add(size.gone, Program::Gobgpd, last(start, &until_count(&routers, 0)?));
         speaker.stop()
     }
 }

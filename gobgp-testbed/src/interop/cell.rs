@@ -9,7 +9,7 @@ use crate::host::Host;
 use crate::lab::{NODE_AS, Net};
 use crate::parts::router::{Kind, Neighbor, Router};
 use crate::parts::vipcast::Spec;
-use crate::wait::Hopeless;
+use crate::wait::Fatal;
 
 const RIGHT: &str = "correct-horse";
 const WRONG: &str = "battery-staple";
@@ -28,7 +28,7 @@ pub(super) enum Md5 {
 
 impl Md5 {
     /// Whether a session may come of it.
-    pub(super) fn fits(self) -> bool {
+    pub(super) fn can_establish(self) -> bool {
         matches!(self, Self::None | Self::Right)
     }
 
@@ -55,7 +55,7 @@ pub(super) struct Cell {
     pub(super) index: u8,
     pub(super) v6: bool,
     pub(super) internal: bool,
-    pub(super) far: bool,
+    pub(super) multihop: bool,
     pub(super) md5: Md5,
     /// The hold time vipcast offers, seconds.
     pub(super) hold: u16,
@@ -70,17 +70,18 @@ pub(super) fn cells() -> Vec<Cell> {
     let unfit = [Md5::Wrong, Md5::OnlyUs, Md5::OnlyRouter].into_iter().map(|md5| (md5, 9));
     let columns: Vec<(Md5, u16)> = keyed.chain(unfit).collect();
     let rows = [false, true].into_iter().flat_map(|v6| {
-        [(false, false), (false, true), (true, false), (true, true)].map(|(internal, far)| (v6, internal, far))
+        [(false, false), (false, true), (true, false), (true, true)]
+            .map(|(internal, multihop)| (v6, internal, multihop))
     });
-    let all = rows.flat_map(|(v6, internal, far)| {
-        columns.iter().map(move |&(md5, hold)| Cell { index: 0, v6, internal, far, md5, hold })
+    let all = rows.flat_map(|(v6, internal, multihop)| {
+        columns.iter().map(move |&(md5, hold)| Cell { index: 0, v6, internal, multihop, md5, hold })
     });
     all.zip(0..).map(|(cell, index)| Cell { index, ..cell }).collect()
 }
 
 impl Cell {
     fn net(self) -> Net {
-        if self.far { Net::Far } else { Net::Data }
+        if self.multihop { Net::Far } else { Net::Data }
     }
 
     fn v4(self) -> Ipv4Addr {
@@ -114,7 +115,7 @@ impl Cell {
         Neighbor {
             asn: self.asn(kind),
             password: self.md5.theirs(),
-            multihop: self.far.then_some(5),
+            multihop: self.multihop.then_some(5),
             ..Neighbor::new(self.address())
         }
     }
@@ -130,7 +131,7 @@ impl Cell {
     pub(super) fn vipcast(self, kind: Kind) -> Spec {
         let router = if self.v6 { Net::Data.v6(kind.number()).into() } else { kind.address() };
         let [v4, v6] = self.vips();
-        let multihop = self.far && !self.internal;
+        let multihop = self.multihop && !self.internal;
         Spec::manager()
             .switch("bgp")
             .switch("controlplane")
@@ -147,7 +148,7 @@ impl Cell {
     }
 
     /// Fails unless the route is in the router's table, by a next hop of this cell's host.
-    pub(super) fn is_there(self, router: &Router, prefix: &str) -> Result<()> {
+    pub(super) fn expect_route(self, router: &Router, prefix: &str) -> Result<()> {
         let paths = router.paths(prefix)?;
         let [path] = paths.as_slice() else { anyhow::bail!("{paths:?}") };
         let expected = if self.internal { Vec::new() } else { vec![NODE_AS] };
@@ -158,9 +159,9 @@ impl Cell {
     }
 
     /// Fails unless the route there is the one of a node that leaves.
-    pub(super) fn is_changed(self, router: &Router, prefix: &str) -> Result<()> {
+    pub(super) fn expect_updated_route(self, router: &Router, prefix: &str) -> Result<()> {
         let paths = router.paths(prefix)?;
-        let path = paths.first().ok_or_else(|| Hopeless("it went without a change".to_owned()))?;
+        let path = paths.first().ok_or_else(|| Fatal("it went without a change".to_owned()))?;
         ensure!(path.communities.iter().any(|word| word == "65535:0"), "{path:?}");
         Ok(())
     }

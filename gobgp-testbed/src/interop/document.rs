@@ -12,7 +12,7 @@ use crate::paths;
 
 /// How a cell ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(super) enum CellResult {
     /// The session came up, both routes appeared, changed and went.
     Works,
     /// No session, as it must be.
@@ -21,11 +21,11 @@ pub(super) enum Verdict {
     Failed(String),
 }
 
-impl Verdict {
+impl CellResult {
     pub(super) fn of(cell: Cell, failure: Option<String>) -> Self {
         match failure {
             Some(why) => Self::Failed(why),
-            None if cell.md5.fits() => Self::Works,
+            None if cell.md5.can_establish() => Self::Works,
             None => Self::Refused,
         }
     }
@@ -34,7 +34,7 @@ impl Verdict {
         matches!(self, Self::Failed(_))
     }
 
-    fn word(&self) -> &'static str {
+    fn label(&self) -> &'static str {
         match self {
             Self::Works => "yes",
             Self::Refused => "none",
@@ -44,18 +44,18 @@ impl Verdict {
 }
 
 /// The table of one program, with the reasons of what failed under it.
-pub(super) fn table(kind: Kind, version: &str, verdicts: &[(Cell, Verdict)]) -> String {
+pub(super) fn table(kind: Kind, version: &str, verdicts: &[(Cell, CellResult)]) -> String {
     let mut text = format!("## {kind}\n\n{version}\n\n| session |");
     let holds = |key: &str| HOLDS.map(|hold| format!(" {key}hold {hold} |")).concat();
     let _ = writeln!(text, "{}{} wrong key | key on vipcast only | key on router only |", holds(""), holds("MD5, "));
     let _ = writeln!(text, "|---|{}", "---|".repeat(HOLDS.len() * 2 + 3));
     for row in verdicts.chunk_by(|(a, _), (b, _)| row_of(*a) == row_of(*b)) {
         let Some((cell, _)) = row.first() else { continue };
-        let words: String = row.iter().map(|(_, verdict)| format!(" {} |", verdict.word())).collect();
+        let words: String = row.iter().map(|(_, verdict)| format!(" {} |", verdict.label())).collect();
         let _ = writeln!(text, "| {} |{words}", row_name(*cell));
     }
     for (cell, verdict) in verdicts {
-        if let Verdict::Failed(why) = verdict {
+        if let CellResult::Failed(why) = verdict {
             let _ = writeln!(text, "\nFailed: {}, hold {}, {}: {why}", row_name(*cell), cell.hold, key_name(cell.md5));
         }
     }
@@ -63,13 +63,13 @@ pub(super) fn table(kind: Kind, version: &str, verdicts: &[(Cell, Verdict)]) -> 
 }
 
 fn row_of(cell: Cell) -> (bool, bool, bool) {
-    (cell.v6, cell.internal, cell.far)
+    (cell.v6, cell.internal, cell.multihop)
 }
 
 fn row_name(cell: Cell) -> String {
     let family = if cell.v6 { "IPv6" } else { "IPv4" };
     let kind = if cell.internal { "iBGP" } else { "eBGP" };
-    let hops = if cell.far { "two hops" } else { "one hop" };
+    let hops = if cell.multihop { "two hops" } else { "one hop" };
     format!("{family} {kind}, {hops}")
 }
 
@@ -87,16 +87,16 @@ fn key_name(md5: Md5) -> &'static str {
 pub(super) fn version(kind: Kind) -> Result<String> {
     let package = match kind {
         Kind::Gobgpd => {
-            let said = capture(std::process::Command::new(paths::cached("gobgpd")?).arg("--version"))?;
-            return Ok(format!("GoBGP, {}", said.trim()));
+            let output = capture(std::process::Command::new(paths::cached("gobgpd")?).arg("--version"))?;
+            return Ok(format!("GoBGP, {}", output.trim()));
         }
         Kind::Bird => "bird2",
         Kind::Frr => "frr",
         Kind::Openbgpd => "openbgpd",
         Kind::Exabgp => "exabgp",
     };
-    let said = capture(std::process::Command::new("dpkg-query").args(["-W", "-f", "${Version}", package]))?;
-    Ok(format!("Debian's {package} {said}"))
+    let output = capture(std::process::Command::new("dpkg-query").args(["-W", "-f", "${Version}", package]))?;
+    Ok(format!("Debian's {package} {output}"))
 }
 
 const INTRODUCTION: &str = "\

@@ -14,9 +14,9 @@ use crate::process::Process;
 
 /// What the nodes' kernels say of their addresses.
 #[derive(Debug)]
-pub struct Kernels(Vec<Process>);
+pub struct AddressMonitor(Vec<Process>);
 
-impl Kernels {
+impl AddressMonitor {
     /// Begins to watch.
     ///
     /// # Errors
@@ -29,18 +29,18 @@ impl Kernels {
     ///
     /// # Errors
     /// When one of those who watch them has ended.
-    pub fn doubled(&self, from: Duration) -> Result<Duration> {
-        self.doubled_of(vip(), from)
+    pub fn dual_owned(&self, from: Duration) -> Result<Duration> {
+        self.dual_owned_for(vip(), from)
     }
 
     /// The same of another address.
     ///
     /// # Errors
     /// As above.
-    pub fn doubled_of(&self, address: IpAddr, from: Duration) -> Result<Duration> {
+    pub fn dual_owned_for(&self, address: IpAddr, from: Duration) -> Result<Duration> {
         let spans = |kernel: &Process| -> Result<Vec<Span>> {
             kernel.alive()?;
-            spans(&kernel.said(), &address.to_string())
+            spans(&kernel.output(), &address.to_string())
         };
         let all = self.0.iter().map(spans).collect::<Result<Vec<_>>>()?;
         Ok(overlap(&all, from))
@@ -57,9 +57,9 @@ fn watch(node: &Host) -> Result<Process> {
 }
 
 /// What `ip -ts -o monitor address` tells of one address.
-fn spans(said: &str, address: &str) -> Result<Vec<Span>> {
+fn spans(output: &str, address: &str) -> Result<Vec<Span>> {
     let mut spans: Vec<Span> = Vec::new();
-    for line in said.lines().filter(|line| line.contains(&format!(" {address}/"))) {
+    for line in output.lines().filter(|line| line.contains(&format!(" {address}/"))) {
         let (time, what) =
             line.strip_prefix('[').and_then(|line| line.split_once(']')).context("a line without time")?;
         let at = clock::from_text(&format!("{time}Z"))?;
@@ -93,12 +93,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn two_owners_are_those_whose_times_overlap() {
-        let said = "[2126-12-17T13:02:30.000000] 4: data0    inet 10.77.0.75/32 scope host data0\\       valid_lft 4sec\n\
+    fn overlapping_spans_are_dual_ownership() {
+        let output = "[2126-12-17T13:02:30.000000] 4: data0    inet 10.77.0.75/32 scope host data0\\       valid_lft 4sec\n\
                     [2126-12-17T13:02:31.000000] 4: data0    inet 10.77.0.75/32 scope host data0\\       valid_lft 4sec\n\
                     [2126-12-17T13:02:31.500000] 4: data0    inet 10.77.0.7/32 scope host data0\n\
                     [2126-12-17T13:02:33.000000] Deleted 4: data0    inet 10.77.0.75/32 scope host data0\n";
-        let spans = spans(said, "10.77.0.75").unwrap();
+        let spans = spans(output, "10.77.0.75").unwrap();
         let [(start, Some(end))] = spans[..] else { panic!("{spans:?}") };
         assert!((end - start).abs_diff(Duration::from_secs(3)) < Duration::from_millis(10));
         let at = Duration::from_secs;

@@ -5,11 +5,11 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
 
-use super::https::Door;
+use super::https::HttpsClient;
 use super::pki::Pair;
 use crate::clock;
 use crate::host::Host;
-use crate::wait::{self, Hopeless};
+use crate::wait::{self, Fatal};
 
 /// The API path of Leases.
 pub const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases";
@@ -22,7 +22,7 @@ pub const LEASE: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-system/lea
 /// Roles and their bindings.
 const GROUP: &str = "/apis/rbac.authorization.k8s.io/v1";
 /// The request timeout.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 /// The user in vipcast's client certificate.
 pub const VIPCAST_USER: &str = "vipcast";
 
@@ -34,7 +34,7 @@ pub struct Api {
     /// `https://<address>:6443`
     pub server: String,
     /// The CA certificate.
-    pub authority: std::path::PathBuf,
+    pub ca: std::path::PathBuf,
     /// The user.
     pub client: Pair,
 }
@@ -45,23 +45,23 @@ impl Api {
     /// # Errors
     /// If the server is unreachable or the response is not JSON.
     pub fn request(&self, method: &str, path: &str, body: Option<&Value>) -> Result<(u16, Value)> {
-        let (code, body) = self.ask(method, path, body)?;
+        let (code, body) = self.send(method, path, body)?;
         let body =
             if body.is_empty() { Value::Null } else { serde_json::from_str(&body).with_context(|| body.clone())? };
         Ok((code, body))
     }
 
-    fn ask(&self, method: &str, path: &str, body: Option<&Value>) -> Result<(u16, String)> {
+    fn send(&self, method: &str, path: &str, body: Option<&Value>) -> Result<(u16, String)> {
         // A merge patch keeps omitted fields and deletes null ones.
         let content = if method == "PATCH" { "application/merge-patch+json" } else { "application/json" };
-        self.ask_as(content, method, path, body)
+        self.send_as(content, method, path, body)
     }
 
-    fn ask_as(&self, content: &str, method: &str, path: &str, body: Option<&Value>) -> Result<(u16, String)> {
+    fn send_as(&self, content: &str, method: &str, path: &str, body: Option<&Value>) -> Result<(u16, String)> {
         let server = self.server.strip_prefix("https://").unwrap_or(&self.server);
         let server = server.parse().with_context(|| format!("{server} is no address with a port"))?;
-        let door = Door { host: &self.host, server, authority: &self.authority, client: Some(&self.client) };
-        door.ask(method, path, content, &body.map(Value::to_string).unwrap_or_default(), PATIENCE)
+        let https = HttpsClient { host: &self.host, server, ca: &self.ca, client: Some(&self.client) };
+        https.send(method, path, content, &body.map(Value::to_string).unwrap_or_default(), TIMEOUT)
     }
 
     /// The number of requests that this server has handled, including its own loopback requests but not readiness
@@ -70,7 +70,7 @@ impl Api {
     /// # Errors
     /// If the metrics cannot be read.
     pub fn requests_answered(&self) -> Result<u64> {
-        let (code, text) = self.ask("GET", "/metrics", None)?;
+        let (code, text) = self.send("GET", "/metrics", None)?;
         ensure!(code == 200, "GET /metrics: {code}");
         let is_counted = |line: &&str| line.starts_with("apiserver_request_total{") && !line.contains("\"/readyz\"");
         let counters = text.lines().filter(is_counted);
@@ -86,7 +86,7 @@ impl Api {
 
     /// The sum of the series whose line contains all `parts`.
     pub(crate) fn metric<T: std::str::FromStr + std::iter::Sum>(&self, parts: &[&str]) -> Result<T> {
-        let (code, text) = self.ask("GET", "/metrics", None)?;
+        let (code, text) = self.send("GET", "/metrics", None)?;
         ensure!(code == 200, "GET /metrics: {code}");
         let series = text.lines().filter(|line| parts.iter().all(|part| line.contains(part)));
         Ok(series.filter_map(|line| line.rsplit_once(' ')?.1.parse().ok()).sum())
@@ -111,14 +111,14 @@ impl Api {
     /// The API server has one etcd connection per resource. After etcd was frozen or unreachable, the first request on
     /// each can still fail.
     fn write(&self, method: &str, path: &str, body: Option<&Value>, fine: u16) -> Result<()> {
-        wait::until(&format!("{method} {path}"), PATIENCE * 4, || {
+        wait::until(&format!("{method} {path}"), TIMEOUT * 4, || {
             let (code, answer) = self.request(method, path, body)?;
-            let said = format!("{code} {answer}");
+            let output = format!("{code} {answer}");
             match code {
                 200..=202 => Ok(()),
                 _ if code == fine => Ok(()),
-                500 if said.contains("code = Unavailable") => bail!(said),
-                _ => Err(Hopeless(said).into()),
+                500 if output.contains("code = Unavailable") => bail!(output),
+                _ => Err(Fatal(output).into()),
             }
         })
     }
@@ -135,11 +135,11 @@ impl Api {
         let of = |event: &Value, field: &str| event.pointer(&format!("/involvedObject/{field}")).cloned();
         let own =
             items.filter(|event| of(event, "kind") == Some(json!(kind)) && of(event, "name") == Some(json!(name)));
-        let mut said: Vec<String> = own
+        let mut output: Vec<String> = own
             .map(|event| format!("{} {}: {}", text(event, "type"), text(event, "reason"), text(event, "message")))
             .collect();
-        said.sort();
-        Ok(said)
+        output.sort();
+        Ok(output)
     }
 
     /// The control plane's Lease, if there is one.
@@ -165,7 +165,7 @@ impl Api {
     /// # Errors
     /// If the server rejects the request.
     pub fn patch(&self, path: &str, patch: &Value) -> Result<()> {
-        let (code, answer) = self.ask_as("application/json-patch+json", "PATCH", path, Some(patch))?;
+        let (code, answer) = self.send_as("application/json-patch+json", "PATCH", path, Some(patch))?;
         ensure!(code == 200, "PATCH {path}: {code} {answer}");
         Ok(())
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::https::Door;
+use super::https::HttpsClient;
 use super::pki::{Pair, Pki};
 use crate::host::Host;
 use crate::paths;
@@ -18,16 +18,16 @@ pub const PORT: u16 = 6443;
 
 /// Records when an API server's `/readyz` first succeeds.
 #[derive(Debug)]
-pub struct ReadyAlarm {
+pub struct ReadyWatch {
     process: Process,
 }
 
-impl ReadyAlarm {
+impl ReadyWatch {
     /// The time of the first success since boot, if there has been one.
     #[must_use]
-    pub fn rang(&self) -> Option<Duration> {
-        let said = self.process.log().of_last_start();
-        said.lines().find_map(|line| Some(Duration::from_secs_f64(line.parse().ok()?)))
+    pub fn ready_at(&self) -> Option<Duration> {
+        let output = self.process.log().of_last_start();
+        output.lines().find_map(|line| Some(Duration::from_secs_f64(line.parse().ok()?)))
     }
 }
 
@@ -38,7 +38,7 @@ pub struct ApiServer {
     address: Ipv4Addr,
     certificate: Pair,
     etcd: String,
-    authority: String,
+    ca: String,
     service_account_key: String,
     service_account_public: String,
     port: u16,
@@ -58,7 +58,7 @@ impl ApiServer {
             address,
             certificate: pki.api_server(host.name(), address, endpoint)?,
             etcd: etcd.to_owned(),
-            authority: pki.authority.display().to_string(),
+            ca: pki.ca.display().to_string(),
             service_account_key: pki.service_account_key.display().to_string(),
             service_account_public: pki.service_account_public.display().to_string(),
             port: PORT,
@@ -75,7 +75,7 @@ impl ApiServer {
                 format!("--etcd-servers={}", self.etcd),
                 format!("--advertise-address={}", self.address),
                 format!("--secure-port={}", self.port),
-                format!("--client-ca-file={}", self.authority),
+                format!("--client-ca-file={}", self.ca),
                 format!("--tls-cert-file={}", self.certificate.certificate.display()),
                 format!("--tls-private-key-file={}", self.certificate.key.display()),
                 format!("--service-account-key-file={}", self.service_account_public),
@@ -103,9 +103,9 @@ impl ApiServer {
         wait::until(&format!("the API server on {} to be ready", self.host.name()), within, || {
             self.process()?.alive()?;
             let server = (self.address, self.port).into();
-            let door = Door { host: &self.host, server, authority: Path::new(&self.authority), client: None };
-            let said = door.ask("GET", "/readyz", "", "", Duration::from_secs(2))?;
-            ensure!(said == (200, "ok".to_owned()), "{said:?}");
+            let https = HttpsClient { host: &self.host, server, ca: Path::new(&self.ca), client: None };
+            let output = https.send("GET", "/readyz", "", "", Duration::from_secs(2))?;
+            ensure!(output == (200, "ok".to_owned()), "{output:?}");
             Ok(())
         })
     }
@@ -114,16 +114,16 @@ impl ApiServer {
     ///
     /// # Errors
     /// If the shell cannot be started.
-    pub fn ready_alarm(&self) -> Result<ReadyAlarm> {
+    pub fn watch_ready(&self) -> Result<ReadyWatch> {
         let ask = format!(
             "until curl -s --max-time 0.5 --cacert {} https://{}:{PORT}/readyz | grep -qx ok; do sleep 0.01; done; \
              cut -d' ' -f1 /proc/uptime",
-            self.authority, self.address
+            self.ca, self.address
         );
         let process = self.host.spawn("readyz", Path::new("/bin/sh"), |command| {
             command.args(["-c", &ask]);
         })?;
-        Ok(ReadyAlarm { process })
+        Ok(ReadyWatch { process })
     }
 
     /// The server's process.

@@ -84,18 +84,18 @@ impl Router {
     ///
     /// # Errors
     /// When the router is not FRR, or it refuses.
-    pub fn tell_bfdd(&self, words: &[&str]) -> Result<String> {
+    pub fn configure_bfdd(&self, words: &[&str]) -> Result<String> {
         ensure!(self.kind() == Kind::Frr, "only frr has bfdd");
-        vty::order(self.host(), "bfdd", words)
+        vty::execute(self.host(), "bfdd", words)
     }
 
     /// Commands for FRR's bgpd.
     ///
     /// # Errors
     /// When the router is not FRR, or it refuses.
-    pub fn tell_bgpd(&self, words: &[&str]) -> Result<String> {
+    pub fn configure_bgpd(&self, words: &[&str]) -> Result<String> {
         ensure!(self.kind() == Kind::Frr, "only frr takes commands");
-        vty::order(self.host(), "bgpd", words)
+        vty::execute(self.host(), "bgpd", words)
     }
 }
 
@@ -142,8 +142,8 @@ pub(super) fn bird_protocol(conf: &Conf) -> &'static str {
 }
 
 fn frr_sessions(host: &Host) -> Result<Vec<Session>> {
-    let said = vty::query(host, "bfdd", "show bfd peers json")?;
-    said.as_array().into_iter().flatten().map(frr_session).collect()
+    let output = vty::query(host, "bfdd", "show bfd peers json")?;
+    output.as_array().into_iter().flatten().map(frr_session).collect()
 }
 
 fn frr_session(entry: &Value) -> Result<Session> {
@@ -153,19 +153,19 @@ fn frr_session(entry: &Value) -> Result<Session> {
     };
     let words = |field: &str| entry.get(field).and_then(Value::as_str).unwrap_or_default();
     let interval = number("transmit-interval")?.max(number("remote-receive-interval")?);
-    let silence = number("receive-interval")?.max(number("remote-transmit-interval")?);
+    let outage = number("receive-interval")?.max(number("remote-transmit-interval")?);
     Ok(Session {
         peer: words("peer").parse().with_context(|| format!("a BFD session without peer: {entry}"))?,
         state: words("status").to_owned(),
         interval: millis(interval),
-        detection_time: millis(silence * number("remote-detect-multiplier")?),
+        detection_time: millis(outage * number("remote-detect-multiplier")?),
     })
 }
 
 /// Lines of `address interface state since interval timeout`, the last two in seconds.
-pub(super) fn parse_bird(said: &str) -> Result<Vec<Session>> {
+pub(super) fn parse_bird(output: &str) -> Result<Vec<Session>> {
     let mut sessions = Vec::new();
-    for line in said.lines() {
+    for line in output.lines() {
         let words: Vec<&str> = line.split_whitespace().collect();
         let [peer, _, state, _, interval, timeout] = words.as_slice() else { continue };
         let Ok(peer) = peer.parse() else { continue };
@@ -184,7 +184,7 @@ mod tests {
 
     #[test]
     fn reads_sessions_as_bird_2_0_12_prints_them() {
-        let said = "BIRD 2.0.12 ready.\nbfd1:\n\
+        let output = "BIRD 2.0.12 ready.\nbfd1:\n\
             IP address                Interface  State      Since         Interval  Timeout\n\
             10.77.0.11                data0      Up         13:40:11.101    0.050    0.150\n\
             fd77::11                  data0      Down       13:40:11.101    1.000    0.000\n";
@@ -195,7 +195,7 @@ mod tests {
             detection_time: millis(timeout),
         };
         let expected = vec![session("10.77.0.11", "Up", 50, 150), session("fd77::11", "Down", 1000, 0)];
-        assert_eq!(parse_bird(said).unwrap(), expected);
+        assert_eq!(parse_bird(output).unwrap(), expected);
     }
 
     #[test]

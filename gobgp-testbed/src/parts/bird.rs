@@ -38,8 +38,8 @@ fn config(conf: &Conf) -> String {
         return text.clone();
     }
     let merge = if conf.multipath { "merge paths on;" } else { "" };
-    let kernel = if conf.bare { "none" } else { "where source = RTS_BGP" };
-    let waits = if conf.patient { "" } else { "error wait time 1, 2; error forget time 1;" };
+    let kernel = if conf.no_kernel_routes { "none" } else { "where source = RTS_BGP" };
+    let waits = if conf.default_error_wait { "" } else { "error wait time 1, 2; error forget time 1;" };
     let mut text = format!(
         "log stderr all;\nrouter id {};\nprotocol device {{ scan time 1; }}\nprotocol direct {{ ipv4; ipv6; }}\n\
          protocol kernel {{ {merge} ipv4 {{ import none; export {kernel}; }}; }}\n\
@@ -117,22 +117,22 @@ fn channels(neighbor: &Neighbor) -> String {
     neighbor.families.iter().map(channel).collect()
 }
 
-pub(crate) fn query(host: &Host, words: &[&str]) -> Result<String> {
+pub(crate) fn query(host: &Host, args: &[&str]) -> Result<String> {
     let mut command = Command::new(debian("/usr/sbin/birdc", "bird2")?);
-    capture(command.arg("-s").arg(socket(host)).args(words))
+    capture(command.arg("-s").arg(socket(host)).args(args))
 }
 
 /// Writes the configuration anew and has it read.
 pub(super) fn reload(host: &Host, conf: &Conf) -> Result<()> {
     std::fs::write(host.file("bird.conf"), config(conf))?;
-    let said = query(host, &["configure"])?;
-    ensure!(said.contains("Reconfigur"), "birdc answered {said:?}");
+    let output = query(host, &["configure"])?;
+    ensure!(output.contains("Reconfigur"), "birdc answered {output:?}");
     Ok(())
 }
 
 pub(super) fn flap(host: &Host, announced: bool) -> Result<()> {
-    let said = query(host, &[if announced { "enable" } else { "disable" }, "flood"])?;
-    ensure!(said.contains("flood: "), "birdc answered {said:?}");
+    let output = query(host, &[if announced { "enable" } else { "disable" }, "flood"])?;
+    ensure!(output.contains("flood: "), "birdc answered {output:?}");
     Ok(())
 }
 
@@ -141,26 +141,26 @@ pub(super) fn count(host: &Host) -> Result<usize> {
 }
 
 /// `<shown> of <routes> routes for <networks> networks`.
-fn parse_count(said: &str) -> Result<usize> {
-    let counted = said.lines().find_map(|line| line.split_once(" of ").map(|(count, _)| count.trim().parse()));
-    Ok(counted.with_context(|| format!("birdc printed {said:?}"))??)
+fn parse_count(output: &str) -> Result<usize> {
+    let counted = output.lines().find_map(|line| line.split_once(" of ").map(|(count, _)| count.trim().parse()));
+    Ok(counted.with_context(|| format!("birdc printed {output:?}"))??)
 }
 
 pub(super) fn paths(host: &Host, prefix: &str) -> Result<Vec<Path>> {
     match query(host, &["show", "route", "all", "for", prefix]) {
         // An answer that birdc counts as an error.
         Err(error) if error.to_string().contains("Network not found") => Ok(Vec::new()),
-        said => parse(&said?, prefix),
+        output => parse(&output?, prefix),
     }
 }
 
 /// One path is a head (`<prefix> unicast [peer0 time] * (100) [AS65000i]`; the prefix only in the first) and lines of
 /// `BGP.<attribute>: <value>`. Attributes before the first BGP line belong to routes that are not BGP's.
-fn parse(said: &str, prefix: &str) -> Result<Vec<Path>> {
+fn parse(output: &str, prefix: &str) -> Result<Vec<Path>> {
     let mut paths: Vec<Path> = Vec::new();
     let mut best = false;
     let mut current = "";
-    for line in said.lines() {
+    for line in output.lines() {
         if let Some((head, flags)) =
             line.split_once(" [").and_then(|(head, rest)| Some((head, rest.split_once(']')?.1)))
         {
@@ -176,7 +176,7 @@ fn parse(said: &str, prefix: &str) -> Result<Vec<Path>> {
                 prefix: prefix.to_owned(),
                 next_hop: IpAddr::from([0, 0, 0, 0]),
                 as_path: Vec::new(),
-                origin: Origin::from_word(value)?,
+                origin: Origin::from_name(value)?,
                 med: None,
                 local_pref: None,
                 communities: BTreeSet::new(),
@@ -217,10 +217,10 @@ pub(super) fn sessions(host: &Host) -> Result<Vec<Session>> {
 }
 
 /// Since when the session is what it is, to the millisecond.
-pub(super) fn up_mark(host: &Host, peer: IpAddr) -> Result<String> {
-    let said = query(host, &["show", "protocols", "all", "\"peer*\""])?;
+pub(super) fn session_marker(host: &Host, peer: IpAddr) -> Result<String> {
+    let output = query(host, &["show", "protocols", "all", "\"peer*\""])?;
     let mut head = None;
-    for line in said.lines() {
+    for line in output.lines() {
         if line.starts_with("peer") {
             head = Some(line);
         }
@@ -229,13 +229,13 @@ pub(super) fn up_mark(host: &Host, peer: IpAddr) -> Result<String> {
             return Ok(head.context("a neighbor without its protocol")?.to_owned());
         }
     }
-    bail!("birdc does not know {peer}: {said}")
+    bail!("birdc does not know {peer}: {output}")
 }
 
-fn parse_sessions(said: &str) -> Result<Vec<Session>> {
+fn parse_sessions(output: &str) -> Result<Vec<Session>> {
     let mut sessions: Vec<Session> = Vec::new();
     let mut state = String::new();
-    for line in said.lines() {
+    for line in output.lines() {
         let Some((name, value)) = line.trim().split_once(':') else { continue };
         match (name, value.trim()) {
             ("BGP state", value) => value.clone_into(&mut state),
@@ -268,7 +268,7 @@ mod tests {
 
     #[test]
     fn reads_two_paths_as_bird_2_0_12_prints_them() {
-        let said = "BIRD 2.0.12 ready.\nTable master4:\n\
+        let output = "BIRD 2.0.12 ready.\nTable master4:\n\
             10.88.0.40/32        unicast [peer1 10:11:21.543] * (100) [AS65000i]\n\tvia 10.77.0.12 on data0\n\
             \tType: BGP univ\n\tBGP.origin: IGP\n\tBGP.as_path: 65000\n\tBGP.next_hop: 10.77.0.12\n\tBGP.med: 7\n\
             \tBGP.local_pref: 100\n\tBGP.community: (65000,1) (65000,2)\n\tBGP.ext_community: (rt, 65000, 1)\n\
@@ -287,12 +287,12 @@ mod tests {
         };
         let all = ["65000:1", "65000:1:2", "65000:2", "rt:65000:1"];
         let expected = vec![path(12, Some(7), &all, true), path(11, None, &[], false)];
-        assert_eq!(parse(said, "10.88.0.40/32").unwrap(), expected);
+        assert_eq!(parse(output, "10.88.0.40/32").unwrap(), expected);
     }
 
     #[test]
     fn reads_a_session_and_its_last_error() {
-        let said = "Name       Proto      Table      State  Since         Info\n\
+        let output = "Name       Proto      Table      State  Since         Info\n\
             peer0      BGP        ---        start  10:11:21.543  Passive       Received: Administrative shutdown\n\
             \x20 BGP state:          Passive\n    Neighbor address: 10.77.0.11\n    Neighbor AS:      65000\n\
             \x20   Last error:       Received: Administrative shutdown\n";
@@ -302,6 +302,6 @@ mod tests {
             state: "Passive".to_owned(),
             last_error: "Received: Administrative shutdown".to_owned(),
         };
-        assert_eq!(parse_sessions(said).unwrap(), vec![expected]);
+        assert_eq!(parse_sessions(output).unwrap(), vec![expected]);
     }
 }

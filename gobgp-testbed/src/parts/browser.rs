@@ -41,11 +41,11 @@ pub fn width(host: &Host, page: &str, window: u32) -> Result<u32> {
 ///
 /// # Errors
 /// If Chromium is missing or fails.
-pub fn picture(host: &Host, url: &str, file: &Path) -> Result<()> {
+pub fn screenshot(host: &Host, url: &str, file: &Path) -> Result<()> {
     run(host, &["--window-size=900,900", &format!("--screenshot={}", file.display()), url]).map(drop)
 }
 
-fn run(host: &Host, words: &[&str]) -> Result<String> {
+fn run(host: &Host, args: &[&str]) -> Result<String> {
     let profile = format!("--user-data-dir={}", host.file("chromium").display());
-    host.exec("chromium", &[FLAGS, &[&profile], words].concat())
+    host.exec("chromium", &[FLAGS, &[&profile], args].concat())
 }

@@ -19,7 +19,7 @@ pub use datagram::Datagram;
 
 /// The type of a captured event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum What {
+pub enum EventKind {
     /// TCP SYN.
     Syn,
     /// TCP FIN.
@@ -44,7 +44,7 @@ pub enum What {
 
 /// A captured event with its time and endpoints.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Seen {
+pub struct CapturedEvent {
     /// When its last byte was captured, on the clock of [`clock::now`].
     pub at: Duration,
     /// The sender.
@@ -52,12 +52,12 @@ pub struct Seen {
     /// The receiver.
     pub to: IpAddr,
     /// The event.
-    pub what: What,
+    pub what: EventKind,
 }
 
 /// A whole message, header included.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Sent {
+pub struct CapturedMessage {
     /// When its last byte was captured, on the clock of [`clock::now`].
     pub at: Duration,
     /// The sender.
@@ -139,7 +139,10 @@ impl Capture {
             command.args(["-i", device, "-U", "--immediate-mode", "--time-stamp-precision=nano", "-Z", "root"]);
             command.arg("-w").arg(&file).arg(filter);
         })?;
-        process.log().wait_line(process.began(), &["listening on"], Duration::from_secs(10)).context(SetupFailed)?;
+        process
+            .log()
+            .wait_line(process.start_offset(), &["listening on"], Duration::from_secs(10))
+            .context(SetupFailed)?;
         Ok(Self { _process: process, file })
     }
 
@@ -147,7 +150,7 @@ impl Capture {
     ///
     /// # Errors
     /// If the capture file is invalid.
-    pub fn seen(&self) -> Result<Vec<Seen>> {
+    pub fn seen(&self) -> Result<Vec<CapturedEvent>> {
         Ok(self.read()?.seen)
     }
 
@@ -155,7 +158,7 @@ impl Capture {
     ///
     /// # Errors
     /// As [`Capture::seen`].
-    pub fn messages(&self) -> Result<Vec<Sent>> {
+    pub fn messages(&self) -> Result<Vec<CapturedMessage>> {
         Ok(self.read()?.messages)
     }
 
@@ -192,7 +195,13 @@ impl Capture {
     ///
     /// # Errors
     /// If the wait times out.
-    pub fn wait(&self, what: &str, from: Duration, within: Duration, wanted: impl Fn(&Seen) -> bool) -> Result<Seen> {
+    pub fn wait(
+        &self,
+        what: &str,
+        from: Duration,
+        within: Duration,
+        wanted: impl Fn(&CapturedEvent) -> bool,
+    ) -> Result<CapturedEvent> {
         wait::until(&format!("{what} on the wire"), within, || {
             let seen = self.seen()?;
             let found = seen.iter().find(|seen| seen.at >= from && wanted(seen));
@@ -226,8 +235,8 @@ fn frames(file: &[u8]) -> Result<Vec<(Duration, &[u8])>> {
 #[derive(Debug, Default)]
 struct Reader {
     streams: BTreeMap<[(IpAddr, u16); 2], Stream>,
-    seen: Vec<Seen>,
-    messages: Vec<Sent>,
+    seen: Vec<CapturedEvent>,
+    messages: Vec<CapturedMessage>,
 }
 
 /// One direction of a connection: the bytes of an incomplete message, and the next sequence number.
@@ -240,11 +249,11 @@ struct Stream {
 impl Reader {
     fn frame(&mut self, at: Duration, frame: &[u8]) {
         let Some(Segment { from, to, sequence, flags, data, .. }) = segment(frame) else { return };
-        let mut see = |what| self.seen.push(Seen { at, from: from.0, to: to.0, what });
+        let mut see = |what| self.seen.push(CapturedEvent { at, from: from.0, to: to.0, what });
         let stream = self.streams.entry([from, to]).or_insert(Stream { next: sequence, buffer: Vec::new() });
         if flags & SYN != 0 {
             *stream = Stream { next: sequence.wrapping_add(1), buffer: Vec::new() };
-            see(What::Syn);
+            see(EventKind::Syn);
         }
         // Skip retransmitted data, and give up on data that tcpdump missed.
         let again = usize::try_from(stream.next.wrapping_sub(sequence)).unwrap_or(usize::MAX);
@@ -253,13 +262,13 @@ impl Reader {
             stream.buffer.extend(new);
             while let Some(message) = take_message(&mut stream.buffer) {
                 see(classify(message.get(TYPE..).unwrap_or_default()));
-                self.messages.push(Sent { at, from: from.0, to: to.0, bytes: message });
+                self.messages.push(CapturedMessage { at, from: from.0, to: to.0, bytes: message });
             }
         }
         if flags & RESET != 0 {
-            see(What::Reset);
+            see(EventKind::Reset);
         } else if flags & FIN != 0 {
-            see(What::Fin);
+            see(EventKind::Fin);
         }
     }
 }
@@ -291,64 +300,65 @@ fn segment(frame: &[u8]) -> Option<Segment<'_>> {
         let header = usize::from(packet.first()? & 0x0f) * 4;
         let address = |at: usize| Some(IpAddr::from(<[u8; 4]>::try_from(packet.get(at..at + 4)?).ok()?));
         // The packet may be shorter than the frame.
-        let length = usize::from(word(packet, 2)?);
+        let length = usize::from(read_u16(packet, 2)?);
         (address(12)?, address(16)?, packet.get(header..length)?)
     } else {
         (*packet.get(6)? == TCP).then_some(())?;
         let address = |at: usize| Some(IpAddr::from(<[u8; 16]>::try_from(packet.get(at..at + 16)?).ok()?));
-        let length = usize::from(word(packet, 4)?);
+        let length = usize::from(read_u16(packet, 4)?);
         (address(8)?, address(24)?, packet.get(40..40 + length)?)
     };
     let data = segment.get(usize::from(segment.get(12)? >> 4) * 4..)?;
     let sequence = u32::from_be_bytes(segment.get(4..8)?.try_into().ok()?);
-    let (from, to) = ((source, word(segment, 0)?), (destination, word(segment, 2)?));
+    let (from, to) = ((source, read_u16(segment, 0)?), (destination, read_u16(segment, 2)?));
     Some(Segment { from, to, sequence, flags: *segment.get(13)?, whole: segment, data })
 }
 
-fn word(bytes: &[u8], at: usize) -> Option<u16> {
+fn read_u16(bytes: &[u8], at: usize) -> Option<u16> {
     Some(u16::from_be_bytes(bytes.get(at..at + 2)?.try_into().ok()?))
 }
 
 /// The next whole message.
 fn take_message(buffer: &mut Vec<u8>) -> Option<Vec<u8>> {
-    let length = usize::from(word(buffer, 16)?);
+    let length = usize::from(read_u16(buffer, 16)?);
     let message = buffer.get(..length)?.to_vec();
     buffer.drain(..length);
     Some(message)
 }
 
-fn classify(message: &[u8]) -> What {
+fn classify(message: &[u8]) -> EventKind {
     match message {
-        [1, ..] => What::Open,
-        [2, body @ ..] => update(body).unwrap_or(What::Other(2)),
-        [3, code, subcode, ..] => What::Notification(*code, *subcode),
-        [4] => What::Keepalive,
-        [kind, ..] => What::Other(*kind),
-        [] => What::Other(0),
+        [1, ..] => EventKind::Open,
+        [2, body @ ..] => update(body).unwrap_or(EventKind::Other(2)),
+        [3, code, subcode, ..] => EventKind::Notification(*code, *subcode),
+        [4] => EventKind::Keepalive,
+        [kind, ..] => EventKind::Other(*kind),
+        [] => EventKind::Other(0),
     }
 }
 
-fn update(body: &[u8]) -> Option<What> {
+fn update(body: &[u8]) -> Option<EventKind> {
     const MP_REACH: u8 = 14;
     const MP_UNREACH: u8 = 15;
-    let withdrawn = usize::from(word(body, 0)?);
+    let withdrawn = usize::from(read_u16(body, 0)?);
     let attributes = body.get(2 + withdrawn..)?;
-    let length = usize::from(word(attributes, 0)?);
+    let length = usize::from(read_u16(attributes, 0)?);
     let prefixes = attributes.get(2 + length..)?;
     let mut rest = attributes.get(2..2 + length)?;
     let (mut announces, mut withdraws) = (!prefixes.is_empty(), withdrawn > 0);
     while let [flags, code, ..] = rest {
         let extended = flags & 0x10 != 0;
-        let (start, length) = if extended { (4, usize::from(word(rest, 2)?)) } else { (3, usize::from(*rest.get(2)?)) };
+        let (start, length) =
+            if extended { (4, usize::from(read_u16(rest, 2)?)) } else { (3, usize::from(*rest.get(2)?)) };
         announces |= *code == MP_REACH;
         // An address family without prefixes is End-of-RIB.
         withdraws |= *code == MP_UNREACH && length > 3;
         rest = rest.get(start + length..)?;
     }
     Some(match (announces, withdraws) {
-        (true, _) => What::Announce,
-        (false, true) => What::Withdraw,
-        (false, false) => What::EndOfRib,
+        (true, _) => EventKind::Announce,
+        (false, true) => EventKind::Withdraw,
+        (false, false) => EventKind::EndOfRib,
     })
 }
 
@@ -380,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn segments_become_messages_wherever_they_are_cut_and_once_only() {
+    fn reassembles_each_message_once_across_segments() {
         let bytes = [message(1, &[4; 10]), message(4, &[]), message(3, &[6, 2])].concat();
         let mut reader = Reader::default();
         let second = Duration::from_secs;
@@ -389,26 +399,33 @@ mod tests {
         reader.frame(second(3), &frame(100, 0, &bytes[..40]));
         reader.frame(second(4), &frame(130, 0, &bytes[30..]));
         reader.frame(second(5), &frame(168, FIN, &[]));
-        let at = |seconds, what| Seen { at: second(seconds), from: FROM.into(), to: TO.into(), what };
+        let at = |seconds, what| CapturedEvent { at: second(seconds), from: FROM.into(), to: TO.into(), what };
         let expected = [
-            at(1, What::Syn),
-            at(2, What::Open),
-            at(4, What::Keepalive),
-            at(4, What::Notification(6, 2)),
-            at(5, What::Fin),
+            at(1, EventKind::Syn),
+            at(2, EventKind::Open),
+            at(4, EventKind::Keepalive),
+            at(4, EventKind::Notification(6, 2)),
+            at(5, EventKind::Fin),
         ];
         assert_eq!(reader.seen, expected);
     }
 
     #[test]
-    fn updates_are_told_apart() {
+    fn updates_are_classified() {
         let prefix = [32, 10, 88, 0, 40];
         let origin = [0x40, 1, 1, 0];
         let announce = [&[0, 0, 0, 4], origin.as_slice(), &prefix].concat();
         let withdraw = [&[0, 5], prefix.as_slice(), &[0, 0]].concat();
         let gone6 = [0, 0, 0, 8, 0x80, 15, 5, 0, 2, 1, 8, 0xfd];
         let bodies = [announce.as_slice(), &withdraw, &gone6, &[0, 0, 0, 0], &[0, 0, 0, 6, 0x80, 15, 3, 0, 2, 1], &[0]];
-        let expected = [What::Announce, What::Withdraw, What::Withdraw, What::EndOfRib, What::EndOfRib, What::Other(2)];
+        let expected = [
+            EventKind::Announce,
+            EventKind::Withdraw,
+            EventKind::Withdraw,
+            EventKind::EndOfRib,
+            EventKind::EndOfRib,
+            EventKind::Other(2),
+        ];
         assert_eq!(bodies.map(|body| classify(&[&[2], body].concat())), expected);
     }
 

@@ -37,14 +37,14 @@ impl Timing {
 
     /// The longest polling interval of a client-go candidate, whose jitter adds up to 1.2 retry periods.
     #[must_use]
-    pub fn look(self) -> Duration {
+    pub fn max_poll_interval(self) -> Duration {
         Duration::from_secs(self.2).mul_f64(2.2)
     }
 }
 
 /// A candidate's settings.
 #[derive(Debug, Clone, Copy)]
-pub struct Candidacy<'a> {
+pub struct CandidateConfig<'a> {
     /// The Lease's name.
     pub lease: &'a str,
     /// The holder identity.
@@ -66,8 +66,8 @@ impl Contender {
     ///
     /// # Errors
     /// If the program is missing.
-    pub fn start(host: &Host, kubeconfig: &Path, candidacy: Candidacy<'_>) -> Result<Self> {
-        let Candidacy { lease, identity, version, timing: Timing(duration, deadline, retry) } = candidacy;
+    pub fn start(host: &Host, kubeconfig: &Path, candidacy: CandidateConfig<'_>) -> Result<Self> {
+        let CandidateConfig { lease, identity, version, timing: Timing(duration, deadline, retry) } = candidacy;
         let name = format!("contend-{lease}");
         let program = match version {
             Version::Current => "contend",
@@ -92,8 +92,8 @@ impl Contender {
 
     /// The events logged so far, with their Unix time in whole milliseconds.
     #[must_use]
-    pub fn said(&self) -> Vec<(Duration, String)> {
-        let text = self.process.said();
+    pub fn events(&self) -> Vec<(Duration, String)> {
+        let text = self.process.output();
         let line = |line: &str| {
             let (time, what) = line.split_once(' ')?;
             Some((Duration::from_millis(time.parse().ok()?), what.to_owned()))
@@ -105,12 +105,12 @@ impl Contender {
     ///
     /// # Errors
     /// If the wait times out. The error includes the log.
-    pub fn wait_said(&self, what: &str, within: Duration) -> Result<Duration> {
+    pub fn wait_event(&self, what: &str, within: Duration) -> Result<Duration> {
         wait::until(&format!("client-go to log {what:?}"), within, || {
             self.process.alive()?;
-            let said = self.said();
-            let found = said.iter().find(|(_, words)| words == what);
-            found.map(|(time, _)| *time).with_context(|| format!("{said:?}"))
+            let events = self.events();
+            let found = events.iter().find(|(_, words)| words == what);
+            found.map(|(time, _)| *time).with_context(|| format!("{events:?}"))
         })
     }
 }

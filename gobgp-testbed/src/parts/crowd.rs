@@ -78,7 +78,7 @@ impl Observer {
     /// # Errors
     /// If the socket cannot be opened.
     pub fn start(host: &Host, number: u8) -> Result<Self> {
-        let (socket, broadcast) = host.inside(|| {
+        let (socket, broadcast) = host.in_namespace(|| {
             let socket = Socket::new(Domain::PACKET, Type::DGRAM.nonblocking(), None)?;
             rustix::net::sockopt::set_socket_recv_buffer_size_force(&socket, RECEIVE_BUFFER)?;
             let broadcast = broadcast(rustix::net::netdevice::name_to_index(&socket, Net::Data.device())?);

@@ -11,7 +11,7 @@ use serde_json::json;
 use crate::host::Host;
 use crate::lab::Net;
 use crate::process::Process;
-use crate::scenarios::SOON;
+use crate::scenarios::TIMEOUT;
 use crate::{paths, wait};
 
 /// The server implementation.
@@ -54,7 +54,7 @@ impl Server {
     /// The server's log output since it started.
     #[must_use]
     pub fn log(&self) -> String {
-        self.processes.iter().map(Process::said).collect()
+        self.processes.iter().map(Process::output).collect()
     }
 
     /// The leased addresses, according to the server's lease file.
@@ -144,7 +144,7 @@ fn kea(host: &Host, (first, last): (u8, u8), authoritative: bool) -> Result<Serv
 
 /// Waits until a new host can use its link-local address, which DHCPv6 clients and servers need.
 pub(crate) fn wait_link_local(host: &Host) -> Result<()> {
-    wait::until(&format!("a link-local address on {}", host.name()), SOON, || {
+    wait::until(&format!("a link-local address on {}", host.name()), TIMEOUT, || {
         let usable = host.ip(&format!("-6 address show dev {} scope link -tentative", Net::Data.device()))?;
         ensure!(usable.contains("fe80:"), "it is missing or tentative");
         Ok(())

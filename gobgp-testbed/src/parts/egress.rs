@@ -11,7 +11,7 @@ use super::pods::{Pod, PodNetwork};
 use super::router::{Conf, Kind, Router};
 use super::service::{ADDRESSES, Service};
 use super::vipcast::Spec;
-use super::witness::{self, Witness};
+use super::witness::{self, SourceServer};
 use crate::cluster::Cluster;
 use crate::lab::Net;
 use crate::process::Process;
@@ -25,7 +25,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How the nodes announce the Service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Medium {
+pub enum AnnounceMode {
     /// ARP and NDP.
     Arp,
     /// BGP with `--servicesElection`. The addresses are not bound.
@@ -34,14 +34,14 @@ pub enum Medium {
 
 /// Three nodes with a pod network, and the server outside.
 #[derive(Debug)]
-pub struct Stage {
+pub struct EgressFixture {
     /// The pod network.
     pub network: PodNetwork,
     /// The server, on the lab's client host.
-    pub witness: Witness,
+    pub source_server: SourceServer,
     /// The IPv4 and IPv6 address of the Service.
     pub vips: [IpAddr; 2],
-    medium: Medium,
+    mode: AnnounceMode,
     router: Rc<Router>,
 }
 
@@ -51,20 +51,20 @@ pub fn server() -> [IpAddr; 2] {
     [Net::Client.v4(10).into(), Net::Client.v6(10).into()]
 }
 
-impl Stage {
+impl EgressFixture {
     /// Starts everything but vipcast.
     ///
     /// # Errors
     /// If a program is missing or a network command fails.
-    pub fn start(cluster: &mut Cluster, medium: Medium) -> Result<Self> {
+    pub fn start(cluster: &mut Cluster, mode: AnnounceMode) -> Result<Self> {
         let router = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
         cluster.api(1)?.grant_events()?;
-        let vips = match medium {
-            Medium::Arp => [Net::Data.v4(76).into(), Net::Data.v6(76).into()],
-            Medium::Bgp => ["10.90.0.1".parse()?, "fd90::1".parse()?],
+        let vips = match mode {
+            AnnounceMode::Arp => [Net::Data.v4(76).into(), Net::Data.v6(76).into()],
+            AnnounceMode::Bgp => ["10.90.0.1".parse()?, "fd90::1".parse()?],
         };
-        let witness = Witness::start(&cluster.site.lab.client)?;
-        Ok(Self { network: PodNetwork::start(cluster)?, witness, vips, medium, router })
+        let source_server = SourceServer::start(&cluster.site.lab.client)?;
+        Ok(Self { network: PodNetwork::start(cluster)?, source_server, vips, mode, router })
     }
 
     /// The flags of a node.
@@ -72,9 +72,9 @@ impl Stage {
     /// # Errors
     /// If there is no such node.
     pub fn spec(&self, cluster: &Cluster, number: u8) -> Result<Spec> {
-        let spec = match self.medium {
-            Medium::Arp => cluster.lan_spec(number, Net::Data.device())?,
-            Medium::Bgp => cluster.spec(number, &[&self.router])?.switch("servicesElection"),
+        let spec = match self.mode {
+            AnnounceMode::Arp => cluster.lan_spec(number, Net::Data.device())?,
+            AnnounceMode::Bgp => cluster.spec(number, &[&self.router])?.switch("servicesElection"),
         };
         // kube-proxy may start later than vipcast, which would move the address.
         Ok(spec.without("address").without("controlplane").switch("services").flag("kubeProxyHealthAddress", "off"))

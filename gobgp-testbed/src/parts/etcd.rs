@@ -22,12 +22,12 @@ const HTTPS: u16 = 2382;
 const HTTP: u16 = 2383;
 
 /// The host and address of a member.
-pub type Seat = (Host, Ipv4Addr);
+pub type MemberHost = (Host, Ipv4Addr);
 
 /// An etcd of one or more members.
 #[derive(Debug)]
 pub struct Etcd {
-    seats: Vec<Seat>,
+    member_hosts: Vec<MemberHost>,
     /// The CA and a client certificate, if etcd requires one.
     pub client: Option<(PathBuf, Pair)>,
     /// In the order in which their hosts were given.
@@ -39,16 +39,16 @@ impl Etcd {
     ///
     /// # Errors
     /// If etcd is not installed or does not start.
-    pub fn start(seats: Vec<Seat>) -> Result<Self> {
-        Self::begin(seats, None)
+    pub fn start(member_hosts: Vec<MemberHost>) -> Result<Self> {
+        Self::begin(member_hosts, None)
     }
 
     /// Starts an etcd that requires client certificates from this CA, as kubeadm's does.
     ///
     /// # Errors
     /// If etcd does not start or a file cannot be written.
-    pub fn start_with_tls(seats: Vec<Seat>, pki: &Pki) -> Result<Self> {
-        Self::begin(seats, Some(pki))
+    pub fn start_with_tls(member_hosts: Vec<MemberHost>, pki: &Pki) -> Result<Self> {
+        Self::begin(member_hosts, Some(pki))
     }
 
     /// Starts one member with a gRPC-only client port, as k3s does, and enables authentication. The client certificate's
@@ -56,17 +56,17 @@ impl Etcd {
     ///
     /// # Errors
     /// If etcd does not start or rejects a command.
-    pub fn start_with_auth(seat: Seat, pki: &Pki) -> Result<Self> {
-        let (host, address) = &seat;
-        let program = pki.authority.with_file_name("etcd");
+    pub fn start_with_auth(member_host: MemberHost, pki: &Pki) -> Result<Self> {
+        let (host, address) = &member_host;
+        let program = pki.ca.with_file_name("etcd");
         if !program.exists() {
             std::os::unix::fs::symlink(paths::cached("kubernetes")?, &program)?;
         }
         let initial = format!("{}=http://{address}:{PEERS}", host.name());
         let http = format!("--listen-client-http-urls={}", Self::http_only_endpoints(*address).join(","));
-        let members = vec![spawn(&program, &[&http], &seat, &initial, Some(pki))?];
-        let client = Some((pki.authority.clone(), pki.client("etcd-client", None)?));
-        let etcd = Self { seats: vec![seat], client, members };
+        let members = vec![spawn(&program, &[&http], &member_host, &initial, Some(pki))?];
+        let client = Some((pki.ca.clone(), pki.client("etcd-client", None)?));
+        let etcd = Self { member_hosts: vec![member_host], client, members };
         etcd.wait_healthy(Duration::from_secs(30))?;
         for (user, role) in [("root", "root"), ("etcd-client", "client")] {
             etcd.ctl_as_root(pki, &format!("user add {user} --no-password"))?;
@@ -88,22 +88,24 @@ impl Etcd {
     /// # Errors
     /// If the command fails.
     pub fn ctl_as_root(&self, pki: &Pki, arguments: &str) -> Result<String> {
-        let ((host, _), root) = (self.seats.first().context("an etcd without members")?, pki.client("root", None)?);
+        let ((host, _), root) =
+            (self.member_hosts.first().context("an etcd without members")?, pki.client("root", None)?);
         let mut command = host.command(ETCDCTL);
-        command.arg("--endpoints").arg(self.endpoints()).arg("--cacert").arg(&pki.authority);
+        command.arg("--endpoints").arg(self.endpoints()).arg("--cacert").arg(&pki.ca);
         capture(command.arg("--cert").arg(root.certificate).arg("--key").arg(root.key).args(arguments.split(' ')))
     }
 
-    fn begin(seats: Vec<Seat>, pki: Option<&Pki>) -> Result<Self> {
+    fn begin(member_hosts: Vec<MemberHost>, pki: Option<&Pki>) -> Result<Self> {
         let initial: Vec<String> =
-            seats.iter().map(|(host, address)| format!("{}=http://{address}:{PEERS}", host.name())).collect();
+            member_hosts.iter().map(|(host, address)| format!("{}=http://{address}:{PEERS}", host.name())).collect();
         let initial = initial.join(",");
-        let members = seats.iter().map(|seat| member(seat, &initial, pki)).collect::<Result<_>>()?;
+        let members =
+            member_hosts.iter().map(|member_host| member(member_host, &initial, pki)).collect::<Result<_>>()?;
         let client = match pki {
-            Some(pki) => Some((pki.authority.clone(), pki.client("etcd-client", None)?)),
+            Some(pki) => Some((pki.ca.clone(), pki.client("etcd-client", None)?)),
             None => None,
         };
-        Ok(Self { seats, client, members })
+        Ok(Self { member_hosts, client, members })
     }
 
     /// Kills all members and deletes their data.
@@ -112,7 +114,7 @@ impl Etcd {
     /// If the files cannot be removed.
     pub fn remove(self) -> Result<()> {
         drop(self.members);
-        self.seats.iter().try_for_each(|(host, _)| Ok(std::fs::remove_dir_all(data(host))?))
+        self.member_hosts.iter().try_for_each(|(host, _)| Ok(std::fs::remove_dir_all(data(host))?))
     }
 
     /// The client URL of one member.
@@ -124,7 +126,7 @@ impl Etcd {
     /// All client URLs, in the format of `--etcd-servers`.
     #[must_use]
     pub fn endpoints(&self) -> String {
-        let all: Vec<String> = self.seats.iter().map(|(_, address)| Self::endpoint(*address)).collect();
+        let all: Vec<String> = self.member_hosts.iter().map(|(_, address)| Self::endpoint(*address)).collect();
         let all = all.join(",");
         if self.client.is_some() { all.replace("http:", "https:") } else { all }
     }
@@ -135,12 +137,12 @@ impl Etcd {
     /// If the wait times out.
     pub fn wait_healthy(&self, within: Duration) -> Result<()> {
         let port = if self.client.is_some() { METRICS } else { CLIENTS };
-        for ((host, address), member) in self.seats.iter().zip(&self.members) {
+        for ((host, address), member) in self.member_hosts.iter().zip(&self.members) {
             wait::until(&format!("etcd on {} to be healthy", host.name()), within, || {
                 member.alive()?;
                 let url = format!("http://{address}:{port}/health");
-                let said = host.exec("curl", &["-sS", "--max-time", "2", &url])?;
-                ensure!(said.contains("\"true\""), "{said}");
+                let output = host.exec("curl", &["-sS", "--max-time", "2", &url])?;
+                ensure!(output.contains("\"true\""), "{output}");
                 Ok(())
             })?;
         }
@@ -168,7 +170,7 @@ impl Etcd {
     /// # Errors
     /// If the request fails.
     pub fn snapshot(&self, file: &Path) -> Result<()> {
-        let (host, address) = self.seats.first().context("an etcd without members")?;
+        let (host, address) = self.member_hosts.first().context("an etcd without members")?;
         let endpoint = Self::endpoint(*address);
         let _ = std::fs::remove_file(file);
         host.exec(ETCDCTL, &["--endpoints", &endpoint, "snapshot", "save", &file.display().to_string()]).map(drop)
@@ -179,7 +181,7 @@ impl Etcd {
     /// # Errors
     /// If a request fails.
     pub fn advance_revision(&self, count: usize) -> Result<()> {
-        let (host, address) = self.seats.first().context("an etcd without members")?;
+        let (host, address) = self.member_hosts.first().context("an etcd without members")?;
         // curl repeats the request for each number in the range. The key is "pad" in base64.
         let url = format!("{}/v3/kv/put?[1-{count}]", Self::endpoint(*address));
         host.exec("curl", &["-fsS", "--fail-early", "-d", r#"{"key": "cGFk"}"#, &url]).map(drop)
@@ -190,15 +192,17 @@ impl Etcd {
     /// # Errors
     /// If it has several members or does not restart.
     pub fn restore(&mut self, file: &Path) -> Result<()> {
-        let [seat @ (host, address)] = self.seats.as_slice() else { bail!("only an etcd of one member is restored") };
+        let [member_host @ (host, address)] = self.member_hosts.as_slice() else {
+            bail!("only an etcd of one member is restored")
+        };
         self.members.clear();
         std::fs::remove_dir_all(data(host))?;
         let (file, dir) = (file.display().to_string(), data(host).display().to_string());
         let peer = format!("http://{address}:{PEERS}");
         let initial = format!("{}={peer}", host.name());
-        let words = ["snapshot", "restore", &file, "--data-dir", &dir, "--name", host.name(), "--initial-cluster"];
-        host.exec(ETCDCTL, &[&words[..], &[&initial, "--initial-advertise-peer-urls", &peer]].concat())?;
-        self.members = vec![member(seat, &initial, None)?];
+        let args = ["snapshot", "restore", &file, "--data-dir", &dir, "--name", host.name(), "--initial-cluster"];
+        host.exec(ETCDCTL, &[&args[..], &[&initial, "--initial-advertise-peer-urls", &peer]].concat())?;
+        self.members = vec![member(member_host, &initial, None)?];
         self.wait_healthy(Duration::from_secs(30))
     }
 
@@ -207,9 +211,9 @@ impl Etcd {
     /// # Errors
     /// If no member responds.
     pub fn leader(&self) -> Result<usize> {
-        let said = self.status()?;
+        let output = self.status()?;
         let leads = |line: &str| line.split(", ").nth(4) == Some("true");
-        said.lines().position(leads).with_context(|| format!("no leader in {said:?}"))
+        output.lines().position(leads).with_context(|| format!("no leader in {output:?}"))
     }
 
     /// Makes the member with this index the etcd leader.
@@ -220,7 +224,7 @@ impl Etcd {
         if self.leader()? == index {
             return Ok(());
         }
-        let ((host, _), status) = (self.seats.get(index).context("no such member")?, self.status()?);
+        let ((host, _), status) = (self.member_hosts.get(index).context("no such member")?, self.status()?);
         let id = status.lines().nth(index).and_then(|line| line.split(", ").nth(1)).context("no member ID")?;
         host.exec(ETCDCTL, &["--endpoints", &self.endpoints(), "move-leader", id])?;
         ensure!(self.leader()? == index, "the etcd leader did not move");
@@ -229,7 +233,7 @@ impl Etcd {
 
     /// One line per member: endpoint, ID, version, size, whether it leads, and more.
     fn status(&self) -> Result<String> {
-        let (host, _) = self.seats.first().context("an etcd without members")?;
+        let (host, _) = self.member_hosts.first().context("an etcd without members")?;
         host.exec(ETCDCTL, &["--endpoints", &self.endpoints(), "endpoint", "status"])
     }
 }
@@ -238,11 +242,17 @@ fn data(host: &Host) -> PathBuf {
     host.file("etcd")
 }
 
-fn member(seat: &Seat, initial: &str, pki: Option<&Pki>) -> Result<Process> {
-    spawn(&paths::etcd()?, &[], seat, initial, pki)
+fn member(member_host: &MemberHost, initial: &str, pki: Option<&Pki>) -> Result<Process> {
+    spawn(&paths::etcd()?, &[], member_host, initial, pki)
 }
 
-fn spawn(program: &Path, flags: &[&str], (host, address): &Seat, initial: &str, pki: Option<&Pki>) -> Result<Process> {
+fn spawn(
+    program: &Path,
+    flags: &[&str],
+    (host, address): &MemberHost,
+    initial: &str,
+    pki: Option<&Pki>,
+) -> Result<Process> {
     let scheme = if pki.is_some() { "https" } else { "http" };
     let server = pki.map(|pki| pki.web_server(&format!("etcd-{}", host.name()), (*address).into())).transpose()?;
     host.spawn("etcd", program, |command| {
@@ -255,7 +265,7 @@ fn spawn(program: &Path, flags: &[&str], (host, address): &Seat, initial: &str, 
         // Keep disk latency out of the measurements.
         command.arg("--unsafe-no-fsync");
         if let (Some(pki), Some(server)) = (pki, &server) {
-            command.arg("--client-cert-auth").arg("--trusted-ca-file").arg(&pki.authority);
+            command.arg("--client-cert-auth").arg("--trusted-ca-file").arg(&pki.ca);
             command.arg("--cert-file").arg(&server.certificate).arg("--key-file").arg(&server.key);
             command.arg(format!("--listen-metrics-urls=http://{address}:{METRICS}"));
         }

@@ -15,11 +15,11 @@ use serde_json::Value;
 use super::communities;
 use super::router::{Conf, Family, Neighbor, Origin, Path, Session};
 use crate::host::Host;
-use crate::paths::{debian, myself};
+use crate::paths::{current_exe, debian};
 use crate::process::Process;
 use crate::wait;
 
-fn heard(host: &Host) -> PathBuf {
+fn event_log(host: &Host) -> PathBuf {
     host.file("exabgp.json")
 }
 
@@ -33,7 +33,7 @@ pub(super) fn start(host: &Host, conf: &Conf) -> Result<Process> {
     std::fs::write(&file, config(host, conf)?)?;
     std::fs::write(commands(host), "")?;
     // The helper makes it anew: then ExaBGP listens.
-    let _ = std::fs::remove_file(heard(host));
+    let _ = std::fs::remove_file(event_log(host));
     let process = host.spawn("exabgp", &program, |command| {
         let settings = ["daemon.user=root", "daemon.drop=false", "api.cli=false", "api.ack=false", "log.level=DEBUG"];
         for (name, value) in settings.iter().filter_map(|setting| setting.split_once('=')) {
@@ -43,7 +43,7 @@ pub(super) fn start(host: &Host, conf: &Conf) -> Result<Process> {
     })?;
     wait::until("exabgp's helper", Duration::from_secs(20), || {
         process.alive()?;
-        ensure!(heard(host).exists(), "{} is not there", heard(host).display());
+        ensure!(event_log(host).exists(), "{} is not there", event_log(host).display());
         Ok(())
     })?;
     Ok(process)
@@ -51,10 +51,10 @@ pub(super) fn start(host: &Host, conf: &Conf) -> Result<Process> {
 
 fn config(host: &Host, conf: &Conf) -> Result<String> {
     let mut text = format!(
-        "process heard {{ run {myself} exabgp-log {heard}; encoder json; }}\n\
+        "process heard {{ run {current_exe} exabgp-log {heard}; encoder json; }}\n\
          process commands {{ run /usr/bin/tail -n +1 -f {commands}; encoder text; }}\n",
-        myself = myself()?.display(),
-        heard = heard(host).display(),
+        current_exe = current_exe()?.display(),
+        heard = event_log(host).display(),
         commands = commands(host).display(),
     );
     for neighbor in &conf.neighbors {
@@ -102,7 +102,7 @@ fn section(conf: &Conf, neighbor: &Neighbor, local: &str) -> String {
 }
 
 /// Gives it a command of its API, `announce route …`.
-pub(super) fn tell(host: &Host, command: &str) -> Result<()> {
+pub(super) fn send_command(host: &Host, command: &str) -> Result<()> {
     let mut file = OpenOptions::new().append(true).open(commands(host))?;
     Ok(writeln!(file, "{command}")?)
 }
@@ -124,7 +124,7 @@ pub fn helper(file: &str) -> Result<()> {
 
 /// All it heard so far; a line that is still being written is left out.
 fn events(host: &Host) -> Result<Vec<Value>> {
-    let text = std::fs::read_to_string(heard(host))?;
+    let text = std::fs::read_to_string(event_log(host))?;
     let whole = text.rfind('\n').and_then(|end| text.get(..end)).unwrap_or_default();
     whole.lines().map(|line| serde_json::from_str(line).with_context(|| format!("exabgp wrote {line:?}"))).collect()
 }
@@ -171,7 +171,7 @@ fn path(prefix: &str, next_hop: &str, attributes: &Value) -> Result<Path> {
         prefix: prefix.to_owned(),
         next_hop: next_hop.parse().with_context(|| format!("exabgp wrote the next hop {next_hop:?}"))?,
         as_path: asns.filter_map(|asn| u32::try_from(asn.as_u64()?).ok()).collect(),
-        origin: Origin::from_word(attributes.get("origin").and_then(Value::as_str).unwrap_or_default())?,
+        origin: Origin::from_name(attributes.get("origin").and_then(Value::as_str).unwrap_or_default())?,
         med: number("med"),
         local_pref: number("local-preference"),
         communities: communities::from_exabgp(attributes)?,
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_a_table_as_exabgp_4_2_tells_of_it() {
+    fn reads_a_table_as_exabgp_4_2_reports_it() {
         let withdrawn =
             event("update", r#""message":{"update":{"withdraw":{"ipv4 unicast":[{"nlri":"10.88.0.40/32"}]}}}"#);
         let down = event("state", r#""state":"down","reason":"peer reset""#);

@@ -34,8 +34,8 @@ pub(super) fn start(host: &Host, conf: &Conf) -> Result<Vec<Process>> {
     std::fs::create_dir_all(&dir)?;
     let owner = |flag| -> Result<u32> { Ok(capture(Command::new("id").args([flag, "frr"]))?.trim().parse()?) };
     chown(&dir, Some(owner("-u")?), Some(owner("-g")?))?;
-    let prompt = if conf.prompt { "zebra work-queue 0\n" } else { "" };
-    let zebra = format!("log stdout\nip nht resolve-via-default\nipv6 nht resolve-via-default\n{prompt}");
+    let no_zebra_batching = if conf.no_zebra_batching { "zebra work-queue 0\n" } else { "" };
+    let zebra = format!("log stdout\nip nht resolve-via-default\nipv6 nht resolve-via-default\n{no_zebra_batching}");
     std::fs::write(dir.join("zebra.conf"), zebra)?;
     std::fs::write(dir.join("bfdd.conf"), bfd::bfdd_config(conf))?;
     std::fs::write(dir.join("bgpd.conf"), config(conf))?;
@@ -81,7 +81,7 @@ fn config(conf: &Conf) -> String {
         conf.asn, conf.router_id
     );
     for (index, neighbor) in conf.neighbors.iter().enumerate() {
-        let peer = format!(" neighbor {}", called(neighbor));
+        let peer = format!(" neighbor {}", neighbor_name(neighbor));
         // Of an interface it knows no other port.
         let (interface, port) = match neighbor.interface {
             Some(_) => (" interface", String::new()),
@@ -111,10 +111,10 @@ fn config(conf: &Conf) -> String {
     }
     let paths = if conf.multipath { 8 } else { 1 };
     for family in Family::BOTH {
-        let name = family.word();
+        let name = family.keyword();
         let _ = writeln!(text, " address-family {name} unicast\n  maximum-paths {paths}\n  maximum-paths ibgp {paths}");
         for neighbor in conf.neighbors.iter().filter(|neighbor| neighbor.carries(family)) {
-            let _ = writeln!(text, "  neighbor {} activate", called(neighbor));
+            let _ = writeln!(text, "  neighbor {} activate", neighbor_name(neighbor));
         }
         text.push_str(" exit-address-family\n");
     }
@@ -122,19 +122,19 @@ fn config(conf: &Conf) -> String {
 }
 
 /// What it calls a neighbour.
-fn called(neighbor: &Neighbor) -> String {
+fn neighbor_name(neighbor: &Neighbor) -> String {
     neighbor.interface.clone().unwrap_or_else(|| neighbor.address.to_string())
 }
 
 pub(super) fn set_password(host: &Host, conf: &Conf, neighbor: IpAddr, password: &str) -> Result<()> {
     let (router, neighbor) = (format!("router bgp {}", conf.asn), format!("neighbor {neighbor} password {password}"));
-    vty::order(host, BGP, &["configure terminal", &router, &neighbor]).map(drop)
+    vty::execute(host, BGP, &["configure terminal", &router, &neighbor]).map(drop)
 }
 
 pub(super) fn paths(host: &Host, prefix: &str) -> Result<Vec<Path>> {
     let family = if prefix.contains(':') { "ipv6" } else { "ipv4" };
-    let said = vty::query(host, BGP, &format!("show bgp {family} unicast {prefix} json"))?;
-    said.get("paths").and_then(Value::as_array).into_iter().flatten().map(|entry| path(prefix, entry)).collect()
+    let output = vty::query(host, BGP, &format!("show bgp {family} unicast {prefix} json"))?;
+    output.get("paths").and_then(Value::as_array).into_iter().flatten().map(|entry| path(prefix, entry)).collect()
 }
 
 fn path(prefix: &str, entry: &Value) -> Result<Path> {
@@ -146,7 +146,7 @@ fn path(prefix: &str, entry: &Value) -> Result<Path> {
         prefix: prefix.to_owned(),
         next_hop: next_hop.parse()?,
         as_path: asns.filter_map(|asn| asn.parse().ok()).collect(),
-        origin: Origin::from_word(words("/origin").unwrap_or_default())?,
+        origin: Origin::from_name(words("/origin").unwrap_or_default())?,
         med: number("metric"),
         local_pref: number("locPrf"),
         communities: communities::from_frr(entry)?,
@@ -155,15 +155,15 @@ fn path(prefix: &str, entry: &Value) -> Result<Path> {
 }
 
 pub(super) fn sessions(host: &Host) -> Result<Vec<Session>> {
-    let said = vty::query(host, BGP, "show bgp neighbors json")?;
-    let peers = said.as_object().into_iter().flatten().filter(|(_, peer)| peer.is_object());
+    let output = vty::query(host, BGP, "show bgp neighbors json")?;
+    let peers = output.as_object().into_iter().flatten().filter(|(_, peer)| peer.is_object());
     peers.map(|(address, peer)| session(address, peer)).collect()
 }
 
 /// How often the session was up and down.
-pub(super) fn up_mark(host: &Host, peer: IpAddr) -> Result<String> {
-    let said = vty::query(host, BGP, "show bgp neighbors json")?;
-    let count = |name: &str| said.pointer(&format!("/{peer}/{name}")).and_then(Value::as_u64);
+pub(super) fn session_marker(host: &Host, peer: IpAddr) -> Result<String> {
+    let output = vty::query(host, BGP, "show bgp neighbors json")?;
+    let count = |name: &str| output.pointer(&format!("/{peer}/{name}")).and_then(Value::as_u64);
     let (up, down) = (count("connectionsEstablished"), count("connectionsDropped"));
     Ok(format!("up {} times, down {}", up.context("no count of sessions")?, down.context("no count of drops")?))
 }

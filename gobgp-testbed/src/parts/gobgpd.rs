@@ -55,7 +55,7 @@ fn config(conf: &Conf) -> String {
         if neighbor.ttl_security.is_some() {
             text.push_str("[neighbors.ttl-security.config]\nenabled = true\nttl-min = 255\n");
         }
-        for family in neighbor.families.iter().copied().map(Family::word) {
+        for family in neighbor.families.iter().copied().map(Family::keyword) {
             let _ = write!(
                 text,
                 "[[neighbors.afi-safis]]\n[neighbors.afi-safis.config]\nafi-safi-name = \"{family}-unicast\"\n"
@@ -65,16 +65,16 @@ fn config(conf: &Conf) -> String {
     text
 }
 
-fn query(host: &Host, words: &[&str]) -> Result<Value> {
-    let text = host.exec(cached("gobgp")?, &[&["-j"], words].concat())?;
+fn query(host: &Host, args: &[&str]) -> Result<Value> {
+    let text = host.exec(cached("gobgp")?, &[&["-j"], args].concat())?;
     serde_json::from_str(&text).with_context(|| format!("gobgp printed {text:?}"))
 }
 
 pub(super) fn originate(host: &Host, prefix: &str, next_hop: IpAddr, med: u32) -> Result<()> {
     let family = if prefix.contains(':') { "ipv6" } else { "ipv4" };
     let (next_hop, med) = (next_hop.to_string(), med.to_string());
-    let words = ["global", "rib", "add", "-a", family, prefix, "origin", "igp", "nexthop", &next_hop, "med", &med];
-    host.exec(cached("gobgp")?, &words).map(drop)
+    let args = ["global", "rib", "add", "-a", family, prefix, "origin", "igp", "nexthop", &next_hop, "med", &med];
+    host.exec(cached("gobgp")?, &args).map(drop)
 }
 
 pub(super) fn originate_all(host: &Host, table: &[u8]) -> Result<()> {
@@ -84,7 +84,7 @@ pub(super) fn originate_all(host: &Host, table: &[u8]) -> Result<()> {
 }
 
 pub(super) fn delete_all(host: &Host) -> Result<()> {
-    for family in Family::BOTH.map(Family::word) {
+    for family in Family::BOTH.map(Family::keyword) {
         host.exec(cached("gobgp")?, &["global", "rib", "del", "all", "-a", family])?;
     }
     Ok(())
@@ -133,7 +133,7 @@ pub(super) fn sessions(host: &Host) -> Result<Vec<Session>> {
 }
 
 /// When the session came up.
-pub(super) fn up_mark(host: &Host, peer: IpAddr) -> Result<String> {
+pub(super) fn session_marker(host: &Host, peer: IpAddr) -> Result<String> {
     let peers = query(host, &["neighbor"])?;
     let address = peer.to_string();
     let is_it = |value: &&Value| value.pointer("/conf/neighbor_address").and_then(Value::as_str) == Some(&address);

@@ -22,29 +22,29 @@ pub const PORT: u16 = 8080;
 
 /// The response to send.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Answer {
+pub enum Response {
     /// 200.
-    Good,
+    Healthy,
     /// 500, with an API server's body.
-    Bad,
+    Unhealthy,
     /// 302, to a healthy URL.
     Redirect,
     /// 200 or 500, pseudo-randomly and equally often.
-    Half,
+    Flapping,
     /// No response, until the setting changes.
-    Never,
+    Hang,
 }
 
-impl Answer {
-    const ALL: [Self; 5] = [Self::Good, Self::Bad, Self::Redirect, Self::Half, Self::Never];
+impl Response {
+    const ALL: [Self; 5] = [Self::Healthy, Self::Unhealthy, Self::Redirect, Self::Flapping, Self::Hang];
 
-    const fn word(self) -> &'static str {
+    const fn as_str(self) -> &'static str {
         match self {
-            Self::Good => "good",
-            Self::Bad => "bad",
+            Self::Healthy => "good",
+            Self::Unhealthy => "bad",
             Self::Redirect => "redirect",
-            Self::Half => "half",
-            Self::Never => "never",
+            Self::Flapping => "half",
+            Self::Hang => "never",
         }
     }
 }
@@ -61,13 +61,13 @@ impl Healthz {
     ///
     /// # Errors
     /// If the helper cannot be started.
-    pub fn start(host: &Host, answer: Answer) -> Result<Self> {
+    pub fn start(host: &Host, response: Response) -> Result<Self> {
         let orders = host.file("healthz.order");
-        fs::write(&orders, answer.word())?;
-        let process = host.spawn("healthz", &paths::myself()?, |command| {
+        fs::write(&orders, response.as_str())?;
+        let process = host.spawn("healthz", &paths::current_exe()?, |command| {
             command.arg("healthz").arg(&orders);
         })?;
-        process.log().wait_line(process.began(), &["listening"], Duration::from_secs(5)).context(SetupFailed)?;
+        process.log().wait_line(process.start_offset(), &["listening"], Duration::from_secs(5)).context(SetupFailed)?;
         Ok(Self { process, orders })
     }
 
@@ -81,18 +81,18 @@ impl Healthz {
     ///
     /// # Errors
     /// If the file cannot be written.
-    pub fn set(&self, answer: Answer) -> Result<()> {
+    pub fn set(&self, response: Response) -> Result<()> {
         // Replace the file atomically.
         let new = self.orders.with_extension("new");
-        fs::write(&new, answer.word())?;
+        fs::write(&new, response.as_str())?;
         fs::rename(new, &self.orders).context("failed to give the order")
     }
 
     /// How many connections were made and how many requests answered so far.
     #[must_use]
     pub fn counts(&self) -> (usize, usize) {
-        let said = self.process.said();
-        let count = |word: &str| said.lines().filter(|line| line.starts_with(word)).count();
+        let output = self.process.output();
+        let count = |word: &str| output.lines().filter(|line| line.starts_with(word)).count();
         (count("connection"), count("answer"))
     }
 }
@@ -124,7 +124,7 @@ fn serve(stream: &TcpStream, orders: &Path) -> Result<()> {
         }
         let (status, body) = loop {
             match decide(orders)? {
-                Some(answer) => break answer,
+                Some(response) => break response,
                 None => thread::sleep(Duration::from_millis(50)),
             }
         };
@@ -143,12 +143,12 @@ fn decide(orders: &Path) -> Result<Option<(&'static str, &'static str)>> {
     const GOOD: (&str, &str) = ("200 OK", "ok");
     const BAD: (&str, &str) = ("500 Internal Server Error", "[+]ping ok\n[-]etcd failed: reason withheld\n");
     let word = fs::read_to_string(orders)?;
-    Ok(match Answer::ALL.into_iter().find(|answer| answer.word() == word).context("no such order")? {
-        Answer::Good => Some(GOOD),
-        Answer::Bad => Some(BAD),
-        Answer::Redirect => Some(("302 Found", "")),
-        Answer::Never => None,
-        Answer::Half => {
+    Ok(match Response::ALL.into_iter().find(|response| response.as_str() == word).context("no such order")? {
+        Response::Healthy => Some(GOOD),
+        Response::Unhealthy => Some(BAD),
+        Response::Redirect => Some(("302 Found", "")),
+        Response::Hang => None,
+        Response::Flapping => {
             let count = COUNT.fetch_add(1, Ordering::Relaxed) + u64::from(std::process::id());
             // Half of the bits of a well-mixed number (SplitMix64) are ones.
             let mut mixed = count.wrapping_mul(0x9e37_79b9_7f4a_7c15);

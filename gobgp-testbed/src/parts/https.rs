@@ -16,25 +16,25 @@ use crate::host::Host;
 
 /// A server and the credentials for it.
 #[derive(Debug)]
-pub struct Door<'a> {
+pub struct HttpsClient<'a> {
     /// The host that sends the request.
     pub host: &'a Host,
     /// The server's address, which its certificate must contain.
     pub server: SocketAddr,
     /// The CA certificate.
-    pub authority: &'a Path,
+    pub ca: &'a Path,
     /// The client certificate, or `None` for anonymous requests.
     pub client: Option<&'a Pair>,
 }
 
-impl Door<'_> {
+impl HttpsClient<'_> {
     /// Returns the response's status and body. Each step times out after `within`.
     ///
     /// # Errors
     /// If the server is unreachable, fails verification or times out.
-    pub fn ask(&self, method: &str, path: &str, content: &str, body: &str, within: Duration) -> Result<(u16, String)> {
+    pub fn send(&self, method: &str, path: &str, content: &str, body: &str, within: Duration) -> Result<(u16, String)> {
         let server = self.server;
-        let socket = self.host.inside(|| Ok(TcpStream::connect_timeout(&server, within)?))?;
+        let socket = self.host.in_namespace(|| Ok(TcpStream::connect_timeout(&server, within)?))?;
         socket.set_nodelay(true)?;
         socket.set_read_timeout(Some(within))?;
         socket.set_write_timeout(Some(within))?;
@@ -52,7 +52,7 @@ impl Door<'_> {
 
     fn config(&self) -> Result<ClientConfig> {
         let mut roots = RootCertStore::empty();
-        roots.add(CertificateDer::from_pem_file(self.authority)?)?;
+        roots.add(CertificateDer::from_pem_file(self.ca)?)?;
         let builder = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
             .with_safe_default_protocol_versions()?
             .with_root_certificates(roots);

@@ -33,6 +33,6 @@ pub fn start(node: &Host, number: u8, address: IpAddr, interval: &str) -> Result
         command.args(["--dont-fork", "--log-console", "--vrrp", "--use-file"]).arg(&file);
         command.args(["--pid", &pid("keepalived.pid"), "--vrrp_pid", &pid("vrrp.pid")]);
     })?;
-    process.hurry()?;
+    process.set_realtime()?;
     Ok(process)
 }

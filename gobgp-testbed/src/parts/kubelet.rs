@@ -38,7 +38,7 @@ pub struct Account {
     /// The bearer token.
     pub token: String,
     /// The CA certificate.
-    pub authority: PathBuf,
+    pub ca: PathBuf,
     /// The API server's address.
     pub server: String,
 }
@@ -118,10 +118,10 @@ impl Kubelet {
     ///
     /// # Errors
     /// If the program fails. The error includes its output.
-    pub fn exec(&self, process: &Process, words: &[&str]) -> Result<String> {
+    pub fn exec(&self, process: &Process, args: &[&str]) -> Result<String> {
         let mut command = std::process::Command::new("nsenter");
         let target = format!("--target={}", process.pid());
-        command.args([&target, "--mount", "--net", "--root", "--wd=/", "--"]).args(words);
+        command.args([&target, "--mount", "--net", "--root", "--wd=/", "--"]).args(args);
         capture(command.env_clear())
     }
 
@@ -149,21 +149,21 @@ impl Kubelet {
         if container.pointer("/securityContext/readOnlyRootFilesystem") == Some(&Value::Bool(true)) {
             lines.push(format!("mount -o remount,ro none {root:?}"));
         }
-        let words = self.words(container)?;
+        let args = self.command_line(container)?;
         lines.push(format!(
-            "exec env -i {} /usr/sbin/chroot {root:?} {} {words}",
+            "exec env -i {} /usr/sbin/chroot {root:?} {} {args}",
             self.variables(container)?,
             confined(container)
         ));
         Ok(lines.join("\n"))
     }
 
-    fn words(&self, container: &Value) -> Result<String> {
+    fn command_line(&self, container: &Value) -> Result<String> {
         let list = |key: &str| container.get(key).and_then(Value::as_array).cloned();
-        let mut words = list("command").unwrap_or_else(|| vec!["/kube-vip".into()]);
-        words.extend(list("args").unwrap_or_default());
-        let words = words.iter().map(|word| word.as_str().map(quoted).context("an argument is not a string"));
-        Ok(words.collect::<Result<Vec<_>>>()?.join(" "))
+        let mut args = list("command").unwrap_or_else(|| vec!["/kube-vip".into()]);
+        args.extend(list("args").unwrap_or_default());
+        let args = args.iter().map(|word| word.as_str().map(quoted).context("an argument is not a string"));
+        Ok(args.collect::<Result<Vec<_>>>()?.join(" "))
     }
 
     fn variables(&self, container: &Value) -> Result<String> {
@@ -199,7 +199,7 @@ impl Kubelet {
             for (file, content) in [("token", account.token.clone()), ("namespace", "kube-system".to_owned())] {
                 self.write(&format!("account/{file}"), &content)?;
             }
-            self.write("account/ca.crt", &fs::read_to_string(&account.authority)?)?;
+            self.write("account/ca.crt", &fs::read_to_string(&account.ca)?)?;
             mounts.push((self.file("account"), ACCOUNT.to_owned(), true));
         }
         Ok(mounts)
@@ -230,8 +230,8 @@ impl Kubelet {
 /// The shared libraries of a dynamically linked program, such as the test build.
 pub(super) fn libraries(program: &Path) -> Vec<String> {
     // `ldd` fails for a static program.
-    let said = capture(std::process::Command::new("ldd").arg(program)).unwrap_or_default();
-    said.split_whitespace().filter(|word| word.starts_with('/')).map(str::to_owned).collect()
+    let output = capture(std::process::Command::new("ldd").arg(program)).unwrap_or_default();
+    output.split_whitespace().filter(|word| word.starts_with('/')).map(str::to_owned).collect()
 }
 
 /// A string field, by name or JSON pointer; empty if it is missing.

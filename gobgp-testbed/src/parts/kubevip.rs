@@ -32,9 +32,9 @@ pub fn start(node: &Host, program: &Path, environment: Environment) -> Result<Pr
 /// If there is no such node.
 pub fn in_the_lan(cluster: &Cluster, number: u8) -> Result<Environment> {
     let times = [("vip_leaseduration", "5"), ("vip_renewdeadline", "3"), ("vip_retryperiod", "1")];
-    let words = [("vip_arp", "true"), ("vip_interface", Net::Data.device())];
+    let variables = [("vip_arp", "true"), ("vip_interface", Net::Data.device())];
     let mut all = for_control_plane(cluster, number)?;
-    all.extend(words.into_iter().chain(times).map(|(name, value)| (name, value.to_owned())));
+    all.extend(variables.into_iter().chain(times).map(|(name, value)| (name, value.to_owned())));
     all.push(("address", lan::vip().to_string()));
     Ok(all)
 }
@@ -45,9 +45,9 @@ pub fn in_the_lan(cluster: &Cluster, number: u8) -> Result<Environment> {
 /// If there is no such node.
 pub fn by_bgp(cluster: &Cluster, number: u8, router: &Router) -> Result<Environment> {
     let mut all = for_control_plane(cluster, number)?;
-    let words = [("bgp_enable", "true"), ("vip_interface", "lo")];
+    let variables = [("bgp_enable", "true"), ("vip_interface", "lo")];
     let times = [("vip_leaseduration", "15"), ("vip_renewdeadline", "10"), ("vip_retryperiod", "2")];
-    all.extend(words.into_iter().chain(times).map(|(name, value)| (name, value.to_owned())));
+    all.extend(variables.into_iter().chain(times).map(|(name, value)| (name, value.to_owned())));
     all.push(("bgp_as", NODE_AS.to_string()));
     all.push(("address", VIP.to_string()));
     all.push(("bgp_routerid", node_address(number).to_string()));

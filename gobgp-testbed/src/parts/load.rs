@@ -12,14 +12,14 @@ use rustix::net::{RecvFlags, recv};
 use crate::clock;
 
 /// The sizes of a request and a response.
-const QUESTION: usize = 64;
-const ANSWER: usize = 256;
+const REQUEST_SIZE: usize = 64;
+const RESPONSE_SIZE: usize = 256;
 /// The size of each write in a bulk transfer.
 const BULK: usize = 256 * 1024;
 /// There are many threads, and each needs little stack.
 const STACK: usize = 64 * 1024;
 /// The first byte of a request for a bulk transfer.
-const MUCH: u8 = b'!';
+const BULK_REQUEST: u8 = b'!';
 
 /// Serves requests forever. A bulk client receives zeros until it disconnects.
 ///
@@ -30,13 +30,13 @@ pub fn server(port: u16) -> Result<()> {
         let Ok(mut stream) = stream else { continue };
         thread::Builder::new().stack_size(STACK).spawn(move || {
             let _ = stream.set_nodelay(true);
-            let mut question = [0; QUESTION];
+            let mut question = [0; REQUEST_SIZE];
             while stream.read_exact(&mut question).is_ok() {
-                if question.first() == Some(&MUCH) {
+                if question.first() == Some(&BULK_REQUEST) {
                     let zeros = vec![0; BULK];
                     while stream.write_all(&zeros).is_ok() {}
                 }
-                if stream.write_all(&[0; ANSWER]).is_err() {
+                if stream.write_all(&[0; RESPONSE_SIZE]).is_err() {
                     return;
                 }
             }
@@ -60,20 +60,20 @@ pub fn client(kind: &str, port: u16, count: usize, time: Duration) -> Result<()>
         match kind {
             "connections" => {
                 while clock::now() < end {
-                    ask(&mut connect(target)?, 0)?;
+                    request(&mut connect(target)?, 0)?;
                     done.fetch_add(1, Ordering::Relaxed);
                 }
             }
             "questions" => {
                 let mut stream = connect(target)?;
                 while clock::now() < end {
-                    ask(&mut stream, 0)?;
+                    request(&mut stream, 0)?;
                     done.fetch_add(1, Ordering::Relaxed);
                 }
             }
             "bytes" => {
                 let mut stream = connect(target)?;
-                stream.write_all(&[MUCH; QUESTION])?;
+                stream.write_all(&[BULK_REQUEST; REQUEST_SIZE])?;
                 let mut buffer = vec![0; BULK];
                 while clock::now() < end {
                     // The kernel discards the data.
@@ -103,12 +103,12 @@ pub fn client(kind: &str, port: u16, count: usize, time: Duration) -> Result<()>
 ///
 /// # Errors
 /// If a request gets no response.
-pub fn idlers(port: u16, count: usize) -> Result<()> {
+pub fn idle_clients(port: u16, count: usize) -> Result<()> {
     let mut held = Vec::new();
     for number in 0..count {
         let address = Ipv4Addr::from(Ipv4Addr::new(127, 0, 1, 0).to_bits() + u32::try_from(number % 200)? + 1);
         let mut stream = connect(SocketAddr::new(IpAddr::V4(address), port))?;
-        ask(&mut stream, 0)?;
+        request(&mut stream, 0)?;
         held.push(stream);
     }
     println!("{count} are open");
@@ -123,8 +123,8 @@ fn connect(target: SocketAddr) -> Result<TcpStream> {
     Ok(stream)
 }
 
-fn ask(stream: &mut TcpStream, first: u8) -> Result<()> {
-    stream.write_all(&[first; QUESTION])?;
-    stream.read_exact(&mut [0; ANSWER])?;
+fn request(stream: &mut TcpStream, first: u8) -> Result<()> {
+    stream.write_all(&[first; REQUEST_SIZE])?;
+    stream.read_exact(&mut [0; RESPONSE_SIZE])?;
     Ok(())
 }

@@ -10,7 +10,7 @@ use crate::paths;
 use crate::process::Process;
 
 /// The prefix of the script's output lines that the testbed reads.
-const SEEN: &str = "seen: ";
+const OUTPUT_PREFIX: &str = "seen: ";
 
 /// Boots a machine that runs this script and exits. Its network device is `eth0`.
 ///
@@ -35,9 +35,9 @@ pub fn start(host: &Host, script: &str) -> Result<Process> {
 ///
 /// # Errors
 /// If it reported others.
-pub fn expect_seen(machine: &Process, expected: &[&str]) -> Result<()> {
-    let output = machine.said();
-    let seen: Vec<&str> = output.lines().filter_map(|line| line.trim().strip_prefix(SEEN)).collect();
+pub fn expect_output(machine: &Process, expected: &[&str]) -> Result<()> {
+    let output = machine.output();
+    let seen: Vec<&str> = output.lines().filter_map(|line| line.trim().strip_prefix(OUTPUT_PREFIX)).collect();
     ensure!(seen == expected, "{seen:?}; full output: {output}");
     Ok(())
 }

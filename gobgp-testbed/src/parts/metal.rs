@@ -52,24 +52,24 @@ pub struct Fault {
     /// How many requests to affect, or `None` for all.
     pub times: Option<u32>,
     /// The effect.
-    pub what: What,
+    pub what: Effect,
 }
 
 /// The effect of a fault on a request.
 #[derive(Debug, Clone, Copy)]
-pub enum What {
+pub enum Effect {
     /// Respond with this status and message.
     Status(u16, &'static str),
     /// Respond with 429 and this `Retry-After` in seconds.
-    Rest(u64),
+    RateLimit(u64),
     /// Process the request after this delay.
-    Late(Duration),
+    Delay(Duration),
     /// Close the connection without a response.
-    Cut,
+    Disconnect,
     /// Close the connection in the middle of the response.
-    Half,
+    Truncate,
     /// Send a complete response that is not valid JSON.
-    Garbled,
+    InvalidJson,
 }
 
 /// A running API.
@@ -79,7 +79,7 @@ pub struct Metal {
     process: Process,
     dir: PathBuf,
     /// The CA certificate.
-    pub authority: PathBuf,
+    pub ca: PathBuf,
     address: Ipv4Addr,
 }
 
@@ -95,14 +95,13 @@ impl Metal {
         let _ = fs::remove_dir_all(&dir);
         let pki = Pki::create(&dir)?;
         let pair = pki.web_server("api", address.into())?;
-        let metal =
-            |process| Self { host: host.clone(), process, dir: dir.clone(), authority: pki.authority.clone(), address };
+        let metal = |process| Self { host: host.clone(), process, dir: dir.clone(), ca: pki.ca.clone(), address };
         fs::write(dir.join(STATE), state.to_string())?;
         fs::write(dir.join(FAULTS), "[]")?;
-        let process = host.spawn("metal", &paths::myself()?, |command| {
+        let process = host.spawn("metal", &paths::current_exe()?, |command| {
             command.arg("metal").arg(&dir).arg(&pair.certificate).arg(&pair.key).arg(PORT.to_string());
         })?;
-        process.log().wait_line(process.began(), &["listening"], Duration::from_secs(5)).context(SetupFailed)?;
+        process.log().wait_line(process.start_offset(), &["listening"], Duration::from_secs(5)).context(SetupFailed)?;
         Ok(metal(process))
     }
 
@@ -117,7 +116,7 @@ impl Metal {
     /// # Errors
     /// If the file cannot be written.
     pub fn set_faults(&self, faults: &[Fault]) -> Result<()> {
-        let all: Vec<Value> = faults.iter().map(Fault::order).collect();
+        let all: Vec<Value> = faults.iter().map(Fault::to_json).collect();
         self.write(FAULTS, &Value::from(all))
     }
 
@@ -142,7 +141,7 @@ impl Metal {
     /// The client, request and response status of each request, in order.
     #[must_use]
     pub fn requests(&self) -> Vec<String> {
-        self.process.said().lines().filter(|line| line.starts_with("10.")).map(str::to_owned).collect()
+        self.process.output().lines().filter(|line| line.starts_with("10.")).map(str::to_owned).collect()
     }
 
     /// Queries the API for the node to which the address is assigned, if any.
@@ -158,7 +157,7 @@ impl Metal {
     /// # Errors
     /// If the request fails.
     pub fn assignment(&self, address: IpAddr) -> Result<Option<(String, u8)>> {
-        let (status, list) = self.ask("GET", &format!("/projects/{PROJECT}/ips?include=assignments"), None)?;
+        let (status, list) = self.request("GET", &format!("/projects/{PROJECT}/ips?include=assignments"), None)?;
         ensure!(status == 200, "{status}: {list}");
         let blocks = list.get("ip_addresses").and_then(Value::as_array).context("no list")?;
         let mut all = blocks.iter().filter_map(|block| block.get("assignments")?.as_array()).flatten();
@@ -175,15 +174,15 @@ impl Metal {
     ///
     /// # Errors
     /// If there is no response.
-    pub fn ask(&self, method: &str, path: &str, body: Option<&Value>) -> Result<(u16, Value)> {
-        let authority = self.authority.display().to_string();
+    pub fn request(&self, method: &str, path: &str, body: Option<&Value>) -> Result<(u16, Value)> {
+        let ca = self.ca.display().to_string();
         let (token, url) = (format!("X-Auth-Token: {TOKEN}"), format!("{}{path}", self.url()));
         let body = body.map(Value::to_string);
-        let mut words = vec!["-sS", "--max-time", "5", "-X", method, "-w", "\n%{http_code}", "--cacert", &authority];
-        words.extend(["-H", &token, &url]);
-        words.extend(body.iter().flat_map(|body| ["-d", body.as_str()]));
-        let said = self.host.exec("curl", &words)?;
-        let (text, status) = said.rsplit_once('\n').context("curl printed no status")?;
+        let mut args = vec!["-sS", "--max-time", "5", "-X", method, "-w", "\n%{http_code}", "--cacert", &ca];
+        args.extend(["-H", &token, &url]);
+        args.extend(body.iter().flat_map(|body| ["-d", body.as_str()]));
+        let output = self.host.exec("curl", &args)?;
+        let (text, status) = output.rsplit_once('\n').context("curl printed no status")?;
         let answer = if text.is_empty() { Value::Null } else { serde_json::from_str(text).unwrap_or(Value::Null) };
         Ok((status.parse()?, answer))
     }
@@ -192,18 +191,18 @@ impl Metal {
 impl Fault {
     /// A fault for every matching request from any client.
     #[must_use]
-    pub const fn always(request: &'static str, what: What) -> Self {
+    pub const fn always(request: &'static str, what: Effect) -> Self {
         Self { request, from: None, times: None, what }
     }
 
-    fn order(&self) -> Value {
+    fn to_json(&self) -> Value {
         let what = match self.what {
-            What::Status(status, text) => json!({"status": status, "text": text}),
-            What::Rest(seconds) => json!({"status": 429, "text": "Too many requests", "retry_after": seconds}),
-            What::Late(by) => json!({"late_ms": u64::try_from(by.as_millis()).unwrap_or(u64::MAX)}),
-            What::Cut => json!({"cut": true}),
-            What::Half => json!({"half": true}),
-            What::Garbled => json!({"garbled": true}),
+            Effect::Status(status, text) => json!({"status": status, "text": text}),
+            Effect::RateLimit(seconds) => json!({"status": 429, "text": "Too many requests", "retry_after": seconds}),
+            Effect::Delay(by) => json!({"late_ms": u64::try_from(by.as_millis()).unwrap_or(u64::MAX)}),
+            Effect::Disconnect => json!({"cut": true}),
+            Effect::Truncate => json!({"half": true}),
+            Effect::InvalidJson => json!({"garbled": true}),
         };
         json!({"request": self.request, "from": self.from.map(|ip| ip.to_string()), "times": self.times, "what": what})
     }

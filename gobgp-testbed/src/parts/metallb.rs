@@ -19,9 +19,9 @@ const NAMESPACE: &str = "metallb-system";
 /// When the API server does not take something of it.
 pub fn prepare(cluster: &Cluster, address: IpAddr) -> Result<()> {
     let (ops, kubeconfig) = (&cluster.site.lab.ops, cluster.admin_kubeconfig(1)?.display().to_string());
-    let kubectl = |words: &str| {
-        let words: Vec<&str> = ["--kubeconfig", &kubeconfig].into_iter().chain(words.split(' ')).collect();
-        ops.exec(paths::cached("kubectl")?, &words)
+    let kubectl = |args: &str| {
+        let args: Vec<&str> = ["--kubeconfig", &kubeconfig].into_iter().chain(args.split(' ')).collect();
+        ops.exec(paths::cached("kubectl")?, &args)
     };
     kubectl(&format!("apply --server-side -f {}", paths::cached("metallb-crds")?.display()))?;
     kubectl("wait --for=condition=Established crd --all")?;

@@ -99,30 +99,30 @@ allow to any prefix {PREFIX6}"
     text
 }
 
-pub(super) fn order(host: &Host, words: &[&str]) -> Result<String> {
-    capture(Command::new(debian("/usr/sbin/bgpctl", "openbgpd")?).arg("-s").arg(socket(host)).args(words))
+pub(super) fn bgpctl(host: &Host, args: &[&str]) -> Result<String> {
+    capture(Command::new(debian("/usr/sbin/bgpctl", "openbgpd")?).arg("-s").arg(socket(host)).args(args))
 }
 
-fn query(host: &Host, words: &[&str]) -> Result<Value> {
+fn query(host: &Host, args: &[&str]) -> Result<Value> {
     let mut bgpctl = Command::new(debian("/usr/sbin/bgpctl", "openbgpd")?);
-    let text = capture(bgpctl.arg("-s").arg(socket(host)).arg("-j").args(words))?;
+    let text = capture(bgpctl.arg("-s").arg(socket(host)).arg("-j").args(args))?;
     serde_json::from_str(&text).with_context(|| format!("bgpctl printed {text:?}"))
 }
 
 pub(super) fn paths(host: &Host, prefix: &str) -> Result<Vec<Path>> {
-    let said = query(host, &["show", "rib", "detail"])?;
-    let entries = said.get("rib").and_then(Value::as_array).into_iter().flatten();
+    let output = query(host, &["show", "rib", "detail"])?;
+    let entries = output.get("rib").and_then(Value::as_array).into_iter().flatten();
     entries.filter(|entry| entry.get("prefix").and_then(Value::as_str) == Some(prefix)).map(path).collect()
 }
 
 fn path(entry: &Value) -> Result<Path> {
-    let words = |field: &str| entry.get(field).and_then(Value::as_str).unwrap_or_default();
+    let text = |field: &str| entry.get(field).and_then(Value::as_str).unwrap_or_default();
     let number = |field: &str| entry.get(field).and_then(Value::as_u64).and_then(|n| u32::try_from(n).ok());
     Ok(Path {
-        prefix: words("prefix").to_owned(),
-        next_hop: words("exit_nexthop").parse().with_context(|| format!("a path without next hop: {entry}"))?,
-        as_path: words("aspath").split_whitespace().filter_map(|asn| asn.parse().ok()).collect(),
-        origin: Origin::from_word(words("origin"))?,
+        prefix: text("prefix").to_owned(),
+        next_hop: text("exit_nexthop").parse().with_context(|| format!("a path without next hop: {entry}"))?,
+        as_path: text("aspath").split_whitespace().filter_map(|asn| asn.parse().ok()).collect(),
+        origin: Origin::from_name(text("origin"))?,
         med: number("metric"),
         local_pref: number("localpref"),
         communities: communities::from_openbgpd(entry)?,
@@ -131,18 +131,18 @@ fn path(entry: &Value) -> Result<Path> {
 }
 
 pub(super) fn sessions(host: &Host) -> Result<Vec<Session>> {
-    let said = query(host, &["show", "neighbor"])?;
-    said.get("neighbors").and_then(Value::as_array).into_iter().flatten().map(session).collect()
+    let output = query(host, &["show", "neighbor"])?;
+    output.get("neighbors").and_then(Value::as_array).into_iter().flatten().map(session).collect()
 }
 
 fn session(peer: &Value) -> Result<Session> {
-    let words = |field: &str| peer.get(field).and_then(Value::as_str).unwrap_or_default();
-    let address: IpAddr = words("remote_addr").parse().with_context(|| format!("bgpctl printed {peer}"))?;
+    let text = |field: &str| peer.get(field).and_then(Value::as_str).unwrap_or_default();
+    let address: IpAddr = text("remote_addr").parse().with_context(|| format!("bgpctl printed {peer}"))?;
     Ok(Session {
         peer: address,
-        established: words("state") == "Established",
-        state: words("state").to_owned(),
-        last_error: [words("last_error_received"), words("last_error_sent")].concat(),
+        established: text("state") == "Established",
+        state: text("state").to_owned(),
+        last_error: [text("last_error_received"), text("last_error_sent")].concat(),
     })
 }
 

@@ -21,9 +21,9 @@ impl Router {
     ///
     /// # Errors
     /// If the router is not `ExaBGP`, or not running.
-    pub fn tell(&self, command: &str) -> Result<()> {
+    pub fn send_command(&self, command: &str) -> Result<()> {
         ensure!(self.kind() == Kind::Exabgp, "only exabgp takes commands by a file");
-        exabgp::tell(self.host(), command)
+        exabgp::send_command(self.host(), command)
     }
 
     /// Advertises [`PREFIX4`] and [`PREFIX6`] to the router's peers.
@@ -56,8 +56,8 @@ impl Router {
             }
             Kind::Bird => {
                 for protocol in ["orders4", "orders6"] {
-                    let said = bird::query(self.host(), &[verb("enable", "disable"), protocol])?;
-                    ensure!(said.contains(&format!("{protocol}: ")), "birdc answered {said:?}");
+                    let output = bird::query(self.host(), &[verb("enable", "disable"), protocol])?;
+                    ensure!(output.contains(&format!("{protocol}: ")), "birdc answered {output:?}");
                 }
             }
             Kind::Frr => self.frr_networks(verb("", "no "), &standard, &large)?,
@@ -65,14 +65,14 @@ impl Router {
                 for prefix in [PREFIX4, PREFIX6] {
                     let head = ["network", verb("add", "delete"), prefix];
                     let tail = ["metric", &med, "community", &standard, "large-community", &large];
-                    openbgpd::order(self.host(), &[&head[..], if there { &tail } else { &[] }].concat())?;
+                    openbgpd::bgpctl(self.host(), &[&head[..], if there { &tail } else { &[] }].concat())?;
                 }
             }
             Kind::Exabgp => {
                 let (four, six) = (self.kind().address(), IpAddr::V6(Net::Data.v6(self.kind().number())));
                 for (prefix, next_hop) in [(PREFIX4, four), (PREFIX6, six)] {
                     let route = format!("{} route {prefix} next-hop {next_hop}", verb("announce", "withdraw"));
-                    self.tell(&format!("{route} med {MED} community [{standard}] large-community [{large}]"))?;
+                    self.send_command(&format!("{route} med {MED} community [{standard}] large-community [{large}]"))?;
                 }
             }
         }
@@ -83,26 +83,26 @@ impl Router {
         let (med, router) = (format!("set metric {MED}"), format!("router bgp {}", self.asn()));
         let (standard, large) = (format!("set community {standard}"), format!("set large-community {large}"));
         let [four, six] = [PREFIX4, PREFIX6].map(|prefix| format!("{no}network {prefix} route-map orders"));
-        let words = ["configure terminal", "route-map orders permit 10", &med, &standard, &large, "exit", &router];
+        let args = ["configure terminal", "route-map orders permit 10", &med, &standard, &large, "exit", &router];
         let networks = ["address-family ipv4 unicast", &four, "exit", "address-family ipv6 unicast", &six, "exit"];
         let anyway = ["no bgp network import-check"];
-        vty::order(self.host(), "bgpd", &[&words[..], &anyway, &networks].concat()).map(drop)
+        vty::execute(self.host(), "bgpd", &[&args[..], &anyway, &networks].concat()).map(drop)
     }
 
     /// Sends an IPv4 ROUTE-REFRESH (RFC 2918) to a peer. gobgpd does not support this.
     ///
     /// # Errors
     /// If the command fails or the router is gobgpd.
-    pub fn ask_again(&self, peer: IpAddr) -> Result<()> {
+    pub fn request_refresh(&self, peer: IpAddr) -> Result<()> {
         let name = peer.to_string();
         match self.kind() {
             Kind::Gobgpd => bail!("gobgpd sends no ROUTE-REFRESH"),
             // The lab's first peer.
             Kind::Bird => bird::query(self.host(), &["reload", "in", "peer0"])?,
-            Kind::Frr => vty::order(self.host(), "bgpd", &[&format!("clear bgp ipv4 unicast {name} soft in")])?,
-            Kind::Openbgpd => openbgpd::order(self.host(), &["neighbor", &name, "refresh"])?,
+            Kind::Frr => vty::execute(self.host(), "bgpd", &[&format!("clear bgp ipv4 unicast {name} soft in")])?,
+            Kind::Openbgpd => openbgpd::bgpctl(self.host(), &["neighbor", &name, "refresh"])?,
             Kind::Exabgp => {
-                self.tell(&format!("neighbor {name} announce route-refresh ipv4 unicast"))?;
+                self.send_command(&format!("neighbor {name} announce route-refresh ipv4 unicast"))?;
                 String::new()
             }
         };
@@ -113,7 +113,7 @@ impl Router {
     ///
     /// # Errors
     /// If the command fails.
-    pub fn shut(&self, peer: IpAddr, why: &str) -> Result<()> {
+    pub fn shut_down(&self, peer: IpAddr, why: &str) -> Result<()> {
         let name = peer.to_string();
         match self.kind() {
             Kind::Gobgpd => {
@@ -125,12 +125,12 @@ impl Router {
             Kind::Frr => {
                 let router = format!("router bgp {}", self.asn());
                 let shut = format!("neighbor {name} shutdown message {why}");
-                vty::order(self.host(), "bgpd", &["configure terminal", &router, &shut])?;
+                vty::execute(self.host(), "bgpd", &["configure terminal", &router, &shut])?;
             }
             Kind::Openbgpd => {
-                openbgpd::order(self.host(), &["neighbor", &name, "down", why])?;
+                openbgpd::bgpctl(self.host(), &["neighbor", &name, "down", why])?;
             }
-            Kind::Exabgp => self.tell(&format!("neighbor {name} teardown 2"))?,
+            Kind::Exabgp => self.send_command(&format!("neighbor {name} teardown 2"))?,
         }
         Ok(())
     }

@@ -18,7 +18,7 @@ pub enum Origin {
 
 impl Origin {
     /// Parses the notation of any of the four routers.
-    pub(crate) fn from_word(word: &str) -> Result<Self> {
+    pub(crate) fn from_name(word: &str) -> Result<Self> {
         match word.to_ascii_lowercase().as_str() {
             "igp" => Ok(Self::Igp),
             "egp" => Ok(Self::Egp),

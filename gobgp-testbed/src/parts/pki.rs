@@ -29,7 +29,7 @@ pub struct Pki {
     dir: PathBuf,
     issuer: Issuer<'static, KeyPair>,
     /// The CA certificate.
-    pub authority: PathBuf,
+    pub ca: PathBuf,
     /// Signs service account tokens.
     pub service_account_key: PathBuf,
     /// Verifies them.
@@ -50,15 +50,15 @@ impl Pki {
             vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyEncipherment, KeyUsagePurpose::KeyCertSign];
         let key = KeyPair::generate()?;
         let certificate = params.self_signed(&key)?;
-        let authority = dir.join("ca.crt");
-        fs::write(&authority, certificate.pem())?;
+        let ca = dir.join("ca.crt");
+        fs::write(&ca, certificate.pem())?;
         let service_account_key = dir.join("sa.key");
         let service_account_public = dir.join("sa.pub");
         let accounts = KeyPair::generate()?;
         secret(&service_account_key, &accounts.serialize_pem())?;
         fs::write(&service_account_public, accounts.public_key_pem())?;
         let issuer = Issuer::new(params, key);
-        Ok(Self { dir: dir.to_owned(), issuer, authority, service_account_key, service_account_public })
+        Ok(Self { dir: dir.to_owned(), issuer, ca, service_account_key, service_account_public })
     }
 
     /// The serving certificate of a node's API server with exactly kubeadm's names: the node, the `kubernetes`
@@ -143,7 +143,7 @@ impl Pki {
              clusters:\n- name: testbed\n  cluster:\n    server: {server}\n    certificate-authority: {}\n\
              users:\n- name: testbed\n  user:\n    client-certificate: {}\n    client-key: {}\n\
              contexts:\n- name: testbed\n  context:\n    cluster: testbed\n    user: testbed\n",
-            self.authority.display(),
+            self.ca.display(),
             client.certificate.display(),
             client.key.display()
         );

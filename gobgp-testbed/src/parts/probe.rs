@@ -22,7 +22,7 @@ const LATEST: Duration = Duration::from_millis(200);
 
 /// An echo reply. Times are on the clock of [`clock::now`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Answer {
+pub struct Reply {
     /// When the request was sent.
     pub sent: Duration,
     /// When the reply arrived.
@@ -44,37 +44,37 @@ impl Probe {
     /// If the helper cannot be started.
     pub fn start(host: &Host, target: IpAddr, every: Duration) -> Result<Self> {
         // Separate logs allow probes of several targets at once.
-        let process = host.spawn(&format!("probe-{target}"), &paths::myself()?, |command| {
+        let process = host.spawn(&format!("probe-{target}"), &paths::current_exe()?, |command| {
             command.args(["probe", &target.to_string(), &every.as_micros().to_string()]);
         })?;
         // On a busy machine, a delayed request would look like an outage. Real-time scheduling is best effort.
-        let _ = process.hurry();
+        let _ = process.set_realtime();
         Ok(Self { process })
     }
 
-    /// Real-time scheduling, see [`Process::hurry`].
+    /// Real-time scheduling, see [`Process::set_realtime`].
     ///
     /// # Errors
     /// If real-time scheduling is not permitted.
-    pub fn hurry(&self) -> Result<()> {
-        self.process.hurry()
+    pub fn set_realtime(&self) -> Result<()> {
+        self.process.set_realtime()
     }
 
     /// All replies so far, oldest first.
     ///
     /// # Errors
     /// If the helper has exited.
-    pub fn answers(&self) -> Result<Vec<Answer>> {
+    pub fn answers(&self) -> Result<Vec<Reply>> {
         self.process.alive()?;
-        Ok(whole(&self.process.log().since(self.process.began())).filter_map(parse).collect())
+        Ok(whole(&self.process.log().since(self.process.start_offset())).filter_map(parse).collect())
     }
 
     /// The longest gap between replies in an interval, whose ends count as replies.
     ///
     /// # Errors
     /// If the helper has exited.
-    pub fn silence(&self, from: Duration, to: Duration) -> Result<Duration> {
-        Ok(longest_silence(self.answers()?.iter().map(|answer| answer.received), from, to))
+    pub fn longest_gap(&self, from: Duration, to: Duration) -> Result<Duration> {
+        Ok(longest_gap(self.answers()?.iter().map(|answer| answer.received), from, to))
     }
 
     /// The number of lost pings since the first reply after `from`.
@@ -85,12 +85,12 @@ impl Probe {
         let to = clock::now();
         // Recent requests may still be answered, and out of order.
         wait::promptly("replies to later pings", LATEST * 10, || {
-            let is_late = |answer: &Answer| answer.sent > to + LATEST;
+            let is_late = |answer: &Reply| answer.sent > to + LATEST;
             self.answers()?.iter().any(is_late).then_some(()).context("none yet")
         })?;
-        let said = self.process.said();
+        let output = self.process.output();
         let answered =
-            whole(&said).filter_map(|line| Some((parse(line)?.sent, line.rsplit(' ').next()?.parse().ok()?)));
+            whole(&output).filter_map(|line| Some((parse(line)?.sent, line.rsplit(' ').next()?.parse().ok()?)));
         Ok(gaps(answered.filter(|(sent, _)| (from..=to).contains(sent)).collect()))
     }
 
@@ -120,19 +120,19 @@ impl Probe {
 }
 
 /// The complete lines. A partly written line would parse as a wrong number.
-fn whole(said: &str) -> std::str::Lines<'_> {
-    said.rsplit_once('\n').map_or("", |(whole, _)| whole).lines()
+fn whole(output: &str) -> std::str::Lines<'_> {
+    output.rsplit_once('\n').map_or("", |(whole, _)| whole).lines()
 }
 
-fn parse(line: &str) -> Option<Answer> {
+fn parse(line: &str) -> Option<Reply> {
     let mut words = line.split(' ');
     let mut time = || Some(Duration::from_nanos(words.next()?.parse().ok()?));
     let (sent, received) = (time()?, time()?);
-    Some(Answer { sent, received, node: node_by_ttl(words.next()?.parse().ok()?) })
+    Some(Reply { sent, received, node: node_by_ttl(words.next()?.parse().ok()?) })
 }
 
 /// The longest gap between these sorted reply times. Both ends of the interval count as replies.
-pub(super) fn longest_silence(answers: impl Iterator<Item = Duration>, from: Duration, to: Duration) -> Duration {
+pub(super) fn longest_gap(answers: impl Iterator<Item = Duration>, from: Duration, to: Duration) -> Duration {
     let between = answers.filter(|time| (from..=to).contains(time));
     let mut last = from;
     let mut longest = Duration::ZERO;
@@ -163,7 +163,7 @@ pub fn helper(target: IpAddr, every: Duration) -> Result<()> {
     let mut socket = Socket::new(domain, Type::RAW, Some(protocol))?;
     let asking = socket.try_clone()?;
     let id = u16::try_from(std::process::id() & 0xffff)?;
-    thread::spawn(move || ask(&asking, target, id, every));
+    thread::spawn(move || send_requests(&asking, target, id, every));
     let mut packet = [0; 2048];
     loop {
         let length = match socket.read(&mut packet) {
@@ -174,20 +174,20 @@ pub fn helper(target: IpAddr, every: Duration) -> Result<()> {
             other => other?,
         };
         let received = clock::now().as_nanos();
-        if let Some((sent, ttl, number)) = packet.get(..length).and_then(|packet| answer(packet, target, id)) {
+        if let Some((sent, ttl, number)) = packet.get(..length).and_then(|packet| parse_reply(packet, target, id)) {
             // Unbuffered, so that readers see each line immediately.
             writeln!(std::io::stdout(), "{sent} {received} {ttl} {number}")?;
         }
     }
 }
 
-fn ask(socket: &Socket, target: IpAddr, id: u16, every: Duration) {
+fn send_requests(socket: &Socket, target: IpAddr, id: u16, every: Duration) {
     let to = SocketAddr::new(target, 0).into();
     let mut next = clock::now();
     for sequence in (0..=u16::MAX).cycle() {
         let sent = u64::try_from(clock::now().as_nanos()).unwrap_or(u64::MAX);
         // A request that cannot be sent counts as lost.
-        let _ = socket.send_to(&question(target, id, sequence, sent), &to);
+        let _ = socket.send_to(&echo_request(target, id, sequence, sent), &to);
         next += every;
         sleep(next.saturating_sub(clock::now()));
     }
@@ -195,7 +195,7 @@ fn ask(socket: &Socket, target: IpAddr, id: u16, every: Duration) {
 
 /// An ICMP echo request (RFC 792, RFC 4443 §4.1) whose data is the time of sending. For IPv6 the kernel adds the
 /// checksum.
-fn question(target: IpAddr, id: u16, sequence: u16, sent: u64) -> Vec<u8> {
+fn echo_request(target: IpAddr, id: u16, sequence: u16, sent: u64) -> Vec<u8> {
     let kind = if target.is_ipv4() { 8 } else { 128 };
     let mut packet = vec![kind, 0, 0, 0];
     packet.extend(id.to_be_bytes());
@@ -214,7 +214,7 @@ fn question(target: IpAddr, id: u16, sequence: u16, sent: u64) -> Vec<u8> {
 
 /// Parses a reply to one of our requests into its send time, TTL and sequence number. IPv4 packets include the IP
 /// header.
-fn answer(packet: &[u8], target: IpAddr, id: u16) -> Option<(u64, u8, u16)> {
+fn parse_reply(packet: &[u8], target: IpAddr, id: u16) -> Option<(u64, u8, u16)> {
     let (kind, ttl, message) = match target {
         IpAddr::V4(_) => {
             let header = usize::from(packet.first()? & 0x0f) * 4;
@@ -232,25 +232,25 @@ fn answer(packet: &[u8], target: IpAddr, id: u16) -> Option<(u64, u8, u16)> {
 mod tests {
     use super::*;
 
-    fn at(millis: u64, node: u8) -> Answer {
+    fn at(millis: u64, node: u8) -> Reply {
         let time = Duration::from_millis(millis);
-        Answer { sent: time, received: time, node: Some(node) }
+        Reply { sent: time, received: time, node: Some(node) }
     }
 
     #[test]
-    fn silence_counts_from_edge_to_edge() {
+    fn outage_includes_interval_bounds() {
         let answers = [at(100, 1), at(110, 1), at(400, 2), at(410, 2)];
         let received = || answers.iter().map(|answer| answer.received);
-        let silence = |from, to| longest_silence(received(), Duration::from_millis(from), Duration::from_millis(to));
+        let outage = |from, to| longest_gap(received(), Duration::from_millis(from), Duration::from_millis(to));
         let millis = Duration::from_millis;
         assert_eq!(
-            [silence(100, 410), silence(0, 110), silence(105, 120), silence(405, 1000), silence(500, 700)],
+            [outage(100, 410), outage(0, 110), outage(105, 120), outage(405, 1000), outage(500, 700)],
             [millis(290), millis(100), millis(10), millis(590), millis(200)]
         );
     }
 
     #[test]
-    fn questions_without_an_answer_leave_gaps() {
+    fn unanswered_requests_leave_gaps() {
         let answered = |numbers: &[u16]| {
             let sent = (1..).map(Duration::from_millis);
             let mut all: Vec<_> = sent.zip(numbers.iter().copied()).collect();
@@ -262,18 +262,18 @@ mod tests {
     }
 
     #[test]
-    fn the_question_is_an_echo_request_with_its_checksum() {
-        let packet = question(IpAddr::from([10, 88, 0, 40]), 0x1234, 1, 5);
+    fn echo_request_has_valid_checksum() {
+        let packet = echo_request(IpAddr::from([10, 88, 0, 40]), 0x1234, 1, 5);
         assert_eq!(packet, [8, 0, 0xe5, 0xc5, 0x12, 0x34, 0, 1, 0, 0, 0, 0, 0, 0, 0, 5]);
     }
 
     #[test]
-    fn the_answer_is_recognised_by_its_id() {
+    fn reply_is_matched_by_id() {
         let mut packet = vec![0x45; 20];
         packet[8] = 119;
         packet.extend([0, 0, 0, 0, 0x12, 0x34, 0, 1, 0, 0, 0, 0, 0, 0, 0, 5]);
         let target = IpAddr::from([10, 88, 0, 40]);
-        assert_eq!(answer(&packet, target, 0x1234), Some((5, 119, 1)));
-        assert_eq!(answer(&packet, target, 0x1235), None);
+        assert_eq!(parse_reply(&packet, target, 0x1234), Some((5, 119, 1)));
+        assert_eq!(parse_reply(&packet, target, 0x1235), None);
     }
 }

@@ -36,8 +36,8 @@ impl Prometheus {
         if data.exists() {
             std::fs::remove_dir_all(&data)?;
         }
-        let patient = |line: &str| line.trim_start().starts_with("for:");
-        let hasty = RULES.lines().map(|line| if patient(line) { "        for: 1s" } else { line });
+        let default_error_wait = |line: &str| line.trim_start().starts_with("for:");
+        let hasty = RULES.lines().map(|line| if default_error_wait(line) { "        for: 1s" } else { line });
         std::fs::write(&rules, hasty.collect::<Vec<_>>().join("\n") + "\n")?;
         capture(host.command("promtool").args(["check", "rules"]).arg(&rules))?;
         let cases = host.file("alerts-cases.yaml");
@@ -65,9 +65,9 @@ impl Prometheus {
     pub fn query(&self, expression: &str) -> Result<Vec<Value>> {
         let url = format!("http://127.0.0.1:{PORT}/api/v1/query");
         let query = format!("query={expression}");
-        let said = self.host.exec("curl", &["--silent", "--show-error", "--data-urlencode", &query, &url])?;
-        let answer: Value = serde_json::from_str(&said).with_context(|| said.clone())?;
-        ensure!(answer.pointer("/status") == Some(&"success".into()), "{expression}: {said}");
+        let output = self.host.exec("curl", &["--silent", "--show-error", "--data-urlencode", &query, &url])?;
+        let answer: Value = serde_json::from_str(&output).with_context(|| output.clone())?;
+        ensure!(answer.pointer("/status") == Some(&"success".into()), "{expression}: {output}");
         Ok(answer.pointer("/data/result").and_then(Value::as_array).cloned().unwrap_or_default())
     }
 

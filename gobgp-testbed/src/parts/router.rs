@@ -111,7 +111,7 @@ impl Family {
     pub const BOTH: [Self; 2] = [Self::V4, Self::V6];
 
     /// The word that goes before "unicast" in most configurations.
-    pub(crate) fn word(self) -> &'static str {
+    pub(crate) fn keyword(self) -> &'static str {
         match self {
             Self::V4 => "ipv4",
             Self::V6 => "ipv6",
@@ -137,13 +137,13 @@ pub struct Conf {
     /// Use equal paths together.
     pub multipath: bool,
     /// Write no route to the kernel (BIRD only; the others that forward do).
-    pub bare: bool,
+    pub no_kernel_routes: bool,
     /// Prefixes it announces to its peers, to make noise (BIRD only; see [`Router::flap`]).
     pub flood: u32,
     /// Keep the program's own waiting time after a session error (BIRD: 60–300 s) instead of a short one.
-    pub patient: bool,
+    pub default_error_wait: bool,
     /// FRR only: zebra takes each route over at once, instead of collecting them for 10 ms.
-    pub prompt: bool,
+    pub no_zebra_batching: bool,
     /// Its configuration as somebody wrote it, in place of one that all this makes.
     pub text: Option<String>,
 }
@@ -160,10 +160,10 @@ impl Conf {
             keepalive: None,
             neighbors: (11..=13).map(|number| Neighbor::new(IpAddr::V4(Net::Data.v4(number)))).collect(),
             multipath: false,
-            bare: false,
+            no_kernel_routes: false,
             flood: 0,
-            patient: false,
-            prompt: false,
+            default_error_wait: false,
+            no_zebra_batching: false,
             text: None,
         }
     }
@@ -241,12 +241,12 @@ impl Router {
         Ref::map(self.processes.borrow(), Vec::as_slice)
     }
 
-    /// Real-time scheduling, see [`Process::hurry`].
+    /// Real-time scheduling, see [`Process::set_realtime`].
     ///
     /// # Errors
     /// When it is refused.
-    pub fn hurry(&self) -> Result<()> {
-        self.processes.borrow().iter().try_for_each(Process::hurry)
+    pub fn set_realtime(&self) -> Result<()> {
+        self.processes.borrow().iter().try_for_each(Process::set_realtime)
     }
 
     /// Its log (FRR: bgpd's).
@@ -353,11 +353,11 @@ impl Router {
     ///
     /// # Errors
     /// When there is no such session, or the program does not say it (OpenBGPD, ExaBGP).
-    pub fn up_mark(&self, peer: IpAddr) -> Result<String> {
+    pub fn session_marker(&self, peer: IpAddr) -> Result<String> {
         match self.kind {
-            Kind::Gobgpd => gobgpd::up_mark(&self.host, peer),
-            Kind::Bird => bird::up_mark(&self.host, peer),
-            Kind::Frr => frr::up_mark(&self.host, peer),
+            Kind::Gobgpd => gobgpd::session_marker(&self.host, peer),
+            Kind::Bird => bird::session_marker(&self.host, peer),
+            Kind::Frr => frr::session_marker(&self.host, peer),
             Kind::Openbgpd | Kind::Exabgp => bail!("{} does not report it", self.kind),
         }
     }

@@ -23,9 +23,9 @@ pub fn hold(host: &Host, time: Duration) -> Result<Option<Process>> {
         command.arg(helper).arg(time.as_secs().to_string());
     })?;
     let is_held = wait::until("the kernel's lock", START, || {
-        let said = process.said();
-        let is_refused = said.contains("no userfaultfd");
-        ensure!(is_refused || said.contains("held"), "it has it not yet: {said}");
+        let output = process.output();
+        let is_refused = output.contains("no userfaultfd");
+        ensure!(is_refused || output.contains("held"), "it has it not yet: {output}");
         Ok(!is_refused)
     })?;
     Ok(is_held.then_some(process))

@@ -17,7 +17,7 @@ use crate::host::Host;
 use wire::Message;
 
 /// By when anything that a healthy speaker does at once has happened.
-pub const SOON: Duration = Duration::from_secs(5);
+pub const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A port on which connections of vipcast arrive.
 #[derive(Debug)]
@@ -39,12 +39,12 @@ impl Listener {
     ///
     /// # Errors
     /// When the kernel refuses.
-    pub fn narrow(host: &Host, address: SocketAddr) -> Result<Self> {
+    pub fn with_small_buffer(host: &Host, address: SocketAddr) -> Result<Self> {
         Self::with_window(host, address, Some(1024))
     }
 
     fn with_window(host: &Host, address: SocketAddr, window: Option<usize>) -> Result<Self> {
-        let socket = host.inside(|| {
+        let socket = host.in_namespace(|| {
             let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
             socket.set_reuse_address(true)?;
             if let Some(bytes) = window {
@@ -104,11 +104,11 @@ impl Session {
     /// # Errors
     /// When the connection is refused, or not made in time.
     pub fn dial(host: &Host, from: SocketAddr, to: SocketAddr) -> Result<Self> {
-        let socket = host.inside(|| {
+        let socket = host.in_namespace(|| {
             let socket = Socket::new(Domain::for_address(to), Type::STREAM, Some(Protocol::TCP))?;
             socket.set_reuse_address(true)?;
             socket.bind(&from.into())?;
-            socket.connect_timeout(&to.into(), SOON).with_context(|| format!("failed to connect to {to}"))?;
+            socket.connect_timeout(&to.into(), TIMEOUT).with_context(|| format!("failed to connect to {to}"))?;
             Ok(socket)
         })?;
         Ok(Self { stream: socket.into(), unread: Vec::new(), arrived: clock::now() })
@@ -140,7 +140,7 @@ impl Session {
     ///
     /// # Errors
     /// When the connection is gone.
-    pub fn drip(&mut self, bytes: &[u8], pause: Duration) -> Result<()> {
+    pub fn send_bytewise(&mut self, bytes: &[u8], pause: Duration) -> Result<()> {
         self.stream.set_nodelay(true)?;
         for byte in bytes {
             self.send(std::slice::from_ref(byte))?;
@@ -213,7 +213,7 @@ impl Session {
     /// # Errors
     /// When it is another, or none comes.
     pub fn expect(&mut self, bytes: &[u8]) -> Result<Message> {
-        let message = self.message(SOON)?;
+        let message = self.message(TIMEOUT)?;
         ensure!(message.bytes == bytes, "expected {bytes:02x?}, but {message}");
         Ok(message)
     }
@@ -222,7 +222,7 @@ impl Session {
     ///
     /// # Errors
     /// When it does not end in time.
-    pub fn rest(&mut self, within: Duration) -> Result<(Vec<Message>, End)> {
+    pub fn read_to_end(&mut self, within: Duration) -> Result<(Vec<Message>, End)> {
         let start = clock::now();
         let mut messages = Vec::new();
         loop {
@@ -239,7 +239,7 @@ impl Session {
     /// # Errors
     /// When something else comes.
     pub fn read_open(&mut self) -> Result<Message> {
-        let open = self.message(SOON)?;
+        let open = self.message(TIMEOUT)?;
         ensure!(open.kind == wire::OPEN, "expected an OPEN, but {open}");
         Ok(open)
     }

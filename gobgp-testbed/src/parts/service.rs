@@ -179,10 +179,10 @@ impl Service {
     ///
     /// # Errors
     /// When none does in time; with those there are.
-    pub fn wait_event(&self, said: &str, within: Duration) -> Result<()> {
-        wait::until(&format!("an Event on {}: {said:?}", self.name), within, || {
+    pub fn wait_event(&self, output: &str, within: Duration) -> Result<()> {
+        wait::until(&format!("an Event on {}: {output:?}", self.name), within, || {
             let events = self.events()?;
-            ensure!(events.iter().any(|event| event == said), "there are {events:#?}");
+            ensure!(events.iter().any(|event| event == output), "there are {events:#?}");
             Ok(())
         })
     }

@@ -28,12 +28,12 @@ const PIECE: usize = 64 * 1024;
 
 /// A delaying proxy between a node and the API.
 #[derive(Debug)]
-pub struct Slow {
+pub struct DelayProxy {
     _process: Process,
     orders: PathBuf,
 }
 
-impl Slow {
+impl DelayProxy {
     /// Redirects all new connections through the proxy, initially without a delay.
     ///
     /// # Errors
@@ -41,10 +41,10 @@ impl Slow {
     pub fn start(node: &Host) -> Result<Self> {
         let orders = node.file("slow.order");
         fs::write(&orders, "0")?;
-        let process = node.spawn("slow", &paths::myself()?, |command| {
+        let process = node.spawn("slow", &paths::current_exe()?, |command| {
             command.arg("slow").arg(&orders);
         })?;
-        process.log().wait_line(process.began(), &["listening"], Duration::from_secs(5)).context(SetupFailed)?;
+        process.log().wait_line(process.start_offset(), &["listening"], Duration::from_secs(5)).context(SetupFailed)?;
         node.nft(&format!(
             "table ip slow {{ chain out {{ type nat hook output priority -100; tcp dport {} \
              tcp flags & (syn|ack) == syn meta mark != {MARK} redirect to :{PORT}; }}; }}",
@@ -57,7 +57,7 @@ impl Slow {
     ///
     /// # Errors
     /// If the file cannot be written.
-    pub fn by(&self, delay: Duration) -> Result<()> {
+    pub fn set_delay(&self, delay: Duration) -> Result<()> {
         // Replace the file atomically.
         let new = self.orders.with_extension("new");
         fs::write(&new, delay.as_millis().to_string())?;
@@ -80,21 +80,21 @@ pub fn helper(orders: &str) -> Result<()> {
     Ok(())
 }
 
-fn forward(mut asker: TcpStream, orders: &Path) -> Result<()> {
-    let target = SockRef::from(&asker).original_dst_v4()?;
+fn forward(mut client: TcpStream, orders: &Path) -> Result<()> {
+    let target = SockRef::from(&client).original_dst_v4()?;
     let socket = Socket::new(Domain::IPV4, Type::STREAM, None)?;
     socket.set_mark(MARK)?;
     socket.connect(&target)?;
     let mut server = TcpStream::from(socket);
-    asker.set_nodelay(true)?;
+    client.set_nodelay(true)?;
     server.set_nodelay(true)?;
     let due = Arc::new(Mutex::new(None));
-    let (answers, back, answer_due) = (server.try_clone()?, asker.try_clone()?, Arc::clone(&due));
+    let (answers, back, answer_due) = (server.try_clone()?, client.try_clone()?, Arc::clone(&due));
     // This thread ends when the connection closes.
-    thread::spawn(move || drop(answer(answers, back, &answer_due)));
+    thread::spawn(move || drop(forward_responses(answers, back, &answer_due)));
     let mut piece = vec![0; PIECE];
     loop {
-        let length = asker.read(&mut piece)?;
+        let length = client.read(&mut piece)?;
         if length == 0 {
             return Ok(server.shutdown(Shutdown::Write)?);
         }
@@ -106,15 +106,15 @@ fn forward(mut asker: TcpStream, orders: &Path) -> Result<()> {
 }
 
 /// Forwards the server's data, delaying the start of each response until it is due.
-fn answer(mut server: TcpStream, mut asker: TcpStream, due: &Mutex<Option<Duration>>) -> Result<()> {
+fn forward_responses(mut server: TcpStream, mut client: TcpStream, due: &Mutex<Option<Duration>>) -> Result<()> {
     let mut piece = vec![0; PIECE];
     loop {
         let length = server.read(&mut piece)?;
         if length == 0 {
-            return Ok(asker.shutdown(Shutdown::Both)?);
+            return Ok(client.shutdown(Shutdown::Both)?);
         }
         let due = due.lock().unwrap_or_else(PoisonError::into_inner).take();
         sleep(due.unwrap_or_default().saturating_sub(clock::now()));
-        asker.write_all(piece.get(..length).unwrap_or_default())?;
+        client.write_all(piece.get(..length).unwrap_or_default())?;
     }
 }

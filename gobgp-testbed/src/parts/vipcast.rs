@@ -90,8 +90,8 @@ impl Spec {
         let spec = self.without("leaderElection=false").switch("leaderElection").flag("leaderElectionType", "etcd");
         let spec = spec.flag("leaseDuration", 5).flag("leaseRenewDuration", 3).flag("leaseRetry", 1);
         let spec = spec.flag("etcdEndpoints", etcd.endpoints());
-        let Some((authority, client)) = &etcd.client else { return spec };
-        let spec = spec.flag("etcdCACert", authority.display()).flag("etcdCert", client.certificate.display());
+        let Some((ca, client)) = &etcd.client else { return spec };
+        let spec = spec.flag("etcdCACert", ca.display()).flag("etcdCert", client.certificate.display());
         spec.flag("etcdKey", client.key.display())
     }
 
@@ -126,7 +126,7 @@ impl Spec {
 
     /// Drops a capability, such as `net_raw`.
     #[must_use]
-    pub fn lacks(mut self, capability: &str) -> Self {
+    pub fn drop_capability(mut self, capability: &str) -> Self {
         self.lacks.push(format!("-{capability}"));
         self
     }
@@ -139,16 +139,16 @@ impl Spec {
 
     /// The command-line arguments, without the program name.
     #[must_use]
-    pub fn words(&self) -> Vec<String> {
-        let mut words = vec![self.command.clone()];
+    pub fn args(&self) -> Vec<String> {
+        let mut args = vec![self.command.clone()];
         for (name, value) in &self.flags {
-            words.push(format!("--{name}"));
-            words.extend(value.clone());
+            args.push(format!("--{name}"));
+            args.extend(value.clone());
         }
         if !self.peers.is_empty() {
-            words.extend(["--bgppeers".to_owned(), self.peers.join(",")]);
+            args.extend(["--bgppeers".to_owned(), self.peers.join(",")]);
         }
-        words
+        args
     }
 
     /// Starts it on a host; its log is `<host>-vipcast.log`.
@@ -172,7 +172,7 @@ impl Spec {
             }
             // All nodes share a file system, so each gets its own control socket by default.
             let socket = socket(name, host);
-            command.args(self.words()).env_clear().env("PATH", PATH);
+            command.args(self.args()).env_clear().env("PATH", PATH);
             if !self.flags.contains_key("controlSocket") {
                 command.env("control_socket", &socket);
             }
@@ -192,7 +192,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_command_line_says_what_was_built() {
+    fn spec_builds_expected_arguments() {
         let spec = Spec::manager()
             .switch("bgp")
             .flag("localAS", 1)
@@ -209,6 +209,6 @@ mod tests {
             "--bgppeers",
             "10.77.0.1:65001::false,[fd77::2]:65002:secret:true",
         ];
-        assert_eq!(spec.words(), expected);
+        assert_eq!(spec.args(), expected);
     }
 }

@@ -26,7 +26,7 @@ const DOWNLOAD: u64 = 256 << 10;
 
 /// Stops when it is dropped.
 #[derive(Debug)]
-pub struct Witness {
+pub struct SourceServer {
     shared: Arc<Shared>,
     threads: Vec<JoinHandle<()>>,
 }
@@ -46,14 +46,14 @@ impl Shared {
     }
 }
 
-impl Witness {
+impl SourceServer {
     /// Listens on all addresses of a host.
     ///
     /// # Errors
     /// If the port is in use.
     pub fn start(host: &Host) -> Result<Self> {
         let any = (Ipv6Addr::UNSPECIFIED, PORT);
-        let (tcp, udp) = host.inside(|| Ok((TcpListener::bind(any)?, UdpSocket::bind(any)?)))?;
+        let (tcp, udp) = host.in_namespace(|| Ok((TcpListener::bind(any)?, UdpSocket::bind(any)?)))?;
         SockRef::from(&tcp).set_read_timeout(Some(POLL))?;
         udp.set_read_timeout(Some(POLL))?;
         let shared = Arc::new(Shared::default());
@@ -88,7 +88,7 @@ impl Witness {
     }
 }
 
-impl Drop for Witness {
+impl Drop for SourceServer {
     fn drop(&mut self) {
         self.shared.is_stopped.store(true, Ordering::Relaxed);
         self.threads.drain(..).for_each(|thread| drop(thread.join()));
@@ -109,7 +109,7 @@ fn serve(mut stream: TcpStream, line: &str) -> io::Result<()> {
 /// # Errors
 /// If there is no answer within `timeout`.
 pub fn connect(from: &Host, to: SocketAddr, timeout: Duration) -> Result<(TcpStream, IpAddr)> {
-    let stream = from.inside(|| Ok(TcpStream::connect_timeout(&to, timeout)?))?;
+    let stream = from.in_namespace(|| Ok(TcpStream::connect_timeout(&to, timeout)?))?;
     stream.set_read_timeout(Some(timeout.max(TIMEOUT)))?;
     let mut line = String::new();
     BufReader::new(&stream).read_line(&mut line)?;
@@ -149,7 +149,7 @@ impl Flow {
     /// # Errors
     /// If the host has no route to the server.
     pub fn open(from: &Host, server: IpAddr) -> Result<Self> {
-        let socket = from.inside(|| Ok(UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0))?))?;
+        let socket = from.in_namespace(|| Ok(UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0))?))?;
         socket.connect((server, PORT))?;
         socket.set_read_timeout(Some(TIMEOUT / 3))?;
         Ok(Self(socket))

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-use super::SOON;
+use super::TIMEOUT;
 use crate::cluster::Cluster;
 use crate::host::Host;
 use crate::lab::{Net, VIP, node_address};
@@ -25,16 +25,16 @@ pub(super) fn left_behind(cluster: &mut Cluster) -> Result<()> {
         node.ip(&format!("address add {OPERATORS} dev lo"))?;
         let spec = cluster.spec(number, &[&gobgpd])?;
         cluster.site.vipcast(number, &spec)?;
-        cluster.wait_holder("n1", SOON)?;
+        cluster.wait_holder("n1", TIMEOUT)?;
     }
-    gobgpd.wait_best(PREFIX, node_address(1), SOON)?;
+    gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     // On the leader it is bound anew, so that nothing there takes it as a source; the follower's goes.
-    wait::until("n1's VIP to have scope host", SOON, || {
+    wait::until("n1's VIP to have scope host", TIMEOUT, || {
         let scopes = scopes(cluster.site.node(1)?, "lo")?;
         ensure!(scopes.contains(&(format!("{VIP}/32"), "host".to_owned())), "n1 has {scopes:?}");
         Ok(())
     })?;
-    wait::until("n2's VIP to go", SOON, || cluster.site.node(2)?.expect_address("lo", IpAddr::V4(VIP), false))?;
+    wait::until("n2's VIP to go", TIMEOUT, || cluster.site.node(2)?.expect_address("lo", IpAddr::V4(VIP), false))?;
     for number in [1, 2] {
         let node = cluster.site.node(number)?;
         let scopes = scopes(node, "lo")?;
@@ -45,25 +45,28 @@ pub(super) fn left_behind(cluster: &mut Cluster) -> Result<()> {
 }
 
 /// A VIP that is the node's own address in its network: refused, and left alone.
-pub(super) fn the_nodes_own(cluster: &mut Cluster) -> Result<()> {
+pub(super) fn node_addresses(cluster: &mut Cluster) -> Result<()> {
     let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
     let own = Net::Data.v4(13);
     let before = scopes(cluster.site.node(3)?, Net::Data.device())?;
     let spec = cluster.spec(3, &[&gobgpd])?.flag("address", own).flag("interface", Net::Data.device());
     let vipcast = cluster.site.vipcast(3, &spec)?;
-    let status = vipcast.wait_exit(SOON)?;
+    let status = vipcast.wait_exit(TIMEOUT)?;
     ensure!(status.code() == Some(1), "it ended with {status}");
-    let said = vipcast.said();
+    let output = vipcast.output();
     let expected = [&own.to_string(), "data0", "/24"];
-    ensure!(said.lines().any(|line| expected.iter().all(|value| line.contains(value))), "unexpected output: {said:?}");
+    ensure!(
+        output.lines().any(|line| expected.iter().all(|value| line.contains(value))),
+        "unexpected output: {output:?}"
+    );
     ensure!(scopes(cluster.site.node(3)?, Net::Data.device())? == before, "the node's addresses changed");
     Ok(())
 }
 
 /// The addresses of a device with their scopes.
 fn scopes(host: &Host, device: &str) -> Result<Vec<(String, String)>> {
-    let said: Value = serde_json::from_str(&host.ip(&format!("-j address show dev {device}"))?)?;
-    let infos = said.pointer("/0/addr_info").and_then(Value::as_array).context("ip shows no addresses")?;
+    let output: Value = serde_json::from_str(&host.ip(&format!("-j address show dev {device}"))?)?;
+    let infos = output.pointer("/0/addr_info").and_then(Value::as_array).context("ip shows no addresses")?;
     let word = |info: &Value, key: &str| info.get(key).and_then(Value::as_str).unwrap_or_default().to_owned();
     let entry = |info: &Value| {
         let length = info.get("prefixlen").and_then(Value::as_u64).unwrap_or_default();

@@ -5,21 +5,21 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::{Run, SOON, Scenario};
+use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::lab::{VIP, node_address};
 use crate::outcome::timing;
-use crate::parts::contend::{Candidacy, Contender, Timing, Version};
+use crate::parts::contend::{CandidateConfig, Contender, Timing, Version};
 use crate::parts::router::{Conf, Kind};
-use crate::scenarios::expect::figure;
+use crate::scenarios::expect::print_timing;
 use crate::site::PREFIX;
 use crate::{clock, wait};
 
-pub(super) const ALONE: Scenario = Scenario {
+pub(super) const SOLE_CANDIDATE: Scenario = Scenario {
     name: "42-alone",
-    shows: "the leader's API server dies and only client-go candidates remain: it withdraws, releases the lease and \
+    description: "the leader's API server dies and only client-go candidates remain: it withdraws, releases the lease and \
          rejoins later",
-    run: Run::Cluster(gives_way),
+    run: Run::Cluster(yields_to_client_go),
 };
 
 /// Who was not heard of for that long is gone; with what a busy machine adds.
@@ -29,16 +29,17 @@ const WITHIN: Duration = Duration::from_secs(6);
 /// The contender's name.
 const GO: &str = "go";
 
-fn gives_way(cluster: &mut Cluster) -> Result<()> {
+fn yields_to_client_go(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let spec = cluster.spec(1, &[&bird])?;
     let started = clock::now();
     let vipcast = cluster.site.vipcast(1, &spec)?;
-    cluster.wait_holder("n1", SOON)?;
-    let candidacy = Candidacy { lease: "plndr-cp-lock", identity: GO, version: Version::Current, timing: Timing::FAST };
+    cluster.wait_holder("n1", TIMEOUT)?;
+    let candidacy =
+        CandidateConfig { lease: "plndr-cp-lock", identity: GO, version: Version::Current, timing: Timing::FAST };
     let go = Contender::start(cluster.site.node(2)?, &cluster.kubeconfig(2)?, candidacy)?;
-    go.wait_said("new leader n1", SOON)?;
-    bird.wait_best(PREFIX, node_address(1), SOON)?;
+    go.wait_event("new leader n1", TIMEOUT)?;
+    bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     wait::until("n1 to know that it is alone", ALONE_AFTER * 2, || {
         ensure!(clock::since(started) > ALONE_AFTER, "{:?}", clock::since(started));
         Ok(())
@@ -49,7 +50,7 @@ fn gives_way(cluster: &mut Cluster) -> Result<()> {
 
     let killed = clock::now();
     cluster.servers.get_mut(0).context("no API server")?.kill();
-    wait::until("n1 to release the lease", SOON, || {
+    wait::until("n1 to release the lease", TIMEOUT, || {
         let holder = holder()?;
         ensure!(holder != "n1", "it holds it");
         Ok(())
@@ -58,21 +59,21 @@ fn gives_way(cluster: &mut Cluster) -> Result<()> {
     let paths = bird.paths(PREFIX)?;
     ensure!(paths.is_empty(), "the lease is given back, and BIRD has {paths:?}");
     cluster.site.node(1)?.expect_address("lo", IpAddr::V4(VIP), false)?;
-    figure("local API server killed to lease release", clock::since(killed));
-    wait::until("client-go to hold the lease", SOON, || {
+    print_timing("local API server killed to lease release", clock::since(killed));
+    wait::until("client-go to hold the lease", TIMEOUT, || {
         let holder = holder()?;
         ensure!(holder == GO, "{holder:?} holds it");
         Ok(())
     })?;
     let took = clock::since(killed);
-    figure("local API server killed to takeover by client-go", took);
+    print_timing("local API server killed to takeover by client-go", took);
     timing!(took < WITHIN, "client-go acquired the lease after {took:?}");
 
     // It is a candidate still, and fit again.
     cluster.servers.get_mut(0).context("no API server")?.restart()?;
-    cluster.servers.first().context("no API server")?.wait_ready(SOON * 4)?;
+    cluster.servers.first().context("no API server")?.wait_ready(TIMEOUT * 4)?;
     go.process().term()?;
-    cluster.wait_holder("n1", SOON)?;
-    bird.wait_best(PREFIX, node_address(1), SOON)?;
+    cluster.wait_holder("n1", TIMEOUT)?;
+    bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     vipcast.alive()
 }

@@ -8,8 +8,8 @@ use anyhow::{Context, Result, ensure};
 use serde_json::{Map, Value, json};
 
 use super::control::Control;
-use super::expect::{PREFIX6, Watch, external, fence, never_said, timed, wait_paths};
-use super::{Run, SOON, Scenario};
+use super::expect::{PREFIX6, Watch, expect_not_logged, external, fence, timed, wait_paths};
+use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::events::{event, field};
 use crate::lab::{NODE_AS, Net, VIP, node_address, node_address6};
@@ -24,24 +24,24 @@ use crate::{clock, wait};
 pub(super) const ANNOTATIONS: &[Scenario] = &[
     Scenario {
         name: "53-annotations-awaited",
-        shows: "a missing Node or missing annotations appear in the log and status; SIGTERM ends the wait; the election \
+        description: "a missing Node or missing annotations appear in the log and status; SIGTERM ends the wait; the election \
              starts afterwards",
-        run: Run::Cluster(awaited),
+        run: Run::Cluster(waits_for_annotations),
     },
     Scenario {
         name: "53-annotations-followed",
-        shows: "three indexed peers with passwords: a change restarts one session, an invalid change none, and a \
+        description: "three indexed peers with passwords: a change restarts one session, an invalid change none, and a \
              removed peer is closed",
-        run: Run::Cluster(followed),
+        run: Run::Cluster(follows_changes),
     },
     Scenario {
         name: "53-annotations-ipv6",
-        shows: "an IPv6 src-ip with a derived BGP Identifier; the Node is found by its hostname label",
+        description: "an IPv6 src-ip with a derived BGP Identifier; the Node is found by its hostname label",
         run: Run::Cluster(ipv6),
     },
     Scenario {
         name: "53-annotations-api-late",
-        shows: "the API server starts after vipcast",
+        description: "the API server starts after vipcast",
         run: Run::Cluster(api_late),
     },
 ];
@@ -98,7 +98,7 @@ fn missing(field: &str, index: &str) -> String {
 
 /// Waits for the line that says what is waited for, to its end.
 fn wait_waiting(vipcast: &Process, expected: &str) -> Result<()> {
-    wait::until(&format!("startup to wait because {expected:?}"), SOON, || {
+    wait::until(&format!("startup to wait because {expected:?}"), TIMEOUT, || {
         let lines = vipcast.logged(&event("startup_waiting"));
         let mut messages = lines.iter().filter_map(|line| field(line, "message"));
         ensure!(messages.any(|message| message.ends_with(&format!(": {expected}"))), "{lines:#?}");
@@ -119,7 +119,7 @@ fn status_of_waiting(control: &Control, began: Duration, reason: &str) -> Result
     Ok(())
 }
 
-fn awaited(cluster: &mut Cluster) -> Result<()> {
+fn waits_for_annotations(cluster: &mut Cluster) -> Result<()> {
     let began = clock::now();
     let gobgpd = router(cluster, Kind::Gobgpd, node_address(1), Some(SECRET))?;
     let spec = spec(cluster)?;
@@ -151,7 +151,7 @@ fn awaited(cluster: &mut Cluster) -> Result<()> {
         "SIGTERM to exit while waiting for annotations",
         || vipcast.term(),
         || {
-            let status = vipcast.wait_exit(SOON)?;
+            let status = vipcast.wait_exit(TIMEOUT)?;
             ensure!(status.code() == Some(0), "{status}");
             Ok(())
         },
@@ -170,28 +170,28 @@ fn awaited(cluster: &mut Cluster) -> Result<()> {
     timed(
         "the last annotation to the route, through election and session",
         || annotate(cluster, "n1", &rest),
-        || gobgpd.wait_best(PREFIX, node_address(1), SOON).map(drop),
+        || gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT).map(drop),
     )?;
-    cluster.wait_holder("n1", SOON)?;
+    cluster.wait_holder("n1", TIMEOUT)?;
     wait_paths(&gobgpd, PREFIX, &[external(node_address(1), Some(fence(cluster)?.med))])?;
     let warning = event("config_warning").level("WARN").field("option", "--localAS (bgp_as)");
     vipcast.wait_log(&warning.mentions(64999).mentions(NODE_AS).mentions(DOMAIN), Duration::ZERO)?;
-    never_said(&vipcast, &[SECRET, SECRET_BASE64])
+    expect_not_logged(&vipcast, &[SECRET, SECRET_BASE64])
 }
 
 /// What is to stay undisturbed while another session is touched.
-struct Calm<'a> {
+struct Baseline<'a> {
     routers: [&'a Router; 2],
     watches: [Watch<'a>; 2],
 }
 
-impl<'a> Calm<'a> {
+impl<'a> Baseline<'a> {
     fn of(vipcast: &'a Process, routers: [&'a Router; 2]) -> Self {
         Self { routers, watches: routers.map(|router| Watch::new(vipcast, router.kind().address())) }
     }
 
-    fn undisturbed(&self) -> Result<()> {
-        self.watches.iter().try_for_each(Watch::undisturbed)?;
+    fn expect_unchanged(&self) -> Result<()> {
+        self.watches.iter().try_for_each(Watch::expect_unchanged)?;
         for router in self.routers {
             let session = router.session(node_address(1))?;
             ensure!(session.established && session.last_error.is_empty(), "{}: {session:?}", router.kind());
@@ -220,7 +220,7 @@ fn three_peers(gobgpd: &Router, frr: &Router, bird: &Router) -> Vec<(&'static st
     ]
 }
 
-fn followed(cluster: &mut Cluster) -> Result<()> {
+fn follows_changes(cluster: &mut Cluster) -> Result<()> {
     let began = clock::now();
     let gobgpd = router(cluster, Kind::Gobgpd, node_address(1), Some(SECRET))?;
     let frr = router(cluster, Kind::Frr, node_address(1), Some(SECRET))?;
@@ -234,26 +234,26 @@ fn followed(cluster: &mut Cluster) -> Result<()> {
         wait_paths(router, PREFIX, std::slice::from_ref(&path))?;
     }
     let control = Control::of(cluster.site.node(1)?);
-    let calm = Calm::of(&vipcast, [&gobgpd, &bird]);
+    let calm = Baseline::of(&vipcast, [&gobgpd, &bird]);
 
     let touched = Watch::new(&vipcast, frr.kind().address());
     let multihop = [("bgp-peers-1-peer-multi-hop", json!("true"))];
     timed(
         "annotation change to FRR session re-established",
         || annotate(cluster, "n1", &multihop),
-        || touched.wait_words(&["to=Established"]).map(drop),
+        || touched.wait_change(&["to=Established"]).map(drop),
     )?;
     wait_paths(&frr, PREFIX, std::slice::from_ref(&path))?;
-    calm.undisturbed()?;
+    calm.expect_unchanged()?;
 
     let touched = Watch::new(&vipcast, frr.kind().address());
     annotate(cluster, "n1", &[("bgp-peers-1-node-asn", json!("65099"))])?;
     let both = format!("{DOMAIN}/node-asn is {NODE_AS} and {DOMAIN}/bgp-peers-1-node-asn is 65099");
     let wrong = format!("{both}; the local AS number must be the same for all peers");
     control.wait(began, "/configuration/refused/mistakes", &json!([wrong]))?;
-    vipcast.wait_log(&event("reload_invalid").level("ERROR").field("mistake", &wrong), SOON)?;
-    touched.undisturbed()?;
-    calm.undisturbed()?;
+    vipcast.wait_log(&event("reload_invalid").level("ERROR").field("mistake", &wrong), TIMEOUT)?;
+    touched.expect_unchanged()?;
+    calm.expect_unchanged()?;
 
     let gone = [("bgp-peers-1-node-asn", Value::Null), ("bgp-peers-1-peer-ip", Value::Null)];
     annotate(cluster, "n1", &gone)?;
@@ -262,8 +262,8 @@ fn followed(cluster: &mut Cluster) -> Result<()> {
     let peers = document.pointer("/peers").and_then(Value::as_array).context("no peers")?;
     let names: Vec<&Value> = peers.iter().filter_map(|peer| peer.get("peer")).collect();
     ensure!(names == ["10.77.0.1:179", "10.77.0.2:179"], "{names:?}");
-    calm.undisturbed()?;
-    never_said(&vipcast, &[SECRET, SECRET_BASE64, OTHER, OTHER_BASE64])
+    calm.expect_unchanged()?;
+    expect_not_logged(&vipcast, &[SECRET, SECRET_BASE64, OTHER, OTHER_BASE64])
 }
 
 fn ipv6(cluster: &mut Cluster) -> Result<()> {
@@ -301,10 +301,10 @@ fn api_late(cluster: &mut Cluster) -> Result<()> {
     cluster.servers.get_mut(0).context("no API server")?.kill();
     let spec = anycast(cluster)?.flag("controlPlaneHealthCheckAddress", "off");
     let vipcast = cluster.site.vipcast(1, &spec)?;
-    vipcast.wait_log(&event("startup_waiting").mentions("n1").mentions("Connection refused"), SOON)?;
+    vipcast.wait_log(&event("startup_waiting").mentions("n1").mentions("Connection refused"), TIMEOUT)?;
     let ended = cluster.site.vipcast(2, &spec.clone().flag("nodeName", "unregistered"))?;
-    ended.wait_log(&event("startup_waiting"), SOON)?;
-    ended.leave(SOON)?;
+    ended.wait_log(&event("startup_waiting"), TIMEOUT)?;
+    ended.terminate(TIMEOUT)?;
     cluster.servers.get_mut(0).context("no API server")?.restart()?;
     wait_paths(&gobgpd, PREFIX, &[external(node_address(1), None)])
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-use super::SOON;
+use super::TIMEOUT;
 use super::expect::{Watch, timed, wait_equal};
 use crate::cluster::Cluster;
 use crate::lab::{Net, VIP, node_address};
@@ -29,7 +29,7 @@ fn expect_nodes(router: &Router, nodes: &[u8]) -> Result<()> {
     wait_equal(router, nodes)?;
     if router.kind().forwards() {
         let expected: BTreeSet<IpAddr> = nodes.iter().map(|number| node_address(*number)).collect();
-        wait::until(&format!("{}'s kernel to use {nodes:?}", router.kind()), SOON, || {
+        wait::until(&format!("{}'s kernel to use {nodes:?}", router.kind()), TIMEOUT, || {
             let hops = kernel_hops(router)?;
             ensure!(hops == expected, "{hops:?}");
             Ok(())
@@ -87,12 +87,12 @@ pub(super) fn equal_paths(cluster: &mut Cluster) -> Result<()> {
         || one.term(),
         || routers.iter().try_for_each(|router| expect_nodes(router, &[2, 3])),
     )?;
-    let status = one.wait_exit(SOON)?;
+    let status = one.wait_exit(TIMEOUT)?;
     ensure!(status.code() == Some(0), "vipcast ended with {status}");
     cluster.site.node(1)?.expect_address("lo", IpAddr::V4(VIP), false)?;
     for kind in forwarding() {
         cluster.site.lab.client_via(kind.number())?;
         expect_answers(cluster, &[2, 3])?;
     }
-    watches.iter().try_for_each(Watch::undisturbed)
+    watches.iter().try_for_each(Watch::expect_unchanged)
 }

@@ -22,12 +22,12 @@ pub(super) use quorum::quorum;
 pub(super) use slow::{slow, slow_from_the_start};
 
 use super::expect::external;
-use super::{Run, SOON, Scenario};
+use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::{VIP, node_address};
-use crate::parts::heard::Heard;
-use crate::parts::probe::{Answer, Probe};
+use crate::parts::heard::UpdateMonitor;
+use crate::parts::probe::{Probe, Reply};
 use crate::parts::router::{Conf, Kind, Path, Router};
 use crate::parts::vipcast::Spec;
 use crate::process::Process;
@@ -38,23 +38,27 @@ use crate::{clock, wait};
 pub(super) const RECOVERY: &[Scenario] = &[
     Scenario {
         name: "06-api-restart-arp",
-        shows: "--arp: the only API server restarts; no lease or address moves, and no permission advice is logged",
+        description: "--arp: the only API server restarts; no lease or address moves, and no permission advice is logged",
         run: Run::Cluster(restart::restart_arp),
     },
-    Scenario { name: "06-api-restart-bgp", shows: "the same with --bgp", run: Run::Cluster(restart::restart_bgp) },
+    Scenario {
+        name: "06-api-restart-bgp",
+        description: "the same with --bgp",
+        run: Run::Cluster(restart::restart_bgp),
+    },
     Scenario {
         name: "06-watch-power-loss",
-        shows: "the watched API server's host goes silent: a new Service is advertised within 5 s",
+        description: "the watched API server's host goes silent: a new Service is advertised within 5 s",
         run: Run::Cluster(watches::watch_power_loss),
     },
     Scenario {
         name: "06-watch-frozen",
-        shows: "the same if the API server is frozen and its kernel still answers",
+        description: "the same if the API server is frozen and its kernel still answers",
         run: Run::Cluster(watches::watch_frozen),
     },
     Scenario {
         name: "06-watch-restored",
-        shows: "the same after an etcd restore, which also withdraws a Service that it undid",
+        description: "the same after an etcd restore, which also withdraws a Service that it undid",
         run: Run::Cluster(watches::watch_restored),
     },
 ];
@@ -63,13 +67,13 @@ pub(super) const RECOVERY: &[Scenario] = &[
 const EVERY: Duration = Duration::from_millis(5);
 
 /// gobgpd and BIRD, a vipcast on each node, a client that pings the VIP, an ear at gobgpd.
-struct Stage {
+struct Fixture {
     gobgpd: Rc<Router>,
     bird: Rc<Router>,
     /// Node 1's first.
     vipcasts: Vec<Rc<Process>>,
     probe: Probe,
-    heard: Heard,
+    monitor: UpdateMonitor,
     /// The node that led when the stage was set.
     leader: u8,
     /// Where the vipcasts' logs ended then.
@@ -80,9 +84,9 @@ struct Stage {
 
 /// Waits until the cluster names all three API servers: fresh ones take up to ten seconds to enter themselves, and a
 /// vipcast that starts before looks again after five minutes only.
-pub(super) fn all_named(cluster: &Cluster) -> Result<()> {
+pub(super) fn all_servers_listed(cluster: &Cluster) -> Result<()> {
     const SLICE: &str = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices/kubernetes";
-    wait::until("three API servers in the EndpointSlice", SOON * 2, || {
+    wait::until("three API servers in the EndpointSlice", TIMEOUT * 2, || {
         let (code, slice) = cluster.api(1)?.request("GET", SLICE, None)?;
         let named = slice.get("endpoints").and_then(Value::as_array).map_or(0, Vec::len);
         ensure!(code == 200 && named == 3, "{code}, {named} of them");
@@ -91,43 +95,43 @@ pub(super) fn all_named(cluster: &Cluster) -> Result<()> {
 }
 
 /// Sets the stage, this node leading. Nobody checks the API servers: what is seen is what becomes of the lease.
-fn stage(cluster: &mut Cluster, leader: u8) -> Result<Stage> {
-    stage_of(cluster, leader, |spec| spec.flag("controlPlaneHealthCheckAddress", "off"))
+fn fixture(cluster: &mut Cluster, leader: u8) -> Result<Fixture> {
+    fixture_of(cluster, leader, |spec| spec.flag("controlPlaneHealthCheckAddress", "off"))
 }
 
 /// Sets the stage with vipcasts as `arrange` makes them.
-fn stage_of(cluster: &mut Cluster, leader: u8, arrange: fn(Spec) -> Spec) -> Result<Stage> {
-    all_named(cluster)?;
+fn fixture_of(cluster: &mut Cluster, leader: u8, arrange: fn(Spec) -> Spec) -> Result<Fixture> {
+    all_servers_listed(cluster)?;
     let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
-    let heard = Heard::start(&gobgpd, PREFIX)?;
+    let monitor = UpdateMonitor::start(&gobgpd, PREFIX)?;
     let mut vipcasts = Vec::new();
     for number in [leader, leader % 3 + 1, (leader + 1) % 3 + 1] {
         let spec = arrange(cluster.spec(number, &[&gobgpd, &bird])?);
         vipcasts.push((number, cluster.site.vipcast(number, &spec)?));
-        cluster.wait_holder(cluster.site.node(leader)?.name(), SOON)?;
+        cluster.wait_holder(cluster.site.node(leader)?.name(), TIMEOUT)?;
         for router in [&gobgpd, &bird] {
-            router.wait_established(node_address(number), SOON)?;
+            router.wait_established(node_address(number), TIMEOUT)?;
         }
     }
     vipcasts.sort_by_key(|(number, _)| *number);
     let vipcasts: Vec<Rc<Process>> = vipcasts.into_iter().map(|(_, vipcast)| vipcast).collect();
     let probe = Probe::start(&cluster.site.lab.client, IpAddr::V4(VIP), EVERY)?;
-    let since = probe.wait_answer(leader, clock::now(), SOON)?;
+    let since = probe.wait_answer(leader, clock::now(), TIMEOUT)?;
     for vipcast in &vipcasts {
         vipcast.wait_log(
             &event("api_endpoints")
                 .field_has("endpoints", "10.78.0.11")
                 .field_has("endpoints", "10.78.0.12")
                 .field_has("endpoints", "10.78.0.13"),
-            SOON,
+            TIMEOUT,
         )?;
     }
     let marks = vipcasts.iter().map(|vipcast| vipcast.log().mark()).collect();
-    Ok(Stage { gobgpd, bird, vipcasts, probe, heard, leader, marks, since })
+    Ok(Fixture { gobgpd, bird, vipcasts, probe, monitor, leader, marks, since })
 }
 
-impl Stage {
+impl Fixture {
     /// Fails unless every process lives and every session is the one that it was when the stage was set.
     fn expect_same_sessions(&self) -> Result<()> {
         for (vipcast, mark) in self.vipcasts.iter().zip(&self.marks) {
@@ -145,7 +149,7 @@ impl Stage {
     /// Another process in a node's place, once its sessions are up.
     fn replace_vipcast(&mut self, number: u8, vipcast: Rc<Process>) -> Result<()> {
         for router in [&self.gobgpd, &self.bird] {
-            router.wait_established(node_address(number), SOON)?;
+            router.wait_established(node_address(number), TIMEOUT)?;
         }
         let index = usize::from(number).checked_sub(1).context("nodes count from 1")?;
         *self.marks.get_mut(index).context("no such node")? = vipcast.log().mark();
@@ -154,8 +158,8 @@ impl Stage {
     }
 
     /// The first answer to a question sent after `from`, by whoever.
-    fn first_answer(&self, from: Duration) -> Result<Answer> {
-        wait::until("an answer to the ping", SOON, || {
+    fn first_answer(&self, from: Duration) -> Result<Reply> {
+        wait::until("an answer to the ping", TIMEOUT, || {
             let answers = self.probe.answers()?;
             answers.into_iter().find(|answer| answer.sent >= from).context("no answer")
         })
@@ -171,7 +175,7 @@ impl Stage {
         // BIRD gives external routes this LOCAL_PREF; gobgpd shows none.
         let meds = [(&self.gobgpd, None), (&self.bird, Some(100))].map(|(router, local_pref)| {
             let next_hop = node_address(node);
-            router.wait_best(PREFIX, next_hop, SOON)?;
+            router.wait_best(PREFIX, next_hop, TIMEOUT)?;
             let paths = router.paths(PREFIX)?;
             let med = paths.first().and_then(|path| path.med);
             let expected = Path { local_pref, ..external(next_hop, med) };
@@ -190,6 +194,6 @@ impl Stage {
     }
 }
 
-fn figure(what: &str, time: Duration) {
+fn print_timing(what: &str, time: Duration) {
     println!("    {what}: {:.2} s", time.as_secs_f64());
 }

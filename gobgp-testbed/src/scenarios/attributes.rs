@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use anyhow::Result;
 
-use super::SOON;
+use super::TIMEOUT;
 use super::expect::{PREFIX6, external, fence, wait_paths};
 use crate::cluster::Cluster;
 use crate::events::event;
@@ -125,9 +125,9 @@ pub(super) fn under_a_lease(cluster: &mut Cluster) -> Result<()> {
     let option = format!("{};med=5", Kind::Gobgpd.address());
     let spec = cluster.spec(1, &[&gobgpd, &bird])?.flag("bgpPeerOptions", option);
     let vipcast = cluster.site.vipcast(1, &spec)?;
-    cluster.wait_holder("n1", SOON)?;
+    cluster.wait_holder("n1", TIMEOUT)?;
     wait_paths(&gobgpd, PREFIX, &[external(node_address(1), Some(5))])?;
     wait_paths(&bird, PREFIX, &[external(node_address(1), Some(fence(cluster)?.med))])?;
     let warning = event("config_warning").level("WARN").field_has("option", "--bgpPeerOptions").mentions("med");
-    vipcast.wait_log(&warning, SOON).map(drop)
+    vipcast.wait_log(&warning, TIMEOUT).map(drop)
 }

@@ -15,13 +15,14 @@ use super::conformance::both::door;
 use super::conformance::still_up;
 use super::conformance::update::{route, route6};
 use super::conformance::{
-    AS, At, Case, FIRST_PORT, NUMBER, Stage, Then, good_open, open_with, peer, play, read_routes, spec,
+    AS, Case, ConformanceFixture, Expected, FIRST_PORT, NUMBER, SessionState, good_open, open_with, peer, read_routes,
+    run_cases, spec,
 };
-use super::expect::{Undo, figure};
+use super::expect::{Undo, print_timing};
 use super::{Run, Scenario};
 use crate::lab::Net;
 use crate::parts::scripted::wire::{self, KEEPALIVE, capabilities, header, route_refresh};
-use crate::parts::scripted::{End, Event, SOON, Session};
+use crate::parts::scripted::{End, Event, Session, TIMEOUT};
 use crate::process::Process;
 use crate::site::Site;
 use crate::{clock, wait};
@@ -30,45 +31,45 @@ use crate::{clock, wait};
 pub(super) const BAD_INPUT: &[Scenario] = &[
     Scenario {
         name: "21-advisories-open",
-        shows: "known parser bugs of other speakers in headers, OPEN messages and capabilities",
+        description: "known parser bugs of other speakers in headers, OPEN messages and capabilities",
         run: Run::Site(opens),
     },
     Scenario {
         name: "21-advisories-update",
-        shows: "known parser bugs of other speakers in UPDATE and ROUTE-REFRESH messages",
+        description: "known parser bugs of other speakers in UPDATE and ROUTE-REFRESH messages",
         run: Run::Site(updates),
     },
     Scenario {
         name: "21-cut-off",
-        shows: "a FIN at any offset of a message causes no reply and no failure",
+        description: "a FIN at any offset of a message causes no reply and no failure",
         run: Run::Site(cut_off),
     },
     Scenario {
         name: "21-shortened",
-        shows: "a message truncated to any length gets the correct error",
+        description: "a message truncated to any length gets the correct error",
         run: Run::Site(shortened),
     },
     Scenario {
         name: "21-byte-by-byte",
-        shows: "a session works when octets arrive singly; an incomplete message does not reset the hold timer",
+        description: "a session works when octets arrive singly; an incomplete message does not reset the hold timer",
         run: Run::Site(byte_by_byte),
     },
     Scenario {
         name: "21-churn",
-        shows: "10,000 connections with malformed data leak no memory or file descriptors",
+        description: "10,000 connections with malformed data leak no memory or file descriptors",
         run: Run::Site(|site| churn(site, 10_000)),
     },
 ];
 
 /// One good message of each type, and where it may come.
-fn messages() -> [(At, Vec<u8>); 6] {
+fn messages() -> [(SessionState, Vec<u8>); 6] {
     [
-        (At::OpenSent, good_open(AS)),
-        (At::Established, route(&[])),
-        (At::Established, route6()),
-        (At::Established, wire::notification(6, 2, b"\x04gone")),
-        (At::Established, KEEPALIVE.to_vec()),
-        (At::Established, route_refresh(1, 1)),
+        (SessionState::OpenSent, good_open(AS)),
+        (SessionState::Established, route(&[])),
+        (SessionState::Established, route6()),
+        (SessionState::Established, wire::notification(6, 2, b"\x04gone")),
+        (SessionState::Established, KEEPALIVE.to_vec()),
+        (SessionState::Established, route_refresh(1, 1)),
     ]
 }
 
@@ -77,10 +78,10 @@ fn cut_off(site: &mut Site) -> Result<()> {
     for (at, message) in messages() {
         for length in 1..message.len() {
             let part = message.get(..length).unwrap_or_default().to_vec();
-            cases.push(Case::new("cut off", at, part, Then::Unanswered).then_half_close());
+            cases.push(Case::new("cut off", at, part, Expected::ClosedSilently).then_half_close());
         }
     }
-    play(site, &cases)
+    run_cases(site, &cases)
 }
 
 /// The header tells the truth about the length, and something is missing. A NOTIFICATION is never answered, even with a
@@ -97,34 +98,34 @@ fn shortened(site: &mut Site) -> Result<()> {
             let attributes = message.get(21..23).and_then(|field| field.first_chunk()).copied().map(u16::from_be_bytes);
             let prefixes = 23 + usize::from(attributes.unwrap_or_default());
             cases.push(match (kind, length) {
-                (3, _) => Case::new("shortened", at, bytes, Then::Unanswered),
+                (3, _) => Case::new("shortened", at, bytes, Expected::ClosedSilently),
                 (_, 0..19) | (1, ..29) | (2 | 5, ..23) => refused((1, 2), &field),
                 (1, _) => refused((2, 0), &[]),
                 (2, _) if length < prefixes => refused((3, 1), &[]),
                 // The attributes alone, with their mandatory ones: nothing is wrong.
-                (2, _) if length == prefixes => Case::new("shortened", at, bytes, Then::Stays),
+                (2, _) if length == prefixes => Case::new("shortened", at, bytes, Expected::StaysUp),
                 _ => refused((3, 10), &[]),
             });
         }
     }
-    play(site, &cases)
+    run_cases(site, &cases)
 }
 
 fn byte_by_byte(site: &mut Site) -> Result<()> {
     const PAUSE: Duration = Duration::from_millis(2);
-    let stage = Stage::new(site, 2)?;
+    let fixture = ConformanceFixture::new(site, 2)?;
     let spec = spec(site).peer_text(peer(AS.into(), FIRST_PORT)).peer_text(peer(AS.into(), FIRST_PORT + 1));
     let vipcast = site.vipcast(1, &spec)?;
     let mut sessions = Vec::new();
-    for listener in &stage.listeners {
-        sessions.push(listener.accept(SOON)?);
+    for listener in &fixture.listeners {
+        sessions.push(listener.accept(TIMEOUT)?);
     }
     let [slow, endless] = sessions.as_mut_slice() else { anyhow::bail!("two sessions are needed") };
     slow.read_open()?;
-    slow.drip(&[&good_open(AS), KEEPALIVE].concat(), PAUSE)?;
+    slow.send_bytewise(&[&good_open(AS), KEEPALIVE].concat(), PAUSE)?;
     slow.expect(KEEPALIVE)?;
     let routes = read_routes(slow)?;
-    slow.drip(&[route(&[]), route6(), KEEPALIVE.to_vec(), route_refresh(2, 1)].concat(), PAUSE)?;
+    slow.send_bytewise(&[route(&[]), route6(), KEEPALIVE.to_vec(), route_refresh(2, 1)].concat(), PAUSE)?;
     let again = read_until_end6(slow)?;
     ensure!(Some(&again) == routes.last(), "asked for slowly, {again:02x?} came");
     still_up(slow, &routes)?;
@@ -141,11 +142,11 @@ fn byte_by_byte(site: &mut Site) -> Result<()> {
             Event::Message(_) | Event::Silence => {}
             Event::End(end) => anyhow::bail!("the connection ended by {end:?}"),
         }
-        ensure!(clock::since(start) < SOON * 2, "the session is still up");
+        ensure!(clock::since(start) < TIMEOUT * 2, "the session is still up");
     };
-    figure("incomplete message to NOTIFICATION 4/0 (hold time 3)", clock::since(start));
+    print_timing("incomplete message to NOTIFICATION 4/0 (hold time 3)", clock::since(start));
     ensure!(goodbye.bytes == wire::notification(4, 0, &[]), "{goodbye}");
-    ensure!(endless.rest(SOON)?.1 == End::Closed, "the connection was reset");
+    ensure!(endless.read_to_end(TIMEOUT)?.1 == End::Closed, "the connection was reset");
     vipcast.alive()
 }
 
@@ -153,7 +154,7 @@ fn byte_by_byte(site: &mut Site) -> Result<()> {
 fn read_until_end6(session: &mut Session) -> Result<Vec<u8>> {
     let mut last = Vec::new();
     loop {
-        let message = session.message(SOON)?;
+        let message = session.message(TIMEOUT)?;
         match message.bytes.as_slice() {
             wire::END_OF_RIB6 => return Ok(last),
             KEEPALIVE => {}
@@ -163,33 +164,33 @@ fn read_until_end6(session: &mut Session) -> Result<Vec<u8>> {
 }
 
 /// The enemies' addresses: each has its own back-off, so that many are spoken to and not refused at the door.
-const ENEMIES: std::ops::Range<u8> = 100..200;
+const PEER_NUMBERS: std::ops::Range<u8> = 100..200;
 
 /// Dials vipcast so many times, from each of its passive peers' addresses in turn, each time with other malformed bytes,
 /// and does not wait for what becomes of it. The session with another peer goes on meanwhile.
 pub(super) fn churn(site: &mut Site, count: u32) -> Result<()> {
-    let stage = Stage::new(site, 1)?;
+    let fixture = ConformanceFixture::new(site, 1)?;
     let host = site.host("scripted", NUMBER)?;
     let (mut spec, mut addresses) = (spec(site).peer_text(peer(AS.into(), FIRST_PORT)).without("log=-4"), Vec::new());
     let mut options = Vec::new();
-    for enemy in ENEMIES.map(|number| Net::Data.v4(number)) {
+    for enemy in PEER_NUMBERS.map(|number| Net::Data.v4(number)) {
         let change = |verb: &str| format!("address {verb} {enemy}/24 dev {}", Net::Data.device());
         addresses.push(Undo::ip(&host, &change("add"), &change("del"))?);
         spec = spec.peer_text(format!("{enemy}:{AS}"));
         options.push(format!("{enemy}:179;connect=passive"));
     }
     let vipcast = site.vipcast(1, &spec.flag("bgpPeerOptions", options.join(",")))?;
-    let mut session = stage.listeners.first().context("no listener")?.accept(SOON)?;
+    let mut session = fixture.listeners.first().context("no listener")?.accept(TIMEOUT)?;
     session.establish(&open_with(AS, 0, &capabilities(AS.into())))?;
     let routes = read_routes(&mut session)?;
-    wait::until("vipcast to listen", SOON, || {
+    wait::until("vipcast to listen", TIMEOUT, || {
         Session::dial(&host, (Net::Data.v4(NUMBER), 0).into(), door()).map(drop)
     })?;
     // What the first ones cost is what any costs.
-    let first = host.inside(|| knock(1000))?;
+    let first = host.in_namespace(|| connect_repeatedly(1000))?;
     let before = (descriptors(&vipcast)?, vipcast.memory_kib("VmRSS")?);
     let start = clock::now();
-    let (spoken, refused) = host.inside(|| knock(count))?;
+    let (spoken, refused) = host.in_namespace(|| connect_repeatedly(count))?;
     println!(
         "    figure: {count} connections in {:.1} s: an OPEN came on {spoken}, {refused} were refused or waited; of the \
          first 1000 on {}",
@@ -199,7 +200,7 @@ pub(super) fn churn(site: &mut Site, count: u32) -> Result<()> {
     ensure!(first.0 > 0 && refused > 0, "all were spoken to, or none");
     still_up(&mut session, &routes)?;
     // Some wait for a peer whose machine rests after so many errors.
-    let descriptors = wait::until("vipcast's descriptors to be no more than before", super::SOON * 4, || {
+    let descriptors = wait::until("vipcast's descriptors to be no more than before", super::TIMEOUT * 4, || {
         let now = descriptors(&vipcast)?;
         ensure!(now <= before.0, "there are {now}, and were {}", before.0);
         Ok(now)
@@ -216,7 +217,7 @@ fn descriptors(process: &Process) -> Result<usize> {
 }
 
 /// Dials so many times; how often an OPEN came, and how often something else or nothing.
-fn knock(count: u32) -> Result<(u32, u32)> {
+fn connect_repeatedly(count: u32) -> Result<(u32, u32)> {
     let wrong = [
         vec![0; 19],
         wire::message(0, &[]),
@@ -227,7 +228,7 @@ fn knock(count: u32) -> Result<(u32, u32)> {
         vec![0xff; 5],
     ];
     let (mut opens, mut others) = (0, 0);
-    let from = ENEMIES.map(|number| Net::Data.v4(number)).collect::<Vec<_>>();
+    let from = PEER_NUMBERS.map(|number| Net::Data.v4(number)).collect::<Vec<_>>();
     for (bytes, from) in wrong.iter().cycle().zip(from.iter().cycle()).take(usize::try_from(count)?) {
         let socket = Socket::new(Domain::IPV4, Type::STREAM, None)?;
         socket.bind(&SocketAddr::from((*from, 0)).into())?;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::{Run, SOON, Scenario};
+use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::host::Host;
@@ -16,22 +16,22 @@ use crate::lab::{VIP, node_address};
 use crate::outcome::timing;
 use crate::parts::apiserver;
 use crate::parts::router::{Conf, Kind};
-use crate::scenarios::expect::figure;
+use crate::scenarios::expect::print_timing;
 use crate::site::PREFIX;
 use crate::{clock, wait};
 
 pub(super) const BALANCERS: &[Scenario] = &[
     Scenario {
         name: "81-balancer",
-        shows: "--enableLoadBalancer on the API server port: a dead backend fails no request, and a frozen one costs at \
+        description: "--enableLoadBalancer on the API server port: a dead backend fails no request, and a frozen one costs at \
              most 3 s",
-        run: Run::Cluster(play),
+        run: Run::Cluster(run),
     },
     Scenario {
         name: "81-balancer-streams",
-        shows: "--loadBalancers forwards data and closes unchanged, skips unresponsive backends, and fails within 1 s \
+        description: "--loadBalancers forwards data and closes unchanged, skips unresponsive backends, and fails within 1 s \
              if none is left",
-        run: Run::Site(streams::play),
+        run: Run::Site(streams::run),
     },
 ];
 
@@ -42,7 +42,7 @@ const LISTED: u16 = 8443;
 /// So many connections are made to see who answers.
 const CONNECTIONS: usize = 30;
 
-fn play(cluster: &mut Cluster) -> Result<()> {
+fn run(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     // As after a restart: this vipcast has never heard anything of it, and its kernel takes connections.
     cluster.servers.get(1).context("no API server")?.process()?.freeze()?;
@@ -51,10 +51,10 @@ fn play(cluster: &mut Cluster) -> Result<()> {
     let spec = spec.flag("loadBalancers", format!("{LISTED};backends={listed}"));
     default_deny(cluster.site.node(1)?, &[apiserver::PORT, LISTED])?;
     let vipcast = cluster.site.vipcast(1, &spec)?;
-    bird.wait_best(PREFIX, node_address(1), SOON)?;
-    vipcast.wait_log(&event("balancer_listening"), SOON)?;
+    bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
+    vipcast.wait_log(&event("balancer_listening"), TIMEOUT)?;
     let all = |expected: &[u8]| {
-        wait::until("these API servers to answer at the virtual IP", SOON * 2, || {
+        wait::until("these API servers to answer at the virtual IP", TIMEOUT * 2, || {
             let answers = answers(cluster)?;
             ensure!(answers == expected.iter().copied().collect(), "{answers:?} answer");
             Ok(())
@@ -63,12 +63,12 @@ fn play(cluster: &mut Cluster) -> Result<()> {
     all(&[1, 3])?;
     // Nobody said that those are API servers, but the others answer as such.
     let listed = SocketAddr::new(VIP.into(), LISTED);
-    wait::until("no listed server to be asked that is frozen", SOON * 2, || {
+    wait::until("no listed server to be asked that is frozen", TIMEOUT * 2, || {
         (0..CONNECTIONS).try_for_each(|_| cluster.https_at(listed).map(drop))
     })?;
     cluster.servers.get(1).context("no API server")?.process()?.thaw()?;
     all(&[1, 2, 3])?;
-    figure("connection latency", {
+    print_timing("connection latency", {
         let began = clock::now();
         cluster.https(VIP.into())?;
         clock::since(began)
@@ -85,12 +85,12 @@ fn play(cluster: &mut Cluster) -> Result<()> {
         let _ = cluster.https(VIP.into());
         longest = longest.max(clock::since(asked));
     }
-    figure("client delay with a frozen API server", longest);
+    print_timing("client delay with a frozen API server", longest);
     timing!(longest < FROZEN, "a client waited for {longest:?}");
     let after = answers(cluster)?;
     ensure!(after == BTreeSet::from([3]), "{after:?} answer while one is frozen");
     cluster.servers.get(1).context("no API server")?.process()?.thaw()?;
-    wait::until("the thawed API server to answer again", SOON, || {
+    wait::until("the thawed API server to answer again", TIMEOUT, || {
         ensure!(answers(cluster)?.contains(&2), "not yet");
         Ok(())
     })

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::SOON;
-use super::expect::{Watch, figure};
+use super::TIMEOUT;
+use super::expect::{Watch, print_timing};
 use crate::clock;
 use crate::events::{Pattern, event};
 use crate::host::Host;
@@ -21,7 +21,7 @@ use crate::parts::vipcast::Spec;
 use crate::process::Process;
 use crate::site::{PREFIX, Site};
 
-pub(crate) use path::moment;
+pub(crate) use path::log_time;
 pub(super) use path::{bounces, cut, spoofed};
 pub(super) use wire::{never_up, pace};
 
@@ -74,13 +74,13 @@ impl Pair {
 
     /// Waits until BFD is up at the router and here, and the route is there.
     pub(crate) fn wait_up(&self) -> Result<()> {
-        self.router.wait_bfd(self.node, "up", SOON, |session| session.is_up())?;
-        self.router.wait_best(PREFIX, self.node, SOON).map(drop)
+        self.router.wait_bfd(self.node, "up", TIMEOUT, |session| session.is_up())?;
+        self.router.wait_best(PREFIX, self.node, TIMEOUT).map(drop)
     }
 
     /// Waits for a log event about this peer.
     pub(crate) fn wait_log(&self, mark: u64, pattern: Pattern) -> Result<String> {
-        self.vipcast.wait_log_since(mark, &pattern.field("peer", format!("{}:179", self.peer)), SOON)
+        self.vipcast.wait_log_since(mark, &pattern.field("peer", format!("{}:179", self.peer)), TIMEOUT)
     }
 }
 
@@ -98,13 +98,13 @@ fn expect_negotiated(
     let ms = |n: u16| Duration::from_millis(n.into());
     let interval = ms(theirs.tx.max(ours.rx));
     let detection_time = ms(u16::from(ours.multiplier) * theirs.rx.max(ours.tx));
-    let session = router.wait_bfd(node, &format!("{interval:?}, {detection_time:?}"), SOON, |session| {
+    let session = router.wait_bfd(node, &format!("{interval:?}, {detection_time:?}"), TIMEOUT, |session| {
         session.is_up() && (session.interval, session.detection_time) == (interval, detection_time)
     })?;
     let interval = in_ms("interval", ours.tx.max(theirs.rx));
     let detection = in_ms("detection", u16::from(theirs.multiplier) * ours.rx.max(theirs.tx));
     let peer = format!("peer={}", std::net::SocketAddr::new(peer, 179));
-    vipcast.wait_log(&event("bfd_timers").mentions(&peer).mentions(&interval).mentions(&detection), SOON)?;
+    vipcast.wait_log(&event("bfd_timers").mentions(&peer).mentions(&interval).mentions(&detection), TIMEOUT)?;
     println!("    {} sees {session:?}; vipcast says {interval} {detection}", router.kind());
     Ok(())
 }
@@ -135,7 +135,7 @@ pub(super) fn negotiated(site: &mut Site) -> Result<()> {
     let (frr, (kind, _, ours)) = routers.first().zip(figures.into_iter().next()).context("a router")?;
     let watch = Watch::new(&vipcast, kind.address());
     let slower = Bfd { tx: 400, rx: 250, multiplier: 7 };
-    frr.tell_bfdd(&[
+    frr.configure_bfdd(&[
         "configure terminal",
         "bfd",
         "profile n0",
@@ -144,7 +144,7 @@ pub(super) fn negotiated(site: &mut Site) -> Result<()> {
         "detect-multiplier 7",
     ])?;
     expect_negotiated((frr, &vipcast), (node_address(NODE), kind.address()), (slower, ours))?;
-    watch.undisturbed()
+    watch.expect_unchanged()
 }
 
 /// Behind the middle router: port 4784, and a least TTL of its own.
@@ -165,9 +165,9 @@ pub(super) fn multihop(site: &mut Site) -> Result<()> {
     let vipcast = site.vipcast(NODE, &spec)?;
     for (router, peer) in &routers {
         expect_negotiated((router, &vipcast), (node, *peer), (FAST, FAST))?;
-        router.wait_best(PREFIX, node, SOON)?;
+        router.wait_best(PREFIX, node, TIMEOUT)?;
     }
-    routers.iter().try_for_each(|(router, peer)| wire::spoofed_from_afar(site, router, &vipcast, *peer))
+    routers.iter().try_for_each(|(router, peer)| wire::spoofed_remotely(site, router, &vipcast, *peer))
 }
 
 /// FRR replaces a neighbor's BFD session when BGP is first established, and treats that as a failure if the session is
@@ -179,11 +179,11 @@ fn start_with_slow_bgpd(site: &mut Site) -> Result<Pair> {
     let node = node_address(NODE);
     let neighbors = vec![Neighbor { bfd: Some(FAST), ..Neighbor::new(node) }];
     let router = site.router(kind, Conf { neighbors, ..Conf::new(kind) })?;
-    router.wait_bfd(node, "registered", SOON, |_| true)?;
+    router.wait_bfd(node, "registered", TIMEOUT, |_| true)?;
     let spec = site.spec(NODE, &[]).peer_text(peer_text(kind.address(), kind.asn(), false, FAST, ""));
     router.processes().last().context("no bgpd")?.freeze()?;
     let vipcast = site.vipcast(NODE, &spec)?;
-    vipcast.wait_log(&event("session_state").field("to", "OpenSent"), SOON)?;
+    vipcast.wait_log(&event("session_state").field("to", "OpenSent"), TIMEOUT)?;
     std::thread::sleep(STALL);
     router.thaw()?;
     let pair = Pair { router, vipcast, peer: kind.address(), node };
@@ -198,23 +198,23 @@ pub(super) fn admin_down(site: &mut Site) -> Result<()> {
     let pair = &start_with_slow_bgpd(site)?;
     let watch = Watch::new(&pair.vipcast, pair.peer);
     let mark = pair.vipcast.log().mark();
-    let profile = |word| pair.router.tell_bfdd(&["configure terminal", "bfd", "profile n0", word]);
+    let profile = |word| pair.router.configure_bfdd(&["configure terminal", "bfd", "profile n0", word]);
     profile("shutdown")?;
     pair.wait_log(
         mark,
         event("bfd_state").field("to", "Down").field_has("reason", "administratively down on the peer"),
     )?;
-    crate::wait::holds("the session without BFD", Duration::from_secs(1), || watch.undisturbed())?;
+    crate::wait::holds("the session without BFD", Duration::from_secs(1), || watch.expect_unchanged())?;
     profile("no shutdown")?;
     pair.wait_log(mark, event("bfd_state").field("to", "Up"))?;
     pair.wait_up()?;
-    watch.undisturbed()?;
+    watch.expect_unchanged()?;
 
     pair.vipcast.term()?;
-    ensure!(pair.vipcast.wait_exit(SOON)?.success(), "vipcast did not end well");
-    let session = pair.router.wait_bfd(pair.node, "down", SOON, |session| !session.is_up())?;
-    let said = pair.router.tell_bfdd(&["show bfd peers json"])?;
-    ensure!(said.contains("\"remote-diagnostic\":\"administratively down\""), "{session:?} of {said}");
+    ensure!(pair.vipcast.wait_exit(TIMEOUT)?.success(), "vipcast did not end well");
+    let session = pair.router.wait_bfd(pair.node, "down", TIMEOUT, |session| !session.is_up())?;
+    let output = pair.router.configure_bfdd(&["show bfd peers json"])?;
+    ensure!(output.contains("\"remote-diagnostic\":\"administratively down\""), "{session:?} of {output}");
     let text = pair.router.log()?.of_last_start();
     let told: Vec<&str> = text.lines().filter(|line| line.contains("%NOTIFICATION")).collect();
     let read = matches!(told.as_slice(), [line] if line.contains("received") && line.contains("6/2"));
@@ -242,9 +242,9 @@ pub(super) fn strict(site: &mut Site) -> Result<()> {
     let started = clock::now();
     let neighbor = format!("neighbor {node} bfd");
     let profile = format!("neighbor {node} bfd profile n1");
-    router.tell_bgpd(&["configure terminal", &format!("router bgp {}", kind.asn()), &neighbor, &profile])?;
-    router.wait_best(PREFIX, node, SOON)?;
-    figure("from BFD at the router to the route", clock::since(started));
+    router.configure_bgpd(&["configure terminal", &format!("router bgp {}", kind.asn()), &neighbor, &profile])?;
+    router.wait_best(PREFIX, node, TIMEOUT)?;
+    print_timing("from BFD at the router to the route", clock::since(started));
 
     // A path that fails ends the session as ever, and it does not come back before BFD does.
     let watch = Watch::new(&vipcast, kind.address());
@@ -253,7 +253,7 @@ pub(super) fn strict(site: &mut Site) -> Result<()> {
     ensure!(reason.contains("BFD Down (6/10)"), "the reason is {reason:?}");
     crate::wait::holds("no session", Duration::from_secs(2), || watch.never_up())?;
     drop(blocked);
-    router.wait_best(PREFIX, node, SOON).map(drop)
+    router.wait_best(PREFIX, node, TIMEOUT).map(drop)
 }
 
 /// A firewall that drops BFD and nothing else.
@@ -269,7 +269,7 @@ fn holdings(vipcast: &Process) -> Result<(usize, usize)> {
 /// Sends one BFD packet from an address of the host's to `to`: Down, of nobody's session.
 fn send_down(host: &Host, from: IpAddr, to: (IpAddr, u16), ttl: u32) -> Result<()> {
     const DOWN: [u8; 24] = [0x20, 0x40, 3, 24, 0, 0, 0, 9, 0, 0, 0, 0, 0, 15, 66, 64, 0, 15, 66, 64, 0, 0, 0, 0];
-    host.inside(|| {
+    host.in_namespace(|| {
         let socket = std::net::UdpSocket::bind((from, 0))?;
         socket.set_ttl(ttl)?;
         socket.send_to(&DOWN, to)?;

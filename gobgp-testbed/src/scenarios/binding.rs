@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::expect::{PREFIX6, Watch, figure};
+use super::expect::{PREFIX6, Watch, print_timing};
 use super::neighbours::both_ways;
-use super::{Run, SOON, Scenario};
+use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::host::Host;
@@ -24,54 +24,54 @@ use crate::{clock, wait};
 pub(super) const BINDING: &[Scenario] = &[
     Scenario {
         name: "60-interface-anew",
-        shows: "the VIP is rebound and advertised after its interface is recreated; sessions stay up",
-        run: Run::Site(interface_anew),
+        description: "the VIP is rebound and advertised after its interface is recreated; sessions stay up",
+        run: Run::Site(interface_recreated),
     },
     Scenario {
         name: "60-interface-gone",
-        shows: "deleting the leader's VIP interface causes a failover, with no failback when it returns",
+        description: "deleting the leader's VIP interface causes a failover, with no failback when it returns",
         run: Run::Cluster(interface_gone),
     },
     Scenario {
         name: "60-cannot-serve",
-        shows: "another node takes over if IPv6 is disabled, CAP_NET_ADMIN is missing or no session carries the address \
+        description: "another node takes over if IPv6 is disabled, CAP_NET_ADMIN is missing or no session carries the address \
              family",
         run: Run::Cluster(cannot_serve),
     },
     Scenario {
         name: "60-rtnl-held",
-        shows: "lease, route, session and LAN traffic survive another process holding the RTNL lock for 3 s",
+        description: "lease, route, session and LAN traffic survive another process holding the RTNL lock for 3 s",
         run: Run::Cluster(rtnl_held),
     },
     Scenario {
         name: "60-flushed",
-        shows: "a VIP removed by another program is rebound immediately and stays advertised",
+        description: "a VIP removed by another program is rebound immediately and stays advertised",
         run: Run::Site(flushed),
     },
     Scenario {
         name: "60-two-vipcasts",
-        shows: "two instances on one node leave each other's VIPs alone and clean up after a dead instance",
+        description: "two instances on one node leave each other's VIPs alone and clean up after a dead instance",
         run: Run::Site(two_vipcasts),
     },
     Scenario {
         name: "60-other-copy",
-        shows: "connections of another program that shares the address survive removal of the VIP",
+        description: "connections of another program that shares the address survive removal of the VIP",
         run: Run::Site(other_copy),
     },
     Scenario {
         name: "60-many",
-        shows: "10,000 VIPs under one lease are advertised without a session reset and withdrawn when the API is \
+        description: "10,000 VIPs under one lease are advertised without a session reset and withdrawn when the API is \
              unreachable",
         run: Run::Cluster(many),
     },
     Scenario {
         name: "60-come-and-go",
-        shows: "adding and removing 2,000 VIPs by reload affects neither sessions nor the existing route",
-        run: Run::Site(come_and_go),
+        description: "adding and removing 2,000 VIPs by reload affects neither sessions nor the existing route",
+        run: Run::Site(add_and_remove),
     },
     Scenario {
         name: "60-two-leases",
-        shows: "VIPs with separate leases have different leaders and hand over independently",
+        description: "VIPs with separate leases have different leaders and hand over independently",
         run: Run::Cluster(two_leases),
     },
 ];
@@ -93,22 +93,22 @@ fn remove(node: &Host) -> Result<()> {
     node.ip(&format!("link del {DEVICE}")).map(drop)
 }
 
-fn interface_anew(site: &mut Site) -> Result<()> {
+fn interface_recreated(site: &mut Site) -> Result<()> {
     let gobgpd = site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
     let node = site.node(1)?.clone();
     make(&node)?;
     let vipcast = site.vipcast(1, &site.spec(1, &[&gobgpd]).flag("interface", DEVICE))?;
-    gobgpd.wait_best(PREFIX, node_address(1), SOON)?;
+    gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     remove(&node)?;
-    gobgpd.wait_gone(PREFIX, None, SOON)?;
+    gobgpd.wait_gone(PREFIX, None, TIMEOUT)?;
     make(&node)?;
     let start = clock::now();
-    gobgpd.wait_best(PREFIX, node_address(1), SOON)?;
-    figure("interface recreated to advertisement", clock::since(start));
+    gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
+    print_timing("interface recreated to advertisement", clock::since(start));
     node.expect_address(DEVICE, IpAddr::V4(VIP), true)?;
     remove(&node)?;
-    let said = vipcast.said();
-    ensure!(said.matches("to=Established").count() == 1, "the session did not stay: {said}");
+    let output = vipcast.output();
+    ensure!(output.matches("to=Established").count() == 1, "the session did not stay: {output}");
     Ok(())
 }
 
@@ -120,14 +120,14 @@ fn interface_gone(cluster: &mut Cluster) -> Result<()> {
         make(node)?;
         let spec = cluster.spec(number, &[&gobgpd])?.flag("interface", DEVICE);
         vipcasts.push(cluster.site.vipcast(number, &spec)?);
-        cluster.wait_holder("n1", SOON)?;
+        cluster.wait_holder("n1", TIMEOUT)?;
     }
-    gobgpd.wait_best(PREFIX, node_address(1), SOON)?;
+    gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     let start = clock::now();
     remove(&nodes[0])?;
-    cluster.wait_holder("n2", SOON * 2)?;
-    gobgpd.wait_best(PREFIX, node_address(2), SOON)?;
-    figure("leader's interface deleted to takeover", clock::since(start));
+    cluster.wait_holder("n2", TIMEOUT * 2)?;
+    gobgpd.wait_best(PREFIX, node_address(2), TIMEOUT)?;
+    print_timing("leader's interface deleted to takeover", clock::since(start));
     // It tried more often than it said so.
     let failures = vipcasts.first().context("no vipcast")?.logged(&event("address_change_failed"));
     ensure!(failures.len() == 1, "expected one failed bind in the log: {failures:#?}");
@@ -141,12 +141,12 @@ fn interface_gone(cluster: &mut Cluster) -> Result<()> {
 }
 
 /// Changes how a vipcast is started.
-type Flaw = fn(Spec) -> Spec;
+type Misconfigure = fn(Spec) -> Spec;
 
 /// What keeps a node from serving an IPv6 address, and what it says then.
-const FLAWS: [(Flaw, &str); 3] = [
+const MISCONFIGURATIONS: [(Misconfigure, &str); 3] = [
     (|spec| spec.flag("interface", DEVICE), "disable_ipv6)"),
-    (|spec| spec.lacks("net_admin"), "CAP_NET_ADMIN"),
+    (|spec| spec.drop_capability("net_admin"), "CAP_NET_ADMIN"),
     (|spec| spec.flag("bgpPeerOptions", "*;families=ipv4"), "the peer did not negotiate this address family"),
 ];
 
@@ -157,11 +157,11 @@ fn cannot_serve(cluster: &mut Cluster) -> Result<()> {
     make(&node)?;
     node.sysctl(&[&format!("net.ipv6.conf.{DEVICE}.disable_ipv6=1")])?;
     let mut vipcasts = Vec::new();
-    for (number, (flaw, why)) in (1..).zip(FLAWS) {
+    for (number, (flaw, why)) in (1..).zip(MISCONFIGURATIONS) {
         let spec = flaw(cluster.spec(number, &[&gobgpd])?.flag("address", VIP6));
         vipcasts.push(cluster.site.vipcast(number, &spec)?);
-        cluster.wait_holder(&format!("n{number}"), SOON)?;
-        wait::until(&format!("n{number} to report the failure"), SOON, || {
+        cluster.wait_holder(&format!("n{number}"), TIMEOUT)?;
+        wait::until(&format!("n{number} to report the failure"), TIMEOUT, || {
             let note = cluster.api(1)?.lease_at(&format!("{LEASE}.n{number}"))?.context("nothing was reported")?;
             let reason = note.annotation("vipcast.io/reason").unwrap_or_default();
             ensure!(reason.contains(why), "unexpected reason: {reason:?}");
@@ -170,27 +170,27 @@ fn cannot_serve(cluster: &mut Cluster) -> Result<()> {
     }
     let first = vipcasts.first().context("no vipcast")?;
     first.term()?;
-    first.wait_exit(SOON)?;
+    first.wait_exit(TIMEOUT)?;
     let spec = cluster.spec(1, &[&gobgpd])?.flag("address", VIP6);
     cluster.site.vipcast(1, &spec)?;
-    cluster.wait_holder("n1", SOON)?;
-    gobgpd.wait_best(PREFIX6, node_address6(1), SOON)?;
+    cluster.wait_holder("n1", TIMEOUT)?;
+    gobgpd.wait_best(PREFIX6, node_address6(1), TIMEOUT)?;
     remove(&node)
 }
 
 /// Several renewals of lease and address fall due in this time.
 const HELD: Duration = Duration::from_secs(3);
 /// Nobody can take the address away meanwhile, nor the kernel itself. Should it run out in that moment, it is bound again.
-const UNNOTICED: Duration = Duration::from_millis(500);
+const MAX_GAP: Duration = Duration::from_millis(500);
 
 fn rtnl_held(cluster: &mut Cluster) -> Result<()> {
     let (gobgpd, vipcasts, probe) = both_ways(cluster)?;
     let holder = vipcasts.first().context("no vipcast")?;
-    let route = gobgpd.wait_best(PREFIX, node_address(1), SOON)?;
-    probe.wait_answer(1, clock::now(), SOON)?;
+    let route = gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
+    probe.wait_answer(1, clock::now(), TIMEOUT)?;
     // It could hand over.
-    holder.wait_log(&event("candidates_changed").field_has("nodes", "n2"), SOON)?;
-    let before = cluster.wait_holder("n1", SOON)?;
+    holder.wait_log(&event("candidates_changed").field_has("nodes", "n2"), TIMEOUT)?;
+    let before = cluster.wait_holder("n1", TIMEOUT)?;
     let (session, start) = (Watch::new(holder, gobgpd.kind().address()), clock::now());
     let Some(lock) = rtnl::hold(&cluster.site.lab.ops, HELD)? else {
         return skip("this kernel has no userfaultfd, which is needed to hold the RTNL lock");
@@ -201,11 +201,11 @@ fn rtnl_held(cluster: &mut Cluster) -> Result<()> {
         ensure!(gobgpd.best(PREFIX)?.as_ref() == Some(&route), "the route is another");
         Ok(())
     })?;
-    ensure!(lock.wait_exit(SOON)?.success(), "the lock was not held to the end: {}", lock.said());
-    session.undisturbed()?;
-    let silence = probe.silence(start, clock::now())?;
-    figure("longest LAN outage with RTNL locked for 3 s", silence);
-    timing!(silence < UNNOTICED, "the outage lasted {silence:?}");
+    ensure!(lock.wait_exit(TIMEOUT)?.success(), "the lock was not held to the end: {}", lock.output());
+    session.expect_unchanged()?;
+    let outage = probe.longest_gap(start, clock::now())?;
+    print_timing("longest LAN outage with RTNL locked for 3 s", outage);
+    timing!(outage < MAX_GAP, "the outage lasted {outage:?}");
     Ok(())
 }
 
@@ -223,14 +223,14 @@ fn many(cluster: &mut Cluster) -> Result<()> {
     let start = clock::now();
     let vipcast = cluster.site.vipcast(1, &spec)?;
     let has = |count: usize| {
-        wait::until(&format!("{count} routes"), SOON * 6, || {
+        wait::until(&format!("{count} routes"), TIMEOUT * 6, || {
             let there = bird.count()?;
             ensure!(there == count, "there are {there}");
             Ok(())
         })
     };
     has(vips().len())?;
-    figure("all VIPs are announced after", clock::since(start));
+    print_timing("all VIPs are announced after", clock::since(start));
     // Several renewals. All is looked at again, as one is gone.
     node.ip("address del 10.90.0.1/32 dev lo")?;
     wait::holds("all routes to stay", Duration::from_secs(6), || {
@@ -239,21 +239,21 @@ fn many(cluster: &mut Cluster) -> Result<()> {
         Ok(())
     })?;
     // Later a slow machine may not deliver all withdrawals before the lease is over, which cuts the session.
-    let said = vipcast.said();
+    let output = vipcast.output();
     ensure!(
-        said.matches("to=Established").count() == 1 && !said.contains("from=Established"),
+        output.matches("to=Established").count() == 1 && !output.contains("from=Established"),
         "the session did not stay"
     );
     let cut = clock::now();
     cluster.site.lab.cut(&node, Net::Management, Cut::Both)?;
     has(0)?;
-    figure("API partition to all VIPs withdrawn", clock::since(cut));
-    wait::until("all to be unbound", SOON * 2, || {
+    print_timing("API partition to all VIPs withdrawn", clock::since(cut));
+    wait::until("all to be unbound", TIMEOUT * 2, || {
         let left = node.addresses("lo")?.len();
         ensure!(left <= 2, "{left} are left");
         Ok(())
     })?;
-    figure("API partition to all VIPs unbound", clock::since(cut));
+    print_timing("API partition to all VIPs unbound", clock::since(cut));
     Ok(())
 }
 
@@ -262,16 +262,16 @@ fn write_vips(file: &std::path::Path, vips: &[String]) -> Result<()> {
     Ok(std::fs::write(file, format!("{head}vips: [{}]\n", vips.join(", ")))?)
 }
 
-fn come_and_go(site: &mut Site) -> Result<()> {
+fn add_and_remove(site: &mut Site) -> Result<()> {
     let bird = site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let file = site.node(1)?.file("vips.yaml");
     let first = vec![VIP.to_string()];
     write_vips(&file, &first)?;
     let spec = site.spec(1, &[&bird]).without("address").env("config_file", file.display());
     let vipcast = site.vipcast(1, &spec)?;
-    let since = bird.wait_best(PREFIX, node_address(1), SOON)?;
+    let since = bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     let has = |count: usize| {
-        wait::until(&format!("{count} routes"), SOON, || {
+        wait::until(&format!("{count} routes"), TIMEOUT, || {
             let there = bird.count()?;
             ensure!(there == count, "there are {there}");
             Ok(())
@@ -284,9 +284,9 @@ fn come_and_go(site: &mut Site) -> Result<()> {
         has(1)?;
     }
     ensure!(bird.best(PREFIX)?.as_ref() == Some(&since), "the first VIP's route is another");
-    let said = vipcast.said();
+    let output = vipcast.output();
     ensure!(
-        said.matches("to=Established").count() == 1 && !said.contains("from=Established"),
+        output.matches("to=Established").count() == 1 && !output.contains("from=Established"),
         "the session did not stay"
     );
     vipcast.never_logged(&event("route_withdrawn").field("prefix", PREFIX))
@@ -296,38 +296,38 @@ fn two_leases(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let other = format!("{OTHER}/32");
     let first = cluster.site.vipcast(1, &cluster.spec(1, &[&bird])?)?;
-    bird.wait_best(PREFIX, node_address(1), SOON)?;
+    bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     let spec = cluster.spec(2, &[&bird])?.flag("address", format!("{VIP},{OTHER}"));
     let second = cluster.site.vipcast(2, &spec.flag("vipOptions", format!("{OTHER};lease=other")))?;
-    let route = bird.wait_best(&other, node_address(2), SOON)?;
-    cluster.wait_holder("n1", SOON)?;
+    let route = bird.wait_best(&other, node_address(2), TIMEOUT)?;
+    cluster.wait_holder("n1", TIMEOUT)?;
     cluster.site.node(2)?.expect_address("lo", IpAddr::V4(VIP), false)?;
-    second.wait_log(&event("candidates_changed").field_has("nodes", "n1"), SOON)?;
-    first.wait_log(&event("candidates_changed").field_has("nodes", "n2"), SOON)?;
+    second.wait_log(&event("candidates_changed").field_has("nodes", "n1"), TIMEOUT)?;
+    first.wait_log(&event("candidates_changed").field_has("nodes", "n2"), TIMEOUT)?;
     first.term()?;
-    bird.wait_best(PREFIX, node_address(2), SOON)?;
-    first.wait_exit(SOON)?;
-    cluster.wait_holder("n2", SOON)?;
+    bird.wait_best(PREFIX, node_address(2), TIMEOUT)?;
+    first.wait_exit(TIMEOUT)?;
+    cluster.wait_holder("n2", TIMEOUT)?;
     ensure!(bird.best(&other)?.as_ref() == Some(&route), "the other lease's route is another");
     second.never_logged(&event("route_withdrawn").field("prefix", &other))?;
     // Both go with their holder.
     second.term()?;
-    second.wait_exit(SOON)?;
-    bird.wait_gone(PREFIX, None, SOON)?;
-    bird.wait_gone(&other, None, SOON)
+    second.wait_exit(TIMEOUT)?;
+    bird.wait_gone(PREFIX, None, TIMEOUT)?;
+    bird.wait_gone(&other, None, TIMEOUT)
 }
 
 fn flushed(site: &mut Site) -> Result<()> {
     let gobgpd = site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
     let vipcast = site.vipcast(1, &site.spec(1, &[&gobgpd]))?;
-    gobgpd.wait_best(PREFIX, node_address(1), SOON)?;
+    gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     let node = site.node(1)?;
     let start = clock::now();
     // `address flush` looks again until nothing is left: a VIP that is bound at once goes a second time.
     node.ip(&format!("address del {VIP}/32 dev lo"))?;
     let back = || node.expect_address("lo", IpAddr::V4(VIP), true);
     wait::promptly("the VIP to be bound again", Duration::from_secs(1), back)?;
-    figure("the VIP was removed; bound again after", clock::since(start));
+    print_timing("the VIP was removed; bound again after", clock::since(start));
     vipcast.never_logged(&event("route_withdrawn"))
 }
 
@@ -338,18 +338,18 @@ fn two_vipcasts(site: &mut Site) -> Result<()> {
     let has = |address: &str, there| node.expect_address("lo", address.parse()?, there);
     let (first, second) = (site.spec(1, &[&gobgpd]), site.spec(1, &[&bird]).flag("address", OTHER));
     let _first = first.start(&node)?;
-    gobgpd.wait_best(PREFIX, node_address(1), SOON)?;
+    gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     let start = |spec: &Spec| spec.start_as("second", &node);
     let other = start(&second)?;
-    bird.wait_best(&format!("{OTHER}/32"), node_address(1), SOON)?;
+    bird.wait_best(&format!("{OTHER}/32"), node_address(1), TIMEOUT)?;
     has("10.88.0.40", true)?;
     // Killed, and started again for another VIP: what it left goes, the first one's stays.
     other.kill();
     has(OTHER, true)?;
     let third = "10.88.0.42";
     let _other = start(&second.flag("address", third))?;
-    bird.wait_best(&format!("{third}/32"), node_address(1), SOON)?;
-    wait::until("what the dead one left to go", SOON, || has(OTHER, false))?;
+    bird.wait_best(&format!("{third}/32"), node_address(1), TIMEOUT)?;
+    wait::until("what the dead one left to go", TIMEOUT, || has(OTHER, false))?;
     has("10.88.0.40", true)
 }
 
@@ -357,20 +357,20 @@ fn other_copy(site: &mut Site) -> Result<()> {
     let gobgpd = site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
     let node = site.node(1)?.clone();
     let vipcast = site.vipcast(1, &site.spec(1, &[&gobgpd]))?;
-    gobgpd.wait_best(PREFIX, node_address(1), SOON)?;
+    gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     make(&node)?;
     node.ip(&format!("address add {VIP}/32 dev {DEVICE}"))?;
-    let (mut client, mut server) = node.inside(|| {
+    let (mut client, mut server) = node.in_namespace(|| {
         let listener = std::net::TcpListener::bind((VIP, 7000))?;
         let client = std::net::TcpStream::connect((VIP, 7000))?;
         Ok((client, listener.accept()?.0))
     })?;
     vipcast.term()?;
-    vipcast.wait_exit(SOON)?;
+    vipcast.wait_exit(TIMEOUT)?;
     node.expect_address("lo", IpAddr::V4(VIP), false)?;
     std::io::Write::write_all(&mut client, b"still here")?;
-    let mut heard = [0; 10];
-    std::io::Read::read_exact(&mut server, &mut heard).context("the connection was reset")?;
-    ensure!(&heard == b"still here", "received {heard:?}");
+    let mut received = [0; 10];
+    std::io::Read::read_exact(&mut server, &mut received).context("the connection was reset")?;
+    ensure!(&received == b"still here", "received {received:?}");
     remove(&node)
 }

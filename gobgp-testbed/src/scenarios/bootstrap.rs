@@ -17,8 +17,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
-use super::expect::figure;
-use super::{Run, SOON, Scenario};
+use super::expect::print_timing;
+use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::{VIP, node_address};
@@ -35,66 +35,66 @@ use crate::{clock, wait};
 pub(super) const BOOTSTRAP: &[Scenario] = &[
     Scenario {
         name: "56-before-the-api",
-        shows: "a static pod waits for its API server and a usable kubeconfig (missing, a directory, empty), then \
+        description: "a static pod waits for its API server and a usable kubeconfig (missing, a directory, empty), then \
              advertises",
         run: Run::Cluster(before_the_api),
     },
     Scenario {
         name: "56-rights-come-late",
-        shows: "newer kubeadm: vipcast retries the denied lease until the role binding exists",
+        description: "newer kubeadm: vipcast retries the denied lease until the role binding exists",
         run: Run::Cluster(rights::late),
     },
     Scenario {
         name: "56-rights-through-the-vip",
-        shows: "kubeadm 1.29 to 1.33 creates the role binding through the VIP, which is bound locally but not \
+        description: "kubeadm 1.29 to 1.33 creates the role binding through the VIP, which is bound locally but not \
              advertised until then",
         run: Run::Cluster(rights::through_the_vip),
     },
     Scenario {
         name: "56-in-the-lan",
-        shows: "kubeadm bootstrap with --arp: the first node owns the VIP before a lease can be written, and keeps it",
+        description: "kubeadm bootstrap with --arp: the first node owns the VIP before a lease can be written, and keeps it",
         run: Run::Cluster(rights::in_the_lan),
     },
     Scenario {
         name: "56-super-admin",
-        shows: "super-admin.conf is used until admin.conf may write leases",
+        description: "super-admin.conf is used until admin.conf may write leases",
         run: Run::Cluster(rights::super_admin),
     },
     Scenario {
         name: "56-name-and-port",
-        shows: "a named control-plane endpoint on ports 8443 and 443; omitting --port logs a hint",
+        description: "a named control-plane endpoint on ports 8443 and 443; omitting --port logs a hint",
         run: Run::Cluster(places::name_and_port),
     },
     Scenario {
         name: "56-kubeadm",
-        shows: "docs/getting-started.md on three kubeadm nodes, followed by power loss on the leader",
+        description: "docs/getting-started.md on three kubeadm nodes, followed by power loss on the leader",
         run: Run::Site(machines::as_documented),
     },
     Scenario {
         name: "56-kubeadm-members",
-        shows: "docs/without-kubernetes.md on three nodes: member election, then kubeadm init and join through the load \
+        description: "docs/without-kubernetes.md on three nodes: member election, then kubeadm init and join through the load \
              balancer on port 8443",
         run: Run::Site(members::as_documented),
     },
     Scenario {
         name: "56-ordinary-cluster",
-        shows: "the README's commands on a kubeadm cluster with a worker, kube-proxy, CNI and a default-deny firewall: both VIPs \
+        description: "the README's commands on a kubeadm cluster with a worker, kube-proxy, CNI and a default-deny firewall: both VIPs \
                 answer by ARP and by BGP, no Node address changes, and vipcast logs no warning",
         run: Run::Site(ordinary::run),
     },
     Scenario {
         name: "56-packages",
-        shows: "the documented helm install, kubectl apply -k and Services DaemonSet work on a kubeadm cluster",
+        description: "the documented helm install, kubectl apply -k and Services DaemonSet work on a kubeadm cluster",
         run: Run::Site(machines::packages),
     },
     Scenario {
         name: "56-join",
-        shows: "an added node stays passive until it joins, then becomes a candidate",
+        description: "an added node stays passive until it joins, then becomes a candidate",
         run: Run::Cluster(join),
     },
     Scenario {
         name: "56-k3s-rke2",
-        shows: "the k3s and RKE2 kubeconfigs are found at their default paths",
+        description: "the k3s and RKE2 kubeconfigs are found at their default paths",
         run: Run::Cluster(places::k3s_and_rke2),
     },
 ];
@@ -182,7 +182,7 @@ fn lines(vipcast: &Process, level: &str) -> usize {
 }
 
 /// More would be a log that fills up while nobody can do anything.
-const FEW: usize = 12;
+const MAX_LOG_LINES: usize = 12;
 
 fn before_the_api(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
@@ -190,35 +190,40 @@ fn before_the_api(cluster: &mut Cluster) -> Result<()> {
     let masters = kubeadm.super_admin.clone();
     only_the_first(cluster)?.kill();
     let vipcast = cluster.site.vipcast(1, &kubeadm.spec(cluster, 1, &bird)?)?;
-    bird.wait_established(node_address(1), SOON)?;
+    bird.wait_established(node_address(1), TIMEOUT)?;
     let path = kubeadm.admin_conf();
-    vipcast.wait_log(&event("api_unavailable").level("ERROR").field_has("reason", "there is no kubeconfig"), SOON)?;
+    vipcast
+        .wait_log(&event("api_unavailable").level("ERROR").field_has("reason", "there is no kubeconfig"), TIMEOUT)?;
     fs::create_dir(&path)?;
-    vipcast.wait_log(&event("api_unavailable").level("ERROR").field_has("reason", "it is a directory"), SOON)?;
+    vipcast.wait_log(&event("api_unavailable").level("ERROR").field_has("reason", "it is a directory"), TIMEOUT)?;
     fs::remove_dir(&path)?;
     fs::write(&path, "")?;
-    vipcast.wait_log(&event("api_unavailable").level("ERROR").field_has("reason", "it is empty"), SOON)?;
+    vipcast.wait_log(&event("api_unavailable").level("ERROR").field_has("reason", "it is empty"), TIMEOUT)?;
     kubeadm.write(cluster, "admin.conf", &masters)?;
-    vipcast.wait_log(&event("api_endpoints").field_has("endpoints", "https://127.0.0.1:6443"), SOON)?;
-    vipcast.wait_log(&event("api_call_failed").field_has("endpoint", "https://127.0.0.1:6443"), SOON)?;
+    vipcast.wait_log(&event("api_endpoints").field_has("endpoints", "https://127.0.0.1:6443"), TIMEOUT)?;
+    vipcast.wait_log(&event("api_call_failed").field_has("endpoint", "https://127.0.0.1:6443"), TIMEOUT)?;
     expect_silence(cluster, &bird, 1)?;
 
     let first = server(cluster, 1)?;
     first.restart()?;
-    let alarm = first.ready_alarm()?;
+    let alarm = first.watch_ready()?;
     first.wait_ready(START)?;
-    bird.wait_best(PREFIX, node_address(1), SOON)?;
+    bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     let routed = clock::now();
-    let ready = wait::until("the alarm", SOON, || alarm.rang().context("it did not ring"))?;
-    figure("first /readyz 200 to the route", routed.saturating_sub(ready));
+    let ready = wait::until("the alarm", TIMEOUT, || alarm.ready_at().context("it did not ring"))?;
+    print_timing("first /readyz 200 to the route", routed.saturating_sub(ready));
     vipcast.alive()?;
-    let said = (lines(&vipcast, " WARN "), lines(&vipcast, "ERROR"));
-    ensure!(said.0 <= FEW && said.1 <= FEW, "{said:?} warnings and errors: {}", vipcast.said());
+    let output = (lines(&vipcast, " WARN "), lines(&vipcast, "ERROR"));
+    ensure!(
+        output.0 <= MAX_LOG_LINES && output.1 <= MAX_LOG_LINES,
+        "{output:?} warnings and errors: {}",
+        vipcast.output()
+    );
     // A control plane of one node: leaving and coming back.
-    vipcast.leave(SOON)?;
-    bird.wait_gone(PREFIX, None, SOON)?;
+    vipcast.terminate(TIMEOUT)?;
+    bird.wait_gone(PREFIX, None, TIMEOUT)?;
     cluster.site.vipcast(1, &kubeadm.spec(cluster, 1, &bird)?)?;
-    bird.wait_best(PREFIX, node_address(1), SOON).map(drop)
+    bird.wait_best(PREFIX, node_address(1), TIMEOUT).map(drop)
 }
 
 /// n3 has the manifest that n1 and n2 have, and nothing else yet.
@@ -231,32 +236,33 @@ fn join(cluster: &mut Cluster) -> Result<()> {
     for number in [1, 2] {
         let spec = cluster.spec(number, &[&bird])?;
         old.push(cluster.site.vipcast(number, &spec)?);
-        bird.wait_established(node_address(number), SOON)?;
+        bird.wait_established(node_address(number), TIMEOUT)?;
     }
-    let leader = cluster.wait_leader(SOON)?;
+    let leader = cluster.wait_leader(TIMEOUT)?;
     let joining = cluster.site.vipcast(3, &kubeadm.spec(cluster, 3, &bird)?)?;
-    bird.wait_established(node_address(3), SOON)?;
-    joining.wait_log(&event("api_unavailable").level("ERROR").field_has("reason", "there is no kubeconfig"), SOON)?;
+    bird.wait_established(node_address(3), TIMEOUT)?;
+    joining
+        .wait_log(&event("api_unavailable").level("ERROR").field_has("reason", "there is no kubeconfig"), TIMEOUT)?;
     let before: Vec<IpAddr> = bird.paths(PREFIX)?.iter().map(|path| path.next_hop).collect();
     ensure!(before == [node_address(leader)], "BIRD has paths by {before:?}");
 
     kubeadm.write(cluster, "admin.conf", &masters)?;
     server(cluster, 3)?.restart()?;
     server(cluster, 3)?.wait_ready(START)?;
-    wait_fit(cluster, 3)?;
-    ensure!(cluster.wait_leader(SOON)? == leader, "the VIP moved when a node joined");
+    wait_healthy(cluster, 3)?;
+    ensure!(cluster.wait_leader(TIMEOUT)? == leader, "the VIP moved when a node joined");
     for vipcast in &old {
         vipcast.term()?;
     }
-    cluster.wait_holder("n3", SOON)?;
-    bird.wait_best(PREFIX, node_address(3), SOON)?;
+    cluster.wait_holder("n3", TIMEOUT)?;
+    bird.wait_best(PREFIX, node_address(3), TIMEOUT)?;
     joining.alive()
 }
 
 /// Waits until a node says in its own Lease that it is fit.
-fn wait_fit(cluster: &Cluster, number: u8) -> Result<()> {
+fn wait_healthy(cluster: &Cluster, number: u8) -> Result<()> {
     let path = format!("{}.n{number}", crate::parts::api::LEASE);
-    wait::until(&format!("n{number} to be a healthy candidate"), SOON, || {
+    wait::until(&format!("n{number} to be a healthy candidate"), TIMEOUT, || {
         let lease = cluster.api(1)?.lease_at(&path)?.context("nothing was reported")?;
         let fitness = lease.annotation("vipcast.io/fitness").unwrap_or_default();
         ensure!(fitness == "fit", "the reported health is {fitness:?}");
@@ -278,7 +284,7 @@ fn with_etc(cluster: &Cluster, number: u8, etc: &Path, spec: &Spec) -> Result<Pr
     let program = crate::paths::vipcast()?;
     host.spawn("vipcast", Path::new("/usr/bin/unshare"), |command| {
         command.args(["-m", "sh", "-c", "mount --bind \"$1\" /etc && shift && exec \"$@\"", "sh"]);
-        command.arg(etc).arg(program).args(spec.words());
+        command.arg(etc).arg(program).args(spec.args());
         command.env("control_socket", crate::parts::vipcast::socket("vipcast", host));
     })
 }

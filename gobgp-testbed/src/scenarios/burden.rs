@@ -8,15 +8,15 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 
 use super::conformance::update::{next_hop, origin};
-use super::conformance::{AS, FIRST_PORT, NUMBER, Stage, open_with, peer, read_routes, still_up};
-use super::expect::figure;
-use super::{Run, SOON, Scenario};
-use crate::cluster::{Cluster, SPEAKS};
+use super::conformance::{AS, ConformanceFixture, FIRST_PORT, NUMBER, open_with, peer, read_routes, still_up};
+use super::expect::print_timing;
+use super::{Run, Scenario, TIMEOUT};
+use crate::cluster::{ADVERTISE_WINDOW, Cluster};
 use crate::events::{event, field};
 use crate::host::Host;
 use crate::lab::{Cut, Net, VIP, VIP6, node_address};
 use crate::outcome::timing;
-use crate::parts::capture::{Capture, What};
+use crate::parts::capture::{Capture, EventKind};
 use crate::parts::router::{Conf, Kind};
 use crate::parts::scripted::wire::{self, KEEPALIVE, attribute, capabilities, update};
 use crate::parts::scripted::{Event, Listener, Session};
@@ -24,15 +24,15 @@ use crate::site::{PREFIX, Site};
 use crate::{clock, wait};
 
 /// Those of this theme.
-pub(super) const BURDENS: &[Scenario] = &[
+pub(super) const SLOW_PEER: &[Scenario] = &[
     Scenario {
         name: "22-full-table",
-        shows: "a million received routes with churn delay no KEEPALIVE, cost at most 5 MB and leave the VIP advertised",
+        description: "a million received routes with churn delay no KEEPALIVE, cost at most 5 MB and leave the VIP advertised",
         run: Run::Site(full_table),
     },
     Scenario {
         name: "23-zero-window",
-        shows: "a peer stops reading during an API outage: the session is reset and the VIP unbound at the renew \
+        description: "a peer stops reading during an API outage: the session is reset and the VIP unbound at the renew \
              deadline",
         run: Run::Cluster(zero_window),
     },
@@ -98,13 +98,13 @@ fn withdraw(numbers: std::ops::Range<u32>) -> Vec<u8> {
 
 /// The longest time between two KEEPALIVEs, each kept as it comes.
 #[derive(Default)]
-struct Pulse {
+struct KeepaliveGaps {
     last: Option<Duration>,
     longest: Duration,
     count: u32,
 }
 
-impl Pulse {
+impl KeepaliveGaps {
     /// Takes what has come.
     fn listen(&mut self, session: &mut Session, within: Duration) -> Result<()> {
         match session.next(within)? {
@@ -131,13 +131,13 @@ impl Pulse {
 }
 
 fn full_table(site: &mut Site) -> Result<()> {
-    let stage = Stage::new(site, 2)?;
+    let fixture = ConformanceFixture::new(site, 2)?;
     let spec = site.spec(1, &[]).flag("address", format!("{VIP},{VIP6}"));
     let spec = spec.peer_text(peer(AS.into(), FIRST_PORT)).peer_text(peer(AS.into(), FIRST_PORT + 1));
     let vipcast = site.vipcast(1, &spec)?;
     let mut sessions = Vec::new();
-    for listener in &stage.listeners {
-        let mut session = listener.accept(SOON)?;
+    for listener in &fixture.listeners {
+        let mut session = listener.accept(TIMEOUT)?;
         session.establish(&open_with(AS, 3, &capabilities(AS.into())))?;
         let routes = read_routes(&mut session)?;
         sessions.push((session, routes));
@@ -146,12 +146,12 @@ fn full_table(site: &mut Site) -> Result<()> {
     let before = (vipcast.memory_kib("VmRSS")?, vipcast.memory_kib("VmHWM")?);
     let told = AtomicBool::new(false);
     let start = clock::now();
-    let (bytes, pulse, other_pulse) = thread::scope(|scope| {
-        let beside = scope.spawn(|| beside(bystander, &told));
-        let result = tell(teller);
+    let (bytes, gaps, other_pulse) = thread::scope(|scope| {
+        let beside = scope.spawn(|| monitor_other_peer(bystander, &told));
+        let result = send_table(teller);
         told.store(true, Ordering::SeqCst);
         let beside = beside.join().map_err(|_| anyhow!("the bystander panicked"))?;
-        result.and_then(|(bytes, pulse)| Ok((bytes, pulse, beside?)))
+        result.and_then(|(bytes, gaps)| Ok((bytes, gaps, beside?)))
     })?;
     let took = clock::since(start);
     // All of it is read when this is answered. Nothing but KEEPALIVEs came before, so no route went.
@@ -167,7 +167,7 @@ fn full_table(site: &mut Site) -> Result<()> {
         "    figure: memory before {} KiB (at most {}), after {} KiB (at most {})",
         before.0, before.1, after.0, after.1
     );
-    pulse.check("the flooding peer")?;
+    gaps.check("the flooding peer")?;
     other_pulse.check("another peer")?;
     let more = after.1.saturating_sub(before.0);
     ensure!(more <= MORE_KIB, "the memory grew by {more} KiB");
@@ -175,50 +175,50 @@ fn full_table(site: &mut Site) -> Result<()> {
 }
 
 /// Tells the table and its churn while listening; the bytes it took.
-fn tell(session: &mut Session) -> Result<(usize, Pulse)> {
+fn send_table(session: &mut Session) -> Result<(usize, KeepaliveGaps)> {
     const STEP: u32 = 20_000;
     let mut table = Table { random: 0x9e37_79b9_7f4a_7c15 };
-    let (mut pulse, mut total) = (Pulse::default(), 0);
+    let (mut gaps, mut total) = (KeepaliveGaps::default(), 0);
     let steps = |end: u32| (0..end).step_by(20_000).map(move |start| start..(start + STEP).min(end));
     for numbers in steps(ROUTES) {
-        total += pour(session, &table.announce(numbers), &mut pulse)?;
+        total += send_all(session, &table.announce(numbers), &mut gaps)?;
     }
     for numbers in steps(CHURN) {
         let again = table.announce(numbers.clone());
-        total += pour(session, &[withdraw(numbers), again].concat(), &mut pulse)?;
+        total += send_all(session, &[withdraw(numbers), again].concat(), &mut gaps)?;
     }
     // Two more KEEPALIVEs: what piled up behind the table would delay them.
-    let seen = pulse.count;
+    let seen = gaps.count;
     let end = clock::now();
-    while pulse.count < seen + 2 {
-        pulse.listen(session, Duration::from_millis(50))?;
-        ensure!(clock::since(end) < SOON, "no KEEPALIVE came after the table");
+    while gaps.count < seen + 2 {
+        gaps.listen(session, Duration::from_millis(50))?;
+        ensure!(clock::since(end) < TIMEOUT, "no KEEPALIVE came after the table");
     }
-    Ok((total, pulse))
+    Ok((total, gaps))
 }
 
 /// Sends all of it, listening in between.
-fn pour(session: &mut Session, bytes: &[u8], pulse: &mut Pulse) -> Result<usize> {
+fn send_all(session: &mut Session, bytes: &[u8], gaps: &mut KeepaliveGaps) -> Result<usize> {
     let mut left = bytes;
     while !left.is_empty() {
         let sent = session.send_some(left.get(..65536).unwrap_or(left))?;
         left = left.get(sent..).unwrap_or_default();
-        pulse.listen(session, Duration::from_millis(1))?;
+        gaps.listen(session, Duration::from_millis(1))?;
     }
     Ok(bytes.len())
 }
 
 /// Another peer's session meanwhile.
-fn beside(session: &mut Session, told: &AtomicBool) -> Result<Pulse> {
-    let (mut pulse, mut sent) = (Pulse::default(), clock::now());
+fn monitor_other_peer(session: &mut Session, told: &AtomicBool) -> Result<KeepaliveGaps> {
+    let (mut gaps, mut sent) = (KeepaliveGaps::default(), clock::now());
     while !told.load(Ordering::SeqCst) {
-        pulse.listen(session, Duration::from_millis(50))?;
+        gaps.listen(session, Duration::from_millis(50))?;
         if clock::since(sent) > Duration::from_secs(1) {
             sent = clock::now();
             session.send(KEEPALIVE)?;
         }
     }
-    Ok(pulse)
+    Ok(gaps)
 }
 
 /// How late its end may be seen.
@@ -227,7 +227,7 @@ const SLACK: Duration = Duration::from_millis(500);
 fn zero_window(cluster: &mut Cluster) -> Result<()> {
     let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
     let host = cluster.site.host("scripted", NUMBER)?;
-    let listener = Listener::narrow(&host, SocketAddr::from((Net::Data.v4(NUMBER), FIRST_PORT)))?;
+    let listener = Listener::with_small_buffer(&host, SocketAddr::from((Net::Data.v4(NUMBER), FIRST_PORT)))?;
     // A buffer of the usual size takes up to a minute to fill.
     let node = cluster.site.node(1)?.clone();
     let usual = node.exec("sysctl", &["-n", BUFFER])?;
@@ -235,11 +235,11 @@ fn zero_window(cluster: &mut Cluster) -> Result<()> {
     // A hold time so long that no timer of BGP's own helps.
     let spec = cluster.spec(1, &[&gobgpd])?.flag("bgpHoldTimer", 90).flag("address", format!("{VIP},{VIP6}"));
     let vipcast = cluster.site.vipcast(1, &spec.peer_text(peer(AS.into(), FIRST_PORT)))?;
-    let mut session = listener.accept(SOON)?;
+    let mut session = listener.accept(TIMEOUT)?;
     session.establish(&open_with(AS, 90, &capabilities(AS.into())))?;
     read_routes(&mut session)?;
-    gobgpd.wait_best(PREFIX, node_address(1), SOON)?;
-    let stuck = clog(&node, &mut session)?;
+    gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
+    let stuck = fill_send_queue(&node, &mut session)?;
     println!("    {stuck} bytes wait in vipcast's socket");
     node.sysctl(&[&format!("{BUFFER}={}", usual.trim())])?;
 
@@ -247,45 +247,45 @@ fn zero_window(cluster: &mut Cluster) -> Result<()> {
     let cut = clock::now();
     cluster.site.lab.cut(&node, Net::Management, Cut::Both)?;
     // The peer goes on speaking, and reads nothing: only a reset ends this.
-    let reset = wait::until("the reset", SPEAKS * 3, || match session.send(KEEPALIVE) {
+    let reset = wait::until("the reset", ADVERTISE_WINDOW * 3, || match session.send(KEEPALIVE) {
         Ok(()) => Err(anyhow!("the connection is still open")),
         Err(_) => Ok(clock::since(cut)),
     })?;
-    figure("API partition to reset of a zero-window peer", reset);
+    print_timing("API partition to reset of a zero-window peer", reset);
     wait::until("the VIPs to be unbound", Duration::from_secs(2), || {
         node.expect_address("lo", IpAddr::V4(VIP), false)?;
         node.expect_address("lo", IpAddr::V6(VIP6), false)
     })?;
-    figure("the VIPs are unbound after", clock::since(cut));
-    gobgpd.wait_gone(PREFIX, None, SOON)?;
-    gobgpd.wait_established(node_address(1), SOON)?;
-    ensure!(reset < SPEAKS + SLACK, "the connection stood beyond the entitlement");
-    told_in_time(&capture, cut)?;
-    let line = vipcast.wait_log(&event("session_state").field("from", "Established").field("to", "Idle"), SOON)?;
+    print_timing("the VIPs are unbound after", clock::since(cut));
+    gobgpd.wait_gone(PREFIX, None, TIMEOUT)?;
+    gobgpd.wait_established(node_address(1), TIMEOUT)?;
+    ensure!(reset < ADVERTISE_WINDOW + SLACK, "the connection stood beyond the entitlement");
+    expect_timely_withdrawal(&capture, cut)?;
+    let line = vipcast.wait_log(&event("session_state").field("from", "Established").field("to", "Idle"), TIMEOUT)?;
     let reason = field(&line, "reason").unwrap_or_default();
     ensure!(reason.ends_with("the lease expired before the withdrawal was delivered: connection reset"), "{line}");
     vipcast.alive()
 }
 
 /// The healthy peer does not wait for the one that is stuck: its withdrawal leaves before the entitlement ends.
-fn told_in_time(capture: &Capture, cut: Duration) -> Result<()> {
+fn expect_timely_withdrawal(capture: &Capture, cut: Duration) -> Result<()> {
     let healthy = Kind::Gobgpd.address();
-    let withdrawal =
-        capture.wait("a withdrawal to gobgpd", cut, SOON, |seen| seen.to == healthy && seen.what == What::Withdraw)?;
+    let withdrawal = capture
+        .wait("a withdrawal to gobgpd", cut, TIMEOUT, |seen| seen.to == healthy && seen.what == EventKind::Withdraw)?;
     let took = withdrawal.at.saturating_sub(cut);
-    figure("withdrawal reaches a healthy peer after", took);
-    ensure!(took < SPEAKS + SLACK, "the withdrawal came after the entitlement");
+    print_timing("withdrawal reaches a healthy peer after", took);
+    ensure!(took < ADVERTISE_WINDOW + SLACK, "the withdrawal came after the entitlement");
     Ok(())
 }
 
 /// Smallest, usual and largest buffer for what a TCP connection sends.
 const BUFFER: &str = "net.ipv4.tcp_wmem";
 /// So much in vipcast's socket is no pause between two segments.
-const CLOGGED: u64 = 4096;
+const FULL_SEND_QUEUE: u64 = 4096;
 
 /// Asks for the routes again and again, without a pause, and reads none, until vipcast can send no more; the bytes that wait
 /// there.
-fn clog(node: &Host, session: &mut Session) -> Result<u64> {
+fn fill_send_queue(node: &Host, session: &mut Session) -> Result<u64> {
     let asking = wire::route_refresh(1, 1).repeat(200);
     let filter = format!("dport = :{FIRST_PORT}");
     let (start, mut last, mut since) = (clock::now(), 0, clock::now());
@@ -295,9 +295,9 @@ fn clog(node: &Host, session: &mut Session) -> Result<u64> {
         let waiting: u64 = table.split_whitespace().nth(1).context("no connection")?.parse()?;
         if waiting != last {
             (last, since) = (waiting, clock::now());
-        } else if waiting > CLOGGED && clock::since(since) > Duration::from_millis(300) {
+        } else if waiting > FULL_SEND_QUEUE && clock::since(since) > Duration::from_millis(300) {
             return Ok(waiting);
         }
-        ensure!(clock::since(start) < SOON * 2, "vipcast still sends; {waiting} bytes wait");
+        ensure!(clock::since(start) < TIMEOUT * 2, "vipcast still sends; {waiting} bytes wait");
     }
 }

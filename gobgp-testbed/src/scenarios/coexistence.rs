@@ -11,7 +11,7 @@ use serde_json::json;
 
 use super::control::Control;
 use super::inspection::inspect;
-use super::{Run, SOON, Scenario};
+use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::host::Host;
 use crate::lab::Net;
@@ -23,42 +23,42 @@ use crate::{clock, lan, wait};
 pub(super) const COEXISTENCE: &[Scenario] = &[
     Scenario {
         name: "03-node-address-first",
-        shows: "the node's IPv4 address stays first after an upgrade and after it is re-added; the VIP is never a source",
+        description: "the node's IPv4 address stays first after an upgrade and after it is re-added; the VIP is never a source",
         run: Run::Site(ipv4_order),
     },
     Scenario {
         name: "03-node-address-first-ipv6",
-        shows: "on an IPv6-only node the VIP is bound on lo, and a neighbor still resolves it",
+        description: "on an IPv6-only node the VIP is bound on lo, and a neighbor still resolves it",
         run: Run::Site(ipv6_order),
     },
     Scenario {
         name: "03-interface-altname",
-        shows: "short and long altnames work as --interface and as the BGP source interface",
+        description: "short and long altnames work as --interface and as the BGP source interface",
         run: Run::Site(altnames),
     },
     Scenario {
         name: "07-local-daemon",
-        shows: "docs/routers.md: a BIRD on the node receives both VIPs over 127.0.0.1 or ::1 and passes them to the router",
+        description: "docs/routers.md: a BIRD on the node receives both VIPs over 127.0.0.1 or ::1 and passes them to the router",
         run: Run::Site(local_daemon::over_loopback),
     },
     Scenario {
         name: "07-shared-peer-list",
-        shows: "peers that never come up leave the VIP up; a lost session does not, and returns promptly with its router",
+        description: "peers that never come up leave the VIP up; a lost session does not, and returns promptly with its router",
         run: Run::Site(racks::shared_peer_list),
     },
     Scenario {
         name: "07-beside-cni",
-        shows: "vipcast and `check` leave a CNI's sessions with FRR and BIRD alone, whichever starts first, and name the remedy",
+        description: "vipcast and `check` leave a CNI's sessions with FRR and BIRD alone, whichever starts first, and name the remedy",
         run: Run::Site(other_speaker::beside_a_cni),
     },
     Scenario {
         name: "07-beside-predecessor",
-        shows: "a second vipcast leaves the first one's sessions alone, and connects as soon as that has gone",
+        description: "a second vipcast leaves the first one's sessions alone, and connects as soon as that has gone",
         run: Run::Site(other_speaker::beside_a_predecessor),
     },
     Scenario {
         name: "08-shared-lease",
-        shows: "IPv4 and IPv6 pods share a lease and hand over together; a second host with the same node name stays passive",
+        description: "IPv4 and IPv6 pods share a lease and hand over together; a second host with the same node name stays passive",
         run: Run::Cluster(shared_lease),
     },
 ];
@@ -74,7 +74,7 @@ fn arp_spec(site: &Site, vip: IpAddr) -> Spec {
 
 /// Waits until `data0` lists exactly these IPv4 addresses, in this order.
 fn wait_order(node: &Host, expected: &[IpAddr]) -> Result<()> {
-    wait::until("the address order", SOON, || {
+    wait::until("the address order", TIMEOUT, || {
         let listed: Vec<IpAddr> = node.addresses("data0")?.into_iter().filter(IpAddr::is_ipv4).collect();
         ensure!(listed == expected, "expected {expected:?}, found {listed:?}");
         Ok(())
@@ -105,12 +105,12 @@ fn readd_node_address(node: &Host, spec: &Spec, own: IpAddr, vip: IpAddr) -> Res
     wait_order(node, &[own, vip])?;
     expect_not_source(node, vip)?;
     node.ip(&format!("address del {own}/24 dev data0"))?;
-    wait::until("the VIP to get scope host", SOON, || expect_not_source(node, vip))?;
+    wait::until("the VIP to get scope host", TIMEOUT, || expect_not_source(node, vip))?;
     wait_order(node, &[vip])?;
     node.ip(&format!("address add {own}/24 dev data0"))?;
     wait_order(node, &[own, vip])?;
     expect_not_source(node, vip)?;
-    vipcast.leave(SOON)?;
+    vipcast.terminate(TIMEOUT)?;
     wait_order(node, &[own])
 }
 
@@ -121,21 +121,21 @@ fn ipv6_order(site: &mut Site) -> Result<()> {
     node.ip(&format!("-6 route replace default via {}", Net::Data.v6(NEIGHBOR)))?;
     node.ip(&format!("address add {vip}/128 dev data0 nodad preferred_lft 0"))?;
     let vipcast = arp_spec(site, vip).start(&node)?;
-    wait::until("the VIP to leave data0", SOON, || node.expect_address("data0", vip, false))?;
+    wait::until("the VIP to leave data0", TIMEOUT, || node.expect_address("data0", vip, false))?;
     node.expect_address("lo", vip, true)?;
-    let listener = node.inside(|| Ok(TcpListener::bind("[::]:0")?))?;
+    let listener = node.in_namespace(|| Ok(TcpListener::bind("[::]:0")?))?;
     let server = SocketAddr::new(vip, listener.local_addr()?.port());
-    neighbor.inside(|| Ok(TcpStream::connect_timeout(&server, SOON)?))?;
+    neighbor.in_namespace(|| Ok(TcpStream::connect_timeout(&server, TIMEOUT)?))?;
     // Only a solicited advertisement makes a probed entry reachable.
     neighbor.ip(&format!("neighbour change {vip} dev data0 nud probe"))?;
-    wait::until("the unicast probe to be answered", SOON, || {
+    wait::until("the unicast probe to be answered", TIMEOUT, || {
         let entry = neighbor.ip(&format!("neighbour show {vip}"))?;
         ensure!(entry.contains("REACHABLE"), "{entry}");
         Ok(())
     })?;
     let groups = node.ip("-6 maddress show dev data0")?;
     ensure!(groups.contains(&format!("ff02::1:ff00:{:x}", Net::Data.v6(VIP).segments()[7])), "{groups}");
-    vipcast.leave(SOON)?;
+    vipcast.terminate(TIMEOUT)?;
     node.expect_address("lo", vip, false)
 }
 
@@ -146,7 +146,7 @@ fn altnames(site: &mut Site) -> Result<()> {
         node.ip(&format!("link property add dev data0 altname {name}"))?;
         let spec = site.spec(number, &[&router]).flag("interface", name).flag("sourceIF", name);
         let vipcast = site.vipcast(number, &spec)?;
-        let announced = router.wait_best(PREFIX, crate::lab::node_address(number), SOON);
+        let announced = router.wait_best(PREFIX, crate::lab::node_address(number), TIMEOUT);
         let unnumbered = spec.clone().without_peers().peer_text(format!("unnumbered:{name}"));
         let inspected = inspect(&node, &unnumbered, false);
         node.ip(&format!("link property del dev data0 altname {name}"))?;
@@ -155,7 +155,7 @@ fn altnames(site: &mut Site) -> Result<()> {
         ensure!(findings.contains_key("kernel"), "the configuration was rejected: {findings:#?}");
         ensure!(!findings.values().any(|(_, text)| text.contains("does not exist")), "{findings:#?}");
         node.expect_address("data0", crate::lab::VIP.into(), true)?;
-        vipcast.leave(SOON)?;
+        vipcast.terminate(TIMEOUT)?;
     }
     Ok(())
 }
@@ -173,9 +173,9 @@ fn shared_lease(cluster: &mut Cluster) -> Result<()> {
     let wait_status =
         |number, pointer: &str, value| Control::of(cluster.site.node(number)?).wait(began, pointer, &value);
     let first = start("vipcast", 1, "n1", v4)?;
-    cluster.wait_holder("n1", SOON)?;
+    cluster.wait_holder("n1", TIMEOUT)?;
     let second = start("ipv6", 1, "n1", v6)?;
-    wait::until("both VIPs on n1", SOON, || expect(1, true))?;
+    wait::until("both VIPs on n1", TIMEOUT, || expect(1, true))?;
     let followers = [start("vipcast", 2, "n2", v4)?, start("ipv6", 2, "n2", v6)?];
     let duplicate = start("vipcast", 3, "n1", v4)?;
     // Longer than the lifetime of an address that is no longer renewed.
@@ -184,11 +184,11 @@ fn shared_lease(cluster: &mut Cluster) -> Result<()> {
     })?;
     wait_status(3, "/leadership/holder", json!("n1 (another host)"))?;
     wait_status(1, "/leadership/role", json!("holder"))?;
-    duplicate.leave(SOON)?;
+    duplicate.terminate(TIMEOUT)?;
     wait_status(1, "/leadership/fit_others", json!(["n2"]))?;
-    first.leave(SOON)?;
-    wait::until("both VIPs to move to n2", SOON, || expect(2, true).and(expect(1, false)))?;
-    second.leave(SOON)?;
-    followers.iter().try_for_each(|follower| follower.leave(SOON))?;
+    first.terminate(TIMEOUT)?;
+    wait::until("both VIPs to move to n2", TIMEOUT, || expect(2, true).and(expect(1, false)))?;
+    second.terminate(TIMEOUT)?;
+    followers.iter().try_for_each(|follower| follower.terminate(TIMEOUT))?;
     expect(2, false)
 }

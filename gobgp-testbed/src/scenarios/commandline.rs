@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-use super::SOON;
+use super::TIMEOUT;
 use crate::cluster::Cluster;
 use crate::host::Host;
 use crate::lab::{VIP, node_address};
@@ -16,13 +16,13 @@ use crate::wait;
 
 /// A command line and all that vipcast must say to it.
 #[derive(Clone)]
-struct Mistake {
+struct ErrorCase {
     spec: Spec,
-    said: Vec<String>,
+    output: Vec<String>,
 }
 
 /// Every mistake is named with its value and remedy, exit code 1, and nothing is changed on the host or sent.
-pub(super) fn mistakes(cluster: &mut Cluster) -> Result<()> {
+pub(super) fn config_errors(cluster: &mut Cluster) -> Result<()> {
     let node = cluster.site.node(1)?.clone();
     // Another node's API server: an attempt to reach it would leave this node, and be counted.
     let good = Spec::manager()
@@ -40,7 +40,7 @@ pub(super) fn mistakes(cluster: &mut Cluster) -> Result<()> {
          }; }",
     )?;
     // The kernel may still be giving itself addresses of links that are new.
-    let before = wait::until("a route to each address of the host", SOON, || {
+    let before = wait::until("a route to each address of the host", TIMEOUT, || {
         let state = host_state(&node)?;
         let own = state
             .lines()
@@ -52,8 +52,8 @@ pub(super) fn mistakes(cluster: &mut Cluster) -> Result<()> {
     })?;
     let interface = no_interface(&node)?;
     let table = [one_by_one(&good, &interface), vec![all_at_once(&good, &interface)], mistyped()].concat();
-    for Mistake { spec, said } in &table {
-        refused(&node, spec, said)?;
+    for ErrorCase { spec, output } in &table {
+        refused(&node, spec, output)?;
     }
     let after = host_state(&node)?;
     ensure!(after == before, "the host was changed:\n{before}\n{after}");
@@ -63,11 +63,11 @@ pub(super) fn mistakes(cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
-fn mistake(spec: Spec, said: &[&str]) -> Mistake {
-    let mut said: Vec<String> = said.iter().map(|line| format!("vipcast: {line}")).collect();
-    let count = if said.len() == 1 { "1 error".to_owned() } else { format!("{} errors", said.len()) };
-    said.push(format!("vipcast: {count} in the configuration, nothing was changed; see vipcast help manager"));
-    Mistake { spec, said }
+fn error_case(spec: Spec, output: &[&str]) -> ErrorCase {
+    let mut output: Vec<String> = output.iter().map(|line| format!("vipcast: {line}")).collect();
+    let count = if output.len() == 1 { "1 error".to_owned() } else { format!("{} errors", output.len()) };
+    output.push(format!("vipcast: {count} in the configuration, nothing was changed; see vipcast help manager"));
+    ErrorCase { spec, output }
 }
 
 const BAD_ADDRESS: &str =
@@ -101,25 +101,25 @@ fn peer_as(text: &str) -> String {
 }
 
 /// Each mistake alone.
-fn one_by_one(good: &Spec, interface: &str) -> Vec<Mistake> {
-    let with = |name: &str, value: &str, said: &str| mistake(good.clone().flag(name, value), &[said]);
+fn one_by_one(good: &Spec, interface: &str) -> Vec<ErrorCase> {
+    let with = |name: &str, value: &str, output: &str| error_case(good.clone().flag(name, value), &[output]);
     let with_peer = || good.clone().flag("peerAddress", "10.77.0.2");
     vec![
         with("address", "10.88.0.400", BAD_ADDRESS),
         with("localAS", "0", AS_ZERO),
-        mistake(with_peer().flag("peerAS", "4294967296"), &[&peer_as("4294967296")]),
-        mistake(with_peer().flag("peerPass", "x".repeat(81)), &[LONG_PASSWORD]),
+        error_case(with_peer().flag("peerAS", "4294967296"), &[&peer_as("4294967296")]),
+        error_case(with_peer().flag("peerPass", "x".repeat(81)), &[LONG_PASSWORD]),
         with("bgpHoldTimer", "1", &hold_time("1")),
         with("bgpHoldTimer", "2", &hold_time("2")),
-        mistake(good.clone().flag("leaseDuration", 5).flag("leaseRenewDuration", 5), &[RENEW]),
+        error_case(good.clone().flag("leaseDuration", 5).flag("leaseRenewDuration", 5), &[RENEW]),
         with("interface", "eth9", interface),
-        mistake(
+        error_case(
             good.clone().without("bgppeers"),
             &["--bgppeers (bgp_peers): no peer is configured; set host:AS here, or use --peerAddress"],
         ),
         with("bgppeers", "fd77::1:65001", BRACKETS),
-        mistake(good.clone().flag("sourceIP", "10.77.0.11").flag("sourceIF", "data0"), &[BOTH_SOURCES]),
-        mistake(
+        error_case(good.clone().flag("sourceIP", "10.77.0.11").flag("sourceIF", "data0"), &[BOTH_SOURCES]),
+        error_case(
             good.clone().flag("bgppeers", "10.77.0.1,10.77.0.1:65001:secret:maybe"),
             &[
                 "--bgppeers (bgp_peers): peer 1: AS number is missing; expected host:AS, AS 1 to 4294967295",
@@ -131,7 +131,7 @@ fn one_by_one(good: &Spec, interface: &str) -> Vec<Mistake> {
 }
 
 /// All that can be wrong together.
-fn all_at_once(good: &Spec, interface: &str) -> Mistake {
+fn all_at_once(good: &Spec, interface: &str) -> ErrorCase {
     let spec = good
         .clone()
         .flag("address", "10.88.0.400")
@@ -147,15 +147,15 @@ fn all_at_once(good: &Spec, interface: &str) -> Mistake {
         .flag("peerAS", 4_294_967_296_u64)
         .flag("peerPass", "x".repeat(81));
     let (hold, asn) = (hold_time("2"), peer_as("4294967296"));
-    mistake(spec, &[BAD_ADDRESS, interface, RENEW, AS_ZERO, &hold, BOTH_SOURCES, BRACKETS, &asn, LONG_PASSWORD])
+    error_case(spec, &[BAD_ADDRESS, interface, RENEW, AS_ZERO, &hold, BOTH_SOURCES, BRACKETS, &asn, LONG_PASSWORD])
 }
 
 /// Words that are no command line.
-fn mistyped() -> Vec<Mistake> {
+fn mistyped() -> Vec<ErrorCase> {
     let lines = |text: &str| text.lines().map(str::to_owned).collect();
-    vec![Mistake {
+    vec![ErrorCase {
         spec: Spec::manager().flag("adress", VIP),
-        said: lines(
+        output: lines(
             "error: unexpected argument '--adress' found\n\n  tip: a similar argument exists: '--address'\n\n\
                  Usage: vipcast manager --address <IP>\n\nFor more information, try '--help'.",
         ),
@@ -165,11 +165,11 @@ fn mistyped() -> Vec<Mistake> {
 /// Runs it to its end, which must come by itself.
 fn refused(node: &Host, spec: &Spec, expected: &[String]) -> Result<()> {
     let process = spec.start_as("mistake", node)?;
-    let status = process.wait_exit(SOON).with_context(|| format!("{:?}", spec.words()))?;
-    let said = process.said();
-    ensure!(status.code() == Some(1), "{:?} ended with {status}:\n{said}", spec.words());
-    let lines: Vec<&str> = said.lines().collect();
-    ensure!(lines == expected, "{:?} printed\n{said}\ninstead of\n{}", spec.words(), expected.join("\n"));
+    let status = process.wait_exit(TIMEOUT).with_context(|| format!("{:?}", spec.args()))?;
+    let output = process.output();
+    ensure!(status.code() == Some(1), "{:?} ended with {status}:\n{output}", spec.args());
+    let lines: Vec<&str> = output.lines().collect();
+    ensure!(lines == expected, "{:?} printed\n{output}\ninstead of\n{}", spec.args(), expected.join("\n"));
     Ok(())
 }
 
@@ -179,11 +179,11 @@ fn host_state(node: &Host) -> Result<String> {
 }
 
 fn counter(node: &Host) -> Result<u64> {
-    let said: Value =
+    let output: Value =
         serde_json::from_str(&node.exec("nft", &["-j", "list", "counter", "inet", "watch", "attempts"])?)?;
-    let all = said.get("nftables").and_then(Value::as_array).into_iter().flatten();
+    let all = output.get("nftables").and_then(Value::as_array).into_iter().flatten();
     let mut packets = all.filter_map(|object| object.pointer("/counter/packets")?.as_u64());
-    packets.next().with_context(|| format!("nft printed {said}"))
+    packets.next().with_context(|| format!("nft printed {output}"))
 }
 
 const IN_VARIABLE: &str = "Sesame-in-a-variable";
@@ -191,7 +191,7 @@ const IN_FILE: &str = "Sesame-in-a-file";
 
 /// Variables before flags with a warning for each difference, documented misspellings, passwords from a variable and a
 /// file that appear nowhere, and a debug log of JSON lines only.
-pub(super) fn words_and_secrets(cluster: &mut Cluster) -> Result<()> {
+pub(super) fn precedence_and_secrets(cluster: &mut Cluster) -> Result<()> {
     let mut routers = Vec::new();
     for (kind, password) in [(Kind::Gobgpd, IN_VARIABLE), (Kind::Bird, IN_FILE)] {
         let mut conf = Conf::new(kind);
@@ -201,13 +201,13 @@ pub(super) fn words_and_secrets(cluster: &mut Cluster) -> Result<()> {
     let node = cluster.site.node(1)?.clone();
     let vipcast = cluster.site.vipcast(1, &contradictory(cluster, &node)?)?;
     for router in &routers {
-        let best = router.wait_best(PREFIX, node_address(1), SOON)?;
+        let best = router.wait_best(PREFIX, node_address(1), TIMEOUT)?;
         ensure!(best.as_path == [65000], "{} has {best:?}", router.kind());
     }
-    cluster.wait_holder("n1", SOON)?;
+    cluster.wait_holder("n1", TIMEOUT)?;
     node.expect_address("lo", IpAddr::V4(VIP), true)?;
-    vipcast.leave(SOON)?;
-    check_log(&vipcast.said())?;
+    vipcast.terminate(TIMEOUT)?;
+    check_log(&vipcast.output())?;
     help_is_readable(&node)
 }
 
@@ -235,9 +235,9 @@ fn contradictory(cluster: &Cluster, node: &Host) -> Result<Spec> {
         .flag("logFormat", "json"))
 }
 
-fn check_log(said: &str) -> Result<()> {
-    ensure!(!said.contains("Sesame"), "a password is in the log:\n{said}");
-    let lines: Vec<Value> = said
+fn check_log(output: &str) -> Result<()> {
+    ensure!(!output.contains("Sesame"), "a password is in the log:\n{output}");
+    let lines: Vec<Value> = output
         .lines()
         .map(|line| serde_json::from_str(line).with_context(|| format!("not JSON: {line:?}")))
         .collect::<Result<_>>()?;
@@ -268,7 +268,7 @@ fn check_log(said: &str) -> Result<()> {
 
 /// `--help` goes to the standard output with exit code 0, and no line is wider than a terminal of 100 columns.
 fn help_is_readable(node: &Host) -> Result<()> {
-    let help = wait::until("help", SOON, || node.exec(crate::paths::vipcast()?, &["manager", "--help"]))?;
+    let help = wait::until("help", TIMEOUT, || node.exec(crate::paths::vipcast()?, &["manager", "--help"]))?;
     let wide: Vec<&str> = help.lines().filter(|line| line.chars().count() > 100).collect();
     ensure!(wide.is_empty(), "too wide: {wide:?}");
     ensure!(help.contains("variable takes precedence over a flag"), "the precedence is not in:\n{help}");

@@ -17,7 +17,7 @@ use anyhow::{Context, Result, ensure};
 use super::{Run, Scenario};
 use crate::events::{event, field};
 use crate::lab::{NODE_AS, Net, VIP, VIP6};
-use crate::parts::scripted::{End, Listener, SOON, Session, wire};
+use crate::parts::scripted::{End, Listener, Session, TIMEOUT, wire};
 use crate::parts::vipcast::Spec;
 use crate::process::Process;
 use crate::site::Site;
@@ -26,148 +26,160 @@ use crate::site::Site;
 pub(super) const ROWS: &[Scenario] = &[
     Scenario {
         name: "20-marker",
-        shows: "RFC 4271 6.1: the marker is all ones, or 1/1",
+        description: "RFC 4271 6.1: the marker is all ones, or 1/1",
         run: Run::Site(header::marker),
     },
     Scenario {
         name: "20-length",
-        shows: "RFC 4271 6.1: each type's shortest and longest message, or 1/2 with the length",
+        description: "RFC 4271 6.1: each type's shortest and longest message, or 1/2 with the length",
         run: Run::Site(header::length),
     },
-    Scenario { name: "20-type", shows: "RFC 4271 6.1: a known type, or 1/3 with it", run: Run::Site(header::kind) },
-    Scenario { name: "20-version", shows: "RFC 4271 6.2: version 4, or 2/1 with 0004", run: Run::Site(open::version) },
+    Scenario {
+        name: "20-type",
+        description: "RFC 4271 6.1: a known type, or 1/3 with it",
+        run: Run::Site(header::kind),
+    },
+    Scenario {
+        name: "20-version",
+        description: "RFC 4271 6.2: version 4, or 2/1 with 0004",
+        run: Run::Site(open::version),
+    },
     Scenario {
         name: "20-peer-as",
-        shows: "RFC 4271 6.2, RFC 6793, RFC 7607: the AS as configured, in either place, never 0, or 2/2",
+        description: "RFC 4271 6.2, RFC 6793, RFC 7607: the AS as configured, in either place, never 0, or 2/2",
         run: Run::Site(open::peer_as),
     },
     Scenario {
         name: "20-identifier",
-        shows: "RFC 6286: a BGP Identifier of 0, or the local one over iBGP, gets 2/3",
+        description: "RFC 6286: a BGP Identifier of 0, or the local one over iBGP, gets 2/3",
         run: Run::Site(open::identifier),
     },
     Scenario {
         name: "20-parameters",
-        shows: "RFC 4271 6.2, RFC 5492: unknown parameters 2/4, broken lengths 2/0, unknown capabilities ignored",
+        description: "RFC 4271 6.2, RFC 5492: unknown parameters 2/4, broken lengths 2/0, unknown capabilities ignored",
         run: Run::Site(open::parameters),
     },
     Scenario {
         name: "20-hold-time",
-        shows: "RFC 4271 6.2: a hold time of 1 or 2 gets 2/6",
+        description: "RFC 4271 6.2: a hold time of 1 or 2 gets 2/6",
         run: Run::Site(open::hold_time),
     },
     Scenario {
         name: "20-required-capability",
-        shows: "RFC 5492 5: 2/7 lists missing capabilities, only if they are required",
+        description: "RFC 5492 5: 2/7 lists missing capabilities, only if they are required",
         run: Run::Site(both::required_capability),
     },
     Scenario {
         name: "20-extended-parameters",
-        shows: "RFC 9072: the extended form, short or long; 2/0 where its lengths do not fit",
+        description: "RFC 9072: the extended form, short or long; 2/0 where its lengths do not fit",
         run: Run::Site(open::extended_parameters),
     },
     Scenario {
         name: "20-unexpected-message",
-        shows: "RFC 6608: an unexpected message gets 5/1, 5/2 or 5/3 with its type",
+        description: "RFC 6608: an unexpected message gets 5/1, 5/2 or 5/3 with its type",
         run: Run::Site(open::unexpected),
     },
     Scenario {
         name: "20-hold-timer",
-        shows: "RFC 4271 6.5: hold timer expiry sends 4/0 and reconnects",
+        description: "RFC 4271 6.5: hold timer expiry sends 4/0 and reconnects",
         run: Run::Site(timers::hold_timer),
     },
     Scenario {
         name: "20-notification-error",
-        shows: "RFC 4271 6.4: a NOTIFICATION, right or wrong, is never answered",
+        description: "RFC 4271 6.4: a NOTIFICATION, right or wrong, is never answered",
         run: Run::Site(header::notification_error),
     },
     Scenario {
         name: "20-cease",
-        shows: "RFC 4486, RFC 9003: SIGTERM: withdrawn, 6/2 with a text, in every state",
+        description: "RFC 4486, RFC 9003: SIGTERM: withdrawn, 6/2 with a text, in every state",
         run: Run::Site(sent::cease),
     },
     Scenario {
         name: "20-collision",
-        shows: "RFC 4271 6.8, RFC 6286: the higher Identifier wins a collision, the loser gets 6/7; unknown peers get \
+        description: "RFC 4271 6.8, RFC 6286: the higher Identifier wins a collision, the loser gets 6/7; unknown peers get \
              6/5",
         run: Run::Site(both::collision),
     },
     Scenario {
         name: "20-keepalive",
-        shows: "RFC 4271 4.4: a third of the hold time, or the configured interval; never faster than one a second; 0: none",
+        description: "RFC 4271 4.4: a third of the hold time, or the configured interval; never faster than one a second; 0: none",
         run: Run::Site(timers::keepalive),
     },
     Scenario {
         name: "20-jitter",
-        shows: "RFC 4271 10: jitter spreads the reconnects of twelve sessions",
+        description: "RFC 4271 10: jitter spreads the reconnects of twelve sessions",
         run: Run::Site(timers::jitter),
     },
     Scenario {
         name: "20-connect-retry",
-        shows: "RFC 4271 8.1.1: exponential backoff for a refusing peer, reset by a stable session",
+        description: "RFC 4271 8.1.1: exponential backoff for a refusing peer, reset by a stable session",
         run: Run::Site(timers::connect_retry),
     },
     Scenario {
         name: "20-update-framing",
-        shows: "RFC 7606 4: lengths inside an UPDATE that do not fit it, 3/1",
+        description: "RFC 7606 4: lengths inside an UPDATE that do not fit it, 3/1",
         run: Run::Site(update::framing),
     },
     Scenario {
         name: "20-attribute-errors",
-        shows: "RFC 7606 3, 7: flags, lengths, values: withdrawn or discarded as listed, the session stays",
+        description: "RFC 7606 3, 7: flags, lengths, values: withdrawn or discarded as listed, the session stays",
         run: Run::Site(update::attribute_errors),
     },
     Scenario {
         name: "20-mandatory-attributes",
-        shows: "RFC 7606 3(d): a mandatory attribute is missing: withdrawn",
+        description: "RFC 7606 3(d): a mandatory attribute is missing: withdrawn",
         run: Run::Site(update::mandatory),
     },
     Scenario {
         name: "20-duplicate-attributes",
-        shows: "RFC 7606 3(g): the first duplicate attribute is used; duplicate multiprotocol attributes get 3/1",
+        description: "RFC 7606 3(g): the first duplicate attribute is used; duplicate multiprotocol attributes get 3/1",
         run: Run::Site(update::duplicates),
     },
     Scenario {
         name: "20-unknown-well-known",
-        shows: "RFC 4271 6.3: 3/2 with the attribute",
+        description: "RFC 4271 6.3: 3/2 with the attribute",
         run: Run::Site(update::unknown_well_known),
     },
     Scenario {
         name: "20-nlri",
-        shows: "RFC 7606 5.3: prefixes too long or cut off: 3/10, multiprotocol 3/9 with the attribute",
+        description: "RFC 7606 5.3: prefixes too long or cut off: 3/10, multiprotocol 3/9 with the attribute",
         run: Run::Site(update::nlri),
     },
     Scenario {
         name: "20-attributes-sent",
-        shows: "RFC 4271 5, RFC 7606 5.1, RFC 6793 4.2: our UPDATEs, byte by byte, to each kind of peer",
+        description: "RFC 4271 5, RFC 7606 5.1, RFC 6793 4.2: our UPDATEs, byte by byte, to each kind of peer",
         run: Run::Site(sent::attributes),
     },
     Scenario {
         name: "20-withdrawal-at-once",
-        shows: "RFC 4271 9.2.1.1: withdrawals are not delayed",
+        description: "RFC 4271 9.2.1.1: withdrawals are not delayed",
         run: Run::Site(sent::withdrawal),
     },
     Scenario {
         name: "20-end-of-rib",
-        shows: "RFC 4724 2: End-of-RIB follows the routes of each negotiated family",
+        description: "RFC 4724 2: End-of-RIB follows the routes of each negotiated family",
         run: Run::Site(sent::end_of_rib),
     },
     Scenario {
         name: "20-route-refresh",
-        shows: "RFC 2918: sent again; unknown families ignored; too short 1/2",
+        description: "RFC 2918: sent again; unknown families ignored; too short 1/2",
         run: Run::Site(sent::refresh),
     },
     Scenario {
         name: "20-send-hold",
-        shows: "RFC 9687: the send hold timer closes a session whose peer sends but does not read",
+        description: "RFC 9687: the send hold timer closes a session whose peer sends but does not read",
         run: Run::Site(timers::send_hold),
     },
     Scenario {
         name: "20-import-nothing",
-        shows: "RFC 8212: received routes are neither propagated nor installed",
+        description: "RFC 8212: received routes are neither propagated nor installed",
         run: Run::Site(sent::import_nothing),
     },
-    Scenario { name: "20-ttl", shows: "RFC 4271 5.1.3: TTL 1 for single-hop eBGP only", run: Run::Site(sent::ttl) },
+    Scenario {
+        name: "20-ttl",
+        description: "RFC 4271 5.1.3: TTL 1 for single-hop eBGP only",
+        run: Run::Site(sent::ttl),
+    },
 ];
 
 /// The scripted speaker's number on the data network.
@@ -184,7 +196,7 @@ pub(super) const FIRST_PORT: u16 = 2000;
 
 /// Where the session stands when the case begins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum At {
+pub(super) enum SessionState {
     /// vipcast's OPEN came.
     OpenSent,
     /// The OPENs are exchanged, and vipcast's KEEPALIVE came.
@@ -195,17 +207,17 @@ pub(super) enum At {
 
 /// What must follow.
 #[derive(Debug, Clone)]
-pub(super) enum Then {
+pub(super) enum Expected {
     /// This NOTIFICATION (code, subcode, data), and the end of the connection.
     Refused(u8, u8, Vec<u8>),
     /// The end of the connection, without a word.
-    Unanswered,
+    ClosedSilently,
     /// The OPEN is accepted: a KEEPALIVE.
     Confirmed,
     /// The session stays up, and nothing was wrong.
-    Stays,
+    StaysUp,
     /// The session stays up, and a debug log line says this of the UPDATE.
-    Noted(Outcome, &'static str),
+    Logged(Outcome, &'static str),
 }
 
 /// What became of an UPDATE with an error in it (RFC 7606 §2).
@@ -219,7 +231,7 @@ pub(super) enum Outcome {
 
 impl Outcome {
     /// What the log calls it.
-    const fn word(self) -> &'static str {
+    const fn as_str(self) -> &'static str {
         match self {
             Self::Discarded => "attribute discard",
             Self::Withdrawn => "treat as withdraw",
@@ -233,22 +245,22 @@ pub(super) struct Case {
     name: &'static str,
     internal: bool,
     open: Vec<u8>,
-    at: At,
+    at: SessionState,
     send: Vec<u8>,
     /// FIN behind it.
     half_close: bool,
-    then: Then,
+    then: Expected,
 }
 
 impl Case {
     /// An external peer that has nothing special about it sends these bytes.
-    pub(super) fn new(name: &'static str, at: At, send: Vec<u8>, then: Then) -> Self {
+    pub(super) fn new(name: &'static str, at: SessionState, send: Vec<u8>, then: Expected) -> Self {
         Self { name, internal: false, open: good_open(AS), at, send, half_close: false, then }
     }
 
     /// One that is refused.
-    pub(super) fn refused(name: &'static str, at: At, send: Vec<u8>, error: (u8, u8), data: &[u8]) -> Self {
-        Self::new(name, at, send, Then::Refused(error.0, error.1, data.to_vec()))
+    pub(super) fn refused(name: &'static str, at: SessionState, send: Vec<u8>, error: (u8, u8), data: &[u8]) -> Self {
+        Self::new(name, at, send, Expected::Refused(error.0, error.1, data.to_vec()))
     }
 
     /// The peer is in vipcast's own AS.
@@ -270,13 +282,13 @@ impl Case {
         self
     }
 
-    fn play(&self, listener: &Listener, vipcast: &Process, port: u16) -> Result<()> {
-        let mut session = listener.accept(SOON)?;
+    fn run(&self, listener: &Listener, vipcast: &Process, port: u16) -> Result<()> {
+        let mut session = listener.accept(TIMEOUT)?;
         let mut routes = Vec::new();
         match self.at {
-            At::OpenSent => drop(session.read_open()?),
-            At::OpenConfirm => session.confirm(&self.open)?,
-            At::Established => {
+            SessionState::OpenSent => drop(session.read_open()?),
+            SessionState::OpenConfirm => session.confirm(&self.open)?,
+            SessionState::Established => {
                 session.establish(&self.open)?;
                 routes = read_routes(&mut session)?;
             }
@@ -287,27 +299,27 @@ impl Case {
             session.half_close()?;
         }
         match &self.then {
-            Then::Refused(code, subcode, data) => {
-                let (messages, end) = session.rest(SOON)?;
-                let said: Vec<_> = messages.into_iter().map(|message| message.bytes).collect();
+            Expected::Refused(code, subcode, data) => {
+                let (messages, end) = session.read_to_end(TIMEOUT)?;
+                let output: Vec<_> = messages.into_iter().map(|message| message.bytes).collect();
                 let expected = wire::notification(*code, *subcode, data);
-                ensure!(said == [expected.clone()], "expected {expected:02x?}, but {said:02x?}");
+                ensure!(output == [expected.clone()], "expected {expected:02x?}, but {output:02x?}");
                 ensure!(end == End::Closed, "the connection ended by {end:?}");
             }
-            Then::Unanswered => {
-                let (messages, _) = session.rest(SOON)?;
+            Expected::ClosedSilently => {
+                let (messages, _) = session.read_to_end(TIMEOUT)?;
                 ensure!(messages.is_empty(), "it was answered with {messages:?}");
             }
-            Then::Confirmed => drop(session.expect(wire::KEEPALIVE)?),
-            Then::Stays => {
+            Expected::Confirmed => drop(session.expect(wire::KEEPALIVE)?),
+            Expected::StaysUp => {
                 still_up(&mut session, &routes)?;
                 let noted = malformed_updates(session, vipcast, mark, port)?;
                 ensure!(noted.is_empty(), "the log has {noted:?}");
             }
-            Then::Noted(outcome, text) => {
+            Expected::Logged(outcome, text) => {
                 still_up(&mut session, &routes)?;
                 let noted = malformed_updates(session, vipcast, mark, port)?;
-                let expected = format!("{}: {text}", outcome.word());
+                let expected = format!("{}: {text}", outcome.as_str());
                 ensure!(noted == [expected.clone()], "expected {expected:?}, but the log has {noted:?}");
             }
         }
@@ -320,7 +332,7 @@ fn malformed_updates(session: Session, vipcast: &Process, mark: u64, port: u16) 
     let peer = format!("{}:{port}", Net::Data.v4(NUMBER));
     // Logging is asynchronous but ordered: once the end of the session is in the log, so is everything before it.
     drop(session);
-    vipcast.wait_log_since(mark, &event("session_state").field("peer", &peer).field("from", "Established"), SOON)?;
+    vipcast.wait_log_since(mark, &event("session_state").field("peer", &peer).field("from", "Established"), TIMEOUT)?;
     let lines = vipcast.logged_since(mark, &event("bgp_update_malformed").field("peer", peer));
     Ok(lines
         .iter()
@@ -329,20 +341,20 @@ fn malformed_updates(session: Session, vipcast: &Process, mark: u64, port: u16) 
 }
 
 /// Plays all cases against one vipcast, and tells all that fail.
-pub(super) fn play(site: &mut Site, cases: &[Case]) -> Result<()> {
-    play_with(site, cases, |spec| spec)
+pub(super) fn run_cases(site: &mut Site, cases: &[Case]) -> Result<()> {
+    run_with(site, cases, |spec| spec)
 }
 
 /// The same with more flags.
-pub(super) fn play_with(site: &mut Site, cases: &[Case], more: impl FnOnce(Spec) -> Spec) -> Result<()> {
-    let stage = Stage::new(site, cases.len())?;
+pub(super) fn run_with(site: &mut Site, cases: &[Case], more: impl FnOnce(Spec) -> Spec) -> Result<()> {
+    let fixture = ConformanceFixture::new(site, cases.len())?;
     let spec = cases.iter().zip(FIRST_PORT..).fold(spec(site), |spec, (case, port)| {
         spec.peer_text(peer(if case.internal { NODE_AS } else { AS.into() }, port))
     });
     let vipcast = site.vipcast(1, &more(spec))?;
     let mut failures = Vec::new();
-    for ((case, listener), port) in cases.iter().zip(&stage.listeners).zip(FIRST_PORT..) {
-        if let Err(error) = case.play(listener, &vipcast, port) {
+    for ((case, listener), port) in cases.iter().zip(&fixture.listeners).zip(FIRST_PORT..) {
+        if let Err(error) = case.run(listener, &vipcast, port) {
             let sent = &case.send;
             failures.push(format!("{} ({:?}, {sent:02x?}): {error:#}", case.name, case.at));
         }
@@ -354,11 +366,11 @@ pub(super) fn play_with(site: &mut Site, cases: &[Case], more: impl FnOnce(Spec)
 }
 
 /// The scripted speaker's host and the ports where it listens.
-pub(super) struct Stage {
+pub(super) struct ConformanceFixture {
     pub(super) listeners: Vec<Listener>,
 }
 
-impl Stage {
+impl ConformanceFixture {
     pub(super) fn new(site: &mut Site, ports: usize) -> Result<Self> {
         let host = site.host("scripted", NUMBER)?;
         let open = |port| Listener::open(&host, SocketAddr::from((Net::Data.v4(NUMBER), port)));
@@ -392,7 +404,7 @@ pub(super) fn open_with(asn: u16, hold: u16, capabilities: &[u8]) -> Vec<u8> {
 pub(super) fn read_routes(session: &mut Session) -> Result<Vec<Vec<u8>>> {
     let (mut routes, mut ends) = (Vec::new(), 0);
     while routes.len() < 2 || ends < 2 {
-        let message = session.message(SOON).with_context(|| format!("after {ends} ends and {routes:02x?}"))?;
+        let message = session.message(TIMEOUT).with_context(|| format!("after {ends} ends and {routes:02x?}"))?;
         match message.bytes.as_slice() {
             wire::KEEPALIVE => {}
             wire::END_OF_RIB | wire::END_OF_RIB6 => ends += 1,
@@ -405,14 +417,14 @@ pub(super) fn read_routes(session: &mut Session) -> Result<Vec<Vec<u8>>> {
 /// The session is up and in step: the first of its routes comes when its family is asked for (RFC 2918).
 pub(super) fn still_up(session: &mut Session, routes: &[Vec<u8>]) -> Result<()> {
     session.send(&wire::route_refresh(1, 1))?;
-    let mut came = Vec::new();
-    while came.len() < 2 {
-        let message = session.message(SOON).with_context(|| format!("after {came:02x?}"))?;
+    let mut received = Vec::new();
+    while received.len() < 2 {
+        let message = session.message(TIMEOUT).with_context(|| format!("after {received:02x?}"))?;
         if message.bytes != wire::KEEPALIVE {
-            came.push(message.body);
+            received.push(message.body);
         }
     }
     let route = routes.first().context("no route came")?;
-    ensure!(came == [route.as_slice(), &[0; 4]], "the session is not in step: {came:02x?}");
+    ensure!(received == [route.as_slice(), &[0; 4]], "the session is not in step: {received:02x?}");
     Ok(())
 }

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use super::bfd::FAST;
 use super::expect::external;
 use super::monitoring::expect_metrics;
-use super::{Run, SOON, Scenario};
+use super::{Run, Scenario, TIMEOUT};
 use crate::events::event;
 use crate::host::Host;
 use crate::lab::node_address;
@@ -26,43 +26,43 @@ use crate::{clock, paths, wait};
 pub(super) const ALL: &[Scenario] = &[
     Scenario {
         name: "44-status",
-        shows: "`vipcast status` agrees with each router, and reports a wrong password and a route that cannot be sent",
+        description: "`vipcast status` agrees with each router, and reports a wrong password and a route that cannot be sent",
         run: Run::Site(status),
     },
     Scenario {
         name: "44-status-last-words",
-        shows: "`status` shows BFD and a router's shutdown message; `vipcast log debug` changes the log level",
-        run: Run::Site(last_words),
+        description: "`status` shows BFD and a router's shutdown message; `vipcast log debug` changes the log level",
+        run: Run::Site(shutdown_message),
     },
     Scenario {
         name: "44-drain",
-        shows: "`vipcast drain` marks, withdraws and unbinds the VIP with no session reset or packet loss; undrain \
+        description: "`vipcast drain` marks, withdraws and unbinds the VIP with no session reset or packet loss; undrain \
              restores it",
         run: Run::Site(drain::by_hand),
     },
     Scenario {
         name: "44-drain-restart",
-        shows: "only a persistent drain survives a restart; a node that starts drained advertises nothing",
+        description: "only a persistent drain survives a restart; a node that starts drained advertises nothing",
         run: Run::Site(drain::restart),
     },
     Scenario {
         name: "44-drain-lease",
-        shows: "status of leader and follower; a drained leader hands over and leaves the election until undrained",
+        description: "status of leader and follower; a drained leader hands over and leaves the election until undrained",
         run: Run::Cluster(lease::drain),
     },
     Scenario {
         name: "44-cordon",
-        shows: "--drainOnCordon follows cordon and uncordon, and reports a missing Node",
+        description: "--drainOnCordon follows cordon and uncordon, and reports a missing Node",
         run: Run::Cluster(lease::cordon),
     },
     Scenario {
         name: "44-socket",
-        shows: "distinct errors for a control socket that is in use, stale, missing or not permitted",
+        description: "distinct errors for a control socket that is in use, stale, missing or not permitted",
         run: Run::Site(socket::places),
     },
     Scenario {
         name: "44-socket-garbage",
-        shows: "malformed, idle and excess control connections affect neither session nor route",
+        description: "malformed, idle and excess control connections affect neither session nor route",
         run: Run::Site(socket::garbage),
     },
 ];
@@ -75,7 +75,7 @@ pub(super) struct Control {
 
 /// How a command ended.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Said {
+pub(super) struct CommandOutput {
     code: i32,
     pub(super) out: String,
     err: String,
@@ -88,10 +88,10 @@ impl Control {
     }
 
     /// Runs `vipcast <words>` on the node.
-    pub(super) fn run(&self, words: &[&str]) -> Result<Said> {
+    pub(super) fn run(&self, words: &[&str]) -> Result<CommandOutput> {
         let mut command = self.node.command(paths::vipcast()?);
         let output = command.args(words).arg("--controlSocket").arg(&self.socket).output()?;
-        Ok(Said {
+        Ok(CommandOutput {
             code: output.status.code().context("it was killed")?,
             out: String::from_utf8(output.stdout)?,
             err: String::from_utf8(output.stderr)?,
@@ -99,22 +99,25 @@ impl Control {
     }
 
     /// Runs a command that must succeed and print a one-line confirmation.
-    pub(super) fn order(&self, words: &[&str]) -> Result<()> {
-        let said = self.run(words)?;
-        ensure!(said.code == 0 && said.out.lines().count() == 1 && said.err.is_empty(), "vipcast {words:?}: {said:?}");
+    pub(super) fn run_ok(&self, words: &[&str]) -> Result<()> {
+        let output = self.run(words)?;
+        ensure!(
+            output.code == 0 && output.out.lines().count() == 1 && output.err.is_empty(),
+            "vipcast {words:?}: {output:?}"
+        );
         Ok(())
     }
 
     /// Asserts that `vipcast status --ready` succeeds.
     pub(super) fn expect_ready(&self) -> Result<()> {
-        let said = self.run(&["status", "--ready"])?;
-        ensure!(said.code == 0, "{} is not ready: {said:?}", self.node.name());
+        let output = self.run(&["status", "--ready"])?;
+        ensure!(output.code == 0, "{} is not ready: {output:?}", self.node.name());
         Ok(())
     }
 
     /// Runs `vipcast drain`, which must not return before the drain is complete.
     pub(super) fn drain(&self) -> Result<()> {
-        self.order(&["drain"])?;
+        self.run_ok(&["drain"])?;
         let status = self.status(Duration::ZERO)?;
         ensure!(status.pointer("/drain/done") == Some(&json!(true)), "the drain is incomplete: {status:#}");
         Ok(())
@@ -122,22 +125,22 @@ impl Control {
 
     /// Runs `vipcast undrain` and waits for the status to confirm it.
     pub(super) fn undrain(&self) -> Result<()> {
-        self.order(&["undrain"])?;
+        self.run_ok(&["undrain"])?;
         self.wait(Duration::ZERO, "/drain/drained", &json!(false)).map(drop)
     }
 
     /// The document, with all times masked after a look at them: none is longer ago than `began`.
     pub(super) fn status(&self, began: Duration) -> Result<Value> {
-        let said = self.run(&["status", "--json"])?;
-        ensure!(said.code == 0 && said.err.is_empty(), "vipcast status: {said:?}");
-        let mut document = serde_json::from_str(&said.out)?;
+        let output = self.run(&["status", "--json"])?;
+        ensure!(output.code == 0 && output.err.is_empty(), "vipcast status: {output:?}");
+        let mut document = serde_json::from_str(&output.out)?;
         mask(&mut document, clock::since(began) + Duration::from_secs(1))?;
         Ok(document)
     }
 
     /// Waits until a part of the document is this, and returns the document.
     pub(super) fn wait(&self, began: Duration, pointer: &str, expected: &Value) -> Result<Value> {
-        wait::until(&format!("{pointer} of the status to be {expected}"), SOON, || {
+        wait::until(&format!("{pointer} of the status to be {expected}"), TIMEOUT, || {
             let document = self.status(began)?;
             let part = document.pointer(pointer);
             ensure!(part == Some(expected), "{part:?} in {document:#}");
@@ -340,19 +343,19 @@ fn status(site: &mut Site) -> Result<()> {
 
 /// The table fits a terminal of 100 columns and has these words; it is printed.
 fn readable(control: &Control, words: &[&str]) -> Result<()> {
-    let said = control.run(&["status"])?;
-    ensure!(said.code == 0 && said.err.is_empty(), "{said:?}");
-    let wide: Vec<&str> = said.out.lines().filter(|line| line.chars().count() > 100).collect();
+    let output = control.run(&["status"])?;
+    ensure!(output.code == 0 && output.err.is_empty(), "{output:?}");
+    let wide: Vec<&str> = output.out.lines().filter(|line| line.chars().count() > 100).collect();
     ensure!(wide.is_empty(), "too wide: {wide:?}");
     for words in words {
-        ensure!(said.out.contains(words), "{words:?} is not in\n{}", said.out);
+        ensure!(output.out.contains(words), "{words:?} is not in\n{}", output.out);
     }
-    println!("{}", said.out.lines().map(|line| format!("    | {line}\n")).collect::<String>().trim_end());
+    println!("{}", output.out.lines().map(|line| format!("    | {line}\n")).collect::<String>().trim_end());
     Ok(())
 }
 
 /// BIRD's operator shuts the session with a text, and enables it again.
-fn last_words(site: &mut Site) -> Result<()> {
+fn shutdown_message(site: &mut Site) -> Result<()> {
     const WHY: &str = "rack 7 is being moved";
     let began = clock::now();
     let neighbors = vec![Neighbor { bfd: Some(FAST), ..Neighbor::new(node_address(1)) }];
@@ -360,14 +363,14 @@ fn last_words(site: &mut Site) -> Result<()> {
     let spec = site.spec(1, &[&bird]).flag("bgpPeerOptions", "*;bfd;bfd-rx=50;bfd-tx=50;bfd-multiplier=3");
     let vipcast = site.vipcast(1, &spec)?;
     let control = Control::of(site.node(1)?);
-    bird.wait_best(PREFIX, node_address(1), SOON)?;
+    bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     control.wait(began, "/vips/0", &vip("10.88.0.40", &[Kind::Bird]))?;
     let bfd = json!({
         "state": "Up", "since": MASKED, "detection_ms": 150.0, "failures": 0, "last_failure": null, "trouble": null,
     });
     let with_bfd = with(peer(Kind::Bird, &[PREFIX]), json!({"bfd": bfd}));
     control.wait(began, "/peers/0", &with_bfd)?;
-    bird.shut(node_address(1), WHY)?;
+    bird.shut_down(node_address(1), WHY)?;
     let text = format!("Cease/Administrative Shutdown (6/2): \"{WHY}\"");
     let heard = json!({"at": MASKED, "text": text});
     let document = control.wait(began, "/peers/0/last_received", &heard)?;
@@ -377,10 +380,10 @@ fn last_words(site: &mut Site) -> Result<()> {
     ensure!(peer.get("last_down") == Some(&down) && peer.get("announced") == Some(&json!([])), "{peer:#}");
     ensure!(document.pointer("/vips/0/announced_to") == Some(&json!([])), "{document:#}");
     vipcast.alive()?;
-    control.order(&["log", "debug"])?;
+    control.run_ok(&["log", "debug"])?;
     crate::parts::bird::query(bird.host(), &["enable", "peer0"])?;
     super::expect::wait_paths(&bird, PREFIX, &[external(node_address(1), None)])?;
-    vipcast.wait_log(&event("end_of_rib").level("DEBUG"), SOON)?;
+    vipcast.wait_log(&event("end_of_rib").level("DEBUG"), TIMEOUT)?;
     let mut document = control.wait(began, "/peers/0/times_up", &json!(2))?;
     let of_peer = |text: String| format!("peer: the session with {}:179 {text}", Kind::Bird.address());
     let mut events = take_events(&mut document)?;

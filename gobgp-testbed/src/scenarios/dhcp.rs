@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use anyhow::{Context, Result, ensure};
 
-use super::{Run, SOON, Scenario};
+use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::host::Host;
@@ -20,19 +20,19 @@ use crate::wait;
 pub(super) const DHCP: &[Scenario] = &[
     Scenario {
         name: "62-dhcp",
-        shows: "--ddns with dnsmasq and Kea, IPv4 and IPv6: nodes share one DHCP lease across an address change, a \
+        description: "--ddns with dnsmasq and Kea, IPv4 and IPv6: nodes share one DHCP lease across an address change, a \
              simultaneous start and a failover",
         run: Run::Site(names),
     },
     Scenario {
         name: "62-dhcp-conflict",
-        shows: "occupied IPv4 and IPv6 addresses are declined, the VIP's owner is not a conflict, and renewals restore the \
+        description: "occupied IPv4 and IPv6 addresses are declined, the VIP's owner is not a conflict, and renewals restore the \
                 leases on a restarted non-authoritative Kea",
         run: Run::Site(conflict_and_restart),
     },
     Scenario {
         name: "62-dhcp-service",
-        shows: "a Service requesting 0.0.0.0 gets one DHCP lease, which survives failover and is released on deletion",
+        description: "a Service requesting 0.0.0.0 gets one DHCP lease, which survives failover and is released on deletion",
         run: Run::Cluster(service),
     },
 ];
@@ -64,7 +64,7 @@ fn follow(site: &mut Site, host: &Host, program: Program) -> Result<()> {
     let mut vipcasts = Vec::new();
     for number in [1, 2] {
         vipcasts.push(site.vipcast(number, &spec(site, number))?);
-        wait::until(&format!("n{number} to announce what the server gave"), SOON, || {
+        wait::until(&format!("n{number} to announce what the server gave"), TIMEOUT, || {
             let leases = server.leases()?;
             let [v4 @ IpAddr::V4(_), v6 @ IpAddr::V6(_)] = leases[..] else { anyhow::bail!("its leases: {leases:?}") };
             [v4, v6].into_iter().try_for_each(|address| has(&bird, address, number))
@@ -74,7 +74,7 @@ fn follow(site: &mut Site, host: &Host, program: Program) -> Result<()> {
     let before = server.leases()?;
     drop(server);
     let server = Server::start(program, host, LATER)?;
-    wait::until("both nodes to announce another address", SOON * 2, || {
+    wait::until("both nodes to announce another address", TIMEOUT * 2, || {
         let new = server.leases()?.into_iter().find(IpAddr::is_ipv4).context("it gave none")?;
         [1, 2].into_iter().try_for_each(|number| has(&bird, new, number))?;
         let old = before.iter().find(|address| address.is_ipv4()).context("none")?;
@@ -83,7 +83,7 @@ fn follow(site: &mut Site, host: &Host, program: Program) -> Result<()> {
     })?;
     for vipcast in &vipcasts {
         vipcast.term()?;
-        vipcast.wait_exit(SOON)?;
+        vipcast.wait_exit(TIMEOUT)?;
     }
     site.reset()
 }
@@ -97,7 +97,7 @@ fn together(site: &mut Site, host: &Host) -> Result<()> {
         vipcasts.push(site.vipcast(number, &spec.flag("address", NAME).switch("ddns"))?);
     }
     let owner_after = |former: u8| {
-        wait::until("another node to have what the server gave", SOON, || {
+        wait::until("another node to have what the server gave", TIMEOUT, || {
             let leases = server.leases()?;
             let [address] = leases[..] else { anyhow::bail!("its leases: {leases:?}") };
             for number in (1..=3).filter(|number| *number != former) {
@@ -113,8 +113,8 @@ fn together(site: &mut Site, host: &Host) -> Result<()> {
     owner_after(first)?;
     // It offers each that asks another address, also where all are one client.
     let all = (FIRST.0..=FIRST.1).map(|number| Net::Data.v4(number).to_string());
-    let said: Vec<String> = vipcasts.iter().map(|vipcast| vipcast.said()).collect();
-    let served: Vec<String> = all.filter(|address| said.iter().any(|said| said.contains(address))).collect();
+    let output: Vec<String> = vipcasts.iter().map(|vipcast| vipcast.output()).collect();
+    let served: Vec<String> = all.filter(|address| output.iter().any(|output| output.contains(address))).collect();
     ensure!(served.len() == 1, "the nodes took {served:?} for theirs");
     Ok(())
 }
@@ -133,10 +133,10 @@ fn conflict_and_restart(site: &mut Site) -> Result<()> {
     };
     let first = start(1)?;
     for address in occupied {
-        first.wait_log(&event("dhcp_declined").field("address", address), SOON)?;
+        first.wait_log(&event("dhcp_declined").field("address", address), TIMEOUT)?;
     }
     wait_logged(&server, &["DHCP4_DECLINE_LEASE ", "DHCP6_DECLINE_LEASE "])?;
-    let leased = wait::until("n1 to advertise two other addresses", SOON, || {
+    let leased = wait::until("n1 to advertise two other addresses", TIMEOUT, || {
         let leases = server.leases()?;
         ensure!(leases.len() == 2 && !leases.iter().any(|address| occupied.contains(address)), "leases: {leases:?}");
         leases.iter().try_for_each(|address| has(&bird, *address, 1))?;
@@ -147,7 +147,7 @@ fn conflict_and_restart(site: &mut Site) -> Result<()> {
 
     // n1 answers the probes of n2.
     let second = start(2)?;
-    wait::until("n2 to bind the same addresses", SOON, || {
+    wait::until("n2 to bind the same addresses", TIMEOUT, || {
         let bound = site.node(2)?.addresses(Net::Data.device())?;
         ensure!(leased.iter().all(|address| bound.contains(address)), "n2 has {bound:?}");
         Ok(())
@@ -156,14 +156,14 @@ fn conflict_and_restart(site: &mut Site) -> Result<()> {
 
     drop(server);
     let server = Server::start_non_authoritative_kea(&host, OCCUPIED)?;
-    wait::until("renewals to restore both leases", SOON, || {
+    wait::until("renewals to restore both leases", TIMEOUT, || {
         let leases = server.leases()?;
         ensure!(leases == leased, "leases: {leases:?}");
         Ok(())
     })?;
     for vipcast in [first, second] {
         vipcast.never_logged(&event("route_withdrawn"))?;
-        vipcast.leave(SOON)?;
+        vipcast.terminate(TIMEOUT)?;
     }
     drop(server);
     keeps_registered_addresses(site, &host, &bird, occupied)
@@ -177,19 +177,19 @@ fn keeps_registered_addresses(site: &mut Site, host: &Host, bird: &Router, [v4, 
     node.names(&format!("{v4} {NAME}\n{v6} {NAME}\n"))?;
     let spec = on_the_lan(site.spec(3, &[bird])).flag("address", NAME).switch("ddns").flag("dhcpMode", "dual");
     let vipcast = site.vipcast(3, &spec)?;
-    let bound = wait::until("n3 to bind the registered addresses", SOON, || {
+    let bound = wait::until("n3 to bind the registered addresses", TIMEOUT, || {
         [v4, v6].into_iter().try_for_each(|address| node.expect_address(Net::Data.device(), address, true))
     });
     node.names("")?;
     bound?;
     vipcast.never_logged(&event("dhcp_declined"))?;
-    vipcast.leave(SOON)
+    vipcast.terminate(TIMEOUT)
 }
 
 fn wait_unicast_renewal(server: &Host, vip: IpAddr) -> Result<()> {
     let rule = format!("ip saddr {vip} ip daddr {} udp dport 67 counter", Net::Data.v4(NUMBER));
     server.nft(&format!("table ip renewals {{ chain input {{ type filter hook input priority 0; {rule}; }}; }}"))?;
-    wait::until("a unicast renewal from the VIP", SOON, || {
+    wait::until("a unicast renewal from the VIP", TIMEOUT, || {
         let table = server.exec("nft", &["list table ip renewals"])?;
         ensure!(!table.contains("packets 0 "), "{table}");
         Ok(())
@@ -198,7 +198,7 @@ fn wait_unicast_renewal(server: &Host, vip: IpAddr) -> Result<()> {
 }
 
 fn wait_logged(server: &Server, messages: &[&str]) -> Result<()> {
-    wait::until(&format!("the DHCP server to log {messages:?}"), SOON, || {
+    wait::until(&format!("the DHCP server to log {messages:?}"), TIMEOUT, || {
         let log = server.log();
         ensure!(messages.iter().all(|message| log.contains(message)), "its log: {log}");
         Ok(())
@@ -231,19 +231,19 @@ fn service(cluster: &mut Cluster) -> Result<()> {
         let spec = on_the_lan(super::services::spec(cluster, number, &[&bird])?).flag("servicesPool", "kubevip");
         vipcasts.push(cluster.site.vipcast(number, &spec)?);
     }
-    let address = wait::until("the Service's address to be announced", SOON, || {
+    let address = wait::until("the Service's address to be announced", TIMEOUT, || {
         let leases = server.leases()?;
         let [address] = leases[..] else { anyhow::bail!("the server's leases: {leases:?}") };
         has(&bird, address, 1)?;
         Ok(address)
     })?;
-    web.wait_status(&[&address.to_string()], SOON)?;
-    web.wait_event(&format!("Normal AddressAssigned: Assigned {address} from DHCP"), SOON)?;
+    web.wait_status(&[&address.to_string()], TIMEOUT)?;
+    web.wait_event(&format!("Normal AddressAssigned: Assigned {address} from DHCP"), TIMEOUT)?;
     vipcasts.first().context("no vipcast")?.kill();
-    wait::until("the other nodes to have it", SOON, || has(&bird, address, 2))?;
+    wait::until("the other nodes to have it", TIMEOUT, || has(&bird, address, 2))?;
     // Whoever keeps the lease now has asked for it once at least.
     let before = server.record()?;
-    wait::until("the lease to be renewed", SOON, || {
+    wait::until("the lease to be renewed", TIMEOUT, || {
         ensure!(server.record()? != before, "not yet");
         Ok(())
     })?;
@@ -251,7 +251,7 @@ fn service(cluster: &mut Cluster) -> Result<()> {
         "Service deletion to DHCP release",
         || web.delete(),
         || {
-            wait::until("the lease to end", SOON * 2, || {
+            wait::until("the lease to end", TIMEOUT * 2, || {
                 let leases = server.leases()?;
                 ensure!(leases.is_empty(), "there is {leases:?}");
                 Ok(())
@@ -264,7 +264,7 @@ fn service(cluster: &mut Cluster) -> Result<()> {
     let server = Server::start(Program::Kea, &host, OCCUPIED)?;
     wait_logged(&server, &["DHCP4_STARTED"])?;
     let conflicting = Service::at(&api, "conflicting", "0.0.0.0")?;
-    wait::until("an Event about the declined address", SOON, || {
+    wait::until("an Event about the declined address", TIMEOUT, || {
         let (events, address) = (conflicting.events()?, Net::Data.v4(OCCUPIED.0).to_string());
         let is_decline = |event: &String| event.starts_with("Warning NoAddress") && event.contains(&address);
         ensure!(events.iter().any(is_decline), "Events: {events:?}");

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::SOON;
+use super::TIMEOUT;
 use crate::cluster::Cluster;
 use crate::events::{event, field};
 use crate::host::Host;
@@ -68,7 +68,7 @@ fn as_shown(kind: Kind, path: &Path) -> Path {
 
 /// Waits until the router has exactly these paths to their prefix, in any order.
 pub(super) fn wait_paths(router: &Router, prefix: &str, expected: &[Path]) -> Result<()> {
-    wait::until(&format!("{} to have {expected:?}", router.kind()), SOON, || {
+    wait::until(&format!("{} to have {expected:?}", router.kind()), TIMEOUT, || {
         let paths = router.paths(prefix)?;
         check(router.kind(), paths, expected.to_vec())
     })
@@ -77,7 +77,7 @@ pub(super) fn wait_paths(router: &Router, prefix: &str, expected: &[Path]) -> Re
 /// Waits until the router has the IPv4 VIP from exactly these nodes with equal attributes, as without an election;
 /// which of them it calls best is its own affair, but one it must.
 pub(super) fn wait_equal(router: &Router, nodes: &[u8]) -> Result<()> {
-    wait::until(&format!("{} to have {PREFIX} from {nodes:?}", router.kind()), SOON, || {
+    wait::until(&format!("{} to have {PREFIX} from {nodes:?}", router.kind()), TIMEOUT, || {
         let mut paths = router.paths(PREFIX)?;
         ensure!(paths.iter().any(|path| path.best), "none is best: {paths:?}");
         paths.iter_mut().for_each(|path| path.best = true);
@@ -117,12 +117,12 @@ impl<'a> Watch<'a> {
 
     /// The same of an unnumbered peer, from the program's start.
     pub(super) fn on_interface(vipcast: &'a Process, name: &str) -> Self {
-        Self { vipcast, peer: format!("{name}:179"), mark: vipcast.began(), since: Duration::ZERO }
+        Self { vipcast, peer: format!("{name}:179"), mark: vipcast.start_offset(), since: Duration::ZERO }
     }
 
     /// The same from the program's start.
     pub(super) fn from_start(vipcast: &'a Process, address: IpAddr) -> Self {
-        Self { mark: vipcast.began(), since: Duration::ZERO, ..Self::new(vipcast, address) }
+        Self { mark: vipcast.start_offset(), since: Duration::ZERO, ..Self::new(vipcast, address) }
     }
 
     /// The same of the peer's other port.
@@ -142,7 +142,7 @@ impl<'a> Watch<'a> {
 
     /// Fails if the session changed at all. A router reports a new session before vipcast does, so the last steps of the
     /// handshake do not count.
-    pub(super) fn undisturbed(&self) -> Result<()> {
+    pub(super) fn expect_unchanged(&self) -> Result<()> {
         let is_handshake =
             |line: &String| field(line, "to").is_some_and(|to| to == "OpenConfirm" || to == "Established");
         let changes: Vec<String> = self.changes().into_iter().skip_while(is_handshake).collect();
@@ -158,17 +158,17 @@ impl<'a> Watch<'a> {
     }
 
     /// Waits for a change whose line has all these words, and returns it.
-    pub(super) fn wait_words(&self, words: &[&str]) -> Result<String> {
-        wait::until(&format!("the session with {} to change: {words:?}", self.peer), SOON, || {
+    pub(super) fn wait_change(&self, fragments: &[&str]) -> Result<String> {
+        wait::until(&format!("the session with {} to change: {fragments:?}", self.peer), TIMEOUT, || {
             let changes = self.changes();
-            let found = changes.iter().find(|line| words.iter().all(|word| line.contains(word))).cloned();
+            let found = changes.iter().find(|line| fragments.iter().all(|fragment| line.contains(fragment))).cloned();
             found.with_context(|| format!("{changes:#?}"))
         })
     }
 
     /// Waits for the next failed attempt and returns its reason.
     pub(super) fn wait_failure(&self) -> Result<String> {
-        wait::until(&format!("an attempt to reach {} to fail", self.peer), SOON, || {
+        wait::until(&format!("an attempt to reach {} to fail", self.peer), TIMEOUT, || {
             let failed = self.changes().into_iter().find(|line| line.contains("to=Idle"));
             let line = failed.context("none has")?;
             field(&line, "reason").context(line)
@@ -177,10 +177,10 @@ impl<'a> Watch<'a> {
 }
 
 /// Fails if one of these secrets is in the log. The testbed's own first line there, the command line, does not count.
-pub(super) fn never_said(vipcast: &Process, secrets: &[&str]) -> Result<()> {
+pub(super) fn expect_not_logged(vipcast: &Process, secrets: &[&str]) -> Result<()> {
     let text = vipcast.log().text();
-    let mut said = text.lines().filter(|line| !line.starts_with("# "));
-    let leak = said.find(|line| secrets.iter().any(|secret| line.contains(secret)));
+    let mut output = text.lines().filter(|line| !line.starts_with("# "));
+    let leak = output.find(|line| secrets.iter().any(|secret| line.contains(secret)));
     ensure!(leak.is_none(), "a secret is in the log: {leak:?}");
     Ok(())
 }
@@ -213,7 +213,7 @@ impl Drop for Undo {
 }
 
 /// Prints a figure; figures tell, deadlines judge.
-pub(super) fn figure(what: &str, value: Duration) {
+pub(super) fn print_timing(what: &str, value: Duration) {
     println!("    figure: {what}: {} ms", value.as_millis());
 }
 
@@ -227,6 +227,6 @@ pub(super) fn timed(
     act()?;
     wait()?;
     let took = clock::since(start);
-    figure(what, took);
+    print_timing(what, took);
     Ok(took)
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 
-use super::{Run, SOON, Scenario};
+use super::{Run, Scenario, TIMEOUT};
 use crate::fabric::Fabric;
 use crate::lab::{Cut, Net, node_address};
 use crate::parts::router::Kind;
@@ -17,35 +17,39 @@ use crate::{clock, wait};
 pub(super) const FABRIC: &[Scenario] = &[
     Scenario {
         name: "45-fabric-bird",
-        shows: "leaf-spine: a lower MED does not displace a dead node's route, but an AS path shorter by 3 does",
+        description: "leaf-spine: a lower MED does not displace a dead node's route, but an AS path shorter by 3 does",
         run: Run::Site(|site| paths(site, Kind::Bird)),
     },
-    Scenario { name: "45-fabric-frr", shows: "as above, with FRR", run: Run::Site(|site| paths(site, Kind::Frr)) },
+    Scenario {
+        name: "45-fabric-frr",
+        description: "as above, with FRR",
+        run: Run::Site(|site| paths(site, Kind::Frr)),
+    },
     Scenario {
         name: "45-reach",
-        shows: "best-path selection between a dead leader (vipcast or kube-vip) and its successor, over iBGP and eBGP \
+        description: "best-path selection between a dead leader (vipcast or kube-vip) and its successor, over iBGP and eBGP \
              with ECMP",
         run: Run::Site(reach::reach),
     },
     Scenario {
         name: "45-path-fence-bird",
-        shows: "four leaders are partitioned within one hold time: the fabric converges each time, and the fifth finds \
+        description: "four leaders are partitioned within one hold time: the fabric converges each time, and the fifth finds \
              the fence exhausted",
         run: Run::Cluster(|cluster| holders::fence(cluster, Kind::Bird, 5)),
     },
     Scenario {
         name: "45-path-fence-frr",
-        shows: "the first two of those failovers, with FRR",
+        description: "the first two of those failovers, with FRR",
         run: Run::Cluster(|cluster| holders::fence(cluster, Kind::Frr, 2)),
     },
     Scenario {
         name: "45-margin-restored",
-        shows: "the long AS path is advertised again after one stale-route interval, and recorded in the Lease after two",
+        description: "the long AS path is advertised again after one stale-route interval, and recorded in the Lease after two",
         run: Run::Cluster(holders::restored),
     },
     Scenario {
         name: "45-other-as",
-        shows: "with nodes in different ASes, a router leaves the dead node's route only with the AS-path fence",
+        description: "with nodes in different ASes, a router leaves the dead node's route only with the AS-path fence",
         run: Run::Cluster(holders::other_as),
     },
 ];
@@ -63,29 +67,29 @@ fn paths(site: &mut Site, kind: Kind) -> Result<()> {
         site.vipcast(node, &spec.flag("vipOptions", format!("*;{metrics}")))
     };
     announce(site, 1, "med=20;prepend=12")?;
-    fabric.wait_all_toward(1, SOON)?;
+    fabric.wait_all_toward(1, TIMEOUT)?;
     let node = site.node(1)?.clone();
     site.lab.cut(&node, Net::Data, Cut::Both)?;
 
     // As long, and a lower MED: only the new node's own leaf turns.
     let second = announce(site, 2, "med=10;prepend=12")?;
-    fabric.leaf_of(2).wait_best(PREFIX, node_address(2), SOON)?;
+    fabric.leaf_of(2).wait_best(PREFIX, node_address(2), TIMEOUT)?;
     wait::holds("the spine on the dead path", UNMOVED, || {
-        fabric.expect_standing(1, true)?;
+        fabric.expect_leaf_route(1, true)?;
         let rack = fabric.spine_toward()?;
         ensure!(rack == 1, "the spine forwards to rack {rack}");
         Ok(())
     })?;
     second.term()?;
-    second.wait_exit(SOON)?;
-    fabric.leaf_of(2).wait_gone(PREFIX, Some(node_address(2)), SOON)?;
+    second.wait_exit(TIMEOUT)?;
+    fabric.leaf_of(2).wait_gone(PREFIX, Some(node_address(2)), TIMEOUT)?;
 
     let began = clock::now();
     announce(site, 2, "med=10;prepend=9")?;
-    let toward = fabric.wait_all_toward(2, SOON)?;
+    let toward = fabric.wait_all_toward(2, TIMEOUT)?;
     println!("    figure: from start to the last router: {} ms", clock::since(began).as_millis());
     // The dead node's route stands, and loses.
-    fabric.expect_standing(1, false)?;
+    fabric.expect_leaf_route(1, false)?;
     let lengths = toward.map(|path| path.as_path.len());
     ensure!(lengths == [10, 11, 12], "the paths at leaf, spine and other leaf have {lengths:?} ASes");
     Ok(())

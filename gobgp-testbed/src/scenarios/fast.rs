@@ -17,114 +17,114 @@ use super::{Run, Scenario};
 pub(super) const FAST: &[Scenario] = &[
     Scenario {
         name: "72-fast-bgp",
-        shows: "dual-stack BGP: early takeover after SIGKILL, power loss, a silent link and loss of the leader's address",
+        description: "dual-stack BGP: early takeover after SIGKILL, power loss, a silent link and loss of the leader's address",
         run: Run::Cluster(takeover::bgp),
     },
     Scenario {
         name: "72-fast-arp",
-        shows: "dual-stack ARP: early takeover after power loss, a silent link and loss of the leader's address; a leader \
+        description: "dual-stack ARP: early takeover after power loss, a silent link and loss of the leader's address; a leader \
              that returns after 1.5 s does not answer",
         run: Run::Cluster(takeover::arp),
     },
     Scenario {
         name: "72-fast-services",
-        shows: "early takeover of a Service, in ARP mode and by BGP with --servicesElection",
+        description: "early takeover of a Service, in ARP mode and by BGP with --servicesElection",
         run: Run::Cluster(takeover::services),
     },
     Scenario {
         name: "72-fast-shared-faults",
-        shows: "an elected Service stays on its node when the only router restarts, and when the API servers do",
+        description: "an elected Service stays on its node when the only router restarts, and when the API servers do",
         run: Run::Cluster(shared::run),
     },
     Scenario {
         name: "72-fast-stores",
-        shows: "early takeover with the member election, and with etcd and heartbeats over IPv6",
+        description: "early takeover with the member election, and with etcd and heartbeats over IPv6",
         run: Run::Site(takeover::stores),
     },
     Scenario {
         name: "72-fast-degraded",
-        shows: "the leader hands over when one of two routers drops its session; its successor does so without a dwell \
+        description: "the leader hands over when one of two routers drops its session; its successor does so without a dwell \
              time when its API server dies",
         run: Run::Cluster(takeover::degraded),
     },
     Scenario {
         name: "72-fast-steady",
-        shows: "BGP and ARP: nothing moves with a follower's dead link, 5% loss, saturated CPUs, datagrams from an \
+        description: "BGP and ARP: nothing moves with a follower's dead link, 5% loss, saturated CPUs, datagrams from an \
              unknown host, a firewall that drops heartbeats, or no followers",
         run: Run::Cluster(steady::run),
     },
     Scenario {
         name: "72-fast-upgrade",
-        shows: "BGP: a rolling upgrade from the previous release and the rollback lose no traffic, and its leader is not \
+        description: "BGP: a rolling upgrade from the previous release and the rollback lose no traffic, and its leader is not \
              preempted",
         run: Run::Cluster(upgrade::run),
     },
     Scenario {
         name: "73-holdover-arp",
-        shows: "a Service and a preserved control-plane VIP survive 20 s of frozen etcd; a successor replaces a Service \
+        description: "a Service and a preserved control-plane VIP survive 20 s of frozen etcd; a successor replaces a Service \
              owner that dies during an outage",
         run: Run::Cluster(holdover::arp),
     },
     Scenario {
         name: "73-holdover-bgp",
-        shows: "an elected Service survives frozen etcd while the control-plane VIP is withdrawn; at 15/10/2, nothing \
+        description: "an elected Service survives frozen etcd while the control-plane VIP is withdrawn; at 15/10/2, nothing \
              moves after a 7 s freeze",
         run: Run::Cluster(holdover::bgp),
     },
     Scenario {
         name: "75-fabric-power-loss",
-        shows: "three racks, or one AS per node: a power loss costs under 1 s from the first failover on",
+        description: "three racks, or one AS per node: a power loss costs under 1 s from the first failover on",
         run: Run::Cluster(racks::power_loss),
     },
     Scenario {
         name: "75-fabric-leaf-down",
-        shows: "dual-homed nodes: losing a leaf moves nothing, and a power loss then costs under 1 s",
+        description: "dual-homed nodes: losing a leaf moves nothing, and a power loss then costs under 1 s",
         run: Run::Cluster(racks::leaf_down),
     },
     Scenario {
         name: "75-fabric-unrouted-links",
-        shows: "dual-homed nodes whose /31 links are not routed: a power loss costs under 1 s",
+        description: "dual-homed nodes whose /31 links are not routed: a power loss costs under 1 s",
         run: Run::Cluster(racks::unrouted_links),
     },
     Scenario {
         name: "75-fabric-rack-loss",
-        shows: "a rack with the leader and another node loses power: the outage is under 1 s",
+        description: "a rack with the leader and another node loses power: the outage is under 1 s",
         run: Run::Cluster(racks::rack_loss),
     },
     Scenario {
         name: "75-fabric-uplink-loss",
-        shows: "the leader's leaf loses its uplink while the API stays reachable: the VIP moves within 5 s",
+        description: "the leader's leaf loses its uplink while the API stays reachable: the VIP moves within 5 s",
         run: Run::Cluster(racks::uplink_loss),
     },
     Scenario {
         name: "75-fabric-host-router",
-        shows: "a BIRD on the host is the only peer: the route and heartbeats work, and a power loss costs under 1 s",
+        description: "a BIRD on the host is the only peer: the route and heartbeats work, and a power loss costs under 1 s",
         run: Run::Cluster(racks::host_router),
     },
     Scenario {
         name: "75-fabric-upgrade",
-        shows: "three racks with the AS-path fence: a rolling upgrade from 79f0222 and the rollback lose no ping to the \
+        description: "three racks with the AS-path fence: a rolling upgrade from 79f0222 and the rollback lose no ping to the \
              VIP or to Services",
         run: Run::Cluster(upgrade::fenced_fabric),
     },
     Scenario {
         name: "75-fabric-upgrade-defaults",
-        shows: "as above, with the README's flags: each step loses at most two pings while the routers converge",
+        description: "as above, with the README's flags: each step loses at most two pings while the routers converge",
         run: Run::Cluster(upgrade::default_fabric),
     },
     Scenario {
         name: "76-steady-router",
-        shows: "the only router restarts four times: neither the control-plane VIP nor an elected Service moves",
+        description: "the only router restarts four times: neither the control-plane VIP nor an elected Service moves",
         run: Run::Cluster(unmoved::router_restarts),
     },
     Scenario {
         name: "76-steady-blackout",
-        shows: "lease 15/10/2: the fabric drops everything for 5 s, and a connection to the VIP survives",
+        description: "lease 15/10/2: the fabric drops everything for 5 s, and a connection to the VIP survives",
         run: Run::Cluster(unmoved::blackout),
     },
     Scenario {
         name: "76-steady-pause",
-        shows: "lease 15/10/2: the leader's VM pauses for 0.8 s, and nothing moves",
+        description: "lease 15/10/2: the leader's VM pauses for 0.8 s, and nothing moves",
         run: Run::Cluster(unmoved::pause),
     },
 ];

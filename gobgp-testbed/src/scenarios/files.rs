@@ -7,8 +7,8 @@ use std::rc::Rc;
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
-use super::SOON;
-use super::expect::{external, never_said, wait_equal, wait_paths};
+use super::TIMEOUT;
+use super::expect::{expect_not_logged, external, wait_equal, wait_paths};
 use super::{Run, Scenario};
 use crate::cluster::Cluster;
 use crate::events::event;
@@ -21,25 +21,25 @@ use crate::site::{PREFIX, Site};
 pub(super) const ALL: &[Scenario] = &[
     Scenario {
         name: "51-files-of-kube-vip",
-        shows: "unmodified files from three kube-vip versions (two for `start -c`) establish MD5 sessions with two \
+        description: "unmodified files from three kube-vip versions (two for `start -c`) establish MD5 sessions with two \
              routers",
         run: Run::Site(of_kube_vip),
     },
     Scenario {
         name: "51-files-of-our-form",
-        shows: "one file for three nodes, with a per-node VIP and community, and passwords containing commas and colons",
+        description: "one file for three nodes, with a per-node VIP and community, and passwords containing commas and colons",
         run: Run::Site(of_our_form),
     },
     Scenario {
         name: "51-files-by-rack",
-        shows: "one file selects router and AS by rack label; an unlabelled node waits",
+        description: "one file selects router and AS by rack label; an unlabelled node waits",
         run: Run::Cluster(by_rack),
     },
     Scenario {
         name: "51-files-mistakes",
-        shows: "all errors in a file are reported together with line, column and key; no password is printed and \
+        description: "all errors in a file are reported together with line, column and key; no password is printed and \
              nothing starts",
-        run: Run::Site(mistakes),
+        run: Run::Site(config_errors),
     },
 ];
 
@@ -126,11 +126,11 @@ fn of_kube_vip(site: &mut Site) -> Result<()> {
         wait_equal(router, &[1, 2, 3])?;
     }
     for vipcast in &vipcasts {
-        never_said(vipcast, &[PLAIN])?;
+        expect_not_logged(vipcast, &[PLAIN])?;
     }
     let first = vipcasts.first().context("no vipcast")?;
-    first.wait_log(&event("config_warning").field_has("option", "singleNode"), SOON)?;
-    first.wait_log(&event("balancer_listening"), SOON)?;
+    first.wait_log(&event("config_warning").field_has("option", "singleNode"), TIMEOUT)?;
+    first.wait_log(&event("balancer_listening"), TIMEOUT)?;
     Ok(())
 }
 
@@ -159,8 +159,8 @@ fn of_our_form(site: &mut Site) -> Result<()> {
         wait_paths(router, &format!("{OTHER}/32"), &[route])?;
     }
     for vipcast in &vipcasts {
-        never_said(vipcast, &[PASSWORD])?;
-        vipcast.wait_log(&event("session_state").field("description", "leaf 1, rack 2; left"), SOON)?;
+        expect_not_logged(vipcast, &[PASSWORD])?;
+        vipcast.wait_log(&event("session_state").field("description", "leaf 1, rack 2; left"), TIMEOUT)?;
     }
     ensure!(
         !routers.iter().any(|router| router.paths(PREFIX).is_ok_and(|paths| paths.len() > 2)),
@@ -192,7 +192,7 @@ fn by_rack(cluster: &mut Cluster) -> Result<()> {
         vipcasts.push(cluster.site.vipcast(number, &spec)?);
     }
     for vipcast in &vipcasts {
-        vipcast.wait_log(&event("startup_waiting"), SOON)?;
+        vipcast.wait_log(&event("startup_waiting"), TIMEOUT)?;
     }
     for (name, rack) in [("n1", "r1"), ("n2", "r2")] {
         let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": name, "labels": {RACK: rack}}});
@@ -239,7 +239,7 @@ fn broken() -> Vec<(&'static str, String, Vec<&'static str>)> {
     ]
 }
 
-fn mistakes(site: &mut Site) -> Result<()> {
+fn config_errors(site: &mut Site) -> Result<()> {
     let node = site.node(1)?.clone();
     for (name, text, expected) in broken() {
         let path = write(&node, name, &text)?;
@@ -262,11 +262,11 @@ fn mistakes(site: &mut Site) -> Result<()> {
 /// Runs it to its end, which must come by itself.
 fn refused(node: &Host, spec: &Spec, expected: &[String]) -> Result<()> {
     let process = spec.start_as("mistake", node)?;
-    let status = process.wait_exit(SOON).with_context(|| format!("{:?}", spec.words()))?;
-    let said = process.said();
-    ensure!(status.code() == Some(1), "{:?} ended with {status}:\n{said}", spec.words());
-    let lines: Vec<&str> = said.lines().collect();
-    ensure!(lines == expected, "{:?} printed\n{said}\ninstead of\n{}", spec.words(), expected.join("\n"));
-    ensure!(!said.contains(PLAIN), "a password is in\n{said}");
+    let status = process.wait_exit(TIMEOUT).with_context(|| format!("{:?}", spec.args()))?;
+    let output = process.output();
+    ensure!(status.code() == Some(1), "{:?} ended with {status}:\n{output}", spec.args());
+    let lines: Vec<&str> = output.lines().collect();
+    ensure!(lines == expected, "{:?} printed\n{output}\ninstead of\n{}", spec.args(), expected.join("\n"));
+    ensure!(!output.contains(PLAIN), "a password is in\n{output}");
     Ok(())
 }

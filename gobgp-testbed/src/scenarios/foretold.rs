@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::hard::{outages, silent};
+use super::hard::{expect_outage_within, outages};
 use super::pair::{self, Pair};
-use super::{Run, SOON, Scenario};
+use super::{Run, Scenario, TIMEOUT};
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::lab::{Cut, Net, VIP};
@@ -14,16 +14,16 @@ use crate::parts::router::Kind;
 use crate::parts::vipcast::Spec;
 use crate::site::Site;
 
-pub(super) const FORETOLD: &[Scenario] = &[
+pub(super) const OUTAGE_ESTIMATES: &[Scenario] = &[
     Scenario {
         name: "48-check",
-        shows: "`vipcast check` exits with 1 on errors, reports conflicting timers and starts nothing",
+        description: "`vipcast check` exits with 1 on errors, reports conflicting timers and starts nothing",
         run: Run::Site(check),
     },
     Scenario {
         name: "48-outages",
-        shows: "outages predicted by `check` for a killed process and an API partition match what the client measures",
-        run: Run::Cluster(comes_true),
+        description: "outages predicted by `check` for a killed process and an API partition match what the client measures",
+        run: Run::Cluster(estimates_hold),
     },
 ];
 
@@ -66,20 +66,20 @@ fn check(site: &mut Site) -> Result<()> {
         ),
     ];
     let before = node.addresses("lo")?;
-    for (spec, code, words) in cases {
+    for (spec, code, fragments) in cases {
         let process = spec.start_as("check", &node)?;
-        let status = process.wait_exit(SOON)?;
-        let said = process.said();
-        ensure!(status.code() == Some(code), "{:?} ended with {status}:\n{said}", spec.words());
-        ensure!(said.contains(words), "{:?} printed\n{said}\nwithout {words:?}", spec.words());
-        let table = said.contains("max outage");
-        ensure!(table == (code != 1), "{:?} printed\n{said}", spec.words());
+        let status = process.wait_exit(TIMEOUT)?;
+        let output = process.output();
+        ensure!(status.code() == Some(code), "{:?} ended with {status}:\n{output}", spec.args());
+        ensure!(output.contains(fragments), "{:?} printed\n{output}\nwithout {fragments:?}", spec.args());
+        let table = output.contains("max outage");
+        ensure!(table == (code != 1), "{:?} printed\n{output}", spec.args());
     }
     ensure!(node.addresses("lo")? == before, "an address was bound");
     Ok(())
 }
 
-fn comes_true(cluster: &mut Cluster) -> Result<()> {
+fn estimates_hold(cluster: &mut Cluster) -> Result<()> {
     let pair = Pair::start(cluster, &[Kind::Bird], HOLD)?;
     let node = cluster.site.node(1)?.clone();
     let outages = outages(&node, &pair::spec(cluster, 1, &pair.routers, HOLD)?)?;
@@ -89,13 +89,13 @@ fn comes_true(cluster: &mut Cluster) -> Result<()> {
     let lost = clock::now();
     cluster.site.lab.cut(&node, Net::Management, Cut::Both)?;
     let moved = pair.wait_moved(cluster)?;
-    silent("API lost", &pair, lost, &moved, worst("API unreachable from the leader")?)?;
+    expect_outage_within("API lost", &pair, lost, &moved, worst("API unreachable from the leader")?)?;
     drop(pair);
     cluster.reset()?;
     let pair = Pair::start(cluster, &[Kind::Bird], HOLD)?;
     let killed = clock::now();
     pair.one.kill();
     let moved = pair.wait_moved(cluster)?;
-    silent("killed", &pair, killed, &moved, worst("vipcast killed")?)?;
+    expect_outage_within("killed", &pair, killed, &moved, worst("vipcast killed")?)?;
     pair.expect_no_return(&moved)
 }

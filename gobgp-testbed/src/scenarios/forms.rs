@@ -9,7 +9,7 @@ use super::bfd::peer_text;
 use super::conformance::{AS, NUMBER, open_with};
 use super::onlookers::read;
 use super::unnumbered::link_local;
-use super::{Run, SOON, Scenario};
+use super::{Run, Scenario, TIMEOUT};
 use crate::host::Host;
 use crate::lab::{Net, VIP6, node_address, node_address6};
 use crate::parts::bfd::Bfd;
@@ -20,10 +20,10 @@ use crate::parts::vipcast::Spec;
 use crate::site::Site;
 use crate::wait;
 
-pub(super) const FORMS: Scenario = Scenario {
+pub(super) const ENCODINGS: Scenario = Scenario {
     name: "24-wireshark-forms",
-    shows: "Wireshark accepts the less common encodings (AS_TRANS, link-local next hops, full lists)",
-    run: Run::Site(play),
+    description: "Wireshark accepts the less common encodings (AS_TRANS, link-local next hops, full lists)",
+    run: Run::Site(run),
 };
 
 /// Beyond 16 bits, so that a peer without four octets gets `AS_TRANS`.
@@ -34,7 +34,7 @@ const VIPS: u32 = 1000;
 const COMMUNITIES: u16 = 767;
 
 /// Nothing is to be detected here, and a busy machine is no cut path.
-const UNHURRIED: Bfd = Bfd { tx: 300, rx: 300, multiplier: 5 };
+const SLOW_BFD: Bfd = Bfd { tx: 300, rx: 300, multiplier: 5 };
 
 /// All that the node sends to peers and neighbours, on every device.
 const SENT: &str = "tcp port 179 or udp port 3784 or udp port 4784 or icmp6";
@@ -42,7 +42,7 @@ const SENT: &str = "tcp port 179 or udp port 3784 or udp port 4784 or icmp6";
 const BAD: &str = "sll.pkttype == 4 && (bgp || bfd || icmpv6) && \
     (_ws.malformed || _ws.expert.severity == error || _ws.expert.group == malformed)";
 
-fn play(site: &mut Site) -> Result<()> {
+fn run(site: &mut Site) -> Result<()> {
     let node = site.node(1)?.clone();
     let capture = Capture::everywhere(&node, SENT)?;
     let ours = routers(site, &node)?;
@@ -51,25 +51,25 @@ fn play(site: &mut Site) -> Result<()> {
     let host = site.host("scripted", NUMBER)?;
     let listener = Listener::open(&host, SocketAddr::from((Net::Data.v4(NUMBER), 179)))?;
     let vipcast = site.vipcast(1, &spec(site))?;
-    let mut session = listener.accept(SOON)?;
+    let mut session = listener.accept(TIMEOUT)?;
     establish(&mut session)?;
     for (what, filter) in forms(ours) {
-        wait::until(&format!("{what} in the capture"), SOON, || {
+        wait::until(&format!("{what} in the capture"), TIMEOUT, || {
             let found = read(capture.file(), &format!("sll.pkttype == 4 && {filter}"), &["frame.number"])?;
             ensure!(!found.is_empty(), "nothing is {filter}");
             Ok(())
         })?;
     }
-    wait::until("all VIPs, packed", SOON, || packed(&capture))?;
+    wait::until("all VIPs, packed", TIMEOUT, || packed(&capture))?;
     // Shorter than any message: 1/2.
     session.send(&wire::header(18, 4, &[]))?;
-    wait::until("a NOTIFICATION of another kind", SOON, || {
+    wait::until("a NOTIFICATION of another kind", TIMEOUT, || {
         let found = read(capture.file(), "sll.pkttype == 4 && bgp.notify.major_error == 1", &["frame.number"])?;
         ensure!(!found.is_empty(), "none yet");
         Ok(())
     })?;
     vipcast.term()?;
-    vipcast.wait_exit(SOON)?;
+    vipcast.wait_exit(TIMEOUT)?;
     let bad = read(capture.file(), BAD, &["frame.number", "_ws.expert.message"])?;
     ensure!(bad.is_empty(), "Wireshark reports {bad:?}");
     Ok(())
@@ -80,14 +80,18 @@ fn routers(site: &mut Site, node: &Host) -> Result<Ipv6Addr> {
     let neighbor = |address| Neighbor { asn: LOCAL_AS, ..Neighbor::new(address) };
     let inside = Conf { asn: LOCAL_AS, neighbors: vec![neighbor(node_address(1))], ..Conf::new(Kind::Gobgpd) };
     site.router(Kind::Gobgpd, inside)?;
-    let six = Neighbor { bfd: Some(UNHURRIED), extended_next_hop: true, ..neighbor(node_address6(1)) };
+    let six = Neighbor { bfd: Some(SLOW_BFD), extended_next_hop: true, ..neighbor(node_address6(1)) };
     site.router(Kind::Frr, Conf { neighbors: vec![six], ..Conf::new(Kind::Frr) })?;
     let host = site.lab.host("cabled", &[(Net::Client, 39)])?;
     site.lab.cable(node, &host, CABLE)?;
     let ours = link_local(node, CABLE)?;
     let neighbor =
         Neighbor { extended_next_hop: true, interface: Some(CABLE.to_owned()), ..neighbor(IpAddr::V6(ours)) };
-    site.router_on(&host, Kind::Bird, Conf { neighbors: vec![neighbor], bare: true, ..Conf::new(Kind::Bird) })?;
+    site.router_on(
+        &host,
+        Kind::Bird,
+        Conf { neighbors: vec![neighbor], no_kernel_routes: true, ..Conf::new(Kind::Bird) },
+    )?;
     Ok(ours)
 }
 
@@ -95,8 +99,13 @@ fn routers(site: &mut Site, node: &Host) -> Result<Ipv6Addr> {
 fn far_router(site: &mut Site, host: &Host) -> Result<()> {
     let source = Some(IpAddr::V4(Net::Far.v4(1)));
     let neighbor =
-        Neighbor { asn: LOCAL_AS, bfd: Some(UNHURRIED), multihop: Some(3), source, ..Neighbor::new(node_address(1)) };
-    site.router_on(host, Kind::Bird, Conf { neighbors: vec![neighbor], bare: true, ..Conf::new(Kind::Bird) }).map(drop)
+        Neighbor { asn: LOCAL_AS, bfd: Some(SLOW_BFD), multihop: Some(3), source, ..Neighbor::new(node_address(1)) };
+    site.router_on(
+        host,
+        Kind::Bird,
+        Conf { neighbors: vec![neighbor], no_kernel_routes: true, ..Conf::new(Kind::Bird) },
+    )
+    .map(drop)
 }
 
 /// 10.9.0.0 and on.
@@ -118,8 +127,8 @@ fn spec(site: &Site) -> Spec {
         .flag("bgpPeerOptions", options.join(","))
         .peer(Kind::Gobgpd.address(), LOCAL_AS, "", false)
         .peer(IpAddr::V4(Net::Data.v4(NUMBER)), AS.into(), "", false)
-        .peer_text(peer_text(Kind::Frr.address6(), Kind::Frr.asn(), false, UNHURRIED, ""))
-        .peer_text(peer_text(IpAddr::V4(Net::Far.v4(1)), Kind::Bird.asn(), true, UNHURRIED, ""))
+        .peer_text(peer_text(Kind::Frr.address6(), Kind::Frr.asn(), false, SLOW_BFD, ""))
+        .peer_text(peer_text(IpAddr::V4(Net::Far.v4(1)), Kind::Bird.asn(), true, SLOW_BFD, ""))
         .peer_text(format!("unnumbered:{CABLE}"))
 }
 
@@ -160,8 +169,8 @@ fn packed(capture: &Capture) -> Result<()> {
     let filter = format!("sll.pkttype == 4 && ip.dst == {} && bgp.nlri_prefix", Net::Data.v4(NUMBER));
     let lines = read(capture.file(), &filter, &["bgp.nlri_prefix"])?;
     let words = lines.iter().flat_map(|line| line.split(','));
-    let said = words.map(str::parse::<Ipv4Addr>).collect::<Result<BTreeSet<_>, _>>().context("no address")?;
-    ensure!(said == BTreeSet::from_iter(vips()), "{} VIPs in {} segments", said.len(), lines.len());
-    println!("    {} VIPs in {} segments", said.len(), lines.len());
+    let output = words.map(str::parse::<Ipv4Addr>).collect::<Result<BTreeSet<_>, _>>().context("no address")?;
+    ensure!(output == BTreeSet::from_iter(vips()), "{} VIPs in {} segments", output.len(), lines.len());
+    println!("    {} VIPs in {} segments", output.len(), lines.len());
     Ok(())
 }

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use rustix::process::Signal;
 
 use super::pair::{LO, Moved, Pair, VIP_ADDRESS};
-use super::{Run, SOON, Scenario};
+use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::node_address;
@@ -19,22 +19,22 @@ use crate::{clock, wait};
 pub(super) const FROZEN: &[Scenario] = &[
     Scenario {
         name: "05-frozen",
-        shows: "SIGSTOP for longer than the lease but within the hold time: no traffic returns to the resumed node",
+        description: "SIGSTOP for longer than the lease but within the hold time: no traffic returns to the resumed node",
         run: Run::Cluster(within_the_hold_time),
     },
     Scenario {
         name: "05-frozen-long",
-        shows: "SIGSTOP for longer than the lease and the hold time: no traffic returns to the resumed node",
+        description: "SIGSTOP for longer than the lease and the hold time: no traffic returns to the resumed node",
         run: Run::Cluster(beyond_the_hold_time),
     },
     Scenario {
         name: "05-hung",
-        shows: "the runtime hangs: the watchdog removes the route at the renew deadline and the VIP fails over",
+        description: "the runtime hangs: the watchdog removes the route at the renew deadline and the VIP fails over",
         run: Run::Cluster(hung),
     },
     Scenario {
         name: "05-systemd",
-        shows: "systemd receives ready, watchdog and stopping notifications, and none from a hung runtime",
+        description: "systemd receives ready, watchdog and stopping notifications, and none from a hung runtime",
         run: Run::Site(supervised),
     },
 ];
@@ -87,7 +87,7 @@ fn thaw(cluster: &Cluster, pair: &Pair, moved: &Moved, frozen: Duration) -> Resu
         "    figure: freeze to n1's last reply {:.1?}, to n2's first reply {:.1?}; longest outage {:.1?}",
         last.received.saturating_sub(frozen),
         moved.first_answer.saturating_sub(frozen),
-        pair.probe.silence(frozen, clock::now())?
+        pair.probe.longest_gap(frozen, clock::now())?
     );
     Ok(())
 }
@@ -97,7 +97,7 @@ fn supervised(site: &mut Site) -> Result<()> {
     let gobgpd = site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
     let path = site.node(1)?.file("notify.sock");
     let socket = UnixDatagram::bind(&path)?;
-    socket.set_read_timeout(Some(SOON))?;
+    socket.set_read_timeout(Some(TIMEOUT))?;
     let hear = || -> Result<String> {
         let mut message = [0; 64];
         let length = socket.recv(&mut message).context("systemd received no notification")?;
@@ -107,28 +107,28 @@ fn supervised(site: &mut Site) -> Result<()> {
     let vipcast = site.vipcast(1, &spec)?;
     let begin = [hear()?, hear()?, hear()?];
     ensure!(begin == ["READY=1", "WATCHDOG=1", "WATCHDOG=1"], "{begin:?}");
-    vipcast.wait_log(&event("route_advertised"), SOON)?;
+    vipcast.wait_log(&event("route_advertised"), TIMEOUT)?;
     vipcast.signal(Signal::USR2)?;
-    vipcast.wait_log(&event("fault_hang"), SOON)?;
+    vipcast.wait_log(&event("fault_hang"), TIMEOUT)?;
     socket.set_read_timeout(Some(Duration::from_millis(600)))?;
     // What was said before is heard still.
-    wait::until("notifications to systemd to stop", SOON, || match hear() {
-        Ok(said) => anyhow::bail!("{said}"),
+    wait::until("notifications to systemd to stop", TIMEOUT, || match hear() {
+        Ok(output) => anyhow::bail!("{output}"),
         Err(_) => vipcast.alive(),
     })?;
     vipcast.kill();
     let vipcast = site.vipcast(1, &spec)?;
     let hears = |expected: &str| {
-        wait::until(&format!("systemd to receive {expected}"), SOON, || {
-            let said = hear()?;
-            ensure!(said == expected, "{said}");
+        wait::until(&format!("systemd to receive {expected}"), TIMEOUT, || {
+            let output = hear()?;
+            ensure!(output == expected, "{output}");
             Ok(())
         })
     };
     hears("READY=1")?;
     vipcast.term()?;
     hears("STOPPING=1")?;
-    vipcast.wait_exit(SOON).map(drop)
+    vipcast.wait_exit(TIMEOUT).map(drop)
 }
 
 /// Every thread of the runtime blocks: only the watchdog's own thread is left, and it needs no more.
@@ -137,15 +137,15 @@ fn hung(cluster: &mut Cluster) -> Result<()> {
     let mark = pair.one.log().mark();
     let hang = clock::now();
     pair.one.signal(Signal::USR2)?;
-    let line = pair.one.wait_log_since(mark, &event("fault_hang"), SOON);
+    let line = pair.one.wait_log_since(mark, &event("fault_hang"), TIMEOUT);
     line.context("is VIPCAST_BIN built with the feature test-faults?")?;
-    let until = Pair::entitled_until(cluster)?;
+    let until = Pair::grant_deadline(cluster)?;
     for offset in pair.wait_withdrawn(until)? {
         // Not before the end either: that would not be the watchdog. A renewal may have been on its way.
         offset.expect("a route was gone", Duration::from_secs(1), BOUND + NOISE)?;
     }
     let moved = pair.wait_moved(cluster)?;
-    println!("    figure: outage {:.2?}", pair.probe.silence(hang, moved.first_answer)?);
+    println!("    figure: outage {:.2?}", pair.probe.longest_gap(hang, moved.first_answer)?);
     pair.expect_tables(&[moved.route()])?;
     pair.one.never_logged_since(mark, &event("session_state")).context("the runtime was not hung")?;
     pair.expect_no_return(&moved)?;

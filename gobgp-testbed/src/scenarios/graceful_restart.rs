@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::control::Control;
 use super::expect::Undo;
-use super::{Run, SOON, Scenario, services};
+use super::{Run, Scenario, TIMEOUT, services};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::{Net, VIP, VIP6, node_address};
@@ -24,7 +24,7 @@ use crate::{clock, wait};
 
 pub(super) const GRACEFUL_RESTART: Scenario = Scenario {
     name: "80-services-graceful-restart",
-    shows: "--bgpGracefulRestart: BIRD and FRR lose no packet while vipcast is stopped or killed, and remove routes \
+    description: "--bgpGracefulRestart: BIRD and FRR lose no packet while vipcast is stopped or killed, and remove routes \
          after End-of-RIB, a drain or the restart time",
     run: Run::Cluster(graceful_restart),
 };
@@ -36,7 +36,7 @@ const DELETED: &str = "10.88.0.41";
 /// How long vipcast stays down, or without the API. Routers remove unprotected routes well within this time.
 const PAUSE: Duration = Duration::from_secs(1);
 
-struct Stage<'a> {
+struct Fixture<'a> {
     cluster: &'a mut Cluster,
     routers: [Rc<Router>; 2],
     spec: Spec,
@@ -50,51 +50,51 @@ fn graceful_restart(cluster: &mut Cluster) -> Result<()> {
     web.set_endpoints6("six", &[("n1", true, true)])?;
     let old = Service::at(&api, "old", DELETED)?;
     old.set_endpoints("a", &[("n1", true, true)])?;
-    let mut stage = Stage::new(cluster)?;
+    let mut fixture = Fixture::new(cluster)?;
     let (served, deleted) = ([IpAddr::V4(VIP), IpAddr::V6(VIP6)], [DELETED.parse()?]);
-    let mut vipcast = stage.start(120)?;
-    stage.wait_routes(&[&served[..], &deleted].concat(), true)?;
+    let mut vipcast = fixture.start(120)?;
+    fixture.wait_routes(&[&served[..], &deleted].concat(), true)?;
 
     // One client forwards through each router.
-    let (site, every) = (&stage.cluster.site, Duration::from_millis(5));
+    let (site, every) = (&fixture.cluster.site, Duration::from_millis(5));
     let behind_frr = site.lab.host("client2", &[(Net::Client, 11)])?;
     behind_frr.ip(&format!("route add default via {}", Net::Client.v4(Kind::Frr.number())))?;
     behind_frr.ip(&format!("route add default via {}", Net::Client.v6(Kind::Frr.number())))?;
     let pairs = [&site.lab.client, &behind_frr].into_iter().flat_map(|client| served.map(|vip| (client, vip)));
     let probes = pairs.map(|(client, vip)| Probe::start(client, vip, every)).collect::<Result<Vec<_>>>()?;
     for probe in &probes {
-        wait::until("a reply", SOON, || probe.answers()?.first().copied().context("there is none"))?;
+        wait::until("a reply", TIMEOUT, || probe.answers()?.first().copied().context("there is none"))?;
     }
     let from = clock::now();
 
     vipcast.kill();
-    stage.hold_routes("after SIGKILL", &served)?;
-    vipcast = stage.start(120)?;
-    vipcast.leave(SOON)?;
+    fixture.hold_routes("after SIGKILL", &served)?;
+    vipcast = fixture.start(120)?;
+    vipcast.terminate(TIMEOUT)?;
     old.delete()?;
-    stage.hold_routes("after SIGTERM", &[&served[..], &deleted].concat())?;
-    vipcast = stage.start_without_api(&[&served[..], &deleted].concat())?;
-    stage.wait_routes(&deleted, false)?;
+    fixture.hold_routes("after SIGTERM", &[&served[..], &deleted].concat())?;
+    vipcast = fixture.start_without_api(&[&served[..], &deleted].concat())?;
+    fixture.wait_routes(&deleted, false)?;
     for probe in &probes {
         let lost = probe.lost(from)?;
         ensure!(lost == 0, "{lost} pings were lost");
     }
     drop(probes);
 
-    Control::of(stage.cluster.site.node(1)?).drain()?;
-    stage.wait_routes(&served, false)?;
-    vipcast.leave(SOON)?;
-    served.iter().try_for_each(|vip| stage.cluster.site.node(1)?.expect_address("lo", *vip, false))?;
+    Control::of(fixture.cluster.site.node(1)?).drain()?;
+    fixture.wait_routes(&served, false)?;
+    vipcast.terminate(TIMEOUT)?;
+    served.iter().try_for_each(|vip| fixture.cluster.site.node(1)?.expect_address("lo", *vip, false))?;
 
     // A node that does not return loses its routes after the restart time.
-    vipcast = stage.start(1)?;
-    stage.wait_routes(&served, true)?;
-    vipcast.leave(SOON)?;
-    stage.wait_routes(&served, false)?;
+    vipcast = fixture.start(1)?;
+    fixture.wait_routes(&served, true)?;
+    vipcast.terminate(TIMEOUT)?;
+    fixture.wait_routes(&served, false)?;
     web.delete()
 }
 
-impl<'a> Stage<'a> {
+impl<'a> Fixture<'a> {
     /// Starts both routers with their documented configurations, which use dynamic neighbours.
     fn new(cluster: &'a mut Cluster) -> Result<Self> {
         let page = repository_file("docs/routers.md")?;
@@ -123,7 +123,8 @@ impl<'a> Stage<'a> {
         let _outage = Undo::table(self.cluster.site.node(1)?, &chain)?;
         let vipcast = self.spawn(120)?;
         for router in &self.routers {
-            vipcast.wait_log(&event("session_state").field("peer", peer(router)).field("to", "Established"), SOON)?;
+            vipcast
+                .wait_log(&event("session_state").field("peer", peer(router)).field("to", "Established"), TIMEOUT)?;
         }
         self.hold_routes("without the API", stale)?;
         vipcast.never_logged(&event("end_of_rib"))?;
@@ -138,7 +139,7 @@ impl<'a> Stage<'a> {
     fn wait_sent(&self, vipcast: &Process, name: &'static str) -> Result<()> {
         self.routers
             .iter()
-            .try_for_each(|router| vipcast.wait_log(&event(name).field("peer", peer(router)), SOON).map(drop))
+            .try_for_each(|router| vipcast.wait_log(&event(name).field("peer", peer(router)), TIMEOUT).map(drop))
     }
 
     /// Checks both routers' kernel routes.
@@ -152,7 +153,7 @@ impl<'a> Stage<'a> {
 
     fn wait_routes(&self, vips: &[IpAddr], expected: bool) -> Result<()> {
         let what = format!("{} routes to {vips:?} via {}", if expected { "the" } else { "no" }, node_address(1));
-        wait::until(&what, SOON, || self.check_routes(vips, expected))
+        wait::until(&what, TIMEOUT, || self.check_routes(vips, expected))
     }
 
     fn hold_routes(&self, when: &str, vips: &[IpAddr]) -> Result<()> {

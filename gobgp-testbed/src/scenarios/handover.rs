@@ -16,49 +16,49 @@ use super::{Run, Scenario};
 pub(super) const HANDOVERS: &[Scenario] = &[
     Scenario {
         name: "42-control",
-        shows: "baseline without vipcast: packet loss in BIRD and FRR when the best route changes",
+        description: "baseline without vipcast: packet loss in BIRD and FRR when the best route changes",
         run: Run::Site(control::replaced_routes),
     },
     Scenario {
         name: "42-sigterm-bird",
-        shows: "three graceful leader shutdowns lose no ping or new connection; established connections are reset (BIRD)",
+        description: "three graceful leader shutdowns lose no ping or new connection; established connections are reset (BIRD)",
         run: Run::Cluster(moves::sigterm_bird),
     },
-    Scenario { name: "42-sigterm-frr", shows: "as above, with FRR", run: Run::Cluster(moves::sigterm_frr) },
+    Scenario { name: "42-sigterm-frr", description: "as above, with FRR", run: Run::Cluster(moves::sigterm_frr) },
     Scenario {
         name: "42-drain",
-        shows: "`vipcast drain` on the leader hands over without loss and is recorded in the node's Lease (BIRD and FRR)",
+        description: "`vipcast drain` on the leader hands over without loss and is recorded in the node's Lease (BIRD and FRR)",
         run: Run::Cluster(causes::drained),
     },
     Scenario {
         name: "42-unfit",
-        shows: "the leader's API server dies: it renews through another until a healthy node takes over, with no outage \
+        description: "the leader's API server dies: it renews through another until a healthy node takes over, with no outage \
              (BIRD and FRR)",
         run: Run::Cluster(causes::own_server_dead),
     },
     Scenario {
         name: "42-dead-candidate",
-        shows: "the first candidate has just died: the second acquires the lease with no outage",
+        description: "the first candidate has just died: the second acquires the lease with no outage",
         run: Run::Cluster(faults::dead_candidate),
     },
     Scenario {
         name: "42-half-heard",
-        shows: "the candidate with sessions to both routers is preferred over one with a single session",
-        run: Run::Cluster(faults::half_heard),
+        description: "the candidate with sessions to both routers is preferred over one with a single session",
+        run: Run::Cluster(faults::partly_connected_candidate),
     },
     Scenario {
         name: "42-two-offers",
-        shows: "a frozen first candidate that resumes too late does not acquire the lease",
+        description: "a frozen first candidate that resumes too late does not acquire the lease",
         run: Run::Cluster(faults::two_offers),
     },
     Scenario {
         name: "42-successor-dies",
-        shows: "the successor dies after acquiring the lease: the third node takes over within the lease duration",
+        description: "the successor dies after acquiring the lease: the third node takes over within the lease duration",
         run: Run::Cluster(faults::successor_dies),
     },
     Scenario {
         name: "42-old-offer",
-        shows: "a stale handover offer preserved by client-go is ignored",
+        description: "a stale handover offer preserved by client-go is ignored",
         run: Run::Cluster(faults::old_offer),
     },
 ];

@@ -16,16 +16,16 @@ use crate::parts::router::Kind;
 use crate::parts::vipcast::Spec;
 use crate::{clock, wait};
 
-pub(super) const HARD: &[Scenario] = &[
+pub(super) const NODE_FAILURE: &[Scenario] = &[
     Scenario {
         name: "47-power-loss",
-        shows: "power loss on the leader: the outage is as predicted despite the stale route, and the node returns as a \
+        description: "power loss on the leader: the outage is as predicted despite the stale route, and the node returns as a \
              follower",
         run: Run::Cluster(power_loss),
     },
     Scenario {
         name: "47-node-frozen",
-        shows: "the leader's node is paused: the outage is as predicted, and the node steps down on resume with no \
+        description: "the leader's node is paused: the outage is as predicted, and the node steps down on resume with no \
              failback",
         run: Run::Cluster(node_frozen),
     },
@@ -43,7 +43,7 @@ fn power_loss(cluster: &mut Cluster) -> Result<()> {
     let mut pair = Pair::start(cluster, &ROUTERS, HOLD)?;
     let spec = pair::spec(cluster, 1, &pair.routers, HOLD)?;
     let node = cluster.site.node(1)?.clone();
-    let worst = foretold(&node, &spec, "node isolated or powered off")?;
+    let worst = estimate(&node, &spec, "node isolated or powered off")?;
     let lost = clock::now();
     // It must not live to see one link go before the other.
     pair.one.freeze()?;
@@ -51,7 +51,7 @@ fn power_loss(cluster: &mut Cluster) -> Result<()> {
     pair.one.kill();
     cluster.servers.first_mut().context("no API server")?.kill();
     let moved = pair.wait_moved(cluster)?;
-    silent("power lost", &pair, lost, &moved, worst)?;
+    expect_outage_within("power lost", &pair, lost, &moved, worst)?;
     pair.expect_tables(&[pair.before(false), moved.route()])?;
     cluster.site.lab.power_on(&node, 1)?;
     let server = cluster.servers.first_mut().context("no API server")?;
@@ -65,7 +65,7 @@ fn node_frozen(cluster: &mut Cluster) -> Result<()> {
     let pair = Pair::start(cluster, &ROUTERS, HOLD)?;
     let spec = pair::spec(cluster, 1, &pair.routers, HOLD)?;
     let node = cluster.site.node(1)?.clone();
-    let worst = foretold(&node, &spec, "node isolated or powered off")?;
+    let worst = estimate(&node, &spec, "node isolated or powered off")?;
     let server = cluster.servers.first().context("no API server")?;
     let frozen = clock::now();
     pair.one.freeze()?;
@@ -74,7 +74,7 @@ fn node_frozen(cluster: &mut Cluster) -> Result<()> {
         cluster.site.lab.cut(&node, net, Cut::Both)?;
     }
     let moved = pair.wait_moved(cluster)?;
-    silent("node frozen", &pair, frozen, &moved, worst)?;
+    expect_outage_within("node frozen", &pair, frozen, &moved, worst)?;
     pair.expect_tables(&[pair.before(false), moved.route()])?;
     cluster.site.lab.heal_all()?;
     cluster.servers.first().context("no API server")?.process()?.thaw()?;
@@ -85,29 +85,35 @@ fn node_frozen(cluster: &mut Cluster) -> Result<()> {
 /// What `vipcast check` says of this command line, all of it.
 pub(super) fn outages(node: &Host, spec: &Spec) -> Result<Outages> {
     let process = spec.clone().check().switch("offline").start_as("check", node)?;
-    let status = process.wait_exit(super::SOON)?;
-    let said = process.said();
-    ensure!(status.code() != Some(1), "vipcast check ended with {status}:\n{said}");
-    outages::parse(&said)
+    let status = process.wait_exit(super::TIMEOUT)?;
+    let output = process.output();
+    ensure!(status.code() != Some(1), "vipcast check ended with {status}:\n{output}");
+    outages::parse(&output)
 }
 
 /// What it says of one failure.
-fn foretold(node: &Host, spec: &Spec, failure: &str) -> Result<Duration> {
+fn estimate(node: &Host, spec: &Spec, failure: &str) -> Result<Duration> {
     let outages = outages(node, spec)?;
     let worst = outages.get(failure).with_context(|| format!("no {failure:?} in {outages:?}"))?;
     worst.with_context(|| format!("{failure:?} is unbounded"))
 }
 
 /// Holds the silence since `from` against what was foretold.
-pub(super) fn silent(what: &str, pair: &Pair, from: Duration, moved: &Moved, worst: Duration) -> Result<()> {
+pub(super) fn expect_outage_within(
+    what: &str,
+    pair: &Pair,
+    from: Duration,
+    moved: &Moved,
+    worst: Duration,
+) -> Result<()> {
     // Until well after the move: an answer that gets lost then counts too.
-    wait::until("answers after the move", super::SOON, || {
+    wait::until("answers after the move", super::TIMEOUT, || {
         let last = pair.probe.answers()?.last().map(|answer| answer.received);
         ensure!(last > Some(moved.first_answer + Duration::from_millis(500)), "the last one was at {last:?}");
         Ok(())
     })?;
-    let silence = pair.probe.silence(from, clock::now())?;
-    println!("    figure: {what}: outage {} ms, predicted {} ms", silence.as_millis(), worst.as_millis());
-    timing!(silence <= worst + NOISE, "{what}: outage {silence:?}, predicted {worst:?}");
+    let outage = pair.probe.longest_gap(from, clock::now())?;
+    println!("    figure: {what}: outage {} ms, predicted {} ms", outage.as_millis(), worst.as_millis());
+    timing!(outage <= worst + NOISE, "{what}: outage {outage:?}, predicted {worst:?}");
     Ok(())
 }

@@ -14,78 +14,78 @@ use super::{Run, Scenario};
 pub(super) const HEALTH: &[Scenario] = &[
     Scenario {
         name: "40-answers",
-        shows: "no election: a 500, a redirect or a timeout removes route and address; a 200 restores them",
+        description: "no election: a 500, a redirect or a timeout removes route and address; a 200 restores them",
         run: Run::Site(anycast::answers),
     },
     Scenario {
         name: "40-uplink-anew",
-        shows: "no election: the session survives recreating the uplink, and the node is reachable again",
+        description: "no election: the session survives recreating the uplink, and the node is reachable again",
         run: Run::Site(anycast::uplink_anew),
     },
     Scenario {
         name: "40-all-unfit",
-        shows: "no election, all nodes unhealthy: no route, or with fail-open a route less preferred than a healthy \
+        description: "no election, all nodes unhealthy: no route, or with fail-open a route less preferred than a healthy \
              node's",
         run: Run::Site(anycast::all_unfit),
     },
     Scenario {
         name: "40-own-api",
-        shows: "no election: the local API server is killed, frozen and restored; checks reuse one connection",
+        description: "no election: the local API server is killed, frozen and restored; checks reuse one connection",
         run: Run::Cluster(anycast::own_api),
     },
     Scenario {
         name: "40-certificate",
-        shows: "a wrong CA, a wrong server name or a missing CA is reported, and the VIP is not advertised",
+        description: "a wrong CA, a wrong server name or a missing CA is reported, and the VIP is not advertised",
         run: Run::Cluster(anycast::certificate),
     },
     Scenario {
         name: "40-credentials",
-        shows: "the health check uses the kubeconfig's credentials if anonymous /readyz returns 401 or 403",
+        description: "the health check uses the kubeconfig's credentials if anonymous /readyz returns 401 or 403",
         run: Run::Cluster(credentials::shown),
     },
     Scenario {
         name: "40-hardened-api",
-        shows: "--bind-address with kubernetes_addr, P-521 keys, no anonymous access: no warning, also on a worker",
+        description: "--bind-address with kubernetes_addr, P-521 keys, no anonymous access: no warning, also on a worker",
         run: Run::Cluster(hardened::run),
     },
     Scenario {
         name: "40-unfit-claims-last",
-        shows: "a node with a dead API server leaves a free lease to others for 30 s; the first healthy node takes over",
+        description: "a node with a dead API server leaves a free lease to others for 30 s; the first healthy node takes over",
         run: Run::Cluster(claim::unfit_last),
     },
     Scenario {
         name: "40-worker-proxy",
-        shows: "a worker with an API proxy on loopback is no candidate for the VIP, unless it runs the load balancer",
+        description: "a worker with an API proxy on loopback is no candidate for the VIP, unless it runs the load balancer",
         run: Run::Cluster(proxy::worker_proxy),
     },
     Scenario {
         name: "40-start",
-        shows: "the health check adds negligible start-up time",
+        description: "the health check adds negligible start-up time",
         run: Run::Cluster(start::to_route),
     },
     Scenario {
         name: "40-unfit-leader",
-        shows: "the leader's API server dies: handover without loss, and no failback on recovery",
+        description: "the leader's API server dies: handover without loss, and no failback on recovery",
         run: Run::Cluster(moves::own_api),
     },
     Scenario {
         name: "40-uplink",
-        shows: "the leader's uplink loses carrier while the API is reachable: handover, and no failback",
+        description: "the leader's uplink loses carrier while the API is reachable: handover, and no failback",
         run: Run::Cluster(moves::uplink),
     },
     Scenario {
         name: "40-none-fit",
-        shows: "all nodes unhealthy: the leader keeps the lease until one node recovers",
+        description: "all nodes unhealthy: the leader keeps the lease until one node recovers",
         run: Run::Cluster(moves::none_fit),
     },
     Scenario {
         name: "40-one-flaps",
-        shows: "a health check that flaps on the leader for 25 s moves the VIP at most once",
+        description: "a health check that flaps on the leader for 25 s moves the VIP at most once",
         run: Run::Cluster(moves::one_flaps),
     },
     Scenario {
         name: "40-all-flap",
-        shows: "health checks flap on all nodes: after three moves, the dwell time limits further ones",
+        description: "health checks flap on all nodes: after three moves, the dwell time limits further ones",
         run: Run::Cluster(moves::all_flap),
     },
 ];

@@ -8,13 +8,13 @@ use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
 use super::control::Control;
-use super::expect::figure;
-use super::{Run, SOON, Scenario};
+use super::expect::print_timing;
+use super::{Run, Scenario, TIMEOUT};
 use crate::events::event;
 use crate::lab::Net;
 use crate::nodes::{Fault, Nodes};
 use crate::outcome::timing;
-use crate::parts::metal::{self, Metal, TOKEN, What};
+use crate::parts::metal::{self, Effect, Metal, TOKEN};
 use crate::parts::probe::Probe;
 use crate::parts::vipcast::Spec;
 use crate::site::Site;
@@ -22,7 +22,7 @@ use crate::{clock, lan, wait};
 
 pub(super) const HOOKS: Scenario = Scenario {
     name: "75-hooks",
-    shows: "an HTTPS hook is retried until it assigns a floating IP, and no output has its token; a hanging command \
+    description: "an HTTPS hook is retried until it assigns a floating IP, and no output has its token; a hanging command \
          times out, delays no handover and is killed on loss; the lease timer respects priorities",
     run: Run::Site(run),
 };
@@ -31,7 +31,7 @@ pub(super) const HOOKS: Scenario = Scenario {
 const SCRIPT: &str = r#"echo "$VIPCAST_NODE $2 $VIPCAST_VIP$bgp_peerpass $$" >>"$1"
 [ "$VIPCAST_NODE $2" != "n3 gain" ] || exec sleep 600"#;
 /// A gap between replies that a busy machine can cause.
-const UNNOTICED: Duration = Duration::from_millis(500);
+const MAX_GAP: Duration = Duration::from_millis(500);
 
 fn spec(site: &Site, number: u8, record: &Path) -> Spec {
     let command = json!(["/bin/sh", "-c", SCRIPT, "hook", record, "{{event}}"]);
@@ -44,13 +44,13 @@ fn spec(site: &Site, number: u8, record: &Path) -> Spec {
 fn run(site: &mut Site) -> Result<()> {
     let vip = lan::vip();
     let api = Metal::start(site, &metal::state(0, &[(&vip.to_string(), 32)]))?;
-    api.set_faults(&[metal::Fault::always("POST", What::Status(503, TOKEN))])?;
+    api.set_faults(&[metal::Fault::always("POST", Effect::Status(503, TOKEN))])?;
     let (record, headers) = (site.node(1)?.file("hooks.txt"), site.node(1)?.file("headers"));
     fs::write(&record, "")?;
     fs::write(&headers, format!("X-Auth-Token: {TOKEN}\n"))?;
     let first = spec(site, 1, &record).without("gainHookCommand").switch("startAsLeader").flag("failbackDelay", 0);
     let first = first.flag("gainHookURL", format!("{}/devices/{}/ips", api.url(), metal::device(1)));
-    let first = first.flag("gainHookBody", r#"{"address": "{{vip}}"}"#).flag("hookCA", api.authority.display());
+    let first = first.flag("gainHookBody", r#"{"address": "{{vip}}"}"#).flag("hookCA", api.ca.display());
     let mut nodes = Nodes::default();
     nodes.start(site, 1, first.flag("hookHeadersFile", headers.display()))?;
     for number in [2, 3] {
@@ -58,32 +58,34 @@ fn run(site: &mut Site) -> Result<()> {
         nodes.start(site, number, spec)?;
     }
     let probe = Probe::start(&site.host("neighbour", 70)?, vip, Duration::from_millis(10))?;
-    probe.wait_answer(1, clock::now(), SOON)?;
+    probe.wait_answer(1, clock::now(), TIMEOUT)?;
     retries(site, &nodes, &api)?;
 
     // Shutdown waits for the loss hook, and the successor's hanging gain hook does not delay the handover.
     Control::of(site.node(1)?).wait(Duration::ZERO, "/leadership/fit_others", &json!(["n3", "n2"]))?;
     fs::write(&record, "")?;
     let stopped = clock::now();
-    nodes.vipcast(1)?.leave(SOON)?;
+    nodes.vipcast(1)?.terminate(TIMEOUT)?;
     pids(&record, "n1 loss")?;
-    probe.wait_answer(3, stopped, SOON)?;
-    nodes.vipcast(3)?.wait_log(&event("hook_failed").mentions("timed out after 3 s"), SOON)?;
-    wait::until("the retry of the gain hook", SOON, || pids(&record, "n3 gain")?.get(1).cloned().context("none yet"))?;
+    probe.wait_answer(3, stopped, TIMEOUT)?;
+    nodes.vipcast(3)?.wait_log(&event("hook_failed").mentions("timed out after 3 s"), TIMEOUT)?;
+    wait::until("the retry of the gain hook", TIMEOUT, || {
+        pids(&record, "n3 gain")?.get(1).cloned().context("none yet")
+    })?;
     let (third, drained) = (Control::of(site.node(3)?), clock::now());
-    third.order(&["drain"])?;
-    probe.wait_answer(2, drained, SOON)?;
-    wait::until("the loss hook to replace the gain hook", SOON, || {
+    third.run_ok(&["drain"])?;
+    probe.wait_answer(2, drained, TIMEOUT)?;
+    wait::until("the loss hook to replace the gain hook", TIMEOUT, || {
         pids(&record, "n3 loss")?;
         let mut running = pids(&record, "n3 gain")?;
         running.retain(|pid| Path::new("/proc").join(pid).exists());
         ensure!(running.is_empty(), "the processes {running:?} remain");
         pids(&record, "n2 gain")
     })?;
-    let outage = probe.silence(stopped, clock::now())?;
-    figure("longest gap between replies in two handovers with a hanging hook", outage);
-    timing!(outage < UNNOTICED, "the outage lasted {outage:?}");
-    third.order(&["undrain"])?;
+    let outage = probe.longest_gap(stopped, clock::now())?;
+    print_timing("longest gap between replies in two handovers with a hanging hook", outage);
+    timing!(outage < MAX_GAP, "the outage lasted {outage:?}");
+    third.run_ok(&["undrain"])?;
     lease_timer(site, &mut nodes, &record)
 }
 
@@ -92,7 +94,7 @@ fn retries(site: &Site, nodes: &Nodes, api: &Metal) -> Result<()> {
     let (node, control) = (site.node(1)?, Control::of(site.node(1)?));
     control.wait(Duration::ZERO, "/hooks/failing/0/reason", &json!("HTTP 503 Service Unavailable"))?;
     let page = |path: &str| node.exec("curl", &["-sSf", "--max-time", "10", &format!("http://127.0.0.1:2112{path}")]);
-    let metrics = wait::until("the metric", SOON, || {
+    let metrics = wait::until("the metric", TIMEOUT, || {
         Some(page("/metrics")?).filter(|text| text.contains("\nvipcast_hooks_failing 1\n")).context("it is not 1")
     })?;
     let outputs = [metrics, page("/")?, page("/status")?, control.run(&["status"])?.out];
@@ -100,8 +102,8 @@ fn retries(site: &Site, nodes: &Nodes, api: &Metal) -> Result<()> {
     api.set_faults(&[])?;
     control.wait(Duration::ZERO, "/hooks/attempts/gain/success", &json!(1))?;
     ensure!(api.holder(lan::vip())? == Some(1), "the floating IP is not assigned to n1");
-    nodes.vipcast(1)?.wait_log(&event("hook_output").mentions("***"), SOON)?;
-    let leak = outputs.into_iter().chain([nodes.vipcast(1)?.said()]).find(|text| text.contains(TOKEN));
+    nodes.vipcast(1)?.wait_log(&event("hook_output").mentions("***"), TIMEOUT)?;
+    let leak = outputs.into_iter().chain([nodes.vipcast(1)?.output()]).find(|text| text.contains(TOKEN));
     ensure!(leak.is_none(), "the token is in {leak:?}");
     Ok(())
 }
@@ -110,11 +112,11 @@ fn retries(site: &Site, nodes: &Nodes, api: &Metal) -> Result<()> {
 fn lease_timer(site: &mut Site, nodes: &mut Nodes, record: &Path) -> Result<()> {
     let first = spec(site, 1, record).flag("failbackDelay", 0);
     nodes.start(site, 1, first)?;
-    wait::until("n1 to gain the VIP again", SOON, || pids(record, "n1 gain").and(pids(record, "n2 loss")))?;
+    wait::until("n1 to gain the VIP again", TIMEOUT, || pids(record, "n1 gain").and(pids(record, "n2 loss")))?;
     Control::of(site.node(2)?).wait(Duration::ZERO, "/leadership/fit_others", &json!(["n3"]))?;
     fs::write(record, "")?;
     nodes.inject(site, 1, Fault::Killed)?;
-    wait::until("a successor's gain hook", SOON, || pids(record, "n3 gain").or_else(|_| pids(record, "n2 gain")))?;
+    wait::until("a successor's gain hook", TIMEOUT, || pids(record, "n3 gain").or_else(|_| pids(record, "n2 gain")))?;
     timing!(pids(record, "n3 gain").is_ok(), "n2 claimed the lease before n3");
     Ok(())
 }

@@ -5,11 +5,11 @@ use std::fs;
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 
-use super::{Run, SOON, Scenario};
+use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::{VIP, node_address};
-use crate::parts::healthz::{Answer, Healthz};
+use crate::parts::healthz::{Healthz, Response};
 use crate::parts::kubelet::Kubelet;
 use crate::parts::router::{Conf, Kind};
 use crate::parts::vipcast::Spec;
@@ -20,17 +20,17 @@ use crate::site::PREFIX;
 pub(super) const IMAGE: &[Scenario] = &[
     Scenario {
         name: "59-image-life",
-        shows: "empty root, insecure kubeconfig, HTTP check: vipcast leads, hands over and exits cleanly",
-        run: Run::Cluster(life),
+        description: "empty root, insecure kubeconfig, HTTP check: vipcast leads, hands over and exits cleanly",
+        run: Run::Cluster(lifecycle),
     },
     Scenario {
         name: "59-image-https",
-        shows: "empty root, HTTPS check without a CA: public CAs are trusted and the cluster CA is not",
+        description: "empty root, HTTPS check without a CA: public CAs are trusted and the cluster CA is not",
         run: Run::Cluster(https),
     },
     Scenario {
         name: "59-image-name",
-        shows: "a health check whose host name resolves to the VIP is reported and never sent, even by the leader",
+        description: "a health check whose host name resolves to the VIP is reported and never sent, even by the leader",
         run: Run::Cluster(name_of_the_vip),
     },
 ];
@@ -40,28 +40,28 @@ const ENDPOINT: &str = "cp.example";
 const KUBECONFIG: &str = "/etc/kubernetes/admin.conf";
 const ADDRESS: &str = "controlPlaneHealthCheckAddress";
 
-fn life(cluster: &mut Cluster) -> Result<()> {
+fn lifecycle(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let node = |cluster: &Cluster, number: u8| -> Result<(Healthz, Process)> {
-        let check = Healthz::start(cluster.site.node(number)?, Answer::Good)?;
+        let check = Healthz::start(cluster.site.node(number)?, Response::Healthy)?;
         // By name: nothing but the hosts file knows it.
         let url = Healthz::url().replace("127.0.0.1", "localhost");
         let spec = cluster.spec(number, &[&bird])?.flag(ADDRESS, url);
-        let vipcast = start(cluster, number, spec, |text, authority| {
-            text.replace(&format!("certificate-authority: {authority}"), "insecure-skip-tls-verify: true")
+        let vipcast = start(cluster, number, spec, |text, ca| {
+            text.replace(&format!("certificate-authority: {ca}"), "insecure-skip-tls-verify: true")
         })?;
         Ok((check, vipcast))
     };
     let (_first_check, first) = node(cluster, 1)?;
-    cluster.wait_holder("n1", SOON)?;
-    bird.wait_best(PREFIX, node_address(1), SOON)?;
+    cluster.wait_holder("n1", TIMEOUT)?;
+    bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     let (_second_check, second) = node(cluster, 2)?;
-    first.wait_log(&event("candidates_changed").field_has("nodes", "n2"), SOON)?;
-    first.leave(SOON)?;
-    first.wait_log(&event("handover_complete"), SOON)?;
-    ensure!(event("shutdown_complete").matches(&first.log().tail(1)), "{}", first.said());
-    cluster.wait_holder("n2", SOON)?;
-    bird.wait_best(PREFIX, node_address(2), SOON)?;
+    first.wait_log(&event("candidates_changed").field_has("nodes", "n2"), TIMEOUT)?;
+    first.terminate(TIMEOUT)?;
+    first.wait_log(&event("handover_complete"), TIMEOUT)?;
+    ensure!(event("shutdown_complete").matches(&first.log().tail(1)), "{}", first.output());
+    cluster.wait_holder("n2", TIMEOUT)?;
+    bird.wait_best(PREFIX, node_address(2), TIMEOUT)?;
     second.alive()
 }
 
@@ -69,7 +69,7 @@ fn https(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let own = format!("https://{}:6443/readyz", crate::lab::Net::Management.v4(11));
     let vipcast = start(cluster, 1, cluster.spec(1, &[&bird])?.flag(ADDRESS, own), |text, _| text.to_owned())?;
-    let line = vipcast.wait_log(&event("health_check_invalid"), SOON)?;
+    let line = vipcast.wait_log(&event("health_check_invalid"), TIMEOUT)?;
     ensure!(line.contains("UnknownIssuer") && line.contains("--controlPlaneHealthCheckCAPath"), "{line}");
     Ok(())
 }
@@ -80,10 +80,10 @@ fn name_of_the_vip(cluster: &mut Cluster) -> Result<()> {
     cluster.site.node(1)?.ip(&format!("address add {VIP}/32 dev lo"))?;
     let url = format!("https://{ENDPOINT}:6443/readyz");
     let spec = cluster.spec(1, &[&bird])?.flag(ADDRESS, url);
-    let spec = spec.flag("controlPlaneHealthCheckCAPath", cluster.pki.authority.display());
+    let spec = spec.flag("controlPlaneHealthCheckCAPath", cluster.pki.ca.display());
     let spec = spec.flag("controlPlaneHealthCheckServerName", "kubernetes");
     let vipcast = start(cluster, 1, spec, |text, _| text.to_owned())?;
-    vipcast.wait_log(&event("health_check_invalid").field_has("reason", ENDPOINT).field_has("reason", VIP), SOON)?;
+    vipcast.wait_log(&event("health_check_invalid").field_has("reason", ENDPOINT).field_has("reason", VIP), TIMEOUT)?;
     vipcast.never_logged(&event("healthy"))
 }
 
@@ -92,7 +92,7 @@ fn name_of_the_vip(cluster: &mut Cluster) -> Result<()> {
 fn start(cluster: &Cluster, number: u8, spec: Spec, change: fn(&str, &str) -> String) -> Result<Process> {
     let kubelet = Kubelet::new(cluster.site.node(number)?)?;
     let text = fs::read_to_string(cluster.kubeconfig(number)?)?;
-    kubelet.write(KUBECONFIG, &change(&text, &cluster.pki.authority.display().to_string()))?;
+    kubelet.write(KUBECONFIG, &change(&text, &cluster.pki.ca.display().to_string()))?;
     kubelet.start(&pod(&spec.flag("k8sConfigPath", KUBECONFIG)))
 }
 
@@ -101,7 +101,7 @@ fn pod(spec: &Spec) -> Value {
         "hostNetwork": true,
         "hostAliases": [{"ip": VIP, "hostnames": [ENDPOINT]}],
         "containers": [{
-            "args": spec.words(),
+            "args": spec.args(),
             "securityContext": {"capabilities": {"add": ["NET_ADMIN", "NET_RAW"], "drop": ["ALL"]}},
             "volumeMounts": [{"name": "kubeconfig", "mountPath": KUBECONFIG, "readOnly": true}],
         }],

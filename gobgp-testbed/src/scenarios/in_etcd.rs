@@ -7,27 +7,27 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 
 use super::control::Control;
-use super::{Run, SOON, Scenario};
+use super::{Run, Scenario, TIMEOUT};
 use crate::events::event;
 use crate::lab::{Net, node_address};
 use crate::outcome::SetupFailed;
 use crate::parts::etcd::Etcd;
-use crate::parts::healthz::{Answer, Healthz};
+use crate::parts::healthz::{Healthz, Response};
 use crate::parts::pki::Pki;
 use crate::parts::router::{Conf, Kind, Router};
-use crate::scenarios::expect::figure;
+use crate::scenarios::expect::print_timing;
 use crate::site::{PREFIX, Site};
 use crate::{clock, wait};
 
 pub(super) const WITHOUT_KUBERNETES: &[Scenario] = &[
     Scenario {
         name: "43-etcd",
-        shows: "election in etcd with client certificates: handover, failover, quorum loss and recovery",
-        run: Run::Site(play),
+        description: "election in etcd with client certificates: handover, failover, quorum loss and recovery",
+        run: Run::Site(run),
     },
     Scenario {
         name: "43-members-bgp",
-        shows: "member election on three nodes: an unhealthy or drained leader hands over",
+        description: "member election on three nodes: an unhealthy or drained leader hands over",
         run: Run::Site(among_members),
     },
     lease_stores::MIGRATION,
@@ -40,44 +40,44 @@ fn holder(router: &Router) -> Result<u8> {
     (1..=3).find(|number| node_address(*number) == best).with_context(|| format!("{best} announces"))
 }
 
-fn play(site: &mut Site) -> Result<()> {
+fn run(site: &mut Site) -> Result<()> {
     let gobgpd = site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
     let address = |number: u8| Net::Management.v4(10 + number);
-    let seats = site.lab.nodes.iter().cloned().zip((1..=3).map(address)).collect();
-    let etcd = Etcd::start_with_tls(seats, &Pki::create(&site.lab.run.dir().join("etcd-pki"))?)?;
-    etcd.wait_healthy(SOON * 2).context(SetupFailed)?;
+    let member_hosts = site.lab.nodes.iter().cloned().zip((1..=3).map(address)).collect();
+    let etcd = Etcd::start_with_tls(member_hosts, &Pki::create(&site.lab.run.dir().join("etcd-pki"))?)?;
+    etcd.wait_healthy(TIMEOUT * 2).context(SetupFailed)?;
     let mut nodes = Vec::new();
     for number in 1..=3 {
         nodes.push(site.vipcast(number, &site.spec(number, &[&gobgpd]).lease_in(&etcd))?);
-        gobgpd.wait_best(PREFIX, node_address(1), SOON)?;
+        gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     }
     let [first, others @ ..] = &nodes[..] else { bail!("no vipcast") };
-    first.wait_log(&event("candidates_changed").field_has("nodes", "n2").field_has("nodes", "n3"), SOON)?;
+    first.wait_log(&event("candidates_changed").field_has("nodes", "n2").field_has("nodes", "n3"), TIMEOUT)?;
     let stopped = clock::now();
     first.term()?;
-    let status = first.wait_exit(SOON)?;
-    ensure!(status.code() == Some(0), "{}", first.said());
+    let status = first.wait_exit(TIMEOUT)?;
+    ensure!(status.code() == Some(0), "{}", first.output());
     first.wait_log(&event("handover_complete"), Duration::ZERO)?;
-    figure("handover and exit", clock::since(stopped));
+    print_timing("handover and exit", clock::since(stopped));
     let number = holder(&gobgpd)?;
     let (next, _) = others.iter().zip(2..).find(|(_, other)| *other == number).context("n1 announces still")?;
     let killed = clock::now();
     next.kill();
     let last = 5 - number;
-    gobgpd.wait_best(PREFIX, node_address(last), SOON)?;
-    figure("leader killed to takeover", clock::since(killed));
+    gobgpd.wait_best(PREFIX, node_address(last), TIMEOUT)?;
+    print_timing("leader killed to takeover", clock::since(killed));
     // One member of three left is no majority.
     let members = &etcd.members;
     for member in members.iter().take(2) {
         member.freeze()?;
     }
-    gobgpd.wait_gone(PREFIX, None, SOON)?;
+    gobgpd.wait_gone(PREFIX, None, TIMEOUT)?;
     for member in members.iter().take(2) {
         member.thaw()?;
     }
     // They may have to agree on a leader first, for longer than a lease lasts.
-    etcd.wait_healthy(SOON * 2)?;
-    gobgpd.wait_best(PREFIX, node_address(last), SOON)?;
+    etcd.wait_healthy(TIMEOUT * 2)?;
+    gobgpd.wait_best(PREFIX, node_address(last), TIMEOUT)?;
     wait::holds("it to stay there", Duration::from_secs(2), || {
         gobgpd.wait_best(PREFIX, node_address(last), Duration::ZERO).map(drop)
     })?;
@@ -88,19 +88,19 @@ fn among_members(site: &mut Site) -> Result<()> {
     let gobgpd = site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
     let mut nodes = Vec::new();
     for number in 1..=3 {
-        let program = Healthz::start(site.node(number)?, Answer::Good)?;
+        let program = Healthz::start(site.node(number)?, Response::Healthy)?;
         let spec = site.spec(number, &[&gobgpd]).among_members(number);
         let spec = spec.flag("controlPlaneHealthCheckAddress", Healthz::url());
         let spec = spec.flag("controlPlaneHealthCheckPeriodSeconds", 1);
         let spec = spec.flag("controlPlaneHealthCheckTimeoutSeconds", 1);
         nodes.push((program, site.vipcast(number, &spec)?));
     }
-    let first = wait::until("a node to announce", SOON, || holder(&gobgpd))?;
+    let first = wait::until("a node to announce", TIMEOUT, || holder(&gobgpd))?;
     let (program, vipcast) = nodes.get(usize::from(first) - 1).context("no such node")?;
-    program.set(Answer::Bad)?;
-    vipcast.wait_log(&event("handover_complete"), SOON)?;
+    program.set(Response::Unhealthy)?;
+    vipcast.wait_log(&event("handover_complete"), TIMEOUT)?;
     let second = holder(&gobgpd)?;
     Control::of(site.node(second)?).drain()?;
     // The first one is no better than before.
-    gobgpd.wait_best(PREFIX, node_address(6 - first - second), SOON).map(drop)
+    gobgpd.wait_best(PREFIX, node_address(6 - first - second), TIMEOUT).map(drop)
 }

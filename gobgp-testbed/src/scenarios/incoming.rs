@@ -5,9 +5,9 @@ use std::rc::Rc;
 
 use anyhow::{Context, Result, bail, ensure};
 
-use super::expect::{Undo, Watch, never_said, timed, wait_equal};
+use super::expect::{Undo, Watch, expect_not_logged, timed, wait_equal};
 use super::verdicts::counters;
-use super::{Run, SOON, Scenario};
+use super::{Run, Scenario, TIMEOUT};
 use crate::host::Host;
 use crate::lab::{Net, node_address};
 use crate::parts::router::{Conf, Kind, Neighbor, Router};
@@ -21,22 +21,22 @@ use crate::wait;
 pub(super) const INCOMING: &[Scenario] = &[
     Scenario {
         name: "25-passive",
-        shows: "passive sessions with four routers; unknown peers and duplicate connections are refused",
+        description: "passive sessions with four routers; unknown peers and duplicate connections are refused",
         run: Run::Site(passive),
     },
     Scenario {
         name: "25-passive-md5",
-        shows: "passive sessions with TCP-MD5: only the correct password connects",
+        description: "passive sessions with TCP-MD5: only the correct password connects",
         run: Run::Site(passwords),
     },
     Scenario {
         name: "25-other-ports",
-        shows: "two passive and two active sessions on non-default ports",
+        description: "two passive and two active sessions on non-default ports",
         run: Run::Site(other_ports),
     },
     Scenario {
         name: "26-collision",
-        shows: "ten connection collisions with BIRD and FRR each leave the one session that RFC 4271 requires",
+        description: "ten connection collisions with BIRD and FRR each leave the one session that RFC 4271 requires",
         run: Run::Site(collision),
     },
 ];
@@ -79,20 +79,20 @@ fn passive(site: &mut Site) -> Result<()> {
     let sessions: Vec<Watch<'_>> =
         Kind::ALL.into_iter().map(|kind| Watch::from_start(&vipcast, kind.address())).collect();
     for session in &sessions {
-        session.wait_words(&["to=Active"])?;
+        session.wait_change(&["to=Active"])?;
     }
     let mut routers = Vec::new();
     for kind in Kind::ALL {
         routers.push(site.router(kind, dialling(kind))?);
     }
     for router in &routers {
-        router.wait_established(node_address(1), SOON)?;
+        router.wait_established(node_address(1), TIMEOUT)?;
         wait_equal(router, &[1])?;
     }
-    a_stranger_is_refused(site, &vipcast)?;
+    an_unknown_peer_is_refused(site, &vipcast)?;
     a_second_connection_is_refused(&routers, &sessions)?;
     for (router, session) in routers.iter().zip(&sessions) {
-        come_back(router, session)?;
+        restart_router(router, session)?;
     }
     for session in &sessions {
         let dialled = session.changes().into_iter().find(|line| line.contains("to=Connect"));
@@ -102,11 +102,11 @@ fn passive(site: &mut Site) -> Result<()> {
 }
 
 /// Who is no peer hears Cease, Connection Rejected, and the log at debug says who it was.
-fn a_stranger_is_refused(site: &mut Site, vipcast: &Process) -> Result<()> {
-    let stranger = site.host("stranger", 60)?;
-    let mut session = Session::dial(&stranger, SocketAddr::new(IpAddr::V4(Net::Data.v4(60)), 0), node_port(179))?;
+fn an_unknown_peer_is_refused(site: &mut Site, vipcast: &Process) -> Result<()> {
+    let unknown = site.host("stranger", 60)?;
+    let mut session = Session::dial(&unknown, SocketAddr::new(IpAddr::V4(Net::Data.v4(60)), 0), node_port(179))?;
     session.expect(&wire::notification(6, 5, &[]))?;
-    let end = session.next(SOON)?;
+    let end = session.next(TIMEOUT)?;
     ensure!(end == Event::End(End::Closed), "the unknown peer's connection ended with {end:?}");
     vipcast.alive()
 }
@@ -124,9 +124,9 @@ fn a_second_connection_is_refused(routers: &[Rc<Router>], sessions: &[Watch<'_>]
 }
 
 /// The router ends and starts again, and dials.
-fn come_back(router: &Router, session: &Watch<'_>) -> Result<()> {
+fn restart_router(router: &Router, session: &Watch<'_>) -> Result<()> {
     router.stop()?;
-    session.wait_words(&["from=Established"])?;
+    session.wait_change(&["from=Established"])?;
     router.restart()?;
     let what = format!("{} restarted and dialled: route back", router.kind());
     timed(&what, || Ok(()), || wait_equal(router, &[1])).map(drop)
@@ -145,7 +145,7 @@ fn passwords(site: &mut Site) -> Result<()> {
     for router in [&right, &also_right] {
         wait_equal(router, &[1])?;
     }
-    wait::until("the kernel to drop SYNs with another signature and without", SOON, || {
+    wait::until("the kernel to drop SYNs with another signature and without", TIMEOUT, || {
         let [failure, not_found, _] = counters(&node)?;
         ensure!(failure > 0 && not_found > 0, "{failure} with another, {not_found} without");
         Ok(())
@@ -157,7 +157,7 @@ fn passwords(site: &mut Site) -> Result<()> {
         router.set_password(node_address(1), RIGHT)?;
         wait_equal(router, &[1])?;
     }
-    never_said(&vipcast, &[RIGHT, WRONG])
+    expect_not_logged(&vipcast, &[RIGHT, WRONG])
 }
 
 /// BIRD and FRR dial us at another port than 179; gobgpd and `OpenBGPD` are dialled at another.
@@ -203,8 +203,8 @@ fn collision(site: &mut Site) -> Result<()> {
         let preferred = if round % 2 == 0 { Side::Outgoing } else { Side::Incoming };
         for won in collide(site, &routers, preferred).with_context(|| format!("in round {round}"))? {
             match won {
-                Won::ByIdentifier => by_identifier += 1,
-                Won::ByBeingUp => by_session += 1,
+                Resolution::ByIdentifier => by_identifier += 1,
+                Resolution::ByBeingUp => by_session += 1,
             }
         }
     }
@@ -232,12 +232,12 @@ impl Side {
 
 /// What decided a collision (RFC 4271 §6.8).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Won {
+enum Resolution {
     ByIdentifier,
     ByBeingUp,
 }
 
-fn collide(site: &mut Site, routers: &[Rc<Router>], preferred: Side) -> Result<Vec<Won>> {
+fn collide(site: &mut Site, routers: &[Rc<Router>], preferred: Side) -> Result<Vec<Resolution>> {
     // The routers have 10.77.0.2 and 10.77.0.3.
     let id = if preferred == Side::Outgoing { "10.77.0.11" } else { "10.1.0.11" };
     let node = site.node(1)?.clone();
@@ -254,44 +254,44 @@ fn collide(site: &mut Site, routers: &[Rc<Router>], preferred: Side) -> Result<V
         routers.iter().map(|router| Watch::from_start(&vipcast, router.kind().address())).collect();
     for session in &sessions {
         for connection in ["outgoing", "incoming"] {
-            session.wait_words(&[&format!("connection=\"{connection}\""), "to=OpenSent"])?;
+            session.wait_change(&[&format!("connection=\"{connection}\""), "to=OpenSent"])?;
         }
     }
     drop(mute);
     let mut won = Vec::new();
     for (router, session) in routers.iter().zip(&sessions) {
-        router.wait_established(node_address(1), SOON)?;
+        router.wait_established(node_address(1), TIMEOUT)?;
         wait_equal(router, &[1])?;
         one_connection(&node, router.kind())?;
-        won.push(judge(&session.changes(), preferred)?);
+        won.push(check_collision(&session.changes(), preferred)?);
     }
     vipcast.term()?;
-    vipcast.wait_exit(SOON).map(drop)?;
+    vipcast.wait_exit(TIMEOUT).map(drop)?;
     for router in routers {
-        router.wait_gone(PREFIX, None, SOON)?;
+        router.wait_gone(PREFIX, None, TIMEOUT)?;
     }
     Ok(won)
 }
 
 /// Holds the changes of both connections to the RFC: the preferred one stays, unless the session of the other one was
 /// up when the OPEN came on it.
-fn judge(changes: &[String], preferred: Side) -> Result<Won> {
+fn check_collision(changes: &[String], preferred: Side) -> Result<Resolution> {
     let last = |side| changes.iter().rfind(|line| Side::of(line) == Some(side)).map(String::as_str).unwrap_or_default();
     let up: Vec<Side> =
         [Side::Outgoing, Side::Incoming].into_iter().filter(|side| last(*side).contains("to=Established")).collect();
     let &[kept] = up.as_slice() else { bail!("{up:?} are up: {changes:#?}") };
     if kept == preferred {
-        return Ok(Won::ByIdentifier);
+        return Ok(Resolution::ByIdentifier);
     }
     let place = |side, word: &str| changes.iter().position(|line| Side::of(line) == Some(side) && line.contains(word));
     let was_up = place(kept, "to=Established") < place(preferred, "from=OpenSent");
     ensure!(was_up, "the connection that the Identifiers prefer was not kept: {changes:#?}");
-    Ok(Won::ByBeingUp)
+    Ok(Resolution::ByBeingUp)
 }
 
 /// Waits until exactly one TCP connection with the router is left on the node.
 fn one_connection(node: &Host, kind: Kind) -> Result<()> {
-    wait::until(&format!("one connection with {kind}"), SOON, || {
+    wait::until(&format!("one connection with {kind}"), TIMEOUT, || {
         let address = kind.address().to_string();
         let text = node.exec("ss", &["-Htn", "state", "established", "dst", &address])?;
         match text.lines().count() {

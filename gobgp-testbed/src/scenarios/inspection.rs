@@ -19,27 +19,27 @@ use crate::paths;
 use crate::site::Site;
 
 /// The theme's scenarios.
-pub(super) const INSPECTION: &[Scenario] = &[
+pub(super) const PREFLIGHT: &[Scenario] = &[
     Scenario {
         name: "57-would-work",
-        shows: "`vipcast check` passes on a healthy node and changes nothing; it also runs unprivileged and checks the \
+        description: "`vipcast check` passes on a healthy node and changes nothing; it also runs unprivileged and checks the \
              Services lease and pool",
-        run: Run::Cluster(would_work),
+        run: Run::Cluster(valid_configuration),
     },
     Scenario {
         name: "57-would-not",
-        shows: "`check` reports remedies for refusing, silent and unreachable peers, missing permissions and a VIP in a \
+        description: "`check` reports remedies for refusing, silent and unreachable peers, missing permissions and a VIP in a \
              local subnet",
-        run: Run::Cluster(would_not),
+        run: Run::Cluster(invalid_configuration),
     },
     Scenario {
         name: "57-other-speaker",
-        shows: "`check` names another local BGP speaker and does not connect to that speaker's router",
+        description: "`check` names another local BGP speaker and does not connect to that speaker's router",
         run: Run::Cluster(other_speaker),
     },
     Scenario {
         name: "57-routers",
-        shows: "`check` reports the AS of four routers, and that this node is not configured on them",
+        description: "`check` reports the AS of four routers, and that this node is not configured on them",
         run: Run::Site(routers),
     },
 ];
@@ -57,14 +57,15 @@ pub(super) fn inspect(node: &Host, spec: &Spec, as_nobody: bool) -> Result<Findi
         command.args(["--reuid=65534", "--regid=65534", "--clear-groups", "--inh-caps=-all", "--bounding-set=-all"]);
         command.arg(&program);
     }
-    let output = command.args(spec.clone().check().switch("json").words()).output()?;
+    let output = command.args(spec.clone().check().switch("json").args()).output()?;
     let text = String::from_utf8(output.stdout)?;
     let code = output.status.code().context("it was killed")?;
     let document: Value = serde_json::from_str(&text).with_context(|| text.clone())?;
     ensure!(document.get("exit_code").and_then(Value::as_i64) == Some(code.into()), "exit code {code}: {text}");
     let checks = document.get("checks").and_then(Value::as_array).context("no checks")?;
-    let word = |check: &Value, name: &str| check.get(name).and_then(Value::as_str).unwrap_or_default().to_owned();
-    let findings = checks.iter().map(|check| (word(check, "check"), (word(check, "verdict"), word(check, "finding"))));
+    let field = |check: &Value, name: &str| check.get(name).and_then(Value::as_str).unwrap_or_default().to_owned();
+    let findings =
+        checks.iter().map(|check| (field(check, "check"), (field(check, "verdict"), field(check, "finding"))));
     Ok((code, findings.collect()))
 }
 
@@ -90,7 +91,7 @@ const ALL_GOOD: [(&str, &str); 13] = [
     ("router ID", "good"),
 ];
 
-fn would_work(cluster: &mut Cluster) -> Result<()> {
+fn valid_configuration(cluster: &mut Cluster) -> Result<()> {
     let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
     let socket = cluster.site.node(1)?.file("nobody.sock");
     let spec = cluster.spec(1, &[&gobgpd])?.flag("controlSocket", socket.display());
@@ -141,7 +142,7 @@ fn ensure_found(findings: &Findings, expected: &[(&str, &str, &str)]) -> Result<
 const NO_ELECTION: &str = "cannot get/list/watch/create/update leases in kube-system: leader election fails; cannot list \
                            endpointslices in default: other API servers are not discovered";
 
-fn would_not(cluster: &mut Cluster) -> Result<()> {
+fn invalid_configuration(cluster: &mut Cluster) -> Result<()> {
     let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
     let nobody = cluster.pki.client("nobody", None)?;
     let file = cluster.site.node(1)?.file("nobody.conf");
@@ -167,20 +168,20 @@ fn would_not(cluster: &mut Cluster) -> Result<()> {
     ensure!(findings.0 == 1, "{findings:#?}");
     ensure_found(&findings, &expected)?;
     let peer = gobgpd.kind();
-    without_rights(cluster, spec.clone().without_peers().peer(peer.address(), peer.asn(), "", false))?;
+    without_permissions(cluster, spec.clone().without_peers().peer(peer.address(), peer.asn(), "", false))?;
     let node = cluster.site.node(1)?;
-    let output = node.command(paths::vipcast()?).args(spec.check().switch("fix-hints").words()).output()?;
-    let said = String::from_utf8(output.stdout)?;
-    for words in ["\nvipcast manifest rbac | kubectl apply -f -\n", "max outage", "→ set --multihop"] {
-        ensure!(said.contains(words), "without {words:?}:\n{said}");
+    let output = node.command(paths::vipcast()?).args(spec.check().switch("fix-hints").args()).output()?;
+    let log_text = String::from_utf8(output.stdout)?;
+    for fragments in ["\nvipcast manifest rbac | kubectl apply -f -\n", "max outage", "→ set --multihop"] {
+        ensure!(log_text.contains(fragments), "without {fragments:?}:\n{log_text}");
     }
-    ensure!(!said.contains("secret"), "the password is shown:\n{said}");
+    ensure!(!log_text.contains("secret"), "the password is shown:\n{log_text}");
     let _ = fs::remove_file(file);
     Ok(())
 }
 
 /// The same account for Services with a pool.
-fn without_rights(cluster: &Cluster, spec: Spec) -> Result<()> {
+fn without_permissions(cluster: &Cluster, spec: Spec) -> Result<()> {
     let findings = inspect(cluster.site.node(1)?, &spec.switch("services").flag("servicesPool", "kubevip"), false)?;
     let may_not = format!(
         "cannot get/list/watch services: Services are not reconciled; cannot update services: Services get no annotations \

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 
-use super::expect::figure;
-use super::{Run, SOON, Scenario};
+use super::expect::print_timing;
+use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
-use crate::lan::{self, Failure, Lan, Speaker, Toll};
+use crate::lan::{self, Failure, Impact, Lan, Speaker};
 use crate::outcome::timing;
 use crate::{clock, paths, wait};
 
@@ -16,48 +16,48 @@ use crate::{clock, paths, wait};
 pub(super) const LAN: &[Scenario] = &[
     Scenario {
         name: "70-lan-stopped",
-        shows: "SIGTERM on the leader loses no ping at 500 per second, on the LAN or behind a router; no traffic returns",
-        run: Run::Cluster(|cluster| play(cluster, Failure::Stopped, Duration::from_secs(1), 3)),
+        description: "SIGTERM on the leader loses no ping at 500 per second, on the LAN or behind a router; no traffic returns",
+        run: Run::Cluster(|cluster| run(cluster, Failure::Stopped, Duration::from_secs(1), 3)),
     },
     Scenario {
         name: "70-lan-killed",
-        shows: "SIGKILL on the leader: the address expires in its kernel before another node binds it",
-        run: Run::Cluster(|cluster| play(cluster, Failure::Killed, Duration::from_millis(1500), 1)),
+        description: "SIGKILL on the leader: the address expires in its kernel before another node binds it",
+        run: Run::Cluster(|cluster| run(cluster, Failure::Killed, Duration::from_millis(1500), 1)),
     },
     Scenario {
         name: "70-lan-frozen",
-        shows: "the leader is frozen for 12 s: the address expires and the resumed process does not reclaim it",
-        run: Run::Cluster(|cluster| play(cluster, Failure::Frozen, Duration::from_millis(1500), 1)),
+        description: "the leader is frozen for 12 s: the address expires and the resumed process does not reclaim it",
+        run: Run::Cluster(|cluster| run(cluster, Failure::Frozen, Duration::from_millis(1500), 1)),
     },
     Scenario {
         name: "70-lan-resumed",
-        shows: "the leader keeps serving the VIP through a 2 s freeze and an immediate restart after SIGKILL",
+        description: "the leader keeps serving the VIP through a 2 s freeze and an immediate restart after SIGKILL",
         run: Run::Cluster(resumed),
     },
     Scenario {
         name: "70-lan-api-lost",
-        shows: "a leader partitioned from the API releases the VIP before another node takes over",
-        run: Run::Cluster(|cluster| play(cluster, Failure::ApiLost, Duration::from_millis(1500), 1)),
+        description: "a leader partitioned from the API releases the VIP before another node takes over",
+        run: Run::Cluster(|cluster| run(cluster, Failure::ApiLost, Duration::from_millis(1500), 1)),
     },
     Scenario {
         name: "70-lan-no-carrier",
-        shows: "carrier loss on the leader with the API reachable: another node takes over immediately",
-        run: Run::Cluster(|cluster| play(cluster, Failure::NoCarrier, Duration::from_millis(1500), 1)),
+        description: "carrier loss on the leader with the API reachable: another node takes over immediately",
+        run: Run::Cluster(|cluster| run(cluster, Failure::NoCarrier, Duration::from_millis(1500), 1)),
     },
     Scenario {
         name: "70-lan-server-dead",
-        shows: "the leader's API server hangs: another node takes over and no ping is lost",
-        run: Run::Cluster(|cluster| play(cluster, Failure::ServerDead, Duration::from_millis(1500), 1)),
+        description: "the leader's API server hangs: another node takes over and no ping is lost",
+        run: Run::Cluster(|cluster| run(cluster, Failure::ServerDead, Duration::from_millis(1500), 1)),
     },
     Scenario {
         name: "70-lan-server-killed",
-        shows: "the leader's API server is killed: another node takes over and no ping is lost",
-        run: Run::Cluster(|cluster| play(cluster, Failure::ServerKilled, Duration::from_millis(1500), 1)),
+        description: "the leader's API server is killed: another node takes over and no ping is lost",
+        run: Run::Cluster(|cluster| run(cluster, Failure::ServerKilled, Duration::from_millis(1500), 1)),
     },
     Scenario {
         name: "70-lan-power-loss",
-        shows: "the leader's node fails: a successor takes over before the lease expires",
-        run: Run::Cluster(|cluster| play(cluster, Failure::PowerLoss, Duration::from_millis(2500), 1)),
+        description: "the leader's node fails: a successor takes over before the lease expires",
+        run: Run::Cluster(|cluster| run(cluster, Failure::PowerLoss, Duration::from_millis(2500), 1)),
     },
 ];
 
@@ -65,19 +65,19 @@ pub(super) const LAN: &[Scenario] = &[
 const UNRENEWED: Duration = Duration::from_secs(5);
 
 /// The failure so many times; silences beyond `most` and two owners are defects, but for the moment of a handover.
-fn play(cluster: &mut Cluster, failure: Failure, most: Duration, times: usize) -> Result<()> {
+fn run(cluster: &mut Cluster, failure: Failure, most: Duration, times: usize) -> Result<()> {
     let mut lan = Lan::start(cluster, Speaker::Vipcast(paths::vipcast()?), vec![("vip_loglevel", "-4".to_owned())])?;
     for _ in 0..times {
-        let toll = lan.fail(failure)?;
-        println!("    figure: {failure}: {toll}");
-        let Toll { near, far, lost, doubled, strays } = toll;
+        let impact = lan.fail(failure)?;
+        println!("    figure: {failure}: {impact}");
+        let Impact { near, far, lost, dual_owned, stale_replies } = impact;
         timing!(near < most && far < most, "the outage exceeded {most:?}");
         let is_lossless = matches!(failure, Failure::Stopped | Failure::ServerDead | Failure::ServerKilled);
         let is_handover = is_lossless || failure == Failure::NoCarrier;
         let overlap = if is_handover { Duration::from_millis(100) } else { Duration::ZERO };
         ensure!(!is_lossless || lost == 0, "{lost} pings were lost");
-        ensure!(doubled <= overlap, "two owners for {doubled:?}");
-        ensure!(strays == 0, "{strays} pings returned to the former leader");
+        ensure!(dual_owned <= overlap, "two owners for {dual_owned:?}");
+        ensure!(stale_replies == 0, "{stale_replies} pings returned to the former leader");
     }
     Ok(())
 }
@@ -86,12 +86,12 @@ fn play(cluster: &mut Cluster, failure: Failure, most: Duration, times: usize) -
 fn resumed(cluster: &mut Cluster) -> Result<()> {
     let mut lan = Lan::start(cluster, Speaker::Vipcast(paths::vipcast()?), Vec::new())?;
     let holder = lan.settle(Duration::ZERO)?;
-    let probe = lan.ask(lan::vip())?;
-    probe.wait_answer(holder, Duration::ZERO, SOON)?;
+    let probe = lan.start_probe(lan::vip())?;
+    probe.wait_answer(holder, Duration::ZERO, TIMEOUT)?;
     let from = clock::now();
     let goes_on = |since: Duration| {
         let rest = UNRENEWED.saturating_sub(clock::since(since));
-        wait::holds("the holder to answer", rest, || probe.wait_answer(holder, clock::now(), SOON).map(drop))
+        wait::holds("the holder to answer", rest, || probe.wait_answer(holder, clock::now(), TIMEOUT).map(drop))
     };
     lan.speaker(holder)?.freeze()?;
     sleep(Duration::from_secs(2));
@@ -99,13 +99,13 @@ fn resumed(cluster: &mut Cluster) -> Result<()> {
     goes_on(from)?;
     let killed = clock::now();
     lan.speaker(holder)?.kill();
-    lan.speak(holder)?;
+    lan.start_speaker(holder)?;
     goes_on(killed)?;
-    let (next, silence) = (lan.settle(Duration::ZERO)?, probe.silence(from, clock::now())?);
-    figure("longest LAN outage", silence);
-    let (answered, doubled) = (probe.answered_by(from)?, lan.kernels().doubled(from)?);
+    let (next, outage) = (lan.settle(Duration::ZERO)?, probe.longest_gap(from, clock::now())?);
+    print_timing("longest LAN outage", outage);
+    let (answered, dual_owned) = (probe.answered_by(from)?, lan.monitor().dual_owned(from)?);
     ensure!(next == holder && answered.keys().eq([&Some(holder)]), "n{next} has it; answers came from {answered:?}");
-    ensure!(doubled.is_zero(), "dual ownership for {doubled:?}");
-    timing!(silence < Duration::from_millis(200), "the outage lasted {silence:?}");
+    ensure!(dual_owned.is_zero(), "dual ownership for {dual_owned:?}");
+    timing!(outage < Duration::from_millis(200), "the outage lasted {outage:?}");
     Ok(())
 }

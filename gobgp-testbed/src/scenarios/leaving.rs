@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::expect::{GRACEFUL_SHUTDOWN, Watch, external, fence, figure, wait_paths};
-use super::{Run, SOON, Scenario};
+use super::expect::{GRACEFUL_SHUTDOWN, Watch, external, fence, print_timing, wait_paths};
+use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::{Cut, NODE_AS, Net, VIP, node_address};
@@ -20,25 +20,25 @@ use crate::site::{PREFIX, Site};
 use crate::{clock, wait};
 
 /// Those of this theme.
-pub(super) const LEAVING: &[Scenario] = &[
+pub(super) const SHUTDOWN: &[Scenario] = &[
     Scenario {
         name: "38-texts",
-        shows: "vipcast logs the peer description, and each router logs a shutdown message of up to 255 octets",
+        description: "vipcast logs the peer description, and each router logs a shutdown message of up to 255 octets",
         run: Run::Site(texts),
     },
     Scenario {
         name: "38-drain-ebgp",
-        shows: "GRACEFUL_SHUTDOWN moves traffic to the other node before the route is withdrawn",
+        description: "GRACEFUL_SHUTDOWN moves traffic to the other node before the route is withdrawn",
         run: Run::Site(drain),
     },
     Scenario {
         name: "38-drain-ibgp",
-        shows: "graceful shutdown over iBGP, with LOCAL_PREF 0",
+        description: "graceful shutdown over iBGP, with LOCAL_PREF 0",
         run: Run::Site(drain_inside_the_as),
     },
     Scenario {
         name: "38-drain-lease",
-        shows: "graceful shutdown with a lease: a follower exits immediately; the leader keeps renewing and drains \
+        description: "graceful shutdown with a lease: a follower exits immediately; the leader keeps renewing and drains \
              until the renew deadline at most",
         run: Run::Cluster(drain_of_a_holder),
     },
@@ -62,7 +62,7 @@ fn spec(site: &Site, number: u8, asn: impl Fn(Kind) -> u32, options: impl Fn(Kin
 }
 
 fn wait_exit(vipcast: &Process) -> Result<()> {
-    let status = vipcast.wait_exit(SOON)?;
+    let status = vipcast.wait_exit(TIMEOUT)?;
     ensure!(status.code() == Some(0), "vipcast ended with {status}");
     Ok(())
 }
@@ -100,7 +100,7 @@ fn texts(site: &mut Site) -> Result<()> {
     wait_exit(&vipcast)?;
     for (router, mark) in routers.iter().zip(marks) {
         let kind = router.kind();
-        router.log()?.wait_line(mark, &[&received(kind, &text(kind))], SOON)?;
+        router.log()?.wait_line(mark, &[&received(kind, &text(kind))], TIMEOUT)?;
         let (peer, name) = (format!("{}:179", kind.address()), format!("spine {kind}"));
         let up = event("session_state").field("from", "OpenConfirm").field("to", "Established");
         let down = event("session_state").field("to", "Idle");
@@ -136,7 +136,7 @@ fn drain(site: &mut Site) -> Result<()> {
     }
     site.lab.client_via(Kind::Frr.number())?;
     let probe = Probe::start(&site.lab.client, IpAddr::V4(VIP), Duration::from_millis(2))?;
-    probe.wait_answer(1, clock::now(), SOON)?;
+    probe.wait_answer(1, clock::now(), TIMEOUT)?;
     let marks: Vec<u64> = routers.iter().map(|router| Ok(router.log()?.mark())).collect::<Result<_>>()?;
     let asked = clock::now();
     one.term()?;
@@ -154,28 +154,28 @@ fn drain(site: &mut Site) -> Result<()> {
     }
     let told = clock::since(asked);
     timing!(told < DRAIN, "the routers were checked only after {told:?}");
-    figure("SIGTERM to updated attributes on four routers", told);
-    let moved = probe.wait_answer(2, asked, SOON)?;
+    print_timing("SIGTERM to updated attributes on four routers", told);
+    let moved = probe.wait_answer(2, asked, TIMEOUT)?;
     timing!(moved < asked + DRAIN, "the traffic moved only after the withdrawal");
-    figure("SIGTERM to the first answer of the other node", moved.saturating_sub(asked));
+    print_timing("SIGTERM to the first answer of the other node", moved.saturating_sub(asked));
     one.alive().context("it left before its time")?;
     wait_exit(&one)?;
     let left = clock::since(asked);
     ensure!(left >= DRAIN, "vipcast left after {left:?}");
-    figure("SIGTERM to exit, with a 2000 ms drain delay", left);
+    print_timing("SIGTERM to exit, with a 2000 ms drain delay", left);
     for (router, mark) in routers.iter().zip(marks) {
         wait_paths(router, PREFIX, std::slice::from_ref(&second))?;
-        router.log()?.wait_line(mark, &[&received(router.kind(), "bye")], SOON)?;
+        router.log()?.wait_line(mark, &[&received(router.kind(), "bye")], TIMEOUT)?;
     }
-    let silence = probe.silence(asked, clock::now())?;
-    figure("longest outage", silence);
-    timing!(silence < DRAIN / 4, "the outage lasted {silence:?}");
+    let outage = probe.longest_gap(asked, clock::now())?;
+    print_timing("longest outage", outage);
+    timing!(outage < DRAIN / 4, "the outage lasted {outage:?}");
     site.node(1)?.expect_address("lo", IpAddr::V4(VIP), false)
 }
 
 /// Waits until this route is marked as about to go, the best one or not.
 fn wait_marked(router: &Router, route: &Path) -> Result<()> {
-    wait::until("the route to be marked", SOON, || {
+    wait::until("the route to be marked", TIMEOUT, || {
         let paths = router.paths(PREFIX)?;
         let is_it = |path: &Path| *path == Path { best: path.best, ..marked(route.clone()) };
         ensure!(paths.iter().any(is_it), "there are {paths:?}");
@@ -220,18 +220,18 @@ fn drain_of_a_holder(cluster: &mut Cluster) -> Result<()> {
     for number in [1, 2] {
         let spec = cluster.spec(number, &[&gobgpd, &bird])?.flag("bgpPeerOptions", &options);
         nodes.push(cluster.site.vipcast(number, &spec)?);
-        cluster.wait_holder("n1", SOON)?;
+        cluster.wait_holder("n1", TIMEOUT)?;
     }
     let [holder, follower] = nodes.as_slice() else { anyhow::bail!("two nodes are needed") };
     let route = external(node_address(1), Some(fence(cluster)?.med));
     for router in [&gobgpd, &bird] {
         wait_paths(router, PREFIX, std::slice::from_ref(&route))?;
-        router.wait_established(node_address(2), SOON)?;
+        router.wait_established(node_address(2), TIMEOUT)?;
     }
     let asked = clock::now();
     follower.term()?;
     wait_exit(follower)?;
-    figure("SIGTERM to follower exit", clock::since(asked));
+    print_timing("SIGTERM to follower exit", clock::since(asked));
     ensure!(clock::since(asked) < LONG / 2, "a node that announces nothing drained all the same");
     let asked = clock::now();
     holder.term()?;
@@ -245,14 +245,14 @@ fn drain_of_a_holder(cluster: &mut Cluster) -> Result<()> {
         ensure!(bird.paths(PREFIX)?.len() == 1, "the route is gone");
         Ok(())
     })?;
-    watches.iter().try_for_each(Watch::undisturbed)?;
+    watches.iter().try_for_each(Watch::expect_unchanged)?;
     let node = cluster.site.node(1)?.clone();
     cluster.site.lab.cut(&node, Net::Management, Cut::Both)?;
     let cut = clock::now();
     for router in [&gobgpd, &bird] {
-        router.wait_gone(PREFIX, None, SOON)?;
+        router.wait_gone(PREFIX, None, TIMEOUT)?;
     }
-    figure("API partition to withdrawal by a draining leader", clock::since(cut));
+    print_timing("API partition to withdrawal by a draining leader", clock::since(cut));
     ensure!(clock::since(asked) < LONG, "the drain ended by itself");
     wait_exit(holder)
 }

@@ -21,35 +21,35 @@ use crate::paths;
 pub(super) const MANIFESTS: &[Scenario] = &[
     Scenario {
         name: "55-posted",
-        shows: "all golden manifests pass a strict server-side dry run, also over the DaemonSets of two kube-vip \
+        description: "all golden manifests pass a strict server-side dry run, also over the DaemonSets of two kube-vip \
              versions",
-        run: Run::Cluster(posted::posted),
+        run: Run::Cluster(posted::validate),
     },
     Scenario {
         name: "55-packages",
-        shows: "the kustomize base and Helm chart lint, render and pass a strict server-side dry run",
+        description: "the kustomize base and Helm chart lint, render and pass a strict server-side dry run",
         run: Run::Cluster(posted::packages),
     },
     Scenario {
         name: "55-printed",
-        shows: "the generated static pod runs with its capabilities, probes and documented secret files",
-        run: Run::Cluster(printed::printed),
+        description: "the generated static pod runs with its capabilities, probes and documented secret files",
+        run: Run::Cluster(printed::generated),
     },
     Scenario {
         name: "55-arp",
-        shows: "kube-vip's documented --arp command generates a pod that serves the VIP with only its listed \
+        description: "kube-vip's documented --arp command generates a pod that serves the VIP with only its listed \
              capabilities",
         run: Run::Cluster(printed::in_the_lan),
     },
     Scenario {
         name: "55-eras",
-        shows: "kube-vip and kubespray manifests start, advertise and exit cleanly with only the image changed",
-        run: Run::Cluster(eras::eras),
+        description: "kube-vip and kubespray manifests start, advertise and exit cleanly with only the image changed",
+        run: Run::Cluster(eras::past_versions),
     },
     Scenario {
         name: "55-rights",
-        shows: "the permissions from `manifest rbac` are sufficient, and removing any one is reported",
-        run: Run::Cluster(rights::rights),
+        description: "the permissions from `manifest rbac` are sufficient, and removing any one is reported",
+        run: Run::Cluster(rights::permissions),
     },
 ];
 
@@ -64,12 +64,12 @@ pub(super) fn documents(text: &str) -> Result<Vec<Value>> {
 }
 
 /// Runs the vipcast under test to its end on a host; what it printed, and what it said.
-pub(super) fn run(host: &Host, words: &[&str]) -> Result<(String, String)> {
+pub(super) fn run(host: &Host, args: &[&str]) -> Result<(String, String)> {
     let mut command = host.command(paths::vipcast()?);
-    let output = command.args(words).env_clear().env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin").output()?;
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    ensure!(output.status.success(), "vipcast {words:?} ended with {}: {said}", output.status);
-    Ok((String::from_utf8(output.stdout)?, said))
+    let output = command.args(args).env_clear().env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin").output()?;
+    let log_text = String::from_utf8_lossy(&output.stderr).into_owned();
+    ensure!(output.status.success(), "vipcast {args:?} ended with {}: {log_text}", output.status);
+    Ok((String::from_utf8(output.stdout)?, log_text))
 }
 
 /// Where objects like this one are.
@@ -101,7 +101,7 @@ fn account(cluster: &Cluster, name: &str, number: u8) -> Result<Account> {
     let token = answer.pointer("/status/token").and_then(Value::as_str);
     let token = token.with_context(|| format!("no token for {name}: {code} {answer}"))?.to_owned();
     let server = crate::lab::Net::Management.v4(10 + number).to_string();
-    Ok(Account { token, authority: cluster.pki.authority.clone(), server })
+    Ok(Account { token, ca: cluster.pki.ca.clone(), server })
 }
 
 pub(super) fn make_account(api: &Api, name: &str) -> Result<()> {

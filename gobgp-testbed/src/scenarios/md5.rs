@@ -5,8 +5,8 @@ use std::rc::Rc;
 
 use anyhow::{Context, Result, ensure};
 
-use super::SOON;
-use super::expect::{Undo, Watch, never_said, wait_equal};
+use super::TIMEOUT;
+use super::expect::{Undo, Watch, expect_not_logged, wait_equal};
 use crate::events::field;
 use crate::lab::{node_address, node_address6};
 use crate::parts::router::{Conf, Kind, Neighbor, Router};
@@ -78,8 +78,8 @@ pub(super) fn passwords(site: &mut Site) -> Result<()> {
     let wrong = start(site, 2, WRONG, Some(RIGHT))?;
     let none = start(site, 3, "", None)?;
     for router in &routers {
-        router.wait_established(node_address(1), SOON)?;
-        router.wait_established(node_address6(2), SOON)?;
+        router.wait_established(node_address(1), TIMEOUT)?;
+        router.wait_established(node_address6(2), TIMEOUT)?;
     }
     for kind in Kind::ALL {
         // A password on our side only, the wrong one, and one on the router's side only.
@@ -119,7 +119,7 @@ fn only_the_right_ones_are_in(router: &Router) -> Result<()> {
 
 fn never_printed(vipcasts: &[&Process]) -> Result<()> {
     for vipcast in vipcasts {
-        never_said(vipcast, &[RIGHT, WRONG])?;
+        expect_not_logged(vipcast, &[RIGHT, WRONG])?;
     }
     Ok(())
 }
@@ -141,14 +141,14 @@ pub(super) fn closed_port(site: &mut Site) -> Result<()> {
         &site.router_host(kinds[0])?,
         "chain input { type filter hook input priority 0; tcp dport 179 reject with tcp reset; }",
     )?;
-    wait::until("the log to report unsigned resets", SOON, || {
-        let told = session
+    wait::until("the log to report unsigned resets", TIMEOUT, || {
+        let logged = session
             .changes()
             .into_iter()
             .find_map(|line| Some(field(&line, "reason")?.split_once("; MD5: ")?.1.to_owned()));
-        let told = told.context("nothing was logged")?;
-        let digits = told.trim_start_matches(|c: char| c.is_ascii_digit());
-        ensure!(digits.len() < told.len() && digits == UNSIGNED, "got {told:?}");
+        let logged = logged.context("nothing was logged")?;
+        let digits = logged.trim_start_matches(|c: char| c.is_ascii_digit());
+        ensure!(digits.len() < logged.len() && digits == UNSIGNED, "got {logged:?}");
         Ok(())
     })?;
     drop(wall);
@@ -156,7 +156,7 @@ pub(super) fn closed_port(site: &mut Site) -> Result<()> {
     let neighbors = vec![Neighbor { password: Some(RIGHT.to_owned()), ..Neighbor::new(node_address(1)) }];
     for kind in kinds {
         let router = site.router(kind, Conf { neighbors: neighbors.clone(), ..Conf::new(kind) })?;
-        router.wait_established(node_address(1), SOON)?;
+        router.wait_established(node_address(1), TIMEOUT)?;
     }
     never_printed(&[&vipcast])
 }

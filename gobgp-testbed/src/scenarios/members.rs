@@ -10,19 +10,19 @@ use std::time::Duration;
 
 use anyhow::{Context, Error, Result, bail, ensure};
 
-use super::{Run, SOON, Scenario};
+use super::{Run, Scenario, TIMEOUT};
 use crate::events::event;
 use crate::host::Host;
 use crate::lab::{Cut, Net};
-use crate::lan::{Kernels, vip};
+use crate::lan::{AddressMonitor, vip};
 use crate::outcome::timing;
 use crate::parts::kubelet::Kubelet;
 use crate::parts::probe::Probe;
 use crate::parts::vipcast::{Spec, socket};
-use crate::parts::visitor::{PORT, Visitors, serve};
+use crate::parts::visitor::{PORT, TcpProbe, serve};
 use crate::process::Process;
 use crate::scenarios::control::Control;
-use crate::scenarios::expect::figure;
+use crate::scenarios::expect::print_timing;
 use crate::scenarios::inspection::inspect;
 use crate::scenarios::manifests::{documents, run};
 use crate::site::Site;
@@ -31,25 +31,25 @@ use crate::{clock, paths, wait};
 pub(super) const MEMBERS: &[Scenario] = &[
     Scenario {
         name: "43-members",
-        shows: "member election with load balancers: the preferred node leads; no dual ownership after stop, kill, \
+        description: "member election with load balancers: the preferred node leads; no dual ownership after stop, kill, \
              partition or quorum loss",
-        run: Run::Site(play),
+        run: Run::Site(three_members),
     },
     Scenario {
         name: "43-members-manifest",
-        shows: "member election from `sample config`, `sample manifest` and `manifest pod`: the preferred node leads \
+        description: "member election from `sample config`, `sample manifest` and `manifest pod`: the preferred node leads \
              and fails over",
         run: Run::Site(by_kubelets),
     },
     Scenario {
         name: "43-members-five",
-        shows: "five members by host name over IPv6: an unknown host is refused; two failures are tolerated, three are \
+        description: "five members by host name over IPv6: an unknown host is refused; two failures are tolerated, three are \
              not",
         run: Run::Site(five),
     },
     Scenario {
         name: "43-members-replaced",
-        shows: "the VIP stays up through the documented member replacement with two rolling restarts",
+        description: "the VIP stays up through the documented member replacement with two rolling restarts",
         run: Run::Site(replaced),
     },
 ];
@@ -57,7 +57,7 @@ pub(super) const MEMBERS: &[Scenario] = &[
 /// How often the address is asked.
 const PING: Duration = Duration::from_millis(2);
 /// How often a client comes through the virtual IP and the load balancer there.
-const VISIT: Duration = Duration::from_millis(20);
+const CONNECT_INTERVAL: Duration = Duration::from_millis(20);
 /// Whom it meets.
 const SERVER: &str = "neighbour";
 /// What a busy machine adds to each of the following, in milliseconds.
@@ -78,7 +78,7 @@ const MAJORITY_RESTARTED: Duration = Duration::from_millis(500 + 2 * 2100 + 500 
 /// For how long two have the address while it moves: 30 ms, and what the machine takes for the rest.
 const HANDOVER: Duration = Duration::from_millis(300);
 /// So many pings may be lost while it moves several times: a tenth of a second.
-const FEW: usize = 50;
+const MAX_LOST_PINGS: usize = 50;
 
 const SECRET: &str = "a secret that three nodes know, and nobody else\n";
 
@@ -110,63 +110,63 @@ fn start(site: &mut Site, number: u8) -> Result<Rc<Process>> {
     site.vipcast(number, &Spec::start_command().flag("config", path.display()))
 }
 
-fn play(site: &mut Site) -> Result<()> {
-    let neighbour = site.host("neighbour", 70)?;
-    let (kernels, probe) = (Kernels::watch(&site.lab)?, Probe::start(&neighbour, vip(), PING)?);
+fn three_members(site: &mut Site) -> Result<()> {
+    let neighbor = site.host("neighbour", 70)?;
+    let (monitor, probe) = (AddressMonitor::watch(&site.lab)?, Probe::start(&neighbor, vip(), PING)?);
     // The client's host is the server's too.
-    let (_server, visitors) = (serve(&neighbour, SERVER)?, Visitors::start(&neighbour, vip(), VISIT)?);
+    let (_server, tcp_probe) = (serve(&neighbor, SERVER)?, TcpProbe::start(&neighbor, vip(), CONNECT_INTERVAL)?);
     // Where this is refused it may come late.
-    let _ = visitors.hurry();
+    let _ = tcp_probe.set_realtime();
     let began = clock::now();
     let mut nodes = (1..=3).map(|number| start(site, number)).collect::<Result<Vec<_>>>()?;
     // Whichever was started first, the one that is to lead does.
-    figure("started and answering after", probe.wait_answer(2, began, SOON)?.saturating_sub(began));
+    print_timing("started and answering after", probe.wait_answer(2, began, TIMEOUT)?.saturating_sub(began));
     wait_others(site, &nodes, 2)?;
-    served(&visitors, "started", began, STARTED)?;
-    look_at_secrets(site.node(3)?)?;
+    served(&tcp_probe, "started", began, STARTED)?;
+    check_secrets(site.node(3)?)?;
     // What the server's name led to last stays.
     let nameless = clock::now();
     site.lab.nodes.iter().try_for_each(|node| node.names(""))?;
     wait::holds("clients to come", Duration::from_secs(2), || Ok(()))?;
-    served(&visitors, "without names", nameless, STOPPED)?;
+    served(&tcp_probe, "without names", nameless, STOPPED)?;
 
     let stopped = clock::now();
     let second = node(&nodes, 2)?;
     second.term()?;
-    ensure!(second.wait_exit(SOON)?.code() == Some(0), "{}", second.said());
+    ensure!(second.wait_exit(TIMEOUT)?.code() == Some(0), "{}", second.output());
     let holder = other_than(&probe, 2, stopped)?;
-    figure("outage after SIGTERM", probe.silence(stopped, clock::now())?);
+    print_timing("outage after SIGTERM", probe.longest_gap(stopped, clock::now())?);
     ensure!(probe.lost(stopped)? == 0, "{} pings were lost", probe.lost(stopped)?);
     replace(site, &mut nodes, 2)?;
     wait_others(site, &nodes, holder)?;
-    served(&visitors, "stopped", stopped, STOPPED)?;
+    served(&tcp_probe, "stopped", stopped, STOPPED)?;
 
     let killed = clock::now();
     node(&nodes, holder)?.kill();
     let next = other_than(&probe, holder, killed)?;
-    let silence = probe.silence(killed, clock::now())?;
-    figure("outage after SIGKILL", silence);
-    timing!(silence < DEAD, "the outage lasted {silence:?}");
+    let outage = probe.longest_gap(killed, clock::now())?;
+    print_timing("outage after SIGKILL", outage);
+    timing!(outage < DEAD, "the outage lasted {outage:?}");
     replace(site, &mut nodes, holder)?;
     wait_others(site, &nodes, next)?;
-    served(&visitors, "killed", killed, DEAD)?;
-    let next = without_power(site, &probe, &visitors, next)?;
+    served(&tcp_probe, "killed", killed, DEAD)?;
+    let next = without_power(site, &probe, &tcp_probe, next)?;
     wait_others(site, &nodes, next)?;
-    let last = cut_off(site, &probe, &visitors, next)?;
-    start_again(site, &mut nodes, (&probe, &visitors), last)?;
+    let last = cut_off(site, &probe, &tcp_probe, next)?;
+    start_again(site, &mut nodes, (&probe, &tcp_probe), last)?;
 
-    let doubled = kernels.doubled(began)?;
-    figure("dual ownership", doubled);
+    let dual_owned = monitor.dual_owned(began)?;
+    print_timing("dual ownership", dual_owned);
     // The handover at SIGTERM is one.
-    ensure!(doubled <= HANDOVER, "two owners for {doubled:?}");
+    ensure!(dual_owned <= HANDOVER, "two owners for {dual_owned:?}");
     nodes.iter().try_for_each(|process| {
-        ensure!(!process.said().contains("a secret that"), "the secret is in the log");
+        ensure!(!process.output().contains("a secret that"), "the secret is in the log");
         Ok(())
     })
 }
 
 /// `vipcast check` says who has another secret than the other members.
-fn look_at_secrets(node: &Host) -> Result<()> {
+fn check_secrets(node: &Host) -> Result<()> {
     let look = |path: &Path| -> Result<(String, String)> {
         let (_, mut findings) = inspect(node, &Spec::start_command().flag("config", path.display()), false)?;
         findings.remove("members").context("the status has no members")
@@ -186,11 +186,11 @@ fn look_at_secrets(node: &Host) -> Result<()> {
 }
 
 /// Fails where nobody who came since then was served for longer than this.
-fn served(visitors: &Visitors, what: &str, from: Duration, limit: Duration) -> Result<()> {
-    visitors.wait_met(SERVER, clock::now(), SOON)?;
-    let (failed, silence) = visitors.unserved(from, clock::now())?;
-    figure(&format!("{what}: {failed} load balancer connections failed; outage"), silence);
-    timing!(silence < limit, "{what}: no client was served for {silence:?}");
+fn served(tcp_probe: &TcpProbe, what: &str, from: Duration, limit: Duration) -> Result<()> {
+    tcp_probe.wait_server(SERVER, clock::now(), TIMEOUT)?;
+    let (failed, outage) = tcp_probe.failures_and_outage(from, clock::now())?;
+    print_timing(&format!("{what}: {failed} load balancer connections failed; outage"), outage);
+    timing!(outage < limit, "{what}: no client was served for {outage:?}");
     Ok(())
 }
 
@@ -198,7 +198,7 @@ fn served(visitors: &Visitors, what: &str, from: Duration, limit: Duration) -> R
 fn start_again(
     site: &mut Site,
     nodes: &mut [Rc<Process>],
-    (probe, visitors): (&Probe, &Visitors),
+    (probe, tcp_probe): (&Probe, &TcpProbe),
     holder: u8,
 ) -> Result<()> {
     let killed = clock::now();
@@ -206,7 +206,7 @@ fn start_again(
     sleep(RESTART);
     replace(site, nodes, holder)?;
     wait_others(site, nodes, holder)?;
-    served(visitors, "killed and started again", killed, KILLED)?;
+    served(tcp_probe, "killed and started again", killed, KILLED)?;
 
     // The majority has forgotten who holds the lease, and does not vote for as long as that may last.
     let (killed, other) = (clock::now(), holder % 3 + 1);
@@ -214,7 +214,7 @@ fn start_again(
     sleep(RESTART);
     [holder, other].into_iter().try_for_each(|number| replace(site, nodes, number))?;
     wait::holds("the lease to be held again", Duration::from_secs(4), || Ok(()))?;
-    served(visitors, "two killed and started again", killed, MAJORITY_RESTARTED)?;
+    served(tcp_probe, "two killed and started again", killed, MAJORITY_RESTARTED)?;
 
     // The address is still there, so somebody may have held the lease: nobody votes for as long as that may last.
     let killed = clock::now();
@@ -222,47 +222,47 @@ fn start_again(
     sleep(RESTART);
     (1..=3).try_for_each(|number| replace(site, nodes, number))?;
     wait::holds("the lease to be held again", Duration::from_secs(4), || Ok(()))?;
-    served(visitors, "all killed and started again", killed, DEAD + RESTART)?;
+    served(tcp_probe, "all killed and started again", killed, DEAD + RESTART)?;
 
     // The kernel lets go by itself. Where all are new nothing hangs on what they forgot.
     nodes.iter().for_each(|process| process.kill());
-    wait_nobody(&site.lab.nodes)?;
+    wait_no_owner(&site.lab.nodes)?;
     let again = clock::now();
     (1..=3).try_for_each(|number| replace(site, nodes, number))?;
-    figure("all restarted: answering after", probe.wait_answer(2, again, SOON)?.saturating_sub(again));
-    served(visitors, "all restarted", again, STARTED)
+    print_timing("all restarted: answering after", probe.wait_answer(2, again, TIMEOUT)?.saturating_sub(again));
+    served(tcp_probe, "all restarted", again, STARTED)
 }
 
 /// Nobody hears the holder any more. Who has the address then.
-fn without_power(site: &Site, probe: &Probe, visitors: &Visitors, holder: u8) -> Result<u8> {
+fn without_power(site: &Site, probe: &Probe, tcp_probe: &TcpProbe, holder: u8) -> Result<u8> {
     let (gone, node) = (clock::now(), site.node(holder)?);
     [Net::Management, Net::Data].into_iter().try_for_each(|net| site.lab.cut(node, net, Cut::Both))?;
     let next = other_than(probe, holder, gone)?;
-    served(visitors, "without power", gone, DEAD)?;
+    served(tcp_probe, "without power", gone, DEAD)?;
     site.lab.heal_all().map(|()| next)
 }
 
 /// First the holder is cut off from the others, then each from each. Who has the address in the end.
-fn cut_off(site: &Site, probe: &Probe, visitors: &Visitors, holder: u8) -> Result<u8> {
+fn cut_off(site: &Site, probe: &Probe, tcp_probe: &TcpProbe, holder: u8) -> Result<u8> {
     // It is no majority, although its neighbours hear it.
     let cut = clock::now();
     site.lab.cut(site.node(holder)?, Net::Management, Cut::Both)?;
     let next = other_than(probe, holder, cut)?;
-    let silence = probe.silence(cut, clock::now())?;
-    figure("outage after partition", silence);
-    timing!(silence < KILLED, "the outage after the partition lasted {silence:?}");
+    let outage = probe.longest_gap(cut, clock::now())?;
+    print_timing("outage after partition", outage);
+    timing!(outage < KILLED, "the outage after the partition lasted {outage:?}");
     let stays = || -> Result<()> {
         let by = probe.answered_by(clock::now().saturating_sub(Duration::from_millis(200)))?;
         ensure!(by.keys().copied().eq([Some(next)]), "it is answered by {by:?}");
         Ok(())
     };
     wait::holds("the address to stay while a follower is cut off", Duration::from_secs(5), stays)?;
-    served(visitors, "cut off", cut, KILLED)?;
+    served(tcp_probe, "cut off", cut, KILLED)?;
     site.lab.heal_all()?;
     wait::holds("the address to stay when it is back", Duration::from_secs(2), stays)?;
 
     site.lab.nodes.iter().try_for_each(|node| site.lab.cut(node, Net::Management, Cut::Both))?;
-    wait_nobody(&site.lab.nodes)?;
+    wait_no_owner(&site.lab.nodes)?;
     site.lab.heal_all()?;
     other_than(probe, 0, clock::now())
 }
@@ -292,7 +292,7 @@ impl Members {
     fn stop(&mut self, number: u8) -> Result<()> {
         let Some(former) = self.running.remove(&number) else { return Ok(()) };
         former.term()?;
-        former.wait_exit(SOON).map(drop)
+        former.wait_exit(TIMEOUT).map(drop)
     }
 
     fn start(&mut self, number: u8, all: &[u8]) -> Result<()> {
@@ -315,7 +315,7 @@ impl Members {
 
     /// Waits until one that runs has the address, and nobody else.
     fn wait_owner(&self) -> Result<u8> {
-        wait::until("one member to have the address", SOON * 2, || match owners(&self.hosts)?[..] {
+        wait::until("one member to have the address", TIMEOUT * 2, || match owners(&self.hosts)?[..] {
             [owner] if self.running.contains_key(&owner) => Ok(owner),
             ref owners => bail!("{owners:?} have it"),
         })
@@ -330,14 +330,14 @@ fn five(site: &mut Site) -> Result<()> {
     (1..=5).try_for_each(|number| members.start(number, &[1, 2, 3, 4, 5]))?;
     members.wait_owner()?;
 
-    let read = site.host("neighbour", 70)?.inside(|| {
+    let read = site.host("neighbour", 70)?.in_namespace(|| {
         let mut stream = TcpStream::connect((Net::Data.v6(11), 10000))?;
-        stream.set_read_timeout(Some(SOON))?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
         Ok(stream.read(&mut [0])?)
     })?;
     ensure!(read == 0, "an unknown host got a response");
     let asked = members.running.get(&1).context("n1 does not run")?;
-    asked.wait_log(&event("member_unknown").field_has("address", Net::Data.v6(70)), SOON)?;
+    asked.wait_log(&event("member_unknown").field_has("address", Net::Data.v6(70)), TIMEOUT)?;
 
     for _ in 0..2 {
         let holder = members.wait_owner()?;
@@ -345,26 +345,26 @@ fn five(site: &mut Site) -> Result<()> {
     }
     members.wait_owner()?;
     members.running.pop_first();
-    wait_nobody(&members.hosts)?;
-    wait::holds("all nodes to unbind the VIP", Duration::from_secs(3), || nobody(&members.hosts))
+    wait_no_owner(&members.hosts)?;
+    wait::holds("all nodes to unbind the VIP", Duration::from_secs(3), || expect_no_owner(&members.hosts))
 }
 
 fn replaced(site: &mut Site) -> Result<()> {
-    let neighbour = site.host("neighbour", 70)?;
+    let neighbor = site.host("neighbour", 70)?;
     let mut members = Members::new(site, 4, |number| Net::Data.v4(10 + number).to_string())?;
-    let (kernels, probe) = (Kernels::watch(&site.lab)?, Probe::start(&neighbour, vip(), PING)?);
+    let (monitor, probe) = (AddressMonitor::watch(&site.lab)?, Probe::start(&neighbor, vip(), PING)?);
     (1..=3).try_for_each(|number| members.start(number, &[1, 2, 3]))?;
-    let began = probe.wait_answer(2, Duration::ZERO, SOON)?;
+    let began = probe.wait_answer(2, Duration::ZERO, TIMEOUT)?;
     members.restart(&[4, 1, 2, 3], &[1, 2, 3, 4])?;
     Control::of(members.host(3)?).drain()?;
     members.restart(&[1, 2, 4], &[1, 2, 4])?;
     members.stop(3)?;
     members.wait_owner()?;
-    let (lost, doubled) = (probe.lost(began)?, kernels.doubled(began)?);
-    figure("outage during member replacement", probe.silence(began, clock::now())?);
+    let (lost, dual_owned) = (probe.lost(began)?, monitor.dual_owned(began)?);
+    print_timing("outage during member replacement", probe.longest_gap(began, clock::now())?);
     // There are some handovers.
-    ensure!(doubled <= HANDOVER * 3, "dual ownership for {doubled:?}");
-    timing!(lost <= FEW, "{lost} pings were lost");
+    ensure!(dual_owned <= HANDOVER * 3, "dual ownership for {dual_owned:?}");
+    timing!(lost <= MAX_LOST_PINGS, "{lost} pings were lost");
     // The next scenario is not to find the address there.
     members.stop(4)
 }
@@ -380,34 +380,34 @@ fn owners(hosts: &[Host]) -> Result<Vec<u8>> {
     Ok(owners)
 }
 
-fn nobody(hosts: &[Host]) -> Result<()> {
+fn expect_no_owner(hosts: &[Host]) -> Result<()> {
     let owners = owners(hosts)?;
     ensure!(owners.is_empty(), "{owners:?} have it");
     Ok(())
 }
 
-fn wait_nobody(hosts: &[Host]) -> Result<()> {
-    wait::until("all nodes to unbind the VIP", SOON, || nobody(hosts))
+fn wait_no_owner(hosts: &[Host]) -> Result<()> {
+    wait::until("all nodes to unbind the VIP", TIMEOUT, || expect_no_owner(hosts))
 }
 
 /// Waits until the member there votes.
 fn wait_ready(host: &Host) -> Result<()> {
     let socket = socket("vipcast", host).display().to_string();
-    let words = ["status", "--ready", "--controlSocket", &socket];
-    wait::until(&format!("{} to be ready", host.name()), SOON, || host.exec(paths::vipcast()?, &words).map(drop))
+    let args = ["status", "--ready", "--controlSocket", &socket];
+    wait::until(&format!("{} to be ready", host.name()), TIMEOUT, || host.exec(paths::vipcast()?, &args).map(drop))
 }
 
 /// Nobody writes a word by hand.
 fn by_kubelets(site: &mut Site) -> Result<()> {
     const KEY: &str = "/etc/kube-vip/members.key";
-    let neighbour = site.host("neighbour", 70)?;
-    let (probe, began) = (Probe::start(&neighbour, vip(), PING)?, clock::now());
+    let neighbor = site.host("neighbour", 70)?;
+    let (probe, began) = (Probe::start(&neighbor, vip(), PING)?, clock::now());
     let member = |number: u8| format!("n{number}:{}:10000", Net::Management.v4(10 + number));
     let mut pods = Vec::new();
     for number in 1..=3 {
         let node = site.node(number)?.clone();
         let others: Vec<String> = (1..=3).filter(|other| *other != number).map(member).collect();
-        let words = format!(
+        let args = format!(
             "--arp --interface {} --vip {} --localPeer {} --remotePeers {} --startAsLeader={} --memberKeyFile {KEY}",
             Net::Data.device(),
             vip(),
@@ -419,17 +419,17 @@ fn by_kubelets(site: &mut Site) -> Result<()> {
         let kubelet = Kubelet::new(&node)?;
         kubelet.write(KEY, SECRET)?;
         let manifest = if number == 1 {
-            print(&format!("manifest pod {words}"))?
+            print(&format!("manifest pod {args}"))?
         } else {
-            let file = print(&format!("sample config {words} --lbPort 443 --lbBackends {}:80", Net::Data.v4(70)))?;
+            let file = print(&format!("sample config {args} --lbPort 443 --lbBackends {}:80", Net::Data.v4(70)))?;
             kubelet.write("/etc/kube-vip/config.yaml", &file)?;
             print("sample manifest")?
         };
         pods.push(kubelet.start(documents(&manifest)?.first().context("no manifest is printed")?)?);
     }
-    probe.wait_answer(2, began, SOON)?;
+    probe.wait_answer(2, began, TIMEOUT)?;
     let second = pods.get(1).context("no second pod")?;
-    second.wait_log(&event("balancer_listening"), SOON)?;
+    second.wait_log(&event("balancer_listening"), TIMEOUT)?;
     let killed = clock::now();
     second.kill();
     other_than(&probe, 2, killed).map(drop)
@@ -450,7 +450,7 @@ fn replace(site: &mut Site, nodes: &mut [Rc<Process>], number: u8) -> Result<()>
 fn wait_others(site: &Site, nodes: &[Rc<Process>], holder: u8) -> Result<()> {
     site.lab.nodes.iter().try_for_each(wait_ready)?;
     let process = node(nodes, holder)?;
-    wait::until("the leader to see two healthy candidates", SOON * 4, || {
+    wait::until("the leader to see two healthy candidates", TIMEOUT * 4, || {
         let known = process.candidates();
         ensure!((1..=3).all(|number| number == holder || known.contains(&format!("n{number}"))), "it knows {known:?}");
         Ok(())
@@ -459,7 +459,7 @@ fn wait_others(site: &Site, nodes: &[Rc<Process>], holder: u8) -> Result<()> {
 
 /// Who answers instead.
 fn other_than(probe: &Probe, holder: u8, from: Duration) -> Result<u8> {
-    wait::until("another node to answer", SOON, || {
+    wait::until("another node to answer", TIMEOUT, || {
         let answers = probe.answers()?;
         let next =
             answers.iter().filter(|one| one.sent >= from).filter_map(|one| one.node).find(|node| *node != holder);

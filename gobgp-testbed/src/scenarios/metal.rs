@@ -13,22 +13,22 @@ use crate::parts::vipcast::Spec;
 pub(super) const METAL: &[Scenario] = &[
     Scenario {
         name: "54-metal-bgp",
-        shows: "peers from the Equinix Metal API: a two-hop MD5 session advertises the /32 to gobgpd",
+        description: "peers from the Equinix Metal API: a two-hop MD5 session advertises the /32 to gobgpd",
         run: Run::Site(bgp::discovered),
     },
     Scenario {
         name: "54-metal-faults",
-        shows: "each API, token or project error is logged on one line, without the token",
+        description: "each API, token or project error is logged on one line, without the token",
         run: Run::Site(faults::each_is_named),
     },
     Scenario {
         name: "54-metal-eip",
-        shows: "an Elastic IP follows the lease and is bound before it is assigned; the last node to exit unassigns it",
+        description: "an Elastic IP follows the lease and is bound before it is assigned; the last node to exit unassigns it",
         run: Run::Cluster(eip::follows_the_lease),
     },
     Scenario {
         name: "54-metal-eip-late",
-        shows: "a slow or frozen former leader never reclaims the Elastic IP; a removed assignment is restored",
+        description: "a slow or frozen former leader never reclaims the Elastic IP; a removed assignment is restored",
         run: Run::Cluster(eip::late_old_holders),
     },
 ];
@@ -37,11 +37,11 @@ pub(super) const METAL: &[Scenario] = &[
 const WRONG_TOKEN: &str = "battery-staple-token";
 
 /// The flags of a node that asks the API, in place of those for BGP.
-fn asks(spec: Spec, metal: &Metal) -> Spec {
+fn with_metal_api(spec: Spec, metal: &Metal) -> Spec {
     let spec = ["localAS", "bgpRouterID"].into_iter().fold(spec.without_peers(), Spec::without);
     spec.switch("metal")
         .flag("metalAPI", metal.url())
-        .flag("metalCA", metal.authority.display())
+        .flag("metalCA", metal.ca.display())
         .flag("metalProjectID", PROJECT)
         .env("PACKET_AUTH_TOKEN", TOKEN)
 }

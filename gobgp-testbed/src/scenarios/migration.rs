@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 
-use super::expect::figure;
+use super::expect::print_timing;
 use super::neighbours::of_vip;
-use super::{Run, SOON, Scenario};
+use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::host::Host;
 use crate::lab::{Net, VIP, node_address};
-use crate::lan::Kernels;
+use crate::lan::AddressMonitor;
 use crate::outcome::timing;
 use crate::parts::kubevip;
 use crate::parts::probe::Probe;
@@ -27,23 +27,23 @@ use crate::{clock, lan, wait};
 pub(super) const MIGRATION: &[Scenario] = &[
     Scenario {
         name: "58-rolling",
-        shows: "rolling migration from kube-vip (15/10/2) to vipcast (5/3/1) and back: the route follows the leader",
+        description: "rolling migration from kube-vip (15/10/2) to vipcast (5/3/1) and back: the route follows the leader",
         run: Run::Cluster(rolling),
     },
     Scenario {
         name: "58-lan-rolling",
-        shows: "rolling migration in ARP mode: only the leader has the address",
+        description: "rolling migration in ARP mode: only the leader has the address",
         run: Run::Cluster(rolling_in_the_lan),
     },
     Scenario {
         name: "58-lan-left-elsewhere",
-        shows: "vipcast takes over from a killed kube-vip and reports its leftover address; a running kube-vip with \
+        description: "vipcast takes over from a killed kube-vip and reports its leftover address; a running kube-vip with \
              another lease is identified",
         run: Run::Cluster(left_elsewhere),
     },
     Scenario {
         name: "58-lan-left-here",
-        shows: "vipcast on the killed kube-vip's node rebinds the leftover address with a lifetime",
+        description: "vipcast on the killed kube-vip's node rebinds the leftover address with a lifetime",
         run: Run::Cluster(left_here),
     },
 ];
@@ -61,7 +61,7 @@ fn kube_vip(cluster: &Cluster, number: u8, environment: kubevip::Environment) ->
 fn vipcast(cluster: &mut Cluster, number: u8, bird: &Router) -> Result<Rc<Process>> {
     let spec = cluster.spec(number, &[bird])?;
     let process = cluster.site.vipcast(number, &spec)?;
-    bird.wait_established(node_address(number), SOON)?;
+    bird.wait_established(node_address(number), TIMEOUT)?;
     Ok(process)
 }
 
@@ -76,19 +76,19 @@ fn rolling(cluster: &mut Cluster) -> Result<()> {
 }
 
 fn rolling_in_the_lan(cluster: &mut Cluster) -> Result<()> {
-    let neighbour = cluster.site.host("neighbour", 70)?;
-    let (kernels, start) = (Kernels::watch(&cluster.site.lab)?, clock::now());
+    let neighbor = cluster.site.host("neighbour", 70)?;
+    let (monitor, start) = (AddressMonitor::watch(&cluster.site.lab)?, clock::now());
     let kube_vip = |cluster: &Cluster, number| kube_vip(cluster, number, kubevip::in_the_lan(cluster, number)?);
-    roll(cluster, (&neighbour, lan::vip()), kube_vip, vipcast_in_the_lan, |cluster| {
+    roll(cluster, (&neighbor, lan::vip()), kube_vip, vipcast_in_the_lan, |cluster| {
         let own = (1..=3).map(|number| {
             let addresses = cluster.site.node(number)?.addresses(Net::Data.device())?;
             Ok(addresses.contains(&lan::vip()).then_some(node_address(number)))
         });
         Ok(own.collect::<Result<Vec<_>>>()?.into_iter().flatten().collect())
     })?;
-    let doubled = kernels.doubled(start)?;
-    figure("dual ownership", doubled);
-    ensure!(doubled < TOGETHER, "two nodes had it for {doubled:?}");
+    let dual_owned = monitor.dual_owned(start)?;
+    print_timing("dual ownership", dual_owned);
+    ensure!(dual_owned < TOGETHER, "two nodes had it for {dual_owned:?}");
     Ok(())
 }
 
@@ -102,7 +102,7 @@ fn roll(
     owners: impl Fn(&Cluster) -> Result<Vec<IpAddr>>,
 ) -> Result<()> {
     let settled = |cluster: &Cluster| {
-        wait::until("the holder of the Lease alone to have the address", SOON, || {
+        wait::until("the holder of the Lease alone to have the address", TIMEOUT, || {
             let (holder, owners) = (cluster.wait_leader(Duration::ZERO)?, owners(cluster)?);
             ensure!(owners == [node_address(holder)], "n{holder} holds the Lease, {owners:?} have the address");
             Ok(())
@@ -115,12 +115,15 @@ fn roll(
         let mut longest = Duration::ZERO;
         for (program, number) in programs.iter_mut().zip(1..) {
             let began = clock::now();
-            program.leave(SOON)?;
+            program.terminate(TIMEOUT)?;
             *program = if to_vipcast { vipcast(cluster, number)? } else { kube_vip(cluster, number)? };
             settled(cluster)?;
-            longest = longest.max(probe.silence(began, clock::now())?);
+            longest = longest.max(probe.longest_gap(began, clock::now())?);
         }
-        figure(if to_vipcast { "longest outage during migration" } else { "longest outage during rollback" }, longest);
+        print_timing(
+            if to_vipcast { "longest outage during migration" } else { "longest outage during rollback" },
+            longest,
+        );
         timing!(longest < MOVE, "the outage lasted {longest:?}");
     }
     programs.iter().try_for_each(|program| program.alive())
@@ -129,7 +132,7 @@ fn roll(
 /// kube-vip with `--arp` on the node that leads.
 fn kube_vip_in_the_lan(cluster: &Cluster, number: u8) -> Result<Rc<Process>> {
     let kube_vip = kube_vip(cluster, number, kubevip::in_the_lan(cluster, number)?)?;
-    cluster.wait_holder(&format!("n{number}"), SOON)?;
+    cluster.wait_holder(&format!("n{number}"), TIMEOUT)?;
     Ok(kube_vip)
 }
 
@@ -139,7 +142,7 @@ fn vipcast_in_the_lan(cluster: &mut Cluster, number: u8) -> Result<Rc<Process>> 
 }
 
 /// Asks for the address from the LAN, as a host with this number.
-fn ask(cluster: &mut Cluster, name: &str, number: u8) -> Result<Probe> {
+fn start_probe(cluster: &mut Cluster, name: &str, number: u8) -> Result<Probe> {
     let host = cluster.site.host(name, number)?;
     Probe::start(&host, lan::vip(), Duration::from_millis(10))
 }
@@ -150,59 +153,60 @@ fn left_elsewhere(cluster: &mut Cluster) -> Result<()> {
     let (first, second) = (cluster.site.node(3)?.clone(), cluster.site.node(2)?.clone());
     // So that it knows the other one's own address, too.
     second.exec("ping", &["-c", "1", "-W", "1", &node_address(3).to_string()])?;
-    let neighbour = ask(cluster, "neighbour", 70)?;
-    neighbour.wait_answer(3, Duration::ZERO, SOON)?;
+    let neighbor = start_probe(cluster, "neighbour", 70)?;
+    neighbor.wait_answer(3, Duration::ZERO, TIMEOUT)?;
     kube_vip.kill();
     let killed = clock::now();
-    let moved = neighbour.wait_answer(2, killed, SOON)?;
-    figure("kube-vip exit to first reply from vipcast", moved - killed);
+    let moved = neighbor.wait_answer(2, killed, TIMEOUT)?;
+    print_timing("kube-vip exit to first reply from vipcast", moved - killed);
     let other = "address conflict: 02:00:00:00:4d:0d (10.77.0.13) answers for the VIP (an unknown host, or a node where \
                  kube-vip crashed); remove the address from that host";
-    wait::until("the status to name the other machine", SOON, || {
-        let said = of_vip(&second, "why_not")?;
-        ensure!(said == other, "{said}");
+    wait::until("the status to name the other machine", TIMEOUT, || {
+        let output = of_vip(&second, "why_not")?;
+        ensure!(output == other, "{output}");
         Ok(())
     })?;
-    vipcast.wait_log(&event("address_conflict").mentions("02:00:00:00:4d:0d"), SOON)?;
+    vipcast.wait_log(&event("address_conflict").mentions("02:00:00:00:4d:0d"), TIMEOUT)?;
     // Both machines answer who asks only now.
-    let newcomer = ask(cluster, "newcomer", 71)?;
-    let turned = newcomer.wait_answer(2, Duration::ZERO, SOON)?;
+    let newcomer = start_probe(cluster, "newcomer", 71)?;
+    let turned = newcomer.wait_answer(2, Duration::ZERO, TIMEOUT)?;
     vipcast_in_the_lan(cluster, 3)?;
-    wait::until("the address to go from n3", SOON, || first.expect_address(Net::Data.device(), lan::vip(), false))?;
-    for (probe, from) in [(neighbour, moved), (newcomer, turned)] {
+    wait::until("the address to go from n3", TIMEOUT, || first.expect_address(Net::Data.device(), lan::vip(), false))?;
+    for (probe, from) in [(neighbor, moved), (newcomer, turned)] {
         let answered = probe.answered_by(from)?;
         ensure!(answered.keys().eq([&Some(2)]), "answers came from {answered:?}");
     }
     let mut environment = kubevip::in_the_lan(cluster, 1)?;
     environment.push(("vip_leasename", "another-lock".to_owned()));
     let _other = kubevip::start(cluster.site.node(1)?, &cached("kube-vip")?, environment)?;
-    wait::until("the status to name a live kube-vip", SOON, || {
-        let said = of_vip(&second, "why_not")?;
-        let is_named = |said: &str| said.contains("02:00:00:00:4d:0b") && said.contains("appears to run kube-vip");
-        ensure!(said.as_str().is_some_and(is_named), "{said}");
+    wait::until("the status to name a live kube-vip", TIMEOUT, || {
+        let output = of_vip(&second, "why_not")?;
+        let is_named =
+            |output: &str| output.contains("02:00:00:00:4d:0b") && output.contains("appears to run kube-vip");
+        ensure!(output.as_str().is_some_and(is_named), "{output}");
         Ok(())
     })
 }
 
 fn left_here(cluster: &mut Cluster) -> Result<()> {
     let kube_vip = kube_vip_in_the_lan(cluster, 1)?;
-    let neighbour = ask(cluster, "neighbour", 70)?;
-    neighbour.wait_answer(1, Duration::ZERO, SOON)?;
+    let neighbor = start_probe(cluster, "neighbour", 70)?;
+    neighbor.wait_answer(1, Duration::ZERO, TIMEOUT)?;
     kube_vip.kill();
     let killed = clock::now();
     vipcast_in_the_lan(cluster, 1)?;
     let node = cluster.site.node(1)?;
-    wait::until("the address to have a lifetime", SOON, || {
-        let said = node.ip(&format!("address show dev {} to {}", Net::Data.device(), lan::vip()))?;
+    wait::until("the address to have a lifetime", TIMEOUT, || {
+        let output = node.ip(&format!("address show dev {} to {}", Net::Data.device(), lan::vip()))?;
         ensure!(
-            said.contains("scope global") && said.contains("metric") && !said.contains("valid_lft forever"),
-            "{said}"
+            output.contains("scope global") && output.contains("metric") && !output.contains("valid_lft forever"),
+            "{output}"
         );
         Ok(())
     })?;
-    neighbour.wait_answer(1, clock::now(), SOON)?;
-    let silence = neighbour.silence(killed, clock::now())?;
-    figure("longest outage", silence);
-    timing!(silence < Duration::from_millis(500), "the outage lasted {silence:?}");
+    neighbor.wait_answer(1, clock::now(), TIMEOUT)?;
+    let outage = neighbor.longest_gap(killed, clock::now())?;
+    print_timing("longest outage", outage);
+    timing!(outage < Duration::from_millis(500), "the outage lasted {outage:?}");
     Ok(())
 }

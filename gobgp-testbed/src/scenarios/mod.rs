@@ -86,7 +86,7 @@ use crate::cluster::Cluster;
 use crate::site::Site;
 
 /// Generous: figures belong to the bench, these deadlines only tell "never" from "slowly".
-pub(crate) const SOON: Duration = Duration::from_secs(30);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// One scenario.
 #[derive(Debug, Clone, Copy)]
@@ -94,7 +94,7 @@ pub struct Scenario {
     /// What `testbed test <name>` selects by.
     pub name: &'static str,
     /// What it shows.
-    pub shows: &'static str,
+    pub description: &'static str,
     run: Run,
 }
 
@@ -111,363 +111,372 @@ enum Run {
 const ALL: &[Scenario] = &[
     Scenario {
         name: "00-parts",
-        shows: "testbed self-test: route propagation from gobgpd, link failures and client connectivity",
-        run: Run::Cluster(parts::play),
+        description: "testbed self-test: route propagation from gobgpd, link failures and client connectivity",
+        run: Run::Cluster(parts::run),
     },
     Scenario {
         name: "01-main-job",
-        shows: "vipcast acquires the lease, binds the VIP and advertises it to gobgpd and BIRD; HTTPS works through it",
+        description: "vipcast acquires the lease, binds the VIP and advertises it to gobgpd and BIRD; HTTPS works through it",
         run: Run::Cluster(lifecycle::main_job),
     },
     Scenario {
         name: "02-sigterm",
-        shows: "on SIGTERM the leader withdraws, sends Cease 6/2, unbinds, releases the lease and exits with 0; the \
+        description: "on SIGTERM the leader withdraws, sends Cease 6/2, unbinds, releases the lease and exits with 0; the \
              next node advertises",
         run: Run::Cluster(lifecycle::sigterm),
     },
     Scenario {
         name: "02-sigterm-under-flood",
-        shows: "graceful shutdown while the router floods vipcast with updates",
+        description: "graceful shutdown while the router floods vipcast with updates",
         run: Run::Cluster(lifecycle::sigterm_under_flood),
     },
     Scenario {
         name: "02-second-signal",
-        shows: "a second SIGTERM during shutdown exits immediately",
+        description: "a second SIGTERM during shutdown exits immediately",
         run: Run::Cluster(lifecycle::second_signal),
     },
     Scenario {
         name: "03-kill",
-        shows: "SIGKILL closes the session, the next node advertises, and the leftover address is removed",
+        description: "SIGKILL closes the session, the next node advertises, and the leftover address is removed",
         run: Run::Cluster(lifecycle::kill),
     },
     Scenario {
         name: "03-restart",
-        shows: "without heartbeats, a killed leader that restarts within its lease resumes immediately",
+        description: "without heartbeats, a killed leader that restarts within its lease resumes immediately",
         run: Run::Cluster(lifecycle::restart),
     },
     Scenario {
         name: "03-left-behind",
-        shows: "a VIP left by kube-vip is rebound on the leader and removed on a follower; other addresses are kept",
+        description: "a VIP left by kube-vip is rebound on the leader and removed on a follower; other addresses are kept",
         run: Run::Cluster(addresses::left_behind),
     },
     Scenario {
         name: "03-own-address",
-        shows: "a VIP that is the node's own address is refused and left alone",
-        run: Run::Cluster(addresses::the_nodes_own),
+        description: "a VIP that is the node's own address is refused and left alone",
+        run: Run::Cluster(addresses::node_addresses),
     },
     Scenario {
         name: "04-cut-off",
-        shows: "full partition with carrier up: the leader steps down, and its successor's MED beats the stale route on \
+        description: "full partition with carrier up: the leader steps down, and its successor's MED beats the stale route on \
              all routers",
         run: Run::Cluster(isolation::cut_off),
     },
     Scenario {
         name: "04-management-cut",
-        shows: "API partition: the route is withdrawn at the renew deadline and sessions stay up",
+        description: "API partition: the route is withdrawn at the renew deadline and sessions stay up",
         run: Run::Cluster(isolation::management_cut),
     },
     Scenario {
         name: "04-deaf",
-        shows: "API partition with inbound BGP traffic dropped: routers still receive the withdrawal",
-        run: Run::Cluster(isolation::deaf),
+        description: "API partition with inbound BGP traffic dropped: routers still receive the withdrawal",
+        run: Run::Cluster(isolation::inbound_dropped),
     },
     Scenario {
         name: "04-one-way",
-        shows: "the leader's outbound traffic is dropped: it hands over once all sessions are down, with no failback",
+        description: "the leader's outbound traffic is dropped: it hands over once all sessions are down, with no failback",
         run: Run::Cluster(isolation::one_way_out),
     },
     Scenario {
         name: "04-one-way-in",
-        shows: "as above, with inbound traffic dropped",
+        description: "as above, with inbound traffic dropped",
         run: Run::Cluster(isolation::one_way_in),
     },
     Scenario {
         name: "06-api-refused",
-        shows: "all API servers are down for 12 s: withdrawal at the renew deadline, no session reset, recovery within \
+        description: "all API servers are down for 12 s: withdrawal at the renew deadline, no session reset, recovery within \
              2 s",
         run: Run::Cluster(api::refused),
     },
-    Scenario { name: "06-api-dropped", shows: "API outage caused by dropped packets", run: Run::Cluster(api::dropped) },
+    Scenario {
+        name: "06-api-dropped",
+        description: "API outage caused by dropped packets",
+        run: Run::Cluster(api::dropped),
+    },
     Scenario {
         name: "06-api-frozen",
-        shows: "API outage caused by frozen API servers",
+        description: "API outage caused by frozen API servers",
         run: Run::Cluster(api::frozen),
     },
-    Scenario { name: "06-etcd-frozen", shows: "API outage caused by frozen etcd", run: Run::Cluster(api::etcd_frozen) },
+    Scenario {
+        name: "06-etcd-frozen",
+        description: "API outage caused by frozen etcd",
+        run: Run::Cluster(api::etcd_frozen),
+    },
     Scenario {
         name: "06-own-api-killed",
-        shows: "the leader's API server dies: it renews through another and keeps lease, route and sessions",
+        description: "the leader's API server dies: it renews through another and keeps lease, route and sessions",
         run: Run::Cluster(api::own_killed),
     },
     Scenario {
         name: "06-own-api-frozen",
-        shows: "as above, with the API server frozen",
+        description: "as above, with the API server frozen",
         run: Run::Cluster(api::own_frozen),
     },
     Scenario {
         name: "06-api-slow",
-        shows: "lease, route and VIP survive API latencies of 0.5, 1 and 2 s",
+        description: "lease, route and VIP survive API latencies of 0.5, 1 and 2 s",
         run: Run::Cluster(api::slow),
     },
     Scenario {
         name: "06-api-slow-start",
-        shows: "initial election and failover work with an API latency of 1 s",
+        description: "initial election and failover work with an API latency of 1 s",
         run: Run::Cluster(api::slow_from_the_start),
     },
     Scenario {
         name: "06-lease-deleted",
-        shows: "the Lease is deleted: no dual ownership, and the newest leader wins",
+        description: "the Lease is deleted: no dual ownership, and the newest leader wins",
         run: Run::Cluster(api::deleted),
     },
     Scenario {
         name: "06-lease-emptied",
-        shows: "the Lease is replaced by an empty one while the leader's API server hangs: no dual ownership",
+        description: "the Lease is replaced by an empty one while the leader's API server hangs: no dual ownership",
         run: Run::Cluster(api::emptied),
     },
     Scenario {
         name: "06-lease-stranger",
-        shows: "the Lease is replaced by one with an unknown holder: candidates wait for it to expire",
+        description: "the Lease is replaced by one with an unknown holder: candidates wait for it to expire",
         run: Run::Cluster(api::taken_by_admin),
     },
     Scenario {
         name: "06-restored",
-        shows: "etcd is restored to an earlier holder: no dual ownership, and the newest leader wins",
+        description: "etcd is restored to an earlier holder: no dual ownership, and the newest leader wins",
         run: Run::Cluster(api::restored),
     },
     Scenario {
         name: "06-restored-released",
-        shows: "etcd is restored to a released Lease: no dual ownership",
+        description: "etcd is restored to a released Lease: no dual ownership",
         run: Run::Cluster(api::restored_to_released),
     },
     Scenario {
         name: "06-restored-nothing",
-        shows: "etcd is restored to before the Lease existed: no dual ownership",
+        description: "etcd is restored to before the Lease existed: no dual ownership",
         run: Run::Cluster(api::restored_to_nothing),
     },
     Scenario {
         name: "07-md5",
-        shows: "TCP-MD5 with four routers: only matching passwords connect, and mismatches are diagnosed in the log",
+        description: "TCP-MD5 with four routers: only matching passwords connect, and mismatches are diagnosed in the log",
         run: Run::Site(md5::passwords),
     },
     Scenario {
         name: "07-md5-closed-port",
-        shows: "a closed port is distinguished from a wrong password, and the session comes up when the port opens",
+        description: "a closed port is distinguished from a wrong password, and the session comes up when the port opens",
         run: Run::Site(md5::closed_port),
     },
     Scenario {
         name: "07-families",
-        shows: "both VIPs over IPv6 sessions, then over IPv4 sessions, each with a next hop of its own family",
+        description: "both VIPs over IPv6 sessions, then over IPv4 sessions, each with a next hop of its own family",
         run: Run::Cluster(sessions::families),
     },
     Scenario {
         name: "07-four-octet-as",
-        shows: "4-octet AS numbers on both sides, then on the router only",
+        description: "4-octet AS numbers on both sides, then on the router only",
         run: Run::Cluster(sessions::four_octet_as),
     },
     Scenario {
         name: "07-ibgp",
-        shows: "iBGP: the AS path is empty and LOCAL_PREF carries the term",
+        description: "iBGP: the AS path is empty and LOCAL_PREF carries the term",
         run: Run::Cluster(sessions::ibgp),
     },
-    Scenario { name: "07-port", shows: "routers on port 1790", run: Run::Cluster(sessions::port) },
+    Scenario { name: "07-port", description: "routers on port 1790", run: Run::Cluster(sessions::port) },
     Scenario {
         name: "07-multihop",
-        shows: "a router two hops away requires multihop",
+        description: "a router two hops away requires multihop",
         run: Run::Cluster(sessions::multihop),
     },
     Scenario {
         name: "07-source-ip",
-        shows: "--sourceIP sets the session's local address and the next hop",
+        description: "--sourceIP sets the session's local address and the next hop",
         run: Run::Cluster(sessions::source_ip),
     },
     Scenario {
         name: "07-source-if",
-        shows: "--sourceIF selects the session's outgoing interface",
+        description: "--sourceIF selects the session's outgoing interface",
         run: Run::Cluster(sessions::source_if),
     },
     Scenario {
         name: "08-contenders",
-        shows: "failover and release in both directions with current and old client-go, at 5/3/1 and 15/10/2",
+        description: "failover and release in both directions with current and old client-go, at 5/3/1 and 15/10/2",
         run: Run::Cluster(contenders::both_directions),
     },
     Scenario {
         name: "08-slower-contender",
-        shows: "vipcast at 5/3/1 honours another candidate's 15 s lease and warns once about the mismatch",
+        description: "vipcast at 5/3/1 honours another candidate's 15 s lease and warns once about the mismatch",
         run: Run::Cluster(contenders::slower_contender),
     },
     Scenario {
         name: "08-release-shapes",
-        shows: "a lease released by other client implementations is acquired immediately",
+        description: "a lease released by other client implementations is acquired immediately",
         run: Run::Cluster(contenders::release_shapes),
     },
     Scenario {
         name: "08-twin-vipcast",
-        shows: "a second vipcast on the node is reported; the first steps down and the address stays bound",
+        description: "a second vipcast on the node is reported; the first steps down and the address stays bound",
         run: Run::Cluster(contenders::second_vipcast),
     },
     Scenario {
         name: "08-twin-client-go",
-        shows: "a client-go candidate with the node's identity is reported; the address stays bound and vipcast resumes \
+        description: "a client-go candidate with the node's identity is reported; the address stays bound and vipcast resumes \
              when it exits",
         run: Run::Cluster(contenders::same_identity),
     },
     Scenario {
         name: "09-anycast",
-        shows: "anycast without Kubernetes: three equal-cost paths carry traffic, and two remain after SIGTERM",
+        description: "anycast without Kubernetes: three equal-cost paths carry traffic, and two remain after SIGTERM",
         run: Run::Cluster(anycast::equal_paths),
     },
     Scenario {
         name: "10-router-restarts",
-        shows: "session and route recover after a router is killed or stopped; other sessions are unaffected",
+        description: "session and route recover after a router is killed or stopped; other sessions are unaffected",
         run: Run::Cluster(restarts::router_restarts),
     },
     Scenario {
         name: "10-link-flaps",
-        shows: "sessions survive short link flaps and recover after a long one",
+        description: "sessions survive short link flaps and recover after a long one",
         run: Run::Cluster(restarts::link_flaps),
     },
     Scenario {
         name: "10-dead-peer",
-        shows: "four dead peers do not delay a live peer's session or withdrawal",
+        description: "four dead peers do not delay a live peer's session or withdrawal",
         run: Run::Cluster(restarts::dead_peer),
     },
     Scenario {
         name: "10-patient-bird",
-        shows: "graceful operations never trigger BIRD's error wait time",
-        run: Run::Cluster(restarts::patient_bird),
+        description: "graceful operations never trigger BIRD's error wait time",
+        run: Run::Cluster(restarts::bird_error_wait),
     },
     Scenario {
         name: "11-quorum",
-        shows: "stacked etcd: the VIP fails over when one node with both the etcd leader and the VIP dies",
+        description: "stacked etcd: the VIP fails over when one node with both the etcd leader and the VIP dies",
         run: Run::Cluster(api::quorum),
     },
     Scenario {
         name: "12-source-lo",
-        shows: "IPv4 and IPv6 VIPs on lo are never the source of BGP or API connections",
+        description: "IPv4 and IPv6 VIPs on lo are never the source of BGP or API connections",
         run: Run::Cluster(source::only_on_lo),
     },
     Scenario {
         name: "12-source-uplink",
-        shows: "VIPs on the uplink are not used as source addresses even if kernel routes prefer them",
+        description: "VIPs on the uplink are not used as source addresses even if kernel routes prefer them",
         run: Run::Cluster(source::preferred_on_the_uplink),
     },
     Scenario {
         name: "13-mistakes",
-        shows: "all configuration errors are reported together with exit code 1, without host changes or traffic",
-        run: Run::Cluster(commandline::mistakes),
+        description: "all configuration errors are reported together with exit code 1, without host changes or traffic",
+        run: Run::Cluster(commandline::config_errors),
     },
     Scenario {
         name: "13-words-and-secrets",
-        shows: "environment variables override flags, typos are reported, passwords are never logged, and JSON logs \
+        description: "environment variables override flags, typos are reported, passwords are never logged, and JSON logs \
              contain only JSON",
-        run: Run::Cluster(commandline::words_and_secrets),
+        run: Run::Cluster(commandline::precedence_and_secrets),
     },
     Scenario {
         name: "27-ttl-security",
-        shows: "GTSM with four routers over IPv4 and IPv6; a one-sided configuration fails and is diagnosed",
+        description: "GTSM with four routers over IPv4 and IPv6; a one-sided configuration fails and is diagnosed",
         run: Run::Site(ttl::on_both_sides),
     },
     Scenario {
         name: "27-ttl-security-hops",
-        shows: "GTSM with a peer two hops away fails with a limit of one hop and works with two",
+        description: "GTSM with a peer two hops away fails with a limit of one hop and works with two",
         run: Run::Site(ttl::hops),
     },
     Scenario {
         name: "28-unnumbered",
-        shows: "an unnumbered peer is discovered on a late interface and after router replacement; both VIPs use \
+        description: "an unnumbered peer is discovered on a late interface and after router replacement; both VIPs use \
              link-local next hops",
         run: Run::Site(unnumbered::interface),
     },
     Scenario {
         name: "28-unnumbered-several",
-        shows: "several routers on an unnumbered link are reported and none is selected",
+        description: "several routers on an unnumbered link are reported and none is selected",
         run: Run::Site(unnumbered::several),
     },
     Scenario {
         name: "30-bfd-rates",
-        shows: "BFD intervals negotiated with FRR and BIRD match at both ends, over IPv4 and IPv6 and after a change",
+        description: "BFD intervals negotiated with FRR and BIRD match at both ends, over IPv4 and IPv6 and after a change",
         run: Run::Site(bfd::negotiated),
     },
     Scenario {
         name: "30-bfd-pace",
-        shows: "BFD packets are sent at 75 to 100% of the negotiated interval",
+        description: "BFD packets are sent at 75 to 100% of the negotiated interval",
         run: Run::Site(bfd::pace),
     },
     Scenario {
         name: "30-bfd-multihop",
-        shows: "multihop BFD with FRR and BIRD on port 4784; a packet beyond the hop limit is dropped and reported",
+        description: "multihop BFD with FRR and BIRD on port 4784; a packet beyond the hop limit is dropped and reported",
         run: Run::Site(bfd::multihop),
     },
     Scenario {
         name: "31-bfd-never-up",
-        shows: "sessions with routers that lack BFD stay up, and vipcast sends one BFD packet per second",
+        description: "sessions with routers that lack BFD stay up, and vipcast sends one BFD packet per second",
         run: Run::Site(bfd::never_up),
     },
     Scenario {
         name: "31-bfd-cut",
-        shows: "BFD detects one-way and two-way path failures, Cease 6/10 is sent, and the route recovers",
+        description: "BFD detects one-way and two-way path failures, Cease 6/10 is sent, and the route recovers",
         run: Run::Site(bfd::cut),
     },
     Scenario {
         name: "31-bfd-admin-down",
-        shows: "BFD AdminDown from FRR keeps the BGP session up; vipcast sends AdminDown on shutdown",
+        description: "BFD AdminDown from FRR keeps the BGP session up; vipcast sends AdminDown on shutdown",
         run: Run::Site(bfd::admin_down),
     },
     Scenario {
         name: "31-bfd-bounces",
-        shows: "BFD detects and recovers from 20 BIRD restarts without leaking threads or sockets",
+        description: "BFD detects and recovers from 20 BIRD restarts without leaking threads or sockets",
         run: Run::Site(bfd::bounces),
     },
     Scenario {
         name: "31-bfd-spoofed",
-        shows: "a spoofed BFD packet from two hops away is dropped and reported",
+        description: "a spoofed BFD packet from two hops away is dropped and reported",
         run: Run::Site(bfd::spoofed),
     },
     Scenario {
         name: "32-bfd-strict",
-        shows: "strict BFD keeps the BGP session down while BFD is down, and reports why",
+        description: "strict BFD keeps the BGP session down while BFD is down, and reports why",
         run: Run::Site(bfd::strict),
     },
     Scenario {
         name: "33-md5-verdicts",
-        shows: "logged diagnoses of an unresponsive peer match the kernel's MD5 counters, with two routers",
+        description: "logged diagnoses of an unresponsive peer match the kernel's MD5 counters, with two routers",
         run: Run::Site(verdicts::md5),
     },
     Scenario {
         name: "34-password-rotation",
-        shows: "a mounted Secret and the router's password change in any order; invalid content is ignored",
+        description: "a mounted Secret and the router's password change in any order; invalid content is ignored",
         run: Run::Site(rotation::each_order),
     },
     Scenario {
         name: "35-password-rolled",
-        shows: "rotating the password one router at a time always leaves a route",
+        description: "rotating the password one router at a time always leaves a route",
         run: Run::Site(rotation::one_after_the_other),
     },
     Scenario {
         name: "36-communities",
-        shows: "four routers receive per-peer and per-VIP communities of all types",
+        description: "four routers receive per-peer and per-VIP communities of all types",
         run: Run::Site(attributes::communities),
     },
     Scenario {
         name: "36-metrics",
-        shows: "per-VIP MED and prepends override per-peer values; LOCAL_PREF is not sent over eBGP",
+        description: "per-VIP MED and prepends override per-peer values; LOCAL_PREF is not sent over eBGP",
         run: Run::Site(attributes::metrics),
     },
     Scenario {
         name: "36-local-pref",
-        shows: "iBGP carries per-peer and per-VIP LOCAL_PREF, and no prepends",
+        description: "iBGP carries per-peer and per-VIP LOCAL_PREF, and no prepends",
         run: Run::Site(attributes::inside_the_as),
     },
     Scenario {
         name: "36-fence-off",
-        shows: "a configured MED overrides the MED fence for that peer and logs a warning",
+        description: "a configured MED overrides the MED fence for that peer and logs a warning",
         run: Run::Cluster(attributes::under_a_lease),
     },
 ];
 
 /// All of them.
 fn all() -> impl Iterator<Item = &'static Scenario> {
-    let themes = incoming::INCOMING.iter().chain(conformance::ROWS).chain(bad_input::BAD_INPUT).chain(burden::BURDENS);
+    let themes =
+        incoming::INCOMING.iter().chain(conformance::ROWS).chain(bad_input::BAD_INPUT).chain(burden::SLOW_PEER);
     ALL.iter()
         .chain(themes)
         .chain(frozen::FROZEN)
@@ -475,11 +484,11 @@ fn all() -> impl Iterator<Item = &'static Scenario> {
         .chain(readme::DOCUMENTED)
         .chain(handover::HANDOVERS)
         .chain(crashes::CRASHES)
-        .chain(hard::HARD)
-        .chain(foretold::FORETOLD)
+        .chain(hard::NODE_FAILURE)
+        .chain(foretold::OUTAGE_ESTIMATES)
         .chain(api::RECOVERY)
         .chain(health::HEALTH)
-        .chain(onlookers::ONLOOKERS)
+        .chain(onlookers::DECODERS)
         .chain(fabric::FABRIC)
         .chain(control::ALL)
         .chain(files::ALL)
@@ -488,23 +497,23 @@ fn all() -> impl Iterator<Item = &'static Scenario> {
         .chain(annotations::ANNOTATIONS)
         .chain(bootstrap::BOOTSTRAP)
         .chain(manifests::MANIFESTS)
-        .chain(words::WORDS)
+        .chain(words::FLAGS)
         .chain(nexthops::NEXT_HOPS)
         .chain(capabilities::CAPABILITIES)
-        .chain(inspection::INSPECTION)
+        .chain(inspection::PREFLIGHT)
         .chain(migration::MIGRATION)
         .chain(image::IMAGE)
-        .chain(nobody_better::NOBODY_BETTER)
-        .chain([&forms::FORMS, &alone::ALONE, &names::NAMES, &resolver::RESOLVER])
+        .chain(nobody_better::LAST_RESORT)
+        .chain([&forms::ENCODINGS, &alone::SOLE_CANDIDATE, &names::NAMES, &resolver::RESOLVER])
         .chain(in_etcd::WITHOUT_KUBERNETES)
         .chain(balancer::BALANCERS)
         .chain(members::MEMBERS)
         .chain(dhcp::DHCP)
         .chain(metal::METAL)
         .chain(binding::BINDING)
-        .chain(leaving::LEAVING)
+        .chain(leaving::SHUTDOWN)
         .chain(lan::LAN)
-        .chain(neighbours::NEIGHBOURS)
+        .chain(neighbours::NEIGHBORS)
         .chain(fast::FAST)
         .chain([&priority::PRIORITY, &hooks::HOOKS, &overview::OVERVIEW])
         .chain(tables::TABLES)

@@ -10,7 +10,7 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use super::control::Control;
-use super::{Run, SOON, Scenario};
+use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::host::Host;
@@ -29,18 +29,18 @@ use crate::{paths, wait};
 pub(super) const MONITORING: &[Scenario] = &[
     Scenario {
         name: "90-alerts",
-        shows: "no alert in docs/alerts.yaml fires on a healthy cluster, and each fires on its fault",
+        description: "no alert in docs/alerts.yaml fires on a healthy cluster, and each fires on its fault",
         run: Run::Cluster(alerts),
     },
     Scenario {
         name: "90-pages",
-        shows: "/, /metrics, /status and /readyz on a leader and a drained node, with links and mobile layout; every \
+        description: "/, /metrics, /status and /readyz on a leader and a drained node, with links and mobile layout; every \
              query in docs/dashboard.json returns data",
         run: Run::Cluster(pages),
     },
     Scenario {
         name: "90-describe",
-        shows: "Events, the node label and metrics reflect a handover and a lost session",
+        description: "Events, the node label and metrics reflect a handover and a lost session",
         run: Run::Cluster(describe),
     },
 ];
@@ -74,10 +74,10 @@ fn describe(cluster: &mut Cluster) -> Result<()> {
     for number in [1, 2] {
         let spec = cluster.spec(number, &[&gobgpd])?.switch("enableNodeLabeling");
         vipcasts.push(cluster.site.vipcast(number, &spec)?);
-        cluster.wait_holder("n1", SOON)?;
+        cluster.wait_holder("n1", TIMEOUT)?;
     }
     let labelled = |name: &str, expected: Value| {
-        wait::until(&format!("the labels of {name}"), SOON, || {
+        wait::until(&format!("the labels of {name}"), TIMEOUT, || {
             let (_, node) = api.request("GET", &format!("{NODES}/{name}"), None)?;
             let labels = node.pointer("/metadata/labels").cloned().unwrap_or_default();
             ensure!(labels == expected, "{labels}");
@@ -88,15 +88,15 @@ fn describe(cluster: &mut Cluster) -> Result<()> {
     labelled("n2", json!({"role": "x"}))?;
     gobgpd.kill();
     gobgpd.restart()?;
-    gobgpd.wait_best(PREFIX, node_address(1), SOON)?;
+    gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     let first = vipcasts.first().context("no vipcast")?;
-    first.wait_log(&event("candidates_changed").field_has("nodes", "n2"), SOON)?;
+    first.wait_log(&event("candidates_changed").field_has("nodes", "n2"), TIMEOUT)?;
     first.term()?;
-    first.wait_exit(SOON)?;
+    first.wait_exit(TIMEOUT)?;
     labelled("n1", json!({"role": "x"}))?;
     labelled("n2", json!({"kube-vip.io/has-ip": "10.88.0.40", "role": "x"}))?;
-    let said = |path: &str, kind: &str, name: &str, expected: &[&[&str]]| {
-        wait::until(&format!("the Events on the {kind} {name}"), SOON, || {
+    let output = |path: &str, kind: &str, name: &str, expected: &[&[&str]]| {
+        wait::until(&format!("the Events on the {kind} {name}"), TIMEOUT, || {
             let events = api.events(path, kind, name)?;
             let masked: Vec<String> = events.iter().map(|event| mask_term(event)).collect();
             ensure!(expected.iter().any(|those| masked == *those), "{masked:#?}");
@@ -107,28 +107,28 @@ fn describe(cluster: &mut Cluster) -> Result<()> {
         "Normal LeaderElection: n1: became the leader, term *",
         "Normal LeaderElection: n2: became the leader, term *: handover from n1",
     ];
-    said(EVENTS_OF_LEASES, "Lease", "plndr-cp-lock", &[&of_lease])?;
+    output(EVENTS_OF_LEASES, "Lease", "plndr-cp-lock", &[&of_lease])?;
     let [fit, up] = ["Normal Fit: this node is healthy", "Normal SessionUp: the session with 10.77.0.1:179 came up"];
     let down = "Warning SessionDown: the session with 10.77.0.1:179 went down: the peer closed the connection";
     let unheard = "Warning Unfit: this node is degraded and yields to any healthy node: no BGP session is established";
     // The second where gobgpd takes more than a second to take the session again.
-    said(EVENTS, "Node", "n2", &[&[fit, up, up, down], &[fit, fit, up, up, down, unheard]])?;
+    output(EVENTS, "Node", "n2", &[&[fit, up, up, down], &[fit, fit, up, up, down, unheard]])?;
     expect_metrics(cluster.site.node(2)?, COUNTED)
 }
 
 /// The metrics of a node's vipcast have these lines.
 pub(super) fn expect_metrics(node: &Host, lines: &[&str]) -> Result<()> {
-    wait::until("the metrics", SOON, || {
-        let said = node.exec("curl", &["--silent", "--show-error", "http://127.0.0.1:2112/metrics"])?;
-        let missing: Vec<&&str> = lines.iter().filter(|line| !said.lines().any(|said| said == **line)).collect();
-        ensure!(missing.is_empty(), "{missing:#?} are not in\n{said}");
+    wait::until("the metrics", TIMEOUT, || {
+        let output = node.exec("curl", &["--silent", "--show-error", "http://127.0.0.1:2112/metrics"])?;
+        let missing: Vec<&&str> = lines.iter().filter(|line| !output.lines().any(|output| output == **line)).collect();
+        ensure!(missing.is_empty(), "{missing:#?} are not in\n{output}");
         Ok(())
     })
 }
 
 /// Kubernetes hears of a node that begins like this.
 pub(super) fn expect_event(cluster: &Cluster, node: &str, beginning: &str) -> Result<()> {
-    wait::until(&format!("an Event on {node}"), SOON, || {
+    wait::until(&format!("an Event on {node}"), TIMEOUT, || {
         let events = cluster.api(1)?.events(EVENTS, "Node", node)?;
         ensure!(events.iter().any(|event| event.starts_with(beginning)), "{events:#?}");
         Ok(())
@@ -142,14 +142,14 @@ fn mask_term(text: &str) -> String {
 }
 
 /// What all scenarios begin with.
-struct Stage {
+struct Fixture {
     monitor: Host,
     prometheus: Prometheus,
     bird: Rc<Router>,
     vipcasts: Vec<Rc<Process>>,
 }
 
-impl Stage {
+impl Fixture {
     /// Three nodes with a router, of which the first holds the lease, and Prometheus, which heard of them.
     fn new(cluster: &mut Cluster) -> Result<Self> {
         let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
@@ -162,11 +162,11 @@ impl Stage {
             std::fs::write(&file, GOOD)?;
             let spec = cluster.spec(number, &[&bird])?.flag("config-file", file.display());
             vipcasts.push(cluster.site.vipcast(number, &spec)?);
-            cluster.wait_holder("n1", SOON)?;
+            cluster.wait_holder("n1", TIMEOUT)?;
         }
-        bird.wait_best(PREFIX, node_address(1), SOON)?;
+        bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
         // Each knows those that could take the lease: the holder two, the others one.
-        wait::until("Prometheus to see all nodes healthy", SOON * 2, || {
+        wait::until("Prometheus to see all nodes healthy", TIMEOUT * 2, || {
             let heard = prometheus.query("sum(vipcast_lease_fit_others) == 4")?.len();
             ensure!(heard == 1, "not yet");
             Ok(())
@@ -185,18 +185,18 @@ impl Stage {
 const PHONE: u32 = 390;
 
 fn alerts(cluster: &mut Cluster) -> Result<()> {
-    let Stage { prometheus, bird, vipcasts, .. } = Stage::new(cluster)?;
+    let Fixture { prometheus, bird, vipcasts, .. } = Fixture::new(cluster)?;
     let silent = || {
         let firing = prometheus.firing()?;
         ensure!(firing.is_empty(), "there are {firing:?}");
         Ok(())
     };
-    wait::until("the alerts of the start to end", SOON, silent)?;
+    wait::until("the alerts of the start to end", TIMEOUT, silent)?;
     wait::holds("no alert while all is well", Duration::from_secs(3), silent)?;
     let mut seen = BTreeSet::new();
     let mut fires = |alert: &str| {
         seen.insert(alert.to_owned());
-        prometheus.wait_firing(alert, SOON * 3)
+        prometheus.wait_firing(alert, TIMEOUT * 3)
     };
     bird.kill();
     fires("VipcastSessionDown")?;
@@ -204,7 +204,7 @@ fn alerts(cluster: &mut Cluster) -> Result<()> {
     fires("VipcastVirtualIPDown")?;
     for _ in 0..4 {
         bird.restart()?;
-        bird.wait_established(node_address(1), SOON)?;
+        bird.wait_established(node_address(1), TIMEOUT)?;
         bird.kill();
     }
     bird.restart()?;
@@ -231,46 +231,46 @@ fn without_election(cluster: &mut Cluster, prometheus: &Prometheus, bird: &Route
     let spec = cluster.spec(3, &[bird])?.without("leaderElection").switch("leaderElection=false");
     cluster.site.vipcast(3, &spec.flag("address", "10.88.0.41"))?;
     let alert = r#"ALERTS{alertname="VipcastVirtualIPDown",alertstate="firing",address="10.88.0.41"}"#;
-    wait::until("the alert for an address without election", SOON, || {
+    wait::until("the alert for an address without election", TIMEOUT, || {
         ensure!(!prometheus.query(alert)?.is_empty(), "there is none");
         Ok(())
     })
 }
 
 /// The pages as a browser has them: none is wider than a phone, and one leads to the other.
-fn look(stage: &Stage) -> Result<()> {
+fn check_layout(fixture: &Fixture) -> Result<()> {
     for number in [1, 2] {
-        let width = browser::width(&stage.monitor, &stage.page(number, "/")?, PHONE)?;
+        let width = browser::width(&fixture.monitor, &fixture.page(number, "/")?, PHONE)?;
         ensure!(width == PHONE, "n{number}'s page is {width} pixels wide on a phone of {PHONE}");
     }
-    let page = stage.page(2, "/")?;
+    let page = fixture.page(2, "/")?;
     let link = page.split("<a href=\"").find_map(|rest| Some(rest.split_once("\">n1</a>")?.0));
     let link = link.context("n2's page has no link to n1's")?;
-    let next = stage.monitor.exec("curl", &["--silent", "--show-error", link])?;
+    let next = fixture.monitor.exec("curl", &["--silent", "--show-error", link])?;
     ensure!(next.contains("<h1>n1</h1>"), "{link} leads to {next}");
-    paths::picture().map_or(Ok(()), |file| browser::picture(&stage.monitor, link, &file))
+    paths::screenshot().map_or(Ok(()), |file| browser::screenshot(&fixture.monitor, link, &file))
 }
 
 fn pages(cluster: &mut Cluster) -> Result<()> {
-    let stage = Stage::new(cluster)?;
+    let fixture = Fixture::new(cluster)?;
     let dashboard: Value = serde_json::from_str(include_str!("../../../docs/dashboard.json"))?;
     let panels = dashboard.pointer("/panels").and_then(Value::as_array).context("no panels")?;
     let targets = panels.iter().filter_map(|panel| panel.get("targets")?.as_array()).flatten();
     for expression in targets.filter_map(|target| target.get("expr")?.as_str()) {
         let expression = expression.replace("$cluster", ".*");
-        wait::until(&expression, SOON, || {
-            ensure!(!stage.prometheus.query(&expression)?.is_empty(), "it has no data");
+        wait::until(&expression, TIMEOUT, || {
+            ensure!(!fixture.prometheus.query(&expression)?.is_empty(), "it has no data");
             Ok(())
         })?;
     }
     let begins = |number, path, expected: &str| -> Result<()> {
-        let page = stage.page(number, path)?;
+        let page = fixture.page(number, path)?;
         ensure!(page.contains(expected), "{page}");
         Ok(())
     };
     begins(1, "/", "<h1>n1</h1><p>serving 1 VIP</p>")?;
     begins(2, "/", "<h1>n2</h1><p>follower; n1 holds the lease</p>")?;
-    look(&stage)?;
+    check_layout(&fixture)?;
     Control::of(cluster.site.node(3)?).drain()?;
     begins(3, "/", "<h1>n3</h1><p>drained</p>")?;
     begins(3, "/readyz", "OK\n 200")?;
@@ -278,11 +278,15 @@ fn pages(cluster: &mut Cluster) -> Result<()> {
     begins(1, "/readyz", "OK\n 200")?;
     begins(1, "/healthz", "OK\n 200")?;
     begins(1, "/drain", "\n 404")?;
-    let holder = stage.vipcasts.first().context("no vipcast")?;
+    let holder = fixture.vipcasts.first().context("no vipcast")?;
     holder.signal(Signal::USR1)?;
-    holder.log().wait_line(holder.began(), &["lease   kube-system/plndr-cp-lock: held by this node, n1"], SOON)?;
+    holder.log().wait_line(
+        holder.start_offset(),
+        &["lease   kube-system/plndr-cp-lock: held by this node, n1"],
+        TIMEOUT,
+    )?;
     cluster.servers.get_mut(1).context("no API server")?.kill();
-    wait::until("the second node to be unready", SOON * 2, || {
+    wait::until("the second node to be unready", TIMEOUT * 2, || {
         begins(2, "/readyz", "n2 is not ready (state: unhealthy)")?;
         begins(2, "/readyz", "\n 503")
     })

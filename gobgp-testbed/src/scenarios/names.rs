@@ -6,50 +6,50 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 
 use super::dhcp::on_the_lan;
-use super::{Run, SOON, Scenario};
+use super::{Run, Scenario, TIMEOUT};
 use crate::events::event;
 use crate::lab::{Net, VIP, VIP6, node_address, node_address6};
 use crate::parts::probe::Probe;
 use crate::parts::router::{Conf, Kind};
-use crate::scenarios::expect::{PREFIX6, figure};
+use crate::scenarios::expect::{PREFIX6, print_timing};
 use crate::site::{PREFIX, Site};
 use crate::{clock, wait};
 
 pub(super) const NAMES: Scenario = Scenario {
     name: "61-names",
-    shows: "IPv4 and IPv6 VIPs by DNS name, with BGP and ARP: a new address is advertised before the old one is \
+    description: "IPv4 and IPv6 VIPs by DNS name, with BGP and ARP: a new address is advertised before the old one is \
          withdrawn",
-    run: Run::Site(play),
+    run: Run::Site(run),
 };
 
 const NAME: &str = "api.cluster.example";
 const NEXT: &str = "10.88.0.41/32";
 
-fn play(site: &mut Site) -> Result<()> {
+fn run(site: &mut Site) -> Result<()> {
     let bird = site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let node = site.node(1)?.clone();
     node.names("")?;
     let spec = site.spec(1, &[&bird]).flag("address", NAME).flag("dnsMode", "dual");
     let vipcast = site.vipcast(1, &spec)?;
-    vipcast.wait_log(&event("startup_waiting").mentions(NAME), SOON)?;
+    vipcast.wait_log(&event("startup_waiting").mentions(NAME), TIMEOUT)?;
     node.names(&format!("{VIP} {NAME}\n{VIP6} {NAME}\n"))?;
-    bird.wait_best(PREFIX, node_address(1), SOON)?;
-    bird.wait_best(PREFIX6, node_address6(1), SOON)?;
+    bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
+    bird.wait_best(PREFIX6, node_address6(1), TIMEOUT)?;
     let moved = clock::now();
     node.names(&format!("10.88.0.41 {NAME}\n{VIP6} {NAME}\n"))?;
-    bird.wait_best(NEXT, node_address(1), SOON)?;
-    figure("the new address is announced after", clock::since(moved));
+    bird.wait_best(NEXT, node_address(1), TIMEOUT)?;
+    print_timing("the new address is announced after", clock::since(moved));
     bird.best(PREFIX)?.context("the former address is not announced any more")?;
     // A resolver that is gone changes nothing.
     let gone = vipcast.log().mark();
     node.names("")?;
-    vipcast.wait_log_since(gone, &event("reload_invalid").mentions(NAME), SOON)?;
-    wait::holds("the new addresses", SOON / 4, || {
+    vipcast.wait_log_since(gone, &event("reload_invalid").mentions(NAME), TIMEOUT)?;
+    wait::holds("the new addresses", TIMEOUT / 4, || {
         bird.best(NEXT)?.context("it is not announced any more")?;
         bird.best(PREFIX6)?.context("that of IPv6 is not announced any more")?;
         Ok(())
     })?;
-    vipcast.leave(SOON)?;
+    vipcast.terminate(TIMEOUT)?;
     drop(bird);
     site.reset()?;
     in_the_lan(site)
@@ -58,19 +58,19 @@ fn play(site: &mut Site) -> Result<()> {
 /// Neighbours reach both addresses.
 fn in_the_lan(site: &mut Site) -> Result<()> {
     // Two probes on one host would write to the same log.
-    let (neighbour, other) = (site.host("neighbour", 70)?, site.host("prober", 231)?);
+    let (neighbor, other) = (site.host("neighbour", 70)?, site.host("prober", 231)?);
     let nodes = [(1, site.node(1)?.clone()), (2, site.node(2)?.clone())];
     let resolve_to = |vip| nodes.iter().try_for_each(|(_, node)| node.names(&format!("{vip} {NAME}\n")));
     let [former, next] = [75, 76].map(|number| IpAddr::from(Net::Data.v4(number)));
     let at = |host, address| Probe::start(host, address, Duration::from_millis(10));
-    let (first, second) = (at(&neighbour, former)?, at(&other, next)?);
+    let (first, second) = (at(&neighbor, former)?, at(&other, next)?);
     resolve_to(former)?;
     // ARP mode always elects a leader, and two of the three members are a quorum.
     for number in [1, 2] {
         let spec = on_the_lan(site.spec(number, &[])).without("bgp").switch("arp").among_members(number);
         site.vipcast(number, &spec.flag("address", NAME))?;
     }
-    let leader = wait::until("a node to bind the VIP", SOON, || {
+    let leader = wait::until("a node to bind the VIP", TIMEOUT, || {
         for (number, node) in &nodes {
             if node.addresses(Net::Data.device())?.contains(&former) {
                 return Ok(*number);
@@ -78,10 +78,10 @@ fn in_the_lan(site: &mut Site) -> Result<()> {
         }
         anyhow::bail!("no node has {former}")
     })?;
-    let began = first.wait_answer(leader, Duration::ZERO, SOON)?;
+    let began = first.wait_answer(leader, Duration::ZERO, TIMEOUT)?;
     resolve_to(next)?;
-    let moved = second.wait_answer(leader, began, SOON)?;
-    first.wait_answer(leader, moved, SOON)?;
+    let moved = second.wait_answer(leader, began, TIMEOUT)?;
+    first.wait_answer(leader, moved, TIMEOUT)?;
     let lost = first.lost(began)?;
     ensure!(lost == 0, "{lost} pings to the former address were lost");
     Ok(())

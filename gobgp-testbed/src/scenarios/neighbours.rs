@@ -11,9 +11,9 @@ use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
 use super::control::Control;
-use super::expect::{Undo, figure};
+use super::expect::{Undo, print_timing};
 use super::monitoring::expect_event;
-use super::{Run, SOON, Scenario};
+use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::host::Host;
@@ -29,68 +29,68 @@ use crate::site::{PREFIX, Site};
 use crate::{clock, paths, wait};
 
 /// Those of this theme.
-pub(super) const NEIGHBOURS: &[Scenario] = &[
+pub(super) const NEIGHBORS: &[Scenario] = &[
     Scenario {
         name: "71-lan-both-families",
-        shows: "dual-stack ARP mode: start-up, status, check and a handover without packet loss",
+        description: "dual-stack ARP mode: start-up, status, check and a handover without packet loss",
         run: Run::Cluster(both_families),
     },
     Scenario {
         name: "71-lan-stranger",
-        shows: "address conflict on a new cluster: `check` warns, no leader takes the VIP, and the other host is \
+        description: "address conflict on a new cluster: `check` warns, no leader takes the VIP, and the other host is \
              reported",
-        run: Run::Cluster(stranger),
+        run: Run::Cluster(unknown_host),
     },
     Scenario {
         name: "71-lan-taken",
-        shows: "with --arpTakeAddress one node takes the VIP despite the conflict",
+        description: "with --arpTakeAddress one node takes the VIP despite the conflict",
         run: Run::Cluster(taken),
     },
     Scenario {
         name: "71-lan-single",
-        shows: "--arp --singleNode yields to a conflicting host, then sends gratuitous ARP on the matching interface, \
+        description: "--arp --singleNode yields to a conflicting host, then sends gratuitous ARP on the matching interface, \
              and again on link-up",
         run: Run::Site(single),
     },
     Scenario {
         name: "71-lan-mute",
-        shows: "a leader without NET_RAW hands over to a node that can send gratuitous ARP",
-        run: Run::Cluster(mute),
+        description: "a leader without NET_RAW hands over to a node that can send gratuitous ARP",
+        run: Run::Cluster(arp_disabled),
     },
     Scenario {
         name: "71-lan-half-mute",
-        shows: "a leader whose firewall drops neighbor advertisements logs it once and hands over",
-        run: Run::Cluster(half_mute),
+        description: "a leader whose firewall drops neighbor advertisements logs it once and hands over",
+        run: Run::Cluster(arp_partly_disabled),
     },
     Scenario {
         name: "71-lan-thief",
-        shows: "an IPv4 or IPv6 conflict on an owned VIP is reported, and the address is defended immediately",
-        run: Run::Cluster(thief),
+        description: "an IPv4 or IPv6 conflict on an owned VIP is reported, and the address is defended immediately",
+        run: Run::Cluster(address_conflict),
     },
     Scenario {
         name: "71-lan-interface-anew",
-        shows: "the VIP recovers after the LAN interface is recreated",
-        run: Run::Cluster(links::interface_anew),
+        description: "the VIP recovers after the LAN interface is recreated",
+        run: Run::Cluster(links::interface_recreated),
     },
     Scenario {
         name: "71-lan-bridge",
-        shows: "a VIP with the LAN's prefix length on a bridge over the uplink",
+        description: "a VIP with the LAN's prefix length on a bridge over the uplink",
         run: Run::Cluster(links::bridge),
     },
     Scenario {
         name: "71-lan-vlan-on-bond",
-        shows: "a VIP on a VLAN over a bridge and bond (Debian kernel) survives the loss of one link; loss of all links \
+        description: "a VIP on a VLAN over a bridge and bond (Debian kernel) survives the loss of one link; loss of all links \
              is detected",
         run: Run::Cluster(links::vlan_on_bond),
     },
     Scenario {
         name: "71-lan-drained",
-        shows: "draining the leader loses no ping; `check` on each node reports the VIP's owner",
+        description: "draining the leader loses no ping; `check` on each node reports the VIP's owner",
         run: Run::Cluster(drained),
     },
     Scenario {
         name: "71-lan-and-bgp",
-        shows: "--arp and --bgp follow the same leader; a leader with only BGP connectivity keeps the VIP until another \
+        description: "--arp and --bgp follow the same leader; a leader with only BGP connectivity keeps the VIP until another \
              node is healthy",
         run: Run::Cluster(with_bgp),
     },
@@ -106,8 +106,8 @@ fn start<'a>(cluster: &'a mut Cluster, more: Vec<(&'static str, String)>) -> Res
 
 /// What `vipcast status --json` has of the only address, by pointer.
 pub(super) fn of_vip(node: &Host, field: &str) -> Result<Value> {
-    let said = Control::of(node).run(&["status", "--json"])?;
-    let document: Value = serde_json::from_str(&said.out)?;
+    let output = Control::of(node).run(&["status", "--json"])?;
+    let document: Value = serde_json::from_str(&output.out)?;
     document.pointer(&format!("/vips/0/{field}")).cloned().with_context(|| format!("no {field} in {document:#}"))
 }
 
@@ -115,10 +115,10 @@ fn both_families(cluster: &mut Cluster) -> Result<()> {
     let both = format!("{},{}", lan::vip(), vip6());
     let began = clock::now();
     let mut lan = start(cluster, vec![environment("address", both)])?;
-    let (four, six) = (lan.ask(lan::vip())?, lan.ask(vip6())?);
-    four.wait_answer(1, began, SOON)?;
-    let first = wait::until("an answer by IPv6", SOON, || six.answers()?.first().copied().context("none yet"))?;
-    figure("from the first start to an answer by IPv6, two more nodes started meanwhile", first.received - began);
+    let (four, six) = (lan.start_probe(lan::vip())?, lan.start_probe(vip6())?);
+    four.wait_answer(1, began, TIMEOUT)?;
+    let first = wait::until("an answer by IPv6", TIMEOUT, || six.answers()?.first().copied().context("none yet"))?;
+    print_timing("from the first start to an answer by IPv6, two more nodes started meanwhile", first.received - began);
     drop((four, six));
     let holder = lan.settle(Duration::ZERO)?;
     let node = lan.cluster().site.node(holder)?.clone();
@@ -132,22 +132,22 @@ fn both_families(cluster: &mut Cluster) -> Result<()> {
     let expected = json!([vip(lan::vip()), vip(vip6())]);
     ensure!(status.get("vips") == Some(&expected), "{:#}", status.get("vips").unwrap_or(&Value::Null));
 
-    let six = lan.ask(vip6())?;
-    wait::until("an answer by IPv6", SOON, || six.answers()?.first().copied().context("none yet"))?;
+    let six = lan.start_probe(vip6())?;
+    wait::until("an answer by IPv6", TIMEOUT, || six.answers()?.first().copied().context("none yet"))?;
     let from = clock::now();
-    let toll = lan.fail(Failure::Stopped)?;
-    println!("    figure: stopped: {toll}; lost by IPv6 {}", six.lost(from)?);
-    ensure!(toll.lost == 0 && six.lost(from)? == 0, "pings were lost");
+    let impact = lan.fail(Failure::Stopped)?;
+    println!("    figure: stopped: {impact}; lost by IPv6 {}", six.lost(from)?);
+    ensure!(impact.lost == 0 && six.lost(from)? == 0, "pings were lost");
     // Its kernel lets go of both by itself.
     let from = clock::now();
     let ipv4 = lan.fail(Failure::Killed)?;
     println!("    figure: killed, IPv4: {ipv4}");
-    let (silence, doubled) = (six.silence(from, clock::now())?, lan.kernels().doubled_of(vip6(), from)?);
-    figure("IPv6 outage after SIGKILL", silence);
-    ensure!(doubled.is_zero(), "dual ownership for {doubled:?}");
+    let (outage, dual_owned) = (six.longest_gap(from, clock::now())?, lan.monitor().dual_owned_for(vip6(), from)?);
+    print_timing("IPv6 outage after SIGKILL", outage);
+    ensure!(dual_owned.is_zero(), "dual ownership for {dual_owned:?}");
     // Both families lose 1 s more if the kill falls between a lease renewal and the refresh of the address lifetime, or
     // if that renewal was slow. So compare with IPv4, whose absolute bound 70-lan-killed checks under less load.
-    timing!(silence < ipv4.near + Duration::from_millis(500), "outage: IPv6 {silence:?}, IPv4 {:?}", ipv4.near);
+    timing!(outage < ipv4.near + Duration::from_millis(500), "outage: IPv6 {outage:?}, IPv4 {:?}", ipv4.near);
     Ok(())
 }
 
@@ -161,11 +161,11 @@ fn with_vip(cluster: &mut Cluster, name: &str, number: u8, vip: IpAddr) -> Resul
     Ok((host, undo))
 }
 
-fn stranger(cluster: &mut Cluster) -> Result<()> {
+fn unknown_host(cluster: &mut Cluster) -> Result<()> {
     let (_host, address) = with_vip(cluster, "stranger2", 72, lan::vip())?;
     let spec = cluster.lan_spec(1, Net::Data.device())?.flag("address", lan::vip());
     let mut command = cluster.site.node(1)?.command(paths::vipcast()?);
-    command.args(spec.check().switch("json").words());
+    command.args(spec.check().switch("json").args());
     let found = found_by(command, |name| name == format!("{} in the LAN", lan::vip()))?;
     ensure!(found.get("verdict") == Some(&json!("warning")), "the lease has no holder: {found}");
     let mut lan = start(cluster, Vec::new())?;
@@ -175,8 +175,8 @@ fn stranger(cluster: &mut Cluster) -> Result<()> {
         if next {
             lan.speaker(1)?.kill();
         }
-        let holder = if next { lan.cluster().wait_holder_other_than(1, SOON * 2)? } else { 1 };
-        lan.speaker(holder)?.wait_log(&refusal, SOON)?;
+        let holder = if next { lan.cluster().wait_holder_other_than(1, TIMEOUT * 2)? } else { 1 };
+        lan.speaker(holder)?.wait_log(&refusal, TIMEOUT)?;
         wait::holds("the VIP to stay unbound", Duration::from_secs(13), || {
             let nodes = &lan.cluster().site.lab.nodes;
             nodes.iter().try_for_each(|node| node.expect_address(Net::Data.device(), lan::vip(), false))
@@ -198,23 +198,23 @@ fn taken(cluster: &mut Cluster) -> Result<()> {
 
 fn single(site: &mut Site) -> Result<()> {
     // The default route leads by another interface.
-    let (net, node, neighbour) = (Net::Management, site.node(1)?.clone(), site.lab.ops.clone());
+    let (net, node, neighbor) = (Net::Management, site.node(1)?.clone(), site.lab.ops.clone());
     let (four, six) = (IpAddr::V4(net.v4(75)), IpAddr::V6(net.v6(75)));
     let change = |verb: &str| format!("address {verb} {four}/24 dev {}", net.device());
-    let stranger = Undo::ip(&neighbour, &change("add"), &change("del"))?;
+    let other_host = Undo::ip(&neighbor, &change("add"), &change("del"))?;
     let spec = Spec::start_command().switch("arp").switch("singleNode").flag("address", format!("{four},{six}"));
-    mend(&node, net.device(), &spec)?;
+    expect_fix_suggested(&node, net.device(), &spec)?;
     let vipcast = site.vipcast(1, &spec.env("vip_arpRate", 500))?;
-    vipcast.wait_log(&event("address_change_failed").vip(four).field_has("reason", "02:00:"), SOON)?;
+    vipcast.wait_log(&event("address_change_failed").vip(four).field_has("reason", "02:00:"), TIMEOUT)?;
     node.expect_address(net.device(), four, false)?;
-    wait::until("the other address", SOON, || node.expect_address(net.device(), six, true))?;
-    let capture = Capture::of(&neighbour, net, &format!("arp host {four} or (icmp6 and ip6[40] == 136)"))?;
-    drop(stranger);
-    let probe = Probe::start(&neighbour, four, Duration::from_millis(10))?;
-    probe.wait_answer(1, Duration::ZERO, SOON)?;
+    wait::until("the other address", TIMEOUT, || node.expect_address(net.device(), six, true))?;
+    let capture = Capture::of(&neighbor, net, &format!("arp host {four} or (icmp6 and ip6[40] == 136)"))?;
+    drop(other_host);
+    let probe = Probe::start(&neighbor, four, Duration::from_millis(10))?;
+    probe.wait_answer(1, Duration::ZERO, TIMEOUT)?;
     let file = capture.file().display().to_string();
-    wait::until("repeated announcements of all VIPs", SOON, || {
-        let text = neighbour.exec("tcpdump", &["-vntr", &file])?;
+    wait::until("repeated announcements of all VIPs", TIMEOUT, || {
+        let text = neighbor.exec("tcpdump", &["-vntr", &file])?;
         let of = |what: &str| text.lines().filter(|line| line.contains(what)).count();
         let all = [
             format!("Request who-has {four} tell {four}"),
@@ -224,26 +224,26 @@ fn single(site: &mut Site) -> Result<()> {
         ensure!(all.iter().all(|what| of(what) >= 6), "{text}");
         Ok(())
     })?;
-    told_anew(site, net, &capture, four)?;
+    expect_reannounced(site, net, &capture, four)?;
     vipcast.term()?;
-    vipcast.wait_exit(SOON)?;
+    vipcast.wait_exit(TIMEOUT)?;
     [four, six].iter().try_for_each(|address| node.expect_address(net.device(), *address, false))
 }
 
 /// The node's link goes and comes back: neighbours hear it several times at once, not only every half second.
-fn told_anew(site: &Site, net: Net, capture: &Capture, vip: IpAddr) -> Result<()> {
-    let (node, neighbour) = (site.node(1)?, &site.lab.ops);
+fn expect_reannounced(site: &Site, net: Net, capture: &Capture, vip: IpAddr) -> Result<()> {
+    let (node, neighbor) = (site.node(1)?, &site.lab.ops);
     site.lab.carrier(node, net, false)?;
-    wait::until("the status to miss the carrier", SOON, || {
-        let said = of_vip(node, "why_not")?;
-        ensure!(said.as_str().is_some_and(|said| said.contains("no carrier")), "{said}");
+    wait::until("the status to miss the carrier", TIMEOUT, || {
+        let output = of_vip(node, "why_not")?;
+        ensure!(output.as_str().is_some_and(|output| output.contains("no carrier")), "{output}");
         Ok(())
     })?;
     let back = clock::wall().as_secs_f64();
     site.lab.carrier(node, net, true)?;
     let (file, request) = (capture.file().display().to_string(), format!("Request who-has {vip} tell {vip}"));
-    wait::until("a burst of three announcements", SOON, || {
-        let text = neighbour.exec("tcpdump", &["-ttnr", &file])?;
+    wait::until("a burst of three announcements", TIMEOUT, || {
+        let text = neighbor.exec("tcpdump", &["-ttnr", &file])?;
         let requests = text.lines().filter(|line| line.contains(&request));
         let times = requests.filter_map(|line| line.split(' ').next()?.parse::<f64>().ok());
         let times: Vec<f64> = times.filter(|time| *time > back).collect();
@@ -253,22 +253,22 @@ fn told_anew(site: &Site, net: Net, capture: &Capture, vip: IpAddr) -> Result<()
     })
 }
 
-fn mute(cluster: &mut Cluster) -> Result<()> {
-    let neighbour = cluster.site.host("neighbour", 70)?;
+fn arp_disabled(cluster: &mut Cluster) -> Result<()> {
+    let neighbor = cluster.site.host("neighbour", 70)?;
     let spec = |cluster: &Cluster, number| -> Result<Spec> {
         Ok(cluster.lan_spec(number, Net::Data.device())?.flag("address", lan::vip()))
     };
-    let first = spec(cluster, 1)?.lacks("net_raw");
+    let first = spec(cluster, 1)?.drop_capability("net_raw");
     let first = cluster.site.vipcast(1, &first)?;
-    cluster.wait_holder("n1", SOON)?;
+    cluster.wait_holder("n1", TIMEOUT)?;
     let second = spec(cluster, 2)?;
     cluster.site.vipcast(2, &second)?;
-    cluster.wait_holder("n2", SOON)?;
-    Probe::start(&neighbour, lan::vip(), Duration::from_millis(10))?.wait_answer(2, Duration::ZERO, SOON)?;
-    first.wait_log(&event("lan_socket_failed").field_has("reason", "NET_RAW"), SOON).map(drop)
+    cluster.wait_holder("n2", TIMEOUT)?;
+    Probe::start(&neighbor, lan::vip(), Duration::from_millis(10))?.wait_answer(2, Duration::ZERO, TIMEOUT)?;
+    first.wait_log(&event("lan_socket_failed").field_has("reason", "NET_RAW"), TIMEOUT).map(drop)
 }
 
-fn half_mute(cluster: &mut Cluster) -> Result<()> {
+fn arp_partly_disabled(cluster: &mut Cluster) -> Result<()> {
     let node = cluster.site.node(1)?.clone();
     let chain = "chain output { type filter hook output priority 0; icmpv6 type nd-neighbor-advert drop; }";
     let firewall = Undo::table(&node, chain)?;
@@ -277,19 +277,19 @@ fn half_mute(cluster: &mut Cluster) -> Result<()> {
     };
     let first = spec(cluster, 1)?;
     let first = cluster.site.vipcast(1, &first)?;
-    cluster.wait_holder("n1", SOON)?;
-    first.wait_log(&event("garp_failed"), SOON)?;
+    cluster.wait_holder("n1", TIMEOUT)?;
+    first.wait_log(&event("garp_failed"), TIMEOUT)?;
     let second = spec(cluster, 2)?;
     cluster.site.vipcast(2, &second)?;
-    cluster.wait_holder("n2", SOON)?;
-    ensure!(first.logged(&event("garp_failed")).len() == 1, "{}", first.said());
-    first.wait_log(&event("garp_sent"), SOON)?;
+    cluster.wait_holder("n2", TIMEOUT)?;
+    ensure!(first.logged(&event("garp_failed")).len() == 1, "{}", first.output());
+    first.wait_log(&event("garp_sent"), TIMEOUT)?;
     drop(firewall);
     Ok(())
 }
 
 /// The kernel is told to answer nobody: `vipcast check` says so, and the command that changes it.
-fn mend(node: &Host, device: &str, spec: &Spec) -> Result<()> {
+fn expect_fix_suggested(node: &Host, device: &str, spec: &Spec) -> Result<()> {
     let set = |to: u8| {
         let all = ["all", device].map(|which| format!("net.ipv4.conf.{which}.arp_ignore={to}"));
         node.sysctl(&all.each_ref().map(String::as_str))
@@ -297,7 +297,7 @@ fn mend(node: &Host, device: &str, spec: &Spec) -> Result<()> {
     set(2)?;
     let look = || -> Result<Value> {
         let mut command = node.command(paths::vipcast()?);
-        command.args(spec.clone().check().switch("json").words());
+        command.args(spec.clone().check().switch("json").args());
         found_by(command, |name| ["ARP on", "arp_ignore of"].iter().any(|known| name.starts_with(known)))
     };
     let found = look()?;
@@ -309,51 +309,51 @@ fn mend(node: &Host, device: &str, spec: &Spec) -> Result<()> {
     Ok(())
 }
 
-fn thief(cluster: &mut Cluster) -> Result<()> {
+fn address_conflict(cluster: &mut Cluster) -> Result<()> {
     cluster.api(1)?.grant_events()?;
     let mut lan = start(cluster, vec![environment("address", format!("{},{}", lan::vip(), vip6()))])?;
     // Before that another machine may be the last holder, whose time runs out.
     let holder = lan.settle(Duration::from_secs(6))?;
     let node = lan.cluster().site.node(holder)?.clone();
-    let probe = lan.ask(lan::vip())?;
-    probe.wait_answer(holder, Duration::ZERO, SOON)?;
+    let probe = lan.start_probe(lan::vip())?;
+    probe.wait_answer(holder, Duration::ZERO, TIMEOUT)?;
     let from = clock::now();
     let (host, address) = with_vip(lan.cluster(), "thief", 73, lan::vip())?;
     // Whoever it asks for learns that the address is there.
     let _ = host.exec("ping", &["-c", "1", "-W", "1", "-I", &lan::vip().to_string(), "10.77.0.99"]);
     let why = "address conflict: 02:00:00:00:4d:49";
-    wait::until("the status to name the other machine", SOON, || {
-        let said = of_vip(&node, "why_not")?;
-        ensure!(said.as_str().is_some_and(|said| said.starts_with(why)), "{said}");
+    wait::until("the status to name the other machine", TIMEOUT, || {
+        let output = of_vip(&node, "why_not")?;
+        ensure!(output.as_str().is_some_and(|output| output.starts_with(why)), "{output}");
         Ok(())
     })?;
     expect_event(lan.cluster(), node.name(), &format!("Warning AddressProblem: {}: {why}", lan::vip()))?;
-    lan.speaker(holder)?.wait_log(&event("address_conflict").vip(lan::vip()), SOON)?;
+    lan.speaker(holder)?.wait_log(&event("address_conflict").vip(lan::vip()), TIMEOUT)?;
     drop(address);
-    probe.wait_answer(holder, clock::now(), SOON)?;
-    figure("longest LAN outage", probe.silence(from, clock::now())?);
+    probe.wait_answer(holder, clock::now(), TIMEOUT)?;
+    print_timing("longest LAN outage", probe.longest_gap(from, clock::now())?);
     let all = probe.answered_by(from)?;
-    timing!(probe.silence(from, clock::now())? < Duration::from_secs(1), "answers came from {all:?}");
+    timing!(probe.longest_gap(from, clock::now())? < Duration::from_secs(1), "answers came from {all:?}");
     let (_host, _address) = with_vip(lan.cluster(), "thief", 73, vip6())?;
-    lan.speaker(holder)?.wait_log(&event("address_conflict").vip(vip6()), SOON).map(drop)
+    lan.speaker(holder)?.wait_log(&event("address_conflict").vip(vip6()), TIMEOUT).map(drop)
 }
 
 fn drained(cluster: &mut Cluster) -> Result<()> {
     let mut lan = start(cluster, Vec::new())?;
     let holder = lan.settle(Duration::ZERO)?;
     let node = lan.cluster().site.node(holder)?.clone();
-    let probe = lan.ask(lan::vip())?;
-    probe.wait_answer(holder, Duration::ZERO, SOON)?;
+    let probe = lan.start_probe(lan::vip())?;
+    probe.wait_answer(holder, Duration::ZERO, TIMEOUT)?;
     let from = clock::now();
     Control::of(&node).drain()?;
     let next = lan.settle(Duration::ZERO)?;
     ensure!(next != holder, "n{holder} is drained, and has the address");
-    probe.wait_answer(next, clock::now(), SOON)?;
+    probe.wait_answer(next, clock::now(), TIMEOUT)?;
     ensure!(probe.lost(from)? == 0, "{} pings were lost", probe.lost(from)?);
     for number in 1..=3 {
         // So that it knows the other one's own address, too.
         let _ = lan.cluster().site.node(number)?.exec("ping", &["-c", "1", "-W", "1", &node_address(next).to_string()]);
-        let finding = who_answers(&mut lan, number)?;
+        let finding = responders(&mut lan, number)?;
         let expected = match number == next {
             true => "no address conflict".to_owned(),
             false => format!(
@@ -369,7 +369,7 @@ fn drained(cluster: &mut Cluster) -> Result<()> {
 }
 
 /// What `vipcast check` on this node says of the address.
-fn who_answers(lan: &mut Lan<'_>, number: u8) -> Result<String> {
+fn responders(lan: &mut Lan<'_>, number: u8) -> Result<String> {
     let environment = lan.environment(number)?;
     let mut command = lan.cluster().site.node(number)?.command(paths::vipcast()?);
     command.args(["check", "--json"]).envs(environment);
@@ -393,42 +393,42 @@ fn both(cluster: &Cluster, number: u8, router: &Router) -> Result<Spec> {
 /// n1, which has the address, and n2: neighbours and a router learn of it. With a ping from the LAN.
 pub(super) fn both_ways(cluster: &mut Cluster) -> Result<(Rc<Router>, Vec<Rc<Process>>, Probe)> {
     let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
-    let neighbour = cluster.site.host("neighbour", 70)?;
-    neighbour.ip(&format!("route replace {VIP}/32 dev {}", Net::Data.device()))?;
+    let neighbor = cluster.site.host("neighbour", 70)?;
+    neighbor.ip(&format!("route replace {VIP}/32 dev {}", Net::Data.device()))?;
     let mut vipcasts = Vec::new();
     for number in 1..=2 {
         let spec = both(cluster, number, &gobgpd)?;
         vipcasts.push(cluster.site.vipcast(number, &spec)?);
-        cluster.wait_holder("n1", SOON)?;
+        cluster.wait_holder("n1", TIMEOUT)?;
     }
-    let probe = Probe::start(&neighbour, IpAddr::V4(VIP), Duration::from_millis(10))?;
+    let probe = Probe::start(&neighbor, IpAddr::V4(VIP), Duration::from_millis(10))?;
     Ok((gobgpd, vipcasts, probe))
 }
 
 fn with_bgp(cluster: &mut Cluster) -> Result<()> {
     let (gobgpd, vipcasts, probe) = both_ways(cluster)?;
     for (number, vipcast) in (1..).zip(&vipcasts) {
-        cluster.wait_holder(&format!("n{number}"), SOON)?;
-        gobgpd.wait_best(PREFIX, node_address(number), SOON)?;
-        probe.wait_answer(number, clock::now(), SOON)?;
+        cluster.wait_holder(&format!("n{number}"), TIMEOUT)?;
+        gobgpd.wait_best(PREFIX, node_address(number), TIMEOUT)?;
+        probe.wait_answer(number, clock::now(), TIMEOUT)?;
         vipcast.term()?;
-        vipcast.wait_exit(SOON)?;
+        vipcast.wait_exit(TIMEOUT)?;
     }
-    heard_by_routers_alone(cluster, &gobgpd, &probe)
+    reachable_by_routers_only(cluster, &gobgpd, &probe)
 }
 
 /// n1 may not speak to the LAN: alone it keeps the route and the address, and gives them to n2 once that is fit.
-fn heard_by_routers_alone(cluster: &mut Cluster, gobgpd: &Router, probe: &Probe) -> Result<()> {
-    let (first, second) = (both(cluster, 1, gobgpd)?.lacks("net_raw"), both(cluster, 2, gobgpd)?);
+fn reachable_by_routers_only(cluster: &mut Cluster, gobgpd: &Router, probe: &Probe) -> Result<()> {
+    let (first, second) = (both(cluster, 1, gobgpd)?.drop_capability("net_raw"), both(cluster, 2, gobgpd)?);
     cluster.site.vipcast(1, &first)?;
-    gobgpd.wait_best(PREFIX, node_address(1), SOON)?;
+    gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     // What is missing counts after two seconds.
     wait::holds("n1 to keep both", Duration::from_secs(4), || {
         gobgpd.wait_best(PREFIX, node_address(1), Duration::ZERO)?;
         cluster.site.node(1)?.expect_address(Net::Data.device(), IpAddr::V4(VIP), true)
     })?;
     cluster.site.vipcast(2, &second)?;
-    cluster.wait_holder("n2", SOON)?;
-    gobgpd.wait_best(PREFIX, node_address(2), SOON)?;
-    probe.wait_answer(2, clock::now(), SOON).map(drop)
+    cluster.wait_holder("n2", TIMEOUT)?;
+    gobgpd.wait_best(PREFIX, node_address(2), TIMEOUT)?;
+    probe.wait_answer(2, clock::now(), TIMEOUT).map(drop)
 }

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use super::expect::{PREFIX6, Undo, Watch, external, wait_paths};
-use super::{Run, SOON, Scenario};
+use super::{Run, Scenario, TIMEOUT};
 use crate::events::event;
 use crate::host::Host;
 use crate::lab::{Net, VIP, VIP6, node_address, node_address6};
@@ -21,32 +21,32 @@ use crate::{clock, wait};
 pub(super) const NEXT_HOPS: &[Scenario] = &[
     Scenario {
         name: "37-next-hop",
-        shows: "next hops: self, fixed for one family, fixed for both, and per peer",
+        description: "next hops: self, fixed for one family, fixed for both, and per peer",
         run: Run::Site(fixed),
     },
     Scenario {
         name: "37-mpbgp-nexthop",
-        shows: "kube-vip's mpbgp_nexthop: fixed, auto_sourceip, auto_sourceif",
+        description: "kube-vip's mpbgp_nexthop: fixed, auto_sourceip, auto_sourceif",
         run: Run::Site(mpbgp),
     },
     Scenario {
         name: "37-renumbered",
-        shows: "next hops follow an IPv6 address change on established sessions; another program's /128 is ignored",
+        description: "next hops follow an IPv6 address change on established sessions; another program's /128 is ignored",
         run: Run::Site(renumbered),
     },
     Scenario {
         name: "37-one-family",
-        shows: "a session limited to one address family by either side carries only that VIP, and the reason is logged",
+        description: "a session limited to one address family by either side carries only that VIP, and the reason is logged",
         run: Run::Site(one_family),
     },
     Scenario {
         name: "37-required-families",
-        shows: "a router that lacks a required address family is refused with NOTIFICATION 2/7",
+        description: "a router that lacks a required address family is refused with NOTIFICATION 2/7",
         run: Run::Site(required_families),
     },
     Scenario {
         name: "37-ipv4-by-ipv6",
-        shows: "three routers accept an IPv4 VIP with an IPv6 next hop (RFC 8950), and two forward to it",
+        description: "three routers accept an IPv4 VIP with an IPv6 next hop (RFC 8950), and two forward to it",
         run: Run::Site(four_by_six),
     },
 ];
@@ -119,7 +119,7 @@ pub(super) fn mpbgp(site: &mut Site) -> Result<()> {
             wait_paths(router, PREFIX, &[by(PREFIX, four)])?;
             wait_paths(router, PREFIX6, &[by(PREFIX6, six)])?;
         }
-        vipcast.leave(SOON)?;
+        vipcast.terminate(TIMEOUT)?;
     }
     Ok(())
 }
@@ -150,7 +150,7 @@ fn renumbered(site: &mut Site) -> Result<()> {
     drop(gone);
     drop(new);
     are(node_address6(1))?;
-    sessions.iter().try_for_each(Watch::undisturbed)
+    sessions.iter().try_for_each(Watch::expect_unchanged)
 }
 
 /// One family only, by our choice and by the router's.
@@ -170,7 +170,7 @@ pub(super) fn one_family(site: &mut Site) -> Result<()> {
     let spec = spec(site, 1).flag("bgpPeerOptions", options.join(","));
     let vipcast = site.vipcast(1, &spec)?;
     for (router, carried) in &routers {
-        router.wait_established(node_address(1), SOON)?;
+        router.wait_established(node_address(1), TIMEOUT)?;
         for (prefix, next_hop, carried) in
             [(PREFIX, node_address(1), carried[0]), (PREFIX6, node_address6(1), carried[1])]
         {
@@ -178,7 +178,7 @@ pub(super) fn one_family(site: &mut Site) -> Result<()> {
                 wait_paths(router, prefix, &[by(prefix, next_hop)])?;
             } else {
                 let unsent = event("route_not_advertised").field("peer", format!("{}:179", router.kind().address()));
-                vipcast.wait_log(&unsent.field("prefix", prefix).field_has("reason", "address family"), SOON)?;
+                vipcast.wait_log(&unsent.field("prefix", prefix).field_has("reason", "address family"), TIMEOUT)?;
                 let paths = router.paths(prefix)?;
                 ensure!(paths.is_empty(), "{} has {paths:?}", router.kind());
             }
@@ -204,21 +204,21 @@ pub(super) fn required_families(site: &mut Site) -> Result<()> {
     ];
     let options = cases.each_ref().map(|(kind, ..)| format!("{};require-families", kind.address()));
     let mut routers = Vec::new();
-    for (kind, families, said) in cases {
+    for (kind, families, output) in cases {
         let neighbors = vec![Neighbor { families, ..Neighbor::new(node_address(1)) }];
-        routers.push((site.router(kind, Conf { neighbors, ..Conf::new(kind) })?, said));
+        routers.push((site.router(kind, Conf { neighbors, ..Conf::new(kind) })?, output));
     }
     let spec = spec(site, 1).flag("bgpPeerOptions", options.join(","));
     let vipcast = site.vipcast(1, &spec)?;
-    for (router, said) in &routers {
+    for (router, output) in &routers {
         let session = Watch::from_start(&vipcast, router.kind().address());
-        let Some(said) = said else {
-            router.wait_established(node_address(1), SOON)?;
+        let Some(output) = output else {
+            router.wait_established(node_address(1), TIMEOUT)?;
             continue;
         };
         let reason = session.wait_failure()?;
         ensure!(reason.starts_with("sent NOTIFICATION: OPEN Message Error/Unsupported Capability (2/7)"), "{reason:?}");
-        router.log()?.wait_line(0, &[said], SOON)?;
+        router.log()?.wait_line(0, &[output], TIMEOUT)?;
         session.never_up()?;
     }
     Ok(())
@@ -245,18 +245,18 @@ pub(super) fn four_by_six(site: &mut Site) -> Result<()> {
             kernel_goes_to(router, site.node(1)?)?;
             site.lab.client_via(router.kind().number())?;
             let probe = Probe::start(&site.lab.client, IpAddr::V4(VIP), Duration::from_millis(10))?;
-            probe.wait_answer(1, clock::now(), SOON)?;
+            probe.wait_answer(1, clock::now(), TIMEOUT)?;
         }
     }
-    vipcast.leave(SOON)?;
-    routers.iter().try_for_each(|router| router.wait_gone(PREFIX, None, SOON))
+    vipcast.terminate(TIMEOUT)?;
+    routers.iter().try_for_each(|router| router.wait_gone(PREFIX, None, TIMEOUT))
 }
 
 /// Waits until the router's kernel forwards the IPv4 VIP to an IPv6 address of this node: its global one, or where the
 /// router prefers that (FRR) the link-local one beside it.
 fn kernel_goes_to(router: &Router, node: &Host) -> Result<()> {
     let addresses: Vec<IpAddr> = node.addresses(Net::Data.device())?.into_iter().filter(IpAddr::is_ipv6).collect();
-    wait::until(&format!("{}'s kernel to forward {VIP} to {}", router.kind(), node.name()), SOON, || {
+    wait::until(&format!("{}'s kernel to forward {VIP} to {}", router.kind(), node.name()), TIMEOUT, || {
         let routes: Value = serde_json::from_str(&router.host().ip(&format!("-j route show {VIP}"))?)?;
         let via = routes.pointer("/0/via/host").and_then(Value::as_str).with_context(|| format!("{routes}"))?;
         ensure!(addresses.contains(&via.parse()?), "it is {routes}");

@@ -6,12 +6,12 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
-use super::{Run, SOON, Scenario};
+use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::{Net, node_address};
 use crate::parts::apiserver::{ApiServer, PORT};
-use crate::parts::healthz::{Answer, Healthz};
+use crate::parts::healthz::{Healthz, Response};
 use crate::parts::pki::SERVICE_ADDRESS;
 use crate::parts::router::{Conf, Kind};
 use crate::parts::vipcast::socket;
@@ -19,15 +19,15 @@ use crate::site::PREFIX;
 use crate::{clock, paths, wait};
 
 /// The theme's scenarios.
-pub(super) const NOBODY_BETTER: &[Scenario] = &[
+pub(super) const LAST_RESORT: &[Scenario] = &[
     Scenario {
         name: "60-cluster-of-one",
-        shows: "a single control-plane node using the API's Service keeps the VIP while /readyz fails but writes succeed",
+        description: "a single control-plane node using the API's Service keeps the VIP while /readyz fails but writes succeed",
         run: Run::Cluster(cluster_of_one),
     },
     Scenario {
         name: "60-all-drained",
-        shows: "all nodes start drained: one still serves the VIP and hands over to the first undrained node",
+        description: "all nodes start drained: one still serves the VIP and hands over to the first undrained node",
         run: Run::Cluster(all_drained),
     },
 ];
@@ -40,7 +40,7 @@ const LONG: Duration = Duration::from_secs(15);
 fn cluster_of_one(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     cluster.servers.iter_mut().skip(1).for_each(ApiServer::kill);
-    wait::until("the EndpointSlice to name the living API server alone", SOON * 3, || {
+    wait::until("the EndpointSlice to name the living API server alone", TIMEOUT * 3, || {
         let (_, slice) = cluster.api(1)?.request(
             "GET",
             "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices/kubernetes",
@@ -58,7 +58,7 @@ fn cluster_of_one(cluster: &mut Cluster) -> Result<()> {
         "table ip service {{ chain out {{ type nat hook output priority -100; \
          ip daddr {SERVICE_ADDRESS} tcp dport 443 dnat to {own}; }}; }}"
     ))?;
-    let check = Healthz::start(&node, Answer::Good)?;
+    let check = Healthz::start(&node, Response::Healthy)?;
     let file = cluster.kubeconfig(1)?;
     let service = fs::read_to_string(&file)?.replace(&own, &format!("{SERVICE_ADDRESS}:443"));
     let file = file.with_extension("service.conf");
@@ -68,15 +68,15 @@ fn cluster_of_one(cluster: &mut Cluster) -> Result<()> {
 
     let started = clock::now();
     let vipcast = cluster.site.vipcast(1, &spec)?;
-    let before = cluster.wait_holder("n1", SOON)?;
-    bird.wait_best(PREFIX, node_address(1), SOON)?;
-    vipcast.wait_log(&event("api_endpoints").field_has("endpoints", SERVICE_ADDRESS), SOON)?;
+    let before = cluster.wait_holder("n1", TIMEOUT)?;
+    bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
+    vipcast.wait_log(&event("api_endpoints").field_has("endpoints", SERVICE_ADDRESS), TIMEOUT)?;
     wait::until("n1 to know that it is alone", ALONE_AFTER * 2, || {
         ensure!(clock::since(started) > ALONE_AFTER, "{:?}", clock::since(started));
         Ok(())
     })?;
-    check.set(Answer::Bad)?;
-    vipcast.wait_log(&event("unhealthy"), SOON * 2)?;
+    check.set(Response::Unhealthy)?;
+    vipcast.wait_log(&event("unhealthy"), TIMEOUT * 2)?;
     wait::holds("n1's hold on VIP and lease", LONG, || {
         let paths = bird.paths(PREFIX)?;
         ensure!(paths.len() == 1 && paths.iter().all(|path| path.next_hop == node_address(1)), "{paths:?}");
@@ -95,13 +95,13 @@ fn all_drained(cluster: &mut Cluster) -> Result<()> {
         let spec = cluster.spec(number, &[&bird])?;
         vipcasts.push(cluster.site.vipcast(number, &spec)?);
     }
-    let first = cluster.wait_leader(SOON)?;
-    bird.wait_best(PREFIX, node_address(first), SOON)?;
+    let first = cluster.wait_leader(TIMEOUT)?;
+    bird.wait_best(PREFIX, node_address(first), TIMEOUT)?;
     let next = first % 3 + 1;
     let node = cluster.site.node(next)?;
     let socket = socket("vipcast", node).display().to_string();
     node.exec(paths::vipcast()?, &["undrain", "--controlSocket", &socket])?;
-    cluster.wait_holder(node.name(), SOON)?;
-    bird.wait_best(PREFIX, node_address(next), SOON)?;
+    cluster.wait_holder(node.name(), TIMEOUT)?;
+    bird.wait_best(PREFIX, node_address(next), TIMEOUT)?;
     vipcasts.iter().try_for_each(|vipcast| vipcast.alive())
 }

@@ -8,7 +8,7 @@ use std::process::Command;
 use anyhow::{Result, ensure};
 
 use super::expect::{PREFIX6, Watch, external, wait_paths};
-use super::{Run, SOON, Scenario};
+use super::{Run, Scenario, TIMEOUT};
 use crate::host::capture;
 use crate::lab::{Net, VIP, VIP6, node_address};
 use crate::parts::bfd::Bfd;
@@ -17,16 +17,16 @@ use crate::parts::router::{Conf, Kind, Neighbor, Path};
 use crate::site::{PREFIX, Site};
 use crate::wait;
 
-pub(super) const ONLOOKERS: &[Scenario] = &[
+pub(super) const DECODERS: &[Scenario] = &[
     Scenario {
         name: "24-exabgp",
-        shows: "ExaBGP receives advertisements and withdrawals over IPv4 and IPv6 with TCP-MD5, but not with a wrong \
+        description: "ExaBGP receives advertisements and withdrawals over IPv4 and IPv6 with TCP-MD5, but not with a wrong \
              password",
         run: Run::Site(exabgp),
     },
     Scenario {
         name: "24-wireshark",
-        shows: "Wireshark decodes a complete session with BFD, from OPEN to Cease, as expected",
+        description: "Wireshark decodes a complete session with BFD, from OPEN to Cease, as expected",
         run: Run::Site(wireshark),
     },
 ];
@@ -55,7 +55,7 @@ fn exabgp(site: &mut Site) -> Result<()> {
     Watch::from_start(&wrong, kind.address()).wait_failure()?;
     ensure!(!router.session(node_address(2))?.established, "a session with a wrong password");
     vipcast.term()?;
-    vipcast.wait_exit(SOON)?;
+    vipcast.wait_exit(TIMEOUT)?;
     wait_paths(&router, PREFIX, &[])?;
     wait_paths(&router, PREFIX6, &[])
 }
@@ -73,21 +73,21 @@ fn wireshark(site: &mut Site) -> Result<()> {
     let spec = site.spec(1, &[&router]).flag("address", format!("{VIP},{VIP6}"));
     let spec = spec.flag("bgpPeerOptions", format!("{options};community=65000:1 rt:65000:2 65000:3:4"));
     let vipcast = site.vipcast(1, &spec)?;
-    router.wait_best(PREFIX, node, SOON)?;
-    router.wait_best(PREFIX6, address6(11), SOON)?;
-    router.wait_bfd(node, "up", SOON, |session| session.is_up())?;
-    router.ask_again(node)?;
+    router.wait_best(PREFIX, node, TIMEOUT)?;
+    router.wait_best(PREFIX6, address6(11), TIMEOUT)?;
+    router.wait_bfd(node, "up", TIMEOUT, |session| session.is_up())?;
+    router.request_refresh(node)?;
     vipcast.term()?;
-    vipcast.wait_exit(SOON)?;
-    wait::until("the last BFD packet in the capture", SOON, || {
-        let said = read(capture.file(), "bfd.sta == 0", &["bfd.diag"])?;
-        ensure!(!said.is_empty(), "none yet");
+    vipcast.wait_exit(TIMEOUT)?;
+    wait::until("the last BFD packet in the capture", TIMEOUT, || {
+        let output = read(capture.file(), "bfd.sta == 0", &["bfd.diag"])?;
+        ensure!(!output.is_empty(), "none yet");
         Ok(())
     })?;
     let bad = read(capture.file(), &format!("{BAD} && ip.src == {node}"), &["frame.number", "_ws.expert.message"])?;
     ensure!(bad.is_empty(), "Wireshark reports {bad:?}");
     for filter in ["bgp", "bfd"] {
-        says(capture.file(), filter, node)?;
+        expect_fields(capture.file(), filter, node)?;
     }
     let count = |filter: &str| Ok::<_, anyhow::Error>(read(capture.file(), filter, &["frame.number"])?.len());
     println!("    segments with BGP {}, BFD packets {}", count("bgp")?, count("bfd")?);
@@ -95,7 +95,7 @@ fn wireshark(site: &mut Site) -> Result<()> {
 }
 
 /// What a field says in all packets of the node that a filter lets through, each value once.
-const WORDS: &[(&str, &str, &[&str])] = &[
+const EXPECTED_FIELDS: &[(&str, &str, &[&str])] = &[
     ("bgp", "ip.ttl", &["1"]),
     ("bgp", "bgp.type", &["1", "2", "3", "4"]),
     ("bgp", "bgp.open.version", &["4"]),
@@ -136,15 +136,15 @@ const WORDS: &[(&str, &str, &[&str])] = &[
     ("bfd", "bfd.required_min_rx_interval", &["100000"]),
 ];
 
-/// Holds what the node said to its [`WORDS`].
-fn says(file: &File, filter: &str, node: IpAddr) -> Result<()> {
-    let words: Vec<_> = WORDS.iter().filter(|(of, ..)| *of == filter).collect();
+/// Holds what the node said to its [`EXPECTED_FIELDS`].
+fn expect_fields(file: &File, filter: &str, node: IpAddr) -> Result<()> {
+    let words: Vec<_> = EXPECTED_FIELDS.iter().filter(|(of, ..)| *of == filter).collect();
     let fields: Vec<&str> = words.iter().map(|(_, field, _)| *field).collect();
     let lines = read(file, &format!("{filter} && ip.src == {node}"), &fields)?;
     for (column, (_, field, expected)) in words.into_iter().enumerate() {
         let cells = lines.iter().filter_map(|line| line.split('|').nth(column));
-        let said: BTreeSet<&str> = cells.flat_map(|cell| cell.split(',')).filter(|word| !word.is_empty()).collect();
-        ensure!(said == BTreeSet::from_iter(expected.iter().copied()), "{field}: {said:?}, not {expected:?}");
+        let output: BTreeSet<&str> = cells.flat_map(|cell| cell.split(',')).filter(|word| !word.is_empty()).collect();
+        ensure!(output == BTreeSet::from_iter(expected.iter().copied()), "{field}: {output:?}, not {expected:?}");
     }
     Ok(())
 }

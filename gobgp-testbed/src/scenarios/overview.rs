@@ -7,9 +7,9 @@ use std::process::Output;
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
-use super::expect::{Undo, figure};
+use super::expect::{Undo, print_timing};
 use super::services::pool::{POOL, make_pool};
-use super::{Run, SOON, Scenario};
+use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::host::{Host, capture};
 use crate::lab::{Net, VIP};
@@ -19,7 +19,7 @@ use crate::{clock, paths, wait};
 
 pub(super) const OVERVIEW: Scenario = Scenario {
     name: "91-cluster-status",
-    shows: "kubectl vipcast lists owners, nodes and pools with the generated RBAC rules, directly, through the API \
+    description: "kubectl vipcast lists owners, nodes and pools with the generated RBAC rules, directly, through the API \
          server's proxy and without the API; it marks unreachable nodes",
     run: Run::Cluster(run),
 };
@@ -48,10 +48,10 @@ impl Workstation {
     }
 
     /// Runs `kubectl vipcast`.
-    fn run(&self, words: &[&str]) -> Result<Output> {
+    fn run(&self, args: &[&str]) -> Result<Output> {
         let mut command = self.host.command(paths::cached("kubectl")?);
         command.env("PATH", format!("{}:/usr/sbin:/usr/bin:/sbin:/bin", self.plugins.display()));
-        Ok(command.env("KUBECONFIG", &self.kubeconfig).arg("vipcast").args(words).output()?)
+        Ok(command.env("KUBECONFIG", &self.kubeconfig).arg("vipcast").args(args).output()?)
     }
 
     /// Applies or deletes the output of `vipcast manifest viewer` as an administrator.
@@ -64,9 +64,9 @@ impl Workstation {
     }
 
     /// Waits until the JSON document has these values, and returns it.
-    fn wait(&self, words: &[&str], expected: &[(&str, Value)]) -> Result<Value> {
-        wait::until(&format!("the overview to have {expected:?}"), SOON, || {
-            let output = self.run(&[&["-o", "json", "--timeout", "2"], words].concat())?;
+    fn wait(&self, args: &[&str], expected: &[(&str, Value)]) -> Result<Value> {
+        wait::until(&format!("the overview to have {expected:?}"), TIMEOUT, || {
+            let output = self.run(&[&["-o", "json", "--timeout", "2"], args].concat())?;
             let document: Value = serde_json::from_slice(&output.stdout).with_context(|| format!("{output:?}"))?;
             ensure!(expected.iter().all(|(pointer, it)| document.pointer(pointer) == Some(it)), "{document:#}");
             Ok(document)
@@ -85,7 +85,7 @@ fn run(cluster: &mut Cluster) -> Result<()> {
         let spec = cluster.spec(number, &[&bird])?.switch("services").switch("servicesElection").switch("bgpStandby");
         let spec = spec.flag("prometheusHTTPServer", format!("{}:2112", Net::Management.v4(10 + number)));
         cluster.site.vipcast(number, &spec.flag("servicesPool", "kubevip"))?;
-        cluster.wait_holder("n1", SOON)?;
+        cluster.wait_holder("n1", TIMEOUT)?;
     }
     let denied = workstation.run(&[])?;
     let is_explained = String::from_utf8_lossy(&denied.stderr).contains("forbidden; `vipcast manifest viewer");
@@ -121,7 +121,7 @@ fn direct(workstation: &Workstation) -> Result<()> {
     ensure!(["/vips", "/vips/1/owners", "/nodes"].map(count) == [Some(3), Some(1), Some(3)], "{document:#}");
     let started = clock::now();
     let output = workstation.run(&["status", "--ready"])?;
-    figure("kubectl vipcast status with three nodes", clock::since(started));
+    print_timing("kubectl vipcast status with three nodes", clock::since(started));
     let table = String::from_utf8_lossy(&output.stdout);
     println!("{table}");
     let is_explained = table.lines().any(|line| line.starts_with("  10.90.2.1: ") && line.contains("endpoint"));
@@ -161,6 +161,6 @@ fn firewalled(cluster: &Cluster, workstation: &Workstation) -> Result<()> {
     )?;
     let started = clock::now();
     workstation.wait(&[], &[("/nodes/0/reachable", json!(true)), ("/vips/0/state", json!("up"))])?;
-    figure("through the API server's proxy", clock::since(started));
+    print_timing("through the API server's proxy", clock::since(started));
     Ok(())
 }

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::SOON;
+use super::TIMEOUT;
 use super::expect::external;
-use crate::cluster::{Cluster, SPEAKS};
+use crate::cluster::{ADVERTISE_WINDOW, Cluster};
 use crate::heartbeats::{self, Role};
 use crate::lab::{VIP, node_address};
 use crate::parts::api::Lease;
@@ -24,7 +24,7 @@ pub(super) const VIP_ADDRESS: IpAddr = IpAddr::V4(VIP);
 /// A Lease not renewed for this long, twice the retry period there, is not renewed any more.
 const RENEWALS_OVER: Duration = Duration::from_secs(2);
 /// How long the ping goes on after all is over: traffic that returns does so at once.
-const AFTERMATH: Duration = Duration::from_secs(3);
+const OBSERVATION: Duration = Duration::from_secs(3);
 /// The client asks this often.
 const PING: Duration = Duration::from_millis(5);
 /// Routers refuse a new connection beside one they believe alive, and find out by their next KEEPALIVE.
@@ -54,7 +54,7 @@ impl Pair {
     /// is ready for an early takeover.
     pub(super) fn start(cluster: &mut Cluster, kinds: &[Kind], hold: u16) -> Result<Self> {
         let pair = Self::start_with(cluster, kinds, hold, |spec| spec)?;
-        heartbeats::wait_ready(&pair.one, Role::Leader, 1, SOON)?;
+        heartbeats::wait_ready(&pair.one, Role::Leader, 1, TIMEOUT)?;
         Ok(pair)
     }
 
@@ -71,18 +71,19 @@ impl Pair {
             cluster.site.vipcast(number, &spec)
         };
         let one = start(cluster, 1)?;
-        lease_of(cluster, "n1", SOON)?;
+        lease_of(cluster, "n1", TIMEOUT)?;
         let two = start(cluster, 2)?;
         for router in &routers {
-            router.wait_established(node_address(1), SOON)?;
-            router.wait_established(node_address(2), SOON)?;
+            router.wait_established(node_address(1), TIMEOUT)?;
+            router.wait_established(node_address(2), TIMEOUT)?;
         }
         let first = routers.first().context("a router is needed")?;
-        let med = first.wait_best(PREFIX, node_address(1), SOON)?.med.context("a route under a lease without MED")?;
+        let med =
+            first.wait_best(PREFIX, node_address(1), TIMEOUT)?.med.context("a route under a lease without MED")?;
         let probe = Probe::start(&cluster.site.lab.client, VIP_ADDRESS, PING)?;
         let pair = Self { routers, one, two, med, probe };
         pair.expect_tables(&[pair.before(true)])?;
-        pair.probe.wait_answer(1, Duration::ZERO, SOON)?;
+        pair.probe.wait_answer(1, Duration::ZERO, TIMEOUT)?;
         Ok(pair)
     }
 
@@ -98,13 +99,13 @@ impl Pair {
 
     /// When n1 cannot renew any more: the end of its entitlement by its last record. A record whose answer it did not
     /// get any more entitles it to nothing, so the true end may be a retry period earlier.
-    pub(super) fn entitled_until(cluster: &Cluster) -> Result<Duration> {
-        wait::until("n1 to stop renewing the Lease", SOON, || {
+    pub(super) fn grant_deadline(cluster: &Cluster) -> Result<Duration> {
+        wait::until("n1 to stop renewing the Lease", TIMEOUT, || {
             let lease = lease(cluster)?;
             ensure!(lease.holder() == "n1", "it is held by {:?}", lease.holder());
             let age = clock::since(lease.renewed()?);
             ensure!(age > RENEWALS_OVER, "it was renewed {age:?} ago");
-            Ok(lease.renewed()? + SPEAKS)
+            Ok(lease.renewed()? + ADVERTISE_WINDOW)
         })
     }
 
@@ -112,7 +113,7 @@ impl Pair {
     pub(super) fn wait_withdrawn(&self, until: Duration) -> Result<Vec<Offset>> {
         let one = node_address(1);
         let gone = self.routers.iter().map(|router| {
-            router.wait_gone(PREFIX, Some(one), SOON)?;
+            router.wait_gone(PREFIX, Some(one), TIMEOUT)?;
             let offset = Offset::of(clock::now(), until);
             println!("    figure: route gone from {} {offset} the end of the entitlement", router.kind());
             Ok(offset)
@@ -122,11 +123,12 @@ impl Pair {
 
     /// Waits until n2 holds the Lease, announces with a lower MED and answers the client.
     pub(super) fn wait_moved(&self, cluster: &Cluster) -> Result<Moved> {
-        let lease = lease_of(cluster, "n2", SOON)?;
+        let lease = lease_of(cluster, "n2", TIMEOUT)?;
         let first = self.routers.first().context("a router is needed")?;
-        let med = first.wait_best(PREFIX, node_address(2), SOON)?.med.context("a route under a lease without MED")?;
+        let med =
+            first.wait_best(PREFIX, node_address(2), TIMEOUT)?.med.context("a route under a lease without MED")?;
         ensure!(med < self.med, "the later term's MED {med} is not below {}", self.med);
-        let first_answer = self.probe.wait_answer(2, Duration::ZERO, SOON)?;
+        let first_answer = self.probe.wait_answer(2, Duration::ZERO, TIMEOUT)?;
         Ok(Moved { med, lease, first_answer })
     }
 
@@ -134,7 +136,7 @@ impl Pair {
     /// term it began with.
     pub(super) fn expect_settled(&self, cluster: &Cluster, moved: &Moved) -> Result<()> {
         let node = cluster.site.node(1)?;
-        wait::until("n1 to unbind the VIP", SOON, || node.expect_address(LO, VIP_ADDRESS, false))?;
+        wait::until("n1 to unbind the VIP", TIMEOUT, || node.expect_address(LO, VIP_ADDRESS, false))?;
         for router in &self.routers {
             router.wait_established(node_address(1), SESSION_BACK)?;
         }
@@ -151,7 +153,7 @@ impl Pair {
 
     /// From n2's first answer to a while from now nobody else has answered the client.
     pub(super) fn expect_no_return(&self, moved: &Moved) -> Result<()> {
-        self.probe.wait_answer(2, clock::now() + AFTERMATH, SOON)?;
+        self.probe.wait_answer(2, clock::now() + OBSERVATION, TIMEOUT)?;
         let answers = self.probe.answered_by(moved.first_answer)?;
         let by: Vec<_> = answers.keys().copied().collect();
         ensure!(by == [Some(2)], "after n2's first answer, answers came from: {answers:?}");
@@ -181,7 +183,7 @@ fn expect_table(router: &Router, routes: &[Route]) -> Result<()> {
         ..external(node_address(route.node), Some(route.med))
     };
     let expected: Vec<Path> = routes.iter().map(path).collect();
-    wait::until(&format!("{} to have {routes:?}", router.kind()), SOON, || {
+    wait::until(&format!("{} to have {routes:?}", router.kind()), TIMEOUT, || {
         let mut paths = router.paths(PREFIX)?;
         paths.sort_by_key(|path| path.next_hop);
         ensure!(paths == expected, "{paths:?}");
@@ -209,7 +211,7 @@ fn lease_of(cluster: &Cluster, holder: &str, within: Duration) -> Result<Lease> 
 }
 
 /// When a line of vipcast's log was written.
-pub(super) fn written(line: &str) -> Result<Duration> {
+pub(super) fn log_time(line: &str) -> Result<Duration> {
     clock::from_text(line.split_whitespace().next().unwrap_or_default())
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::SOON;
+use super::TIMEOUT;
 use super::expect::external;
 use crate::cluster::Cluster;
 use crate::lab::{Cut, NODE_AS, Net, VIP, VIP6, node_address};
@@ -19,7 +19,7 @@ use crate::{clock, wait};
 const DIAL: Duration = Duration::from_secs(40);
 const PREFIX6: &str = "fd88::40/128";
 
-pub(super) fn play(cluster: &mut Cluster) -> Result<()> {
+pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     let mut routers = Vec::new();
     for kind in Kind::ALL {
         routers.push(cluster.site.router(kind, Conf::new(kind))?);
@@ -37,14 +37,14 @@ pub(super) fn play(cluster: &mut Cluster) -> Result<()> {
         let expected = Path { local_pref, ..external(node_address(1), Some(7)) };
         let paths = router.paths(PREFIX)?;
         ensure!(paths == [expected], "{} has {paths:?}", router.kind());
-        router.wait_best(PREFIX6, IpAddr::V6(Net::Data.v6(11)), SOON)?;
+        router.wait_best(PREFIX6, IpAddr::V6(Net::Data.v6(11)), TIMEOUT)?;
     }
     node.ip(&format!("address add {VIP}/32 dev lo"))?;
     node.ip(&format!("address add {VIP6}/128 dev lo nodad"))?;
     client_gets_through(cluster)?;
     speaker.stop()?;
     for router in &routers {
-        router.wait_gone(PREFIX, None, SOON)?;
+        router.wait_gone(PREFIX, None, TIMEOUT)?;
     }
     Ok(())
 }
@@ -54,21 +54,21 @@ fn client_gets_through(cluster: &Cluster) -> Result<()> {
     let node = cluster.site.node(1)?;
     for kind in [Kind::Bird, Kind::Frr] {
         cluster.site.lab.client_via(kind.number())?;
-        let by = wait::until(&format!("HTTPS to the VIP by {kind}"), SOON, || cluster.https(IpAddr::V4(VIP)))?;
+        let by = wait::until(&format!("HTTPS to the VIP by {kind}"), TIMEOUT, || cluster.https(IpAddr::V4(VIP)))?;
         ensure!(by == 1, "n{by} answered");
     }
     let probe = Probe::start(&cluster.site.lab.client, IpAddr::V4(VIP), Duration::from_millis(2))?;
-    probe.wait_answer(1, Duration::ZERO, SOON)?;
+    probe.wait_answer(1, Duration::ZERO, TIMEOUT)?;
     cluster.site.lab.cut(node, Net::Data, Cut::Both)?;
     let cut = clock::now();
-    wait::until("a 100 ms outage", SOON, || {
-        let silence = probe.silence(cut, clock::now())?;
-        ensure!(silence > Duration::from_millis(100), "{silence:?}");
+    wait::until("a 100 ms outage", TIMEOUT, || {
+        let outage = probe.longest_gap(cut, clock::now())?;
+        ensure!(outage > Duration::from_millis(100), "{outage:?}");
         Ok(())
     })?;
     cluster.site.lab.heal(node, Net::Data, Cut::Both)?;
-    probe.wait_answer(1, clock::now(), SOON)?;
+    probe.wait_answer(1, clock::now(), TIMEOUT)?;
     let six = Probe::start(&cluster.site.lab.client, IpAddr::V6(VIP6), Duration::from_millis(2))?;
-    wait::until("an answer from the IPv6 VIP", SOON, || six.answers()?.first().copied().context("no answer"))?;
+    wait::until("an answer from the IPv6 VIP", TIMEOUT, || six.answers()?.first().copied().context("no answer"))?;
     Ok(())
 }

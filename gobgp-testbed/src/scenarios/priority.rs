@@ -6,33 +6,33 @@ use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
 use super::control::Control;
-use super::expect::figure;
-use super::{Run, SOON, Scenario};
+use super::expect::print_timing;
+use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::heartbeats::{self, Role};
 use crate::lab::VIP;
 use crate::nodes::{Fault, Nodes};
 use crate::outcome::timing;
-use crate::parts::healthz::{Answer, Healthz};
+use crate::parts::healthz::{Healthz, Response};
 use crate::parts::probe::Probe;
 use crate::parts::router::{Conf, Kind};
 use crate::{clock, wait};
 
 pub(super) const PRIORITY: Scenario = Scenario {
     name: "74-priority",
-    shows: "the VIP fails back without loss after the delay, leaves an unhealthy node with the highest priority, and \
+    description: "the VIP fails back without loss after the delay, leaves an unhealthy node with the highest priority, and \
          goes to the next priority on a handover and after a failure",
     run: Run::Cluster(run),
 };
 
 const DELAY: Duration = Duration::from_secs(3);
 /// A gap between replies that a busy machine can cause.
-const UNNOTICED: Duration = Duration::from_millis(500);
+const MAX_GAP: Duration = Duration::from_millis(500);
 
 fn run(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
-    let health = Healthz::start(cluster.site.node(1)?, Answer::Good)?;
+    let health = Healthz::start(cluster.site.node(1)?, Response::Healthy)?;
     let mut nodes = Nodes::default();
     let spec = |cluster: &Cluster, number| {
         Ok::<_, anyhow::Error>(cluster.spec(number, &[&bird])?.flag("nodePriority", "n1=200,n3=150"))
@@ -41,11 +41,11 @@ fn run(cluster: &mut Cluster) -> Result<()> {
     for number in [2, 3] {
         let spec = spec(cluster, number)?.flag("controlPlaneHealthCheckAddress", "off");
         nodes.start(&mut cluster.site, number, spec)?;
-        cluster.wait_holder("n2", SOON)?;
+        cluster.wait_holder("n2", TIMEOUT)?;
     }
     let probe = Probe::start(&cluster.site.lab.client, VIP.into(), Duration::from_millis(10))?;
-    let begun = probe.wait_answer(2, clock::now(), SOON)?;
-    nodes.vipcast(2)?.wait_log(&event("candidates_changed").field("nodes", "n3"), SOON)?;
+    let begun = probe.wait_answer(2, clock::now(), TIMEOUT)?;
+    nodes.vipcast(2)?.wait_log(&event("candidates_changed").field("nodes", "n3"), TIMEOUT)?;
 
     let first = spec(cluster, 1)?.flag("failbackDelay", DELAY.as_secs());
     let first = first.flag("controlPlaneHealthCheckAddress", Healthz::url());
@@ -58,27 +58,27 @@ fn run(cluster: &mut Cluster) -> Result<()> {
     let expected = json!({"value": 200, "failback_delay_seconds": DELAY.as_secs(), "failback": null});
     Control::of(cluster.site.node(1)?).wait(Duration::ZERO, "/priority", &expected)?;
 
-    health.set(Answer::Bad)?;
-    let left = probe.wait_answer(3, clock::now(), SOON)?;
+    health.set(Response::Unhealthy)?;
+    let left = probe.wait_answer(3, clock::now(), TIMEOUT)?;
     wait::holds("n3 to keep the VIP while n1 is unhealthy", DELAY + Duration::from_secs(1), || {
         ensure!(cluster.lease()?.context("there is no Lease")?.holder() == "n3", "the lease moved");
         Ok(())
     })?;
-    ensure!(!probe.answered_by(left + UNNOTICED)?.contains_key(&Some(1)), "the unhealthy n1 replied");
+    ensure!(!probe.answered_by(left + MAX_GAP)?.contains_key(&Some(1)), "the unhealthy n1 replied");
     let recovered = clock::now();
-    health.set(Answer::Good)?;
+    health.set(Response::Healthy)?;
     expect_failback(&probe, "n1 recovered", recovered)?;
-    let outage = probe.silence(begun, clock::now())?;
-    figure("longest gap between replies in three handovers", outage);
+    let outage = probe.longest_gap(begun, clock::now())?;
+    print_timing("longest gap between replies in three handovers", outage);
     println!("    figure: pings lost in three handovers: {}", probe.lost(begun)?);
-    timing!(outage < UNNOTICED, "the outage lasted {outage:?}");
+    timing!(outage < MAX_GAP, "the outage lasted {outage:?}");
 
     // The candidate Lease of the dead n1 says for another 25 s that it is healthy.
-    let successors = heartbeats::wait_ready(nodes.vipcast(1)?, Role::Leader, 2, SOON)?;
+    let successors = heartbeats::wait_ready(nodes.vipcast(1)?, Role::Leader, 2, TIMEOUT)?;
     timing!(successors == ["n3", "n2"], "the successors are {successors:?}");
     let marks = [nodes.vipcast(2)?.log().mark(), nodes.vipcast(3)?.log().mark()];
     nodes.inject(&cluster.site, 1, Fault::Killed)?;
-    let successor = cluster.wait_holder_other_than(1, SOON)?;
+    let successor = cluster.wait_holder_other_than(1, TIMEOUT)?;
     timing!(successor == 3, "n{successor} claimed the lease before n3");
     wait::holds("no offer to the dead n1", DELAY + Duration::from_secs(1), || {
         let mut logs = [2, 3].into_iter().zip(marks);
@@ -88,8 +88,8 @@ fn run(cluster: &mut Cluster) -> Result<()> {
 
 /// Waits for n1 to take over, which it may do no sooner than [`DELAY`] after `from`.
 fn expect_failback(probe: &Probe, what: &str, from: Duration) -> Result<()> {
-    let took = probe.wait_answer(1, from, SOON)?.saturating_sub(from);
-    figure(&format!("{what} to its first reply, with a delay of {DELAY:?}"), took);
+    let took = probe.wait_answer(1, from, TIMEOUT)?.saturating_sub(from);
+    print_timing(&format!("{what} to its first reply, with a delay of {DELAY:?}"), took);
     ensure!(took >= DELAY, "{what}: it took over after {took:?}");
     timing!(took < DELAY * 3, "{what}: it took over after {took:?}");
     Ok(())

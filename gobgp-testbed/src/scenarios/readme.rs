@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::expect::PREFIX6;
 use super::manifests::{collection, documents, kubelet, make_account, run};
-use super::{Run, SOON, Scenario};
+use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::host::{Host, capture};
@@ -22,18 +22,18 @@ use crate::site::{PREFIX, Site};
 pub(super) const DOCUMENTED: &[Scenario] = &[
     Scenario {
         name: "10-documented",
-        shows: "the configurations in docs/routers.md accept both VIPs and reject other prefixes",
+        description: "the configurations in docs/routers.md accept both VIPs and reject other prefixes",
         run: Run::Site(routers),
     },
     Scenario {
         name: "10-beside-calico",
-        shows: "docs/routers.md: vipcast peers with a router that already has a session with the node's BIRD, as with \
+        description: "docs/routers.md: vipcast peers with a router that already has a session with the node's BIRD, as with \
              Calico",
         run: Run::Cluster(beside),
     },
     Scenario {
         name: "14-readme",
-        shows: "the API server accepts the README and k3s manifests, and the BGP example works",
+        description: "the API server accepts the README and k3s manifests, and the BGP example works",
         run: Run::Cluster(static_pod),
     },
 ];
@@ -43,14 +43,14 @@ fn static_pod(cluster: &mut Cluster) -> Result<()> {
     // A controller manager makes this one; none runs here, and the API server wants to see it.
     make_account(&api, "default")?;
     let mut pods = Vec::new();
-    for words in commands()? {
-        let words: Vec<&str> = words.iter().map(String::as_str).collect();
-        let (yaml, said) = run(&cluster.site.lab.ops, &words)?;
+    for args in commands()? {
+        let args: Vec<&str> = args.iter().map(String::as_str).collect();
+        let (yaml, output) = run(&cluster.site.lab.ops, &args)?;
         // Of a DaemonSet it says what that would replace.
-        let is_fine = said.lines().all(|line| line.starts_with("vipcast: note: if a DaemonSet already serves"));
-        ensure!(is_fine, "got {said}");
-        let taken = accepted(&api, &yaml).with_context(|| format!("README's {words:?}"))?;
-        if words.contains(&"pod") && words.contains(&"--bgp") {
+        let is_fine = output.lines().all(|line| line.starts_with("vipcast: note: if a DaemonSet already serves"));
+        ensure!(is_fine, "got {output}");
+        let taken = accepted(&api, &yaml).with_context(|| format!("README's {args:?}"))?;
+        if args.contains(&"pod") && args.contains(&"--bgp") {
             pods.extend(taken);
         }
     }
@@ -59,8 +59,8 @@ fn static_pod(cluster: &mut Cluster) -> Result<()> {
 
     let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
     let _pods = (1..=3).map(|number| kubelet(cluster, number)?.start(pod)).collect::<Result<Vec<_>>>()?;
-    let leader = cluster.wait_leader(SOON)?;
-    gobgpd.wait_best(PREFIX, node_address(leader), SOON)?;
+    let leader = cluster.wait_leader(TIMEOUT)?;
+    gobgpd.wait_best(PREFIX, node_address(leader), TIMEOUT)?;
     cluster.site.node(leader)?.expect_address("lo", IpAddr::V4(VIP), true)
 }
 
@@ -106,11 +106,11 @@ fn routers(site: &mut Site) -> Result<()> {
     }
     let vipcast = site.vipcast(1, &spec)?;
     for router in &routers {
-        router.wait_best(PREFIX, node_address(1), SOON)?;
-        router.wait_best(PREFIX6, node_address6(1), SOON)?;
+        router.wait_best(PREFIX, node_address(1), TIMEOUT)?;
+        router.wait_best(PREFIX6, node_address6(1), TIMEOUT)?;
         for (_, route) in ELSEWHERE {
             let peer = format!("{}:179", router.kind().address());
-            vipcast.wait_log(&event("route_advertised").field("peer", peer).field("prefix", route), SOON)?;
+            vipcast.wait_log(&event("route_advertised").field("peer", peer).field("prefix", route), TIMEOUT)?;
             let taken = router.paths(route)?;
             ensure!(taken.is_empty(), "{} took {taken:?}", router.kind());
         }
@@ -134,15 +134,15 @@ fn beside(cluster: &mut Cluster) -> Result<()> {
     let gobgpd = cluster.site.router(Kind::Gobgpd, conf)?;
     let router = Neighbor { asn: Kind::Gobgpd.asn(), dial: true, ..Neighbor::new(Kind::Gobgpd.address()) };
     let (asn, router_id) = (NODE_AS, Net::Data.v4(11));
-    let conf = Conf { asn, router_id, neighbors: vec![router], bare: true, ..Conf::new(Kind::Bird) };
+    let conf = Conf { asn, router_id, neighbors: vec![router], no_kernel_routes: true, ..Conf::new(Kind::Bird) };
     let other = cluster.site.router_on(&node, Kind::Bird, conf)?;
-    gobgpd.wait_established(node_address(1), SOON)?;
+    gobgpd.wait_established(node_address(1), TIMEOUT)?;
 
-    let words = words_of(manifest);
-    let (yaml, _) = run(&node, &words.iter().map(String::as_str).collect::<Vec<_>>())?;
+    let args = leading_arguments(manifest);
+    let (yaml, _) = run(&node, &args.iter().map(String::as_str).collect::<Vec<_>>())?;
     let pod = documents(&yaml)?.into_iter().next().context("no manifest is printed")?;
     let _pod = kubelet(cluster, 1)?.start(&pod)?;
-    gobgpd.wait_best(PREFIX, OWN.into(), SOON)?;
+    gobgpd.wait_best(PREFIX, OWN.into(), TIMEOUT)?;
     ensure!(other.session(Kind::Gobgpd.address())?.established, "the other program has lost its session");
     node.ip(&format!("address del {OWN}/24 dev {}", Net::Data.device())).map(drop)
 }
@@ -158,11 +158,11 @@ pub(super) fn blocks(page: &str, section: &str, language: &str) -> Result<Vec<St
 /// The words of README's commands, without the program's name, up to where their output goes.
 fn commands() -> Result<Vec<Vec<String>>> {
     let text = repository_file("README.md")?;
-    Ok(text.split("\nvipcast ").skip(1).filter(|rest| rest.starts_with("manifest ")).map(words_of).collect())
+    Ok(text.split("\nvipcast ").skip(1).filter(|rest| rest.starts_with("manifest ")).map(leading_arguments).collect())
 }
 
 /// The words with which a text begins.
-fn words_of(text: &str) -> Vec<String> {
+fn leading_arguments(text: &str) -> Vec<String> {
     let command = text.split(['|', '>']).next().unwrap_or_default().replace("\\\n", " ");
     command.split_whitespace().map(str::to_owned).collect()
 }

@@ -13,8 +13,8 @@ use serde_json::{Value, json};
 
 use super::bfd::FAST;
 use super::control::Control;
-use super::expect::{Undo, Watch, external, figure, timed, wait_paths};
-use super::{Run, SOON, Scenario};
+use super::expect::{Undo, Watch, external, print_timing, timed, wait_paths};
+use super::{Run, Scenario, TIMEOUT};
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::events::event;
@@ -31,33 +31,33 @@ use crate::wait;
 pub(super) const ALL: &[Scenario] = &[
     Scenario {
         name: "52-reload-attributes",
-        shows: "a reload changes communities, MED and description without resetting sessions",
+        description: "a reload changes communities, MED and description without resetting sessions",
         run: Run::Site(attributes),
     },
     Scenario {
         name: "52-reload-peers",
-        shows: "adding, changing and removing a peer (Cease 6/3) does not affect another peer's BGP or BFD session",
+        description: "adding, changing and removing a peer (Cease 6/3) does not affect another peer's BGP or BFD session",
         run: Run::Site(peers),
     },
     Scenario {
         name: "52-reload-invalid",
-        shows: "an invalid mounted file and changes that need a restart are reported and not applied; SIGHUP reloads",
+        description: "an invalid mounted file and changes that need a restart are reported and not applied; SIGHUP reloads",
         run: Run::Site(invalid),
     },
     Scenario {
         name: "52-reload-vips",
-        shows: "replacing a VIP withdraws it before unbinding it and resets no session",
+        description: "replacing a VIP withdraws it before unbinding it and resets no session",
         run: Run::Site(vips),
     },
     Scenario {
         name: "52-reload-lan",
-        shows: "replacing a VIP in ARP mode causes no packet loss on another VIP",
+        description: "replacing a VIP in ARP mode causes no packet loss on another VIP",
         run: Run::Cluster(in_the_lan),
     },
     Scenario {
         name: "52-reload-often",
-        shows: "300 reloads by SIGHUP leak no file descriptors or threads",
-        run: Run::Site(often),
+        description: "300 reloads by SIGHUP leak no file descriptors or threads",
+        run: Run::Site(repeated_reloads),
     },
 ];
 
@@ -126,7 +126,7 @@ impl Node {
         Ok(Self { map, vipcast, control: Control::of(site.node(NODE)?), began })
     }
 
-    fn hang_up(&self) -> Result<()> {
+    fn sighup(&self) -> Result<()> {
         self.vipcast.signal(Signal::HUP)
     }
 
@@ -153,7 +153,7 @@ fn with(communities: &[&str], med: Option<u32>) -> Path {
 
 /// What each router says of the session with the node that would be another in another session.
 fn marks(routers: &[Rc<Router>]) -> Result<Vec<String>> {
-    routers.iter().map(|router| router.up_mark(node_address(NODE))).collect()
+    routers.iter().map(|router| router.session_marker(node_address(NODE))).collect()
 }
 
 fn attributes(site: &mut Site) -> Result<()> {
@@ -176,11 +176,11 @@ fn attributes(site: &mut Site) -> Result<()> {
     let third = all("");
     timed(
         "SIGHUP to updated route on three routers",
-        || node.map.write(&third).and_then(|()| node.hang_up()),
+        || node.map.write(&third).and_then(|()| node.sighup()),
         || have(&with(&[], None)),
     )?;
     ensure!(marks(&routers)? == before, "{:?} instead of {before:?}", marks(&routers)?);
-    watches.iter().try_for_each(Watch::undisturbed)?;
+    watches.iter().try_for_each(Watch::expect_unchanged)?;
     for number in 0..KINDS.len() {
         ensure!(node.part(&format!("/peers/{number}/times_up"))? == json!(1), "another session");
     }
@@ -193,50 +193,50 @@ fn peers(site: &mut Site) -> Result<()> {
     let stays = site.router(Kind::Frr, Conf { neighbors, ..Conf::new(Kind::Frr) })?;
     let comes = site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let node = Node::start(site, &file(&[VIP], &[(Kind::Frr, BFD)]))?;
-    stays.wait_best(PREFIX, address, SOON)?;
+    stays.wait_best(PREFIX, address, TIMEOUT)?;
     let frr = format!("{}:179", Kind::Frr.address());
     let of = |peer: &str| -> Result<Value> {
         let all = node.part("/peers")?;
         let found = all.as_array().into_iter().flatten().find(|value| value.get("peer") == Some(&json!(peer))).cloned();
         found.with_context(|| format!("no {peer} in {all:#}"))
     };
-    wait::until("BFD with FRR to be Up", SOON, || {
+    wait::until("BFD with FRR to be Up", TIMEOUT, || {
         ensure!(of(&frr)?.pointer("/bfd/state") == Some(&json!("Up")), "not yet");
         Ok(())
     })?;
     let (before, bfd_before, watch) = (marks(std::slice::from_ref(&stays))?, of(&frr)?, node.watch(Kind::Frr));
 
     let added = file(&[VIP], &[(Kind::Frr, BFD), (Kind::Bird, "")]);
-    timed("peer added to route", || node.map.write(&added), || comes.wait_best(PREFIX, address, SOON).map(drop))?;
+    timed("peer added to route", || node.map.write(&added), || comes.wait_best(PREFIX, address, TIMEOUT).map(drop))?;
     let new = node.watch(Kind::Bird);
     let changed = file(&[VIP], &[(Kind::Frr, BFD), (Kind::Bird, ", families: [ipv4]")]);
     timed(
         "a changed peer to its new session",
-        || node.map.write(&changed).and_then(|()| node.hang_up()),
+        || node.map.write(&changed).and_then(|()| node.sighup()),
         || {
-            new.wait_words(&["Other Configuration Change"])?;
-            new.wait_words(&["to=Established"])?;
-            comes.wait_best(PREFIX, address, SOON).map(drop)
+            new.wait_change(&["Other Configuration Change"])?;
+            new.wait_change(&["to=Established"])?;
+            comes.wait_best(PREFIX, address, TIMEOUT).map(drop)
         },
     )?;
     let start = clock::now();
     node.map.write(&file(&[VIP], &[(Kind::Frr, BFD)]))?;
-    comes.wait_gone(PREFIX, None, SOON)?;
-    figure("peer removed to withdrawal", clock::since(start));
+    comes.wait_gone(PREFIX, None, TIMEOUT)?;
+    print_timing("peer removed to withdrawal", clock::since(start));
     let told = "Peer de-configured";
-    wait::until("BIRD to receive the reason", SOON, || {
-        let said = comes.session(address)?.last_error;
-        ensure!(said.contains(told), "{said:?}");
+    wait::until("BIRD to receive the reason", TIMEOUT, || {
+        let output = comes.session(address)?.last_error;
+        ensure!(output.contains(told), "{output:?}");
         Ok(())
     })?;
-    wait::until("the removed peer to be off the status", SOON, || {
+    wait::until("the removed peer to be off the status", TIMEOUT, || {
         let peers = node.part("/peers")?;
         ensure!(peers.as_array().map(Vec::len) == Some(1), "{peers:#}");
         Ok(())
     })?;
     ensure!(of(&frr)? == bfd_before, "{:#} instead of {bfd_before:#}", of(&frr)?);
     ensure!(marks(std::slice::from_ref(&stays))? == before, "FRR has another session");
-    watch.undisturbed()
+    watch.expect_unchanged()
 }
 
 fn invalid(site: &mut Site) -> Result<()> {
@@ -244,7 +244,7 @@ fn invalid(site: &mut Site) -> Result<()> {
     let router = site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let good = file(&[VIP], &[(Kind::Bird, "")]);
     let node = Node::start(site, &good)?;
-    router.wait_best(PREFIX, address, SOON)?;
+    router.wait_best(PREFIX, address, TIMEOUT)?;
     let (watch, mark) = (node.watch(Kind::Bird), node.vipcast.log().mark());
     let fine = json!({"since": "*", "refused": null, "needs_restart": []});
     node.wait_part("/configuration", &fine)?;
@@ -252,7 +252,7 @@ fn invalid(site: &mut Site) -> Result<()> {
     // Two mistakes: both are said, with their places, and nothing is changed.
     let wrong = file(&["10.88.0.300"], &[(Kind::Bird, ", med: many")]);
     node.map.write(&wrong)?;
-    node.vipcast.wait_log_since(mark, &event("reload_failed").field_has("count", ""), SOON)?;
+    node.vipcast.wait_log_since(mark, &event("reload_failed").field_has("count", ""), TIMEOUT)?;
     let refused = node.part("/configuration/refused/mistakes")?;
     let refused = refused.as_array().context("no list")?.clone();
     ensure!(!refused.is_empty(), "no error is reported");
@@ -262,16 +262,16 @@ fn invalid(site: &mut Site) -> Result<()> {
         ensure!(text.contains("vipcast.yaml"), "{text:?} does not name the file");
     }
     let again = node.vipcast.log().mark();
-    node.hang_up()?;
-    node.vipcast.wait_log_since(again, &event("reload_still_invalid"), SOON)?;
-    let said = node.control.run(&["status"])?;
-    ensure!(said.out.contains("reload failed") && said.out.contains("keeping the configuration"), "{}", said.out);
+    node.sighup()?;
+    node.vipcast.wait_log_since(again, &event("reload_still_invalid"), TIMEOUT)?;
+    let output = node.control.run(&["status"])?;
+    ensure!(output.out.contains("reload failed") && output.out.contains("keeping the configuration"), "{}", output.out);
 
     node.map.write(&good)?;
     node.wait_part("/configuration", &fine)?;
     let again = node.vipcast.log().mark();
-    node.hang_up()?;
-    node.vipcast.wait_log_since(again, &event("reload_unchanged"), SOON)?;
+    node.sighup()?;
+    node.vipcast.wait_log_since(again, &event("reload_unchanged"), TIMEOUT)?;
 
     // The rest of it counts at once.
     let more = format!("{}interface: dummy7\n", file(&[VIP], &[(Kind::Bird, ", communities: [\"65000:9\"]")]));
@@ -288,16 +288,16 @@ fn invalid(site: &mut Site) -> Result<()> {
     let own = Undo::ip(site.node(NODE)?, &format!("address add {own}"), &format!("address del {own}"))?;
     let mark = node.vipcast.log().mark();
     node.map.write(&file(&[VIP, VIP2], &[(Kind::Bird, "")]))?;
-    node.vipcast.wait_log_since(mark, &event("reload_invalid").field_has("mistake", VIP2), SOON)?;
+    node.vipcast.wait_log_since(mark, &event("reload_invalid").field_has("mistake", VIP2), TIMEOUT)?;
     drop(own);
-    router.wait_best(PREFIX2, address, SOON)?;
+    router.wait_best(PREFIX2, address, TIMEOUT)?;
     node.wait_part("/configuration", &fine)?;
 
     // Nobody follows the node's labels here.
     let by_label = "overrides: [{nodeSelector: {rack: a}, bgp: {localAS: 65001}}]\n";
     node.map.write(&format!("{good}{by_label}"))?;
-    node.vipcast.wait_log_since(mark, &event("reload_invalid").mentions("overrides").mentions("restart"), SOON)?;
-    watch.undisturbed()
+    node.vipcast.wait_log_since(mark, &event("reload_invalid").mentions("overrides").mentions("restart"), TIMEOUT)?;
+    watch.expect_unchanged()
 }
 
 fn vips(site: &mut Site) -> Result<()> {
@@ -305,20 +305,20 @@ fn vips(site: &mut Site) -> Result<()> {
     let routers = [site.router(Kind::Frr, Conf::new(Kind::Frr))?, site.router(Kind::Bird, Conf::new(Kind::Bird))?];
     let peers = [(Kind::Frr, ""), (Kind::Bird, "")];
     let node = Node::start(site, &file(&[VIP], &peers))?;
-    routers.iter().try_for_each(|router| router.wait_best(PREFIX, address, SOON).map(drop))?;
+    routers.iter().try_for_each(|router| router.wait_best(PREFIX, address, TIMEOUT).map(drop))?;
     let watches = [Kind::Frr, Kind::Bird].map(|kind| node.watch(kind));
     timed(
         "VIP added to route",
         || node.map.write(&file(&[VIP, VIP2], &peers)),
-        || routers.iter().try_for_each(|router| router.wait_best(PREFIX2, address, SOON).map(drop)),
+        || routers.iter().try_for_each(|router| router.wait_best(PREFIX2, address, TIMEOUT).map(drop)),
     )?;
     let mark = node.vipcast.log().mark();
     timed(
         "VIP removed to withdrawal",
         || node.map.write(&file(&[VIP2], &peers)),
-        || routers.iter().try_for_each(|router| router.wait_gone(PREFIX, None, SOON)),
+        || routers.iter().try_for_each(|router| router.wait_gone(PREFIX, None, TIMEOUT)),
     )?;
-    node.vipcast.wait_log_since(mark, &event("address_unbound").vip(VIP), SOON)?;
+    node.vipcast.wait_log_since(mark, &event("address_unbound").vip(VIP), TIMEOUT)?;
     let host = site.node(NODE)?;
     let bound: Vec<IpAddr> = host.addresses("lo")?.into_iter().filter(|address| !address.is_loopback()).collect();
     ensure!(bound == [VIP2.parse::<IpAddr>()?], "{bound:?} are bound");
@@ -327,16 +327,16 @@ fn vips(site: &mut Site) -> Result<()> {
         event("route_withdrawn").position(&text)? < event("address_unbound").position(&text)?,
         "unbound before it was withdrawn: {text}"
     );
-    routers.iter().try_for_each(|router| router.wait_best(PREFIX2, address, SOON).map(drop))?;
+    routers.iter().try_for_each(|router| router.wait_best(PREFIX2, address, TIMEOUT).map(drop))?;
     // The node's own address is no VIP: refused as a whole.
     let own = address.to_string();
     node.map.write(&file(&[VIP2, &own], &peers))?;
-    wait::until("the node's own address to be refused", SOON, || {
+    wait::until("the node's own address to be refused", TIMEOUT, || {
         let refused = node.part("/configuration/refused")?;
         ensure!(refused.to_string().contains(&own), "{refused}");
         Ok(())
     })?;
-    watches.iter().try_for_each(Watch::undisturbed)
+    watches.iter().try_for_each(Watch::expect_unchanged)
 }
 
 fn in_the_lan(cluster: &mut Cluster) -> Result<()> {
@@ -348,13 +348,13 @@ fn in_the_lan(cluster: &mut Cluster) -> Result<()> {
     let vipcast = cluster.site.vipcast(NODE, &spec.flag("config-file", map.file().display()))?;
     let mut ask = |name, number, vip| Probe::start(&cluster.site.host(name, number)?, vip, Duration::from_millis(2));
     let (kept, old, new) = (ask("a", 70, stays)?, ask("b", 71, goes)?, ask("c", 72, comes)?);
-    [&kept, &old].into_iter().try_for_each(|probe| probe.wait_answer(NODE, Duration::ZERO, SOON).map(drop))?;
+    [&kept, &old].into_iter().try_for_each(|probe| probe.wait_answer(NODE, Duration::ZERO, TIMEOUT).map(drop))?;
     let from = clock::now();
     map.write(&file(comes))?;
     vipcast.signal(Signal::HUP)?;
-    let answered = new.wait_answer(NODE, from, SOON)?;
-    figure("VIP added to first reply", answered - from);
-    wait::until("the old VIP to be unbound", SOON, || node.expect_address(device, goes, false))?;
+    let answered = new.wait_answer(NODE, from, TIMEOUT)?;
+    print_timing("VIP added to first reply", answered - from);
+    wait::until("the old VIP to be unbound", TIMEOUT, || node.expect_address(device, goes, false))?;
     // Longer than an address lives that is not renewed.
     wait::holds("both to be there", Duration::from_secs(6), || {
         [stays, comes].into_iter().try_for_each(|vip| node.expect_address(device, vip, true))
@@ -364,7 +364,7 @@ fn in_the_lan(cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
-fn often(site: &mut Site) -> Result<()> {
+fn repeated_reloads(site: &mut Site) -> Result<()> {
     const ROUNDS: u32 = 75;
     let address = node_address(NODE);
     let neighbors = vec![Neighbor { bfd: Some(FAST), ..Neighbor::new(address) }];
@@ -378,13 +378,13 @@ fn often(site: &mut Site) -> Result<()> {
         both.clone(),
     ];
     let node = Node::start(site, &both)?;
-    let settled = || routers.iter().try_for_each(|router| router.wait_best(PREFIX, address, SOON).map(drop));
+    let settled = || routers.iter().try_for_each(|router| router.wait_best(PREFIX, address, TIMEOUT).map(drop));
     let round = || {
         steps.iter().try_for_each(|content| {
             let mark = node.vipcast.log().mark();
             node.map.write(content)?;
-            node.hang_up()?;
-            node.vipcast.wait_log_since(mark, &event("reload_applied"), SOON).map(drop)
+            node.sighup()?;
+            node.vipcast.wait_log_since(mark, &event("reload_applied"), TIMEOUT).map(drop)
         })
     };
     let is_up = || {
@@ -395,9 +395,9 @@ fn often(site: &mut Site) -> Result<()> {
     let before = open(&node.vipcast)?;
     let start = clock::now();
     (0..ROUNDS).try_for_each(|_| round())?;
-    figure("time per reload, over 300", clock::since(start) / (4 * ROUNDS));
+    print_timing("time per reload, over 300", clock::since(start) / (4 * ROUNDS));
     is_up()?;
-    wait::until("descriptors and threads to be as before", SOON, || {
+    wait::until("descriptors and threads to be as before", TIMEOUT, || {
         let after = open(&node.vipcast)?;
         ensure!(after == before, "{after:?} instead of {before:?}");
         Ok(())

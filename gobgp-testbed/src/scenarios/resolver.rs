@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 
-use super::expect::figure;
-use super::{Run, SOON, Scenario};
+use super::expect::print_timing;
+use super::{Run, Scenario, TIMEOUT};
 use crate::host::Host;
 use crate::lab::{Net, node_address};
 use crate::parts::router::{Conf, Kind};
@@ -19,7 +19,7 @@ use crate::{clock, paths};
 
 pub(super) const RESOLVER: Scenario = Scenario {
     name: "61-resolver",
-    shows: "a VIP name resolves through a search domain, a CNAME and a link-local name server although the first one \
+    description: "a VIP name resolves through a search domain, a CNAME and a link-local name server although the first one \
             drops packets, and a changed record takes effect when its TTL expires",
     run: Run::Site(run),
 };
@@ -42,7 +42,7 @@ fn run(site: &mut Site) -> Result<()> {
     let resolv_conf = format!("nameserver {first}\nnameserver {second}\nsearch other.test lab.test\n");
     let bird = site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let [before, after] = [40, 41].map(|number| IpAddr::from([10, 88, 0, number]));
-    let wait_advertised = |vip: IpAddr| bird.wait_best(&format!("{vip}/32"), node_address(1), SOON);
+    let wait_advertised = |vip: IpAddr| bird.wait_best(&format!("{vip}/32"), node_address(1), TIMEOUT);
 
     let (running, started) = (dnsmasq(&server, before)?, clock::now());
     let file = Path::new(NETNS_FILES).join(node.namespace()).join("resolv.conf");
@@ -54,12 +54,12 @@ fn run(site: &mut Site) -> Result<()> {
     node.write_etc("resolv.conf", "nameserver 127.0.0.1\n")?;
     let vipcast = vipcast?;
     advertised?;
-    figure("the VIP is advertised after", clock::since(started));
+    print_timing("the VIP is advertised after", clock::since(started));
     drop(running);
     let _running = dnsmasq(&server, after)?;
     wait_advertised(after)?;
     ensure!(clock::since(started) >= TTL, "the name was queried again before its TTL expired");
-    vipcast.leave(SOON)
+    vipcast.terminate(TIMEOUT)
 }
 
 fn dnsmasq(host: &Host, vip: IpAddr) -> Result<Process> {

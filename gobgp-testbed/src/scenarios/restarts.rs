@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::SOON;
-use super::expect::{Watch, external, fence, figure, timed, wait_paths};
+use super::TIMEOUT;
+use super::expect::{Watch, external, fence, print_timing, timed, wait_paths};
 use crate::cluster::Cluster;
 use crate::lab::{Cut, Net, VIP, node_address};
 use crate::outcome::timing;
@@ -20,11 +20,11 @@ use crate::site::PREFIX;
 use crate::{clock, wait};
 
 /// Longer than the longest wait between two attempts to connect (10 s), with room for a slow machine.
-const BACK: Duration = Duration::from_secs(25);
+const RECONNECT_BOUND: Duration = Duration::from_secs(25);
 
 fn lead(cluster: &mut Cluster, spec: &Spec) -> Result<Rc<Process>> {
     let vipcast = cluster.site.vipcast(1, spec)?;
-    cluster.wait_holder("n1", SOON)?;
+    cluster.wait_holder("n1", TIMEOUT)?;
     Ok(vipcast)
 }
 
@@ -55,9 +55,9 @@ pub(super) fn router_restarts(cluster: &mut Cluster) -> Result<()> {
             println!("    {} {how}: {reason}", router.kind());
             router.restart()?;
             let what = format!("{} {how}: restart to route", router.kind());
-            timed(&what, || Ok(()), || router.wait_best(PREFIX, node_address(1), BACK).map(drop))?;
+            timed(&what, || Ok(()), || router.wait_best(PREFIX, node_address(1), RECONNECT_BOUND).map(drop))?;
             expect_n1(cluster, router)?;
-            others.iter().try_for_each(Watch::undisturbed)?;
+            others.iter().try_for_each(Watch::expect_unchanged)?;
         }
     }
     vipcast.alive()
@@ -75,7 +75,7 @@ pub(super) fn link_flaps(cluster: &mut Cluster) -> Result<()> {
     let vipcast = lead(cluster, &spec)?;
     routers.iter().try_for_each(|router| expect_n1(cluster, router))?;
     let probe = Probe::start(&cluster.site.lab.client, IpAddr::V4(VIP), Duration::from_millis(5))?;
-    probe.wait_answer(1, Duration::ZERO, SOON)?;
+    probe.wait_answer(1, Duration::ZERO, TIMEOUT)?;
     short_flaps(cluster, &vipcast, &probe)?;
     routers.iter().try_for_each(|router| expect_n1(cluster, router))?;
     let node = cluster.site.node(1)?;
@@ -88,11 +88,11 @@ pub(super) fn link_flaps(cluster: &mut Cluster) -> Result<()> {
     let up = clock::now();
     cluster.site.lab.carrier(node, Net::Data, true)?;
     for router in &routers {
-        router.wait_best(PREFIX, node_address(1), BACK)?;
-        figure(&format!("carrier back to the route in {}", router.kind()), clock::since(up));
+        router.wait_best(PREFIX, node_address(1), RECONNECT_BOUND)?;
+        print_timing(&format!("carrier back to the route in {}", router.kind()), clock::since(up));
         expect_n1(cluster, router)?;
     }
-    probe.wait_answer(1, up, SOON)?;
+    probe.wait_answer(1, up, TIMEOUT)?;
     vipcast.alive()
 }
 
@@ -104,16 +104,16 @@ fn short_flaps(cluster: &Cluster, vipcast: &Process, probe: &Probe) -> Result<()
     for _ in 0..FLAPS {
         cluster.site.lab.carrier(node, Net::Data, false)?;
         let down = clock::now();
-        wait::until("a 300 ms outage", SOON, || {
-            let silence = probe.silence(down, clock::now())?;
-            ensure!(silence > Duration::from_millis(300), "{silence:?}");
+        wait::until("a 300 ms outage", TIMEOUT, || {
+            let outage = probe.longest_gap(down, clock::now())?;
+            ensure!(outage > Duration::from_millis(300), "{outage:?}");
             Ok(())
         })?;
         cluster.site.lab.carrier(node, Net::Data, true)?;
-        probe.wait_answer(1, clock::now(), SOON)?;
+        probe.wait_answer(1, clock::now(), TIMEOUT)?;
     }
     // One hold time more: what the flaps could break would be broken by then.
-    wait::holds("the sessions", Duration::from_secs(10), || watches.iter().try_for_each(Watch::undisturbed))
+    wait::holds("the sessions", Duration::from_secs(10), || watches.iter().try_for_each(Watch::expect_unchanged))
 }
 
 /// Peers that are dead in three ways beside one that lives: it never notices, not even when we leave.
@@ -139,24 +139,24 @@ pub(super) fn dead_peer(cluster: &mut Cluster) -> Result<()> {
     }
     wait::holds("the living peer's session", Duration::from_secs(12), || {
         ensure!(living.session(node_address(1))?.established, "it is down");
-        watch.undisturbed()
+        watch.expect_unchanged()
     })?;
     cluster.site.lab.cut(dying.host(), Net::Data, Cut::Both)?;
-    leave_beside_the_dead(cluster, &living, &vipcast)?;
+    shut_down_with_dead_peer(cluster, &living, &vipcast)?;
     mute.thaw()
 }
 
 /// SIGTERM: the living peer hears at once, and the dead cost the drain's deadline at most.
-fn leave_beside_the_dead(cluster: &Cluster, living: &Router, vipcast: &Process) -> Result<()> {
+fn shut_down_with_dead_peer(cluster: &Cluster, living: &Router, vipcast: &Process) -> Result<()> {
     let start = clock::now();
     vipcast.term()?;
-    living.wait_gone(PREFIX, None, SOON)?;
+    living.wait_gone(PREFIX, None, TIMEOUT)?;
     let gone = clock::since(start);
-    figure("SIGTERM to the route gone from the living peer, four others dead", gone);
+    print_timing("SIGTERM to the route gone from the living peer, four others dead", gone);
     timing!(gone < Duration::from_secs(1), "the dead delayed the withdrawal: {gone:?}");
-    let status = vipcast.wait_exit(SOON)?;
+    let status = vipcast.wait_exit(TIMEOUT)?;
     let exit = clock::since(start);
-    figure("SIGTERM to exit, four peers dead", exit);
+    print_timing("SIGTERM to exit, four peers dead", exit);
     ensure!(status.code() == Some(0), "vipcast ended with {status}");
     // 2.5 s are the drain's, 2 s are for the release of the Lease.
     timing!(exit < Duration::from_secs(6), "the drain took {exit:?}");
@@ -175,64 +175,64 @@ fn on(running: &Running, node: u8) -> Result<&Process> {
 }
 
 /// BIRD with its own `error wait time` (60 s and more): whatever we do in good order, it takes us back at once.
-pub(super) fn patient_bird(cluster: &mut Cluster) -> Result<()> {
-    let bird = cluster.site.router(Kind::Bird, Conf { patient: true, ..Conf::new(Kind::Bird) })?;
+pub(super) fn bird_error_wait(cluster: &mut Cluster) -> Result<()> {
+    let bird = cluster.site.router(Kind::Bird, Conf { default_error_wait: true, ..Conf::new(Kind::Bird) })?;
     let one = cluster.spec(1, &[&bird])?;
     let two = cluster.spec(2, &[&bird])?;
     let specs = [(1, &one), (2, &two)];
     let mut running = BTreeMap::new();
     for (number, spec) in specs {
         running.insert(number, cluster.site.vipcast(number, spec)?);
-        bird.wait_established(node_address(number), SOON)?;
+        bird.wait_established(node_address(number), TIMEOUT)?;
     }
     for round in 1..=4 {
-        let holder = cluster.wait_leader(SOON)?;
-        leave_in_good_order(cluster, &bird, holder, &running)?;
+        let holder = cluster.wait_leader(TIMEOUT)?;
+        shut_down_gracefully(cluster, &bird, holder, &running)?;
         let spec = if holder == 1 { &one } else { &two };
         let start = clock::now();
         running.insert(holder, cluster.site.vipcast(holder, spec)?);
-        bird.wait_established(node_address(holder), SOON)?;
+        bird.wait_established(node_address(holder), TIMEOUT)?;
         let what = format!("round {round}: start of the former leader n{holder} to Established in BIRD");
-        figure(&what, clock::since(start));
+        print_timing(&what, clock::since(start));
     }
     lose_the_lease(cluster, &bird, &running)?;
     // Not in good order, and no session error either: the connection ends with the process.
     running.remove(&1).context("n1 runs no vipcast")?.kill();
-    wait::until("BIRD to notice the end", SOON, || {
+    wait::until("BIRD to notice the end", TIMEOUT, || {
         ensure!(!bird.session(node_address(1))?.established, "it is up");
         Ok(())
     })?;
     timed(
         "start after kill -9 to Established in BIRD",
         || cluster.site.vipcast(1, &one).map(drop),
-        || bird.wait_established(node_address(1), SOON),
+        || bird.wait_established(node_address(1), TIMEOUT),
     )?;
     Ok(())
 }
 
 /// The Lease moves away and the leader's session ends with a Cease; the other node's goes on.
-fn leave_in_good_order(cluster: &Cluster, bird: &Router, holder: u8, running: &Running) -> Result<()> {
+fn shut_down_gracefully(cluster: &Cluster, bird: &Router, holder: u8, running: &Running) -> Result<()> {
     let (leaving, other) = (on(running, holder)?, on(running, 3 - holder)?);
-    bird.wait_best(PREFIX, node_address(holder), SOON)?;
+    bird.wait_best(PREFIX, node_address(holder), TIMEOUT)?;
     let session = Watch::new(other, bird.kind().address());
-    leaving.leave(SOON)?;
-    bird.wait_best(PREFIX, node_address(3 - holder), SOON)?;
+    leaving.terminate(TIMEOUT)?;
+    bird.wait_best(PREFIX, node_address(3 - holder), TIMEOUT)?;
     cluster.wait_holder(&format!("n{}", 3 - holder), Duration::ZERO)?;
-    session.undisturbed()?;
+    session.expect_unchanged()?;
     expect_no_wait(bird, holder)
 }
 
 /// The holder loses its API for longer than its renew deadline: the Lease moves, its session stays.
 fn lose_the_lease(cluster: &Cluster, bird: &Router, running: &Running) -> Result<()> {
-    let holder = cluster.wait_leader(SOON)?;
+    let holder = cluster.wait_leader(TIMEOUT)?;
     let session = Watch::new(on(running, holder)?, bird.kind().address());
-    bird.wait_best(PREFIX, node_address(holder), SOON)?;
+    bird.wait_best(PREFIX, node_address(holder), TIMEOUT)?;
     let (node, next) = (cluster.site.node(holder)?, node_address(3 - holder));
     cluster.site.lab.cut(node, Net::Management, Cut::Both)?;
-    bird.wait_best(PREFIX, next, SOON)?;
+    bird.wait_best(PREFIX, next, TIMEOUT)?;
     cluster.site.lab.heal(node, Net::Management, Cut::Both)?;
     wait_paths(bird, PREFIX, &[external(next, Some(fence(cluster)?.med))])?;
-    session.undisturbed().context("a Lease that moves ends no session")
+    session.expect_unchanged().context("a Lease that moves ends no session")
 }
 
 /// BIRD waits for the node to come back, not for the end of a penalty.

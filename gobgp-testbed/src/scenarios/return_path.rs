@@ -12,8 +12,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
-use super::expect::{Undo, figure};
-use super::{Run, SOON, Scenario};
+use super::expect::{Undo, print_timing};
+use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::host::Host;
@@ -28,7 +28,7 @@ use crate::{clock, wait};
 
 pub(super) const RETURN_PATH: Scenario = Scenario {
     name: "80-services-return-path",
-    shows: "--symmetricReturnPath: routed clients on a second network reach host listeners and kube-proxy's backends \
+    description: "--symmetricReturnPath: routed clients on a second network reach host listeners and kube-proxy's backends \
          under strict rp_filter; removed state returns at once, and none remains after an exit or a crash",
     run: Run::Cluster(return_path),
 };
@@ -52,13 +52,13 @@ type Row = ([IpAddr; 2], &'static str);
 fn return_path(cluster: &mut Cluster) -> Result<()> {
     let node = cluster.site.node(1)?.clone();
     node.sysctl(&["net.ipv6.conf.all.forwarding=1"])?;
-    let result = Stage::new(cluster).and_then(|stage| run(cluster, &stage));
+    let result = Fixture::new(cluster).and_then(|fixture| run(cluster, &fixture));
     node.sysctl(&["net.ipv4.ip_forward=0", "net.ipv6.conf.all.forwarding=0"])?;
     result
 }
 
-fn run(cluster: &Cluster, stage: &Stage) -> Result<()> {
-    let Stage { node, gateway, remote, .. } = stage;
+fn run(cluster: &Cluster, fixture: &Fixture) -> Result<()> {
+    let Fixture { node, gateway, remote, .. } = fixture;
     let (host, services) = ([(addresses(SECOND, 40), "host")], create_services(cluster)?);
     let [(vips @ [four, six], _)] = host;
     let control_plane = cluster.lan_spec(1, LAN)?.flag("address", format!("{four},{six}"));
@@ -67,24 +67,24 @@ fn run(cluster: &Cluster, stage: &Stage) -> Result<()> {
     let vipcast = control_plane.start(node)?;
     wait_answers(gateway, &host)?;
     for vip in vips {
-        ensure!(visit(remote, vip).is_err(), "{vip} is reachable without the option");
+        ensure!(responding_server(remote, vip).is_err(), "{vip} is reachable without the option");
     }
     ensure!(kernel_state(node)? == untouched, "the kernel state changed without the option");
-    vipcast.leave(SOON)?;
+    vipcast.terminate(TIMEOUT)?;
 
     // The control plane and the Services have a process each, as with a static pod and a DaemonSet.
     let control_plane = control_plane.switch("symmetricReturnPath");
     let (vipcast, for_services) =
         (control_plane.start(node)?, for_services(&control_plane).start_as("services", node)?);
     for (address, family) in addresses(SECOND, 1).into_iter().zip(["IPv4", "IPv6"]) {
-        vipcast.wait_log(&event("return_path_no_gateway").field("interface", LAN).field("family", family), SOON)?;
+        vipcast.wait_log(&event("return_path_no_gateway").field("interface", LAN).field("family", family), TIMEOUT)?;
         node.ip(&format!("route add default via {address} dev {LAN} metric 2000"))?;
     }
     wait_answers(remote, &host)?;
     wait_answers(remote, &services)?;
     wait_answers(gateway, &host)?;
 
-    vipcast.leave(SOON)?;
+    vipcast.terminate(TIMEOUT)?;
     wait_answers(remote, &services)?;
     for_services.never_logged(&event("return_path_failed"))?;
     for_services.kill();
@@ -94,18 +94,18 @@ fn run(cluster: &Cluster, stage: &Stage) -> Result<()> {
     wait_answers(remote, &host)?;
     other_marks.kill();
     let vipcast = control_plane.start(node)?;
-    wait::until("the rules with the other marks to be replaced", SOON, || {
+    wait::until("the rules with the other marks to be replaced", TIMEOUT, || {
         let state = kernel_state(node)?;
         ensure!(!state.contains("/0x7e") && state.matches("fwmark 0x1002/0x100e").count() == 2, "{state}");
         Ok(())
     })?;
     wait_answers(remote, &host)?;
     ignores_foreign_marks(node)?;
-    adopts_a_legacy_connection(stage, four)?;
+    adopts_a_legacy_connection(fixture, four)?;
     restores_removed_state(node)?;
     slows_down_in_a_contest(node, &vipcast)?;
     wait_answers(remote, &host)?;
-    vipcast.leave(SOON)?;
+    vipcast.terminate(TIMEOUT)?;
     vipcast.never_logged(&event("return_path_failed"))?;
     let left = kernel_state(node)?;
     ensure!(left == untouched, "the kernel state was\n{untouched}\nand is\n{left}");
@@ -124,17 +124,17 @@ fn ignores_foreign_marks(node: &Host) -> Result<()> {
 }
 
 /// The server can send first on a connection that has the mark of a release without `--fwmarkMask`.
-fn adopts_a_legacy_connection(Stage { node, remote, .. }: &Stage, vip: IpAddr) -> Result<()> {
-    let listener = node.inside(|| Ok(TcpListener::bind((Ipv4Addr::UNSPECIFIED, 0))?))?;
+fn adopts_a_legacy_connection(Fixture { node, remote, .. }: &Fixture, vip: IpAddr) -> Result<()> {
+    let listener = node.in_namespace(|| Ok(TcpListener::bind((Ipv4Addr::UNSPECIFIED, 0))?))?;
     let port = listener.local_addr()?.port();
     // The handshake's last packet overwrites the mark.
     let rule = format!("tcp dport {port} tcp flags ack ct mark set 0x40");
     let legacy = Undo::table(node, &format!("chain input {{ type filter hook input priority 0; {rule}; }}"))?;
-    let mut client = remote.inside(|| Ok(TcpStream::connect_timeout(&SocketAddr::new(vip, port), SOON)?))?;
+    let mut client = remote.in_namespace(|| Ok(TcpStream::connect_timeout(&SocketAddr::new(vip, port), TIMEOUT)?))?;
     let (mut server, _) = listener.accept()?;
     drop(legacy);
     server.write_all(b"x")?;
-    client.set_read_timeout(Some(SOON))?;
+    client.set_read_timeout(Some(TIMEOUT))?;
     client.read_exact(&mut [0]).context("the server's data did not arrive")
 }
 
@@ -145,7 +145,7 @@ fn restores_removed_state(node: &Host) -> Result<()> {
         let removed_at = clock::now();
         node.ip(removal)?;
         wait_state(node, &expected)?;
-        figure(&format!("restored after ip {removal}"), clock::since(removed_at));
+        print_timing(&format!("restored after ip {removal}"), clock::since(removed_at));
     }
     Ok(())
 }
@@ -156,7 +156,7 @@ fn slows_down_in_a_contest(node: &Host, vipcast: &Process) -> Result<()> {
     let expected = kernel_state(node)?;
     let started = clock::now();
     let mut removals = 0;
-    wait::until("vipcast to report the contest", SOON, || {
+    wait::until("vipcast to report the contest", TIMEOUT, || {
         removals += u64::from(node.ip("-4 rule delete priority 1182").is_ok());
         vipcast.wait_log(&event("kernel_state_contested"), Duration::ZERO)
     })?;
@@ -210,7 +210,7 @@ fn create_services(cluster: &Cluster) -> Result<Vec<Row>> {
 }
 
 /// The hosts, and what runs on them besides vipcast.
-struct Stage {
+struct Fixture {
     _processes: Vec<Process>,
     _links: [Undo; 2],
     node: Host,
@@ -219,7 +219,7 @@ struct Stage {
     _pod: Host,
 }
 
-impl Stage {
+impl Fixture {
     fn new(cluster: &mut Cluster) -> Result<Self> {
         let default_router = cluster.site.router_host(Kind::Bird)?;
         let (lab, node) = (&cluster.site.lab, cluster.site.node(1)?.clone());
@@ -259,10 +259,10 @@ impl Stage {
 }
 
 /// The name of the server that answers at `vip`.
-fn visit(client: &Host, vip: IpAddr) -> Result<String> {
-    client.inside(|| {
+fn responding_server(client: &Host, vip: IpAddr) -> Result<String> {
+    client.in_namespace(|| {
         let mut stream = TcpStream::connect_timeout(&SocketAddr::new(vip, visitor::PORT), CONNECT_TIMEOUT)?;
-        stream.set_read_timeout(Some(SOON))?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
         stream.write_all(b"o")?;
         let mut name = String::new();
         stream.read_to_string(&mut name)?;
@@ -272,8 +272,8 @@ fn visit(client: &Host, vip: IpAddr) -> Result<String> {
 
 fn wait_answers(client: &Host, rows: &[Row]) -> Result<()> {
     for (vip, server) in rows.iter().flat_map(|(vips, server)| vips.map(|vip| (vip, *server))) {
-        wait::until(&format!("{} to reach {server} at {vip}", client.name()), SOON, || {
-            let name = visit(client, vip)?;
+        wait::until(&format!("{} to reach {server} at {vip}", client.name()), TIMEOUT, || {
+            let name = responding_server(client, vip)?;
             ensure!(name == server, "{name} answered");
             Ok(())
         })?;

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::SOON;
-use super::expect::{Watch, figure, never_said};
+use super::TIMEOUT;
+use super::expect::{Watch, expect_not_logged, print_timing};
 use crate::events::event;
 use crate::host::Host;
 use crate::lab::node_address;
@@ -20,7 +20,7 @@ use crate::site::{PREFIX, Site};
 use crate::{clock, wait};
 
 /// The passwords in the order of their use.
-const WORDS: [&str; 4] = ["first-word", "second-word", "third-word", "fourth-word"];
+const PASSWORDS: [&str; 4] = ["first-word", "second-word", "third-word", "fourth-word"];
 /// How long a node without session may take: a silent attempt, and the longest wait before the next.
 const RETRY: Duration = Duration::from_secs(40);
 
@@ -65,12 +65,12 @@ struct Pair {
 impl Pair {
     fn start(site: &mut Site, number: u8, kind: Kind) -> Result<Self> {
         let node = node_address(number);
-        let neighbors = vec![Neighbor { password: Some(WORDS[0].to_owned()), ..Neighbor::new(node) }];
+        let neighbors = vec![Neighbor { password: Some(PASSWORDS[0].to_owned()), ..Neighbor::new(node) }];
         let router = site.router(kind, Conf { neighbors, ..Conf::new(kind) })?;
-        let secret = Secret::mount(site.node(number)?, WORDS[0])?;
+        let secret = Secret::mount(site.node(number)?, PASSWORDS[0])?;
         let spec = site.spec(number, &[]).flag("peerAddress", kind.address()).flag("peerAS", kind.asn());
         let vipcast = site.vipcast(number, &spec.flag("peerPassFile", secret.file().display()))?;
-        router.wait_best(PREFIX, node, SOON)?;
+        router.wait_best(PREFIX, node, TIMEOUT)?;
         Ok(Self { router, node, vipcast, secret })
     }
 
@@ -103,7 +103,7 @@ fn renewed(what: &str, pairs: &[Pair], act: impl Fn(&Pair) -> Result<()>) -> Res
             let is_back =
                 watch.changes().iter().any(|line| line.contains("to=Established")) && pair.has_route().is_ok();
             if is_back {
-                figure(&format!("{what} to the route back in {}", pair.router.kind()), clock::since(*start));
+                print_timing(&format!("{what} to the route back in {}", pair.router.kind()), clock::since(*start));
             }
             !is_back
         });
@@ -118,43 +118,43 @@ pub(super) fn each_order(site: &mut Site) -> Result<()> {
         pairs.push(Pair::start(site, number, kind)?);
     }
     renewed("file and router changed at once", &pairs, |pair| {
-        pair.secret.write(WORDS[1].as_bytes())?;
-        pair.set_router(WORDS[1])
+        pair.secret.write(PASSWORDS[1].as_bytes())?;
+        pair.set_router(PASSWORDS[1])
     })?;
     // OpenBGPD keeps its session when its password changes, and refuses whoever ended two for half a minute.
     pairs.retain(|pair| pair.router.kind() != Kind::Openbgpd);
     file_first(&pairs)?;
     router_first(&pairs)?;
     bad_content(&pairs)?;
-    pairs.iter().try_for_each(|pair| never_said(&pair.vipcast, &WORDS))
+    pairs.iter().try_for_each(|pair| expect_not_logged(&pair.vipcast, &PASSWORDS))
 }
 
 /// The session goes on under the former password until the router has the new one.
 fn file_first(pairs: &[Pair]) -> Result<()> {
     let before: Vec<_> = pairs.iter().map(|pair| (pair, pair.watch(), pair.vipcast.log().mark())).collect();
     // As `echo` writes it.
-    pairs.iter().try_for_each(|pair| pair.secret.write(format!("{}\n", WORDS[2]).as_bytes()))?;
+    pairs.iter().try_for_each(|pair| pair.secret.write(format!("{}\n", PASSWORDS[2]).as_bytes()))?;
     for (pair, watch, mark) in before {
-        pair.vipcast.wait_log_since(mark, &event("password_file_changed").mentions("line break"), SOON)?;
-        pair.vipcast.wait_log_since(mark, &event("password_pending"), SOON)?;
-        watch.undisturbed()?;
+        pair.vipcast.wait_log_since(mark, &event("password_file_changed").mentions("line break"), TIMEOUT)?;
+        pair.vipcast.wait_log_since(mark, &event("password_pending"), TIMEOUT)?;
+        watch.expect_unchanged()?;
         pair.has_route()?;
     }
-    renewed("file changed long before, router changed", pairs, |pair| pair.set_router(WORDS[2]))
+    renewed("file changed long before, router changed", pairs, |pair| pair.set_router(PASSWORDS[2]))
 }
 
 /// The router ends the session; attempts with the former password meet silence until the file changes.
 fn router_first(pairs: &[Pair]) -> Result<()> {
     let before: Vec<_> = pairs.iter().map(|pair| (pair, pair.watch())).collect();
-    pairs.iter().try_for_each(|pair| pair.set_router(WORDS[3]))?;
+    pairs.iter().try_for_each(|pair| pair.set_router(PASSWORDS[3]))?;
     for (pair, watch) in before {
-        wait::until("an attempt with the former password to fail", SOON, || {
+        wait::until("an attempt with the former password to fail", TIMEOUT, || {
             let failed = watch.changes().into_iter().find(|line| line.contains("to=Idle") && line.contains("MD5"));
             failed.context("none has").map(drop)
         })?;
-        pair.router.wait_gone(PREFIX, None, SOON)?;
+        pair.router.wait_gone(PREFIX, None, TIMEOUT)?;
     }
-    renewed("router changed before, file changed", pairs, |pair| pair.secret.write(WORDS[3].as_bytes()))
+    renewed("router changed before, file changed", pairs, |pair| pair.secret.write(PASSWORDS[3].as_bytes()))
 }
 
 /// What is no password is said, and changes nothing; nor does the password that is in use already.
@@ -166,12 +166,12 @@ fn bad_content(pairs: &[Pair]) -> Result<()> {
         [(b"\n", "empty"), (b"fourth\0word", "NUL"), (&long, "81 bytes"), (b"\xff", "UTF-8")];
     for (content, wrong) in cases {
         pair.secret.write(content)?;
-        pair.vipcast.wait_log_since(mark, &event("password_file_invalid").field_has("reason", wrong), SOON)?;
+        pair.vipcast.wait_log_since(mark, &event("password_file_invalid").field_has("reason", wrong), TIMEOUT)?;
     }
     let back = pair.vipcast.log().mark();
-    pair.secret.write(WORDS[3].as_bytes())?;
-    pair.vipcast.wait_log_since(back, &event("password_file_changed"), SOON)?;
-    watch.undisturbed()?;
+    pair.secret.write(PASSWORDS[3].as_bytes())?;
+    pair.vipcast.wait_log_since(back, &event("password_file_changed"), TIMEOUT)?;
+    watch.expect_unchanged()?;
     pair.has_route()
 }
 
@@ -179,37 +179,37 @@ fn bad_content(pairs: &[Pair]) -> Result<()> {
 pub(super) fn one_after_the_other(site: &mut Site) -> Result<()> {
     const KINDS: [Kind; 2] = [Kind::Bird, Kind::Frr];
     let node = node_address(1);
-    let neighbors = vec![Neighbor { password: Some(WORDS[0].to_owned()), ..Neighbor::new(node) }];
+    let neighbors = vec![Neighbor { password: Some(PASSWORDS[0].to_owned()), ..Neighbor::new(node) }];
     let mut routers = Vec::new();
     for kind in KINDS {
         routers.push(site.router(kind, Conf { neighbors: neighbors.clone(), ..Conf::new(kind) })?);
     }
-    let secret = Secret::mount(site.node(1)?, WORDS[0])?;
+    let secret = Secret::mount(site.node(1)?, PASSWORDS[0])?;
     let peers: Vec<&Router> = routers.iter().map(Rc::as_ref).collect();
     let spec = site.spec(1, &peers).flag("bgpPeerOptions", format!("*;password-file={}", secret.file().display()));
     let vipcast = site.vipcast(1, &spec)?;
     for router in &routers {
-        router.wait_best(PREFIX, node, SOON)?;
+        router.wait_best(PREFIX, node, TIMEOUT)?;
     }
     let has_route = |router: &Router| -> Result<bool> { Ok(router.best(PREFIX)?.is_some()) };
     let watches: Vec<Watch<'_>> = KINDS.map(|kind| Watch::new(&vipcast, kind.address())).into();
     let mark = vipcast.log().mark();
-    secret.write(WORDS[1].as_bytes())?;
+    secret.write(PASSWORDS[1].as_bytes())?;
     for kind in KINDS {
         vipcast.wait_log_since(
             mark,
             &event("password_pending").field("peer", format!("{}:179", kind.address())),
-            SOON,
+            TIMEOUT,
         )?;
     }
-    watches.iter().try_for_each(Watch::undisturbed)?;
+    watches.iter().try_for_each(Watch::expect_unchanged)?;
     for (router, watch) in routers.iter().zip(&watches) {
         let (start, mut lost) = (clock::now(), None);
-        router.set_password(node, WORDS[1])?;
-        wait::until(&format!("{} to have the node again", router.kind()), SOON, || {
+        router.set_password(node, PASSWORDS[1])?;
+        wait::until(&format!("{} to have the node again", router.kind()), TIMEOUT, || {
             let others: Vec<bool> = routers.iter().map(|other| has_route(other)).collect::<Result<_>>()?;
             if !others.contains(&true) {
-                return Err(wait::Hopeless("no router has a route".to_owned()).into());
+                return Err(wait::Fatal("no router has a route".to_owned()).into());
             }
             let is_back = has_route(router)?;
             if !is_back {
@@ -219,10 +219,13 @@ pub(super) fn one_after_the_other(site: &mut Site) -> Result<()> {
             ensure!(is_back && is_new, "not yet");
             Ok(())
         })?;
-        figure(&format!("new password at {} to its route by the new session", router.kind()), clock::since(start));
+        print_timing(
+            &format!("new password at {} to its route by the new session", router.kind()),
+            clock::since(start),
+        );
         if let Some(lost) = lost {
-            figure(&format!("of that, {} had no route for", router.kind()), clock::since(lost));
+            print_timing(&format!("of that, {} had no route for", router.kind()), clock::since(lost));
         }
     }
-    never_said(&vipcast, &WORDS)
+    expect_not_logged(&vipcast, &PASSWORDS)
 }

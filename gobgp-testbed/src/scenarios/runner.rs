@@ -90,7 +90,7 @@ const EXCLUSIVE: &[&str] = &[
 /// Prints the name and description of every scenario.
 pub fn list() {
     for scenario in all() {
-        println!("{:24} {}", scenario.name, scenario.shows);
+        println!("{:24} {}", scenario.name, scenario.description);
     }
 }
 

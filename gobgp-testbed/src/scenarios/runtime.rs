@@ -10,7 +10,7 @@ use rustix::fs::{CWD, FileType, Mode, OFlags};
 use rustix::process::Signal;
 
 use super::expect::wait_equal;
-use super::{Run, SOON, Scenario};
+use super::{Run, Scenario, TIMEOUT};
 use crate::events::event;
 use crate::parts::router::{Conf, Kind};
 use crate::parts::vipcast::Spec;
@@ -21,17 +21,17 @@ use crate::{paths, wait};
 pub(super) const RUNTIME: &[Scenario] = &[
     Scenario {
         name: "13-full-pipe",
-        shows: "stdout and stderr are a full pipe: vipcast advertises, answers and shuts down",
+        description: "stdout and stderr are a full pipe: vipcast advertises, answers and shuts down",
         run: Run::Site(full_pipe),
     },
     Scenario {
         name: "13-read-only",
-        shows: "the control socket's directory is read-only: status, drain and undrain work",
+        description: "the control socket's directory is read-only: status, drain and undrain work",
         run: Run::Site(read_only),
     },
     Scenario {
         name: "13-failed-start",
-        shows: "systemd receives no READY=1 from a start that fails",
+        description: "systemd receives no READY=1 from a start that fails",
         run: Run::Site(failed_start),
     },
 ];
@@ -40,7 +40,7 @@ pub(super) const RUNTIME: &[Scenario] = &[
 fn start_after(site: &Site, prelude: &str, spec: &Spec) -> Result<Process> {
     let vipcast = paths::vipcast()?;
     site.node(1)?.spawn("vipcast", Path::new("/bin/sh"), |command| {
-        command.args(["-ec", &format!("{prelude}; exec \"$0\" \"$@\"")]).arg(vipcast).args(spec.words());
+        command.args(["-ec", &format!("{prelude}; exec \"$0\" \"$@\"")]).arg(vipcast).args(spec.args());
     })
 }
 
@@ -60,12 +60,12 @@ fn full_pipe(site: &mut Site) -> Result<()> {
     let spec = site.spec(1, &[&bird]).flag("controlSocket", socket.display());
     let vipcast = start_after(site, &format!("exec >{0} 2>&1; rm {0}", path.display()), &spec)?;
     wait_equal(&bird, &[1])?;
-    wait::until("the control socket", SOON, || control(site, &vipcast, &socket, "status"))?;
+    wait::until("the control socket", TIMEOUT, || control(site, &vipcast, &socket, "status"))?;
     // SIGUSR1 prints the status on stdout.
     vipcast.signal(Signal::USR1)?;
     control(site, &vipcast, &socket, "drain")?;
-    bird.wait_gone(PREFIX, None, SOON)?;
-    vipcast.leave(SOON)
+    bird.wait_gone(PREFIX, None, TIMEOUT)?;
+    vipcast.terminate(TIMEOUT)
 }
 
 fn read_only(site: &mut Site) -> Result<()> {
@@ -76,12 +76,12 @@ fn read_only(site: &mut Site) -> Result<()> {
     for socket in [directory.join("missing/vipcast.sock"), directory.join("vipcast.sock")] {
         let vipcast = start_after(site, &prelude, &site.spec(1, &[&bird]).flag("controlSocket", socket.display()))?;
         wait_equal(&bird, &[1])?;
-        wait::until("the control socket", SOON, || control(site, &vipcast, &socket, "status"))?;
+        wait::until("the control socket", TIMEOUT, || control(site, &vipcast, &socket, "status"))?;
         control(site, &vipcast, &socket, "drain")?;
-        bird.wait_gone(PREFIX, None, SOON)?;
+        bird.wait_gone(PREFIX, None, TIMEOUT)?;
         control(site, &vipcast, &socket, "undrain")?;
         wait_equal(&bird, &[1])?;
-        vipcast.leave(SOON)?;
+        vipcast.terminate(TIMEOUT)?;
     }
     Ok(())
 }
@@ -94,10 +94,10 @@ fn failed_start(site: &mut Site) -> Result<()> {
     // The key file is read late in start-up, after the configuration has been accepted.
     let spec = site.spec(1, &[&bird]).among_members(1).flag("memberKeyFile", "/nonexistent");
     let vipcast = site.vipcast(1, &spec.env("NOTIFY_SOCKET", path.display()))?;
-    let status = vipcast.wait_exit(SOON)?;
+    let status = vipcast.wait_exit(TIMEOUT)?;
     fs::remove_file(&path)?;
     ensure!(status.code() == Some(1), "expected exit code 1, found {status}");
-    vipcast.wait_log(&event("fatal").mentions("/nonexistent"), SOON)?;
+    vipcast.wait_log(&event("fatal").mentions("/nonexistent"), TIMEOUT)?;
     let received = systemd.recv(&mut [0; 64]).map_err(|error| error.kind());
     ensure!(received == Err(ErrorKind::WouldBlock), "systemd was notified: {received:?}");
     Ok(())

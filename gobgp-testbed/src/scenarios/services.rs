@@ -20,9 +20,9 @@ use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
 use super::control::Control;
-use super::expect::{Watch, figure, timed};
+use super::expect::{Watch, print_timing, timed};
 use super::monitoring::expect_metrics;
-use super::{Run, SOON, Scenario};
+use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::{NODE_AS, Net, node_address, node_address6};
@@ -40,167 +40,167 @@ use crate::{clock, wait};
 pub(super) const SERVICES: &[Scenario] = &[
     Scenario {
         name: "80-services-bgp",
-        shows: "every node advertises a Service and follows its endpoints and annotations, without affecting sessions \
+        description: "every node advertises a Service and follows its endpoints and annotations, without affecting sessions \
              or other routes",
         run: Run::Cluster(bgp),
     },
     Scenario {
         name: "80-services-local",
-        shows: "externalTrafficPolicy Local: nodes with a ready endpoint advertise; a terminating endpoint is withdrawn \
+        description: "externalTrafficPolicy Local: nodes with a ready endpoint advertise; a terminating endpoint is withdrawn \
              unless it is the last",
         run: Run::Cluster(local),
     },
     Scenario {
         name: "80-services-refused",
-        shows: "invalid annotations are reported in Events and status; other Services are unaffected",
+        description: "invalid annotations are reported in Events and status; other Services are unaffected",
         run: Run::Cluster(refused),
     },
     Scenario {
         name: "80-services-chosen",
-        shows: "Service selection by class, namespace, Endpoints and kube-vip.io/ignore; interface and lease selection",
-        run: Run::Cluster(words::chosen),
+        description: "Service selection by class, namespace, Endpoints and kube-vip.io/ignore; interface and lease selection",
+        run: Run::Cluster(words::selection),
     },
     Scenario {
         name: "80-services-permissions",
-        shows: "a missing permission degrades only its feature and is reported with its rule; Endpoints replace EndpointSlices",
+        description: "a missing permission degrades only its feature and is reported with its rule; Endpoints replace EndpointSlices",
         run: Run::Cluster(permissions::degraded),
     },
     Scenario {
         name: "80-services-traffic",
-        shows: "HTTPS reaches a Service's backend on any node through the router and kube-proxy",
+        description: "HTTPS reaches a Service's backend on any node through the router and kube-proxy",
         run: Run::Cluster(traffic),
     },
     Scenario {
         name: "80-services-api-gone",
-        shows: "Services survive a 15 s API outage; a killed vipcast restores all routes once the API returns",
+        description: "Services survive a 15 s API outage; a killed vipcast restores all routes once the API returns",
         run: Run::Cluster(api_gone),
     },
     Scenario {
         name: "80-services-lan",
-        shows: "--arp: one node owns a dual-stack Service, which fails over independently of the control-plane lease",
+        description: "--arp: one node owns a dual-stack Service, which fails over independently of the control-plane lease",
         run: Run::Cluster(lan::lan),
     },
     Scenario {
         name: "80-services-taken",
-        shows: "--arp: no leader serves a Service address while another host or the control plane uses it",
-        run: Run::Cluster(lan::taken),
+        description: "--arp: no leader serves a Service address while another host or the control plane uses it",
+        run: Run::Cluster(lan::address_in_use),
     },
     Scenario {
         name: "80-services-leaving",
-        shows: "--arp with both leases on one node and two LANs: handover loses no ping, and failover causes no dual \
+        description: "--arp with both leases on one node and two LANs: handover loses no ping, and failover causes no dual \
              ownership",
         run: Run::Cluster(lan::leaving),
     },
     Scenario {
         name: "80-services-crowd",
-        shows: "--arp with 200 addresses: they become local routes and back without loss, expire with a frozen process, \
+        description: "--arp with 200 addresses: they become local routes and back without loss, expire with a frozen process, \
              and are announced at a limited rate",
-        run: Run::Cluster(crowd::crowd),
+        run: Run::Cluster(crowd::many_addresses),
     },
     Scenario {
         name: "80-services-ports",
-        shows: "--onlyAllowTrafficServicePorts allows only ping and the Service's ports; SIGKILL leaves no rule behind",
+        description: "--onlyAllowTrafficServicePorts allows only ping and the Service's ports; SIGKILL leaves no rule behind",
         run: Run::Cluster(lan::ports),
     },
     Scenario {
         name: "80-services-each",
-        shows: "--servicesElection spreads Services over nodes; a Service with policy Local follows its endpoint",
-        run: Run::Cluster(lan::each),
+        description: "--servicesElection spreads Services over nodes; a Service with policy Local follows its endpoint",
+        run: Run::Cluster(lan::per_service_election),
     },
     Scenario {
         name: "80-services-leaving-local",
-        shows: "--arp: a Service with policy Local loses no ping in a rollout, or when its only eligible node restarts",
+        description: "--arp: a Service with policy Local loses no ping in a rollout, or when its only eligible node restarts",
         run: Run::Cluster(placement::local),
     },
     Scenario {
         name: "80-services-networks",
-        shows: "addresses go to nodes on their subnet and follow selectors; a Service can share the control-plane VIP; \
+        description: "addresses go to nodes on their subnet and follow selectors; a Service can share the control-plane VIP; \
              an inherited address is probed",
         run: Run::Cluster(placement::networks),
     },
     Scenario {
         name: "80-services-health",
-        shows: "--arp: Node conditions, the exclusion label and kube-proxy move Services but not the control-plane VIP",
+        description: "--arp: Node conditions, the exclusion label and kube-proxy move Services but not the control-plane VIP",
         run: Run::Cluster(placement::health),
     },
     Scenario {
         name: "80-services-ecmp",
-        shows: "--bgp: an unhealthy node withdraws its Services only while a healthier node advertises them",
+        description: "--bgp: an unhealthy node withdraws its Services only while a healthier node advertises them",
         run: Run::Cluster(placement::ecmp),
     },
     Scenario {
         name: "80-services-upgrade",
-        shows: "a rolling upgrade from the previous release, and the rollback, keep one owner per address",
+        description: "a rolling upgrade from the previous release, and the rollback, keep one owner per address",
         run: Run::Cluster(upgrade::one_lease),
     },
     Scenario {
         name: "80-services-upgrade-each",
-        shows: "the same with --servicesElection, whose leases stay in force while the previous release runs",
+        description: "the same with --servicesElection, whose leases stay in force while the previous release runs",
         run: Run::Cluster(upgrade::with_election),
     },
     Scenario {
         name: "80-services-pool",
-        shows: "--servicesPool allocates unique addresses across failovers, keeps kube-vip-cloud-provider's assignments \
+        description: "--servicesPool allocates unique addresses across failovers, keeps kube-vip-cloud-provider's assignments \
              and reports exhaustion",
         run: Run::Cluster(pool::pool),
     },
     Scenario {
         name: "80-services-edits",
-        shows: "pool addresses survive a replace and follow edits; conflicting, unusable and (in strict mode) out-of-pool \
+        description: "pool addresses survive a replace and follow edits; conflicting, unusable and (in strict mode) out-of-pool \
              addresses are refused",
         run: Run::Cluster(edits::edits),
     },
     Scenario {
         name: "80-services-rolling",
-        shows: "a Service stays reachable through a rolling restart and a killed node",
+        description: "a Service stays reachable through a rolling restart and a killed node",
         run: Run::Cluster(life::rolling),
     },
     Scenario {
         name: "80-services-hybrid",
-        shows: "losing the control-plane lease withdraws its route and keeps Service routes and sessions",
+        description: "losing the control-plane lease withdraws its route and keeps Service routes and sessions",
         run: Run::Cluster(life::hybrid),
     },
     Scenario {
         name: "80-services-left",
-        shows: "Service addresses left by kube-vip 0.8 are recognised and removed from nodes that do not serve them \
+        description: "Service addresses left by kube-vip 0.8 are recognised and removed from nodes that do not serve them \
              (ARP and BGP)",
-        run: Run::Cluster(life::left),
+        run: Run::Cluster(life::leftovers),
     },
     Scenario {
         name: "80-services-beside",
-        shows: "vipcast takes over the Services lease from kube-vip and ignores Services of MetalLB's class",
-        run: Run::Cluster(life::beside),
+        description: "vipcast takes over the Services lease from kube-vip and ignores Services of MetalLB's class",
+        run: Run::Cluster(life::beside_other_controllers),
     },
     Scenario {
         name: "80-services-egress-owner",
-        shows: "--arp: pods on the owner leave with the Service's addresses as kube-vip's annotations select, also open \
+        description: "--arp: pods on the owner leave with the Service's addresses as kube-vip's annotations select, also open \
              flows and unready pods",
         run: Run::Cluster(egress::on_the_owner),
     },
     Scenario {
         name: "80-services-egress-all-nodes",
-        shows: "--bgp: pods on other nodes leave through the owner, and never with a node's address during a crash, a \
+        description: "--bgp: pods on other nodes leave through the owner, and never with a node's address during a crash, a \
              power loss or without an owner",
         run: Run::Cluster(egress::from_all_nodes),
     },
     Scenario {
         name: "80-services-ipvs",
-        shows: "with kube-proxy in IPVS mode (Debian kernel), a forwarded egress pod reaches ClusterIPs, also after a crash",
+        description: "with kube-proxy in IPVS mode (Debian kernel), a forwarded egress pod reaches ClusterIPs, also after a crash",
         run: Run::Cluster(egress::ipvs::reaches_cluster_ips),
     },
     Scenario {
         name: "80-services-names",
-        shows: "a Service follows its DNS name, and keeps its address while the name does not resolve",
+        description: "a Service follows its DNS name, and keeps its address while the name does not resolve",
         run: Run::Cluster(extras::names),
     },
     Scenario {
         name: "80-services-flush",
-        shows: "flush-conntrack deletes the selected entries on the node that takes the Service over",
+        description: "flush-conntrack deletes the selected entries on the node that takes the Service over",
         run: Run::Cluster(extras::flush),
     },
     Scenario {
         name: "80-services-vlan",
-        shows: "serviceVLAN creates the interface (Debian kernel), and removes only its own, also after a crash",
+        description: "serviceVLAN creates the interface (Debian kernel), and removes only its own, also after a crash",
         run: Run::Cluster(extras::vlan),
     },
 ];
@@ -232,7 +232,7 @@ fn start(cluster: &mut Cluster, nodes: &[u8], routers: &[&Router]) -> Result<Vec
 
 /// Waits until a router has the address from exactly these nodes.
 fn wait_nodes(router: &Router, address: &str, nodes: &[u8]) -> Result<()> {
-    wait::until(&format!("{} to have {address} from {nodes:?}", router.kind()), SOON, || {
+    wait::until(&format!("{} to have {address} from {nodes:?}", router.kind()), TIMEOUT, || {
         let mut hops: Vec<IpAddr> = router.paths(&prefix(address))?.into_iter().map(|path| path.next_hop).collect();
         hops.sort_unstable();
         let own = if address.contains(':') { node_address6 } else { node_address };
@@ -270,8 +270,8 @@ fn bgp(cluster: &mut Cluster) -> Result<()> {
         || web.set_endpoints("a", &[("n1", true, true)]),
         || routers.iter().try_for_each(|router| wait_nodes(router, ONE, &[1, 2, 3])),
     )?;
-    web.wait_status(&[ONE], SOON)?;
-    web.wait_event(&format!("Normal Served: {ONE} announced by all nodes"), SOON)?;
+    web.wait_status(&[ONE], TIMEOUT)?;
+    web.wait_event(&format!("Normal Served: {ONE} announced by all nodes"), TIMEOUT)?;
     // A second slice stands for itself, and so does the first made anew.
     web.set_endpoints("b", &[("n2", true, true)])?;
     web.delete_endpoints("a")?;
@@ -285,18 +285,18 @@ fn bgp(cluster: &mut Cluster) -> Result<()> {
     change(&web, &gobgpd)?;
     share(&api, &web, &gobgpd)?;
     by_family(&api, &gobgpd)?;
-    ask_for_less(&web, &routers)?;
+    restrict_advertisement(&web, &routers)?;
     expect_metrics(cluster.site.node(3)?, &OF_WEB)?;
     // A node whose own API server is gone hears of it from another.
     cluster.servers.first_mut().context("no API server")?.kill();
     timed("the Service is deleted; its route is gone", || web.delete(), || wait_nodes(&bird, ONE, &[]))?;
 
     wait_nodes(&gobgpd, TWO, &[1, 2, 3])?;
-    watches.iter().try_for_each(Watch::undisturbed)?;
+    watches.iter().try_for_each(Watch::expect_unchanged)?;
     one.never_logged(&event("route_withdrawn").field("prefix", prefix(TWO)))?;
-    idle.wait_event("Warning NotServed: no ready IPv4 endpoints", SOON)?;
+    idle.wait_event("Warning NotServed: no ready IPv4 endpoints", TIMEOUT)?;
     let remedy = format!("set the annotation {ADDRESSES}, or configure a pool with --servicesPool (svc_pool)");
-    pending.wait_event(&format!("Warning NoAddress: no address assigned; {remedy}"), SOON)?;
+    pending.wait_event(&format!("Warning NoAddress: no address assigned; {remedy}"), TIMEOUT)?;
     let changes = [("ADDED", 5), ("DELETED", 3)];
     let changes =
         changes.map(|(what, count)| format!("kube_vip_manager_all_services_events{{type=\"{what}\"}} {count}"));
@@ -316,13 +316,13 @@ fn change(web: &Service, router: &Router) -> Result<()> {
     web.set_address(Some("10.90.0.3"))?;
     wait_nodes(router, "10.90.0.3", &[1, 2, 3])?;
     wait_nodes(router, ONE, &[])?;
-    web.wait_status(&["10.90.0.3"], SOON)?;
+    web.wait_status(&["10.90.0.3"], TIMEOUT)?;
     web.set_address(None)?;
     wait_nodes(router, "10.90.0.3", &[])?;
-    web.wait_status(&[], SOON)?;
+    web.wait_status(&[], TIMEOUT)?;
     web.set_address(Some(ONE))?;
     wait_nodes(router, ONE, &[1, 2, 3])?;
-    leave_alone(web, router)?;
+    expect_ignored(web, router)?;
     web.patch(&json!({"spec": {"type": "ClusterIP", "allocateLoadBalancerNodePorts": null}}))?;
     wait_nodes(router, ONE, &[])?;
     web.patch(&json!({"spec": {"type": "LoadBalancer"}}))?;
@@ -349,12 +349,12 @@ fn by_family(api: &Api, router: &Router) -> Result<()> {
 }
 
 /// It is to be ignored for a while: nothing of ours stays in its status.
-fn leave_alone(web: &Service, router: &Router) -> Result<()> {
+fn expect_ignored(web: &Service, router: &Router) -> Result<()> {
     let ignore = |word: Value| web.patch(&json!({"metadata": {"annotations": {"kube-vip.io/ignore": word}}}));
-    web.wait_status(&[ONE], SOON)?;
+    web.wait_status(&[ONE], TIMEOUT)?;
     ignore(json!("true"))?;
     wait_nodes(router, ONE, &[])?;
-    web.wait_status(&[], SOON)?;
+    web.wait_status(&[], TIMEOUT)?;
     ignore(Value::Null)?;
     wait_nodes(router, ONE, &[1, 2, 3])
 }
@@ -364,9 +364,9 @@ fn share(api: &Api, web: &Service, router: &Router) -> Result<()> {
     let ports = json!({"ports": [{"name": "https", "protocol": "TCP", "port": 443}]});
     let beside = Service::create(api, "beside", &[(ADDRESSES, ONE)], &ports)?;
     beside.set_endpoints("a", &[("n1", true, true)])?;
-    beside.wait_status(&[ONE], SOON)?;
+    beside.wait_status(&[ONE], TIMEOUT)?;
     web.set_address(None)?;
-    web.wait_status(&[], SOON)?;
+    web.wait_status(&[], TIMEOUT)?;
     wait_nodes(router, ONE, &[1, 2, 3])?;
     beside.delete()?;
     wait_nodes(router, ONE, &[])?;
@@ -375,11 +375,11 @@ fn share(api: &Api, web: &Service, router: &Router) -> Result<()> {
 }
 
 /// Its routes carry what it asks for; then it is for two of the routers alone, then from one node.
-fn ask_for_less(web: &Service, routers: &[&Router; 3]) -> Result<()> {
+fn restrict_advertisement(web: &Service, routers: &[&Router; 3]) -> Result<()> {
     let [gobgpd, bird, frr] = routers;
     let options = |text: &str| web.patch(&json!({"metadata": {"annotations": {"vipcast.io/options": text}}}));
     options("community=65000:80;med=10;prepend=1")?;
-    wait::until("BIRD to have what the Service asks for", SOON, || {
+    wait::until("BIRD to have what the Service asks for", TIMEOUT, || {
         let path = bird.best(&prefix(ONE))?.context("there is no path")?;
         let carried = (path.med, path.as_path, path.communities);
         let expected = (Some(10), vec![NODE_AS, NODE_AS], ["65000:80".to_owned()].into());
@@ -391,13 +391,13 @@ fn ask_for_less(web: &Service, routers: &[&Router; 3]) -> Result<()> {
     // What cannot be read changes nothing.
     options("peers=bird")?;
     let wrong = r#"peers "bird" has "bird", which is not a peer; expected addresses, or unnumbered:eth0"#;
-    web.wait_event(&format!("Warning Refused: vipcast.io/options: {wrong}"), SOON)?;
+    web.wait_event(&format!("Warning Refused: vipcast.io/options: {wrong}"), TIMEOUT)?;
     wait_nodes(bird, ONE, &[1, 2, 3])?;
     wait_nodes(frr, ONE, &[1, 2, 3])?;
     ensure!(gobgpd.paths(&prefix(ONE))?.is_empty(), "gobgpd has the route again");
     // By a lease of its own one node alone serves it.
     web.patch(&json!({"metadata": {"annotations": {"kube-vip.io/forcePerServiceElection": "true"}}}))?;
-    wait::until("one node to serve it", SOON, || {
+    wait::until("one node to serve it", TIMEOUT, || {
         let paths = bird.paths(&prefix(ONE))?.len();
         ensure!(paths == 1, "{paths} do");
         Ok(())
@@ -444,7 +444,7 @@ fn refused(cluster: &mut Cluster) -> Result<()> {
     let spec = spec(cluster, 1, &[&bird])?.switch("controlplane").flag("address", crate::lab::VIP);
     let spec = spec.flag("controlPlaneHealthCheckAddress", "off");
     let vipcast = cluster.site.vipcast(1, &spec)?;
-    bird.wait_best(PREFIX, node_address(1), SOON)?;
+    bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     let good = Service::at(&api, "good", ONE)?;
     good.set_endpoints("a", &[("n1", true, true)])?;
     let taken = |name, address: IpAddr, whose: &str| {
@@ -473,10 +473,10 @@ fn refused(cluster: &mut Cluster) -> Result<()> {
     for (name, address, why) in &words {
         let bad = Service::at(&api, name, address)?;
         bad.set_endpoints("a", &[("n1", true, true)])?;
-        bad.wait_event(&format!("Warning Refused: {why}"), SOON)?;
+        bad.wait_event(&format!("Warning Refused: {why}"), TIMEOUT)?;
     }
     wait_nodes(&bird, ONE, &[1])?;
-    bird.wait_best(PREFIX, node_address(1), SOON)?;
+    bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     ensure!(bird.count()? == 2, "there are {} routes", bird.count()?);
     cluster.site.node(1)?.expect_address(Net::Data.device(), node_address(1), true)?;
     vipcast.alive()?;
@@ -509,7 +509,7 @@ fn traffic(cluster: &mut Cluster) -> Result<()> {
     let vipcasts = start(cluster, &[1, 2, 3], &[&bird])?;
     wait_nodes(&bird, &address, &[1, 2, 3])?;
     let mut answered = std::collections::BTreeSet::new();
-    wait::until("answers from n2 and n3", SOON * 2, || {
+    wait::until("answers from n2 and n3", TIMEOUT * 2, || {
         answered.insert(cluster.https(IpAddr::V4(crate::lab::VIP))?);
         ensure!(answered == [2, 3].into(), "so far from {answered:?}");
         Ok(())
@@ -520,7 +520,7 @@ fn traffic(cluster: &mut Cluster) -> Result<()> {
         vipcast.term()?;
         wait_nodes(&bird, &address, &(number + 1..=3).collect::<Vec<_>>())?;
         cluster.https(IpAddr::V4(crate::lab::VIP)).with_context(|| format!("after n{number} withdrew"))?;
-        vipcast.wait_exit(SOON)?;
+        vipcast.wait_exit(TIMEOUT)?;
     }
     proxies.iter().try_for_each(Process::alive)?;
     for node in &cluster.site.lab.nodes {
@@ -550,7 +550,7 @@ fn api_gone(cluster: &mut Cluster) -> Result<()> {
     for server in &mut cluster.servers {
         server.restart()?;
     }
-    cluster.servers.iter().try_for_each(|server| server.wait_ready(SOON * 4))?;
+    cluster.servers.iter().try_for_each(|server| server.wait_ready(TIMEOUT * 4))?;
     [ONE, TWO].iter().try_for_each(|address| wait_nodes(&bird, address, &[1, 2]))?;
     // With the API there it is a matter of a moment.
     vipcasts.last().context("no vipcast")?.kill();

@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use anyhow::{Result, ensure};
 
-use super::SOON;
+use super::TIMEOUT;
 use super::expect::{Fence, PREFIX6, Undo, Watch, external, fence, wait_paths};
 use crate::cluster::Cluster;
 use crate::lab::{NODE_AS, Net, VIP, VIP6, node_address};
@@ -25,7 +25,7 @@ fn neighbors(addresses: &[IpAddr]) -> Vec<Neighbor> {
 /// Starts vipcast on a node and waits until the Lease is its own.
 fn lead(cluster: &mut Cluster, number: u8, spec: &Spec) -> Result<(Rc<Process>, Fence)> {
     let vipcast = cluster.site.vipcast(number, spec)?;
-    cluster.wait_holder(&format!("n{number}"), SOON)?;
+    cluster.wait_holder(&format!("n{number}"), TIMEOUT)?;
     let fence = fence(cluster)?;
     Ok((vipcast, fence))
 }
@@ -48,10 +48,10 @@ pub(super) fn families(cluster: &mut Cluster) -> Result<()> {
             wait_paths(router, PREFIX6, std::slice::from_ref(&six))?;
         }
         cluster.site.node(number)?.expect_address("lo", IpAddr::V6(VIP6), true)?;
-        vipcast.leave(SOON)?;
+        vipcast.terminate(TIMEOUT)?;
         for router in &routers {
-            router.wait_gone(PREFIX, None, SOON)?;
-            router.wait_gone(PREFIX6, None, SOON)?;
+            router.wait_gone(PREFIX, None, TIMEOUT)?;
+            router.wait_gone(PREFIX6, None, TIMEOUT)?;
         }
         cluster.site.node(number)?.expect_address("lo", IpAddr::V6(VIP6), false)?;
     }
@@ -75,7 +75,7 @@ pub(super) fn four_octet_as(cluster: &mut Cluster) -> Result<()> {
         for router in &routers {
             wait_paths(router, PREFIX, std::slice::from_ref(&expected))?;
         }
-        vipcast.leave(SOON)?;
+        vipcast.terminate(TIMEOUT)?;
     }
     Ok(())
 }
@@ -120,11 +120,11 @@ pub(super) fn multihop(cluster: &mut Cluster) -> Result<()> {
             "connect: No route to host (os error 113); the peer is not directly connected, and multihop is off";
         ensure!(reason == expected, "{kind}: {reason:?}");
         session.never_up()?;
-        vipcast.leave(SOON)?;
+        vipcast.terminate(TIMEOUT)?;
         let far_away = cluster.spec(1, &[])?.peer(address, kind.asn(), "", true);
         let (vipcast, fence) = lead(cluster, 1, &far_away)?;
         wait_paths(&router, PREFIX, &[external(node_address(1), Some(fence.med))])?;
-        vipcast.leave(SOON)?;
+        vipcast.terminate(TIMEOUT)?;
         router.stop()?;
     }
     Ok(())
@@ -160,7 +160,7 @@ pub(super) fn source_if(cluster: &mut Cluster) -> Result<()> {
         session.wait_failure()?;
         session.never_up()?;
     }
-    vipcast.leave(SOON)?;
+    vipcast.terminate(TIMEOUT)?;
     let spec = cluster.spec(1, &peers)?.flag("sourceIF", Net::Data.device());
     let (_vipcast, fence) = lead(cluster, 1, &spec)?;
     let expected = external(node_address(1), Some(fence.med));

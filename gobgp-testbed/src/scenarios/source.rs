@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-use super::SOON;
+use super::TIMEOUT;
 use crate::cluster::Cluster;
 use crate::host::Host;
 use crate::lab::{Net, VIP, VIP6, node_address};
@@ -37,9 +37,9 @@ pub(super) fn only_on_lo(cluster: &mut Cluster) -> Result<()> {
 pub(super) fn preferred_on_the_uplink(cluster: &mut Cluster) -> Result<()> {
     let outcome = never_a_source(cluster, "data0", prefer_vips);
     let node = cluster.site.node(1)?;
-    for words in ["route del 10.77.0.1/32", "-6 route del fd77::1/128"] {
+    for args in ["route del 10.77.0.1/32", "-6 route del fd77::1/128"] {
         // What the scenario did not come to do needs no undoing.
-        let _ = node.ip(words);
+        let _ = node.ip(args);
     }
     for address in [IpAddr::V4(VIP), IpAddr::V6(VIP6)] {
         let _ = node.ip(&format!("address del {address} dev data0"));
@@ -86,7 +86,7 @@ fn never_a_source(cluster: &mut Cluster, interface: &str, arrange: impl FnOnce(&
     cluster.servers.first_mut().context("no API server")?.kill();
     let own = [node_address(1), IpAddr::V6(Net::Data.v6(11)), IpAddr::V4(Net::Management.v4(11))];
     let expected = BTreeSet::from([(own[0], BGP), (own[1], BGP), (own[2], apiserver::PORT)]);
-    wait::until("vipcast's connections from the node's own addresses", SOON, || {
+    wait::until("vipcast's connections from the node's own addresses", TIMEOUT, || {
         let seen = connections(&node, &vipcast)?;
         ensure!(seen == expected, "{seen:?}");
         Ok(())
@@ -108,10 +108,10 @@ fn never_a_source(cluster: &mut Cluster, interface: &str, arrange: impl FnOnce(&
 /// Both families over both sessions: the two routes, each by the node's own address.
 fn all_routes(gobgpd: &Router) -> Result<()> {
     for peer in [node_address(1), IpAddr::V6(Net::Data.v6(11))] {
-        gobgpd.wait_established(peer, SOON)?;
+        gobgpd.wait_established(peer, TIMEOUT)?;
     }
-    gobgpd.wait_best(PREFIX, node_address(1), SOON)?;
-    gobgpd.wait_best(PREFIX6, IpAddr::V6(Net::Data.v6(11)), SOON)?;
+    gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
+    gobgpd.wait_best(PREFIX6, IpAddr::V6(Net::Data.v6(11)), TIMEOUT)?;
     Ok(())
 }
 
@@ -140,8 +140,8 @@ fn count_vip_sources(node: &Host) -> Result<()> {
 }
 
 fn vip_sources(node: &Host) -> Result<u64> {
-    let said: Value = serde_json::from_str(&node.exec("nft", &["-j", "list", "counter", "inet", "vips", "seen"])?)?;
-    let all = said.get("nftables").and_then(Value::as_array).into_iter().flatten();
+    let output: Value = serde_json::from_str(&node.exec("nft", &["-j", "list", "counter", "inet", "vips", "seen"])?)?;
+    let all = output.get("nftables").and_then(Value::as_array).into_iter().flatten();
     let mut packets = all.filter_map(|object| object.pointer("/counter/packets")?.as_u64());
-    packets.next().with_context(|| format!("nft printed {said}"))
+    packets.next().with_context(|| format!("nft printed {output}"))
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 
 use super::bfd::{FAST, peer_text};
-use super::{Run, SOON, Scenario};
+use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::fabric::Fabric;
 use crate::lab::{Cut, Net, VIP, node_address};
@@ -23,24 +23,24 @@ use crate::{clock, wait};
 pub(super) const STANDBY: &[Scenario] = &[
     Scenario {
         name: "46-standby-bird",
-        shows: "a standby serves immediately when the leader is killed, partitioned or loses its uplink; no failback",
+        description: "a standby serves immediately when the leader is killed, partitioned or loses its uplink; no failback",
         run: Run::Cluster(|cluster| standby(cluster, Kind::Bird)),
     },
     Scenario {
         name: "46-standby-frr",
-        shows: "as above, with FRR",
+        description: "as above, with FRR",
         run: Run::Cluster(|cluster| standby(cluster, Kind::Frr)),
     },
     Scenario {
         name: "46-standby-handover",
-        shows: "a leader restart with standbys loses no ping, always leaves a route and shows in status (BIRD and FRR)",
+        description: "a leader restart with standbys loses no ping, always leaves a route and shows in status (BIRD and FRR)",
         run: Run::Cluster(|cluster| {
-            [Kind::Bird, Kind::Frr].into_iter().try_for_each(|kind| planned::leave(cluster, kind))
+            [Kind::Bird, Kind::Frr].into_iter().try_for_each(|kind| planned::shut_down(cluster, kind))
         }),
     },
     Scenario {
         name: "46-standby-fabric",
-        shows: "leaf-spine: a standby in the other rack serves immediately when the leader is partitioned (BIRD and FRR)",
+        description: "leaf-spine: a standby in the other rack serves immediately when the leader is partitioned (BIRD and FRR)",
         run: Run::Cluster(|cluster| [Kind::Bird, Kind::Frr].into_iter().try_for_each(|kind| fabric(cluster, kind))),
     },
 ];
@@ -52,35 +52,35 @@ const KEEPALIVE: u16 = 2;
 /// The client asks this often.
 const PING: Duration = Duration::from_millis(2);
 /// Far above what is aimed at (0.2 s), and far below the lease and the hold time: the machine may be busy.
-const AT_ONCE: Duration = Duration::from_secs(2);
+const PROMPT_BOUND: Duration = Duration::from_secs(2);
 /// How long the client is asked after a move or a return: traffic that goes astray does so at once.
-const AFTERWARDS: Duration = Duration::from_secs(1);
+const OBSERVATION: Duration = Duration::from_secs(1);
 /// Our AS once, and five steps of three.
 const STANDBY_PATH: usize = 16;
 
 /// What happens to the holder.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Blow {
+enum LeaderFault {
     Killed,
     CutOff,
     UplinkDead,
 }
 
 fn standby(cluster: &mut Cluster, kind: Kind) -> Result<()> {
-    let mut field = Field::build(cluster, kind)?;
-    for blow in [Blow::Killed, Blow::CutOff, Blow::UplinkDead] {
-        field.play(blow)?;
+    let mut fixture = Fixture::build(cluster, kind)?;
+    for fault in [LeaderFault::Killed, LeaderFault::CutOff, LeaderFault::UplinkDead] {
+        fixture.run(fault)?;
     }
     Ok(())
 }
 
-struct Field<'a> {
+struct Fixture<'a> {
     cluster: &'a mut Cluster,
     router: Rc<Router>,
     vipcasts: BTreeMap<u8, Rc<Process>>,
 }
 
-impl<'a> Field<'a> {
+impl<'a> Fixture<'a> {
     /// Three nodes with BFD behind one router; n1 was first.
     fn build(cluster: &'a mut Cluster, kind: Kind) -> Result<Self> {
         let neighbors = (1..=3).map(|node| Neighbor { bfd: Some(FAST), ..Neighbor::new(node_address(node)) }).collect();
@@ -89,9 +89,9 @@ impl<'a> Field<'a> {
         // The nodes' answers go back by BIRD's host whoever sent the question.
         cluster.site.router_host(Kind::Bird)?;
         cluster.site.lab.client_via(kind.number())?;
-        let mut field = Self { cluster, router, vipcasts: BTreeMap::new() };
-        (1..=3).try_for_each(|node| field.start(node))?;
-        Ok(field)
+        let mut fixture = Self { cluster, router, vipcasts: BTreeMap::new() };
+        (1..=3).try_for_each(|node| fixture.start(node))?;
+        Ok(fixture)
     }
 
     fn start(&mut self, node: u8) -> Result<()> {
@@ -100,44 +100,44 @@ impl<'a> Field<'a> {
         let spec = self.cluster.spec(node, &[])?.peer_text(peer).switch("bgpStandby").flag("bgpHoldTimer", HOLD);
         self.vipcasts.insert(node, self.cluster.site.vipcast(node, &spec)?);
         if self.vipcasts.len() == 1 {
-            self.cluster.wait_holder(&format!("n{node}"), SOON)?;
+            self.cluster.wait_holder(&format!("n{node}"), TIMEOUT)?;
         }
-        self.router.wait_bfd(node_address(node), "up", SOON, |session| session.is_up()).map(drop)
+        self.router.wait_bfd(node_address(node), "up", TIMEOUT, |session| session.is_up()).map(drop)
     }
 
-    fn play(&mut self, blow: Blow) -> Result<()> {
+    fn run(&mut self, fault: LeaderFault) -> Result<()> {
         let holder = self.wait_settled()?;
         let probe = Probe::start(&self.cluster.site.lab.client, VIP.into(), PING)?;
-        probe.wait_answer(holder, Duration::ZERO, SOON)?;
+        probe.wait_answer(holder, Duration::ZERO, TIMEOUT)?;
         let before = self.transitions(holder)?;
         let from = clock::now();
-        self.deal(blow, holder)?;
+        self.inject(fault, holder)?;
         let next = wait_other(self.cluster, holder, || self.expect_one_way())?;
-        let moved = probe.wait_answer(next, clock::now(), SOON)?;
-        std::thread::sleep(AFTERWARDS);
-        let silence = probe.silence(from, clock::now())?;
+        let moved = probe.wait_answer(next, clock::now(), TIMEOUT)?;
+        std::thread::sleep(OBSERVATION);
+        let outage = probe.longest_gap(from, clock::now())?;
         println!(
-            "    figure: n{holder} {blow:?}, {}: outage {:.0} ms; n{next} holds the lease",
+            "    figure: n{holder} {fault:?}, {}: outage {:.0} ms; n{next} holds the lease",
             self.router.kind(),
-            silence.as_secs_f64() * 1000.0
+            outage.as_secs_f64() * 1000.0
         );
-        timing!(silence < AT_ONCE, "{blow:?}: the outage lasted {silence:?}");
+        timing!(outage < PROMPT_BOUND, "{fault:?}: the outage lasted {outage:?}");
 
         let returned = clock::now();
-        self.undo(blow, holder)?;
+        self.heal(fault, holder)?;
         ensure!(self.wait_settled()? == next, "the lease moved when n{holder} came back");
-        std::thread::sleep(AFTERWARDS);
+        std::thread::sleep(OBSERVATION);
         let answered = probe.answered_by(moved.max(returned))?;
         let by: Vec<_> = answered.keys().copied().collect();
-        ensure!(by == [Some(next)], "{blow:?}: after n{holder} came back, answers came from {answered:?}");
+        ensure!(by == [Some(next)], "{fault:?}: after n{holder} came back, answers came from {answered:?}");
         let moves = self.transitions(next)? - before;
-        ensure!(moves == 1, "{blow:?}: the lease moved {moves} times");
+        ensure!(moves == 1, "{fault:?}: the lease moved {moves} times");
         Ok(())
     }
 
     /// Waits until the holder's path is the best and both others' are there, the last choice; who holds.
     fn wait_settled(&self) -> Result<u8> {
-        wait::until("one holder's path and two standbys'", SOON * 2, || {
+        wait::until("one holder's path and two standbys'", TIMEOUT * 2, || {
             let holder = self.cluster.wait_leader(Duration::ZERO)?;
             let paths = self.router.paths(PREFIX)?;
             let is_right = |path: &Path| {
@@ -160,26 +160,26 @@ impl<'a> Field<'a> {
         let installed = self.router.host().ip(&format!("route show {VIP}"))?;
         let ways = installed.matches("via ").count();
         if best > 1 || ways > 1 {
-            return Err(wait::Hopeless(format!("{best} best paths, and in the kernel {installed:?}")).into());
+            return Err(wait::Fatal(format!("{best} best paths, and in the kernel {installed:?}")).into());
         }
         Ok(())
     }
 
-    fn deal(&self, blow: Blow, node: u8) -> Result<()> {
+    fn inject(&self, fault: LeaderFault, node: u8) -> Result<()> {
         let host = self.cluster.site.node(node)?;
         let cut = |net| self.cluster.site.lab.cut(host, net, Cut::Both);
-        match blow {
-            Blow::Killed => self.vipcasts.get(&node).context("a vipcast")?.kill(),
-            Blow::CutOff => [Net::Data, Net::Management].into_iter().try_for_each(cut)?,
-            Blow::UplinkDead => cut(Net::Data)?,
+        match fault {
+            LeaderFault::Killed => self.vipcasts.get(&node).context("a vipcast")?.kill(),
+            LeaderFault::CutOff => [Net::Data, Net::Management].into_iter().try_for_each(cut)?,
+            LeaderFault::UplinkDead => cut(Net::Data)?,
         }
         Ok(())
     }
 
-    fn undo(&mut self, blow: Blow, node: u8) -> Result<()> {
-        match blow {
-            Blow::Killed => self.start(node),
-            Blow::CutOff | Blow::UplinkDead => self.cluster.site.lab.heal_all(),
+    fn heal(&mut self, fault: LeaderFault, node: u8) -> Result<()> {
+        match fault {
+            LeaderFault::Killed => self.start(node),
+            LeaderFault::CutOff | LeaderFault::UplinkDead => self.cluster.site.lab.heal_all(),
         }
     }
 }
@@ -192,33 +192,33 @@ fn fabric(cluster: &mut Cluster, kind: Kind) -> Result<()> {
         let spec = fabric.peered(cluster.spec(node, &[])?, node).flag("bgpHoldTimer", HOLD);
         cluster.site.vipcast(node, &spec.switch("bgpStandby").flag("bgpASPathFence", 3))?;
         if node == 1 {
-            cluster.wait_holder("n1", SOON)?;
+            cluster.wait_holder("n1", TIMEOUT)?;
         }
         let leaf = fabric.leaf_of(node);
-        leaf.wait_bfd(node_address(node), "up", SOON, |session| session.is_up())?;
-        wait::until(&format!("n{node}'s path at its leaf"), SOON, || fabric.expect_standing(node, node == 1))?;
+        leaf.wait_bfd(node_address(node), "up", TIMEOUT, |session| session.is_up())?;
+        wait::until(&format!("n{node}'s path at its leaf"), TIMEOUT, || fabric.expect_leaf_route(node, node == 1))?;
     }
     // Twelve prepends and two routers in between are still shorter than a standby's fifteen.
-    let before = fabric.wait_all_toward(1, SOON)?.map(|path| path.as_path.len());
+    let before = fabric.wait_all_toward(1, TIMEOUT)?.map(|path| path.as_path.len());
     ensure!(before == [13, 14, 15], "the paths at leaf, spine and other leaf have {before:?} ASes");
     let probe = Probe::start(&cluster.site.lab.client, VIP.into(), PING)?;
-    probe.wait_answer(1, Duration::ZERO, SOON)?;
+    probe.wait_answer(1, Duration::ZERO, TIMEOUT)?;
     let from = clock::now();
     let node = cluster.site.node(1)?.clone();
     [Net::Data, Net::Management].into_iter().try_for_each(|net| cluster.site.lab.cut(&node, net, Cut::Both))?;
     let next = wait_other(cluster, 1, || Ok(()))?;
-    probe.wait_answer(next, clock::now(), SOON)?;
-    std::thread::sleep(AFTERWARDS);
-    let silence = probe.silence(from, clock::now())?;
-    println!("    figure: {kind} fabric: outage {:.0} ms", silence.as_secs_f64() * 1000.0);
-    timing!(silence < AT_ONCE, "the outage lasted {silence:?}");
+    probe.wait_answer(next, clock::now(), TIMEOUT)?;
+    std::thread::sleep(OBSERVATION);
+    let outage = probe.longest_gap(from, clock::now())?;
+    println!("    figure: {kind} fabric: outage {:.0} ms", outage.as_secs_f64() * 1000.0);
+    timing!(outage < PROMPT_BOUND, "the outage lasted {outage:?}");
     fabric.expect_all_toward(next).map(drop)
 }
 
 /// Waits until another node than this one, which may be out of reach, holds the lease; something must hold all the while.
 fn wait_other(cluster: &Cluster, holder: u8, holds: impl Fn() -> Result<()>) -> Result<u8> {
     let asked = if holder == 1 { 2 } else { 1 };
-    wait::until(&format!("another holder than n{holder}"), SOON * 2, || {
+    wait::until(&format!("another holder than n{holder}"), TIMEOUT * 2, || {
         holds()?;
         let lease = cluster.api(asked)?.lease()?.context("there is no Lease")?;
         let next = lease.holder().strip_prefix('n').and_then(|number| number.parse().ok());

@@ -11,8 +11,8 @@ use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
 use super::control::{Control, MASKED};
-use super::expect::figure;
-use super::{Run, SOON, Scenario};
+use super::expect::print_timing;
+use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::host::{Host, capture};
 use crate::lab::{NODE_AS, Net, VIP, node_address};
@@ -27,18 +27,18 @@ use crate::{clock, wait};
 pub(super) const TABLES: &[Scenario] = &[
     Scenario {
         name: "72-table-bird",
-        shows: "a local BIRD advertises the route in table 198 while the API server is healthy; unrelated routes are \
+        description: "a local BIRD advertises the route in table 198 while the API server is healthy; unrelated routes are \
              kept",
-        run: Run::Cluster(|cluster| play(cluster, bird)),
+        run: Run::Cluster(|cluster| run(cluster, bird)),
     },
     Scenario {
         name: "72-table-frr",
-        shows: "as above, with FRR, which prefers and advertises the connected address",
-        run: Run::Cluster(|cluster| play(cluster, frr)),
+        description: "as above, with FRR, which prefers and advertises the connected address",
+        run: Run::Cluster(|cluster| run(cluster, frr)),
     },
     Scenario {
         name: "72-table-local",
-        shows: "--tableID, --tableType 2 and --routingProtocol apply to IPv4 and IPv6 routes through status, drain, \
+        description: "--tableID, --tableType 2 and --routingProtocol apply to IPv4 and IPv6 routes through status, drain, \
              undrain and SIGTERM",
         run: Run::Cluster(local),
     },
@@ -55,7 +55,7 @@ const CHECKS: Duration = Duration::from_secs(10);
 /// Announces what is in the table, on node 1.
 type Daemon = fn(&Host) -> Result<Vec<Process>>;
 
-fn play(cluster: &mut Cluster, daemon: Daemon) -> Result<()> {
+fn run(cluster: &mut Cluster, daemon: Daemon) -> Result<()> {
     let node = cluster.site.node(1)?.clone();
     node.ip(&format!("route add {SERVICE}/32 dev lo {TABLE} proto 248"))?;
     node.ip(&format!("route add {STRANGE}/32 dev lo {TABLE} proto 99"))?;
@@ -67,12 +67,12 @@ fn play(cluster: &mut Cluster, daemon: Daemon) -> Result<()> {
 fn announce(cluster: &mut Cluster, node: &Host, daemon: Daemon) -> Result<()> {
     let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
     let _daemons = daemon(node)?;
-    gobgpd.wait_established(node_address(1), SOON)?;
+    gobgpd.wait_established(node_address(1), TIMEOUT)?;
     let spec = cluster.spec(1, &[])?.without("bgp").switch("table");
     let start = clock::now();
     let vipcast = cluster.site.vipcast(1, &spec)?;
-    gobgpd.wait_best(PREFIX, node_address(1), SOON)?;
-    figure("from start to the route at the router", clock::since(start));
+    gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
+    print_timing("from start to the route at the router", clock::since(start));
     expect_table(node, &[&VIP.to_string(), SERVICE, STRANGE])?;
     node.expect_address("lo", IpAddr::V4(VIP), true)?;
     // A periodic check could restore the route once by chance, but not twice.
@@ -87,7 +87,7 @@ fn announce(cluster: &mut Cluster, node: &Host, daemon: Daemon) -> Result<()> {
     cluster.servers.first_mut().context("no API server")?.kill();
     wait_withdrawn(&gobgpd)?;
     cluster.servers.first_mut().context("no API server")?.restart()?;
-    gobgpd.wait_best(PREFIX, node_address(1), SOON * 4)?;
+    gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT * 4)?;
 
     killed(cluster, node, &gobgpd, (&vipcast, &spec))
 }
@@ -104,12 +104,12 @@ fn killed(cluster: &mut Cluster, node: &Host, gobgpd: &Router, (vipcast, spec): 
     wait_withdrawn(gobgpd)?;
     expect_table(node, &[SERVICE, STRANGE])?;
     next.term()?;
-    next.wait_exit(SOON)?;
+    next.wait_exit(TIMEOUT)?;
     let last = cluster.site.vipcast(1, &spec.clone().switch("cleanRoutingTable"))?;
-    gobgpd.wait_best(PREFIX, node_address(1), SOON)?;
+    gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     expect_table(node, &[&VIP.to_string(), STRANGE])?;
     last.term()?;
-    last.wait_exit(SOON)?;
+    last.wait_exit(TIMEOUT)?;
     expect_table(node, &[STRANGE])
 }
 
@@ -124,10 +124,10 @@ fn local(cluster: &mut Cluster) -> Result<()> {
     let spec = cluster.spec(1, &[])?.without("bgp").switch("table").flag("address", format!("{VIP},{six}"));
     let spec = spec.flag("tableID", 99).flag("tableType", 2).flag("routingProtocol", 200);
     let wait = |expected: &[IpAddr]| {
-        wait::until(&format!("the local routes to be {expected:?}"), SOON, || {
+        wait::until(&format!("the local routes to be {expected:?}"), TIMEOUT, || {
             let list = |family| node.ip(&format!("{family} route show table 99 type local proto 200"));
-            let said = list("-4")? + &list("-6")?;
-            let there: Vec<IpAddr> = said.split_whitespace().filter_map(|word| word.parse().ok()).collect();
+            let output = list("-4")? + &list("-6")?;
+            let there: Vec<IpAddr> = output.split_whitespace().filter_map(|word| word.parse().ok()).collect();
             ensure!(there == expected, "there are {there:?}");
             Ok(())
         })
@@ -144,15 +144,15 @@ fn local(cluster: &mut Cluster) -> Result<()> {
     control.undrain()?;
     wait(&both)?;
     vipcast.term()?;
-    vipcast.wait_exit(SOON)?;
+    vipcast.wait_exit(TIMEOUT)?;
     wait(&[])
 }
 
 /// The destinations in the table, in any order.
 fn expect_table(node: &Host, expected: &[&str]) -> Result<()> {
-    wait::until("the routes of the table", SOON, || {
-        let said = node.ip(&format!("-4 route show {TABLE}"))?;
-        let mut there: Vec<Ipv4Addr> = said.lines().filter_map(|line| line.split(' ').next()?.parse().ok()).collect();
+    wait::until("the routes of the table", TIMEOUT, || {
+        let output = node.ip(&format!("-4 route show {TABLE}"))?;
+        let mut there: Vec<Ipv4Addr> = output.lines().filter_map(|line| line.split(' ').next()?.parse().ok()).collect();
         let mut expected: Vec<Ipv4Addr> = expected.iter().map(|text| text.parse()).collect::<Result<_, _>>()?;
         there.sort_unstable();
         expected.sort_unstable();
@@ -210,7 +210,7 @@ fn frr(node: &Host) -> Result<Vec<Process>> {
         })
     };
     let zebra = daemon("zebra", &[])?;
-    wait::until("zebra's socket", SOON, || {
+    wait::until("zebra's socket", TIMEOUT, || {
         ensure!(Path::new(&socket).exists(), "it is not there");
         Ok(())
     })?;

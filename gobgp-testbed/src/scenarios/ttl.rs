@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::SOON;
+use super::TIMEOUT;
 use super::expect::{Watch, external, wait_paths};
 use crate::events::field;
 use crate::lab::{Net, node_address};
@@ -16,7 +16,7 @@ use crate::wait;
 
 /// Ten seconds without an acknowledgement of our OPEN, or of a TCP keepalive where that one was acknowledged before the
 /// router set its TTL; and some more.
-const SILENCE: Duration = Duration::from_secs(40);
+const DETECTION_BOUND: Duration = Duration::from_secs(40);
 /// What a side says that has it when the other has not, with digits left out. All routers here answer the first segment
 /// with TTL 255, because they have it for others.
 const NOT_THERE: &str = "timed out waiting for a TCP acknowledgement; ttl-security is on: # segments with a TTL below # were dropped: \
@@ -42,7 +42,7 @@ fn over_six() -> impl Iterator<Item = Kind> {
 
 /// The reason, each number as `#`.
 fn reason(session: &Watch<'_>) -> Result<String> {
-    let text = wait::until("an attempt to fail", SILENCE, || {
+    let text = wait::until("an attempt to fail", DETECTION_BOUND, || {
         let failed = session.changes().into_iter().find(|line| line.contains("to=Idle")).context("none has")?;
         field(&failed, "reason").context(failed)
     })?;
@@ -67,9 +67,9 @@ pub(super) fn on_both_sides(site: &mut Site) -> Result<()> {
     let _one = site.vipcast(1, &one)?;
     let two = site.vipcast(2, &with_hops(site.spec(2, &peers), 1))?;
     for router in &routers {
-        router.wait_established(node_address(1), SOON)?;
+        router.wait_established(node_address(1), TIMEOUT)?;
         if over_six().any(|kind| kind == router.kind()) {
-            router.wait_established(six, SOON)?;
+            router.wait_established(six, TIMEOUT)?;
         }
         let ours_alone = Watch::from_start(&two, router.kind().address());
         let why = reason(&ours_alone)?;
@@ -92,10 +92,10 @@ pub(super) fn hops(site: &mut Site) -> Result<()> {
         let why = reason(&session)?;
         ensure!(why == TOO_FAR, "{kind}: {why:?}");
         session.never_up()?;
-        near.leave(SOON)?;
+        near.terminate(TIMEOUT)?;
         let right = site.vipcast(1, &with_hops(peer(site), 2))?;
         wait_paths(&router, PREFIX, &[external(node_address(1), None)])?;
-        right.leave(SOON)?;
+        right.terminate(TIMEOUT)?;
         router.stop()?;
     }
     Ok(())

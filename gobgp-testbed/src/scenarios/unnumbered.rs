@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::SOON;
-use super::expect::{PREFIX6, Undo, Watch, external, figure, wait_paths};
+use super::TIMEOUT;
+use super::expect::{PREFIX6, Undo, Watch, external, print_timing, wait_paths};
 use crate::clock;
 use crate::events::event;
 use crate::host::Host;
@@ -47,12 +47,12 @@ fn with_router(site: &mut Site, kind: Kind) -> Result<()> {
     let router = start(site, kind, &host, ours)?;
     let first = clock::now();
     routes_are_there(site, &router, &node, ours)?;
-    figure(&format!("{kind} listens, to both routes and both pings through it"), clock::since(first));
+    print_timing(&format!("{kind} listens, to both routes and both pings through it"), clock::since(first));
 
     // Another router at the cable: another MAC and link-local address, and nothing said by the one before.
     let before = link_local(&host, CABLE)?;
     host.ip(&format!("link set {CABLE} down"))?;
-    let silence = Undo::table(
+    let outage = Undo::table(
         &host,
         &format!("chain output {{ type filter hook output priority 0; ip6 saddr {before} drop; }}"),
     )?;
@@ -64,16 +64,16 @@ fn with_router(site: &mut Site, kind: Kind) -> Result<()> {
     let plugged = clock::now();
     router.restart()?;
     routes_are_there(site, &router, &node, ours)?;
-    figure(
+    print_timing(
         &format!("another {kind} in its place ({before}, now {after}), to both routes and pings"),
         clock::since(plugged),
     );
-    drop(silence);
+    drop(outage);
     let found = vipcast.logged(&event("router_discovered")).len();
     ensure!(found == 2, "a router was found {found} times");
 
-    vipcast.leave(SOON)?;
-    router.wait_gone(PREFIX, None, SOON)?;
+    vipcast.terminate(TIMEOUT)?;
+    router.wait_gone(PREFIX, None, TIMEOUT)?;
     router.stop()?;
     node.ip(&format!("link del {CABLE}"))?;
     site.reset()
@@ -93,9 +93,9 @@ fn routes_are_there(site: &Site, router: &Router, node: &Host, ours: Ipv6Addr) -
     wait_paths(router, PREFIX6, &[six])?;
     for (vip, words) in [(IpAddr::V4(VIP), "via inet6"), (IpAddr::V6(VIP6), "via")] {
         let expected = format!("{words} {ours} dev {CABLE} ");
-        wait::until(&format!("{}'s kernel to send {vip} to {ours}", router.kind()), SOON, || {
-            let said = router.host().ip(&format!("route get {vip}"))?;
-            ensure!(said.contains(&expected), "got {said:?}");
+        wait::until(&format!("{}'s kernel to send {vip} to {ours}", router.kind()), TIMEOUT, || {
+            let output = router.host().ip(&format!("route get {vip}"))?;
+            ensure!(output.contains(&expected), "got {output:?}");
             Ok(())
         })?;
     }
@@ -105,7 +105,7 @@ fn routes_are_there(site: &Site, router: &Router, node: &Host, ours: Ipv6Addr) -
     node.ip(&format!("-6 route replace fd79::/64 via {back} dev {CABLE}"))?;
     for vip in [IpAddr::V4(VIP), IpAddr::V6(VIP6)] {
         let ping = Probe::start(&site.lab.client, vip, Duration::from_millis(50))?;
-        wait::until(&format!("{vip} to answer the client"), SOON, || {
+        wait::until(&format!("{vip} to answer the client"), TIMEOUT, || {
             ensure!(!ping.answers()?.is_empty(), "nothing comes back");
             Ok(())
         })?;
@@ -132,7 +132,7 @@ pub(super) fn several(site: &mut Site) -> Result<()> {
     let vipcast = site.vipcast(1, &spec)?;
     let session = Watch::on_interface(&vipcast, Net::Data.device());
     // The first look may find the one whose address is ready, alone.
-    let reason = session.wait_words(&["to=Idle", "on data0 several neighbours could be the router: "])?;
+    let reason = session.wait_change(&["to=Idle", "on data0 several neighbours could be the router: "])?;
     println!("    {reason}");
     for host in &routers {
         let own = link_local(host, Net::Data.device())?;

@@ -15,7 +15,7 @@ const OURS: &str = "correct-horse";
 const THEIRS: &str = "battery-staple";
 /// Both routers at once: what the one does is what the other does.
 const ROUTERS: [Kind; 2] = [Kind::Bird, Kind::Frr];
-const NOBODY: u8 = 250;
+const UNUSED_HOST: u8 = 250;
 /// The first case's node; the next case's has the next number.
 const FIRST: u8 = 101;
 
@@ -25,24 +25,24 @@ struct Case {
     ours: &'static str,
     theirs: Option<&'static str>,
     /// Where the node dials instead of the routers' port 179.
-    astray: Option<Astray>,
+    wrong_target: Option<WrongTarget>,
     /// What the routers' firewalls do to its packets.
     wall: Option<&'static str>,
     /// What vipcast says; `#` is a number, `@` the other router.
-    says: &'static str,
+    message: &'static str,
     /// Which of TCPMD5Failure, NotFound and Unexpected rose at the node.
     counted: [bool; 3],
 }
 
 #[derive(Clone, Copy)]
-enum Astray {
+enum WrongTarget {
     Port(u16),
     Host(u8),
 }
 
 /// Nothing wrong yet, and silence.
 const SILENT: Case =
-    Case { what: "", ours: OURS, theirs: Some(OURS), astray: None, wall: None, says: "", counted: [false; 3] };
+    Case { what: "", ours: OURS, theirs: Some(OURS), wrong_target: None, wall: None, message: "", counted: [false; 3] };
 
 const NO_ANSWER: &str = "connection timed out after # s; MD5: no SYN was answered, signed or not: password mismatch, or the peer is down \
      or filtered";
@@ -50,35 +50,35 @@ const CLOSED: &str = "connection timed out after # s; MD5: an unsigned SYN was r
      connection";
 
 const CASES: &[Case] = &[
-    Case { what: "another password there", theirs: Some(THEIRS), says: NO_ANSWER, ..SILENT },
+    Case { what: "another password there", theirs: Some(THEIRS), message: NO_ANSWER, ..SILENT },
     Case {
         what: "no password there",
         theirs: None,
-        says: "connection timed out after # s; MD5: only an unsigned SYN was answered: the peer has no password for \
+        message: "connection timed out after # s; MD5: only an unsigned SYN was answered: the peer has no password for \
              this node",
         ..SILENT
     },
     Case {
         what: "no password here",
         ours: "",
-        says: "connection timed out after # s; MD5: no password is configured: the peer requires one, or is down or \
+        message: "connection timed out after # s; MD5: no password is configured: the peer requires one, or is down or \
              filtered",
         ..SILENT
     },
-    Case { what: "port closed", astray: Some(Astray::Port(1790)), says: CLOSED, ..SILENT },
+    Case { what: "port closed", wrong_target: Some(WrongTarget::Port(1790)), message: CLOSED, ..SILENT },
     Case {
         what: "port closed, no passwords",
         ours: "",
         theirs: None,
-        astray: Some(Astray::Port(1790)),
-        says: "connect: Connection refused (os error #)",
+        wrong_target: Some(WrongTarget::Port(1790)),
+        message: "connect: Connection refused (os error #)",
         ..SILENT
     },
-    Case { what: "firewall: drop", wall: Some("drop"), says: NO_ANSWER, ..SILENT },
+    Case { what: "firewall: drop", wall: Some("drop"), message: NO_ANSWER, ..SILENT },
     Case {
         what: "firewall: tcp reset",
         wall: Some("reject with tcp reset"),
-        says: "connection timed out after # s; MD5: # segments without a signature came from this peer or @; an \
+        message: "connection timed out after # s; MD5: # segments without a signature came from this peer or @; an \
              unsigned SYN was refused: the port is closed, or a firewall rejects the connection",
         counted: [false, true, false],
         ..SILENT
@@ -86,19 +86,19 @@ const CASES: &[Case] = &[
     Case {
         what: "firewall: port unreachable",
         wall: Some("reject with icmpx port-unreachable"),
-        says: "connect: Connection refused (os error #)",
+        message: "connect: Connection refused (os error #)",
         ..SILENT
     },
     Case {
         what: "firewall: prohibited",
         wall: Some("reject with icmpx admin-prohibited"),
-        says: "connect: No route to host (os error #)",
+        message: "connect: No route to host (os error #)",
         ..SILENT
     },
     Case {
         what: "router down",
-        astray: Some(Astray::Host(NOBODY)),
-        says: "connect: No route to host (os error #)",
+        wrong_target: Some(WrongTarget::Host(UNUSED_HOST)),
+        message: "connect: No route to host (os error #)",
         ..SILENT
     },
 ];
@@ -128,22 +128,22 @@ pub(super) fn md5(site: &mut Site) -> Result<()> {
         undo.push(Undo::table(&site.router_host(kind)?, &chain)?);
     }
     let trials: Vec<Trial<'_>> = cases().map(|(number, case)| begin(site, number, case)).collect::<Result<_>>()?;
-    trials.iter().try_for_each(judge)
+    trials.iter().try_for_each(check_trial)
 }
 
 fn begin<'a>(site: &Site, number: u8, case: &'a Case) -> Result<Trial<'a>> {
     let host = site.lab.host(&format!("m{number}"), &[(Net::Data, number)])?;
     let mut spec = site.spec(number - 10, &[]);
     for kind in ROUTERS {
-        spec = match case.astray {
+        spec = match case.wrong_target {
             None => spec.peer(kind.address(), kind.asn(), case.ours, false),
-            Some(Astray::Port(port)) => {
+            Some(WrongTarget::Port(port)) => {
                 spec.peer_text(format!("{}:{}:{}:false:{port}", kind.address(), kind.asn(), case.ours))
             }
-            Some(Astray::Host(nobody)) if kind == ROUTERS[0] => {
+            Some(WrongTarget::Host(nobody)) if kind == ROUTERS[0] => {
                 spec.peer(IpAddr::V4(Net::Data.v4(nobody)), kind.asn(), case.ours, false)
             }
-            Some(Astray::Host(_)) => spec,
+            Some(WrongTarget::Host(_)) => spec,
         };
     }
     let before = counters(&host)?;
@@ -151,23 +151,23 @@ fn begin<'a>(site: &Site, number: u8, case: &'a Case) -> Result<Trial<'a>> {
     Ok(Trial { case, vipcast, before, host })
 }
 
-fn judge(trial: &Trial<'_>) -> Result<()> {
+fn check_trial(trial: &Trial<'_>) -> Result<()> {
     let Trial { case, vipcast, before, host } = trial;
-    let port = if let Some(Astray::Port(port)) = case.astray { port } else { 179 };
+    let port = if let Some(WrongTarget::Port(port)) = case.wrong_target { port } else { 179 };
     for (index, kind) in (0..).zip(ROUTERS) {
-        let (peer, other) = match case.astray {
-            Some(Astray::Host(_)) if index > 0 => continue,
-            Some(Astray::Host(nobody)) => (IpAddr::V4(Net::Data.v4(nobody)), None),
-            Some(Astray::Port(_)) | None => (kind.address(), ROUTERS.into_iter().find(|other| *other != kind)),
+        let (peer, other) = match case.wrong_target {
+            Some(WrongTarget::Host(_)) if index > 0 => continue,
+            Some(WrongTarget::Host(nobody)) => (IpAddr::V4(Net::Data.v4(nobody)), None),
+            Some(WrongTarget::Port(_)) | None => (kind.address(), ROUTERS.into_iter().find(|other| *other != kind)),
         };
-        let said = Watch::from_start(vipcast, peer).on_port(port).wait_failure()?;
+        let output = Watch::from_start(vipcast, peer).on_port(port).wait_failure()?;
         let other = other.map(|other| format!("{}:{port}", other.address()));
-        let said = without_numbers(&other.map_or(said.clone(), |other| said.replace(&other, "@")));
-        ensure!(said == case.says, "{}, {kind}: {said:?} instead of {:?}", case.what, case.says);
+        let output = without_numbers(&other.map_or(output.clone(), |other| output.replace(&other, "@")));
+        ensure!(output == case.message, "{}, {kind}: {output:?} instead of {:?}", case.what, case.message);
     }
     let now = counters(host)?;
     let rose: Vec<u64> = now.iter().zip(before).map(|(now, before)| now - before).collect();
-    println!("    {:26} [Failure, NotFound, Unexpected] {rose:?} {}", case.what, case.says);
+    println!("    {:26} [Failure, NotFound, Unexpected] {rose:?} {}", case.what, case.message);
     ensure!(rose.iter().map(|n| *n > 0).eq(case.counted), "{}: the counters rose by {rose:?}", case.what);
     Ok(())
 }

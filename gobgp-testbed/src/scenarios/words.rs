@@ -5,7 +5,7 @@ mod differential;
 use anyhow::{Context, Result, ensure};
 
 use super::expect::external;
-use super::{Run, SOON, Scenario};
+use super::{Run, Scenario, TIMEOUT};
 use crate::lab::{VIP, node_address};
 use crate::parts::router::{Conf, Kind};
 use crate::parts::vipcast::socket;
@@ -13,20 +13,20 @@ use crate::paths;
 use crate::site::{PREFIX, Site};
 
 /// All of them.
-pub(super) const WORDS: &[Scenario] = &[
+pub(super) const FLAGS: &[Scenario] = &[
     Scenario {
         name: "50-old-start",
-        shows: "`/kube-vip /kube-vip start` with a 0.3 manifest's environment advertises without warnings",
+        description: "`/kube-vip /kube-vip start` with a 0.3 manifest's environment advertises without warnings",
         run: Run::Site(old_start),
     },
     Scenario {
         name: "50-same-settings",
-        shows: "kube-vip and vipcast both serve the VIP with the same unusual or unused settings",
+        description: "kube-vip and vipcast both serve the VIP with the same unusual or unused settings",
         run: Run::Cluster(differential::same_settings),
     },
     Scenario {
         name: "50-healthz",
-        shows: "health_check_port: /healthz responds unless the process is frozen, and does not block shutdown",
+        description: "health_check_port: /healthz responds unless the process is frozen, and does not block shutdown",
         run: Run::Site(healthz),
     },
 ];
@@ -65,13 +65,13 @@ fn old_start(site: &mut Site) -> Result<()> {
         command.args(["/kube-vip", "start"]).env_clear().env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin");
         command.env("control_socket", socket("old-start", &node)).envs(OLD.iter().copied());
     })?;
-    let best = gobgpd.wait_best(PREFIX, node_address(1), SOON)?;
+    let best = gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     ensure!(best == external(node_address(1), best.med), "the route is {best:?}");
     node.expect_address("lo", VIP.into(), true)?;
-    process.leave(SOON)?;
-    let said = process.said();
+    process.terminate(TIMEOUT)?;
+    let output = process.output();
     let mut warnings = Vec::new();
-    for line in said.lines() {
+    for line in output.lines() {
         let line: serde_json::Value = serde_json::from_str(line).with_context(|| format!("not JSON: {line:?}"))?;
         if let (Some(option), Some(text)) = (line.get("option"), line.get("message")) {
             warnings.push(format!("{}: {}", option.as_str().unwrap_or_default(), text.as_str().unwrap_or_default()));
@@ -89,26 +89,26 @@ fn healthz(site: &mut Site) -> Result<()> {
     let node = site.node(1)?.clone();
     let bird = site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let vipcast = site.vipcast(1, &site.spec(1, &[&bird]).env("health_check_port", PORT))?;
-    bird.wait_best(PREFIX, node_address(1), SOON)?;
+    bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     let ask = |address: &str, path: &str| {
         let url = format!("http://{address}:{PORT}{path}");
         node.exec("curl", &["-sS", "--max-time", "1", "-w", " %{http_code}", &url])
     };
     for address in ["127.0.0.1", "[::1]", "10.77.0.11"] {
-        let said = ask(address, "/healthz")?;
-        ensure!(said == "OK\n 200", "{address}: {said:?}");
+        let output = ask(address, "/healthz")?;
+        ensure!(output == "OK\n 200", "{address}: {output:?}");
     }
-    let said = ask("127.0.0.1", "/metrics")?;
-    ensure!(said.ends_with(" 404"), "{said:?}");
+    let output = ask("127.0.0.1", "/metrics")?;
+    ensure!(output.ends_with(" 404"), "{output:?}");
     vipcast.freeze()?;
     ensure!(ask("127.0.0.1", "/healthz").is_err(), "a frozen process answered");
     vipcast.thaw()?;
     // A crowd that connects and says nothing.
     let connect = |_| Ok(std::net::TcpStream::connect(("127.0.0.1", PORT))?);
-    let idle: Vec<_> = node.inside(|| (0..100).map(connect).collect::<Result<_>>())?;
-    let said = ask("127.0.0.1", "/healthz")?;
-    ensure!(said == "OK\n 200", "in a crowd: {said:?}");
-    vipcast.leave(SOON)?;
+    let idle: Vec<_> = node.in_namespace(|| (0..100).map(connect).collect::<Result<_>>())?;
+    let output = ask("127.0.0.1", "/healthz")?;
+    ensure!(output == "OK\n 200", "in a crowd: {output:?}");
+    vipcast.terminate(TIMEOUT)?;
     drop(idle);
-    bird.wait_gone(PREFIX, None, SOON)
+    bird.wait_gone(PREFIX, None, TIMEOUT)
 }

@@ -34,7 +34,7 @@ impl Worker {
     /// Starts a worker that writes scenario logs to `dir`.
     pub(super) fn start(dir: &Path) -> Result<Self> {
         let (ours, theirs) = UnixStream::pair()?;
-        let mut command = Command::new(paths::myself()?);
+        let mut command = Command::new(paths::current_exe()?);
         let child = command.arg("work").arg(dir).stdin(OwnedFd::from(theirs)).spawn();
         Ok(Self { child: child.context("failed to start a worker")?, socket: BufReader::new(ours) })
     }

@@ -165,8 +165,8 @@ mod tests {
         for (actions, millis, expected) in cases {
             let lasted = Duration::from_millis(millis);
             let faults: Vec<Injected> = actions.iter().map(|&action| Injected { action, lasted }).collect();
-            let verdict = |purpose| Move { address: ADDRESS, purpose, from: 1, to: 2 }.has_cause(&faults);
-            assert_eq!([Purpose::ControlPlane, Purpose::Service].map(verdict), expected, "{faults:?}");
+            let result = |purpose| Move { address: ADDRESS, purpose, from: 1, to: 2 }.has_cause(&faults);
+            assert_eq!([Purpose::ControlPlane, Purpose::Service].map(result), expected, "{faults:?}");
         }
     }
 }

@@ -39,7 +39,7 @@ impl fmt::Display for Impact {
 
 /// The result of one round.
 #[derive(Debug, Default)]
-pub(super) struct Verdict {
+pub(super) struct RoundResult {
     pub(super) impact: Impact,
     pub(super) findings: Vec<String>,
 }
@@ -47,7 +47,7 @@ pub(super) struct Verdict {
 /// Reports a finding if two nodes that could reach each other answered for one address for longer than the round permits.
 ///
 /// A node that answers the observer has a working link, so only a partial partition separates two such nodes.
-pub(super) fn judge(round: &Round, samples: &[Sample], healed: Duration, addresses: &[Ipv4Addr]) -> Verdict {
+pub(super) fn check_round(round: &Round, samples: &[Sample], healed: Duration, addresses: &[Ipv4Addr]) -> RoundResult {
     let are_partitioned = |sample: &Sample| {
         let separates = |(action, _): &(Action, Duration)| match *action {
             Action::Node(one, Fault::PartitionedFrom(other)) => sample.nodes == BTreeSet::from([one, other]),
@@ -56,16 +56,16 @@ pub(super) fn judge(round: &Round, samples: &[Sample], healed: Duration, address
         sample.at < healed && round.0.iter().any(separates)
     };
     let limit = limit(round);
-    let mut verdict = Verdict::default();
+    let mut result = RoundResult::default();
     for &address in addresses {
         let dual = longest(samples, address, |sample| sample.nodes.len() > 1 && !are_partitioned(sample));
         if dual > limit {
-            verdict.findings.push(format!("two nodes answered for {address} for {dual:.0?}; the limit is {limit:?}"));
+            result.findings.push(format!("two nodes answered for {address} for {dual:.0?}; the limit is {limit:?}"));
         }
         let outage = longest(samples, address, |sample| sample.nodes.is_empty());
-        verdict.impact = verdict.impact.worst(Impact { outage, dual });
+        result.impact = result.impact.worst(Impact { outage, dual });
     }
-    verdict
+    result
 }
 
 /// Two faults can partition the LAN during an API outage, and a dead process leaves its address to the kernel.
@@ -110,7 +110,7 @@ mod tests {
         let both = samples(&[&[1_u8, 2][..]; 10]);
         let passes = |fault, healed| {
             let round = Round(vec![(Action::Node(1, fault), Duration::ZERO)]);
-            judge(&round, &both, Duration::from_millis(healed), &[ADDRESS]).findings.is_empty()
+            check_round(&round, &both, Duration::from_millis(healed), &[ADDRESS]).findings.is_empty()
         };
         assert_eq!([passes(Fault::CutOff, 1000), passes(Fault::Killed, 1000)], [false, true]);
         assert_eq!([passes(Fault::PartitionedFrom(2), 1000), passes(Fault::PartitionedFrom(3), 1000)], [true, false]);

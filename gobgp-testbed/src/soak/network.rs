@@ -12,7 +12,7 @@ use crate::cluster::Cluster;
 use crate::fabric::{Fabric, Layout};
 use crate::host::Host;
 use crate::lab::Net;
-use crate::parts::probe::{Answer, Probe};
+use crate::parts::probe::{Probe, Reply};
 use crate::parts::responders::{Responders, Sample};
 use crate::parts::router::Kind;
 use crate::parts::vipcast::Spec;
@@ -24,7 +24,7 @@ const GAP: Duration = Duration::from_millis(100);
 
 pub(super) enum Network {
     /// An observer on the data network records who answers its ARP requests.
-    Lan { responders: Responders, gateway: Host, neighbour: Host },
+    Lan { responders: Responders, gateway: Host, neighbor: Host },
     /// The client behind the spine records who answers its pings, with one probe per address.
     Routed { fabric: Fabric, probes: Vec<Probe> },
 }
@@ -35,7 +35,7 @@ impl Network {
             Mode::Arp => Self::Lan {
                 gateway: site.router_host(Kind::Bird)?,
                 responders: Responders::watch(site, mode.addresses().to_vec())?,
-                neighbour: site.host("neighbour", 70)?,
+                neighbor: site.host("neighbour", 70)?,
             },
             Mode::Bgp => Self::Routed { fabric: Fabric::start(site, Layout::THREE_RACKS)?, probes: probes(site)? },
         })
@@ -121,9 +121,10 @@ impl Network {
     /// Asserts that the network leads only to these owners: a neighbour's ARP cache, or the routes of all leaves.
     pub(super) fn expect_converged(&self, owners: &[u8]) -> Result<()> {
         match self {
-            Self::Lan { neighbour, .. } => Mode::Arp.addresses().iter().try_for_each(|address| {
-                neighbour.exec("ping", &["-c", "1", "-W", "1", &address.to_string()]).map(drop)
-            }),
+            Self::Lan { neighbor, .. } => Mode::Arp
+                .addresses()
+                .iter()
+                .try_for_each(|address| neighbor.exec("ping", &["-c", "1", "-W", "1", &address.to_string()]).map(drop)),
             Self::Routed { fabric, .. } => {
                 fabric.layout.nodes().try_for_each(|node| expect_routes(fabric, node, owners))
             }
@@ -149,7 +150,7 @@ fn expect_routes(fabric: &Fabric, node: u8, owners: &[u8]) -> Result<()> {
 }
 
 /// One sample for each reply, and one without a node at each end of an outage.
-fn to_samples(address: Ipv4Addr, answers: &[Answer], now: Duration) -> Vec<Sample> {
+fn to_samples(address: Ipv4Addr, answers: &[Reply], now: Duration) -> Vec<Sample> {
     let unanswered = |at| Sample { at, address, nodes: BTreeSet::new() };
     let mut samples = Vec::new();
     let next_times = answers.iter().skip(1).map(|answer| answer.sent).chain([now]);
@@ -171,7 +172,7 @@ mod tests {
     #[test]
     fn missing_replies_become_an_outage() {
         let millis = Duration::from_millis;
-        let answers = [0, 20, 540, 560].map(|at| Answer { sent: millis(at), received: millis(at), node: Some(1) });
+        let answers = [0, 20, 540, 560].map(|at| Reply { sent: millis(at), received: millis(at), node: Some(1) });
         let outage = |now| longest(&to_samples(VIP, &answers, millis(now)), VIP, |sample| sample.nodes.is_empty());
         assert_eq!([outage(580), outage(2580)], [millis(500), millis(2000)]);
     }

@@ -29,14 +29,14 @@ use crate::{clock, paths, wait};
 /// After the last fault is healed, every address must have one owner within this time.
 const RECOVERY: Duration = Duration::from_secs(60);
 /// A round lasts this much longer than the recovery, so that a delayed move is not blamed on the next one.
-const AFTERMATH: Duration = Duration::from_secs(4);
+const OBSERVATION: Duration = Duration::from_secs(4);
 /// How long one node must answer for an address to count as its owner.
-const CALM: Duration = Duration::from_secs(2);
+const STABLE_FOR: Duration = Duration::from_secs(2);
 /// For this long, a new Service moves to nodes that join.
 const SPREADING: Duration = Duration::from_secs(30);
 
 /// Three nodes with vipcast, an API server and kube-proxy.
-pub(super) struct Stage<'a> {
+pub(super) struct SoakFixture<'a> {
     pub(super) cluster: &'a mut Cluster,
     pub(super) network: Network,
     addresses: [Ipv4Addr; 4],
@@ -44,15 +44,15 @@ pub(super) struct Stage<'a> {
     proxies: BTreeMap<u8, Process>,
 }
 
-impl<'a> Stage<'a> {
+impl<'a> SoakFixture<'a> {
     pub(super) fn start(cluster: &'a mut Cluster, options: Options) -> Result<Self> {
         let network = Network::start(&mut cluster.site, options.mode)?;
         let addresses = options.mode.addresses();
-        let mut stage = Self { cluster, network, addresses, nodes: Nodes::default(), proxies: BTreeMap::new() };
-        stage.cluster.api(1)?.grant_events()?;
-        step("kube-proxy and vipcast", || (1..=3).try_for_each(|node| stage.start_node(node, options)))?;
-        step("three Services", || stage.create_services())?;
-        Ok(stage)
+        let mut fixture = Self { cluster, network, addresses, nodes: Nodes::default(), proxies: BTreeMap::new() };
+        fixture.cluster.api(1)?.grant_events()?;
+        step("kube-proxy and vipcast", || (1..=3).try_for_each(|node| fixture.start_node(node, options)))?;
+        step("three Services", || fixture.create_services())?;
+        Ok(fixture)
     }
 
     fn start_node(&mut self, node: u8, options: Options) -> Result<()> {
@@ -146,7 +146,7 @@ impl<'a> Stage<'a> {
 
     fn restart_all(&mut self, pause: Duration) -> Result<()> {
         (1..=3).try_for_each(|number| {
-            self.nodes.vipcast(number)?.leave(RECOVERY)?;
+            self.nodes.vipcast(number)?.terminate(RECOVERY)?;
             self.nodes.restart(&mut self.cluster.site, number)?;
             sleep(pause);
             Ok(())
@@ -157,11 +157,11 @@ impl<'a> Stage<'a> {
     pub(super) fn wait_served(&self, healed: Duration) -> Result<Vec<u8>> {
         self.cluster.servers.iter().try_for_each(|server| server.wait_ready(RECOVERY * 2))?;
         (1..=3).try_for_each(|node| self.wait_proxy(node))?;
-        sleep(CALM.saturating_sub(clock::since(healed)));
+        sleep(STABLE_FOR.saturating_sub(clock::since(healed)));
         let start = clock::now();
         loop {
             let owners = self.wait_converged()?;
-            sleep(AFTERMATH);
+            sleep(OBSERVATION);
             if self.owners().is_ok_and(|later| later == owners) {
                 return Ok(owners);
             }
@@ -187,7 +187,7 @@ impl<'a> Stage<'a> {
 
     fn owners(&self) -> Result<Vec<u8>> {
         self.nodes.all().try_for_each(Process::alive)?;
-        let samples = self.network.samples(clock::now().saturating_sub(CALM))?;
+        let samples = self.network.samples(clock::now().saturating_sub(STABLE_FOR))?;
         self.addresses.iter().map(|address| judge::sole_owner(&samples, *address)).collect()
     }
 }

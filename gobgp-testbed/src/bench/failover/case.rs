@@ -51,12 +51,12 @@ impl Case {
     }
 
     /// Whether the handover requires the leader's dwell time to have elapsed.
-    pub(super) fn needs_a_settled_leader(self) -> bool {
+    pub(super) fn needs_stable_leader(self) -> bool {
         self == Self::NoCarrier
     }
 
     /// Describes the fault and its expected effect.
-    pub(super) fn explained(self) -> &'static str {
+    pub(super) fn description(self) -> &'static str {
         match self {
             Self::Stopped => {
                 "SIGTERM. The leader hands over to a healthy node and withdraws its route after the successor \

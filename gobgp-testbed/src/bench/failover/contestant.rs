@@ -15,7 +15,7 @@ pub(super) const HOLD: u16 = 9;
 
 /// A program that takes kube-vip's environment.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Contestant {
+pub(super) struct Subject {
     /// What the tables call it.
     pub name: String,
     pub program: PathBuf,
@@ -25,7 +25,7 @@ pub(super) struct Contestant {
     pub heartbeats: bool,
 }
 
-impl Contestant {
+impl Subject {
     /// vipcast with and without standby routes.
     pub(super) fn vipcasts() -> Result<Vec<Self>> {
         let program = paths::vipcast()?;
@@ -76,8 +76,8 @@ impl Contestant {
         let mut command = Command::new(&self.program);
         let environment = self.environment(1, Path::new("/etc/kubernetes/admin.conf"));
         let output = command.args(["check", "--offline"]).env_clear().envs(environment).output()?;
-        let said = String::from_utf8(output.stdout)?;
-        ensure!(output.status.code() != Some(1), "vipcast check exited with {}:\n{said}", output.status);
-        outages::parse(&said)
+        let log_text = String::from_utf8(output.stdout)?;
+        ensure!(output.status.code() != Some(1), "vipcast check exited with {}:\n{log_text}", output.status);
+        outages::parse(&log_text)
     }
 }

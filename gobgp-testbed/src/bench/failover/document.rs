@@ -51,10 +51,12 @@ fn table(samples: &[Sample], program: &str, outages: Option<&Outages>) -> String
             predicted.map(|worst| worst.map_or_else(|| "unbounded".to_owned(), |time| time.as_millis().to_string()));
         let _ = writeln!(text, "| {case} |{cells} {runs} | {} |", predicted.unwrap_or_default());
     }
-    let strays: usize = of_program().map(|sample| sample.strays).sum();
+    let stale_replies: usize = of_program().map(|sample| sample.stale_replies).sum();
     let moves = of_program().map(|sample| sample.moves).max().unwrap_or_default();
-    let _ =
-        writeln!(text, "\nStale replies from the old leader: {strays}. Most leader changes per failure: {moves}.\n");
+    let _ = writeln!(
+        text,
+        "\nStale replies from the old leader: {stale_replies}. Most leader changes per failure: {moves}.\n"
+    );
     text
 }
 
@@ -72,7 +74,7 @@ pub(super) fn document(description: &str, samples: &[Sample], predicted: &[(Stri
     text += &tables(samples, predicted);
     text.push_str("## Cases\n\n");
     for case in Case::ALL.into_iter().filter(|case| samples.iter().any(|sample| sample.case == *case)) {
-        let _ = writeln!(text, "- **{case}**: {}", case.explained());
+        let _ = writeln!(text, "- **{case}**: {}", case.description());
     }
     text
 }
@@ -108,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_table_has_median_and_worst_beside_what_was_predicted() {
+    fn table_shows_median_worst_and_prediction() {
         let mut by_frr = sample(Case::Killed, 1, Some(5300));
         by_frr.router = "frr".to_owned();
         let samples = [
@@ -116,7 +118,7 @@ mod tests {
             sample(Case::Killed, 2, Some(4100)),
             by_frr,
             sample(Case::UplinkSilent, 1, None),
-            Sample { strays: 2, moves: 3, ..sample(Case::UplinkSilent, 2, Some(7)) },
+            Sample { stale_replies: 2, moves: 3, ..sample(Case::UplinkSilent, 2, Some(7)) },
         ];
         let predicted: Outages = [
             ("vipcast killed".to_owned(), Some(Duration::from_millis(5300))),

@@ -23,7 +23,7 @@ pub(super) const NAME: &str = "keepalived, VRRP every 50 ms";
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 200);
 const PING: Duration = Duration::from_millis(2);
 /// Observation time after a failover.
-const AFTERWARDS: Duration = Duration::from_secs(1);
+const OBSERVATION: Duration = Duration::from_secs(1);
 const PHASE: Duration = Duration::from_millis(130);
 
 /// Partitions the VRRP master once per run.
@@ -37,7 +37,7 @@ pub(super) fn measure(site: &mut Site, runs: u32) -> Result<Vec<Sample>> {
         let master = settle(site)?;
         sleep(PHASE * run);
         let probe = Probe::start(&site.lab.client, IpAddr::V4(ADDRESS), PING)?;
-        probe.hurry()?;
+        probe.set_realtime()?;
         probe.wait_answer(master, Duration::ZERO, TIMEOUT)?;
         let from = clock::now();
         let node = site.node(master)?.clone();
@@ -49,19 +49,27 @@ pub(super) fn measure(site: &mut Site, runs: u32) -> Result<Vec<Sample>> {
             let next = answers.iter().find(|one| one.sent >= from && one.node.is_some_and(|node| node != master));
             next.map(|answer| answer.received).context("none yet")
         });
-        sleep(AFTERWARDS);
-        let silence = next.as_ref().ok().map(|_| probe.silence(from, clock::now())).transpose()?;
+        sleep(OBSERVATION);
+        let outage = next.as_ref().ok().map(|_| probe.longest_gap(from, clock::now())).transpose()?;
         site.lab.heal_all()?;
         let then = settle(site)?;
-        sleep(AFTERWARDS);
-        let strays = probe
+        sleep(OBSERVATION);
+        let stale_replies = probe
             .answers()?
             .into_iter()
             .filter(|one| one.node == Some(master) && next.as_ref().is_ok_and(|next| one.received > *next));
-        let (strays, moves) = (strays.count(), if then == master { 2 } else { 1 });
-        println!("  cut-off, run {run}: n{master}; {silence:?}; strays {strays}");
+        let (stale_replies, moves) = (stale_replies.count(), if then == master { 2 } else { 1 });
+        println!("  cut-off, run {run}: n{master}; {outage:?}; strays {stale_replies}");
         let router = bird.name().to_owned();
-        samples.push(Sample { program: NAME.to_owned(), case: Case::CutOff, router, run, silence, strays, moves });
+        samples.push(Sample {
+            program: NAME.to_owned(),
+            case: Case::CutOff,
+            router,
+            run,
+            outage,
+            stale_replies,
+            moves,
+        });
     }
     Ok(samples)
 }

@@ -83,8 +83,8 @@ fn axis(text: &mut String, height: f64) {
     }
 }
 
-fn x(silence: Option<Duration>) -> f64 {
-    let share = silence.map_or(1.0, |time| {
+fn x(outage: Option<Duration>) -> f64 {
+    let share = outage.map_or(1.0, |time| {
         let decades = (time.as_secs_f64() * 1000.0).max(SHORTEST_MS).log10();
         (decades / f64::from(DECADES)).min(1.0)
     });
@@ -102,12 +102,12 @@ fn draw(text: &mut String, row: &Row<'_>, colour: &str, samples: &[Sample]) {
         escaped(program),
     );
     for sample in samples.iter().filter(|sample| of_row(sample)) {
-        let fill = if sample.silence.is_some() { colour } else { "none" };
+        let fill = if sample.outage.is_some() { colour } else { "none" };
         let _ = writeln!(
             text,
             "<circle cx=\"{:.1}\" cy=\"{y:.1}\" r=\"3.5\" fill=\"{fill}\" fill-opacity=\"0.5\" stroke=\"{colour}\" \
              stroke-opacity=\"0.6\"/>",
-            x(sample.silence),
+            x(sample.outage),
         );
     }
     if let Some(summary) = summary(samples, of_row) {
@@ -130,8 +130,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_sample_stands_where_its_time_is() {
-        let at = |silence: Option<u64>| (x(silence.map(Duration::from_millis)) - LEFT).round();
+    fn sample_position_follows_duration() {
+        let at = |outage: Option<u64>| (x(outage.map(Duration::from_millis)) - LEFT).round();
         assert_eq!(
             [Some(0), Some(1), Some(100), Some(10_000), Some(1_000_000), None].map(at),
             [0.0, 0.0, 224.0, 448.0, 560.0, 560.0]
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn the_picture_has_a_dot_a_run_and_a_bar_a_row() {
+    fn plot_has_dot_per_run_and_bar_per_row() {
         let mut odd = sample(Case::Killed, 1, None);
         odd.program = "<other> & co".to_owned();
         let samples = [sample(Case::Stopped, 1, Some(2)), sample(Case::Killed, 1, Some(100)), odd];

@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use anyhow::{Result, bail, ensure};
 
-use super::contestant::{Contestant, HOLD};
+use super::contestant::{HOLD, Subject};
 use crate::bench::TIMEOUT;
 use crate::fabric::{Fabric, Layout, Leaf};
 use crate::host::Host;
@@ -37,19 +37,19 @@ pub(super) enum Routers {
 }
 
 impl Routers {
-    pub(super) fn start(site: &mut Site, contestant: &Contestant, topology: Topology) -> Result<Self> {
-        let bfd = contestant.standby.then_some(FAST);
+    pub(super) fn start(site: &mut Site, subject: &Subject, topology: Topology) -> Result<Self> {
+        let bfd = subject.standby.then_some(FAST);
         if topology == Topology::Fabric {
             let fabric = Fabric::start(site, Layout { hold: HOLD, bfd, ..Layout::THREE_RACKS })?;
-            fabric.routers().try_for_each(|router| router.hurry())?;
+            fabric.routers().try_for_each(|router| router.set_realtime())?;
             return Ok(Self::Fabric(fabric));
         }
         let mut routers = Vec::new();
-        for &kind in contestant.routers() {
+        for &kind in subject.routers() {
             let neighbors = (1..=3).map(|node| Neighbor { bfd, ..Neighbor::new(node_address(node)) }).collect();
-            let router =
-                site.router(kind, Conf { hold: HOLD, neighbors, prompt: contestant.standby, ..Conf::new(kind) })?;
-            router.hurry()?;
+            let router = site
+                .router(kind, Conf { hold: HOLD, neighbors, no_zebra_batching: subject.standby, ..Conf::new(kind) })?;
+            router.set_realtime()?;
             routers.push(router);
         }
         let gobgpd = routers.iter().find(|router| router.kind() == Kind::Gobgpd);
@@ -79,13 +79,13 @@ impl Routers {
     }
 
     /// Waits until all BGP and BFD sessions are up.
-    pub(super) fn wait_sessions(&self, contestant: &Contestant) -> Result<()> {
+    pub(super) fn wait_sessions(&self, subject: &Subject) -> Result<()> {
         if let Self::Fabric(fabric) = self {
             fabric.wait_uplinks()?;
         }
         for (router, address) in (1..=3).flat_map(|node| self.peers_of(node)) {
             router.wait_established(address, TIMEOUT)?;
-            if contestant.standby {
+            if subject.standby {
                 // Until BFD is up, only the next leader moves the traffic.
                 router.wait_bfd(address, "up", TIMEOUT, Session::is_up)?;
             }
@@ -94,12 +94,12 @@ impl Routers {
     }
 
     /// Asserts that the routers forward to the leader, and have no routes of other nodes except standby routes.
-    pub(super) fn expect_toward(&self, leader: u8, contestant: &Contestant) -> Result<()> {
+    pub(super) fn expect_toward(&self, leader: u8, subject: &Subject) -> Result<()> {
         for node in 1..=3 {
             for (router, address) in self.peers_of(node) {
                 let paths = router.paths(PREFIX)?;
                 let is_best = paths.iter().find(|path| path.next_hop == address).map(|path| path.best);
-                let expected = if node == leader { Some(true) } else { contestant.standby.then_some(false) };
+                let expected = if node == leader { Some(true) } else { subject.standby.then_some(false) };
                 ensure!(is_best == expected, "n{leader} holds the lease, {} has {paths:?}", router.host().name());
             }
         }

@@ -18,9 +18,9 @@ pub(super) struct Sample {
     pub run: u32,
     /// The client outage or, for a router that forwards no traffic, the time until its best path changed. `None` if no
     /// node took over within [`super::LIMIT`].
-    pub silence: Option<Duration>,
+    pub outage: Option<Duration>,
     /// Replies from the old leader after the first reply from the new one.
-    pub strays: usize,
+    pub stale_replies: usize,
     /// Number of leader changes.
     pub moves: u64,
 }
@@ -37,7 +37,7 @@ pub(super) struct Summary {
 /// Summarizes the samples that match `chosen`, if any.
 pub(super) fn summary(samples: &[Sample], chosen: impl Fn(&Sample) -> bool) -> Option<Summary> {
     let all: Vec<Duration> =
-        samples.iter().filter(|sample| chosen(sample)).map(|sample| sample.silence.unwrap_or(Duration::MAX)).collect();
+        samples.iter().filter(|sample| chosen(sample)).map(|sample| sample.outage.unwrap_or(Duration::MAX)).collect();
     let ended = |time: &Duration| (*time < Duration::MAX).then_some(*time);
     let runs = all.len();
     let (median, worst) = median_and_worst(all)?;
@@ -63,9 +63,9 @@ pub(super) fn millis(time: Duration) -> String {
 /// One line a sample.
 pub(super) fn csv(samples: &[Sample]) -> String {
     let mut text = "program,case,router,run,silence_ms,strays,moves\n".to_owned();
-    for Sample { program, case, router, run, silence, strays, moves } in samples {
-        let silence = silence.map(|time| format!("{:.1}", time.as_secs_f64() * 1000.0)).unwrap_or_default();
-        let _ = writeln!(text, "\"{program}\",{case},{router},{run},{silence},{strays},{moves}");
+    for Sample { program, case, router, run, outage, stale_replies, moves } in samples {
+        let outage = outage.map(|time| format!("{:.1}", time.as_secs_f64() * 1000.0)).unwrap_or_default();
+        let _ = writeln!(text, "\"{program}\",{case},{router},{run},{outage},{stale_replies},{moves}");
     }
     text
 }
@@ -78,8 +78,8 @@ pub(super) fn parse(text: &str) -> Result<Vec<Sample>> {
 fn sample(line: &str) -> Option<Sample> {
     // The program's name may have commas in it.
     let (program, rest) = line.strip_prefix('"')?.split_once("\",")?;
-    let [case, router, run, silence, strays, moves] = rest.split(',').collect::<Vec<_>>().try_into().ok()?;
-    let silence = match silence {
+    let [case, router, run, outage, stale_replies, moves] = rest.split(',').collect::<Vec<_>>().try_into().ok()?;
+    let outage = match outage {
         "" => None,
         millis => Some(Duration::from_secs_f64(millis.parse::<f64>().ok()? / 1000.0)),
     };
@@ -88,8 +88,8 @@ fn sample(line: &str) -> Option<Sample> {
         case: Case::ALL.into_iter().find(|known| known.to_string() == case)?,
         router: router.to_owned(),
         run: run.parse().ok()?,
-        silence,
-        strays: strays.parse().ok()?,
+        outage,
+        stale_replies: stale_replies.parse().ok()?,
         moves: moves.parse().ok()?,
     })
 }
@@ -99,13 +99,13 @@ pub(super) mod tests {
     use super::*;
 
     /// A sample of vipcast by BIRD.
-    pub(in super::super) fn sample(case: Case, run: u32, silence: Option<u64>) -> Sample {
+    pub(in super::super) fn sample(case: Case, run: u32, outage: Option<u64>) -> Sample {
         let (program, router) = ("vipcast".to_owned(), "bird".to_owned());
-        Sample { program, case, router, run, silence: silence.map(Duration::from_millis), strays: 0, moves: 1 }
+        Sample { program, case, router, run, outage: outage.map(Duration::from_millis), stale_replies: 0, moves: 1 }
     }
 
     #[test]
-    fn what_did_not_end_is_worse_than_anything() {
+    fn unbounded_outage_sorts_last() {
         let runs = [Some(5), None, Some(1), Some(3)];
         let samples: Vec<Sample> = (1..).zip(runs).map(|(run, time)| sample(Case::Killed, run, time)).collect();
         let millis = Duration::from_millis;
@@ -117,7 +117,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn the_lines_for_machines_leave_out_what_did_not_end() {
+    fn csv_omits_unbounded_outages() {
         let samples = [sample(Case::Killed, 1, Some(5021)), sample(Case::UplinkSilent, 2, None)];
         let expected = "\
 program,case,router,run,silence_ms,strays,moves
@@ -130,7 +130,7 @@ program,case,router,run,silence_ms,strays,moves
     }
 
     #[test]
-    fn each_is_named_once() {
+    fn distinct_removes_duplicates() {
         assert_eq!(distinct([2, 1, 2, 3, 1].into_iter()), [2, 1, 3]);
     }
 }

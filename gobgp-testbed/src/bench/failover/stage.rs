@@ -10,7 +10,7 @@ use anyhow::{Context, Result, ensure};
 
 use super::LIMIT;
 use super::case::Case;
-use super::contestant::Contestant;
+use super::contestant::Subject;
 use super::routers::{Routers, Topology};
 use super::samples::Sample;
 use crate::bench::TIMEOUT;
@@ -18,7 +18,7 @@ use crate::cluster::Cluster;
 use crate::heartbeats::{self, Role};
 use crate::host::Host;
 use crate::lab::{Cut, Net, VIP, node_address};
-use crate::parts::probe::{Answer, Probe};
+use crate::parts::probe::{Probe, Reply};
 use crate::parts::router::Kind;
 use crate::process::Process;
 use crate::site::PREFIX;
@@ -27,32 +27,32 @@ use crate::{clock, wait};
 /// Ping interval.
 const PING: Duration = Duration::from_millis(2);
 /// Interval for polling the ping results.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Observation time after a failover.
-const AFTERWARDS: Duration = Duration::from_secs(1);
+const OBSERVATION: Duration = Duration::from_secs(1);
 /// Runs differ in when they begin after a renewal; one lease renewal takes place each second.
 const PHASE: Duration = Duration::from_millis(130);
 /// Exceeds the 10 s dwell time, during which a leader does not hand over after repeated moves.
-const LED: Duration = Duration::from_secs(11);
+const DWELL_MARGIN: Duration = Duration::from_secs(11);
 
 /// One contestant on three nodes.
-pub(super) struct Stage<'a> {
+pub(super) struct FailoverFixture<'a> {
     cluster: &'a mut Cluster,
-    contestant: &'a Contestant,
+    subject: &'a Subject,
     routers: Routers,
     speakers: BTreeMap<u8, Process>,
 }
 
-impl<'a> Stage<'a> {
-    pub(super) fn start(cluster: &'a mut Cluster, contestant: &'a Contestant, topology: Topology) -> Result<Self> {
-        let routers = Routers::start(&mut cluster.site, contestant, topology)?;
-        let mut stage = Self { cluster, contestant, routers, speakers: BTreeMap::new() };
-        (1..=3).try_for_each(|number| stage.speak(number))?;
-        Ok(stage)
+impl<'a> FailoverFixture<'a> {
+    pub(super) fn start(cluster: &'a mut Cluster, subject: &'a Subject, topology: Topology) -> Result<Self> {
+        let routers = Routers::start(&mut cluster.site, subject, topology)?;
+        let mut fixture = Self { cluster, subject, routers, speakers: BTreeMap::new() };
+        (1..=3).try_for_each(|number| fixture.start_speaker(number))?;
+        Ok(fixture)
     }
 
-    fn speak(&mut self, number: u8) -> Result<()> {
-        let mut environment = self.contestant.environment(number, &self.cluster.kubeconfig(number)?);
+    fn start_speaker(&mut self, number: u8) -> Result<()> {
+        let mut environment = self.subject.environment(number, &self.cluster.kubeconfig(number)?);
         if let Routers::Fabric(fabric) = &self.routers {
             // The later value of a variable takes precedence.
             environment.push(("bgp_peers", fabric.peers(number).join(",")));
@@ -60,8 +60,8 @@ impl<'a> Stage<'a> {
         let arrange = |command: &mut Command| {
             command.arg("manager").env_clear().env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin").envs(environment);
         };
-        let process = self.cluster.site.node(number)?.spawn("speaker", &self.contestant.program, arrange)?;
-        process.hurry()?;
+        let process = self.cluster.site.node(number)?.spawn("speaker", &self.subject.program, arrange)?;
+        process.set_realtime()?;
         self.speakers.insert(number, process);
         Ok(())
     }
@@ -75,9 +75,9 @@ impl<'a> Stage<'a> {
     }
 
     /// Fails the leader, waits for a successor, restores the node and waits for convergence.
-    pub(super) fn play(&mut self, case: Case, run: u32) -> Result<Vec<Sample>> {
-        let leader = self.settle(case.needs_a_settled_leader())?;
-        if self.contestant.heartbeats {
+    pub(super) fn run(&mut self, case: Case, run: u32) -> Result<Vec<Sample>> {
+        let leader = self.settle(case.needs_stable_leader())?;
+        if self.subject.heartbeats {
             heartbeats::wait_ready(self.speaker(leader)?, Role::Leader, 2, TIMEOUT)?;
         }
         sleep(PHASE * run);
@@ -87,26 +87,26 @@ impl<'a> Stage<'a> {
             .map(|(router, host)| Ok((router, Probe::start(&host, IpAddr::V4(VIP), PING)?)))
             .collect::<Result<_>>()?;
         for (_, probe) in &probes {
-            probe.hurry()?;
+            probe.set_realtime()?;
             probe.wait_answer(leader, Duration::ZERO, TIMEOUT)?;
         }
         let from = clock::now();
-        self.deal(case, leader)?;
-        let next = self.await_next(&probes, leader, from)?;
+        self.inject(case, leader)?;
+        let next = self.wait_successor(&probes, leader, from)?;
         let end = clock::now();
-        self.undo(case, leader)?;
+        self.heal(case, leader)?;
         self.settle(false)?;
         let moves = self.cluster.lease()?.context("there is no Lease")?.transitions().saturating_sub(before);
-        let sample = |router: String, silence, strays| {
-            let program = self.contestant.name.clone();
-            Sample { program, case, router, run, silence, strays, moves }
+        let sample = |router: String, outage, stale_replies| {
+            let program = self.subject.name.clone();
+            Sample { program, case, router, run, outage, stale_replies, moves }
         };
         let mut samples = Vec::new();
         for ((router, probe), next) in probes.iter().zip(next) {
-            let silence = next.map(|_| probe.silence(from, end)).transpose()?;
-            let strays =
-                next.map(|next| strays(&probe.answers().unwrap_or_default(), leader, next)).unwrap_or_default();
-            samples.push(sample(router.clone(), silence, strays));
+            let outage = next.map(|_| probe.longest_gap(from, end)).transpose()?;
+            let stale_replies =
+                next.map(|next| stale_replies(&probe.answers().unwrap_or_default(), leader, next)).unwrap_or_default();
+            samples.push(sample(router.clone(), outage, stale_replies));
         }
         if let Routers::Lan { rib: Some(rib), .. } = &self.routers {
             let moved = rib.wait("the next node's route", from, Duration::ZERO, |change| {
@@ -114,27 +114,27 @@ impl<'a> Stage<'a> {
             });
             samples.push(sample(Kind::Gobgpd.to_string(), moved.ok().map(|change| change.at.saturating_sub(from)), 0));
         }
-        let shown: Vec<String> = samples.iter().map(|one| format!("{} {:?}", one.router, one.silence)).collect();
+        let shown: Vec<String> = samples.iter().map(|one| format!("{} {:?}", one.router, one.outage)).collect();
         println!("  {case}, run {run}: n{leader}; {}; moves {moves}, strays {}", shown.join(", "), total(&samples));
         Ok(samples)
     }
 
     /// Waits until all sessions are up and the leader has the best path. Returns the leader.
     fn settle(&self, led: bool) -> Result<u8> {
-        self.routers.wait_sessions(self.contestant)?;
+        self.routers.wait_sessions(self.subject)?;
         wait::until("the leader to serve traffic", TIMEOUT, || {
             let lease = self.cluster.lease()?.context("there is no Lease")?;
             let leader: Option<u8> = lease.holder().strip_prefix('n').and_then(|number| number.parse().ok());
             let leader = leader.with_context(|| format!("it is held by {:?}", lease.holder()))?;
-            self.routers.expect_toward(leader, self.contestant)?;
+            self.routers.expect_toward(leader, self.subject)?;
             let since = clock::wall().saturating_sub(lease.time("acquireTime")?);
-            ensure!(!led || since >= LED, "n{leader} has held the lease for {since:?}");
+            ensure!(!led || since >= DWELL_MARGIN, "n{leader} has held the lease for {since:?}");
             Ok(leader)
         })
     }
 
     /// Waits until another node has answered every client and holds the lease; each client's first such answer.
-    fn await_next(&self, probes: &[(String, Probe)], leader: u8, from: Duration) -> Result<Vec<Option<Duration>>> {
+    fn wait_successor(&self, probes: &[(String, Probe)], leader: u8, from: Duration) -> Result<Vec<Option<Duration>>> {
         let first = |probe: &Probe| -> Result<Option<Duration>> {
             let answers = probe.answers()?;
             let next = answers.iter().find(|one| one.sent >= from && one.node.is_some_and(|node| node != leader));
@@ -142,12 +142,12 @@ impl<'a> Stage<'a> {
         };
         let other = self.cluster.api(leader % 3 + 1)?;
         loop {
-            sleep(LOOK);
+            sleep(POLL_INTERVAL);
             let next: Vec<_> = probes.iter().map(|(_, probe)| first(probe)).collect::<Result<_>>()?;
             let moved = next.iter().all(Option::is_some)
                 && other.lease()?.is_some_and(|lease| !["", &format!("n{leader}")].contains(&lease.holder()));
             if moved {
-                sleep(AFTERWARDS);
+                sleep(OBSERVATION);
                 return Ok(next);
             }
             if clock::since(from) > LIMIT {
@@ -160,7 +160,7 @@ impl<'a> Stage<'a> {
         self.speakers.get(&number).with_context(|| format!("nothing runs on n{number}"))
     }
 
-    fn deal(&mut self, case: Case, leader: u8) -> Result<()> {
+    fn inject(&mut self, case: Case, leader: u8) -> Result<()> {
         let node = self.cluster.site.node(leader)?.clone();
         match case {
             Case::Stopped => self.speaker(leader)?.term(),
@@ -195,14 +195,14 @@ impl<'a> Stage<'a> {
         self.cluster.site.lab.cut(node, Net::Management, Cut::Both)
     }
 
-    fn undo(&mut self, case: Case, leader: u8) -> Result<()> {
+    fn heal(&mut self, case: Case, leader: u8) -> Result<()> {
         let node = self.cluster.site.node(leader)?.clone();
         match case {
             Case::Stopped => {
                 self.speaker(leader)?.wait_exit(TIMEOUT)?;
-                self.speak(leader)
+                self.start_speaker(leader)
             }
-            Case::Killed => self.speak(leader),
+            Case::Killed => self.start_speaker(leader),
             Case::Frozen => self.speaker(leader)?.thaw(),
             Case::NodeFrozen => {
                 self.cluster.site.lab.heal_all()?;
@@ -215,7 +215,7 @@ impl<'a> Stage<'a> {
                 let server = self.cluster.server(leader)?;
                 server.restart()?;
                 server.wait_ready(TIMEOUT)?;
-                self.speak(leader)
+                self.start_speaker(leader)
             }
             Case::NoCarrier => self.cluster.site.lab.carrier(&node, Net::Data, true),
             Case::AddressLost => self.cluster.site.lab.restore_address(&node, leader),
@@ -224,12 +224,12 @@ impl<'a> Stage<'a> {
 }
 
 /// How often `node` answered after another one had, `since`.
-fn strays(answers: &[Answer], node: u8, since: Duration) -> usize {
+fn stale_replies(answers: &[Reply], node: u8, since: Duration) -> usize {
     answers.iter().filter(|answer| answer.received > since && answer.node == Some(node)).count()
 }
 
 fn total(samples: &[Sample]) -> usize {
-    samples.iter().map(|sample| sample.strays).sum()
+    samples.iter().map(|sample| sample.stale_replies).sum()
 }
 
 #[cfg(test)]
@@ -237,13 +237,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answers_of_the_old_node_count_from_the_next_ones_first_on() {
+    fn stale_replies_count_from_first_reply_of_successor() {
         let at = |millis, node| {
             let time = Duration::from_millis(millis);
-            Answer { sent: time, received: time, node: Some(node) }
+            Reply { sent: time, received: time, node: Some(node) }
         };
         let answers = [at(100, 1), at(110, 2), at(400, 1), at(410, 2)];
-        let strays = |node, since| strays(&answers, node, Duration::from_millis(since));
-        assert_eq!([strays(1, 50), strays(1, 110), strays(1, 400), strays(3, 0)], [2, 1, 0, 0]);
+        let stale_replies = |node, since| stale_replies(&answers, node, Duration::from_millis(since));
+        assert_eq!(
+            [stale_replies(1, 50), stale_replies(1, 110), stale_replies(1, 400), stale_replies(3, 0)],
+            [2, 1, 0, 0]
+        );
     }
 }

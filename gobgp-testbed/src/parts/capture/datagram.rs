@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 
-use super::{Capture, frames, word};
+use super::{Capture, frames, read_u16};
 use crate::clock;
 
 /// A UDP datagram.
@@ -41,7 +41,7 @@ fn datagram(at: Duration, frame: &[u8]) -> Option<Datagram> {
     let header = usize::from(packet.first()? & 0x0f) * 4;
     let address = |at: usize| Some(IpAddr::from(<[u8; 4]>::try_from(packet.get(at..at + 4)?).ok()?));
     let (from, to) = (address(12)?, address(16)?);
-    Some(Datagram { at, from, to, port: word(packet, header + 2)?, ttl: *packet.get(8)? })
+    Some(Datagram { at, from, to, port: read_u16(packet, header + 2)?, ttl: *packet.get(8)? })
 }
 
 #[cfg(test)]

@@ -142,7 +142,7 @@ fn remove(state: &mut Value, id: &str) -> (u16, Value) {
 mod tests {
     use super::*;
 
-    fn ask(state: &mut Value, method: &str, path: &str, body: Value) -> (u16, Value) {
+    fn request(state: &mut Value, method: &str, path: &str, body: Value) -> (u16, Value) {
         let token = super::super::TOKEN.to_owned();
         answer(state, &Request { method: method.to_owned(), path: path.to_owned(), token, body }).unwrap()
     }
@@ -152,13 +152,13 @@ mod tests {
         let mut state = super::super::state(0, &[("147.75.1.1", 32)]);
         let path = |node| format!("/devices/{}/ips", super::super::device(node));
         let body = json!({"address": "147.75.1.1"});
-        let (status, first) = ask(&mut state, "POST", &path(1), body.clone());
+        let (status, first) = request(&mut state, "POST", &path(1), body.clone());
         assert_eq!(status, 201);
-        assert_eq!(ask(&mut state, "POST", &path(2), body.clone()).0, 422);
+        assert_eq!(request(&mut state, "POST", &path(2), body.clone()).0, 422);
         let id = first.get("id").and_then(Value::as_str).unwrap().to_owned();
-        assert_eq!(ask(&mut state, "DELETE", &format!("/ips/{id}"), Value::Null), (204, Value::Null));
-        assert_eq!(ask(&mut state, "DELETE", &format!("/ips/{id}"), Value::Null).0, 404);
-        let (_, second) = ask(&mut state, "POST", &path(2), body);
+        assert_eq!(request(&mut state, "DELETE", &format!("/ips/{id}"), Value::Null), (204, Value::Null));
+        assert_eq!(request(&mut state, "DELETE", &format!("/ips/{id}"), Value::Null).0, 404);
+        let (_, second) = request(&mut state, "POST", &path(2), body);
         assert_ne!(second.get("id").and_then(Value::as_str), Some(id.as_str()));
     }
 
@@ -166,7 +166,7 @@ mod tests {
     fn a_list_has_pages() {
         let mut state = super::super::state(60, &[]);
         let path = format!("/projects/{}/devices?per_page=250&page=3", super::super::PROJECT);
-        let (_, third) = ask(&mut state, "GET", &path, Value::Null);
+        let (_, third) = request(&mut state, "GET", &path, Value::Null);
         assert_eq!(third.get("devices").and_then(Value::as_array).unwrap().len(), 13);
         let meta = json!({"current_page": 3, "last_page": 3, "total": 63, "next": null});
         assert_eq!(third.get("meta"), Some(&meta));

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
-use super::{EVERY, Stage, figure, stage};
+use super::{EVERY, Fixture, fixture, print_timing};
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::events::event;
@@ -13,8 +13,8 @@ use crate::lab::node_address;
 use crate::outcome::SetupFailed;
 use crate::parts::api::{Api, LEASE, LEASES};
 use crate::parts::apiserver::ApiServer;
-use crate::parts::heard::Heard;
-use crate::scenarios::SOON;
+use crate::parts::heard::UpdateMonitor;
+use crate::scenarios::TIMEOUT;
 use crate::site::PREFIX;
 
 /// The lease's duration: what everybody else waits since the last change.
@@ -24,39 +24,39 @@ const RECOVERY: Duration = Duration::from_secs(30);
 
 /// The administrator deletes the Lease.
 pub(in crate::scenarios) fn deleted(cluster: &mut Cluster) -> Result<()> {
-    let stage = stage(cluster, 1)?;
-    let med = stage.expect_only(1)?;
+    let fixture = fixture(cluster, 1)?;
+    let med = fixture.expect_only(1)?;
     cluster.api(2)?.delete(LEASE)?;
-    stage.vipcast(1)?.wait_log(&event("lease_lost").field_has("reason", "deleted"), SOON)?;
-    recovered(cluster, &stage, med)?;
-    stage.expect_same_sessions()
+    fixture.vipcast(1)?.wait_log(&event("lease_lost").field_has("reason", "deleted"), TIMEOUT)?;
+    recovered(cluster, &fixture, med)?;
+    fixture.expect_same_sessions()
 }
 
 /// The administrator puts an empty Lease in its place, while the holder's own API server hangs: the holder learns
 /// last that it holds nothing any more.
 pub(in crate::scenarios) fn emptied(cluster: &mut Cluster) -> Result<()> {
-    let stage = stage(cluster, 1)?;
-    let med = stage.expect_only(1)?;
+    let fixture = fixture(cluster, 1)?;
+    let med = fixture.expect_only(1)?;
     cluster.servers.first().context("no API server")?.process()?.freeze()?;
     replace(&cluster.api(2)?, "")?;
-    recovered(cluster, &stage, med)?;
-    stage.expect_same_sessions()
+    recovered(cluster, &fixture, med)?;
+    fixture.expect_same_sessions()
 }
 
 /// The administrator puts a Lease in its place that a stranger holds: it is waited out.
 pub(in crate::scenarios) fn taken_by_admin(cluster: &mut Cluster) -> Result<()> {
-    let stage = stage(cluster, 1)?;
-    let med = stage.expect_only(1)?;
+    let fixture = fixture(cluster, 1)?;
+    let med = fixture.expect_only(1)?;
     let start = clock::now();
     replace(&cluster.api(2)?, "stranger")?;
-    stage.vipcast(1)?.wait_log(&event("lease_lost"), SOON)?;
-    let back = recovered(cluster, &stage, med)?;
+    fixture.vipcast(1)?.wait_log(&event("lease_lost"), TIMEOUT)?;
+    let back = recovered(cluster, &fixture, med)?;
     ensure!(
         back >= start + DURATION,
         "the unknown holder's lease was taken after only {:?}",
         back.saturating_sub(start)
     );
-    stage.expect_same_sessions()
+    fixture.expect_same_sessions()
 }
 
 /// Deletes and creates in one breath.
@@ -78,20 +78,20 @@ fn replace(api: &Api, holder: &str) -> Result<()> {
 pub(in crate::scenarios) fn restored(cluster: &mut Cluster) -> Result<()> {
     let snapshot = cluster.site.lab.run.dir().join("earlier-holder.db");
     restore(cluster, |cluster| {
-        let mut stage = stage(cluster, 1)?;
-        stage.expect_only(1)?;
+        let mut fixture = fixture(cluster, 1)?;
+        fixture.expect_only(1)?;
         cluster.etcd.snapshot(&snapshot)?;
-        let one = stage.vipcast(1)?;
+        let one = fixture.vipcast(1)?;
         one.term()?;
-        one.wait_exit(SOON)?;
-        cluster.wait_holder_other_than(1, SOON)?;
-        let spec = cluster.spec(1, &[&stage.gobgpd, &stage.bird])?;
+        one.wait_exit(TIMEOUT)?;
+        cluster.wait_holder_other_than(1, TIMEOUT)?;
+        let spec = cluster.spec(1, &[&fixture.gobgpd, &fixture.bird])?;
         let again = cluster.site.vipcast(1, &spec)?;
-        stage.replace_vipcast(1, again)?;
+        fixture.replace_vipcast(1, again)?;
         // In the handover two announced for a moment: what follows is judged.
-        stage.heard = Heard::start(&stage.gobgpd, PREFIX)?;
+        fixture.monitor = UpdateMonitor::start(&fixture.gobgpd, PREFIX)?;
         cluster.etcd.restore(&snapshot)?;
-        Ok(stage)
+        Ok(fixture)
     })
 }
 
@@ -101,14 +101,14 @@ pub(in crate::scenarios) fn restored_to_released(cluster: &mut Cluster) -> Resul
     restore(cluster, |cluster| {
         let spec = cluster.spec(1, &[])?.peer(node_address(9), 65009, "", false);
         let early = cluster.site.vipcast(1, &spec)?;
-        cluster.wait_holder("n1", SOON)?;
+        cluster.wait_holder("n1", TIMEOUT)?;
         early.term()?;
-        early.wait_exit(SOON)?;
-        cluster.wait_holder("", SOON)?;
+        early.wait_exit(TIMEOUT)?;
+        cluster.wait_holder("", TIMEOUT)?;
         cluster.etcd.snapshot(&snapshot)?;
-        let stage = stage(cluster, 1)?;
+        let fixture = fixture(cluster, 1)?;
         cluster.etcd.restore(&snapshot)?;
-        Ok(stage)
+        Ok(fixture)
     })
 }
 
@@ -117,18 +117,19 @@ pub(in crate::scenarios) fn restored_to_nothing(cluster: &mut Cluster) -> Result
     let snapshot = cluster.site.lab.run.dir().join("nothing.db");
     restore(cluster, |cluster| {
         cluster.etcd.snapshot(&snapshot)?;
-        let stage = stage(cluster, 1)?;
+        let fixture = fixture(cluster, 1)?;
         cluster.etcd.restore(&snapshot)?;
-        Ok(stage)
+        Ok(fixture)
     })
 }
 
 /// Plays what ends in a restored etcd, and what must follow.
-fn restore(cluster: &mut Cluster, play: impl FnOnce(&mut Cluster) -> Result<Stage>) -> Result<()> {
-    let outcome = play(cluster).and_then(|stage| {
-        let med = stage.heard.words()?.iter().filter_map(|word| word.med).min().context("no node advertised")?;
-        recovered(cluster, &stage, med)?;
-        stage.expect_same_sessions()
+fn restore(cluster: &mut Cluster, run: impl FnOnce(&mut Cluster) -> Result<Fixture>) -> Result<()> {
+    let outcome = run(cluster).and_then(|fixture| {
+        let med =
+            fixture.monitor.updates()?.iter().filter_map(|update| update.med).min().context("no node advertised")?;
+        recovered(cluster, &fixture, med)?;
+        fixture.expect_same_sessions()
     });
     // Their caches are of the future now: the next scenario gets fresh ones.
     cluster.servers.iter_mut().for_each(ApiServer::kill);
@@ -137,21 +138,21 @@ fn restore(cluster: &mut Cluster, play: impl FnOnce(&mut Cluster) -> Result<Stag
 
 /// Waits until somebody announces with a MED below `med`; the VIP's first answer then. All that was heard so far is
 /// judged.
-fn recovered(cluster: &Cluster, stage: &Stage, med: u32) -> Result<Duration> {
+fn recovered(cluster: &Cluster, fixture: &Fixture, med: u32) -> Result<Duration> {
     let newer = crate::wait::until("a newer announcement", RECOVERY, || {
-        let words = stage.heard.words()?;
-        let newer = words.iter().find(|word| word.med.is_some_and(|newer| newer < med)).copied();
-        newer.with_context(|| format!("gobgpd received {words:?}"))
+        let updates = fixture.monitor.updates()?;
+        let newer = updates.iter().find(|update| update.med.is_some_and(|newer| newer < med)).copied();
+        newer.with_context(|| format!("gobgpd received {updates:?}"))
     })?;
     let holder =
         (1..=3).find(|&number| node_address(number) == newer.peer).context("an unknown host advertises the VIP")?;
     let now = clock::now();
-    let back = stage.probe.wait_answer(holder, now.saturating_sub(EVERY), SOON)?;
-    let silence = stage.probe.silence(stage.since, clock::now())?;
-    figure(&format!("n{holder} leads; longest outage"), silence);
-    stage.expect_only(holder)?;
-    ensure!(cluster.wait_leader(SOON)? == holder, "another one than n{holder} holds the Lease");
-    stage.heard.expect_one_at_a_time()?;
-    ensure!(stage.bird.paths(PREFIX)?.len() == 1, "BIRD has more than one path");
+    let back = fixture.probe.wait_answer(holder, now.saturating_sub(EVERY), TIMEOUT)?;
+    let outage = fixture.probe.longest_gap(fixture.since, clock::now())?;
+    print_timing(&format!("n{holder} leads; longest outage"), outage);
+    fixture.expect_only(holder)?;
+    ensure!(cluster.wait_leader(TIMEOUT)? == holder, "another one than n{holder} holds the Lease");
+    fixture.monitor.expect_one_at_a_time()?;
+    ensure!(fixture.bird.paths(PREFIX)?.len() == 1, "BIRD has more than one path");
     Ok(back)
 }

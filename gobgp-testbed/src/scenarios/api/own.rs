@@ -5,20 +5,20 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::{figure, stage};
+use super::{fixture, print_timing};
 use crate::cluster::Cluster;
 use crate::lab::node_address;
 use crate::outcome::timing;
 use crate::parts::apiserver::ApiServer;
-use crate::parts::heard::Word;
-use crate::scenarios::SOON;
+use crate::parts::heard::Update;
+use crate::scenarios::TIMEOUT;
 use crate::site::PREFIX;
 use crate::{clock, wait};
 
 /// Long enough for every way to fail: several renew deadlines, the watch's doubts, two looks at the first endpoint.
 const LONG: Duration = Duration::from_secs(22);
 /// More than a busy machine delays a ping, less than any loss of the route costs.
-const UNNOTICED: Duration = Duration::from_millis(400);
+const MAX_GAP: Duration = Duration::from_millis(400);
 
 pub(in crate::scenarios) fn own_killed(cluster: &mut Cluster) -> Result<()> {
     without_own(cluster, |server| {
@@ -32,23 +32,23 @@ pub(in crate::scenarios) fn own_frozen(cluster: &mut Cluster) -> Result<()> {
 }
 
 fn without_own(cluster: &mut Cluster, stop: fn(&mut ApiServer) -> Result<()>) -> Result<()> {
-    let stage = stage(cluster, 1)?;
-    let med = stage.expect_only(1)?;
-    let before = cluster.wait_holder("n1", SOON)?;
+    let fixture = fixture(cluster, 1)?;
+    let med = fixture.expect_only(1)?;
+    let before = cluster.wait_holder("n1", TIMEOUT)?;
     let start = clock::now();
     stop(cluster.servers.get_mut(0).context("no API server")?)?;
     let other = cluster.api(2)?;
     wait::holds("n1's hold on VIP and lease", LONG, || {
-        let paths = stage.gobgpd.paths(PREFIX)?;
+        let paths = fixture.gobgpd.paths(PREFIX)?;
         ensure!(paths.len() == 1 && paths.iter().all(|path| path.next_hop == node_address(1)), "{paths:?}");
         let lease = other.lease()?.context("there is no Lease")?;
         ensure!(lease.holder() == "n1" && lease.transitions() == before.transitions(), "{lease:?}");
         Ok(())
     })?;
-    let silence = stage.probe.silence(start, clock::now())?;
-    figure("longest outage", silence);
-    timing!(silence < UNNOTICED, "the outage lasted {silence:?}");
-    let words = stage.heard.words()?;
-    ensure!(words == [Word { peer: node_address(1), med: Some(med) }], "gobgpd received {words:?}");
-    stage.expect_same_sessions()
+    let outage = fixture.probe.longest_gap(start, clock::now())?;
+    print_timing("longest outage", outage);
+    timing!(outage < MAX_GAP, "the outage lasted {outage:?}");
+    let updates = fixture.monitor.updates()?;
+    ensure!(updates == [Update { peer: node_address(1), med: Some(med) }], "gobgpd received {updates:?}");
+    fixture.expect_same_sessions()
 }

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::{figure, stage};
+use super::{fixture, print_timing};
 use crate::cluster::Cluster;
 use crate::lab::{Cut, Net, node_address};
 use crate::outcome::{SetupFailed, timing};
-use crate::scenarios::SOON;
+use crate::scenarios::TIMEOUT;
 use crate::{clock, wait};
 
 /// The lease 5 s, etcd's election (1 to 2 s) within it, a retry period, and what a busy machine adds.
@@ -19,8 +19,8 @@ pub(in crate::scenarios) fn quorum(cluster: &mut Cluster) -> Result<()> {
     let etcd = cluster.stacked.as_ref().context("no etcd on the nodes")?;
     let index = etcd.leader()?;
     let leader = u8::try_from(index)? + 1;
-    let stage = stage(cluster, leader)?;
-    let med = stage.expect_only(leader)?;
+    let fixture = fixture(cluster, leader)?;
+    let med = fixture.expect_only(leader)?;
     let etcd = cluster.stacked.as_ref().context("no etcd on the nodes")?;
     (etcd.leader()? == index).then_some(()).context("etcd's leader moved").context(SetupFailed)?;
     let start = clock::now();
@@ -29,26 +29,26 @@ pub(in crate::scenarios) fn quorum(cluster: &mut Cluster) -> Result<()> {
     for net in [Net::Data, Net::Management] {
         cluster.site.lab.cut(node, net, Cut::Both)?;
     }
-    stage.vipcast(leader)?.kill();
+    fixture.vipcast(leader)?.kill();
     etcd.members.get(index).context("no member")?.kill();
     cluster.servers.get_mut(index).context("no API server")?.kill();
-    let next = wait::until("another node to announce", SOON, || {
-        let words = stage.heard.words()?;
-        let newer = words.iter().find(|word| word.med.is_some_and(|newer| newer < med));
-        let peer = newer.with_context(|| format!("gobgpd received {words:?}"))?.peer;
+    let next = wait::until("another node to announce", TIMEOUT, || {
+        let updates = fixture.monitor.updates()?;
+        let newer = updates.iter().find(|update| update.med.is_some_and(|newer| newer < med));
+        let peer = newer.with_context(|| format!("gobgpd received {updates:?}"))?.peer;
         (1..=3).find(|&number| number != leader && node_address(number) == peer).context("the dead node announces")
     })?;
     let announced = clock::since(start);
-    let back = stage.probe.wait_answer(next, start, SOON)?;
-    let silence = stage.probe.silence(start, clock::now())?;
-    figure("node failure to the successor's advertisement", announced);
-    figure("node failure to the successor's first reply", back.saturating_sub(start));
-    figure("longest outage", silence);
-    timing!(silence <= BOUND, "the outage lasted {silence:?}");
+    let back = fixture.probe.wait_answer(next, start, TIMEOUT)?;
+    let outage = fixture.probe.longest_gap(start, clock::now())?;
+    print_timing("node failure to the successor's advertisement", announced);
+    print_timing("node failure to the successor's first reply", back.saturating_sub(start));
+    print_timing("longest outage", outage);
+    timing!(outage <= BOUND, "the outage lasted {outage:?}");
     // The dead node's route stands until its hold time is over; then only the new one is left.
-    stage.gobgpd.wait_gone(crate::site::PREFIX, Some(node_address(leader)), BOUND * 2)?;
-    stage.bird.wait_gone(crate::site::PREFIX, Some(node_address(leader)), BOUND * 2)?;
-    let newer = stage.expect_only(next)?;
+    fixture.gobgpd.wait_gone(crate::site::PREFIX, Some(node_address(leader)), BOUND * 2)?;
+    fixture.bird.wait_gone(crate::site::PREFIX, Some(node_address(leader)), BOUND * 2)?;
+    let newer = fixture.expect_only(next)?;
     ensure!(newer < med, "MED {newer} does not win against {med}");
     cluster.wait_holder(cluster.site.node(next)?.name(), BOUND).map(drop)
 }

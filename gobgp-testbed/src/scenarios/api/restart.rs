@@ -15,7 +15,7 @@ use crate::parts::router::{Conf, Kind, Router};
 use crate::parts::service::Service;
 use crate::parts::vipcast::Spec;
 use crate::process::Process;
-use crate::scenarios::SOON;
+use crate::scenarios::TIMEOUT;
 use crate::wait;
 
 const RESTARTS: usize = 2;
@@ -23,7 +23,7 @@ const SERVICES: u8 = 6;
 /// The shortest outage, which outlasts every lease.
 const OUTAGE: Duration = Duration::from_secs(5);
 /// How long nothing may move once the server is ready: more than a lease duration.
-const AFTERMATH: Duration = Duration::from_secs(8);
+const OBSERVATION: Duration = Duration::from_secs(8);
 const API_START: Duration = Duration::from_secs(240);
 /// Parts of the messages that blame the account.
 const ADVICE: [&str; 5] = ["add the rule", "not permitted", "renew the token", "allow anonymous", "_denied"];
@@ -35,7 +35,7 @@ struct Ownership {
     owners: Vec<Vec<u8>>,
 }
 
-struct Stage {
+struct Fixture {
     /// The router in BGP mode.
     router: Option<Rc<Router>>,
     /// The control-plane VIP, then the addresses of the Services.
@@ -68,10 +68,10 @@ fn run(cluster: &mut Cluster, addresses: Vec<IpAddr>, router: Option<Rc<Router>>
         let spec = spec(cluster, number, router.as_deref())?.flag("address", vip);
         vipcasts.push(cluster.site.vipcast(number, &spec)?);
     }
-    let stage = Stage { router, addresses, vipcasts };
-    let before = stage.settle(cluster)?;
+    let fixture = Fixture { router, addresses, vipcasts };
+    let before = fixture.settle(cluster)?;
     for restart in 1..=RESTARTS {
-        stage.restart(cluster, &before).with_context(|| format!("restart {restart}"))?;
+        fixture.restart(cluster, &before).with_context(|| format!("restart {restart}"))?;
     }
     Ok(())
 }
@@ -87,11 +87,11 @@ fn spec(cluster: &Cluster, number: u8, router: Option<&Router>) -> Result<Spec> 
         .switch("servicesElection")
         .flag("k8sConfigPath", cluster.kubeconfig(1)?.display())
         .flag("controlPlaneHealthCheckAddress", format!("https://{}:{PORT}/readyz", Net::Management.v4(11)))
-        .flag("controlPlaneHealthCheckCAPath", cluster.pki.authority.display())
+        .flag("controlPlaneHealthCheckCAPath", cluster.pki.ca.display())
         .flag("controlPlaneHealthCheckPeriodSeconds", 1))
 }
 
-impl Stage {
+impl Fixture {
     fn ownership(&self, cluster: &Cluster) -> Result<Ownership> {
         let mut holders = Vec::new();
         for name in ["plndr-cp-lock", "plndr-svcs-lock"] {
@@ -120,7 +120,7 @@ impl Stage {
 
     /// Waits until each address has one owner and each node has a Service, so that no planned move is left.
     fn settle(&self, cluster: &Cluster) -> Result<Ownership> {
-        wait::until("the Services to be spread over the nodes", SOON * 3, || {
+        wait::until("the Services to be spread over the nodes", TIMEOUT * 3, || {
             let ownership = self.ownership(cluster)?;
             ensure!(ownership.owners.iter().all(|nodes| nodes.len() == 1), "{ownership:?}");
             let serves = |number: u8| ownership.owners.iter().skip(1).any(|nodes| nodes.contains(&number));
@@ -143,15 +143,15 @@ impl Stage {
         wait::holds("all nodes to keep running", OUTAGE, || self.vipcasts.iter().try_for_each(|one| one.alive()))?;
         server.restart()?;
         server.wait_ready(API_START)?;
-        wait::holds("all nodes to leave the addresses to their owners", AFTERMATH, || {
-            self.undisturbed(&marks, before)
+        wait::holds("all nodes to leave the addresses to their owners", OBSERVATION, || {
+            self.expect_unchanged(&marks, before)
         })?;
-        wait::until("the owners to serve again", SOON, || self.expect(cluster, before))?;
-        self.undisturbed(&marks, before)
+        wait::until("the owners to serve again", TIMEOUT, || self.expect(cluster, before))?;
+        self.expect_unchanged(&marks, before)
     }
 
     /// Fails if a node has logged permission advice or served another node's address since its mark.
-    fn undisturbed(&self, marks: &[u64], before: &Ownership) -> Result<()> {
+    fn expect_unchanged(&self, marks: &[u64], before: &Ownership) -> Result<()> {
         for ((vipcast, mark), number) in self.vipcasts.iter().zip(marks).zip(1..) {
             let log = vipcast.log().since(*mark);
             let advice = log.lines().find(|line| ADVICE.iter().any(|text| line.contains(text)));

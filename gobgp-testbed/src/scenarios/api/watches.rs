@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 
-use super::{all_named, figure};
+use super::{all_servers_listed, print_timing};
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::events::event;
@@ -17,7 +17,7 @@ use crate::parts::router::{Conf, Kind, Router};
 use crate::parts::service::Service;
 use crate::parts::vipcast::Spec;
 use crate::process::Process;
-use crate::scenarios::{SOON, services};
+use crate::scenarios::{TIMEOUT, services};
 use crate::wait;
 
 /// The longest time from a change to its route.
@@ -27,26 +27,26 @@ const SECOND: &str = "10.90.0.2";
 const UNDONE: &str = "10.90.0.3";
 
 /// vipcast runs on n2 as on a worker, and watches n1's API server.
-struct Stage {
+struct Fixture {
     bird: Rc<Router>,
     vipcast: Rc<Process>,
     /// A client for n3's API server.
     api: Api,
 }
 
-impl Stage {
+impl Fixture {
     fn start(cluster: &mut Cluster, arrange: fn(Spec) -> Spec) -> Result<Self> {
-        all_named(cluster)?;
+        all_servers_listed(cluster)?;
         let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
         let api = cluster.api(3)?;
         // Nothing listens on n2's loopback at this port.
         let spec = services::spec(cluster, 2, &[&bird])?.flag("port", PORT + 1);
         let spec = arrange(spec.flag("k8sConfigPath", cluster.kubeconfig(1)?.display()));
         let vipcast = cluster.site.vipcast(2, &spec)?;
-        vipcast.wait_log(&event("api_endpoints").field_has("endpoints", Net::Management.v4(13)), SOON)?;
-        let stage = Self { bird, vipcast, api };
-        stage.add_service(FIRST)?;
-        Ok(stage)
+        vipcast.wait_log(&event("api_endpoints").field_has("endpoints", Net::Management.v4(13)), TIMEOUT)?;
+        let fixture = Self { bird, vipcast, api };
+        fixture.add_service(FIRST)?;
+        Ok(fixture)
     }
 
     /// Creates a Service, and returns the time from then until its route.
@@ -54,13 +54,13 @@ impl Stage {
         let service = Service::at(&self.api, &format!("web-{}", address.replace('.', "-")), address)?;
         service.set_endpoints("a", &[("n2", true, true)])?;
         let created = clock::now();
-        self.bird.wait_best(&format!("{address}/32"), node_address(2), SOON)?;
+        self.bird.wait_best(&format!("{address}/32"), node_address(2), TIMEOUT)?;
         Ok(clock::since(created))
     }
 
     fn expect_prompt_route(&self, fault: &str) -> Result<()> {
         let delay = self.add_service(SECOND)?;
-        figure(&format!("new Service to its route after {fault}"), delay);
+        print_timing(&format!("new Service to its route after {fault}"), delay);
         timing!(delay <= BOUND, "the route took {delay:?}");
         Ok(())
     }
@@ -72,16 +72,16 @@ fn with_election(spec: Spec) -> Spec {
 
 /// Without an election the node sends no request that could fail, so only TCP keepalive notices.
 pub(in crate::scenarios) fn watch_power_loss(cluster: &mut Cluster) -> Result<()> {
-    let stage = Stage::start(cluster, |spec| spec)?;
+    let fixture = Fixture::start(cluster, |spec| spec)?;
     cluster.site.lab.cut(cluster.site.node(1)?, Net::Management, Cut::Both)?;
-    stage.expect_prompt_route("the API server's host went silent")
+    fixture.expect_prompt_route("the API server's host went silent")
 }
 
 /// The kernel still answers keepalive probes, so only the lease renewals notice.
 pub(in crate::scenarios) fn watch_frozen(cluster: &mut Cluster) -> Result<()> {
-    let stage = Stage::start(cluster, with_election)?;
+    let fixture = Fixture::start(cluster, with_election)?;
     cluster.server(1)?.process()?.freeze()?;
-    stage.expect_prompt_route("the API server froze")
+    fixture.expect_prompt_route("the API server froze")
 }
 
 /// The API servers keep running, so their watch caches stay ahead of etcd.
@@ -93,19 +93,19 @@ pub(in crate::scenarios) fn watch_restored(cluster: &mut Cluster) -> Result<()> 
 }
 
 fn restore(cluster: &mut Cluster) -> Result<()> {
-    let stage = Stage::start(cluster, with_election)?;
+    let fixture = Fixture::start(cluster, with_election)?;
     let snapshot = cluster.site.lab.run.dir().join("one-service.db");
     cluster.etcd.snapshot(&snapshot)?;
     // etcd must stay behind the caches until the scenario ends.
     cluster.etcd.advance_revision(500)?;
-    stage.add_service(UNDONE)?;
+    fixture.add_service(UNDONE)?;
     cluster.etcd.restore(&snapshot)?;
     for server in &cluster.servers {
-        server.wait_ready(SOON)?;
+        server.wait_ready(TIMEOUT)?;
     }
     // Each resource has its own connection to etcd.
-    wait::until("Leases to be readable", SOON, || stage.api.lease_at(&format!("{LEASES}/plndr-svcs-lock")))?;
-    stage.expect_prompt_route("an etcd restore")?;
-    stage.bird.wait_gone(&format!("{UNDONE}/32"), None, SOON)?;
-    stage.vipcast.wait_log(&event("watch_cache_stale").field("kind", "services"), SOON).map(drop)
+    wait::until("Leases to be readable", TIMEOUT, || fixture.api.lease_at(&format!("{LEASES}/plndr-svcs-lock")))?;
+    fixture.expect_prompt_route("an etcd restore")?;
+    fixture.bird.wait_gone(&format!("{UNDONE}/32"), None, TIMEOUT)?;
+    fixture.vipcast.wait_log(&event("watch_cache_stale").field("kind", "services"), TIMEOUT).map(drop)
 }

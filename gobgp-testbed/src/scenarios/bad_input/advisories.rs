@@ -7,7 +7,7 @@ use super::super::conformance::update::{
     as_path, attribute_on_two_octets, discarded, next_hop, origin, reach_value, refused, route, route6, stays,
     two_octets, withdrawn,
 };
-use super::{AS, At, Case, Then, open_with, play};
+use super::{AS, Case, Expected, SessionState, open_with, run_cases};
 use crate::parts::scripted::wire::{
     attribute, capabilities, capability, header, message, open_raw, route_refresh, update,
 };
@@ -15,8 +15,8 @@ use crate::scenarios::conformance::{HOLD, ID};
 use crate::site::Site;
 
 pub(in super::super) fn opens(site: &mut Site) -> Result<()> {
-    let refused = |name, bytes, error, data: &[u8]| Case::refused(name, At::OpenSent, bytes, error, data);
-    let confirmed = |name, bytes| Case::new(name, At::OpenSent, bytes, Then::Confirmed);
+    let refused = |name, bytes, error, data: &[u8]| Case::refused(name, SessionState::OpenSent, bytes, error, data);
+    let confirmed = |name, bytes| Case::new(name, SessionState::OpenSent, bytes, Expected::Confirmed);
     let raw = |rest: &[u8]| open_raw(4, AS, HOLD, ID, rest);
     let with = |more: Vec<u8>| open_with(AS, HOLD, &[capabilities(AS.into()), more].concat());
     let cases = [
@@ -46,11 +46,11 @@ pub(in super::super) fn opens(site: &mut Site) -> Result<()> {
         refused("bio-rd, holo: lengths of 0", header(0, 1, &[]), (1, 2), &[0, 0]),
         refused("rustbgpd: looks into an UPDATE before the OPEN", update(&[], &[0x40], &[33]), (5, 1), &[2]),
     ];
-    play(site, &cases)
+    run_cases(site, &cases)
 }
 
 pub(in super::super) fn updates(site: &mut Site) -> Result<()> {
-    play(site, &[gobgp(), frr_updates(), frr_families(), others()].concat())
+    run_cases(site, &[gobgp(), frr_updates(), frr_families(), others()].concat())
 }
 
 /// In place of `NEXT_HOP`.

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::super::SOON;
-use super::super::expect::{Watch, figure};
+use super::super::TIMEOUT;
+use super::super::expect::{Watch, print_timing};
 use super::{FAST, NODE, Pair, holdings, send_down};
 use crate::events::event;
 use crate::lab::{Cut, Net};
-use crate::parts::capture::{Capture, What};
+use crate::parts::capture::{Capture, EventKind};
 use crate::parts::router::Kind;
 use crate::site::{PREFIX, Site};
 use crate::{clock, wait};
@@ -22,41 +22,42 @@ const BOUNCES: u64 = 20;
 pub(in super::super) fn cut(site: &mut Site) -> Result<()> {
     let pairs = Pair::start(site, &[Kind::Frr, Kind::Bird], FAST)?;
     let node = site.node(NODE)?.clone();
-    let (silence, word) = ("150 ms", "Control Detection Time Expired");
+    let (outage, word) = ("150 ms", "Control Detection Time Expired");
     // Where what comes to the node is dropped, what it sends arrives: so the Cease can be seen to leave. Where what it
     // sends is dropped, the router notices first, and says so.
-    for (cut, cause) in [(Cut::Both, silence), (Cut::ToHost, silence), (Cut::FromHost, word)] {
+    for (cut, cause) in [(Cut::Both, outage), (Cut::ToHost, outage), (Cut::FromHost, word)] {
         let capture = Capture::start(&node, Net::Data)?;
         let watches: Vec<Watch<'_>> = pairs.iter().map(|pair| Watch::new(&pair.vipcast, pair.peer)).collect();
         let mark = pairs.first().context("a pair")?.vipcast.log().mark();
         let start = clock::now();
         site.lab.cut(&node, Net::Data, cut)?;
         for (pair, watch) in pairs.iter().zip(&watches) {
-            let said = pair.wait_log(mark, event("bfd_down").field_has("reason", cause))?;
-            let noticed = moment(&said)?.saturating_sub(start);
-            figure(&format!("{cut:?} partition, {}: detection time", pair.router.kind()), noticed);
+            let output = pair.wait_log(mark, event("bfd_down").field_has("reason", cause))?;
+            let noticed = log_time(&output)?.saturating_sub(start);
+            print_timing(&format!("{cut:?} partition, {}: detection time", pair.router.kind()), noticed);
             let reason = watch.wait_failure()?;
             // Its own Cease may overtake what its BFD says.
             if cut != Cut::FromHost || !reason.contains("received NOTIFICATION: Cease") {
                 ensure!(reason.contains("sent NOTIFICATION: Cease/BFD Down (6/10)"), "the reason is {reason:?}");
-                let is_cease =
-                    |seen: &crate::parts::capture::Seen| seen.to == pair.peer && seen.what == What::Notification(6, 10);
-                capture.wait("Cease 6/10", start, SOON, is_cease)?;
+                let is_cease = |seen: &crate::parts::capture::CapturedEvent| {
+                    seen.to == pair.peer && seen.what == EventKind::Notification(6, 10)
+                };
+                capture.wait("Cease 6/10", start, TIMEOUT, is_cease)?;
             }
-            pair.router.wait_gone(PREFIX, Some(pair.node), SOON)?;
+            pair.router.wait_gone(PREFIX, Some(pair.node), TIMEOUT)?;
         }
         site.lab.heal(&node, Net::Data, cut)?;
         let healed = clock::now();
         for pair in &pairs {
             pair.wait_up()?;
-            figure(&format!("{}: link recovery to route", pair.router.kind()), clock::since(healed));
+            print_timing(&format!("{}: link recovery to route", pair.router.kind()), clock::since(healed));
         }
     }
     Ok(())
 }
 
 /// When a line was written.
-pub(crate) fn moment(line: &str) -> Result<Duration> {
+pub(crate) fn log_time(line: &str) -> Result<Duration> {
     clock::from_text(line.split_whitespace().next().unwrap_or_default())
 }
 
@@ -73,16 +74,16 @@ pub(in super::super) fn bounces(site: &mut Site) -> Result<()> {
         pair.router.kill();
         pair.wait_log(mark, event("bfd_down"))?;
         pair.router.restart()?;
-        let up = pair.router.wait_bfd(pair.node, "up", SOON, |session| session.is_up());
+        let up = pair.router.wait_bfd(pair.node, "up", TIMEOUT, |session| session.is_up());
         up.with_context(|| format!("bounce {bounce}"))?;
     }
     let each = clock::since(start) / u32::try_from(BOUNCES)?;
-    figure("router killed to BFD up, mean", each);
+    print_timing("router killed to BFD up, mean", each);
     // The session waits for the back-off of a path that comes and goes.
     pair.wait_up()?;
     let seen = [count(event("bfd_down")), count(event("bfd_state").field("to", "Up"))];
     ensure!(seen == [BOUNCES as usize; 2], "{seen:?} failures and recoveries in {BOUNCES} bounces");
-    wait::until("no more threads and files than before", SOON, || {
+    wait::until("no more threads and files than before", TIMEOUT, || {
         let now = holdings(&pair.vipcast)?;
         ensure!(now.0 <= before.0 && now.1 <= before.1, "threads and files: {now:?}, before {before:?}");
         Ok(())
@@ -103,7 +104,7 @@ pub(in super::super) fn spoofed(site: &mut Site) -> Result<()> {
     pair.wait_log(mark, event("bfd_packet_ignored").field_has("reason", "TTL 254, expected 255"))?;
     wait::holds("BFD and the session", Duration::from_secs(1), || {
         pair.vipcast.never_logged_since(mark, &event("bfd_state"))?;
-        watch.undisturbed()
+        watch.expect_unchanged()
     })?;
     // The same packet from the router's own host does end it: it was a good one but for its TTL.
     send_down(pair.router.host(), pair.peer, (pair.node, 3784), 255)?;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::super::SOON;
+use super::super::TIMEOUT;
 use super::super::expect::Watch;
 use super::{FAST, NODE, Pair, peer_text, send_down};
 use crate::events::{Pattern, event};
@@ -73,12 +73,12 @@ pub(in super::super) fn never_up(site: &mut Site) -> Result<()> {
     let capture = Capture::of(site.node(NODE)?, Net::Data, "udp port 3784")?;
     let vipcast = site.vipcast(NODE, &spec)?;
     for router in &routers {
-        router.wait_best(PREFIX, node, SOON)?;
+        router.wait_best(PREFIX, node, TIMEOUT)?;
     }
     let watches = KINDS.map(|kind| Watch::new(&vipcast, kind.address()));
     wait::holds("the sessions without BFD", WINDOW, || {
-        watches.iter().try_for_each(Watch::undisturbed)?;
-        routers.iter().try_for_each(|router| router.wait_best(PREFIX, node, SOON).map(drop))
+        watches.iter().try_for_each(Watch::expect_unchanged)?;
+        routers.iter().try_for_each(|router| router.wait_best(PREFIX, node, TIMEOUT).map(drop))
     })?;
     let seen = capture.datagrams()?;
     for kind in KINDS {
@@ -89,12 +89,12 @@ pub(in super::super) fn never_up(site: &mut Site) -> Result<()> {
 
 /// Both ends use the port for several hops. A packet that arrives there with one TTL too few is ignored and said; with
 /// one more it counts, so it was a good one but for its TTL.
-pub(super) fn spoofed_from_afar(site: &Site, router: &Router, vipcast: &Process, peer: IpAddr) -> Result<()> {
+pub(super) fn spoofed_remotely(site: &Site, router: &Router, vipcast: &Process, peer: IpAddr) -> Result<()> {
     /// `multihop` of a peer is 50 hops, and packets set out with 64 or more.
     const LEAST: u32 = 64 - 49;
     let node = node_address(NODE);
     let capture = Capture::of(site.node(NODE)?, Net::Data, &format!("udp and host {peer}"))?;
-    wait::until("BFD packets both ways", SOON, || {
+    wait::until("BFD packets both ways", TIMEOUT, || {
         let seen = capture.datagrams()?;
         ensure!(seen.iter().all(|seen| seen.port == MULTIHOP), "not all are for port {MULTIHOP}: {seen:?}");
         let has = |from: IpAddr, to: IpAddr| seen.iter().any(|seen| (seen.from, seen.to) == (from, to));
@@ -106,11 +106,11 @@ pub(super) fn spoofed_from_afar(site: &Site, router: &Router, vipcast: &Process,
     // The router between takes one.
     send_down(router.host(), peer, (node, MULTIHOP), LEAST)?;
     let expected = format!("TTL {}, expected {LEAST} or more", LEAST - 1);
-    vipcast.wait_log_since(mark, &of_peer(event("bfd_packet_ignored")).field_has("reason", expected), SOON)?;
+    vipcast.wait_log_since(mark, &of_peer(event("bfd_packet_ignored")).field_has("reason", expected), TIMEOUT)?;
     wait::holds("BFD and the session", Duration::from_secs(1), || {
         vipcast.never_logged_since(mark, &of_peer(event("bfd_state")))?;
-        watch.undisturbed()
+        watch.expect_unchanged()
     })?;
     send_down(router.host(), peer, (node, MULTIHOP), LEAST + 1)?;
-    vipcast.wait_log_since(mark, &of_peer(event("bfd_down")).field_has("reason", "Down"), SOON).map(drop)
+    vipcast.wait_log_since(mark, &of_peer(event("bfd_down")).field_has("reason", "Down"), TIMEOUT).map(drop)
 }

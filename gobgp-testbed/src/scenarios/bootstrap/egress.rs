@@ -11,14 +11,14 @@ use crate::parts::egress::{ALL_NODES, EGRESS, server};
 use crate::parts::kubeadm::{Kubeadm, POD_TIMEOUT};
 use crate::parts::node::BUSYBOX;
 use crate::parts::service::ADDRESSES;
-use crate::parts::witness::{PORT, Witness};
-use crate::scenarios::expect::figure;
+use crate::parts::witness::{PORT, SourceServer};
+use crate::scenarios::expect::print_timing;
 use crate::site::Site;
 use crate::{clock, wait};
 
 /// The pod never becomes ready, and connects to the server every 20 ms.
 pub(super) fn run(site: &Site, cluster: &Kubeadm) -> Result<()> {
-    let (witness, vip) = (Witness::start(&site.lab.client)?, IpAddr::V4(Net::Data.v4(81)));
+    let (source_server, vip) = (SourceServer::start(&site.lab.client)?, IpAddr::V4(Net::Data.v4(81)));
     cluster.apply(&json!({
         "apiVersion": "v1", "kind": "Service",
         "metadata": {"name": "mail", "annotations": {ADDRESSES: vip, EGRESS: "true", ALL_NODES: "true"}},
@@ -34,13 +34,13 @@ pub(super) fn run(site: &Site, cluster: &Kubeadm) -> Result<()> {
     }))?;
     let mut first = None;
     while !wait::until("a connection from the pod", POD_TIMEOUT, || {
-        let sources = witness.take_sources();
+        let sources = source_server.take_sources();
         ensure!(!sources.is_empty(), "there is none");
         Ok(sources.contains(&vip))
     })? {
         ensure!(clock::since(*first.get_or_insert_with(clock::now)) < POD_TIMEOUT, "the pod does not leave with {vip}");
     }
-    figure(
+    print_timing(
         "a new pod's first connection to its first with the Service's address",
         first.map_or(Duration::ZERO, clock::since),
     );

@@ -10,8 +10,8 @@ use crate::outcome::{SetupFailed, timing};
 use crate::parts::node::{self, Node, PREFLIGHT};
 use crate::parts::probe::Probe;
 use crate::parts::router::Kind;
-use crate::scenarios::SOON;
-use crate::scenarios::expect::figure;
+use crate::scenarios::TIMEOUT;
+use crate::scenarios::expect::print_timing;
 use crate::scenarios::readme;
 use crate::site::Site;
 use crate::{clock, lan, wait};
@@ -38,26 +38,26 @@ pub(super) fn as_documented(site: &mut Site) -> Result<()> {
         machine.run(manifest)?;
         machine.run(&format!("{join} {PREFLIGHT}"))?;
     }
-    wait::until("the other nodes to be healthy", SOON, || {
+    wait::until("the other nodes to be healthy", TIMEOUT, || {
         let status = first.run(look)?;
         ensure!(status.contains("held by this node, n1") && status.contains("healthy candidates: n2, n3"), "{status}");
         Ok(())
     })?;
     let probe = Probe::start(&site.lab.client, lan::vip(), Duration::from_millis(10))?;
-    probe.wait_answer(1, Duration::ZERO, SOON)?;
+    probe.wait_answer(1, Duration::ZERO, TIMEOUT)?;
     let off = clock::now();
     site.lab.power_off(site.node(1)?)?;
     first.power_off();
-    wait::until("another machine to answer", SOON, || {
+    wait::until("another machine to answer", TIMEOUT, || {
         let answered = probe.answered_by(off)?;
         ensure!(answered.keys().any(|node| matches!(node, Some(2 | 3))), "{answered:?}");
         Ok(())
     })?;
-    let silence = probe.silence(off, clock::now())?;
-    figure("outage after power loss on the first node", silence);
-    timing!(silence < REBOOT, "the outage lasted {silence:?}");
+    let outage = probe.longest_gap(off, clock::now())?;
+    print_timing("outage after power loss on the first node", outage);
+    timing!(outage < REBOOT, "the outage lasted {outage:?}");
     let url = format!("https://{}:6443/readyz", lan::vip());
-    wait::until("the API server behind the address", SOON, || site.lab.client.exec("curl", &["-fsSk", &url]))?;
+    wait::until("the API server behind the address", TIMEOUT, || site.lab.client.exec("curl", &["-fsSk", &url]))?;
     Ok(())
 }
 
@@ -84,13 +84,13 @@ pub(super) fn packages(site: &mut Site) -> Result<()> {
     {
         let from = clock::now();
         machine.run(install)?;
-        figure(install.trim(), probe.wait_answer(1, from, SOON)?.saturating_sub(from));
+        print_timing(install.trim(), probe.wait_answer(1, from, TIMEOUT)?.saturating_sub(from));
         machine.run("kubectl -n kube-system rollout status daemonset kube-vip-ds --timeout 30s")?;
         let server = format!("curl -fsS --cacert /etc/kubernetes/pki/ca.crt https://{}:6443/readyz", lan::vip());
         wait::until("the API server to have a certificate for the address", MINUTE, || machine.run(&server))?;
         machine.run(remove)?;
         let node = site.node(1)?;
-        wait::until("it to leave", SOON, || node.expect_address(Net::Data.device(), lan::vip(), false))?;
+        wait::until("it to leave", TIMEOUT, || node.expect_address(Net::Data.device(), lan::vip(), false))?;
     }
     service(machine, &probe)
 }
@@ -119,8 +119,8 @@ fn service(machine: &Node, probe: &Probe) -> Result<()> {
     machine.run("kubectl taint node --all node-role.kubernetes.io/control-plane-")?;
     let from = clock::now();
     machine.run(&format!("{commands}\nkubectl apply -f - <<'EOF'\n{service}---\n{POD}\nEOF"))?;
-    figure("the documented Service", probe.wait_answer(1, from, SOON)?.saturating_sub(from));
-    wait::until("its status", SOON, || {
+    print_timing("the documented Service", probe.wait_answer(1, from, TIMEOUT)?.saturating_sub(from));
+    wait::until("its status", TIMEOUT, || {
         let status = machine.run("kubectl get service web -o jsonpath={.status.loadBalancer.ingress}")?;
         ensure!(status.contains(&format!("\"ip\":\"{}\"", lan::vip())), "{status}");
         Ok(())
@@ -133,10 +133,10 @@ fn adapted(text: &str) -> String {
 }
 
 /// Runs `kubeadm init` with these arguments, and returns the join command for control-plane nodes.
-pub(super) fn init_with(machine: &Node, words: &str) -> Result<String> {
-    let said = machine.run(&format!("kubeadm init {PREFLIGHT} {words}"))?;
-    let join = said.split("\n\n").find(|part| part.contains("--certificate-key"));
-    join.map(str::to_owned).with_context(|| format!("no join command in the output: {said}"))
+pub(super) fn init_with(machine: &Node, args: &str) -> Result<String> {
+    let output = machine.run(&format!("kubeadm init {PREFLIGHT} {args}"))?;
+    let join = output.split("\n\n").find(|part| part.contains("--certificate-key"));
+    join.map(str::to_owned).with_context(|| format!("no join command in the output: {output}"))
 }
 
 /// Starts `count` nodes and imports the Kubernetes and vipcast images.

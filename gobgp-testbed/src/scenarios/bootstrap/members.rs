@@ -12,7 +12,7 @@ use crate::lan;
 use crate::parts::node::{Node, PREFLIGHT};
 use crate::parts::probe::Probe;
 use crate::parts::router::Kind;
-use crate::scenarios::SOON;
+use crate::scenarios::TIMEOUT;
 use crate::site::Site;
 use crate::wait;
 
@@ -40,7 +40,7 @@ pub(super) fn as_documented(site: &mut Site) -> Result<()> {
     let join = init_with(first, init)?;
     second.run(&format!("{join} {PREFLIGHT}"))?;
     let url = format!("https://{}:8443/readyz", lan::vip());
-    wait::until("an API server behind the load balancer", SOON, || site.lab.client.exec("curl", &["-fsSk", &url]))?;
+    wait::until("an API server behind the load balancer", TIMEOUT, || site.lab.client.exec("curl", &["-fsSk", &url]))?;
     Ok(())
 }
 
@@ -62,13 +62,13 @@ fn elect(site: &Site, machines: &[Node], probe: &Probe) -> Result<()> {
     for (number, machine) in (1..=3).zip(machines).rev() {
         let own = |number| format!("localPeer: {{id: server{number}, address: {}", member(number).1);
         let correct = format!("sed -i 's/{}/{}/' vipcast.yaml", own(1), own(number));
-        let said = machine.run(&format!("{WARNED}\ncp {examples}/* {directory}/* .\n{correct}\n{start}"))?;
+        let output = machine.run(&format!("{WARNED}\ncp {examples}/* {directory}/* .\n{correct}\n{start}"))?;
         match number {
-            2 => wait::until("one of two to have the address", SOON, || {
+            2 => wait::until("one of two to have the address", TIMEOUT, || {
                 ensure!(!probe.answered_by(Duration::ZERO)?.is_empty(), "no reply");
                 Ok(())
             })?,
-            1 => ensure!(said.contains("held by"), "{said}"),
+            1 => ensure!(output.contains("held by"), "{output}"),
             _ => {}
         }
     }

@@ -16,7 +16,7 @@ use crate::lab::{Net, node_address};
 use crate::parts::kubeadm::{Kubeadm, POD_TIMEOUT};
 use crate::parts::readme::{ROUTER, manifest_command};
 use crate::parts::router::Conf;
-use crate::scenarios::SOON;
+use crate::scenarios::TIMEOUT;
 use crate::site::{Site, step};
 use crate::{lan, wait};
 
@@ -48,7 +48,7 @@ pub(super) fn run(site: &mut Site) -> Result<()> {
         site.node(1)?.expect_address(Net::Data.device(), vip, false)?;
         let service = IpAddr::from([10, 88, 0, 80]);
         expose(&cluster, "--bgp", service)?;
-        router.wait_best(&format!("{service}/32"), node_address(2), SOON)?;
+        router.wait_best(&format!("{service}/32"), node_address(2), TIMEOUT)?;
         observe(site, &cluster, service, &BTreeSet::new())
     })
 }
@@ -68,7 +68,8 @@ fn expect_own_etcd_address(cluster: &Kubeadm) -> Result<()> {
 /// Both nodes drop connections to a port that the firewall does not list.
 fn expect_firewall(site: &Site) -> Result<()> {
     for address in [1, 2].map(|number| SocketAddr::new(node_address(number), METRICS_PORT)) {
-        let result = site.lab.client.inside(|| Ok(TcpStream::connect_timeout(&address, Duration::from_millis(300))))?;
+        let result =
+            site.lab.client.in_namespace(|| Ok(TcpStream::connect_timeout(&address, Duration::from_millis(300))))?;
         ensure!(result.is_err_and(|error| error.kind() == ErrorKind::TimedOut), "{address} is not filtered");
     }
     Ok(())
@@ -97,7 +98,7 @@ fn observe(site: &Site, cluster: &Kubeadm, service: IpAddr, known: &BTreeSet<Str
         ensure!(api.contains("gitVersion") && web.trim() == "web", "unexpected responses: {api:?} and {web:?}");
         Ok(())
     };
-    wait::until("both VIPs to answer", SOON, request_both)?;
+    wait::until("both VIPs to answer", TIMEOUT, request_both)?;
     wait::holds("both VIPs answering", OBSERVATION, request_both)?;
     cluster.expect_own_node_addresses()?;
     let warnings = &cluster.vipcast_warnings(2)? - known;

@@ -10,7 +10,7 @@ use crate::events::event;
 use crate::lab::{VIP, node_address};
 use crate::parts::apiserver;
 use crate::parts::router::{Conf, Kind};
-use crate::scenarios::SOON;
+use crate::scenarios::TIMEOUT;
 use crate::site::PREFIX;
 
 const NAME: &str = "cp.example.org";
@@ -30,16 +30,16 @@ pub(super) fn name_and_port(cluster: &mut Cluster) -> Result<()> {
         server.listen_at(port)?;
         server.wait_ready(START)?;
         let vipcast = with_etc(cluster, 1, &etc, &spec.clone().flag("port", port))?;
-        bird.wait_best(PREFIX, node_address(1), SOON)?;
+        bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
         vipcast
             .never_logged(&event("api_endpoints").field_has("endpoints", NAME))
             .context("vipcast calls the API through its own VIP")?;
         vipcast.term()?;
-        vipcast.wait_exit(SOON)?;
-        bird.wait_gone(PREFIX, None, SOON)?;
+        vipcast.wait_exit(TIMEOUT)?;
+        bird.wait_gone(PREFIX, None, TIMEOUT)?;
     }
     let vipcast = with_etc(cluster, 1, &etc, &spec)?;
-    vipcast.wait_log(&event("api_endpoint_warning").level("WARN").mentions("--port 443"), SOON).map(drop)
+    vipcast.wait_log(&event("api_endpoint_warning").level("WARN").mentions("--port 443"), TIMEOUT).map(drop)
 }
 
 /// Neither is named: the default is kubeadm's, which is absent.
@@ -54,9 +54,9 @@ pub(super) fn k3s_and_rke2(cluster: &mut Cluster) -> Result<()> {
         let server = format!("https://127.0.0.1:{}", apiserver::PORT);
         cluster.pki.kubeconfig(&path, &server, &kubeadm.super_admin)?;
         let vipcast = with_etc(cluster, 1, &etc, &spec)?;
-        bird.wait_best(PREFIX, node_address(1), SOON)?;
-        vipcast.leave(SOON)?;
-        bird.wait_gone(PREFIX, None, SOON)?;
+        bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
+        vipcast.terminate(TIMEOUT)?;
+        bird.wait_gone(PREFIX, None, TIMEOUT)?;
     }
     Ok(())
 }

@@ -15,9 +15,9 @@ use crate::parts::api::Api;
 use crate::parts::apiserver;
 use crate::parts::router::{Conf, Kind, Router};
 use crate::process::Process;
-use crate::scenarios::SOON;
+use crate::scenarios::TIMEOUT;
 use crate::scenarios::control::Control;
-use crate::scenarios::expect::figure;
+use crate::scenarios::expect::print_timing;
 use crate::site::PREFIX;
 use crate::{clock, wait};
 
@@ -25,14 +25,14 @@ fn denied() -> Pattern {
     event("api_call_failed").level("WARN").field_has("reason", "403")
 }
 
-struct Stage {
+struct Fixture {
     bird: Rc<Router>,
     kubeadm: Kubeadm,
     vipcast: Rc<Process>,
 }
 
 /// One API server, ready, and a vipcast on its node whose admin.conf may do nothing.
-fn stage(cluster: &mut Cluster, super_admin: bool) -> Result<Stage> {
+fn fixture(cluster: &mut Cluster, super_admin: bool) -> Result<Fixture> {
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let kubeadm = Kubeadm::on(cluster, 1)?;
     unbind(cluster)?;
@@ -42,29 +42,29 @@ fn stage(cluster: &mut Cluster, super_admin: bool) -> Result<Stage> {
         kubeadm.write(cluster, "super-admin.conf", &kubeadm.super_admin)?;
     }
     let vipcast = cluster.site.vipcast(1, &kubeadm.spec(cluster, 1, &bird)?)?;
-    bird.wait_established(node_address(1), SOON)?;
-    Ok(Stage { bird, kubeadm, vipcast })
+    bird.wait_established(node_address(1), TIMEOUT)?;
+    Ok(Fixture { bird, kubeadm, vipcast })
 }
 
 pub(super) fn late(cluster: &mut Cluster) -> Result<()> {
-    let Stage { bird, vipcast, .. } = stage(cluster, false)?;
-    vipcast.wait_log(&denied(), SOON)?;
+    let Fixture { bird, vipcast, .. } = fixture(cluster, false)?;
+    vipcast.wait_log(&denied(), TIMEOUT)?;
     wait::holds("nothing to be bound or announced", Duration::from_secs(2), || expect_silence(cluster, &bird, 1))?;
     bind(&cluster.api(1)?)?;
     let bound = clock::now();
-    bird.wait_best(PREFIX, node_address(1), SOON)?;
-    figure("the binding to the route", clock::since(bound));
+    bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
+    print_timing("the binding to the route", clock::since(bound));
     vipcast.never_logged(&event("bootstrap_bind"))?;
     unbind(cluster)
 }
 
 pub(super) fn through_the_vip(cluster: &mut Cluster) -> Result<()> {
     let began = clock::now();
-    let Stage { bird, kubeadm, vipcast } = stage(cluster, false)?;
-    vipcast.wait_log(&denied(), SOON)?;
-    vipcast.wait_log(&event("bootstrap_bind").level("WARN"), SOON)?;
+    let Fixture { bird, kubeadm, vipcast } = fixture(cluster, false)?;
+    vipcast.wait_log(&denied(), TIMEOUT)?;
+    vipcast.wait_log(&event("bootstrap_bind").level("WARN"), TIMEOUT)?;
     let node = cluster.site.node(1)?.clone();
-    wait::until("the VIP to be bound", SOON, || node.expect_address("lo", IpAddr::V4(VIP), true))?;
+    wait::until("the VIP to be bound", TIMEOUT, || node.expect_address("lo", IpAddr::V4(VIP), true))?;
     let document = Control::of(&node).wait(began, "/vips/0/bound", &json!(true))?;
     let expected = json!([{
         "address": VIP.to_string(), "wanted": true, "bound": true, "announced_to": [], "withdrawing_from": [],
@@ -79,23 +79,18 @@ pub(super) fn through_the_vip(cluster: &mut Cluster) -> Result<()> {
         Ok(())
     })?;
     let endpoint = format!("https://{VIP}:{}", apiserver::PORT);
-    let kubeadm = Api {
-        host: node.clone(),
-        server: endpoint,
-        authority: cluster.pki.authority.clone(),
-        client: kubeadm.super_admin,
-    };
+    let kubeadm = Api { host: node.clone(), server: endpoint, ca: cluster.pki.ca.clone(), client: kubeadm.super_admin };
     bind(&kubeadm)?;
     let bound = clock::now();
-    bird.wait_best(PREFIX, node_address(1), SOON)?;
-    figure("the binding, made through the VIP, to the route", clock::since(bound));
-    cluster.wait_holder("n1", SOON)?;
+    bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
+    print_timing("the binding, made through the VIP, to the route", clock::since(bound));
+    cluster.wait_holder("n1", TIMEOUT)?;
     node.expect_address("lo", IpAddr::V4(VIP), true)?;
     vipcast.never_logged(&event("address_unbound"))?;
     // What was once granted is no bootstrap, whatever is denied later.
     unbind(cluster)?;
-    bird.wait_gone(PREFIX, None, SOON)?;
-    wait::until("the VIP to be unbound", SOON, || node.expect_address("lo", IpAddr::V4(VIP), false))?;
+    bird.wait_gone(PREFIX, None, TIMEOUT)?;
+    wait::until("the VIP to be unbound", TIMEOUT, || node.expect_address("lo", IpAddr::V4(VIP), false))?;
     wait::holds("nothing to be bound again", Duration::from_secs(8), || expect_silence(cluster, &bird, 1))
 }
 
@@ -110,28 +105,28 @@ pub(super) fn in_the_lan(cluster: &mut Cluster) -> Result<()> {
     let device = Net::Data.device();
     let spec = cluster.lan_spec(1, device)?;
     let vipcast = cluster.site.vipcast(1, &spec.flag("k8sConfigPath", kubeadm.admin_conf().display()))?;
-    vipcast.wait_log(&event("api_call_failed").field_has("endpoint", "https://127.0.0.1:6443"), SOON)?;
+    vipcast.wait_log(&event("api_call_failed").field_has("endpoint", "https://127.0.0.1:6443"), TIMEOUT)?;
     node.expect_address(device, IpAddr::V4(VIP), false)?;
     server(cluster, 1)?.restart()?;
     server(cluster, 1)?.wait_ready(START)?;
     let ready = clock::now();
-    wait::until("the VIP to be bound", SOON, || node.expect_address(device, IpAddr::V4(VIP), true))?;
-    figure("first API response to VIP bound, without permissions", clock::since(ready));
+    wait::until("the VIP to be bound", TIMEOUT, || node.expect_address(device, IpAddr::V4(VIP), true))?;
+    print_timing("first API response to VIP bound, without permissions", clock::since(ready));
     let server = format!("https://{VIP}:{}", apiserver::PORT);
-    let authority = cluster.pki.authority.clone();
-    bind(&Api { host: node.clone(), server, authority, client: kubeadm.super_admin })?;
-    cluster.wait_holder("n1", SOON)?;
+    let ca = cluster.pki.ca.clone();
+    bind(&Api { host: node.clone(), server, ca, client: kubeadm.super_admin })?;
+    cluster.wait_holder("n1", TIMEOUT)?;
     wait::holds("the VIP to stay", Duration::from_secs(6), || node.expect_address(device, IpAddr::V4(VIP), true))?;
     vipcast.never_logged(&event("address_unbound"))?;
     unbind(cluster)
 }
 
 pub(super) fn super_admin(cluster: &mut Cluster) -> Result<()> {
-    let Stage { bird, vipcast, .. } = stage(cluster, true)?;
-    vipcast.wait_log(&event("super_admin_used").level("WARN"), SOON)?;
-    bird.wait_best(PREFIX, node_address(1), SOON)?;
+    let Fixture { bird, vipcast, .. } = fixture(cluster, true)?;
+    vipcast.wait_log(&event("super_admin_used").level("WARN"), TIMEOUT)?;
+    bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     bind(&cluster.api(1)?)?;
-    vipcast.wait_log(&event("super_admin_dropped").level("INFO"), SOON)?;
+    vipcast.wait_log(&event("super_admin_dropped").level("INFO"), TIMEOUT)?;
     wait::holds("the route to stay", Duration::from_secs(4), || {
         ensure!(bird.best(PREFIX)?.is_some(), "BIRD has no route");
         Ok(())

@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 
 use crate::lab::{VIP, VIP6, node_address, node_address6};
 use crate::parts::router::{Conf, Kind};
-use crate::scenarios::SOON;
+use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::PREFIX6;
 use crate::scenarios::inspection::inspect;
 use crate::scenarios::readme::blocks;
@@ -41,15 +41,15 @@ pub(super) fn over_loopback(site: &mut Site) -> Result<()> {
         ensure!(before == ("good".to_owned(), reachable), "{before:?}");
 
         let vipcast = site.vipcast(1, &spec)?;
-        router.wait_best(PREFIX, node_address(1), SOON)?;
-        router.wait_best(PREFIX6, node_address6(1), SOON)?;
+        router.wait_best(PREFIX, node_address(1), TIMEOUT)?;
+        router.wait_best(PREFIX6, node_address6(1), TIMEOUT)?;
         let during = verdict()?;
         let running = "has a session with the running vipcast; not probed".to_owned();
         ensure!(during == ("good".to_owned(), running), "{during:?}");
 
-        vipcast.leave(SOON)?;
-        router.wait_gone(PREFIX, None, SOON)?;
-        router.wait_gone(PREFIX6, None, SOON)?;
+        vipcast.terminate(TIMEOUT)?;
+        router.wait_gone(PREFIX, None, TIMEOUT)?;
+        router.wait_gone(PREFIX6, None, TIMEOUT)?;
     }
     Ok(())
 }

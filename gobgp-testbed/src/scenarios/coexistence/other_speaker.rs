@@ -14,10 +14,10 @@ use crate::outcome::timing;
 use crate::parts::router::{Conf, Kind, Neighbor, Router};
 use crate::parts::vipcast::Spec;
 use crate::process::Process;
-use crate::scenarios::SOON;
+use crate::scenarios::TIMEOUT;
 use crate::scenarios::bfd::{FAST, peer_text};
 use crate::scenarios::control::Control;
-use crate::scenarios::expect::{Undo, Watch, figure};
+use crate::scenarios::expect::{Undo, Watch, print_timing};
 use crate::scenarios::inspection::inspect;
 use crate::site::{PREFIX, Site};
 use crate::{clock, wait};
@@ -32,13 +32,13 @@ const SETTLE: Duration = Duration::from_secs(2);
 /// The interval at which a blocked session checks again, and time for the handshake on a busy machine.
 const TAKEOVER: Duration = Duration::from_secs(2);
 
-struct Stage {
+struct Fixture {
     node: Host,
     routers: Vec<Rc<Router>>,
     spec: Spec,
 }
 
-impl Stage {
+impl Fixture {
     fn new(site: &mut Site) -> Result<Self> {
         let neighbors = [node_address(1), Net::Data.v4(SECOND).into()].map(Neighbor::new).to_vec();
         let mut spec = site.spec(1, &[]);
@@ -51,12 +51,12 @@ impl Stage {
     }
 
     fn wait_route(&self, prefix: &str, next_hop: IpAddr) -> Result<()> {
-        self.routers.iter().try_for_each(|router| router.wait_best(prefix, next_hop, SOON).map(drop))
+        self.routers.iter().try_for_each(|router| router.wait_best(prefix, next_hop, TIMEOUT).map(drop))
     }
 
     /// Changes whenever a router's session with the node's address does.
     fn session_marks(&self) -> Result<Vec<String>> {
-        self.routers.iter().map(|router| router.up_mark(node_address(1))).collect()
+        self.routers.iter().map(|router| router.session_marker(node_address(1))).collect()
     }
 
     fn check(&self, spec: &Spec, verdict: &str, text: &str) -> Result<()> {
@@ -72,7 +72,7 @@ impl Stage {
 fn wait_conflict(vipcast: &Process, mark: u64, reason: &str) -> Result<()> {
     for kind in KINDS {
         let conflict = event("bgp_speaker_conflict").field("peer", format!("{}:179", kind.address()));
-        vipcast.wait_log_since(mark, &conflict.field_has("reason", reason).mentions("--sourceIP"), SOON)?;
+        vipcast.wait_log_since(mark, &conflict.field_has("reason", reason).mentions("--sourceIP"), TIMEOUT)?;
     }
     Ok(())
 }
@@ -97,24 +97,24 @@ fn cni() -> Conf {
 
 /// The CNI is there first, restarts, is removed, and then starts after vipcast.
 pub(super) fn beside_a_cni(site: &mut Site) -> Result<()> {
-    let stage = Stage::new(site)?;
+    let fixture = Fixture::new(site)?;
     let own = node_address(1);
-    let cni = site.router_on(&stage.node, Kind::Bird, cni())?;
-    stage.wait_route(PODS, own)?;
-    let marks = stage.session_marks()?;
-    stage.check(&stage.spec, "wrong", "already has a session with bird on this host")?;
-    with_second_address(&stage)?;
+    let cni = site.router_on(&fixture.node, Kind::Bird, cni())?;
+    fixture.wait_route(PODS, own)?;
+    let marks = fixture.session_marks()?;
+    fixture.check(&fixture.spec, "wrong", "already has a session with bird on this host")?;
+    with_second_address(&fixture)?;
 
     let began = clock::now();
-    let vipcast = site.vipcast(1, &stage.spec)?;
+    let vipcast = site.vipcast(1, &fixture.spec)?;
     let watches = KINDS.map(|kind| Watch::from_start(&vipcast, kind.address()));
-    wait_conflict(&vipcast, vipcast.began(), "another BGP speaker on this node is connected")?;
+    wait_conflict(&vipcast, vipcast.start_offset(), "another BGP speaker on this node is connected")?;
     wait::holds("the CNI's sessions", SETTLE, || {
-        let now = stage.session_marks()?;
+        let now = fixture.session_marks()?;
         ensure!(now == marks, "{now:?}, before {marks:?}");
         Ok(())
     })?;
-    let status = Control::of(&stage.node).status(began)?;
+    let status = Control::of(&fixture.node).status(began)?;
     let error = status.pointer("/peers/0/last_error").and_then(Value::as_str).unwrap_or_default();
     ensure!(error.contains("--sourceIP"), "{status:#}");
 
@@ -123,64 +123,64 @@ pub(super) fn beside_a_cni(site: &mut Site) -> Result<()> {
     wait_conflict(&vipcast, mark, "waiting for another BGP speaker")?;
     cni.restart()?;
     wait_conflict(&vipcast, mark, "another BGP speaker on this node is connected")?;
-    stage.wait_route(PODS, own)?;
+    fixture.wait_route(PODS, own)?;
     watches.iter().try_for_each(Watch::never_up)?;
 
     cni.stop()?;
     let stopped = clock::now();
-    stage.wait_route(PREFIX, own)?;
-    figure("CNI stopped to vipcast's route", clock::since(stopped));
+    fixture.wait_route(PREFIX, own)?;
+    print_timing("CNI stopped to vipcast's route", clock::since(stopped));
     std::thread::sleep(SETTLE);
 
     let mark = vipcast.log().mark();
     let started = clock::now();
     cni.restart()?;
-    stage.wait_route(PODS, own)?;
-    figure("CNI started after vipcast to its route", clock::since(started));
+    fixture.wait_route(PODS, own)?;
+    print_timing("CNI started after vipcast to its route", clock::since(started));
     wait_conflict(&vipcast, mark, "another BGP speaker on this node is connected")?;
-    wait::until("vipcast to release the BFD port", SOON, || {
-        let sockets = stage.node.exec("ss", &["-Huln", "sport", "=", ":3784"])?;
+    wait::until("vipcast to release the BFD port", TIMEOUT, || {
+        let sockets = fixture.node.exec("ss", &["-Huln", "sport", "=", ":3784"])?;
         ensure!(sockets.is_empty(), "{sockets}");
         Ok(())
     })?;
-    vipcast.leave(SOON)
+    vipcast.terminate(TIMEOUT)
 }
 
 /// The documented remedy passes `check` and works.
-fn with_second_address(stage: &Stage) -> Result<()> {
+fn with_second_address(fixture: &Fixture) -> Result<()> {
     let second = IpAddr::from(Net::Data.v4(SECOND));
     let address = format!("{second}/24 dev {}", Net::Data.device());
-    let _added = Undo::ip(&stage.node, &format!("address add {address}"), &format!("address del {address}"))?;
-    let spec = stage.spec.clone().flag("sourceIP", second);
-    stage.check(&spec, "good", &format!("is reachable from {second}"))?;
-    let vipcast = spec.start_as("second", &stage.node)?;
-    stage.wait_route(PREFIX, second)?;
-    vipcast.leave(SOON)
+    let _added = Undo::ip(&fixture.node, &format!("address add {address}"), &format!("address del {address}"))?;
+    let spec = fixture.spec.clone().flag("sourceIP", second);
+    fixture.check(&spec, "good", &format!("is reachable from {second}"))?;
+    let vipcast = spec.start_as("second", &fixture.node)?;
+    fixture.wait_route(PREFIX, second)?;
+    vipcast.terminate(TIMEOUT)
 }
 
 /// A second process waits for the first, and loses no time once that has gone. Neither it nor a port probe makes the
 /// first yield.
 pub(super) fn beside_a_predecessor(site: &mut Site) -> Result<()> {
-    let stage = Stage::new(site)?;
+    let fixture = Fixture::new(site)?;
     let own = node_address(1);
-    let first = site.vipcast(1, &stage.spec)?;
-    stage.wait_route(PREFIX, own)?;
+    let first = site.vipcast(1, &fixture.spec)?;
+    fixture.wait_route(PREFIX, own)?;
     std::thread::sleep(SETTLE);
     let watches = KINDS.map(|kind| Watch::new(&first, kind.address()));
     for kind in KINDS {
-        drop(stage.node.inside(|| Ok(TcpStream::connect(SocketAddr::new(kind.address(), 179))?))?);
+        drop(fixture.node.in_namespace(|| Ok(TcpStream::connect(SocketAddr::new(kind.address(), 179))?))?);
     }
-    let second = stage.spec.start_as("second", &stage.node)?;
-    wait_conflict(&second, second.began(), "another BGP speaker on this node is connected")?;
-    wait::holds("the first process's sessions", SETTLE, || watches.iter().try_for_each(Watch::undisturbed))?;
+    let second = fixture.spec.start_as("second", &fixture.node)?;
+    wait_conflict(&second, second.start_offset(), "another BGP speaker on this node is connected")?;
+    wait::holds("the first process's sessions", SETTLE, || watches.iter().try_for_each(Watch::expect_unchanged))?;
 
-    first.leave(SOON)?;
+    first.terminate(TIMEOUT)?;
     let left = clock::now();
     for kind in KINDS {
-        Watch::from_start(&second, kind.address()).wait_words(&["to=Established"])?;
+        Watch::from_start(&second, kind.address()).wait_change(&["to=Established"])?;
     }
     let delay = clock::since(left);
-    figure("first process gone to the second's sessions", delay);
+    print_timing("first process gone to the second's sessions", delay);
     timing!(delay < TAKEOVER, "the sessions came up after {delay:?}");
-    second.leave(SOON)
+    second.terminate(TIMEOUT)
 }

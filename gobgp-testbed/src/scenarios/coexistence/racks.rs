@@ -11,9 +11,9 @@ use crate::events::event;
 use crate::lab::{Net, node_address};
 use crate::outcome::timing;
 use crate::parts::router::{Conf, Kind};
-use crate::scenarios::SOON;
+use crate::scenarios::TIMEOUT;
 use crate::scenarios::control::Control;
-use crate::scenarios::expect::figure;
+use crate::scenarios::expect::print_timing;
 use crate::scenarios::inspection::inspect;
 use crate::site::{PREFIX, Site};
 use crate::{clock, wait};
@@ -39,7 +39,7 @@ pub(super) fn shared_peer_list(site: &mut Site) -> Result<()> {
     let began = clock::now();
     let control = Control::of(&node);
     let vipcast = site.vipcast(1, &spec)?;
-    [&bird, &frr].iter().try_for_each(|router| router.wait_best(PREFIX, node_address(1), SOON).map(drop))?;
+    [&bird, &frr].iter().try_for_each(|router| router.wait_best(PREFIX, node_address(1), TIMEOUT).map(drop))?;
     let status = control.wait(began, "/vips/0/why_not", &Value::Null)?;
     let peers = status.get("peers").and_then(Value::as_array).context("no peers")?;
     let times_up: Vec<_> = peers.iter().filter_map(|peer| peer.get("times_up")?.as_u64()).collect();
@@ -47,7 +47,7 @@ pub(super) fn shared_peer_list(site: &mut Site) -> Result<()> {
     control.expect_ready()?;
 
     bird.kill();
-    wait::until("the lost session to count against the VIP", SOON, || {
+    wait::until("the lost session to count against the VIP", TIMEOUT, || {
         let status = control.status(began)?;
         let why_not = status.pointer("/vips/0/why_not").and_then(Value::as_str).unwrap_or_default();
         ensure!(why_not.starts_with("10.77.0.2:179 is ") && !why_not.contains("; 10."), "{why_not:?}");
@@ -56,14 +56,14 @@ pub(super) fn shared_peer_list(site: &mut Site) -> Result<()> {
     sleep(DOWNTIME);
     bird.restart()?;
     let restarted = clock::now();
-    bird.wait_established(node_address(1), SOON)?;
+    bird.wait_established(node_address(1), TIMEOUT)?;
     let delay = clock::since(restarted);
-    figure("router restart to session", delay);
+    print_timing("router restart to session", delay);
     timing!(delay < RECONNECT, "the session returned after {delay:?}");
     control.wait(began, "/vips/0/why_not", &json!(null))?;
 
     let refused = event("session_state").field("peer", "10.77.0.1:179").level("WARN");
     let warnings = vipcast.logged(&refused);
     ensure!(warnings.len() == 3, "{warnings:#?}");
-    vipcast.leave(SOON)
+    vipcast.terminate(TIMEOUT)
 }

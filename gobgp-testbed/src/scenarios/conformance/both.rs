@@ -5,12 +5,13 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use anyhow::{Context, Result, ensure};
 
 use super::{
-    AS, At, Case, FIRST_PORT, HOLD, NUMBER, OUR_ID, Stage, Then, good_open, peer, play_with, read_routes, spec,
+    AS, Case, ConformanceFixture, Expected, FIRST_PORT, HOLD, NUMBER, OUR_ID, SessionState, good_open, peer,
+    read_routes, run_with, spec,
 };
 use crate::host::Host;
 use crate::lab::Net;
 use crate::parts::scripted::wire::{self, KEEPALIVE, capabilities, capability, open, parameter};
-use crate::parts::scripted::{End, SOON, Session};
+use crate::parts::scripted::{End, Session, TIMEOUT};
 use crate::scenarios::expect::Undo;
 use crate::site::Site;
 use crate::wait;
@@ -18,12 +19,12 @@ use crate::wait;
 const COLLISION: (u8, u8) = (6, 7);
 const REJECTED: (u8, u8) = (6, 5);
 /// A peer's address that vipcast does not know. No other host ever has it: a node would still know that one's MAC.
-const STRANGER: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 62);
+const UNKNOWN_PEER: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 62);
 
 /// Dials vipcast.
 fn dial(host: &Host, from: Ipv4Addr) -> Result<Session> {
     let to = SocketAddr::from((OUR_ID, 179));
-    wait::until("vipcast to listen", SOON, || Session::dial(host, SocketAddr::from((from, 0)), to))
+    wait::until("vipcast to listen", TIMEOUT, || Session::dial(host, SocketAddr::from((from, 0)), to))
 }
 
 fn open_as(id: Ipv4Addr) -> Vec<u8> {
@@ -32,9 +33,9 @@ fn open_as(id: Ipv4Addr) -> Vec<u8> {
 
 /// The session ends with this NOTIFICATION; a KEEPALIVE may have come before.
 fn ends_with(session: &mut Session, error: (u8, u8)) -> Result<()> {
-    let (messages, end) = session.rest(SOON)?;
-    let said: Vec<_> = messages.into_iter().map(|message| message.bytes).filter(|bytes| bytes != KEEPALIVE).collect();
-    ensure!(said == [wire::notification(error.0, error.1, &[])] && end == End::Closed, "{said:02x?}, then {end:?}");
+    let (messages, end) = session.read_to_end(TIMEOUT)?;
+    let output: Vec<_> = messages.into_iter().map(|message| message.bytes).filter(|bytes| bytes != KEEPALIVE).collect();
+    ensure!(output == [wire::notification(error.0, error.1, &[])] && end == End::Closed, "{output:02x?}, then {end:?}");
     Ok(())
 }
 
@@ -51,12 +52,12 @@ pub(in super::super) fn collision(site: &mut Site) -> Result<()> {
 }
 
 fn collide(site: &mut Site, id: Ipv4Addr, ours_stays: bool, ours_first: bool) -> Result<()> {
-    let stage = Stage::new(site, 1)?;
+    let fixture = ConformanceFixture::new(site, 1)?;
     let host = site.host("scripted", NUMBER)?;
     let name = peer(AS.into(), FIRST_PORT);
     let options = format!("{}:{FIRST_PORT};connect=both", Net::Data.v4(NUMBER));
     let _vipcast = site.vipcast(1, &spec(site).peer_text(name).flag("bgpPeerOptions", options))?;
-    let mut ours = stage.listeners.first().context("no listener")?.accept(SOON)?;
+    let mut ours = fixture.listeners.first().context("no listener")?.accept(TIMEOUT)?;
     ours.read_open()?;
     let mut theirs = dial(&host, Net::Data.v4(NUMBER))?;
     theirs.read_open()?;
@@ -76,9 +77,9 @@ fn collide(site: &mut Site, id: Ipv4Addr, ours_stays: bool, ours_first: bool) ->
     ends_with(&mut third, COLLISION).context("a third connection")?;
     // A stranger learns nothing but that.
     let device = Net::Data.device();
-    let change = |verb: &str| format!("address {verb} {STRANGER}/24 dev {device}");
+    let change = |verb: &str| format!("address {verb} {UNKNOWN_PEER}/24 dev {device}");
     let _address = Undo::ip(&host, &change("add"), &change("del"))?;
-    ends_with(&mut dial(&host, STRANGER)?, REJECTED).context("an unknown peer")
+    ends_with(&mut dial(&host, UNKNOWN_PEER)?, REJECTED).context("an unknown peer")
 }
 
 /// Only where the operator asked for it, and with what is missing.
@@ -86,19 +87,20 @@ pub(in super::super) fn required_capability(site: &mut Site) -> Result<()> {
     let six = capability(1, &[0, 2, 0, 1]);
     let four = capability(1, &[0, 1, 0, 1]);
     let with = |list: &[u8]| super::open_with(AS, HOLD, &[list, &capability(65, &[0, 0, 253, 252])].concat());
-    let refused = |name, list: &[u8], missing: &[u8]| Case::refused(name, At::OpenSent, with(list), (2, 7), missing);
+    let refused =
+        |name, list: &[u8], missing: &[u8]| Case::refused(name, SessionState::OpenSent, with(list), (2, 7), missing);
     let asked = [
         refused("IPv4 alone", &four, &six),
         refused("IPv6 alone", &six, &four),
         refused("neither by name, which is IPv4", &[], &six),
         refused("others", &capability(1, &[0, 25, 0, 70]), &[four.clone(), six.clone()].concat()),
-        Case::new("both", At::OpenSent, good_open(AS), Then::Confirmed),
+        Case::new("both", SessionState::OpenSent, good_open(AS), Expected::Confirmed),
     ];
-    play_with(site, &asked, |spec| spec.flag("bgpPeerOptions", "*;require-families"))?;
+    run_with(site, &asked, |spec| spec.flag("bgpPeerOptions", "*;require-families"))?;
     site.reset()?;
-    let confirmed = |name, list: &[u8]| Case::new(name, At::OpenSent, with(list), Then::Confirmed);
+    let confirmed = |name, list: &[u8]| Case::new(name, SessionState::OpenSent, with(list), Expected::Confirmed);
     let unasked = [confirmed("not asked for: IPv4 alone", &four), confirmed("not asked for: IPv6 alone", &six)];
-    play_with(site, &unasked, |spec| spec)
+    run_with(site, &unasked, |spec| spec)
 }
 
 /// The address that vipcast listens on, for other scenarios.

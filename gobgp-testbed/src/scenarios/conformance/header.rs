@@ -2,14 +2,14 @@
 
 use anyhow::Result;
 
-use super::{AS, At, Case, HOLD, ID, Then, play};
+use super::{AS, Case, Expected, HOLD, ID, SessionState, run_cases};
 use crate::parts::scripted::wire::{self, KEEPALIVE, NOTIFICATION, OPEN, ROUTE_REFRESH, UPDATE, header, message};
 use crate::site::Site;
 
 const NOT_SYNCHRONIZED: (u8, u8) = (1, 1);
 const BAD_LENGTH: (u8, u8) = (1, 2);
 const BAD_TYPE: (u8, u8) = (1, 3);
-const STATES: [At; 3] = [At::OpenSent, At::OpenConfirm, At::Established];
+const STATES: [SessionState; 3] = [SessionState::OpenSent, SessionState::OpenConfirm, SessionState::Established];
 
 pub(in super::super) fn marker(site: &mut Site) -> Result<()> {
     let with = |at: usize, octet: u8| {
@@ -27,7 +27,7 @@ pub(in super::super) fn marker(site: &mut Site) -> Result<()> {
             Case::refused("one octet of it is enough to tell", at, vec![0x7f], NOT_SYNCHRONIZED, &[]),
         ]);
     }
-    play(site, &cases)
+    run_cases(site, &cases)
 }
 
 pub(in super::super) fn length(site: &mut Site) -> Result<()> {
@@ -54,12 +54,17 @@ pub(in super::super) fn length(site: &mut Site) -> Result<()> {
     let filled = wire::update(&[], &wire::attribute(0xd0, 77, &[0; 4096 - 23 - 4]), &[]);
     let filtered = message(ROUTE_REFRESH, &[0, 1, 0, 1, 1, 64, 0, 0]);
     cases.extend([
-        Case::new("OPEN of 29", At::OpenSent, wire::open(AS, HOLD, ID, &[]), Then::Confirmed),
-        Case::new("UPDATE of 23", At::Established, wire::update(&[], &[], &[]), Then::Stays),
-        Case::new("UPDATE of 4096", At::Established, filled, Then::Stays),
-        Case::new("ROUTE-REFRESH of 27, with filters (RFC 5291)", At::Established, filtered, Then::Stays),
+        Case::new("OPEN of 29", SessionState::OpenSent, wire::open(AS, HOLD, ID, &[]), Expected::Confirmed),
+        Case::new("UPDATE of 23", SessionState::Established, wire::update(&[], &[], &[]), Expected::StaysUp),
+        Case::new("UPDATE of 4096", SessionState::Established, filled, Expected::StaysUp),
+        Case::new(
+            "ROUTE-REFRESH of 27, with filters (RFC 5291)",
+            SessionState::Established,
+            filtered,
+            Expected::StaysUp,
+        ),
     ]);
-    play(site, &cases)
+    run_cases(site, &cases)
 }
 
 pub(in super::super) fn kind(site: &mut Site) -> Result<()> {
@@ -70,7 +75,7 @@ pub(in super::super) fn kind(site: &mut Site) -> Result<()> {
         }
         cases.push(Case::refused("6, with a body", at, message(6, &[0; 100]), BAD_TYPE, &[6]));
     }
-    play(site, &cases)
+    run_cases(site, &cases)
 }
 
 pub(in super::super) fn notification_error(site: &mut Site) -> Result<()> {
@@ -87,8 +92,8 @@ pub(in super::super) fn notification_error(site: &mut Site) -> Result<()> {
             ("a text that is no UTF-8", wire::notification(6, 2, b"\x02\xff\xfe")),
             ("a good one", wire::notification(6, 2, b"\x04gone")),
         ] {
-            cases.push(Case::new(name, at, bytes, Then::Unanswered));
+            cases.push(Case::new(name, at, bytes, Expected::ClosedSilently));
         }
     }
-    play(site, &cases)
+    run_cases(site, &cases)
 }

@@ -4,7 +4,7 @@ use std::net::Ipv4Addr;
 
 use anyhow::Result;
 
-use super::{AS, At, Case, HOLD, ID, OUR_ID, Then, good_open, open_with, play};
+use super::{AS, Case, Expected, HOLD, ID, OUR_ID, SessionState, good_open, open_with, run_cases};
 use crate::parts::scripted::wire::{
     KEEPALIVE, capabilities, capability, open, open_raw, parameter, route_refresh, update,
 };
@@ -20,26 +20,26 @@ const BAD_HOLD_TIME: (u8, u8) = (2, 6);
 const AS_TRANS: u16 = 23456;
 
 fn refused(name: &'static str, open: Vec<u8>, error: (u8, u8)) -> Case {
-    Case::refused(name, At::OpenSent, open, error, &[])
+    Case::refused(name, SessionState::OpenSent, open, error, &[])
 }
 
 fn confirmed(name: &'static str, open: Vec<u8>) -> Case {
-    Case::new(name, At::OpenSent, open, Then::Confirmed)
+    Case::new(name, SessionState::OpenSent, open, Expected::Confirmed)
 }
 
 pub(in super::super) fn version(site: &mut Site) -> Result<()> {
     let with = |name, version| {
         let open = open_raw(version, AS, HOLD, ID, &[0]);
-        Case::refused(name, At::OpenSent, open, BAD_VERSION, &[0, 4])
+        Case::refused(name, SessionState::OpenSent, open, BAD_VERSION, &[0, 4])
     };
-    play(site, &[with("0", 0), with("3", 3), with("5", 5), with("255", 255), confirmed("4", good_open(AS))])
+    run_cases(site, &[with("0", 0), with("3", 3), with("5", 5), with("255", 255), confirmed("4", good_open(AS))])
 }
 
 pub(in super::super) fn peer_as(site: &mut Site) -> Result<()> {
     let alone = |asn| open(asn, HOLD, ID, &[]);
     let both = |field, asn| open_with(field, HOLD, &capabilities(asn));
     let ours = u32::from(AS);
-    play(
+    run_cases(
         site,
         &[
             refused("another, in the field alone", alone(65021), BAD_AS),
@@ -60,7 +60,7 @@ pub(in super::super) fn peer_as(site: &mut Site) -> Result<()> {
 
 pub(in super::super) fn identifier(site: &mut Site) -> Result<()> {
     let with = |asn, id: Ipv4Addr| open(asn, HOLD, id, &parameter(2, &capabilities(u32::from(asn))));
-    play(
+    run_cases(
         site,
         &[
             refused("0", with(AS, Ipv4Addr::UNSPECIFIED), BAD_IDENTIFIER),
@@ -81,7 +81,7 @@ pub(in super::super) fn parameters(site: &mut Site) -> Result<()> {
     let one = |code, value: &[u8]| open_with(AS, HOLD, &capability(code, value));
     let apart = [capability(1, &[0, 1, 0, 1]), capability(2, &[]), capability(65, &u32::from(AS).to_be_bytes())];
     let apart: Vec<u8> = apart.iter().flat_map(|capability| parameter(2, capability)).collect();
-    play(
+    run_cases(
         site,
         &[
             refused("type 1, the authentication of old", with(&parameter(1, &[0])), UNSUPPORTED_PARAMETER),
@@ -118,7 +118,7 @@ pub(in super::super) fn parameters(site: &mut Site) -> Result<()> {
 
 pub(in super::super) fn hold_time(site: &mut Site) -> Result<()> {
     let with = |seconds| open_with(AS, seconds, &capabilities(AS.into()));
-    play(
+    run_cases(
         site,
         &[
             refused("1", with(1), BAD_HOLD_TIME),
@@ -161,7 +161,7 @@ pub(in super::super) fn extended_parameters(site: &mut Site) -> Result<()> {
         refused("an unknown parameter in it", form(255, 3, &[77, 0, 0])?, UNSUPPORTED_PARAMETER),
         refused("a first length of 0", form(0, short.len(), &short)?, UNSPECIFIC),
     ];
-    play(site, &cases)
+    run_cases(site, &cases)
 }
 
 /// In each state: every message it does not accept, right and wrong inside.
@@ -172,14 +172,14 @@ pub(in super::super) fn unexpected(site: &mut Site) -> Result<()> {
     };
     let broken_update = [update(&[], &[], &[]), vec![0xff]].concat();
     let (route, refresh) = (update(&[], &[], &[33]), route_refresh(1, 1));
-    for (at, subcode) in [(At::OpenSent, 1), (At::OpenConfirm, 2)] {
+    for (at, subcode) in [(SessionState::OpenSent, 1), (SessionState::OpenConfirm, 2)] {
         add(at, subcode, "UPDATE", &broken_update, 2);
         add(at, subcode, "UPDATE that is malformed", &route, 2);
         add(at, subcode, "ROUTE-REFRESH", &refresh, 5);
     }
-    add(At::OpenSent, 1, "KEEPALIVE", KEEPALIVE, 4);
-    add(At::OpenConfirm, 2, "OPEN", &good_open(AS), 1);
-    add(At::Established, 3, "OPEN", &good_open(AS), 1);
-    add(At::Established, 3, "OPEN that is malformed", &open_raw(9, 0, 1, ID, &[9]), 1);
-    play(site, &cases)
+    add(SessionState::OpenSent, 1, "KEEPALIVE", KEEPALIVE, 4);
+    add(SessionState::OpenConfirm, 2, "OPEN", &good_open(AS), 1);
+    add(SessionState::Established, 3, "OPEN", &good_open(AS), 1);
+    add(SessionState::Established, 3, "OPEN that is malformed", &open_raw(9, 0, 1, ID, &[9]), 1);
+    run_cases(site, &cases)
 }

@@ -4,15 +4,18 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::{AS, At, Case, FIRST_PORT, HOLD, ID, Stage, good_open, open_with, peer, play, read_routes, spec, still_up};
-use super::{Then, update};
+use super::{
+    AS, Case, ConformanceFixture, FIRST_PORT, HOLD, ID, SessionState, good_open, open_with, peer, read_routes,
+    run_cases, spec, still_up,
+};
+use super::{Expected, update};
 use crate::events::event;
 use crate::lab::{NODE_AS, Net, VIP, VIP6};
 use crate::outcome::timing;
 use crate::parts::scripted::wire::{self, END_OF_RIB, END_OF_RIB6, KEEPALIVE, message, route_refresh};
-use crate::parts::scripted::{End, SOON, Session};
+use crate::parts::scripted::{End, Session, TIMEOUT};
 use crate::process::Process;
-use crate::scenarios::expect::{Undo, figure};
+use crate::scenarios::expect::{Undo, print_timing};
 use crate::site::Site;
 use crate::{clock, wait};
 
@@ -39,12 +42,12 @@ fn withdrawals() -> [Vec<u8>; 2] {
 
 /// A vipcast whose VIPs are bound before any session comes up, and its sessions with these peers, not yet answered.
 fn start(site: &mut Site, peers: &[u32], local_as: u32) -> Result<(std::rc::Rc<Process>, Vec<Session>)> {
-    let stage = Stage::new(site, peers.len())?;
+    let fixture = ConformanceFixture::new(site, peers.len())?;
     let spec = peers.iter().zip(FIRST_PORT..).fold(spec(site), |spec, (asn, port)| spec.peer_text(peer(*asn, port)));
     let vipcast = site.vipcast(1, &spec.flag("localAS", local_as))?;
-    let sessions = stage.listeners.iter().map(|listener| listener.accept(SOON)).collect::<Result<_>>()?;
+    let sessions = fixture.listeners.iter().map(|listener| listener.accept(TIMEOUT)).collect::<Result<_>>()?;
     let node = site.node(1)?;
-    wait::until("the VIPs on lo", SOON, || {
+    wait::until("the VIPs on lo", TIMEOUT, || {
         node.expect_address("lo", VIP.into(), true)?;
         node.expect_address("lo", VIP6.into(), true)
     })?;
@@ -105,7 +108,7 @@ pub(in super::super) fn end_of_rib(site: &mut Site) -> Result<()> {
     let (vipcast, mut sessions) = start(site, &[AS.into(), AS.into()], NODE_AS)?;
     // It must know so itself: what is bound later is told behind the end.
     for vip in [VIP.to_string(), VIP6.to_string()] {
-        vipcast.wait_log(&event("address_bound").vip(vip), SOON)?;
+        vipcast.wait_log(&event("address_bound").vip(vip), TIMEOUT)?;
     }
     let [both, four] = sessions.as_mut_slice() else { anyhow::bail!("two sessions are needed") };
     both.establish(&good_open(AS))?;
@@ -122,7 +125,7 @@ pub(in super::super) fn end_of_rib(site: &mut Site) -> Result<()> {
 fn read_until_end(session: &mut Session) -> Result<Vec<Vec<u8>>> {
     let mut bodies = Vec::new();
     loop {
-        let message = session.message(SOON)?;
+        let message = session.message(TIMEOUT)?;
         match message.bytes.as_slice() {
             END_OF_RIB => return Ok(bodies),
             KEEPALIVE => {}
@@ -145,10 +148,10 @@ pub(in super::super) fn refresh(site: &mut Site) -> Result<()> {
         session.expect(END_OF_RIB)?;
     }
     site.reset()?;
-    let stays = |name, send| Case::new(name, At::Established, send, Then::Stays);
+    let stays = |name, send| Case::new(name, SessionState::Established, send, Expected::StaysUp);
     let refused = |name, length: u16, body: &[u8]| {
         let send = wire::header(usize::from(length), wire::ROUTE_REFRESH, body);
-        Case::refused(name, At::Established, send, (1, 2), &length.to_be_bytes())
+        Case::refused(name, SessionState::Established, send, (1, 2), &length.to_be_bytes())
     };
     let cases = [
         stays("of an unknown family", route_refresh(25, 70)),
@@ -158,7 +161,7 @@ pub(in super::super) fn refresh(site: &mut Site) -> Result<()> {
         refused("of 19", 19, &[]),
         refused("of 22", 22, &[0, 1, 0]),
     ];
-    play(site, &cases)
+    run_cases(site, &cases)
 }
 
 /// Withdrawals, Cease 6/2 with its text, end; from each state what it can say.
@@ -182,9 +185,9 @@ pub(in super::super) fn cease(site: &mut Site) -> Result<()> {
     for (session, expected) in
         [(up, vec![four, six, cease.clone()]), (confirmed, vec![cease.clone()]), (opened, vec![cease])]
     {
-        let (messages, end) = session.rest(SOON)?;
-        let said: Vec<_> = messages.into_iter().map(|message| message.bytes).collect();
-        ensure!(said == expected && end == End::Closed, "{said:02x?}, then {end:?}");
+        let (messages, end) = session.read_to_end(TIMEOUT)?;
+        let output: Vec<_> = messages.into_iter().map(|message| message.bytes).collect();
+        ensure!(output == expected && end == End::Closed, "{output:02x?}, then {end:?}");
         session.half_close()?;
     }
     Ok(())
@@ -199,7 +202,7 @@ pub(in super::super) fn withdrawal(site: &mut Site) -> Result<()> {
     vipcast.term()?;
     for expected in withdrawals() {
         let took = session.expect(&expected)?.at.saturating_sub(start);
-        figure("from SIGTERM to a withdrawal", took);
+        print_timing("from SIGTERM to a withdrawal", took);
         timing!(took < Duration::from_secs(1), "a withdrawal took {took:?}");
     }
     Ok(())
@@ -245,20 +248,20 @@ pub(in super::super) fn ttl(site: &mut Site) -> Result<()> {
         })
         .collect();
     let _table = Undo::table(&host, &counters.join("; "))?;
-    let stage = Stage::new(site, wanted.len())?;
+    let fixture = ConformanceFixture::new(site, wanted.len())?;
     let multihop = format!("{}:{AS}::true:{}", Net::Data.v4(super::NUMBER), FIRST_PORT + 2);
     let spec = spec(site).peer_text(peer(AS.into(), FIRST_PORT)).peer_text(peer(NODE_AS, FIRST_PORT + 1));
     let _vipcast = site.vipcast(1, &spec.peer_text(multihop))?;
-    for (listener, asn) in stage.listeners.iter().zip([AS, 65000, AS]) {
-        let mut session = listener.accept(SOON)?;
+    for (listener, asn) in fixture.listeners.iter().zip([AS, 65000, AS]) {
+        let mut session = listener.accept(TIMEOUT)?;
         session.establish(&open_with(asn, HOLD, &wire::capabilities(asn.into())))?;
         read_routes(&mut session)?;
     }
     for (port, ttl) in wanted {
         let count = |name: String| -> Result<u64> {
-            let said: serde_json::Value =
+            let output: serde_json::Value =
                 serde_json::from_str(&host.exec("nft", &["-j", "list", "counter", "inet", "scenario", &name])?)?;
-            let all = said.get("nftables").and_then(serde_json::Value::as_array).into_iter().flatten();
+            let all = output.get("nftables").and_then(serde_json::Value::as_array).into_iter().flatten();
             all.filter_map(|object| object.pointer("/counter/packets")?.as_u64()).next().context("no counter")
         };
         let (right, wrong) = (count(format!("right{port}"))?, count(format!("wrong{port}"))?);

@@ -5,15 +5,15 @@ use std::time::Duration;
 
 use anyhow::{Result, anyhow, bail, ensure};
 
-use super::{AS, FIRST_PORT, Stage, good_open, open_with, peer, read_routes, spec, still_up, update};
+use super::{AS, ConformanceFixture, FIRST_PORT, good_open, open_with, peer, read_routes, spec, still_up, update};
 use crate::clock;
 use crate::events::{event, field};
 use crate::outcome::timing;
 use crate::parts::scripted::wire::{self, KEEPALIVE, capabilities};
-use crate::parts::scripted::{End, Event, Listener, SOON, Session};
+use crate::parts::scripted::{End, Event, Listener, Session, TIMEOUT};
 use crate::parts::vipcast::Spec;
 use crate::process::Process;
-use crate::scenarios::expect::figure;
+use crate::scenarios::expect::print_timing;
 use crate::site::Site;
 
 /// How late an event may be seen on a busy machine.
@@ -26,15 +26,19 @@ const fn millis(millis: u64) -> Duration {
 }
 
 /// A vipcast and a listener for each of so many peers.
-fn start(site: &mut Site, peers: usize) -> Result<(std::rc::Rc<Process>, Stage)> {
+fn start(site: &mut Site, peers: usize) -> Result<(std::rc::Rc<Process>, ConformanceFixture)> {
     start_with(site, peers, |spec| spec)
 }
 
 /// The same with more flags.
-fn start_with(site: &mut Site, peers: usize, more: impl FnOnce(Spec) -> Spec) -> Result<(std::rc::Rc<Process>, Stage)> {
-    let stage = Stage::new(site, peers)?;
+fn start_with(
+    site: &mut Site,
+    peers: usize,
+    more: impl FnOnce(Spec) -> Spec,
+) -> Result<(std::rc::Rc<Process>, ConformanceFixture)> {
+    let fixture = ConformanceFixture::new(site, peers)?;
     let spec = (FIRST_PORT..).take(peers).fold(spec(site), |spec, port| spec.peer_text(peer(AS.into(), port)));
-    Ok((site.vipcast(1, &more(spec))?, stage))
+    Ok((site.vipcast(1, &more(spec))?, fixture))
 }
 
 /// Does the same with all listeners at once.
@@ -58,9 +62,9 @@ fn expired() -> Vec<u8> {
 
 pub(in super::super) fn hold_timer(site: &mut Site) -> Result<()> {
     const NAMES: [&str; 3] = ["in OpenConfirm", "in Established", "in Established, after an UPDATE at 2 s"];
-    let (_vipcast, stage) = start(site, NAMES.len())?;
-    let took = with_all(&stage.listeners, |index, listener| {
-        let mut session = listener.accept(SOON)?;
+    let (_vipcast, fixture) = start(site, NAMES.len())?;
+    let took = with_all(&fixture.listeners, |index, listener| {
+        let mut session = listener.accept(TIMEOUT)?;
         if index == 0 {
             session.confirm(&open_holding(3))?;
         } else {
@@ -72,18 +76,18 @@ pub(in super::super) fn hold_timer(site: &mut Site) -> Result<()> {
             session.send(&update::route(&[]))?;
             last = clock::now();
         }
-        let (messages, end) = session.rest(SOON * 2)?;
+        let (messages, end) = session.read_to_end(TIMEOUT * 2)?;
         let Some(goodbye) = messages.last().filter(|message| message.bytes == expired()) else {
             bail!("the last messages are {messages:?}");
         };
         ensure!(end == End::Closed, "the connection ended by {end:?}");
         let took = goodbye.at.saturating_sub(last);
         drop(session);
-        listener.accept(SOON)?;
+        listener.accept(TIMEOUT)?;
         Ok(took)
     })?;
     for (name, took) in NAMES.into_iter().zip(took) {
-        figure(&format!("hold time 3, silent {name}: 4/0 after"), took);
+        print_timing(&format!("hold time 3, silent {name}: 4/0 after"), took);
         timing!(took + EARLY > Duration::from_secs(3) && took < Duration::from_secs(3) + SLACK, "{took:?}");
     }
     Ok(())
@@ -91,10 +95,10 @@ pub(in super::super) fn hold_timer(site: &mut Site) -> Result<()> {
 
 /// The times between KEEPALIVEs, for so long; ours are sent every second.
 fn intervals(session: &mut Session, during: Duration) -> Result<Vec<Duration>> {
-    let (start, mut sent, mut came) = (clock::now(), clock::now(), Vec::new());
+    let (start, mut sent, mut received) = (clock::now(), clock::now(), Vec::new());
     while clock::since(start) < during {
         match session.next(millis(100))? {
-            Event::Message(message) if message.bytes == KEEPALIVE => came.push(message.at),
+            Event::Message(message) if message.bytes == KEEPALIVE => received.push(message.at),
             Event::Message(_) | Event::Silence => {}
             Event::End(end) => bail!("the session ended by {end:?}"),
         }
@@ -103,7 +107,7 @@ fn intervals(session: &mut Session, during: Duration) -> Result<Vec<Duration>> {
             session.send(KEEPALIVE)?;
         }
     }
-    Ok(came.windows(2).filter_map(|pair| Some(pair.last()?.saturating_sub(*pair.first()?))).collect())
+    Ok(received.windows(2).filter_map(|pair| Some(pair.last()?.saturating_sub(*pair.first()?))).collect())
 }
 
 fn range(what: &str, intervals: &[Duration]) -> Result<(Duration, Duration)> {
@@ -119,9 +123,9 @@ fn range(what: &str, intervals: &[Duration]) -> Result<(Duration, Duration)> {
 pub(in super::super) fn keepalive(site: &mut Site) -> Result<()> {
     const HOLDS: [u16; 9] = [3, 3, 3, 9, 9, 9, 30, 30, 0];
     let configured = |spec: Spec| spec.flag("bgpHoldTimer", 30).flag("bgpKeepAliveInterval", 4);
-    let (_vipcast, stage) = start_with(site, HOLDS.len(), configured)?;
-    let heard = with_all(&stage.listeners, |index, listener| {
-        let mut session = listener.accept(SOON)?;
+    let (_vipcast, fixture) = start_with(site, HOLDS.len(), configured)?;
+    let received = with_all(&fixture.listeners, |index, listener| {
+        let mut session = listener.accept(TIMEOUT)?;
         session.establish(&open_holding(*HOLDS.get(index).unwrap_or(&0)))?;
         let routes = read_routes(&mut session)?;
         let intervals = intervals(&mut session, Duration::from_secs(10))?;
@@ -129,7 +133,7 @@ pub(in super::super) fn keepalive(site: &mut Site) -> Result<()> {
         Ok(intervals)
     })?;
     let of = |hold: u16| -> Vec<Duration> {
-        HOLDS.iter().zip(&heard).filter(|(h, _)| **h == hold).flat_map(|(_, intervals)| intervals.clone()).collect()
+        HOLDS.iter().zip(&received).filter(|(h, _)| **h == hold).flat_map(|(_, intervals)| intervals.clone()).collect()
     };
     let (shortest, longest) = range("hold time 3, times between KEEPALIVEs", &of(3))?;
     timing!(shortest + EARLY > millis(1000) && longest < millis(1000) + SLACK, "not every second");
@@ -144,18 +148,18 @@ pub(in super::super) fn keepalive(site: &mut Site) -> Result<()> {
 
 /// All sessions are cut at one moment, as by a router that restarts; none comes back when another does.
 pub(in super::super) fn jitter(site: &mut Site) -> Result<()> {
-    let (_vipcast, stage) = start(site, 12)?;
+    let (_vipcast, fixture) = start(site, 12)?;
     let mut sessions = Vec::new();
-    for listener in &stage.listeners {
-        let mut session = listener.accept(SOON)?;
+    for listener in &fixture.listeners {
+        let mut session = listener.accept(TIMEOUT)?;
         session.establish(&good_open(AS))?;
         read_routes(&mut session)?;
         sessions.push(session);
     }
     let cut = clock::now();
     sessions.into_iter().try_for_each(Session::reset)?;
-    let delays = with_all(&stage.listeners, |_, listener| {
-        listener.accept(SOON)?;
+    let delays = with_all(&fixture.listeners, |_, listener| {
+        listener.accept(TIMEOUT)?;
         Ok(clock::since(cut))
     })?;
     let (shortest, longest) = range("twelve sessions cut at once, times until they are dialled", &delays)?;
@@ -167,28 +171,28 @@ pub(in super::super) fn jitter(site: &mut Site) -> Result<()> {
 /// A peer that refuses every connection is dialled less and less often; one that was up for 10 s at once.
 pub(in super::super) fn connect_retry(site: &mut Site) -> Result<()> {
     const DELAYS: [u64; 5] = [250, 500, 1000, 2000, 4000];
-    let (_vipcast, stage) = start(site, 2)?;
-    let delays = with_all(&stage.listeners, |index, listener| {
+    let (_vipcast, fixture) = start(site, 2)?;
+    let delays = with_all(&fixture.listeners, |index, listener| {
         let mut delays = Vec::new();
         if index == 0 {
-            let mut refused = listener.accept(SOON)?;
+            let mut refused = listener.accept(TIMEOUT)?;
             for _ in DELAYS {
                 refused.reset()?;
                 let ended = clock::now();
-                refused = listener.accept(SOON * 2)?;
+                refused = listener.accept(TIMEOUT * 2)?;
                 delays.push(clock::since(ended));
             }
             return Ok(delays);
         }
         // Two attempts fail, then the session lasts.
-        listener.accept(SOON)?.reset()?;
-        listener.accept(SOON)?.reset()?;
-        let mut session = listener.accept(SOON)?;
+        listener.accept(TIMEOUT)?.reset()?;
+        listener.accept(TIMEOUT)?.reset()?;
+        let mut session = listener.accept(TIMEOUT)?;
         session.establish(&good_open(AS))?;
         intervals(&mut session, millis(10_300))?;
         session.reset()?;
         let ended = clock::now();
-        listener.accept(SOON)?;
+        listener.accept(TIMEOUT)?;
         Ok(vec![clock::since(ended)])
     })?;
     let [refused, lasted] = delays.as_slice() else { bail!("two peers are needed") };
@@ -203,7 +207,7 @@ pub(in super::super) fn connect_retry(site: &mut Site) -> Result<()> {
         );
     }
     for delay in lasted {
-        figure("reconnect delay after a 10 s session", *delay);
+        print_timing("reconnect delay after a 10 s session", *delay);
         timing!(*delay < millis(250) + SLACK, "{delay:?}");
     }
     Ok(())
@@ -214,9 +218,9 @@ pub(in super::super) fn connect_retry(site: &mut Site) -> Result<()> {
 pub(in super::super) fn send_hold(site: &mut Site) -> Result<()> {
     let host = site.host("scripted", super::NUMBER)?;
     let at = |port| std::net::SocketAddr::from((crate::lab::Net::Data.v4(super::NUMBER), port));
-    let listener = Listener::narrow(&host, at(FIRST_PORT))?;
+    let listener = Listener::with_small_buffer(&host, at(FIRST_PORT))?;
     let vipcast = site.vipcast(1, &spec(site).peer_text(peer(AS.into(), FIRST_PORT)))?;
-    let mut session = listener.accept(SOON)?;
+    let mut session = listener.accept(TIMEOUT)?;
     session.establish(&open_holding(3))?;
     read_routes(&mut session)?;
     let start = clock::now();
@@ -227,11 +231,11 @@ pub(in super::super) fn send_hold(site: &mut Site) -> Result<()> {
             Ok(()) => thread::sleep(millis(2)),
             Err(_) => break clock::since(start),
         }
-        ensure!(clock::since(start) < SOON * 4, "the session is still up");
+        ensure!(clock::since(start) < TIMEOUT * 4, "the session is still up");
     };
-    figure("time to fill buffers and close a peer that does not read (hold time 3)", took);
+    print_timing("time to fill buffers and close a peer that does not read (hold time 3)", took);
     ensure!(took + EARLY > Duration::from_secs(3), "given up after {took:?}");
-    let line = vipcast.wait_log(&event("session_state").field("from", "Established").field("to", "Idle"), SOON)?;
+    let line = vipcast.wait_log(&event("session_state").field("from", "Established").field("to", "Idle"), TIMEOUT)?;
     let reason = field(&line, "reason").unwrap_or_default();
     println!("    the reason: {reason}");
     // The kernel has a limit of its own for what nobody acknowledges, a little shorter. It counts from another moment.

@@ -6,7 +6,7 @@ use anyhow::Result;
 
 pub(in super::super) use attributes::attribute_errors;
 
-use super::{AS, At, Case, HOLD, Outcome, Then, open_with, play};
+use super::{AS, Case, Expected, HOLD, Outcome, SessionState, open_with, run_cases};
 use crate::parts::scripted::wire::{attribute, capability, message, update};
 use crate::site::Site;
 
@@ -59,21 +59,21 @@ pub(in super::super) fn route6() -> Vec<u8> {
 }
 
 pub(in super::super) fn refused(name: &'static str, send: Vec<u8>, error: (u8, u8), data: &[u8]) -> Case {
-    Case::refused(name, At::Established, send, error, data)
+    Case::refused(name, SessionState::Established, send, error, data)
 }
 
 pub(in super::super) fn stays(name: &'static str, send: Vec<u8>) -> Case {
-    Case::new(name, At::Established, send, Then::Stays)
+    Case::new(name, SessionState::Established, send, Expected::StaysUp)
 }
 
 /// The session stays up, the routes of the UPDATE are treated as withdrawn, for this reason.
 pub(in super::super) fn withdrawn(name: &'static str, send: Vec<u8>, text: &'static str) -> Case {
-    Case::new(name, At::Established, send, Then::Noted(Outcome::Withdrawn, text))
+    Case::new(name, SessionState::Established, send, Expected::Logged(Outcome::Withdrawn, text))
 }
 
 /// The session stays up, an attribute of the UPDATE is discarded, for this reason.
 pub(in super::super) fn discarded(name: &'static str, send: Vec<u8>, text: &'static str) -> Case {
-    Case::new(name, At::Established, send, Then::Noted(Outcome::Discarded, text))
+    Case::new(name, SessionState::Established, send, Expected::Logged(Outcome::Discarded, text))
 }
 
 /// A route with these attributes before the mandatory ones but ORIGIN, from a peer without four-octet AS numbers.
@@ -107,7 +107,7 @@ pub(in super::super) fn framing(site: &mut Site) -> Result<()> {
         stays("an IPv6 route", route6()),
         stays("an end", update(&[], &[], &[])),
     ];
-    play(site, &cases)
+    run_cases(site, &cases)
 }
 
 pub(in super::super) fn mandatory(site: &mut Site) -> Result<()> {
@@ -133,7 +133,7 @@ pub(in super::super) fn mandatory(site: &mut Site) -> Result<()> {
         stays("no NEXT_HOP of an IPv6 route", route6()),
         stays("none at all of a withdrawal", update(PREFIX, &[], &[])),
     ];
-    play(site, &cases)
+    run_cases(site, &cases)
 }
 
 pub(in super::super) fn duplicates(site: &mut Site) -> Result<()> {
@@ -151,7 +151,7 @@ pub(in super::super) fn duplicates(site: &mut Site) -> Result<()> {
         refused("MP_REACH_NLRI", mp(&[origin(), as_path(), reach6(), reach6()]), MALFORMED_LIST, &[]),
         refused("MP_UNREACH_NLRI", mp(&[unreach.clone(), unreach]), MALFORMED_LIST, &[]),
     ];
-    play(site, &cases)
+    run_cases(site, &cases)
 }
 
 pub(in super::super) fn unknown_well_known(site: &mut Site) -> Result<()> {
@@ -167,7 +167,7 @@ pub(in super::super) fn unknown_well_known(site: &mut Site) -> Result<()> {
         stays("an optional transitive one", route(&attribute(0xc0, 77, &[1, 2, 3]))),
         stays("an optional transitive one that is partial", route(&attribute(0xe0, 77, &[]))),
     ];
-    play(site, &cases)
+    run_cases(site, &cases)
 }
 
 pub(in super::super) fn nlri(site: &mut Site) -> Result<()> {
@@ -191,5 +191,5 @@ pub(in super::super) fn nlri(site: &mut Site) -> Result<()> {
         stays("host bits set", nlri(&[7, 11])),
         stays("0 bits of IPv6", mp(reach(&[0]))),
     ];
-    play(site, &cases)
+    run_cases(site, &cases)
 }

@@ -11,10 +11,10 @@ use crate::cluster::Cluster;
 use crate::events::{Pattern, event, field};
 use crate::lab::node_address;
 use crate::parts::api::{LEASES, Lease};
-use crate::parts::contend::{Candidacy, Contender, Timing, Version};
+use crate::parts::contend::{CandidateConfig, Contender, Timing, Version};
 use crate::parts::router::Router;
 use crate::process::Process;
-use crate::scenarios::SOON;
+use crate::scenarios::TIMEOUT;
 use crate::site::PREFIX;
 use crate::wait;
 
@@ -32,7 +32,7 @@ struct Change {
 }
 
 /// vipcast on a node against a contender on the same node.
-pub(super) struct Duel {
+pub(super) struct Contest {
     node: u8,
     lease: String,
     version: Version,
@@ -43,7 +43,7 @@ pub(super) struct Duel {
     changes: Vec<Change>,
 }
 
-impl Duel {
+impl Contest {
     pub(super) fn begin(
         cluster: &Cluster,
         gobgpd: &Rc<Router>,
@@ -73,7 +73,7 @@ impl Duel {
         format!("{:?} client-go {duration}/{deadline}/{retry}", self.version)
     }
 
-    pub(super) fn figure(&self, what: &str, time: Duration) {
+    pub(super) fn print_timing(&self, what: &str, time: Duration) {
         println!("    figure: {}: {what}: {:.3} s", self.name(), time.as_secs_f64());
     }
 
@@ -85,7 +85,7 @@ impl Duel {
         let kubeconfig = cluster.kubeconfig(self.node)?;
         self.note_contender();
         let candidacy =
-            Candidacy { lease: &self.lease, identity: IDENTITY, version: self.version, timing: self.timing };
+            CandidateConfig { lease: &self.lease, identity: IDENTITY, version: self.version, timing: self.timing };
         Ok(self.contender.insert(Contender::start(cluster.site.node(self.node)?, &kubeconfig, candidacy)?))
     }
 
@@ -118,15 +118,15 @@ impl Duel {
 
     /// Waits for a log event and returns its JSON line.
     pub(super) fn vipcast_line(&self, pattern: &Pattern) -> Result<Value> {
-        Ok(serde_json::from_str(&self.vipcast()?.wait_log(pattern, SOON)?)?)
+        Ok(serde_json::from_str(&self.vipcast()?.wait_log(pattern, TIMEOUT)?)?)
     }
 
     /// Waits until vipcast knows the contender as the holder and has its session: no route, no address.
     pub(super) fn vipcast_follows(&self) -> Result<()> {
         let line = self.vipcast_line(&event("leader_changed"))?;
         ensure!(text(&line, "holder") == IDENTITY, "{line}");
-        self.gobgpd.wait_established(node_address(self.node), SOON)?;
-        self.silent()
+        self.gobgpd.wait_established(node_address(self.node), TIMEOUT)?;
+        self.expect_no_route()
     }
 
     /// Waits until vipcast says that it became the holder after `from`; when.
@@ -139,14 +139,14 @@ impl Duel {
 
     /// Waits for this node's route in gobgpd.
     pub(super) fn announces(&self) -> Result<()> {
-        wait::until(&format!("n{}'s route in gobgpd", self.node), SOON, || {
+        wait::until(&format!("n{}'s route in gobgpd", self.node), TIMEOUT, || {
             ensure!(self.routes()? == 1, "there is none");
             Ok(())
         })
     }
 
     /// Fails where gobgpd has a route from this node.
-    pub(super) fn silent(&self) -> Result<()> {
+    pub(super) fn expect_no_route(&self) -> Result<()> {
         let routes = self.routes()?;
         ensure!(routes == 0, "gobgpd has {routes} routes from n{}", self.node);
         Ok(())
@@ -183,7 +183,7 @@ impl Duel {
 
     /// Waits for vipcast's end in good order; when it gave the lease back.
     pub(super) fn vipcast_left(&self) -> Result<Duration> {
-        let status = self.vipcast()?.wait_exit(SOON)?;
+        let status = self.vipcast()?.wait_exit(TIMEOUT)?;
         ensure!(status.code() == Some(0), "vipcast on n{} ended with {status}", self.node);
         clock::parse(text(&self.vipcast_line(&event("lease_released"))?, "timestamp"))
     }
@@ -193,7 +193,7 @@ impl Duel {
     }
 
     fn note_contender(&mut self) {
-        for (time, what) in self.contender.iter().flat_map(Contender::said).collect::<Vec<_>>() {
+        for (time, what) in self.contender.iter().flat_map(Contender::events).collect::<Vec<_>>() {
             match what.as_str() {
                 "started leading" => self.change(IDENTITY, true, time),
                 "stopped leading" => self.change(IDENTITY, false, time),
@@ -218,7 +218,7 @@ impl Duel {
     }
 
     /// Fails where one began to lead before the other had ceased, by their own words and the moments they were killed.
-    pub(super) fn never_both(&mut self) -> Result<()> {
+    pub(super) fn expect_no_overlap(&mut self) -> Result<()> {
         self.note_contender();
         self.note_vipcast()?;
         self.changes.sort();
@@ -245,14 +245,22 @@ fn terms(changes: &[Change]) -> Result<usize> {
 
 /// Waits until each Lease is held by `heir`. How long after the last renewal by its old holder each was taken, by the
 /// times that both wrote into the record.
-pub(super) fn take_over(cluster: &Cluster, duels: &[Duel], heir: impl Fn(&Duel) -> String) -> Result<Vec<Duration>> {
-    let mut last: Vec<Lease> = duels.iter().map(|duel| duel.lease(cluster)).collect::<Result<_>>()?;
-    let longest = duels.iter().map(|duel| duel.timing.lease() + duel.timing.look()).max().unwrap_or_default();
-    let mut figures: Vec<Option<Duration>> = vec![None; duels.len()];
-    wait::until("all Leases to be taken over", longest + SOON, || {
-        for ((duel, last), figure) in duels.iter().zip(&mut last).zip(&mut figures) {
-            let now = duel.lease(cluster)?;
-            if figure.is_none() && now.holder() == heir(duel) {
+pub(super) fn take_over(
+    cluster: &Cluster,
+    contests: &[Contest],
+    heir: impl Fn(&Contest) -> String,
+) -> Result<Vec<Duration>> {
+    let mut last: Vec<Lease> = contests.iter().map(|contest| contest.lease(cluster)).collect::<Result<_>>()?;
+    let longest = contests
+        .iter()
+        .map(|contest| contest.timing.lease() + contest.timing.max_poll_interval())
+        .max()
+        .unwrap_or_default();
+    let mut figures: Vec<Option<Duration>> = vec![None; contests.len()];
+    wait::until("all Leases to be taken over", longest + TIMEOUT, || {
+        for ((contest, last), figure) in contests.iter().zip(&mut last).zip(&mut figures) {
+            let now = contest.lease(cluster)?;
+            if figure.is_none() && now.holder() == heir(contest) {
                 *figure = Some(now.time("acquireTime")?.saturating_sub(last.time("renewTime")?));
             } else if figure.is_none() {
                 *last = now;
@@ -279,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn two_leaders_at_once_are_seen_to_the_millisecond() {
+    fn detects_overlapping_terms_to_the_millisecond() {
         assert_eq!(count(&[(1, true, "a"), (5, true, "b"), (5, false, "a"), (6, false, "a")]), Some(2));
         assert_eq!(count(&[(1, true, "a"), (5, true, "b"), (6, false, "a")]), None);
         assert_eq!(count(&[(1, true, "a"), (2, false, "b"), (3, true, "b")]), None);

@@ -8,10 +8,10 @@ use super::duel::text;
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::{VIP, node_address};
-use crate::parts::contend::{Candidacy, Contender, Timing, Version};
+use crate::parts::contend::{CandidateConfig, Contender, Timing, Version};
 use crate::parts::router::{Conf, Kind};
 use crate::process::Process;
-use crate::scenarios::SOON;
+use crate::scenarios::TIMEOUT;
 use crate::site::PREFIX;
 use crate::wait;
 
@@ -22,32 +22,32 @@ pub(in crate::scenarios) fn second_vipcast(cluster: &mut Cluster) -> Result<()> 
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let first_spec = cluster.spec(1, &[&gobgpd])?.flag("logFormat", "json");
     let first = cluster.site.vipcast(1, &first_spec)?;
-    gobgpd.wait_best(PREFIX, node_address(1), SOON)?;
+    gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     let monitor = watch_addresses(cluster)?;
 
     let second_spec = cluster.spec(1, &[&bird])?.flag("logFormat", "json");
     let second = second_spec.start_as("twin", cluster.site.node(1)?)?;
     let mut pair = [(&*first, &gobgpd), (&second, &bird)];
-    let [(loser, losers_router), (winner, winners_router)] = wait::until("one process to step down", SOON, || {
+    let [(loser, losers_router), (winner, winners_router)] = wait::until("one process to step down", TIMEOUT, || {
         pair.reverse();
         ensure!(!pair[0].0.logged(&event("duplicate_identity")).is_empty(), "no duplicate_identity event");
         Ok(pair)
     })?;
-    bird.wait_established(node_address(1), SOON)?;
-    winners_router.wait_best(PREFIX, node_address(1), SOON)?;
-    losers_router.wait_gone(PREFIX, None, SOON)?;
-    let lease = cluster.wait_holder("n1", SOON)?;
+    bird.wait_established(node_address(1), TIMEOUT)?;
+    winners_router.wait_best(PREFIX, node_address(1), TIMEOUT)?;
+    losers_router.wait_gone(PREFIX, None, TIMEOUT)?;
+    let lease = cluster.wait_holder("n1", TIMEOUT)?;
     let instance = lease.annotation("vipcast.io/instance").unwrap_or_default().to_owned();
-    let line = twin_line(loser)?;
+    let line = duplicate_line(loser)?;
     ensure!(text(&line, "level") == "ERROR" && text(&line, "instance") == instance, "{line} but {:#}", lease.0);
     loser.alive()?;
     ensure!(losers_router.session(node_address(1))?.established, "the loser's session is gone");
 
     // The loser exits: the lease, the route and the address are the winner's and stay.
-    loser.leave(SOON)?;
-    let lease = cluster.wait_holder("n1", SOON)?;
+    loser.terminate(TIMEOUT)?;
+    let lease = cluster.wait_holder("n1", TIMEOUT)?;
     ensure!(lease.annotation("vipcast.io/instance") == Some(&instance), "{:#}", lease.0);
-    winners_router.wait_best(PREFIX, node_address(1), SOON)?;
+    winners_router.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     never_removed(cluster, &monitor)?;
     winner.alive()
 }
@@ -58,26 +58,26 @@ pub(in crate::scenarios) fn same_identity(cluster: &mut Cluster) -> Result<()> {
     let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
     let spec = cluster.spec(1, &[&gobgpd])?.flag("logFormat", "json");
     let vipcast = cluster.site.vipcast(1, &spec)?;
-    gobgpd.wait_best(PREFIX, node_address(1), SOON)?;
+    gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     let monitor = watch_addresses(cluster)?;
 
     let candidacy =
-        Candidacy { lease: "plndr-cp-lock", identity: "n1", version: Version::Current, timing: Timing::FAST };
+        CandidateConfig { lease: "plndr-cp-lock", identity: "n1", version: Version::Current, timing: Timing::FAST };
     let twin = Contender::start(cluster.site.node(1)?, &cluster.kubeconfig(1)?, candidacy)?;
-    twin.wait_said("started leading", SOON)?;
-    gobgpd.wait_gone(PREFIX, None, SOON)?;
-    let line = twin_line(&vipcast)?;
+    twin.wait_event("started leading", TIMEOUT)?;
+    gobgpd.wait_gone(PREFIX, None, TIMEOUT)?;
+    let line = duplicate_line(&vipcast)?;
     ensure!(text(&line, "level") == "ERROR", "{line}");
     twin.process().alive()?;
     ensure!(gobgpd.session(node_address(1))?.established, "vipcast's session is gone");
     twin.process().kill();
-    gobgpd.wait_best(PREFIX, node_address(1), SOON)?;
+    gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     never_removed(cluster, &monitor)?;
     vipcast.alive()
 }
 
-fn twin_line(vipcast: &Process) -> Result<serde_json::Value> {
-    let line = vipcast.wait_log(&event("duplicate_identity"), SOON)?;
+fn duplicate_line(vipcast: &Process) -> Result<serde_json::Value> {
+    let line = vipcast.wait_log(&event("duplicate_identity"), TIMEOUT)?;
     Ok(serde_json::from_str(&line)?)
 }
 
@@ -89,10 +89,10 @@ fn watch_addresses(cluster: &Cluster) -> Result<Process> {
     // It listens once it reports what happens.
     let node = cluster.site.node(1)?;
     node.ip("address add 192.0.2.1/32 dev lo")?;
-    wait::until("`ip monitor` to listen", SOON, || {
+    wait::until("`ip monitor` to listen", TIMEOUT, || {
         node.ip("address del 192.0.2.1/32 dev lo")?;
         node.ip("address add 192.0.2.1/32 dev lo")?;
-        ensure!(monitor.said().contains("192.0.2.1"), "nothing was reported");
+        ensure!(monitor.output().contains("192.0.2.1"), "nothing was reported");
         Ok(())
     })?;
     node.ip("address del 192.0.2.1/32 dev lo")?;
@@ -102,8 +102,8 @@ fn watch_addresses(cluster: &Cluster) -> Result<Process> {
 fn never_removed(cluster: &Cluster, monitor: &Process) -> Result<()> {
     monitor.alive()?;
     cluster.site.node(1)?.expect_address("lo", IpAddr::V4(VIP), true)?;
-    let said = monitor.said();
-    let touched: Vec<&str> = said.lines().filter(|line| line.contains(&VIP.to_string())).collect();
+    let output = monitor.output();
+    let touched: Vec<&str> = output.lines().filter(|line| line.contains(&VIP.to_string())).collect();
     ensure!(touched.is_empty(), "the address was touched: {touched:?}");
     Ok(())
 }

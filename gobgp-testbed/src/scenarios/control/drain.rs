@@ -13,8 +13,8 @@ use crate::outcome::timing;
 use crate::parts::probe::Probe;
 use crate::parts::router::{Conf, Kind, Path, Router};
 use crate::process::Process;
-use crate::scenarios::SOON;
-use crate::scenarios::expect::{GRACEFUL_SHUTDOWN, Watch, external, figure, wait_paths};
+use crate::scenarios::TIMEOUT;
+use crate::scenarios::expect::{GRACEFUL_SHUTDOWN, Watch, external, print_timing, wait_paths};
 use crate::site::{PREFIX, Site};
 use crate::{clock, wait};
 
@@ -38,21 +38,21 @@ pub(super) fn by_hand(site: &mut Site) -> Result<()> {
     [&frr, &bird].iter().try_for_each(|router| wait_paths(router, PREFIX, &[one.clone(), beside.clone()]))?;
     site.lab.client_via(Kind::Frr.number())?;
     let probe = Probe::start(&site.lab.client, IpAddr::V4(VIP), Duration::from_millis(2))?;
-    probe.wait_answer(1, clock::now(), SOON)?;
+    probe.wait_answer(1, clock::now(), TIMEOUT)?;
     let watches = [&frr, &bird].map(|router| Watch::new(&first, router.kind().address()));
 
     let control = Control::of(site.node(1)?);
     let asked = clock::now();
-    control.order(&["drain", "--timeout", "0"])?;
+    control.run_ok(&["drain", "--timeout", "0"])?;
     let marked = Path { communities: [GRACEFUL_SHUTDOWN.to_owned()].into(), best: false, ..one.clone() };
     wait_paths(&frr, PREFIX, &[marked, two.clone()])?;
     wait_paths(&bird, PREFIX, &[one.clone(), beside.clone()])?;
     timing!(clock::since(asked) < MARKED, "the routers were looked at only after {:?}", clock::since(asked));
-    probe.wait_answer(2, asked, SOON)?;
+    probe.wait_answer(2, asked, TIMEOUT)?;
     // Asked again it waits for the end.
     control.drain()?;
     let took = clock::since(asked);
-    figure("drain duration, with a 2000 ms delay for one router", took);
+    print_timing("drain duration, with a 2000 ms delay for one router", took);
     ensure!(took >= MARKED, "it was drained after {took:?}");
     [&frr, &bird].iter().try_for_each(|router| wait_paths(router, PREFIX, std::slice::from_ref(&two)))?;
     site.node(1)?.expect_address("lo", IpAddr::V4(VIP), false)?;
@@ -70,19 +70,19 @@ pub(super) fn by_hand(site: &mut Site) -> Result<()> {
     control.undrain()?;
     control.undrain()?;
     for router in [&frr, &bird] {
-        wait::until("the route of n1 to be back, unmarked", SOON, || {
+        wait::until("the route of n1 to be back, unmarked", TIMEOUT, || {
             let paths = router.paths(PREFIX)?;
             let back = paths.iter().find(|path| path.next_hop == node_address(1));
             ensure!(back.is_some_and(|path| path.communities.is_empty()) && paths.len() == 2, "{paths:?}");
             Ok(())
         })?;
     }
-    figure("vipcast undrain to the route's return in both routers", clock::since(asked));
+    print_timing("vipcast undrain to the route's return in both routers", clock::since(asked));
     control.wait(began, "/vips/0", &vip("10.88.0.40", &[Kind::Bird, Kind::Frr]))?;
-    watches.iter().try_for_each(Watch::undisturbed)?;
-    let silence = probe.silence(asked - MARKED, clock::now())?;
-    figure("longest outage", silence);
-    timing!(silence < MARKED / 4, "the outage lasted {silence:?}");
+    watches.iter().try_for_each(Watch::expect_unchanged)?;
+    let outage = probe.longest_gap(asked - MARKED, clock::now())?;
+    print_timing("longest outage", outage);
+    timing!(outage < MARKED / 4, "the outage lasted {outage:?}");
     Ok(())
 }
 
@@ -99,7 +99,7 @@ pub(super) fn restart(site: &mut Site) -> Result<()> {
     let spec = site.spec(1, &[&frr]);
     let again = |site: &mut Site, former: &Process| -> Result<Rc<Process>> {
         former.term()?;
-        former.wait_exit(SOON)?;
+        former.wait_exit(TIMEOUT)?;
         site.vipcast(1, &spec)
     };
     let began = clock::now();
@@ -110,9 +110,9 @@ pub(super) fn restart(site: &mut Site) -> Result<()> {
     let vipcast = again(site, &vipcast)?;
     wait_paths(&frr, PREFIX, std::slice::from_ref(&path))?;
 
-    control.order(&["drain", "--persistent"])?;
+    control.run_ok(&["drain", "--persistent"])?;
     let vipcast = again(site, &vipcast)?;
-    frr.wait_established(node_address(1), SOON)?;
+    frr.wait_established(node_address(1), TIMEOUT)?;
     let lasting = json!({
         "drained": true, "by_hand": true, "persistent": true, "cordoned": false, "since": MASKED, "done": true,
     });

@@ -6,14 +6,14 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
-use super::{Control, MASKED, Said, peer, readable, take_events, vip, with};
+use super::{CommandOutput, Control, MASKED, peer, readable, take_events, vip, with};
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::{VIP, node_address};
 use crate::parts::router::{Conf, Kind};
-use crate::scenarios::SOON;
-use crate::scenarios::expect::{external, fence, figure, wait_paths};
+use crate::scenarios::TIMEOUT;
+use crate::scenarios::expect::{external, fence, print_timing, wait_paths};
 use crate::site::PREFIX;
 
 /// The election in the document of a node.
@@ -41,18 +41,18 @@ pub(super) fn drain(cluster: &mut Cluster) -> Result<()> {
     for number in [1, 2] {
         let spec = cluster.spec(number, &[&bird])?;
         cluster.site.vipcast(number, &spec)?;
-        cluster.wait_holder("n1", SOON)?;
+        cluster.wait_holder("n1", TIMEOUT)?;
         controls.push(Control::of(cluster.site.node(number)?));
     }
     let [one, two] = controls.as_slice() else { anyhow::bail!("two nodes are needed") };
     wait_paths(&bird, PREFIX, &[external(node_address(1), Some(fence(cluster)?.med))])?;
-    bird.wait_established(node_address(2), SOON)?;
+    bird.wait_established(node_address(2), TIMEOUT)?;
     leader_and_follower(one, two, began)?;
 
     let asked = clock::now();
     one.drain()?;
-    figure("drain duration on the leader", clock::since(asked));
-    cluster.wait_holder("n2", SOON)?;
+    print_timing("drain duration on the leader", clock::since(asked));
+    cluster.wait_holder("n2", TIMEOUT)?;
     wait_paths(&bird, PREFIX, &[external(node_address(2), Some(fence(cluster)?.med))])?;
     cluster.site.node(1)?.expect_address("lo", IpAddr::V4(VIP), false)?;
     let mut document = one.wait(began, "/leadership/holder", &json!("n2"))?;
@@ -80,19 +80,19 @@ pub(super) fn drain(cluster: &mut Cluster) -> Result<()> {
 
     // Nobody is left to take it: the VIP stays where it is, and the command says why.
     two.wait(began, "/leadership/fit_others", &json!([]))?;
-    let kept = Said {
+    let kept = CommandOutput {
         code: 1,
         out: String::new(),
         err: "vipcast: drain timed out after 1 s: this node holds the lease and no other node is healthy; the drain \
              continues, see vipcast status\n"
             .to_owned(),
     };
-    let said = two.run(&["drain", "--timeout", "1"])?;
-    ensure!(said == kept, "{said:?} instead of {kept:?}");
+    let output = two.run(&["drain", "--timeout", "1"])?;
+    ensure!(output == kept, "{output:?} instead of {kept:?}");
     wait_paths(&bird, PREFIX, &[external(node_address(2), Some(fence(cluster)?.med))])?;
     // As soon as somebody is, it goes on.
     one.undrain()?;
-    cluster.wait_holder("n1", SOON)?;
+    cluster.wait_holder("n1", TIMEOUT)?;
     wait_paths(&bird, PREFIX, &[external(node_address(1), Some(fence(cluster)?.med))])?;
     two.drain()?;
     two.undrain()?;
@@ -134,7 +134,7 @@ pub(super) fn cordon(cluster: &mut Cluster) -> Result<()> {
     let path = external(node_address(1), None);
     wait_paths(&bird, PREFIX, std::slice::from_ref(&path))?;
     // The node is not there yet; vipcast says so, and goes on.
-    vipcast.wait_log(&event("cordon_watch_failed").level("WARN").field_has("reason", "n1"), SOON)?;
+    vipcast.wait_log(&event("cordon_watch_failed").level("WARN").field_has("reason", "n1"), TIMEOUT)?;
     let node = |unschedulable: bool| json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1"}, "spec": {"unschedulable": unschedulable}});
     cluster.api(1)?.create(NODES, &node(true))?;
     let cordoned = json!({
@@ -142,8 +142,8 @@ pub(super) fn cordon(cluster: &mut Cluster) -> Result<()> {
     });
     control.wait(began, "/drain", &cordoned)?;
     wait_paths(&bird, PREFIX, &[])?;
-    let said = control.run(&["undrain"])?;
-    ensure!(said.code == 0 && said.out.contains("cordoned"), "{said:?}");
+    let output = control.run(&["undrain"])?;
+    ensure!(output.code == 0 && output.out.contains("cordoned"), "{output:?}");
     control.wait(began, "/drain", &cordoned)?;
     cluster.api(1)?.delete(&format!("{NODES}/n1"))?;
     cluster.api(1)?.create(NODES, &node(false))?;

@@ -9,21 +9,21 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use serde_json::json;
 
-use super::{Control, Said, vip};
+use super::{CommandOutput, Control, vip};
 use crate::events::event;
 use crate::lab::node_address;
 use crate::parts::router::{Conf, Kind};
-use crate::scenarios::SOON;
-use crate::scenarios::expect::{Watch, external, figure, wait_paths};
+use crate::scenarios::TIMEOUT;
+use crate::scenarios::expect::{Watch, external, print_timing, wait_paths};
 use crate::site::{PREFIX, Site};
 use crate::{clock, paths, wait};
 
-fn refused(why: &str) -> Said {
-    Said { code: 1, out: String::new(), err: format!("vipcast: {why}\n") }
+fn refused(why: &str) -> CommandOutput {
+    CommandOutput { code: 1, out: String::new(), err: format!("vipcast: {why}\n") }
 }
 
-fn expect(said: Said, expected: &Said) -> Result<()> {
-    ensure!(said == *expected, "{said:?} instead of {expected:?}");
+fn expect(output: CommandOutput, expected: &CommandOutput) -> Result<()> {
+    ensure!(output == *expected, "{output:?} instead of {expected:?}");
     Ok(())
 }
 
@@ -48,37 +48,37 @@ pub(super) fn places(site: &mut Site) -> Result<()> {
     control.wait(began, "/node", &json!("n1"))?;
     let mode = std::fs::metadata(&control.socket)?.permissions().mode() & 0o777;
     ensure!(mode == 0o600, "the socket has mode {mode:o}");
-    nobody(&path)?;
+    unprivileged_user(&path)?;
 
     // The second one announces all the same, and takes the socket when the first is gone.
     let second = site.spec(2, &[&bird]).flag("controlSocket", &path);
     let second = site.vipcast(2, &second)?;
     let taken = event("control_socket_failed").level("WARN").field_has("reason", &path).mentions("--controlSocket");
-    second.wait_log(&taken, SOON)?;
+    second.wait_log(&taken, TIMEOUT)?;
     let best = external(node_address(1), None);
     let other = crate::parts::router::Path { best: false, ..external(node_address(2), None) };
     wait_paths(&bird, PREFIX, &[best, other])?;
     control.wait(began, "/node", &json!("n1"))?;
     first.kill();
     let deserted = format!("failed to connect to {path}: connection refused; check that vipcast is running");
-    let said = control.run(&["status"])?;
+    let output = control.run(&["status"])?;
     // The second one may have been faster.
-    ensure!(said.code == 0 || said == refused(&deserted), "{said:?}");
+    ensure!(output.code == 0 || output == refused(&deserted), "{output:?}");
     let asked = clock::now();
     control.wait(began, "/node", &json!("n2"))?;
-    figure("first process killed to the second serving the socket", clock::since(asked));
+    print_timing("first process killed to the second serving the socket", clock::since(asked));
     second.freeze()?;
     let silent = format!("request to {path} timed out after 5 s; vipcast may be hung or stopped");
     expect(control.run(&["status"])?, &refused(&silent))?;
     second.thaw()?;
     second.term()?;
-    second.wait_exit(SOON)?;
+    second.wait_exit(TIMEOUT)?;
     ensure!(!control.socket.exists(), "the socket is left behind");
     Ok(())
 }
 
 /// Somebody else than root.
-fn nobody(path: &str) -> Result<()> {
+fn unprivileged_user(path: &str) -> Result<()> {
     // The program may lie where only root gets: the socket is what is to say no.
     let vipcast = std::env::temp_dir().join(format!("vipcast-{}", std::process::id()));
     std::fs::copy(paths::vipcast()?, &vipcast)?;
@@ -89,12 +89,12 @@ fn nobody(path: &str) -> Result<()> {
         .output();
     std::fs::remove_file(&vipcast)?;
     let output = output?;
-    let said = Said {
+    let log_text = CommandOutput {
         code: output.status.code().unwrap_or_default(),
         out: String::from_utf8(output.stdout)?,
         err: String::from_utf8(output.stderr)?,
     };
-    expect(said, &refused(&format!("failed to connect to {path}: permission denied; run this command as root")))
+    expect(log_text, &refused(&format!("failed to connect to {path}: permission denied; run this command as root")))
 }
 
 /// Whatever is said on the socket, nothing happens to what it is about.
@@ -118,7 +118,7 @@ pub(super) fn garbage(site: &mut Site) -> Result<()> {
     ];
     for words in words {
         let mut stream = UnixStream::connect(&control.socket)?;
-        stream.set_read_timeout(Some(SOON))?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
         let _ = stream.write_all(words);
         let mut answer = String::new();
         let _ = stream.read_to_string(&mut answer);
@@ -128,14 +128,14 @@ pub(super) fn garbage(site: &mut Site) -> Result<()> {
     let crowd: Vec<UnixStream> = (0..CROWD).filter_map(|_| connect_at_once(&control)).collect();
     let asked = clock::now();
     wait::until("an answer beside a crowd", Duration::from_secs(60), || {
-        let said = control.run(&["status", "--json"])?;
-        ensure!(said.code == 0, "{said:?}");
+        let output = control.run(&["status", "--json"])?;
+        ensure!(output.code == 0, "{output:?}");
         Ok(())
     })?;
-    figure(&format!("response time with {} idle clients", crowd.len()), clock::since(asked));
+    print_timing(&format!("response time with {} idle clients", crowd.len()), clock::since(asked));
     drop(crowd);
     control.wait(began, "/drain/drained", &json!(false))?;
-    watch.undisturbed()?;
+    watch.expect_unchanged()?;
     vipcast.alive()?;
     wait_paths(&bird, PREFIX, &[external(node_address(1), None)])
 }

@@ -15,13 +15,13 @@ use crate::parts::api::Lease;
 use crate::parts::probe::Probe;
 use crate::parts::router::{Conf, Kind, Neighbor, Router};
 use crate::process::Process;
-use crate::scenarios::SOON;
-use crate::scenarios::expect::figure;
+use crate::scenarios::TIMEOUT;
+use crate::scenarios::expect::print_timing;
 use crate::site::PREFIX;
 use crate::{clock, wait};
 
 /// How long the client is asked after a move: traffic that goes astray does so at once.
-const AFTERWARDS: Duration = Duration::from_secs(1);
+const OBSERVATION: Duration = Duration::from_secs(1);
 /// So many take-overs the margin is made for.
 const MARGIN: u8 = 4;
 
@@ -33,9 +33,9 @@ pub(super) fn fence(cluster: &mut Cluster, kind: Kind, take_overs: u8) -> Result
         let spec = fabric.peered(cluster.spec(node, &[])?, node).flag("bgpASPathFence", 3);
         vipcasts.push(cluster.site.vipcast(node, &spec.flag("bgpHoldTimer", LONG_HOLD))?);
         if node == 1 {
-            cluster.wait_holder("n1", SOON)?;
+            cluster.wait_holder("n1", TIMEOUT)?;
         }
-        fabric.leaf_of(node).wait_established(node_address(node), SOON)?;
+        fabric.leaf_of(node).wait_established(node_address(node), TIMEOUT)?;
     }
     wait_lengths(&fabric, 1, 13)?;
     let began = clock::now();
@@ -45,8 +45,8 @@ pub(super) fn fence(cluster: &mut Cluster, kind: Kind, take_overs: u8) -> Result
         let next = take_over(cluster, &fabric, holder, 12_u8.saturating_sub(3 * count), is_spent)?;
         println!("    take-over {count}: n{holder} -> n{next}, {:.1?} since the first began", clock::since(began));
         let vipcast = vipcasts.get(usize::from(next - 1)).context("a vipcast")?;
-        let said = !vipcast.logged(&event("path_fence_exhausted")).is_empty();
-        ensure!(said == is_spent, "takeover {count}: n{next} reported an exhausted fence: {said}");
+        let output = !vipcast.logged(&event("path_fence_exhausted")).is_empty();
+        ensure!(output == is_spent, "takeover {count}: n{next} reported an exhausted fence: {output}");
         holder = next;
     }
     timing!(clock::since(began) < Duration::from_secs(LONG_HOLD.into()), "that took longer than one hold time");
@@ -56,34 +56,34 @@ pub(super) fn fence(cluster: &mut Cluster, kind: Kind, take_overs: u8) -> Result
 /// Cuts the holder off from everything, and waits for the next one's route; who that is. Then heals.
 fn take_over(cluster: &Cluster, fabric: &Fabric, holder: u8, prepend: u8, is_spent: bool) -> Result<u8> {
     let probe = Probe::start(&cluster.site.lab.client, VIP.into(), Duration::from_millis(5))?;
-    probe.wait_answer(holder, Duration::ZERO, SOON)?;
+    probe.wait_answer(holder, Duration::ZERO, TIMEOUT)?;
     let cut = clock::now();
     cut_off(cluster, holder)?;
     let (next, lease) = wait_other(cluster, holder)?;
     if is_spent {
         // As short as the dead one's: only the new holder's own leaf is sure to turn.
-        fabric.leaf_of(next).wait_best(PREFIX, node_address(next), SOON)?;
+        fabric.leaf_of(next).wait_best(PREFIX, node_address(next), TIMEOUT)?;
     } else {
-        let answered = probe.wait_answer(next, cut, SOON)?;
-        figure("silence", probe.silence(cut, answered)?);
+        let answered = probe.wait_answer(next, cut, TIMEOUT)?;
+        print_timing("silence", probe.longest_gap(cut, answered)?);
         wait_lengths(fabric, next, usize::from(prepend) + 1)?;
-        fabric.expect_standing(holder, false)?;
-        std::thread::sleep(AFTERWARDS);
+        fabric.expect_leaf_route(holder, false)?;
+        std::thread::sleep(OBSERVATION);
         let by: Vec<_> = probe.answered_by(answered)?.into_keys().collect();
         ensure!(by == [Some(next)], "after the move, answers came from {by:?}");
     }
     let noted = ["as", "prepend"].map(|key| lease.annotation(&format!("vipcast.io/{key}")).map(str::to_owned));
     ensure!(noted == [Some(NODE_AS.to_string()), Some(prepend.to_string())], "the Lease notes {noted:?}");
     cluster.site.lab.heal_all()?;
-    fabric.leaf_of(holder).wait_gone(PREFIX, Some(node_address(holder)), SOON)?;
-    fabric.leaf_of(holder).wait_established(node_address(holder), SOON)?;
+    fabric.leaf_of(holder).wait_gone(PREFIX, Some(node_address(holder)), TIMEOUT)?;
+    fabric.leaf_of(holder).wait_established(node_address(holder), TIMEOUT)?;
     Ok(next)
 }
 
 /// Waits until all forward to a node by its new path, which has so many ASes at its own leaf; the spine and the other leaf may
 /// have an earlier one by the same leaf for a moment.
 fn wait_lengths(fabric: &Fabric, node: u8, own: usize) -> Result<()> {
-    wait::until(&format!("paths to n{node} of {own} ASes and more"), SOON, || {
+    wait::until(&format!("paths to n{node} of {own} ASes and more"), TIMEOUT, || {
         let lengths = fabric.expect_all_toward(node)?.map(|path| path.as_path.len());
         ensure!(lengths == [own, own + 1, own + 2], "leaf, spine and other leaf have {lengths:?}");
         Ok(())
@@ -98,7 +98,7 @@ fn cut_off(cluster: &Cluster, node: u8) -> Result<()> {
 /// Waits for another holder than this node, which is out of reach.
 fn wait_other(cluster: &Cluster, node: u8) -> Result<(u8, Lease)> {
     let asked = if node == 1 { 2 } else { 1 };
-    wait::until(&format!("another holder than n{node}"), SOON, || {
+    wait::until(&format!("another holder than n{node}"), TIMEOUT, || {
         let lease = cluster.api(asked)?.lease()?.context("there is no Lease")?;
         let holder = lease.holder().strip_prefix('n').and_then(|number| number.parse().ok());
         let holder = holder.filter(|holder| *holder != node);
@@ -119,20 +119,20 @@ pub(super) fn restored(cluster: &mut Cluster) -> Result<()> {
     let one = start(cluster, 1)?;
     wait_length(&router, 1, 13)?;
     start(cluster, 2)?;
-    router.wait_established(node_address(2), SOON)?;
+    router.wait_established(node_address(2), TIMEOUT)?;
     one.kill();
     wait_length(&router, 2, 10)?;
     let taken = clock::now();
     wait_length(&router, 2, 13)?;
-    figure("from the take-over to the long path", clock::since(taken));
+    print_timing("from the take-over to the long path", clock::since(taken));
     let before = noted(cluster)?;
     ensure!(before.as_deref() == Some("9"), "the Lease records {before:?} while the short path may still be installed");
-    wait::until("the Lease to note the long path", SOON, || {
+    wait::until("the Lease to note the long path", TIMEOUT, || {
         let noted = noted(cluster)?;
         ensure!(noted.as_deref() == Some("12"), "it notes {noted:?}");
         Ok(())
     })?;
-    figure("from the take-over to the long path in the record", clock::since(taken));
+    print_timing("from the take-over to the long path in the record", clock::since(taken));
     Ok(())
 }
 
@@ -145,7 +145,7 @@ fn noted(cluster: &Cluster) -> Result<Option<String>> {
 /// Waits until the best path leads to a node and has so many ASes.
 fn wait_length(router: &Router, node: u8, ases: usize) -> Result<()> {
     let what = format!("a path of {ases} ASes to n{node} in {}", router.kind());
-    wait::until(&what, SOON, || expect_length(router, node, ases))
+    wait::until(&what, TIMEOUT, || expect_length(router, node, ases))
 }
 
 fn expect_length(router: &Router, node: u8, ases: usize) -> Result<()> {
@@ -171,8 +171,8 @@ pub(super) fn other_as(cluster: &mut Cluster) -> Result<()> {
         }
         let second = two_ases(cluster, &routers, fence)?;
         if fence.is_none() {
-            second.wait_log(&event("path_fence_enabled").field("node", "n1"), SOON)?;
-            wait::until("the Lease to record the long path", SOON, || {
+            second.wait_log(&event("path_fence_enabled").field("node", "n1"), TIMEOUT)?;
+            wait::until("the Lease to record the long path", TIMEOUT, || {
                 let prepend = noted(cluster)?;
                 ensure!(prepend.as_deref() == Some("12"), "it records {prepend:?}");
                 Ok(())
@@ -204,8 +204,8 @@ fn two_ases(cluster: &mut Cluster, routers: &[Rc<Router>], fence: Option<&str>) 
         let spec = fence.iter().fold(spec, |spec, step| spec.flag("bgpASPathFence", step));
         started.push(cluster.site.vipcast(node, &spec)?);
         for router in routers {
-            router.wait_best(PREFIX, node_address(1), SOON)?;
-            router.wait_established(node_address(node), SOON)?;
+            router.wait_best(PREFIX, node_address(1), TIMEOUT)?;
+            router.wait_established(node_address(node), TIMEOUT)?;
         }
     }
     started.pop().context("two")

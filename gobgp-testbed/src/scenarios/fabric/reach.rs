@@ -9,7 +9,7 @@ use super::{LONG_HOLD, UNMOVED};
 use crate::lab::{Cut, NODE_AS, Net, VIP, node_address};
 use crate::parts::router::{Conf, Kind, Router};
 use crate::parts::vipcast::Spec;
-use crate::scenarios::SOON;
+use crate::scenarios::TIMEOUT;
 use crate::site::{PREFIX, Site};
 use crate::wait;
 
@@ -35,13 +35,13 @@ pub(super) fn reach(site: &mut Site) -> Result<()> {
         let routers = routers(site, internal)?;
         start(site, 1, &routers, first)?;
         for router in &routers {
-            router.wait_best(PREFIX, node_address(1), SOON)?;
+            router.wait_best(PREFIX, node_address(1), TIMEOUT)?;
         }
         let node = site.node(1)?.clone();
         site.lab.cut(&node, Net::Data, Cut::Both)?;
         start(site, 2, &routers, second)?;
         for router in &routers {
-            wait::until(&format!("both paths in {}", router.kind()), SOON, || {
+            wait::until(&format!("both paths in {}", router.kind()), TIMEOUT, || {
                 let paths = router.paths(PREFIX)?;
                 ensure!(paths.len() == 2, "{paths:?}");
                 Ok(())
@@ -50,7 +50,7 @@ pub(super) fn reach(site: &mut Site) -> Result<()> {
         let best = if turns { 2 } else { 1 };
         let expect = || routers.iter().try_for_each(|router| expect_only_way(router, best));
         let what = format!("internal {internal}, {second:?} after {first:?}: a single path through n{best}");
-        wait::until(&what, SOON, expect)?;
+        wait::until(&what, TIMEOUT, expect)?;
         if !turns {
             wait::holds(&what, UNMOVED, expect)?;
         }

@@ -11,15 +11,15 @@ use crate::outcome::timing;
 use crate::parts::probe::Probe;
 use crate::parts::responders::{Responders, longest};
 use crate::parts::router::Kind;
-use crate::parts::visitor::{Guest, Manner, Stay};
-use crate::scenarios::SOON;
-use crate::scenarios::expect::figure;
+use crate::parts::visitor::{ConnectionChange, PersistentClient, TrafficPattern};
+use crate::scenarios::TIMEOUT;
+use crate::scenarios::expect::print_timing;
 use crate::site::Site;
 use crate::{clock, lan, wait};
 
 const PING: Duration = Duration::from_millis(10);
 /// A gap between replies that a busy machine can cause.
-pub(super) const UNNOTICED: Duration = Duration::from_millis(500);
+pub(super) const MAX_GAP: Duration = Duration::from_millis(500);
 /// No delay explains such a gap: the address was withdrawn.
 const WITHDRAWN: Duration = Duration::from_secs(3);
 
@@ -70,7 +70,7 @@ impl Client {
     pub(super) fn owner(&self) -> Result<u8> {
         let from = clock::now();
         let reply = |probe: &Probe| {
-            wait::until(&format!("a reply to the client of {}", self.address), SOON, || {
+            wait::until(&format!("a reply to the client of {}", self.address), TIMEOUT, || {
                 probe.answers()?.pop().filter(|answer| answer.sent >= from).context("none yet")
             })
         };
@@ -80,7 +80,7 @@ impl Client {
 
     /// Waits for the first reply since `from` that is not from `old`. Returns its node and time.
     pub(super) fn wait_other(&self, old: u8, from: Duration) -> Result<(u8, Duration)> {
-        wait::until(&format!("a reply from another node than n{old}"), SOON, || {
+        wait::until(&format!("a reply from another node than n{old}"), TIMEOUT, || {
             let answers = self.probe.answers()?.into_iter().filter(|answer| answer.sent >= from);
             let mut replies = answers.filter_map(|answer| Some((answer.node?, answer.received)));
             replies.find(|(node, _)| *node != old).context("none yet")
@@ -92,8 +92,8 @@ impl Client {
         self.owner()?;
         let mut longest = Duration::ZERO;
         for (probe, family) in std::iter::once(&self.probe).chain(&self.probe6).zip(["IPv4", "IPv6"]) {
-            let outage = probe.silence(from, clock::now())?;
-            figure(&format!("{what}: {family} outage"), outage);
+            let outage = probe.longest_gap(from, clock::now())?;
+            print_timing(&format!("{what}: {family} outage"), outage);
             longest = longest.max(outage);
         }
         Ok(longest)
@@ -138,16 +138,17 @@ impl Client {
 
     /// Opens a connection to the current owner, for a period in which nothing may happen to the address.
     pub(super) fn connect(&self) -> Result<Connection<'_>> {
-        let (owner, guest) = (self.owner()?, Guest::start(&self.host, self.address, Manner::Talking)?);
-        let since = guest.wait_with(&format!("n{owner}"), Duration::ZERO, SOON)?;
-        Ok(Connection { client: self, guest, owner, since })
+        let (owner, persistent) =
+            (self.owner()?, PersistentClient::start(&self.host, self.address, TrafficPattern::Streaming)?);
+        let since = persistent.wait_connected(&format!("n{owner}"), Duration::ZERO, TIMEOUT)?;
+        Ok(Connection { client: self, persistent, owner, since })
     }
 }
 
 /// A long-lived connection to the owner of an address.
 pub(super) struct Connection<'a> {
     client: &'a Client,
-    guest: Guest,
+    persistent: PersistentClient,
     pub(super) owner: u8,
     since: Duration,
 }
@@ -155,14 +156,14 @@ pub(super) struct Connection<'a> {
 impl Connection<'_> {
     /// Asserts that the address neither moved nor was withdrawn, and that the connection was not reset.
     pub(super) fn expect_undisturbed(self, what: &str, bound: Duration) -> Result<()> {
-        let Self { client, guest, owner, since } = self;
+        let Self { client, persistent, owner, since } = self;
         let outage = client.outage(what, since)?;
         client.expect_only(what, owner, since)?;
         client.expect_one_responder(what, since, Duration::ZERO)?;
-        let stays = guest.stays()?;
+        let changes = persistent.changes()?;
         ensure!(
-            stays.last() == Some(&Stay::With(since, format!("n{owner}"))),
-            "{what}: the connection broke: {stays:?}"
+            changes.last() == Some(&ConnectionChange::Connected(since, format!("n{owner}"))),
+            "{what}: the connection broke: {changes:?}"
         );
         ensure!(outage < WITHDRAWN, "{what}: the address was down for {outage:?}");
         timing!(outage < bound, "{what}: the outage lasted {outage:?}");

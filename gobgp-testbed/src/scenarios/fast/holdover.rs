@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 
-use super::client::{Client, UNNOTICED};
-use super::setups::{self, CONTROL_PLANE, NEIGHBOURS, OTHER_VIP};
-use super::stage::{HANDOVER, Stage, wait_failover};
+use super::client::{Client, MAX_GAP};
+use super::setups::{self, CONTROL_PLANE, NEIGHBORS, OTHER_VIP};
+use super::stage::{FailoverFixture, HANDOVER, wait_failover};
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::events::event;
@@ -15,48 +15,48 @@ use crate::lab::{Net, node_address};
 use crate::nodes::Fault;
 use crate::outcome::{SetupFailed, timing};
 use crate::parts::router::{Conf, Kind};
-use crate::scenarios::SOON;
+use crate::scenarios::TIMEOUT;
 
 /// How long an address is watched after the API returns: a lease duration, in which a stale record could expire.
-const AFTERMATH: Duration = Duration::from_secs(5);
+const OBSERVATION: Duration = Duration::from_secs(5);
 /// The target is 2 s. Without a takeover, the address is down until the API returns.
 const OUTAGE_TAKEOVER: Duration = Duration::from_secs(4);
 /// Too short for a successor to take over.
 const FLAP: Duration = Duration::from_millis(100);
 
 /// Freezes etcd and waits until `owner` is in holdover. Returns when the freeze began.
-fn begin_outage(cluster: &Cluster, stage: &Stage, owner: u8) -> Result<Duration> {
-    let vipcast = stage.nodes.vipcast(owner)?;
+fn begin_outage(cluster: &Cluster, fixture: &FailoverFixture, owner: u8) -> Result<Duration> {
+    let vipcast = fixture.nodes.vipcast(owner)?;
     let (mark, from) = (vipcast.log().mark(), clock::now());
     cluster.etcd.freeze()?;
-    vipcast.wait_log_since(mark, &event("holdover_started"), SOON)?;
+    vipcast.wait_log_since(mark, &event("holdover_started"), TIMEOUT)?;
     wait_failover(cluster.site.node(owner)?, "holdover", true)?;
     Ok(from)
 }
 
 /// Thaws etcd at `end`, and waits until `owner` has left holdover and for the aftermath.
-fn end_outage(cluster: &Cluster, stage: &Stage, owner: u8, end: Duration) -> Result<()> {
+fn end_outage(cluster: &Cluster, fixture: &FailoverFixture, owner: u8, end: Duration) -> Result<()> {
     sleep(end.saturating_sub(clock::now()));
-    let vipcast = stage.nodes.vipcast(owner)?;
+    let vipcast = fixture.nodes.vipcast(owner)?;
     let (mark, thawed) = (vipcast.log().mark(), clock::now());
     cluster.etcd.thaw()?;
-    vipcast.wait_log_since(mark, &event("holdover_ended"), SOON)?;
+    vipcast.wait_log_since(mark, &event("holdover_ended"), TIMEOUT)?;
     wait_failover(cluster.site.node(owner)?, "holdover", false)?;
-    sleep(AFTERMATH.saturating_sub(clock::since(thawed)));
+    sleep(OBSERVATION.saturating_sub(clock::since(thawed)));
     Ok(())
 }
 
 pub(super) fn arp(cluster: &mut Cluster) -> Result<()> {
-    let (mut stage, client) = setups::arp_service(cluster, |spec| spec.env("vip_preserve_on_leadership_loss", true))?;
-    let of_plane = Client::on_lan(&mut cluster.site, NEIGHBOURS[1], CONTROL_PLANE)?;
-    let owner = stage.wait_ready(&cluster.site, &client)?;
+    let (mut fixture, client) = setups::arp_service(cluster, |spec| spec.env("vip_preserve_on_leadership_loss", true))?;
+    let of_plane = Client::on_lan(&mut cluster.site, NEIGHBORS[1], CONTROL_PLANE)?;
+    let owner = fixture.wait_ready(&cluster.site, &client)?;
     let (service, plane) = (client.connect()?, of_plane.connect()?);
-    let from = begin_outage(cluster, &stage, owner)?;
-    end_outage(cluster, &stage, owner, from + Duration::from_secs(20))?;
-    cluster.wait_holder(&format!("n{}", plane.owner), SOON)?;
-    service.expect_undisturbed("Service, etcd frozen for 20 s", UNNOTICED)?;
-    plane.expect_undisturbed("control plane, etcd frozen for 20 s", UNNOTICED)?;
-    owner_dies(cluster, &mut stage, &client)
+    let from = begin_outage(cluster, &fixture, owner)?;
+    end_outage(cluster, &fixture, owner, from + Duration::from_secs(20))?;
+    cluster.wait_holder(&format!("n{}", plane.owner), TIMEOUT)?;
+    service.expect_undisturbed("Service, etcd frozen for 20 s", MAX_GAP)?;
+    plane.expect_undisturbed("control plane, etcd frozen for 20 s", MAX_GAP)?;
+    owner_dies(cluster, &mut fixture, &client)
 }
 
 /// Takes the carrier of an owner in holdover away for a moment.
@@ -75,25 +75,25 @@ fn flap(cluster: &Cluster, client: &Client, owner: u8) -> Result<()> {
     client.expect_only(what, owner, from)
 }
 
-fn owner_dies(cluster: &mut Cluster, stage: &mut Stage, client: &Client) -> Result<()> {
+fn owner_dies(cluster: &mut Cluster, fixture: &mut FailoverFixture, client: &Client) -> Result<()> {
     let what = "the owner loses power while etcd is frozen";
-    let old = stage.wait_ready(&cluster.site, client)?;
-    begin_outage(cluster, stage, old)?;
+    let old = fixture.wait_ready(&cluster.site, client)?;
+    begin_outage(cluster, fixture, old)?;
     flap(cluster, client, old)?;
     let from = clock::now();
-    stage.nodes.inject(&cluster.site, old, Fault::PowerLoss)?;
+    fixture.nodes.inject(&cluster.site, old, Fault::PowerLoss)?;
     let (next, moved) = client.wait_other(old, from)?;
     let outage = client.outage(what, from)?;
     timing!(outage < OUTAGE_TAKEOVER, "{what}: the outage lasted {outage:?}");
-    stage.nodes.vipcast(next)?.wait_log(&event("outage_takeover"), SOON)?;
+    fixture.nodes.vipcast(next)?.wait_log(&event("outage_takeover"), TIMEOUT)?;
 
     let connection = client.connect()?;
     cluster.etcd.thaw()?;
     // A former owner that returns before the plan has changed continues its epoch, and gets the address back.
     wait_failover(cluster.site.node(next)?, "holdover", false)?;
-    stage.nodes.heal(&mut cluster.site, old, Fault::PowerLoss)?;
-    sleep(AFTERMATH);
-    connection.expect_undisturbed("the API and the former owner return", UNNOTICED)?;
+    fixture.nodes.heal(&mut cluster.site, old, Fault::PowerLoss)?;
+    sleep(OBSERVATION);
+    connection.expect_undisturbed("the API and the former owner return", MAX_GAP)?;
     client.expect_only(what, next, moved)?;
     client.expect_one_responder(what, from, HANDOVER)
 }
@@ -102,29 +102,29 @@ pub(super) fn bgp(cluster: &mut Cluster) -> Result<()> {
     within_a_long_lease(cluster)?;
     cluster.reset().context(SetupFailed)?;
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
-    let (stage, client) = setups::bgp_service(cluster, &bird)?;
-    let owner = stage.wait_ready(&cluster.site, &client)?;
+    let (fixture, client) = setups::bgp_service(cluster, &bird)?;
+    let owner = fixture.wait_ready(&cluster.site, &client)?;
     let plane = format!("{OTHER_VIP}/32");
-    bird.wait_best(&plane, node_address(cluster.wait_leader(SOON)?), SOON)?;
+    bird.wait_best(&plane, node_address(cluster.wait_leader(TIMEOUT)?), TIMEOUT)?;
     let service = client.connect()?;
-    let from = begin_outage(cluster, &stage, owner)?;
+    let from = begin_outage(cluster, &fixture, owner)?;
     // By BGP, the control-plane VIP has no holdover.
-    bird.wait_gone(&plane, None, SOON)?;
-    end_outage(cluster, &stage, owner, from + Duration::from_secs(12))?;
-    service.expect_undisturbed("Service, etcd frozen for 12 s", UNNOTICED)
+    bird.wait_gone(&plane, None, TIMEOUT)?;
+    end_outage(cluster, &fixture, owner, from + Duration::from_secs(12))?;
+    service.expect_undisturbed("Service, etcd frozen for 12 s", MAX_GAP)
 }
 
 /// Every health check fails during the freeze, and the leader's may be the last to recover.
 fn within_a_long_lease(cluster: &mut Cluster) -> Result<()> {
-    let (stage, client) = setups::bgp(cluster, |spec| {
+    let (fixture, client) = setups::bgp(cluster, |spec| {
         spec.flag("leaseDuration", 15).flag("leaseRenewDuration", 10).flag("leaseRetry", 2)
     })?;
-    stage.wait_ready(&cluster.site, &client)?;
+    fixture.wait_ready(&cluster.site, &client)?;
     let connection = client.connect()?;
     cluster.etcd.freeze()?;
     sleep(Duration::from_secs(7));
     cluster.etcd.thaw()?;
-    sleep(AFTERMATH);
-    stage.wait_ready(&cluster.site, &client)?;
-    connection.expect_undisturbed("lease 15/10/2, etcd frozen for 7 s", UNNOTICED)
+    sleep(OBSERVATION);
+    fixture.wait_ready(&cluster.site, &client)?;
+    connection.expect_undisturbed("lease 15/10/2, etcd frozen for 7 s", MAX_GAP)
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 
 use super::client::Client;
-use super::stage::{Stage, status, wait_failover};
+use super::stage::{FailoverFixture, status, wait_failover};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::fabric::{Attachment, Fabric, HostRouter, Layout, Leaf, Links, NodeAs};
@@ -15,8 +15,8 @@ use crate::heartbeats::Role;
 use crate::nodes::Fault;
 use crate::outcome::{SetupFailed, timing};
 use crate::parts::vipcast::Spec;
-use crate::scenarios::SOON;
-use crate::scenarios::api::all_named;
+use crate::scenarios::TIMEOUT;
+use crate::scenarios::api::all_servers_listed;
 use crate::{clock, wait};
 
 /// The longest outage when a node or a rack loses power.
@@ -24,13 +24,13 @@ const POWER_LOSS: Duration = Duration::from_secs(1);
 /// The longest outage when the leader's leaf loses its uplink.
 const UPLINK_LOSS: Duration = Duration::from_secs(5);
 /// How long the client watches the new leader, for traffic that returns to a stale route.
-const AFTERMATH: Duration = Duration::from_secs(1);
+const OBSERVATION: Duration = Duration::from_secs(1);
 /// How long the nodes run with one leaf before the leader fails.
 const DEGRADED: Duration = Duration::from_secs(4);
 
 /// A control-plane VIP on a fabric.
 pub(super) struct Racks {
-    pub(super) stage: Stage,
+    pub(super) fixture: FailoverFixture,
     pub(super) client: Client,
     pub(super) fabric: Fabric,
 }
@@ -39,26 +39,26 @@ impl Racks {
     /// Starts a new cluster that n1 leads. Routers prefer n1's route to an equal one, because its leaf has the lowest
     /// router ID, so only a fence displaces it.
     pub(super) fn start(cluster: &mut Cluster, layout: Layout, configure: impl Fn(Spec) -> Spec) -> Result<Self> {
-        all_named(cluster)?;
+        all_servers_listed(cluster)?;
         let fabric = Fabric::start(&mut cluster.site, layout)?;
         let spec = |cluster: &Cluster, node| anyhow::Ok(configure(fabric.peered(cluster.spec(node, &[])?, node)));
         let first = spec(cluster, 1)?;
-        let mut stage = Stage::start(&mut cluster.site, Role::Leader, [first])?;
+        let mut fixture = FailoverFixture::start(&mut cluster.site, Role::Leader, [first])?;
         let client = Client::routed(&cluster.site)?;
         client.owner().context("the first node's route does not work")?;
         for node in layout.nodes().skip(1) {
             let spec = spec(cluster, node)?;
-            stage.nodes.start(&mut cluster.site, node, spec)?;
+            fixture.nodes.start(&mut cluster.site, node, spec)?;
         }
-        Ok(Self { stage, client, fabric })
+        Ok(Self { fixture, client, fabric })
     }
 
     /// Waits until the leader has two successors and knows all other nodes as healthy candidates. Returns the leader.
     pub(super) fn wait_ready(&self, cluster: &Cluster) -> Result<u8> {
-        let leader = self.stage.wait_ready(&cluster.site, &self.client)?;
+        let leader = self.fixture.wait_ready(&cluster.site, &self.client)?;
         let others = self.fabric.layout.nodes().count() - 1;
-        wait::until("the leader to know all candidates", SOON, || {
-            let candidates = self.stage.nodes.vipcast(leader)?.candidates();
+        wait::until("the leader to know all candidates", TIMEOUT, || {
+            let candidates = self.fixture.nodes.vipcast(leader)?.candidates();
             ensure!(candidates.len() >= others, "it knows {candidates:?}");
             Ok(leader)
         })
@@ -69,7 +69,7 @@ impl Racks {
         let from = clock::now();
         inject()?;
         let (next, moved) = self.client.wait_other(old, from).with_context(|| what.to_owned())?;
-        sleep(AFTERMATH);
+        sleep(OBSERVATION);
         let outage = self.client.outage(what, from)?;
         timing!(outage < bound, "{what}: the outage lasted {outage:?}; the bound is {bound:?}");
         self.client.expect_only(what, next, moved)?;
@@ -79,13 +79,13 @@ impl Racks {
     /// Powers the leader off, and checks that a successor replaced it before the lease expired.
     fn lose_power(&self, cluster: &Cluster, what: &str, leader: u8) -> Result<()> {
         let what = format!("{what}, n{leader} loses power");
-        let inject = || self.stage.nodes.inject(&cluster.site, leader, Fault::PowerLoss);
+        let inject = || self.fixture.nodes.inject(&cluster.site, leader, Fault::PowerLoss);
         let next = self.measure(&what, leader, POWER_LOSS, inject)?;
         self.expect_early(&what, next)
     }
 
     fn expect_early(&self, what: &str, next: u8) -> Result<()> {
-        let takeovers = self.stage.nodes.vipcast(next)?.logged(&event("early_takeover"));
+        let takeovers = self.fixture.nodes.vipcast(next)?.logged(&event("early_takeover"));
         ensure!(!takeovers.is_empty(), "{what}: n{next} took over only by the lease timer");
         Ok(())
     }
@@ -106,7 +106,7 @@ pub(super) fn power_loss(cluster: &mut Cluster) -> Result<()> {
     let mut racks = Racks::start(cluster, Layout::THREE_RACKS, |spec| spec)?;
     let first = racks.wait_ready(cluster)?;
     racks.lose_power(cluster, "three racks", first)?;
-    racks.stage.nodes.heal(&mut cluster.site, first, Fault::PowerLoss)?;
+    racks.fixture.nodes.heal(&mut cluster.site, first, Fault::PowerLoss)?;
     racks.lose_power(cluster, "three racks, second failover", racks.wait_ready(cluster)?)?;
     racks.remove(cluster)?;
 
@@ -164,7 +164,7 @@ pub(super) fn rack_loss(cluster: &mut Cluster) -> Result<()> {
     let what = "the rack of n1 and n2 loses power";
     let next = racks.measure(what, leader, POWER_LOSS, || {
         let failed: Vec<u8> = layout.nodes_in(1).collect();
-        racks.stage.nodes.power_off_together(&cluster.site, &failed)?;
+        racks.fixture.nodes.power_off_together(&cluster.site, &failed)?;
         racks.fabric.power_off(&cluster.site.lab, Leaf::first(1))
     })?;
     racks.expect_early(what, next)

@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use anyhow::Result;
 
 use super::client::Client;
-use super::stage::Stage;
+use super::stage::FailoverFixture;
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::heartbeats::{self, Role};
@@ -14,12 +14,12 @@ use crate::lan;
 use crate::parts::router::{Conf, Kind, Router};
 use crate::parts::service::Service;
 use crate::parts::vipcast::Spec;
-use crate::scenarios::SOON;
+use crate::scenarios::TIMEOUT;
 
 /// Host numbers on the data network.
 pub(super) const CONTROL_PLANE: u8 = 75;
 const SERVICE: u8 = 76;
-pub(super) const NEIGHBOURS: [u8; 2] = [70, 71];
+pub(super) const NEIGHBORS: [u8; 2] = [70, 71];
 /// The control-plane VIP in [`bgp_service`], where the Service has [`VIP`].
 pub(super) const OTHER_VIP: &str = "10.88.0.41";
 
@@ -29,9 +29,9 @@ const ELECTED: [Ipv4Addr; 2] = [Ipv4Addr::new(10, 88, 0, 51), Ipv4Addr::new(10, 
 /// Adds flags to a configuration.
 pub(super) type Configure = fn(Spec) -> Spec;
 
-fn start(cluster: &mut Cluster, role: Role, spec: impl Fn(&Cluster, u8) -> Result<Spec>) -> Result<Stage> {
+fn start(cluster: &mut Cluster, role: Role, spec: impl Fn(&Cluster, u8) -> Result<Spec>) -> Result<FailoverFixture> {
     let specs = (1..=3).map(|number| spec(cluster, number)).collect::<Result<Vec<_>>>()?;
-    Stage::start(&mut cluster.site, role, specs)
+    FailoverFixture::start(&mut cluster.site, role, specs)
 }
 
 fn create_service(cluster: &Cluster, address: IpAddr) -> Result<()> {
@@ -39,41 +39,41 @@ fn create_service(cluster: &Cluster, address: IpAddr) -> Result<()> {
 }
 
 /// A dual-stack control-plane VIP, advertised to BIRD.
-pub(super) fn bgp(cluster: &mut Cluster, configure: Configure) -> Result<(Stage, Client)> {
+pub(super) fn bgp(cluster: &mut Cluster, configure: Configure) -> Result<(FailoverFixture, Client)> {
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
-    let stage = start(cluster, Role::Leader, |cluster, number| {
+    let fixture = start(cluster, Role::Leader, |cluster, number| {
         Ok(configure(cluster.spec(number, &[&bird])?.flag("address", format!("{VIP},{VIP6}"))))
     })?;
-    Ok((stage, Client::routed(&cluster.site)?.dual_stack()?))
+    Ok((fixture, Client::routed(&cluster.site)?.dual_stack()?))
 }
 
 /// A dual-stack control-plane VIP in ARP mode.
-pub(super) fn arp(cluster: &mut Cluster) -> Result<(Stage, Client)> {
-    let client = Client::on_lan(&mut cluster.site, NEIGHBOURS[0], CONTROL_PLANE)?.dual_stack()?;
-    let stage = start(cluster, Role::Leader, |cluster, number| {
+pub(super) fn arp(cluster: &mut Cluster) -> Result<(FailoverFixture, Client)> {
+    let client = Client::on_lan(&mut cluster.site, NEIGHBORS[0], CONTROL_PLANE)?.dual_stack()?;
+    let fixture = start(cluster, Role::Leader, |cluster, number| {
         Ok(cluster.lan_spec(number, Net::Data.device())?.flag("address", format!("{},{}", lan::vip(), lan::vip6())))
     })?;
-    Ok((stage, client))
+    Ok((fixture, client))
 }
 
 /// A Service and a control-plane VIP in ARP mode. The client is the Service's.
-pub(super) fn arp_service(cluster: &mut Cluster, configure: Configure) -> Result<(Stage, Client)> {
+pub(super) fn arp_service(cluster: &mut Cluster, configure: Configure) -> Result<(FailoverFixture, Client)> {
     create_service(cluster, Net::Data.v4(SERVICE).into())?;
-    let client = Client::on_lan(&mut cluster.site, NEIGHBOURS[0], SERVICE)?;
-    let stage = start(cluster, Role::ServiceOwner, |cluster, number| {
+    let client = Client::on_lan(&mut cluster.site, NEIGHBORS[0], SERVICE)?;
+    let fixture = start(cluster, Role::ServiceOwner, |cluster, number| {
         Ok(configure(cluster.lan_spec(number, Net::Data.device())?.flag("address", lan::vip()).switch("services")))
     })?;
-    Ok((stage, client))
+    Ok((fixture, client))
 }
 
 /// An elected Service and a control-plane VIP, advertised to this router. The client is the Service's.
-pub(super) fn bgp_service(cluster: &mut Cluster, bird: &Router) -> Result<(Stage, Client)> {
+pub(super) fn bgp_service(cluster: &mut Cluster, bird: &Router) -> Result<(FailoverFixture, Client)> {
     create_service(cluster, VIP.into())?;
-    let stage = start(cluster, Role::ServiceOwner, |cluster, number| {
+    let fixture = start(cluster, Role::ServiceOwner, |cluster, number| {
         let spec = cluster.spec(number, &[bird])?.flag("address", OTHER_VIP);
         Ok(spec.switch("services").switch("servicesElection").switch("bgpAttachIPToInterface"))
     })?;
-    Ok((stage, Client::routed(&cluster.site)?))
+    Ok((fixture, Client::routed(&cluster.site)?))
 }
 
 /// Adds elected Services to a node in BGP mode. Their addresses are bound, so that they answer pings.
@@ -82,10 +82,10 @@ pub(super) fn with_elected_services(spec: Spec) -> Spec {
 }
 
 /// Creates two Services in BGP mode and waits until their owners have successors. Returns their clients.
-pub(super) fn elected_services(cluster: &Cluster, stage: &Stage) -> Result<Vec<Client>> {
+pub(super) fn elected_services(cluster: &Cluster, fixture: &FailoverFixture) -> Result<Vec<Client>> {
     // A new Service would move to a node that joins after it.
-    for vipcast in stage.nodes.all() {
-        vipcast.wait_log(&event("placement_active"), SOON)?;
+    for vipcast in fixture.nodes.all() {
+        vipcast.wait_log(&event("placement_active"), TIMEOUT)?;
     }
     let mut clients = Vec::new();
     for (address, number) in ELECTED.into_iter().zip(1..) {
@@ -94,7 +94,7 @@ pub(super) fn elected_services(cluster: &Cluster, stage: &Stage) -> Result<Vec<C
         clients.push(Client::routed_to(&cluster.site, address.into())?);
     }
     for client in &clients {
-        heartbeats::wait_ready(stage.nodes.vipcast(client.owner()?)?, Role::ServiceOwner, 2, SOON)?;
+        heartbeats::wait_ready(fixture.nodes.vipcast(client.owner()?)?, Role::ServiceOwner, 2, TIMEOUT)?;
     }
     Ok(clients)
 }

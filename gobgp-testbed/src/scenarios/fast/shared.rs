@@ -10,7 +10,7 @@ use crate::clock;
 use crate::cluster::Cluster;
 use crate::lab::node_address;
 use crate::parts::router::{Conf, Kind};
-use crate::scenarios::SOON;
+use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::Undo;
 
 /// Longer than a lost session is tolerated, and than a planned move takes.
@@ -20,8 +20,8 @@ const API_OUTAGE: Duration = Duration::from_secs(5);
 
 pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
-    let (stage, client) = setups::bgp_service(cluster, &bird)?;
-    let owner = stage.wait_ready(&cluster.site, &client)?;
+    let (fixture, client) = setups::bgp_service(cluster, &bird)?;
+    let owner = fixture.wait_ready(&cluster.site, &client)?;
     let from = clock::now();
 
     // The owner's session returns last.
@@ -31,18 +31,18 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     sleep(NOTICED);
     bird.restart()?;
     let other = owner % 3 + 1;
-    bird.wait_established(node_address(other), SOON)?;
+    bird.wait_established(node_address(other), TIMEOUT)?;
     sleep(NOTICED);
     drop(filter);
-    bird.wait_established(node_address(owner), SOON)?;
-    stage.wait_ready(&cluster.site, &client)?;
+    bird.wait_established(node_address(owner), TIMEOUT)?;
+    fixture.wait_ready(&cluster.site, &client)?;
     client.expect_only("the router restarts", owner, from)?;
 
     cluster.servers.iter_mut().for_each(|server| server.kill());
     sleep(API_OUTAGE);
     cluster.servers.iter_mut().try_for_each(|server| server.restart())?;
-    cluster.servers.iter().try_for_each(|server| server.wait_ready(SOON * 4))?;
+    cluster.servers.iter().try_for_each(|server| server.wait_ready(TIMEOUT * 4))?;
     sleep(API_OUTAGE);
-    stage.wait_ready(&cluster.site, &client)?;
+    fixture.wait_ready(&cluster.site, &client)?;
     client.expect_only("the API servers restart", owner, from)
 }

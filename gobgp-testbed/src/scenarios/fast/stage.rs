@@ -15,7 +15,7 @@ use crate::outcome::timing;
 use crate::parts::vipcast::Spec;
 use crate::parts::visitor::serve;
 use crate::process::Process;
-use crate::scenarios::SOON;
+use crate::scenarios::TIMEOUT;
 use crate::scenarios::control::Control;
 use crate::site::Site;
 use crate::{clock, wait};
@@ -25,18 +25,18 @@ pub(super) const EARLY: Duration = Duration::from_millis(2500);
 /// A failed leader returns after this time, while its lease would still be valid.
 const RETURN: Duration = Duration::from_millis(1500);
 /// How long a returned leader is watched. It learns of its successor within a retry period.
-const AFTERMATH: Duration = Duration::from_millis(1500);
+const OBSERVATION: Duration = Duration::from_millis(1500);
 /// A handover overlaps by 30 ms. The rest is for a busy machine.
 pub(super) const HANDOVER: Duration = Duration::from_millis(300);
 
 /// vipcast and a TCP server on each node.
-pub(super) struct Stage {
+pub(super) struct FailoverFixture {
     pub(super) nodes: Nodes,
     role: Role,
     _servers: Vec<Process>,
 }
 
-impl Stage {
+impl FailoverFixture {
     /// Starts one vipcast per spec, from n1 on.
     pub(super) fn start(site: &mut Site, role: Role, specs: impl IntoIterator<Item = Spec>) -> Result<Self> {
         let mut nodes = Nodes::default();
@@ -47,7 +47,7 @@ impl Stage {
 
     /// Waits until all nodes are ready and the owner of the client's address has two successors. Returns the owner.
     pub(super) fn wait_ready(&self, site: &Site, client: &Client) -> Result<u8> {
-        wait::until("the owner to have two healthy successors", SOON * 2, || {
+        wait::until("the owner to have two healthy successors", TIMEOUT * 2, || {
             self.nodes.all().try_for_each(Process::alive)?;
             let owner = client.owner()?;
             heartbeats::wait_ready(self.nodes.vipcast(owner)?, self.role, 2, Duration::ZERO)?;
@@ -67,7 +67,7 @@ impl Stage {
     /// the next owner independently of the winner. `marks` holds a position in each node's log.
     fn wait_early_revocation(&self, owner: u8, marks: &[u64]) -> Result<()> {
         let revocation = event("early_takeover").field("lease", format!("kube-system/plndr-svcs-lock-member.n{owner}"));
-        wait::until(&format!("one successor to revoke the epoch of n{owner}"), SOON, || {
+        wait::until(&format!("one successor to revoke the epoch of n{owner}"), TIMEOUT, || {
             let logs = self.nodes.all().zip(marks);
             let lines: Vec<String> =
                 logs.flat_map(|(vipcast, mark)| vipcast.logged_since(*mark, &revocation)).collect();
@@ -91,7 +91,7 @@ impl Stage {
         if matches!(fault, Fault::Killed | Fault::PowerLoss | Fault::CutOff) {
             match self.role {
                 Role::Leader => {
-                    self.nodes.vipcast(next)?.wait_log_since(mark(next)?, &event("early_takeover"), SOON)?;
+                    self.nodes.vipcast(next)?.wait_log_since(mark(next)?, &event("early_takeover"), TIMEOUT)?;
                 }
                 Role::ServiceOwner => self.wait_early_revocation(old, &marks)?,
             }
@@ -99,9 +99,9 @@ impl Stage {
         sleep(RETURN.saturating_sub(clock::since(from)));
         self.nodes.heal(site, old, fault)?;
         if fault == Fault::CutOff {
-            self.nodes.vipcast(old)?.wait_log_since(mark(old)?, &event("self_fenced"), SOON)?;
+            self.nodes.vipcast(old)?.wait_log_since(mark(old)?, &event("self_fenced"), TIMEOUT)?;
         }
-        sleep(AFTERMATH);
+        sleep(OBSERVATION);
         client.owner()?;
         client.expect_none_from(&what, old, moved)?;
         // A leader without its own address may hand over, and so may the next owner of a Service.
@@ -120,7 +120,7 @@ pub(super) fn status(node: &Host, pointer: &str) -> Result<Value> {
 /// Waits until a field of the `failover` object in a node's status has this value.
 pub(super) fn wait_failover(node: &Host, key: &str, expected: impl Into<Value>) -> Result<Value> {
     let expected = expected.into();
-    wait::until(&format!("failover.{key} on {} to be {expected}", node.name()), SOON, || {
+    wait::until(&format!("failover.{key} on {} to be {expected}", node.name()), TIMEOUT, || {
         let failover = status(node, "/failover")?;
         ensure!(failover.get(key) == Some(&expected), "{failover}");
         Ok(failover)

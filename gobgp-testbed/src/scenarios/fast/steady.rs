@@ -9,9 +9,9 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use socket2::{Domain, Protocol, Socket, Type};
 
-use super::client::{Client, UNNOTICED};
-use super::setups::{self, NEIGHBOURS};
-use super::stage::{EARLY, Stage, wait_failover};
+use super::client::{Client, MAX_GAP};
+use super::setups::{self, NEIGHBORS};
+use super::stage::{EARLY, FailoverFixture, wait_failover};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::heartbeats::PORT;
@@ -19,7 +19,7 @@ use crate::host::Host;
 use crate::lab::{Cut, Net, node_address};
 use crate::nodes::Fault;
 use crate::outcome::SetupFailed;
-use crate::scenarios::SOON;
+use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::Undo;
 use crate::site::Site;
 use crate::wait;
@@ -28,14 +28,14 @@ use crate::wait;
 const FAULT: Duration = Duration::from_secs(2);
 
 /// Injects a fault, given the leader, and returns when it is over.
-type Row = fn(&mut Site, &Stage, u8) -> Result<()>;
+type Row = fn(&mut Site, &FailoverFixture, u8) -> Result<()>;
 
 /// Each row with its timing bound. A leader that loses its successors may fence itself until its next write.
 const ROWS: [(&str, Row, Duration); 6] = [
-    ("a follower's link is dead", dead_follower_link, UNNOTICED),
-    ("datagrams from an unknown host", unknown_host, UNNOTICED),
+    ("a follower's link is dead", dead_follower_link, MAX_GAP),
+    ("datagrams from an unknown host", unknown_host, MAX_GAP),
     ("saturated CPUs", saturate, EARLY),
-    ("5% packet loss", lossy, UNNOTICED),
+    ("5% packet loss", lossy, MAX_GAP),
     ("a firewall drops heartbeats", firewall, EARLY),
     ("all followers die", no_followers, EARLY),
 ];
@@ -49,29 +49,29 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     rows(cluster, "ARP", &setup)
 }
 
-fn rows(cluster: &mut Cluster, mode: &str, (stage, client): &(Stage, Client)) -> Result<()> {
-    let leader = stage.wait_ready(&cluster.site, client)?;
-    let transitions = cluster.wait_holder(&format!("n{leader}"), SOON)?.transitions();
+fn rows(cluster: &mut Cluster, mode: &str, (fixture, client): &(FailoverFixture, Client)) -> Result<()> {
+    let leader = fixture.wait_ready(&cluster.site, client)?;
+    let transitions = cluster.wait_holder(&format!("n{leader}"), TIMEOUT)?.transitions();
     for (name, row, bound) in ROWS {
         let what = format!("{mode}, {name}");
-        stage.wait_ready(&cluster.site, client).with_context(|| format!("before the row {what:?}"))?;
+        fixture.wait_ready(&cluster.site, client).with_context(|| format!("before the row {what:?}"))?;
         let connection = client.connect()?;
-        row(&mut cluster.site, stage, leader).context(what.clone())?;
+        row(&mut cluster.site, fixture, leader).context(what.clone())?;
         connection.expect_undisturbed(&what, bound)?;
         let lease = cluster.lease()?.context("there is no Lease")?;
         ensure!(lease.transitions() == transitions, "{what}: the Lease changed hands: {:#}", lease.0);
     }
-    stage.nodes.all().try_for_each(|vipcast| vipcast.never_logged(&event("early_takeover")))
+    fixture.nodes.all().try_for_each(|vipcast| vipcast.never_logged(&event("early_takeover")))
 }
 
-fn dead_follower_link(site: &mut Site, stage: &Stage, leader: u8) -> Result<()> {
-    stage.nodes.inject(site, leader % 3 + 1, Fault::SilentLink(Cut::Both))?;
+fn dead_follower_link(site: &mut Site, fixture: &FailoverFixture, leader: u8) -> Result<()> {
+    fixture.nodes.inject(site, leader % 3 + 1, Fault::SilentLink(Cut::Both))?;
     sleep(FAULT);
     site.lab.heal_all()
 }
 
 /// Sends every node copies of a real heartbeat: unchanged, truncated at each length, and with each byte inverted.
-fn unknown_host(site: &mut Site, _: &Stage, leader: u8) -> Result<()> {
+fn unknown_host(site: &mut Site, _: &FailoverFixture, leader: u8) -> Result<()> {
     let mut datagrams = Vec::new();
     for number in [leader, leader % 3 + 1] {
         let real = receive_heartbeat(site.node(number)?)?;
@@ -81,7 +81,7 @@ fn unknown_host(site: &mut Site, _: &Stage, leader: u8) -> Result<()> {
         }
         datagrams.push(real);
     }
-    let socket = site.host("neighbour2", NEIGHBOURS[1])?.inside(|| Ok(UdpSocket::bind("0.0.0.0:0")?))?;
+    let socket = site.host("neighbour2", NEIGHBORS[1])?.in_namespace(|| Ok(UdpSocket::bind("0.0.0.0:0")?))?;
     for datagram in &datagrams {
         (1..=3).try_for_each(|number| socket.send_to(datagram, (node_address(number), PORT)).map(drop))?;
         sleep(Duration::from_millis(1));
@@ -92,9 +92,9 @@ fn unknown_host(site: &mut Site, _: &Stage, leader: u8) -> Result<()> {
 
 /// The payload of the next IPv4 datagram to a node's heartbeat port.
 fn receive_heartbeat(node: &Host) -> Result<Vec<u8>> {
-    let mut socket = node.inside(|| Ok(Socket::new(Domain::IPV4, Type::RAW, Some(Protocol::UDP))?))?;
+    let mut socket = node.in_namespace(|| Ok(Socket::new(Domain::IPV4, Type::RAW, Some(Protocol::UDP))?))?;
     socket.set_read_timeout(Some(FAULT))?;
-    wait::until(&format!("a heartbeat to {}", node.name()), SOON, || {
+    wait::until(&format!("a heartbeat to {}", node.name()), TIMEOUT, || {
         let mut packet = [0; 2048];
         let length = socket.read(&mut packet)?;
         let udp = packet.get(usize::from(packet[0] & 0x0f) * 4..length).context("a short packet")?;
@@ -103,7 +103,7 @@ fn receive_heartbeat(node: &Host) -> Result<Vec<u8>> {
     })
 }
 
-fn saturate(site: &mut Site, _: &Stage, _: u8) -> Result<()> {
+fn saturate(site: &mut Site, _: &FailoverFixture, _: u8) -> Result<()> {
     let spin = |_| {
         site.lab.ops.spawn("busy", Path::new("/bin/sh"), |command| {
             command.args(["-c", "while :; do :; done"]);
@@ -113,26 +113,26 @@ fn saturate(site: &mut Site, _: &Stage, _: u8) -> Result<()> {
     wait::holds("the busy loops", FAULT, || loops.iter().try_for_each(|process| process.alive()))
 }
 
-fn lossy(site: &mut Site, _: &Stage, _: u8) -> Result<()> {
+fn lossy(site: &mut Site, _: &FailoverFixture, _: u8) -> Result<()> {
     site.lab.lose(Net::Data, 5)?;
     sleep(FAULT * 2);
     site.lab.heal_all()
 }
 
-fn firewall(site: &mut Site, stage: &Stage, leader: u8) -> Result<()> {
-    let vipcast = stage.nodes.vipcast(leader)?;
+fn firewall(site: &mut Site, fixture: &FailoverFixture, leader: u8) -> Result<()> {
+    let vipcast = fixture.nodes.vipcast(leader)?;
     let mark = vipcast.log().mark();
     let chain = format!("chain input {{ type filter hook input priority 0; udp dport {PORT}-{} drop; }}", PORT + 7);
     let _rules = site.lab.nodes.iter().map(|node| Undo::table(node, &chain)).collect::<Result<Vec<_>>>()?;
     sleep(FAULT);
-    vipcast.wait_log_since(mark, &event("fast_failover_unavailable"), SOON)?;
+    vipcast.wait_log_since(mark, &event("fast_failover_unavailable"), TIMEOUT)?;
     expect_lease_timer(site.node(leader)?)
 }
 
-fn no_followers(site: &mut Site, stage: &Stage, leader: u8) -> Result<()> {
+fn no_followers(site: &mut Site, fixture: &FailoverFixture, leader: u8) -> Result<()> {
     (1..=3)
         .filter(|number| *number != leader)
-        .try_for_each(|number| stage.nodes.inject(site, number, Fault::Killed))?;
+        .try_for_each(|number| fixture.nodes.inject(site, number, Fault::Killed))?;
     sleep(FAULT);
     expect_lease_timer(site.node(leader)?)
 }

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::client::{Client, UNNOTICED};
-use super::setups::{self, CONTROL_PLANE, NEIGHBOURS};
-use super::stage::{EARLY, Stage, wait_failover};
+use super::client::{Client, MAX_GAP};
+use super::setups::{self, CONTROL_PLANE, NEIGHBORS};
+use super::stage::{EARLY, FailoverFixture, wait_failover};
 use crate::cluster::Cluster;
 use crate::heartbeats::Role;
 use crate::lab::{Cut, Net, node_address, node_address6};
@@ -14,26 +14,26 @@ use crate::nodes::Fault;
 use crate::outcome::{SetupFailed, timing};
 use crate::parts::etcd::Etcd;
 use crate::parts::router::{Conf, Kind, Neighbor};
-use crate::scenarios::SOON;
-use crate::scenarios::api::all_named;
-use crate::scenarios::expect::{Undo, Watch, figure};
+use crate::scenarios::TIMEOUT;
+use crate::scenarios::api::all_servers_listed;
+use crate::scenarios::expect::{Undo, Watch, print_timing};
 use crate::site::{PREFIX, Site};
 use crate::{clock, lan};
 
 const SILENT_LINK: Fault = Fault::SilentLink(Cut::Both);
 
-fn fail_over(site: &mut Site, (mut stage, client): (Stage, Client), faults: &[Fault]) -> Result<()> {
-    faults.iter().try_for_each(|fault| stage.fail_over(site, &client, *fault))
+fn fail_over(site: &mut Site, (mut fixture, client): (FailoverFixture, Client), faults: &[Fault]) -> Result<()> {
+    faults.iter().try_for_each(|fault| fixture.fail_over(site, &client, *fault))
 }
 
 pub(super) fn bgp(cluster: &mut Cluster) -> Result<()> {
-    let (stage, client) = setups::bgp(cluster, |spec| spec)?;
-    let leader = stage.wait_ready(&cluster.site, &client)?;
+    let (fixture, client) = setups::bgp(cluster, |spec| spec)?;
+    let leader = fixture.wait_ready(&cluster.site, &client)?;
     let failover = wait_failover(cluster.site.node(leader)?, "mode", "heartbeat")?;
     let successors = failover.get("successors").and_then(|all| all.as_array()).map(Vec::len);
     let is_false = |key: &str| failover.get(key) == Some(&false.into());
     ensure!(successors == Some(2) && is_false("fenced") && is_false("holdover"), "the leader reports {failover}");
-    fail_over(&mut cluster.site, (stage, client), &[Fault::Killed, Fault::AddressLost, SILENT_LINK, Fault::PowerLoss])
+    fail_over(&mut cluster.site, (fixture, client), &[Fault::Killed, Fault::AddressLost, SILENT_LINK, Fault::PowerLoss])
 }
 
 pub(super) fn arp(cluster: &mut Cluster) -> Result<()> {
@@ -51,23 +51,23 @@ pub(super) fn services(cluster: &mut Cluster) -> Result<()> {
 }
 
 pub(super) fn stores(site: &mut Site) -> Result<()> {
-    let client = Client::on_lan(site, NEIGHBOURS[0], CONTROL_PLANE)?;
+    let client = Client::on_lan(site, NEIGHBORS[0], CONTROL_PLANE)?;
     let specs = [1, 2, 3].map(|number| {
         let spec = site.spec(number, &[]).without("bgp").switch("arp").flag("interface", Net::Data.device());
         spec.flag("address", lan::vip()).among_members(number)
     });
-    let stage = Stage::start(site, Role::Leader, specs)?;
-    fail_over(site, (stage, client), &[Fault::CutOff])?;
+    let fixture = FailoverFixture::start(site, Role::Leader, specs)?;
+    fail_over(site, (fixture, client), &[Fault::CutOff])?;
     site.reset().context(SetupFailed)?;
 
     let etcd = Etcd::start(vec![(site.lab.ops.clone(), Net::Management.v4(2))])?;
-    etcd.wait_healthy(SOON * 2).context(SetupFailed)?;
+    etcd.wait_healthy(TIMEOUT * 2).context(SetupFailed)?;
     // Heartbeats use the sessions' local addresses.
     let neighbors = (1..=3).map(|number| Neighbor::new(node_address6(number))).collect();
     site.router(Kind::Bird, Conf { neighbors, ..Conf::new(Kind::Bird) })?;
     let specs = [1, 2, 3]
         .map(|number| site.spec(number, &[]).peer(Kind::Bird.address6(), Kind::Bird.asn(), "", false).lease_in(&etcd));
-    let setup = (Stage::start(site, Role::Leader, specs)?, Client::routed(site)?);
+    let setup = (FailoverFixture::start(site, Role::Leader, specs)?, Client::routed(site)?);
     fail_over(site, setup, &[Fault::CutOff])?;
     etcd.remove()
 }
@@ -79,30 +79,31 @@ pub(super) fn degraded(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let gobgpd = cluster.site.router(Kind::Gobgpd, Conf { hold: 3, ..Conf::new(Kind::Gobgpd) })?;
     let specs = (1..=3).map(|number| cluster.spec(number, &[&bird, &gobgpd])).collect::<Result<Vec<_>>>()?;
-    all_named(cluster)?;
-    let (stage, client) = (Stage::start(&mut cluster.site, Role::Leader, specs)?, Client::routed(&cluster.site)?);
-    let first = stage.wait_ready(&cluster.site, &client)?;
+    all_servers_listed(cluster)?;
+    let (fixture, client) =
+        (FailoverFixture::start(&mut cluster.site, Role::Leader, specs)?, Client::routed(&cluster.site)?);
+    let first = fixture.wait_ready(&cluster.site, &client)?;
 
-    let (session, from) = (Watch::new(stage.nodes.vipcast(first)?, Kind::Gobgpd.address()), clock::now());
+    let (session, from) = (Watch::new(fixture.nodes.vipcast(first)?, Kind::Gobgpd.address()), clock::now());
     let rule = format!("ip saddr {} tcp dport 179 drop", node_address(first));
     let _filter = Undo::table(gobgpd.host(), &format!("chain input {{ type filter hook input priority 0; {rule}; }}"))?;
     session.wait_failure()?;
     let dropped = clock::now();
     let (second, moved) = client.wait_other(first, from)?;
     let took = moved.saturating_sub(dropped);
-    figure("session dropped to the successor's first reply", took);
+    print_timing("session dropped to the successor's first reply", took);
     timing!(took < SESSION_LOST, "the handover came {took:?} after the session dropped");
-    gobgpd.wait_best(PREFIX, node_address(second), SOON)?;
-    bird.wait_gone(PREFIX, Some(node_address(first)), SOON)?;
+    gobgpd.wait_best(PREFIX, node_address(second), TIMEOUT)?;
+    bird.wait_gone(PREFIX, Some(node_address(first)), TIMEOUT)?;
 
     let killed = clock::now();
     cluster.servers.get_mut(usize::from(second) - 1).context("no API server")?.kill();
     let (third, moved_again) = client.wait_other(second, killed)?;
     let took = moved_again.saturating_sub(killed);
-    figure("the new leader's API server killed to its successor's first reply", took);
+    print_timing("the new leader's API server killed to its successor's first reply", took);
     ensure!(third != first, "the VIP returned to n{first}, which lacks a session");
     timing!(took < EARLY * 2, "the handover came {took:?} after the API server died");
     let outage = client.outage("two handovers", from)?;
-    timing!(outage < UNNOTICED, "the outage lasted {outage:?}");
+    timing!(outage < MAX_GAP, "the outage lasted {outage:?}");
     client.expect_only("after the second handover", third, moved_again)
 }

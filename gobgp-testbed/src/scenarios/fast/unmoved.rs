@@ -10,7 +10,7 @@ use anyhow::{Context, Result, ensure};
 use super::client::Client;
 use super::racks::Racks;
 use super::setups;
-use super::stage::Stage;
+use super::stage::FailoverFixture;
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::fabric::{Fabric, Layout};
@@ -19,11 +19,11 @@ use crate::host::Host;
 use crate::lab::{Net, VIP};
 use crate::parts::router::{Conf, Kind};
 use crate::parts::visitor;
-use crate::scenarios::SOON;
-use crate::scenarios::expect::figure;
+use crate::scenarios::TIMEOUT;
+use crate::scenarios::expect::print_timing;
 
 /// How long an address is watched after everything has recovered.
-const AFTERMATH: Duration = Duration::from_millis(1500);
+const OBSERVATION: Duration = Duration::from_millis(1500);
 const BLACKOUT: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(800);
 /// TCP backs off for 6.3 s in a [`BLACKOUT`], which together with a keepalive interval exceeds a hold time of 9 s.
@@ -49,10 +49,10 @@ pub(super) fn router_restarts(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let specs = (1..=3).map(|node| Ok(setups::with_elected_services(cluster.spec(node, &[&bird])?)));
     let specs = specs.collect::<Result<Vec<_>>>()?;
-    let stage = Stage::start(&mut cluster.site, Role::Leader, specs)?;
+    let fixture = FailoverFixture::start(&mut cluster.site, Role::Leader, specs)?;
     let plane = Client::routed(&cluster.site)?;
-    stage.wait_ready(&cluster.site, &plane)?;
-    let services = setups::elected_services(cluster, &stage)?;
+    fixture.wait_ready(&cluster.site, &plane)?;
+    let services = setups::elected_services(cluster, &fixture)?;
     let clients: Vec<&Client> = std::iter::once(&plane).chain(&services).collect();
     let owners = clients.iter().map(|client| client.owner()).collect::<Result<Vec<u8>>>()?;
     let transitions = transitions(cluster)?;
@@ -65,8 +65,8 @@ pub(super) fn router_restarts(cluster: &mut Cluster) -> Result<()> {
         }
         sleep(away);
         bird.restart()?;
-        stage.wait_ready(&cluster.site, &plane).context(what.clone())?;
-        sleep(AFTERMATH);
+        fixture.wait_ready(&cluster.site, &plane).context(what.clone())?;
+        sleep(OBSERVATION);
         plane.outage(&what, from)?;
         expect_transitions(cluster, &what, transitions)?;
         for (client, owner) in clients.iter().zip(&owners) {
@@ -106,7 +106,7 @@ fn within_a_long_lease(cluster: &mut Cluster, rows: &[(&'static str, Row)]) -> R
         let from = clock::now();
         row(cluster, &racks, leader)?;
         racks.wait_ready(cluster).context(*what)?;
-        sleep(AFTERMATH);
+        sleep(OBSERVATION);
         racks.client.outage(what, from)?;
         racks.client.expect_only(what, leader, from)?;
         expect_transitions(cluster, what, transitions)?;
@@ -131,7 +131,7 @@ fn cut_spine(cluster: &mut Cluster, racks: &Racks, _: u8) -> Result<()> {
 
 fn pause_node(cluster: &mut Cluster, racks: &Racks, leader: u8) -> Result<()> {
     let node = cluster.site.node(leader)?.clone();
-    let vipcast = racks.stage.nodes.vipcast(leader)?;
+    let vipcast = racks.fixture.nodes.vipcast(leader)?;
     let from = clock::now();
     vipcast.freeze()?;
     cluster.server(leader)?.process()?.freeze()?;
@@ -140,7 +140,7 @@ fn pause_node(cluster: &mut Cluster, racks: &Racks, leader: u8) -> Result<()> {
     cluster.site.lab.heal_all()?;
     cluster.server(leader)?.process()?.thaw()?;
     vipcast.thaw()?;
-    figure("pause", clock::since(from));
+    print_timing("pause", clock::since(from));
     Ok(())
 }
 
@@ -160,8 +160,8 @@ struct Echo(BufReader<TcpStream>);
 impl Echo {
     fn connect(client: &Host) -> Result<Self> {
         let server = SocketAddr::from((VIP, visitor::PORT));
-        let mut stream = client.inside(|| Ok(TcpStream::connect_timeout(&server, SOON)?))?;
-        stream.set_read_timeout(Some(SOON))?;
+        let mut stream = client.in_namespace(|| Ok(TcpStream::connect_timeout(&server, TIMEOUT)?))?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
         // Selects the echo service, which first sends the node's name.
         stream.write_all(b"e")?;
         let mut echo = Self(BufReader::new(stream));

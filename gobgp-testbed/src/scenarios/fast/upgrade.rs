@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::client::{Client, UNNOTICED};
+use super::client::{Client, MAX_GAP};
 use super::racks::Racks;
 use super::setups::{self, Configure};
 use crate::cluster::Cluster;
@@ -16,7 +16,7 @@ use crate::nodes::{Fault, Nodes};
 use crate::outcome::{skip, timing};
 use crate::parts::api::LEASES;
 use crate::parts::router::{Conf, Kind};
-use crate::scenarios::SOON;
+use crate::scenarios::TIMEOUT;
 use crate::{clock, paths, wait};
 
 /// Four times the delay of an early takeover, and shorter than the lease.
@@ -31,11 +31,11 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     let start = |cluster: &mut Cluster, nodes: &mut Nodes, number, is_previous: bool| {
         let spec = cluster.spec(number, &[&bird])?.flag("address", format!("{VIP},{VIP6}"));
         nodes.start(&mut cluster.site, number, if is_previous { spec.program(previous.clone()) } else { spec })?;
-        bird.wait_established(node_address(number), SOON)?;
+        bird.wait_established(node_address(number), TIMEOUT)?;
         wait_candidate(cluster, number)
     };
     let replace = |cluster: &mut Cluster, nodes: &mut Nodes, number, is_previous| {
-        nodes.vipcast(number)?.leave(SOON)?;
+        nodes.vipcast(number)?.terminate(TIMEOUT)?;
         start(cluster, nodes, number, is_previous)
     };
     let mut nodes = Nodes::default();
@@ -45,7 +45,7 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     let followers = [leader % 3 + 1, (leader + 1) % 3 + 1];
     let expect_no_outage = |what: &str, from| {
         let outage = client.outage(what, from)?;
-        timing!(outage < UNNOTICED, "{what}: the outage lasted {outage:?}");
+        timing!(outage < MAX_GAP, "{what}: the outage lasted {outage:?}");
         anyhow::Ok(())
     };
 
@@ -57,7 +57,7 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
 
     let from = clock::now();
     replace(cluster, &mut nodes, leader, false)?;
-    nodes.vipcast(cluster.wait_leader(SOON)?)?.wait_log(&event("fast_failover_ready"), SOON)?;
+    nodes.vipcast(cluster.wait_leader(TIMEOUT)?)?.wait_log(&event("fast_failover_ready"), TIMEOUT)?;
     expect_no_outage("upgrade of the leader", from)?;
 
     let from = clock::now();
@@ -85,19 +85,19 @@ fn on_fabric(cluster: &mut Cluster, configure: Configure, limit: usize) -> Resul
     let mut racks = Racks::start(cluster, Layout::THREE_RACKS, released)?;
     for router in racks.fabric.routers() {
         // On a busy machine, a router that waits for a CPU would lose pings. Real-time scheduling is best effort.
-        let _ = router.hurry();
+        let _ = router.set_realtime();
     }
     racks.wait_ready(cluster)?;
-    let services = setups::elected_services(cluster, &racks.stage)?;
+    let services = setups::elected_services(cluster, &racks.fixture)?;
     for (step, program) in [("upgrade", paths::vipcast()?), ("rollback", latest.clone())] {
         for node in 1..=3 {
             let what = format!("{step} of n{node}");
             let from = clock::now();
             let spec = racks.fabric.peered(cluster.spec(node, &[])?, node);
             let spec = configure(setups::with_elected_services(spec)).program(program.clone());
-            racks.stage.nodes.vipcast(node)?.leave(SOON)?;
-            racks.stage.nodes.start(&mut cluster.site, node, spec)?;
-            racks.stage.nodes.vipcast(node)?.wait_log(&event("placement_active"), SOON)?;
+            racks.fixture.nodes.vipcast(node)?.terminate(TIMEOUT)?;
+            racks.fixture.nodes.start(&mut cluster.site, node, spec)?;
+            racks.fixture.nodes.vipcast(node)?.wait_log(&event("placement_active"), TIMEOUT)?;
             wait_candidate(cluster, node)?;
             // Heartbeats must work between the two releases.
             racks.wait_ready(cluster).context(what.clone())?;
@@ -117,12 +117,12 @@ fn wait_candidate(cluster: &Cluster, number: u8) -> Result<()> {
         Ok(())
     };
     let what = format!("n{number} to be a healthy candidate");
-    wait::until(&what, SOON, || wait::holds(&what, Duration::from_secs(1), is_healthy))
+    wait::until(&what, TIMEOUT, || wait::holds(&what, Duration::from_secs(1), is_healthy))
 }
 
 /// A leader of the previous release does not fence itself, so it must keep its Lease when its data link fails.
 fn expect_not_preempted(cluster: &mut Cluster, nodes: &mut Nodes, leader: u8) -> Result<()> {
-    let transitions = cluster.wait_holder(&format!("n{leader}"), SOON)?.transitions();
+    let transitions = cluster.wait_holder(&format!("n{leader}"), TIMEOUT)?.transitions();
     nodes.inject(&cluster.site, leader, Fault::SilentLink(Cut::Both))?;
     sleep(SILENCE);
     nodes.heal(&mut cluster.site, leader, Fault::SilentLink(Cut::Both))?;

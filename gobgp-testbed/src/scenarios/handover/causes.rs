@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::crowd::Toll;
-use super::moves::Stage;
+use super::crowd::Impact;
+use super::moves::HandoverFixture;
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::host::capture;
@@ -14,9 +14,9 @@ use crate::lab::node_address;
 use crate::parts::api::LEASES;
 use crate::parts::router::Kind;
 use crate::parts::vipcast::socket;
-use crate::scenarios::SOON;
+use crate::scenarios::TIMEOUT;
 use crate::scenarios::control::Control;
-use crate::scenarios::expect::figure;
+use crate::scenarios::expect::print_timing;
 use crate::{clock, paths, wait};
 
 /// An API server's start on a busy machine.
@@ -27,46 +27,46 @@ const API_START: Duration = Duration::from_secs(60);
 pub(super) enum Cause {
     Sigterm,
     Drain,
-    Unfit,
+    Unhealthy,
 }
 
 impl Cause {
-    pub(super) const ALL: [Self; 3] = [Self::Sigterm, Self::Drain, Self::Unfit];
+    pub(super) const ALL: [Self; 3] = [Self::Sigterm, Self::Drain, Self::Unhealthy];
 
     /// Makes the leader go, waits until another node serves, and brings the old leader back as a candidate; what who used
     /// the VIPs felt.
-    pub(super) fn play(self, stage: &mut Stage<'_>) -> Result<Vec<Toll>> {
-        let leader = stage.leader;
-        let tolls = match self {
+    pub(super) fn run(self, fixture: &mut HandoverFixture<'_>) -> Result<Vec<Impact>> {
+        let leader = fixture.leader;
+        let impacts = match self {
             Self::Sigterm => {
-                let tolls = stage.move_by("SIGTERM", |stage| stop(stage, leader))?;
-                stage.start(leader)?;
-                tolls
+                let impacts = fixture.move_by("SIGTERM", |fixture| stop(fixture, leader))?;
+                fixture.start(leader)?;
+                impacts
             }
             Self::Drain => {
-                let control = Control::of(stage.cluster.site.node(leader)?);
-                let tolls = stage.move_by("drain", |_| control.drain())?;
-                expect_at_rest(stage, leader, "drained")?;
-                order(stage, leader, "undrain")?;
-                tolls
+                let control = Control::of(fixture.cluster.site.node(leader)?);
+                let impacts = fixture.move_by("drain", |_| control.drain())?;
+                expect_idle(fixture, leader, "drained")?;
+                run_command(fixture, leader, "undrain")?;
+                impacts
             }
-            Self::Unfit => {
-                stage.wait_dwelt()?;
+            Self::Unhealthy => {
+                fixture.wait_dwell_time()?;
                 let server = usize::from(leader).saturating_sub(1);
-                let tolls = stage.move_by("its API server killed", |stage| {
-                    stage.cluster.servers.get_mut(server).context("no API server")?.kill();
+                let impacts = fixture.move_by("its API server killed", |fixture| {
+                    fixture.cluster.servers.get_mut(server).context("no API server")?.kill();
                     Ok(())
                 })?;
                 // It follows, with its session up, and is no candidate.
-                expect_at_rest(stage, leader, "unfit")?;
-                let server = stage.cluster.servers.get_mut(server).context("no API server")?;
+                expect_idle(fixture, leader, "unfit")?;
+                let server = fixture.cluster.servers.get_mut(server).context("no API server")?;
                 server.restart()?;
                 server.wait_ready(API_START)?;
-                tolls
+                impacts
             }
         };
-        stage.settle()?;
-        Ok(tolls)
+        fixture.settle()?;
+        Ok(impacts)
     }
 }
 
@@ -75,18 +75,18 @@ impl fmt::Display for Cause {
         f.write_str(match self {
             Self::Sigterm => "SIGTERM",
             Self::Drain => "drain",
-            Self::Unfit => "unfit",
+            Self::Unhealthy => "unfit",
         })
     }
 }
 
 /// SIGTERM, to the end of the process.
-fn stop(stage: &Stage<'_>, leader: u8) -> Result<()> {
-    let vipcast = stage.vipcast(leader)?;
+fn stop(fixture: &HandoverFixture<'_>, leader: u8) -> Result<()> {
+    let vipcast = fixture.vipcast(leader)?;
     let asked = clock::now();
     vipcast.term()?;
-    let status = vipcast.wait_exit(SOON)?;
-    figure("SIGTERM to exit", clock::since(asked));
+    let status = vipcast.wait_exit(TIMEOUT)?;
+    print_timing("SIGTERM to exit", clock::since(asked));
     ensure!(status.code() == Some(0), "vipcast on n{leader} ended with {status}");
     [event("lease_released"), event("lease_yielded")]
         .iter()
@@ -95,31 +95,31 @@ fn stop(stage: &Stage<'_>, leader: u8) -> Result<()> {
 }
 
 /// What `vipcast <word>` prints on a node.
-fn order(stage: &Stage<'_>, number: u8, word: &str) -> Result<String> {
-    let node = stage.cluster.site.node(number)?;
+fn run_command(fixture: &HandoverFixture<'_>, number: u8, word: &str) -> Result<String> {
+    let node = fixture.cluster.site.node(number)?;
     let mut command = node.command(paths::vipcast()?);
     capture(command.arg(word).env("control_socket", socket("vipcast", node)))
 }
 
 /// The old leader lives, is no candidate and says why, and its session is up.
-fn expect_at_rest(stage: &Stage<'_>, old: u8, why: &str) -> Result<()> {
-    expect_note(stage.cluster, old, why)?;
-    stage.vipcast(old)?.alive()?;
-    stage.router.wait_established(node_address(old), SOON)?;
-    stage.wait_known(stage.leader, 1)
+fn expect_idle(fixture: &HandoverFixture<'_>, old: u8, why: &str) -> Result<()> {
+    expect_note(fixture.cluster, old, why)?;
+    fixture.vipcast(old)?.alive()?;
+    fixture.router.wait_established(node_address(old), TIMEOUT)?;
+    fixture.wait_candidates(fixture.leader, 1)
 }
 
 /// Waits until a node's own Lease says this of it, with a reason.
 fn expect_note(cluster: &Cluster, number: u8, word: &str) -> Result<()> {
     let witness = if number == 2 { 3 } else { 2 };
-    wait::until(&format!("n{number}'s candidate Lease to report {word}"), SOON, || {
+    wait::until(&format!("n{number}'s candidate Lease to report {word}"), TIMEOUT, || {
         let lease = cluster.api(witness)?.lease_at(&format!("{LEASES}/plndr-cp-lock.n{number}"))?;
         let lease = lease.context("there is none")?;
-        let said =
+        let output =
             ["vipcast.io/fitness", "vipcast.io/reason", "vipcast.io/instance"].map(|name| lease.annotation(name));
-        let [Some(fitness), Some(reason), Some(instance)] = said else { anyhow::bail!("got {said:?}") };
+        let [Some(fitness), Some(reason), Some(instance)] = output else { anyhow::bail!("got {output:?}") };
         let fine = fitness == word && !reason.is_empty() && instance.starts_with(&format!("n{number}/"));
-        ensure!(fine && lease.holder().is_empty(), "got {said:?}, held by {:?}", lease.holder());
+        ensure!(fine && lease.holder().is_empty(), "got {output:?}, held by {:?}", lease.holder());
         Ok(())
     })
 }
@@ -128,8 +128,8 @@ fn expect_note(cluster: &Cluster, number: u8, word: &str) -> Result<()> {
 fn by_both(cluster: &mut Cluster, cause: Cause) -> Result<()> {
     for kind in [Kind::Bird, Kind::Frr] {
         cluster.reset()?;
-        let tolls = cause.play(&mut Stage::build(cluster, kind)?)?;
-        tolls.iter().try_for_each(|toll| toll.expect_none(kind))?;
+        let impacts = cause.run(&mut HandoverFixture::build(cluster, kind)?)?;
+        impacts.iter().try_for_each(|impact| impact.expect_none(kind))?;
     }
     Ok(())
 }
@@ -141,5 +141,5 @@ pub(super) fn drained(cluster: &mut Cluster) -> Result<()> {
 
 /// The leader's own API server is killed: that node goes on renewing through another one until a fit node has the VIPs.
 pub(super) fn own_server_dead(cluster: &mut Cluster) -> Result<()> {
-    by_both(cluster, Cause::Unfit)
+    by_both(cluster, Cause::Unhealthy)
 }

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use anyhow::Result;
 
-use super::crowd::{Crowd, Toll};
+use super::crowd::{Impact, Traffic};
 use crate::clock;
 use crate::lab::{NODE_AS, Net, VIP, VIP6, node_address, node_address6};
 use crate::parts::router::{Conf, Kind, Neighbor, Router};
 use crate::process::Process;
-use crate::scenarios::SOON;
+use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::PREFIX6;
 use crate::site::{PREFIX, Site};
 
@@ -25,14 +25,14 @@ const BOTH: Duration = Duration::from_millis(500);
 /// Each router is told of a better route, and half a second later that the old one is gone.
 pub(super) fn replaced_routes(site: &mut Site) -> Result<()> {
     for kind in [Kind::Bird, Kind::Frr] {
-        let tolls = replace(site, kind, ROUNDS, false)?;
-        report(kind, &tolls);
+        let impacts = replace(site, kind, ROUNDS, false)?;
+        report(kind, &impacts);
     }
     Ok(())
 }
 
 /// So often by one router, with real-time scheduling for all that takes part or as it comes.
-pub(super) fn replace(site: &mut Site, kind: Kind, rounds: u32, hurried: bool) -> Result<Vec<Toll>> {
+pub(super) fn replace(site: &mut Site, kind: Kind, rounds: u32, hurried: bool) -> Result<Vec<Impact>> {
     let router = site.router(kind, Conf::new(kind))?;
     let speakers = [speaker(site, kind, 1)?, speaker(site, kind, 2)?];
     site.lab.client_via(kind.number())?;
@@ -41,13 +41,13 @@ pub(super) fn replace(site: &mut Site, kind: Kind, rounds: u32, hurried: bool) -
     }
     announce(&speakers[0], 1, rounds + 1)?;
     wait_best(&router, 1)?;
-    let crowd = Crowd::gather(&site.lab, 1)?;
+    let traffic = Traffic::start(&site.lab, 1)?;
     if hurried {
-        crowd.hurry()?;
-        speakers.iter().chain([&router]).try_for_each(|router| router.hurry())?;
+        traffic.set_realtime()?;
+        speakers.iter().chain([&router]).try_for_each(|router| router.set_realtime())?;
     }
     let changes = kernel_changes(&router)?;
-    let mut tolls = Vec::new();
+    let mut impacts = Vec::new();
     for round in 0..rounds {
         let (next, med) = (if round % 2 == 0 { 2 } else { 1 }, rounds - round);
         let [old, new] = if next == 2 { [&speakers[0], &speakers[1]] } else { [&speakers[1], &speakers[0]] };
@@ -56,13 +56,13 @@ pub(super) fn replace(site: &mut Site, kind: Kind, rounds: u32, hurried: bool) -
         wait_best(&router, next)?;
         sleep(BOTH);
         old.delete_all()?;
-        crowd.wait_served(next, clock::now())?;
+        traffic.wait_served(next, clock::now())?;
         sleep(BOTH);
-        tolls.extend(crowd.toll(from, clock::now())?);
+        impacts.extend(traffic.impact(from, clock::now())?);
     }
     report_changes(kind, rounds, &changes);
     speakers.iter().try_for_each(|speaker| speaker.stop())?;
-    Ok(tolls)
+    Ok(impacts)
 }
 
 fn speaker(site: &mut Site, kind: Kind, number: u8) -> Result<Rc<Router>> {
@@ -80,8 +80,8 @@ fn announce(speaker: &Router, number: u8, med: u32) -> Result<()> {
 }
 
 fn wait_best(router: &Router, number: u8) -> Result<()> {
-    router.wait_best(PREFIX, node_address(number), SOON)?;
-    router.wait_best(PREFIX6, node_address6(number), SOON).map(drop)
+    router.wait_best(PREFIX, node_address(number), TIMEOUT)?;
+    router.wait_best(PREFIX6, node_address6(number), TIMEOUT).map(drop)
 }
 
 /// The changes of the kernel's routes to the VIPs, as they come.
@@ -97,10 +97,10 @@ fn kernel_changes(router: &Router) -> Result<[Process; 2]> {
 /// Whether the router replaced a route, or took it out first.
 fn report_changes(kind: Kind, rounds: u32, changes: &[Process; 2]) {
     for (monitor, (family, vip)) in changes.iter().zip([("IPv4", VIP.to_string()), ("IPv6", VIP6.to_string())]) {
-        let said = monitor.said();
+        let output = monitor.output();
         let about = |line: &&str| line.contains(&vip);
         let (out, all): (Vec<&str>, Vec<&str>) =
-            said.lines().filter(about).partition(|line| line.starts_with("Deleted"));
+            output.lines().filter(about).partition(|line| line.starts_with("Deleted"));
         println!(
             "    figure: {kind} {family}: {rounds} changes, the kernel's route was put in {} times and taken out {} times",
             all.len(),
@@ -109,17 +109,18 @@ fn report_changes(kind: Kind, rounds: u32, changes: &[Process; 2]) {
     }
 }
 
-fn report(kind: Kind, tolls: &[Toll]) {
+fn report(kind: Kind, impacts: &[Impact]) {
     for family in ["IPv4", "IPv6"] {
-        let of = || tolls.iter().filter(|toll| toll.family == family);
-        let lost: Vec<usize> = of().map(|toll| toll.lost).collect();
-        let (failed, cut): (Vec<usize>, Vec<usize>) = of().map(|toll| (toll.failed.len(), toll.cut.len())).unzip();
+        let of = || impacts.iter().filter(|impact| impact.family == family);
+        let lost: Vec<usize> = of().map(|impact| impact.lost).collect();
+        let (failed, cut): (Vec<usize>, Vec<usize>) =
+            of().map(|impact| (impact.failed.len(), impact.cut.len())).unzip();
         println!(
             "    figure: {kind} {family}, per change: lost pings {lost:?}, failed connections {failed:?}, resets \
              {cut:?}"
         );
     }
-    for toll in tolls {
-        println!("      {toll}");
+    for impact in impacts {
+        println!("      {impact}");
     }
 }

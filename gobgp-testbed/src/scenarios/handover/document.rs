@@ -25,8 +25,8 @@ pub(super) struct Sample {
     pub(super) family: String,
     pub(super) run: u32,
     pub(super) lost: usize,
-    pub(super) silence: Duration,
-    pub(super) came: usize,
+    pub(super) outage: Duration,
+    pub(super) attempted: usize,
     pub(super) failed: usize,
     /// Failed connections that the router rejected for lack of a route.
     pub(super) unreachable: usize,
@@ -40,7 +40,7 @@ pub(super) struct Sample {
 fn write_row(text: &mut String, name: &str, samples: &[&Sample]) {
     let sum = |count: fn(&Sample) -> usize| samples.iter().map(|sample| count(sample)).sum::<usize>();
     let worst = samples.iter().map(|sample| sample.lost).max().unwrap_or_default();
-    let silence = samples.iter().map(|sample| sample.silence).max().unwrap_or_default();
+    let outage = samples.iter().map(|sample| sample.outage).max().unwrap_or_default();
     let times =
         |stay: fn(&Sample) -> Option<Duration>| spread(samples.iter().filter_map(|sample| stay(sample)).collect());
     let _ = writeln!(
@@ -48,8 +48,8 @@ fn write_row(text: &mut String, name: &str, samples: &[&Sample]) {
         "| {name} | {} | {} ({worst}) | {} | {} | {} | {} | {} | {} | {} | {} |",
         samples.len(),
         sum(|sample| sample.lost),
-        millis(silence),
-        sum(|sample| sample.came),
+        millis(outage),
+        sum(|sample| sample.attempted),
         sum(|sample| sample.failed - sample.unreachable),
         sum(|sample| sample.unreachable),
         sum(|sample| sample.reset),
@@ -116,11 +116,11 @@ fn csv(samples: &[Sample]) -> String {
         let stay = |stay: Option<(Duration, Duration)>| {
             stay.map_or_else(|| ",".to_owned(), |(out, back)| format!("{},{}", time(out), time(back)))
         };
-        let Sample { cause, router, family, run, lost, came, failed, unreachable, reset, .. } = one;
-        let (silence, busy, idle) = (time(one.silence), stay(one.busy), stay(one.idle));
+        let Sample { cause, router, family, run, lost, attempted, failed, unreachable, reset, .. } = one;
+        let (outage, busy, idle) = (time(one.outage), stay(one.busy), stay(one.idle));
         let _ = writeln!(
             text,
-            "{cause},{router},{family},{run},{lost},{silence},{came},{failed},{unreachable},{reset},{busy},{idle}"
+            "{cause},{router},{family},{run},{lost},{outage},{attempted},{failed},{unreachable},{reset},{busy},{idle}"
         );
     }
     text
@@ -148,8 +148,8 @@ mod tests {
             family: "IPv6".to_owned(),
             run,
             lost,
-            silence: ms(4),
-            came: 60,
+            outage: ms(4),
+            attempted: 60,
             failed: 2,
             unreachable: 1,
             reset: 1,
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn a_row_has_sums_medians_and_worsts() {
+    fn row_has_sums_medians_and_maxima() {
         let alone = Sample { cause: "router alone".to_owned(), ..sample(1, 0, None) };
         let samples = [alone, sample(1, 0, Some(70)), sample(2, 1, Some(90)), sample(3, 0, Some(80))];
         let head = "\
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_for_machines_has_every_figure() {
+    fn csv_has_every_column() {
         let expected = "\
 cause,router,family,run,lost,silence_ms,new,failed,no_route,reset,busy_reset_ms,busy_back_ms,idle_reset_ms,idle_back_ms
 drain,frr,IPv6,1,0,4.0,60,2,1,1,70.0,5.0,,

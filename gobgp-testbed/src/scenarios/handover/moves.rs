@@ -7,13 +7,13 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 
 use super::causes::Cause;
-use super::crowd::{Crowd, Toll};
+use super::crowd::{Impact, Traffic};
 use crate::cluster::Cluster;
 use crate::lab::{VIP, VIP6, node_address, node_address6};
 use crate::outcome::timing;
 use crate::parts::router::{Conf, Kind, Router};
 use crate::process::Process;
-use crate::scenarios::SOON;
+use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::PREFIX6;
 use crate::site::PREFIX;
 use crate::{clock, wait};
@@ -25,17 +25,17 @@ const NOT_HANGING: Duration = Duration::from_secs(3);
 const DWELL: Duration = Duration::from_secs(11);
 
 /// Three nodes behind one router, and the crowd.
-pub(super) struct Stage<'a> {
+pub(super) struct HandoverFixture<'a> {
     pub(super) cluster: &'a mut Cluster,
     pub(super) router: Rc<Router>,
     pub(super) vipcasts: BTreeMap<u8, Rc<Process>>,
-    pub(super) crowd: Crowd,
+    pub(super) traffic: Traffic,
     pub(super) leader: u8,
     /// Whether all that is measured has real-time scheduling.
     hurried: bool,
 }
 
-impl<'a> Stage<'a> {
+impl<'a> HandoverFixture<'a> {
     /// n1 leads, n2 and n3 are fit, everybody is served.
     pub(super) fn build(cluster: &'a mut Cluster, kind: Kind) -> Result<Self> {
         // Whoever carries the questions, BIRD's host carries the answers: see `Lab`.
@@ -45,34 +45,34 @@ impl<'a> Stage<'a> {
         let mut vipcasts = BTreeMap::new();
         for (number, known) in [(1, 0), (2, 1), (3, 2)] {
             vipcasts.insert(number, start(cluster, &router, number)?);
-            cluster.wait_holder("n1", SOON)?;
+            cluster.wait_holder("n1", TIMEOUT)?;
             // One after the other: who was fit first comes first.
-            wait_known(vipcasts.get(&1).context("n1 runs no vipcast")?, known)?;
+            wait_candidates(vipcasts.get(&1).context("n1 runs no vipcast")?, known)?;
         }
         wait_best(&router, 1)?;
-        let crowd = Crowd::gather(&cluster.site.lab, 1)?;
-        let stage = Self { cluster, router, vipcasts, crowd, leader: 1, hurried: false };
-        stage.settle()?;
-        Ok(stage)
+        let traffic = Traffic::start(&cluster.site.lab, 1)?;
+        let fixture = Self { cluster, router, vipcasts, traffic, leader: 1, hurried: false };
+        fixture.settle()?;
+        Ok(fixture)
     }
 
     pub(super) fn vipcast(&self, number: u8) -> Result<&Process> {
         self.vipcasts.get(&number).map(Rc::as_ref).with_context(|| format!("n{number} runs no vipcast"))
     }
 
-    /// Real-time scheduling for all that is measured, also for what is started from now on: see [`Process::hurry`].
-    pub(super) fn hurry(&mut self) -> Result<()> {
+    /// Real-time scheduling for all that is measured, also for what is started from now on: see [`Process::set_realtime`].
+    pub(super) fn set_realtime(&mut self) -> Result<()> {
         self.hurried = true;
-        self.router.hurry()?;
-        self.crowd.hurry()?;
-        self.vipcasts.values().try_for_each(|vipcast| vipcast.hurry())
+        self.router.set_realtime()?;
+        self.traffic.set_realtime()?;
+        self.vipcasts.values().try_for_each(|vipcast| vipcast.set_realtime())
     }
 
     /// Starts vipcast anew on a node.
     pub(super) fn start(&mut self, number: u8) -> Result<()> {
         let vipcast = start(self.cluster, &self.router, number)?;
         if self.hurried {
-            vipcast.hurry()?;
+            vipcast.set_realtime()?;
         }
         self.vipcasts.insert(number, vipcast);
         Ok(())
@@ -80,17 +80,17 @@ impl<'a> Stage<'a> {
 
     /// Waits until all sessions are up and the leader knows both others as fit.
     pub(super) fn settle(&self) -> Result<()> {
-        (1..=3).try_for_each(|number| self.router.wait_established(node_address(number), SOON))?;
-        self.wait_known(self.leader, 2)
+        (1..=3).try_for_each(|number| self.router.wait_established(node_address(number), TIMEOUT))?;
+        self.wait_candidates(self.leader, 2)
     }
 
     /// Waits until this node knows so many others that are fit.
-    pub(super) fn wait_known(&self, number: u8, count: usize) -> Result<()> {
-        wait_known(self.vipcast(number)?, count)
+    pub(super) fn wait_candidates(&self, number: u8, count: usize) -> Result<()> {
+        wait_candidates(self.vipcast(number)?, count)
     }
 
     /// Waits until no dwell time can delay a handover by an unhealthy leader.
-    pub(super) fn wait_dwelt(&self) -> Result<()> {
+    pub(super) fn wait_dwell_time(&self) -> Result<()> {
         wait::until("the leader's dwell time to be over", 2 * DWELL, || {
             let lease = self.cluster.lease()?.context("no Lease")?;
             let led = clock::wall().saturating_sub(lease.time("acquireTime")?);
@@ -100,35 +100,35 @@ impl<'a> Stage<'a> {
     }
 
     /// Does what makes the leader go, and waits until another node serves everybody; what they felt.
-    pub(super) fn move_by(&mut self, what: &str, act: impl FnOnce(&mut Self) -> Result<()>) -> Result<Vec<Toll>> {
+    pub(super) fn move_by(&mut self, what: &str, act: impl FnOnce(&mut Self) -> Result<()>) -> Result<Vec<Impact>> {
         let (old, before) = (self.leader, self.cluster.lease()?.context("no Lease")?.transitions());
         let from = clock::now();
         act(self)?;
-        let next = self.cluster.wait_holder_other_than(old, SOON)?;
+        let next = self.cluster.wait_holder_other_than(old, TIMEOUT)?;
         wait_best(&self.router, next)?;
-        self.crowd.wait_served(next, from)?;
+        self.traffic.wait_served(next, from)?;
         let node = self.cluster.site.node(old)?;
-        wait::until("the old leader to unbind the VIPs", SOON, || {
+        wait::until("the old leader to unbind the VIPs", TIMEOUT, || {
             node.expect_address("lo", VIP.into(), false)?;
             node.expect_address("lo", VIP6.into(), false)
         })?;
         let unbound = clock::now();
-        self.crowd.wait_stayers(next, from, SOON)?;
+        self.traffic.wait_persistent(next, from, TIMEOUT)?;
         let took = clock::since(unbound);
         timing!(took < NOT_HANGING, "long-lived connections took {took:?} to reconnect");
         self.leader = next;
         let transitions = self.cluster.lease()?.context("no Lease")?.transitions();
         ensure!(transitions == before + 1, "the Lease changed hands {before} -> {transitions}");
-        let tolls = self.crowd.toll(from, clock::now())?;
-        for toll in &tolls {
-            println!("    figure: {} by {}, n{old} to n{next}: {toll}", self.router.kind(), what);
+        let impacts = self.traffic.impact(from, clock::now())?;
+        for impact in &impacts {
+            println!("    figure: {} by {}, n{old} to n{next}: {impact}", self.router.kind(), what);
         }
-        Ok(tolls)
+        Ok(impacts)
     }
 }
 
-fn wait_known(vipcast: &Process, count: usize) -> Result<()> {
-    wait::until(&format!("vipcast to see {count} healthy candidates"), SOON, || {
+fn wait_candidates(vipcast: &Process, count: usize) -> Result<()> {
+    wait::until(&format!("vipcast to see {count} healthy candidates"), TIMEOUT, || {
         let nodes = vipcast.candidates();
         ensure!(nodes.len() == count, "it knows {nodes:?}");
         Ok(())
@@ -141,16 +141,16 @@ fn start(cluster: &mut Cluster, router: &Router, number: u8) -> Result<Rc<Proces
 }
 
 fn wait_best(router: &Router, number: u8) -> Result<()> {
-    router.wait_best(PREFIX, node_address(number), SOON)?;
-    router.wait_best(PREFIX6, node_address6(number), SOON).map(drop)
+    router.wait_best(PREFIX, node_address(number), TIMEOUT)?;
+    router.wait_best(PREFIX6, node_address6(number), TIMEOUT).map(drop)
 }
 
 /// SIGTERM of the leader, three times.
 fn sigterm(cluster: &mut Cluster, kind: Kind) -> Result<()> {
-    let mut stage = Stage::build(cluster, kind)?;
+    let mut fixture = HandoverFixture::build(cluster, kind)?;
     for _ in 0..3 {
-        let tolls = Cause::Sigterm.play(&mut stage)?;
-        tolls.iter().try_for_each(|toll| toll.expect_none(kind))?;
+        let impacts = Cause::Sigterm.run(&mut fixture)?;
+        impacts.iter().try_for_each(|impact| impact.expect_none(kind))?;
     }
     Ok(())
 }

@@ -4,16 +4,16 @@ use anyhow::Result;
 
 use super::causes::Cause;
 use super::control;
-use super::crowd::{Toll, is_unreachable};
+use super::crowd::{Impact, is_unreachable};
 use super::document::{self, Sample};
-use super::moves::Stage;
+use super::moves::HandoverFixture;
 use crate::cluster::Cluster;
 use crate::parts::router::Kind;
-use crate::parts::visitor::Manner;
+use crate::parts::visitor::TrafficPattern;
 use crate::site::{Site, check_tools};
 
 /// From so many on the figures are fit for the document.
-const ENOUGH: u32 = 20;
+const MIN_RUNS: u32 = 20;
 /// What the routers' own part is called, which has no cause in vipcast.
 const ROUTER_ALONE: &str = "router alone";
 
@@ -29,21 +29,21 @@ pub fn handovers(times: u32) -> Result<()> {
     let mut samples = Vec::new();
     for kind in [Kind::Bird, Kind::Frr] {
         cluster.reset()?;
-        let tolls = control::replace(&mut cluster.site, kind, times, true)?;
+        let impacts = control::replace(&mut cluster.site, kind, times, true)?;
         // Of each change one toll a family.
-        for (change, both) in (1..).zip(tolls.chunks(2)) {
-            samples.extend(both.iter().map(|toll| sample(ROUTER_ALONE, kind, change, toll)));
+        for (change, both) in (1..).zip(impacts.chunks(2)) {
+            samples.extend(both.iter().map(|impact| sample(ROUTER_ALONE, kind, change, impact)));
         }
         cluster.reset()?;
-        let mut stage = Stage::build(&mut cluster, kind)?;
-        stage.hurry()?;
+        let mut fixture = HandoverFixture::build(&mut cluster, kind)?;
+        fixture.set_realtime()?;
         // Cause after cause, again and again: what a machine does meanwhile is spread over all of them.
         for run in 1..=times {
             for cause in Cause::ALL {
-                let tolls = cause.play(&mut stage)?;
-                samples.extend(tolls.iter().map(|toll| sample(&cause.to_string(), kind, run, toll)));
+                let impacts = cause.run(&mut fixture)?;
+                samples.extend(impacts.iter().map(|impact| sample(&cause.to_string(), kind, run, impact)));
             }
-            if times >= ENOUGH {
+            if times >= MIN_RUNS {
                 document::write(&description, &samples)?;
             }
         }
@@ -52,20 +52,20 @@ pub fn handovers(times: u32) -> Result<()> {
     Ok(())
 }
 
-fn sample(cause: &str, router: Kind, run: u32, toll: &Toll) -> Sample {
-    let stay = |manner| toll.stayed.iter().find(|(of, ..)| *of == manner).map(|(_, out, back)| (*out, *back));
+fn sample(cause: &str, router: Kind, run: u32, impact: &Impact) -> Sample {
+    let stay = |pattern| impact.reconnects.iter().find(|(of, ..)| *of == pattern).map(|(_, out, back)| (*out, *back));
     Sample {
         cause: cause.to_owned(),
         router: router.to_string(),
-        family: toll.family.to_owned(),
+        family: impact.family.to_owned(),
         run,
-        lost: toll.lost,
-        silence: toll.silence,
-        came: toll.came,
-        failed: toll.failed.len(),
-        unreachable: toll.failed.iter().filter(|visit| is_unreachable(visit)).count(),
-        reset: toll.cut.len(),
-        busy: stay(Manner::Talking),
-        idle: stay(Manner::Silent),
+        lost: impact.lost,
+        outage: impact.outage,
+        attempted: impact.attempted,
+        failed: impact.failed.len(),
+        unreachable: impact.failed.iter().filter(|attempt| is_unreachable(attempt)).count(),
+        reset: impact.cut.len(),
+        busy: stay(TrafficPattern::Streaming),
+        idle: stay(TrafficPattern::Idle),
     }
 }

@@ -9,13 +9,13 @@ use anyhow::{Context, Result, ensure};
 use crate::cluster::Cluster;
 use crate::events::{Pattern, event};
 use crate::lab::{NODE_AS, VIP, node_address};
-use crate::parts::healthz::{Answer, Healthz};
+use crate::parts::healthz::{Healthz, Response};
 use crate::parts::pki::Pki;
 use crate::parts::router::{Conf, Kind, Path, Router};
 use crate::parts::vipcast::Spec;
 use crate::process::Process;
-use crate::scenarios::SOON;
-use crate::scenarios::expect::{Undo, Watch, external, figure, timed, wait_equal, wait_paths};
+use crate::scenarios::TIMEOUT;
+use crate::scenarios::expect::{Undo, Watch, external, print_timing, timed, wait_equal, wait_paths};
 use crate::site::{PREFIX, Site};
 use crate::{clock, wait};
 
@@ -37,30 +37,34 @@ fn checked(site: &Site, number: u8, routers: &[&Router]) -> Spec {
 pub(in crate::scenarios) fn answers(site: &mut Site) -> Result<()> {
     let bird = site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let node = site.node(1)?.clone();
-    let server = Healthz::start(&node, Answer::Bad)?;
+    let server = Healthz::start(&node, Response::Unhealthy)?;
     let vipcast = site.vipcast(1, &checked(site, 1, &[&bird]))?;
-    bird.wait_established(node_address(1), SOON)?;
+    bird.wait_established(node_address(1), TIMEOUT)?;
     let log = vipcast.log().clone();
     vipcast.wait_log(
         &event("unhealthy").field_has("reason", "500 Internal Server Error: etcd failed: reason withheld"),
-        SOON,
+        TIMEOUT,
     )?;
     ensure!(bird.paths(PREFIX)?.is_empty(), "an unhealthy node advertises");
     let session = Watch::new(&vipcast, bird.kind().address());
-    timed("first successful check to route", || server.set(Answer::Good), || wait_equal(&bird, &[1]))?;
+    timed("first successful check to route", || server.set(Response::Healthy), || wait_equal(&bird, &[1]))?;
     for (answer, words) in [
-        (Answer::Bad, "500 Internal Server Error"),
-        (Answer::Redirect, "302 Found: redirects are not followed"),
-        (Answer::Never, "timed out after 1s"),
+        (Response::Unhealthy, "500 Internal Server Error"),
+        (Response::Redirect, "302 Found: redirects are not followed"),
+        (Response::Hang, "timed out after 1s"),
     ] {
         let mark = log.mark();
-        timed(&format!("{answer:?} to no route"), || server.set(answer), || bird.wait_gone(PREFIX, None, SOON))?;
-        vipcast.wait_log_since(mark, &event("unhealthy").field_has("reason", words), SOON)?;
-        wait::until("the address to go", SOON, || node.expect_address(LO, VIP_ADDRESS, false))?;
-        timed(&format!("recovery from {answer:?} to route"), || server.set(Answer::Good), || wait_equal(&bird, &[1]))?;
+        timed(&format!("{answer:?} to no route"), || server.set(answer), || bird.wait_gone(PREFIX, None, TIMEOUT))?;
+        vipcast.wait_log_since(mark, &event("unhealthy").field_has("reason", words), TIMEOUT)?;
+        wait::until("the address to go", TIMEOUT, || node.expect_address(LO, VIP_ADDRESS, false))?;
+        timed(
+            &format!("recovery from {answer:?} to route"),
+            || server.set(Response::Healthy),
+            || wait_equal(&bird, &[1]),
+        )?;
         node.expect_address(LO, VIP_ADDRESS, true)?;
     }
-    session.undisturbed()?;
+    session.expect_unchanged()?;
     // One connection for all answers, and one more after each check that was given up.
     let (connections, answers) = server.counts();
     println!("    figure: {answers} answers on {connections} connections");
@@ -77,10 +81,10 @@ pub(in crate::scenarios) fn uplink_anew(site: &mut Site) -> Result<()> {
     let session = Watch::new(&vipcast, bird.kind().address());
     let mark = vipcast.log().mark();
     site.lab.renew_uplink(&node, 1)?;
-    vipcast.wait_log_since(mark, &event("serving_degraded"), SOON)?;
-    vipcast.wait_log_since(mark, &event("serving_recovered"), SOON)?;
+    vipcast.wait_log_since(mark, &event("serving_degraded"), TIMEOUT)?;
+    vipcast.wait_log_since(mark, &event("serving_recovered"), TIMEOUT)?;
     wait_equal(&bird, &[1])?;
-    session.undisturbed()
+    session.expect_unchanged()
 }
 
 /// Two nodes, both unfit.
@@ -88,27 +92,28 @@ pub(in crate::scenarios) fn all_unfit(site: &mut Site) -> Result<()> {
     let gobgpd = site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
     let frr = site.router(Kind::Frr, Conf::new(Kind::Frr))?;
     let routers = [&gobgpd, &frr];
-    let servers = [Healthz::start(site.node(1)?, Answer::Good)?, Healthz::start(site.node(2)?, Answer::Good)?];
+    let servers =
+        [Healthz::start(site.node(1)?, Response::Healthy)?, Healthz::start(site.node(2)?, Response::Healthy)?];
     let [first, second] = &servers;
     let peers: Vec<&Router> = routers.iter().map(|router| router.as_ref()).collect();
     let one = site.vipcast(1, &checked(site, 1, &peers))?;
     let two = site.vipcast(2, &checked(site, 2, &peers).switch("controlPlaneHealthCheckFailOpen"))?;
     routers.iter().try_for_each(|router| wait_equal(router, &[1, 2]))?;
     // The one that fails open is unfit: its route is there, and loses.
-    second.set(Answer::Bad)?;
+    second.set(Response::Unhealthy)?;
     for router in routers {
         let fit = Path { best: true, ..external(node_address(1), None) };
         wait_paths(router, PREFIX, &[fit, last_resort(2, false)])?;
     }
     // Nobody is fit: the one that does not is silent, the other's route is all there is.
-    first.set(Answer::Bad)?;
+    first.set(Response::Unhealthy)?;
     routers.iter().try_for_each(|router| wait_paths(router, PREFIX, &[last_resort(2, true)]))?;
     site.node(1)?.expect_address(LO, VIP_ADDRESS, false)?;
     site.node(2)?.expect_address(LO, VIP_ADDRESS, true)?;
     // Without it nobody announces.
     two.term()?;
-    routers.iter().try_for_each(|router| router.wait_gone(PREFIX, None, SOON))?;
-    first.set(Answer::Good)?;
+    routers.iter().try_for_each(|router| router.wait_gone(PREFIX, None, TIMEOUT))?;
+    first.set(Response::Healthy)?;
     routers.iter().try_for_each(|router| wait_equal(router, &[1]))?;
     one.alive()
 }
@@ -145,17 +150,17 @@ pub(in crate::scenarios) fn own_api(cluster: &mut Cluster) -> Result<()> {
         || wait_equal(&bird, &[2]),
     )?;
     let node = cluster.site.node(1)?.clone();
-    wait::until("the address to go", SOON, || node.expect_address(LO, VIP_ADDRESS, false))?;
+    wait::until("the address to go", TIMEOUT, || node.expect_address(LO, VIP_ADDRESS, false))?;
     cluster.servers.get_mut(0).context("no API server")?.restart()?;
     let server = cluster.servers.first().context("no API server")?;
-    server.wait_ready(SOON * 4)?;
+    server.wait_ready(TIMEOUT * 4)?;
     let ready = clock::now();
     wait_equal(&bird, &[1, 2])?;
-    figure("API server ready to the route", clock::since(ready));
+    print_timing("API server ready to the route", clock::since(ready));
     let server = cluster.servers.get(1).context("no API server")?;
     timed("API server frozen to no route", || server.process()?.freeze(), || wait_equal(&bird, &[1]))?;
     timed("API server thawed to the route", || server.process()?.thaw(), || wait_equal(&bird, &[1, 2]))?;
-    sessions.iter().try_for_each(Watch::undisturbed)
+    sessions.iter().try_for_each(Watch::expect_unchanged)
 }
 
 /// Counts the connections that checks make while all is well.
@@ -176,7 +181,7 @@ fn one_connection(cluster: &Cluster) -> Result<()> {
         Ok(words.get(at + 1).context("no counter")?.parse()?)
     };
     let asked = Duration::from_secs(WATCHED.as_secs() - 1).as_secs();
-    wait::until("some checks", SOON, || {
+    wait::until("some checks", TIMEOUT, || {
         let used = packets("used")?;
         ensure!(used >= asked, "{used} requests");
         Ok(())
@@ -190,12 +195,12 @@ fn one_connection(cluster: &Cluster) -> Result<()> {
 /// What cannot be verified is said to be a fault, and the node announces nothing.
 pub(in crate::scenarios) fn certificate(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
-    let stranger = Pki::create(&cluster.site.lab.run.dir().join("stranger"))?;
+    let unknown = Pki::create(&cluster.site.lab.run.dir().join("stranger"))?;
     let good = with_own_check(cluster, 1, &[&bird])?;
     let absent = |spec: Spec| spec.flag("k8sConfigPath", "/nowhere/admin.conf");
-    let authority = |spec: Spec, path: &std::path::Path| spec.flag("controlPlaneHealthCheckCAPath", path.display());
+    let ca = |spec: Spec, path: &std::path::Path| spec.flag("controlPlaneHealthCheckCAPath", path.display());
     let cases = [
-        (authority(good.clone(), &stranger.authority), vec!["invalid peer certificate: ", "CAPath"]),
+        (ca(good.clone(), &unknown.ca), vec!["invalid peer certificate: ", "CAPath"]),
         (good.clone().flag("controlPlaneHealthCheckServerName", "other.example"), vec!["not valid for name", "other"]),
         (
             absent(good.clone()),
@@ -204,18 +209,18 @@ pub(in crate::scenarios) fn certificate(cluster: &mut Cluster) -> Result<()> {
     ];
     for (spec, words) in cases {
         let vipcast = cluster.site.vipcast(1, &spec)?;
-        bird.wait_established(node_address(1), SOON)?;
+        bird.wait_established(node_address(1), TIMEOUT)?;
         let error = words.into_iter().fold(event("health_check_invalid").level("ERROR"), Pattern::mentions);
-        vipcast.wait_log(&error, SOON)?;
+        vipcast.wait_log(&error, TIMEOUT)?;
         ensure!(bird.paths(PREFIX)?.is_empty(), "it announces what it cannot verify");
         vipcast.kill();
     }
     // No kubeconfig, but an authority: nothing of Kubernetes but the API server itself is needed. And none at all.
-    for spec in [authority(absent(good.clone()), &cluster.pki.authority), absent(good).flag(ADDRESS, "off")] {
+    for spec in [ca(absent(good.clone()), &cluster.pki.ca), absent(good).flag(ADDRESS, "off")] {
         let vipcast = cluster.site.vipcast(1, &spec)?;
         wait_equal(&bird, &[1])?;
         vipcast.kill();
-        bird.wait_gone(PREFIX, None, SOON)?;
+        bird.wait_gone(PREFIX, None, TIMEOUT)?;
     }
     Ok(())
 }

@@ -8,13 +8,13 @@ use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::node_address;
 use crate::parts::router::{Conf, Kind};
-use crate::scenarios::SOON;
-use crate::scenarios::expect::figure;
+use crate::scenarios::TIMEOUT;
+use crate::scenarios::expect::print_timing;
 use crate::site::PREFIX;
 use crate::{clock, wait};
 
 /// How long an unfit node leaves a free lease to others, but for what it needs itself to see that it is free.
-const LEFT: Duration = Duration::from_secs(28);
+const CLAIM_DELAY: Duration = Duration::from_secs(28);
 
 /// The lease could be written through the other API servers all the while.
 pub(in crate::scenarios) fn unfit_last(cluster: &mut Cluster) -> Result<()> {
@@ -23,21 +23,21 @@ pub(in crate::scenarios) fn unfit_last(cluster: &mut Cluster) -> Result<()> {
     // The kubeconfig names another node's API server.
     let spec = cluster.spec(1, &[&bird])?.flag("k8sConfigPath", cluster.kubeconfig(2)?.display());
     let began = clock::now();
-    let unfit = cluster.site.vipcast(1, &spec)?;
-    bird.wait_established(node_address(1), SOON)?;
-    unfit.wait_log(&event("unhealthy").field_has("reason", "Connection refused"), SOON)?;
-    wait::holds("the lease to have no holder", LEFT.saturating_sub(clock::since(began)), || {
+    let unhealthy = cluster.site.vipcast(1, &spec)?;
+    bird.wait_established(node_address(1), TIMEOUT)?;
+    unhealthy.wait_log(&event("unhealthy").field_has("reason", "Connection refused"), TIMEOUT)?;
+    wait::holds("the lease to have no holder", CLAIM_DELAY.saturating_sub(clock::since(began)), || {
         let lease = cluster.lease()?;
         ensure!(lease.is_none(), "{lease:?}");
         let paths = bird.paths(PREFIX)?;
         ensure!(paths.is_empty(), "{paths:?}");
         Ok(())
     })?;
-    bird.wait_best(PREFIX, node_address(1), SOON)?;
-    figure("start to route with no healthier candidate", clock::since(began));
-    let fit = cluster.site.vipcast(2, &cluster.spec(2, &[&bird])?)?;
-    cluster.wait_holder("n2", SOON * 2)?;
-    bird.wait_best(PREFIX, node_address(2), SOON)?;
-    unfit.alive()?;
-    fit.alive()
+    bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
+    print_timing("start to route with no healthier candidate", clock::since(began));
+    let healthy = cluster.site.vipcast(2, &cluster.spec(2, &[&bird])?)?;
+    cluster.wait_holder("n2", TIMEOUT * 2)?;
+    bird.wait_best(PREFIX, node_address(2), TIMEOUT)?;
+    unhealthy.alive()?;
+    healthy.alive()
 }

@@ -11,7 +11,7 @@ use crate::events::event;
 use crate::lab::node_address;
 use crate::parts::apiserver::PORT;
 use crate::parts::router::{Conf, Kind, Router};
-use crate::scenarios::SOON;
+use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::wait_equal;
 use crate::site::PREFIX;
 use crate::wait;
@@ -40,17 +40,17 @@ fn serve(cluster: &mut Cluster, bird: &Router) -> Result<()> {
     for (number, code) in [(1, "401"), (2, "403")] {
         let ask = ["-sk", "-o", "/dev/null", "-w", "%{http_code}", &format!("https://127.0.0.1:{PORT}/readyz")];
         wait::until(&format!("{code} for whoever asks n{number}'s API server"), START, || {
-            let said = cluster.site.node(number)?.exec("curl", &ask)?;
-            ensure!(said == code, "got {said}");
+            let output = cluster.site.node(number)?.exec("curl", &ask)?;
+            ensure!(output == code, "got {output}");
             Ok(())
         })?;
         // Without credentials it is unfit, and the fault is named.
         let known = with_own_check(cluster, number, &[bird])?;
         let unknown = known.clone().flag("k8sConfigPath", "/nowhere/admin.conf");
-        let unknown = unknown.flag("controlPlaneHealthCheckCAPath", cluster.pki.authority.display());
+        let unknown = unknown.flag("controlPlaneHealthCheckCAPath", cluster.pki.ca.display());
         let vipcast = cluster.site.vipcast(number, &unknown)?;
         // Where it was too busy to answer at first, that is the reason for a minute.
-        vipcast.wait_log(&event("unhealthy").field_has("reason", code), SOON * 3)?;
+        vipcast.wait_log(&event("unhealthy").field_has("reason", code), TIMEOUT * 3)?;
         ensure!(bird.paths(PREFIX)?.iter().all(|path| path.next_hop != node_address(number)), "it announces");
         vipcast.kill();
         cluster.site.vipcast(number, &known)?;

@@ -15,7 +15,7 @@ use crate::parts::apiserver::PORT;
 use crate::parts::pki::Pair;
 use crate::parts::router::{Conf, Kind};
 use crate::process::Process;
-use crate::scenarios::SOON;
+use crate::scenarios::TIMEOUT;
 use crate::site::PREFIX;
 use crate::wait;
 
@@ -25,12 +25,12 @@ const API_START: Duration = Duration::from_secs(120);
 pub(in crate::scenarios) fn run(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let dir = cluster.site.node(1)?.file("p521");
-    create_certificates(&dir, &cluster.pki.authority)?;
+    create_certificates(&dir, &cluster.pki.ca)?;
     let address = restart_api_server(cluster, &dir)?;
-    let (kubeconfig, authority) = (dir.join("admin.conf"), cluster.pki.authority.display().to_string());
+    let (kubeconfig, ca) = (dir.join("admin.conf"), cluster.pki.ca.display().to_string());
     let client = Pair { certificate: "client.crt".into(), key: "client.key".into() };
     cluster.pki.kubeconfig(&kubeconfig, &format!("https://{VIP}:{PORT}"), &client)?;
-    fs::write(&kubeconfig, fs::read_to_string(&kubeconfig)?.replace(&authority, "bundle.crt"))?;
+    fs::write(&kubeconfig, fs::read_to_string(&kubeconfig)?.replace(&ca, "bundle.crt"))?;
     // Generous timeouts: a P-521 handshake in a debug build takes seconds on a busy host.
     let spec = cluster.spec(1, &[&bird])?.flag("leaseDuration", 40).flag("leaseRenewDuration", 30);
     let spec = spec.flag("controlPlaneHealthCheckPeriodSeconds", 10).flag("controlPlaneHealthCheckTimeoutSeconds", 10);
@@ -38,23 +38,23 @@ pub(in crate::scenarios) fn run(cluster: &mut Cluster) -> Result<()> {
     let spec = spec.env("kubernetes_addr", format!("https://{address}"));
     for spec in [spec.clone(), spec.flag("controlPlaneHealthCheckAddress", format!("https://127.0.0.1:{PORT}/livez"))] {
         let vipcast = cluster.site.vipcast(1, &spec)?;
-        bird.wait_best(PREFIX, node_address(1), SOON)?;
+        bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
         expect_no_warning(&vipcast)?;
-        vipcast.leave(SOON)?;
-        bird.wait_gone(PREFIX, None, SOON)?;
+        vipcast.terminate(TIMEOUT)?;
+        bird.wait_gone(PREFIX, None, TIMEOUT)?;
     }
     // As on a worker, nothing listens on n2's loopback at this port. The kubeconfig's server has no scheme.
     let spec = crate::scenarios::services::spec(cluster, 2, &[&bird])?.flag("port", PORT + 1);
     let (server, admin) = (Net::Management.v4(13), cluster.pki.client("worker", Some("system:masters"))?);
     cluster.pki.kubeconfig(&kubeconfig, &format!("{server}:{PORT}"), &admin)?;
     let worker = cluster.site.vipcast(2, &spec.flag("k8sConfigPath", kubeconfig.display()))?;
-    worker.wait_log(&event("api_endpoints").field_has("endpoints", format!("[https://{server}:{PORT}")), SOON)?;
-    bird.wait_established(node_address(2), SOON)?;
+    worker.wait_log(&event("api_endpoints").field_has("endpoints", format!("[https://{server}:{PORT}")), TIMEOUT)?;
+    bird.wait_established(node_address(2), TIMEOUT)?;
     wait::holds("the worker to log no warning", Duration::from_secs(2), || expect_no_warning(&worker))
 }
 
 fn expect_no_warning(vipcast: &Process) -> Result<()> {
-    let log = vipcast.said();
+    let log = vipcast.output();
     ensure!(!log.contains(" WARN ") && !log.contains("ERROR"), "a healthy start logged a warning:\n{log}");
     Ok(())
 }

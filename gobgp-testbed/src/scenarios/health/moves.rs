@@ -12,21 +12,21 @@ use crate::events::event;
 use crate::lab::{Net, VIP, node_address};
 use crate::outcome::timing;
 use crate::parts::api::LEASES;
-use crate::parts::healthz::{Answer, Healthz};
+use crate::parts::healthz::{Healthz, Response};
 use crate::parts::probe::Probe;
 use crate::parts::router::{Conf, Kind, Router};
 use crate::parts::vipcast::Spec;
 use crate::process::Process;
-use crate::scenarios::SOON;
+use crate::scenarios::TIMEOUT;
 use crate::site::PREFIX;
 use crate::{clock, wait};
 
 /// Between two pings.
 const EVERY: Duration = Duration::from_millis(5);
 /// A handover without loss, on a busy machine.
-const UNNOTICED: Duration = Duration::from_millis(300);
+const MAX_GAP: Duration = Duration::from_millis(300);
 /// How long a VIP that has moved is watched for a return.
-const AFTERMATH: Duration = Duration::from_secs(4);
+const OBSERVATION: Duration = Duration::from_secs(4);
 /// How long a health check is left to come and go.
 const FLAPPING: Duration = Duration::from_secs(25);
 /// After this many moves within 30 s, an unhealthy leader hands over only when it has led for [`DWELL`].
@@ -34,7 +34,7 @@ const UNDAMPED_MOVES: u64 = 3;
 const DWELL: Duration = Duration::from_secs(10);
 
 /// gobgpd and BIRD, vipcast on three nodes, n1 leading, the client's ping.
-struct Stage {
+struct Fixture {
     gobgpd: Rc<Router>,
     bird: Rc<Router>,
     vipcasts: Vec<Rc<Process>>,
@@ -42,29 +42,29 @@ struct Stage {
 }
 
 /// Sets it, each vipcast with what `dress` gives it, and waits until the others have said that they are fit.
-fn stage(cluster: &mut Cluster, dress: impl Fn(Spec) -> Spec) -> Result<Stage> {
+fn fixture(cluster: &mut Cluster, dress: impl Fn(Spec) -> Spec) -> Result<Fixture> {
     let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let mut vipcasts = Vec::new();
     for number in 1..=3 {
         let spec = dress(cluster.spec(number, &[&gobgpd, &bird])?);
         vipcasts.push(cluster.site.vipcast(number, &spec)?);
-        cluster.wait_holder("n1", SOON)?;
-        bird.wait_established(node_address(number), SOON)?;
-        gobgpd.wait_established(node_address(number), SOON)?;
+        cluster.wait_holder("n1", TIMEOUT)?;
+        bird.wait_established(node_address(number), TIMEOUT)?;
+        gobgpd.wait_established(node_address(number), TIMEOUT)?;
     }
     let probe = Probe::start(&cluster.site.lab.client, IpAddr::V4(VIP), EVERY)?;
-    probe.wait_answer(1, Duration::ZERO, SOON)?;
+    probe.wait_answer(1, Duration::ZERO, TIMEOUT)?;
     for number in [2, 3] {
-        fitness(cluster, number, "fit")?;
+        wait_health(cluster, number, "fit")?;
     }
-    Ok(Stage { gobgpd, bird, vipcasts, probe })
+    Ok(Fixture { gobgpd, bird, vipcasts, probe })
 }
 
 /// Waits until a node says so of itself, in a Lease of its own.
-fn fitness(cluster: &Cluster, number: u8, expected: &str) -> Result<()> {
+fn wait_health(cluster: &Cluster, number: u8, expected: &str) -> Result<()> {
     let path = format!("{LEASES}/plndr-cp-lock.n{number}");
-    wait::until(&format!("n{number} to report {expected}"), SOON, || {
+    wait::until(&format!("n{number} to report {expected}"), TIMEOUT, || {
         let (code, note) = cluster.api(2)?.request("GET", &path, None)?;
         let fitness = note.pointer("/metadata/annotations/vipcast.io~1fitness").and_then(Value::as_str);
         ensure!(code == 200 && fitness == Some(expected), "{code} {fitness:?}");
@@ -72,12 +72,12 @@ fn fitness(cluster: &Cluster, number: u8, expected: &str) -> Result<()> {
     })
 }
 
-impl Stage {
+impl Fixture {
     /// Waits until another node than n1 leads and both routers have its route alone; which.
     fn moved(&self, cluster: &Cluster) -> Result<u8> {
-        let leader = cluster.wait_holder_other_than(1, SOON)?;
+        let leader = cluster.wait_holder_other_than(1, TIMEOUT)?;
         for router in [&self.gobgpd, &self.bird] {
-            wait::until(&format!("{} to have n{leader}'s route alone", router.kind()), SOON, || {
+            wait::until(&format!("{} to have n{leader}'s route alone", router.kind()), TIMEOUT, || {
                 let paths = router.paths(PREFIX)?;
                 ensure!(paths.len() == 1 && paths.iter().all(|p| p.next_hop == node_address(leader)), "{paths:?}");
                 Ok(())
@@ -89,7 +89,7 @@ impl Stage {
     /// The VIP stays where it is for a while.
     fn stays(&self, cluster: &Cluster, leader: u8) -> Result<()> {
         let holder = format!("n{leader}");
-        wait::holds(&format!("{holder}'s hold on the lease"), AFTERMATH, || {
+        wait::holds(&format!("{holder}'s hold on the lease"), OBSERVATION, || {
             let lease = cluster.api(leader)?.lease()?.context("there is no Lease")?;
             ensure!(lease.holder() == holder, "{:?} holds it", lease.holder());
             Ok(())
@@ -103,50 +103,50 @@ impl Stage {
     }
 
     /// Who asked the VIP noticed nothing of what flapped since `start`, when the lease had changed hands `before` times.
-    fn stood(&self, cluster: &Cluster, start: Duration, before: u64) -> Result<()> {
+    fn expect_undisturbed(&self, cluster: &Cluster, start: Duration, before: u64) -> Result<()> {
         let moves = Self::moves(cluster)?.saturating_sub(before);
-        let silence = self.probe.silence(start, clock::now())?;
-        println!("    figure: {moves} moves in {FLAPPING:?}, longest outage {silence:.2?}");
-        timing!(silence < UNNOTICED, "the outage lasted {silence:?}");
+        let outage = self.probe.longest_gap(start, clock::now())?;
+        println!("    figure: {moves} moves in {FLAPPING:?}, longest outage {outage:.2?}");
+        timing!(outage < MAX_GAP, "the outage lasted {outage:?}");
         self.vipcasts.iter().try_for_each(|vipcast| vipcast.alive())
     }
 }
 
 /// The one that leads loses its own API server; the lease can be written through the others.
 pub(in crate::scenarios) fn own_api(cluster: &mut Cluster) -> Result<()> {
-    let stage = stage(cluster, |spec| spec)?;
+    let fixture = fixture(cluster, |spec| spec)?;
     let start = clock::now();
     cluster.servers.get_mut(0).context("no API server")?.kill();
-    let leader = stage.moved(cluster)?;
+    let leader = fixture.moved(cluster)?;
     println!("    figure: API server killed to the VIP on n{leader} alone: {:.2?}", clock::since(start));
-    stage.stays(cluster, leader)?;
-    let silence = stage.probe.silence(start, clock::now())?;
-    println!("    figure: longest outage: {silence:.2?}");
-    timing!(silence < UNNOTICED, "the outage lasted {silence:?}");
+    fixture.stays(cluster, leader)?;
+    let outage = fixture.probe.longest_gap(start, clock::now())?;
+    println!("    figure: longest outage: {outage:.2?}");
+    timing!(outage < MAX_GAP, "the outage lasted {outage:?}");
     cluster.site.node(1)?.expect_address("lo", IpAddr::V4(VIP), false)?;
     // Healthy again it stands behind the others: no second move.
     cluster.servers.get_mut(0).context("no API server")?.restart()?;
-    cluster.servers.first().context("no API server")?.wait_ready(SOON * 4)?;
-    stage.stays(cluster, leader)
+    cluster.servers.first().context("no API server")?.wait_ready(TIMEOUT * 4)?;
+    fixture.stays(cluster, leader)
 }
 
 /// The leader's uplink loses its carrier; its link to the API lives.
 pub(in crate::scenarios) fn uplink(cluster: &mut Cluster) -> Result<()> {
-    let stage = stage(cluster, |spec| spec)?;
+    let fixture = fixture(cluster, |spec| spec)?;
     let node = cluster.site.node(1)?.clone();
-    let mark = stage.vipcasts.first().context("no vipcast")?.log().mark();
+    let mark = fixture.vipcasts.first().context("no vipcast")?.log().mark();
     let start = clock::now();
     cluster.site.lab.carrier(&node, Net::Data, false)?;
-    let leader = cluster.wait_holder_other_than(1, SOON)?;
-    let first = stage.probe.wait_answer(leader, start, SOON)?;
+    let leader = cluster.wait_holder_other_than(1, TIMEOUT)?;
+    let first = fixture.probe.wait_answer(leader, start, TIMEOUT)?;
     println!("    figure: carrier lost to the first answer by n{leader}: {:.2?}", first.saturating_sub(start));
-    let vipcast = stage.vipcasts.first().context("no vipcast")?;
-    vipcast.wait_log_since(mark, &event("serving_degraded").field_has("reason", "no carrier on data0"), SOON)?;
-    stage.stays(cluster, leader)?;
+    let vipcast = fixture.vipcasts.first().context("no vipcast")?;
+    vipcast.wait_log_since(mark, &event("serving_degraded").field_has("reason", "no carrier on data0"), TIMEOUT)?;
+    fixture.stays(cluster, leader)?;
     cluster.site.lab.carrier(&node, Net::Data, true)?;
-    vipcast.wait_log_since(mark, &event("serving_recovered"), SOON * 2)?;
-    stage.stays(cluster, leader)?;
-    let answers = stage.probe.answered_by(first)?;
+    vipcast.wait_log_since(mark, &event("serving_recovered"), TIMEOUT * 2)?;
+    fixture.stays(cluster, leader)?;
+    let answers = fixture.probe.answered_by(first)?;
     ensure!(
         answers.keys().all(|node| *node == Some(leader)),
         "after n{leader}'s first answer others came: {answers:?}"
@@ -156,59 +156,59 @@ pub(in crate::scenarios) fn uplink(cluster: &mut Cluster) -> Result<()> {
 
 /// The leader's check fails every other time, without sense; the others' are good.
 pub(in crate::scenarios) fn one_flaps(cluster: &mut Cluster) -> Result<()> {
-    let servers = servers(cluster, Answer::Good)?;
-    let stage = stage(cluster, checked)?;
-    let before = Stage::moves(cluster)?;
+    let servers = servers(cluster, Response::Healthy)?;
+    let fixture = fixture(cluster, checked)?;
+    let before = Fixture::moves(cluster)?;
     let first = servers.first().context("no server")?;
-    first.set(Answer::Half)?;
+    first.set(Response::Flapping)?;
     let start = clock::now();
     wait::holds("at most one move", FLAPPING, || {
-        let moves = Stage::moves(cluster)?.saturating_sub(before);
+        let moves = Fixture::moves(cluster)?.saturating_sub(before);
         ensure!(moves <= 1, "{moves} moves after {:?}", clock::since(start));
         Ok(())
     })?;
-    stage.stood(cluster, start, before)
+    fixture.expect_undisturbed(cluster, start, before)
 }
 
 /// All checks fail every other time.
 pub(in crate::scenarios) fn all_flap(cluster: &mut Cluster) -> Result<()> {
-    let servers = servers(cluster, Answer::Good)?;
-    let stage = stage(cluster, checked)?;
-    let before = Stage::moves(cluster)?;
+    let servers = servers(cluster, Response::Healthy)?;
+    let fixture = fixture(cluster, checked)?;
+    let before = Fixture::moves(cluster)?;
     let start = clock::now();
-    servers.iter().try_for_each(|server| server.set(Answer::Half))?;
+    servers.iter().try_for_each(|server| server.set(Response::Flapping))?;
     wait::holds("no more moves than the dwell time allows", FLAPPING, || {
-        let moves = Stage::moves(cluster)?.saturating_sub(before);
+        let moves = Fixture::moves(cluster)?.saturating_sub(before);
         let allowed = UNDAMPED_MOVES + clock::since(start).as_secs() / DWELL.as_secs();
         ensure!(moves <= allowed, "{moves} moves after {:?}", clock::since(start));
         Ok(())
     })?;
-    stage.stood(cluster, start, before)
+    fixture.expect_undisturbed(cluster, start, before)
 }
 
 /// Nobody is fit: the holder stays.
 pub(in crate::scenarios) fn none_fit(cluster: &mut Cluster) -> Result<()> {
-    let servers = servers(cluster, Answer::Good)?;
-    let stage = stage(cluster, checked)?;
-    let before = Stage::moves(cluster)?;
+    let servers = servers(cluster, Response::Healthy)?;
+    let fixture = fixture(cluster, checked)?;
+    let before = Fixture::moves(cluster)?;
     let start = clock::now();
     // The leader last: as long as another is fit it would hand over.
     for index in [1, 2, 0] {
-        servers.get(index).context("no server")?.set(Answer::Bad)?;
-        let vipcast = stage.vipcasts.get(index).context("no vipcast")?;
-        vipcast.wait_log(&event("unhealthy"), SOON)?;
+        servers.get(index).context("no server")?.set(Response::Unhealthy)?;
+        let vipcast = fixture.vipcasts.get(index).context("no vipcast")?;
+        vipcast.wait_log(&event("unhealthy"), TIMEOUT)?;
         if index > 0 {
-            fitness(cluster, u8::try_from(index)? + 1, "unfit")?;
+            wait_health(cluster, u8::try_from(index)? + 1, "unfit")?;
         }
     }
-    stage.stays(cluster, 1)?;
+    fixture.stays(cluster, 1)?;
     // One of them gets well: it is that one.
-    servers.get(2).context("no server")?.set(Answer::Good)?;
-    let leader = stage.moved(cluster)?;
-    ensure!(leader == 3 && Stage::moves(cluster)? == before + 1, "n{leader} leads");
-    let silence = stage.probe.silence(start, clock::now())?;
-    println!("    figure: longest outage: {silence:.2?}");
-    timing!(silence < UNNOTICED, "the outage lasted {silence:?}");
+    servers.get(2).context("no server")?.set(Response::Healthy)?;
+    let leader = fixture.moved(cluster)?;
+    ensure!(leader == 3 && Fixture::moves(cluster)? == before + 1, "n{leader} leads");
+    let outage = fixture.probe.longest_gap(start, clock::now())?;
+    println!("    figure: longest outage: {outage:.2?}");
+    timing!(outage < MAX_GAP, "the outage lasted {outage:?}");
     Ok(())
 }
 
@@ -217,6 +217,6 @@ fn checked(spec: Spec) -> Spec {
     spec.flag("controlPlaneHealthCheckPeriodSeconds", 1).flag("controlPlaneHealthCheckTimeoutSeconds", 1)
 }
 
-fn servers(cluster: &Cluster, answer: Answer) -> Result<Vec<Healthz>> {
+fn servers(cluster: &Cluster, answer: Response) -> Result<Vec<Healthz>> {
     cluster.site.lab.nodes.iter().map(|node| Healthz::start(node, answer)).collect()
 }

@@ -12,7 +12,7 @@ use crate::lab::{Net, VIP, node_address};
 use crate::parts::apiserver::PORT;
 use crate::parts::router::{Conf, Kind};
 use crate::process::Process;
-use crate::scenarios::SOON;
+use crate::scenarios::TIMEOUT;
 use crate::scenarios::control::Control;
 use crate::scenarios::inspection::inspect;
 use crate::site::PREFIX;
@@ -28,22 +28,22 @@ pub(in crate::scenarios) fn worker_proxy(cluster: &mut Cluster) -> Result<()> {
 
     let began = clock::now();
     let worker = cluster.site.vipcast(1, &spec)?;
-    worker.wait_log(&event("unhealthy").field_has("reason", format!("not at {VIP}:{PORT}")), SOON)?;
+    worker.wait_log(&event("unhealthy").field_has("reason", format!("not at {VIP}:{PORT}")), TIMEOUT)?;
     Control::of(&node).wait(began, "/fitness/state", &json!("services-only"))?;
     wait::holds("the worker to leave the lease free", Duration::from_secs(2), || {
         let lease = cluster.lease()?;
         ensure!(lease.is_none(), "{lease:?}");
         Ok(())
     })?;
-    worker.leave(SOON)?;
+    worker.terminate(TIMEOUT)?;
     let (_, findings) = inspect(&node, &spec, false)?;
     let finding = findings.get("health check").context("no health check")?;
     ensure!(finding.0 == "warning" && finding.1.contains("loopback"), "{finding:?}");
 
     // With vipcast's load balancer, clients reach the API through the same node.
     cluster.site.vipcast(1, &spec.switch("enableLoadBalancer"))?;
-    bird.wait_best(PREFIX, node_address(1), SOON)?;
-    wait::until("the API to answer at the VIP", SOON, || cluster.https(IpAddr::V4(VIP))).map(drop)
+    bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
+    wait::until("the API to answer at the VIP", TIMEOUT, || cluster.https(IpAddr::V4(VIP))).map(drop)
 }
 
 /// Starts a TCP proxy on n1's loopback, in front of n2's API server.
@@ -53,6 +53,6 @@ fn start_proxy(cluster: &Cluster) -> Result<Process> {
         command.args(["-c", include_str!("proxy.py"), &Net::Management.v4(12).to_string(), &PORT.to_string()]);
     })?;
     let url = format!("https://127.0.0.1:{PORT}/readyz");
-    wait::until("the proxy to forward", SOON, || node.exec("curl", &["-fsSk", "-m", "2", &url]))?;
+    wait::until("the proxy to forward", TIMEOUT, || node.exec("curl", &["-fsSk", "-m", "2", &url]))?;
     Ok(proxy)
 }

@@ -10,13 +10,13 @@ use crate::lab::node_address;
 use crate::outcome::timing;
 use crate::parts::router::{Conf, Kind, Router};
 use crate::parts::vipcast::Spec;
-use crate::scenarios::SOON;
-use crate::scenarios::expect::figure;
+use crate::scenarios::TIMEOUT;
+use crate::scenarios::expect::print_timing;
 use crate::site::PREFIX;
 
 const RUNS: usize = 3;
 /// A handshake over loopback, on a busy machine.
-const HARDLY: Duration = Duration::from_millis(300);
+const MAX_DELAY: Duration = Duration::from_millis(300);
 
 /// From the start to the route, under a lease that nobody else wants: with a check, and without one.
 pub(in crate::scenarios) fn to_route(cluster: &mut Cluster) -> Result<()> {
@@ -29,20 +29,20 @@ pub(in crate::scenarios) fn to_route(cluster: &mut Cluster) -> Result<()> {
         with.push(once(cluster, &bird, &checked)?);
     }
     let (with, without) = (median(with)?, median(without)?);
-    figure("start to route without a check, median of 3", without);
-    figure("start to route with it", with);
-    timing!(with <= without + HARDLY, "the check costs {:?}", with.saturating_sub(without));
+    print_timing("start to route without a check, median of 3", without);
+    print_timing("start to route with it", with);
+    timing!(with <= without + MAX_DELAY, "the check costs {:?}", with.saturating_sub(without));
     Ok(())
 }
 
 fn once(cluster: &mut Cluster, bird: &Router, spec: &Spec) -> Result<Duration> {
     let start = clock::now();
     let vipcast = cluster.site.vipcast(1, spec)?;
-    bird.wait_best(PREFIX, node_address(1), SOON)?;
+    bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     let took = clock::since(start);
     vipcast.term()?;
-    vipcast.wait_exit(SOON)?;
-    bird.wait_gone(PREFIX, None, SOON)?;
+    vipcast.wait_exit(TIMEOUT)?;
+    bird.wait_gone(PREFIX, None, TIMEOUT)?;
     Ok(took)
 }
 

@@ -16,21 +16,21 @@ use crate::parts::pki::Pki;
 use crate::parts::vipcast::Spec;
 use crate::process::Process;
 use crate::scenarios::control::Control;
-use crate::scenarios::expect::figure;
+use crate::scenarios::expect::print_timing;
 use crate::scenarios::inspection::inspect;
-use crate::scenarios::{Run, SOON, Scenario};
+use crate::scenarios::{Run, Scenario, TIMEOUT};
 use crate::site::Site;
 use crate::{clock, lan, paths, wait};
 
 pub(super) const MIGRATION: Scenario = Scenario {
     name: "43-etcd-migration",
-    shows: "kube-vip and vipcast never both own the VIP, on an etcd with authentication and a separate HTTP port",
+    description: "kube-vip and vipcast never both own the VIP, on an etcd with authentication and a separate HTTP port",
     run: Run::Site(etcd_migration),
 };
 
 pub(super) const FAILURES: Scenario = Scenario {
     name: "44-lease-failures",
-    shows: "`status` and `check` report a hanging admission webhook; `status` reports an expired certificate",
+    description: "`status` and `check` report a hanging admission webhook; `status` reports an expired certificate",
     run: Run::Cluster(lease_failures),
 };
 
@@ -57,26 +57,26 @@ fn etcd_migration(site: &mut Site) -> Result<()> {
     Control::of(site.node(2)?).wait(began, "/leadership/holder", &json!("n1"))?;
     keeps_owner(site, 1)?;
     old_leader.term()?;
-    figure("from stopping the last kube-vip to vipcast's takeover", wait_owner(site, 2)?);
+    print_timing("from stopping the last kube-vip to vipcast's takeover", wait_owner(site, 2)?);
 
     let queued = kube_vip(site, 3, &etcd)?;
-    queued.log().wait_line(queued.began(), &["New leader", "n2"], SOON)?;
+    queued.log().wait_line(queued.start_offset(), &["New leader", "n2"], TIMEOUT)?;
     let first = site.vipcast(1, &spec(1, &etcd))?;
     Control::of(site.node(2)?).wait(began, "/leadership/fit_others", &json!(["n1"]))?;
     second.term()?;
-    second.wait_exit(SOON)?;
+    second.wait_exit(TIMEOUT)?;
     keeps_owner(site, 1)?;
     let guard = etcd.ctl_as_root(&pki, &format!("get --print-value-only {GUARD}"))?;
     ensure!(guard.trim() == "n1", "after the handover the guard key names {guard:?}");
 
     first.freeze()?;
-    figure("from freezing vipcast to kube-vip's takeover", wait_owner(site, 3)?);
+    print_timing("from freezing vipcast to kube-vip's takeover", wait_owner(site, 3)?);
     first.thaw()?;
     Control::of(site.node(1)?).wait(began, "/leadership/holder", &json!("n3"))?;
     ensure!(owners(site)? == [3], "the resumed vipcast took the VIP back");
     first.kill();
     queued.term()?;
-    queued.wait_exit(SOON)?;
+    queued.wait_exit(TIMEOUT)?;
     etcd.remove()
 }
 
@@ -87,9 +87,9 @@ fn http_ports_are_diagnosed(site: &mut Site, etcd: &Etcd, began: Duration) -> Re
         let spec = spec(2, etcd).flag("etcdEndpoints", url);
         expect_check(site.node(2)?, &spec, "etcd", "wrong", text)?;
         let vipcast = site.vipcast(2, &spec)?;
-        vipcast.wait_log(&event("api_call_failed").field_has("reason", text), SOON)?;
+        vipcast.wait_log(&event("api_call_failed").field_has("reason", text), TIMEOUT)?;
         wait_reason(site.node(2)?, began, &[text])?;
-        vipcast.leave(SOON)?;
+        vipcast.terminate(TIMEOUT)?;
     }
     Ok(())
 }
@@ -102,7 +102,7 @@ fn spec(number: u8, etcd: &Etcd) -> Spec {
 
 fn kube_vip(site: &Site, number: u8, etcd: &Etcd) -> Result<Process> {
     site.node(number)?.spawn("kube-vip", &paths::cached("kube-vip")?, |command| {
-        command.args(spec(number, etcd).words()).env_clear().env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin");
+        command.args(spec(number, etcd).args()).env_clear().env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin");
     })
 }
 
@@ -120,7 +120,7 @@ fn owners(site: &Site) -> Result<Vec<u8>> {
 /// Waits until the node binds the VIP, and requires that no other node has it then. Returns the time waited.
 fn wait_owner(site: &Site, number: u8) -> Result<Duration> {
     let started = clock::now();
-    let found = wait::until(&format!("n{number} to bind the VIP"), SOON * 2, || {
+    let found = wait::until(&format!("n{number} to bind the VIP"), TIMEOUT * 2, || {
         let owners = owners(site)?;
         ensure!(owners.contains(&number) || owners.len() > 1, "the owners are {owners:?}");
         Ok(owners)
@@ -148,7 +148,7 @@ fn lease_failures(cluster: &mut Cluster) -> Result<()> {
     let (began, api, node) = (clock::now(), cluster.api(1)?, cluster.site.node(1)?.clone());
     let spec = cluster.lan_spec(1, Net::Data.device())?;
     cluster.site.vipcast(1, &spec)?;
-    cluster.wait_holder("n1", SOON)?;
+    cluster.wait_holder("n1", TIMEOUT)?;
 
     let kubeconfig = cluster.site.node(2)?.file("expired.conf");
     let server = format!("https://{}:6443", Net::Management.v4(12));
@@ -158,7 +158,7 @@ fn lease_failures(cluster: &mut Cluster) -> Result<()> {
     wait_reason(cluster.site.node(2)?, began, &[LEASE, "last get failed", "401"])?;
 
     // The kernel accepts connections to this socket, and nothing ever responds.
-    let listener = node.inside(|| Ok(TcpListener::bind((Net::Management.v4(11), 0))?))?;
+    let listener = node.in_namespace(|| Ok(TcpListener::bind((Net::Management.v4(11), 0))?))?;
     let webhook = json!({
         "name": "hangs.vipcast.test", "admissionReviewVersions": ["v1"], "sideEffects": "None",
         "clientConfig": {"url": format!("https://{}/", listener.local_addr()?)},
@@ -176,7 +176,7 @@ fn lease_failures(cluster: &mut Cluster) -> Result<()> {
 }
 
 fn wait_reason(node: &Host, began: Duration, fragments: &[&str]) -> Result<()> {
-    wait::until(&format!("the status of {} to report {fragments:?}", node.name()), SOON * 2, || {
+    wait::until(&format!("the status of {} to report {fragments:?}", node.name()), TIMEOUT * 2, || {
         let status = Control::of(node).status(began)?;
         let reason = status.pointer("/fitness/reason").and_then(Value::as_str).unwrap_or_default();
         ensure!(fragments.iter().all(|fragment| reason.contains(fragment)), "the reason is {reason:?}");

@@ -12,11 +12,11 @@ use crate::lan;
 use crate::parts::kubelet::Kubelet;
 use crate::parts::router::{Conf, Kind};
 use crate::parts::service::Service;
-use crate::scenarios::SOON;
+use crate::scenarios::TIMEOUT;
 use crate::site::PREFIX;
 
 /// The golden inputs.
-const ERAS: [&str; 8] = [
+const PAST_VERSIONS: [&str; 8] = [
     "0.1-start-config",
     "0.3-start",
     "0.3.7-manager",
@@ -28,7 +28,7 @@ const ERAS: [&str; 8] = [
 ];
 
 /// Each is started on a node, announces, and leaves in good order.
-pub(super) fn eras(cluster: &mut Cluster) -> Result<()> {
+pub(super) fn past_versions(cluster: &mut Cluster) -> Result<()> {
     let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
     let mut conf = Conf::new(Kind::Bird);
     conf.neighbors.iter_mut().for_each(|neighbor| neighbor.password = Some("Sesame".to_owned()));
@@ -36,27 +36,30 @@ pub(super) fn eras(cluster: &mut Cluster) -> Result<()> {
     // What the manifest for Services announces; the others leave it alone.
     let service = Service::at(&cluster.api(1)?, "web", &VIP.to_string())?;
     service.set_endpoints("a", &[("n1", true, true)])?;
-    for file in ERAS {
+    for file in PAST_VERSIONS {
         let text = fs::read_to_string(golden(&format!("inputs/{file}.yaml")))?;
         let object = documents(&text)?.into_iter().next().context("an empty file")?;
         let kubelet = node(cluster, &text)?;
         let process = kubelet.start(&object).with_context(|| file.to_owned())?;
         let look = || -> Result<()> {
             if text.contains(&lan::vip().to_string()) {
-                process.wait_log(&event("garp_sent"), SOON)?;
+                process.wait_log(&event("garp_sent"), TIMEOUT)?;
             } else {
-                gobgpd.wait_best(PREFIX, node_address(1), SOON)?;
+                gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
             }
             if text.contains("Sesame") {
-                bird.wait_best(PREFIX, node_address(1), SOON)?;
+                bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
             }
-            process.leave(SOON)?;
+            process.terminate(TIMEOUT)?;
             cluster.site.node(1)?.expect_address(Net::Data.device(), lan::vip(), false)?;
-            gobgpd.wait_gone(PREFIX, None, SOON)
+            gobgpd.wait_gone(PREFIX, None, TIMEOUT)
         };
-        look().with_context(|| format!("{file}:\n{}", process.said()))?;
+        look().with_context(|| format!("{file}:\n{}", process.output()))?;
     }
-    println!("    figure: {} manifests of kube-vip, from 0.1 to 1.2.3, run with the image changed alone", ERAS.len());
+    println!(
+        "    figure: {} manifests of kube-vip, from 0.1 to 1.2.3, run with the image changed alone",
+        PAST_VERSIONS.len()
+    );
     Ok(())
 }
 

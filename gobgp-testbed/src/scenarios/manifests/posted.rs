@@ -15,7 +15,7 @@ use crate::paths;
 const DRY: &str = "?dryRun=All&fieldValidation=Strict";
 
 /// Each is taken; ours takes the place of kube-vip's DaemonSet, but not of one that selects its pods by another label.
-pub(super) fn posted(cluster: &mut Cluster) -> Result<()> {
+pub(super) fn validate(cluster: &mut Cluster) -> Result<()> {
     let api = cluster.api(1)?;
     ["default", "kube-vip"].iter().try_for_each(|account| make_account(&api, account))?;
     let mut count = 0;
@@ -52,8 +52,8 @@ pub(super) fn packages(cluster: &mut Cluster) -> Result<()> {
     let misspelt = node.exec(paths::cached("helm")?, &["template", &chart, "--set", "config.vipz[0]=192.0.2.75"]);
     let refusal = misspelt.err().context("Helm takes a key that there is not")?.to_string();
     ensure!(refusal.contains("vipz"), "{refusal}");
-    for (program, words) in [("kustomize", vec!["build", &base]), ("helm", helm.collect())] {
-        let objects = documents(&node.exec(paths::cached(program)?, &words)?)?;
+    for (program, args) in [("kustomize", vec!["build", &base]), ("helm", helm.collect())] {
+        let objects = documents(&node.exec(paths::cached(program)?, &args)?)?;
         for object in objects.iter().filter(|object| !object.is_null()) {
             let (code, answer) = api.request("POST", &format!("{}{DRY}", collection(object)?), Some(object))?;
             let is_there = code == 409 && (name(object) == "kube-vip" || name(object).starts_with("system:kube-vip"));

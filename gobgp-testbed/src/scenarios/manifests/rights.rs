@@ -13,18 +13,18 @@ use crate::parts::api::Api;
 use crate::parts::kubelet::Kubelet;
 use crate::parts::router::{Conf, Kind};
 use crate::process::Process;
-use crate::scenarios::SOON;
+use crate::scenarios::TIMEOUT;
 use crate::site::PREFIX;
 use crate::wait;
 
 /// What the API server says to what is not granted, and vipcast with it.
 const DENIED: &str = "(403 ";
 /// Long enough for every kind of request to be made.
-const ALL_ASKED: Duration = Duration::from_secs(5);
+const ALL_REQUESTS_SENT: Duration = Duration::from_secs(5);
 
 /// One verb of a rule.
 #[derive(Clone, Debug)]
-struct Right {
+struct Permission {
     rule: usize,
     verb: usize,
     /// In the API server's words.
@@ -33,7 +33,7 @@ struct Right {
 
 /// With all of it three nodes elect, hand over and heed a cordon, and nothing is refused. Without any one right of it
 /// that right is missed.
-pub(super) fn rights(cluster: &mut Cluster) -> Result<()> {
+pub(super) fn permissions(cluster: &mut Cluster) -> Result<()> {
     let api = cluster.api(1)?;
     let (yaml, _) = run(&cluster.site.lab.ops, &["manifest", "rbac"])?;
     let objects = documents(&yaml)?;
@@ -44,7 +44,7 @@ pub(super) fn rights(cluster: &mut Cluster) -> Result<()> {
     for number in 1..=3 {
         make_node(&api, number)?;
     }
-    let outcome = enough(cluster).and_then(|()| no_more(cluster, &api, role));
+    let outcome = sufficient(cluster).and_then(|()| expect_minimal(cluster, &api, role));
     // What the other scenarios' user is bound to.
     api.delete("/apis/rbac.authorization.k8s.io/v1/clusterroles/system:kube-vip-role")?;
     api.delete("/apis/rbac.authorization.k8s.io/v1/clusterrolebindings/system:kube-vip-binding")?;
@@ -105,43 +105,43 @@ fn start(cluster: &Cluster, number: u8, user: &str, lease: &str) -> Result<Proce
     kubelet.start(documents(&yaml)?.first().context("nothing printed")?)
 }
 
-fn enough(cluster: &mut Cluster) -> Result<()> {
+fn sufficient(cluster: &mut Cluster) -> Result<()> {
     let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
     let nodes =
         (1..=3).map(|number| start(cluster, number, "kube-vip", "plndr-cp-lock")).collect::<Result<Vec<_>>>()?;
-    let leader = cluster.wait_leader(SOON)?;
-    gobgpd.wait_best(PREFIX, node_address(leader), SOON)?;
+    let leader = cluster.wait_leader(TIMEOUT)?;
+    gobgpd.wait_best(PREFIX, node_address(leader), TIMEOUT)?;
     let process = nodes.get(usize::from(leader) - 1).context("no such node")?;
-    process.wait_log(&event("candidates_changed"), SOON)?;
+    process.wait_log(&event("candidates_changed"), TIMEOUT)?;
     let cordon = json!([{"op": "add", "path": "/spec/unschedulable", "value": true}]);
     cluster.api(1)?.patch(&format!("/api/v1/nodes/n{leader}"), &cordon)?;
-    let next = cluster.wait_holder_other_than(leader, SOON)?;
-    gobgpd.wait_best(PREFIX, node_address(next), SOON)?;
-    wait::holds("nothing is refused", ALL_ASKED, || {
-        let refused = nodes.iter().map(Process::said).find(|said| said.contains(DENIED));
+    let next = cluster.wait_holder_other_than(leader, TIMEOUT)?;
+    gobgpd.wait_best(PREFIX, node_address(next), TIMEOUT)?;
+    wait::holds("nothing is refused", ALL_REQUESTS_SENT, || {
+        let refused = nodes.iter().map(Process::output).find(|output| output.contains(DENIED));
         ensure!(refused.is_none(), "{}", refused.unwrap_or_default());
         Ok(())
     })
 }
 
-fn no_more(cluster: &mut Cluster, api: &Api, role: &Value) -> Result<()> {
-    let mut rights = all(role)?;
+fn expect_minimal(cluster: &mut Cluster, api: &Api, role: &Value) -> Result<()> {
+    let mut permissions = all(role)?;
     // Granted so that a rollback works: earlier releases read their Node before watching it.
-    rights.retain(|right| right.denial != "cannot get resource \"nodes\"");
-    for (n, right) in rights.iter().enumerate() {
-        grant_without(api, role, right, &format!("minus-{n}"))?;
+    permissions.retain(|permission| permission.denial != "cannot get resource \"nodes\"");
+    for (n, permission) in permissions.iter().enumerate() {
+        grant_without(api, role, permission, &format!("minus-{n}"))?;
     }
-    for (batch, rights) in rights.chunks(3).enumerate() {
+    for (batch, permissions) in permissions.chunks(3).enumerate() {
         let mut running = Vec::new();
-        for ((n, right), number) in rights.iter().enumerate().zip(1..) {
+        for ((n, permission), number) in permissions.iter().enumerate().zip(1..) {
             let user = format!("minus-{}", batch * 3 + n);
-            running.push((right, start(cluster, number, &user, &user)?));
+            running.push((permission, start(cluster, number, &user, &user)?));
         }
-        for (right, process) in &running {
-            wait::until(&format!("vipcast to miss {}", right.denial), SOON, || {
+        for (permission, process) in &running {
+            wait::until(&format!("vipcast to miss {}", permission.denial), TIMEOUT, || {
                 // The log quotes what quotes.
                 ensure!(
-                    process.said().replace('\\', "").contains(&right.denial),
+                    process.output().replace('\\', "").contains(&permission.denial),
                     "it does not:\n{}",
                     process.log().tail(30)
                 );
@@ -149,33 +149,33 @@ fn no_more(cluster: &mut Cluster, api: &Api, role: &Value) -> Result<()> {
             })?;
         }
     }
-    println!("    figure: {} permissions granted, all required", rights.len());
+    println!("    figure: {} permissions granted, all required", permissions.len());
     Ok(())
 }
 
 /// Every verb of every rule.
-fn all(role: &Value) -> Result<Vec<Right>> {
-    let mut rights = Vec::new();
+fn all(role: &Value) -> Result<Vec<Permission>> {
+    let mut permissions = Vec::new();
     for (rule, value) in role.get("rules").and_then(Value::as_array).context("no rules")?.iter().enumerate() {
         let resource = value.pointer("/resources/0").and_then(Value::as_str).context("no resource")?;
         for (verb, word) in value.get("verbs").and_then(Value::as_array).context("no verbs")?.iter().enumerate() {
             let denial = format!("cannot {} resource \"{resource}\"", word.as_str().context("a verb is not a string")?);
-            rights.push(Right { rule, verb, denial });
+            permissions.push(Permission { rule, verb, denial });
         }
     }
-    Ok(rights)
+    Ok(permissions)
 }
 
 /// A service account with all of the role but one right.
-fn grant_without(api: &Api, role: &Value, right: &Right, user: &str) -> Result<()> {
+fn grant_without(api: &Api, role: &Value, permission: &Permission, user: &str) -> Result<()> {
     let mut role = role.clone();
     *role.pointer_mut("/metadata/name").context("no name")? = user.into();
     let rules = role.get_mut("rules").and_then(Value::as_array_mut).context("no rules")?;
-    let verbs = rules.get_mut(right.rule).and_then(|rule| rule.get_mut("verbs")).and_then(Value::as_array_mut);
+    let verbs = rules.get_mut(permission.rule).and_then(|rule| rule.get_mut("verbs")).and_then(Value::as_array_mut);
     let verbs = verbs.context("no verbs")?;
-    verbs.remove(right.verb);
+    verbs.remove(permission.verb);
     if verbs.is_empty() {
-        rules.remove(right.rule);
+        rules.remove(permission.rule);
     }
     let binding = json!({
         "apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRoleBinding", "metadata": {"name": user},

@@ -5,19 +5,19 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::super::SOON;
-use super::super::expect::{figure, never_said};
+use super::super::TIMEOUT;
+use super::super::expect::{expect_not_logged, print_timing};
 use super::super::pair::{LO, VIP_ADDRESS};
-use super::{TOKEN, asks, block};
+use super::{TOKEN, block, with_metal_api};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::{Net, node_address};
-use crate::parts::metal::{Fault, Metal, What, state};
+use crate::parts::metal::{Effect, Fault, Metal, state};
 use crate::process::Process;
 use crate::{clock, wait};
 
 /// After a lost assignment the holder looks again within this: it does so ever more rarely.
-const LOOKS: Duration = Duration::from_secs(40);
+const RECHECK_BOUND: Duration = Duration::from_secs(40);
 /// How late a removal arrives that the API has put off: after its sender has given up, and the next holder has the address.
 const LATE: Duration = Duration::from_secs(12);
 
@@ -28,7 +28,7 @@ fn api(cluster: &mut Cluster) -> Result<Metal> {
 
 /// As an old manifest has it: no BGP, and ARP, which there is nobody to hear.
 fn start(cluster: &mut Cluster, metal: &Metal, number: u8) -> Result<Rc<Process>> {
-    let spec = asks(cluster.spec(number, &[])?, metal).without("bgp").switch("arp");
+    let spec = with_metal_api(cluster.spec(number, &[])?, metal).without("bgp").switch("arp");
     cluster.site.vipcast(number, &spec)
 }
 
@@ -61,23 +61,23 @@ pub(super) fn follows_the_lease(cluster: &mut Cluster) -> Result<()> {
     let metal = api(cluster)?;
     let begin = clock::now();
     let one = start(cluster, &metal, 1)?;
-    wait_at(cluster, &metal, 1, SOON)?;
-    figure("from the start to the assignment", clock::since(begin));
-    one.wait_log(&event("elastic_ip_assigned"), SOON)?;
-    let said = one.said();
+    wait_at(cluster, &metal, 1, TIMEOUT)?;
+    print_timing("from the start to the assignment", clock::since(begin));
+    one.wait_log(&event("elastic_ip_assigned"), TIMEOUT)?;
+    let output = one.output();
     ensure!(
-        event("address_bound").position(&said)? < event("elastic_ip_assigned").position(&said)?,
-        "assigned before it was bound: {said}"
+        event("address_bound").position(&output)? < event("elastic_ip_assigned").position(&output)?,
+        "assigned before it was bound: {output}"
     );
     let two = start(cluster, &metal, 2)?;
-    two.wait_log(&event("metal_device_found"), SOON)?;
-    one.wait_log(&event("candidates_changed").field_has("nodes", "n2"), SOON)?;
+    two.wait_log(&event("metal_device_found"), TIMEOUT)?;
+    one.wait_log(&event("candidates_changed").field_has("nodes", "n2"), TIMEOUT)?;
     cluster.wait_holder("n1", Duration::ZERO)?;
     // A planned end: handed over, and the successor has the address before this node is done.
     let begin = clock::now();
     one.term()?;
-    let id = wait_at(cluster, &metal, 2, SOON)?;
-    figure("from SIGTERM to the assignment at the successor", clock::since(begin));
+    let id = wait_at(cluster, &metal, 2, TIMEOUT)?;
+    print_timing("from SIGTERM to the assignment at the successor", clock::since(begin));
     let status = one.wait_exit(Duration::from_secs(30))?;
     ensure!(status.success(), "vipcast ended with {status}");
     cluster.site.node(1)?.expect_address(LO, VIP_ADDRESS, false)?;
@@ -91,28 +91,29 @@ pub(super) fn follows_the_lease(cluster: &mut Cluster) -> Result<()> {
     cluster.wait_holder("", Duration::ZERO)?;
     let expected = format!("DELETE /metal/v1/ips/{id} 204");
     ensure!(changes(&metal, 2).last() == Some(&expected), "{:?}", changes(&metal, 2));
-    [one, two].iter().try_for_each(|vipcast| never_said(vipcast, &[TOKEN]))
+    [one, two].iter().try_for_each(|vipcast| expect_not_logged(vipcast, &[TOKEN]))
 }
 
 pub(super) fn late_old_holders(cluster: &mut Cluster) -> Result<()> {
     let metal = api(cluster)?;
     let one = start(cluster, &metal, 1)?;
-    let first = wait_at(cluster, &metal, 1, SOON)?;
+    let first = wait_at(cluster, &metal, 1, TIMEOUT)?;
     // n1 leaves alone. The API puts its removal off, so n1 goes without it.
-    metal.set_faults(&[Fault { from: Some(Net::Data.v4(11).into()), ..Fault::always("DELETE", What::Late(LATE)) }])?;
+    metal
+        .set_faults(&[Fault { from: Some(Net::Data.v4(11).into()), ..Fault::always("DELETE", Effect::Delay(LATE)) }])?;
     one.term()?;
     let begin = clock::now();
     one.wait_exit(Duration::from_secs(30))?;
-    one.wait_log(&event("shutdown_elastic_ip_timeout"), SOON)?;
+    one.wait_log(&event("shutdown_elastic_ip_timeout"), TIMEOUT)?;
     expect_at(&metal, 1, &first)?;
     let two = start(cluster, &metal, 2)?;
-    let second = wait_at(cluster, &metal, 2, SOON)?;
-    figure("from the lease's release to the assignment at the next node, about", clock::since(begin));
+    let second = wait_at(cluster, &metal, 2, TIMEOUT)?;
+    print_timing("from the lease's release to the assignment at the next node, about", clock::since(begin));
     let removed = format!("DELETE /metal/v1/ips/{first} 204");
     ensure!(changes(&metal, 2).first() == Some(&removed), "{:?}", changes(&metal, 2));
     // The late removal finds nothing of the name it has.
     let late = format!("DELETE /metal/v1/ips/{first} 404");
-    wait::until("n1's removal to be carried out", LATE + SOON, || {
+    wait::until("n1's removal to be carried out", LATE + TIMEOUT, || {
         ensure!(changes(&metal, 1).last() == Some(&late), "{:?}", changes(&metal, 1));
         Ok(())
     })?;
@@ -123,7 +124,7 @@ pub(super) fn late_old_holders(cluster: &mut Cluster) -> Result<()> {
     let begin = clock::now();
     let one = start(cluster, &metal, 1)?;
     let third = wait_at(cluster, &metal, 1, Duration::from_secs(30))?;
-    figure("from the freeze to the assignment at the next node, which starts then", clock::since(begin));
+    print_timing("from the freeze to the assignment at the next node, which starts then", clock::since(begin));
     let before = changes(&metal, 2);
     two.thaw()?;
     unbinds(cluster, 2)?;
@@ -131,14 +132,14 @@ pub(super) fn late_old_holders(cluster: &mut Cluster) -> Result<()> {
     ensure!(changes(&metal, 2) == before, "the old holder has changed something: {:?}", changes(&metal, 2));
     // Somebody's removal is undone, as the lease still is n1's.
     let begin = clock::now();
-    let (status, _) = metal.ask("DELETE", &format!("/ips/{third}"), None)?;
+    let (status, _) = metal.request("DELETE", &format!("/ips/{third}"), None)?;
     ensure!(status == 204, "{status}");
-    wait_at(cluster, &metal, 1, LOOKS)?;
-    figure("external removal to reassignment", clock::since(begin));
+    wait_at(cluster, &metal, 1, RECHECK_BOUND)?;
+    print_timing("external removal to reassignment", clock::since(begin));
     one.alive()
 }
 
 fn unbinds(cluster: &Cluster, node: u8) -> Result<()> {
     let host = cluster.site.node(node)?;
-    wait::until(&format!("n{node} to unbind the address"), SOON, || host.expect_address(LO, VIP_ADDRESS, false))
+    wait::until(&format!("n{node} to unbind the address"), TIMEOUT, || host.expect_address(LO, VIP_ADDRESS, false))
 }

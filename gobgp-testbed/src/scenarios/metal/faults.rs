@@ -5,11 +5,11 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
-use super::super::expect::never_said;
-use super::{TOKEN, WRONG_TOKEN, asks, block};
+use super::super::expect::expect_not_logged;
+use super::{TOKEN, WRONG_TOKEN, block, with_metal_api};
 use crate::events::{event, field};
 use crate::lab::VIP;
-use crate::parts::metal::{Fault, Metal, PROJECT, What, device, state};
+use crate::parts::metal::{Effect, Fault, Metal, PROJECT, device, state};
 use crate::parts::vipcast::Spec;
 use crate::site::Site;
 use crate::wait;
@@ -67,43 +67,43 @@ const DEVICES: &str = "GET /metal/v1/projects/";
 /// The API has a fault.
 const FAULTS: &[Case] = &[
     Case {
-        fault: Some(Fault::always(DEVICES, What::Status(403, "You are not authorized"))),
+        fault: Some(Fault::always(DEVICES, Effect::Status(403, "You are not authorized"))),
         spec: |spec| spec,
         line: "failed to list the devices of project P: permission denied (403: You are not authorized); use a \
              read-write user or project token",
     },
     Case {
-        fault: Some(Fault::always(DEVICES, What::Status(503, "maintenance"))),
+        fault: Some(Fault::always(DEVICES, Effect::Status(503, "maintenance"))),
         spec: |spec| spec,
         line: "failed to list the devices of project P: API server error (503: maintenance)",
     },
     Case {
-        fault: Some(Fault { times: Some(1), ..Fault::always(DEVICES, What::Rest(2)) }),
+        fault: Some(Fault { times: Some(1), ..Fault::always(DEVICES, Effect::RateLimit(2)) }),
         spec: |spec| spec,
         line: "failed to list the devices of project P: API rate limit exceeded (429: Too many requests); retrying in \
              2 s",
     },
     Case {
-        fault: Some(Fault::always(DEVICES, What::Garbled)),
+        fault: Some(Fault::always(DEVICES, Effect::InvalidJson)),
         spec: |spec| spec,
         line: "failed to list the devices of project P: invalid API response of # bytes (line 1, column #)",
     },
     Case {
-        fault: Some(Fault::always(DEVICES, What::Late(Duration::from_secs(12)))),
+        fault: Some(Fault::always(DEVICES, Effect::Delay(Duration::from_secs(12)))),
         spec: |spec| spec,
         line: "failed to list the devices of project P: timed out after 10s",
     },
 ];
 
 /// What is cut off: the words are those of the libraries.
-const CUTS: &[(What, &str)] = &[
-    (What::Cut, "failed to list the devices of project P: "),
-    (What::Half, "failed to list the devices of project P: failed to read the response: "),
+const CUTS: &[(Effect, &str)] = &[
+    (Effect::Disconnect, "failed to list the devices of project P: "),
+    (Effect::Truncate, "failed to list the devices of project P: failed to read the response: "),
 ];
 
 /// In Elastic IP mode, as the API is asked there before anything is to be moved. There is no Kubernetes here.
 fn spec(site: &Site, metal: &Metal) -> Spec {
-    asks(site.spec(1, &[]), metal)
+    with_metal_api(site.spec(1, &[]), metal)
         .without("bgp")
         .without("leaderElection=false")
         .switch("leaderElection")
@@ -115,26 +115,26 @@ pub(super) fn each_is_named(site: &mut Site) -> Result<()> {
     let (address, cidr) = block();
     let metal = Metal::start(site, &state(0, &[(&address, cidr)]))?;
     // First: a late answer to another case would be taken for a request.
-    rests_as_told(site, &metal)?;
+    honors_retry_after(site, &metal)?;
     let with = |fault: &Option<Fault>| fault.iter().cloned().collect::<Vec<_>>();
     for Case { fault, spec: change, line } in FLAGS.iter().chain(FAULTS) {
         let expected = line.replace(" P:", &format!(" {PROJECT}:"));
-        let said = first_error(site, &metal, &with(fault), *change)?;
+        let output = first_error(site, &metal, &with(fault), *change)?;
         // What the answer is long and where it ends is no matter.
-        let said = if line.contains('#') { without_numbers(&said, PROJECT) } else { said };
+        let output = if line.contains('#') { without_numbers(&output, PROJECT) } else { output };
         let expected = if line.contains('#') { without_numbers(&expected, PROJECT) } else { expected };
-        ensure!(said == expected, "got\n{said:?}\ninstead of\n{expected:?}");
+        ensure!(output == expected, "got\n{output:?}\ninstead of\n{expected:?}");
     }
     for (what, beginning) in CUTS {
         let expected = beginning.replace(" P:", &format!(" {PROJECT}:"));
-        let said = first_error(site, &metal, &[Fault::always(DEVICES, *what)], |spec| spec)?;
-        println!("    cut off: {}", said.trim_start_matches("failed to list the devices of project "));
-        ensure!(said.starts_with(&expected) && said.len() > expected.len(), "got {said:?}");
+        let output = first_error(site, &metal, &[Fault::always(DEVICES, *what)], |spec| spec)?;
+        println!("    cut off: {}", output.trim_start_matches("failed to list the devices of project "));
+        ensure!(output.starts_with(&expected) && output.len() > expected.len(), "got {output:?}");
     }
-    let said = first_error(site, &metal, &[], |spec| spec.without("metalCA"))?;
+    let output = first_error(site, &metal, &[], |spec| spec.without("metalCA"))?;
     let expected =
         "(behind a TLS proxy, set --metalCA to its CA certificate; otherwise check the host name in --metalAPI)";
-    ensure!(said.ends_with(expected), "unexpected error without the CA: {said:?}");
+    ensure!(output.ends_with(expected), "unexpected error without the CA: {output:?}");
     Ok(())
 }
 
@@ -145,7 +145,7 @@ fn first_error(site: &mut Site, metal: &Metal, faults: &[Fault], change: impl Fn
     let vipcast = site.vipcast(1, &spec)?;
     let line = vipcast.wait_log(&event("elastic_ip_failed").level("ERROR"), SILENCE)?;
     vipcast.alive()?;
-    never_said(&vipcast, &[TOKEN, WRONG_TOKEN])?;
+    expect_not_logged(&vipcast, &[TOKEN, WRONG_TOKEN])?;
     metal.set_faults(&[])?;
     vipcast.kill();
     field(&line, "message").context(line)
@@ -156,8 +156,8 @@ fn without_numbers(text: &str, keep: &str) -> String {
 }
 
 /// After 429 with a rest of 3 s nothing is asked for so long, and all is well then.
-fn rests_as_told(site: &mut Site, metal: &Metal) -> Result<()> {
-    metal.set_faults(&[Fault { times: Some(1), ..Fault::always("GET /metal/v1/projects/", What::Rest(3)) }])?;
+fn honors_retry_after(site: &mut Site, metal: &Metal) -> Result<()> {
+    metal.set_faults(&[Fault { times: Some(1), ..Fault::always("GET /metal/v1/projects/", Effect::RateLimit(3)) }])?;
     let known = metal.requests().len();
     let vipcast = site.vipcast(1, &spec(site, metal))?;
     vipcast.wait_log(&event("elastic_ip_failed").mentions("429").mentions("3 s"), SILENCE)?;
@@ -168,7 +168,7 @@ fn rests_as_told(site: &mut Site, metal: &Metal) -> Result<()> {
         Ok(())
     })?;
     vipcast.wait_log_since(mark, &event("metal_device_found").field("device", device(1)), SILENCE)?;
-    let (status, list) = metal.ask("GET", &format!("/projects/{PROJECT}/ips"), None)?;
+    let (status, list) = metal.request("GET", &format!("/projects/{PROJECT}/ips"), None)?;
     let none = list.pointer("/ip_addresses/0/assignments") == Some(&json!([]));
     ensure!(status == 200 && none, "who is no holder assigns nothing: {VIP}: {list}");
     vipcast.kill();

@@ -4,21 +4,21 @@ use super::*;
 use crate::outcome::timing;
 use crate::parts::machine;
 
-pub(super) fn interface_anew(cluster: &mut Cluster) -> Result<()> {
+pub(super) fn interface_recreated(cluster: &mut Cluster) -> Result<()> {
     let mut lan = start(cluster, Vec::new())?;
     let holder = lan.settle(Duration::ZERO)?;
-    let probe = lan.ask(lan::vip())?;
-    probe.wait_answer(holder, Duration::ZERO, SOON)?;
+    let probe = lan.start_probe(lan::vip())?;
+    probe.wait_answer(holder, Duration::ZERO, TIMEOUT)?;
     let cluster = lan.cluster();
     let node = cluster.site.node(holder)?.clone();
     node.ip(&format!("link del {}", Net::Data.device()))?;
     cluster.site.lab.renew_uplink(&node, holder)?;
     let from = clock::now();
-    let next = wait::until("an answer", SOON, || {
+    let next = wait::until("an answer", TIMEOUT, || {
         let answers = probe.answers()?;
         answers.iter().find(|answer| answer.sent > from).copied().context("none yet")
     })?;
-    figure("interface recreated to first reply", next.received - from);
+    print_timing("interface recreated to first reply", next.received - from);
     lan.settle(Duration::ZERO).map(drop)
 }
 
@@ -38,32 +38,32 @@ pub(super) fn bridge(cluster: &mut Cluster) -> Result<()> {
 }
 
 fn on_bridge(cluster: &mut Cluster, node: &Host, port: &str) -> Result<()> {
-    let neighbour = cluster.site.host("neighbour", 70)?;
+    let neighbor = cluster.site.host("neighbour", 70)?;
     let spec = cluster.lan_spec(1, port)?;
     let spec = spec.flag("address", lan::vip()).flag("vipSubnet", 24);
     let vipcast = cluster.site.vipcast(1, &spec)?;
-    let probe = Probe::start(&neighbour, lan::vip(), Duration::from_millis(10))?;
+    let probe = Probe::start(&neighbor, lan::vip(), Duration::from_millis(10))?;
     // What an earlier scenario's vipcast left on its interface may answer still.
-    wait::until("the address on the bridge", SOON, || {
-        let said = node.ip(&format!("-4 address show dev {port}"))?;
-        ensure!(said.contains(&format!("{}/24", lan::vip())), "{said}");
+    wait::until("the address on the bridge", TIMEOUT, || {
+        let output = node.ip(&format!("-4 address show dev {port}"))?;
+        ensure!(output.contains(&format!("{}/24", lan::vip())), "{output}");
         Ok(())
     })?;
-    probe.wait_answer(1, clock::now(), SOON)?;
+    probe.wait_answer(1, clock::now(), TIMEOUT)?;
     // Nobody else is entitled to it now: it answers for several renewals.
     let from = clock::now();
-    wait::holds("it to answer", Duration::from_secs(6), || probe.wait_answer(1, clock::now(), SOON).map(drop))?;
-    let silence = probe.silence(from, clock::now())?;
-    timing!(silence < Duration::from_millis(200), "the outage lasted {silence:?}");
+    wait::holds("it to answer", Duration::from_secs(6), || probe.wait_answer(1, clock::now(), TIMEOUT).map(drop))?;
+    let outage = probe.longest_gap(from, clock::now())?;
+    timing!(outage < Duration::from_millis(200), "the outage lasted {outage:?}");
     // The node's own address goes and comes, as with DHCP: it is the first one of its network again, and outlives ours.
     let own = Net::Data.v4(11);
     node.ip(&format!("address del {own}/24 dev {port}"))?;
-    wait::until("the virtual IP to be there without it", SOON, || node.expect_address(port, lan::vip(), true))?;
+    wait::until("the virtual IP to be there without it", TIMEOUT, || node.expect_address(port, lan::vip(), true))?;
     node.ip(&format!("address add {own}/24 dev {port}"))?;
     let there = node.ip(&format!("-4 address show dev {port} primary to {own}"))?;
     ensure!(there.contains(&own.to_string()), "the node's address is not the first: {there}");
     vipcast.term()?;
-    vipcast.wait_exit(SOON)?;
+    vipcast.wait_exit(TIMEOUT)?;
     node.expect_address(port, own.into(), true)
 }
 
@@ -122,8 +122,8 @@ pub(super) fn vlan_on_bond(cluster: &mut Cluster) -> Result<()> {
     let own = format!("https://{}:6443/readyz", Net::Management.v4(11));
     let spec = cluster.lan_spec(1, "br1.100")?;
     let spec = spec.flag("address", "192.168.50.75").flag("controlPlaneHealthCheckAddress", own);
-    let spec = spec.flag("controlPlaneHealthCheckCAPath", cluster.pki.authority.display());
-    let (program, words) = (paths::vipcast()?.display().to_string(), spec.words().join(" "));
+    let spec = spec.flag("controlPlaneHealthCheckCAPath", cluster.pki.ca.display());
+    let (program, words) = (paths::vipcast()?.display().to_string(), spec.args().join(" "));
     let script = BOND.replace("$WORDS", &words).replace("$PROGRAM", &program);
     let machine = machine::start(cluster.site.node(1)?, &script)?;
     machine.wait_exit(Duration::from_secs(120))?;
@@ -134,5 +134,5 @@ pub(super) fn vlan_on_bond(cluster: &mut Cluster) -> Result<()> {
         "vipcast ended with 0",
         "nobody answers",
     ];
-    machine::expect_seen(&machine, &expected)
+    machine::expect_output(&machine, &expected)
 }

@@ -26,7 +26,7 @@ struct Clients {
     pinged: [IpAddr; 2],
 }
 
-pub(super) fn crowd(cluster: &mut Cluster) -> Result<()> {
+pub(super) fn many_addresses(cluster: &mut Cluster) -> Result<()> {
     let (api, host) = (cluster.api(1)?, cluster.site.host("neighbour", NEIGHBOR)?);
     host.ip(&format!("route replace {}/16 dev {}", Net::Data.v4(0), Net::Data.device()))?;
     let (observer, all) = (Observer::start(&host, NEIGHBOR)?, (0..MANY).map(crowd::address).collect());
@@ -80,8 +80,8 @@ fn start(cluster: &mut Cluster, number: u8) -> Result<Rc<Process>> {
 
 /// Waits until a node has so many VIPs as addresses and as local routes, and an extra interface only for routes.
 fn wait_bound(node: &Host, addresses: usize, routes: usize) -> Result<()> {
-    wait::until(&format!("{} to have {addresses} addresses and {routes} routes", node.name()), SOON, || {
-        let count = |words: &str, text: &str| Ok::<_, anyhow::Error>(node.ip(words)?.matches(text).count());
+    wait::until(&format!("{} to have {addresses} addresses and {routes} routes", node.name()), TIMEOUT, || {
+        let count = |args: &str, text: &str| Ok::<_, anyhow::Error>(node.ip(args)?.matches(text).count());
         let of_family = |family| count(&format!("{family} route show table local proto 118"), "local ");
         let on_link = count(&format!("address show dev {}", Net::Data.device()), "deprecated")?;
         let found = (on_link, of_family("-4")? + of_family("-6")?, count("link show", ": vipcast")?);
@@ -105,7 +105,7 @@ impl Clients {
         let start = |address: &IpAddr| Probe::start(&self.host, *address, Duration::from_millis(5));
         let probes = self.pinged.iter().map(start).collect::<Result<Vec<_>>>()?;
         let wait_replies = |from: Duration| {
-            wait::until("replies to both pings", SOON, || {
+            wait::until("replies to both pings", TIMEOUT, || {
                 probes.iter().try_for_each(|probe| {
                     ensure!(probe.answers()?.last().is_some_and(|answer| answer.sent >= from), "none yet");
                     Ok(())
@@ -124,9 +124,9 @@ impl Clients {
 
     /// The node answers ARP and NDP, and a host-network listener (vipcast's own) is reachable in both families.
     fn expect_served(&self, node: u8) -> Result<()> {
-        self.observer.wait_owner(node, &self.all, SOON)?;
+        self.observer.wait_owner(node, &self.all, TIMEOUT)?;
         for address in self.pinged {
-            wait::until(&format!("n{node} to serve HTTP at {address}"), SOON, || {
+            wait::until(&format!("n{node} to serve HTTP at {address}"), TIMEOUT, || {
                 self.host.ip(&format!("neighbor flush to {address}"))?;
                 let url = format!("http://{}/healthz", std::net::SocketAddr::new(address, 2112));
                 let body = self.host.exec("curl", &["--silent", "--show-error", "--max-time", "2", &url])?;
@@ -147,7 +147,7 @@ impl Clients {
 
     /// Once the repeats have ended, announcements continue at no more than 10 packets per second.
     fn expect_rest(&self) -> Result<()> {
-        let rate = wait::until("at most 10 ARP packets per second", SOON * 2, || {
+        let rate = wait::until("at most 10 ARP packets per second", TIMEOUT * 2, || {
             let rate = self.rate(Duration::from_secs(2))?;
             ensure!(rate > 0.0 && rate <= 10.0, "there are {rate:.1}");
             Ok(rate)
@@ -166,14 +166,14 @@ impl Clients {
 
     /// Freezes n1. Its kernel has stopped answering when n2 announces the addresses, and n2 keeps to the burst rate.
     fn expect_takeover(&self, owner: &Process) -> Result<()> {
-        self.observer.wait_owner(1, &self.all, SOON)?;
+        self.observer.wait_owner(1, &self.all, TIMEOUT)?;
         let frozen = clock::now();
         owner.freeze()?;
-        let (first, _) = self.observer.wait_announced(2, &[crowd::address(0)], SOON)?;
+        let (first, _) = self.observer.wait_announced(2, &[crowd::address(0)], TIMEOUT)?;
         let owners = self.observer.sweep(&[crowd::address(0)])?;
         ensure!(!owners.contains_key(&1), "the frozen node still answers: {owners:?}");
         let rate = self.rate(Duration::from_secs(1))?;
-        figure("takeover after freezing the owner", first.saturating_sub(frozen));
+        print_timing("takeover after freezing the owner", first.saturating_sub(frozen));
         println!("    figure: ARP packets per second during the takeover: {rate:.0}");
         ensure!(rate <= f64::from(BURST_RATE) * 1.1, "{rate:.0} ARP packets per second during the takeover");
         Ok(())

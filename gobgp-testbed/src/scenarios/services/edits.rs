@@ -24,18 +24,18 @@ fn manifest(metadata: &Value, port: u16) -> Value {
 
 /// Waits until the annotation and the status both have these addresses.
 fn wait_allocated(service: &Service, addresses: &[&str]) -> Result<()> {
-    wait::until(&format!("{} to be annotated with {addresses:?}", service.name), SOON * 2, || {
+    wait::until(&format!("{} to be annotated with {addresses:?}", service.name), TIMEOUT * 2, || {
         let object = service.object()?;
         let found = object.pointer("/metadata/annotations").and_then(|all| all.get(ADDRESSES));
         ensure!(found == Some(&json!(addresses.join(","))), "the annotation is {found:?}");
         Ok(())
     })?;
-    service.wait_status(addresses, SOON)
+    service.wait_status(addresses, TIMEOUT)
 }
 
 fn wait_refused(service: &Service, address: &str, reason: &str) -> Result<()> {
-    service.wait_event(&format!("Warning Refused: {address} {reason}; choose a different address"), SOON)?;
-    service.wait_status(&[], SOON)
+    service.wait_event(&format!("Warning Refused: {address} {reason}; choose a different address"), TIMEOUT)?;
+    service.wait_status(&[], TIMEOUT)
 }
 
 pub(super) fn edits(cluster: &mut Cluster) -> Result<()> {
@@ -46,7 +46,7 @@ pub(super) fn edits(cluster: &mut Cluster) -> Result<()> {
     let spec = lan_spec(cluster, 1)?.flag("servicesPool", "kubevip");
     let older = Service::create(&api, "older", &[], &json!({"ports": ports(81)}))?;
     let first = cluster.site.vipcast(1, &spec)?;
-    wait::until("the Services lease", SOON, || {
+    wait::until("the Services lease", TIMEOUT, || {
         api.lease_at(&format!("{LEASES}/plndr-svcs-lock"))?.context("no Lease")
     })?;
     let took = timed("lease creation to first allocation", || Ok(()), || wait_allocated(&older, &[&lan(130)]))?;
@@ -59,10 +59,10 @@ pub(super) fn edits(cluster: &mut Cluster) -> Result<()> {
     older.patch(&json!({"spec": {"loadBalancerIP": address}}))?;
     wait_allocated(&older, &[&address])?;
     first.term()?;
-    first.wait_exit(SOON)?;
+    first.wait_exit(TIMEOUT)?;
     let vipcast = cluster.site.vipcast(1, &spec)?;
     let ip: IpAddr = address.parse()?;
-    vipcast.wait_log(&event("garp_sent"), SOON)?;
+    vipcast.wait_log(&event("garp_sent"), TIMEOUT)?;
 
     let original = manifest(&json!({"name": "web"}), 80);
     let (code, answer) = api.request("PUT", &format!("{DEFAULT_NAMESPACE}/web"), Some(&original))?;
@@ -77,7 +77,7 @@ pub(super) fn edits(cluster: &mut Cluster) -> Result<()> {
 
     unusable(cluster, &api)?;
     strict(&api)?;
-    web.wait_status(&[&address], SOON)?;
+    web.wait_status(&[&address], TIMEOUT)?;
     vipcast.never_logged(&event("address_unbound").vip(ip))?;
     api.delete(&format!("{POOL}/kubevip"))
 }
@@ -93,9 +93,9 @@ fn unusable(cluster: &mut Cluster, api: &Api) -> Result<()> {
     ] {
         wait_refused(&Service::at(api, name, &address)?, &address, reason)?;
     }
-    let neighbour = cluster.site.host("neighbour", 70)?;
+    let neighbor = cluster.site.host("neighbour", 70)?;
     let change = |verb: &str| format!("address {verb} {}/24 dev {}", lan(132), Net::Data.device());
-    let _occupied = Undo::ip(&neighbour, &change("add"), &change("del"))?;
+    let _occupied = Undo::ip(&neighbor, &change("add"), &change("del"))?;
     let next = Service::create(api, "next", &[], &json!({}))?;
     next.set_endpoints("a", &[("n1", true, true)])?;
     wait_allocated(&next, &[&lan(133)])?;
@@ -105,16 +105,16 @@ fn unusable(cluster: &mut Cluster, api: &Api) -> Result<()> {
 fn strict(api: &Api) -> Result<()> {
     let (outside, shared) = (lan(140), lan(139));
     let existing = Service::at(api, "existing", &outside)?;
-    existing.wait_status(&[&outside], SOON)?;
+    existing.wait_status(&[&outside], TIMEOUT)?;
     api.merge(&format!("{POOL}/kubevip"), &json!({"data": {"strict": "true"}}))?;
     let reason = "is outside pool range-global (strict mode)";
     let remedy = "add it to the pool or choose a different address";
-    existing.wait_event(&format!("Warning Refused: {outside} {reason} but stays assigned; {remedy}"), SOON)?;
+    existing.wait_event(&format!("Warning Refused: {outside} {reason} but stays assigned; {remedy}"), TIMEOUT)?;
     wait_refused(&Service::at(api, "outside", &lan(141))?, &lan(141), reason)?;
 
     let owner = format!("{OTHER_NAMESPACE}/owner");
     api.create(OTHER_NAMESPACE, &manifest(&json!({"name": "owner", "annotations": {ADDRESSES: shared}}), 443))?;
-    wait::until("the owner to have its address", SOON, || {
+    wait::until("the owner to have its address", TIMEOUT, || {
         let (_, object) = api.request("GET", &owner, None)?;
         ensure!(object.pointer("/status/loadBalancer/ingress/0").is_some(), "the status is empty");
         Ok(())
@@ -123,7 +123,7 @@ fn strict(api: &Api) -> Result<()> {
     let reason = "is used by kube-system/owner, which does not list default in vipcast.io/share-with (strict mode)";
     wait_refused(&guest, &shared, reason)?;
     api.merge(&owner, &json!({"metadata": {"annotations": {"vipcast.io/share-with": "default"}}}))?;
-    guest.wait_status(&[&shared], SOON)?;
-    existing.wait_status(&[&outside], SOON)?;
+    guest.wait_status(&[&shared], TIMEOUT)?;
+    existing.wait_status(&[&outside], TIMEOUT)?;
     api.delete(&owner)
 }

@@ -9,9 +9,9 @@ use super::*;
 use crate::heartbeats::{Role, wait_ready};
 use crate::host::Host;
 use crate::outcome::timing;
-use crate::parts::egress::{ALL_NODES, EGRESS, Medium, Stage, server, wait_sources};
+use crate::parts::egress::{ALL_NODES, AnnounceMode, EGRESS, EgressFixture, server, wait_sources};
 use crate::parts::pods::{Pod, set_endpoints};
-use crate::parts::witness::{self, Flow, PORT, Witness};
+use crate::parts::witness::{self, Flow, PORT, SourceServer};
 use crate::scenarios::expect::Undo;
 
 const PORTS: &str = "kube-vip.io/egress-destination-ports";
@@ -28,7 +28,7 @@ fn annotate(service: &Service, annotations: &Value) -> Result<()> {
 }
 
 fn wait_flow(flow: &Flow, length: usize, expected: IpAddr) -> Result<()> {
-    wait::until(&format!("the UDP flow to leave with {expected}"), SOON, || {
+    wait::until(&format!("the UDP flow to leave with {expected}"), TIMEOUT, || {
         let source = flow.source(length)?;
         ensure!(source == expected, "it leaves with {source}");
         Ok(())
@@ -37,7 +37,7 @@ fn wait_flow(flow: &Flow, length: usize, expected: IpAddr) -> Result<()> {
 
 /// Waits until a node has no table, interface or policy rule of vipcast, apart from the `expected` lines.
 fn wait_clean(node: &Host, expected: &[&str]) -> Result<()> {
-    wait::until(&format!("{} to have no egress state", node.name()), SOON, || {
+    wait::until(&format!("{} to have no egress state", node.name()), TIMEOUT, || {
         let all = [node.exec("nft", &["list", "tables"])?, node.ip("-br link")?, node.ip("rule")?, node.ip("-6 rule")?]
             .concat();
         let left: Vec<&str> = all.lines().filter(|line| line.contains("vipcast") || line.contains("fwmark")).collect();
@@ -48,19 +48,19 @@ fn wait_clean(node: &Host, expected: &[&str]) -> Result<()> {
 
 /// kube-vip's annotations, in ARP mode and behind the port filter.
 pub(super) fn on_the_owner(cluster: &mut Cluster) -> Result<()> {
-    let stage = Stage::start(cluster, Medium::Arp)?;
-    let pod = |node, last| stage.network.pod(cluster, node, last);
+    let fixture = EgressFixture::start(cluster, AnnounceMode::Arp)?;
+    let pod = |node, last| fixture.network.pod(cluster, node, last);
     let (first, second, bystander, remote) = (pod(2, 5)?, pod(2, 6)?, pod(2, 7)?, pod(3, 5)?);
     let n2 = cluster.site.node(2)?.clone();
     n2.nft("table ip kube_vip_v4 { chain kube_vip_snat_uid { type nat hook postrouting priority 100; }; }")?;
     let mut vipcasts = Vec::new();
     for number in 1..=3 {
-        let spec = stage.spec(cluster, number)?.switch("onlyAllowTrafficServicePorts").env("egress_clean", true);
+        let spec = fixture.spec(cluster, number)?.switch("onlyAllowTrafficServicePorts").env("egress_clean", true);
         vipcasts.push(cluster.site.vipcast(number, &spec)?);
     }
-    let web = stage.service(cluster, &[("vipcast.io/preferred-nodes", "n1")])?;
+    let web = fixture.service(cluster, &[("vipcast.io/preferred-nodes", "n1")])?;
     set_endpoints(&web, PORT, &[&first, &second], true)?;
-    web.wait_status(&stage.vips.map(|vip| vip.to_string()).each_ref().map(String::as_str), SOON)?;
+    web.wait_status(&fixture.vips.map(|vip| vip.to_string()).each_ref().map(String::as_str), TIMEOUT)?;
     wait_sources(&first, of_node(2))?;
     let flows = [Flow::open(&first.host, server()[0])?, Flow::open(&first.host, server()[1])?];
     let wait_flows = |all: [IpAddr; 2]| flows.iter().zip(all).try_for_each(|(flow, source)| wait_flow(flow, 1, source));
@@ -69,23 +69,23 @@ pub(super) fn on_the_owner(cluster: &mut Cluster) -> Result<()> {
     // The address moves to the pods although they are not ready, and their open flows change their source.
     set_endpoints(&web, PORT, &[&first, &second], false)?;
     annotate(&web, &json!({EGRESS: "true"}))?;
-    wait_sources(&first, stage.vips)?;
-    wait_sources(&second, stage.vips)?;
-    wait_flows(stage.vips)?;
+    wait_sources(&first, fixture.vips)?;
+    wait_sources(&second, fixture.vips)?;
+    wait_flows(fixture.vips)?;
     wait_sources(&bystander, of_node(2))?;
     ensure!(!n2.exec("nft", &["list", "tables"])?.contains("kube_vip"), "kube-vip's table remains");
     expect_metrics(&n2, &[r#"vipcast_egress_pods{address="10.77.0.76",service="default/web",state="translated"} 2"#])?;
-    let check = stage.spec(cluster, 2)?.check().start_as("check", &n2)?;
-    check.wait_exit(SOON)?;
-    ensure!(check.said().contains("nftables NAT and conntrack work"), "vipcast check printed {}", check.said());
-    stays_in_the_cluster(cluster, &first, &remote, stage.vips)?;
+    let check = fixture.spec(cluster, 2)?.check().start_as("check", &n2)?;
+    check.wait_exit(TIMEOUT)?;
+    ensure!(check.output().contains("nftables NAT and conntrack work"), "vipcast check printed {}", check.output());
+    stays_in_the_cluster(cluster, &first, &remote, fixture.vips)?;
 
-    narrow(&web, &first, &flows[0], stage.vips)?;
-    wait_flows(stage.vips)?;
+    narrow(&web, &first, &flows[0], fixture.vips)?;
+    wait_flows(fixture.vips)?;
     set_endpoints(&web, PORT, &[&second], true)?;
     wait_flows(of_node(2))?;
     set_endpoints(&web, PORT, &[&remote], true)?;
-    wait_sources(&remote, stage.vips)?;
+    wait_sources(&remote, fixture.vips)?;
     wait_sources(&second, of_node(2))?;
     vipcasts.last().context("no vipcast")?.kill();
     wait_clean(cluster.site.node(3)?, &[])
@@ -93,7 +93,7 @@ pub(super) fn on_the_owner(cluster: &mut Cluster) -> Result<()> {
 
 /// Connections to pods, Services and nodes are not translated.
 fn stays_in_the_cluster(cluster: &Cluster, pod: &Pod, remote: &Pod, vips: [IpAddr; 2]) -> Result<()> {
-    let (on_pod, on_node) = (Witness::start(&remote.host)?, Witness::start(cluster.site.node(1)?)?);
+    let (on_pod, on_node) = (SourceServer::start(&remote.host)?, SourceServer::start(cluster.site.node(1)?)?);
     let inner = Service::create(
         &cluster.api(1)?,
         "inner",
@@ -105,7 +105,7 @@ fn stays_in_the_cluster(cluster: &Cluster, pod: &Pod, remote: &Pod, vips: [IpAdd
         inner.object()?.pointer("/spec/clusterIP").and_then(Value::as_str).context("no ClusterIP")?.parse()?;
     let direct = [remote.addresses, of_node(1)].concat().into_iter().map(|address| SocketAddr::new(address, PORT));
     for target in direct.chain([SocketAddr::new(cluster_ip, 80)]) {
-        wait::until(&format!("{target} to answer"), SOON, || {
+        wait::until(&format!("{target} to answer"), TIMEOUT, || {
             witness::connect(&pod.host, target, Duration::from_secs(1))
         })?;
     }
@@ -131,74 +131,74 @@ fn narrow(web: &Service, pod: &Pod, udp: &Flow, vips: [IpAddr; 2]) -> Result<()>
     wait_flow(udp, 1, v4)?;
     annotate(web, &json!({PORTS: PORT.to_string()}))?;
     let expected = "expected up to 256 ports such as tcp:443,udp:5060,sctp:2905";
-    web.wait_event(&format!("Warning Refused: {PORTS}: \"{PORT}\" is invalid and has no effect; {expected}"), SOON)?;
-    let sources = wait::until("replies", SOON, || Ok([witness::source(&pod.host, server()[0])?, udp.source(1)?]))?;
+    web.wait_event(&format!("Warning Refused: {PORTS}: \"{PORT}\" is invalid and has no effect; {expected}"), TIMEOUT)?;
+    let sources = wait::until("replies", TIMEOUT, || Ok([witness::source(&pod.host, server()[0])?, udp.source(1)?]))?;
     ensure!(sources == [node4, v4], "a malformed annotation changed the sources to {sources:?}");
     annotate(web, &json!({PORTS: null}))
 }
 
 /// Forwarding to the owner, in BGP mode.
 pub(super) fn from_all_nodes(cluster: &mut Cluster) -> Result<()> {
-    let stage = Stage::start(cluster, Medium::Bgp)?;
-    let pod = |node, last| stage.network.pod(cluster, node, last);
+    let fixture = EgressFixture::start(cluster, AnnounceMode::Bgp)?;
+    let pod = |node, last| fixture.network.pod(cluster, node, last);
     let (near, far, bystander) = (pod(2, 5)?, pod(3, 5)?, pod(3, 6)?);
     let (n2, n3) = (cluster.site.node(2)?.clone(), cluster.site.node(3)?.clone());
     let preference = [("vipcast.io/preferred-nodes", "n2,n1"), ("vipcast.io/fail-back", "true")];
-    let web = stage.service(cluster, &[&[(EGRESS, "true"), (ALL_NODES, "true")], &preference[..]].concat())?;
+    let web = fixture.service(cluster, &[&[(EGRESS, "true"), (ALL_NODES, "true")], &preference[..]].concat())?;
     set_endpoints(&web, PORT, &[&near, &far], true)?;
-    let owner = stage.vipcast(cluster, 2)?;
+    let owner = fixture.vipcast(cluster, 2)?;
     wait_host(&web, 2)?;
-    let (standby, mut forwarder) = (stage.vipcast(cluster, 1)?, stage.vipcast(cluster, 3)?);
-    wait_sources(&near, stage.vips)?;
-    wait_sources(&far, stage.vips)?;
+    let (standby, mut forwarder) = (fixture.vipcast(cluster, 1)?, fixture.vipcast(cluster, 3)?);
+    wait_sources(&near, fixture.vips)?;
+    wait_sources(&far, fixture.vips)?;
     wait_sources(&bystander, of_node(3))?;
-    stays_in_the_cluster(cluster, &far, &near, stage.vips)?;
-    expect_status(&n3, stage.vips)?;
-    fits_the_tunnel(cluster, &far, stage.vips)?;
-    only_nodes_may_forward(cluster, &stage, &far, &bystander)?;
-    avoids_kubespan_marks([&n2, &n3], &far, stage.vips)?;
-    restores_removed_state(&n3, &far, stage.vips)?;
+    stays_in_the_cluster(cluster, &far, &near, fixture.vips)?;
+    expect_status(&n3, fixture.vips)?;
+    fits_the_tunnel(cluster, &far, fixture.vips)?;
+    only_nodes_may_forward(cluster, &fixture, &far, &bystander)?;
+    avoids_kubespan_marks([&n2, &n3], &far, fixture.vips)?;
+    restores_removed_state(&n3, &far, fixture.vips)?;
 
     let is_dropped = |why: &str| {
         let has_no_answer = || {
             ensure!(server().iter().all(|server| witness::source(&far.host, *server).is_err()), "the server answers");
             Ok(())
         };
-        wait::until(&format!("connections to be dropped {why}"), SOON, has_no_answer)
+        wait::until(&format!("connections to be dropped {why}"), TIMEOUT, has_no_answer)
     };
     annotate(&web, &json!({SELECTOR: "missing"}))?;
     is_dropped("without an owner")?;
     annotate(&web, &json!({SELECTOR: null}))?;
     wait_host(&web, 2)?;
-    wait_sources(&far, stage.vips)?;
+    wait_sources(&far, fixture.vips)?;
     forwarder.kill();
     is_dropped("while vipcast is down")?;
-    forwarder = stage.vipcast(cluster, 3)?;
-    wait_sources(&far, stage.vips)?;
+    forwarder = fixture.vipcast(cluster, 3)?;
+    wait_sources(&far, fixture.vips)?;
 
-    wait_ready(&owner, Role::ServiceOwner, 2, SOON)?;
+    wait_ready(&owner, Role::ServiceOwner, 2, TIMEOUT)?;
     let from = clock::now();
     // A running owner would notice that its first link is gone, and give up fast failover over the second.
     owner.freeze()?;
     cluster.site.lab.power_off(&n2)?;
     owner.kill();
     let target = SocketAddr::new(server()[0], PORT);
-    wait::until("a new connection", SOON, || witness::connect(&far.host, target, Duration::from_millis(50)))?;
-    figure("new connections after the owner's power loss", clock::since(from));
+    wait::until("a new connection", TIMEOUT, || witness::connect(&far.host, target, Duration::from_millis(50)))?;
+    print_timing("new connections after the owner's power loss", clock::since(from));
     timing!(clock::since(from) < Duration::from_secs(4), "failover took {:?}", clock::since(from));
-    wait_sources(&far, stage.vips)?;
-    let sources = stage.witness.take_sources();
-    ensure!(sources == stage.vips.into(), "the pod left with {sources:?}");
+    wait_sources(&far, fixture.vips)?;
+    let sources = fixture.source_server.take_sources();
+    ensure!(sources == fixture.vips.into(), "the pod left with {sources:?}");
 
     // A stopped process leaves only the guard. The next one removes what a killed one left, if nothing needs it.
-    standby.leave(SOON)?;
+    standby.terminate(TIMEOUT)?;
     wait_clean(cluster.site.node(1)?, &["table inet vipcast-egress"])?;
-    wait_sources(&far, stage.vips)?;
+    wait_sources(&far, fixture.vips)?;
     forwarder.kill();
     web.delete()?;
     cluster.site.lab.power_on_all()?;
     for number in 1..=3 {
-        stage.vipcast(cluster, number)?;
+        fixture.vipcast(cluster, number)?;
         wait_clean(cluster.site.node(number)?, &[])?;
     }
     wait_sources(&far, of_node(3))
@@ -261,29 +261,29 @@ fn fits_the_tunnel(cluster: &Cluster, pod: &Pod, vips: [IpAddr; 2]) -> Result<()
 }
 
 /// The owner accepts a tunnelled packet from a node, but not from another host or a pod, nor for an unrelated pod.
-fn only_nodes_may_forward(cluster: &mut Cluster, stage: &Stage, member: &Pod, bystander: &Pod) -> Result<()> {
-    let (neighbour, node) = (cluster.site.host("neighbour", 70)?, cluster.site.node(3)?);
+fn only_nodes_may_forward(cluster: &mut Cluster, fixture: &EgressFixture, member: &Pod, bystander: &Pod) -> Result<()> {
+    let (neighbor, node) = (cluster.site.host("neighbour", 70)?, cluster.site.node(3)?);
     let (owner, vip) = (cluster.site.node(2)?, Net::Data.v4(99));
     owner.ip(&format!("address add {vip}/32 dev {}", Net::Data.device()))?;
     let send_to = |to: IpAddr, from: &Host, pod: &Pod| {
         let packet = tunnelled(pod.addresses[0], server()[0])?;
-        from.inside(|| Ok(UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?.send_to(&packet, (to, TUNNEL_PORT))?))
+        from.in_namespace(|| Ok(UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?.send_to(&packet, (to, TUNNEL_PORT))?))
     };
     let send = |from: &Host, pod: &Pod| send_to(node_address(2), from, pod);
-    let _earlier = stage.witness.take_sources();
+    let _earlier = fixture.source_server.take_sources();
     wait::holds("the server to receive nothing", Duration::from_millis(500), || {
-        [(&neighbour, member), (&bystander.host, member), (node, bystander)]
+        [(&neighbor, member), (&bystander.host, member), (node, bystander)]
             .into_iter()
             .try_for_each(|(from, pod)| send(from, pod).map(drop))?;
         send_to(vip.into(), &bystander.host, member)?;
-        let sources = stage.witness.take_sources();
+        let sources = fixture.source_server.take_sources();
         ensure!(sources.is_empty(), "it received packets from {sources:?}");
         Ok(())
     })?;
     owner.ip(&format!("address del {vip}/32 dev {}", Net::Data.device()))?;
-    wait::until("the same packet from a node to arrive", SOON, || {
+    wait::until("the same packet from a node to arrive", TIMEOUT, || {
         send(node, member)?;
-        ensure!(stage.witness.take_sources() == [stage.vips[0]].into(), "it has not arrived");
+        ensure!(fixture.source_server.take_sources() == [fixture.vips[0]].into(), "it has not arrived");
         Ok(())
     })
 }

@@ -22,23 +22,23 @@ pub(super) fn names(cluster: &mut Cluster) -> Result<()> {
     web.set_endpoints("a", &[("n3", true, true)])?;
     let start = |cluster: &mut Cluster, number| cluster.site.vipcast(number, &lan_spec(cluster, number)?);
     let vipcasts = [start(cluster, 1)?, start(cluster, 2)?];
-    web.wait_status(&[&old.to_string(), &six], SOON)?;
+    web.wait_status(&[&old.to_string(), &six], TIMEOUT)?;
     wait_owner(cluster, old)?;
 
     resolve(format!("{new} web.test\n{six} web.test\n"))?;
-    web.wait_status(&[&new.to_string(), &six], SOON)?;
+    web.wait_status(&[&new.to_string(), &six], TIMEOUT)?;
     wait_owner(cluster, new)?;
-    wait::until("the old address to be unbound", SOON, || {
+    wait::until("the old address to be unbound", TIMEOUT, || {
         ensure!(owners(cluster, old)?.is_empty(), "a node has it");
         Ok(())
     })?;
 
     resolve(String::new())?;
-    vipcasts.iter().try_for_each(|vipcast| vipcast.leave(SOON))?;
+    vipcasts.iter().try_for_each(|vipcast| vipcast.terminate(TIMEOUT))?;
     start(cluster, 3)?;
     wait_host(&web, 3)?;
     let warning = format!("Warning Refused: {ADDRESSES}: \"web.test\" cannot be resolved: ");
-    wait::until("a warning about the name", SOON, || {
+    wait::until("a warning about the name", TIMEOUT, || {
         let events = web.events()?;
         ensure!(events.iter().any(|event| event.starts_with(&warning)), "{events:#?}");
         Ok(())
@@ -64,8 +64,8 @@ pub(super) fn flush(cluster: &mut Cluster) -> Result<()> {
     web.set_endpoints6("six", &[("n3", true, true)])?;
     let first = cluster.site.vipcast(1, &lan_spec(cluster, 1)?)?;
     wait_host(&web, 1)?;
-    cluster.site.vipcast(2, &lan_spec(cluster, 2)?)?.wait_log(&event("placement_active"), SOON)?;
-    let socket = node.inside(|| Ok(UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0))?))?;
+    cluster.site.vipcast(2, &lan_spec(cluster, 2)?)?.wait_log(&event("placement_active"), TIMEOUT)?;
+    let socket = node.in_namespace(|| Ok(UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0))?))?;
     for (vip, port) in vips.into_iter().flat_map(|vip| [(vip, 5060), (vip, 5061)]) {
         socket.send_to(b"x", (vip, port))?;
     }
@@ -77,7 +77,7 @@ pub(super) fn flush(cluster: &mut Cluster) -> Result<()> {
     };
     expect_entries([2, 2])?;
     first.term()?;
-    wait::until("the entries for port 5060 to be deleted", SOON, || expect_entries([0, 2]))?;
+    wait::until("the entries for port 5060 to be deleted", TIMEOUT, || expect_entries([0, 2]))?;
     expect_metrics(&node, &["vipcast_conntrack_entries_deleted_total 2"])
 }
 
@@ -126,11 +126,10 @@ pub(super) fn vlan(cluster: &mut Cluster) -> Result<()> {
     let api = cluster.api(1)?;
     let annotations = [(ADDRESSES, "192.168.50.75"), ("kube-vip.io/serviceVLAN", "lan0.100")];
     Service::create(&api, "web", &annotations, &json!({}))?.set_endpoints("a", &[("n3", true, true)])?;
-    let words = lan_spec(cluster, 1)?.flag("interface", "eth0").flag("nodeName", "n1").words().join(" ");
-    let (authority, certificate, key) =
-        (api.authority.display(), api.client.certificate.display(), api.client.key.display());
-    let curl = format!("--cacert {authority} --cert {certificate} --key {key} {}{SERVICES}/web", api.server);
-    let script = VLAN.replace("$WORDS", &words).replace("$PROGRAM", &paths::vipcast()?.display().to_string());
+    let args = lan_spec(cluster, 1)?.flag("interface", "eth0").flag("nodeName", "n1").args().join(" ");
+    let (ca, certificate, key) = (api.ca.display(), api.client.certificate.display(), api.client.key.display());
+    let curl = format!("--cacert {ca} --cert {certificate} --key {key} {}{SERVICES}/web", api.server);
+    let script = VLAN.replace("$WORDS", &args).replace("$PROGRAM", &paths::vipcast()?.display().to_string());
     let machine = machine::start(cluster.site.node(1)?, &script.replace("$CURL", &curl))?;
     machine.wait_exit(Duration::from_secs(180))?;
     let expected = [
@@ -140,5 +139,5 @@ pub(super) fn vlan(cluster: &mut Cluster) -> Result<()> {
         "the administrator's VLAN stays",
         "a deleted VLAN returns",
     ];
-    machine::expect_seen(&machine, &expected)
+    machine::expect_output(&machine, &expected)
 }

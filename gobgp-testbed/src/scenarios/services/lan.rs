@@ -1,7 +1,7 @@
 //! Services in ARP mode.
 
 use super::*;
-use crate::lan::Kernels;
+use crate::lan::AddressMonitor;
 use crate::scenarios::expect::Undo;
 
 /// The words of a node that announces in its LAN.
@@ -22,7 +22,7 @@ pub(super) fn owners(cluster: &Cluster, address: IpAddr) -> Result<Vec<u8>> {
 
 /// Waits until one node alone has it, and tells which.
 pub(super) fn wait_owner(cluster: &Cluster, address: IpAddr) -> Result<u8> {
-    wait::until(&format!("one node to have {address}"), SOON, || match owners(cluster, address)?[..] {
+    wait::until(&format!("one node to have {address}"), TIMEOUT, || match owners(cluster, address)?[..] {
         [one] => Ok(one),
         ref others => anyhow::bail!("{others:?} have it"),
     })
@@ -30,7 +30,7 @@ pub(super) fn wait_owner(cluster: &Cluster, address: IpAddr) -> Result<u8> {
 
 /// Waits until the Service says that this node has its address.
 pub(super) fn wait_host(service: &Service, number: u8) -> Result<()> {
-    wait::until(&format!("the Service to name n{number}"), SOON, || {
+    wait::until(&format!("the Service to name n{number}"), TIMEOUT, || {
         let object = service.object()?;
         let host = object.pointer("/metadata/annotations/kube-vip.io~1vipHost").and_then(Value::as_str);
         ensure!(host == Some(&format!("n{number}")), "got {host:?}");
@@ -39,7 +39,7 @@ pub(super) fn wait_host(service: &Service, number: u8) -> Result<()> {
 }
 
 pub(super) fn lan(cluster: &mut Cluster) -> Result<()> {
-    let neighbour = cluster.site.host("neighbour", 70)?;
+    let neighbor = cluster.site.host("neighbour", 70)?;
     let (plane, address) = (IpAddr::V4(Net::Data.v4(75)), IpAddr::V4(Net::Data.v4(76)));
     let api = cluster.api(1)?;
     api.grant_events()?;
@@ -58,39 +58,39 @@ pub(super) fn lan(cluster: &mut Cluster) -> Result<()> {
     }
     let holder = wait_owner(cluster, address)?;
     ensure!(wait_owner(cluster, six)? == holder, "another node has {six}");
-    web.wait_status(&[&address.to_string(), &six.to_string()], SOON)?;
-    web.wait_event(&format!("Normal Served: {address}, {six} announced by node n{holder}"), SOON)?;
+    web.wait_status(&[&address.to_string(), &six.to_string()], TIMEOUT)?;
+    web.wait_event(&format!("Normal Served: {address}, {six} announced by node n{holder}"), TIMEOUT)?;
     wait_host(&web, holder)?;
     wait_owner(cluster, plane)?;
-    let probe = Probe::start(&neighbour, address, Duration::from_millis(5))?;
-    probe.wait_answer(holder, Duration::ZERO, SOON)?;
+    let probe = Probe::start(&neighbor, address, Duration::from_millis(5))?;
+    probe.wait_answer(holder, Duration::ZERO, TIMEOUT)?;
 
     // The control plane's lease is lost: its address may blink, the Service's does not.
     let from = clock::now();
     api.delete(LEASE)?;
-    wait::until("another Lease of the control plane", SOON, || cluster.lease()?.context("there is none"))?;
+    wait::until("another Lease of the control plane", TIMEOUT, || cluster.lease()?.context("there is none"))?;
     wait_owner(cluster, plane)?;
     ensure!(probe.lost(from)? == 0, "{} pings to the Service were lost", probe.lost(from)?);
 
     let why = "externalTrafficPolicy is Local and the endpoints are on n9; run vipcast there, or move the pods";
-    far.wait_event(&format!("Warning NotServed: no node can serve {}: {why}", Net::Data.v4(77)), SOON)?;
+    far.wait_event(&format!("Warning NotServed: no node can serve {}: {why}", Net::Data.v4(77)), TIMEOUT)?;
     far.delete()?;
     let from = clock::now();
     vipcasts.get(usize::from(holder) - 1).context("no vipcast")?.kill();
-    let next = wait::until("another node to have it", SOON, || {
+    let next = wait::until("another node to have it", TIMEOUT, || {
         let next = wait_owner(cluster, address)?;
         ensure!(next != holder, "n{holder} has it still");
         Ok(next)
     })?;
-    probe.wait_answer(next, from, SOON)?;
+    probe.wait_answer(next, from, TIMEOUT)?;
     wait_host(&web, next)?;
-    let by_six = Probe::start(&neighbour, six, Duration::from_millis(20))?;
-    wait::until("an answer by IPv6", SOON, || by_six.answers()?.first().copied().context("none yet"))?;
-    figure("Service outage after SIGKILL", probe.silence(from, clock::now())?);
+    let by_six = Probe::start(&neighbor, six, Duration::from_millis(20))?;
+    wait::until("an answer by IPv6", TIMEOUT, || by_six.answers()?.first().copied().context("none yet"))?;
+    print_timing("Service outage after SIGKILL", probe.longest_gap(from, clock::now())?);
     let other = IpAddr::V4(Net::Data.v4(79));
     web.set_address(Some(&format!("{other},{six}")))?;
     wait_gone(cluster, address)?;
-    web.wait_status(&[&other.to_string(), &six.to_string()], SOON)?;
+    web.wait_status(&[&other.to_string(), &six.to_string()], TIMEOUT)?;
     ensure!([wait_owner(cluster, other)?, wait_owner(cluster, six)?] == [next; 2], "n{next} has not both");
     web.delete()?;
     wait_gone(cluster, other)
@@ -98,7 +98,7 @@ pub(super) fn lan(cluster: &mut Cluster) -> Result<()> {
 
 /// Waits until no node has the address.
 fn wait_gone(cluster: &Cluster, address: IpAddr) -> Result<()> {
-    wait::until(&format!("{address} to be gone"), SOON, || {
+    wait::until(&format!("{address} to be gone"), TIMEOUT, || {
         let there = owners(cluster, address)?;
         ensure!(there.is_empty(), "{there:?} have it");
         Ok(())
@@ -107,7 +107,7 @@ fn wait_gone(cluster: &Cluster, address: IpAddr) -> Result<()> {
 
 /// A Service asks for what another machine has, another one for the control plane's virtual IP. Neither gets it, whichever node
 /// holds the lease, until it is free.
-pub(super) fn taken(cluster: &mut Cluster) -> Result<()> {
+pub(super) fn address_in_use(cluster: &mut Cluster) -> Result<()> {
     let machine = cluster.site.host("neighbour", 70)?;
     let [plane, theirs] = [75, 78].map(|last| IpAddr::V4(Net::Data.v4(last)));
     let change = |verb: &str| format!("address {verb} {theirs}/24 dev {}", Net::Data.device());
@@ -121,7 +121,7 @@ pub(super) fn taken(cluster: &mut Cluster) -> Result<()> {
     wait_owner(cluster, plane)?;
     let first = lan_spec(cluster, 1)?.start_as("services", node(1)?)?;
     let lease = format!("{LEASES}/plndr-svcs-lock");
-    wait::until("a holder without a Service that has held for a while", SOON, || {
+    wait::until("a holder without a Service that has held for a while", TIMEOUT, || {
         let lease = api.lease_at(&lease)?.context("there is no Lease")?;
         ensure!(lease.holder() == "n1" && lease.annotation("vipcast.io/unserved").is_none(), "{lease:?}");
         Ok(())
@@ -133,13 +133,13 @@ pub(super) fn taken(cluster: &mut Cluster) -> Result<()> {
     };
     let (of_machine, of_plane) = (service("theirs", theirs)?, service("plane", plane)?);
     let refused = |service: &Service, why: &str| {
-        wait::until("an Event that names the address owner", SOON, || {
+        wait::until("an Event that names the address owner", TIMEOUT, || {
             let events = service.events()?;
             let is_it = |event: &String| event.starts_with("Warning Refused: ") && event.contains(why);
             ensure!(events.iter().any(is_it), "there are {events:#?}");
             Ok(())
         })?;
-        service.wait_status(&[], SOON)
+        service.wait_status(&[], TIMEOUT)
     };
     refused(&of_machine, "--arpTakeAddress")?;
     refused(&of_plane, "in use by another vipcast on this node")?;
@@ -147,7 +147,7 @@ pub(super) fn taken(cluster: &mut Cluster) -> Result<()> {
     let second = lan_spec(cluster, 2)?.start_as("services", node(2)?)?;
     first.kill();
     for address in [plane, theirs] {
-        second.wait_log(&event("address_change_failed").vip(address).field_has("reason", "02:00:"), SOON)?;
+        second.wait_log(&event("address_change_failed").vip(address).field_has("reason", "02:00:"), TIMEOUT)?;
     }
     for vipcast in [&first, &second] {
         vipcast.never_logged(&event("address_bound"))?;
@@ -158,7 +158,7 @@ pub(super) fn taken(cluster: &mut Cluster) -> Result<()> {
     control.term()?;
     for (service, address) in [(&of_machine, theirs), (&of_plane, plane)] {
         ensure!(wait_owner(cluster, address)? == 2, "n2 has not {address}");
-        service.wait_status(&[&address.to_string()], SOON)?;
+        service.wait_status(&[&address.to_string()], TIMEOUT)?;
         service.delete()?;
     }
 
@@ -177,7 +177,7 @@ pub(super) fn leaving(cluster: &mut Cluster) -> Result<()> {
     let hosts = [cluster.site.host("neighbour", 70)?, cluster.site.host("neighbour2", 71)?, ops];
     let all = [Net::Data.v4(75), Net::Data.v4(76), Net::Management.v4(77)].map(IpAddr::V4);
     let [plane, address, apart] = all;
-    let (api, apart, kernels) = (cluster.api(1)?, apart.to_string(), Kernels::watch(&cluster.site.lab)?);
+    let (api, apart, monitor) = (cluster.api(1)?, apart.to_string(), AddressMonitor::watch(&cluster.site.lab)?);
     let in_another_lan = [(ADDRESSES, apart.as_str()), ("kube-vip.io/serviceInterface", Net::Management.device())];
     let services =
         [Service::at(&api, "web", &address.to_string())?, Service::create(&api, "apart", &in_another_lan, &json!({}))?];
@@ -190,16 +190,16 @@ pub(super) fn leaving(cluster: &mut Cluster) -> Result<()> {
     [plane, address].iter().try_for_each(|address| wait_owner(cluster, *address).map(drop))?;
     services.iter().try_for_each(|one| wait_host(one, 1))?;
     let second = start(cluster, 2)?;
-    wait_known(&first, first.began(), "n2")?;
+    wait_known(&first, first.start_offset(), "n2")?;
     let probes = hosts.iter().zip(all).map(|(host, address)| Probe::start(host, address, Duration::from_millis(5)));
     let probes = probes.collect::<Result<Vec<_>>>()?;
-    probes.iter().try_for_each(|probe| probe.wait_answer(1, Duration::ZERO, SOON).map(drop))?;
+    probes.iter().try_for_each(|probe| probe.wait_answer(1, Duration::ZERO, TIMEOUT).map(drop))?;
     let from = clock::now();
     first.term()?;
-    first.wait_exit(SOON)?;
+    first.wait_exit(TIMEOUT)?;
     for (probe, address) in probes.iter().zip(all) {
-        probe.wait_answer(2, from, SOON)?;
-        figure(&format!("{address}: outage"), probe.silence(from, clock::now())?);
+        probe.wait_answer(2, from, TIMEOUT)?;
+        print_timing(&format!("{address}: outage"), probe.longest_gap(from, clock::now())?);
         ensure!(probe.lost(from)? == 0, "{} pings to {address} were lost", probe.lost(from)?);
     }
     // Its kernel lets go of what hangs on either lease before the next holder has it.
@@ -209,24 +209,24 @@ pub(super) fn leaving(cluster: &mut Cluster) -> Result<()> {
     let killed = clock::now();
     second.kill();
     for (probe, address) in probes.iter().zip(all) {
-        probe.wait_answer(1, killed, SOON)?;
-        figure(&format!("{address}: outage after killing n2"), probe.silence(killed, clock::now())?);
-        let doubled = kernels.doubled_of(address, killed)?;
-        ensure!(doubled.is_zero(), "two nodes had {address} for {doubled:?}");
+        probe.wait_answer(1, killed, TIMEOUT)?;
+        print_timing(&format!("{address}: outage after killing n2"), probe.longest_gap(killed, clock::now())?);
+        let dual_owned = monitor.dual_owned_for(address, killed)?;
+        ensure!(dual_owned.is_zero(), "two nodes had {address} for {dual_owned:?}");
     }
     services.iter().try_for_each(Service::delete)
 }
 
 /// Waits until a holder says that it knows this node as fit for both leases, in its log after `mark`.
 fn wait_known(holder: &Process, mark: u64, node: &str) -> Result<()> {
-    wait::until(&format!("{node} to be reported healthy for both leases"), SOON, || {
+    wait::until(&format!("{node} to be reported healthy for both leases"), TIMEOUT, || {
         let known = holder.logged_since(mark, &event("candidates_changed").field_has("nodes", node));
         ensure!(known.len() >= 2, "not yet");
         Ok(())
     })
 }
 
-pub(super) fn each(cluster: &mut Cluster) -> Result<()> {
+pub(super) fn per_service_election(cluster: &mut Cluster) -> Result<()> {
     let api = cluster.api(1)?;
     let address = |number: u8| IpAddr::V4(Net::Data.v4(100 + number));
     let services = (0..16)
@@ -248,7 +248,7 @@ pub(super) fn each(cluster: &mut Cluster) -> Result<()> {
         }
     }
     let start = clock::now();
-    wait::until("each node to serve some of them", SOON * 3, || {
+    wait::until("each node to serve some of them", TIMEOUT * 3, || {
         let owners = (0..16).map(|number| owners(cluster, address(number))).collect::<Result<Vec<_>>>()?;
         let count = |node| owners.iter().filter(|those| those[..] == [node]).count();
         let counts = [1, 2, 3].map(count);
@@ -256,8 +256,8 @@ pub(super) fn each(cluster: &mut Cluster) -> Result<()> {
         println!("    figure: Services on n1, n2, n3: {counts:?}");
         Ok(())
     })?;
-    figure("spread over the nodes after", clock::since(start));
-    wait::until("the local one to be on n3", SOON, || {
+    print_timing("spread over the nodes after", clock::since(start));
+    wait::until("the local one to be on n3", TIMEOUT, || {
         let there = owners(cluster, own)?;
         ensure!(there == [3], "{there:?} have it");
         Ok(())
@@ -267,7 +267,7 @@ pub(super) fn each(cluster: &mut Cluster) -> Result<()> {
     let after = [1, 2, 3].map(|number| cluster.api(number)?.requests_answered()).into_iter().sum::<Result<u64>>()?;
     println!("    figure: calls to the API a second, all in all: {}", (after - before) / 5);
     local.set_endpoints("a", &[("n2", true, true)])?;
-    wait::until("the local one to be on n2", SOON * 2, || {
+    wait::until("the local one to be on n2", TIMEOUT * 2, || {
         let there = owners(cluster, own)?;
         ensure!(there == [2], "{there:?} have it");
         Ok(())
@@ -278,7 +278,7 @@ pub(super) fn each(cluster: &mut Cluster) -> Result<()> {
 
 /// vipcast itself listens at all addresses of its node, at port 2112.
 pub(super) fn ports(cluster: &mut Cluster) -> Result<()> {
-    let neighbour = cluster.site.host("neighbour", 70)?;
+    let neighbor = cluster.site.host("neighbour", 70)?;
     let address = IpAddr::V4(Net::Data.v4(77));
     let api = cluster.api(1)?;
     let web = Service::at(&api, "web", &address.to_string())?;
@@ -288,22 +288,22 @@ pub(super) fn ports(cluster: &mut Cluster) -> Result<()> {
     wait_owner(cluster, address)?;
     let lease = api.lease_at(&format!("{LEASES}/other-lock"))?.context("no Lease has the name that was given")?;
     ensure!(lease.holder() == "n1", "{:?} holds it", lease.holder());
-    Probe::start(&neighbour, address, Duration::from_millis(20))?.wait_answer(1, Duration::ZERO, SOON)?;
+    Probe::start(&neighbor, address, Duration::from_millis(20))?.wait_answer(1, Duration::ZERO, TIMEOUT)?;
     let ask = |address: IpAddr| {
         let url = format!("http://{address}:2112/healthz");
-        neighbour.exec("curl", &["--silent", "--show-error", "--max-time", "1", &url])
+        neighbor.exec("curl", &["--silent", "--show-error", "--max-time", "1", &url])
     };
     ensure!(ask(node_address(1))? == "OK\n", "the node's own address does not answer");
     ensure!(ask(address).is_err(), "a port that is no Service's answers");
     let ports = [80, 2112].map(|port| json!({"name": format!("p{port}"), "protocol": "TCP", "port": port}));
     web.patch(&json!({"spec": {"ports": ports}}))?;
-    wait::until("the port to answer that is the Service's now", SOON, || {
+    wait::until("the port to answer that is the Service's now", TIMEOUT, || {
         ensure!(ask(address)? == "OK\n", "unexpected message");
         Ok(())
     })?;
     vipcast.kill();
     let node = cluster.site.node(1)?;
-    wait::until("its rules to be gone", SOON, || {
+    wait::until("its rules to be gone", TIMEOUT, || {
         let tables = node.exec("nft", &["list", "tables"])?;
         ensure!(!tables.contains("vipcast"), "there are {tables}");
         Ok(())

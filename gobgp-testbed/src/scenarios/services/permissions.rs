@@ -40,20 +40,22 @@ fn namespaced_role(cluster: &mut Cluster, spec: &Spec, bird: &Router, idle: &Ser
     let vipcast = cluster.site.vipcast(1, &spec)?;
     vipcast.wait_log(
         &event("list_denied").level("WARN").mentions("{apiGroups: [''], resources: [nodes], verbs: [list, watch]}"),
-        SOON,
+        TIMEOUT,
     )?;
-    vipcast
-        .wait_log(&event("endpoints_denied").level("WARN").mentions(SLICE_RULE).mentions("namespace default"), SOON)?;
-    figure("namespaced Role: start to reconciling Services", clock::since(started));
+    vipcast.wait_log(
+        &event("endpoints_denied").level("WARN").mentions(SLICE_RULE).mentions("namespace default"),
+        TIMEOUT,
+    )?;
+    print_timing("namespaced Role: start to reconciling Services", clock::since(started));
     // A denial that is retried until the grace period ends is logged as a failed call.
     vipcast.never_logged(&event("api_call_failed").field_has("reason", "[nodes]"))?;
     wait_nodes(bird, ONE, &[1])?;
     wait_nodes(bird, TWO, &[])?;
-    idle.wait_status(&[ONE], SOON)?;
-    vipcast.wait_log(&event("service_status_failed").mentions("resources: [services], verbs: [update]"), SOON)?;
-    vipcast.wait_log(&event("events_denied").mentions("resources: [events], verbs: [create]"), SOON)?;
+    idle.wait_status(&[ONE], TIMEOUT)?;
+    vipcast.wait_log(&event("service_status_failed").mentions("resources: [services], verbs: [update]"), TIMEOUT)?;
+    vipcast.wait_log(&event("events_denied").mentions("resources: [events], verbs: [create]"), TIMEOUT)?;
     expect_check(cluster, &spec, &[("svc_namespace", "default")], "wrong", SLICE_RULE)?;
-    vipcast.leave(SOON)
+    vipcast.terminate(TIMEOUT)
 }
 
 /// kube-vip's ClusterRole before 1.0, which has no EndpointSlices; they are then granted while vipcast runs.
@@ -64,8 +66,8 @@ fn legacy_cluster_role(cluster: &mut Cluster, spec: &Spec, bird: &Router, idle: 
     let vipcast = cluster.site.vipcast(1, &spec)?;
     wait_nodes(bird, TWO, &[1])?;
     wait_nodes(bird, ONE, &[])?;
-    vipcast.wait_log(&event("endpoints_fallback").level("INFO").mentions(SLICE_RULE), SOON)?;
-    vipcast.wait_log(&event("api_endpoints").mentions(Net::Management.v4(12)), SOON)?;
+    vipcast.wait_log(&event("endpoints_fallback").level("INFO").mentions(SLICE_RULE), TIMEOUT)?;
+    vipcast.wait_log(&event("api_endpoints").mentions(Net::Management.v4(12)), TIMEOUT)?;
     expect_check(cluster, &spec, &[], "good", "\"remedy\":null")?;
 
     // These fill the first page of the list, so the Service's slice is on the second.
@@ -86,7 +88,7 @@ fn legacy_cluster_role(cluster: &mut Cluster, spec: &Spec, bird: &Router, idle: 
     {
         vipcast.never_logged(&warning)?;
     }
-    vipcast.leave(SOON)
+    vipcast.terminate(TIMEOUT)
 }
 
 /// Binds a role with one rule to [`USER`], and waits until the authorizer applies it.
@@ -105,7 +107,7 @@ fn grant(api: &Api, namespace: Option<&str>, group: &str, resources: &[&str], ve
     api.create(&format!("{path}bindings"), &binding)?;
     let attributes = json!({"namespace": namespace, "group": group, "resource": resource, "verb": verbs.first()});
     let review = json!({"spec": {"user": USER, "resourceAttributes": attributes}});
-    wait::until(&format!("{kind} {name} to take effect"), SOON, || {
+    wait::until(&format!("{kind} {name} to take effect"), TIMEOUT, || {
         let (_, reply) = api.request("POST", "/apis/authorization.k8s.io/v1/subjectaccessreviews", Some(&review))?;
         ensure!(reply.pointer("/status/allowed") == Some(&json!(true)), "{reply}");
         Ok(())
@@ -114,7 +116,7 @@ fn grant(api: &Api, namespace: Option<&str>, group: &str, resources: &[&str], ve
 
 /// Fails unless the `permissions` result of `vipcast check` has this verdict and contains `text`.
 fn expect_check(cluster: &Cluster, spec: &Spec, env: &[(&str, &str)], verdict: &str, text: &str) -> Result<()> {
-    let arguments = spec.clone().check().switch("json").words();
+    let arguments = spec.clone().check().switch("json").args();
     let output =
         cluster.site.node(1)?.command(crate::paths::vipcast()?).args(arguments).envs(env.iter().copied()).output()?;
     let report: Value = serde_json::from_slice(&output.stdout)?;

@@ -2,7 +2,7 @@
 
 use super::lan::{lan_spec, owners, wait_host, wait_owner};
 use super::*;
-use crate::lan::Kernels;
+use crate::lan::AddressMonitor;
 use crate::outcome::timing;
 use crate::parts::service::SERVICES;
 use crate::scenarios::expect::Undo;
@@ -12,7 +12,7 @@ const SELECTOR: &str = "vipcast.io/node-selector";
 
 /// Waits until exactly these nodes have the address on their LAN interface.
 fn wait_on(cluster: &Cluster, address: IpAddr, nodes: &[u8]) -> Result<()> {
-    wait::until(&format!("{address} to be on {nodes:?}"), SOON, || {
+    wait::until(&format!("{address} to be on {nodes:?}"), TIMEOUT, || {
         let there = owners(cluster, address)?;
         ensure!(there == nodes, "it is on {there:?}");
         Ok(())
@@ -47,7 +47,7 @@ fn service(api: &Api, name: &str, address: IpAddr, annotations: &[(&str, &str)])
 }
 
 fn wait_warning(service: &Service, text: &str) -> Result<()> {
-    wait::until(&format!("a warning about {text:?}"), SOON, || {
+    wait::until(&format!("a warning about {text:?}"), TIMEOUT, || {
         let events = service.events()?;
         ensure!(events.iter().any(|event| event.starts_with("Warning") && event.contains(text)), "{events:#?}");
         Ok(())
@@ -70,39 +70,39 @@ fn stop_forwarding(cluster: &Cluster) -> Result<()> {
 
 /// A rollout of a Service with policy Local, and a restart of the only node that can serve it.
 pub(super) fn local(cluster: &mut Cluster) -> Result<()> {
-    let (api, neighbour) = (cluster.api(1)?, cluster.site.host("neighbour", 70)?);
-    let (address, kernels) = (IpAddr::V4(Net::Data.v4(76)), Kernels::watch(&cluster.site.lab)?);
+    let (api, neighbor) = (cluster.api(1)?, cluster.site.host("neighbour", 70)?);
+    let (address, monitor) = (IpAddr::V4(Net::Data.v4(76)), AddressMonitor::watch(&cluster.site.lab)?);
     let policy = json!({"externalTrafficPolicy": "Local"});
     let web = Service::create(&api, "web", &[(ADDRESSES, &address.to_string())], &policy)?;
     let start = |cluster: &mut Cluster, number| cluster.site.vipcast(number, &lan_spec(cluster, number)?);
-    start(cluster, 1)?.wait_log(&event("placement_active"), SOON)?;
-    web.wait_status(&[&address.to_string()], SOON)?;
+    start(cluster, 1)?.wait_log(&event("placement_active"), TIMEOUT)?;
+    web.wait_status(&[&address.to_string()], TIMEOUT)?;
     let [_, third] = [start(cluster, 2)?, start(cluster, 3)?];
     web.set_endpoints("a", &[("n2", true, true)])?;
     wait_host(&web, 2)?;
-    third.wait_log(&event("placement_active"), SOON)?;
-    let probe = Probe::start(&neighbour, address, Duration::from_millis(5))?;
-    probe.wait_answer(2, Duration::ZERO, SOON)?;
+    third.wait_log(&event("placement_active"), TIMEOUT)?;
+    let probe = Probe::start(&neighbor, address, Duration::from_millis(5))?;
+    probe.wait_answer(2, Duration::ZERO, TIMEOUT)?;
 
     let from = clock::now();
     web.set_endpoints("a", &[("n2", true, true), ("n3", true, true)])?;
     web.set_endpoints("a", &[("n2", false, true), ("n3", true, true)])?;
-    figure("move to the new pod's node", probe.wait_answer(3, from, SOON)?.saturating_sub(from));
+    print_timing("move to the new pod's node", probe.wait_answer(3, from, TIMEOUT)?.saturating_sub(from));
     wait_on(cluster, address, &[3])?;
     web.set_endpoints("a", &[("n3", true, true)])?;
     wait_host(&web, 3)?;
     ensure!(probe.lost(from)? == 0, "{} pings were lost in the rollout", probe.lost(from)?);
-    figure("dual ownership in the rollout", kernels.doubled_of(address, from)?);
+    print_timing("dual ownership in the rollout", monitor.dual_owned_for(address, from)?);
 
     let from = clock::now();
     third.term()?;
-    third.wait_exit(SOON)?;
-    start(cluster, 3)?.wait_log(&event("garp_sent"), SOON)?;
+    third.wait_exit(TIMEOUT)?;
+    start(cluster, 3)?.wait_log(&event("garp_sent"), TIMEOUT)?;
     wait::holds("the address to outlive its old lifetime", Duration::from_secs(5), || {
         ensure!(owners(cluster, address)? == [3], "n3 does not have it alone");
         Ok(())
     })?;
-    figure("outage in a restart of the only eligible node", probe.silence(from, clock::now())?);
+    print_timing("outage in a restart of the only eligible node", probe.longest_gap(from, clock::now())?);
     ensure!(probe.lost(from)? == 0, "{} pings were lost in the restart", probe.lost(from)?);
     web.delete()
 }
@@ -121,12 +121,12 @@ pub(super) fn networks(cluster: &mut Cluster) -> Result<()> {
     for number in 1..=3 {
         let spec = lan_spec(cluster, number)?.switch("servicesElection").switch("servicesShareControlPlaneVIP");
         let spec = spec.switch("controlplane").flag("address", plane);
-        cluster.site.vipcast(number, &spec)?.wait_log(&event("placement_active"), SOON)?;
+        cluster.site.vipcast(number, &spec)?.wait_log(&event("placement_active"), TIMEOUT)?;
     }
     let nowhere = service(&api, "nowhere", Net::Data.v4(80).into(), &[(SELECTOR, "rack=r9")])?;
     let on_lan = |last: u8| IpAddr::from([10, 76, 0, 100 + last]);
     (0..6).try_for_each(|last| service(&api, &format!("lan-{last}"), on_lan(last), &[]).map(drop))?;
-    wait::until("the addresses to be spread over the attached nodes", SOON, || {
+    wait::until("the addresses to be spread over the attached nodes", TIMEOUT, || {
         let mut all = (0..6).map(|last| owners(cluster, on_lan(last))).collect::<Result<Vec<_>>>()?;
         all.sort();
         ensure!(all.concat() == [1, 1, 1, 2, 2, 2], "they are on {all:?}");
@@ -139,7 +139,7 @@ pub(super) fn networks(cluster: &mut Cluster) -> Result<()> {
     wait_host(&service(&api, "preferred", Net::Data.v4(81).into(), &[("vipcast.io/preferred-nodes", "n2,n3")])?, 2)?;
 
     let shared = service(&api, "shared", plane, &[])?;
-    shared.wait_status(&[&plane.to_string()], SOON)?;
+    shared.wait_status(&[&plane.to_string()], TIMEOUT)?;
     let ports = json!({"ports": [{"name": "api", "protocol": "TCP", "port": 6443}]});
     wait_warning(&Service::create(&api, "clash", &[(ADDRESSES, &plane.to_string())], &ports)?, "port 6443/TCP")?;
 
@@ -157,7 +157,7 @@ pub(super) fn networks(cluster: &mut Cluster) -> Result<()> {
     wait_owner(cluster, theirs)?;
 
     wait_warning(&nowhere, &format!("no node matches {SELECTOR}"))?;
-    nowhere.wait_status(&[&Net::Data.v4(80).to_string()], SOON)?;
+    nowhere.wait_status(&[&Net::Data.v4(80).to_string()], TIMEOUT)?;
     ensure!(!nowhere.events()?.iter().any(|event| event.starts_with("Normal Served")), "it is reported as served");
     ensure!(owners(cluster, plane)?.len() == 1, "the control-plane VIP does not have one owner");
     expect_owner_references(&api)
@@ -166,7 +166,7 @@ pub(super) fn networks(cluster: &mut Cluster) -> Result<()> {
 fn expect_owner_references(api: &Api) -> Result<()> {
     let (_, node) = api.request("GET", &format!("{NODES}/n2"), None)?;
     ["plndr-svcs-lock-member.n2", "plndr-svcs-lock.n2", "plndr-cp-lock.n2"].iter().try_for_each(|name| {
-        wait::until(&format!("the Node to own the Lease {name}"), SOON, || {
+        wait::until(&format!("the Node to own the Lease {name}"), TIMEOUT, || {
             let lease = api.lease_at(&format!("{LEASES}/{name}"))?.context("there is no such Lease")?;
             let owner = lease.0.pointer("/metadata/ownerReferences/0/uid");
             ensure!(owner.is_some() && owner == node.pointer("/metadata/uid"), "its owner is {owner:?}");
@@ -183,7 +183,7 @@ pub(super) fn health(cluster: &mut Cluster) -> Result<()> {
     let proxies = [start_proxy(cluster, 1)?, start_proxy(cluster, 2)?];
     let mut vipcasts = Vec::new();
     for number in 1..=2 {
-        wait::until("kube-proxy", SOON, || {
+        wait::until("kube-proxy", TIMEOUT, || {
             cluster.site.node(number)?.exec("curl", &["-fsS", "127.0.0.1:10256/healthz"])
         })?;
         let spec = lan_spec(cluster, number)?.switch("servicesHonorExcludeLabel");
@@ -204,11 +204,11 @@ pub(super) fn health(cluster: &mut Cluster) -> Result<()> {
         Ok(())
     })?;
     wait_on(cluster, address, &[1])?;
-    figure("move after kube-proxy was killed", clock::since(from));
+    print_timing("move after kube-proxy was killed", clock::since(from));
     timing!(clock::since(from) < Duration::from_secs(36), "the move took {:?}", clock::since(from));
     let from = clock::now();
     fail_proxy(&api, 1)?;
-    vipcasts.first().context("no vipcast")?.wait_log(&event("kube_proxy_unhealthy"), SOON)?;
+    vipcasts.first().context("no vipcast")?.wait_log(&event("kube_proxy_unhealthy"), TIMEOUT)?;
     wait_on(cluster, address, &[2])?;
     timing!(clock::since(from) < Duration::from_secs(8), "the move took {:?}", clock::since(from));
     api.delete(&format!("{NODES}/n2"))?;

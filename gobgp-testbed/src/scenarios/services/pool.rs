@@ -23,7 +23,7 @@ fn given(service: &Service) -> Result<String> {
 
 /// Waits until each has an address of its own.
 fn wait_given(services: &[Service]) -> Result<()> {
-    wait::until("an address of its own for each Service", SOON * 2, || {
+    wait::until("an address of its own for each Service", TIMEOUT * 2, || {
         let all = services.iter().map(given).collect::<Result<std::collections::BTreeSet<_>>>()?;
         ensure!(all.len() == services.len(), "only {} different addresses: {all:?}", all.len());
         Ok(())
@@ -53,7 +53,7 @@ pub(super) fn pool(cluster: &mut Cluster) -> Result<()> {
         cluster.site.vipcast(number, &spec)
     };
     let wait_holder = |node: &str| {
-        wait::until(&format!("{node} to hold the Services' lease"), SOON, || {
+        wait::until(&format!("{node} to hold the Services' lease"), TIMEOUT, || {
             let lease = api.lease_at(&format!("{LEASES}/plndr-svcs-lock"))?.context("there is no Lease")?;
             ensure!(lease.holder() == node, "{:?} holds it", lease.holder());
             Ok(())
@@ -62,14 +62,14 @@ pub(super) fn pool(cluster: &mut Cluster) -> Result<()> {
     let first = start(cluster, 1)?;
     wait_holder("n1")?;
     let second = start(cluster, 2)?;
-    first.wait_log(&event("candidates_changed").field_has("nodes", "n2"), SOON)?;
+    first.wait_log(&event("candidates_changed").field_has("nodes", "n2"), TIMEOUT)?;
     let make = |number: u8| Service::create(&api, &format!("web-{number}"), &[], &json!({}));
     // Whoever comes next knows what was given, and what was about to be.
     let mut services = vec![of_cloud_provider(&api)?];
     services.extend((1..10).map(make).collect::<Result<Vec<_>>>()?);
     first.term()?;
     services.extend((10..20).map(make).collect::<Result<Vec<_>>>()?);
-    first.wait_exit(SOON)?;
+    first.wait_exit(TIMEOUT)?;
     wait_holder("n2")?;
     start(cluster, 1)?;
     wait_given(&services)?;
@@ -78,16 +78,16 @@ pub(super) fn pool(cluster: &mut Cluster) -> Result<()> {
     services.extend((30..40).map(make).collect::<Result<Vec<_>>>()?);
     wait_given(&services)?;
     let last = make(40)?;
-    last.wait_event("Warning NoAddress: pool range-global has no free IPv4 address; extend it", SOON)?;
+    last.wait_event("Warning NoAddress: pool range-global has no free IPv4 address; extend it", TIMEOUT)?;
     let gone = services.swap_remove(0);
     let free = given(&gone)?;
     ensure!(free == GIVEN_BEFORE, "it has {free}, no more {GIVEN_BEFORE}");
     gone.delete()?;
-    wait::until("the deleted Service to be gone", SOON, || {
+    wait::until("the deleted Service to be gone", TIMEOUT, || {
         ensure!(gone.object().is_err(), "it is there still");
         Ok(())
     })?;
-    last.wait_status(&[&free], SOON * 6)?;
+    last.wait_status(&[&free], TIMEOUT * 6)?;
     api.delete(&format!("{POOL}/kubevip"))?;
     last.delete()?;
     services.iter().try_for_each(Service::delete)

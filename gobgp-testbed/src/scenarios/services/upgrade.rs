@@ -2,7 +2,7 @@
 
 use super::lan::{lan_spec, owners};
 use super::*;
-use crate::lan::Kernels;
+use crate::lan::AddressMonitor;
 use crate::outcome::{skip, timing};
 use crate::paths;
 
@@ -21,7 +21,7 @@ fn roll(cluster: &mut Cluster, configure: fn(Spec) -> Spec) -> Result<()> {
     let Ok(previous) = paths::cached("vipcast-previous") else {
         return skip("the previous release was not built, because this checkout lacks its commit");
     };
-    let (api, kernels) = (cluster.api(1)?, Kernels::watch(&cluster.site.lab)?);
+    let (api, monitor) = (cluster.api(1)?, AddressMonitor::watch(&cluster.site.lab)?);
     let addresses = [76, 77, 78, 79].map(|last| IpAddr::V4(Net::Data.v4(last)));
     for (address, policy) in addresses.iter().zip(["Cluster", "Local", "Cluster", "Cluster"]) {
         let (name, policy) = (format!("web-{address}").replace('.', "-"), json!({"externalTrafficPolicy": policy}));
@@ -39,28 +39,28 @@ fn roll(cluster: &mut Cluster, configure: fn(Spec) -> Spec) -> Result<()> {
         hosts.iter().zip(addresses).map(|(host, address)| Probe::start(host, address, Duration::from_millis(10)));
     let probes = probes.collect::<Result<Vec<_>>>()?;
     for probe in &probes {
-        wait::until("an answer", SOON, || probe.answers()?.first().copied().context("there is none"))?;
+        wait::until("an answer", TIMEOUT, || probe.answers()?.first().copied().context("there is none"))?;
     }
     for (what, is_previous) in [("upgrade", false), ("rollback", true)] {
         let (began, mut longest) = (clock::now(), Duration::ZERO);
         for (vipcast, number) in vipcasts.iter_mut().zip(1..) {
             let from = clock::now();
             vipcast.term()?;
-            vipcast.wait_exit(SOON)?;
+            vipcast.wait_exit(TIMEOUT)?;
             *vipcast = start(cluster, number, is_previous)?;
             if !is_previous && number == 3 {
-                vipcast.wait_log(&event("placement_active"), SOON)?;
+                vipcast.wait_log(&event("placement_active"), TIMEOUT)?;
             }
             wait_settled(cluster, &addresses, &[number])?;
             for address in addresses {
-                longest = longest.max(kernels.doubled_of(address, from)?);
+                longest = longest.max(monitor.dual_owned_for(address, from)?);
                 ensure!(longest < HANDOVER, "{what} of n{number}: two nodes had {address} for {longest:?}");
             }
         }
-        let outages = probes.iter().map(|probe| probe.silence(began, clock::now())).collect::<Result<Vec<_>>>()?;
+        let outages = probes.iter().map(|probe| probe.longest_gap(began, clock::now())).collect::<Result<Vec<_>>>()?;
         let outage = outages.into_iter().max().unwrap_or_default();
-        figure(&format!("{what}: longest outage"), outage);
-        figure(&format!("{what}: longest dual ownership in one step"), longest);
+        print_timing(&format!("{what}: longest outage"), outage);
+        print_timing(&format!("{what}: longest dual ownership in one step"), longest);
         timing!(outage < Duration::from_millis(500), "the {what} caused an outage of {outage:?}");
     }
     Ok(())
@@ -68,7 +68,7 @@ fn roll(cluster: &mut Cluster, configure: fn(Spec) -> Spec) -> Result<()> {
 
 /// Waits until these nodes are healthy candidates, and every address has had one owner for a second.
 fn wait_settled(cluster: &Cluster, addresses: &[IpAddr], nodes: &[u8]) -> Result<()> {
-    wait::until("a healthy candidate and one owner per address", SOON, || {
+    wait::until("a healthy candidate and one owner per address", TIMEOUT, || {
         for number in nodes {
             let lease = cluster.api(1)?.lease_at(&format!("{LEASES}/plndr-svcs-lock.n{number}"))?;
             ensure!(

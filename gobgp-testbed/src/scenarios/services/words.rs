@@ -37,7 +37,7 @@ fn services(api: &Api) -> Result<Vec<Service>> {
     Ok(with_slices.into_iter().chain([without]).collect())
 }
 
-pub(super) fn chosen(cluster: &mut Cluster) -> Result<()> {
+pub(super) fn selection(cluster: &mut Cluster) -> Result<()> {
     // In our own AS, where LOCAL_PREF is told.
     let bird = cluster.site.router(Kind::Bird, Conf { asn: NODE_AS, ..Conf::new(Kind::Bird) })?;
     let (api, node) = (cluster.api(1)?, cluster.site.node(1)?.clone());
@@ -55,7 +55,7 @@ pub(super) fn chosen(cluster: &mut Cluster) -> Result<()> {
     ];
     for (word, spec, served) in rows {
         let vipcast = cluster.site.vipcast(1, &spec)?;
-        wait::until(&format!("the routes with {word}"), SOON, || {
+        wait::until(&format!("the routes with {word}"), TIMEOUT, || {
             let has =
                 |number: u8| -> Result<(u8, bool)> { Ok((number, !bird.paths(&prefix(&address(number)))?.is_empty())) };
             let there = (1..=6).map(has).collect::<Result<Vec<_>>>()?;
@@ -79,7 +79,7 @@ pub(super) fn chosen(cluster: &mut Cluster) -> Result<()> {
             _ => {}
         }
         vipcast.term()?;
-        vipcast.wait_exit(SOON)?;
+        vipcast.wait_exit(TIMEOUT)?;
     }
     all.iter().try_for_each(Service::delete)?;
     api.delete(&format!("{ENDPOINTS}/by-endpoints"))?;

@@ -11,7 +11,7 @@ use crate::parts::kubevip::{self, Environment};
 use crate::parts::router::{Conf, Kind};
 use crate::parts::vipcast::socket;
 use crate::process::Process;
-use crate::scenarios::SOON;
+use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::Undo;
 use crate::site::PREFIX;
 use crate::{lan, paths, wait};
@@ -39,7 +39,7 @@ pub(super) fn same_settings(cluster: &mut Cluster) -> Result<()> {
     node.names(&format!("{} api.lab.test api_1.lab.test\n", lan::vip()))?;
     let (arp, bgp) = (kubevip::in_the_lan(cluster, 1)?, kubevip::by_bgp(cluster, 1, &bird)?);
     let bound = |device: &str, vip: IpAddr, is_bound: bool| {
-        wait::until("the VIP to be added or removed", SOON, || node.expect_address(device, vip, is_bound))
+        wait::until("the VIP to be added or removed", TIMEOUT, || node.expect_address(device, vip, is_bound))
     };
     for case in ARP_CASES {
         run_both(cluster, &arp, case, |is_running| bound(device, lan::vip(), is_running))?;
@@ -49,8 +49,8 @@ pub(super) fn same_settings(cluster: &mut Cluster) -> Result<()> {
     run_both(cluster, &bgp, &any_as, |is_running| {
         bound("lo", VIP.into(), is_running)?;
         match is_running {
-            true => bird.wait_best(PREFIX, node_address(1), SOON).map(drop),
-            false => bird.wait_gone(PREFIX, None, SOON),
+            true => bird.wait_best(PREFIX, node_address(1), TIMEOUT).map(drop),
+            false => bird.wait_gone(PREFIX, None, TIMEOUT),
         }
     })?;
     node.names("")?;
@@ -61,7 +61,7 @@ pub(super) fn same_settings(cluster: &mut Cluster) -> Result<()> {
 /// A deliberate difference from kube-vip: with a substitute Lease, both programs would announce the Services.
 fn rejects_one_lease_for_both(cluster: &Cluster, base: &Environment) -> Result<()> {
     let process = start(cluster, 1, "vipcast", base, "svc_enable=true vip_leasename=both svc_leasename=both")?;
-    let (status, output) = (process.wait_exit(SOON)?, process.said());
+    let (status, output) = (process.wait_exit(TIMEOUT)?, process.output());
     ensure!(!status.success() && output.contains("is the control plane's Lease"), "{status}: {output}");
     Ok(())
 }
@@ -70,7 +70,7 @@ fn rejects_one_lease_for_both(cluster: &Cluster, base: &Environment) -> Result<(
 fn run_both(cluster: &Cluster, base: &Environment, case: &str, expect: impl Fn(bool) -> Result<()>) -> Result<()> {
     for program in ["kube-vip", "vipcast"] {
         let process = start(cluster, 1, program, base, case)?;
-        let outcome = expect(true).and_then(|()| process.leave(SOON)).and_then(|()| expect(false));
+        let outcome = expect(true).and_then(|()| process.terminate(TIMEOUT)).and_then(|()| expect(false));
         outcome.with_context(|| format!("{program} with {case}:\n{}", process.log().tail(15)))?;
     }
     Ok(())
@@ -98,11 +98,11 @@ fn hands_over_between_underscore_names(cluster: &Cluster) -> Result<()> {
         start(cluster, number, "vipcast", &kubevip::in_the_lan(cluster, number)?, &case)
     };
     let leader = start(1)?;
-    cluster.wait_holder("cp_1", SOON)?;
+    cluster.wait_holder("cp_1", TIMEOUT)?;
     let mark = leader.log().mark();
     let successor = start(2)?;
-    leader.wait_log_since(mark, &event("candidates_changed").field("nodes", "cp_2"), SOON)?;
-    leader.leave(SOON)?;
-    cluster.wait_holder("cp_2", SOON)?;
-    successor.leave(SOON)
+    leader.wait_log_since(mark, &event("candidates_changed").field("nodes", "cp_2"), TIMEOUT)?;
+    leader.terminate(TIMEOUT)?;
+    cluster.wait_holder("cp_2", TIMEOUT)?;
+    successor.terminate(TIMEOUT)
 }

@@ -2,14 +2,14 @@
 
 use anyhow::Result;
 
-use super::{MALFORMED_LIST, discarded, play, reach6, refused, route, stays, two_octets, withdrawn};
+use super::{MALFORMED_LIST, discarded, reach6, refused, route, run_cases, stays, two_octets, withdrawn};
 use super::{MP_REACH, MP_UNREACH, OPTIONAL_ATTRIBUTE, PREFIX, REACH6, as_path, local_pref, next_hop, origin};
 use crate::parts::scripted::wire::{attribute, update};
 use crate::scenarios::conformance::Case;
 use crate::site::Site;
 
 pub(in super::super::super) fn attribute_errors(site: &mut Site) -> Result<()> {
-    play(site, &[well_known(), optional(), internal(), two_octet(), multiprotocol(), blocks()].concat())
+    run_cases(site, &[well_known(), optional(), internal(), two_octet(), multiprotocol(), blocks()].concat())
 }
 
 /// In place of ORIGIN, `AS_PATH` or `NEXT_HOP`.

@@ -90,7 +90,7 @@ pub(in crate::scenarios::services) fn reaches_cluster_ips(cluster: &mut Cluster)
     ] {
         script = script.replace(name, &path.display().to_string());
     }
-    let machine = machine::start(cluster.site.node(1)?, &script.replace("$WORDS", &forwarder.words().join(" ")))?;
+    let machine = machine::start(cluster.site.node(1)?, &script.replace("$WORDS", &forwarder.args().join(" ")))?;
     machine.wait_exit(Duration::from_secs(420))?;
 
     // The direct connection to the outside server shows that egress is in force: it enters the tunnel or is dropped.
@@ -100,7 +100,7 @@ pub(in crate::scenarios::services) fn reaches_cluster_ips(cluster: &mut Cluster)
         "forwarded: inner outer nobody",
         "after a crash: inner outer nobody",
     ];
-    machine::expect_seen(&machine, &expected)
+    machine::expect_output(&machine, &expected)
 }
 
 fn create_node(api: &Api, name: &str, address: &str, pod_network: &str) -> Result<()> {
