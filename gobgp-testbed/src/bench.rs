@@ -5,12 +5,12 @@
 
 pub mod balancer;
 pub mod bfd;
-mod crowd;
 mod egress;
 pub mod failover;
-mod figures;
 mod idle;
 pub mod lan;
+mod many_addresses;
+mod metrics;
 pub(crate) mod report;
 pub mod scale;
 mod services;
@@ -27,7 +27,7 @@ use crate::cluster::Cluster;
 use crate::host::capture;
 use crate::paths;
 use crate::site::{Site, check_tools};
-use figures::{Measurements, Program, SIZE};
+use metrics::{Measurements, Program, SIZE};
 
 /// Default number of runs.
 const RUNS: u32 = 5;
@@ -65,7 +65,7 @@ const PARTS: [Part; 6] = [
     Part {
         name: "crowd",
         description: "200 and 2,000 addresses in ARP mode",
-        measure: Measure::Cluster(crowd::measure),
+        measure: Measure::Cluster(many_addresses::measure),
     },
     Part {
         name: "egress",

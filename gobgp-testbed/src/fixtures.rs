@@ -1,9 +1,9 @@
 //! `testbed fixtures`: captures and decodes messages from real routers for bgp-fixtures/.
 //!
 //! vipcast peers with each router, and the router's messages are recorded. They are decoded twice, independently of
-//! vipcast: by Wireshark for the reader, and by [`meaning`] for the replay tests.
+//! vipcast: by Wireshark for the reader, and by [`summary`] for the replay tests.
 
-mod meaning;
+mod summary;
 mod wireshark;
 
 use std::fmt::Write;
@@ -172,12 +172,12 @@ fn update_of(prefix: &'static [u8]) -> impl Fn(&[u8]) -> bool {
     move |bytes| is(UPDATE)(bytes) && bytes.windows(prefix.len()).any(|window| window == prefix)
 }
 
-/// The encodings of [`crate::parts::orders::PREFIX4`] and its IPv6 counterpart.
+/// The encodings of [`crate::parts::router_commands::PREFIX4`] and its IPv6 counterpart.
 const NLRI4: &[u8] = &[24, 192, 0, 2];
 const NLRI6: &[u8] = &[48, 0x20, 0x01, 0x0d, 0xb8, 0, 1];
 
 fn message(name: &'static str, what: &str, session: &str, bytes: Vec<u8>) -> Result<Recorded> {
-    let means = meaning::summarize(&bytes).with_context(|| format!("{what}: {bytes:02x?}"))?;
+    let means = summary::summarize(&bytes).with_context(|| format!("{what}: {bytes:02x?}"))?;
     let fields = vec!["kind: message".to_owned(), format!("session: {session}"), format!("means: {means}")];
     Ok(Recorded { name, what: what.to_owned(), fields, bytes })
 }
@@ -217,7 +217,7 @@ fn record_session(site: &mut Site, kind: Kind) -> Result<Vec<Recorded>> {
     for (name, family) in [("end-of-rib-ipv4", "ipv4"), ("end-of-rib-ipv6", "ipv6")] {
         let means = format!("UPDATE end of rib {family}");
         let output = |sent: &&CapturedMessage| {
-            sent.from == four && meaning::summarize(&sent.bytes).is_some_and(|output| output == means)
+            sent.from == four && summary::summarize(&sent.bytes).is_some_and(|output| output == means)
         };
         if let Some(sent) = recording.capture.messages()?.iter().find(output) {
             keep(name, "End-of-RIB", sent.bytes.clone())?;

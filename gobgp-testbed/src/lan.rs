@@ -3,7 +3,7 @@
 //! The nodes run a program that accepts kube-vip's environment variables. Ownership is read from each node's kernel,
 //! which answers ARP requests for as long as the address is bound.
 
-mod kernels;
+mod address_monitor;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -25,7 +25,7 @@ use crate::parts::{keepalived, kubevip, metallb};
 use crate::process::Process;
 use crate::{clock, wait};
 
-pub use kernels::AddressMonitor;
+pub use address_monitor::AddressMonitor;
 
 /// The host number of the VIP on the nodes' network.
 const NUMBER: u8 = 75;

@@ -81,7 +81,7 @@ fn command(args: &[String]) -> Result<ExitCode> {
         // Internal commands that the testbed runs as child processes.
         ["work", dir] => scenarios::work(std::path::Path::new(dir))?,
         ["healthz", orders] => parts::healthz::helper(orders)?,
-        ["slow", orders] => parts::slow::helper(orders)?,
+        ["slow", orders] => parts::delay_proxy::helper(orders)?,
         ["metal", dir, certificate, key, port] => parts::metal::helper(dir, certificate, key, port)?,
         ["exabgp-log", file] => parts::exabgp::helper(file)?,
         ["load-server", port] => parts::load::server(port.parse()?)?,
@@ -95,12 +95,12 @@ fn command(args: &[String]) -> Result<ExitCode> {
             let every = micros.parse().context("the interval is a number of microseconds")?;
             parts::probe::helper(target.parse()?, std::time::Duration::from_micros(every))?;
         }
-        ["serve", name] => parts::visitor::server(name)?,
+        ["serve", name] => parts::tcp_traffic::server(name)?,
         ["visit", target, micros] => {
             let every = micros.parse().context("the interval is a number of microseconds")?;
-            parts::visitor::run_probe(target.parse()?, std::time::Duration::from_micros(every))?;
+            parts::tcp_traffic::run_probe(target.parse()?, std::time::Duration::from_micros(every))?;
         }
-        ["stay", target, pattern] => parts::visitor::run_persistent_client(target.parse()?, pattern)?,
+        ["stay", target, pattern] => parts::tcp_traffic::run_persistent_client(target.parse()?, pattern)?,
         ["help" | "--help" | "-h"] | [] => println!("{HELP}"),
         _ => bail!("unknown command {args:?}; see `testbed help`"),
     }

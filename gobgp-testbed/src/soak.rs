@@ -1,11 +1,11 @@
 //! The soak test: seeded random faults on a three-node cluster, with a continuous check of ownership and moves.
 
 mod cause;
-mod judge;
+mod dual_ownership;
+mod fixture;
 mod network;
 mod options;
 mod plan;
-mod stage;
 
 use std::collections::BTreeMap;
 
@@ -14,10 +14,10 @@ use anyhow::{Context, Result, ensure};
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::site::{Site, check_tools};
-use judge::Impact;
+use dual_ownership::Impact;
+use fixture::SoakFixture;
 use options::Options;
 use plan::Plan;
-use stage::SoakFixture;
 
 /// Runs `soak MINUTES [--mode arp|bgp] [--seed N]`.
 ///
@@ -65,7 +65,7 @@ fn run_rounds(fixture: &mut SoakFixture<'_>, options: Options, summary: &mut Sum
         let served = fixture.wait_served(healed);
         let samples = fixture.network.samples(from)?;
         from = clock::now();
-        let result = judge::check_round(&round, &samples, healed, &addresses);
+        let result = dual_ownership::check_round(&round, &samples, healed, &addresses);
         let moves = cause::moves(&samples, &addresses, &owners);
         println!("    {}, {} moves", result.impact, moves.len());
         let needless = moves.iter().filter(|moved| !moved.has_cause(&injected));

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
-use super::figures::{
+use super::metrics::{
     EGRESS_FAILOVER, EGRESS_FORWARDED, EGRESS_MASQUERADED, EGRESS_OWNER, EGRESS_RATIO, EGRESS_RULE, Measurements,
     Program,
 };
@@ -18,7 +18,7 @@ use crate::lab::{node_address, node_address6};
 use crate::parts::egress::{ALL_NODES, AnnounceMode, EGRESS, EgressFixture, server, wait_sources};
 use crate::parts::pods::{Pod, set_endpoints};
 use crate::parts::service::Service;
-use crate::parts::witness::{self, PORT};
+use crate::parts::source_server::{self, PORT};
 use crate::{clock, wait};
 
 /// The size of one transfer.
@@ -72,7 +72,7 @@ fn throughput(
 ) -> Result<()> {
     let megabits_per_second = |pod: &Pod| {
         let from = clock::now();
-        witness::transfer(&pod.host, server()[0], MEBIBYTES)?;
+        source_server::transfer(&pod.host, server()[0], MEBIBYTES)?;
         anyhow::Ok(f64::from(MEBIBYTES) * 8.388_608 / clock::since(from).as_secs_f64())
     };
     let switch =
@@ -104,7 +104,7 @@ fn new_pod(fixture: &EgressFixture, web: &Service, [near, far]: [&Pod; 2], resul
 fn first_translated(fixture: &EgressFixture, pod: &Pod) -> Result<Duration> {
     wait::until("a connection from the Service's address", TIMEOUT, || {
         let (_, source) =
-            witness::connect(&pod.host, SocketAddr::new(server()[0], PORT), ATTEMPT).context("no answer")?;
+            source_server::connect(&pod.host, SocketAddr::new(server()[0], PORT), ATTEMPT).context("no answer")?;
         ensure!(source == fixture.vips[0], "it came from {source}");
         Ok(clock::now())
     })

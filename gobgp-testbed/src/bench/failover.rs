@@ -4,13 +4,13 @@
 //! Lease says who leads, the routers' tables and the clients' pings say the rest.
 
 mod case;
-mod contestant;
 mod document;
+mod fixture;
 mod keepalived;
 mod plot;
 mod routers;
 mod samples;
-mod stage;
+mod subject;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -21,9 +21,9 @@ use crate::cluster::Cluster;
 use crate::parts::outages::Outages;
 use crate::site::{Site, check_tools};
 use case::Case;
-use contestant::Subject;
+use fixture::FailoverFixture;
 use routers::Topology;
-use stage::FailoverFixture;
+use subject::Subject;
 
 /// Default number of runs per case.
 const RUNS: u32 = 10;

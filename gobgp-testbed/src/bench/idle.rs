@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::figures::{
+use super::metrics::{
     API_CALLS, FOLLOWER_CPU, FOLLOWER_MEMORY, LEADER_CPU, LEADER_MEMORY, Measurements, Metric, Program,
 };
 use super::{RUNS, TIMEOUT};

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::figures::{
+use super::idle::{RequestCounts, watch};
+use super::metrics::{
     LEASES_CALLS, Measurements, Program, SERVICE_ROUTE, SERVICES_CALLS, SERVICES_CPU, SERVICES_MEMORY,
     SERVICES_RESTART, SERVICES_ROUTES,
 };
-use super::idle::{RequestCounts, watch};
 use super::{RUNS, TIMEOUT, millis};
 use crate::cluster::Cluster;
 use crate::lab::{Net, node_address};

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::figures::{
+use super::metrics::{
     ESTABLISHED, FIRST_UPDATE, LEASE_ROUTE, LEASE_WIRE, Measurements, Program, ROUTE_ALONE, ROUTE_LEASE, TERM_GONE,
     TERM_WIRE,
 };

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::figures::{
+use super::metrics::{
     BIND, GONE_FOUR, GONE_ONE, MEMORY_FOUR, MEMORY_ONE, Measurements, Metric, Program, TABLE_FOUR, TABLE_ONE, UNBIND,
 };
 use super::{TIMEOUT, millis};

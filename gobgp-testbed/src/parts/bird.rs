@@ -10,8 +10,8 @@ use anyhow::{Context, Result, bail, ensure};
 
 use super::bfd;
 use super::communities;
-use super::orders::{MED, PREFIX4, PREFIX6};
 use super::router::{Conf, Family, Neighbor, Origin, Path, Session};
+use super::router_commands::{MED, PREFIX4, PREFIX6};
 use crate::host::{Host, capture};
 use crate::paths::debian;
 use crate::process::Process;
@@ -86,7 +86,7 @@ fn config(conf: &Conf) -> String {
     text
 }
 
-/// The routes of [`super::orders`], off until they are ordered.
+/// The routes of [`super::router_commands`], off until they are ordered.
 fn documentation(conf: &Conf) -> String {
     let protocol = |number: u8, prefix: &str| {
         format!(

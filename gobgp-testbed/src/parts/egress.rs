@@ -10,8 +10,8 @@ use serde_json::json;
 use super::pods::{Pod, PodNetwork};
 use super::router::{Conf, Kind, Router};
 use super::service::{ADDRESSES, Service};
+use super::source_server::{self, SourceServer};
 use super::vipcast::Spec;
-use super::witness::{self, SourceServer};
 use crate::cluster::Cluster;
 use crate::lab::Net;
 use crate::process::Process;
@@ -107,7 +107,7 @@ impl EgressFixture {
 pub fn wait_sources(pod: &Pod, expected: [IpAddr; 2]) -> Result<()> {
     server().into_iter().zip(expected).try_for_each(|(server, expected)| {
         wait::until(&format!("{} to leave with {expected}", pod.host.name()), TIMEOUT, || {
-            let source = witness::source(&pod.host, server)?;
+            let source = source_server::source(&pod.host, server)?;
             ensure!(source == expected, "it leaves with {source}");
             Ok(())
         })

@@ -3,7 +3,7 @@
 //!
 //! The helper runs on its own host and prints a line for each request: client, request and response status.
 
-mod answers;
+mod handlers;
 mod server;
 
 use std::fs;

@@ -10,8 +10,8 @@ use anyhow::{Context, Result};
 use serde_json::Value;
 
 use super::communities;
-use super::orders::{PREFIX4, PREFIX6};
 use super::router::{Conf, Family, Origin, Path, Session};
+use super::router_commands::{PREFIX4, PREFIX6};
 use crate::host::{Host, capture};
 use crate::paths::debian;
 use crate::process::Process;

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 
-use super::crowd::{Kind, Observer};
+use super::arp::{Kind, Observer};
 use crate::clock;
 use crate::site::Site;
 

@@ -1,8 +1,8 @@
 //! Scenarios 6 and 11: shared helpers for API faults, which must not affect BGP sessions.
 
 mod lease;
+mod local_server;
 mod outage;
-mod own;
 mod quorum;
 mod restart;
 mod slow;
@@ -16,8 +16,8 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 pub(super) use lease::{deleted, emptied, restored, restored_to_nothing, restored_to_released, taken_by_admin};
+pub(super) use local_server::{own_frozen, own_killed};
 pub(super) use outage::{dropped, etcd_frozen, frozen, refused};
-pub(super) use own::{own_frozen, own_killed};
 pub(super) use quorum::quorum;
 pub(super) use slow::{slow, slow_from_the_start};
 
@@ -26,9 +26,9 @@ use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::{VIP, node_address};
-use crate::parts::heard::UpdateMonitor;
 use crate::parts::probe::{Probe, Reply};
 use crate::parts::router::{Conf, Kind, Path, Router};
+use crate::parts::update_monitor::UpdateMonitor;
 use crate::parts::vipcast::Spec;
 use crate::process::Process;
 use crate::site::PREFIX;

@@ -11,7 +11,7 @@ use socket2::{Domain, Socket, Type};
 
 pub(super) use advisories::{opens, updates};
 
-use super::conformance::both::door;
+use super::conformance::opt_in::door;
 use super::conformance::still_up;
 use super::conformance::update::{route, route6};
 use super::conformance::{

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 
 use super::expect::{PREFIX6, Watch, print_timing};
-use super::neighbours::both_ways;
+use super::neighbors::both_ways;
 use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::events::event;

@@ -1,12 +1,12 @@
 //! Scenario 56: kubeadm bootstrap. The static pod starts before the API server and RBAC exist, while kubeadm already
 //! connects through the VIP.
 
+mod custom_paths;
 mod egress;
 mod machines;
 mod members;
 mod ordinary;
-mod places;
-mod rights;
+mod rbac;
 
 use std::fs;
 use std::net::IpAddr;
@@ -42,28 +42,28 @@ pub(super) const BOOTSTRAP: &[Scenario] = &[
     Scenario {
         name: "56-rights-come-late",
         description: "newer kubeadm: vipcast retries the denied lease until the role binding exists",
-        run: Run::Cluster(rights::late),
+        run: Run::Cluster(rbac::late),
     },
     Scenario {
         name: "56-rights-through-the-vip",
         description: "kubeadm 1.29 to 1.33 creates the role binding through the VIP, which is bound locally but not \
              advertised until then",
-        run: Run::Cluster(rights::through_the_vip),
+        run: Run::Cluster(rbac::through_the_vip),
     },
     Scenario {
         name: "56-in-the-lan",
         description: "kubeadm bootstrap with --arp: the first node owns the VIP before a lease can be written, and keeps it",
-        run: Run::Cluster(rights::in_the_lan),
+        run: Run::Cluster(rbac::in_the_lan),
     },
     Scenario {
         name: "56-super-admin",
         description: "super-admin.conf is used until admin.conf may write leases",
-        run: Run::Cluster(rights::super_admin),
+        run: Run::Cluster(rbac::super_admin),
     },
     Scenario {
         name: "56-name-and-port",
         description: "a named control-plane endpoint on ports 8443 and 443; omitting --port logs a hint",
-        run: Run::Cluster(places::name_and_port),
+        run: Run::Cluster(custom_paths::name_and_port),
     },
     Scenario {
         name: "56-kubeadm",
@@ -95,7 +95,7 @@ pub(super) const BOOTSTRAP: &[Scenario] = &[
     Scenario {
         name: "56-k3s-rke2",
         description: "the k3s and RKE2 kubeconfigs are found at their default paths",
-        run: Run::Cluster(places::k3s_and_rke2),
+        run: Run::Cluster(custom_paths::k3s_and_rke2),
     },
 ];
 

@@ -10,7 +10,7 @@ use anyhow::{Result, ensure};
 use serde_json::json;
 
 use super::control::Control;
-use super::inspection::inspect;
+use super::preflight::inspect;
 use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::host::Host;

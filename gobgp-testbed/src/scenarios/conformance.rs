@@ -3,9 +3,9 @@
 //! Most rows are tables of [`Case`]s. Each case has a peer of its own (a port of the scripted speaker), so that nothing
 //! waits for a back-off; all sessions are open at once and are gone through one after the other.
 
-pub(super) mod both;
 mod header;
 pub(super) mod open;
+pub(super) mod opt_in;
 mod sent;
 mod timers;
 pub(super) mod update;
@@ -67,7 +67,7 @@ pub(super) const ROWS: &[Scenario] = &[
     Scenario {
         name: "20-required-capability",
         description: "RFC 5492 5: 2/7 lists missing capabilities, only if they are required",
-        run: Run::Site(both::required_capability),
+        run: Run::Site(opt_in::required_capability),
     },
     Scenario {
         name: "20-extended-parameters",
@@ -98,7 +98,7 @@ pub(super) const ROWS: &[Scenario] = &[
         name: "20-collision",
         description: "RFC 4271 6.8, RFC 6286: the higher Identifier wins a collision, the loser gets 6/7; unknown peers get \
              6/5",
-        run: Run::Site(both::collision),
+        run: Run::Site(opt_in::collision),
     },
     Scenario {
         name: "20-keepalive",

@@ -1,7 +1,7 @@
 //! Scenario 8: interoperability with current and old client-go leader election, and duplicate identities.
 
-mod duel;
-mod twins;
+mod contest;
+mod duplicate_identity;
 
 use std::time::Duration;
 
@@ -14,13 +14,13 @@ use crate::events::event;
 use crate::lab::node_address;
 use crate::outcome::timing;
 use crate::parts::api::LEASE;
-use crate::parts::contend::{Timing, Version};
+use crate::parts::client_go::{Timing, Version};
 use crate::parts::router::{Conf, Kind};
 use crate::site::PREFIX;
 use crate::{clock, wait};
-use duel::{Contest, IDENTITY, take_over};
+use contest::{Contest, IDENTITY, take_over};
 
-pub(super) use twins::{same_identity, second_vipcast};
+pub(super) use duplicate_identity::{same_identity, second_vipcast};
 
 /// What "at once" may cost on a loaded machine.
 const PROMPT_BOUND: Duration = Duration::from_secs(2);

@@ -2,14 +2,14 @@
 //! fabric, and events that must move nothing.
 
 mod client;
+mod fixture;
 mod holdover;
+mod no_failover;
 mod racks;
 mod setups;
 mod shared;
-mod stage;
 mod steady;
 mod takeover;
-mod unmoved;
 mod upgrade;
 
 use super::{Run, Scenario};
@@ -115,16 +115,16 @@ pub(super) const FAST: &[Scenario] = &[
     Scenario {
         name: "76-steady-router",
         description: "the only router restarts four times: neither the control-plane VIP nor an elected Service moves",
-        run: Run::Cluster(unmoved::router_restarts),
+        run: Run::Cluster(no_failover::router_restarts),
     },
     Scenario {
         name: "76-steady-blackout",
         description: "lease 15/10/2: the fabric drops everything for 5 s, and a connection to the VIP survives",
-        run: Run::Cluster(unmoved::blackout),
+        run: Run::Cluster(no_failover::blackout),
     },
     Scenario {
         name: "76-steady-pause",
         description: "lease 15/10/2: the leader's VM pauses for 0.8 s, and nothing moves",
-        run: Run::Cluster(unmoved::pause),
+        run: Run::Cluster(no_failover::pause),
     },
 ];

@@ -1,12 +1,12 @@
 //! Scenario 42: graceful handover and its effect on clients.
 
+mod baseline;
 mod causes;
-mod control;
-mod crowd;
 mod document;
 mod faults;
 mod moves;
 mod series;
+mod traffic;
 
 pub use series::handovers;
 
@@ -17,7 +17,7 @@ pub(super) const HANDOVERS: &[Scenario] = &[
     Scenario {
         name: "42-control",
         description: "baseline without vipcast: packet loss in BIRD and FRR when the best route changes",
-        run: Run::Site(control::replaced_routes),
+        run: Run::Site(baseline::replaced_routes),
     },
     Scenario {
         name: "42-sigterm-bird",

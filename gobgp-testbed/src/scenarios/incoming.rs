@@ -6,7 +6,7 @@ use std::rc::Rc;
 use anyhow::{Context, Result, bail, ensure};
 
 use super::expect::{Undo, Watch, expect_not_logged, timed, wait_equal};
-use super::verdicts::counters;
+use super::md5_diagnosis::counters;
 use super::{Run, Scenario, TIMEOUT};
 use crate::host::Host;
 use crate::lab::{Net, node_address};

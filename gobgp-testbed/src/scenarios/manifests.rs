@@ -1,9 +1,9 @@
 //! Scenario 55: runs generated and kube-vip manifests, and validates them against a real API server.
 
-mod eras;
-mod posted;
-mod printed;
-mod rights;
+mod generated;
+mod past_versions;
+mod rbac;
+mod validation;
 
 use std::path::{Path, PathBuf};
 
@@ -23,33 +23,33 @@ pub(super) const MANIFESTS: &[Scenario] = &[
         name: "55-posted",
         description: "all golden manifests pass a strict server-side dry run, also over the DaemonSets of two kube-vip \
              versions",
-        run: Run::Cluster(posted::validate),
+        run: Run::Cluster(validation::validate),
     },
     Scenario {
         name: "55-packages",
         description: "the kustomize base and Helm chart lint, render and pass a strict server-side dry run",
-        run: Run::Cluster(posted::packages),
+        run: Run::Cluster(validation::packages),
     },
     Scenario {
         name: "55-printed",
         description: "the generated static pod runs with its capabilities, probes and documented secret files",
-        run: Run::Cluster(printed::generated),
+        run: Run::Cluster(generated::generated),
     },
     Scenario {
         name: "55-arp",
         description: "kube-vip's documented --arp command generates a pod that serves the VIP with only its listed \
              capabilities",
-        run: Run::Cluster(printed::in_the_lan),
+        run: Run::Cluster(generated::in_the_lan),
     },
     Scenario {
         name: "55-eras",
         description: "kube-vip and kubespray manifests start, advertise and exit cleanly with only the image changed",
-        run: Run::Cluster(eras::past_versions),
+        run: Run::Cluster(past_versions::past_versions),
     },
     Scenario {
         name: "55-rights",
         description: "the permissions from `manifest rbac` are sufficient, and removing any one is reported",
-        run: Run::Cluster(rights::permissions),
+        run: Run::Cluster(rbac::permissions),
     },
 ];
 

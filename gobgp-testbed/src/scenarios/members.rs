@@ -18,13 +18,13 @@ use crate::lan::{AddressMonitor, vip};
 use crate::outcome::timing;
 use crate::parts::kubelet::Kubelet;
 use crate::parts::probe::Probe;
+use crate::parts::tcp_traffic::{PORT, TcpProbe, serve};
 use crate::parts::vipcast::{Spec, socket};
-use crate::parts::visitor::{PORT, TcpProbe, serve};
 use crate::process::Process;
 use crate::scenarios::control::Control;
 use crate::scenarios::expect::print_timing;
-use crate::scenarios::inspection::inspect;
 use crate::scenarios::manifests::{documents, run};
+use crate::scenarios::preflight::inspect;
 use crate::site::Site;
 use crate::{clock, paths, wait};
 

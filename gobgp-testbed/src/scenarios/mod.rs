@@ -1,7 +1,6 @@
 //! The registry of end-to-end scenarios.
 
 mod addresses;
-mod alone;
 mod annotations;
 mod anycast;
 mod api;
@@ -11,7 +10,6 @@ mod balancer;
 pub(crate) mod bfd;
 mod binding;
 mod bootstrap;
-mod burden;
 mod capabilities;
 mod coexistence;
 mod commandline;
@@ -19,41 +17,42 @@ mod conformance;
 mod contenders;
 mod control;
 mod crashes;
+mod decoders;
 mod dhcp;
+mod dns_names;
+mod encodings;
 mod expect;
 mod fabric;
 mod fast;
 mod files;
-mod foretold;
-mod forms;
+mod flags;
 mod frozen;
 mod graceful_restart;
+mod graceful_shutdown;
 mod handover;
-mod hard;
 mod health;
 mod hooks;
 mod image;
-mod in_etcd;
 mod incoming;
-mod inspection;
 mod isolation;
 mod lan;
-mod leaving;
+mod last_resort;
 mod lifecycle;
 mod manifests;
 mod md5;
+mod md5_diagnosis;
 mod members;
 mod metal;
 mod migration;
 mod monitoring;
-mod names;
-mod neighbours;
+mod neighbors;
 mod nexthops;
-mod nobody_better;
-mod onlookers;
+mod node_failure;
+mod outage_estimates;
 mod overview;
 mod pair;
 mod parts;
+mod preflight;
 mod priority;
 mod readme;
 mod reload;
@@ -65,13 +64,14 @@ mod runner;
 mod runtime;
 mod services;
 mod sessions;
+mod slow_peer;
+mod sole_candidate;
 mod source;
 mod standby;
 mod tables;
 mod ttl;
 mod unnumbered;
-mod verdicts;
-mod words;
+mod without_kubernetes;
 mod worker;
 
 use std::time::Duration;
@@ -439,7 +439,7 @@ const ALL: &[Scenario] = &[
     Scenario {
         name: "33-md5-verdicts",
         description: "logged diagnoses of an unresponsive peer match the kernel's MD5 counters, with two routers",
-        run: Run::Site(verdicts::md5),
+        run: Run::Site(md5_diagnosis::md5),
     },
     Scenario {
         name: "34-password-rotation",
@@ -476,7 +476,7 @@ const ALL: &[Scenario] = &[
 /// All of them.
 fn all() -> impl Iterator<Item = &'static Scenario> {
     let themes =
-        incoming::INCOMING.iter().chain(conformance::ROWS).chain(bad_input::BAD_INPUT).chain(burden::SLOW_PEER);
+        incoming::INCOMING.iter().chain(conformance::ROWS).chain(bad_input::BAD_INPUT).chain(slow_peer::SLOW_PEER);
     ALL.iter()
         .chain(themes)
         .chain(frozen::FROZEN)
@@ -484,11 +484,11 @@ fn all() -> impl Iterator<Item = &'static Scenario> {
         .chain(readme::DOCUMENTED)
         .chain(handover::HANDOVERS)
         .chain(crashes::CRASHES)
-        .chain(hard::NODE_FAILURE)
-        .chain(foretold::OUTAGE_ESTIMATES)
+        .chain(node_failure::NODE_FAILURE)
+        .chain(outage_estimates::OUTAGE_ESTIMATES)
         .chain(api::RECOVERY)
         .chain(health::HEALTH)
-        .chain(onlookers::DECODERS)
+        .chain(decoders::DECODERS)
         .chain(fabric::FABRIC)
         .chain(control::ALL)
         .chain(files::ALL)
@@ -497,23 +497,23 @@ fn all() -> impl Iterator<Item = &'static Scenario> {
         .chain(annotations::ANNOTATIONS)
         .chain(bootstrap::BOOTSTRAP)
         .chain(manifests::MANIFESTS)
-        .chain(words::FLAGS)
+        .chain(flags::FLAGS)
         .chain(nexthops::NEXT_HOPS)
         .chain(capabilities::CAPABILITIES)
-        .chain(inspection::PREFLIGHT)
+        .chain(preflight::PREFLIGHT)
         .chain(migration::MIGRATION)
         .chain(image::IMAGE)
-        .chain(nobody_better::LAST_RESORT)
-        .chain([&forms::ENCODINGS, &alone::SOLE_CANDIDATE, &names::NAMES, &resolver::RESOLVER])
-        .chain(in_etcd::WITHOUT_KUBERNETES)
+        .chain(last_resort::LAST_RESORT)
+        .chain([&encodings::ENCODINGS, &sole_candidate::SOLE_CANDIDATE, &dns_names::NAMES, &resolver::RESOLVER])
+        .chain(without_kubernetes::WITHOUT_KUBERNETES)
         .chain(balancer::BALANCERS)
         .chain(members::MEMBERS)
         .chain(dhcp::DHCP)
         .chain(metal::METAL)
         .chain(binding::BINDING)
-        .chain(leaving::SHUTDOWN)
+        .chain(graceful_shutdown::SHUTDOWN)
         .chain(lan::LAN)
-        .chain(neighbours::NEIGHBORS)
+        .chain(neighbors::NEIGHBORS)
         .chain(fast::FAST)
         .chain([&priority::PRIORITY, &hooks::HOOKS, &overview::OVERVIEW])
         .chain(tables::TABLES)

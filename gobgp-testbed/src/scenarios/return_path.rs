@@ -22,7 +22,7 @@ use crate::parts::api::NODES;
 use crate::parts::router::Kind;
 use crate::parts::service::{ADDRESSES, Service};
 use crate::parts::vipcast::Spec;
-use crate::parts::{kubeproxy, visitor};
+use crate::parts::{kubeproxy, tcp_traffic};
 use crate::process::Process;
 use crate::{clock, wait};
 
@@ -197,12 +197,12 @@ fn create_services(cluster: &Cluster) -> Result<Vec<Row>> {
         let vips @ [four, six] = addresses(SECOND, number);
         let spec = json!({
             "ipFamilyPolicy": "RequireDualStack", "ipFamilies": ["IPv4", "IPv6"], "externalTrafficPolicy": policy,
-            "ports": [{"name": "http", "protocol": "TCP", "port": visitor::PORT}],
+            "ports": [{"name": "http", "protocol": "TCP", "port": tcp_traffic::PORT}],
         });
         let service =
             Service::create(&api, &format!("{server}-{number}"), &[(ADDRESSES, &format!("{four},{six}"))], &spec)?;
         for (slice, backend) in ["four", "six"].into_iter().zip(backends) {
-            service.set_backends(slice, visitor::PORT, |_| backend.to_string(), &[("n1", true, true)])?;
+            service.set_backends(slice, tcp_traffic::PORT, |_| backend.to_string(), &[("n1", true, true)])?;
         }
         Ok((vips, server))
     };
@@ -248,7 +248,7 @@ impl Fixture {
         }
         let servers = [(&node, "host"), (&pod, "pod"), (&gateway, "hairpin"), (&default_router, "default")];
         let mut processes =
-            servers.into_iter().map(|(host, name)| visitor::serve(host, name)).collect::<Result<Vec<_>>>()?;
+            servers.into_iter().map(|(host, name)| tcp_traffic::serve(host, name)).collect::<Result<Vec<_>>>()?;
         let address = Net::Management.v4(11);
         let status = json!({"addresses": [{"type": "InternalIP", "address": address}]});
         let object = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1"}, "status": status});
@@ -261,7 +261,7 @@ impl Fixture {
 /// The name of the server that answers at `vip`.
 fn responding_server(client: &Host, vip: IpAddr) -> Result<String> {
     client.in_namespace(|| {
-        let mut stream = TcpStream::connect_timeout(&SocketAddr::new(vip, visitor::PORT), CONNECT_TIMEOUT)?;
+        let mut stream = TcpStream::connect_timeout(&SocketAddr::new(vip, tcp_traffic::PORT), CONNECT_TIMEOUT)?;
         stream.set_read_timeout(Some(TIMEOUT))?;
         stream.write_all(b"o")?;
         let mut name = String::new();

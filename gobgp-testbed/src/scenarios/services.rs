@@ -1,16 +1,16 @@
 //! Scenarios 80: Services of type LoadBalancer, announced by BGP or in the LAN.
 
-mod crowd;
 mod edits;
 mod egress;
 mod extras;
 mod lan;
-mod life;
+mod lifecycle;
+mod many_addresses;
 mod permissions;
 mod placement;
 pub(super) mod pool;
+mod selection;
 mod upgrade;
-mod words;
 
 use std::net::IpAddr;
 use std::rc::Rc;
@@ -58,7 +58,7 @@ pub(super) const SERVICES: &[Scenario] = &[
     Scenario {
         name: "80-services-chosen",
         description: "Service selection by class, namespace, Endpoints and kube-vip.io/ignore; interface and lease selection",
-        run: Run::Cluster(words::selection),
+        run: Run::Cluster(selection::selection),
     },
     Scenario {
         name: "80-services-permissions",
@@ -95,7 +95,7 @@ pub(super) const SERVICES: &[Scenario] = &[
         name: "80-services-crowd",
         description: "--arp with 200 addresses: they become local routes and back without loss, expire with a frozen process, \
              and are announced at a limited rate",
-        run: Run::Cluster(crowd::many_addresses),
+        run: Run::Cluster(many_addresses::many_addresses),
     },
     Scenario {
         name: "80-services-ports",
@@ -153,23 +153,23 @@ pub(super) const SERVICES: &[Scenario] = &[
     Scenario {
         name: "80-services-rolling",
         description: "a Service stays reachable through a rolling restart and a killed node",
-        run: Run::Cluster(life::rolling),
+        run: Run::Cluster(lifecycle::rolling),
     },
     Scenario {
         name: "80-services-hybrid",
         description: "losing the control-plane lease withdraws its route and keeps Service routes and sessions",
-        run: Run::Cluster(life::hybrid),
+        run: Run::Cluster(lifecycle::hybrid),
     },
     Scenario {
         name: "80-services-left",
         description: "Service addresses left by kube-vip 0.8 are recognised and removed from nodes that do not serve them \
              (ARP and BGP)",
-        run: Run::Cluster(life::leftovers),
+        run: Run::Cluster(lifecycle::leftovers),
     },
     Scenario {
         name: "80-services-beside",
         description: "vipcast takes over the Services lease from kube-vip and ignores Services of MetalLB's class",
-        run: Run::Cluster(life::beside_other_controllers),
+        run: Run::Cluster(lifecycle::beside_other_controllers),
     },
     Scenario {
         name: "80-services-egress-owner",

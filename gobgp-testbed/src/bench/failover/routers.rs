@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use anyhow::{Result, bail, ensure};
 
-use super::contestant::{HOLD, Subject};
+use super::subject::{HOLD, Subject};
 use crate::bench::TIMEOUT;
 use crate::fabric::{Fabric, Layout, Leaf};
 use crate::host::Host;

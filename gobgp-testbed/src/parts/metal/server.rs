@@ -15,7 +15,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 use serde_json::Value;
 
-use super::answers::{Request, answer};
+use super::handlers::{Request, answer};
 use super::{FAULTS, STATE};
 
 /// The base of the paths.

@@ -13,7 +13,7 @@ use crate::lab::node_address;
 use crate::outcome::SetupFailed;
 use crate::parts::api::{Api, LEASE, LEASES};
 use crate::parts::apiserver::ApiServer;
-use crate::parts::heard::UpdateMonitor;
+use crate::parts::update_monitor::UpdateMonitor;
 use crate::scenarios::TIMEOUT;
 use crate::site::PREFIX;
 

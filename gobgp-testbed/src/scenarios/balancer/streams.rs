@@ -16,13 +16,13 @@ use crate::lab::{Cut, Net, VIP, node_address};
 use crate::outcome::timing;
 use crate::parts::healthz::{self, Healthz, Response};
 use crate::parts::router::{Conf, Kind};
+use crate::parts::tcp_traffic::{PORT, serve};
 use crate::parts::vipcast::Spec;
-use crate::parts::visitor::{PORT, serve};
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::control::Control;
 use crate::scenarios::expect::print_timing;
-use crate::scenarios::inspection::inspect;
+use crate::scenarios::preflight::inspect;
 use crate::site::Site;
 use crate::{clock, wait};
 

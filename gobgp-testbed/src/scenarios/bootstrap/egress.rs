@@ -11,7 +11,7 @@ use crate::parts::egress::{ALL_NODES, EGRESS, server};
 use crate::parts::kubeadm::{Kubeadm, POD_TIMEOUT};
 use crate::parts::node::BUSYBOX;
 use crate::parts::service::ADDRESSES;
-use crate::parts::witness::{PORT, SourceServer};
+use crate::parts::source_server::{PORT, SourceServer};
 use crate::scenarios::expect::print_timing;
 use crate::site::Site;
 use crate::{clock, wait};

@@ -8,7 +8,7 @@ use crate::lab::{VIP, VIP6, node_address, node_address6};
 use crate::parts::router::{Conf, Kind};
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::PREFIX6;
-use crate::scenarios::inspection::inspect;
+use crate::scenarios::preflight::inspect;
 use crate::scenarios::readme::blocks;
 use crate::site::{PREFIX, Site};
 

@@ -18,7 +18,7 @@ use crate::scenarios::TIMEOUT;
 use crate::scenarios::bfd::{FAST, peer_text};
 use crate::scenarios::control::Control;
 use crate::scenarios::expect::{Undo, Watch, print_timing};
-use crate::scenarios::inspection::inspect;
+use crate::scenarios::preflight::inspect;
 use crate::site::{PREFIX, Site};
 use crate::{clock, wait};
 

@@ -14,7 +14,7 @@ use crate::parts::router::{Conf, Kind};
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::control::Control;
 use crate::scenarios::expect::print_timing;
-use crate::scenarios::inspection::inspect;
+use crate::scenarios::preflight::inspect;
 use crate::site::{PREFIX, Site};
 use crate::{clock, wait};
 

@@ -11,7 +11,7 @@ use crate::outcome::timing;
 use crate::parts::probe::Probe;
 use crate::parts::responders::{Responders, longest};
 use crate::parts::router::Kind;
-use crate::parts::visitor::{ConnectionChange, PersistentClient, TrafficPattern};
+use crate::parts::tcp_traffic::{ConnectionChange, PersistentClient, TrafficPattern};
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::print_timing;
 use crate::site::Site;

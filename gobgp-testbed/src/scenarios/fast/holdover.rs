@@ -6,8 +6,8 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 
 use super::client::{Client, MAX_GAP};
+use super::fixture::{FailoverFixture, HANDOVER, wait_failover};
 use super::setups::{self, CONTROL_PLANE, NEIGHBORS, OTHER_VIP};
-use super::stage::{FailoverFixture, HANDOVER, wait_failover};
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::events::event;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 
 use super::client::Client;
-use super::stage::{FailoverFixture, status, wait_failover};
+use super::fixture::{FailoverFixture, status, wait_failover};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::fabric::{Attachment, Fabric, HostRouter, Layout, Leaf, Links, NodeAs};

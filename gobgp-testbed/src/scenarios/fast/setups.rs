@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use anyhow::Result;
 
 use super::client::Client;
-use super::stage::FailoverFixture;
+use super::fixture::FailoverFixture;
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::heartbeats::{self, Role};

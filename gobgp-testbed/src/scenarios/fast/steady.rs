@@ -10,8 +10,8 @@ use anyhow::{Context, Result, ensure};
 use socket2::{Domain, Protocol, Socket, Type};
 
 use super::client::{Client, MAX_GAP};
+use super::fixture::{EARLY, FailoverFixture, wait_failover};
 use super::setups::{self, NEIGHBORS};
-use super::stage::{EARLY, FailoverFixture, wait_failover};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::heartbeats::PORT;

@@ -5,8 +5,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 
 use super::client::{Client, MAX_GAP};
+use super::fixture::{EARLY, FailoverFixture, wait_failover};
 use super::setups::{self, CONTROL_PLANE, NEIGHBORS};
-use super::stage::{EARLY, FailoverFixture, wait_failover};
 use crate::cluster::Cluster;
 use crate::heartbeats::Role;
 use crate::lab::{Cut, Net, node_address, node_address6};

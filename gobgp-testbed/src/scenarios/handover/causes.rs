@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::crowd::Impact;
 use super::moves::HandoverFixture;
+use super::traffic::Impact;
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::host::capture;

@@ -12,7 +12,7 @@ use crate::heartbeats::{self, Role};
 use crate::lab::{Cut, Net, node_address};
 use crate::outcome::timing;
 use crate::parts::api::{LEASES, Lease};
-use crate::parts::contend::{CandidateConfig, Contender, Timing, Version};
+use crate::parts::client_go::{CandidateConfig, Contender, Timing, Version};
 use crate::parts::router::{Conf, Kind};
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;

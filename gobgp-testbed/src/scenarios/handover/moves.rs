@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 
 use super::causes::Cause;
-use super::crowd::{Impact, Traffic};
+use super::traffic::{Impact, Traffic};
 use crate::cluster::Cluster;
 use crate::lab::{VIP, VIP6, node_address, node_address6};
 use crate::outcome::timing;

@@ -2,14 +2,14 @@
 
 use anyhow::Result;
 
+use super::baseline;
 use super::causes::Cause;
-use super::control;
-use super::crowd::{Impact, is_unreachable};
 use super::document::{self, Sample};
 use super::moves::HandoverFixture;
+use super::traffic::{Impact, is_unreachable};
 use crate::cluster::Cluster;
 use crate::parts::router::Kind;
-use crate::parts::visitor::TrafficPattern;
+use crate::parts::tcp_traffic::TrafficPattern;
 use crate::site::{Site, check_tools};
 
 /// From so many on the figures are fit for the document.
@@ -29,7 +29,7 @@ pub fn handovers(times: u32) -> Result<()> {
     let mut samples = Vec::new();
     for kind in [Kind::Bird, Kind::Frr] {
         cluster.reset()?;
-        let impacts = control::replace(&mut cluster.site, kind, times, true)?;
+        let impacts = baseline::replace(&mut cluster.site, kind, times, true)?;
         // Of each change one toll a family.
         for (change, both) in (1..).zip(impacts.chunks(2)) {
             samples.extend(both.iter().map(|impact| sample(ROUTER_ALONE, kind, change, impact)));

@@ -14,7 +14,7 @@ use crate::parts::router::{Conf, Kind};
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::control::Control;
-use crate::scenarios::inspection::inspect;
+use crate::scenarios::preflight::inspect;
 use crate::site::PREFIX;
 use crate::{clock, paths, wait};
 

@@ -11,7 +11,7 @@ use crate::host::Host;
 use crate::outcome::timing;
 use crate::parts::egress::{ALL_NODES, AnnounceMode, EGRESS, EgressFixture, server, wait_sources};
 use crate::parts::pods::{Pod, set_endpoints};
-use crate::parts::witness::{self, Flow, PORT, SourceServer};
+use crate::parts::source_server::{self, Flow, PORT, SourceServer};
 use crate::scenarios::expect::Undo;
 
 const PORTS: &str = "kube-vip.io/egress-destination-ports";
@@ -106,7 +106,7 @@ fn stays_in_the_cluster(cluster: &Cluster, pod: &Pod, remote: &Pod, vips: [IpAdd
     let direct = [remote.addresses, of_node(1)].concat().into_iter().map(|address| SocketAddr::new(address, PORT));
     for target in direct.chain([SocketAddr::new(cluster_ip, 80)]) {
         wait::until(&format!("{target} to answer"), TIMEOUT, || {
-            witness::connect(&pod.host, target, Duration::from_secs(1))
+            source_server::connect(&pod.host, target, Duration::from_secs(1))
         })?;
     }
     let sources = &on_pod.take_sources() | &on_node.take_sources();
@@ -132,7 +132,8 @@ fn narrow(web: &Service, pod: &Pod, udp: &Flow, vips: [IpAddr; 2]) -> Result<()>
     annotate(web, &json!({PORTS: PORT.to_string()}))?;
     let expected = "expected up to 256 ports such as tcp:443,udp:5060,sctp:2905";
     web.wait_event(&format!("Warning Refused: {PORTS}: \"{PORT}\" is invalid and has no effect; {expected}"), TIMEOUT)?;
-    let sources = wait::until("replies", TIMEOUT, || Ok([witness::source(&pod.host, server()[0])?, udp.source(1)?]))?;
+    let sources =
+        wait::until("replies", TIMEOUT, || Ok([source_server::source(&pod.host, server()[0])?, udp.source(1)?]))?;
     ensure!(sources == [node4, v4], "a malformed annotation changed the sources to {sources:?}");
     annotate(web, &json!({PORTS: null}))
 }
@@ -161,7 +162,10 @@ pub(super) fn from_all_nodes(cluster: &mut Cluster) -> Result<()> {
 
     let is_dropped = |why: &str| {
         let has_no_answer = || {
-            ensure!(server().iter().all(|server| witness::source(&far.host, *server).is_err()), "the server answers");
+            ensure!(
+                server().iter().all(|server| source_server::source(&far.host, *server).is_err()),
+                "the server answers"
+            );
             Ok(())
         };
         wait::until(&format!("connections to be dropped {why}"), TIMEOUT, has_no_answer)
@@ -183,7 +187,7 @@ pub(super) fn from_all_nodes(cluster: &mut Cluster) -> Result<()> {
     cluster.site.lab.power_off(&n2)?;
     owner.kill();
     let target = SocketAddr::new(server()[0], PORT);
-    wait::until("a new connection", TIMEOUT, || witness::connect(&far.host, target, Duration::from_millis(50)))?;
+    wait::until("a new connection", TIMEOUT, || source_server::connect(&far.host, target, Duration::from_millis(50)))?;
     print_timing("new connections after the owner's power loss", clock::since(from));
     timing!(clock::since(from) < Duration::from_secs(4), "failover took {:?}", clock::since(from));
     wait_sources(&far, fixture.vips)?;
@@ -255,7 +259,7 @@ fn fits_the_tunnel(cluster: &Cluster, pod: &Pod, vips: [IpAddr; 2]) -> Result<()
     let filter = "chain input { type filter hook input priority 0; icmp type destination-unreachable drop; \
                   icmpv6 type packet-too-big drop; }";
     let filters = [Undo::table(&pod.host, filter)?, Undo::table(&cluster.site.lab.client, filter)?];
-    server().into_iter().try_for_each(|server| witness::transfer(&pod.host, server, 1))?;
+    server().into_iter().try_for_each(|server| source_server::transfer(&pod.host, server, 1))?;
     drop(filters);
     server().into_iter().zip(vips).try_for_each(|(server, vip)| wait_flow(&Flow::open(&pod.host, server)?, 4000, vip))
 }

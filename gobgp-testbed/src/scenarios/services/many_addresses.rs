@@ -6,7 +6,7 @@ use std::thread::sleep;
 use super::lan::lan_spec;
 use super::*;
 use crate::host::Host;
-use crate::parts::crowd::{self, Observer};
+use crate::parts::arp::{self, Observer};
 
 /// With up to this many Service addresses, a node binds each one on its interface.
 const FEW: usize = 64;
@@ -29,12 +29,12 @@ struct Clients {
 pub(super) fn many_addresses(cluster: &mut Cluster) -> Result<()> {
     let (api, host) = (cluster.api(1)?, cluster.site.host("neighbour", NEIGHBOR)?);
     host.ip(&format!("route replace {}/16 dev {}", Net::Data.v4(0), Net::Data.device()))?;
-    let (observer, all) = (Observer::start(&host, NEIGHBOR)?, (0..MANY).map(crowd::address).collect());
-    let clients = Clients { host, observer, all, pinged: [crowd::address(0).into(), Net::Data.v6(76).into()] };
+    let (observer, all) = (Observer::start(&host, NEIGHBOR)?, (0..MANY).map(arp::address).collect());
+    let clients = Clients { host, observer, all, pinged: [arp::address(0).into(), Net::Data.v6(76).into()] };
     let [_, six] = clients.pinged;
     let six = Service::create(&api, "six", &[(ADDRESSES, &six.to_string())], &json!({"ipFamilies": ["IPv6"]}))?;
     six.set_endpoints6("a", &[("n3", true, true)])?;
-    let create = |numbers: std::ops::Range<u32>| numbers.map(|n| crowd::service(&api, n)).collect::<Result<Vec<_>>>();
+    let create = |numbers: std::ops::Range<u32>| numbers.map(|n| arp::service(&api, n)).collect::<Result<Vec<_>>>();
     let few = u32::try_from(FEW)? - 1;
     create(0..few)?;
     let (n1, n2) = (cluster.site.node(1)?.clone(), cluster.site.node(2)?.clone());
@@ -169,8 +169,8 @@ impl Clients {
         self.observer.wait_owner(1, &self.all, TIMEOUT)?;
         let frozen = clock::now();
         owner.freeze()?;
-        let (first, _) = self.observer.wait_announced(2, &[crowd::address(0)], TIMEOUT)?;
-        let owners = self.observer.sweep(&[crowd::address(0)])?;
+        let (first, _) = self.observer.wait_announced(2, &[arp::address(0)], TIMEOUT)?;
+        let owners = self.observer.sweep(&[arp::address(0)])?;
         ensure!(!owners.contains_key(&1), "the frozen node still answers: {owners:?}");
         let rate = self.rate(Duration::from_secs(1))?;
         print_timing("takeover after freezing the owner", first.saturating_sub(frozen));

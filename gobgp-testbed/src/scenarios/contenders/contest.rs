@@ -11,7 +11,7 @@ use crate::cluster::Cluster;
 use crate::events::{Pattern, event, field};
 use crate::lab::node_address;
 use crate::parts::api::{LEASES, Lease};
-use crate::parts::contend::{CandidateConfig, Contender, Timing, Version};
+use crate::parts::client_go::{CandidateConfig, Contender, Timing, Version};
 use crate::parts::router::Router;
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;

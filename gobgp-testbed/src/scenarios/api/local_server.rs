@@ -10,7 +10,7 @@ use crate::cluster::Cluster;
 use crate::lab::node_address;
 use crate::outcome::timing;
 use crate::parts::apiserver::ApiServer;
-use crate::parts::heard::Update;
+use crate::parts::update_monitor::Update;
 use crate::scenarios::TIMEOUT;
 use crate::site::PREFIX;
 use crate::{clock, wait};

@@ -10,7 +10,7 @@ use crate::lab::{Lab, VIP, VIP6};
 use crate::outcome::timing;
 use crate::parts::probe::Probe;
 use crate::parts::router::Kind;
-use crate::parts::visitor::{ConnectionChange, PersistentClient, TcpAttempt, TcpProbe, TrafficPattern, serve};
+use crate::parts::tcp_traffic::{ConnectionChange, PersistentClient, TcpAttempt, TcpProbe, TrafficPattern, serve};
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
 

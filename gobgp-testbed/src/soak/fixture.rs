@@ -9,7 +9,7 @@ use anyhow::{Result, ensure};
 use serde_json::json;
 
 use super::cause::Injected;
-use super::judge;
+use super::dual_ownership;
 use super::network::Network;
 use super::options::Options;
 use super::plan::{Action, Round};
@@ -188,6 +188,6 @@ impl<'a> SoakFixture<'a> {
     fn owners(&self) -> Result<Vec<u8>> {
         self.nodes.all().try_for_each(Process::alive)?;
         let samples = self.network.samples(clock::now().saturating_sub(STABLE_FOR))?;
-        self.addresses.iter().map(|address| judge::sole_owner(&samples, *address)).collect()
+        self.addresses.iter().map(|address| dual_ownership::sole_owner(&samples, *address)).collect()
     }
 }

@@ -9,11 +9,11 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use serde_json::json;
 
-use super::figures::Measurements;
+use super::metrics::Measurements;
 use super::{idle, millis};
 use crate::cluster::Cluster;
 use crate::lab::Net;
-use crate::parts::crowd::{self, Observer};
+use crate::parts::arp::{self, Observer};
 use crate::parts::metallb;
 use crate::parts::service::SERVICES;
 use crate::process::Process;
@@ -50,13 +50,13 @@ pub(super) fn measure(cluster: &mut Cluster, _: &mut Measurements) -> Result<()>
     let (mut table, mut created) = (HEADER.to_owned(), 0);
     for size in SIZES {
         for number in created..size {
-            let name = crowd::service(&api, number)?.name;
+            let name = arp::service(&api, number)?.name;
             // MetalLB's controller would write the status.
-            let status = json!({"status": {"loadBalancer": {"ingress": [{"ip": crowd::address(number)}]}}});
+            let status = json!({"status": {"loadBalancer": {"ingress": [{"ip": arp::address(number)}]}}});
             api.merge(&format!("{SERVICES}/{name}/status"), &status)?;
         }
         created = size;
-        let addresses: Vec<Ipv4Addr> = (0..size).map(crowd::address).collect();
+        let addresses: Vec<Ipv4Addr> = (0..size).map(arp::address).collect();
         for program in [Program::Vipcast, Program::Metallb] {
             let row = row(cluster, &observer, program, &addresses).with_context(|| format!("{program:?}, {size}"))?;
             println!("  {row}");

@@ -4,11 +4,11 @@ use std::net::IpAddr;
 
 use anyhow::{Result, ensure};
 
-use super::duel::text;
+use super::contest::text;
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::{VIP, node_address};
-use crate::parts::contend::{CandidateConfig, Contender, Timing, Version};
+use crate::parts::client_go::{CandidateConfig, Contender, Timing, Version};
 use crate::parts::router::{Conf, Kind};
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;

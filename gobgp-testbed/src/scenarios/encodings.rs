@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 
 use super::bfd::peer_text;
 use super::conformance::{AS, NUMBER, open_with};
-use super::onlookers::read;
+use super::decoders::read;
 use super::unnumbered::link_local;
 use super::{Run, Scenario, TIMEOUT};
 use crate::host::Host;

@@ -3,7 +3,7 @@
 use super::lan::{lan_spec, owners, wait_owner};
 use super::*;
 use crate::outcome::timing;
-use crate::parts::contend::{CandidateConfig, Contender, Timing, Version};
+use crate::parts::client_go::{CandidateConfig, Contender, Timing, Version};
 use crate::scenarios::control::Control;
 
 /// Three nodes that bind a Service's address, so that it answers pings, and a client that asks all the while.

@@ -10,9 +10,9 @@ use anyhow::{Context, Result, ensure};
 
 use super::LIMIT;
 use super::case::Case;
-use super::contestant::Subject;
 use super::routers::{Routers, Topology};
 use super::samples::Sample;
+use super::subject::Subject;
 use crate::bench::TIMEOUT;
 use crate::cluster::Cluster;
 use crate::heartbeats::{self, Role};

@@ -17,7 +17,7 @@ use crate::parts::vipcast::Spec;
 use crate::process::Process;
 use crate::scenarios::control::Control;
 use crate::scenarios::expect::print_timing;
-use crate::scenarios::inspection::inspect;
+use crate::scenarios::preflight::inspect;
 use crate::scenarios::{Run, Scenario, TIMEOUT};
 use crate::site::Site;
 use crate::{clock, lan, paths, wait};

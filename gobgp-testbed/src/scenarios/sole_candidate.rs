@@ -9,7 +9,7 @@ use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::lab::{VIP, node_address};
 use crate::outcome::timing;
-use crate::parts::contend::{CandidateConfig, Contender, Timing, Version};
+use crate::parts::client_go::{CandidateConfig, Contender, Timing, Version};
 use crate::parts::router::{Conf, Kind};
 use crate::scenarios::expect::print_timing;
 use crate::site::PREFIX;

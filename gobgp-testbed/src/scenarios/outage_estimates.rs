@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::hard::{expect_outage_within, outages};
+use super::node_failure::{expect_outage_within, outages};
 use super::pair::{self, Pair};
 use super::{Run, Scenario, TIMEOUT};
 use crate::clock;

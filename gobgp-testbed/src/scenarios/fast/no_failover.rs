@@ -8,9 +8,9 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 
 use super::client::Client;
+use super::fixture::FailoverFixture;
 use super::racks::Racks;
 use super::setups;
-use super::stage::FailoverFixture;
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::fabric::{Fabric, Layout};
@@ -18,7 +18,7 @@ use crate::heartbeats::Role;
 use crate::host::Host;
 use crate::lab::{Net, VIP};
 use crate::parts::router::{Conf, Kind};
-use crate::parts::visitor;
+use crate::parts::tcp_traffic;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::print_timing;
 
@@ -159,7 +159,7 @@ struct Echo(BufReader<TcpStream>);
 
 impl Echo {
     fn connect(client: &Host) -> Result<Self> {
-        let server = SocketAddr::from((VIP, visitor::PORT));
+        let server = SocketAddr::from((VIP, tcp_traffic::PORT));
         let mut stream = client.in_namespace(|| Ok(TcpStream::connect_timeout(&server, TIMEOUT)?))?;
         stream.set_read_timeout(Some(TIMEOUT))?;
         // Selects the echo service, which first sends the node's name.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 
-use super::crowd::{Impact, Traffic};
+use super::traffic::{Impact, Traffic};
 use crate::clock;
 use crate::lab::{NODE_AS, Net, VIP, VIP6, node_address, node_address6};
 use crate::parts::router::{Conf, Kind, Neighbor, Router};
