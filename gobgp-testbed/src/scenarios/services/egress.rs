@@ -138,6 +138,15 @@ fn narrow(web: &Service, pod: &Pod, udp: &Flow, vips: [IpAddr; 2]) -> Result<()>
     annotate(web, &json!({PORTS: null}))
 }
 
+/// Waits until the pod reaches the server in neither address family.
+fn wait_dropped(pod: &Pod, why: &str) -> Result<()> {
+    wait::until(&format!("connections to be dropped {why}"), TIMEOUT, || {
+        let dropped = server().iter().all(|server| source_server::source(&pod.host, *server).is_err());
+        ensure!(dropped, "the server answers");
+        Ok(())
+    })
+}
+
 /// Forwarding to the owner, in BGP mode.
 pub(super) fn from_all_nodes(cluster: &mut Cluster) -> Result<()> {
     let fixture = EgressFixture::start(cluster, AnnounceMode::Bgp)?;
@@ -160,23 +169,13 @@ pub(super) fn from_all_nodes(cluster: &mut Cluster) -> Result<()> {
     avoids_kubespan_marks([&n2, &n3], &far, fixture.vips)?;
     restores_removed_state(&n3, &far, fixture.vips)?;
 
-    let is_dropped = |why: &str| {
-        let has_no_answer = || {
-            ensure!(
-                server().iter().all(|server| source_server::source(&far.host, *server).is_err()),
-                "the server answers"
-            );
-            Ok(())
-        };
-        wait::until(&format!("connections to be dropped {why}"), TIMEOUT, has_no_answer)
-    };
     annotate(&web, &json!({SELECTOR: "missing"}))?;
-    is_dropped("without an owner")?;
+    wait_dropped(&far, "without an owner")?;
     annotate(&web, &json!({SELECTOR: null}))?;
     wait_host(&web, 2)?;
     wait_sources(&far, fixture.vips)?;
     forwarder.kill();
-    is_dropped("while vipcast is down")?;
+    wait_dropped(&far, "while vipcast is down")?;
     forwarder = fixture.vipcast(cluster, 3)?;
     wait_sources(&far, fixture.vips)?;
 
