@@ -130,13 +130,13 @@ impl Backend {
                 return Ok(cluster.lease()?.map_or_else(String::new, |lease| lease.holder().to_owned()));
             }
         };
-        let ask = |node: &Host| {
+        let query = |node: &Host| {
             let socket = socket("vipcast", node).display().to_string();
             let output = node.exec(paths::vipcast().ok()?, &["status", "--json", "--controlSocket", &socket]).ok()?;
             let output: Value = serde_json::from_str(&output).ok()?;
             Some(output.pointer("/leadership/holder")?.as_str()?.to_owned())
         };
-        Ok(site.lab.nodes.iter().find_map(ask).unwrap_or_default())
+        Ok(site.lab.nodes.iter().find_map(query).unwrap_or_default())
     }
 }
 

@@ -134,8 +134,8 @@ fn expect_stable(trials: &mut [Trial]) -> Result<()> {
         trial.process.alive()?;
         let (output, can_establish) = (trial.process.output(), trial.cell.md5.can_establish());
         let ups = trial.process.logged(&event("session_state").field("to", "Established")).len();
-        let stayed = if ups == usize::from(can_establish) { Ok(()) } else { Err(anyhow!("came up {ups} times")) };
-        trial.check("stays", stayed);
+        let stable = if ups == usize::from(can_establish) { Ok(()) } else { Err(anyhow!("came up {ups} times")) };
+        trial.check("stays", stable);
         let silent = can_establish || output.contains(MD5_TIMEOUT_MESSAGE);
         trial.check("finds silence", if silent { Ok(()) } else { Err(anyhow!("the expected log line is missing")) });
     }
@@ -147,10 +147,10 @@ fn expect_graceful_shutdown(router: &Router, trials: &mut [Trial]) -> Result<()>
     // Stop a few at a time, because the update is short-lived and polling is slow.
     for some in trials.chunks_mut(8) {
         some.iter().try_for_each(|trial| trial.process.term())?;
-        let told = clock::now();
+        let signalled = clock::now();
         for trial in some.iter_mut().filter(|trial| trial.cell.md5.can_establish()) {
             for prefix in trial.cell.prefixes() {
-                let changed = wait::until("the change", CHANGED_FOR.saturating_sub(clock::since(told)), || {
+                let changed = wait::until("the change", CHANGED_FOR.saturating_sub(clock::since(signalled)), || {
                     trial.cell.expect_updated_route(router, &prefix)
                 });
                 trial.check("changes", changed);

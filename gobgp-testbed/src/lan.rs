@@ -203,7 +203,7 @@ pub struct Lan<'a> {
     speakers: BTreeMap<u8, Process>,
     neighbor: Host,
     monitor: AddressMonitor,
-    _asks_anew: Option<Process>,
+    _arp_flusher: Option<Process>,
 }
 
 impl<'a> Lan<'a> {
@@ -214,14 +214,14 @@ impl<'a> Lan<'a> {
     pub fn start(cluster: &'a mut Cluster, speaker: Speaker, more: Vec<(&'static str, String)>) -> Result<Self> {
         cluster.site.router_host(Kind::Bird)?;
         let neighbor = cluster.site.host("neighbour", NEIGHBOR)?;
-        let _asks_anew = if speaker.binds() {
+        let _arp_flusher = if speaker.binds() {
             None
         } else {
             metallb::prepare(cluster, vip())?;
             Some(forget(&neighbor)?)
         };
         let monitor = AddressMonitor::watch(&cluster.site.lab)?;
-        let mut lan = Self { cluster, speaker, more, speakers: BTreeMap::new(), neighbor, monitor, _asks_anew };
+        let mut lan = Self { cluster, speaker, more, speakers: BTreeMap::new(), neighbor, monitor, _arp_flusher };
         for number in 1..=3 {
             lan.start_speaker(number)?;
             if lan.speaker.has_lease() {
@@ -313,7 +313,7 @@ impl<'a> Lan<'a> {
     ///
     /// # Errors
     /// If the wait times out.
-    pub fn settle(&self, led: Duration) -> Result<u8> {
+    pub fn settle(&self, min_tenure: Duration) -> Result<u8> {
         if !self.speaker.binds() {
             return self.wait_one_answering();
         }
@@ -332,7 +332,7 @@ impl<'a> Lan<'a> {
             let holder = self.cluster.wait_leader(Duration::ZERO)?;
             ensure!(owner == holder, "n{holder} holds the lease, n{owner} has the address");
             let since = clock::wall().saturating_sub(lease.time("acquireTime")?);
-            ensure!(since >= led, "n{holder} has held the lease for {since:?}");
+            ensure!(since >= min_tenure, "n{holder} has held the lease for {since:?}");
             Ok(holder)
         })
     }

@@ -80,8 +80,8 @@ fn command(args: &[String]) -> Result<ExitCode> {
         ["clean"] => run::clean()?,
         // Internal commands that the testbed runs as child processes.
         ["work", dir] => scenarios::work(std::path::Path::new(dir))?,
-        ["healthz", orders] => parts::healthz::helper(orders)?,
-        ["slow", orders] => parts::delay_proxy::helper(orders)?,
+        ["healthz", control_file] => parts::healthz::helper(control_file)?,
+        ["slow", control_file] => parts::delay_proxy::helper(control_file)?,
         ["metal", dir, certificate, key, port] => parts::metal::helper(dir, certificate, key, port)?,
         ["exabgp-log", file] => parts::exabgp::helper(file)?,
         ["load-server", port] => parts::load::server(port.parse()?)?,

@@ -106,9 +106,9 @@ impl Drop for Run {
 /// # Errors
 /// If something cannot be removed.
 pub fn reap(id: &str) -> Result<()> {
-    let mut told = Vec::new();
-    std::io::stdin().read_to_end(&mut told)?;
-    if told != CLEAN_EXIT {
+    let mut message = Vec::new();
+    std::io::stdin().read_to_end(&mut message)?;
+    if message != CLEAN_EXIT {
         take_down(id, false)?;
         eprintln!("testbed: the run ended early; its namespaces, processes and files are removed");
     }

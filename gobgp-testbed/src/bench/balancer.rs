@@ -137,8 +137,8 @@ fn table(rows: &[Row]) -> Result<String> {
         let of = |load| median(row.rates.get(load).map_or(&[][..], Vec::as_slice));
         let memory = row.memory.map_or_else(|| "–".to_owned(), |(idle, before)| format!("{idle:.0} ({before:.0})"));
         let cost = if row.memory.is_some() { format!("{:.2}", median(&row.cost)) } else { "–".to_owned() };
-        let (connections, questions, bytes) = (of("connections"), of("questions"), of("bytes") / 1e9);
-        writeln!(text, "| {name} | {connections:.0} | {questions:.0} | {bytes:.2} | {cost} | {memory} |")?;
+        let (connections, requests, bytes) = (of("connections"), of("questions"), of("bytes") / 1e9);
+        writeln!(text, "| {name} | {connections:.0} | {requests:.0} | {bytes:.2} | {cost} | {memory} |")?;
     }
     Ok(text)
 }

@@ -67,8 +67,8 @@ pub(super) const HOLDS: [u16; 4] = [3, 9, 90, 0];
 /// All sessions of one router: where keys fit with every hold time, where they do not with one.
 pub(super) fn cells() -> Vec<Cell> {
     let keyed = [Md5::None, Md5::Right].into_iter().flat_map(|md5| HOLDS.map(|hold| (md5, hold)));
-    let unfit = [Md5::Wrong, Md5::OnlyUs, Md5::OnlyRouter].into_iter().map(|md5| (md5, 9));
-    let columns: Vec<(Md5, u16)> = keyed.chain(unfit).collect();
+    let mismatched = [Md5::Wrong, Md5::OnlyUs, Md5::OnlyRouter].into_iter().map(|md5| (md5, 9));
+    let columns: Vec<(Md5, u16)> = keyed.chain(mismatched).collect();
     let rows = [false, true].into_iter().flat_map(|v6| {
         [(false, false), (false, true), (true, false), (true, true)]
             .map(|(internal, multihop)| (v6, internal, multihop))

@@ -115,13 +115,13 @@ impl ApiServer {
     /// # Errors
     /// If the shell cannot be started.
     pub fn watch_ready(&self) -> Result<ReadyWatch> {
-        let ask = format!(
+        let request = format!(
             "until curl -s --max-time 0.5 --cacert {} https://{}:{PORT}/readyz | grep -qx ok; do sleep 0.01; done; \
              cut -d' ' -f1 /proc/uptime",
             self.ca, self.address
         );
         let process = self.host.spawn("readyz", Path::new("/bin/sh"), |command| {
-            command.args(["-c", &ask]);
+            command.args(["-c", &request]);
         })?;
         Ok(ReadyWatch { process })
     }

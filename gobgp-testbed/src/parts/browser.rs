@@ -30,8 +30,11 @@ const ANSWER: &str = "drawn in ";
 pub fn width(host: &Host, page: &str, window: u32) -> Result<u32> {
     let file = host.file("page.html");
     let page = page.replace('&', "&amp;").replace('"', "&quot;");
-    let say = format!("document.body.append('{ANSWER}' + this.contentDocument.documentElement.scrollWidth)");
-    fs::write(&file, format!("<!doctype html><iframe width={window} onload=\"{say}\" srcdoc=\"{page}\"></iframe>"))?;
+    let report_width = format!("document.body.append('{ANSWER}' + this.contentDocument.documentElement.scrollWidth)");
+    fs::write(
+        &file,
+        format!("<!doctype html><iframe width={window} onload=\"{report_width}\" srcdoc=\"{page}\"></iframe>"),
+    )?;
     let drawn = run(host, &["--dump-dom", &format!("file://{}", file.display())])?;
     let width = drawn.rsplit(ANSWER).next().and_then(|rest| rest.split('<').next()?.trim().parse().ok());
     width.with_context(|| format!("it was not drawn: {drawn}"))

@@ -30,7 +30,7 @@ const PIECE: usize = 64 * 1024;
 #[derive(Debug)]
 pub struct DelayProxy {
     _process: Process,
-    orders: PathBuf,
+    control_file: PathBuf,
 }
 
 impl DelayProxy {
@@ -39,10 +39,10 @@ impl DelayProxy {
     /// # Errors
     /// If the helper cannot be started.
     pub fn start(node: &Host) -> Result<Self> {
-        let orders = node.file("slow.order");
-        fs::write(&orders, "0")?;
+        let control_file = node.file("slow.order");
+        fs::write(&control_file, "0")?;
         let process = node.spawn("slow", &paths::current_exe()?, |command| {
-            command.arg("slow").arg(&orders);
+            command.arg("slow").arg(&control_file);
         })?;
         process.log().wait_line(process.start_offset(), &["listening"], Duration::from_secs(5)).context(SetupFailed)?;
         node.nft(&format!(
@@ -50,7 +50,7 @@ impl DelayProxy {
              tcp flags & (syn|ack) == syn meta mark != {MARK} redirect to :{PORT}; }}; }}",
             apiserver::PORT
         ))?;
-        Ok(Self { _process: process, orders })
+        Ok(Self { _process: process, control_file })
     }
 
     /// Sets the delay between each request and its response.
@@ -59,9 +59,9 @@ impl DelayProxy {
     /// If the file cannot be written.
     pub fn set_delay(&self, delay: Duration) -> Result<()> {
         // Replace the file atomically.
-        let new = self.orders.with_extension("new");
+        let new = self.control_file.with_extension("new");
         fs::write(&new, delay.as_millis().to_string())?;
-        fs::rename(new, &self.orders).context("failed to give the order")
+        fs::rename(new, &self.control_file).context("failed to give the order")
     }
 }
 
@@ -69,18 +69,18 @@ impl DelayProxy {
 ///
 /// # Errors
 /// If the port is in use.
-pub fn helper(orders: &str) -> Result<()> {
+pub fn helper(control_file: &str) -> Result<()> {
     let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, PORT))?;
     println!("listening");
     for stream in listener.incoming() {
-        let (stream, orders) = (stream?, PathBuf::from(orders));
+        let (stream, control_file) = (stream?, PathBuf::from(control_file));
         // A failed connection affects only its client and server.
-        thread::spawn(move || drop(forward(stream, &orders)));
+        thread::spawn(move || drop(forward(stream, &control_file)));
     }
     Ok(())
 }
 
-fn forward(mut client: TcpStream, orders: &Path) -> Result<()> {
+fn forward(mut client: TcpStream, control_file: &Path) -> Result<()> {
     let target = SockRef::from(&client).original_dst_v4()?;
     let socket = Socket::new(Domain::IPV4, Type::STREAM, None)?;
     socket.set_mark(MARK)?;
@@ -98,7 +98,7 @@ fn forward(mut client: TcpStream, orders: &Path) -> Result<()> {
         if length == 0 {
             return Ok(server.shutdown(Shutdown::Write)?);
         }
-        let delay = Duration::from_millis(fs::read_to_string(orders)?.parse()?);
+        let delay = Duration::from_millis(fs::read_to_string(control_file)?.parse()?);
         // A request may arrive in several segments. The delay starts at the first.
         due.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert_with(|| clock::now() + delay);
         server.write_all(piece.get(..length).unwrap_or_default())?;

@@ -53,7 +53,7 @@ impl Response {
 #[derive(Debug)]
 pub struct Healthz {
     process: Process,
-    orders: PathBuf,
+    control_file: PathBuf,
 }
 
 impl Healthz {
@@ -62,13 +62,13 @@ impl Healthz {
     /// # Errors
     /// If the helper cannot be started.
     pub fn start(host: &Host, response: Response) -> Result<Self> {
-        let orders = host.file("healthz.order");
-        fs::write(&orders, response.as_str())?;
+        let control_file = host.file("healthz.order");
+        fs::write(&control_file, response.as_str())?;
         let process = host.spawn("healthz", &paths::current_exe()?, |command| {
-            command.arg("healthz").arg(&orders);
+            command.arg("healthz").arg(&control_file);
         })?;
         process.log().wait_line(process.start_offset(), &["listening"], Duration::from_secs(5)).context(SetupFailed)?;
-        Ok(Self { process, orders })
+        Ok(Self { process, control_file })
     }
 
     /// The URL for vipcast's health check.
@@ -83,9 +83,9 @@ impl Healthz {
     /// If the file cannot be written.
     pub fn set(&self, response: Response) -> Result<()> {
         // Replace the file atomically.
-        let new = self.orders.with_extension("new");
+        let new = self.control_file.with_extension("new");
         fs::write(&new, response.as_str())?;
-        fs::rename(new, &self.orders).context("failed to give the order")
+        fs::rename(new, &self.control_file).context("failed to give the order")
     }
 
     /// How many connections were made and how many requests answered so far.
@@ -101,18 +101,18 @@ impl Healthz {
 ///
 /// # Errors
 /// If the port is in use.
-pub fn helper(orders: &str) -> Result<()> {
+pub fn helper(control_file: &str) -> Result<()> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, PORT))?;
     println!("listening");
     for stream in listener.incoming() {
-        let (stream, orders) = (stream?, orders.to_owned());
+        let (stream, control_file) = (stream?, control_file.to_owned());
         println!("connection");
-        thread::spawn(move || serve(&stream, Path::new(&orders)));
+        thread::spawn(move || serve(&stream, Path::new(&control_file)));
     }
     Ok(())
 }
 
-fn serve(stream: &TcpStream, orders: &Path) -> Result<()> {
+fn serve(stream: &TcpStream, control_file: &Path) -> Result<()> {
     let mut lines = BufReader::new(stream).lines();
     loop {
         // Requests have no body.
@@ -123,7 +123,7 @@ fn serve(stream: &TcpStream, orders: &Path) -> Result<()> {
             }
         }
         let (status, body) = loop {
-            match decide(orders)? {
+            match decide(control_file)? {
                 Some(response) => break response,
                 None => thread::sleep(Duration::from_millis(50)),
             }
@@ -138,11 +138,11 @@ fn serve(stream: &TcpStream, orders: &Path) -> Result<()> {
 }
 
 /// The status and body, or `None` for no response.
-fn decide(orders: &Path) -> Result<Option<(&'static str, &'static str)>> {
+fn decide(control_file: &Path) -> Result<Option<(&'static str, &'static str)>> {
     static COUNT: AtomicU64 = AtomicU64::new(0);
     const GOOD: (&str, &str) = ("200 OK", "ok");
     const BAD: (&str, &str) = ("500 Internal Server Error", "[+]ping ok\n[-]etcd failed: reason withheld\n");
-    let word = fs::read_to_string(orders)?;
+    let word = fs::read_to_string(control_file)?;
     Ok(match Response::ALL.into_iter().find(|response| response.as_str() == word).context("no such order")? {
         Response::Healthy => Some(GOOD),
         Response::Unhealthy => Some(BAD),

@@ -30,9 +30,9 @@ pub fn server(port: u16) -> Result<()> {
         let Ok(mut stream) = stream else { continue };
         thread::Builder::new().stack_size(STACK).spawn(move || {
             let _ = stream.set_nodelay(true);
-            let mut question = [0; REQUEST_SIZE];
-            while stream.read_exact(&mut question).is_ok() {
-                if question.first() == Some(&BULK_REQUEST) {
+            let mut request = [0; REQUEST_SIZE];
+            while stream.read_exact(&mut request).is_ok() {
+                if request.first() == Some(&BULK_REQUEST) {
                     let zeros = vec![0; BULK];
                     while stream.write_all(&zeros).is_ok() {}
                 }

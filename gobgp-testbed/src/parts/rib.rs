@@ -60,8 +60,8 @@ impl Rib {
         wait::until("gobgp monitor to report changes", Duration::from_secs(10), || {
             host.exec(&gobgp, &["global", "rib", "add", MARKER])?;
             host.exec(&gobgp, &["global", "rib", "del", MARKER])?;
-            let told = self.changes().iter().any(|change| change.prefix == MARKER && change.gone);
-            told.then_some(()).context("no update yet")
+            let seen = self.changes().iter().any(|change| change.prefix == MARKER && change.gone);
+            seen.then_some(()).context("no update yet")
         })
     }
 

@@ -86,7 +86,7 @@ pub enum Event {
     /// The other side ended the connection.
     End(End),
     /// Nothing, for as long as it was waited for.
-    Silence,
+    Timeout,
 }
 
 /// How the other side ended the connection.
@@ -178,7 +178,7 @@ impl Session {
             }
             let left = within.saturating_sub(clock::since(start));
             if left.is_zero() {
-                return Ok(Event::Silence);
+                return Ok(Event::Timeout);
             }
             self.stream.set_read_timeout(Some(left.max(Duration::from_millis(1))))?;
             let mut chunk = [0; 65536];
@@ -229,7 +229,7 @@ impl Session {
             match self.next(within.saturating_sub(clock::since(start)))? {
                 Event::Message(message) => messages.push(message),
                 Event::End(end) => return Ok((messages, end)),
-                Event::Silence => bail!("the connection did not end within {within:.1?}; {messages:?} came"),
+                Event::Timeout => bail!("the connection did not end within {within:.1?}; {messages:?} came"),
             }
         }
     }

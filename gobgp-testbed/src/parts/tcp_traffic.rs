@@ -290,9 +290,9 @@ pub fn run_persistent_client(target: IpAddr, pattern: &str) -> Result<()> {
         match connect(target, pattern.as_bytes()).1 {
             Ok((mut stream, name)) => {
                 print_line(&format!("with {} {name}", clock::now().as_nanos()));
-                let mut heard = [0; 64];
+                let mut buffer = [0; 64];
                 let ended = loop {
-                    match stream.read(&mut heard) {
+                    match stream.read(&mut buffer) {
                         Ok(0) => break "closed".to_owned(),
                         Ok(_) => {}
                         Err(error) => break describe_error(&error),
@@ -315,7 +315,7 @@ fn connect(target: IpAddr, pattern: &[u8]) -> (Option<Duration>, Result<(TcpStre
         Err(error) => return (None, Err(format!("connect: {}", describe_error(&error)))),
     };
     let connected = clock::now();
-    let talk = || -> std::io::Result<(TcpStream, String)> {
+    let exchange = || -> std::io::Result<(TcpStream, String)> {
         stream.set_read_timeout(Some(TIMEOUT))?;
         stream.write_all(pattern)?;
         let mut name = String::new();
@@ -327,7 +327,7 @@ fn connect(target: IpAddr, pattern: &[u8]) -> (Option<Duration>, Result<(TcpStre
         stream.set_read_timeout(None)?;
         Ok((stream, name.trim().to_owned()))
     };
-    (Some(connected), talk().map_err(|error| describe_error(&error)))
+    (Some(connected), exchange().map_err(|error| describe_error(&error)))
 }
 
 fn describe_error(error: &std::io::Error) -> String {

@@ -40,13 +40,13 @@ impl UpdateMonitor {
         let process = router.host().spawn("heard", &cached("gobgp")?, |command| {
             command.args(["-j", "-p", API_PORT, "monitor", "adj-in", "--current"]);
         })?;
-        let heard = Self { process, prefix: prefix.to_owned() };
+        let monitor = Self { process, prefix: prefix.to_owned() };
         wait::until("the initial table dump", Duration::from_secs(10), || {
-            let updates = heard.updates()?;
+            let updates = monitor.updates()?;
             ensure!(updates.len() >= active, "{updates:?}");
             Ok(())
         })?;
-        Ok(heard)
+        Ok(monitor)
     }
 
     /// All updates so far.

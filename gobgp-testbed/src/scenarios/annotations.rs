@@ -124,10 +124,10 @@ fn waits_for_annotations(cluster: &mut Cluster) -> Result<()> {
     let gobgpd = router(cluster, Kind::Gobgpd, node_address(1), Some(SECRET))?;
     let spec = spec(cluster)?;
     let vipcast = cluster.site.vipcast(1, &spec)?;
-    let nobody = "no Node is named n1 or has the label kubernetes.io/hostname=n1; set --nodeName (vip_nodename) to the \
+    let no_node_error = "no Node is named n1 or has the label kubernetes.io/hostname=n1; set --nodeName (vip_nodename) to the \
                   name of this Node";
-    wait_waiting(&vipcast, nobody)?;
-    status_of_waiting(&Control::of(cluster.site.node(1)?), began, nobody)?;
+    wait_waiting(&vipcast, no_node_error)?;
+    status_of_waiting(&Control::of(cluster.site.node(1)?), began, no_node_error)?;
 
     create(cluster, "n1", "n1")?;
     let all = [missing("node-asn", "0"), missing("src-ip", "0"), missing("peer-ip", "N"), missing("peer-asn", "0")];

@@ -139,7 +139,7 @@ fn byte_by_byte(site: &mut Site) -> Result<()> {
         endless.send(&[octets.next().unwrap_or_default()])?;
         match endless.next(Duration::from_millis(100))? {
             Event::Message(message) if message.bytes != KEEPALIVE => break message,
-            Event::Message(_) | Event::Silence => {}
+            Event::Message(_) | Event::Timeout => {}
             Event::End(end) => anyhow::bail!("the connection ended by {end:?}"),
         }
         ensure!(clock::since(start) < TIMEOUT * 2, "the session is still up");

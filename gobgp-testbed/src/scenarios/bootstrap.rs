@@ -169,7 +169,7 @@ fn only_the_first(cluster: &mut Cluster) -> Result<&mut ApiServer> {
 }
 
 /// Nothing bound on the node, nothing in the router.
-fn expect_silence(cluster: &Cluster, router: &Router, number: u8) -> Result<()> {
+fn expect_not_announced(cluster: &Cluster, router: &Router, number: u8) -> Result<()> {
     cluster.site.node(number)?.expect_address("lo", IpAddr::V4(VIP), false)?;
     let paths = router.paths(PREFIX)?;
     ensure!(paths.is_empty(), "{} has {paths:?}", router.kind());
@@ -202,7 +202,7 @@ fn before_the_api(cluster: &mut Cluster) -> Result<()> {
     kubeadm.write(cluster, "admin.conf", &masters)?;
     vipcast.wait_log(&event("api_endpoints").field_has("endpoints", "https://127.0.0.1:6443"), TIMEOUT)?;
     vipcast.wait_log(&event("api_call_failed").field_has("endpoint", "https://127.0.0.1:6443"), TIMEOUT)?;
-    expect_silence(cluster, &bird, 1)?;
+    expect_not_announced(cluster, &bird, 1)?;
 
     let first = server(cluster, 1)?;
     first.restart()?;

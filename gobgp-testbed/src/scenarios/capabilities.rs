@@ -43,8 +43,8 @@ fn lacking(site: &mut Site) -> Result<()> {
         let peers = status.pointer("/peers").and_then(Value::as_array).cloned().unwrap_or_default();
         let errors: Vec<&str> =
             peers.iter().filter_map(|peer| peer.get("last_error").and_then(Value::as_str)).collect();
-        let says = |fragments: &str| errors.iter().filter(|error| error.contains(fragments)).count();
-        ensure!((errors.len(), says(needs), says(denied)) == (2, 1, 1), "{errors:#?}");
+        let count_errors = |fragments: &str| errors.iter().filter(|error| error.contains(fragments)).count();
+        ensure!((errors.len(), count_errors(needs), count_errors(denied)) == (2, 1, 1), "{errors:#?}");
         Ok(())
     })
 }

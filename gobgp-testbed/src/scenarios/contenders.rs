@@ -105,10 +105,10 @@ fn vipcast_dies(cluster: &mut Cluster, contests: &mut [Contest]) -> Result<()> {
     }
     contests.iter_mut().try_for_each(Contest::kill_vipcast)?;
     for (contest, outage) in contests.iter().zip(take_over(cluster, contests, |_| IDENTITY.to_owned())?) {
-        let (lease, look) = (contest.timing.lease(), contest.timing.max_poll_interval());
+        let (lease, poll_interval) = (contest.timing.lease(), contest.timing.max_poll_interval());
         contest.print_timing("vipcast killed -9 -> contender takes the lease this long after its last renewal", outage);
         ensure!(outage + MAX_CLOCK_LEAD >= lease, "a {lease:?} lease was taken after only {outage:?}");
-        timing!(outage < lease + look + SLACK, "a {lease:?} lease was taken after {outage:?}");
+        timing!(outage < lease + poll_interval + SLACK, "a {lease:?} lease was taken after {outage:?}");
         contest.contender()?.wait_event("started leading", TIMEOUT)?;
         contest.expect_no_route()?;
     }

@@ -220,12 +220,12 @@ pub(super) fn with(mut value: Value, fields: Value) -> Value {
 
 /// A VIP as the document has it where these have it.
 pub(super) fn vip(address: &str, to: &[Kind]) -> Value {
-    let told = |kind: &Kind| json!({"peer": format!("{}:179", kind.address()), "since": MASKED});
+    let established = |kind: &Kind| json!({"peer": format!("{}:179", kind.address()), "since": MASKED});
     json!({
         "address": address,
         "wanted": true,
         "bound": true,
-        "announced_to": to.iter().map(told).collect::<Vec<_>>(),
+        "announced_to": to.iter().map(established).collect::<Vec<_>>(),
         "withdrawing_from": [],
         "why_not": null,
     })
@@ -372,8 +372,8 @@ fn shutdown_message(site: &mut Site) -> Result<()> {
     control.wait(began, "/peers/0", &with_bfd)?;
     bird.shut_down(node_address(1), WHY)?;
     let text = format!("Cease/Administrative Shutdown (6/2): \"{WHY}\"");
-    let heard = json!({"at": MASKED, "text": text});
-    let document = control.wait(began, "/peers/0/last_received", &heard)?;
+    let received = json!({"at": MASKED, "text": text});
+    let document = control.wait(began, "/peers/0/last_received", &received)?;
     ensure!(!bird.session(node_address(1))?.established, "the session is up");
     let down = json!({"at": MASKED, "text": format!("received NOTIFICATION: {text}")});
     let peer = document.pointer("/peers/0").context("no peer")?;

@@ -90,23 +90,23 @@ fn healthz(site: &mut Site) -> Result<()> {
     let bird = site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let vipcast = site.vipcast(1, &site.spec(1, &[&bird]).env("health_check_port", PORT))?;
     bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
-    let ask = |address: &str, path: &str| {
+    let query = |address: &str, path: &str| {
         let url = format!("http://{address}:{PORT}{path}");
         node.exec("curl", &["-sS", "--max-time", "1", "-w", " %{http_code}", &url])
     };
     for address in ["127.0.0.1", "[::1]", "10.77.0.11"] {
-        let output = ask(address, "/healthz")?;
+        let output = query(address, "/healthz")?;
         ensure!(output == "OK\n 200", "{address}: {output:?}");
     }
-    let output = ask("127.0.0.1", "/metrics")?;
+    let output = query("127.0.0.1", "/metrics")?;
     ensure!(output.ends_with(" 404"), "{output:?}");
     vipcast.freeze()?;
-    ensure!(ask("127.0.0.1", "/healthz").is_err(), "a frozen process answered");
+    ensure!(query("127.0.0.1", "/healthz").is_err(), "a frozen process answered");
     vipcast.thaw()?;
     // A crowd that connects and says nothing.
     let connect = |_| Ok(std::net::TcpStream::connect(("127.0.0.1", PORT))?);
     let idle: Vec<_> = node.in_namespace(|| (0..100).map(connect).collect::<Result<_>>())?;
-    let output = ask("127.0.0.1", "/healthz")?;
+    let output = query("127.0.0.1", "/healthz")?;
     ensure!(output == "OK\n 200", "in a crowd: {output:?}");
     vipcast.terminate(TIMEOUT)?;
     drop(idle);

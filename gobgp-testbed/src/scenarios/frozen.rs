@@ -98,36 +98,36 @@ fn supervised(site: &mut Site) -> Result<()> {
     let path = site.node(1)?.file("notify.sock");
     let socket = UnixDatagram::bind(&path)?;
     socket.set_read_timeout(Some(TIMEOUT))?;
-    let hear = || -> Result<String> {
+    let receive = || -> Result<String> {
         let mut message = [0; 64];
         let length = socket.recv(&mut message).context("systemd received no notification")?;
         Ok(String::from_utf8_lossy(message.get(..length).unwrap_or_default()).trim_end().to_owned())
     };
     let spec = site.spec(1, &[&gobgpd]).env("NOTIFY_SOCKET", path.display()).env("WATCHDOG_USEC", 300_000);
     let vipcast = site.vipcast(1, &spec)?;
-    let begin = [hear()?, hear()?, hear()?];
+    let begin = [receive()?, receive()?, receive()?];
     ensure!(begin == ["READY=1", "WATCHDOG=1", "WATCHDOG=1"], "{begin:?}");
     vipcast.wait_log(&event("route_advertised"), TIMEOUT)?;
     vipcast.signal(Signal::USR2)?;
     vipcast.wait_log(&event("fault_hang"), TIMEOUT)?;
     socket.set_read_timeout(Some(Duration::from_millis(600)))?;
     // What was said before is heard still.
-    wait::until("notifications to systemd to stop", TIMEOUT, || match hear() {
+    wait::until("notifications to systemd to stop", TIMEOUT, || match receive() {
         Ok(output) => anyhow::bail!("{output}"),
         Err(_) => vipcast.alive(),
     })?;
     vipcast.kill();
     let vipcast = site.vipcast(1, &spec)?;
-    let hears = |expected: &str| {
+    let expect_message = |expected: &str| {
         wait::until(&format!("systemd to receive {expected}"), TIMEOUT, || {
-            let output = hear()?;
+            let output = receive()?;
             ensure!(output == expected, "{output}");
             Ok(())
         })
     };
-    hears("READY=1")?;
+    expect_message("READY=1")?;
     vipcast.term()?;
-    hears("STOPPING=1")?;
+    expect_message("STOPPING=1")?;
     vipcast.wait_exit(TIMEOUT).map(drop)
 }
 

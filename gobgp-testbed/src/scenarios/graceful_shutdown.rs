@@ -152,9 +152,9 @@ fn drain(site: &mut Site) -> Result<()> {
         };
         wait_paths(router, PREFIX, &expected)?;
     }
-    let told = clock::since(asked);
-    timing!(told < DRAIN, "the routers were checked only after {told:?}");
-    print_timing("SIGTERM to updated attributes on four routers", told);
+    let elapsed = clock::since(asked);
+    timing!(elapsed < DRAIN, "the routers were checked only after {elapsed:?}");
+    print_timing("SIGTERM to updated attributes on four routers", elapsed);
     let moved = probe.wait_answer(2, asked, TIMEOUT)?;
     timing!(moved < asked + DRAIN, "the traffic moved only after the withdrawal");
     print_timing("SIGTERM to the first answer of the other node", moved.saturating_sub(asked));

@@ -20,13 +20,13 @@ pub(super) const HEALTH: &[Scenario] = &[
     Scenario {
         name: "40-uplink-anew",
         description: "no election: the session survives recreating the uplink, and the node is reachable again",
-        run: Run::Site(anycast::uplink_anew),
+        run: Run::Site(anycast::uplink_recreated),
     },
     Scenario {
         name: "40-all-unfit",
         description: "no election, all nodes unhealthy: no route, or with fail-open a route less preferred than a healthy \
              node's",
-        run: Run::Site(anycast::all_unfit),
+        run: Run::Site(anycast::all_unhealthy),
     },
     Scenario {
         name: "40-own-api",
@@ -51,7 +51,7 @@ pub(super) const HEALTH: &[Scenario] = &[
     Scenario {
         name: "40-unfit-claims-last",
         description: "a node with a dead API server leaves a free lease to others for 30 s; the first healthy node takes over",
-        run: Run::Cluster(claim::unfit_last),
+        run: Run::Cluster(claim::unhealthy_last),
     },
     Scenario {
         name: "40-worker-proxy",
@@ -76,7 +76,7 @@ pub(super) const HEALTH: &[Scenario] = &[
     Scenario {
         name: "40-none-fit",
         description: "all nodes unhealthy: the leader keeps the lease until one node recovers",
-        run: Run::Cluster(moves::none_fit),
+        run: Run::Cluster(moves::none_healthy),
     },
     Scenario {
         name: "40-one-flaps",

@@ -167,12 +167,16 @@ fn three_members(site: &mut Site) -> Result<()> {
 
 /// `vipcast check` says who has another secret than the other members.
 fn check_secrets(node: &Host) -> Result<()> {
-    let look = |path: &Path| -> Result<(String, String)> {
+    let inspect_file = |path: &Path| -> Result<(String, String)> {
         let (_, mut findings) = inspect(node, &Spec::start_command().flag("config", path.display()), false)?;
         findings.remove("members").context("the status has no members")
     };
     let (path, other) = (node.file("vip.yaml"), node.file("other.yaml"));
-    ensure!(look(&path)? == ("good".to_owned(), "all 3 members are reachable".to_owned()), "{:?}", look(&path)?);
+    ensure!(
+        inspect_file(&path)? == ("good".to_owned(), "all 3 members are reachable".to_owned()),
+        "{:?}",
+        inspect_file(&path)?
+    );
     let key = node.file("other.key");
     std::fs::write(&key, SECRET.to_uppercase())?;
     let text = std::fs::read_to_string(&path)?;
@@ -181,7 +185,7 @@ fn check_secrets(node: &Host) -> Result<()> {
         format!("n{number} ({}:10000): the member uses a different key or none", Net::Management.v4(10 + number))
     };
     let expected = ("wrong".to_owned(), format!("{}; {}", member(1), member(2)));
-    ensure!(look(&other)? == expected, "{:?}", look(&other)?);
+    ensure!(inspect_file(&other)? == expected, "{:?}", inspect_file(&other)?);
     Ok(())
 }
 
@@ -440,9 +444,9 @@ fn node(nodes: &[Rc<Process>], number: u8) -> Result<&Rc<Process>> {
 }
 
 fn replace(site: &mut Site, nodes: &mut [Rc<Process>], number: u8) -> Result<()> {
-    let anew = start(site, number)?;
+    let restarted = start(site, number)?;
     let place = nodes.get_mut(usize::from(number) - 1).context("no such node")?;
-    *place = anew;
+    *place = restarted;
     Ok(())
 }
 

@@ -167,8 +167,8 @@ impl Fixture {
         bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
         // Each knows those that could take the lease: the holder two, the others one.
         wait::until("Prometheus to see all nodes healthy", TIMEOUT * 2, || {
-            let heard = prometheus.query("sum(vipcast_lease_fit_others) == 4")?.len();
-            ensure!(heard == 1, "not yet");
+            let matches = prometheus.query("sum(vipcast_lease_fit_others) == 4")?.len();
+            ensure!(matches == 1, "not yet");
             Ok(())
         })?;
         Ok(Self { monitor, prometheus, bird, vipcasts })

@@ -295,17 +295,17 @@ fn expect_fix_suggested(node: &Host, device: &str, spec: &Spec) -> Result<()> {
         node.sysctl(&all.each_ref().map(String::as_str))
     };
     set(2)?;
-    let look = || -> Result<Value> {
+    let check = || -> Result<Value> {
         let mut command = node.command(paths::vipcast()?);
         command.args(spec.clone().check().switch("json").args());
         found_by(command, |name| ["ARP on", "arp_ignore of"].iter().any(|known| name.starts_with(known)))
     };
-    let found = look()?;
+    let found = check()?;
     let command = found.get("command").and_then(Value::as_str).with_context(|| format!("no command in {found}"))?;
     node.exec("sh", &["-c", command])?;
-    let mended = look()?;
+    let fixed = check()?;
     set(0)?;
-    ensure!(mended.get("verdict") == Some(&json!("good")), "{found}, then {mended}");
+    ensure!(fixed.get("verdict") == Some(&json!("good")), "{found}, then {fixed}");
     Ok(())
 }
 

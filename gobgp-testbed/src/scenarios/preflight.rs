@@ -50,10 +50,10 @@ const DIAL: Duration = Duration::from_secs(40);
 /// The findings of a command line on a node: exit code, verdict and text by what was looked at.
 pub(super) type Findings = (i32, BTreeMap<String, (String, String)>);
 
-pub(super) fn inspect(node: &Host, spec: &Spec, as_nobody: bool) -> Result<Findings> {
+pub(super) fn inspect(node: &Host, spec: &Spec, unprivileged: bool) -> Result<Findings> {
     let program = paths::vipcast()?;
-    let mut command = if as_nobody { node.command("/usr/bin/setpriv") } else { node.command(&program) };
-    if as_nobody {
+    let mut command = if unprivileged { node.command("/usr/bin/setpriv") } else { node.command(&program) };
+    if unprivileged {
         command.args(["--reuid=65534", "--regid=65534", "--clear-groups", "--inh-caps=-all", "--bounding-set=-all"]);
         command.arg(&program);
     }
@@ -116,16 +116,16 @@ fn valid_configuration(cluster: &mut Cluster) -> Result<()> {
 fn with_pool(cluster: &Cluster, spec: Spec) -> Result<()> {
     let (api, spec) = (cluster.api(1)?, spec.switch("services").flag("servicesPool", "kubevip"));
     api.grant_events()?;
-    let look = |verdict: &str, code: i32| -> Result<()> {
+    let check = |verdict: &str, code: i32| -> Result<()> {
         let findings = inspect(cluster.site.node(1)?, &spec, false)?;
         let mut expected: BTreeMap<&str, &str> = ALL_GOOD.into();
         expected.extend([("lease kube-system/plndr-svcs-lock", "good"), ("pool kube-system/kubevip", verdict)]);
         ensure!(findings.0 == code && verdicts(&findings) == expected, "{findings:#?}");
         Ok(())
     };
-    look("warning", 2)?;
+    check("warning", 2)?;
     make_pool(&api)?;
-    look("good", 0)?;
+    check("good", 0)?;
     api.delete(&format!("{POOL}/kubevip"))
 }
 

@@ -223,10 +223,10 @@ fn peers(site: &mut Site) -> Result<()> {
     node.map.write(&file(&[VIP], &[(Kind::Frr, BFD)]))?;
     comes.wait_gone(PREFIX, None, TIMEOUT)?;
     print_timing("peer removed to withdrawal", clock::since(start));
-    let told = "Peer de-configured";
+    let reason = "Peer de-configured";
     wait::until("BIRD to receive the reason", TIMEOUT, || {
         let output = comes.session(address)?.last_error;
-        ensure!(output.contains(told), "{output:?}");
+        ensure!(output.contains(reason), "{output:?}");
         Ok(())
     })?;
     wait::until("the removed peer to be off the status", TIMEOUT, || {
@@ -346,8 +346,9 @@ fn in_the_lan(cluster: &mut Cluster) -> Result<()> {
     let map = ConfigMap::mount(&node, &file(goes))?;
     let spec = cluster.lan_spec(NODE, device)?.without("address");
     let vipcast = cluster.site.vipcast(NODE, &spec.flag("config-file", map.file().display()))?;
-    let mut ask = |name, number, vip| Probe::start(&cluster.site.host(name, number)?, vip, Duration::from_millis(2));
-    let (kept, old, new) = (ask("a", 70, stays)?, ask("b", 71, goes)?, ask("c", 72, comes)?);
+    let mut start_probe =
+        |name, number, vip| Probe::start(&cluster.site.host(name, number)?, vip, Duration::from_millis(2));
+    let (kept, old, new) = (start_probe("a", 70, stays)?, start_probe("b", 71, goes)?, start_probe("c", 72, comes)?);
     [&kept, &old].into_iter().try_for_each(|probe| probe.wait_answer(NODE, Duration::ZERO, TIMEOUT).map(drop))?;
     let from = clock::now();
     map.write(&file(comes))?;

@@ -116,7 +116,7 @@ impl KeepaliveGaps {
                 self.count += 1;
                 Ok(())
             }
-            Event::Silence => Ok(()),
+            Event::Timeout => Ok(()),
             other => bail!("{other:?} came"),
         }
     }
@@ -142,20 +142,20 @@ fn full_table(site: &mut Site) -> Result<()> {
         let routes = read_routes(&mut session)?;
         sessions.push((session, routes));
     }
-    let [(teller, routes), (bystander, others)] = sessions.as_mut_slice() else { bail!("two sessions are needed") };
+    let [(sender, routes), (bystander, others)] = sessions.as_mut_slice() else { bail!("two sessions are needed") };
     let before = (vipcast.memory_kib("VmRSS")?, vipcast.memory_kib("VmHWM")?);
-    let told = AtomicBool::new(false);
+    let table_sent = AtomicBool::new(false);
     let start = clock::now();
     let (bytes, gaps, other_pulse) = thread::scope(|scope| {
-        let beside = scope.spawn(|| monitor_other_peer(bystander, &told));
-        let result = send_table(teller);
-        told.store(true, Ordering::SeqCst);
+        let beside = scope.spawn(|| monitor_other_peer(bystander, &table_sent));
+        let result = send_table(sender);
+        table_sent.store(true, Ordering::SeqCst);
         let beside = beside.join().map_err(|_| anyhow!("the bystander panicked"))?;
         result.and_then(|(bytes, gaps)| Ok((bytes, gaps, beside?)))
     })?;
     let took = clock::since(start);
     // All of it is read when this is answered. Nothing but KEEPALIVEs came before, so no route went.
-    still_up(teller, routes)?;
+    still_up(sender, routes)?;
     still_up(bystander, others)?;
     let after = (vipcast.memory_kib("VmRSS")?, vipcast.memory_kib("VmHWM")?);
     println!(
@@ -209,9 +209,9 @@ fn send_all(session: &mut Session, bytes: &[u8], gaps: &mut KeepaliveGaps) -> Re
 }
 
 /// Another peer's session meanwhile.
-fn monitor_other_peer(session: &mut Session, told: &AtomicBool) -> Result<KeepaliveGaps> {
+fn monitor_other_peer(session: &mut Session, table_sent: &AtomicBool) -> Result<KeepaliveGaps> {
     let (mut gaps, mut sent) = (KeepaliveGaps::default(), clock::now());
-    while !told.load(Ordering::SeqCst) {
+    while !table_sent.load(Ordering::SeqCst) {
         gaps.listen(session, Duration::from_millis(50))?;
         if clock::since(sent) > Duration::from_secs(1) {
             sent = clock::now();

@@ -48,7 +48,7 @@ pub(super) const TABLES: &[Scenario] = &[
 const TABLE: &str = "table 198";
 /// A route of kube-vip's for a Service, and one of somebody else.
 const SERVICE: &str = "10.90.0.1";
-const STRANGE: &str = "10.90.0.2";
+const FOREIGN_ROUTE: &str = "10.90.0.2";
 /// How long an API server that is killed may be believed in: three checks.
 const CHECKS: Duration = Duration::from_secs(10);
 
@@ -58,7 +58,7 @@ type Daemon = fn(&Host) -> Result<Vec<Process>>;
 fn run(cluster: &mut Cluster, daemon: Daemon) -> Result<()> {
     let node = cluster.site.node(1)?.clone();
     node.ip(&format!("route add {SERVICE}/32 dev lo {TABLE} proto 248"))?;
-    node.ip(&format!("route add {STRANGE}/32 dev lo {TABLE} proto 99"))?;
+    node.ip(&format!("route add {FOREIGN_ROUTE}/32 dev lo {TABLE} proto 99"))?;
     let outcome = announce(cluster, &node, daemon);
     let left = node.ip(&format!("route flush {TABLE}"));
     outcome.and(left.map(drop))
@@ -73,7 +73,7 @@ fn announce(cluster: &mut Cluster, node: &Host, daemon: Daemon) -> Result<()> {
     let vipcast = cluster.site.vipcast(1, &spec)?;
     gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     print_timing("from start to the route at the router", clock::since(start));
-    expect_table(node, &[&VIP.to_string(), SERVICE, STRANGE])?;
+    expect_table(node, &[&VIP.to_string(), SERVICE, FOREIGN_ROUTE])?;
     node.expect_address("lo", IpAddr::V4(VIP), true)?;
     // A periodic check could restore the route once by chance, but not twice.
     for _ in 0..2 {
@@ -95,22 +95,22 @@ fn announce(cluster: &mut Cluster, node: &Host, daemon: Daemon) -> Result<()> {
 /// What a killed vipcast left is taken over, and goes where the node is unfit; other routes only where that is asked for.
 fn killed(cluster: &mut Cluster, node: &Host, gobgpd: &Router, (vipcast, spec): (&Rc<Process>, &Spec)) -> Result<()> {
     vipcast.kill();
-    expect_table(node, &[&VIP.to_string(), SERVICE, STRANGE])?;
+    expect_table(node, &[&VIP.to_string(), SERVICE, FOREIGN_ROUTE])?;
     // kube-vip's is of another scope.
     node.ip(&format!("route del {VIP}/32 {TABLE}"))?;
     node.ip(&format!("route add {VIP}/32 dev lo {TABLE} proto 248 scope global"))?;
     let other = spec.clone().flag("controlPlaneHealthCheckAddress", "http://127.0.0.1:9/");
     let next = cluster.site.vipcast(1, &other)?;
     wait_withdrawn(gobgpd)?;
-    expect_table(node, &[SERVICE, STRANGE])?;
+    expect_table(node, &[SERVICE, FOREIGN_ROUTE])?;
     next.term()?;
     next.wait_exit(TIMEOUT)?;
     let last = cluster.site.vipcast(1, &spec.clone().switch("cleanRoutingTable"))?;
     gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
-    expect_table(node, &[&VIP.to_string(), STRANGE])?;
+    expect_table(node, &[&VIP.to_string(), FOREIGN_ROUTE])?;
     last.term()?;
     last.wait_exit(TIMEOUT)?;
-    expect_table(node, &[STRANGE])
+    expect_table(node, &[FOREIGN_ROUTE])
 }
 
 /// Waits for failed health checks to remove the route.

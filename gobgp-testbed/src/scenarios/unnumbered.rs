@@ -52,7 +52,7 @@ fn with_router(site: &mut Site, kind: Kind) -> Result<()> {
     // Another router at the cable: another MAC and link-local address, and nothing said by the one before.
     let before = link_local(&host, CABLE)?;
     host.ip(&format!("link set {CABLE} down"))?;
-    let outage = Undo::table(
+    let blackhole = Undo::table(
         &host,
         &format!("chain output {{ type filter hook output priority 0; ip6 saddr {before} drop; }}"),
     )?;
@@ -68,7 +68,7 @@ fn with_router(site: &mut Site, kind: Kind) -> Result<()> {
         &format!("another {kind} in its place ({before}, now {after}), to both routes and pings"),
         clock::since(plugged),
     );
-    drop(outage);
+    drop(blackhole);
     let found = vipcast.logged(&event("router_discovered")).len();
     ensure!(found == 2, "a router was found {found} times");
 

@@ -120,7 +120,7 @@ impl<'a> FailoverFixture<'a> {
     }
 
     /// Waits until all sessions are up and the leader has the best path. Returns the leader.
-    fn settle(&self, led: bool) -> Result<u8> {
+    fn settle(&self, wait_for_dwell: bool) -> Result<u8> {
         self.routers.wait_sessions(self.subject)?;
         wait::until("the leader to serve traffic", TIMEOUT, || {
             let lease = self.cluster.lease()?.context("there is no Lease")?;
@@ -128,7 +128,7 @@ impl<'a> FailoverFixture<'a> {
             let leader = leader.with_context(|| format!("it is held by {:?}", lease.holder()))?;
             self.routers.expect_toward(leader, self.subject)?;
             let since = clock::wall().saturating_sub(lease.time("acquireTime")?);
-            ensure!(!led || since >= DWELL_MARGIN, "n{leader} has held the lease for {since:?}");
+            ensure!(!wait_for_dwell || since >= DWELL_MARGIN, "n{leader} has held the lease for {since:?}");
             Ok(leader)
         })
     }

@@ -29,7 +29,9 @@ pub(super) fn as_documented(site: &mut Site) -> Result<()> {
     site.router_host(Kind::Bird)?;
     let machines = machines(site, 3)?;
     let [first, others @ ..] = &machines[..] else { bail!("there are no machines") };
-    let [init, account, look] = &blocks(PAGE, "kubeadm", "sh")?[..] else { bail!("the page has other commands") };
+    let [init, account, status_command] = &blocks(PAGE, "kubeadm", "sh")?[..] else {
+        bail!("the page has other commands")
+    };
     let (manifest, init) = init.split_once("sudo kubeadm init").context("the page has no kubeadm init")?;
     first.run(manifest)?;
     let join = init_with(first, init)?;
@@ -39,7 +41,7 @@ pub(super) fn as_documented(site: &mut Site) -> Result<()> {
         machine.run(&format!("{join} {PREFLIGHT}"))?;
     }
     wait::until("the other nodes to be healthy", TIMEOUT, || {
-        let status = first.run(look)?;
+        let status = first.run(status_command)?;
         ensure!(status.contains("held by this node, n1") && status.contains("healthy candidates: n2, n3"), "{status}");
         Ok(())
     })?;

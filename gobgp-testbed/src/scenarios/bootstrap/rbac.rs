@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use serde_json::json;
 
-use super::{Kubeadm, START, bind, expect_silence, only_the_first, server, unbind};
+use super::{Kubeadm, START, bind, expect_not_announced, only_the_first, server, unbind};
 use crate::cluster::Cluster;
 use crate::events::{Pattern, event};
 use crate::lab::{Net, VIP, node_address};
@@ -49,7 +49,9 @@ fn fixture(cluster: &mut Cluster, super_admin: bool) -> Result<Fixture> {
 pub(super) fn late(cluster: &mut Cluster) -> Result<()> {
     let Fixture { bird, vipcast, .. } = fixture(cluster, false)?;
     vipcast.wait_log(&denied(), TIMEOUT)?;
-    wait::holds("nothing to be bound or announced", Duration::from_secs(2), || expect_silence(cluster, &bird, 1))?;
+    wait::holds("nothing to be bound or announced", Duration::from_secs(2), || {
+        expect_not_announced(cluster, &bird, 1)
+    })?;
     bind(&cluster.api(1)?)?;
     let bound = clock::now();
     bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
@@ -91,7 +93,7 @@ pub(super) fn through_the_vip(cluster: &mut Cluster) -> Result<()> {
     unbind(cluster)?;
     bird.wait_gone(PREFIX, None, TIMEOUT)?;
     wait::until("the VIP to be unbound", TIMEOUT, || node.expect_address("lo", IpAddr::V4(VIP), false))?;
-    wait::holds("nothing to be bound again", Duration::from_secs(8), || expect_silence(cluster, &bird, 1))
+    wait::holds("nothing to be bound again", Duration::from_secs(8), || expect_not_announced(cluster, &bird, 1))
 }
 
 /// The same where neighbours are told: vipcast is there before the API server, has the address once that one answers, and

@@ -220,11 +220,11 @@ pub(in super::super) fn import_nothing(site: &mut Site) -> Result<()> {
     let tables =
         || -> Result<[String; 2]> { Ok([node.ip("route show table all")?, node.ip("-6 route show table all")?]) };
     let before = tables()?;
-    let teller = sessions.first_mut().context("no session")?;
-    teller.send(&update::route(&[]))?;
-    teller.send(&update::route6())?;
+    let sender = sessions.first_mut().context("no session")?;
+    sender.send(&update::route(&[]))?;
+    sender.send(&update::route6())?;
     // The VIP's own prefix, too.
-    teller.send(&update::route_to(b"\x20\x0a\x58\x00\x28"))?;
+    sender.send(&update::route_to(b"\x20\x0a\x58\x00\x28"))?;
     for (session, routes) in sessions.iter_mut().zip(&routes) {
         still_up(session, routes)?;
     }

@@ -99,7 +99,7 @@ fn intervals(session: &mut Session, during: Duration) -> Result<Vec<Duration>> {
     while clock::since(start) < during {
         match session.next(millis(100))? {
             Event::Message(message) if message.bytes == KEEPALIVE => received.push(message.at),
-            Event::Message(_) | Event::Silence => {}
+            Event::Message(_) | Event::Timeout => {}
             Event::End(end) => bail!("the session ended by {end:?}"),
         }
         if clock::since(sent) > Duration::from_secs(1) {

@@ -28,7 +28,7 @@ struct Change {
     millis: u128,
     /// `false` sorts first: who ceases in the millisecond in which another begins did so before.
     leads: bool,
-    who: String,
+    candidate: String,
 }
 
 /// vipcast on a node against a contender on the same node.
@@ -188,8 +188,8 @@ impl Contest {
         clock::parse(text(&self.vipcast_line(&event("lease_released"))?, "timestamp"))
     }
 
-    fn change(&mut self, who: &str, leads: bool, at: Duration) {
-        self.changes.push(Change { millis: at.as_millis(), leads, who: who.to_owned() });
+    fn change(&mut self, candidate: &str, leads: bool, at: Duration) {
+        self.changes.push(Change { millis: at.as_millis(), leads, candidate: candidate.to_owned() });
     }
 
     fn note_contender(&mut self) {
@@ -234,9 +234,9 @@ fn terms(changes: &[Change]) -> Result<usize> {
     let mut terms = 0;
     for change in changes {
         match (leader, change.leads) {
-            (None, true) => (leader, terms) = (Some(change.who.as_str()), terms + 1),
-            (Some(other), true) => anyhow::bail!("{} led while {other} did: {changes:?}", change.who),
-            (Some(who), false) if who == change.who => leader = None,
+            (None, true) => (leader, terms) = (Some(change.candidate.as_str()), terms + 1),
+            (Some(other), true) => anyhow::bail!("{} led while {other} did: {changes:?}", change.candidate),
+            (Some(candidate), false) if candidate == change.candidate => leader = None,
             (_, false) => {}
         }
     }
@@ -258,11 +258,11 @@ pub(super) fn take_over(
         .unwrap_or_default();
     let mut figures: Vec<Option<Duration>> = vec![None; contests.len()];
     wait::until("all Leases to be taken over", longest + TIMEOUT, || {
-        for ((contest, last), figure) in contests.iter().zip(&mut last).zip(&mut figures) {
+        for ((contest, last), takeover) in contests.iter().zip(&mut last).zip(&mut figures) {
             let now = contest.lease(cluster)?;
-            if figure.is_none() && now.holder() == heir(contest) {
-                *figure = Some(now.time("acquireTime")?.saturating_sub(last.time("renewTime")?));
-            } else if figure.is_none() {
+            if takeover.is_none() && now.holder() == heir(contest) {
+                *takeover = Some(now.time("acquireTime")?.saturating_sub(last.time("renewTime")?));
+            } else if takeover.is_none() {
                 *last = now;
             }
         }
@@ -280,7 +280,11 @@ mod tests {
     use super::*;
 
     fn count(changes: &[(u128, bool, &str)]) -> Option<usize> {
-        let change = |&(millis, leads, who): &(u128, bool, &str)| Change { millis, leads, who: who.to_owned() };
+        let change = |&(millis, leads, candidate): &(u128, bool, &str)| Change {
+            millis,
+            leads,
+            candidate: candidate.to_owned(),
+        };
         let mut changes: Vec<Change> = changes.iter().map(change).collect();
         changes.sort();
         terms(&changes).ok()

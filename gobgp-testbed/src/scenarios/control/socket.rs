@@ -99,7 +99,7 @@ fn unprivileged_user(path: &str) -> Result<()> {
 
 /// Whatever is said on the socket, nothing happens to what it is about.
 pub(super) fn garbage(site: &mut Site) -> Result<()> {
-    const CROWD: usize = 200;
+    const CONNECTIONS: usize = 200;
     let bird = site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let began = clock::now();
     let vipcast = site.vipcast(1, &site.spec(1, &[&bird]))?;
@@ -125,15 +125,15 @@ pub(super) fn garbage(site: &mut Site) -> Result<()> {
         ensure!(answer.starts_with("{\"error\":\"") || answer.is_empty(), "the answer to garbage is {answer:?}");
     }
     // Many who say nothing: the kernel refuses those that are too many, and the rest is given up.
-    let crowd: Vec<UnixStream> = (0..CROWD).filter_map(|_| connect_at_once(&control)).collect();
+    let connections: Vec<UnixStream> = (0..CONNECTIONS).filter_map(|_| connect_at_once(&control)).collect();
     let asked = clock::now();
     wait::until("an answer beside a crowd", Duration::from_secs(60), || {
         let output = control.run(&["status", "--json"])?;
         ensure!(output.code == 0, "{output:?}");
         Ok(())
     })?;
-    print_timing(&format!("response time with {} idle clients", crowd.len()), clock::since(asked));
-    drop(crowd);
+    print_timing(&format!("response time with {} idle clients", connections.len()), clock::since(asked));
+    drop(connections);
     control.wait(began, "/drain/drained", &json!(false))?;
     watch.expect_unchanged()?;
     vipcast.alive()?;

@@ -20,7 +20,7 @@ use crate::scenarios::TIMEOUT;
 use crate::{clock, paths, wait};
 
 /// Four times the delay of an early takeover, and shorter than the lease.
-const SILENCE: Duration = Duration::from_secs(2);
+const PAUSE: Duration = Duration::from_secs(2);
 
 /// From the release before heartbeats.
 pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
@@ -124,7 +124,7 @@ fn wait_candidate(cluster: &Cluster, number: u8) -> Result<()> {
 fn expect_not_preempted(cluster: &mut Cluster, nodes: &mut Nodes, leader: u8) -> Result<()> {
     let transitions = cluster.wait_holder(&format!("n{leader}"), TIMEOUT)?.transitions();
     nodes.inject(&cluster.site, leader, Fault::SilentLink(Cut::Both))?;
-    sleep(SILENCE);
+    sleep(PAUSE);
     nodes.heal(&mut cluster.site, leader, Fault::SilentLink(Cut::Both))?;
     let lease = cluster.lease()?.context("there is no Lease")?;
     ensure!(lease.transitions() == transitions, "the previous release was preempted: {:#}", lease.0);

@@ -111,9 +111,9 @@ fn expect_idle(fixture: &HandoverFixture<'_>, old: u8, why: &str) -> Result<()> 
 
 /// Waits until a node's own Lease says this of it, with a reason.
 fn expect_note(cluster: &Cluster, number: u8, word: &str) -> Result<()> {
-    let witness = if number == 2 { 3 } else { 2 };
+    let observer = if number == 2 { 3 } else { 2 };
     wait::until(&format!("n{number}'s candidate Lease to report {word}"), TIMEOUT, || {
-        let lease = cluster.api(witness)?.lease_at(&format!("{LEASES}/plndr-cp-lock.n{number}"))?;
+        let lease = cluster.api(observer)?.lease_at(&format!("{LEASES}/plndr-cp-lock.n{number}"))?;
         let lease = lease.context("there is none")?;
         let output =
             ["vipcast.io/fitness", "vipcast.io/reason", "vipcast.io/instance"].map(|name| lease.annotation(name));

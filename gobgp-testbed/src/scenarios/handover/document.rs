@@ -41,8 +41,9 @@ fn write_row(text: &mut String, name: &str, samples: &[&Sample]) {
     let sum = |count: fn(&Sample) -> usize| samples.iter().map(|sample| count(sample)).sum::<usize>();
     let worst = samples.iter().map(|sample| sample.lost).max().unwrap_or_default();
     let outage = samples.iter().map(|sample| sample.outage).max().unwrap_or_default();
-    let times =
-        |stay: fn(&Sample) -> Option<Duration>| spread(samples.iter().filter_map(|sample| stay(sample)).collect());
+    let times = |reconnect: fn(&Sample) -> Option<Duration>| {
+        spread(samples.iter().filter_map(|sample| reconnect(sample)).collect())
+    };
     let _ = writeln!(
         text,
         "| {name} | {} | {} ({worst}) | {} | {} | {} | {} | {} | {} | {} | {} |",
@@ -113,11 +114,11 @@ fn csv(samples: &[Sample]) -> String {
         .to_owned();
     for one in samples {
         let time = |time: Duration| format!("{:.1}", time.as_secs_f64() * 1000.0);
-        let stay = |stay: Option<(Duration, Duration)>| {
-            stay.map_or_else(|| ",".to_owned(), |(out, back)| format!("{},{}", time(out), time(back)))
+        let reconnect = |reconnect: Option<(Duration, Duration)>| {
+            reconnect.map_or_else(|| ",".to_owned(), |(out, back)| format!("{},{}", time(out), time(back)))
         };
         let Sample { cause, router, family, run, lost, attempted, failed, unreachable, reset, .. } = one;
-        let (outage, busy, idle) = (time(one.outage), stay(one.busy), stay(one.idle));
+        let (outage, busy, idle) = (time(one.outage), reconnect(one.busy), reconnect(one.idle));
         let _ = writeln!(
             text,
             "{cause},{router},{family},{run},{lost},{outage},{attempted},{failed},{unreachable},{reset},{busy},{idle}"

@@ -93,8 +93,8 @@ impl<'a> HandoverFixture<'a> {
     pub(super) fn wait_dwell_time(&self) -> Result<()> {
         wait::until("the leader's dwell time to be over", 2 * DWELL, || {
             let lease = self.cluster.lease()?.context("no Lease")?;
-            let led = clock::wall().saturating_sub(lease.time("acquireTime")?);
-            ensure!(lease.transitions() == 0 || led > DWELL, "n{} has led for {led:?}", self.leader);
+            let tenure = clock::wall().saturating_sub(lease.time("acquireTime")?);
+            ensure!(lease.transitions() == 0 || tenure > DWELL, "n{} has led for {tenure:?}", self.leader);
             Ok(())
         })
     }

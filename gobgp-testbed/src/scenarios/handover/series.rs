@@ -53,7 +53,8 @@ pub fn handovers(times: u32) -> Result<()> {
 }
 
 fn sample(cause: &str, router: Kind, run: u32, impact: &Impact) -> Sample {
-    let stay = |pattern| impact.reconnects.iter().find(|(of, ..)| *of == pattern).map(|(_, out, back)| (*out, *back));
+    let reconnect =
+        |pattern| impact.reconnects.iter().find(|(of, ..)| *of == pattern).map(|(_, out, back)| (*out, *back));
     Sample {
         cause: cause.to_owned(),
         router: router.to_string(),
@@ -65,7 +66,7 @@ fn sample(cause: &str, router: Kind, run: u32, impact: &Impact) -> Sample {
         failed: impact.failed.len(),
         unreachable: impact.failed.iter().filter(|attempt| is_unreachable(attempt)).count(),
         reset: impact.cut.len(),
-        busy: stay(TrafficPattern::Streaming),
-        idle: stay(TrafficPattern::Idle),
+        busy: reconnect(TrafficPattern::Streaming),
+        idle: reconnect(TrafficPattern::Idle),
     }
 }

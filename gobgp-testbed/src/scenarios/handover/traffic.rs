@@ -129,7 +129,7 @@ impl Side {
             cut: attempts.iter().filter(|attempt| was_connected(attempt) && attempt.server.is_err()).cloned().collect(),
             slowest: connected.max().unwrap_or_default(),
             reconnects: reconnects
-                .filter_map(|(pattern, stays)| downtime(&stays, from).map(|(out, back)| (pattern, out, back)))
+                .filter_map(|(pattern, changes)| downtime(&changes, from).map(|(out, back)| (pattern, out, back)))
                 .collect(),
         })
     }
@@ -142,12 +142,12 @@ fn was_connected(attempt: &TcpAttempt) -> bool {
 }
 
 /// When a guest was thrown out first after `from`, and how long it was before it was back for good.
-fn downtime(stays: &[ConnectionChange], from: Duration) -> Option<(Duration, Duration)> {
-    let out = stays.iter().find_map(|stay| match stay {
+fn downtime(changes: &[ConnectionChange], from: Duration) -> Option<(Duration, Duration)> {
+    let out = changes.iter().find_map(|change| match change {
         ConnectionChange::Lost(at, _) if *at >= from => Some(*at),
         ConnectionChange::Lost(..) | ConnectionChange::Connected(..) => None,
     })?;
-    let Some(ConnectionChange::Connected(back, _)) = stays.last() else { return None };
+    let Some(ConnectionChange::Connected(back, _)) = changes.last() else { return None };
     Some((out.saturating_sub(from), back.saturating_sub(out)))
 }
 
@@ -199,10 +199,10 @@ mod tests {
         let at = Duration::from_millis;
         let with = |millis, name: &str| ConnectionChange::Connected(at(millis), name.to_owned());
         let lost = |millis| ConnectionChange::Lost(at(millis), "reset".to_owned());
-        let stays = [with(10, "n1"), lost(110), with(111, "n1"), lost(112), with(115, "n2")];
-        assert_eq!(downtime(&stays, at(100)), Some((at(10), at(5))));
-        assert_eq!(downtime(&stays, at(112)), Some((at(0), at(3))));
-        assert_eq!(downtime(&stays, at(120)), None);
-        assert_eq!(downtime(&stays[..4], at(100)), None);
+        let changes = [with(10, "n1"), lost(110), with(111, "n1"), lost(112), with(115, "n2")];
+        assert_eq!(downtime(&changes, at(100)), Some((at(10), at(5))));
+        assert_eq!(downtime(&changes, at(112)), Some((at(0), at(3))));
+        assert_eq!(downtime(&changes, at(120)), None);
+        assert_eq!(downtime(&changes[..4], at(100)), None);
     }
 }

@@ -73,7 +73,7 @@ pub(in crate::scenarios) fn answers(site: &mut Site) -> Result<()> {
 }
 
 /// The link that has the session's address is another one than it was, of the same name.
-pub(in crate::scenarios) fn uplink_anew(site: &mut Site) -> Result<()> {
+pub(in crate::scenarios) fn uplink_recreated(site: &mut Site) -> Result<()> {
     let bird = site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let node = site.node(1)?.clone();
     let vipcast = site.vipcast(1, &site.spec(1, &[&bird]))?;
@@ -88,7 +88,7 @@ pub(in crate::scenarios) fn uplink_anew(site: &mut Site) -> Result<()> {
 }
 
 /// Two nodes, both unfit.
-pub(in crate::scenarios) fn all_unfit(site: &mut Site) -> Result<()> {
+pub(in crate::scenarios) fn all_unhealthy(site: &mut Site) -> Result<()> {
     let gobgpd = site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
     let frr = site.router(Kind::Frr, Conf::new(Kind::Frr))?;
     let routers = [&gobgpd, &frr];
@@ -102,8 +102,8 @@ pub(in crate::scenarios) fn all_unfit(site: &mut Site) -> Result<()> {
     // The one that fails open is unfit: its route is there, and loses.
     second.set(Response::Unhealthy)?;
     for router in routers {
-        let fit = Path { best: true, ..external(node_address(1), None) };
-        wait_paths(router, PREFIX, &[fit, last_resort(2, false)])?;
+        let healthy = Path { best: true, ..external(node_address(1), None) };
+        wait_paths(router, PREFIX, &[healthy, last_resort(2, false)])?;
     }
     // Nobody is fit: the one that does not is silent, the other's route is all there is.
     first.set(Response::Unhealthy)?;

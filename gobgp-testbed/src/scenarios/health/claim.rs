@@ -17,7 +17,7 @@ use crate::{clock, wait};
 const CLAIM_DELAY: Duration = Duration::from_secs(28);
 
 /// The lease could be written through the other API servers all the while.
-pub(in crate::scenarios) fn unfit_last(cluster: &mut Cluster) -> Result<()> {
+pub(in crate::scenarios) fn unhealthy_last(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     cluster.servers.get_mut(0).context("no API server")?.kill();
     // The kubeconfig names another node's API server.

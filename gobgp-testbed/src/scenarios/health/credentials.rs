@@ -38,9 +38,9 @@ pub(in crate::scenarios) fn shown(cluster: &mut Cluster) -> Result<()> {
 
 fn serve(cluster: &mut Cluster, bird: &Router) -> Result<()> {
     for (number, code) in [(1, "401"), (2, "403")] {
-        let ask = ["-sk", "-o", "/dev/null", "-w", "%{http_code}", &format!("https://127.0.0.1:{PORT}/readyz")];
+        let request = ["-sk", "-o", "/dev/null", "-w", "%{http_code}", &format!("https://127.0.0.1:{PORT}/readyz")];
         wait::until(&format!("{code} for whoever asks n{number}'s API server"), START, || {
-            let output = cluster.site.node(number)?.exec("curl", &ask)?;
+            let output = cluster.site.node(number)?.exec("curl", &request)?;
             ensure!(output == code, "got {output}");
             Ok(())
         })?;

@@ -187,7 +187,7 @@ pub(in crate::scenarios) fn all_flap(cluster: &mut Cluster) -> Result<()> {
 }
 
 /// Nobody is fit: the holder stays.
-pub(in crate::scenarios) fn none_fit(cluster: &mut Cluster) -> Result<()> {
+pub(in crate::scenarios) fn none_healthy(cluster: &mut Cluster) -> Result<()> {
     let servers = servers(cluster, Response::Healthy)?;
     let fixture = fixture(cluster, checked)?;
     let before = Fixture::moves(cluster)?;

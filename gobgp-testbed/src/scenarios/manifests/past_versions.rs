@@ -41,7 +41,7 @@ pub(super) fn past_versions(cluster: &mut Cluster) -> Result<()> {
         let object = documents(&text)?.into_iter().next().context("an empty file")?;
         let kubelet = node(cluster, &text)?;
         let process = kubelet.start(&object).with_context(|| file.to_owned())?;
-        let look = || -> Result<()> {
+        let check = || -> Result<()> {
             if text.contains(&lan::vip().to_string()) {
                 process.wait_log(&event("garp_sent"), TIMEOUT)?;
             } else {
@@ -54,7 +54,7 @@ pub(super) fn past_versions(cluster: &mut Cluster) -> Result<()> {
             cluster.site.node(1)?.expect_address(Net::Data.device(), lan::vip(), false)?;
             gobgpd.wait_gone(PREFIX, None, TIMEOUT)
         };
-        look().with_context(|| format!("{file}:\n{}", process.output()))?;
+        check().with_context(|| format!("{file}:\n{}", process.output()))?;
     }
     println!(
         "    figure: {} manifests of kube-vip, from 0.1 to 1.2.3, run with the image changed alone",

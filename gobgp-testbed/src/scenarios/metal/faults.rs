@@ -15,7 +15,7 @@ use crate::site::Site;
 use crate::wait;
 
 /// The longest request, and some more.
-const SILENCE: Duration = Duration::from_secs(20);
+const ERROR_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A fault, what else is in the flags, and the line; `P` stands for the project.
 struct Case {
@@ -143,7 +143,7 @@ fn first_error(site: &mut Site, metal: &Metal, faults: &[Fault], change: impl Fn
     metal.set_faults(faults)?;
     let spec = change(spec(site, metal));
     let vipcast = site.vipcast(1, &spec)?;
-    let line = vipcast.wait_log(&event("elastic_ip_failed").level("ERROR"), SILENCE)?;
+    let line = vipcast.wait_log(&event("elastic_ip_failed").level("ERROR"), ERROR_TIMEOUT)?;
     vipcast.alive()?;
     expect_not_logged(&vipcast, &[TOKEN, WRONG_TOKEN])?;
     metal.set_faults(&[])?;
@@ -160,14 +160,14 @@ fn honors_retry_after(site: &mut Site, metal: &Metal) -> Result<()> {
     metal.set_faults(&[Fault { times: Some(1), ..Fault::always("GET /metal/v1/projects/", Effect::RateLimit(3)) }])?;
     let known = metal.requests().len();
     let vipcast = site.vipcast(1, &spec(site, metal))?;
-    vipcast.wait_log(&event("elastic_ip_failed").mentions("429").mentions("3 s"), SILENCE)?;
+    vipcast.wait_log(&event("elastic_ip_failed").mentions("429").mentions("3 s"), ERROR_TIMEOUT)?;
     let mark = vipcast.log().mark();
     wait::holds("the rest that the API asked for", Duration::from_millis(2500), || {
         let asked = metal.requests().split_off(known);
         ensure!(asked.len() == 1, "{asked:#?}");
         Ok(())
     })?;
-    vipcast.wait_log_since(mark, &event("metal_device_found").field("device", device(1)), SILENCE)?;
+    vipcast.wait_log_since(mark, &event("metal_device_found").field("device", device(1)), ERROR_TIMEOUT)?;
     let (status, list) = metal.request("GET", &format!("/projects/{PROJECT}/ips"), None)?;
     let none = list.pointer("/ip_addresses/0/assignments") == Some(&json!([]));
     ensure!(status == 200 && none, "who is no holder assigns nothing: {VIP}: {list}");

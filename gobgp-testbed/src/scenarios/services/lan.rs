@@ -289,16 +289,16 @@ pub(super) fn ports(cluster: &mut Cluster) -> Result<()> {
     let lease = api.lease_at(&format!("{LEASES}/other-lock"))?.context("no Lease has the name that was given")?;
     ensure!(lease.holder() == "n1", "{:?} holds it", lease.holder());
     Probe::start(&neighbor, address, Duration::from_millis(20))?.wait_answer(1, Duration::ZERO, TIMEOUT)?;
-    let ask = |address: IpAddr| {
+    let query = |address: IpAddr| {
         let url = format!("http://{address}:2112/healthz");
         neighbor.exec("curl", &["--silent", "--show-error", "--max-time", "1", &url])
     };
-    ensure!(ask(node_address(1))? == "OK\n", "the node's own address does not answer");
-    ensure!(ask(address).is_err(), "a port that is no Service's answers");
+    ensure!(query(node_address(1))? == "OK\n", "the node's own address does not answer");
+    ensure!(query(address).is_err(), "a port that is no Service's answers");
     let ports = [80, 2112].map(|port| json!({"name": format!("p{port}"), "protocol": "TCP", "port": port}));
     web.patch(&json!({"spec": {"ports": ports}}))?;
     wait::until("the port to answer that is the Service's now", TIMEOUT, || {
-        ensure!(ask(address)? == "OK\n", "unexpected message");
+        ensure!(query(address)? == "OK\n", "unexpected message");
         Ok(())
     })?;
     vipcast.kill();
