@@ -10,77 +10,25 @@
 //! election ─ Mandates ┘        (pure)         each with `until`                  └─► ElasticIps ─► provider
 //! ```
 //!
-//! Start reading at `app.rs` and `vip/`. Without the `daemon` feature only the pure modules compile: they use no clock,
-//! sockets or async code.
+//! Start reading at `daemon/app.rs` and `base/vip.rs`; docs/architecture.md follows a Service and a failover through the
+//! areas. Without the `daemon` feature only the pure modules compile: they use no clock, sockets or async code.
+//!
+//! The areas are private. The released paths are in `compat`, apart from those of [`wire`].
 
-pub mod backoff;
-pub mod bfd;
-pub mod bgp;
-pub mod claims;
-pub mod config;
-pub mod control;
-pub mod election;
-pub mod health;
-#[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon sends heartbeats"))]
-mod liveness;
-pub mod paxos;
-pub mod provider;
-pub mod services;
-pub mod status;
-mod text;
-pub mod time;
-pub mod vip;
+#[cfg(feature = "daemon")]
+mod announcer;
+mod base;
+#[cfg(feature = "daemon")]
+mod commands;
+mod compat;
+mod controller;
+mod daemon;
+#[cfg(feature = "daemon")]
+mod host;
+mod integrations;
+mod ownership;
+mod protocols;
+mod settings;
 pub mod wire;
 
-#[cfg(feature = "daemon")]
-pub mod announce;
-#[cfg(feature = "daemon")]
-pub mod app;
-#[cfg(feature = "daemon")]
-pub mod balance;
-#[cfg(feature = "daemon")]
-pub mod cli;
-#[cfg(feature = "daemon")]
-pub mod clock;
-#[cfg(feature = "daemon")]
-mod cluster;
-#[cfg(feature = "daemon")]
-pub mod dhcp;
-#[cfg(feature = "daemon")]
-pub mod dns;
-#[cfg(feature = "daemon")]
-mod drain;
-#[cfg(feature = "daemon")]
-mod files;
-#[cfg(feature = "daemon")]
-mod hooks;
-#[cfg(feature = "daemon")]
-pub mod http;
-#[cfg(feature = "daemon")]
-pub mod kube;
-#[cfg(feature = "daemon")]
-pub mod listen;
-#[cfg(feature = "daemon")]
-mod memory;
-#[cfg(feature = "daemon")]
-pub mod names;
-#[cfg(feature = "daemon")]
-pub mod net;
-#[cfg(feature = "daemon")]
-mod node_state;
-#[cfg(feature = "daemon")]
-pub mod preflight;
-#[cfg(feature = "daemon")]
-pub mod publish;
-#[cfg(feature = "daemon")]
-pub mod reload;
-#[cfg(feature = "daemon")]
-mod return_path;
-#[cfg(feature = "daemon")]
-pub mod shutdown;
-#[cfg(feature = "daemon")]
-mod sockopt;
-#[cfg(feature = "daemon")]
-mod tasks;
-#[cfg(feature = "daemon")]
-pub mod telemetry;
+pub use compat::*;

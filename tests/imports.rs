@@ -1,5 +1,5 @@
-//! Holds the sources to the documents: to the import table of docs/architecture.md, as modules never import their neighbour in the
-//! flow, and to the names that docs/monitoring.md promises for the log.
+//! Checks the sources against the documents: the areas and the pure core of docs/architecture.md, and the log keys of
+//! docs/monitoring.md.
 
 #![expect(clippy::unwrap_used, reason = "a test may panic, and says where")]
 
@@ -7,162 +7,132 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
-/// Utilities that every module may import.
-const UTILITIES: &[&str] = &["backoff", "clock", "dns", "files", "memory", "publish", "tasks", "text", "time"];
-
-/// The other modules that each module may import.
-const TABLE: &[(&str, &str)] = &[
-    ("announce", "bgp config net provider vip"),
-    (
-        "app",
-        "announce balance bgp claims config control drain election health hooks http kube listen liveness net node_state preflight provider reload return_path services shutdown sockopt status vip",
-    ),
-    ("backoff", ""),
-    ("balance", "announce config health kube listen names net node_state"),
-    ("bfd", "sockopt wire"),
-    ("bgp", "bfd net sockopt vip wire"),
-    ("claims", "config services vip"),
-    ("cli", "app cluster config control kube net preflight reload sockopt status telemetry"),
-    ("clock", ""),
-    ("cluster", "config election kube services status"),
-    ("config", "bgp vip wire"),
-    ("control", "bgp config drain http net shutdown status telemetry vip"),
-    ("dhcp", "net wire"),
-    ("dns", ""),
-    ("drain", "bgp config kube"),
-    ("election", "announce claims config health kube liveness node_state paxos vip"),
-    ("files", ""),
-    ("health", "announce bgp config kube liveness net node_state services vip"),
-    ("hooks", "config kube node_state vip"),
-    ("http", "listen"),
-    ("kube", "config"),
-    ("listen", ""),
-    // Only its simulation imports the elector.
-    ("liveness", "bgp config election net sockopt vip"),
-    ("memory", ""),
-    ("names", ""),
-    ("net", "wire"),
-    ("node_state", "announce bgp config liveness net vip"),
-    ("paxos", "config listen names"),
-    ("preflight", "control announce bgp config election health hooks kube net services"),
-    ("provider", "config dhcp kube"),
-    ("publish", ""),
-    ("reload", "announce bgp claims config net provider shutdown telemetry vip"),
-    ("return_path", "bgp net node_state vip"),
-    ("services", "announce bgp config dhcp election kube liveness net node_state vip"),
-    ("shutdown", "telemetry"),
-    ("sockopt", ""),
-    (
-        "status",
-        "announce balance bfd bgp config drain election health hooks kube liveness node_state paxos reload services telemetry vip",
-    ),
-    ("tasks", ""),
-    ("telemetry", "config"),
-    ("text", ""),
-    ("time", ""),
-    ("vip", "wire"),
+/// The areas that each area may import. No area imports one that is listed before it.
+const AREAS: &[(&str, &str)] = &[
+    ("compat", "commands daemon controller ownership announcer integrations settings protocols host base wire"),
+    ("commands", "daemon controller ownership announcer integrations settings protocols host base wire"),
+    ("daemon", "controller ownership announcer integrations settings protocols host base wire"),
+    ("controller", "ownership announcer integrations settings protocols host base wire"),
+    ("ownership", "integrations settings protocols host base wire"),
+    ("announcer", "integrations settings protocols host base wire"),
+    ("integrations", "settings protocols host base wire"),
+    ("settings", "base wire"),
+    ("protocols", "host base wire"),
+    ("host", "base wire"),
+    ("base", "wire"),
     ("wire", ""),
+];
+
+/// Imports against that order that remain to be removed.
+const EXCEPTIONS: &[(&str, &str)] = &[
+    ("ownership", "announcer"),
+    ("ownership", "controller"),
+    ("announcer", "ownership"),
+    ("settings", "protocols"),
+    ("host", "protocols"),
 ];
 
 /// Modules that must stay free of clocks and sockets.
 const PURE: &[&str] = &[
-    "src/time",
-    "src/time.rs",
+    "src/announcer/cadence.rs",
+    "src/announcer/eip.rs",
+    "src/announcer/schedule.rs",
+    "src/announcer/sharing.rs",
+    "src/base/backoff.rs",
+    "src/base/time",
+    "src/base/time.rs",
+    "src/base/vip",
+    "src/base/vip.rs",
+    "src/commands/cluster/discovery.rs",
+    "src/commands/cluster/overview.rs",
+    "src/commands/cluster/pools.rs",
+    "src/commands/cluster/table.rs",
+    "src/controller/admission.rs",
+    "src/controller/annotations.rs",
+    "src/controller/egress.rs",
+    "src/controller/egress/plan.rs",
+    "src/controller/hints.rs",
+    "src/controller/ipam/pool.rs",
+    "src/controller/ipam/record.rs",
+    "src/controller/names.rs",
+    "src/controller/needs.rs",
+    "src/controller/readiness.rs",
+    "src/controller/reconcile.rs",
+    "src/controller/reconcile/needs.rs",
+    "src/controller/reconcile/verdict.rs",
+    "src/controller/request.rs",
+    "src/daemon/control/protocol.rs",
+    "src/daemon/hooks/schedule.rs",
+    "src/daemon/status/document.rs",
+    "src/daemon/status/events.rs",
+    "src/daemon/status/extras.rs",
+    "src/daemon/status/service_features.rs",
+    "src/daemon/status/table.rs",
+    "src/daemon/status/timestamps.rs",
+    "src/host/net/egress/plan.rs",
+    "src/integrations/provider/annotations",
+    "src/integrations/provider/annotations.rs",
+    "src/integrations/provider/metal/answers",
+    "src/integrations/provider/metal/answers.rs",
+    "src/integrations/provider/metal/fault.rs",
+    "src/ownership/claims.rs",
+    "src/ownership/election/access.rs",
+    "src/ownership/election/candidates",
+    "src/ownership/election/candidates.rs",
+    "src/ownership/election/elector",
+    "src/ownership/election/elector.rs",
+    "src/ownership/election/fence",
+    "src/ownership/election/fence.rs",
+    "src/ownership/election/history.rs",
+    "src/ownership/election/mandate.rs",
+    "src/ownership/election/priority.rs",
+    "src/ownership/election/record.rs",
+    "src/ownership/election/recovery.rs",
+    "src/ownership/election/rivalry.rs",
+    "src/ownership/election/spread.rs",
+    "src/ownership/health/connectivity.rs",
+    "src/ownership/health/gate",
+    "src/ownership/health/gate.rs",
+    "src/ownership/health/serving.rs",
+    "src/ownership/liveness/contact.rs",
+    "src/ownership/liveness/detector",
+    "src/ownership/liveness/detector.rs",
+    "src/ownership/liveness/evidence.rs",
+    "src/ownership/liveness/guard.rs",
+    "src/ownership/liveness/holdover.rs",
+    "src/ownership/liveness/message.rs",
+    "src/ownership/liveness/rack.rs",
+    "src/ownership/paxos.rs",
+    "src/ownership/paxos/opening.rs",
+    "src/ownership/placement/agent",
+    "src/ownership/placement/agent.rs",
+    "src/ownership/placement/choice.rs",
+    "src/ownership/placement/duties.rs",
+    "src/ownership/placement/eligibility.rs",
+    "src/ownership/placement/fencing.rs",
+    "src/ownership/placement/grace.rs",
+    "src/ownership/placement/membership.rs",
+    "src/ownership/placement/output.rs",
+    "src/ownership/placement/plan.rs",
+    "src/ownership/placement/planner.rs",
+    "src/ownership/placement/recovery.rs",
+    "src/ownership/placement/roster.rs",
+    "src/ownership/placement/succession.rs",
+    "src/protocols/bfd/session",
+    "src/protocols/bfd/session.rs",
+    "src/protocols/bgp/adj_out.rs",
+    "src/protocols/bgp/changes.rs",
+    "src/protocols/bgp/fsm",
+    "src/protocols/bgp/fsm.rs",
+    "src/protocols/bgp/gtsm.rs",
+    "src/protocols/bgp/keys.rs",
+    "src/protocols/bgp/lookup.rs",
+    "src/protocols/bgp/md5.rs",
+    "src/protocols/bgp/next_hops.rs",
+    "src/protocols/bgp/settings.rs",
+    "src/protocols/dhcp/machine.rs",
+    "src/settings",
     "src/wire",
-    "src/vip",
-    "src/config",
-    "src/bgp/fsm",
-    "src/bgp/gtsm.rs",
-    "src/bgp/adj_out.rs",
-    "src/backoff.rs",
-    "src/bgp/changes.rs",
-    "src/bfd/session",
-    "src/bfd/session.rs",
-    "src/bgp/keys.rs",
-    "src/bgp/lookup.rs",
-    "src/bgp/md5.rs",
-    "src/bgp/next_hops.rs",
-    "src/bgp/settings.rs",
-    "src/dhcp/machine.rs",
-    "src/liveness/contact.rs",
-    "src/liveness/detector",
-    "src/liveness/detector.rs",
-    "src/liveness/evidence.rs",
-    "src/liveness/guard.rs",
-    "src/liveness/holdover.rs",
-    "src/liveness/message.rs",
-    "src/liveness/rack.rs",
-    "src/election/recovery.rs",
-    "src/election/priority.rs",
-    "src/election/rivalry.rs",
-    "src/hooks/schedule.rs",
-    "src/status/extras.rs",
-    "src/services/placement/agent",
-    "src/services/placement/succession.rs",
-    "src/paxos.rs",
-    "src/paxos/opening.rs",
-    "src/election/access.rs",
-    "src/election/candidates",
-    "src/election/candidates.rs",
-    "src/election/spread.rs",
-    "src/claims.rs",
-    "src/cluster/discovery.rs",
-    "src/cluster/overview.rs",
-    "src/cluster/pools.rs",
-    "src/cluster/table.rs",
-    "src/services/admission.rs",
-    "src/net/egress/plan.rs",
-    "src/services/annotations.rs",
-    "src/services/egress.rs",
-    "src/services/egress/plan.rs",
-    "src/services/hints.rs",
-    "src/services/names.rs",
-    "src/services/needs.rs",
-    "src/services/reconcile/needs.rs",
-    "src/services/placement/agent.rs",
-    "src/services/placement/choice.rs",
-    "src/services/placement/duties.rs",
-    "src/services/placement/eligibility.rs",
-    "src/services/placement/fencing.rs",
-    "src/services/placement/grace.rs",
-    "src/services/placement/membership.rs",
-    "src/services/placement/output.rs",
-    "src/services/placement/plan.rs",
-    "src/services/placement/planner.rs",
-    "src/services/placement/recovery.rs",
-    "src/services/placement/roster.rs",
-    "src/services/reconcile/verdict.rs",
-    "src/services/reconcile.rs",
-    "src/services/ipam/pool.rs",
-    "src/services/ipam/record.rs",
-    "src/services/readiness.rs",
-    "src/services/request.rs",
-    "src/election/mandate.rs",
-    "src/election/elector",
-    "src/election/elector.rs",
-    "src/election/fence",
-    "src/election/fence.rs",
-    "src/election/record.rs",
-    "src/election/history.rs",
-    "src/provider/metal/answers",
-    "src/provider/metal/answers.rs",
-    "src/provider/metal/fault.rs",
-    "src/announce/cadence.rs",
-    "src/announce/eip.rs",
-    "src/announce/schedule.rs",
-    "src/announce/sharing.rs",
-    "src/provider/annotations",
-    "src/provider/annotations.rs",
-    "src/health/gate",
-    "src/health/gate.rs",
-    "src/health/connectivity.rs",
-    "src/health/serving.rs",
-    "src/status/events.rs",
-    "src/control/protocol.rs",
-    "src/status/document.rs",
-    "src/status/service_features.rs",
-    "src/status/table.rs",
-    "src/status/timestamps.rs",
 ];
 
 fn sources(root: &Path) -> Vec<(String, String)> {
@@ -183,31 +153,30 @@ fn imports(text: &str) -> BTreeSet<String> {
 }
 
 #[test]
-fn modules_import_only_what_the_table_allows() {
-    let table: BTreeMap<_, _> = TABLE.iter().copied().collect();
-    let mut wrong = vec![];
+fn areas_import_only_the_areas_below_them() {
+    let table: BTreeMap<_, _> = AREAS.iter().copied().collect();
+    let mut violations = vec![];
     for (name, text) in sources(Path::new("src")) {
-        let module = name.trim_start_matches("src/").split(['/', '.']).next().unwrap().to_owned();
-        if ["lib", "main"].contains(&module.as_str()) {
+        let area = name.trim_start_matches("src/").split(['/', '.']).next().unwrap();
+        if ["lib", "main"].contains(&area) {
             continue;
         }
-        let allowed =
-            table.get(module.as_str()).unwrap_or_else(|| panic!("{name}: module {module} is not in the table"));
+        let allowed = table.get(area).unwrap_or_else(|| panic!("{name}: area {area} is not in the table"));
         assert!(!text.contains("use crate::{"), "{name} groups imports, which this test does not read");
         for import in imports(&text) {
-            let fine = import == module
-                || UTILITIES.contains(&import.as_str())
-                || allowed.split_whitespace().any(|name| name == import);
-            if !fine {
-                wrong.push(format!("{name} imports crate::{import}"));
+            let is_allowed = import == area
+                || allowed.split_whitespace().any(|name| name == import)
+                || EXCEPTIONS.contains(&(area, &import));
+            if !is_allowed {
+                violations.push(format!("{name} imports crate::{import}"));
             }
         }
     }
-    assert_eq!(wrong, Vec::<String>::new());
+    assert_eq!(violations, Vec::<String>::new());
 }
 
 #[test]
-fn the_pure_part_knows_no_clock_and_no_async() {
+fn the_pure_core_uses_no_clock_and_no_async() {
     let mut wrong = vec![];
     for path in PURE {
         assert!(Path::new(path).exists(), "{path} is in the list of the pure part, but not there");
@@ -217,8 +186,8 @@ fn the_pure_part_knows_no_clock_and_no_async() {
             }
             let code = text.lines().filter(|line| !line.trim_start().starts_with("//"));
             for word in [
-                "crate::clock",
-                "crate::publish",
+                "base::clock",
+                "base::publish",
                 "tokio",
                 "async ",
                 "rustix",
@@ -247,7 +216,7 @@ fn fields(call: &str) -> impl Iterator<Item = &str> {
 }
 
 #[test]
-fn the_log_has_no_names_that_are_not_documented() {
+fn every_log_key_is_documented() {
     let documents = include_str!("../docs/monitoring.md");
     let (_, documented) = documents.split_once("## Logs").unwrap();
     let mut wrong = BTreeSet::new();

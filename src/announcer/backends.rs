@@ -1,0 +1,77 @@
+//! Builds the advertisement backends that the configuration enables.
+
+use std::time::Duration;
+
+use tokio::sync::watch;
+
+use crate::announcer::arp::Wiring;
+use crate::announcer::metal;
+use crate::announcer::{Bgp, Lans, Medium, Moves, Table};
+use crate::base::tasks::Tasks;
+use crate::base::vip::{Facts, Vip};
+use crate::host::net::{self, Addresses, Form, Links};
+use crate::protocols::bgp::{RouteSet, SpeakerHandle};
+use crate::settings::{Config, Features, RouteKind};
+
+/// Selects the interface and address form. In ARP mode, addresses expire with the lease.
+pub(crate) async fn addresses(config: &Config) -> Result<Addresses, net::Error> {
+    let lengths = config.prefix_lengths;
+    let form = Form { lengths: (lengths.v4, lengths.v6), expires: config.arp.is_some() };
+    let in_lan: Vec<_> = config.vips.iter().filter(|_| config.arp.is_some()).map(|vip| vip.address()).collect();
+    Ok(Addresses::new(config.interface.as_deref(), &in_lan).await?.in_form(form))
+}
+
+/// The enabled backends and their outputs.
+pub(crate) struct Media<M> {
+    pub(crate) medium: M,
+    /// The routes for the BGP speaker.
+    pub(crate) routes: watch::Receiver<RouteSet>,
+    /// The Elastic IP state, if that backend is enabled.
+    pub(crate) moves: Option<watch::Receiver<Moves>>,
+}
+
+/// Starts all enabled backends.
+pub(crate) fn all(
+    tasks: &mut Tasks,
+    config: &Config,
+    features: &Features,
+    addresses: &Addresses,
+    speaker: &SpeakerHandle,
+    links: watch::Receiver<Links>,
+    facts: watch::Receiver<Facts>,
+) -> Result<Media<impl Medium>, net::Error> {
+    tokio::spawn(net::remove_abandoned());
+    let (elastic, moves) = config.eip.clone().map(|metal| metal::start(tasks, metal, &config.vips)).unzip();
+    let (bgp, routes) = Bgp::new(speaker.status());
+    let of_services = config.services.as_ref().and_then(|services| services.lease.as_ref());
+    // Without an election there is no previous leader to tolerate.
+    let lease = config.election.as_ref().or(of_services).map_or(Duration::ZERO, |lease| lease.duration);
+    let pacer = addresses.pacer().clone();
+    pacer.set_rate(features.arp_burst_rate);
+    let wiring = config.arp.as_ref().map(|arp| Wiring {
+        every: arp.every,
+        lease,
+        links,
+        relocated: addresses.relocated(),
+        pacer,
+    });
+    let arp = wiring.map(|wiring| Lans::wired(addresses.interface(), wiring, facts.clone())).transpose()?;
+    let table = table(tasks, config, addresses, facts)?;
+    let medium = ((config.bgp.is_on.then_some(bgp), elastic), (arp, table));
+    Ok(Media { medium, routes, moves })
+}
+
+fn table(
+    tasks: &mut Tasks,
+    config: &Config,
+    addresses: &Addresses,
+    facts: watch::Receiver<Facts>,
+) -> Result<Option<Table>, net::Error> {
+    let Some(wanted) = &config.table else { return Ok(None) };
+    let is_local = wanted.kind == RouteKind::Local;
+    let table = net::Table { id: wanted.id, protocol: wanted.protocol, is_local };
+    let vips: &[Vip] = &config.vips;
+    let (table, installer) = Table::new(table, wanted.clean, addresses.reopened()?, vips, facts);
+    tasks.spawn("routing table sync", installer.run());
+    Ok(Some(table))
+}

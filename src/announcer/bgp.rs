@@ -1,0 +1,120 @@
+//! The BGP backend: passes routes to the speaker and reads their delivery state from the peers' status.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ipnetwork::IpNetwork;
+use tokio::sync::watch;
+
+use super::medium::{Medium, Order, Orders, Told};
+use crate::base::publish;
+use crate::base::vip::Vip;
+use crate::protocols::bgp::{PeerKey, PeerStatus, RouteSet};
+
+/// The announcer's handle to the BGP speaker.
+#[derive(Debug)]
+pub struct Bgp {
+    routes: watch::Sender<RouteSet>,
+    peers: watch::Receiver<BTreeMap<PeerKey, PeerStatus>>,
+}
+
+impl Bgp {
+    /// Creates the backend and the route receiver for the speaker.
+    #[must_use]
+    pub fn new(peers: watch::Receiver<BTreeMap<PeerKey, PeerStatus>>) -> (Self, watch::Receiver<RouteSet>) {
+        let (routes, routes_rx) = watch::channel(RouteSet::new());
+        (Self { routes, peers }, routes_rx)
+    }
+}
+
+impl Medium for Bgp {
+    fn tell(&mut self, orders: &Orders) {
+        let mut wanted = RouteSet::new();
+        for (vip, order) in orders {
+            if let Order::Announce(announcement) = order {
+                wanted.insert(vip.network(), announcement.clone());
+            }
+        }
+        publish::set(&self.routes, wanted);
+    }
+
+    fn told(&mut self) -> Option<Told> {
+        // The same lock order as in the peers.
+        let (routes, peers) = (self.routes.borrow(), self.peers.borrow_and_update());
+        let outstanding = peers.values().flat_map(|peer| peer.outstanding.iter().map(|route| Vip::new(route.ip())));
+        let up: Vec<(&PeerKey, &PeerStatus)> = peers.iter().filter(|(_, peer)| peer.established()).collect();
+        // The terms in which at least one peer has received a route.
+        let spoken: BTreeSet<u64> =
+            up.iter().flat_map(|(_, peer)| peer.announced.values().filter_map(|told| told.term)).collect();
+        let out = routes.iter().filter_map(|(route, announcement)| {
+            let term = announcement.term.filter(|term| spoken.contains(term))?;
+            let mut listeners = up.iter().filter(|(key, _)| announcement.attributes.is_for(&key.host)).peekable();
+            let is_out = listeners.peek().is_some() && listeners.all(|(_, peer)| is_told(route, term, peer));
+            is_out.then_some((Vip::new(route.ip()), term))
+        });
+        let out = out.collect();
+        Some(Told { outstanding: outstanding.collect(), out, ..Told::default() })
+    }
+
+    async fn changed(&mut self) -> bool {
+        self.peers.changed().await.is_ok()
+    }
+}
+
+/// Whether the peer has received the route in this term, or cannot receive it at all.
+fn is_told(route: &IpNetwork, term: u64, peer: &PeerStatus) -> bool {
+    peer.announced.get(route).is_some_and(|told| told.term == Some(term)) || peer.unsendable.contains_key(route)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::base::time::{Instant, Until};
+    use crate::base::vip::Announcement;
+    use crate::protocols::bgp::adj_out::Unsendable;
+    use crate::protocols::bgp::fsm::StateName;
+    use crate::protocols::bgp::{Advertised, PeerHost};
+
+    fn vip(last: u8) -> Vip {
+        Vip::new([192, 0, 2, last].into())
+    }
+
+    /// A peer that has these VIPs, each in a term, and cannot be told the others.
+    fn peer(number: u8, announced: &[(u8, u64)], unsendable: &[u8]) -> (PeerKey, PeerStatus) {
+        let at = Instant::from_boot(Duration::ZERO);
+        let mut status = PeerStatus::unknown(at, false);
+        status.state = StateName::Established;
+        let told = |(last, term): &(u8, u64)| (vip(*last).network(), Advertised { since: at, term: Some(*term) });
+        status.announced = announced.iter().map(told).collect();
+        status.outstanding = status.announced.keys().copied().collect();
+        status.unsendable = unsendable.iter().map(|last| (vip(*last).network(), Unsendable::NoNextHop)).collect();
+        (PeerKey { host: PeerHost::Address([10, 0, 0, number].into()), port: 179 }, status)
+    }
+
+    #[test]
+    fn a_vip_is_out_in_its_own_term_when_all_who_can_be_told_have_it() {
+        let (peers, peers_rx) = watch::channel(BTreeMap::new());
+        let (mut bgp, routes) = Bgp::new(peers_rx);
+        let order = |term| Order::Announce(Announcement { term, ..Announcement::new(Until::Forever) });
+        bgp.tell(
+            &[(vip(1), order(Some(7))), (vip(2), order(Some(8))), (vip(3), order(None)), (vip(4), Order::HandsOff)]
+                .into(),
+        );
+        assert_eq!(routes.borrow().keys().copied().collect::<Vec<_>>(), [1, 2, 3].map(|last| vip(last).network()));
+        let mut out = |all: &[(PeerKey, PeerStatus)]| {
+            peers.send_replace(all.iter().cloned().collect());
+            bgp.told().map(|told| told.out.into_iter().collect::<Vec<_>>())
+        };
+        assert_eq!(out(&[]), Some(vec![]));
+        assert_eq!(out(&[peer(1, &[(1, 7), (2, 7)], &[])]), Some(vec![(vip(1), 7)]));
+        assert_eq!(
+            out(&[peer(1, &[(1, 7), (2, 8)], &[]), peer(2, &[(2, 8)], &[1])]),
+            Some(vec![(vip(1), 7), (vip(2), 8)])
+        );
+        assert_eq!(out(&[peer(1, &[(1, 7), (2, 8)], &[]), peer(2, &[(1, 7)], &[])]), Some(vec![(vip(1), 7)]));
+        assert_eq!(out(&[peer(1, &[], &[1, 2])]), Some(vec![]));
+        // One that no peer takes holds up nothing.
+        assert_eq!(out(&[peer(1, &[(2, 7)], &[1])]), Some(vec![(vip(1), 7)]));
+    }
+}

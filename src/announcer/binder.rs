@@ -1,0 +1,89 @@
+//! The announcer's interface to the kernel.
+
+use std::future::Future;
+use std::net::IpAddr;
+
+use crate::base::time::Until;
+use crate::host::net::{Binding, Form};
+
+/// One result per address, or an error that affects all of them.
+pub type Outcomes<E> = Result<Vec<Result<bool, E>>, E>;
+
+/// Binds addresses. Implemented by [`crate::host::net::Addresses`] and by test doubles.
+pub trait Binder: Send + Sync + 'static {
+    /// The error type.
+    type Error: std::fmt::Display + Send;
+    /// The prefix lengths and expiry of bound addresses.
+    fn form(&self) -> Form;
+    /// Whether every node would get the same error, so that a failover would not help.
+    fn is_everywhere(error: &Self::Error) -> bool;
+    /// Binds and verifies addresses. Each result is `true` if the address was added.
+    fn bind(&self, bindings: &[Binding]) -> impl Future<Output = Outcomes<Self::Error>> + Send;
+    /// Like [`Self::bind`], but lets the addresses share one lifetime, which ends by `until`. Renewing the anchor address
+    /// extends it.
+    #[doc(hidden)]
+    fn bind_shared(&self, bindings: &[Binding], _until: Until) -> impl Future<Output = Outcomes<Self::Error>> + Send {
+        self.bind(bindings)
+    }
+    /// Whether a bound address has the shared lifetime.
+    #[doc(hidden)]
+    fn is_shared(&self, _address: IpAddr) -> bool {
+        false
+    }
+    /// The maximum number of addresses in one call that may need a conflict probe.
+    #[doc(hidden)]
+    fn max_probes(&self) -> usize {
+        usize::MAX
+    }
+    /// Extends the lifetime of bound addresses. Results are as for [`Self::bind`].
+    fn renew(&self, bindings: &[Binding]) -> impl Future<Output = Outcomes<Self::Error>> + Send {
+        self.bind(bindings)
+    }
+    /// Reports for each address whether it is already bound, for example by a previous run.
+    fn left(&self, addresses: &[IpAddr]) -> impl Future<Output = Outcomes<Self::Error>> + Send {
+        std::future::ready(Ok(addresses.iter().map(|_| Ok(false)).collect()))
+    }
+    /// Unbinds addresses. Each result is `false` if the address was not bound.
+    fn unbind(&self, addresses: &[IpAddr]) -> impl Future<Output = Outcomes<Self::Error>> + Send;
+}
+
+impl Binder for crate::host::net::Addresses {
+    type Error = crate::host::net::Error;
+
+    fn form(&self) -> Form {
+        Self::form(self)
+    }
+
+    fn is_everywhere(error: &Self::Error) -> bool {
+        matches!(error, crate::host::net::Error::Taken(..) | crate::host::net::Error::Anothers(_))
+    }
+
+    async fn bind(&self, bindings: &[Binding]) -> Outcomes<Self::Error> {
+        self.reopened()?.bind(bindings).await
+    }
+
+    async fn bind_shared(&self, bindings: &[Binding], until: Until) -> Outcomes<Self::Error> {
+        self.reopened()?.bind_shared(bindings, until).await
+    }
+
+    fn is_shared(&self, address: IpAddr) -> bool {
+        Self::is_shared(self, address)
+    }
+
+    fn max_probes(&self) -> usize {
+        Self::max_probes(self)
+    }
+
+    async fn renew(&self, bindings: &[Binding]) -> Outcomes<Self::Error> {
+        Self::renew(self, bindings).await
+    }
+
+    async fn left(&self, addresses: &[IpAddr]) -> Outcomes<Self::Error> {
+        let left = self.reopened()?.leftovers(&addresses.iter().copied().collect()).await?;
+        Ok(addresses.iter().map(|address| Ok(left.contains(address))).collect())
+    }
+
+    async fn unbind(&self, addresses: &[IpAddr]) -> Outcomes<Self::Error> {
+        self.reopened()?.unbind(addresses).await
+    }
+}

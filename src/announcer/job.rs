@@ -1,0 +1,161 @@
+//! Runs the announcer's kernel requests in a background task.
+
+use std::fmt;
+use std::future::Future;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::task::JoinHandle;
+
+use super::binder::{Binder, Outcomes};
+use crate::base::time::Until;
+use crate::base::vip::Vip;
+use crate::host::net::Binding;
+
+/// The timeout for kernel requests. They take milliseconds unless another program holds the RTNL lock.
+pub(super) const KERNEL_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The operation that a job performs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Operation {
+    /// Bind addresses, or verify that they are bound.
+    Bind,
+    /// Bind or verify addresses that share one lifetime, which ends by this deadline.
+    Share(Until),
+    /// Extend their lifetimes.
+    Renew,
+    /// Remove them.
+    Unbind,
+    /// Check whether they are present.
+    Check,
+}
+
+impl fmt::Display for Operation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Bind | Self::Share(_) | Self::Renew => "bind",
+            Self::Unbind => "unbind",
+            Self::Check => "check",
+        })
+    }
+}
+
+/// A failure to bind or unbind an address.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Failure {
+    /// A fragment that fits after "failed to ".
+    pub text: String,
+    /// Whether every node would fail in the same way.
+    pub is_everywhere: bool,
+}
+
+impl Failure {
+    fn here(text: impl Into<String>) -> Self {
+        Self { text: text.into(), is_everywhere: false }
+    }
+}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)
+    }
+}
+
+/// How a job failed for one address.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum JobError {
+    /// The request was rejected.
+    Refused(Failure),
+    /// The state of the address is unknown.
+    Unknown(Failure),
+}
+
+/// One result per address, or a failure that affects all of them.
+type Answer = Result<Vec<Result<bool, Failure>>, Failure>;
+
+/// A running job.
+#[derive(Debug)]
+pub(super) struct Job {
+    pub(super) work: Operation,
+    pub(super) vips: Vec<Vip>,
+    answer: JoinHandle<Answer>,
+}
+
+/// A finished job.
+#[derive(Debug)]
+pub(super) struct Done {
+    pub(super) work: Operation,
+    pub(super) vips: Vec<Vip>,
+    /// One result per VIP; `true` if something changed.
+    pub(super) outcomes: Vec<Result<bool, JobError>>,
+}
+
+impl Job {
+    /// Starts a bind or renew job. `bindings` is in the order of `vips`.
+    pub(super) fn bind<B: Binder>(binder: &Arc<B>, work: Operation, vips: Vec<Vip>, bindings: Vec<Binding>) -> Self {
+        let binder = binder.clone();
+        let answer = tokio::spawn(async move {
+            match work {
+                Operation::Renew => answer::<B>(binder.renew(&bindings)).await,
+                Operation::Share(until) => answer::<B>(binder.bind_shared(&bindings, until)).await,
+                Operation::Bind | Operation::Unbind | Operation::Check => answer::<B>(binder.bind(&bindings)).await,
+            }
+        });
+        Self { work, vips, answer }
+    }
+
+    pub(super) fn unbind<B: Binder>(binder: &Arc<B>, vips: Vec<Vip>) -> Self {
+        let binder = binder.clone();
+        let addresses: Vec<IpAddr> = vips.iter().map(|vip| vip.address()).collect();
+        let answer = tokio::spawn(async move { answer::<B>(binder.unbind(&addresses)).await });
+        Self { work: Operation::Unbind, vips, answer }
+    }
+
+    pub(super) fn check<B: Binder>(binder: &Arc<B>, vips: Vec<Vip>) -> Self {
+        let binder = binder.clone();
+        let addresses: Vec<IpAddr> = vips.iter().map(|vip| vip.address()).collect();
+        let answer = tokio::spawn(async move { answer::<B>(binder.left(&addresses)).await });
+        Self { work: Operation::Check, vips, answer }
+    }
+
+    /// Waits for the job to finish, or forever if there is none. Cancel-safe.
+    pub(super) async fn done(running: &mut Option<Self>) -> Done {
+        let Some(job) = running else { return std::future::pending().await };
+        let defect = |_| Err(Failure::here("update addresses: internal error; please report this bug"));
+        let answer = (&mut job.answer).await.unwrap_or_else(defect);
+        let (work, vips) = (job.work, std::mem::take(&mut job.vips));
+        *running = None;
+        let outcomes = match answer {
+            Ok(outcomes) => outcomes.into_iter().map(|outcome| outcome.map_err(JobError::Refused)).collect(),
+            Err(error) => vips.iter().map(|_| Err(JobError::Unknown(error.clone()))).collect(),
+        };
+        Done { work, vips, outcomes }
+    }
+}
+
+async fn answer<B: Binder>(work: impl Future<Output = Outcomes<B::Error>>) -> Answer {
+    let failure = |error: B::Error| Failure { text: error.to_string(), is_everywhere: B::is_everywhere(&error) };
+    match with_timeout(KERNEL_TIMEOUT, work).await {
+        Ok(Ok(outcomes)) => Ok(outcomes.into_iter().map(|outcome| outcome.map_err(failure)).collect()),
+        Ok(Err(error)) => Err(failure(error)),
+        Err(silent) => Err(Failure::here(silent)),
+    }
+}
+
+/// Applies a timeout to a kernel request. The error text follows "failed to ".
+pub(super) async fn with_timeout<T>(limit: Duration, work: impl Future<Output = T>) -> Result<T, String> {
+    let answer = tokio::time::timeout(limit, work).await;
+    answer.map_err(|_| format!("complete a netlink request: timed out after {} s", limit.as_secs()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_kernel_that_never_answers_is_not_waited_for() {
+        let silent = with_timeout(Duration::from_millis(1), std::future::pending::<()>()).await;
+        assert_eq!(silent, Err("complete a netlink request: timed out after 0 s".to_owned()));
+    }
+}

@@ -1,0 +1,118 @@
+//! The interface of advertisement backends. The announcer calls them directly, so it always knows which VIPs may still
+//! attract traffic.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::future::Future;
+
+use crate::base::time::Instant;
+use crate::base::vip::{Announcement, Vip};
+
+/// The instruction for one VIP. A VIP without an order is withdrawn completely.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Order {
+    /// Advertise the VIP.
+    Announce(Announcement),
+    /// Withdraw this process's advertisement. One from a previous run may stay, because no other owner is known.
+    KeepLeftover,
+    /// Do not advertise the VIP, and leave persistent state unchanged: the VIP is about to be bound, is bound only for
+    /// bootstrap, or belongs to another process.
+    HandsOff,
+}
+
+/// The instructions for all VIPs.
+pub type Orders = BTreeMap<Vip, Order>;
+
+/// A LAN or routing table to which a VIP is advertised. BGP peers are reported in their own status.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Audience {
+    /// Its display name.
+    pub whom: String,
+    /// When the advertisement began.
+    pub since: Instant,
+}
+
+/// The advertisement state that a backend reports.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Told {
+    /// VIPs that may still attract traffic: advertised, or withdrawn without confirmation.
+    pub outstanding: BTreeSet<Vip>,
+    /// VIPs advertised to all reachable recipients, with the term of the advertisement.
+    pub out: BTreeMap<Vip, u64>,
+    /// VIPs that another host has claimed since this node last announced them.
+    pub heard: BTreeSet<Vip>,
+    /// Where each VIP is advertised.
+    pub audience: BTreeMap<Vip, Vec<Audience>>,
+    /// VIPs that this node cannot announce on the LAN although another node might, with the reason.
+    pub untold: BTreeMap<Vip, String>,
+    /// Problems to show in the status.
+    pub remarks: BTreeMap<Vip, String>,
+}
+
+impl Told {
+    /// Merges two backends' states. A VIP counts as advertised, or as taken over, only if both agree.
+    fn and(mut self, other: Self) -> Self {
+        self.outstanding.extend(other.outstanding);
+        self.out.retain(|vip, term| other.out.get(vip) == Some(term));
+        self.heard.retain(|vip| other.heard.contains(vip));
+        for (vip, more) in other.audience {
+            self.audience.entry(vip).or_default().extend(more);
+        }
+        self.untold.extend(other.untold);
+        for (vip, more) in other.remarks {
+            let remark = self.remarks.entry(vip).or_default();
+            *remark = if remark.is_empty() { more } else { format!("{remark}; {more}") };
+        }
+        self
+    }
+}
+
+/// A backend that advertises VIPs.
+pub trait Medium: Send + 'static {
+    /// Applies orders. On return, [`Medium::told`] covers every advertisement that they may cause.
+    fn tell(&mut self, orders: &Orders);
+    /// The advertisement state, or `None` if the backend is disabled.
+    fn told(&mut self) -> Option<Told>;
+    /// Waits until the state may have changed. Returns `false` if the backend has stopped.
+    fn changed(&mut self) -> impl Future<Output = bool> + Send;
+}
+
+impl<M: Medium> Medium for Option<M> {
+    fn tell(&mut self, orders: &Orders) {
+        if let Some(medium) = self {
+            medium.tell(orders);
+        }
+    }
+
+    fn told(&mut self) -> Option<Told> {
+        self.as_mut().and_then(Medium::told)
+    }
+
+    async fn changed(&mut self) -> bool {
+        match self {
+            Some(medium) => medium.changed().await,
+            None => std::future::pending().await,
+        }
+    }
+}
+
+/// Combines two backends.
+impl<A: Medium, B: Medium> Medium for (A, B) {
+    fn tell(&mut self, orders: &Orders) {
+        self.0.tell(orders);
+        self.1.tell(orders);
+    }
+
+    fn told(&mut self) -> Option<Told> {
+        match (self.0.told(), self.1.told()) {
+            (Some(told), Some(other)) => Some(told.and(other)),
+            (told, other) => told.or(other),
+        }
+    }
+
+    async fn changed(&mut self) -> bool {
+        tokio::select! {
+            more = self.0.changed() => more,
+            more = self.1.changed() => more,
+        }
+    }
+}

@@ -1,0 +1,154 @@
+//! `--symmetricReturnPath`: sends replies from a VIP out of the network on which the request arrived.
+
+mod plan;
+
+use std::collections::BTreeSet;
+use std::io;
+use std::time::Duration;
+
+use tokio::sync::watch;
+
+use crate::base::clock::{now, sleep_until};
+use crate::base::tasks::Tasks;
+use crate::host::net::MarkMask;
+use crate::host::net::monitor::{Monitor, Subject};
+use crate::host::net::return_path::{Network, ReturnPath, default_routes};
+use crate::ownership::node_state::NodeState;
+use plan::Demand;
+
+/// How often gateways are read and the kernel state is verified, for changes that cause no notification.
+const RESYNC_INTERVAL: Duration = Duration::from_secs(30);
+/// The same while something is missing.
+const RETRY_INTERVAL: Duration = Duration::from_secs(3);
+/// The timeout for removing the kernel state at shutdown. What remains has no effect.
+const REMOVE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Removes the kernel state on request.
+pub(crate) struct Handle(watch::Sender<()>);
+
+impl Handle {
+    pub(crate) async fn remove(self) {
+        self.0.send_replace(());
+        tokio::select! {
+            () = self.0.closed() => {}
+            () = sleep_until(now() + REMOVE_TIMEOUT) => tracing::warn!(event = "shutdown_return_path_timeout", "timed out removing the return path's policy rules"),
+        }
+    }
+}
+
+/// Starts the task. `interface` is the default interface of VIPs.
+pub(crate) fn start(tasks: &mut Tasks, node: &NodeState, interface: &str, fwmark_mask: u32) -> Handle {
+    let (stop, stopped) = watch::channel(());
+    tasks.spawn("return path", run(node.clone(), interface.to_owned(), MarkMask::new(fwmark_mask), stopped));
+    Handle(stop)
+}
+
+async fn run(mut node: NodeState, interface: String, mask: MarkMask, mut stop: watch::Receiver<()>) -> io::Result<()> {
+    let mut state = Reconciler { mask, kernel: ReturnPath::new(mask), active: Vec::new(), problems: BTreeSet::new() };
+    let mut monitor = Monitor::open(Subject::ReturnPath);
+    let mut applied = None;
+    let mut resync_at = now();
+    loop {
+        let demand = demand(&mut node, &interface);
+        if applied.as_ref() != Some(&demand) || now() >= resync_at {
+            state.reconcile(&demand).await?;
+            applied = Some(demand);
+            resync_at = now() + if state.problems.is_empty() { RESYNC_INTERVAL } else { RETRY_INTERVAL };
+        }
+        tokio::select! {
+            biased;
+            _ = stop.changed() => return state.apply(Vec::new(), &Demand::default(), BTreeSet::new()).await,
+            () = sleep_until(resync_at) => {}
+            () = monitor.changed() => resync_at = now(),
+            Ok(()) = node.facts.changed() => {}
+            Ok(()) = node.served.changed() => {}
+            Ok(()) = node.links.changed() => {}
+            Ok(()) = node.peers.changed() => {}
+        }
+    }
+}
+
+/// Holds one borrow at a time, so that it cannot deadlock with the publishers.
+fn demand(node: &mut NodeState, interface: &str) -> Demand {
+    let mut vips = plan::vips(&node.facts.borrow_and_update(), interface);
+    // An address that is no longer claimed attracts traffic until it is withdrawn.
+    let served = node.served.borrow_and_update().clone();
+    for vip in served.bound.union(&served.told.outstanding) {
+        vips.entry(vip.address()).or_insert(None);
+    }
+    let routers = plan::routers(&node.peers.borrow_and_update());
+    Demand::new(&vips, &routers, &node.links.borrow_and_update())
+}
+
+/// The kernel state and what was last logged about it.
+struct Reconciler {
+    mask: MarkMask,
+    kernel: ReturnPath,
+    active: Vec<Network>,
+    problems: BTreeSet<Problem>,
+}
+
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Problem {
+    NoGateway(plan::Missing),
+    /// A fragment that fits after "failed to ".
+    Kernel(String),
+}
+
+impl Reconciler {
+    async fn reconcile(&mut self, demand: &Demand) -> io::Result<()> {
+        match default_routes().await {
+            Ok(defaults) => {
+                let (networks, missing) = demand.plan(&defaults);
+                self.apply(networks, demand, missing.into_iter().map(Problem::NoGateway).collect()).await
+            }
+            Err(error) => {
+                self.report([Problem::Kernel(error.to_string())].into());
+                Ok(())
+            }
+        }
+    }
+
+    async fn apply(
+        &mut self,
+        networks: Vec<Network>,
+        demand: &Demand,
+        mut problems: BTreeSet<Problem>,
+    ) -> io::Result<()> {
+        let mut kernel = std::mem::replace(&mut self.kernel, ReturnPath::new(self.mask));
+        let wanted = networks.clone();
+        let vips = demand.vips.clone();
+        let work = move || (kernel.apply(&wanted, &vips), kernel);
+        let errors;
+        (errors, self.kernel) = tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?;
+        let active = if errors.is_empty() { networks } else { Vec::new() };
+        for Network { name, gateways, .. } in active.iter().filter(|network| !self.active.contains(network)) {
+            for (family, gateway) in gateways {
+                let next_hop = gateway.map(tracing::field::display);
+                tracing::info!(interface = name, %family, next_hop, event = "return_path_active", "replies to requests from this interface leave through it");
+            }
+        }
+        self.active = active;
+        problems.extend(errors.iter().map(|error| Problem::Kernel(error.to_string())));
+        self.report(problems);
+        Ok(())
+    }
+
+    fn report(&mut self, problems: BTreeSet<Problem>) {
+        for problem in problems.difference(&self.problems) {
+            match problem {
+                Problem::NoGateway(plan::Missing { interface, version }) => tracing::warn!(
+                    interface,
+                    family = %version,
+                    event = "return_path_no_gateway",
+                    "--symmetricReturnPath found no {version} gateway on {interface}, so only clients on that link get \
+                     replies through it; add one with: ip route add default via GATEWAY dev {interface} metric 2000"
+                ),
+                Problem::Kernel(reason) => {
+                    tracing::error!(reason, event = "return_path_failed", "--symmetricReturnPath failed to {reason}");
+                }
+            }
+        }
+        self.problems = problems;
+    }
+}

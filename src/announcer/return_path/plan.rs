@@ -1,0 +1,217 @@
+//! Decides which interfaces need a return path, and through which gateways. Performs no I/O.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use ipnetwork::IpNetwork;
+
+use crate::base::vip::{Claim, Facts, Interface};
+use crate::host::net::Links;
+use crate::host::net::return_path::{DefaultRoute, IpVersion, Network};
+use crate::protocols::bgp::{PeerHost, PeerKey, PeerStatus};
+
+/// The index of `lo` in every network namespace.
+const LOOPBACK: u32 = 1;
+
+/// The VIPs, each with the interface that it is configured for.
+pub(super) type Vips = BTreeMap<IpAddr, Option<Arc<str>>>;
+
+/// Includes the VIPs that other nodes serve, so that the rules are in place before a failover.
+pub(super) fn vips(facts: &Facts, usual: &str) -> Vips {
+    let usual: Arc<str> = usual.into();
+    let interface = |claim: &Claim| match &claim.interface {
+        Interface::None => None,
+        Interface::Usual => Some(usual.clone()),
+        Interface::Named(name) => Some(name.clone()),
+    };
+    facts.claims.iter().map(|claim| (claim.vip.address(), interface(claim))).collect()
+}
+
+/// A BGP peer, which is a gateway if it is directly connected.
+#[derive(Clone, Debug)]
+pub(super) struct Router {
+    address: IpAddr,
+    /// The interface of an unnumbered peer.
+    interface: Option<String>,
+}
+
+/// The peers, those with an established session first.
+pub(super) fn routers(peers: &BTreeMap<PeerKey, PeerStatus>) -> Vec<Router> {
+    let (up, down): (Vec<_>, Vec<_>) = peers.iter().partition(|(_, status)| status.established());
+    let router = |(key, status): (&PeerKey, &PeerStatus)| match &key.host {
+        PeerHost::Address(address) => Some(Router { address: *address, interface: None }),
+        PeerHost::Interface(name) => Some(Router { address: status.found?.into(), interface: Some(name.clone()) }),
+    };
+    up.into_iter().chain(down).filter_map(router).collect()
+}
+
+/// Everything that the plan depends on, except the default routes. The links of pods are left out, so that it does not
+/// change when they do.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Demand {
+    pub(super) vips: BTreeSet<IpAddr>,
+    ports: BTreeMap<u32, Port>,
+}
+
+/// An interface on which requests may arrive.
+#[derive(Debug, PartialEq, Eq)]
+struct Port {
+    name: String,
+    /// A change can mean that the kernel has removed the routes through this interface.
+    subnets: Vec<IpNetwork>,
+    /// The IP versions in which a VIP is announced on this link.
+    expects: BTreeSet<IpVersion>,
+    /// The preferred BGP peer on this link.
+    routers: BTreeMap<IpVersion, IpAddr>,
+}
+
+/// An interface that receives requests but has no gateway.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Missing {
+    pub(super) interface: String,
+    pub(super) version: IpVersion,
+}
+
+impl Demand {
+    pub(super) fn new(vips: &Vips, routers: &[Router], links: &Links) -> Self {
+        let versions: BTreeSet<IpVersion> = vips.keys().copied().map(IpVersion::of).collect();
+        let names: BTreeSet<_> =
+            vips.iter().filter_map(|(vip, name)| Some((name.as_deref()?, IpVersion::of(*vip)))).collect();
+        let mut ports = BTreeMap::new();
+        for (index, link) in links.iter().filter(|(index, link)| **index != LOOPBACK && link.has_carrier) {
+            let mut subnets = link.addresses();
+            let is_link_local = |ip: IpAddr| matches!(ip, IpAddr::V6(v6) if v6.is_unicast_link_local());
+            // kube-proxy's IPVS mode binds Service addresses as host addresses, which are not subnets.
+            subnets.retain(|subnet| !is_link_local(subnet.ip()) && *subnet != IpNetwork::from(subnet.ip()));
+            let has_vip = |subnet: &&IpNetwork| {
+                vips.range(subnet.network()..).next().is_some_and(|(vip, _)| subnet.contains(*vip))
+            };
+            let mut expects: BTreeSet<_> =
+                subnets.iter().filter(has_vip).map(|subnet| IpVersion::of(subnet.ip())).collect();
+            expects.extend(names.iter().filter(|(name, _)| link.is_named(name)).map(|(_, version)| *version));
+            let mut gateways = BTreeMap::new();
+            for Router { address, interface } in routers {
+                let serves = match interface {
+                    Some(name) if link.is_named(name) => &IpVersion::ALL[..],
+                    None if subnets.iter().any(|subnet| subnet.contains(*address)) => &[IpVersion::of(*address)],
+                    Some(_) | None => continue,
+                };
+                expects.extend(&versions);
+                for version in serves {
+                    gateways.entry(*version).or_insert(*address);
+                }
+            }
+            if !subnets.is_empty() || !expects.is_empty() {
+                ports.insert(*index, Port { name: link.name.clone(), subnets, expects, routers: gateways });
+            }
+        }
+        Self { vips: vips.keys().copied().collect(), ports }
+    }
+
+    /// The networks that need policy routing, and those that lack a gateway for it.
+    pub(super) fn plan(&self, defaults: &[DefaultRoute]) -> (Vec<Network>, Vec<Missing>) {
+        let versions: BTreeSet<IpVersion> = self.vips.iter().copied().map(IpVersion::of).collect();
+        let (mut networks, mut missing) = (Vec::new(), Vec::new());
+        for (&index, port) in &self.ports {
+            let mut gateways = BTreeMap::new();
+            for &version in versions.iter().filter(|version| !is_only_uplink(defaults, **version, index)) {
+                let is_expected = port.expects.contains(&version);
+                // The other tables also hold the default routes of VPNs and CNI plugins.
+                let usable = defaults.iter().filter(|route| route.is_main || is_expected);
+                let own = usable.filter(|route| (route.version, route.index) == (version, index));
+                let route = own.min_by_key(|route| (!route.is_main, route.metric)).map(|route| route.gateway);
+                match route.or_else(|| port.routers.get(&version).copied().map(Some)) {
+                    Some(gateway) => drop(gateways.insert(version, gateway)),
+                    None if is_expected => missing.push(Missing { interface: port.name.clone(), version }),
+                    None => {}
+                }
+            }
+            if !gateways.is_empty() {
+                networks.push(Network { index, name: port.name.clone(), gateways });
+            }
+        }
+        (networks, missing)
+    }
+}
+
+/// Whether replies leave through this interface anyway, because it has all the preferred default routes.
+fn is_only_uplink(defaults: &[DefaultRoute], version: IpVersion, index: u32) -> bool {
+    let main = defaults.iter().filter(|route| route.is_main && route.version == version);
+    let best = main.clone().map(|route| route.metric).min();
+    best.is_some() && main.filter(|route| Some(route.metric) == best).all(|route| route.index == index)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::host::net::Link;
+
+    fn ip(text: &str) -> IpAddr {
+        text.parse().unwrap()
+    }
+
+    fn default(index: u32, gateway: &str, is_main: bool, metric: u32) -> DefaultRoute {
+        DefaultRoute { version: IpVersion::of(ip(gateway)), is_main, metric, index, gateway: Some(ip(gateway)) }
+    }
+
+    /// The plan as text, on a host whose default routes use eth0.
+    fn plan(vips: &[(&str, Option<&str>)], routers: &[(&str, Option<&str>)], more: &[DefaultRoute]) -> Vec<String> {
+        let link = |name, subnets: &[&str]| {
+            Link::new(name, true, &subnets.iter().map(|s| s.parse().unwrap()).collect::<Vec<_>>())
+        };
+        let links = [
+            (1, link("lo", &["127.0.0.1/8"])),
+            (2, link("eth0", &["10.0.0.5/24", "fd00::5/64"])),
+            (3, link("eth1", &["10.1.0.5/24", "fd01::5/64"])),
+            (4, link("eth2", &["fe80::5/64"])),
+            (5, link("kube-ipvs0", &["10.1.0.40/32"])),
+        ];
+        let vips = vips.iter().map(|(vip, name)| (ip(vip), name.map(Arc::from))).collect();
+        let router = |(address, name): &(&str, Option<&str>)| Router {
+            address: ip(address),
+            interface: name.map(str::to_owned),
+        };
+        let routers: Vec<_> = routers.iter().map(router).collect();
+        let defaults = [&[default(2, "10.0.0.1", true, 100), default(2, "fe80::1", true, 100)], more].concat();
+        let (networks, missing) = Demand::new(&vips, &routers, &links.into()).plan(&defaults);
+        let mut lines = Vec::new();
+        for Network { name, gateways, .. } in networks {
+            lines.extend(gateways.iter().map(|(version, gateway)| format!("{name} {version} {}", gateway.unwrap())));
+        }
+        lines.extend(missing.iter().map(|Missing { interface, version }| format!("{interface} {version} missing")));
+        lines
+    }
+
+    #[test]
+    fn a_vip_on_the_only_uplink_needs_nothing() {
+        let vpn = default(3, "10.1.0.1", false, 0);
+        assert_eq!(
+            plan(&[("10.0.0.40", Some("eth0")), ("10.9.0.1", Some("lo"))], &[("10.0.0.1", None)], &[vpn]),
+            [""; 0]
+        );
+    }
+
+    #[test]
+    fn a_second_network_takes_its_gateway_from_a_default_route_in_any_table() {
+        let vips = [("10.1.0.40", None), ("fd99::40", Some("eth1"))];
+        assert_eq!(plan(&vips, &[], &[]), ["eth1 IPv4 missing", "eth1 IPv6 missing"]);
+        let routes =
+            [default(3, "10.1.0.2", false, 0), default(3, "10.1.0.1", true, 200), default(3, "fd01::1", false, 0)];
+        assert_eq!(plan(&vips, &[("10.1.0.3", None)], &routes), ["eth1 IPv4 10.1.0.1", "eth1 IPv6 fd01::1"]);
+    }
+
+    #[test]
+    fn a_directly_connected_peer_is_a_gateway() {
+        let vips = [("10.9.0.1", None), ("fd99::1", None)];
+        let routers = [("10.7.0.1", None), ("10.1.0.3", None), ("10.1.0.2", None), ("fe80::9", Some("eth2"))];
+        let expected = ["eth1 IPv4 10.1.0.3", "eth2 IPv4 fe80::9", "eth2 IPv6 fe80::9", "eth1 IPv6 missing"];
+        assert_eq!(plan(&vips, &routers, &[]), expected);
+    }
+
+    #[test]
+    fn equal_default_routes_all_need_a_return_path() {
+        let equal = default(3, "fe80::2", true, 100);
+        assert_eq!(plan(&[("fd99::1", None)], &[], &[equal]), ["eth0 IPv6 fe80::1", "eth1 IPv6 fe80::2"]);
+    }
+}

@@ -1,0 +1,171 @@
+//! Computes what to advertise, bind and unbind from the desired and observed state. Performs no I/O.
+
+use std::collections::BTreeSet;
+
+use super::medium::{Order, Orders};
+use crate::base::vip::{Facts, Leftovers, Vip, VipSet, Wish};
+
+/// The observed address state.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct View {
+    /// VIPs known to be bound here.
+    pub bound: BTreeSet<Vip>,
+    /// Bound VIPs that an earlier process left: bound anew before they are announced, and removed only when another
+    /// node serves them.
+    pub leftover: BTreeSet<Vip>,
+}
+
+impl View {
+    /// Whether this process has bound it, and verified that.
+    pub(super) fn is_ours(&self, vip: &Vip) -> bool {
+        self.bound.contains(vip) && !self.leftover.contains(vip)
+    }
+}
+
+/// What to do with addresses.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Steps {
+    /// VIPs to bind; to be announced once they are.
+    pub bind: Vec<Vip>,
+    /// VIPs to unbind: unwanted and no longer attracting traffic.
+    pub unbind: Vec<Vip>,
+}
+
+/// Computes the backends' orders. A VIP that needs binding is advertised only after this process has bound it.
+#[must_use]
+pub fn orders(facts: &Facts, wanted: &VipSet, view: &View) -> Orders {
+    let mut orders = Orders::new();
+    for claim in &facts.claims {
+        let order = match wanted.get(&claim.vip) {
+            Some(wish @ Wish::Announce(announcement)) if !wish.is_bound() || view.is_ours(&claim.vip) => {
+                Order::Announce(announcement.clone())
+            }
+            Some(Wish::Announce(_) | Wish::Bind { .. }) => Order::HandsOff,
+            None => match facts.leftovers(claim) {
+                Leftovers::Remove => continue,
+                Leftovers::Keep => Order::KeepLeftover,
+                Leftovers::Foreign => Order::HandsOff,
+            },
+        };
+        // Of two claims for one VIP, the less disruptive order wins.
+        if order != Order::KeepLeftover || !orders.contains_key(&claim.vip) {
+            orders.insert(claim.vip, order);
+        }
+    }
+    if facts.is_incomplete {
+        let claimed: BTreeSet<Vip> = facts.claims.iter().map(|claim| claim.vip).collect();
+        orders.extend(view.leftover.difference(&claimed).map(|vip| (*vip, Order::KeepLeftover)));
+    }
+    orders
+}
+
+/// The steps from `view` to `wanted`. `outstanding` holds the VIPs that may still attract traffic.
+#[must_use]
+pub fn steps(wanted: &VipSet, orders: &Orders, view: &View, outstanding: &BTreeSet<Vip>) -> Steps {
+    let is_removable = |vip: &&Vip| match orders.get(vip) {
+        _ if wanted.contains_key(vip) || outstanding.contains(vip) => false,
+        None => true,
+        Some(Order::KeepLeftover) => !view.leftover.contains(vip),
+        Some(Order::HandsOff | Order::Announce(_)) => false,
+    };
+    Steps {
+        bind: wanted.keys().filter(|vip| !view.is_ours(vip)).copied().collect(),
+        unbind: view.bound.iter().filter(is_removable).copied().collect(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::time::{Instant, Until};
+    use crate::base::vip::{Announcement, Claim, Interface, Mandate, Nodes, Preference, Tenure};
+
+    const NOW: Instant = Instant::from_boot(std::time::Duration::ZERO);
+
+    fn vip(last: u8) -> Vip {
+        Vip::new([192, 0, 2, last].into())
+    }
+
+    fn facts(mandate: Mandate) -> Facts {
+        let claims = [1, 2].map(|last| Claim::new(vip(last), Nodes::Fit)).to_vec();
+        Facts { claims, mandates: [(Nodes::Fit, mandate)].into(), ..Facts::default() }
+    }
+
+    fn speak() -> Mandate {
+        Mandate::Speak { until: Until::Forever, term: None, tenure: Tenure::Settled, preference: Preference::default() }
+    }
+
+    fn announce() -> Order {
+        Order::Announce(Announcement::new(Until::Forever))
+    }
+
+    /// What follows where these are bound, of which an earlier process left some, and these are outstanding.
+    fn plan(mandate: Mandate, bound: &[u8], leftover: &[u8], outstanding: &[u8]) -> (Vec<(Vip, Order)>, Steps) {
+        plan_for(&facts(mandate), bound, leftover, outstanding)
+    }
+
+    fn plan_for(facts: &Facts, bound: &[u8], leftover: &[u8], outstanding: &[u8]) -> (Vec<(Vip, Order)>, Steps) {
+        let set = |all: &[u8]| all.iter().copied().map(vip).collect::<BTreeSet<Vip>>();
+        let view = View { bound: set(bound), leftover: set(leftover) };
+        let (mut wanted, _) = crate::base::vip::desired(facts, NOW);
+        let orders = orders(facts, &wanted, &view);
+        wanted.retain(|_, wish| wish.is_bound());
+        let steps = steps(&wanted, &orders, &view, &set(outstanding));
+        (orders.into_iter().collect(), steps)
+    }
+
+    fn bind(vips: &[u8]) -> Steps {
+        Steps { bind: vips.iter().copied().map(vip).collect(), unbind: Vec::new() }
+    }
+
+    fn unbind(vips: &[u8]) -> Steps {
+        Steps { unbind: vips.iter().copied().map(vip).collect(), bind: Vec::new() }
+    }
+
+    #[test]
+    fn nothing_is_announced_before_it_is_bound_by_this_process() {
+        let mixed = vec![(vip(1), announce()), (vip(2), Order::HandsOff)];
+        assert_eq!(plan(speak(), &[1], &[], &[]), (mixed.clone(), bind(&[2])));
+        assert_eq!(plan(speak(), &[1, 2], &[2], &[]), (mixed, bind(&[2])));
+    }
+
+    #[test]
+    fn what_something_else_answers_for_is_announced_without_being_bound() {
+        let mut facts = facts(speak());
+        facts.claims[0].interface = Interface::None;
+        let unbound = Order::Announce(Announcement { interface: Interface::None, ..Announcement::new(Until::Forever) });
+        assert_eq!(plan_for(&facts, &[], &[], &[]), (vec![(vip(1), unbound), (vip(2), Order::HandsOff)], bind(&[2])));
+    }
+
+    #[test]
+    fn a_leftover_stays_until_all_is_known_that_is_asked_for() {
+        let mut facts = facts(speak());
+        facts.is_incomplete = true;
+        let all = vec![(vip(1), announce()), (vip(2), announce()), (vip(3), Order::KeepLeftover)];
+        assert_eq!(plan_for(&facts, &[1, 2, 3], &[3], &[]), (all.clone(), Steps::default()));
+        facts.is_incomplete = false;
+        assert_eq!(plan_for(&facts, &[1, 2, 3], &[3], &[]), (all[..2].to_vec(), unbind(&[3])));
+    }
+
+    #[test]
+    fn what_is_only_bound_is_announced_to_nobody() {
+        let only = Mandate::Bind { until: NOW + std::time::Duration::from_secs(1) };
+        let left = vec![(vip(1), Order::HandsOff), (vip(2), Order::HandsOff)];
+        assert_eq!(plan(only, &[1], &[], &[]), (left, bind(&[2])));
+    }
+
+    #[test]
+    fn nothing_is_unbound_while_somebody_may_turn_to_this_node_for_it() {
+        let silent = Mandate::Silent(Leftovers::Remove);
+        assert_eq!(plan(silent, &[1, 2, 3], &[], &[1]), (vec![], unbind(&[2, 3])));
+    }
+
+    #[test]
+    fn a_leftover_stays_until_another_node_serves_it_and_a_twins_for_ever() {
+        let all = |order: Order| vec![(vip(1), order.clone()), (vip(2), order)];
+        let silent = |leftovers| plan(Mandate::Silent(leftovers), &[1, 2], &[1], &[]);
+        assert_eq!(silent(Leftovers::Keep), (all(Order::KeepLeftover), unbind(&[2])));
+        assert_eq!(silent(Leftovers::Foreign), (all(Order::HandsOff), Steps::default()));
+        assert_eq!(silent(Leftovers::Remove), (vec![], unbind(&[1, 2])));
+    }
+}

@@ -1,0 +1,87 @@
+//! The CLOCK_BOOTTIME clock and its timers.
+//!
+//! Tokio's timers use CLOCK_MONOTONIC, which stops during suspend. These use a CLOCK_BOOTTIME timerfd, so deadlines
+//! that pass during suspend fire immediately on resume.
+
+use std::io;
+use std::time::{Duration, SystemTime};
+
+use rustix::time::{
+    ClockId, Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, clock_gettime, timerfd_create,
+    timerfd_settime,
+};
+use tokio::io::unix::AsyncFd;
+
+use crate::base::time::Instant;
+
+/// Returns the current time.
+#[must_use]
+pub fn now() -> Instant {
+    let t = clock_gettime(ClockId::Boottime);
+    let secs = u64::try_from(t.tv_sec).unwrap_or(0);
+    let nanos = u32::try_from(t.tv_nsec).unwrap_or(0);
+    Instant::from_boot(Duration::new(secs, nanos))
+}
+
+/// Wall-clock time since the Unix epoch, for display, records and certificates. It can jump, so use [`now`] to measure
+/// durations.
+#[must_use]
+#[expect(clippy::disallowed_methods, reason = "the one place that reads it")]
+pub fn wall() -> Duration {
+    SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default()
+}
+
+/// One reusable timer. Must be used inside a tokio runtime.
+#[derive(Debug)]
+pub struct Timer {
+    fd: AsyncFd<rustix::fd::OwnedFd>,
+}
+
+impl Timer {
+    /// Creates a disarmed timer.
+    ///
+    /// # Errors
+    /// Fails if the timerfd cannot be created, for example when file descriptors run out.
+    pub fn new() -> io::Result<Self> {
+        let fd = timerfd_create(TimerfdClockId::Boottime, TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC)?;
+        #[expect(deprecated, reason = "an OwnedFd is the sound case; the replacement is an unsafe function")]
+        let fd = AsyncFd::new(fd)?;
+        Ok(Self { fd })
+    }
+
+    /// Waits until `deadline`, or forever if it is `None`. Cancel-safe; the next call may use any deadline.
+    pub async fn until(&mut self, deadline: Option<Instant>) {
+        let Some(deadline) = deadline else {
+            return std::future::pending().await;
+        };
+        while now() < deadline {
+            if self.arm(deadline).is_err() {
+                // Arming fails only for an out-of-range deadline, which is treated as expired.
+                return;
+            }
+            let Ok(mut guard) = self.fd.readable().await else { return };
+            guard.clear_ready();
+        }
+    }
+
+    fn arm(&self, deadline: Instant) -> io::Result<()> {
+        let at = deadline.since_boot();
+        let spec = Itimerspec {
+            it_interval: Timespec { tv_sec: 0, tv_nsec: 0 },
+            it_value: Timespec {
+                tv_sec: i64::try_from(at.as_secs()).map_err(io::Error::other)?,
+                tv_nsec: i64::from(at.subsec_nanos()),
+            },
+        };
+        timerfd_settime(self.fd.get_ref(), TimerfdTimerFlags::ABSTIME, &spec)?;
+        Ok(())
+    }
+}
+
+/// Sleeps until `deadline`. Loops that sleep often should reuse a [`Timer`].
+pub async fn sleep_until(deadline: Instant) {
+    match Timer::new() {
+        Ok(mut timer) => timer.until(Some(deadline)).await,
+        Err(_) => tokio::time::sleep(deadline.saturating_since(now())).await,
+    }
+}

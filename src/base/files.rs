@@ -1,0 +1,70 @@
+//! Size-limited file reads, so that a wrong path such as `/dev/zero` cannot exhaust memory.
+
+use std::fs::File;
+use std::io::{self, Read as _};
+use std::path::{Path, PathBuf};
+
+const MAX_PASSWD_SIZE: u64 = 16 << 20;
+
+/// Reads a file of at most `limit` bytes. The error for a larger file names the limit; the caller names the file.
+pub(crate) fn read(path: &Path, limit: u64) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    File::open(path)?.take(limit.saturating_add(1)).read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > limit {
+        let message = format!("the file exceeds the size limit of {limit} bytes; check the path");
+        return Err(io::Error::new(io::ErrorKind::FileTooLarge, message));
+    }
+    Ok(bytes)
+}
+
+/// Like [`read`], for UTF-8 text.
+pub(crate) fn read_to_string(path: &Path, limit: u64) -> io::Result<String> {
+    String::from_utf8(read(path, limit)?)
+        .map_err(|_| io::Error::new(io::ErrorKind::InvalidData, "the file is not valid UTF-8; save it as UTF-8"))
+}
+
+/// The directory in `HOME`, or else the user's in `/etc/passwd`. `std::env::home_dir` would load the host's NSS modules,
+/// which crashes a statically linked program.
+pub(crate) fn home_dir() -> Option<PathBuf> {
+    #[expect(clippy::disallowed_methods, reason = "HOME is not a vipcast option")]
+    let home = std::env::var_os("HOME");
+    if let Some(home) = home.filter(|home| !home.is_empty()) {
+        return Some(home.into());
+    }
+    let passwd = read(Path::new("/etc/passwd"), MAX_PASSWD_SIZE).ok()?;
+    home_in_passwd(&String::from_utf8_lossy(&passwd), rustix::process::getuid().as_raw())
+}
+
+fn home_in_passwd(passwd: &str, user_id: u32) -> Option<PathBuf> {
+    passwd.lines().find_map(|line| match line.split(':').collect::<Vec<_>>()[..] {
+        [_name, _password, id, _group, _comment, home, ..] if id.parse() == Ok(user_id) => Some(home.into()),
+        _ => None,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_endless_file_is_rejected_with_the_limit() {
+        let error = read(Path::new("/dev/zero"), 4096).unwrap_err();
+        assert_eq!(error.to_string(), "the file exceeds the size limit of 4096 bytes; check the path");
+    }
+
+    #[test]
+    fn the_home_directory_is_found_by_user_id() {
+        let passwd = "broken\nroot:x:0:7:root:/root:/bin/sh\n+::::::\nops:x:7:0::/home/ops:/bin/sh\n";
+        assert_eq!(
+            [0, 7, 8].map(|id| home_in_passwd(passwd, id)),
+            [Some("/root".into()), Some("/home/ops".into()), None]
+        );
+    }
+
+    #[test]
+    fn a_file_at_the_limit_is_read_whole() {
+        let (path, text) = (Path::new("LICENSE"), include_str!("../../LICENSE"));
+        assert_eq!(read_to_string(path, text.len() as u64).unwrap(), text);
+        assert_eq!(read(path, text.len() as u64 - 1).unwrap_err().kind(), io::ErrorKind::FileTooLarge);
+    }
+}

@@ -1,0 +1,111 @@
+//! Tracks kernel address lifetimes and schedules their renewal.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use super::{Vip, VipSet, Wish};
+use crate::base::time::{Instant, LATE, Until, lifetime};
+
+/// The smallest extension that is worth a kernel request.
+const MIN_EXTENSION: Duration = Duration::from_millis(200);
+/// The margin before the last moment at which a one-second lifetime still fits.
+const RENEWAL_MARGIN: Duration = Duration::from_millis(20);
+/// Addresses that expire within this time of each other are removed together.
+const EXPIRY_TOLERANCE: Duration = Duration::from_millis(20);
+/// The maximum number of leases whose renewals are aligned. With more, every renewal would update every address.
+const MAX_ALIGNED_LEASES: usize = 4;
+/// The shortest lifetime there is.
+const SECOND: Duration = Duration::from_secs(1);
+
+/// The earliest time at which the kernel expires each address.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Lifetimes(BTreeMap<Vip, Instant>);
+
+impl Lifetimes {
+    /// Records that the lifetime is being set now.
+    pub fn tell(&mut self, vip: Vip, until: Until, now: Instant) {
+        match lifetime(until, now) {
+            Some(seconds) => self.0.insert(vip, now + SECOND * seconds),
+            None => self.0.remove(&vip),
+        };
+    }
+
+    /// Forgets an address that was removed or whose lifetime is unknown.
+    pub fn forget(&mut self, vip: &Vip) {
+        self.0.remove(vip);
+    }
+
+    /// The addresses whose lifetime can be extended. Those of a few other leases are renewed with them: the kernel
+    /// checks lifetimes at most once a second, so an address that expires just after another is removed late.
+    #[must_use]
+    pub fn due(&self, wanted: &VipSet, now: Instant) -> Vec<Vip> {
+        let longer_by = |least: Duration| -> Vec<Vip> {
+            let is_longer = |(vip, wish): &(&Vip, &Wish)| {
+                let longer = lifetime(wish.until(), now).map(|seconds| now + SECOND * seconds);
+                self.0.get(vip).is_some_and(|end| longer.is_some_and(|longer| longer > *end + least))
+            };
+            wanted.iter().filter(is_longer).map(|(vip, _)| *vip).collect()
+        };
+        let leases = || wanted.values().map(Wish::until).collect::<BTreeSet<Until>>().len();
+        let due = longer_by(MIN_EXTENSION);
+        if due.is_empty() || leases() > MAX_ALIGNED_LEASES { due } else { longer_by(EXPIRY_TOLERANCE) }
+    }
+
+    /// When a final extension is due if the lease is not renewed. Lifetimes are whole seconds and may end up to one
+    /// early.
+    #[must_use]
+    pub fn next(&self, wanted: &VipSet, now: Instant) -> Option<Instant> {
+        let last = |(vip, wish): (&Vip, &Wish)| {
+            let end = wish.until().end()?.saturating_sub(LATE);
+            let is_short = self.0.get(vip).is_some_and(|known| *known + MIN_EXTENSION < end);
+            Some(end.saturating_sub(SECOND + RENEWAL_MARGIN)).filter(|at| is_short && *at > now)
+        };
+        wanted.iter().filter_map(last).min()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::vip::Announcement;
+
+    #[test]
+    fn the_kernel_hears_of_each_renewal_and_a_last_time_when_there_is_none() {
+        let at = |millis| Instant::from_boot(Duration::from_millis(millis));
+        let vip = Vip::new([192, 0, 2, 1].into());
+        let wanted = |until| VipSet::from([(vip, Wish::Announce(Announcement::new(Until::At(at(until)))))]);
+        let mut lifetimes = Lifetimes::default();
+        let see = |lifetimes: &Lifetimes, until, now| {
+            (lifetimes.due(&wanted(until), at(now)).len(), lifetimes.next(&wanted(until), at(now)))
+        };
+        assert_eq!(see(&lifetimes, 4750, 0), (0, None));
+        // Until 4000; the entitlement leaves room until 4350.
+        lifetimes.tell(vip, Until::At(at(4750)), at(0));
+        assert_eq!(see(&lifetimes, 4750, 1000), (0, Some(at(3330))));
+        assert_eq!(see(&lifetimes, 5750, 1010), (1, Some(at(4330))));
+        assert_eq!(see(&lifetimes, 4750, 3330), (1, None));
+        lifetimes.tell(vip, Until::At(at(4750)), at(3330));
+        assert_eq!(see(&lifetimes, 4750, 3340), (0, None));
+        lifetimes.forget(&vip);
+        assert_eq!(see(&lifetimes, 5750, 3360), (0, None));
+    }
+
+    #[test]
+    fn addresses_of_a_few_leases_end_together_where_none_ends_sooner_for_it() {
+        let at = |millis| Instant::from_boot(Duration::from_millis(millis));
+        let vip = |last| Vip::new([192, 0, 2, last].into());
+        let due = |lifetimes: &Lifetimes, untils: &[u64], now| {
+            let wish = |until: &u64| Wish::Announce(Announcement::new(Until::At(at(*until))));
+            let wanted: VipSet = (1..).zip(untils).map(|(last, until)| (vip(last), wish(until))).collect();
+            lifetimes.due(&wanted, at(now))
+        };
+        let mut lifetimes = Lifetimes::default();
+        lifetimes.tell(vip(1), Until::At(at(4750)), at(0));
+        lifetimes.tell(vip(2), Until::At(at(4850)), at(100));
+        // The second has 3.45 s left: told now, it would end sooner.
+        assert_eq!(due(&lifetimes, &[5750, 4850], 1000), [vip(1)]);
+        lifetimes.tell(vip(1), Until::At(at(5750)), at(1000));
+        assert_eq!(due(&lifetimes, &[5750, 5850], 1100), [vip(1), vip(2)]);
+        assert_eq!(due(&lifetimes, &[5750, 5850, 5900, 5910, 5920], 1100), [vip(2)]);
+    }
+}

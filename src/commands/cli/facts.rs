@@ -1,0 +1,48 @@
+//! Collects the host facts that [`crate::settings::check`] needs.
+
+use std::path::Path;
+
+use crate::daemon::reload::read_password_file;
+use crate::host::net::altnames;
+use crate::host::sockopt::local_addresses;
+use crate::settings::{Facts, Learned, RawConfig, password_files};
+
+const SERVICE_ACCOUNT_NAMESPACE: &str = "/var/run/secrets/kubernetes.io/serviceaccount/namespace";
+/// The size limit of the files read here; enough for a table of 100,000 interfaces.
+const MAX_FILE_SIZE: u64 = 16 << 20;
+
+/// Reads the host facts and adds `learned`. Unavailable facts are `None`; only a password file can cause an error.
+pub(super) fn read(raw: &RawConfig, learned: &Learned) -> Facts {
+    let passwords = password_files(raw).into_iter().map(|path| {
+        let content = read_password_file(&path);
+        (path, content)
+    });
+    Facts {
+        // The same as the node name of uname(2).
+        host_name: host_name(),
+        service_account_namespace: line(SERVICE_ACCOUNT_NAMESPACE),
+        password_files: passwords.collect(),
+        interfaces: interfaces(),
+        addresses: local_addresses().into_iter().flatten().map(|local| local.address).collect(),
+        provided: learned.provided.clone(),
+        node_labels: learned.node_labels.clone(),
+        names: learned.names.clone(),
+    }
+}
+
+pub(super) fn host_name() -> Option<String> {
+    line("/proc/sys/kernel/hostname")
+}
+
+/// The interfaces of this network namespace. /sys/class/net may show another namespace.
+fn interfaces() -> Option<Vec<String>> {
+    let table = crate::base::files::read_to_string(Path::new("/proc/self/net/dev"), MAX_FILE_SIZE).ok()?;
+    let name = |line: &str| line.split_once(':').map(|(name, _)| name.trim().to_owned());
+    Some(table.lines().filter_map(name).chain(altnames().unwrap_or_default()).collect())
+}
+
+fn line(path: &str) -> Option<String> {
+    let text = crate::base::files::read_to_string(Path::new(path), MAX_FILE_SIZE).ok()?;
+    let text = text.trim();
+    (!text.is_empty()).then(|| text.to_owned())
+}

@@ -1,0 +1,70 @@
+//! Reads the configuration file and merges it with flags and environment variables.
+
+use std::io::ErrorKind;
+use std::path::Path;
+
+use super::facts::host_name;
+use crate::settings::options::{CONFIG_FILE, NODE_NAME};
+use crate::settings::{File, Finding, Learned, Mistakes, RawConfig};
+
+/// The size limit of a configuration file, which is also that of a ConfigMap.
+const MAX_FILE_SIZE: u64 = 1 << 20;
+
+/// Adds the values of the configuration file, if one is set.
+pub(super) fn lay_under(raw: &RawConfig, learned: &Learned) -> Result<RawConfig, Mistakes> {
+    let Some(path) = raw.file_path() else { return Ok(raw.clone()) };
+    let text = read(path).map_err(|why| {
+        let text = format!("{path:?} {why}");
+        Mistakes(vec![Finding { subject: raw.name(&CONFIG_FILE), text }])
+    })?;
+    let file = File::parse(&path.to_string_lossy(), &text)?;
+    let given = raw.get(&NODE_NAME).text;
+    let given = Some(given).filter(|name| !name.is_empty()).or(file.node_name()).map(str::to_owned);
+    let node = given.or_else(host_name).unwrap_or_default().to_lowercase();
+    Ok(raw.clone().with_file(file.words(&node, learned.node_labels.as_ref())))
+}
+
+/// Reads a text file. The error text follows the file name.
+pub(super) fn read(path: &Path) -> Result<String, String> {
+    let bytes = crate::base::files::read(path, MAX_FILE_SIZE).map_err(|error| match error.kind() {
+        ErrorKind::NotFound => "cannot be read: file not found; a hostPath must exist and be mounted".to_owned(),
+        ErrorKind::IsADirectory => {
+            "is a directory; the kubelet creates one if a hostPath without a type does not exist".to_owned()
+        }
+        _ => format!("cannot be read: {error}"),
+    })?;
+    decode(bytes)
+}
+
+/// Decodes UTF-8, or UTF-16 with a byte order mark, which PowerShell writes and kube-vip reads.
+fn decode(bytes: Vec<u8>) -> Result<String, String> {
+    if let ([mark @ ([0xff, 0xfe] | [0xfe, 0xff]), units @ ..], []) = bytes.as_chunks::<2>() {
+        let unit = if *mark == [0xff, 0xfe] { u16::from_le_bytes } else { u16::from_be_bytes };
+        let text: Result<String, _> = char::decode_utf16(units.iter().copied().map(unit)).collect();
+        return text.map_err(|_| "is not valid UTF-16; save it as UTF-8".to_owned());
+    }
+    String::from_utf8(bytes).map_err(|error| {
+        let good = error.utf8_error().valid_up_to();
+        let line = 1 + error.as_bytes().iter().take(good).filter(|byte| **byte == b'\n').count();
+        format!("is not UTF-8 in line {line}")
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn byte_order_marks_are_accepted() {
+        let text = "\u{feff}{\"nodeName\": \"n1\"}";
+        let utf16 = |unit: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(unit).collect::<Vec<u8>>();
+        for bytes in [text.as_bytes().to_vec(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)] {
+            assert_eq!(File::parse("c.json", &decode(bytes).unwrap()).unwrap().node_name(), Some("n1"));
+        }
+    }
+
+    #[test]
+    fn an_oversized_file_is_rejected_with_the_limit() {
+        assert!(read(Path::new("/dev/zero")).unwrap_err().contains("size limit of 1048576 bytes"));
+    }
+}

@@ -1,0 +1,149 @@
+//! `manifest`, `kubeadm` and `sample`: generates Kubernetes YAML from the options of `manager`.
+//!
+//! Only flags, variables and the configuration file are read. The host is not inspected, because the pod runs
+//! elsewhere.
+
+mod command;
+mod config_file;
+mod container;
+mod environment;
+mod objects;
+mod options;
+mod rbac;
+mod sample;
+mod secrets;
+pub(super) mod viewer;
+mod yaml;
+
+pub(super) use command::{commands, wanted};
+use config_file::ReadFile;
+use options::Options;
+
+use crate::settings::options::{ADDRESS, CONTROL_PLANE, SERVICES, Spec};
+use crate::settings::{Finding, Mistakes};
+
+/// What to print.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum What {
+    /// `manifest pod`, `kubeadm init`, `kubeadm join`: a static pod.
+    Pod,
+    /// `manifest daemonset`.
+    DaemonSet,
+    /// `manifest rbac`.
+    Rbac {
+        /// A Role in the namespace instead of a ClusterRole.
+        role: bool,
+        /// A RoleBinding instead of a ClusterRoleBinding.
+        rolebinding: bool,
+    },
+    /// `sample config`: the configuration file from the kube-vip 0.1 documentation.
+    SampleConfig,
+    /// `sample manifest`: the pod that reads that file.
+    SampleManifest,
+}
+
+/// The manifest-specific options.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Wanted {
+    /// What to print.
+    pub what: What,
+    /// `--inCluster`: a service account instead of a kubeconfig.
+    pub in_cluster: bool,
+    /// `--taint`: run only on control-plane nodes, and tolerate their taints.
+    pub taint: bool,
+    /// `--passwordInManifest`: print secrets too.
+    pub password_in_manifest: bool,
+    /// `--image`.
+    pub image: Option<String>,
+    /// `kubeadm join --config` was given.
+    pub config: bool,
+}
+
+/// The generated output.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Printed {
+    /// For the standard output.
+    pub yaml: String,
+    /// For the standard error, one sentence or set of commands each.
+    pub notes: Vec<String>,
+}
+
+/// Generates the requested YAML.
+///
+/// # Errors
+/// If the options are invalid. No YAML is printed then.
+pub fn generate(
+    wanted: &Wanted,
+    flags: Vec<(&'static Spec, String)>,
+    variables: Vec<(String, String)>,
+    read: ReadFile<'_>,
+) -> Result<Printed, Mistakes> {
+    if wanted.what == What::SampleConfig {
+        return sample::config(&Options::unchecked(wanted, flags, variables));
+    }
+    if wanted.what == What::SampleManifest {
+        return finish(yaml::document(&sample::manifest(wanted)), Vec::new());
+    }
+    if let What::Rbac { role, rolebinding } = wanted.what {
+        let words = Options::unchecked(wanted, flags, variables).with_file(read);
+        let (documents, notes) = rbac::documents(&words, role, rolebinding);
+        return finish(documents.join("---\n"), [words.warnings, notes].concat());
+    }
+    let words = Options::checked(wanted, flags, variables, read)?;
+    let (spec, mut notes) = container::pod(&words)?;
+    notes.extend(words.refusal());
+    notes.extend(advice(&words));
+    match wanted.what {
+        What::DaemonSet => finish(yaml::document(&objects::daemon_set(&words, spec)), notes),
+        _ => finish(yaml::document(&objects::pod(&words, spec)), notes),
+    }
+}
+
+#[expect(clippy::unnecessary_wraps, reason = "the end of functions that may fail")]
+fn finish(yaml: String, notes: Vec<String>) -> Result<Printed, Mistakes> {
+    Ok(Printed { yaml, notes })
+}
+
+/// Notes and warnings about the manifest-specific options.
+fn advice(words: &Options<'_>) -> Vec<String> {
+    let (wanted, mut notes) = (words.wanted, Vec::new());
+    if wanted.what == What::DaemonSet && !words.is_on(&CONTROL_PLANE) && words.is_on(&SERVICES) {
+        notes.push(
+            "note: if a DaemonSet already serves the control-plane VIP (k3s, RKE2, Talos), this one replaces it; \
+             generate one for both with --controlplane --services"
+                .to_owned(),
+        );
+        if words.values(&ADDRESS).is_empty() {
+            notes.push("note: set --address to the control-plane VIP so that no Service can claim it".to_owned());
+        }
+    } else if wanted.what == What::DaemonSet && !wanted.taint {
+        notes.push(
+            "note: pods do not run on tainted nodes, such as kubeadm's control-plane nodes; with --taint they run \
+             only on control-plane nodes"
+                .to_owned(),
+        );
+    }
+    if wanted.what == What::Pod && wanted.in_cluster {
+        notes.push(
+            "warning: --inCluster: a static pod may not use a service account, so the kubelet rejects this manifest \
+             in /etc/kubernetes/manifests; apply it as a regular pod, or remove --inCluster"
+                .to_owned(),
+        );
+    }
+    if wanted.config {
+        notes.push(
+            "note: --config is ignored, because this command does not contact the cluster; set the pod's kubeconfig \
+             with --k8sConfigPath"
+                .to_owned(),
+        );
+    }
+    notes
+}
+
+/// A single error about an option.
+fn mistake(spec: &'static Spec, text: impl Into<String>) -> Mistakes {
+    Mistakes(vec![Finding { subject: crate::settings::Origin::Flag.name(spec), text: text.into() }])
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,120 @@
+//! Definitions of the `manifest`, `kubeadm` and `sample` subcommands.
+
+use clap::{Arg, ArgAction, ArgMatches, Command as Clap};
+
+use super::super::args;
+use super::{Wanted, What};
+
+const IN_CLUSTER: &str = "inCluster";
+const IMAGE: &str = "image";
+const TAINT: &str = "taint";
+const ROLE: &str = "role";
+const ROLE_BINDING: &str = "rolebinding";
+const CONFIG: &str = "config";
+const PASSWORD: &str = "passwordInManifest";
+/// The subcommand that has [`CONFIG`].
+const JOIN: &str = "join";
+/// The manifest flags. They replace daemon options with the same name.
+const OWN: [&str; 7] = [IN_CLUSTER, IMAGE, TAINT, ROLE, ROLE_BINDING, CONFIG, PASSWORD];
+
+/// The footer of each help text.
+const OUTPUT: &str = "YAML is written to stdout and messages to stderr. On an error, no YAML is written and the exit status is 1.\nAs \
+     in kube-vip, environment variables take precedence over flags.";
+
+/// `manifest`, `kubeadm`, `sample`.
+pub(in super::super) fn commands() -> [Clap; 3] {
+    let pod =
+        |name: &'static str, about: &'static str| with_options(name, about).args([in_cluster(), image(), password()]);
+    let config = value(CONFIG, "PATH", "kubeconfig path; accepted for compatibility and ignored");
+    [
+        group("manifest", "Generate a Kubernetes manifest").subcommands([
+            pod("pod", "Generate a static pod for /etc/kubernetes/manifests"),
+            pod("daemonset", "Generate a DaemonSet")
+                .arg(switch(TAINT, "run only on control-plane nodes, and tolerate their taints")),
+            with_options("rbac", "Generate the service account and its RBAC rules").args([
+                in_cluster(),
+                image(),
+                switch(ROLE, "generate Roles and RoleBindings instead of a ClusterRole"),
+                switch(ROLE_BINDING, "bind the ClusterRole only in the namespaces that need it"),
+            ]),
+            super::viewer::command(),
+        ]),
+        group("kubeadm", "Generate the static pod for a kubeadm control plane").subcommands([
+            pod("init", "Generate the static pod for the first node"),
+            pod(JOIN, "Generate the static pod for a joining node").arg(config),
+        ]),
+        group("sample", "Generate sample files in the format of kube-vip 0.1").subcommands([
+            with_options("config", "Generate a configuration file for `start -c`").arg(image()),
+            with_options("manifest", "Generate a pod that reads that file").arg(image()),
+        ]),
+    ]
+}
+
+/// A parent command, which also accepts flags before its subcommand.
+fn group(name: &'static str, about: &'static str) -> Clap {
+    Clap::new(name)
+        .about(about)
+        .subcommand_required(true)
+        .arg_required_else_help(true)
+        .args(options().map(|arg| arg.hide(true)))
+}
+
+fn with_options(name: &'static str, about: &'static str) -> Clap {
+    // `kubeadm join` defines its own `--config`, so omit the daemon option with that alias.
+    let is_config = |arg: &Arg| arg.get_all_aliases().is_some_and(|names| names.contains(&CONFIG));
+    let options = options().filter(|arg| name != JOIN || !is_config(arg));
+    Clap::new(name).about(about).args(options).after_help(OUTPUT)
+}
+
+fn options() -> impl Iterator<Item = Arg> {
+    args::options("").into_iter().filter(|arg| !OWN.contains(&arg.get_id().as_str()))
+}
+
+fn switch(name: &'static str, help: &'static str) -> Arg {
+    let arg = Arg::new(name).long(name).value_name("BOOL").action(ArgAction::Set).num_args(0..=1).require_equals(true);
+    arg.default_missing_value("true").value_parser(boolean).help_heading("Manifest").help(help)
+}
+
+/// Parses a Go boolean.
+fn boolean(text: &str) -> Result<bool, String> {
+    crate::settings::go_bool(text).ok_or_else(|| "expected true or false".to_owned())
+}
+
+fn value(name: &'static str, value: &'static str, help: &'static str) -> Arg {
+    Arg::new(name).long(name).value_name(value).help_heading("Manifest").help(help)
+}
+
+fn in_cluster() -> Arg {
+    switch(IN_CLUSTER, "use the service account kube-vip instead of a kubeconfig")
+}
+
+fn image() -> Arg {
+    value(IMAGE, "IMAGE", "container image; the tag defaults to this version [default: vipcast]")
+}
+
+fn password() -> Arg {
+    switch(PASSWORD, "include passwords and tokens in the manifest instead of referring to files or a Secret")
+}
+
+/// The requested output, and the matches that may contain daemon options, in command-line order.
+pub(in super::super) fn wanted<'a>(name: &str, group: &'a ArgMatches) -> Option<(Wanted, [&'a ArgMatches; 2])> {
+    let (leaf, own) = group.subcommand()?;
+    let is = |flag: &str| own.try_get_one::<bool>(flag).ok().flatten().copied().unwrap_or(false);
+    let text = |flag: &str| own.try_get_one::<String>(flag).ok().flatten().cloned();
+    let what = match (name, leaf) {
+        ("manifest", "daemonset") => What::DaemonSet,
+        ("manifest", "rbac") => What::Rbac { role: is(ROLE), rolebinding: is(ROLE_BINDING) },
+        ("sample", "config") => What::SampleConfig,
+        ("sample", "manifest") => What::SampleManifest,
+        _ => What::Pod,
+    };
+    let wanted = Wanted {
+        what,
+        in_cluster: is(IN_CLUSTER),
+        taint: is(TAINT),
+        password_in_manifest: is(PASSWORD),
+        image: text(IMAGE),
+        config: text(CONFIG).is_some(),
+    };
+    Some((wanted, [group, own]))
+}

@@ -1,0 +1,338 @@
+//! The pod spec: one host-network container with only the capabilities and mounts that the configuration needs.
+
+use k8s_openapi::api::core::v1::{
+    Affinity, Capabilities, ConfigMapProjection, ConfigMapVolumeSource, Container, ExecAction, HostAlias,
+    HostPathVolumeSource, NodeAffinity, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, PodSpec, Probe,
+    ProjectedVolumeSource, ResourceRequirements, SecretProjection, SecretVolumeSource, SecurityContext, Toleration,
+    Volume, VolumeMount, VolumeProjection,
+};
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+
+use super::options::Options;
+use super::secrets::{DIRECTORY, NAME, Secrets, own_directory};
+use super::{What, environment, mistake};
+use crate::settings::Mistakes;
+use crate::settings::hooks::Program;
+use crate::settings::options::{CONTROL_SOCKET, GAIN_COMMAND, KUBECONFIG, LOSS_COMMAND, NODE_NAME};
+
+/// The container's name is kube-vip's: `kubectl apply` merges containers by name.
+const CONTAINER: &str = "kube-vip";
+/// Where kube-vip and vipcast look for a kubeconfig.
+const ADMIN_CONF: &str = "/etc/kubernetes/admin.conf";
+/// The Secret of the vendor's cloud controller manager.
+const CLOUD_SECRET: &str = "metal-cloud-config";
+/// Hook programs in this directory come from the image. Others are mounted from the node.
+const IMAGE_HOOKS: &str = "/hooks";
+/// The highest built-in priority class.
+const PRIORITY: &str = "system-node-critical";
+
+/// The pod spec and notes for the operator.
+///
+/// # Errors
+/// If secrets cannot be extracted, or a path cannot be mounted.
+pub(super) fn pod(words: &Options<'_>) -> Result<(PodSpec, Vec<String>), Mistakes> {
+    let mut secrets = Secrets::take(words)?;
+    secrets.of_operator(words)?;
+    let told = environment::told(words, &secrets);
+    let mut mounts = Mounts::default();
+    let mut notes = words.warnings.clone();
+    notes.extend(secrets.notes(words));
+    mount(words, &secrets, &mut mounts, &mut notes)?;
+    let (volumes, volume_mounts): (Vec<_>, Vec<_>) = mounts.0.into_iter().unzip();
+    let mut arguments = vec!["manager".to_owned()];
+    arguments.extend(told.arguments);
+    if words.is_ours() && words.is_given(&KUBECONFIG) && words.raw.file_path().is_some() {
+        // The flag's file is mounted here, and must take precedence over a path in the configuration file.
+        arguments.push(format!("--{}={ADMIN_CONF}", KUBECONFIG.flag));
+    }
+    let probe = status_command(words);
+    let container = Container {
+        name: CONTAINER.to_owned(),
+        image: Some(words.image.clone()),
+        image_pull_policy: Some("IfNotPresent".to_owned()),
+        args: Some(arguments),
+        env: Some(told.variables),
+        liveness_probe: probe.as_deref().filter(|_| !words.may_wait()).map(liveness),
+        readiness_probe: probe.as_deref().map(readiness),
+        resources: words.is_ours().then(resources),
+        security_context: Some(security(words)),
+        volume_mounts: some(volume_mounts),
+        ..Container::default()
+    };
+    let in_cluster = words.wanted.in_cluster;
+    let spec = PodSpec {
+        affinity: words.wanted.taint.then(control_planes),
+        containers: vec![container],
+        host_aliases: (!in_cluster)
+            .then(|| vec![HostAlias { hostnames: Some(vec!["kubernetes".to_owned()]), ip: "127.0.0.1".to_owned() }]),
+        host_network: Some(true),
+        priority_class_name: words.is_ours().then(|| PRIORITY.to_owned()),
+        service_account_name: in_cluster.then(|| "kube-vip".to_owned()),
+        termination_grace_period_seconds: words.is_ours().then(|| i64::try_from(words.needs.grace).unwrap_or(i64::MAX)),
+        tolerations: words.wanted.taint.then(|| ["NoSchedule", "NoExecute"].map(tolerate).to_vec()),
+        volumes: some(volumes),
+        ..PodSpec::default()
+    };
+    Ok((spec, notes))
+}
+
+/// The command that probes run; `None` unless all nodes have the same control socket.
+fn status_command<'a>(words: &'a Options<'_>) -> Option<Vec<&'a str>> {
+    let sockets = words.values_or_default(&CONTROL_SOCKET);
+    let socket = *sockets.first().filter(|socket| words.is_ours() && sockets.len() == 1 && **socket != "off")?;
+    let mut command = vec!["/vipcast", "status"];
+    // `status` reads the environment but not the configuration file.
+    if socket != words.raw.get(&CONTROL_SOCKET).text {
+        command.extend(["--controlSocket", socket]);
+    }
+    Some(command)
+}
+
+fn some<T>(list: Vec<T>) -> Option<Vec<T>> {
+    (!list.is_empty()).then_some(list)
+}
+
+/// Volumes and their mounts.
+#[derive(Default)]
+struct Mounts(Vec<(Volume, VolumeMount)>);
+
+impl Mounts {
+    fn add(&mut self, mut volume: Volume, path: &str, read_only: bool) {
+        if self.0.iter().any(|(_, mount)| mount.mount_path == path) {
+            return;
+        }
+        if self.0.iter().any(|(other, _)| other.name == volume.name) {
+            volume.name = format!("{}-{}", volume.name, self.0.len());
+        }
+        let read_only = read_only.then_some(true);
+        let mount =
+            VolumeMount { mount_path: path.to_owned(), name: volume.name.clone(), read_only, ..VolumeMount::default() };
+        self.0.push((volume, mount));
+    }
+
+    /// Adds a hostPath volume.
+    fn host(&mut self, name: &str, of_host: &str, kind: &str, path: &str) {
+        let host_path = Some(HostPathVolumeSource { path: of_host.to_owned(), type_: Some(kind.to_owned()) });
+        let read_only = kind != "DirectoryOrCreate";
+        self.add(Volume { name: name.to_owned(), host_path, ..Volume::default() }, path, read_only);
+    }
+
+    /// Mounts the ConfigMap. If a Secret is mounted at the same path, one projected volume holds both.
+    fn config_map(&mut self, path: &str) {
+        let mut volume = Volume { name: "configuration".to_owned(), ..Volume::default() };
+        let shared = self.0.extract_if(.., |(other, mount)| mount.mount_path == path && other.secret.is_some()).next();
+        if let Some(SecretVolumeSource { secret_name, default_mode, .. }) = shared.and_then(|(other, _)| other.secret) {
+            let config_map = Some(ConfigMapProjection { name: NAME.to_owned(), ..ConfigMapProjection::default() });
+            // Optional, because the ConfigMap may hold these files instead.
+            let secret = secret_name.map(|name| SecretProjection { name, optional: Some(true), items: None });
+            let sources = vec![
+                VolumeProjection { config_map, ..VolumeProjection::default() },
+                VolumeProjection { secret, ..VolumeProjection::default() },
+            ];
+            volume.projected = Some(ProjectedVolumeSource { default_mode, sources: Some(sources) });
+        } else {
+            volume.config_map =
+                Some(ConfigMapVolumeSource { name: NAME.to_owned(), ..ConfigMapVolumeSource::default() });
+        }
+        self.add(volume, path, true);
+    }
+
+    /// Mounts a Secret with owner-only read permission.
+    fn secret(&mut self, volume: &str, name: &str, path: &str) {
+        let source = SecretVolumeSource {
+            secret_name: Some(name.to_owned()),
+            default_mode: Some(0o400),
+            ..SecretVolumeSource::default()
+        };
+        self.add(Volume { name: volume.to_owned(), secret: Some(source), ..Volume::default() }, path, true);
+    }
+}
+
+/// Adds all volumes that the configuration needs.
+fn mount(words: &Options<'_>, secrets: &Secrets, mounts: &mut Mounts, notes: &mut Vec<String>) -> Result<(), Mistakes> {
+    if !words.wanted.in_cluster && words.needs.kubeconfig {
+        for path in words.values_or_default(&KUBECONFIG) {
+            mounts.host("kubeconfig", path, "File", if words.is_given(&KUBECONFIG) { ADMIN_CONF } else { path });
+        }
+    }
+    for socket in words.values_or_default(&CONTROL_SOCKET).into_iter().filter(|path| words.is_ours() && *path != "off")
+    {
+        let directory =
+            std::path::Path::new(socket).parent().and_then(|parent| parent.to_str()).filter(|dir| *dir != "/");
+        let Some(directory) = directory else {
+            return Err(mistake(
+                &CONTROL_SOCKET,
+                "is in the root directory; expected a path in a directory of its own",
+            ));
+        };
+        mounts.host("control", directory, "DirectoryOrCreate", directory);
+    }
+    if !secrets.files.is_empty() {
+        secret_directory(words, mounts, NAME, DIRECTORY);
+    }
+    let secret_files = words.secret_files();
+    for (n, file) in secret_files.iter().enumerate() {
+        match own_directory(file) {
+            Some(directory) => secret_directory(words, mounts, &format!("passwords-{n}"), directory),
+            None => mounts.host(&format!("password-{n}"), file, "File", file),
+        }
+    }
+    for (flag, path) in words.referenced_files() {
+        if !path.starts_with("/var/run/secrets/") && !secret_files.iter().any(|file| file == path) {
+            mounts.host(&format!("file-{}", flag.to_lowercase()), path, "File", path);
+        }
+    }
+    configuration(words, mounts, notes);
+    hook_programs(words, mounts, notes)?;
+    if words.is_given(&NODE_NAME) {
+        notes.push("note: --nodeName is omitted, because each pod uses the name of its node".to_owned());
+    }
+    Ok(())
+}
+
+/// Mounts the programs of the hooks from the node.
+fn hook_programs(words: &Options<'_>, mounts: &mut Mounts, notes: &mut Vec<String>) -> Result<(), Mistakes> {
+    for spec in [&GAIN_COMMAND, &LOSS_COMMAND] {
+        let programs = words.values(spec).into_iter().filter_map(|text| Program::parse(text).ok());
+        for Program { path, .. } in programs.filter(|program| !program.path.starts_with(IMAGE_HOOKS)) {
+            let is_above = |(_, mount): &&(Volume, VolumeMount)| path.starts_with(&mount.mount_path);
+            match mounts.0.iter().find(is_above) {
+                Some((Volume { host_path: Some(_), .. }, _)) => continue,
+                Some((_, VolumeMount { mount_path, .. })) => {
+                    let text = format!("{path:?} is hidden by the volume at {mount_path}; move the program elsewhere");
+                    return Err(mistake(spec, text));
+                }
+                None => {}
+            }
+            // With the type File, a node that lacks the program could not start vipcast at all.
+            mounts.host("hook", &path.to_string_lossy(), "FileOrCreate", &path.to_string_lossy());
+            notes.push(format!(
+                "note: {path:?} is mounted from the node and must be a static binary, because the vipcast image has no \
+                 shell or C library; for a script, build an image that has it under {IMAGE_HOOKS}"
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Mounts a directory of password files: a hostPath for a static pod, otherwise a Secret.
+fn secret_directory(words: &Options<'_>, mounts: &mut Mounts, volume: &str, directory: &str) {
+    if words.wanted.what == What::Pod {
+        mounts.host(volume, directory, "Directory", directory);
+    } else {
+        mounts.secret(volume, NAME, directory);
+    }
+}
+
+/// The files of `--config-file` and `--provider-config`.
+fn configuration(words: &Options<'_>, mounts: &mut Mounts, notes: &mut Vec<String>) {
+    let is_static = words.wanted.what == What::Pod;
+    if let Some(path) = words.text("provider_config") {
+        match own_directory(path).filter(|_| !is_static) {
+            Some(directory) => {
+                mounts.secret("cloud-sa-volume", CLOUD_SECRET, directory);
+                let namespace = words.namespace();
+                notes.push(format!(
+                    "note: --provider-config is mounted from the Secret that the cloud controller manager also uses: \
+                     kubectl -n {namespace} create secret generic {CLOUD_SECRET} --from-file={path}"
+                ));
+            }
+            None => mounts.host("cloud-config", path, "File", path),
+        }
+    }
+    let Some(path) = words.text("config_file") else { return };
+    notes.push(
+        "note: capabilities, mounts and probes depend on --config-file; regenerate the manifest after enabling a feature or \
+         changing a path there. Files that an override refers to must exist on every node"
+            .to_owned(),
+    );
+    if status_command(words).is_some() {
+        notes.push(
+            "note: there is no liveness probe, because --config-file may enable a provider that delays startup, or \
+             disable the control socket"
+                .to_owned(),
+        );
+    }
+    match own_directory(path) {
+        Some(directory) if is_static => mounts.host("configuration", directory, "Directory", directory),
+        Some(directory) => {
+            mounts.config_map(directory);
+            let namespace = words.namespace();
+            notes.push(format!(
+                "note: the configuration file is mounted from a ConfigMap: kubectl -n {namespace} create configmap \
+                 {NAME} --from-file={path}"
+            ));
+        }
+        // A single-file mount keeps the old content if the file is replaced.
+        None => mounts.host("configuration", path, "File", path),
+    }
+}
+
+/// The security context, with only the required capabilities.
+fn security(words: &Options<'_>) -> SecurityContext {
+    if words.needs.privileged {
+        return SecurityContext { privileged: Some(true), ..SecurityContext::default() };
+    }
+    let add = words.needs.capabilities.iter().map(|&name| name.to_owned()).collect();
+    SecurityContext {
+        allow_privilege_escalation: words.is_ours().then_some(false),
+        capabilities: Some(Capabilities { add: Some(add), drop: Some(vec!["ALL".to_owned()]) }),
+        read_only_root_filesystem: words.is_ours().then_some(true),
+        ..SecurityContext::default()
+    }
+}
+
+fn ask(words: &[&str]) -> Option<ExecAction> {
+    Some(ExecAction { command: Some(words.iter().map(|word| (*word).to_owned()).collect()) })
+}
+
+/// Fails if the control socket is unresponsive for a minute. Independent of the API and the routers.
+fn liveness(status: &[&str]) -> Probe {
+    Probe {
+        exec: ask(status),
+        initial_delay_seconds: Some(10),
+        period_seconds: Some(10),
+        timeout_seconds: Some(6),
+        failure_threshold: Some(6),
+        ..Probe::default()
+    }
+}
+
+/// Makes a rolling update wait until this node can hold the VIP before it moves on.
+fn readiness(status: &[&str]) -> Probe {
+    Probe {
+        exec: ask(&[status, &["--ready"]].concat()),
+        period_seconds: Some(5),
+        timeout_seconds: Some(6),
+        ..Probe::default()
+    }
+}
+
+/// Requests without limits, because CPU throttling would cause missed deadlines.
+fn resources() -> ResourceRequirements {
+    let quantity = |name: &str, amount: &str| (name.to_owned(), Quantity(amount.to_owned()));
+    let requests = [quantity("cpu", "50m"), quantity("memory", "32Mi")].into_iter().collect();
+    ResourceRequirements { requests: Some(requests), ..ResourceRequirements::default() }
+}
+
+fn tolerate(effect: &str) -> Toleration {
+    Toleration { effect: Some(effect.to_owned()), operator: Some("Exists".to_owned()), ..Toleration::default() }
+}
+
+/// Selects nodes with the legacy or current control-plane label.
+fn control_planes() -> Affinity {
+    let term = |role: &str| NodeSelectorTerm {
+        match_expressions: Some(vec![NodeSelectorRequirement {
+            key: format!("node-role.kubernetes.io/{role}"),
+            operator: "Exists".to_owned(),
+            values: None,
+        }]),
+        ..NodeSelectorTerm::default()
+    };
+    let nodes = NodeSelector { node_selector_terms: vec![term("master"), term("control-plane")] };
+    let node_affinity = Some(NodeAffinity {
+        required_during_scheduling_ignored_during_execution: Some(nodes),
+        ..NodeAffinity::default()
+    });
+    Affinity { node_affinity, ..Affinity::default() }
+}

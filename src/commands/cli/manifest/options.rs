@@ -1,0 +1,321 @@
+//! The options of a manifest: applies implied settings and validates that the pod could start with them.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::config_file::{self, ReadFile};
+use super::secrets::own_directory;
+use super::{Wanted, mistake};
+use crate::settings::options::{
+    ADDRESS, ARP, BGP, CONTROL_PLANE, CONTROL_SOCKET, Class, ETCD_CA, ETCD_CERT, ETCD_KEY, HEALTH_CA, HOOK_CA,
+    HOOK_HEADERS, HTTP, Kind, LB_METHOD, MEMBER_KEY, METAL_CA, OPTIONS, SERVICES, SERVICES_NAMESPACE, Spec, TABLE, VIP,
+    named,
+};
+use crate::settings::{Checked, Command, Config, Facts, Mistakes, Origin, RawConfig, Register};
+use crate::settings::{GRACE_PERIOD, LEAVING, check, go_bool, password_files};
+
+/// The default image. It names no registry, because operators use their own.
+const IMAGE: &str = concat!("vipcast:", env!("CARGO_PKG_VERSION"));
+/// The control socket of a Services-only instance, which may share a node with the control-plane instance.
+const SERVICES_SOCKET: &str = "/run/vipcast/services.sock";
+const SERVICES_HTTP: &str = ":2113";
+/// Granted if the configuration file cannot be evaluated.
+const ALL_CAPABILITIES: [&str; 4] = ["NET_ADMIN", "NET_BIND_SERVICE", "NET_RAW", "SYS_NICE"];
+/// The longest `graceful-shutdown` that a peer can have.
+const MAX_GRACEFUL_SHUTDOWN: Duration = Duration::from_secs(60);
+
+/// All options of one manifest.
+pub(super) struct Options<'a> {
+    pub wanted: &'a Wanted,
+    /// Flags and variables, which the manifest passes on.
+    pub raw: RawConfig,
+    /// `raw` combined with the configuration file, once per override; empty if no file was read.
+    variants: Vec<RawConfig>,
+    /// The image with its tag.
+    pub image: String,
+    pub needs: Needs,
+    /// Warnings about the options.
+    pub warnings: Vec<String>,
+}
+
+/// The pod's requirements, derived from the options.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Needs {
+    /// The Linux capabilities to add.
+    pub capabilities: BTreeSet<&'static str>,
+    /// Whether to mount a kubeconfig. A pod that does not use Kubernetes must not wait for that file.
+    pub kubeconfig: bool,
+    /// Whether to run privileged, because kube-vip's masquerading writes to /proc/sys.
+    pub privileged: bool,
+    /// `terminationGracePeriodSeconds`.
+    pub grace: u64,
+}
+
+impl<'a> Options<'a> {
+    /// Collects the options without validating them.
+    pub fn unchecked(
+        wanted: &'a Wanted,
+        flags: Vec<(&'static Spec, String)>,
+        variables: Vec<(String, String)>,
+    ) -> Self {
+        let raw = RawConfig::new(flags, variables);
+        let needs = Needs {
+            capabilities: ["NET_ADMIN"].into(),
+            kubeconfig: true,
+            privileged: false,
+            grace: GRACE_PERIOD.as_secs(),
+        };
+        Self { wanted, raw, variants: Vec::new(), image: image(wanted.image.as_deref()), needs, warnings: Vec::new() }
+    }
+
+    /// Adds the settings of the configuration file. kube-vip interprets files differently, so its image gets none.
+    pub fn with_file(mut self, read: ReadFile<'_>) -> Self {
+        if let Some(path) = self.raw.file_path().filter(|_| self.is_ours()) {
+            match config_file::variants(&self.raw, path, read) {
+                Ok(variants) => self.variants = variants,
+                Err(warning) => self.warnings.push(warning),
+            }
+        }
+        self
+    }
+
+    /// Every configuration that a pod may run with.
+    fn effective(&self) -> &[RawConfig] {
+        if self.variants.is_empty() { std::slice::from_ref(&self.raw) } else { &self.variants }
+    }
+
+    fn has_unread_file(&self) -> bool {
+        self.is_ours() && self.raw.file_path().is_some() && self.variants.is_empty()
+    }
+
+    /// The explicit values of an option on all nodes, including those from the file.
+    pub fn values(&self, spec: &'static Spec) -> Vec<&str> {
+        let given = self.effective().iter().map(|raw| raw.get(spec)).filter(|given| given.origin != Origin::Default);
+        given.map(|given| given.text).collect()
+    }
+
+    /// The value or default of an option on each node.
+    pub fn values_or_default(&self, spec: &'static Spec) -> BTreeSet<&str> {
+        self.effective().iter().map(|raw| raw.get(spec).text).collect()
+    }
+
+    /// Collects and validates a daemon's options. If no feature is enabled, `--controlplane` is implied, as in kube-vip
+    /// 0.3.
+    ///
+    /// # Errors
+    /// If the image is known to reject the options. For vipcast in a supported mode, this covers all errors that do not
+    /// depend on the node.
+    pub fn checked(
+        wanted: &'a Wanted,
+        mut flags: Vec<(&'static Spec, String)>,
+        variables: Vec<(String, String)>,
+        read: ReadFile<'_>,
+    ) -> Result<Self, Mistakes> {
+        let given = Self::unchecked(wanted, flags.clone(), variables.clone()).with_file(read);
+        given.well_formed()?;
+        let mut words = given;
+        let is_for_services = !words.is_on(&CONTROL_PLANE) && words.is_on(&SERVICES);
+        // A Services-only instance must not collide with a control-plane instance on the same node.
+        let more = match is_for_services {
+            // A variable would override the file, which may enable only Services on some or all nodes.
+            false if words.is_on(&CONTROL_PLANE) => Vec::new(),
+            false if words.has_unread_file() && !words.raw.implies_control_plane() => Vec::new(),
+            false => vec![(&CONTROL_PLANE, "true")],
+            true if words.is_ours() => {
+                let defaults = [(&CONTROL_SOCKET, SERVICES_SOCKET), (&HTTP, SERVICES_HTTP)];
+                defaults.into_iter().filter(|(spec, _)| words.values(spec).is_empty()).collect()
+            }
+            true => Vec::new(),
+        };
+        let more: Vec<_> = more.into_iter().filter(|(spec, _)| !words.is_given(spec)).collect();
+        if !more.is_empty() {
+            flags.extend(more.into_iter().map(|(spec, text)| (spec, text.to_owned())));
+            words = Self::unchecked(wanted, flags, variables).with_file(read);
+        }
+        if words.is_on(&CONTROL_PLANE) && !words.has_address() {
+            return Err(mistake(&ADDRESS, "no VIP is set; expected a value such as 10.0.0.40 or 2001:db8::40"));
+        }
+        if words.is_on_by("vip_arp") || words.is_on_by("vip_ddns") || !words.is_ours() {
+            words.needs.capabilities.insert("NET_RAW");
+        }
+        words.needs.privileged = words.raw.get(&LB_METHOD).text == "masquerade";
+        if words.has_unread_file() {
+            words.needs.assume_everything();
+        } else if words.is_ours() && !words.is_unbuilt() {
+            words.evaluate()?;
+        }
+        Ok(words)
+    }
+
+    /// Validates every configuration and collects what any of them needs.
+    fn evaluate(&mut self) -> Result<(), Mistakes> {
+        let validate = |raw| check(raw, Command::Manager, &Facts::elsewhere(raw));
+        let results: Vec<_> = self.effective().iter().map(validate).collect();
+        let has_overrides = results.len() > 1;
+        self.needs.kubeconfig = results.iter().any(Result::is_err);
+        for result in results {
+            let (prefix, findings) = match result {
+                Ok(Checked { config, mut warnings, .. }) => {
+                    self.needs.learn(&config);
+                    // The manifest sets that period.
+                    warnings.retain(|warning| !warning.text.contains("terminationGracePeriodSeconds"));
+                    ("", warnings)
+                }
+                Err(errors) if self.is_complete() => return Err(errors),
+                Err(Mistakes(errors)) => {
+                    if !self.variants.is_empty() {
+                        self.needs.assume_everything();
+                    }
+                    match has_overrides {
+                        true => ("the pod would exit on a node whose overrides do not fix this: ", errors),
+                        false => ("the pod would fail to start: ", errors),
+                    }
+                }
+            };
+            for warning in findings.iter().map(|finding| format!("warning: {prefix}{finding}")) {
+                if !self.warnings.contains(&warning) {
+                    self.warnings.push(warning);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Validates all boolean options.
+    fn well_formed(&self) -> Result<(), Mistakes> {
+        for &spec in OPTIONS.iter().filter(|spec| spec.kind == Kind::Switch) {
+            let text = self.raw.get(spec).text;
+            if !text.is_empty() && go_bool(text).is_none() {
+                return Err(mistake(spec, format!("{text:?} is not a boolean; expected true or false")));
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether validation is conclusive: the mode is supported, and no file on the node can change the result.
+    fn is_complete(&self) -> bool {
+        [&BGP, &ARP, &TABLE].into_iter().any(|way| self.is_on(way)) && !self.is_unbuilt() && !self.has_files()
+    }
+
+    /// Whether the configuration depends on files on the node.
+    fn has_files(&self) -> bool {
+        ["config_file", "provider_config", "metal_key_file"].iter().any(|file| self.text(file).is_some())
+    }
+
+    /// The operator's password and token files, excluding `--provider-config`.
+    pub fn secret_files(&self) -> Vec<String> {
+        let cloud = self.text("provider_config");
+        let files =
+            self.effective().iter().flat_map(password_files).filter_map(|path| path.to_str().map(str::to_owned));
+        // A hostPath cannot be mounted inside the read-only ConfigMap volume, so files there come from the Secret.
+        let directory = self.text("config_file").and_then(own_directory);
+        let nested = self.referenced_files().into_iter().map(|(_, path)| path.to_owned());
+        let nested = nested.filter(|path| directory.is_some() && own_directory(path) == directory);
+        let headers = self.values(&HOOK_HEADERS).into_iter().map(str::to_owned);
+        files.chain(nested).chain(headers).filter(|path| Some(path.as_str()) != cloud).collect()
+    }
+
+    /// The certificate and key files that options refer to, each with its flag.
+    pub fn referenced_files(&self) -> Vec<(&'static str, &str)> {
+        let specs = [&HEALTH_CA, &METAL_CA, &ETCD_CA, &ETCD_CERT, &ETCD_KEY, &MEMBER_KEY, &HOOK_CA];
+        specs.into_iter().flat_map(|spec| self.values(spec).into_iter().map(move |path| (spec.flag, path))).collect()
+    }
+
+    /// Whether an unsupported mode is enabled.
+    pub fn is_unbuilt(&self) -> bool {
+        self.unbuilt().is_some()
+    }
+
+    fn unbuilt(&self) -> Option<&'static Spec> {
+        OPTIONS.iter().copied().find(|&spec| matches!(spec.class, Class::Turns(_)) && self.is_on(spec))
+    }
+
+    /// A warning if the image would refuse to start with this manifest.
+    pub fn refusal(&self) -> Option<String> {
+        let spec = self.unbuilt().filter(|_| self.is_ours())?;
+        Some(format!("warning: {}: not supported; vipcast will refuse to start with it", Origin::Flag.name(spec)))
+    }
+
+    fn has_address(&self) -> bool {
+        self.is_given(&ADDRESS) || self.is_given(&VIP) || self.text("config_file").is_some()
+    }
+
+    /// Whether the image is vipcast, which is assumed unless it is named `kube-vip`.
+    pub fn is_ours(&self) -> bool {
+        let path = self.image.split('@').next().unwrap_or_default();
+        let name = path.rsplit('/').next().unwrap_or_default();
+        name.split(':').next() != Some("kube-vip")
+    }
+
+    pub fn is_given(&self, spec: &'static Spec) -> bool {
+        self.raw.get(spec).origin != Origin::Default
+    }
+
+    /// Whether the value is non-empty. An empty password counts as unset.
+    pub fn has(&self, spec: &'static Spec) -> bool {
+        !self.raw.get(spec).text.is_empty()
+    }
+
+    pub fn is_on(&self, spec: &'static Spec) -> bool {
+        self.effective().iter().any(|raw| go_bool(raw.get(spec).text) == Some(true))
+    }
+
+    /// Like `is_on`, by variable name.
+    pub fn is_on_by(&self, variable: &str) -> bool {
+        named(variable).is_some_and(|spec| self.is_on(spec))
+    }
+
+    /// An option's first explicit value, by variable name.
+    pub fn text(&self, variable: &str) -> Option<&str> {
+        self.values(named(variable)?).first().copied()
+    }
+
+    /// Whether a provider supplies the peers, in which case startup waits for it.
+    pub fn has_provider(&self) -> bool {
+        self.text("annotation").is_some() || self.is_on_by("vip_packet")
+    }
+
+    /// Whether a liveness probe could fail for a working process: it may be waiting for a provider, or a configuration
+    /// file may add one or disable the control socket.
+    pub fn may_wait(&self) -> bool {
+        self.has_provider() || self.text("config_file").is_some()
+    }
+
+    /// The namespace of the objects, as in kube-vip.
+    pub fn namespace(&self) -> &str {
+        // Never from the file: moving the pod would move its Lease.
+        if self.has(&SERVICES_NAMESPACE) { self.raw.get(&SERVICES_NAMESPACE).text } else { "kube-system" }
+    }
+
+    /// The lease's namespace with a service account: the one in `--leaseName`, or else the pod's. `--namespace` is
+    /// ignored.
+    pub fn lease_namespace(&self) -> &str {
+        let named = self.text("vip_leasename").and_then(|name| name.split_once('/'));
+        named.map_or_else(|| self.namespace(), |(namespace, _)| namespace)
+    }
+}
+
+impl Needs {
+    fn assume_everything(&mut self) {
+        self.capabilities.extend(ALL_CAPABILITIES);
+        self.grace = (MAX_GRACEFUL_SHUTDOWN + LEAVING).as_secs();
+    }
+
+    fn learn(&mut self, config: &Config) {
+        let peers = &config.bgp.peers;
+        self.capabilities.extend(config.capabilities().iter().map(|capability| capability.name));
+        self.kubeconfig |= config.depends_on_labels
+            || config.register == Register::Kubernetes
+            || config.needs_kubernetes()
+            || config.provider.is_some();
+        let longest = peers.iter().filter_map(|peer| peer.graceful_shutdown).max().unwrap_or_default();
+        self.grace = self.grace.max((longest + LEAVING + Duration::from_millis(999)).as_secs());
+    }
+}
+
+/// The image reference. As in kube-vip, the tag defaults to the program's version.
+pub(super) fn image(given: Option<&str>) -> String {
+    let Some(image) = given else { return IMAGE.to_owned() };
+    let name = image.rsplit('/').next().unwrap_or_default();
+    if name.contains([':', '@']) { image.to_owned() } else { format!("{image}:{}", env!("CARGO_PKG_VERSION")) }
+}

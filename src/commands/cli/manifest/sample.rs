@@ -1,0 +1,159 @@
+//! `sample config` and `sample manifest`, in the format of kube-vip 0.1.
+
+use k8s_openapi::api::core::v1::{
+    Capabilities, Container, HostPathVolumeSource, Pod, PodSpec, SecurityContext, Volume, VolumeMount,
+};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use serde::Serialize;
+
+use super::options::{Options, image};
+use super::{Printed, Wanted, mistake, yaml};
+use crate::settings::options::named;
+use crate::settings::{Mistakes, go_bool, listed};
+
+/// The configuration file's path, on the node and in the pod.
+const CONFIG: &str = "/etc/kube-vip/config.yaml";
+/// The whole directory is mounted, because it may also contain the member key.
+const DIRECTORY: &str = "/etc/kube-vip";
+
+/// The keys of version 0.1.1, in its order.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Config {
+    local_peer: Peer,
+    remote_peers: Vec<Peer>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    add_peers_as_backends: bool,
+    vip: String,
+    #[serde(rename = "gratuitousARP")]
+    gratuitous_arp: bool,
+    single_node: bool,
+    start_as_leader: bool,
+    interface: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    member_key_file: String,
+    load_balancers: Vec<LoadBalancer>,
+}
+
+#[derive(Clone, Serialize)]
+struct Peer {
+    id: String,
+    address: String,
+    port: u16,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct LoadBalancer {
+    name: String,
+    #[serde(rename = "type")]
+    kind: String,
+    port: u16,
+    bind_to_vip: bool,
+    backends: Vec<Backend>,
+}
+
+#[derive(Serialize)]
+struct Backend {
+    port: u16,
+    address: String,
+}
+
+/// Generates the file from the legacy flags, defaulting to the examples in kube-vip's documentation.
+///
+/// # Errors
+/// If a value is malformed.
+pub(super) fn config(words: &Options<'_>) -> Result<Printed, Mistakes> {
+    let port = text(words, "lbPort", "8443");
+    let wrong = |flag: &'static str, what: &str| {
+        named(flag).map_or_else(
+            || Mistakes(Vec::new()),
+            |spec| mistake(spec, format!("{:?} is not {what}", spec_text(words, flag))),
+        )
+    };
+    let peer = |flag: &'static str, item: &str| peer(item).ok_or_else(|| wrong(flag, "id:address:port"));
+    let backend = |item: &str| backend(item).ok_or_else(|| wrong("lbBackends", "a list of address:port"));
+    let remote = text(words, "remotePeers", "server2:192.168.0.2:10000,server3:192.168.0.3:10000");
+    let are_peers = on(words, "addPeersToLB");
+    let examples = if are_peers { "" } else { "192.168.0.1:6443,192.168.0.2:6443,192.168.0.3:6443" };
+    let backends = text(words, "lbBackends", examples);
+    let balancer = LoadBalancer {
+        name: text(words, "lbName", "Example Load Balancer"),
+        kind: text(words, "lbType", "tcp"),
+        port: port.parse().map_err(|_| wrong("lbPort", "a port"))?,
+        bind_to_vip: on(words, "lbBindToVip"),
+        backends: listed(&backends).map(backend).collect::<Result<_, _>>()?,
+    };
+    let config = Config {
+        local_peer: peer("localPeer", &text(words, "localPeer", "server1:192.168.0.1:10000"))?,
+        remote_peers: listed(&remote).map(|item| peer("remotePeers", item)).collect::<Result<_, _>>()?,
+        add_peers_as_backends: are_peers,
+        vip: text(words, "vip", "192.168.0.75"),
+        gratuitous_arp: on(words, "arp"),
+        single_node: on(words, "singleNode"),
+        start_as_leader: on(words, "startAsLeader"),
+        interface: text(words, "interface", "eth0"),
+        member_key_file: text(words, "memberKeyFile", ""),
+        load_balancers: vec![balancer],
+    };
+    Ok(Printed { yaml: yaml::document(&config), notes: Vec::new() })
+}
+
+fn spec_text<'a>(words: &'a Options<'_>, flag: &str) -> &'a str {
+    named(flag).filter(|spec| words.is_given(spec)).map_or("", |spec| words.raw.get(spec).text)
+}
+
+fn text(words: &Options<'_>, flag: &str, otherwise: &str) -> String {
+    let given = spec_text(words, flag);
+    if given.is_empty() { otherwise.to_owned() } else { given.to_owned() }
+}
+
+fn on(words: &Options<'_>, flag: &str) -> bool {
+    go_bool(spec_text(words, flag)) == Some(true)
+}
+
+fn peer(item: &str) -> Option<Peer> {
+    let (rest, port) = item.rsplit_once(':')?;
+    let (id, address) = rest.split_once(':')?;
+    Some(Peer { id: id.to_owned(), address: address.to_owned(), port: port.parse().ok()? })
+}
+
+fn backend(item: &str) -> Option<Backend> {
+    let (address, port) = item.rsplit_once(':')?;
+    Some(Backend { port: port.parse().ok()?, address: address.to_owned() })
+}
+
+/// The pod that reads the sample file.
+pub(super) fn manifest(wanted: &Wanted) -> Pod {
+    let list = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect::<Vec<_>>();
+    // A load balancer may have a port below 1024.
+    let added = list(&["NET_ADMIN", "NET_BIND_SERVICE", "NET_RAW"]);
+    let capabilities = Capabilities { add: Some(added), drop: Some(list(&["ALL"])) };
+    let container = Container {
+        name: "kube-vip".to_owned(),
+        image: Some(image(wanted.image.as_deref())),
+        image_pull_policy: Some("IfNotPresent".to_owned()),
+        command: Some(list(&["/kube-vip", "start", "-c", CONFIG])),
+        security_context: Some(SecurityContext { capabilities: Some(capabilities), ..SecurityContext::default() }),
+        volume_mounts: Some(vec![VolumeMount {
+            mount_path: DIRECTORY.to_owned(),
+            name: "config".to_owned(),
+            read_only: Some(true),
+            ..VolumeMount::default()
+        }]),
+        ..Container::default()
+    };
+    let host_path = Some(HostPathVolumeSource { path: DIRECTORY.to_owned(), type_: Some("Directory".to_owned()) });
+    let spec = PodSpec {
+        containers: vec![container],
+        host_network: Some(true),
+        volumes: Some(vec![Volume { name: "config".to_owned(), host_path, ..Volume::default() }]),
+        ..PodSpec::default()
+    };
+    let metadata = ObjectMeta {
+        name: Some("kube-vip".to_owned()),
+        namespace: Some("kube-system".to_owned()),
+        ..ObjectMeta::default()
+    };
+    Pod { metadata, spec: Some(spec), status: None }
+}

@@ -1,0 +1,205 @@
+//! Keeps passwords and tokens out of manifests, and prints instructions for storing them in files or a Secret.
+//!
+//! A static pod cannot reference a Secret, so it mounts a host directory. A DaemonSet mounts a Secret at the same path.
+//! In both cases vipcast reads files and picks up changes to them.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use super::options::Options;
+use super::{What, mistake};
+use crate::settings::hooks::Url;
+use crate::settings::options::{
+    BGP_PEER_OPTIONS, BGP_PEERS, GAIN_BODY, GAIN_COMMAND, GAIN_URL, Kind, LOSS_BODY, LOSS_COMMAND, LOSS_URL,
+    METAL_AUTH_TOKEN, METAL_KEY, OPTIONS, PEER_ADDRESS, PEER_PASS, PEER_PASS_FILE, Spec, named,
+};
+use crate::settings::{Mistakes, with_password_file, without_passwords};
+
+/// The directory of the secret files, on the node and in the container.
+pub(super) const DIRECTORY: &str = "/etc/kubernetes/vipcast";
+/// The name of the Secret and its volume.
+pub(super) const NAME: &str = "vipcast";
+/// The Equinix Metal token file.
+const TOKEN_FILE: &str = "metal-token";
+/// The token file for kube-vip, in `--provider-config` format.
+const CLOUD_FILE: &str = "metal.json";
+
+/// How an option is changed in the manifest.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Kept {
+    /// The option is omitted.
+    Out,
+    /// The value is replaced.
+    Instead(String),
+}
+
+/// The options that were changed, and the files that replace their secrets.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Secrets {
+    options: BTreeMap<&'static str, Kept>,
+    /// The files to create, each with a description of its content.
+    pub files: BTreeMap<String, String>,
+    /// The operator's files that a DaemonSet mounts from the same Secret, by key.
+    own: BTreeMap<String, String>,
+}
+
+impl Secrets {
+    /// Extracts the secrets from the options, unless `--passwordInManifest` is set.
+    ///
+    /// # Errors
+    /// If the peer list is invalid, or the image cannot read password files.
+    pub fn take(words: &Options<'_>) -> Result<Self, Mistakes> {
+        let mut secrets = Self::default();
+        if words.wanted.password_in_manifest {
+            return Ok(secrets);
+        }
+        let has_credentials =
+            |spec: &&'static Spec| Url::parse(words.raw.get(spec).text).is_ok_and(|url| url.has_credentials());
+        if let Some(spec) = [&GAIN_URL, &LOSS_URL].into_iter().find(has_credentials) {
+            let text = "the URL contains credentials, which the manifest would expose; move them to --hookHeadersFile, or \
+                 set --passwordInManifest";
+            return Err(mistake(spec, text));
+        }
+        if words.has(&PEER_PASS) {
+            secrets.of_single(words);
+        }
+        if words.is_given(&BGP_PEERS) {
+            secrets.of_listed(words)?;
+        }
+        if !words.is_ours() && !secrets.files.is_empty() {
+            let spec = if words.is_given(&PEER_PASS) { &PEER_PASS } else { &BGP_PEERS };
+            let text = "kube-vip reads passwords only from its environment, which would expose them in the manifest; remove \
+                 them and add them manually, or set --passwordInManifest";
+            return Err(mistake(spec, text));
+        }
+        // The pod needs its hooks. They are secret only because they may hold credentials.
+        let handled =
+            [&PEER_PASS, &GAIN_COMMAND, &GAIN_URL, &GAIN_BODY, &LOSS_COMMAND, &LOSS_URL, &LOSS_BODY].map(|it| it.flag);
+        let is_other =
+            |spec: &&&'static Spec| spec.kind == Kind::Secret && !handled.contains(&spec.flag) && words.has(spec);
+        secrets.options.extend(OPTIONS.iter().filter(is_other).map(|spec| (spec.flag, Kept::Out)));
+        secrets.of_cloud(words);
+        Ok(secrets)
+    }
+
+    /// Adds the operator's own files to the Secret.
+    ///
+    /// # Errors
+    /// If two files would have the same key.
+    pub fn of_operator(&mut self, words: &Options<'_>) -> Result<(), Mistakes> {
+        if words.wanted.what == What::Pod {
+            return Ok(());
+        }
+        for file in words.secret_files().into_iter().filter(|file| own_directory(file).is_some()) {
+            let Some(key) = Path::new(&file).file_name().and_then(|name| name.to_str()).map(str::to_owned) else {
+                continue;
+            };
+            let is_ours = self.files.contains_key(&key);
+            let other = self.own.insert(key.clone(), file.clone()).filter(|other| *other != file);
+            if is_ours || other.is_some() {
+                let text = format!(
+                    "{file:?}: the Secret {NAME} stores password files by name, and two files are named {key:?}; \
+                     rename one"
+                );
+                return Err(mistake(&BGP_PEER_OPTIONS, text));
+            }
+        }
+        Ok(())
+    }
+
+    pub fn of(&self, spec: &Spec) -> Option<&Kept> {
+        self.options.get(spec.flag)
+    }
+
+    fn keep(&mut self, owner: &str) -> String {
+        let file = format!("bgp-{}", file_name(owner));
+        let path = format!("{DIRECTORY}/{file}");
+        self.files.insert(file, format!("the password of {owner}"));
+        path
+    }
+
+    fn of_single(&mut self, words: &Options<'_>) {
+        let path = self.keep(words.raw.get(&PEER_ADDRESS).text);
+        self.options.insert(PEER_PASS.flag, Kept::Out);
+        self.options.insert(PEER_PASS_FILE.flag, Kept::Instead(path));
+    }
+
+    fn of_listed(&mut self, words: &Options<'_>) -> Result<(), Mistakes> {
+        let text = words.raw.get(&BGP_PEERS).text;
+        let redacted = without_passwords(text).map_err(|wrong| mistake(&BGP_PEERS, wrong.join("; ")))?;
+        if redacted.owners.is_empty() {
+            return Ok(());
+        }
+        let mut options = words.raw.get(&BGP_PEER_OPTIONS).text.to_owned();
+        for owner in &redacted.owners {
+            let path = self.keep(owner);
+            options = with_password_file(&options, owner, &path);
+        }
+        self.options.insert(BGP_PEERS.flag, Kept::Instead(redacted.peers));
+        self.options.insert(BGP_PEER_OPTIONS.flag, Kept::Instead(options));
+        Ok(())
+    }
+
+    /// Moves the Equinix Metal token to a token file or, for kube-vip, a `--provider-config` file, unless that option
+    /// is already set. `PACKET_AUTH_TOKEN` may be meant for other programs and has the lowest precedence, so it must
+    /// not produce a file that overrides the operator's.
+    fn of_cloud(&mut self, words: &Options<'_>) {
+        let is_meant = words.has(&METAL_KEY) && words.text("config_file").is_some();
+        let counts = words.has(&METAL_KEY) || words.has(&METAL_AUTH_TOKEN) && words.text("provider_config").is_none();
+        if !counts || !(words.is_on_by("vip_packet") || is_meant) {
+            return;
+        }
+        let project = words.text("vip_packetprojectid").unwrap_or("PROJECT");
+        let (variable, file, content) = if words.is_ours() {
+            ("metal_key_file", TOKEN_FILE, "the token".to_owned())
+        } else {
+            ("provider_config", CLOUD_FILE, format!(r#"{{"apiKey": "TOKEN", "projectId": "{project}"}}"#))
+        };
+        let Some(spec) = named(variable).filter(|spec| !words.is_given(spec)) else { return };
+        self.options.insert(spec.flag, Kept::Instead(format!("{DIRECTORY}/{file}")));
+        self.files.insert(file.to_owned(), content);
+    }
+
+    /// Instructions for creating the files or the Secret. They contain no secrets.
+    pub fn notes(&self, words: &Options<'_>) -> Vec<String> {
+        let namespace = words.namespace();
+        let own: String = self.own.values().map(|path| format!(" --from-file={path}")).collect();
+        if self.files.is_empty() {
+            let create = format!("kubectl -n {namespace} create secret generic {NAME}{own}");
+            let note = format!(
+                "note: password files are mounted from a Secret; create it before applying the manifest: {create}"
+            );
+            return if own.is_empty() { Vec::new() } else { vec![note] };
+        }
+        let is_static = words.wanted.what == What::Pod;
+        let (sudo, dir) = if is_static { ("sudo ", DIRECTORY) } else { ("", "vipcast-secrets") };
+        let head = if is_static {
+            "note: secrets are not in the manifest; write each to its file on every node before the pod starts:"
+        } else {
+            "note: secrets are not in the manifest; create a Secret before applying it:"
+        };
+        let mut lines = vec![head.to_owned(), format!("  {sudo}install -d -m 0700 {dir}")];
+        for (file, content) in &self.files {
+            lines.push(format!("  {sudo}install -m 0600 /dev/stdin {dir}/{file}    # type {content}, Enter, Ctrl-D"));
+        }
+        if !is_static {
+            lines.push(format!(
+                "  kubectl -n {namespace} create secret generic {NAME} --from-file={dir}{own} && rm -r {dir}"
+            ));
+        }
+        vec![lines.join("\n")]
+    }
+}
+
+/// Converts a peer's name to a valid file name and Secret key.
+fn file_name(owner: &str) -> String {
+    let bare = owner.trim_start_matches("unnumbered:").replace(['[', ']'], "");
+    bare.chars().map(|c| if c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_') { c } else { '-' }).collect()
+}
+
+/// The file's directory, if it is specific enough to mount, unlike `/etc` or `/`.
+pub(super) fn own_directory(path: &str) -> Option<&str> {
+    let directory = Path::new(path).parent()?.to_str()?;
+    let deep = Path::new(directory).components().count() > 3;
+    (deep || ["/etc/vipcast", "/etc/kube-vip", "/etc/cloud-sa"].contains(&directory)).then_some(directory)
+}

@@ -1,0 +1,502 @@
+use std::path::{Path, PathBuf};
+
+use serde_json::{Value, json};
+
+use super::{Printed, generate};
+use crate::commands::cli::{Request, parse};
+use crate::settings::Mistakes;
+use crate::settings::options::{Kind, OPTIONS};
+
+/// What is printed for a command line, or what is wrong with it.
+fn generated(line: &[&str], variables: &[(&str, &str)]) -> Result<Printed, Mistakes> {
+    let words = ["vipcast"].iter().chain(line).map(Into::into);
+    let Ok(Request::Manifest(wanted, flags)) = parse(words) else { panic!("{line:?} is no manifest") };
+    generate(
+        &wanted,
+        flags,
+        variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect(),
+        &read,
+    )
+}
+
+/// The configuration files that exist in these tests.
+fn read(path: &Path) -> Result<String, String> {
+    let body = match path.to_str().unwrap() {
+        "/etc/vipcast/example.yaml" => return Ok(include_str!("../../../../docs/examples/config.yaml").to_owned()),
+        "/etc/vipcast/arp.yaml" => "vips: [10.0.0.40]\narp: {}\nnode: {kubeconfig: /k}\nhealth: {caFile: /ca}",
+        "/etc/vipcast/services.yaml" => "services: {pool: kubevip}\narp: {}\ncontrol: {socket: /run/v/s}",
+        _ => return Err("does not exist".to_owned()),
+    };
+    Ok(format!("apiVersion: vipcast.io/v1alpha1\nkind: Config\n{body}\n"))
+}
+
+fn printed(line: &str) -> Printed {
+    generated(&line.split(' ').collect::<Vec<_>>(), &[]).unwrap()
+}
+
+fn refused(line: &str, variables: &[(&str, &str)]) -> Vec<String> {
+    let Mistakes(mistakes) = generated(&line.split(' ').collect::<Vec<_>>(), variables).unwrap_err();
+    mistakes.iter().map(ToString::to_string).collect()
+}
+
+const MAIN_JOB: &str = "--interface lo --address 10.88.0.40 --controlplane --bgp --leaderElection --localAS 65000";
+
+/// The files of `tests/golden/manifests`, each with its command line; MAIN stands for [`MAIN_JOB`].
+const GOLDEN: &[(&str, &str)] = &[
+    ("pod", "manifest pod MAIN --bgppeers 10.77.0.1:65001::false"),
+    (
+        "pod-secrets",
+        "manifest pod MAIN --bgppeers 10.77.0.1:65001:Sesame-1,[fd77::2]:65002:Sesame-2:false,10.77.0.3:65003 \
+         --peerAddress 10.77.0.4 --peerAS 65004 --peerPass Sesame-3 --bgpPeerOptions 10.77.0.1;bfd;connect=both",
+    ),
+    (
+        "pod-secrets-printed",
+        "manifest pod MAIN --bgppeers 10.77.0.1:65001:Sesame-1 --peerAddress 10.77.0.4 --peerAS 65004 --peerPass Sesame-3 \
+         --passwordInManifest",
+    ),
+    (
+        "pod-everything-needed",
+        "manifest pod MAIN --bgppeers unnumbered:eth1,10.77.0.1:65001 --bgpPeerOptions \
+         10.77.0.1;bfd-rx=50;bfd;connect=passive;graceful-shutdown=20000 --drainOnCordon --bgpStandby \
+         --controlPlaneHealthCheckCAPath /etc/kubernetes/pki/ca.crt --k8sConfigPath /etc/kubernetes/super-admin.conf",
+    ),
+    (
+        "daemonset",
+        "manifest daemonset MAIN --bgppeers 10.77.0.1:65001:Sesame-1 --inCluster --taint --image \
+         registry.example/net/vipcast",
+    ),
+    (
+        "daemonset-services",
+        "manifest daemonset --services --inCluster --bgp --localAS 65000 --bgppeers 10.77.0.1:65001 --servicesPool kubevip",
+    ),
+    ("daemonset-anycast", "manifest daemonset --address 10.88.0.40,fd88::40 --bgp --bgppeers 10.77.0.1:65001"),
+    (
+        "pod-of-0.3",
+        "manifest pod --interface lo --vip 10.88.0.40 --bgp --leaderElection --localAS 65000 --peerAddress 10.77.0.1 \
+         --peerAS 65001 --cidr 32",
+    ),
+    ("pod-arp", "manifest pod --interface ens192 --vip 192.168.0.75 --arp --leaderElection"),
+    (
+        "daemonset-arp-services",
+        "manifest daemonset --interface eth0 --address 10.88.0.40 --controlplane --services --arp \
+         --leaderElection --inCluster --taint",
+    ),
+    (
+        "pod-metal",
+        "manifest pod --interface lo --address 10.88.0.40 --controlplane --bgp --metal --metalKey Sesame-4 \
+         --metalProjectID 93125c2a-8b78-4d4f-a3c4-7367d6b7cca8",
+    ),
+    ("pod-of-kube-vip", "manifest pod MAIN --bgppeers 10.77.0.1:65001::false --image ghcr.io/kube-vip/kube-vip:v1.2.3"),
+    (
+        "pod-members",
+        "manifest pod --interface ens192 --vip 192.168.0.75 --arp --localPeer server1:192.168.0.70:10000 --remotePeers \
+         server2:192.168.0.71:10000,server3:192.168.0.72:10000 --memberKeyFile /etc/vipcast.key --loadBalancers \
+         443;backends=192.168.0.70:6443",
+    ),
+    ("rbac", "manifest rbac"),
+    ("rbac-role", "manifest rbac --role"),
+    ("rbac-rolebinding", "manifest rbac --rolebinding"),
+    ("rbac-services", "manifest rbac --services"),
+    ("sample-config", "sample config"),
+    ("sample-manifest", "sample manifest"),
+];
+
+fn golden(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/golden/manifests/{name}.yaml"))
+}
+
+#[test]
+fn manifests_are_those_of_the_golden_files() {
+    let mut wrong = Vec::new();
+    for (name, line) in GOLDEN {
+        let yaml = printed(&line.replace("MAIN", MAIN_JOB)).yaml;
+        let header = format!("# vipcast {}\n", line.replace("MAIN", MAIN_JOB));
+        let expected = std::fs::read_to_string(golden(name)).unwrap_or_default();
+        if expected != format!("{header}{yaml}") {
+            wrong.push(format!("tests/golden/manifests/{name}.yaml is not\n{header}{yaml}"));
+        }
+    }
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+#[test]
+fn every_golden_file_has_its_command_line() {
+    let listed = |path: &PathBuf| GOLDEN.iter().any(|(name, _)| golden(name) == *path);
+    let files = std::fs::read_dir(golden("x").parent().unwrap()).unwrap().map(|entry| entry.unwrap().path());
+    assert_eq!(files.filter(|path| !listed(path)).collect::<Vec<_>>(), Vec::<PathBuf>::new());
+}
+
+#[test]
+fn no_secret_is_printed_unless_that_is_asked_for() {
+    for (name, line) in GOLDEN {
+        let Printed { yaml, notes } = printed(&line.replace("MAIN", MAIN_JOB));
+        assert_eq!(yaml.contains("Sesame"), *name == "pod-secrets-printed", "{name}: {yaml}");
+        assert!(!notes.concat().contains("Sesame"), "{notes:?}");
+    }
+}
+
+#[test]
+fn where_secrets_go_is_said_in_commands() {
+    let line = "manifest pod MAIN --bgppeers 10.77.0.1:65001:a:b,10.77.0.2:65002:Sesame".replace("MAIN", MAIN_JOB);
+    assert_eq!(
+        refused(&line, &[]),
+        ["--bgppeers (bgp_peers): peer 1: multihop (not shown) is not true or false; for a password with a colon \
+             or a comma, use --peerPassFile"],
+    );
+    let line =
+        "manifest daemonset MAIN --bgppeers [fd77::1]:65001:Sesame --inCluster --taint".replace("MAIN", MAIN_JOB);
+    let expected = "note: secrets are not in the manifest; create a Secret before applying it:
+  install -d -m 0700 vipcast-secrets
+  install -m 0600 /dev/stdin vipcast-secrets/bgp-fd77--1    # type the password of fd77::1, Enter, Ctrl-D
+  kubectl -n kube-system create secret generic vipcast --from-file=vipcast-secrets && rm -r vipcast-secrets";
+    assert_eq!(printed(&line).notes, [expected]);
+    let line = "manifest pod MAIN --peerAddress 10.77.0.4 --peerAS 65004 --peerPass Sesame".replace("MAIN", MAIN_JOB);
+    let expected = "note: secrets are not in the manifest; write each to its file on every node before the pod starts:
+  sudo install -d -m 0700 /etc/kubernetes/vipcast
+  sudo install -m 0600 /dev/stdin /etc/kubernetes/vipcast/bgp-10.77.0.4    # type the password of 10.77.0.4, Enter, Ctrl-D";
+    assert_eq!(printed(&line).notes, [expected]);
+}
+
+#[test]
+fn variables_of_the_shell_count_before_flags() {
+    let line: Vec<&str> = "manifest pod --address 10.88.0.41 --bgp --bgppeers 10.77.0.1:65001".split(' ').collect();
+    let Printed { yaml, notes } = generated(&line, &[("address", "10.88.0.40"), ("HOME", "/")]).unwrap();
+    assert!(yaml.contains("- name: address\n      value: \"10.88.0.40\"\n"), "{yaml}");
+    let warning = "warning: address (--address): address is \"10.88.0.40\" and --address is \"10.88.0.41\", which is ignored: \
+         a variable takes precedence over a flag, as in kube-vip";
+    assert_eq!(notes, [warning]);
+}
+
+#[test]
+fn what_cannot_run_anywhere_is_refused() {
+    assert_eq!(
+        refused("manifest pod --bgp", &[]),
+        ["--address (address): no VIP is set; expected a value such as 10.0.0.40 or 2001:db8::40"],
+    );
+    assert_eq!(
+        refused("manifest daemonset --arp --address 10.88.0.40", &[("svc_enable", "yes")]),
+        ["--services (svc_enable): \"yes\" is not a boolean; expected true or false"],
+    );
+    assert_eq!(
+        refused("manifest pod --address 10.88.0.400 --bgp --bgppeers 10.77.0.1:65001", &[]),
+        ["--address (address): \"10.88.0.400\" is not an IP address; expected a value such as 10.0.0.40 or \
+             2001:db8::40"],
+    );
+}
+
+#[test]
+fn kube_vip_has_no_password_files() {
+    let expected =
+        ["--bgppeers (bgp_peers): kube-vip reads passwords only from its environment, which would expose them in \
+             the manifest; remove them and add them manually, or set --passwordInManifest"];
+    let line = "manifest daemonset --address 10.88.0.40 --bgp --bgppeers 10.77.0.1:65001:Sesame --image ghcr.io/kube-vip/kube-vip";
+    assert_eq!(refused(line, &[]), expected);
+    assert!(printed(&format!("{line} --passwordInManifest")).yaml.contains("value: 10.77.0.1:65001:Sesame\n"));
+}
+
+#[test]
+fn kubeadm_prints_the_same_pod() {
+    let rest = format!("{MAIN_JOB} --bgppeers 10.77.0.1:65001");
+    let pod = printed(&format!("manifest pod {rest}"));
+    assert_eq!(printed(&format!("kubeadm init {rest}")), pod);
+    let joined = printed(&format!("kubeadm join {rest} --config /x"));
+    assert_eq!(joined.yaml, pod.yaml);
+    let note = "note: --config is ignored, because this command does not contact the cluster; set the pod's kubeconfig with \
+         --k8sConfigPath";
+    assert_eq!(joined.notes, [note]);
+}
+
+#[test]
+fn flags_may_stand_before_each_word() {
+    let last = printed(&format!("manifest pod {MAIN_JOB} --bgppeers 10.77.0.1:65001"));
+    assert_eq!(printed(&format!("manifest {MAIN_JOB} --bgppeers 10.77.0.1:65001 pod")), last);
+    assert_eq!(printed(&format!("{MAIN_JOB} --bgppeers 10.77.0.1:65001 manifest pod")), last);
+}
+
+#[test]
+fn a_service_account_in_a_static_pod_is_warned_of() {
+    let Printed { yaml, notes } = printed(&format!("manifest pod --inCluster {MAIN_JOB} --bgppeers 10.77.0.1:65001"));
+    assert!(yaml.contains("serviceAccountName: kube-vip\n") && !yaml.contains("admin.conf"), "{yaml}");
+    assert!(notes.iter().any(|note| note.starts_with("warning: --inCluster: a static pod may not")), "{notes:?}");
+}
+
+/// The vendor's variable is in the shells of people who use their other programs.
+#[test]
+fn a_token_in_the_shell_does_not_change_a_manifest_that_needs_none() {
+    let token = [("PACKET_AUTH_TOKEN", "Sesame")];
+    for rest in ["--bgppeers 10.77.0.1:65001", "--metal --provider-config /etc/cloud-sa/cloud-sa.json"] {
+        let line = format!("manifest daemonset {MAIN_JOB} {rest}");
+        let line: Vec<&str> = line.split(' ').collect();
+        assert_eq!(generated(&line, &token).unwrap().yaml, generated(&line, &[]).unwrap().yaml);
+    }
+    let line = format!("manifest pod {MAIN_JOB} --metal --metalProject mine");
+    let Printed { yaml, notes } = generated(&line.split(' ').collect::<Vec<_>>(), &token).unwrap();
+    assert!(yaml.contains("- name: metal_key_file\n      value: /etc/kubernetes/vipcast/metal-token\n"), "{yaml}");
+    assert!(notes.concat().contains("/metal-token    # type the token"), "{notes:?}");
+}
+
+/// The lease of a pod with a service account is in the pod's namespace, unless its name says another.
+#[test]
+fn the_lease_is_granted_where_it_is() {
+    let bound = |rest: &str| {
+        let yaml = printed(&format!("manifest rbac {rest}")).yaml;
+        let roles = yaml.split("---\n").filter(|one| one.contains("kind: RoleBinding\n"));
+        roles
+            .map(|one| one.split("  namespace: ").nth(1).unwrap().lines().next().unwrap().to_owned())
+            .collect::<Vec<_>>()
+    };
+    for kind in ["--role", "--rolebinding"] {
+        assert_eq!(bound(kind), ["kube-system", "default"]);
+        assert_eq!(bound(&format!("{kind} --namespace ha")), ["kube-system", "default"]);
+        assert_eq!(bound(&format!("{kind} --leaseName ha/lock")), ["ha", "default"]);
+        assert_eq!(bound(&format!("{kind} --leaseName default/lock")), ["default"]);
+        assert_eq!(bound(&format!("{kind} --services --leaseName ha/lock")), ["ha", "default", "kube-system"]);
+    }
+    let role = printed("manifest rbac --role --leaseName ha/lock").yaml;
+    assert!(
+        role.contains("  name: kube-vip\n  namespace: ha\nrules:\n- apiGroups:\n  - coordination.k8s.io\n"),
+        "{role}"
+    );
+}
+
+#[test]
+fn where_a_daemonset_does_not_run_and_what_it_replaces_is_said() {
+    let begins = |line: &str, words: &str| {
+        let notes = printed(line).notes;
+        assert!(notes.len() == 1 && notes.concat().starts_with(words), "{notes:?}");
+    };
+    begins(
+        &format!("manifest daemonset {MAIN_JOB} --bgppeers 10.77.0.1:65001"),
+        "note: pods do not run on tainted nodes",
+    );
+    let services = "manifest daemonset --services --arp --interface eth0";
+    begins(&format!("{services} --address 10.0.0.40"), "note: if a DaemonSet already serves the control-plane VIP");
+    assert!(printed(services).notes.concat().contains("set --address to the control-plane VIP"));
+}
+
+/// A DaemonSet has the operator's own files from a Secret as well.
+#[test]
+fn how_own_files_come_into_the_secret_is_said() {
+    let line = format!(
+        "manifest daemonset --taint {MAIN_JOB} --peerAddress 10.77.0.4 --peerAS 65004 --peerPassFile /etc/vipcast/bgp"
+    );
+    let expected = "note: password files are mounted from a Secret; create it before applying the manifest: kubectl -n \
+         kube-system create secret generic vipcast --from-file=/etc/vipcast/bgp";
+    assert_eq!(printed(&line).notes, [expected]);
+    let both = printed(&format!("{line} --bgppeers 10.77.0.1:65001:Sesame")).notes.concat();
+    let create = "create secret generic vipcast --from-file=vipcast-secrets --from-file=/etc/vipcast/bgp && rm -r";
+    assert!(both.contains(create), "{both}");
+    let twins = format!("{line} --bgppeers 10.77.0.1:65001 --bgpPeerOptions 10.77.0.1;password-file=/etc/kube-vip/bgp");
+    let Printed { yaml, .. } = printed(&twins.replace("kube-vip/bgp", "kube-vip/leaf-1"));
+    assert_eq!(yaml.matches("secretName: vipcast\n").count(), 2, "{yaml}");
+    assert_eq!(refused(&twins, &[]).len(), 1);
+    let cloud = format!("manifest daemonset --taint {MAIN_JOB} --metal --provider-config /etc/cloud-sa/cloud-sa.json");
+    let create =
+        "kubectl -n kube-system create secret generic metal-cloud-config --from-file=/etc/cloud-sa/cloud-sa.json";
+    assert!(printed(&cloud).notes.concat().ends_with(create), "{:?}", printed(&cloud).notes);
+}
+
+/// The file may name a provider, which is waited for, or have no control socket.
+#[test]
+fn what_nobody_said_is_left_to_the_file() {
+    let yaml = printed("manifest pod --config-file /etc/vipcast.yaml --bgp --leaderElection --address 10.88.0.40").yaml;
+    let names: Vec<&str> = yaml.lines().filter_map(|line| line.trim().strip_prefix("- name: ")).collect();
+    for defaulted in ["port", "vip_arp", "bgp_as", "vip_leasename", "vip_leaseduration", "cp_namespace"] {
+        assert!(!names.contains(&defaulted), "{defaulted} is in {names:?}");
+    }
+    assert!(names.contains(&"bgp_enable"), "{names:?}");
+}
+
+#[test]
+fn with_a_file_nobody_kills_a_pod_for_its_silence() {
+    let line = format!("manifest pod {MAIN_JOB} --bgppeers 10.77.0.1:65001");
+    assert!(printed(&line).yaml.contains("livenessProbe"));
+    let Printed { yaml, notes } = printed(&format!("{line} --config-file /etc/vipcast/config.yaml"));
+    assert!(!yaml.contains("livenessProbe") && yaml.contains("readinessProbe"), "{yaml}");
+    let about = "note: there is no liveness probe, because --config-file may enable a provider";
+    assert_eq!(notes.iter().filter(|note| note.starts_with(about)).count(), 1, "{notes:?}");
+}
+
+/// The pod spec generated for one of the files of [`read`].
+fn spec_for_file(kind: &str, file: &str) -> Value {
+    let yaml = printed(&format!("manifest {kind} --config-file /etc/vipcast/{file}.yaml")).yaml;
+    let object: Value = serde_saphyr::from_str(&yaml).unwrap();
+    object.pointer("/spec/template/spec").unwrap_or(&object["spec"]).clone()
+}
+
+fn column(list: &Value, key: &str) -> Value {
+    list.as_array().unwrap().iter().map(|item| item[key].clone()).collect()
+}
+
+#[test]
+fn capabilities_follow_the_file_and_its_overrides() {
+    let added = |file| spec_for_file("pod", file)["containers"][0]["securityContext"]["capabilities"]["add"].clone();
+    assert_eq!(added("arp"), json!(["NET_ADMIN", "NET_RAW"]));
+    assert_eq!(added("example"), json!(["NET_ADMIN", "NET_RAW", "SYS_NICE"]));
+    assert_eq!(added("absent"), json!(["NET_ADMIN", "NET_BIND_SERVICE", "NET_RAW", "SYS_NICE"]));
+}
+
+#[test]
+fn mounts_follow_the_file() {
+    let mounts = column(&spec_for_file("pod", "arp")["containers"][0]["volumeMounts"], "mountPath");
+    assert_eq!(mounts, json!(["/k", "/run/vipcast", "/ca", "/etc/vipcast"]));
+    let sources = json!([{"configMap": {"name": "vipcast"}}, {"secret": {"name": "vipcast", "optional": true}}]);
+    assert_eq!(spec_for_file("daemonset", "example")["volumes"][2]["projected"]["sources"], sources);
+}
+
+#[test]
+fn a_services_only_file_decides_features_probes_and_permissions() {
+    let container = &spec_for_file("daemonset", "services")["containers"][0];
+    assert_eq!(column(&container["env"], "name"), json!(["vip_nodename", "prometheus_server", "config_file"]));
+    let probe = json!(["/vipcast", "status", "--controlSocket", "/run/v/s", "--ready"]);
+    assert_eq!(container["readinessProbe"]["exec"]["command"], probe);
+    let by_flags = printed("manifest rbac --services --servicesPool kubevip");
+    assert_eq!(printed("manifest rbac --config-file /etc/vipcast/services.yaml"), by_flags);
+}
+
+#[test]
+fn arp_on_loopback_prints_a_manifest_with_a_warning() {
+    let Printed { yaml, notes } = printed("manifest pod --arp --interface lo --address 10.0.0.40");
+    assert!(yaml.contains("value: lo\n"), "{yaml}");
+    assert!(matches!(&notes[..], [note] if note.starts_with("warning: --interface")), "{notes:?}");
+}
+
+#[test]
+fn hooks_are_passed_on_with_their_files_but_without_credentials() {
+    let line = |url: &str| {
+        format!(
+            "manifest pod {MAIN_JOB} --bgppeers 10.77.0.1:65001 --gainHookURL {url} --hookHeadersFile \
+             /etc/vipcast/headers --hookCA /ca.crt --lossHookCommand /opt/hook"
+        )
+    };
+    let pod: Value = serde_saphyr::from_str(&printed(&line("https://api.example/{{vip}}")).yaml).unwrap();
+    let container = &pod["spec"]["containers"][0];
+    let value =
+        |name: &str| &container["env"].as_array().unwrap().iter().find(|it| it["name"] == name).unwrap()["value"];
+    assert_eq!([value("gain_hook_url"), value("loss_hook_command")], ["https://api.example/{{vip}}", "/opt/hook"]);
+    let mounts = json!(["/etc/kubernetes/admin.conf", "/run/vipcast", "/etc/vipcast", "/ca.crt", "/opt/hook"]);
+    assert_eq!(column(&container["volumeMounts"], "mountPath"), mounts);
+    let expected = "--gainHookURL (gain_hook_url): the URL contains credentials, which the manifest would expose; move \
+                    them to --hookHeadersFile, or set --passwordInManifest";
+    for url in ["https://me:Sesame@api.example", "https://api.example/?token=Sesame"] {
+        assert_eq!(refused(&line(url), &[]), [expected]);
+        assert!(printed(&(line(url) + " --passwordInManifest")).yaml.contains(url));
+    }
+}
+
+/// Every option that is given comes out again, by its variable, or as an argument where it has none.
+#[test]
+fn no_option_is_lost() {
+    // The mount and the node say these; secrets are where the notes say.
+    const ELSEWHERE: [&str; 2] = ["k8sConfigPath", "nodeName"];
+    for spec in OPTIONS.iter().filter(|spec| !spec.kind.is_secret() && !ELSEWHERE.contains(&spec.flag)) {
+        let value = match spec.kind {
+            Kind::Switch => "true",
+            _ if spec.flag == "controlSocket" => "/run/x/y",
+            _ => "/a/7",
+        };
+        let flag = format!("--{}={value}", spec.flag);
+        // An image of kube-vip's is not checked for what vipcast would say.
+        let mut line = vec!["manifest", "daemonset", "--image", "kube-vip:1"];
+        let mut variables = Vec::new();
+        match spec.variables.first() {
+            Some(name) => variables.push((*name, value)),
+            None if spec.flag == "inCluster" => continue,
+            None => line.push(&flag),
+        }
+        if spec.flag != "vip" {
+            line.push("--address=10.88.0.40");
+        }
+        let yaml = generated(&line, &variables).unwrap().yaml;
+        let text = if value == "true" { "\"true\"" } else { value };
+        let expected = match spec.variables.first() {
+            Some(name) if *name != "config_file" => format!("- name: {name}\n          value: {text}\n"),
+            _ => format!("- {flag}\n"),
+        };
+        assert!(yaml.contains(&expected) || spec.flag == "address", "{expected} is not in\n{yaml}");
+    }
+}
+
+/// What the kustomize base and the Helm chart are made of: the file of a ConfigMap says the rest, so what that may ask for is
+/// allowed.
+const PACKAGED: &[(&str, &str)] = &[
+    ("daemonset", "manifest daemonset --inCluster --config-file /etc/vipcast/config.yaml"),
+    (
+        "rbac",
+        "manifest rbac --services --servicesPool kubevip --enableNodeLabeling --drainOnCordon --annotations vipcast.io",
+    ),
+];
+const ALLOWED: &[(&str, &str)] = &[
+    // For passwords, which no ConfigMap should have.
+    (
+        "          name: configuration\n          readOnly: true\n",
+        "          name: configuration\n          readOnly: true\n        - mountPath: /etc/vipcast-secrets\n          name: \
+         secrets\n          readOnly: true\n",
+    ),
+    (
+        "          name: vipcast\n        name: configuration\n",
+        "          name: vipcast\n        name: configuration\n      - name: secrets\n        secret:\n          optional: \
+         true\n          secretName: vipcast\n",
+    ),
+    // The control plane's virtual IP is wanted on its nodes; and routers may be told for a minute that this one goes.
+    (
+        "      terminationGracePeriodSeconds: 80\n",
+        "      terminationGracePeriodSeconds: 80\n      tolerations:\n      - effect: NoSchedule\n        operator: Exists\n      \
+         - effect: NoExecute\n        operator: Exists\n",
+    ),
+];
+/// What the chart leaves to its values.
+const TEMPLATED: &[(&str, &str)] = &[
+    ("namespace: kube-system", "namespace: {{ .Release.Namespace }}"),
+    ("  - kubevip\n", "  - {{ ((.Values.config).services).pool | default \"kubevip\" | base }}\n"),
+    ("image: vipcast:0.1.0", "image: {{ .Values.image | default (printf \"vipcast:%s\" .Chart.AppVersion) | quote }}"),
+    (
+        "        resources:\n          requests:\n            cpu: 50m\n            memory: 32Mi\n",
+        "        {{- with .Values.resources }}\n        resources:\n          {{- toYaml . | nindent 10 }}\n        {{- end }}\n",
+    ),
+    (
+        "      hostNetwork: true\n",
+        "      hostNetwork: true\n      {{- with .Values.imagePullSecrets }}\n      imagePullSecrets:\n        {{- toYaml . | nindent 8 }}\n      \
+         {{- end }}\n      {{- with .Values.affinity }}\n      affinity:\n        {{- toYaml . | nindent 8 }}\n      \
+         {{- end }}\n      {{- with .Values.nodeSelector }}\n      nodeSelector:\n        {{- toYaml . | nindent 8 }}\n      \
+         {{- end }}\n",
+    ),
+    (
+        "      tolerations:\n      - effect: NoSchedule\n        operator: Exists\n      - effect: NoExecute\n        operator: \
+         Exists\n",
+        "      {{- with .Values.tolerations }}\n      tolerations:\n        {{- toYaml . | nindent 8 }}\n      {{- end }}\n",
+    ),
+];
+
+/// Puts our own form's schema into that of the chart's values; the probes ask at the usual socket.
+const RENEW: &str = "jq -c --slurpfile ours docs/config.schema.json '.properties.config.properties = ($ours[0].properties | \
+                     del(.apiVersion, .kind, .control.properties.socket))' docs/chart/values.schema.json >new && mv new docs/chart/values.schema.json";
+
+#[test]
+fn the_charts_values_are_checked_by_our_own_schema() {
+    let [mut config, values] = ["config.schema.json", "chart/values.schema.json"].map(|file| {
+        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs").join(file);
+        serde_json::from_str::<Value>(&std::fs::read_to_string(path).unwrap()).unwrap()
+    });
+    // The template writes them.
+    for known in ["apiVersion", "kind"] {
+        config["properties"].as_object_mut().unwrap().remove(known);
+    }
+    config["properties"]["control"]["properties"].as_object_mut().unwrap().remove("socket");
+    let of_values = &values["properties"]["config"];
+    assert!(of_values["properties"] == config["properties"], "write it anew: {RENEW}");
+}
+
+#[test]
+fn packages_have_what_manifest_prints() {
+    let replaced =
+        |text: String, all: &[(&str, &str)]| all.iter().fold(text, |text, (old, new)| text.replace(old, new));
+    for (name, line) in PACKAGED {
+        let base = replaced(printed(line).yaml, ALLOWED);
+        let chart = replaced(base.clone(), TEMPLATED);
+        for (file, expected) in [("kustomize", base), ("chart/templates", chart)] {
+            let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("docs/{file}/{name}.yaml"));
+            assert_eq!(std::fs::read_to_string(&path).unwrap_or_default(), expected, "{}", path.display());
+        }
+    }
+}

@@ -1,0 +1,403 @@
+//! Merges the nodes' status and the API objects into the document of `vipcast status --cluster`. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::time::Duration;
+
+use k8s_openapi::api::coordination::v1::Lease;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::discovery::Instance;
+use super::pools::{self, Usage};
+use crate::daemon::status::document::{self, Role, Status, VERSION};
+use crate::daemon::status::extras::FailingHook;
+use crate::daemon::status::failover::Document;
+use crate::daemon::status::timestamps::Utc;
+use crate::ownership::election::candidates::LEASE;
+use crate::settings::listed;
+use crate::settings::options::LEASE_NAME;
+
+/// A process whose Lease is this old has stopped, so it owns nothing. It allows for the workstation's clock skew.
+const STOPPED_SECONDS: i64 = 300;
+/// How a follower's `why_not` ends after the leader's name.
+const HOLDS: &str = " holds the lease";
+
+/// Everything that was read.
+#[derive(Debug, Default)]
+pub(super) struct Findings {
+    pub(super) answers: Vec<Answer>,
+    pub(super) leases: Vec<Lease>,
+    /// The Services of type LoadBalancer.
+    pub(super) services: Vec<Service>,
+    /// The data of the pool ConfigMaps, by `NAMESPACE/NAME`.
+    pub(super) pools: BTreeMap<String, BTreeMap<String, String>>,
+    pub(super) warnings: Vec<String>,
+}
+
+/// A process and its status, or why it could not be reached.
+#[derive(Debug)]
+pub(super) struct Answer {
+    pub(super) instance: Instance,
+    pub(super) status: Result<Document, String>,
+}
+
+impl Answer {
+    /// The node's name. Empty if it is unknown.
+    pub(super) fn node(&self) -> &str {
+        self.status.as_ref().map_or(self.instance.node.as_deref().unwrap_or_default(), |it| &it.status.node)
+    }
+}
+
+/// A Service, as the API server returns it.
+#[derive(Debug, Deserialize)]
+pub(super) struct Service(Value);
+
+impl Service {
+    fn text(&self, pointer: &str) -> Option<&str> {
+        self.0.pointer(pointer)?.as_str()
+    }
+
+    pub(super) fn is_load_balancer(&self) -> bool {
+        self.text("/spec/type") == Some("LoadBalancer")
+    }
+
+    fn name(&self) -> String {
+        ["/metadata/namespace", "/metadata/name"].map(|pointer| self.text(pointer).unwrap_or_default()).join("/")
+    }
+
+    fn annotation(&self) -> Option<&str> {
+        self.text("/metadata/annotations/kube-vip.io~1loadbalancerIPs")
+    }
+
+    /// Whether it is meant for vipcast or kube-vip rather than for another load balancer.
+    fn is_ours(&self) -> bool {
+        let class = self.text("/spec/loadBalancerClass");
+        let is_ignored = self.text("/metadata/annotations/kube-vip.io~1ignore") == Some("true");
+        !is_ignored && class.map_or(self.annotation().is_some(), |class| class.starts_with("kube-vip.io/"))
+    }
+
+    /// The addresses that it requests or has.
+    fn addresses(&self) -> BTreeSet<IpAddr> {
+        let requested = self.annotation().or(self.text("/spec/loadBalancerIP")).into_iter().flat_map(listed);
+        let ingress = self.0.pointer("/status/loadBalancer/ingress").and_then(Value::as_array).into_iter().flatten();
+        let all = requested.chain(ingress.filter_map(|it| it.get("ip")?.as_str()));
+        all.filter_map(|text| text.parse().ok()).filter(|ip: &IpAddr| !ip.is_unspecified()).collect()
+    }
+}
+
+/// The JSON document. Field names and values are a versioned interface.
+#[derive(Debug, Serialize)]
+pub(crate) struct Overview {
+    version: u32,
+    pub(super) time: String,
+    pub(super) leases: Vec<Election>,
+    /// Control-plane VIPs first.
+    pub(super) vips: Vec<Vip>,
+    pub(super) nodes: Vec<Node>,
+    pub(super) pools: Vec<Usage>,
+    /// What could not be read.
+    pub(super) warnings: Vec<String>,
+}
+
+/// An election Lease, as stored in Kubernetes.
+#[derive(Debug, Serialize)]
+pub(super) struct Election {
+    pub(super) name: String,
+    pub(super) holder: Option<String>,
+    pub(super) renewed_seconds_ago: Option<i64>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum State {
+    /// An owner announces it fully.
+    Up,
+    /// It is announced, but not to all peers, or its hook fails, or only by standby routes.
+    Degraded,
+    /// No reachable node announces it, but an unreachable one may.
+    Unknown,
+    Down,
+}
+
+#[derive(Debug, Serialize)]
+pub(super) struct Vip {
+    /// `null` for a Service that has no address.
+    pub(super) address: Option<IpAddr>,
+    pub(super) control_plane: bool,
+    pub(super) services: BTreeSet<String>,
+    pub(super) state: State,
+    /// The nodes that announce it. If the state is unknown, the unreachable node that the others name as its owner.
+    pub(super) owners: BTreeSet<String>,
+    /// The nodes that advertise standby routes.
+    pub(super) standby: BTreeSet<String>,
+    /// Why it is not up.
+    pub(super) reasons: Vec<Reason>,
+}
+
+#[derive(Debug, Serialize)]
+pub(super) struct Reason {
+    /// The nodes that report it.
+    pub(super) nodes: BTreeSet<String>,
+    pub(super) text: String,
+}
+
+/// One vipcast process.
+#[derive(Debug, Default, Serialize)]
+pub(super) struct Node {
+    pub(super) node: String,
+    /// Where it serves its status.
+    pub(super) address: Option<String>,
+    pub(super) reachable: bool,
+    /// As `fitness.state` in the node's status, or `unreachable`.
+    pub(super) state: String,
+    /// Why it is unhealthy or unreachable.
+    pub(super) reason: Option<String>,
+    pub(super) vipcast: Option<String>,
+    /// Set unless it is the default.
+    pub(super) priority: Option<u8>,
+    /// The number of VIPs that it owns and announces.
+    pub(super) vips: usize,
+    pub(super) peers: Vec<Peer>,
+    /// What an unreachable process last wrote to its candidate Lease.
+    pub(super) last_report: Option<LastReport>,
+}
+
+#[derive(Debug, Serialize)]
+pub(super) struct Peer {
+    pub(super) peer: String,
+    pub(super) state: String,
+    pub(super) last_error: Option<String>,
+}
+
+#[derive(Debug, Serialize)]
+pub(super) struct LastReport {
+    pub(super) state: String,
+    pub(super) reason: Option<String>,
+    pub(super) seconds_ago: i64,
+}
+
+/// What the nodes say about one address, or about one Service without an address.
+#[derive(Default)]
+struct Reports<'a> {
+    is_control_plane: bool,
+    services: BTreeSet<String>,
+    owners: BTreeSet<String>,
+    /// Whether some owner has no problem with it.
+    is_up: bool,
+    standby: BTreeSet<String>,
+    /// The nodes, by what they report. Lower keys are more specific.
+    reasons: BTreeMap<(Origin, String), BTreeSet<&'a str>>,
+}
+
+/// Who reports a reason.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Origin {
+    Owner,
+    Service,
+    Bystander,
+}
+
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum Key {
+    Address(IpAddr),
+    Service(String),
+}
+
+impl Overview {
+    /// `wall` is the time since the Unix epoch.
+    pub(super) fn new(findings: &Findings, wall: Duration) -> Self {
+        let now = i64::try_from(wall.as_secs()).unwrap_or(i64::MAX);
+        let mut nodes: Vec<Node> = findings.answers.iter().map(|answer| node(answer, now)).collect();
+        nodes.sort_by(|a, b| (&a.node, &a.address).cmp(&(&b.node, &b.address)));
+        let may_run = |node: &&Node| node.last_report.as_ref().is_none_or(|it| it.seconds_ago < STOPPED_SECONDS);
+        let unreachable =
+            nodes.iter().filter(|node| !node.reachable).filter(may_run).map(|it| it.node.as_str()).collect();
+        let mut vips: Vec<Vip> =
+            reports(findings).into_iter().map(|(key, all)| all.verdict(&key, &unreachable)).collect();
+        vips.sort_by_key(|vip| !vip.control_plane);
+        let taken = findings.services.iter().flat_map(Service::addresses).collect();
+        Self {
+            version: VERSION,
+            time: Utc(wall).to_string(),
+            leases: elections(&findings.leases, now),
+            vips,
+            nodes,
+            pools: findings.pools.iter().flat_map(|(name, data)| pools::usage(name, data, &taken)).collect(),
+            warnings: findings.warnings.clone(),
+        }
+    }
+
+    /// Why `--ready` fails, if it does.
+    pub(crate) fn unready(&self) -> Option<String> {
+        if !self.nodes.iter().any(|node| node.reachable) {
+            return Some("no node is reachable".to_owned());
+        }
+        let count = self.vips.iter().filter(|vip| vip.state != State::Up).count();
+        (count > 0).then(|| format!("{count} of {} VIPs are not up", self.vips.len()))
+    }
+}
+
+/// The main Leases of the elections that have candidates, and that of a cluster which still runs kube-vip.
+fn elections(leases: &[Lease], now: i64) -> Vec<Election> {
+    let labels = leases.iter().filter_map(|lease| lease.metadata.labels.as_ref()?.get(LEASE));
+    let names: BTreeSet<&str> = labels.map(String::as_str).chain([LEASE_NAME.default]).collect();
+    let election = |lease: &Lease| {
+        let (name, spec) =
+            (lease.metadata.name.clone().filter(|name| names.contains(name.as_str()))?, lease.spec.as_ref()?);
+        let renewed_seconds_ago = spec.renew_time.as_ref().map(|time| (now - time.0.as_second()).max(0));
+        Some(Election { name, holder: spec.holder_identity.clone().filter(|it| !it.is_empty()), renewed_seconds_ago })
+    };
+    leases.iter().filter_map(election).collect()
+}
+
+fn node(answer: &Answer, now: i64) -> Node {
+    let Instance { address, pod, note, .. } = &answer.instance;
+    let known =
+        Node { node: answer.node().to_owned(), address: address.as_ref().map(ToString::to_string), ..Node::default() };
+    match &answer.status {
+        Ok(all @ Document { status, extras, .. }) => {
+            let peer = |it: &document::Peer| Peer {
+                peer: it.peer.clone(),
+                state: it.state.clone(),
+                last_error: it.last_error.clone(),
+            };
+            let is_standby = standby(all);
+            Node {
+                reachable: true,
+                state: status.fitness.state.clone(),
+                reason: status.fitness.reason.clone(),
+                vipcast: Some(status.vipcast.clone()),
+                priority: extras.priority.as_ref().map(|priority| priority.value),
+                vips: status.vips.iter().filter(|vip| vip.is_served() && !is_standby(vip)).count(),
+                peers: status.peers.iter().map(peer).collect(),
+                ..known
+            }
+        }
+        Err(error) => {
+            let waiting =
+                pod.iter().find_map(|pod| Some(format!("pod {} is in {}; ", pod.name, pod.waiting.as_ref()?)));
+            let last_report = note.as_ref().map(|note| LastReport {
+                state: note.state.clone(),
+                reason: Some(note.reason.clone()).filter(|reason| !reason.is_empty()),
+                seconds_ago: (now - note.written).max(0),
+            });
+            Node {
+                state: "unreachable".to_owned(),
+                reason: Some(waiting.unwrap_or_default() + error),
+                last_report,
+                ..known
+            }
+        }
+    }
+}
+
+/// Tests whether a process advertises only standby routes for a VIP. Older releases report that only as their role.
+fn standby(Document { status, extras, .. }: &Document) -> impl Fn(&document::Vip) -> bool {
+    let listed: BTreeSet<&String> = extras.standby.iter().collect();
+    let by_role = listed.is_empty() && status.leadership.as_ref().is_some_and(|it| it.role == Role::Standby);
+    move |vip| listed.contains(&vip.address) || (by_role && vip.services.is_empty())
+}
+
+fn reports(findings: &Findings) -> BTreeMap<Key, Reports<'_>> {
+    let mut all = BTreeMap::<Key, Reports<'_>>::new();
+    let documents = || findings.answers.iter().filter_map(|answer| answer.status.as_ref().ok());
+    for document @ Document { status: Status { node, vips, leadership, .. }, extras, .. } in documents() {
+        let (is_standby, hooks) = (standby(document), extras.hooks.iter().flat_map(|hooks| &hooks.failing));
+        let failing: BTreeMap<_, _> = hooks.filter(|it| it.event == "gain").map(|it| (&it.address, it)).collect();
+        for (vip, address) in vips.iter().filter_map(|vip| Some((vip, vip.address.parse().ok()?))) {
+            let reports = all.entry(Key::Address(address)).or_default();
+            reports.add(node, vip, is_standby(vip), failing.get(&vip.address).copied());
+            // A standby has no reason of its own that would name the leader.
+            let is_of_main = is_standby(vip) && vip.services.is_empty();
+            if let Some(holder) = leadership.as_ref().and_then(|it| it.holder.as_ref()).filter(|_| is_of_main) {
+                reports.reasons.entry((Origin::Bystander, format!("{holder}{HOLDS}"))).or_default().insert(node);
+            }
+        }
+    }
+    for Status { node, services, .. } in documents().map(|document| &document.status) {
+        for service in services {
+            let rows = keys(&service.name, service.addresses.iter().filter_map(|text| text.parse().ok()));
+            for text in service.why_not.iter().chain(&service.refused) {
+                // A rejected address gets a row without it, because it may be another Service's.
+                let first = text.split(' ').next().and_then(|word| word.parse().ok()).map(Key::Address);
+                let own_row = [Key::Service(service.name.clone())];
+                for key in if first.is_some_and(|key| !rows.contains(&key)) { &own_row[..] } else { &rows } {
+                    let reports = all.entry(key.clone()).or_default();
+                    reports.services.insert(service.name.clone());
+                    reports.reasons.entry((Origin::Service, text.clone())).or_default().insert(node);
+                }
+            }
+        }
+    }
+    let known: BTreeSet<String> = all.values().flat_map(|reports| reports.services.iter().cloned()).collect();
+    for service in findings.services.iter().filter(|service| service.is_ours() && !known.contains(&service.name())) {
+        for key in keys(&service.name(), service.addresses().into_iter()) {
+            all.entry(key).or_default().services.insert(service.name());
+        }
+    }
+    all
+}
+
+/// The rows in which a Service appears.
+fn keys(service: &str, addresses: impl Iterator<Item = IpAddr>) -> Vec<Key> {
+    let keys: Vec<Key> = addresses.map(Key::Address).collect();
+    if keys.is_empty() { vec![Key::Service(service.to_owned())] } else { keys }
+}
+
+impl<'a> Reports<'a> {
+    fn add(&mut self, node: &'a str, vip: &document::Vip, is_standby: bool, hook: Option<&FailingHook>) {
+        self.services.extend(vip.services.iter().cloned());
+        self.is_control_plane |= vip.services.is_empty() && !vip.why_not.as_deref().is_some_and(is_leftover);
+        if is_standby && vip.wanted {
+            self.standby.extend(vip.is_served().then(|| node.to_owned()));
+            return;
+        }
+        let problem = vip.why_not.clone().or(hook.map(FailingHook::describe));
+        if vip.wanted && vip.is_served() {
+            self.owners.insert(node.to_owned());
+            self.is_up |= problem.is_none();
+        }
+        if let Some(text) = problem {
+            let origin = if vip.wanted { Origin::Owner } else { Origin::Bystander };
+            self.reasons.entry((origin, text)).or_default().insert(node);
+        }
+    }
+
+    fn verdict(self, key: &Key, unreachable: &BTreeSet<&str>) -> Vip {
+        let Self { is_control_plane: control_plane, services, mut owners, is_up, standby, reasons } = self;
+        let address = if let Key::Address(address) = key { Some(*address) } else { None };
+        let first = reasons.keys().next().map(|(origin, _)| *origin);
+        let state = match () {
+            () if is_up => State::Up,
+            () if !owners.is_empty() => State::Degraded,
+            () if address.is_some() && first != Some(Origin::Owner) && !unreachable.is_empty() => State::Unknown,
+            () if !standby.is_empty() => State::Degraded,
+            () => State::Down,
+        };
+        if state == State::Unknown {
+            let named = reasons.keys().filter_map(|(_, text)| named_owner(text));
+            owners.extend(named.filter(|node| unreachable.contains(node)).map(str::to_owned));
+        }
+        let is_shown = |origin| state != State::Up && (Some(origin) == first || state == State::Unknown);
+        let reasons = reasons.into_iter().filter(|((origin, _), _)| is_shown(*origin));
+        let mut reasons: Vec<Reason> = reasons
+            .map(|((_, text), nodes)| Reason { nodes: nodes.into_iter().map(str::to_owned).collect(), text })
+            .collect();
+        if reasons.is_empty() && state != State::Up {
+            let text = if standby.is_empty() { "no reachable node serves it" } else { "no reachable node owns it" };
+            reasons.push(Reason { nodes: BTreeSet::new(), text: text.to_owned() });
+        }
+        Vip { address, control_plane, services, state, owners, standby, reasons }
+    }
+}
+
+/// The node that another node's `why_not` names as the owner.
+fn named_owner(text: &str) -> Option<&str> {
+    text.strip_suffix(HOLDS).or(text.strip_prefix("assigned to "))
+}
+
+/// Whether a `why_not` describes an address that is still bound although nothing requests it.
+fn is_leftover(text: &str) -> bool {
+    text == "no longer requested" || text.starts_with("left by a previous vipcast process")
+}

@@ -1,0 +1,124 @@
+//! Renders the overview as text. Pure.
+
+use std::collections::BTreeSet;
+
+use super::overview::{Election, Node, Overview, State, Vip};
+use super::pools::Usage;
+use crate::daemon::status::document::{Since, state_label};
+use crate::daemon::status::table::{Text, age};
+
+/// The number of names in a cell, and of reasons for a VIP. The JSON document has all of them.
+const SHOWN: usize = 3;
+/// Larger numbers are rounded.
+const MAX_EXACT: u128 = 99_999_999;
+
+pub(crate) fn render(Overview { time, leases, vips, nodes, pools, warnings, .. }: &Overview) -> String {
+    let mut text = Text::default();
+    let (up, reachable) = (vips.iter().filter(|it| it.state == State::Up), nodes.iter().filter(|it| it.reachable));
+    let (up, reachable) = (up.count(), reachable.count());
+    text.line(
+        "",
+        &format!("{up} of {} VIPs up, {reachable} of {} instances reachable, {time}", vips.len(), nodes.len()),
+    );
+    leases.iter().for_each(|lease| text.field("lease", &election(lease)));
+    warnings.iter().for_each(|warning| text.field("warning", warning));
+    text.blank();
+    text.rows(&["VIP", "FOR", "STATE", "OWNER"], vips.iter().map(vip_row));
+    vips.iter().flat_map(vip_remarks).for_each(|line| text.line("  ", &line));
+    text.blank();
+    text.rows(&["NODE", "ADDRESS", "HEALTH", "VERSION", "PRIORITY", "VIPS", "BGP"], nodes.iter().map(node_row));
+    nodes.iter().flat_map(node_remarks).for_each(|line| text.line("  ", &line));
+    if !pools.is_empty() {
+        text.blank();
+        text.rows(&["POOL", "CONFIGMAP", "FAMILY", "USED", "FREE"], pools.iter().map(pool_row));
+        let errors = pools.iter().filter_map(|pool| Some(format!("{}: {}", pool.key, pool.error.as_ref()?)));
+        errors.for_each(|line| text.line("  ", &line));
+    }
+    text.0
+}
+
+fn ago(seconds: i64) -> String {
+    match u32::try_from(seconds) {
+        Ok(seconds @ 10..) => age(&Since { seconds_ago: seconds.into(), ..Since::default() }) + " ago",
+        _ => format!("{seconds} s ago"),
+    }
+}
+
+fn election(Election { name, holder, renewed_seconds_ago }: &Election) -> String {
+    let renewed = renewed_seconds_ago.map(|seconds| format!(", renewed {}", ago(seconds))).unwrap_or_default();
+    holder.as_ref().map_or(format!("{name}: no holder"), |holder| format!("{name}: held by {holder}{renewed}"))
+}
+
+/// The first names, or `none`.
+fn names(all: &BTreeSet<String>, none: &str) -> String {
+    let first = all.iter().take(SHOWN).map(String::as_str).collect::<Vec<_>>().join(", ");
+    match all.len() {
+        0 => none.to_owned(),
+        1..=SHOWN => first,
+        count => format!("{first} and {} more", count - SHOWN),
+    }
+}
+
+fn or_dash(value: Option<impl ToString>) -> String {
+    value.map_or("-".to_owned(), |value| value.to_string())
+}
+
+fn vip_row(Vip { address, control_plane, services, state, owners, standby, .. }: &Vip) -> Vec<String> {
+    let (state, note) = match state {
+        State::Up => ("up", ""),
+        State::Degraded => ("DEGRADED", ""),
+        State::Unknown => ("UNKNOWN", if owners.is_empty() { "" } else { " (unreachable)" }),
+        State::Down => ("DOWN", ""),
+    };
+    let standby = if standby.is_empty() { String::new() } else { format!("; standby: {}", names(standby, "")) };
+    let users = match names(services, "") {
+        services if !control_plane => services,
+        services => format!("control plane, {services}").trim_end_matches([',', ' ']).to_owned(),
+    };
+    vec![or_dash(*address), users, state.to_owned(), names(owners, "-") + note + &standby]
+}
+
+fn vip_remarks(Vip { address, services, reasons, .. }: &Vip) -> Vec<String> {
+    let name = address.map_or_else(|| names(services, ""), |address| address.to_string());
+    let shown = reasons.iter().take(SHOWN).map(|reason| match names(&reason.nodes, "") {
+        nodes if nodes.is_empty() => format!("{name}: {}", reason.text),
+        nodes => format!("{name}: {} (from {nodes})", reason.text),
+    });
+    shown.chain((reasons.len() > SHOWN).then(|| format!("{name}: use --json for more reasons"))).collect()
+}
+
+fn node_row(node: &Node) -> Vec<String> {
+    let up = node.peers.iter().filter(|peer| peer.state == "Established").count();
+    vec![
+        or_dash(Some(&node.node).filter(|name| !name.is_empty())),
+        or_dash(node.address.as_ref()),
+        if node.reachable { state_label(&node.state) } else { "UNREACHABLE" }.to_owned(),
+        or_dash(node.vipcast.as_ref()),
+        or_dash(node.priority),
+        or_dash(node.reachable.then_some(node.vips)),
+        or_dash((!node.peers.is_empty()).then(|| format!("{up}/{}", node.peers.len()))),
+    ]
+}
+
+fn node_remarks(node: &Node) -> Vec<String> {
+    let detail = |text: &Option<String>| text.as_ref().map(|text| format!(": {text}")).unwrap_or_default();
+    let last = node.last_report.iter().map(|last| {
+        format!(
+            "last reported {} in its Lease: {}{}",
+            ago(last.seconds_ago),
+            state_label(&last.state),
+            detail(&last.reason)
+        )
+    });
+    let down = node.peers.iter().filter(|peer| peer.state != "Established");
+    let down = down.map(|peer| format!("peer {} is {}{}", peer.peer, peer.state, detail(&peer.last_error)));
+    let name = if node.node.is_empty() { String::new() } else { format!("{}: ", node.node) };
+    node.reason.iter().cloned().chain(last).chain(down).map(|remark| format!("{name}{remark}")).collect()
+}
+
+fn pool_row(Usage { config_map, key, family, size, used, .. }: &Usage) -> Vec<String> {
+    let free = size.saturating_sub(*used as u128);
+    let free = if free > MAX_EXACT { format!("{free:.1e}") } else { free.to_string() };
+    let counted = |text: String| or_dash((*size > 0).then_some(text));
+    vec![key.clone(), config_map.clone(), or_dash(*family), counted(used.to_string()), counted(free)]
+}

@@ -1,0 +1,190 @@
+use serde_json::{Value, from_value, json};
+
+use super::*;
+use crate::daemon::status::document::Status;
+
+const NOW: Duration = Duration::from_secs(1_800_000_000);
+
+/// A Lease time, `seconds` before [`NOW`].
+fn before(seconds: i64) -> String {
+    format!("{:.6}", jiff::Timestamp::from_second(1_800_000_000 - seconds).unwrap())
+}
+
+fn candidate(lease: &str, node: &str, page: &str, age: i64) -> Lease {
+    let annotations =
+        json!({"vipcast.io/instance": format!("{node}/1"), "vipcast.io/fitness": "fit", "vipcast.io/page": page});
+    let metadata = json!({"labels": {"vipcast.io/lease": lease}, "annotations": annotations});
+    from_value(json!({"metadata": metadata, "spec": {"renewTime": before(age)}})).unwrap()
+}
+
+fn pod(name: &str, node: &str, container: Value) -> Pod {
+    let spec = json!({"hostNetwork": true, "nodeName": node, "containers": [container]});
+    from_value(json!({"metadata": {"name": name}, "spec": spec, "status": {"podIP": "10.1.0.9"}})).unwrap()
+}
+
+fn vip(address: &str, services: &[&str], wanted: bool, why_not: Option<&str>) -> Value {
+    json!({"address": address, "services": services, "wanted": wanted, "bound": wanted, "announced_to": [],
+           "withdrawing_from": [], "why_not": why_not})
+}
+
+/// A healthy node whose status has these fields.
+fn reachable(node: &str, fields: Value) -> Answer {
+    let mut status = Status { node: node.to_owned(), vipcast: "0.1.0".to_owned(), ..Status::default() };
+    status.fitness.state = "fit".to_owned();
+    let mut document = serde_json::to_value(status).unwrap();
+    document.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
+    let instance = Instance::at(Address::parse(node).unwrap());
+    Answer { instance, status: Ok(from_value(document).unwrap()) }
+}
+
+/// A node that wrote its Lease `age` seconds ago.
+fn unreachable(node: &str, age: i64) -> Answer {
+    let instance = discovery::instances(&[candidate("lock", node, "http://10.0.0.3:2112/", age)], &[], "ns").remove(0);
+    Answer { instance, status: Err("10.0.0.3:2112: timed out after 5 s".to_owned()) }
+}
+
+/// The state and the owners of the only VIP.
+fn verdict(answers: Vec<Answer>) -> Value {
+    let overview = serde_json::to_value(Overview::new(&Findings { answers, ..Findings::default() }, NOW)).unwrap();
+    let [vip] = &overview["vips"].as_array().unwrap()[..] else { panic!("{overview}") };
+    json!([vip["state"], vip["owners"], vip["reasons"][0]["text"]])
+}
+
+#[test]
+fn leases_and_pods_of_one_process_are_merged() {
+    let leases = [
+        candidate("cp", "n1", "http://10.0.0.1:2112/", 1),
+        candidate("svc", "n1", "http://10.0.0.1:2112/", 2),
+        candidate("cp", "n2", "http://[fd00::2]:9000/", 1),
+        candidate("cp", "n3", "http://elsewhere.example:80/", 1),
+    ];
+    let pods = [
+        pod("a", "n1", json!({"name": "kube-vip"})),
+        pod("b", "n1", json!({"image": "r:5000/vipcast:1", "env": [{"name": "prometheus_server", "value": ":2113"}]})),
+        pod("c", "n2", json!({"name": "kube-vip", "args": ["manager", "--config-file", "/c"]})),
+        pod("d", "n3", json!({"name": "kube-vip", "args": ["manager", "--prometheusHTTPServer=127.0.0.1:2112"]})),
+        pod("e", "n4", json!({"name": "kube-vip-cloud-provider", "image": "kube-vip/kube-vip-cloud-provider:1"})),
+    ];
+    let describe = |it: &Instance| {
+        let address = it.address.as_ref().map(ToString::to_string).unwrap_or_default();
+        format!("{} {address} {}", it.node.as_ref().unwrap(), it.proxy_path().unwrap_or_default())
+    };
+    let expected = [
+        "n1 10.0.0.1:2112 /api/v1/namespaces/ns/pods/a:2112/proxy/status",
+        "n1 10.1.0.9:2113 /api/v1/namespaces/ns/pods/b:2113/proxy/status",
+        "n2 [fd00::2]:9000 /api/v1/namespaces/ns/pods/c:9000/proxy/status",
+        "n3  ",
+    ];
+    assert_eq!(discovery::instances(&leases, &pods, "ns").iter().map(describe).collect::<Vec<_>>(), expected);
+}
+
+#[test]
+fn an_address_has_a_default_port() {
+    let parsed = ["cp1", "10.0.0.1:2113", "fd00::1", "[fd00::1]", "[fd00::1]:9"]
+        .map(|it| Address::parse(it).unwrap().to_string());
+    assert_eq!(parsed, ["cp1:2112", "10.0.0.1:2113", "[fd00::1]:2112", "[fd00::1]:2112", "[fd00::1]:9"]);
+    assert!(["", "cp1:0", "cp1:70000", "http://cp1:2112"].iter().all(|text| Address::parse(text).is_err()));
+}
+
+#[test]
+fn each_referred_candidate_is_queried_once() {
+    let other = |node: &str, page: &str| json!({"node": node, "state": "fit", "reason": null, "page": page});
+    let others = json!({"other_nodes": [other("n2", "http://10.0.0.2:2112/"), other("n4", "http://10.0.0.4:2112/")]});
+    let new = discovery::referred(&[reachable("n1", others.clone()), reachable("n2", others)]);
+    assert_eq!(new, [Instance { node: Some("n4".to_owned()), ..Instance::at(Address::parse("10.0.0.4").unwrap()) }]);
+}
+
+#[test]
+fn a_vip_is_up_only_if_an_owner_confirms_it() {
+    let node = |name, wanted, why_not| reachable(name, json!({"vips": [vip("10.0.0.9", &[], wanted, why_not)]}));
+    let follower = || node("n2", false, Some("n1 holds the lease"));
+    let standby = || reachable("n3", json!({"vips": [vip("10.0.0.9", &[], true, None)], "standby": ["10.0.0.9"]}));
+    let (failed, named) = ("failed to bind the VIP", "n1 holds the lease");
+    assert_eq!(verdict(vec![node("n1", true, None), follower(), standby()]), json!(["up", ["n1"], null]));
+    assert_eq!(
+        verdict(vec![node("n1", true, Some(failed)), follower(), unreachable("n4", 1)]),
+        json!(["down", [], failed])
+    );
+    assert_eq!(verdict(vec![unreachable("n1", 1), follower()]), json!(["unknown", ["n1"], named]));
+    assert_eq!(verdict(vec![unreachable("n1", 9000), follower()]), json!(["down", [], named]));
+    assert_eq!(verdict(vec![standby()]), json!(["degraded", [], "no reachable node owns it"]));
+    let hooks = crate::daemon::status::extras::tests::example().hooks;
+    let failing = reachable("n1", json!({"vips": [vip("10.0.0.9", &[], true, None)], "hooks": hooks}));
+    let reason = "gain hook for 10.0.0.9 failed (attempt 2, retrying): HTTP 423 Locked";
+    assert_eq!(verdict(vec![failing, follower()]), json!(["degraded", ["n1"], reason]));
+}
+
+#[test]
+fn a_rejected_second_address_has_its_own_row() {
+    let refused = "10.0.0.2 is the address of a node; choose a different address";
+    let services = json!([{"name": "a/web", "addresses": ["10.0.0.1"], "why_not": null, "refused": [refused]}]);
+    let answers =
+        vec![reachable("n1", json!({"vips": [vip("10.0.0.1", &["a/web"], true, None)], "services": services}))];
+    let overview = serde_json::to_value(Overview::new(&Findings { answers, ..Findings::default() }, NOW)).unwrap();
+    let rows = overview["vips"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|it| json!([it["address"], it["state"], it["reasons"][0]["text"]]));
+    assert_eq!(rows.collect::<Vec<_>>(), [json!(["10.0.0.1", "up", null]), json!([null, "down", refused])]);
+}
+
+#[test]
+fn the_table_explains_what_is_not_up_and_escapes_foreign_text() {
+    let service = |name: &str, address: &str, class: Option<&str>| {
+        let metadata = json!({"namespace": "a", "name": name, "annotations": {"kube-vip.io/loadbalancerIPs": address}});
+        from_value(json!({"metadata": metadata, "spec": {"type": "LoadBalancer", "loadBalancerClass": class}})).unwrap()
+    };
+    let pending = json!([{"name": "a/new", "addresses": [], "why_not": "no address\u{1b}[2J", "refused": []}]);
+    let vips = [vip("10.0.0.9", &[], true, None), vip("10.0.0.1", &["a/web"], false, Some("not assigned to any node"))];
+    let lease =
+        json!({"metadata": {"name": "plndr-cp-lock"}, "spec": {"holderIdentity": "n1", "renewTime": before(1)}});
+    let findings = Findings {
+        answers: vec![unreachable("n3", 4000), reachable("n1", json!({"vips": vips, "services": pending}))],
+        leases: vec![from_value(lease).unwrap()],
+        services: vec![
+            service("web", "10.0.0.1", None),
+            service("lost", "10.0.0.2", None),
+            service("x", "10.0.0.3", Some("b/c")),
+        ],
+        pools: [("a/pool".to_owned(), [("cidr-global".to_owned(), "10.0.0.0/29,fd00::/64".to_owned())].into())].into(),
+        warnings: vec!["failed to list pods: not found".to_owned()],
+    };
+    let overview = Overview::new(&findings, NOW);
+    let expected = r"1 of 4 VIPs up, 1 of 2 instances reachable, 2027-01-15T08:00:00.000Z
+lease   plndr-cp-lock: held by n1, renewed 1 s ago
+warning failed to list pods: not found
+
+VIP       FOR            STATE  OWNER
+10.0.0.9  control plane  up     n1
+10.0.0.1  a/web          DOWN   -
+10.0.0.2  a/lost         DOWN   -
+-         a/new          DOWN   -
+  10.0.0.1: not assigned to any node (from n1)
+  10.0.0.2: no reachable node serves it
+  a/new: no address\u{1b}[2J (from n1)
+
+NODE  ADDRESS        HEALTH       VERSION  PRIORITY  VIPS  BGP
+n1    n1:2112        healthy      0.1.0    -         1     -
+n3    10.0.0.3:2112  UNREACHABLE  -        -         -     -
+  n3: 10.0.0.3:2112: timed out after 5 s
+  n3: last reported 1 h 6 min ago in its Lease: healthy
+
+POOL         CONFIGMAP  FAMILY  USED  FREE
+cidr-global  a/pool     IPv4    3     4
+cidr-global  a/pool     IPv6    0     1.8e19
+";
+    assert_eq!(render(&overview), expected);
+    assert_eq!(overview.unready().unwrap(), "3 of 4 VIPs are not up");
+}
+
+#[tokio::test]
+async fn the_proxy_is_used_only_if_the_direct_request_fails_or_is_slow() {
+    use std::future::{pending, ready};
+
+    let failed = |text: &str| ready(Err::<u8, _>(text.to_owned()));
+    assert_eq!(hedged(ready(Ok(1)), async { panic!("the proxy was used") }).await, Ok(1));
+    assert_eq!(hedged(failed("a"), ready(Ok(2))).await, Ok(2));
+    assert_eq!(hedged(pending(), ready(Ok(2))).await, Ok(2));
+    assert_eq!(hedged(failed("a"), failed("b")).await, Err("a; b".to_owned()));
+}

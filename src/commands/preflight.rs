@@ -1,0 +1,176 @@
+//! `vipcast check`: preflight checks of the configuration against the host, the routers and the API.
+//!
+//! The checks modify no address, lease or session, and do not connect to a peer that already has a session with this
+//! host.
+
+mod api;
+mod document;
+mod features;
+mod host;
+mod lan;
+mod peers;
+mod permissions;
+mod service_features;
+mod store;
+mod vips;
+
+use std::fmt;
+
+use serde::Serialize;
+
+use crate::settings::{Config, Finding, Mistakes};
+
+/// The outcome of a check.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Verdict {
+    /// The check passed.
+    Good,
+    /// The check could not be performed.
+    Unknown,
+    /// vipcast would run with limitations.
+    Warning,
+    /// vipcast would not work.
+    Wrong,
+}
+
+impl fmt::Display for Verdict {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::Good => "ok",
+            Self::Unknown => "unknown",
+            Self::Warning => "WARNING",
+            Self::Wrong => "ERROR",
+        })
+    }
+}
+
+/// The result of one check.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Check {
+    /// The subject, such as "peer 10.0.0.1:179".
+    pub check: String,
+    /// The outcome.
+    pub verdict: Verdict,
+    /// What was found, one sentence.
+    pub finding: String,
+    /// The suggested fix.
+    pub remedy: Option<String>,
+    /// A command that applies the fix.
+    pub command: Option<String>,
+}
+
+impl Check {
+    fn new(check: impl Into<String>, verdict: Verdict, finding: impl Into<String>) -> Self {
+        Self { check: check.into(), verdict, finding: finding.into(), remedy: None, command: None }
+    }
+
+    fn good(check: impl Into<String>, finding: impl Into<String>) -> Self {
+        Self::new(check, Verdict::Good, finding)
+    }
+
+    fn unknown(check: impl Into<String>, finding: impl Into<String>) -> Self {
+        Self::new(check, Verdict::Unknown, finding)
+    }
+
+    fn warning(check: impl Into<String>, finding: impl Into<String>) -> Self {
+        Self::new(check, Verdict::Warning, finding)
+    }
+
+    fn wrong(check: impl Into<String>, finding: impl Into<String>) -> Self {
+        Self::new(check, Verdict::Wrong, finding)
+    }
+
+    fn remedy(mut self, remedy: impl Into<String>) -> Self {
+        self.remedy = Some(remedy.into());
+        self
+    }
+
+    fn command(mut self, command: impl Into<String>) -> Self {
+        self.command = Some(command.into());
+        self
+    }
+}
+
+/// The results of all checks.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Inspection {
+    checks: Vec<Check>,
+}
+
+impl Inspection {
+    /// The results for an invalid configuration, for which no other checks run.
+    #[must_use]
+    pub fn of_mistakes(Mistakes(mistakes): &Mistakes) -> Self {
+        Self { checks: mistakes.iter().map(|mistake| finding(Verdict::Wrong, mistake)).collect() }
+    }
+
+    /// The initial results for a valid configuration. `notes` describe options that have no effect.
+    #[must_use]
+    pub fn of_words(warnings: &[Finding], notes: &[Finding]) -> Self {
+        let mut checks: Vec<Check> = warnings.iter().map(|warning| finding(Verdict::Warning, warning)).collect();
+        if checks.is_empty() {
+            checks.push(Check::good("configuration", "valid"));
+        }
+        checks.extend(notes.iter().map(|note| finding(Verdict::Good, note)));
+        Self { checks }
+    }
+
+    /// Runs all checks that apply to `config`.
+    #[must_use]
+    pub fn look(self, config: &Config) -> Self {
+        let Self { mut checks } = self;
+        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
+        match runtime {
+            Ok(runtime) => {
+                checks.extend(runtime.block_on(look(config)));
+                // A hung DNS query must not block exit.
+                runtime.shutdown_background();
+            }
+            Err(error) => checks.push(Check::wrong("this host", format!("failed to start: {error}"))),
+        }
+        Self { checks }
+    }
+
+    /// The exit code: 0 if all checks passed, 1 for errors, 2 for warnings or unknown results.
+    #[must_use]
+    pub fn code(&self) -> u8 {
+        match self.checks.iter().map(|check| check.verdict).max() {
+            None | Some(Verdict::Good) => 0,
+            Some(Verdict::Unknown | Verdict::Warning) => 2,
+            Some(Verdict::Wrong) => 1,
+        }
+    }
+}
+
+fn finding(verdict: Verdict, Finding { subject, text }: &Finding) -> Check {
+    Check::new(subject.clone(), verdict, text.clone())
+}
+
+async fn look(config: &Config) -> Vec<Check> {
+    let mut checks = host::look(config);
+    checks.extend(vips::look(config).await);
+    let (of_api, is_held) = api::look(config).await;
+    checks.extend(lan::look(config, is_held).await);
+    checks.extend(peers::look(config).await);
+    checks.extend(of_api);
+    checks
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_worst_verdict_decides_the_exit_code() {
+        let code = |verdicts: &[Verdict]| {
+            let check = |verdict: &Verdict| Check::new("it", *verdict, "so");
+            Inspection { checks: verdicts.iter().map(check).collect() }.code()
+        };
+        use Verdict::{Good, Unknown, Warning, Wrong};
+        assert_eq!(
+            [&[][..], &[Good], &[Good, Unknown], &[Warning, Good], &[Warning, Wrong, Unknown]].map(code),
+            [0, 0, 2, 2, 1]
+        );
+    }
+}

@@ -1,0 +1,161 @@
+//! Preflight checks of the Kubernetes API: credentials, certificate expiry, reachability and the health check.
+
+use std::time::Duration;
+
+use tokio::sync::watch;
+
+use super::host::is_root;
+use super::{Check, Verdict, permissions, service_features, store};
+use crate::integrations::kube::{Asker, Endpoint, Settings, Trouble, Validity, Vips, endpoints_now, validity};
+use crate::ownership::health::monitor;
+use crate::ownership::health::vip_port::{Reachability, VipPort, loopback_only};
+use crate::settings::{Config, Election, Register};
+
+/// The timeout of an API request.
+const TIMEOUT: Duration = Duration::from_secs(2);
+/// A certificate that expires within this time causes a warning.
+const EXPIRY_WARNING: Duration = Duration::from_secs(30 * 24 * 3600);
+
+/// Runs the checks. Also returns whether the control-plane lease has a holder, if known.
+pub(super) async fn look(config: &Config) -> (Vec<Check>, Option<bool>) {
+    let mut checks: Vec<Check> = health(config).await.into_iter().collect();
+    match &config.register {
+        Register::Kubernetes => {}
+        Register::Etcd(members) => checks.extend(store::etcd(config, members, &vips(config)).await),
+        Register::Members(members) => checks.push(store::members(members).await),
+    }
+    let election = config.lease_in_kubernetes();
+    let namespace = election.map(|lease| lease.namespace.clone());
+    if !config.needs_kubernetes() && config.provider.is_none() && !config.depends_on_labels {
+        return (checks, None);
+    }
+    let settings = Settings {
+        kubeconfig: config.kubeconfig.clone(),
+        api_port: config.api_port,
+        vips: vips(config),
+        call_limit: TIMEOUT,
+        leases_in: namespace,
+    };
+    checks.push(credentials(config));
+    let endpoints = match endpoints_now(settings).await {
+        Ok(endpoints) => endpoints,
+        // The credentials check has already reported the error.
+        Err(_) => return (checks, None),
+    };
+    let Some(endpoint) = ready(&endpoints).await else {
+        let names: Vec<&str> = endpoints.iter().map(|endpoint| endpoint.name.as_str()).collect();
+        let text = format!("none of {} is reachable", names.join(", "));
+        checks.push(
+            Check::warning("API servers", text)
+                .remedy("vipcast will wait for an API server; permissions were not checked"),
+        );
+        return (checks, None);
+    };
+    checks.push(Check::good("API servers", format!("{} is reachable", endpoint.name)));
+    checks.extend(permissions::account(config, endpoint).await);
+    let of_services = config.services.as_ref().filter(|services| services.election != Election::Each);
+    let of_services =
+        of_services.and_then(|services| services.lease.as_ref()).filter(|_| config.register == Register::Kubernetes);
+    let mut is_held = None;
+    for lease in election.into_iter().chain(of_services) {
+        let (check, is_this) = store::lease(lease, &config.node_name, endpoint).await;
+        checks.push(check);
+        is_held = is_held.or(is_this.filter(|_| Some(lease) == election));
+    }
+    if let Some(name) = config.services.as_ref().and_then(|services| services.pool.as_ref()) {
+        checks.push(permissions::pool(config, name, endpoint).await);
+    }
+    if let Some(services) = &config.services {
+        checks.extend(service_features::look(services, endpoint).await);
+    }
+    (checks, is_held)
+}
+
+fn vips(config: &Config) -> Vips {
+    watch::channel(config.vip_addresses()).1
+}
+
+/// Runs the configured health check once.
+async fn health(config: &Config) -> Option<Check> {
+    let check = config.health.as_ref()?;
+    let name = "health check";
+    let mut asker = Asker::new(monitor::question(check, config, vips(config)));
+    let url = check.target.url();
+    Some(match tokio::time::timeout(check.timeout, asker.ask()).await {
+        Ok(Ok(())) => vip_port(config, name, &url).await,
+        Ok(Err(Trouble::Fault(why))) => {
+            // Missing credentials may still appear, but invalid ones must be fixed.
+            let is_awaited = config.election.is_some() && validity(&config.kubeconfig).is_err();
+            let verdict = match is_root() {
+                false => Verdict::Unknown,
+                true if is_awaited => Verdict::Warning,
+                true => Verdict::Wrong,
+            };
+            Check::new(name, verdict, format!("{url}: {why}"))
+        }
+        Ok(Err(Trouble::Failed(why) | Trouble::Refused(why))) => {
+            Check::warning(name, format!("{url}: {why}")).remedy("this node is unhealthy until the URL returns 200")
+        }
+        Err(_) => Check::warning(name, format!("{url}: timed out after {:?}", check.timeout))
+            .remedy("this node is unhealthy until the URL returns 200"),
+    })
+}
+
+/// The result of a health check that has passed, which also depends on whether clients could connect to the VIPs.
+async fn vip_port(config: &Config, name: &'static str, url: &str) -> Check {
+    let reachability = match VipPort::new(config, vips(config)) {
+        Some(vip_port) => vip_port.reachability().await,
+        None => Reachability::Reachable,
+    };
+    match reachability {
+        Reachability::Reachable => Check::good(name, format!("{url} returns 200")),
+        Reachability::NeedsForwarding(vip) => {
+            Check::warning(name, format!("{url} returns 200, but nothing would accept connections to {vip}"))
+                .remedy("add --enableLoadBalancer, unless a proxy or a DNAT rule forwards the VIP to the API server")
+        }
+        Reachability::LoopbackOnly(vip) => Check::warning(name, loopback_only(vip))
+            .remedy("this node is unhealthy for the control-plane VIP, as a worker should be"),
+    }
+}
+
+/// Checks the kubeconfig and the validity period of its client certificate.
+fn credentials(config: &Config) -> Check {
+    let (name, subject) = ("credentials", format!("the client certificate of {}", config.kubeconfig.display()));
+    match validity(&config.kubeconfig) {
+        Err(error) if !is_root() => Check::unknown(name, format!("failed to {error}")),
+        Err(error) => Check::warning(name, format!("failed to {error}")).remedy(
+            "vipcast will wait for credentials, because a static pod can start before kubeadm has written them",
+        ),
+        Ok(None) => Check::good(name, "found, without a client certificate"),
+        Ok(Some(Validity::Over { ago })) => Check::wrong(name, format!("{subject} expired {} ago", days(ago)))
+            .remedy("renew the certificate")
+            .command("kubeadm certs renew admin.conf"),
+        Ok(Some(Validity::NotYet { until })) => {
+            Check::wrong(name, format!("{subject} becomes valid in {}", days(until)))
+                .remedy("correct this host's clock")
+        }
+        Ok(Some(Validity::For { left })) if left < EXPIRY_WARNING => {
+            Check::warning(name, format!("{subject} expires in {}", days(left)))
+                .remedy("renew the certificate; vipcast reloads it automatically")
+                .command("kubeadm certs renew admin.conf")
+        }
+        Ok(Some(Validity::For { left })) => Check::good(name, format!("{subject} is valid for {}", days(left))),
+    }
+}
+
+fn days(time: Duration) -> String {
+    match time.as_secs() / 86_400 {
+        0 => format!("{} hours", time.as_secs() / 3600),
+        1 => "1 day".to_owned(),
+        days => format!("{days} days"),
+    }
+}
+
+async fn ready(endpoints: &[Endpoint]) -> Option<&Endpoint> {
+    for endpoint in endpoints {
+        if endpoint.is_ready(TIMEOUT).await {
+            return Some(endpoint);
+        }
+    }
+    None
+}

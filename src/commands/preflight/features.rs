@@ -1,0 +1,30 @@
+//! Preflight checks of the node priority and the hooks. No hook is run.
+
+use super::{Check, Inspection};
+use crate::daemon::hooks::{self, Event};
+use crate::settings::{Features, Priority};
+
+impl Inspection {
+    /// Adds the checks of the optional features that are on. If `offline`, local files are not examined.
+    pub(crate) fn with_features(mut self, features: &Features, offline: bool) -> Self {
+        let Priority { value, failback } = features.priority;
+        if features.priority != Priority::default() {
+            let failback = failback.map_or("does not replace a healthy leader".to_owned(), |delay| {
+                format!("replaces a leader with a lower priority after {} s of health", delay.as_secs())
+            });
+            self.checks.push(Check::good("priority", format!("{value}; this node {failback}")));
+        }
+        let Some(all) = &features.hooks else { return self };
+        // The HTTP client needs a runtime, although it sends nothing.
+        let runtime = tokio::runtime::Builder::new_current_thread().build();
+        let _context = runtime.as_ref().map(tokio::runtime::Runtime::enter);
+        for (event, hook) in Event::ALL.into_iter().filter_map(|event| Some((event, event.hook(all)?))) {
+            let name = format!("{} hook", event.name());
+            self.checks.push(match if offline { Ok(()) } else { hooks::inspect(all, hook) } {
+                Ok(()) => Check::good(name, format!("{hook} (not run)")),
+                Err(reason) => Check::wrong(name, reason),
+            });
+        }
+        self
+    }
+}

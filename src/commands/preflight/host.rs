@@ -1,0 +1,143 @@
+//! Preflight checks of the host: capabilities, kernel version, interface, ports and control socket.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::io::ErrorKind;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, TcpListener};
+use std::os::unix::net::UnixStream;
+
+use super::{Check, Verdict};
+use crate::daemon::control::location;
+use crate::settings::{Capability, Config};
+
+/// The first kernel version that supports address marks (IFA_PROTO).
+const MARKS: (u32, u32) = (5, 18);
+
+pub(super) fn look(config: &Config) -> Vec<Check> {
+    let status = status();
+    let is_root = is_root();
+    let mut checks = Vec::new();
+    if !is_root {
+        let text = "not running as root, so capabilities, kubeconfigs and other processes were not checked";
+        checks.push(Check::unknown("user", text).remedy("run this check as root"));
+    }
+    checks.extend([capabilities(config, &status, is_root), kernel()]);
+    checks.extend(config.interface.as_deref().map(interface));
+    // A load balancer on the VIPs listens on an ephemeral port.
+    checks.extend(config.balancers.iter().filter(|one| !one.at_vips).map(|one| balancer_port(one.port)));
+    checks.extend(config.control_socket.as_deref().map(|path| match UnixStream::connect(location::find(path)) {
+        Ok(_) => Check::warning(
+            "control socket",
+            format!("vipcast is already running on this node ({}), which affects these results", path.display()),
+        ),
+        Err(_) => Check::good("control socket", format!("{} is not in use", path.display())),
+    }));
+    checks
+}
+
+/// Whether the effective user is root.
+pub(super) fn is_root() -> bool {
+    user(&status()) == Some(0)
+}
+
+fn status() -> String {
+    fs::read_to_string("/proc/self/status").unwrap_or_default()
+}
+
+fn capabilities(config: &Config, status: &str, is_root: bool) -> Check {
+    let name = "capabilities";
+    let Some(held) = effective(status) else {
+        return Check::unknown(name, "failed to read the capabilities from /proc/self/status");
+    };
+    let (held, missing): (Vec<_>, Vec<_>) = config.capabilities().into_iter().partition(|one| held >> one.bit & 1 == 1);
+    if missing.is_empty() {
+        return Check::good(name, names(&held));
+    }
+    let list: Vec<String> = missing.iter().map(|one| format!("{} ({})", one.name, one.purpose)).collect();
+    let verdict = match missing.iter().any(|one| one.is_vital) {
+        _ if !is_root => Verdict::Unknown,
+        true => Verdict::Wrong,
+        false => Verdict::Warning,
+    };
+    Check::new(name, verdict, format!("this process lacks {}", list.join(", ")))
+        .remedy(format!("set capabilities.add: [{}] in the container's securityContext", names(&missing)))
+}
+
+/// Joins the names without duplicates.
+fn names(capabilities: &[Capability]) -> String {
+    let names: BTreeSet<&str> = capabilities.iter().map(|one| one.name).collect();
+    names.into_iter().collect::<Vec<_>>().join(", ")
+}
+
+/// The effective user, from `/proc/self/status`.
+fn user(status: &str) -> Option<u32> {
+    let line = status.lines().find_map(|line| line.strip_prefix("Uid:"))?;
+    line.split_whitespace().nth(1)?.parse().ok()
+}
+
+/// The effective set, from `/proc/self/status`.
+fn effective(status: &str) -> Option<u64> {
+    let line = status.lines().find_map(|line| line.strip_prefix("CapEff:"))?;
+    u64::from_str_radix(line.trim(), 16).ok()
+}
+
+fn kernel() -> Check {
+    let release = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
+    let release = release.trim();
+    match version(release) {
+        Some(version) if version >= MARKS => Check::good("kernel", release),
+        Some(_) => Check::warning("kernel", format!("Linux {release} cannot mark vipcast's addresses")).remedy(
+            "upgrade to Linux 5.18 or later; older kernels keep a VIP that was removed from the configuration \
+                 after a crash",
+        ),
+        None => Check::unknown("kernel", "failed to read the kernel version"),
+    }
+}
+
+fn version(release: &str) -> Option<(u32, u32)> {
+    let mut numbers = release.split(['.', '-']).map(str::parse);
+    Some((numbers.next()?.ok()?, numbers.next()?.ok()?))
+}
+
+fn interface(name: &str) -> Check {
+    let check = format!("interface {name}");
+    let name = crate::host::net::primary_name(name);
+    match fs::read_to_string(format!("/sys/class/net/{name}/operstate")).as_deref().map(str::trim) {
+        Ok(state @ ("up" | "unknown")) => Check::good(check, format!("state {state}")),
+        Ok(state) => Check::warning(check, format!("state {state}"))
+            .remedy("bring the interface up, or in BGP mode bind VIPs to lo")
+            .command(format!("ip link set {name} up")),
+        Err(_) => Check::unknown(check, "failed to read the link state from /sys"),
+    }
+}
+
+/// A port in use is only a warning, because the process that this one replaces may hold it.
+fn balancer_port(port: u16) -> Check {
+    let check = format!("load balancer port {port}");
+    let bind = |any: IpAddr| TcpListener::bind((any, port)).err();
+    // The host may have no IPv6.
+    let ipv6 = bind(Ipv6Addr::UNSPECIFIED.into()).filter(|error| error.kind() == ErrorKind::AddrInUse);
+    match ipv6.or_else(|| bind(Ipv4Addr::UNSPECIFIED.into())) {
+        None => Check::good(check, "is available"),
+        Some(error) if error.kind() == ErrorKind::AddrInUse => Check::warning(check, "is already in use").remedy(
+            format!("unless `ss -ltnp sport = :{port}` shows vipcast, free the port or change it in --loadBalancers"),
+        ),
+        Some(error) => Check::unknown(check, format!("failed to listen: {error}")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reads_what_proc_says() {
+        assert_eq!(effective("Name:\tx\nCapEff:\t0000000000001000\n"), Some(1 << 12));
+        assert_eq!(effective("Name:\tx\n"), None);
+        assert_eq!(user("Uid:\t0\t65534\t0\t0\n"), Some(65534));
+        assert_eq!(
+            ["6.1.0-18-amd64", "5.18", "5.4.0", "six"].map(version),
+            [Some((6, 1)), Some((5, 18)), Some((5, 4)), None]
+        );
+    }
+}

@@ -1,0 +1,128 @@
+//! Preflight checks for ARP mode: kernel ARP settings and address conflicts.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::net::IpAddr;
+use std::path::Path;
+use std::time::Duration;
+
+use super::{Check, Verdict};
+use crate::announcer::backends;
+use crate::host::net::lan::name_of;
+use crate::host::net::{Lan, LinkWatch, Mac};
+use crate::settings::Config;
+
+/// How long to wait for replies to address probes.
+const TIMEOUT: Duration = Duration::from_millis(200);
+
+/// `is_held` is whether the lease has a holder, if known. A holder is expected to answer for the VIPs.
+pub(super) async fn look(config: &Config, is_held: Option<bool>) -> Vec<Check> {
+    if config.arp.is_none() {
+        return Vec::new();
+    }
+    // The VIP checks report this error.
+    let Ok(addresses) = backends::addresses(config).await else { return Vec::new() };
+    let interface = addresses.interface();
+    if interface == "lo" {
+        let text = "cannot detect the LAN interface because this host has no default route";
+        return vec![Check::wrong("LAN", text).remedy("set --interface (vip_interface)")];
+    }
+    let mut checks = kernel(interface);
+    let here = addresses.all().await.unwrap_or_default();
+    checks.extend(holders(config, interface, &here, is_held).await);
+    checks
+}
+
+/// Checks the interface's sysctls. The kernel uses the greater of the per-interface and `all` values.
+fn kernel(interface: &str) -> Vec<Check> {
+    let value = |name: &str| {
+        let of = |which: &str| {
+            let text = fs::read_to_string(format!("/proc/sys/net/ipv4/conf/{which}/{name}")).unwrap_or_default();
+            text.trim().parse::<u32>().unwrap_or_default()
+        };
+        of("all").max(of(interface))
+    };
+    let mut checks = Vec::new();
+    let mut set = |verdict, finding: &str, to: &[(&str, u32)]| {
+        // sysctl keys use a slash for a dot in an interface name, such as a VLAN's.
+        let path = interface.replace('.', "/");
+        let both = |(name, to): &(&str, u32)| ["all", &path].map(|which| format!("net.ipv4.conf.{which}.{name}={to}"));
+        let all: Vec<String> = to.iter().flat_map(both).collect();
+        let names: Vec<&str> = to.iter().map(|(name, _)| *name).collect();
+        let check = Check::new(format!("{} of {interface}", names.join(" and ")), verdict, finding);
+        checks.push(
+            check
+                .remedy(format!("set {}, and persist it in /etc/sysctl.d", all.join(" and ")))
+                .command(format!("sysctl -w {}", all.join(" "))),
+        );
+    };
+    if value("arp_ignore") > 1 {
+        set(Verdict::Wrong, "the kernel would not answer ARP for a virtual IP", &[("arp_ignore", 1)]);
+    }
+    let is_strict = value("arp_ignore") > 0 && value("arp_announce") > 1;
+    if !is_strict && Path::new("/sys/class/net/kube-ipvs0").exists() {
+        let text = "kube-proxy binds all Service addresses to kube-ipvs0, so every node answers ARP for them: set \
+             strictARP: true in kube-proxy's configuration, or";
+        set(Verdict::Wrong, text, &[("arp_ignore", 1), ("arp_announce", 2)]);
+    }
+    if value("rp_filter") == 1 && !is_default(interface) {
+        let text = "reverse path filtering drops routed traffic from this LAN, because the return route uses another \
+             interface (not with --symmetricReturnPath)";
+        set(Verdict::Warning, text, &[("rp_filter", 2)]);
+    }
+    if checks.is_empty() {
+        checks.push(Check::good(format!("ARP on {interface}"), "the kernel answers for VIPs on this interface"));
+    }
+    checks
+}
+
+/// Whether an IPv4 default route uses this interface, or none exists.
+fn is_default(interface: &str) -> bool {
+    let table = fs::read_to_string("/proc/self/net/route").unwrap_or_default();
+    let routes = table.lines().skip(1).map(|line| line.split_whitespace().take(2).collect::<Vec<_>>());
+    let mut defaults = routes.filter(|route| route.get(1) == Some(&"00000000")).peekable();
+    defaults.peek().is_none() || defaults.any(|route| route.first() == Some(&interface))
+}
+
+/// Probes each VIP for address conflicts.
+async fn holders(config: &Config, interface: &str, here: &BTreeSet<IpAddr>, is_held: Option<bool>) -> Vec<Check> {
+    let name = |vip: &IpAddr| format!("{vip} in the LAN");
+    let addresses = config.vip_addresses();
+    let found = match ask(interface, &addresses).await {
+        Ok(found) => found,
+        Err(why) => return vec![Check::unknown("LAN", format!("failed to probe: {why}"))],
+    };
+    let check = |vip: &IpAddr| match found.get(vip).map(Vec::as_slice) {
+        None | Some([]) => Check::good(name(vip), "no address conflict"),
+        Some([mac]) if here.contains(vip) => Check::wrong(
+            name(vip),
+            format!("address conflict: bound on this node, and {} also answers for it", name_of(*mac, *vip)),
+        )
+        .remedy("remove the address from that host, unless a handover is in progress"),
+        Some([mac]) if is_held == Some(false) => {
+            Check::warning(name(vip), format!("{} answers for it, and no node holds the lease", name_of(*mac, *vip)))
+                .remedy("choose another address, remove it from that host, or set --arpTakeAddress")
+        }
+        Some([mac]) => {
+            let text = "answers: either the leader (see the lease below) or an unknown host";
+            Check::good(name(vip), format!("{} {text}", name_of(*mac, *vip)))
+        }
+        Some(several) => {
+            let all: Vec<String> = several.iter().map(|mac| name_of(*mac, *vip)).collect();
+            Check::wrong(name(vip), format!("split brain or address conflict: {} all answer for it", all.join(" and ")))
+                .remedy("remove the address from every host except the leader")
+                .command(format!("ip address del {vip} dev INTERFACE"))
+        }
+    };
+    addresses.iter().map(check).collect()
+}
+
+async fn ask(interface: &str, addresses: &[IpAddr]) -> Result<BTreeMap<IpAddr, Vec<Mac>>, String> {
+    let (_watch, links) = LinkWatch::new().await.map_err(|error| error.to_string())?;
+    let link = links.borrow().iter().find(|(_, link)| link.name == interface).map(|(index, link)| (*index, link.mac));
+    let Some((index, Some(mac))) = link else { return Err(format!("{interface} is not an Ethernet interface")) };
+    let lan = Lan::open(interface, index, mac).map_err(|error| error.to_string())?;
+    lan.listen_for(addresses).map_err(|error| error.to_string())?;
+    addresses.iter().try_for_each(|address| lan.ask(*address)).map_err(|error| error.to_string())?;
+    Ok(lan.heard_within(TIMEOUT).await)
+}

@@ -1,0 +1,160 @@
+//! Preflight checks of BGP peers: reachability, AS number, and sessions of other speakers on this host.
+
+use std::net::{IpAddr, Ipv4Addr};
+use std::time::Duration;
+
+use futures::future::join_all;
+use tokio::time::sleep;
+
+use super::{Check, Verdict};
+use crate::announcer::{backends, speaker};
+use crate::base::clock::now;
+use crate::host::net::{Identity, router_id};
+use crate::protocols::bgp::{CONFLICT_REMEDY, Error, PeerSettings, Reach, SpeakerConfig, connected_speaker, reach};
+use crate::settings::{Config, Connect};
+
+/// How long a router may take to answer a SYN.
+const TIMEOUT: Duration = Duration::from_secs(3);
+/// How long GoBGP rejects connections after an aborted one, such as that of a previous check.
+const IDLE: Duration = Duration::from_secs(5);
+
+pub(super) async fn look(config: &Config) -> Vec<Check> {
+    if !config.bgp.is_on {
+        return Vec::new();
+    }
+    if config.bgp.peers.is_empty() {
+        let text = "not checked, because a provider supplies the peers at run time";
+        return vec![Check::unknown("peers", text)];
+    }
+    let mut checks = vec![identity(config).await];
+    let id = config.bgp.router_id.unwrap_or(Ipv4Addr::LOCALHOST);
+    let speaker = speaker::settings(config, id);
+    let peers = speaker.peers.iter().map(|peer| probe(format!("peer {}", peer.name()), peer, &speaker));
+    checks.extend(judge(join_all(peers).await));
+    checks
+}
+
+/// The result of checking one peer.
+struct PeerCheck {
+    check: Check,
+    reachability: Reachability,
+}
+
+/// Whether this node can have a session with a peer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Reachability {
+    Usable,
+    /// The peer does not answer or does not know this node, like the router of another rack.
+    Unreachable,
+    /// The peer was not probed, or has another problem.
+    Other,
+}
+
+/// Unreachable peers are only a warning if another peer is usable, because all racks may share one peer list.
+fn judge(peers: Vec<PeerCheck>) -> Vec<Check> {
+    let has_usable = peers.iter().any(|peer| peer.reachability == Reachability::Usable);
+    let judged = |PeerCheck { mut check, reachability }| {
+        if has_usable && reachability == Reachability::Unreachable {
+            let remedy = check.remedy.map(|remedy| format!("; otherwise {remedy}")).unwrap_or_default();
+            check.remedy = Some(format!("ignore this if the router serves another rack{remedy}"));
+            check.verdict = Verdict::Warning;
+        }
+        check
+    };
+    peers.into_iter().map(judged).collect()
+}
+
+async fn identity(config: &Config) -> Check {
+    let name = "router ID";
+    if let Some(id) = config.bgp.router_id {
+        return Check::good(name, id.to_string());
+    }
+    let peers: Vec<IpAddr> = config.bgp.peers.iter().filter_map(|peer| peer.host.address()).collect();
+    let all = match backends::addresses(config).await {
+        Ok(addresses) => addresses.all().await.unwrap_or_default(),
+        Err(_) => Default::default(),
+    };
+    match router_id(Identity::find(&peers, &all, &config.vip_addresses())) {
+        Some(id) => Check::good(name, format!("{id}, derived from the node's addresses")),
+        None => Check::wrong(name, "this host has neither an IPv4 nor a global IPv6 address")
+            .remedy("set --bgpRouterID (bgp_routerid)"),
+    }
+}
+
+fn taken(check: String, owner: &str) -> PeerCheck {
+    let check = match owner {
+        "vipcast" => Check::good(check, "has a session with the running vipcast; not probed"),
+        "kube-vip" => Check::warning(check, "has a session with the running kube-vip; not probed")
+            .remedy("stop kube-vip before starting vipcast: a router accepts one session per address pair"),
+        owner => Check::wrong(check, format!("already has a session with {owner} on this host; not probed"))
+            .remedy(format!("a router accepts one session per address, so vipcast would stay down: {CONFLICT_REMEDY}")),
+    };
+    let reachability = if check.verdict == Verdict::Wrong { Reachability::Other } else { Reachability::Usable };
+    PeerCheck { check, reachability }
+}
+
+async fn probe(check: String, peer: &PeerSettings, speaker: &SpeakerConfig) -> PeerCheck {
+    let unknown = |why: &str| PeerCheck { check: Check::unknown(&check, why), reachability: Reachability::Other };
+    if peer.host.address().is_none() {
+        return unknown("unnumbered peer, discovered at run time");
+    }
+    let end = now() + IDLE;
+    let reached = loop {
+        match connected_speaker(peer, speaker) {
+            Ok(Some(other)) => return taken(check, other.process_name().as_deref().unwrap_or("another process")),
+            Ok(None) => {}
+            Err(error) => return unknown(&format!("not probed, because listing this host's sessions failed: {error}")),
+        }
+        if peer.connect == Connect::Passive {
+            return unknown("passive peer, which connects once vipcast is running");
+        }
+        match reach(peer, speaker, TIMEOUT).await {
+            Ok(Reach::Closes) if now() < end => sleep(Duration::from_secs(1)).await,
+            reached => break reached,
+        }
+    };
+    let is_unreachable = matches!(
+        reached,
+        Ok(Reach::Closes | Reach::Rejects(_) | Reach::Refused | Reach::Silent | Reach::OutOfReach | Reach::Failed(_))
+    );
+    let check = describe(check, peer, reached);
+    let reachability = match check.verdict {
+        Verdict::Good => Reachability::Usable,
+        _ if is_unreachable => Reachability::Unreachable,
+        _ => Reachability::Other,
+    };
+    PeerCheck { check, reachability }
+}
+
+fn describe(check: String, peer: &PeerSettings, reached: Result<Reach, Error>) -> Check {
+    match reached {
+        Ok(Reach::Answers { asn: Some(asn), .. }) if peer.asn.is_some_and(|expected| expected != asn) => {
+            Check::wrong(check, format!("is in AS {asn}, not {}", peer.asn.unwrap_or_default()))
+                .remedy("correct --peerAS, or the second field of --bgppeers")
+        }
+        Ok(Reach::Answers { from, asn: Some(asn) }) => {
+            Check::good(check, format!("is reachable from {}, and is in AS {asn}", from.ip()))
+        }
+        Ok(Reach::Answers { from, asn: None }) => Check::good(check, format!("is reachable from {}", from.ip())),
+        Ok(Reach::Rejects(why)) => Check::wrong(check, format!("rejected the session: {why}"))
+            .remedy("configure this node as a neighbour on the router, and check the router's log"),
+        Ok(Reach::Closes) => Check::wrong(check, "accepted the connection and closed it immediately").remedy(
+            "configure this node as a neighbour on the router; if it is one, retry in a minute, because some routers \
+             hold down a failed session",
+        ),
+        Ok(Reach::OutOfReach) => Check::wrong(check, "is not directly connected, and multihop is off (TTL 1)")
+            .remedy("set --multihop, or the peer's fourth field in --bgppeers to true"),
+        Ok(Reach::Refused) => Check::wrong(check, "connection refused")
+            .remedy("configure this node as a neighbour on the router, or correct the port"),
+        Ok(Reach::Silent) if peer.password.is_some() => {
+            Check::wrong(check, format!("connection timed out after {} s", TIMEOUT.as_secs())).remedy(
+                "check the TCP-MD5 password on the router and any firewall in between; `vipcast status` shows the \
+                 cause once vipcast is running",
+            )
+        }
+        Ok(Reach::Silent) => Check::wrong(check, format!("connection timed out after {} s", TIMEOUT.as_secs()))
+            .remedy("check that the router is up, is not filtered, and does not require a TCP-MD5 password"),
+        Ok(Reach::Failed(why)) => Check::wrong(check, format!("cannot be reached: {why}")),
+        Err(error) => Check::wrong(check, format!("failed to {error}")),
+    }
+}

@@ -1,0 +1,180 @@
+//! Preflight checks of the RBAC permissions that the configuration needs.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::ConfigMap;
+use kube::api::{Api, ListParams};
+
+use super::{Check, Verdict};
+use crate::controller::ipam::pool::Pool;
+use crate::integrations::kube::nodes::WITHOUT_ADDRESSES;
+use crate::integrations::kube::rights::{self, Right, Rule};
+use crate::integrations::kube::{CallError, Endpoint};
+use crate::settings::{Config, PoolName, ProviderConfig, Register, ServicesConfig};
+
+/// Timeout of one API request.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// An API group and a resource in it.
+type Resource = (&'static str, &'static str);
+
+const LEASES: Resource = ("coordination.k8s.io", "leases");
+const SLICES: Resource = ("discovery.k8s.io", "endpointslices");
+const ENDPOINTS: Resource = ("", "endpoints");
+const SERVICES: Resource = ("", "services");
+const NODES: Resource = ("", "nodes");
+
+const READ: &[&str] = &["list", "watch"];
+const ELECT: &[&str] = &["get", "list", "watch", "create", "update"];
+
+/// The permissions that one feature needs on one resource.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Need<'a> {
+    resource: Resource,
+    /// The resource that vipcast falls back to.
+    alternative: Option<Resource>,
+    verbs: &'static [&'static str],
+    /// `None` for all namespaces.
+    namespace: Option<&'a str>,
+    /// The consequence of a missing verb, and its severity.
+    impact: &'static str,
+    verdict: Verdict,
+}
+
+impl<'a> Need<'a> {
+    /// A need of a feature that the configuration enables.
+    const fn new(resource: Resource, verbs: &'static [&str], namespace: Option<&'a str>, impact: &'static str) -> Self {
+        Self { resource, alternative: None, verbs, namespace, impact, verdict: Verdict::Wrong }
+    }
+
+    /// The verbs that the account lacks; none if the alternative is permitted.
+    async fn missing(&self, endpoint: &Endpoint) -> Result<Vec<&'static str>, CallError> {
+        let denied = self.denied(self.resource, endpoint).await?;
+        // The daemon falls back only if the list is denied.
+        match self.alternative.filter(|_| denied.contains(&"list")) {
+            Some(alternative) if self.denied(alternative, endpoint).await?.is_empty() => Ok(Vec::new()),
+            Some(_) | None => Ok(denied),
+        }
+    }
+
+    async fn denied(&self, (group, resource): Resource, endpoint: &Endpoint) -> Result<Vec<&'static str>, CallError> {
+        let mut denied = Vec::new();
+        for &verb in self.verbs {
+            let right = Right { group, resource, verb };
+            if !rights::may(endpoint.client.clone(), right, self.namespace, REQUEST_TIMEOUT).await? {
+                denied.push(verb);
+            }
+        }
+        Ok(denied)
+    }
+}
+
+fn needs(config: &Config) -> Vec<Need<'_>> {
+    let mut needs = config.services.as_ref().map(service_needs).unwrap_or_default();
+    let mut elections = BTreeSet::from_iter(config.lease_in_kubernetes().map(|lease| Some(lease.namespace.as_str())));
+    if let Some(services) = config.services.as_ref().filter(|_| config.register == Register::Kubernetes)
+        && let Some(lease) = &services.lease
+    {
+        elections.insert(Some(lease.namespace.as_str()));
+        // A per-Service Lease is in the namespace of its Service.
+        elections.extend(services.has_own_leases().then_some(services.namespace.as_deref()));
+    }
+    needs.extend(elections.into_iter().map(|namespace| Need::new(LEASES, ELECT, namespace, "leader election fails")));
+    if config.lease_in_kubernetes().is_some() {
+        let need = Need::new(SLICES, &["list"], Some("default"), "other API servers are not discovered");
+        needs.push(Need { alternative: Some(ENDPOINTS), verdict: Verdict::Warning, ..need });
+    }
+    if config.depends_on_labels || matches!(config.provider, Some(ProviderConfig::Annotations { .. })) {
+        needs.push(Need::new(NODES, READ, None, "node labels and annotations cannot be read"));
+    } else if config.drain_on_cordon {
+        needs.push(Need::new(NODES, READ, None, "--drainOnCordon has no effect"));
+    } else if config.services.is_some() {
+        // Only a note, because a namespaced Role is a supported setup and cannot grant this.
+        needs.push(Need { verdict: Verdict::Good, ..Need::new(NODES, READ, None, WITHOUT_ADDRESSES) });
+    }
+    if config.labels_node {
+        needs.push(Need::new(NODES, &["get", "patch"], None, "--enableNodeLabeling has no effect"));
+    }
+    needs
+}
+
+/// The needs of Services, except for Leases and the [`pool`]. Events are optional: warnings are logged as well.
+fn service_needs(services: &ServicesConfig) -> Vec<Need<'_>> {
+    let namespace = services.namespace.as_deref();
+    let (preferred, alternative) = if services.reads_endpoints { (ENDPOINTS, SLICES) } else { (SLICES, ENDPOINTS) };
+    let endpoints = Need::new(preferred, READ, namespace, "only externalTrafficPolicy Cluster works");
+    let update =
+        Need::new(SERVICES, &["update"], namespace, "Services get no annotations and no pool or DHCP addresses");
+    let mut needs = vec![
+        Need::new(SERVICES, &["get", "list", "watch"], namespace, "Services are not reconciled"),
+        update,
+        Need { alternative: Some(alternative), ..endpoints },
+    ];
+    if services.writes_status {
+        needs.push(Need::new(("", "services/status"), &["update"], namespace, "external IPs stay pending"));
+    }
+    needs
+}
+
+/// Checks that the pool ConfigMap exists and is readable.
+pub(super) async fn pool(config: &Config, PoolName { namespace, name }: &PoolName, endpoint: &Endpoint) -> Check {
+    let check = format!("pool {namespace}/{name}");
+    let api = Api::<ConfigMap>::namespaced(endpoint.client.clone(), namespace);
+    // The same request as the daemon's, which a rule with resourceNames permits.
+    let list = ListParams::default().fields(&format!("metadata.name={name}"));
+    let rule = Rule { group: "", resource: "configmaps", verbs: READ, namespace: Some(namespace), name: Some(name) };
+    match tokio::time::timeout(REQUEST_TIMEOUT, api.list(&list)).await {
+        Ok(Ok(found)) if !found.items.is_empty() => {
+            let is_strict = found.items.into_iter().filter_map(|map| map.data).any(|data| Pool::new(data).is_strict());
+            let advice = "strict: \"true\" is recommended, because any Service can otherwise request any address";
+            Check::good(check, format!("ConfigMap found; {}", if is_strict { "strict mode is on" } else { advice }))
+        }
+        Ok(Ok(_)) => Check::warning(check, "ConfigMap not found")
+            .remedy("create the ConfigMap; no addresses are allocated until it exists")
+            .command(format!("kubectl -n {namespace} create configmap {name} --from-literal range-global=FIRST-LAST")),
+        Ok(Err(kube::Error::Api(status))) if status.code == 403 => {
+            Check::wrong(check, "the account cannot read the ConfigMap").remedy(rule.to_string()).command(grant(config))
+        }
+        Ok(Err(error)) => Check::unknown(check, format!("failed to read the ConfigMap: {}", CallError::from(error))),
+        Err(_) => Check::unknown(check, "timed out reading the ConfigMap"),
+    }
+}
+
+/// Reports each missing permission with its impact and the rule that grants it.
+pub(super) async fn account(config: &Config, endpoint: &Endpoint) -> Vec<Check> {
+    let name = "permissions";
+    let (mut verdict, mut findings, mut rules) = (Verdict::Good, Vec::new(), Vec::new());
+    for need in needs(config) {
+        let verbs = match need.missing(endpoint).await {
+            Ok(verbs) if verbs.is_empty() => continue,
+            Ok(verbs) => verbs,
+            Err(error) => return vec![Check::unknown(name, format!("access review failed: {error}"))],
+        };
+        let Need { resource: (group, resource), namespace, impact, .. } = need;
+        let (severity, impact) = match verbs.as_slice() {
+            ["watch"] if need.resource != LEASES => (need.verdict.min(Verdict::Warning), "changes are detected late"),
+            _ => (need.verdict, impact),
+        };
+        verdict = verdict.max(severity);
+        let scope = namespace.map(|namespace| format!(" in {namespace}")).unwrap_or_default();
+        findings.push(format!("cannot {} {resource}{scope}: {impact}", verbs.join("/")));
+        rules.push(Rule { group, resource, verbs: &verbs, namespace, name: None }.to_string());
+    }
+    if findings.is_empty() {
+        return vec![Check::good(name, "the account has all required permissions")];
+    }
+    vec![Check::new(name, verdict, findings.join("; ")).remedy(rules.join("; ")).command(grant(config))]
+}
+
+/// The command that replaces the role with one that grants everything the configuration needs.
+fn grant(config: &Config) -> String {
+    let services = config.services.as_ref();
+    let switch = services.map_or("", |_| " --services");
+    let pool = services.and_then(|services| services.pool.as_ref());
+    let pool =
+        pool.map(|PoolName { namespace, name }| format!(" --servicesPool {namespace}/{name}")).unwrap_or_default();
+    let endpoints = if services.is_some_and(|services| services.reads_endpoints) { " --enableEndpoints" } else { "" };
+    let labels = if config.labels_node { " --enableNodeLabeling" } else { "" };
+    format!("vipcast manifest rbac{switch}{pool}{endpoints}{labels} | kubectl apply -f -")
+}

@@ -1,0 +1,74 @@
+//! Preflight checks of what existing Services request: egress, conntrack flushes, VLANs and DNS names.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+
+use super::Check;
+use super::host::is_root;
+use crate::controller::usage::Usage;
+use crate::host::net::egress::Egress;
+use crate::host::net::{Link, LinkWatch, StepError, conntrack};
+use crate::integrations::kube::Endpoint;
+use crate::protocols::dns;
+use crate::settings::ServicesConfig;
+
+/// The timeout for listing the Services.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Returns no check for a feature that no Service uses.
+pub(super) async fn look(config: &ServicesConfig, endpoint: &Endpoint) -> Vec<Check> {
+    let name = "Service annotations";
+    let usage = match tokio::time::timeout(TIMEOUT, Usage::list(config, endpoint.client.clone())).await {
+        Ok(Ok(usage)) => usage,
+        // The permissions check reports this.
+        Ok(Err(kube::Error::Api(status))) if status.code == 403 => return Vec::new(),
+        Ok(Err(error)) => return vec![Check::unknown(name, format!("failed to list the Services: {error}"))],
+        Err(_) => return vec![Check::unknown(name, "timed out listing the Services")],
+    };
+    let mut checks: Vec<Check> = usage.warnings.iter().map(|warning| Check::warning(name, warning)).collect();
+    let flush = || conntrack::delete(|_| false).map(drop);
+    if usage.has_egress {
+        let tunnel = if usage.forwards { "; forwarding also needs the vxlan module and its UDP port" } else { "" };
+        checks.push(kernel("egress", &format!("nftables NAT and conntrack work{tunnel}"), || {
+            Egress::check().and_then(|()| flush())
+        }));
+    }
+    checks.extend(usage.has_flush.then(|| kernel("flush-conntrack", "the conntrack table is accessible", flush)));
+    checks.extend(vlans(&usage.vlans).await);
+    let lookups = join_all(usage.names.iter().map(|name| dns::lookup(name))).await;
+    checks.extend(usage.names.iter().zip(lookups).map(|(name, lookup)| {
+        match (format!("Service name {name}"), lookup) {
+            (check, Ok(all)) => Check::good(check, all.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")),
+            (check, Err(error)) => Check::warning(check, format!("does not resolve: {error}")).remedy("add it to DNS"),
+        }
+    }));
+    checks
+}
+
+fn kernel(name: &str, finding: &str, probe: impl FnOnce() -> Result<(), StepError>) -> Check {
+    match probe() {
+        Ok(()) => Check::good(name, finding),
+        Err(error) if is_root() => Check::wrong(name, format!("vipcast would fail to {error}")),
+        Err(_) => Check::unknown(name, "the kernel's support can be checked only as root"),
+    }
+}
+
+/// `vlans` has the name and the parent of each interface.
+async fn vlans(vlans: &[(String, String)]) -> Vec<Check> {
+    if vlans.is_empty() {
+        return Vec::new();
+    }
+    let links: Vec<Link> = match LinkWatch::new().await {
+        Ok((_, links)) => links.borrow().values().cloned().collect(),
+        Err(error) => return vec![Check::unknown("VLANs", format!("failed to {error}"))],
+    };
+    let has = |name: &str| links.iter().any(|link| link.is_named(name));
+    let check = |(name, parent): &(String, String)| match (format!("VLAN {name}"), has(name), has(parent)) {
+        (check, true, _) => Check::good(check, "the interface exists"),
+        (check, false, true) => Check::good(check, "vipcast will create the interface, which needs the 8021q module"),
+        (check, false, false) => Check::warning(check, format!("this node has no interface {parent}"))
+            .remedy("correct kube-vip.io/serviceVLAN, unless other nodes are to serve it"),
+    };
+    vlans.iter().map(check).collect()
+}

@@ -1,0 +1,140 @@
+//! Preflight checks of the lease store: a Lease in Kubernetes, etcd, or the member election.
+
+use std::io::{self, ErrorKind};
+use std::time::Duration;
+
+use k8s_openapi::api::coordination::v1::Lease;
+use kube::api::{Api, PostParams};
+use tokio::time::timeout;
+
+use super::Check;
+use crate::integrations::kube::{CallError, Endpoint, Refusal, Vips};
+use crate::ownership::election::store::etcd::{EtcdStore, is_http_only};
+use crate::ownership::election::store::kubernetes;
+use crate::ownership::election::store::members::local_member;
+use crate::settings::{Config, EtcdConfig, LeaseConfig, MembersConfig};
+
+/// The timeout of a read.
+const READ_TIMEOUT: Duration = Duration::from_secs(2);
+/// A dry run that collides with a renewal ends before validating admission, and is repeated.
+const DRY_RUN_ATTEMPTS: usize = 3;
+
+/// Checks that the other members respond.
+pub(super) async fn members(config: &MembersConfig) -> Check {
+    let (name, count) = ("members", config.others.len() + 1);
+    let failed = match local_member(config, READ_TIMEOUT, false) {
+        Ok((member, _)) => member.silent().await,
+        Err(error) => return Check::wrong(name, format!("failed to {error}")),
+    };
+    if failed.is_empty() {
+        return Check::good(name, format!("all {count} members are reachable"));
+    }
+    let verdict = if failed.iter().all(|(_, error)| is_transient(error)) { Check::warning } else { Check::wrong };
+    let failed: Vec<String> = failed.iter().map(|(member, error)| format!("{member}: {error}")).collect();
+    verdict(name, failed.join("; ")).remedy(format!(
+        "a quorum needs {} of {count} members that run vipcast, list each other's addresses, and have synchronised clocks \
+         and the same --memberKeyFile (member_key_file)",
+        count / 2 + 1
+    ))
+}
+
+/// Whether the member may just not be running or configured yet. `Other` is clock skew.
+fn is_transient(error: &io::Error) -> bool {
+    use ErrorKind as Kind;
+    matches!(error.kind(), Kind::HostUnreachable | Kind::NetworkUnreachable | Kind::TimedOut)
+        || matches!(error.kind(), Kind::ConnectionRefused | Kind::ConnectionReset | Kind::UnexpectedEof | Kind::Other)
+}
+
+/// Checks etcd's quorum and permissions, and reports the holder of the control-plane lease.
+pub(super) async fn etcd(config: &Config, etcd: &EtcdConfig, vips: &Vips) -> Vec<Check> {
+    let name = "etcd";
+    let store = match EtcdStore::new(etcd, config.election.as_ref(), vips) {
+        Ok(store) => store,
+        Err(error) => return vec![Check::wrong(name, format!("failed to {error}"))],
+    };
+    let (results, mut errors) = (store.probe(READ_TIMEOUT).await, Vec::new());
+    if let Some((url, Err(error))) = results.iter().find(|(_, result)| result.as_ref().is_err_and(is_http_only)) {
+        let verdict = if results.iter().any(|(_, result)| result.is_ok()) { Check::warning } else { Check::wrong };
+        return vec![verdict(name, format!("{url}: {error}"))];
+    }
+    for (url, result) in results {
+        match result {
+            Ok(probe) => {
+                let lease = config.election.as_ref().map(|lease| match probe.kube_vip_leader {
+                    Some(node) => Check::good(title(lease), format!("is held by kube-vip on {node}")),
+                    None => holder(lease, probe.lease.as_ref()),
+                });
+                return [Check::good(name, format!("{url} is healthy"))].into_iter().chain(lease).collect();
+            }
+            Err(CallError::Denied(error)) => {
+                return vec![Check::wrong(name, format!("{url}: {error}")).remedy(format!(
+                    "run `etcdctl role grant-permission ROLE --prefix readwrite PREFIX` for each of {}",
+                    store.prefixes().join(", ")
+                ))];
+            }
+            Err(error) => errors.push(format!("{url}: {error}")),
+        }
+    }
+    vec![
+        Check::warning(name, errors.join("; "))
+            .remedy("vipcast keeps retrying; this node cannot lead until etcd responds"),
+    ]
+}
+
+/// Reads a Lease in Kubernetes and writes it as a dry run, which passes through admission control but stores nothing.
+/// Also returns whether the Lease has a holder, if it is readable.
+pub(super) async fn lease(config: &LeaseConfig, node: &str, endpoint: &Endpoint) -> (Check, Option<bool>) {
+    let api = Api::<Lease>::namespaced(endpoint.client.clone(), &config.namespace);
+    let mut is_held = None;
+    for _ in 0..DRY_RUN_ATTEMPTS {
+        let stored = match bounded(READ_TIMEOUT, api.get_opt(&config.name)).await {
+            Ok(stored) => stored,
+            Err(error) => return (Check::unknown(title(config), format!("failed to read the lease: {error}")), None),
+        };
+        is_held = Some(!holder_of(stored.as_ref()).is_empty());
+        let mut claim = stored.clone().unwrap_or_default();
+        (claim.metadata.namespace, claim.metadata.name) = (Some(config.namespace.clone()), Some(config.name.clone()));
+        claim.spec.get_or_insert_default().holder_identity = Some(node.to_lowercase());
+        let dry_run = PostParams { dry_run: true, ..PostParams::default() };
+        let check = match bounded(config.renew_deadline, kubernetes::write(endpoint.client.clone(), claim, dry_run)).await {
+            Ok(_) => holder(config, stored.as_ref()),
+            Err(CallError::Answer(Refusal::Conflict | Refusal::AlreadyExists)) => continue,
+            Err(error @ CallError::Answer(Refusal::NotFound(_))) => {
+                Check::wrong(title(config), format!("dry-run write failed: {error}"))
+                    .remedy(format!("create the namespace {}", config.namespace))
+            }
+            Err(error) => Check::wrong(title(config), format!("dry-run write failed: {error}")).remedy(
+                "if the permissions are correct, exempt this Lease from admission webhooks and policies; list the webhooks \
+                 with `kubectl get validatingwebhookconfigurations,mutatingwebhookconfigurations`",
+            ),
+        };
+        return (check, is_held);
+    }
+    (Check::unknown(title(config), "every dry-run write conflicted with a renewal"), is_held)
+}
+
+async fn bounded<T>(limit: Duration, request: impl Future<Output = kube::Result<T>>) -> Result<T, CallError> {
+    Ok(timeout(limit, request).await.map_err(|_| CallError::Failed(format!("timed out after {limit:?}")))??)
+}
+
+fn title(config: &LeaseConfig) -> String {
+    format!("lease {}", config.lease())
+}
+
+fn holder_of(lease: Option<&Lease>) -> &str {
+    lease.and_then(|lease| lease.spec.as_ref()?.holder_identity.as_deref()).unwrap_or_default()
+}
+
+fn holder(config: &LeaseConfig, lease: Option<&Lease>) -> Check {
+    let theirs = lease.and_then(|lease| lease.spec.as_ref()?.lease_duration_seconds).unwrap_or_default();
+    let (name, ours) = (title(config), config.duration.as_secs());
+    match holder_of(lease) {
+        "" => Check::good(name, "has no holder"),
+        holder if u64::try_from(theirs) == Ok(ours) => Check::good(name, format!("is held by {holder}")),
+        holder => Check::warning(
+            name,
+            format!("is held by {holder} with a duration of {theirs} s, but this node uses {ours} s; failover waits for the longer one"),
+        )
+        .remedy(format!("set --leaseDuration (vip_leaseduration) to {theirs} on this node, or to {ours} on {holder}")),
+    }
+}

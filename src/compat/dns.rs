@@ -1,0 +1,3 @@
+//! Host name resolution for the whole program.
+
+pub use crate::protocols::dns::Directory;

@@ -1,0 +1,53 @@
+//! Leader election on a Lease, compatible with client-go.
+
+#[cfg(feature = "daemon")]
+pub use crate::ownership::election::{Candidacy, Circumstances, Heard, LeaseElection, Order, Releaser};
+pub use crate::ownership::election::{
+    Candidate, Condition, Fitness, Leadership, Neighbour, Others, Rule, Share, instance, without_election,
+};
+
+/// Tracks whether the account may read the lease, and decides when the kubeadm bootstrap rule applies.
+pub mod access {
+    pub use crate::ownership::election::access::Access;
+}
+
+/// The table of other candidates, built from their per-node Leases, and the expiry of its entries.
+pub mod candidates {
+    pub use crate::ownership::election::candidates::{
+        FITNESS, GONE_AFTER, HEARD_BY, LEASE, Note, PAGE, PERIOD, REASON, Table, of_word, word,
+    };
+}
+
+/// The leader election state machine.
+pub mod elector {
+    pub use crate::ownership::election::elector::{
+        Action, Attempt, DWELL, Elector, Event, Input, Loss, Moment, WriteError,
+    };
+}
+
+/// AS path fencing.
+pub mod fence {
+    pub use crate::ownership::election::fence::{DEFAULT_STEP, Fence, LONGEST_STEP, MARGIN, Notice, standby_prepend};
+}
+
+/// The observed history of a lease, for status output and Events.
+pub mod history {
+    pub use crate::ownership::election::history::{Former, History, Renewal};
+}
+
+#[cfg(feature = "daemon")]
+pub mod members;
+
+/// The lease record.
+pub mod record {
+    pub use crate::ownership::election::record::{
+        ACKNOWLEDGED, AS, FROM, INSTANCE, LAST_TERM, MicroTime, Notes, OFFER, PREPEND, RESUMED, Record, STALE, Spec,
+        TERM, UNSERVED, Version,
+    };
+}
+
+#[doc(hidden)]
+#[deprecated(note = "use `history`")]
+pub mod story {
+    pub use super::history::{Former, History as Story};
+}

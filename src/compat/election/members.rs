@@ -1,0 +1,16 @@
+//! Deprecated access to the member election through a Kubernetes client. The daemon does not use it.
+
+use std::time::Duration;
+
+use crate::compat::kube::adapter::endpoint;
+use crate::integrations::kube::Endpoints;
+use crate::ownership::election::store::members::{ENDPOINT, MemberStore};
+use crate::ownership::paxos::Member;
+
+/// Wraps the member election in a Kubernetes client. `limit` is the timeout of each request.
+#[doc(hidden)]
+#[deprecated(note = "set `Config::register` instead; elections use the lease store directly")]
+#[must_use]
+pub fn endpoints(member: Member, limit: Duration) -> Endpoints {
+    Endpoints::fixed(vec![endpoint(ENDPOINT, MemberStore::new(member), limit)])
+}

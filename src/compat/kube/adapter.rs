@@ -1,0 +1,117 @@
+//! Implements the deprecated exports that return a Kubernetes client for another store. The daemon does not use them.
+
+#![expect(deprecated, reason = "this module implements the deprecated exports")]
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use futures::stream::{self, BoxStream};
+use k8s_openapi::api::coordination::v1::Lease;
+use serde_json::{Value, json};
+use tokio::sync::watch;
+use tower::BoxError;
+
+use super::Etcd;
+use super::leases::{self, Change, Store};
+use crate::base::vip::ObjectName;
+use crate::integrations::kube::{CallError, Endpoint, Endpoints, QUIET, Refusal, Scope, Seen, Select, Vips};
+use crate::ownership::election::store::etcd::EtcdStore;
+use crate::ownership::election::store::{LeaseStore, SharedStore};
+use crate::settings::EtcdConfig;
+
+impl Etcd {
+    /// Wraps each etcd endpoint in a Kubernetes client that never connects to one of `vips`.
+    ///
+    /// # Errors
+    /// If a certificate file is unusable. The text completes "failed to ".
+    #[doc(hidden)]
+    #[deprecated(note = "set `Config::register` instead; elections use the lease store directly")]
+    pub fn endpoints(&self, vips: &Vips) -> Result<Endpoints, String> {
+        let wrap = |url: &String| {
+            let Self { authority, certificate, .. } = self.clone();
+            let config = EtcdConfig { endpoints: vec![url.clone()], authority, certificate };
+            Ok(endpoint(url, EtcdStore::new(&config, None, vips)?, QUIET))
+        };
+        self.urls.iter().map(wrap).collect::<Result<_, _>>().map(Endpoints::fixed)
+    }
+}
+
+pub(in crate::compat) fn endpoint(name: &str, store: impl LeaseStore + 'static, timeout: Duration) -> Endpoint {
+    leases::endpoint(name.to_owned(), Adapter { store: Arc::new(store), timeout })
+}
+
+#[derive(Clone)]
+struct Adapter {
+    store: SharedStore,
+    timeout: Duration,
+}
+
+impl Adapter {
+    fn events(&self, prefix: &str) -> BoxStream<'static, Seen<Lease>> {
+        let scope = Scope { namespace: prefix.trim_end_matches('/').to_owned(), select: Select::All };
+        self.store.session("lease watch").watch(scope, self.timeout, watch::channel(QUIET).1)
+    }
+}
+
+impl Store for Adapter {
+    async fn ready(&self) -> Result<(), BoxError> {
+        self.get(String::new()).await.map(drop)
+    }
+
+    async fn get(&self, key: String) -> Result<Option<Value>, BoxError> {
+        let (namespace, name) = key.split_once('/').unwrap_or_default();
+        let lease = self.store.session("lease").get(ObjectName::new(namespace, name), self.timeout).await?;
+        Ok(lease.map(|lease| json!(lease)))
+    }
+
+    async fn list(&self, prefix: String) -> Result<(String, Vec<Value>), BoxError> {
+        match tokio::time::timeout(self.timeout, self.events(&prefix).next()).await? {
+            Some(Seen::All { version, items }) => Ok((version, items.iter().map(|lease| json!(lease)).collect())),
+            _ => Err("the watch did not start with a list".into()),
+        }
+    }
+
+    async fn write(&self, key: String, mut lease: Value) -> Result<Option<Value>, BoxError> {
+        leases::set(&mut lease, "namespace", key.split('/').next().unwrap_or_default());
+        match self.store.session("lease").put(serde_json::from_value(lease)?, self.timeout).await {
+            Err(CallError::Answer(Refusal::Conflict | Refusal::AlreadyExists)) => Ok(None),
+            result => Ok(Some(json!(result?))),
+        }
+    }
+
+    async fn watch(&self, prefix: String, _: u64) -> Result<BoxStream<'static, Result<Change, BoxError>>, BoxError> {
+        let changes = self.events(&prefix).map(|seen| match seen {
+            Seen::All { items, .. } => items.iter().map(|lease| Change::Is(json!(lease))).collect(),
+            Seen::New(lease) | Seen::Changed(lease) => vec![Change::Is(json!(lease))],
+            Seen::Gone(lease) => vec![Change::Gone(json!(lease))],
+        });
+        Ok(changes.flat_map(stream::iter).map(Ok).boxed())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kube::api::{Api, ListParams, PostParams};
+
+    use super::*;
+    use crate::ownership::paxos::Member;
+    use crate::settings::{MemberConfig, MembersConfig};
+
+    #[tokio::test]
+    async fn the_exported_client_still_reaches_the_member_store() {
+        let own = MemberConfig { id: "n1".to_owned(), host: "127.0.0.1".to_owned(), port: 0 };
+        let config = MembersConfig { own, others: Vec::new(), leads: true, key_file: None };
+        let (member, run) = Member::new(config, None, QUIET, true).unwrap();
+        tokio::spawn(run);
+        let endpoint = crate::compat::election::members::endpoints(member, QUIET).list().remove(0);
+        assert!(endpoint.is_ready(QUIET).await);
+        let (api, params) = (Api::<Lease>::namespaced(endpoint.client, "ns"), PostParams::default());
+        let new = serde_json::from_value(json!({"metadata": {"name": "vip"}})).unwrap();
+        let first = api.create(&params, &new).await.unwrap();
+        let second = api.replace("vip", &params, &first).await.unwrap();
+        let stale = api.replace("vip", &params, &first).await.map_err(CallError::from);
+        assert_eq!(stale, Err(CallError::Answer(Refusal::Conflict)));
+        assert_eq!(api.list(&ListParams::default()).await.unwrap().items, [second]);
+    }
+}

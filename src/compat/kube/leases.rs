@@ -1,0 +1,224 @@
+//! Deprecated: presents a caller's [`Store`] as a Kubernetes client.
+//!
+//! The daemon does not use this module; elections call `election::store` directly. It remains because the exported
+//! [`endpoint`] returns a [`Client`], which can only speak HTTP.
+
+#![doc(hidden)]
+#![deprecated(note = "set `Config::register` instead; elections use the lease store directly")]
+#![allow(deprecated, reason = "the items of this module refer to each other")]
+
+use std::task::{Context, Poll};
+
+use futures::StreamExt as _;
+use futures::future::BoxFuture;
+use futures::stream::BoxStream;
+use http::{Method, Request, Response, StatusCode};
+use http_body_util::combinators::UnsyncBoxBody;
+use http_body_util::{BodyExt as _, Full, StreamBody};
+use hyper::body::{Bytes, Frame};
+use kube::Client;
+use kube::client::Body;
+use serde_json::{Value, json};
+use tower::{BoxError, Service};
+
+use crate::integrations::kube::Endpoint;
+
+/// The API path of Leases.
+const PATH: &str = "/apis/coordination.k8s.io/v1/namespaces/";
+
+/// Stores Leases as Kubernetes JSON documents, keyed by `NAMESPACE/NAME`.
+pub trait Store: Clone + Send + Sync + 'static {
+    /// Checks that the store is available.
+    fn ready(&self) -> impl Future<Output = Result<(), BoxError>> + Send;
+
+    /// Reads one Lease.
+    fn get(&self, key: String) -> impl Future<Output = Result<Option<Value>, BoxError>> + Send;
+
+    /// Lists the Leases with this key prefix, and returns the version from which to watch.
+    fn list(&self, prefix: String) -> impl Future<Output = Result<(String, Vec<Value>), BoxError>> + Send;
+
+    /// Compare-and-swap: replaces the Lease with the same version, or creates it if it has no version. Returns the
+    /// stored Lease, or `None` on a conflict.
+    fn write(&self, key: String, lease: Value) -> impl Future<Output = Result<Option<Value>, BoxError>> + Send;
+
+    /// Watches the Leases with this key prefix.
+    fn watch(
+        &self,
+        prefix: String,
+        from: u64,
+    ) -> impl Future<Output = Result<BoxStream<'static, Result<Change, BoxError>>, BoxError>> + Send;
+}
+
+/// A watch event.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Change {
+    /// The Lease was created or updated.
+    Is(Value),
+    /// The Lease was deleted. It carries the version of the deletion.
+    Gone(Value),
+    /// The requested version has expired. Contains the store's error message.
+    Forgotten(String),
+}
+
+/// Presents the store as a named API server for Leases. It does not count as another node's API server.
+pub fn endpoint(name: String, store: impl Store) -> Endpoint {
+    Endpoint { name, client: Client::new(Leases(store), "default"), another: false }
+}
+
+/// Sets a metadata field.
+pub fn set(lease: &mut Value, name: &str, value: &str) {
+    if let Some(metadata) = lease.get_mut("metadata").and_then(Value::as_object_mut) {
+        metadata.insert(name.to_owned(), value.into());
+    }
+}
+
+/// The string at this location, if any.
+pub fn text(value: &Value, pointer: &str) -> String {
+    value.pointer(pointer).and_then(Value::as_str).unwrap_or_default().to_owned()
+}
+
+type Answer = Response<UnsyncBoxBody<Bytes, BoxError>>;
+
+#[derive(Clone)]
+struct Leases<S>(S);
+
+impl<S: Store> Service<Request<Body>> for Leases<S> {
+    type Response = Answer;
+    type Error = BoxError;
+    type Future = BoxFuture<'static, Result<Answer, BoxError>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: Request<Body>) -> Self::Future {
+        let leases = self.clone();
+        Box::pin(async move { leases.answer(request).await })
+    }
+}
+
+impl<S: Store> Leases<S> {
+    async fn answer(&self, request: Request<Body>) -> Result<Answer, BoxError> {
+        let (parts, body) = request.into_parts();
+        let path = parts.uri.path();
+        if path == "/readyz" {
+            return match self.0.ready().await {
+                Ok(()) => Ok(Response::new(Full::from("ok").map_err(BoxError::from).boxed_unsync())),
+                Err(why) => refusal(StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable", &why.to_string()),
+            };
+        }
+        let place = path.strip_prefix(PATH).and_then(|rest| rest.split_once("/leases"));
+        let Some((namespace, name)) = place else {
+            return refusal(StatusCode::NOT_FOUND, "NotFound", "only Leases are supported");
+        };
+        let (all, name) = (format!("{namespace}/"), name.trim_start_matches('/'));
+        let query = Query::read(parts.uri.query().unwrap_or_default());
+        match (&parts.method, name) {
+            (&Method::GET, "") if query.is_watch => self.watch(all, query).await,
+            (&Method::GET, "") => self.list(all, &query).await,
+            (&Method::GET, name) => match self.0.get(all + name).await? {
+                Some(lease) => document(StatusCode::OK, &lease),
+                None => refusal(StatusCode::NOT_FOUND, "NotFound", name),
+            },
+            (&Method::POST | &Method::PUT, _) => {
+                let lease = serde_json::from_slice(&body.collect().await?.to_bytes())?;
+                self.write(&all, lease).await
+            }
+            _ => refusal(StatusCode::METHOD_NOT_ALLOWED, "MethodNotAllowed", parts.method.as_str()),
+        }
+    }
+
+    async fn list(&self, all: String, query: &Query) -> Result<Answer, BoxError> {
+        let (version, mut items) = self.0.list(all).await?;
+        items.retain(|lease| query.selects(lease));
+        let list = json!({
+            "apiVersion": "coordination.k8s.io/v1", "kind": "LeaseList", "metadata": {"resourceVersion": version},
+            "items": items,
+        });
+        document(StatusCode::OK, &list)
+    }
+
+    async fn write(&self, all: &str, lease: Value) -> Result<Answer, BoxError> {
+        let name = text(&lease, "/metadata/name");
+        let is_new = text(&lease, "/metadata/resourceVersion").is_empty();
+        match (self.0.write(format!("{all}{name}"), lease).await?, is_new) {
+            (Some(lease), true) => document(StatusCode::CREATED, &lease),
+            (Some(lease), false) => document(StatusCode::OK, &lease),
+            (None, true) => refusal(StatusCode::CONFLICT, "AlreadyExists", &name),
+            (None, false) => refusal(StatusCode::CONFLICT, "Conflict", &name),
+        }
+    }
+
+    async fn watch(&self, all: String, query: Query) -> Result<Answer, BoxError> {
+        let changes = self.0.watch(all, query.from).await?;
+        let lines = changes.filter_map(move |change| {
+            let line = change.map(|change| query.line(change));
+            std::future::ready(line.transpose())
+        });
+        let frames = lines.map(|line| line.map(|line| Frame::data(Bytes::from(line))));
+        Ok(Response::new(StreamBody::new(frames).boxed_unsync()))
+    }
+}
+
+/// The selectors and start version of a list or watch.
+struct Query {
+    is_watch: bool,
+    from: u64,
+    /// The name selector.
+    name: Option<String>,
+    /// The label selector, as a key and a value.
+    label: Option<(String, String)>,
+}
+
+impl Query {
+    fn read(query: &str) -> Self {
+        let mut read = Self { is_watch: false, from: 0, name: None, label: None };
+        for (key, value) in form_urlencoded::parse(query.as_bytes()) {
+            match &*key {
+                "watch" => read.is_watch = value == "true",
+                "resourceVersion" => read.from = value.parse().unwrap_or_default(),
+                "fieldSelector" => read.name = value.strip_prefix("metadata.name=").map(str::to_owned),
+                "labelSelector" => {
+                    read.label = value.split_once('=').map(|(key, value)| (key.to_owned(), value.to_owned()));
+                }
+                _ => {}
+            }
+        }
+        read
+    }
+
+    fn selects(&self, lease: &Value) -> bool {
+        let labels = lease.pointer("/metadata/labels");
+        let has = |(key, value): &(String, String)| labels.and_then(|labels| labels.get(key)?.as_str()) == Some(value);
+        self.name.as_ref().is_none_or(|name| text(lease, "/metadata/name") == *name)
+            && self.label.as_ref().is_none_or(has)
+    }
+
+    /// Formats a change as a Kubernetes watch event, if it matches the selectors.
+    fn line(&self, change: Change) -> Option<String> {
+        let (kind, object) = match change {
+            Change::Is(lease) => ("MODIFIED", lease),
+            Change::Gone(lease) => ("DELETED", lease),
+            // The client recovers by listing again.
+            Change::Forgotten(why) => ("ERROR", status(StatusCode::GONE, "Expired", &why)),
+        };
+        (kind == "ERROR" || self.selects(&object)).then(|| format!("{}\n", json!({"type": kind, "object": object})))
+    }
+}
+
+fn document(code: StatusCode, body: &Value) -> Result<Answer, BoxError> {
+    let body = Full::from(body.to_string()).map_err(BoxError::from).boxed_unsync();
+    Ok(Response::builder().status(code).body(body)?)
+}
+
+fn refusal(code: StatusCode, reason: &str, message: &str) -> Result<Answer, BoxError> {
+    document(code, &status(code, reason, message))
+}
+
+/// A Kubernetes error response.
+fn status(code: StatusCode, reason: &str, message: &str) -> Value {
+    json!({
+        "apiVersion": "v1", "kind": "Status", "status": "Failure", "code": code.as_u16(), "reason": reason,
+        "message": message, "metadata": {},
+    })
+}

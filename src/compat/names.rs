@@ -1,0 +1,5 @@
+//! The former path of [`crate::protocols::dns::Directory`].
+#![doc(hidden)]
+
+#[deprecated(note = "use vipcast::dns::Directory")]
+pub type Directory = crate::protocols::dns::Directory;

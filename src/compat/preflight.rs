@@ -1,0 +1,3 @@
+//! `vipcast check`.
+
+pub use crate::commands::preflight::{Check, Inspection, Verdict};

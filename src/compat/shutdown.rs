@@ -1,0 +1,11 @@
+//! Signal handling.
+
+pub use crate::daemon::shutdown::{SignalStream, Signals, death_on_demand, die, hang_on_demand};
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `SignalStream`")]
+pub type Wishes = SignalStream;
+
+#[doc(hidden)]
+#[deprecated(note = "use `SignalStream`")]
+pub type HangUps = SignalStream;

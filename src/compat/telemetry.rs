@@ -1,0 +1,3 @@
+//! Logging.
+
+pub use crate::daemon::telemetry::{init, log_from, set_level};

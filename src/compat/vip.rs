@@ -1,0 +1,6 @@
+//! The desired state.
+
+pub use crate::base::vip::{
+    Announcement, Attributes, Claim, Condition, Facts, Fitness, Interface, Leftovers, Lifetimes, Mandate, Nodes,
+    ObjectName, Owner, PeerHost, Preference, Tenure, Vip, VipSet, WITHDRAW_LEAD, Wish, desired, desired_of,
+};

@@ -1,0 +1,122 @@
+//! Decides whether a Service may use an address, apart from port conflicts. Performs no I/O.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use ipnetwork::IpNetwork;
+
+use super::ipam::pool::Pool;
+use super::request::{Object, Wanted};
+use crate::base::vip::ObjectName;
+use crate::settings::listed;
+
+/// The namespaces that may share a Service's addresses in strict mode, separated by commas, or `*`.
+const SHARE_WITH: &str = "vipcast.io/share-with";
+
+/// The cluster and host state that restricts addresses.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Admission {
+    /// The subnets that this host is attached to.
+    pub(super) subnets: BTreeSet<IpNetwork>,
+    /// The TCP ports in use on the control-plane VIPs, if Services may use the others.
+    pub(super) control_plane_ports: Option<BTreeSet<u16>>,
+    /// The pool ConfigMap, which enables strict mode.
+    pub(super) pool: Pool,
+    /// Whether the first read of the pool is still outstanding.
+    pub(super) awaits_pool: bool,
+    /// The [`SHARE_WITH`] annotations.
+    consents: BTreeMap<ObjectName, String>,
+    /// The status addresses of Services that vipcast does not manage.
+    foreign: BTreeMap<ObjectName, Vec<IpAddr>>,
+}
+
+impl Admission {
+    /// Adds or updates a Service.
+    pub(super) fn see(&mut self, object: &Object, is_managed: bool) {
+        let name = object.full_name();
+        self.forget(&name);
+        self.consents.extend(object.annotations.get(SHARE_WITH).map(|text| (name.clone(), text.clone())));
+        let ingress = &object.status.load_balancer.ingress;
+        if !is_managed && !ingress.is_empty() {
+            self.foreign.insert(name, ingress.iter().filter_map(|one| one.ip.as_ref()?.parse().ok()).collect());
+        }
+    }
+
+    /// Removes a Service.
+    pub(super) fn forget(&mut self, name: &ObjectName) {
+        self.foreign.remove(name);
+        self.consents.remove(name);
+    }
+
+    /// The subnets that have reserved addresses. Point-to-point subnets have none (RFC 3021, RFC 6164).
+    fn lans(&self) -> impl Iterator<Item = &IpNetwork> {
+        self.subnets.iter().filter(|subnet| subnet.prefix() < if subnet.is_ipv4() { 31 } else { 127 })
+    }
+
+    /// The broadcast addresses of this host's subnets.
+    pub(super) fn broadcasts(&self) -> impl Iterator<Item = IpAddr> {
+        self.lans().filter(|subnet| subnet.is_ipv4()).map(|subnet| subnet.broadcast())
+    }
+
+    /// The addresses that are not assigned to any further Service.
+    pub(super) fn unavailable(&self) -> impl Iterator<Item = IpAddr> {
+        self.lans().map(|subnet| subnet.network()).chain(self.foreign.values().flatten().copied())
+    }
+
+    /// Why strict mode denies a Service a new address that `users` have, as a phrase that follows the address.
+    pub(super) fn strict_refusal(
+        &self,
+        (name, wanted): (&ObjectName, &Wanted),
+        address: IpAddr,
+        users: &[&ObjectName],
+    ) -> Option<String> {
+        if !self.pool.is_strict() || wanted.ingress.contains(&address) {
+            return None;
+        }
+        let (namespace, _) = name.parts();
+        let consents = |user: &ObjectName| {
+            let allowed = self.consents.get(user).map_or("", String::as_str);
+            user.parts().0 == namespace || listed(allowed).any(|one| one == namespace || one == "*")
+        };
+        self.pool.violation(namespace, wanted, address).or_else(|| {
+            let user = users.first().filter(|_| !users.iter().copied().any(consents))?;
+            Some(format!("is used by {user}, which does not list {namespace} in {SHARE_WITH} (strict mode)"))
+        })
+    }
+
+    /// A warning for each address that a Service keeps although strict mode would no longer admit it.
+    pub(super) fn warnings(&self, name: &ObjectName, wanted: &Wanted, accepted: &[IpAddr]) -> Vec<String> {
+        let warning = |address: &IpAddr| {
+            let violation = self.pool.violation(name.parts().0, wanted, *address)?;
+            Some(format!("{address} {violation} but stays assigned; add it to the pool or choose a different address"))
+        };
+        accepted.iter().filter_map(warning).collect()
+    }
+
+    /// Why a Service cannot share a control-plane VIP, as a phrase that follows the address.
+    pub(super) fn control_plane_refusal(&self, wanted: &Wanted) -> Option<String> {
+        let Some(taken) = &self.control_plane_ports else { return Some("is a control-plane VIP".to_owned()) };
+        if wanted.is_local {
+            return Some(
+                "is a control-plane VIP, which cannot follow the pods of externalTrafficPolicy Local".to_owned(),
+            );
+        }
+        let port = wanted.ports.iter().find(|port| port.protocol == "TCP" && taken.contains(&port.port))?;
+        Some(format!("is a control-plane VIP that already uses port {}/TCP", port.port))
+    }
+
+    /// Why a Service cannot use an address, as a phrase that follows the address.
+    pub(super) fn refusal(&self, wanted: &Wanted, address: IpAddr) -> Option<String> {
+        if self.broadcasts().any(|broadcast| broadcast == address) {
+            return Some("is the broadcast address of a node's subnet".to_owned());
+        }
+        if wanted.ingress.contains(&address) {
+            return None;
+        }
+        if self.lans().any(|subnet| subnet.network() == address) {
+            return Some("is the network address of a node's subnet".to_owned());
+        }
+        let (other, _) = self.foreign.iter().find(|(_, addresses)| addresses.contains(&address))?;
+        Some(format!("is assigned to {other} by another load balancer"))
+    }
+}

@@ -1,0 +1,65 @@
+//! Reads annotations and collects an error for each invalid one. Performs no I/O.
+
+use std::collections::BTreeSet;
+
+use ipnetwork::IpNetwork;
+
+use super::request::Object;
+use crate::settings::{listed, shortened};
+
+/// The maximum length of a list of ports or networks.
+const MAX_ITEMS: usize = 256;
+
+/// Protocol numbers with ports. An empty list means all protocols and ports.
+pub(super) type Ports = BTreeSet<(u8, u16)>;
+
+/// The annotations of one Service. Each method returns `None` after it has recorded an error.
+pub(super) struct Annotations<'a> {
+    pub(super) object: &'a Object,
+    pub(super) errors: &'a mut Vec<String>,
+}
+
+impl<'a> Annotations<'a> {
+    /// The trimmed value; empty if the annotation is missing.
+    pub(super) fn text(&self, key: &str) -> &'a str {
+        self.object.annotations.get(key).map_or("", |text| text.trim())
+    }
+
+    pub(super) fn invalid<T>(&mut self, key: &str, value: &str, expected: &str) -> Option<T> {
+        let error = format!("{key}: {} is invalid and has no effect; expected {expected}", shortened(value));
+        if !self.errors.contains(&error) {
+            self.errors.push(error);
+        }
+        None
+    }
+
+    pub(super) fn switch(&mut self, key: &str) -> Option<bool> {
+        match self.text(key) {
+            "true" => Some(true),
+            "false" | "" => Some(false),
+            other => self.invalid(key, other, "true or false"),
+        }
+    }
+
+    pub(super) fn ports(&mut self, key: &str) -> Option<Ports> {
+        self.list(key, "ports such as tcp:443,udp:5060,sctp:2905", |item| {
+            let (protocol, port) = item.split_once(':')?;
+            let known = [("tcp", 6), ("udp", 17), ("sctp", 132)];
+            let (_, number) = known.into_iter().find(|(name, _)| name.eq_ignore_ascii_case(protocol))?;
+            Some((number, port.parse().ok().filter(|port| *port != 0)?))
+        })
+    }
+
+    pub(super) fn networks(&mut self, key: &str) -> Option<BTreeSet<IpNetwork>> {
+        self.list(key, "networks such as 192.0.2.0/24,2001:db8::/32", |item| item.parse().ok())
+    }
+
+    /// One invalid item invalidates the list, because a shorter one would select other traffic.
+    fn list<T: Ord>(&mut self, key: &str, expected: &str, parse: impl Fn(&str) -> Option<T>) -> Option<BTreeSet<T>> {
+        let (text, expected) = (self.text(key), format!("up to {MAX_ITEMS} {expected}"));
+        if listed(text).count() > MAX_ITEMS {
+            return self.invalid(key, text, &expected);
+        }
+        listed(text).map(|item| parse(item).or_else(|| self.invalid(key, item, &expected))).collect()
+    }
+}

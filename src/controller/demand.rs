@@ -1,0 +1,50 @@
+//! The output of reconciliation that placement needs: each address with its requirements on a node.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use super::Asked;
+use super::hints::Hints;
+use super::needs::Needs;
+use crate::base::vip::{Interface, ObjectName};
+
+/// An address of a Service that has endpoints. Services that share an address have one demand each.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Demand {
+    pub(crate) service: ObjectName,
+    pub(crate) address: IpAddr,
+    /// The nodes with an endpoint, if the traffic policy is Local.
+    pub(crate) endpoints: Option<BTreeSet<String>>,
+    /// The interface that the Service names.
+    pub(crate) interface: Option<Arc<str>>,
+    pub(crate) hints: Arc<Hints>,
+    /// Services of one group stay on one node.
+    pub(crate) group: Option<ObjectName>,
+    pub(crate) history: History,
+    /// The interface on which this node would bind the address.
+    pub(crate) binding: Interface,
+    /// Why this node cannot announce the address, for a reason that other nodes cannot see.
+    pub(crate) local_problem: Option<String>,
+}
+
+/// Whether a node has served the address before, according to the Service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum History {
+    New,
+    Served,
+    /// Status updates are disabled.
+    Unknown,
+}
+
+/// The complete result of one reconciliation.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Reconciled {
+    /// The result if addresses follow leases, and no node yields.
+    pub(crate) asked: Arc<Asked>,
+    /// Ordered by the age of the Service, oldest first.
+    pub(crate) demands: Vec<Demand>,
+    /// The Services whose status needs an update, possibly after an address conflict probe.
+    pub(crate) outdated: BTreeSet<ObjectName>,
+    pub(super) needs: Arc<Needs>,
+}

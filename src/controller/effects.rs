@@ -1,0 +1,128 @@
+//! What egress, flushes and VLANs have done on this node, for the status, the log and Events.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use tokio::sync::{mpsc, watch};
+
+use super::needs::ServiceRef;
+use crate::base::publish;
+use crate::base::vip::ObjectName;
+use crate::host::net::StepError;
+use crate::integrations::kube::events::{Notice, Subject};
+
+/// The delay before a failed kernel change is retried.
+pub(super) const RETRY_INTERVAL: Duration = Duration::from_secs(3);
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Effects {
+    pub(crate) egress: Vec<EgressState>,
+    /// The requested VLAN interfaces that this node has.
+    pub(crate) vlans: Vec<String>,
+    /// The number of conntrack entries deleted since startup.
+    pub(crate) flushed: u64,
+    pub(crate) problems: BTreeMap<Feature, Vec<String>>,
+}
+
+/// One address of an egress Service.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct EgressState {
+    pub(crate) service: ObjectName,
+    /// `None` while the Service has no address of this family.
+    pub(crate) address: Option<IpAddr>,
+    pub(crate) owner: Option<String>,
+    pub(crate) treatment: Treatment,
+    /// The number of pods whose connections this node handles.
+    pub(crate) pods: usize,
+}
+
+/// What this node does with the connections of a Service's pods.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Treatment {
+    Translated,
+    Forwarded,
+    Dropped,
+    /// They leave as the CNI plugin decides.
+    Untranslated,
+}
+
+impl Treatment {
+    pub(crate) const fn name(self) -> &'static str {
+        match self {
+            Self::Translated => "translated",
+            Self::Forwarded => "forwarded",
+            Self::Dropped => "dropped",
+            Self::Untranslated => "untranslated",
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Feature {
+    Egress,
+    Flush,
+    Vlan,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Problem {
+    /// The Service that gets an Event.
+    pub(super) service: Option<ServiceRef>,
+    pub(super) text: String,
+}
+
+impl Problem {
+    pub(super) fn failure(service: &ServiceRef, error: &StepError) -> Self {
+        Self { service: Some(service.clone()), text: format!("failed to {error}") }
+    }
+}
+
+/// Publishes one task's part of the effects.
+#[derive(Clone, Debug)]
+pub(super) struct Reporter {
+    node: String,
+    effects: watch::Sender<Effects>,
+    notices: mpsc::Sender<Notice>,
+    reported: Vec<Problem>,
+}
+
+impl Reporter {
+    pub(super) const fn new(node: String, effects: watch::Sender<Effects>, notices: mpsc::Sender<Notice>) -> Self {
+        Self { node, effects, notices, reported: Vec::new() }
+    }
+
+    pub(super) fn change(&self, change: impl FnOnce(&mut Effects)) {
+        publish::change(&self.effects, change);
+    }
+
+    pub(super) fn flushed(&self, count: usize) {
+        if count > 0 {
+            tracing::info!(count, event = "conntrack_flushed", "deleted stale conntrack entries");
+            self.change(|effects| effects.flushed += count as u64);
+        }
+    }
+
+    /// Replaces the problems of a feature. A new one is logged and recorded as an Event.
+    pub(super) fn set_problems(&mut self, feature: Feature, problems: Vec<Problem>) {
+        if problems == self.reported {
+            return;
+        }
+        for Problem { service, text } in problems.iter().filter(|problem| !self.reported.contains(problem)) {
+            let name = service.as_ref().map(|service| service.name.to_string());
+            tracing::warn!(service = name, event = "service_node_problem", "{text}");
+            if let Some(ServiceRef { name, uid }) = service {
+                let (subject, text) =
+                    (Subject::service(name.parts().0, name.parts().1, uid), format!("node {}: {text}", self.node));
+                // The Event is dropped if the queue is full.
+                let _ = self.notices.try_send(Notice::warning(subject, "NodeProblem", text));
+            }
+        }
+        let line = |Problem { service, text }: &Problem| match service {
+            Some(service) => format!("{}: {text}", service.name),
+            None => text.clone(),
+        };
+        self.change(|effects| drop(effects.problems.insert(feature, problems.iter().map(line).collect())));
+        self.reported = problems;
+    }
+}

@@ -1,0 +1,159 @@
+//! Egress: connections that a Service's pods open leave with the Service's address. See docs/design/egress.md.
+
+#[cfg(feature = "daemon")]
+mod plan;
+#[cfg(feature = "daemon")]
+pub(super) mod task;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use ipnetwork::IpNetwork;
+
+use super::annotations::{Annotations, Ports};
+use super::needs::Target;
+
+pub(super) const EGRESS: &str = "kube-vip.io/egress";
+/// Forwards the connections of pods on other nodes to the owner.
+pub(super) const ALL_NODES: &str = "vipcast.io/egress-all-nodes";
+/// Restricts egress to one family.
+const IPV6: &str = "kube-vip.io/egress-ipv6";
+pub(super) const DESTINATION_PORTS: &str = "kube-vip.io/egress-destination-ports";
+const ALLOWED: &str = "kube-vip.io/egress-allowed-networks";
+const DENIED: &str = "kube-vip.io/egress-denied-networks";
+/// Despite its name, this makes kube-vip translate connections within the cluster too.
+const INCLUDES_CLUSTER: &str = "kube-vip.io/egress-no-internal-traffic";
+
+/// The egress annotations of one Service.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Request {
+    pub(super) covers_all_nodes: bool,
+    /// Whether the only translated family is IPv6; `None` for both.
+    only_v6: Option<bool>,
+    allowed: BTreeSet<IpNetwork>,
+    denied: BTreeSet<IpNetwork>,
+    ports: Ports,
+    includes_cluster: bool,
+}
+
+/// The node of each endpoint, whether it is ready or not.
+pub(super) type Pods = BTreeMap<IpAddr, String>;
+
+/// The pods of one family with the address that they leave with.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Assignment {
+    /// The address is unspecified while the Service has none of this family.
+    pub(super) target: Target,
+    pub(super) request: Arc<Request>,
+    pub(super) pods: Pods,
+}
+
+impl Request {
+    /// `None` if egress is off. If any annotation is invalid, the `previous` request stays in force.
+    pub(super) fn read(annotations: &mut Annotations<'_>, previous: Option<Arc<Self>>) -> Option<Arc<Self>> {
+        match annotations.switch(EGRESS) {
+            Some(true) => match Self::read_details(annotations) {
+                (request, true) => Some(Arc::new(request)),
+                // Otherwise a restart would let forwarded pods leave with their node's address.
+                (valid_part, false) => previous.or_else(|| valid_part.covers_all_nodes.then(|| Arc::new(valid_part))),
+            },
+            Some(false) if annotations.switch(ALL_NODES) == Some(true) => {
+                annotations.errors.push(format!("{ALL_NODES} has no effect; also set {EGRESS} to true"));
+                None
+            }
+            Some(false) => None,
+            None => previous,
+        }
+    }
+
+    /// Returns the valid settings, and whether all are valid.
+    fn read_details(annotations: &mut Annotations<'_>) -> (Self, bool) {
+        let known_errors = annotations.errors.len();
+        let request = Self {
+            covers_all_nodes: annotations.switch(ALL_NODES).unwrap_or_default(),
+            only_v6: annotations.switch(IPV6).filter(|_| !annotations.text(IPV6).is_empty()),
+            allowed: annotations.networks(ALLOWED).unwrap_or_default(),
+            denied: annotations.networks(DENIED).unwrap_or_default(),
+            ports: annotations.ports(DESTINATION_PORTS).unwrap_or_default(),
+            includes_cluster: !matches!(annotations.text(INCLUDES_CLUSTER), "" | "false"),
+        };
+        (request, annotations.errors.len() == known_errors)
+    }
+
+    pub(super) fn covers(&self, is_v6: bool) -> bool {
+        self.only_v6.is_none_or(|only| only == is_v6)
+    }
+
+    /// A warning if the annotations exclude every family of a Service.
+    pub(super) fn family_refusal(&self, families: &BTreeSet<bool>) -> Option<String> {
+        let only = self.only_v6.filter(|only| !families.is_empty() && !families.contains(only))?;
+        let family = if only { "IPv6" } else { "IPv4" };
+        Some(format!("{IPV6}: \"{only}\" selects {family}, but the Service has no such address; remove the annotation"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::controller::Object;
+
+    fn read(all: &[(&str, &str)], previous: Option<Arc<Request>>) -> (Option<Arc<Request>>, Vec<String>) {
+        let annotations = all.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
+        let (object, mut errors) = (Object { annotations, ..Object::default() }, Vec::new());
+        (Request::read(&mut Annotations { object: &object, errors: &mut errors }, previous), errors)
+    }
+
+    #[test]
+    fn kube_vip_annotations_are_parsed() {
+        let all = [
+            (EGRESS, "true"),
+            (IPV6, "true"),
+            (DESTINATION_PORTS, "tcp:53, UDP:53,sctp:2905"),
+            (ALLOWED, "10.0.0.0/8, fd00::/8"),
+            (DENIED, "10.0.0.9"),
+            (INCLUDES_CLUSTER, "yes"),
+        ];
+        let networks = |all: &[&str]| all.iter().map(|text| text.parse().unwrap()).collect();
+        let expected = Request {
+            covers_all_nodes: false,
+            only_v6: Some(true),
+            allowed: networks(&["10.0.0.0/8", "fd00::/8"]),
+            denied: networks(&["10.0.0.9/32"]),
+            ports: [(6, 53), (17, 53), (132, 2905)].into(),
+            includes_cluster: true,
+        };
+        assert_eq!(read(&all, None), (Some(Arc::new(expected)), Vec::new()));
+        assert_eq!(read(&all[..1], None), (Some(Arc::default()), Vec::new()));
+        assert_eq!(read(&all[1..], Some(Arc::default())), (None, Vec::new()));
+    }
+
+    #[test]
+    fn forwarding_survives_a_restart_with_an_invalid_annotation() {
+        let valid = [(EGRESS, "true"), (ALL_NODES, "true"), (DENIED, "10.0.0.9")];
+        let (request, errors) = read(&[&valid[..], &[(DESTINATION_PORTS, "443")]].concat(), None);
+        assert_eq!((request, errors.len()), (read(&valid, None).0, 1));
+    }
+
+    #[test]
+    fn an_invalid_annotation_changes_nothing() {
+        let previous = read(&[(EGRESS, "true"), (DESTINATION_PORTS, "tcp:25")], None).0;
+        for invalid in [
+            (EGRESS, "yes"),
+            (IPV6, "1"),
+            (ALL_NODES, "on"),
+            (DESTINATION_PORTS, "tcp:1-9"),
+            (DESTINATION_PORTS, "icmp:8"),
+            (ALLOWED, "10.0.0.0/33"),
+            (DENIED, &"10.0.0.1,".repeat(257)),
+        ] {
+            for previous in [previous.clone(), None] {
+                let (request, errors) = read(&[(EGRESS, "true"), invalid], previous.clone());
+                assert_eq!((request, errors.len()), (previous, 1), "{invalid:?}");
+            }
+        }
+        let error = "kube-vip.io/egress-destination-ports: \"443\" is invalid and has no effect; expected up to 256 ports \
+                     such as tcp:443,udp:5060,sctp:2905";
+        assert_eq!(read(&[(EGRESS, "true"), (DESTINATION_PORTS, "tcp:80,443")], None).1, [error]);
+    }
+}

@@ -1,0 +1,266 @@
+//! Derives this node's egress state from the Services, their owners and the Nodes. Performs no I/O.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use ipnetwork::IpNetwork;
+
+use super::{ALL_NODES, Assignment, Pods};
+use crate::controller::effects::{EgressState, Problem, Treatment};
+use crate::controller::needs::{Holder, ServiceRef};
+use crate::controller::ownership::Location;
+use crate::host::net::egress::{Hop, Plan, Policy, Route};
+use crate::settings::EgressConfig;
+
+/// Link-local, multicast and broadcast destinations.
+const UNROUTED: [&str; 5] = ["169.254.0.0/16", "224.0.0.0/4", "255.255.255.255/32", "fe80::/10", "ff00::/8"];
+
+/// What this node knows about the cluster.
+#[derive(Debug)]
+pub(super) struct Cluster<'a> {
+    pub(super) node: &'a str,
+    pub(super) config: &'a EgressConfig,
+    /// The addresses of the Nodes, InternalIPs first.
+    pub(super) nodes: BTreeMap<String, Vec<IpAddr>>,
+    /// The pod networks of the Nodes.
+    pub(super) pod_networks: BTreeMap<String, Vec<IpNetwork>>,
+    /// The addresses on this host.
+    pub(super) own: BTreeSet<IpAddr>,
+    /// The API servers and the control-plane VIPs.
+    pub(super) control_plane: BTreeSet<IpAddr>,
+    /// Whether IPVS implements Services on this node.
+    pub(super) has_ipvs: bool,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Outcome {
+    pub(super) plan: Plan,
+    pub(super) states: Vec<EgressState>,
+    pub(super) problems: Vec<Problem>,
+}
+
+impl Cluster<'_> {
+    pub(super) fn plan(&self, assignments: &[Assignment], locations: &BTreeMap<IpAddr, Location>) -> Outcome {
+        let mut outcome = Outcome::default();
+        let nodes: BTreeSet<IpAddr> = self.nodes.values().flatten().copied().collect();
+        let hosts: BTreeSet<IpAddr> = nodes.iter().chain(&self.own).chain(&self.control_plane).copied().collect();
+        // A pod is routed to one owner, so the oldest Service that forwards it has it alone.
+        let forwarding = assignments.iter().rev().filter(|one| one.request.covers_all_nodes);
+        let claimed: BTreeMap<IpAddr, &ServiceRef> =
+            forwarding.flat_map(|one| one.pods.keys().map(|pod| (*pod, &one.target.service))).collect();
+        for assignment in assignments {
+            let mut warnings = BTreeSet::new();
+            let pods = self.usable_pods(assignment, (&hosts, &claimed), &mut warnings);
+            let location = match locations.get(&assignment.target.address) {
+                Some(location) if assignment.target.holder != Holder::Several => location,
+                Some(_) | None => &Location::Nowhere,
+            };
+            let policy = self.policy(assignment, &pods, location, &mut warnings);
+            outcome.states.push(self.state(assignment, &policy, location));
+            if !(policy.local_pods.is_empty() && policy.remote_pods.is_empty()) {
+                outcome.plan.policies.push(policy);
+            }
+            let service = || Some(assignment.target.service.clone());
+            outcome.problems.extend(warnings.into_iter().map(|text| Problem { service: service(), text }));
+        }
+        let plan = &mut outcome.plan;
+        if assignments.iter().any(|one| one.request.covers_all_nodes) {
+            (plan.tunnel_port, plan.nodes) = (Some(self.config.tunnel_port), nodes);
+        }
+        if !plan.policies.is_empty() {
+            plan.has_ipvs = self.has_ipvs;
+            let unrouted = UNROUTED.iter().filter_map(|text| text.parse().ok());
+            plan.exempt = hosts.into_iter().map(IpNetwork::from).chain(unrouted).collect();
+            let configured = self.config.pod_networks.iter().chain(&self.config.service_networks);
+            plan.cluster = self.pod_networks.values().flatten().chain(configured).copied().collect();
+        }
+        outcome
+    }
+
+    /// The pods that can be translated. Each node warns only of its own pods.
+    fn usable_pods(
+        &self,
+        Assignment { target, pods, .. }: &Assignment,
+        (hosts, claimed): (&BTreeSet<IpAddr>, &BTreeMap<IpAddr, &ServiceRef>),
+        warnings: &mut BTreeSet<String>,
+    ) -> Pods {
+        let mut usable = pods.clone();
+        usable.retain(|pod, node| {
+            let obstacle = match claimed.get(pod).filter(|first| ***first != target.service) {
+                _ if hosts.contains(pod) => {
+                    Some("pods with hostNetwork get no egress address; use the pod network".to_owned())
+                }
+                Some(first) => {
+                    Some(format!("some pods already leave by {}, which has {ALL_NODES}; change a selector", first.name))
+                }
+                None => None,
+            };
+            let is_usable = obstacle.is_none();
+            if node == self.node {
+                let mut networks = self.pod_networks.get(node).into_iter().flatten().chain(&self.config.pod_networks);
+                let unknown =
+                    "the pod network is unknown, so connections between pods may be translated; set egress_podcidr";
+                warnings
+                    .extend(obstacle.or_else(|| (!networks.any(|net| net.contains(*pod))).then(|| unknown.to_owned())));
+            }
+            is_usable
+        });
+        usable
+    }
+
+    fn policy(
+        &self,
+        assignment: &Assignment,
+        pods: &Pods,
+        location: &Location,
+        warnings: &mut BTreeSet<String>,
+    ) -> Policy {
+        let request = &assignment.request;
+        let local_pods: BTreeSet<IpAddr> =
+            pods.iter().filter(|(_, node)| *node == self.node).map(|(pod, _)| *pod).collect();
+        let mut hop = |node: &str| {
+            let hop = self.hop(node);
+            let remedy = "allow vipcast to list Nodes, and give both an address of the same family";
+            warnings.extend(hop.is_none().then(|| format!("cannot forward egress traffic to node {node}; {remedy}")));
+            hop
+        };
+        let route = match location {
+            Location::Here => Route::Here,
+            Location::On(node) if request.covers_all_nodes && !local_pods.is_empty() => {
+                hop(node).map_or(Route::Elsewhere, Route::Via)
+            }
+            Location::On(_) => Route::Elsewhere,
+            Location::Nowhere => Route::Nowhere,
+        };
+        let remote =
+            pods.iter().filter(|(_, node)| request.covers_all_nodes && route == Route::Here && *node != self.node);
+        Policy {
+            address: assignment.target.address,
+            route,
+            is_guarded: request.covers_all_nodes,
+            local_pods,
+            remote_pods: remote.filter_map(|(pod, node)| Some((*pod, hop(node)?))).collect(),
+            allowed: request.allowed.clone(),
+            denied: request.denied.clone(),
+            ports: request.ports.clone(),
+            includes_cluster: request.includes_cluster && !self.config.always_excludes_cluster,
+        }
+    }
+
+    /// The first address of the other Node for which this one has a source address. Receivers accept only the addresses
+    /// of Nodes.
+    fn hop(&self, node: &str) -> Option<Hop> {
+        let sources = self.nodes.get(self.node)?.iter().filter(|address| self.own.contains(address));
+        self.nodes.get(node)?.iter().find_map(|to| {
+            sources.clone().find(|from| from.is_ipv4() == to.is_ipv4()).map(|from| Hop { from: *from, to: *to })
+        })
+    }
+
+    fn state(&self, Assignment { target, .. }: &Assignment, policy: &Policy, location: &Location) -> EgressState {
+        EgressState {
+            service: target.service.name.clone(),
+            address: Some(target.address).filter(|address| !address.is_unspecified()),
+            owner: match location {
+                Location::Here => Some(self.node.to_owned()),
+                Location::On(node) => Some(node.clone()),
+                Location::Nowhere => None,
+            },
+            treatment: match policy.route {
+                Route::Here => Treatment::Translated,
+                Route::Via(_) => Treatment::Forwarded,
+                Route::Elsewhere if policy.is_guarded && policy.local_pods.is_empty() => Treatment::Forwarded,
+                Route::Elsewhere | Route::Nowhere if policy.is_guarded => Treatment::Dropped,
+                Route::Elsewhere | Route::Nowhere => Treatment::Untranslated,
+            },
+            pods: policy.local_pods.len() + policy.remote_pods.len(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::base::vip::ObjectName;
+    use crate::controller::egress::Request;
+    use crate::controller::needs::Target;
+
+    const VIP: &str = "10.0.0.80";
+    const PODS: [(&str, &str); 2] = [("10.244.1.5", "n1"), ("10.244.2.5", "n2")];
+
+    fn ip(text: &str) -> IpAddr {
+        text.parse().unwrap()
+    }
+
+    fn assignment(name: &str, covers_all_nodes: bool, pods: &[(&str, &str)]) -> Assignment {
+        let service = ServiceRef { name: ObjectName::new("a", name), uid: String::new() };
+        Assignment {
+            target: Target { service, address: ip(VIP), holder: Holder::Elected(None) },
+            request: Arc::new(Request { covers_all_nodes, ..Request::default() }),
+            pods: pods.iter().map(|(pod, node)| (ip(pod), (*node).to_owned())).collect(),
+        }
+    }
+
+    /// The outcome on n1, which has only an IPv4 address of its own.
+    fn plan(assignments: &[Assignment], location: Location) -> Outcome {
+        let nodes =
+            [("n1", vec!["203.0.113.1", "10.0.0.1"]), ("n2", vec!["fd00::2", "10.0.0.2"]), ("n3", vec!["fd00::3"])];
+        let cluster = Cluster {
+            node: "n1",
+            config: &EgressConfig::default(),
+            nodes: nodes.map(|(node, all)| (node.to_owned(), all.into_iter().map(ip).collect())).into(),
+            pod_networks: [("n1".to_owned(), vec!["10.244.1.0/24".parse().unwrap()])].into(),
+            own: [ip("10.0.0.1")].into(),
+            control_plane: BTreeSet::new(),
+            has_ipvs: false,
+        };
+        cluster.plan(assignments, &[(ip(VIP), location)].into())
+    }
+
+    #[test]
+    fn the_owner_and_the_opt_in_decide_what_happens_to_each_pod() {
+        use Treatment::{Dropped, Forwarded, Translated, Untranslated};
+        let (hop, on) = (Hop { from: ip("10.0.0.1"), to: ip("10.0.0.2") }, |node: &str| Location::On(node.to_owned()));
+        for (all_nodes, location, expected) in [
+            (false, Location::Here, (Route::Here, Translated, 1, 0)),
+            (false, on("n2"), (Route::Elsewhere, Untranslated, 1, 0)),
+            (false, Location::Nowhere, (Route::Nowhere, Untranslated, 1, 0)),
+            (true, Location::Here, (Route::Here, Translated, 2, 0)),
+            (true, on("n2"), (Route::Via(hop), Forwarded, 1, 0)),
+            (true, on("n3"), (Route::Elsewhere, Dropped, 1, 1)),
+            (true, Location::Nowhere, (Route::Nowhere, Dropped, 1, 0)),
+        ] {
+            let Outcome { plan, states, problems } = plan(&[assignment("web", all_nodes, &PODS)], location);
+            assert_eq!((plan.policies[0].route, states[0].treatment, states[0].pods, problems.len()), expected);
+            assert_eq!(plan.tunnel_port.is_some(), all_nodes);
+        }
+    }
+
+    #[test]
+    fn a_node_without_pods_has_no_state_unless_a_service_forwards() {
+        assert_eq!(plan(&[assignment("web", false, &PODS[1..])], Location::Here).plan, Plan::default());
+        let forwarding = plan(&[assignment("web", true, &PODS[1..])], Location::Nowhere).plan;
+        assert_eq!((forwarding.policies.len(), forwarding.nodes.len()), (0, 5));
+    }
+
+    #[test]
+    fn an_address_that_several_nodes_announce_has_no_owner() {
+        let mut shared = assignment("web", false, &PODS);
+        shared.target.holder = Holder::Several;
+        assert_eq!(plan(&[shared], Location::Here).plan.policies[0].route, Route::Nowhere);
+    }
+
+    #[test]
+    fn unusable_pods_are_left_out_with_a_warning() {
+        let others = [PODS[0], ("10.0.0.1", "n1"), ("10.0.0.2", "n2"), ("192.168.7.5", "n1")];
+        let outcome = plan(&[assignment("old", false, &others), assignment("new", true, &PODS)], Location::Here);
+        assert_eq!(outcome.plan.policies[0].local_pods, [ip("192.168.7.5")].into());
+        let expected = [
+            "pods with hostNetwork get no egress address; use the pod network",
+            "some pods already leave by a/new, which has vipcast.io/egress-all-nodes; change a selector",
+            "the pod network is unknown, so connections between pods may be translated; set egress_podcidr",
+        ];
+        assert_eq!(outcome.problems.iter().map(|problem| &problem.text).collect::<Vec<_>>(), expected);
+    }
+}

@@ -1,0 +1,139 @@
+//! Keeps the kernel's egress state in line with the Services and their owners.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::task::spawn_blocking;
+
+use super::plan::{Cluster, Outcome};
+use crate::base::clock::now;
+use crate::controller::Whose;
+use crate::controller::effects::{EgressState, Feature, Problem, RETRY_INTERVAL, Reporter};
+use crate::controller::needs::Needs;
+use crate::controller::ownership::Ownership;
+use crate::host::net::egress::{Egress, Plan, REFRESH_INTERVAL};
+use crate::host::net::monitor::{Monitor, Subject};
+use crate::host::net::{Link, Links, MarkMask, StepError, is_routable};
+use crate::integrations::kube::inventory::Inventory;
+use crate::integrations::kube::nodes::NodeAddresses;
+use crate::settings::EgressConfig;
+
+/// The delay before a new tunnel is configured again, because udev applies the host's sysctl settings to it.
+const SETTLE_DELAY: Duration = Duration::from_secs(1);
+
+pub(in crate::controller) struct Task {
+    pub(in crate::controller) config: EgressConfig,
+    pub(in crate::controller) ownership: Ownership,
+    pub(in crate::controller) nodes: watch::Receiver<NodeAddresses>,
+    pub(in crate::controller) inventory: watch::Receiver<Option<Arc<Inventory>>>,
+    pub(in crate::controller) links: watch::Receiver<Links>,
+    pub(in crate::controller) reporter: Reporter,
+}
+
+impl Task {
+    /// Runs until the process exits.
+    pub(in crate::controller) async fn run(mut self) -> io::Result<()> {
+        self.clean_up().await?;
+        let mut kernel = Egress::new(MarkMask::new(self.config.fwmark_mask));
+        let mut applied = Plan::default();
+        let mut errors = Vec::new();
+        let mut due = None;
+        let mut monitor = Monitor::default();
+        let mut logged = Vec::new();
+        loop {
+            let needs = self.ownership.needs().await;
+            let Outcome { plan, states, mut problems } = self.plan(&needs);
+            if plan != applied || due.is_some_and(|at| now() >= at) {
+                let (has_tunnel, had_tunnel) = (plan.tunnel_port.is_some(), applied.tunnel_port.is_some());
+                // Without a tunnel there is only the owned table, which no other program can change.
+                monitor.watch(has_tunnel.then_some(Subject::Egress));
+                let result;
+                (result, kernel, applied) = spawn_blocking(move || (kernel.apply(&plan), kernel, plan)).await?;
+                self.reporter.flushed(result.flushed);
+                errors = result.errors;
+                let refresh = has_tunnel.then_some(if had_tunnel { REFRESH_INTERVAL } else { SETTLE_DELAY });
+                let next = if errors.is_empty() { refresh } else { Some(RETRY_INTERVAL) }.map(|delay| now() + delay);
+                due = next.into_iter().chain(due.filter(|at| now() < *at)).min();
+            }
+            problems.extend(errors.iter().flat_map(|error| failures(&needs, error)));
+            self.reporter.set_problems(Feature::Egress, problems);
+            if errors.is_empty() && states != logged {
+                states.iter().filter(|state| state.pods > 0 && !logged.contains(*state)).for_each(log);
+                logged.clone_from(&states);
+            }
+            self.reporter.change(|effects| effects.egress = states);
+            let is_used = !needs.egress.is_empty();
+            tokio::select! {
+                () = self.ownership.changed(is_used, due) => {}
+                () = monitor.changed() => due = Some(now()),
+                Ok(()) = self.nodes.changed(), if is_used => {}
+                Ok(()) = self.inventory.changed(), if is_used => {}
+                Ok(()) = self.links.changed(), if is_used => {}
+            }
+        }
+    }
+
+    /// Removes what earlier processes left, once it is known that no Service needs it.
+    async fn clean_up(&mut self) -> io::Result<()> {
+        let needs = self.ownership.needs().await;
+        if needs.egress.iter().all(|one| !one.request.covers_all_nodes)
+            && let Err(error) = spawn_blocking(Egress::remove_leftovers).await?
+        {
+            // Without the capability or the kernel features there are no leftovers either.
+            tracing::debug!(event = "egress_cleanup_failed", "failed to {error}");
+        }
+        let instance = self.config.kube_vip_instance.clone();
+        if self.config.removes_kube_vip_tables
+            && let Err(error) = spawn_blocking(move || Egress::remove_kube_vip_tables(instance.as_deref())).await?
+        {
+            tracing::warn!(event = "egress_cleanup_failed", "failed to {error}");
+        }
+        Ok(())
+    }
+
+    fn plan(&mut self, needs: &Needs) -> Outcome {
+        if needs.egress.is_empty() {
+            return Outcome::default();
+        }
+        let locations = self.ownership.locate(needs.egress.iter().map(|one| &one.target));
+        let asked = self.ownership.reconciled.borrow().asked.clone();
+        let reserved =
+            asked.reserved.iter().filter(|(_, whose)| matches!(whose, Whose::ApiServer | Whose::ControlPlane));
+        let inventory = self.inventory.borrow_and_update().clone().unwrap_or_default();
+        let nodes = self.nodes.borrow_and_update().clone().unwrap_or_default();
+        let own = self.links.borrow_and_update().values().flat_map(Link::own).filter(is_routable).collect();
+        let has_ipvs = self.links.borrow().values().any(Link::is_for_ipvs);
+        let cluster = Cluster {
+            node: self.ownership.node(),
+            config: &self.config,
+            nodes,
+            pod_networks: inventory.iter().map(|(name, node)| (name.clone(), node.pod_networks.clone())).collect(),
+            own,
+            has_ipvs,
+            control_plane: reserved.map(|(address, _)| *address).collect(),
+        };
+        cluster.plan(&needs.egress, &locations)
+    }
+}
+
+/// All Services share the kernel state, so a failure concerns each of them.
+fn failures(needs: &Needs, error: &StepError) -> Vec<Problem> {
+    let mut all: Vec<Problem> = needs.egress.iter().map(|one| Problem::failure(&one.target.service, error)).collect();
+    all.dedup();
+    all.extend(all.is_empty().then(|| Problem { service: None, text: format!("failed to {error}") }));
+    all
+}
+
+fn log(EgressState { service, address, owner, treatment, pods }: &EgressState) {
+    tracing::info!(
+        service = %service,
+        vip = address.map(tracing::field::display),
+        holder = owner.as_deref(),
+        state = treatment.name(),
+        count = pods,
+        event = "egress_changed",
+        "egress rules updated"
+    );
+}

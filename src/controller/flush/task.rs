@@ -1,0 +1,81 @@
+//! Flushes each address once when this node takes it over.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::net::IpAddr;
+
+use super::Flush;
+use crate::base::clock::now;
+use crate::controller::effects::{Feature, Problem, RETRY_INTERVAL, Reporter};
+use crate::controller::needs::Holder;
+use crate::controller::ownership::{Location, Ownership};
+use crate::host::net::conntrack::{self, Flow};
+
+/// Runs until the process exits.
+pub(in crate::controller) async fn run(mut ownership: Ownership, mut reporter: Reporter) -> io::Result<()> {
+    // The addresses that have not left this node since they were flushed.
+    let mut done: Option<BTreeSet<IpAddr>> = None;
+    loop {
+        let needs = ownership.needs().await;
+        // A restart is no takeover.
+        let done = done.get_or_insert_with(|| {
+            let holder = Holder::Elected(Some(ownership.node().to_owned()));
+            needs
+                .flushes
+                .iter()
+                .filter(|(target, _)| target.holder == holder)
+                .map(|(target, _)| target.address)
+                .collect()
+        });
+        let locations = ownership.locate(needs.flushes.iter().map(|(target, _)| target));
+        done.retain(|address| matches!(locations.get(address), Some(Location::Here | Location::Nowhere)));
+        let is_due = |address: &IpAddr| locations.get(address) == Some(&Location::Here) && !done.contains(address);
+        let due: Vec<_> = needs.flushes.iter().filter(|(target, _)| is_due(&target.address)).cloned().collect();
+        let mut problems = Vec::new();
+        if !due.is_empty() {
+            let all = due.clone();
+            let is_stale = move |flow: &Flow| all.iter().any(|(target, flush)| flush.selects(target.address, flow));
+            match tokio::task::spawn_blocking(move || conntrack::delete(is_stale)).await? {
+                Ok(count) => {
+                    done.extend(due.iter().map(|(target, _)| target.address));
+                    reporter.flushed(count);
+                }
+                Err(error) => problems.extend(due.iter().map(|(target, _)| Problem::failure(&target.service, &error))),
+            }
+        }
+        let retry_at = (!problems.is_empty()).then(|| now() + RETRY_INTERVAL);
+        reporter.set_problems(Feature::Flush, problems);
+        ownership.changed(!needs.flushes.is_empty(), retry_at).await;
+    }
+}
+
+impl Flush {
+    fn selects(&self, address: IpAddr, flow: &Flow) -> bool {
+        let port = (flow.protocol, flow.destination.port());
+        [(flow.source, &self.outbound), (flow.destination.ip(), &self.inbound)]
+            .into_iter()
+            .any(|(end, ports)| end == address && (ports.is_empty() || ports.contains(&port)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_port_lists_narrow_each_direction() {
+        let flow = |source: &str, destination: &str| {
+            let (source, destination) = (source.parse().unwrap(), destination.parse().unwrap());
+            Flow { protocol: 17, source, destination, final_source: source, final_destination: destination }
+        };
+        let flows =
+            [flow("fd00::80", "[fd00::1]:53"), flow("fd00::1", "[fd00::80]:5060"), flow("fd00::1", "[fd00::2]:53")];
+        let selected = |flush: Flush| flows.map(|flow| flush.selects("fd00::80".parse().unwrap(), &flow));
+        assert_eq!(selected(Flush::default()), [true, true, false]);
+        assert_eq!(
+            selected(Flush { outbound: [(6, 53), (17, 53)].into(), inbound: [(17, 53)].into() }),
+            [true, false, false]
+        );
+        assert_eq!(selected(Flush { outbound: [(6, 53)].into(), inbound: [(17, 5060)].into() }), [false, true, false]);
+    }
+}

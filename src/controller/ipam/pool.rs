@@ -1,0 +1,377 @@
+//! Address pools in the ConfigMap format of kube-vip-cloud-provider. Performs no I/O.
+//!
+//! The first of `cidr-NAMESPACE`, `cidr-global`, `range-NAMESPACE` and `range-global` applies: a list of CIDRs, ranges
+//! or addresses of either family. IPv4 addresses that end in 0 or 255 are never allocated, and
+//! `skip-end-ips-in-cidr` also excludes the first and last address of each CIDR.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::sync::Arc;
+
+use crate::controller::request::{Origin, Wanted};
+use crate::settings::{listed, shortened, virtual_ip};
+
+/// Maximum number of addresses searched per range. An IPv6 range is too large to search completely.
+const MAX_SEARCH: u128 = 1 << 17;
+
+/// The result of an allocation.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Grant {
+    /// The addresses.
+    pub addresses: Vec<IpAddr>,
+    /// The interface to bind them to, if the ConfigMap names one.
+    pub interface: Option<String>,
+}
+
+/// The Services that use each address. An address with an empty list cannot be shared.
+pub type Taken = BTreeMap<IpAddr, Vec<Arc<Wanted>>>;
+
+/// From the first to the last address, both of one family.
+pub(crate) type Range = (IpAddr, IpAddr);
+
+/// `0.0.0.0/32`: each gets its address by DHCP.
+const BY_DHCP: Range = (IpAddr::V4(Ipv4Addr::UNSPECIFIED), IpAddr::V4(Ipv4Addr::UNSPECIFIED));
+
+/// The ConfigMap's data.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Pool(BTreeMap<String, String>);
+
+impl Pool {
+    /// Creates a pool from ConfigMap data.
+    #[must_use]
+    pub const fn new(data: BTreeMap<String, String>) -> Self {
+        Self(data)
+    }
+
+    /// Chooses addresses for a Service in this namespace.
+    ///
+    /// # Errors
+    /// If the pool is missing, invalid or exhausted.
+    pub fn grant(&self, namespace: &str, wanted: &Wanted, taken: &Taken) -> Result<Grant, String> {
+        self.allocate(namespace, wanted, &[], taken, |_| false)
+    }
+
+    /// Like [`Self::grant`], for a Service that already holds the addresses `held`. In strict mode, it shares an address
+    /// only with Services for which `is_in_namespace` is true.
+    pub(crate) fn allocate(
+        &self,
+        namespace: &str,
+        wanted: &Wanted,
+        held: &[IpAddr],
+        taken: &Taken,
+        is_in_namespace: impl Fn(&Wanted) -> bool,
+    ) -> Result<Grant, String> {
+        let is_compatible = |other: &Wanted| wanted.goes_with(other) && (!self.is_strict() || is_in_namespace(other));
+        // An update of an existing allocation keeps its addresses and interface, even if the pool has changed.
+        let is_update = wanted.origin == Origin::Words && !held.is_empty();
+        if is_update && held.len() >= wanted.families.len() {
+            return Ok(Grant { addresses: held.to_vec(), interface: None });
+        }
+        let interface = self.of(namespace, "interface").filter(|_| !is_update).map(|(_, name)| name.to_owned());
+        let (key, ranges) = self.ranges(namespace)?;
+        // A DHCP server assigns the address.
+        if ranges == [BY_DHCP] && !is_update && wanted.families.first() != Some(&true) {
+            return Ok(Grant { addresses: vec![BY_DHCP.0], interface });
+        }
+        let families = match &wanted.families[..] {
+            [] => vec![ranges.first().is_some_and(|(first, _)| first.is_ipv6())],
+            families => families.to_vec(),
+        };
+        let mut addresses = Vec::new();
+        for is_v6 in &families {
+            let of_family = || ranges.iter().filter(|(first, _)| first.is_ipv6() == *is_v6);
+            let shared = self.may_share(namespace).then(|| shared(is_compatible, taken, of_family())).flatten();
+            let free = || self.addresses(of_family()).find(|address| !taken.contains_key(address));
+            // Prefer the address in the status: the annotation may have been lost when the Service was replaced.
+            let former = || {
+                let mut had = wanted.ingress.iter().filter(|address| is_in(address, of_family()));
+                had.find(|address| !taken.contains_key(*address)).copied()
+            };
+            let is_kept = |address: &IpAddr| address.is_ipv6() == *is_v6 && (is_update || is_in(address, of_family()));
+            let kept = held.iter().copied().find(is_kept);
+            match kept.or_else(former).or(shared).or_else(free) {
+                Some(address) => addresses.push(address),
+                None if wanted.one_is_enough && families.len() > 1 => {}
+                None => return Err(exhausted(key, *is_v6, of_family().next().is_some())),
+            }
+        }
+        if addresses.is_empty() {
+            return Err(format!("pool {key} is exhausted; extend it"));
+        }
+        // The first address selects the lease, so the families keep their order.
+        let position = |new: &IpAddr| wanted.addresses.iter().position(|old| old.is_ipv6() == new.is_ipv6());
+        addresses.sort_by_key(|address| position(address).unwrap_or(usize::MAX));
+        Ok(Grant { addresses, interface })
+    }
+
+    /// Whether strict mode is on. A misspelled value enables it rather than leaving the cluster unprotected.
+    pub(crate) fn is_strict(&self) -> bool {
+        self.0.get("strict").is_some_and(|text| !text.trim().eq_ignore_ascii_case("false"))
+    }
+
+    /// Why strict mode forbids an address in a namespace, as a phrase that follows the address.
+    pub(crate) fn violation(&self, namespace: &str, wanted: &Wanted, address: IpAddr) -> Option<String> {
+        if !self.is_strict() {
+            return None;
+        }
+        let is_leased = wanted.by_dhcp.iter().any(|lease| lease.known == Some(address));
+        match self.ranges(namespace) {
+            Ok((_, ranges)) if is_in(&address, ranges.iter()) || (is_leased && ranges == [BY_DHCP]) => None,
+            Ok((key, _)) => Some(format!("is outside pool {key} (strict mode)")),
+            Err(error) => Some(format!("is not allowed in strict mode ({error})")),
+        }
+    }
+
+    /// The value for a namespace, or for all.
+    fn of<'a>(&'a self, namespace: &str, what: &str) -> Option<(&'a str, &'a str)> {
+        let key = |scope: &str| self.0.get_key_value(&format!("{what}-{scope}"));
+        key(namespace).or_else(|| key("global")).map(|(key, value)| (key.as_str(), value.trim()))
+    }
+
+    fn may_share(&self, namespace: &str) -> bool {
+        self.of(namespace, "allow-share").is_some_and(|(_, text)| text == "true")
+    }
+
+    fn is_on(&self, key: &str, value: &str) -> bool {
+        self.0.get(key).is_some_and(|text| text.trim() == value)
+    }
+
+    /// The ConfigMap key and the ranges that apply to a namespace.
+    fn ranges(&self, namespace: &str) -> Result<(&str, Vec<Range>), String> {
+        let of = |what| self.of(namespace, what);
+        let Some((key, text)) = of("cidr").or_else(|| of("range")) else {
+            return Err(format!(
+                "no address pool found; the pool ConfigMap must be readable and contain cidr-{namespace} or \
+                 cidr-global"
+            ));
+        };
+        let invalid = |word: String| {
+            format!(
+                "pool {key}: {} is not a valid range; expected a value such as 10.0.0.0/24 or 10.0.0.10-10.0.0.20",
+                shortened(&word)
+            )
+        };
+        Ok((key, self.parse(text).map_err(invalid)?))
+    }
+
+    /// The ranges in the value of a `cidr-` or `range-` key, or the invalid entry.
+    pub(crate) fn parse(&self, text: &str) -> Result<Vec<Range>, String> {
+        let edge = u128::from(self.is_on("skip-end-ips-in-cidr", "true"));
+        let read = |word: &str| if word.contains('/') { cidr(word, edge) } else { range(word) };
+        entries(text).into_iter().map(|word| read(&word).ok_or(word)).collect()
+    }
+
+    /// The usable addresses in search order.
+    fn addresses<'a>(&self, ranges: impl Iterator<Item = &'a Range>) -> impl Iterator<Item = IpAddr> {
+        let (is_down, ranges) = (self.is_on("search-order", "desc"), ranges.copied().collect::<Vec<_>>());
+        let all = ranges.into_iter().flat_map(move |(first, last)| {
+            let (from, count) = (number(first), (number(last) - number(first)).min(MAX_SEARCH) + 1);
+            (0..count).map(move |n| address(if is_down { number(last) - n } else { from + n }, first.is_ipv6()))
+        });
+        let is_end = |address: &IpAddr| matches!(address, IpAddr::V4(v4) if matches!(v4.octets()[3], 0 | 255));
+        all.filter(move |address| !is_end(address) && virtual_ip(&address.to_string()).is_ok())
+    }
+}
+
+/// An address that the Service can share with others.
+fn shared<'a>(
+    is_compatible: impl Fn(&Wanted) -> bool,
+    taken: &Taken,
+    ranges: impl Iterator<Item = &'a Range> + Clone,
+) -> Option<IpAddr> {
+    let has_room = |others: &[Arc<Wanted>]| !others.is_empty() && others.iter().all(|other| is_compatible(other));
+    let mut taken = taken.iter();
+    taken.find(|(address, others)| is_in(address, ranges.clone()) && has_room(others)).map(|(address, _)| *address)
+}
+
+fn is_in<'a>(address: &IpAddr, mut ranges: impl Iterator<Item = &'a Range>) -> bool {
+    ranges.any(|(first, last)| (first..=last).contains(&address))
+}
+
+fn exhausted(key: &str, is_v6: bool, has_any: bool) -> String {
+    let family = if is_v6 { "IPv6" } else { "IPv4" };
+    if has_any {
+        format!("pool {key} has no free {family} address; extend it")
+    } else {
+        format!("pool {key} has no {family} range; add one")
+    }
+}
+
+/// Splits a pool at commas and whitespace, ignoring comments, list markers and spaces around the dash of a range.
+fn entries(text: &str) -> Vec<String> {
+    let mut entries = Vec::new();
+    for line in text.lines() {
+        let line = line.split('#').next().unwrap_or_default().trim();
+        for item in listed(line.strip_prefix("- ").unwrap_or(line)) {
+            let item = item.split('-').map(str::trim).collect::<Vec<_>>().join("-");
+            entries.extend(item.split_whitespace().map(str::to_owned));
+        }
+    }
+    entries
+}
+
+/// Parses a CIDR. For IPv4, `edge` addresses are excluded at each end.
+fn cidr(text: &str, edge: u128) -> Option<Range> {
+    let (address_text, length) = text.split_once('/')?;
+    let (base, length) = (address_text.parse::<IpAddr>().ok()?, length.parse::<u32>().ok()?);
+    let bits = if base.is_ipv6() { 128 } else { 32 };
+    let hosts = bits - Some(length).filter(|length| *length <= bits)?;
+    let mask = 1_u128.checked_shl(hosts).map_or(u128::MAX, |size| size - 1);
+    let (first, last) = (number(base) & !mask, number(base) | mask);
+    // Both addresses of a /31 are usable (RFC 3021).
+    let edge = if base.is_ipv6() || hosts < 2 { 0 } else { edge };
+    Some((address(first + edge, base.is_ipv6()), address(last - edge, base.is_ipv6())))
+}
+
+fn range(text: &str) -> Option<Range> {
+    let (first, last) = text.split_once('-').unwrap_or((text, text));
+    let (first, last): (IpAddr, IpAddr) = (first.trim().parse().ok()?, last.trim().parse().ok()?);
+    (first.is_ipv6() == last.is_ipv6() && first <= last).then_some((first, last))
+}
+
+fn number(address: IpAddr) -> u128 {
+    match address {
+        IpAddr::V4(v4) => u32::from(v4).into(),
+        IpAddr::V6(v6) => v6.into(),
+    }
+}
+
+fn address(number: u128, is_v6: bool) -> IpAddr {
+    match u32::try_from(number) {
+        Ok(number) if !is_v6 => Ipv4Addr::from(number).into(),
+        _ => Ipv6Addr::from(number).into(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::controller::request::Port;
+
+    fn pool(data: &[(&str, &str)]) -> Pool {
+        Pool::new(data.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect())
+    }
+
+    fn port(port: u16) -> Port {
+        Port { protocol: "TCP".to_owned(), port }
+    }
+
+    fn request<'a>(namespace: &'a str, families: &[bool], one_is_enough: bool) -> (&'a str, Wanted) {
+        let (families, ports) = (families.to_vec(), [port(80)].into());
+        (namespace, Wanted { families, one_is_enough, ports, ..Wanted::default() })
+    }
+
+    fn grant(pool: &Pool, (namespace, wanted): &(&str, Wanted), taken: &[(&str, u16)]) -> Result<Vec<String>, String> {
+        let other = |number| Arc::new(Wanted { ports: [port(number)].into(), ..Wanted::default() });
+        let taken = taken.iter().map(|(text, number)| (text.parse().unwrap(), vec![other(*number)])).collect();
+        pool.grant(namespace, wanted, &taken).map(|grant| grant.addresses.iter().map(ToString::to_string).collect())
+    }
+
+    fn ok(addresses: &[&str]) -> Result<Vec<String>, String> {
+        Ok(addresses.iter().map(|text| (*text).to_owned()).collect())
+    }
+
+    #[test]
+    fn the_namespaces_own_pool_counts_first_and_cidrs_before_ranges() {
+        let pool = pool(&[
+            ("cidr-global", "10.0.0.0/30"),
+            ("cidr-shop", "10.1.0.0/24,fd00::/120"),
+            ("range-bank", "10.2.0.7-10.2.0.8"),
+            ("interface-shop", "eth1"),
+        ]);
+        assert_eq!(grant(&pool, &request("other", &[false], true), &[]), ok(&["10.0.0.1"]));
+        assert_eq!(grant(&pool, &request("bank", &[false], true), &[]), ok(&["10.0.0.1"]));
+        assert_eq!(grant(&pool, &request("shop", &[true, false], true), &[]), ok(&["fd00::", "10.1.0.1"]));
+        let of = |namespace| pool.grant(namespace, &Wanted::default(), &Taken::new()).unwrap().interface;
+        assert_eq!([of("shop"), of("other")], [Some("eth1".to_owned()), None]);
+    }
+
+    #[test]
+    fn the_next_free_one_is_given_in_either_order_until_there_is_none() {
+        let (up, v4) = (pool(&[("range-global", "10.0.0.254 - 10.0.1.2")]), request("a", &[false], true));
+        assert_eq!(grant(&up, &v4, &[]), ok(&["10.0.0.254"]));
+        assert_eq!(grant(&up, &v4, &[("10.0.0.254", 80)]), ok(&["10.0.1.1"]));
+        let all = [("10.0.0.254", 80), ("10.0.1.1", 80), ("10.0.1.2", 80)];
+        assert_eq!(grant(&up, &v4, &all), Err("pool range-global has no free IPv4 address; extend it".to_owned()));
+        let down = pool(&[("range-global", "10.0.0.254-10.0.1.2"), ("search-order", "desc")]);
+        assert_eq!(grant(&down, &v4, &[]), ok(&["10.0.1.2"]));
+    }
+
+    #[test]
+    fn who_had_one_gets_it_again_where_it_is_free() {
+        let pool = pool(&[("cidr-global", "10.0.0.0/24")]);
+        let (namespace, mut wanted) = request("a", &[false], true);
+        wanted.ingress = vec!["10.9.0.1".parse().unwrap(), "10.0.0.7".parse().unwrap()];
+        let again = (namespace, wanted);
+        assert_eq!(grant(&pool, &again, &[]), ok(&["10.0.0.7"]));
+        assert_eq!(grant(&pool, &again, &[("10.0.0.7", 80)]), ok(&["10.0.0.1"]));
+    }
+
+    #[test]
+    fn the_ends_of_a_network_are_given_unless_they_are_left_out() {
+        let (cidr, v4) = (("cidr-global", "10.0.0.4/30"), request("a", &[false], true));
+        let taken = [("10.0.0.5", 80), ("10.0.0.6", 80)];
+        assert_eq!(grant(&pool(&[cidr]), &v4, &taken), ok(&["10.0.0.4"]));
+        let none = Err("pool cidr-global has no free IPv4 address; extend it".to_owned());
+        assert_eq!(grant(&pool(&[cidr, ("skip-end-ips-in-cidr", "true")]), &v4, &taken), none);
+    }
+
+    #[test]
+    fn an_address_is_shared_where_that_is_allowed_and_the_ports_differ() {
+        let (shares, v4) =
+            (pool(&[("cidr-global", "10.0.0.0/24"), ("allow-share-global", "true")]), request("a", &[false], true));
+        assert_eq!(grant(&shares, &v4, &[("10.0.0.1", 80), ("10.0.0.2", 443), ("10.9.0.1", 22)]), ok(&["10.0.0.2"]));
+        assert_eq!(grant(&shares, &v4, &[("10.0.0.1", 80)]), ok(&["10.0.0.2"]));
+        // Other nodes serve it.
+        let local = ("a", Wanted { is_local: true, ..v4.1 });
+        assert_eq!(grant(&shares, &local, &[("10.0.0.1", 443)]), ok(&["10.0.0.2"]));
+    }
+
+    #[test]
+    fn who_must_have_both_families_gets_both_or_nothing() {
+        let v4 = pool(&[("cidr-global", "10.0.0.0/24")]);
+        assert_eq!(grant(&v4, &request("a", &[false, true], true), &[]), ok(&["10.0.0.1"]));
+        let none = Err("pool cidr-global has no IPv6 range; add one".to_owned());
+        assert_eq!(grant(&v4, &request("a", &[false, true], false), &[]), none);
+        assert_eq!(grant(&v4, &request("a", &[true], true), &[]), none);
+    }
+
+    #[test]
+    fn where_dhcp_gives_addresses_all_ask_for_one() {
+        let dhcp = pool(&[("cidr-global", "0.0.0.0/32")]);
+        assert_eq!(grant(&dhcp, &request("a", &[false], true), &[("0.0.0.0", 80)]), ok(&["0.0.0.0"]));
+    }
+
+    #[test]
+    fn pool_entries_may_be_lines_or_single_addresses() {
+        let ranges = |text: &str| pool(&[("range-global", text)]).ranges("a").unwrap().1;
+        for text in [
+            "10.0.0.1-10.0.0.3\n10.0.0.7\n",
+            "10.0.0.1 - 10.0.0.3 10.0.0.7",
+            "10.0.0.1-10.0.0.3,\r\n\r\n10.0.0.7/32,",
+            "# rack 1, top\n- 10.0.0.1-10.0.0.3\n- 10.0.0.7 # spare",
+        ] {
+            assert_eq!(ranges(text), ranges("10.0.0.1-10.0.0.3,10.0.0.7-10.0.0.7"), "{text:?}");
+        }
+    }
+
+    #[test]
+    fn what_is_no_pool_is_said() {
+        let v4 = request("a", &[false], true);
+        let wrong = |data: &[(&str, &str)]| grant(&pool(data), &v4, &[]).unwrap_err();
+        assert_eq!(
+            wrong(&[]),
+            "no address pool found; the pool ConfigMap must be readable and contain cidr-a or cidr-global"
+        );
+        assert_eq!(
+            wrong(&[("cidr-a", "10.0.0.0/33")]),
+            "pool cidr-a: \"10.0.0.0/33\" is not a valid range; expected a value such as 10.0.0.0/24 or \
+             10.0.0.10-10.0.0.20"
+        );
+        assert_eq!(
+            wrong(&[("range-global", "10.0.0.9-10.0.0.1")]),
+            "pool range-global: \"10.0.0.9-10.0.0.1\" is not a valid range; expected a value such as 10.0.0.0/24 or \
+             10.0.0.10-10.0.0.20"
+        );
+    }
+}

@@ -1,0 +1,63 @@
+//! The allocation stored in a Service's annotations, and how later edits of the spec affect it. Performs no I/O.
+
+use std::net::IpAddr;
+
+use crate::controller::request::{ADDRESSES, Object, Wanted, has_family};
+use crate::settings::{listed, virtual_ip};
+
+/// A copy of the address annotation as the allocator wrote it. If the two differ, the owner chose the addresses.
+pub(crate) const ALLOCATED: &str = "vipcast.io/allocated-ips";
+/// The `spec.loadBalancerIP` that the owner set after the allocation.
+pub(crate) const PINNED: &str = "vipcast.io/pinned-ip";
+
+/// An address annotation that the allocator wrote and may update.
+#[derive(Clone, Debug)]
+pub(crate) struct Record {
+    /// The addresses in the annotation.
+    pub(crate) addresses: Vec<IpAddr>,
+    /// The address that the owner requests in `spec.loadBalancerIP`.
+    pub(crate) pinned: Option<IpAddr>,
+}
+
+impl Record {
+    /// Returns `None` if the annotation is missing, requests DHCP or was written by someone else.
+    pub(crate) fn of(object: &Object) -> Option<Self> {
+        let Object { annotations, spec, .. } = object;
+        let parse =
+            |text: &str| virtual_ip(text.trim()).ok().map(|vip| vip.address()).filter(|ip| !ip.is_unspecified());
+        let text = annotations.get(ALLOCATED).filter(|text| annotations.get(ADDRESSES) == Some(*text))?;
+        let addresses: Vec<IpAddr> = listed(text).map(parse).collect::<Option<_>>()?;
+        let was_pinned = annotations.get(PINNED).map(String::as_str).and_then(parse);
+        let requested = spec.load_balancer_ip.as_deref().and_then(parse);
+        let pinned = requested.filter(|address| !addresses.contains(address) || was_pinned == Some(*address));
+        // The allocator writes one address per family.
+        matches!(addresses.len(), 1 | 2).then_some(Self { addresses, pinned })
+    }
+
+    /// The addresses after applying `spec.loadBalancerIP` and `spec.ipFamilies`.
+    pub(crate) fn effective(&self, families: &[bool]) -> Vec<IpAddr> {
+        let mut addresses = self.addresses.clone();
+        if let Some(pinned) = self.pinned {
+            match addresses.iter_mut().find(|address| address.is_ipv6() == pinned.is_ipv6()) {
+                Some(address) => *address = pinned,
+                None => addresses.push(pinned),
+            }
+        }
+        addresses.retain(|address| has_family(families, *address));
+        addresses
+    }
+
+    /// Whether the allocator should store the `accepted` addresses and fill in the missing families. That discards the
+    /// refused addresses, which is allowed only for one that is occupied on the LAN and was never announced or pinned.
+    pub(crate) fn needs_update(
+        &self,
+        wanted: &Wanted,
+        accepted: &[IpAddr],
+        is_occupied: impl Fn(&IpAddr) -> bool,
+    ) -> bool {
+        let is_replaceable =
+            |address: &IpAddr| is_occupied(address) && wanted.vip_host.is_none() && self.pinned != Some(*address);
+        let is_outdated = self.addresses != accepted || accepted.len() < wanted.families.len();
+        is_outdated && wanted.addresses.iter().all(|address| accepted.contains(address) || is_replaceable(address))
+    }
+}

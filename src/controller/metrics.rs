@@ -1,0 +1,161 @@
+//! Service counters and histograms, under kube-vip's metric names. Other metrics are derived from the status.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kube::ResourceExt as _;
+use prometheus::{CounterVec, GaugeVec, HistogramOpts, HistogramVec, Opts, Registry, Result};
+
+use super::{Asked, Service, Verdict};
+use crate::base::clock::now;
+use crate::base::time::Instant;
+use crate::base::vip::{Nodes, ObjectName};
+use crate::integrations::kube::Seen;
+
+/// Maximum number of Services with their own series, oldest first.
+const MAX_SERIES: usize = 1000;
+
+/// The counters.
+pub(super) struct Metrics {
+    events: CounterVec,
+    durations: HistogramVec,
+    errors: CounterVec,
+    elections: GaugeVec,
+    attempts: CounterVec,
+    /// The namespace and arrival time of each event that awaits reconciliation.
+    waiting: Vec<(String, Instant)>,
+}
+
+impl Metrics {
+    /// Registers the metrics. The names are constants, so an error is a bug.
+    pub(super) fn new(registry: &Registry) -> Result<Self> {
+        let counter = |name: &str, help: &str, labels: &[&str]| {
+            let counter = CounterVec::new(Opts::new(name, help), labels)?;
+            registry.register(Box::new(counter.clone())).map(|()| counter)
+        };
+        let help = "Number of Service watch events received, by type.";
+        let events = counter("kube_vip_manager_all_services_events", help, &["type"])?;
+        let help = "Number of configuration errors found while reconciling the Service.";
+        let errors = counter("kube_vip_service_reconcile_errors_total", help, &["namespace", "name", "reason"])?;
+        let help = "Number of times this node joined the leader election for the Service.";
+        let attempts = counter("kube_vip_service_election_attempts_total", help, &["namespace", "name"])?;
+        let help = "Whether this node takes part in a leader election for the Service.";
+        let elections = GaugeVec::new(Opts::new("kube_vip_service_election_loops", help), &["namespace", "name"])?;
+        registry.register(Box::new(elections.clone()))?;
+        let help = "Time from a Service change to its reconciliation.";
+        let durations = HistogramOpts::new("kube_vip_service_reconcile_duration_seconds", help);
+        let durations = HistogramVec::new(durations, &["namespace"])?;
+        registry.register(Box::new(durations.clone()))?;
+        Ok(Self { events, durations, errors, elections, attempts, waiting: Vec::new() })
+    }
+
+    /// Counts a watch event.
+    pub(super) fn seen(&mut self, seen: &Seen<Service>) {
+        let (what, service) = match seen {
+            Seen::All { .. } => return,
+            Seen::New(service) => ("ADDED", service),
+            Seen::Changed(service) => ("MODIFIED", service),
+            Seen::Gone(service) => ("DELETED", service),
+        };
+        self.events.with_label_values(&[what]).inc();
+        self.waiting.push((service.namespace().unwrap_or_default(), now()));
+    }
+
+    /// Records a reconciliation that changed the desired state from `before` to `asked`.
+    pub(super) fn reconciled(&mut self, before: &Asked, asked: &Asked) {
+        let is_same = |(one, other): (&Verdict, &Verdict)| {
+            (&one.name, &one.nodes, &one.refusals) == (&other.name, &other.nodes, &other.refusals)
+        };
+        let has_same_count = before.verdicts.len() == asked.verdicts.len();
+        if self.waiting.is_empty() && has_same_count && before.verdicts.iter().zip(&asked.verdicts).all(is_same) {
+            return;
+        }
+        let (now, mut former) = (now(), by_name(before));
+        let namespaces: BTreeSet<&str> = asked.verdicts.iter().map(|verdict| verdict.name.parts().0).collect();
+        // Skip namespaces without load balancers to bound the cardinality.
+        for (namespace, at) in self.waiting.drain(..).filter(|(namespace, _)| namespaces.contains(&**namespace)) {
+            self.durations.with_label_values(&[namespace]).observe((now - at).as_secs_f64());
+        }
+        for verdict in asked.verdicts.iter().take(MAX_SERIES) {
+            self.compare(former.get(&verdict.name).copied(), verdict);
+        }
+        let there = by_name(asked);
+        former.retain(|name, _| !there.contains_key(name));
+        for (namespace, name) in former.into_keys().map(ObjectName::parts) {
+            if !namespaces.contains(namespace) {
+                let _ = self.durations.remove_label_values(&[namespace]);
+            }
+            // The series may not exist.
+            let _ = self.errors.remove_label_values(&[namespace, name, INVALID]);
+            let _ = self.elections.remove_label_values(&[namespace, name]);
+            let _ = self.attempts.remove_label_values(&[namespace, name]);
+        }
+    }
+
+    fn compare(&self, before: Option<&Verdict>, verdict: &Verdict) {
+        let (namespace, name) = verdict.name.parts();
+        if !verdict.refusals.is_empty() && before.is_none_or(|before| before.refusals != verdict.refusals) {
+            self.errors.with_label_values(&[namespace, name, INVALID]).inc();
+        }
+        let is_elected = matches!(verdict.nodes, Nodes::Holder(_));
+        if is_elected && before.is_none_or(|before| before.nodes != verdict.nodes) {
+            self.attempts.with_label_values(&[namespace, name]).inc();
+        }
+        self.elections.with_label_values(&[namespace, name]).set(f64::from(u8::from(is_elected)));
+    }
+}
+
+/// kube-vip's `reason` label for a misconfigured Service.
+const INVALID: &str = "invalid_config";
+
+fn by_name(asked: &Asked) -> BTreeMap<&ObjectName, &Verdict> {
+    asked.verdicts.iter().map(|verdict| (&verdict.name, verdict)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use prometheus::TextEncoder;
+
+    use super::super::reconcile::tests::{host, name, object, services};
+    use super::*;
+    use crate::settings::Election;
+
+    #[test]
+    fn each_mistake_and_each_election_counts_once() {
+        let registry = Registry::new();
+        let (mut metrics, mut asked) = (Metrics::new(&registry).unwrap(), Asked::default());
+        metrics.seen(&Seen::Gone(serde_json::from_str(r#"{"metadata": {"namespace": "a"}}"#).unwrap()));
+        // The address of the second is a router's.
+        let objects = [object("good", 1, 1, 80, "Cluster"), object("wrong", 2, 99, 80, "Cluster")];
+        let mut services = services(Election::One, &objects, &[("good", &["n1"]), ("wrong", &["n1"])]);
+        for _ in 0..2 {
+            let now = services.asked(&host());
+            metrics.reconciled(&asked, &now);
+            asked = now;
+        }
+        let samples = || {
+            let text = TextEncoder::new().encode_to_string(&registry.gather()).unwrap();
+            let lines = text.lines().filter(|line| !["#", "_sum{", "_bucket{"].iter().any(|part| line.contains(part)));
+            lines.map(str::to_owned).collect::<Vec<_>>()
+        };
+        let [attempts, loops] = ["attempts_total", "loops"].map(|what| format!("kube_vip_service_election_{what}"));
+        let good = r#"{name="good",namespace="a"}"#;
+        let expected = [
+            r#"kube_vip_manager_all_services_events{type="DELETED"} 1"#.to_owned(),
+            format!("{attempts}{good} 1"),
+            format!("{loops}{good} 1"),
+            format!("{loops}{} 0", good.replace("good", "wrong")),
+            r#"kube_vip_service_reconcile_duration_seconds_count{namespace="a"} 1"#.to_owned(),
+            r#"kube_vip_service_reconcile_errors_total{name="wrong",namespace="a",reason="invalid_config"} 1"#
+                .to_owned(),
+        ];
+        assert_eq!(samples(), expected);
+        services.forget(&name("good"));
+        metrics.reconciled(&asked, &services.asked(&host()));
+        assert_eq!(samples(), expected.into_iter().filter(|line| !line.contains(good)).collect::<Vec<_>>());
+        let documents = include_str!("../../docs/monitoring.md");
+        for family in registry.gather() {
+            let row = format!("| `{}` | {} |\n", family.name(), family.help());
+            assert!(documents.contains(&row), "docs/monitoring.md lacks {row}");
+        }
+    }
+}

@@ -1,0 +1,62 @@
+//! The controller for Services of type LoadBalancer. The model below performs no I/O.
+//!
+//! ```text
+//! Service ─► read ─► Wanted ─┐
+//! EndpointSlice ─► Readiness ┴─► Services::asked(&Host) ─► claims, leases, a Verdict for each ─► placement
+//! ```
+
+mod admission;
+mod annotations;
+pub(crate) mod demand;
+#[cfg(feature = "daemon")]
+pub(crate) mod effects;
+mod egress;
+#[cfg(feature = "daemon")]
+mod events;
+#[cfg(feature = "daemon")]
+mod firewall;
+mod flush;
+#[cfg(feature = "daemon")]
+mod follow;
+#[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon places Services"))]
+pub(crate) mod hints;
+pub(crate) mod ipam;
+pub(crate) mod limits;
+#[cfg(feature = "daemon")]
+mod metrics;
+#[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon resolves names"))]
+mod names;
+#[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon watches endpoints"))]
+mod needs;
+#[cfg(feature = "daemon")]
+mod objects;
+#[cfg(feature = "daemon")]
+mod owners;
+#[cfg(feature = "daemon")]
+mod ownership;
+mod readiness;
+mod reconcile;
+pub(crate) mod request;
+#[cfg(feature = "daemon")]
+pub(crate) mod rest;
+#[cfg(feature = "daemon")]
+mod status;
+#[cfg(feature = "daemon")]
+pub(crate) mod task;
+#[cfg(feature = "daemon")]
+pub(crate) mod usage;
+mod vlan;
+#[cfg(feature = "daemon")]
+mod writer;
+
+#[cfg(feature = "daemon")]
+use objects::{Service, Slice, object, ready_of_endpoints, ready_of_slice};
+pub use readiness::Readiness;
+pub use reconcile::{Asked, Host, Services, Verdict, Whose};
+pub use request::{ByDhcp, Condition, Ingress, LoadBalancer, Object, Origin, Port, Spec, Status, Wanted, read};
+#[cfg(feature = "daemon")]
+pub use {
+    follow::{follow, follow_nodes, follow_pool},
+    ipam::{Assigner, Leaser},
+    writer::Writer,
+};

@@ -1,0 +1,196 @@
+//! Replaces the DNS names in `kube-vip.io/loadbalancerIPs` with addresses. Performs no I/O.
+//!
+//! Every node resolves the names, and their caches expire at different times. The Service's status keeps them in
+//! agreement: a node keeps an address that is in the status while the name has it, and adopts a new one from there.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::time::Duration;
+
+use super::request::{ADDRESSES, MAX_ADDRESSES, Object};
+use crate::base::time::Instant;
+use crate::base::vip::ObjectName;
+use crate::settings::{is_dns_subdomain, listed, shortened, virtual_ip};
+
+/// The maximum number of names in all Services. Each is checked every 3 s.
+const MAX_NAMES: usize = 256;
+/// How long another node's answer takes precedence. It exceeds the lifetime of the resolver's cache.
+const ADOPTION_TIME: Duration = Duration::from_secs(35);
+
+/// The result of one lookup.
+pub(super) type Lookup = Result<Vec<IpAddr>, String>;
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Names {
+    services: BTreeMap<ObjectName, (Object, Adoption)>,
+    /// An entry for each name that is being resolved.
+    answers: BTreeMap<String, Answer>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Answer {
+    /// The last known addresses of each family, in ascending order.
+    addresses: BTreeSet<IpAddr>,
+    state: State,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+enum State {
+    #[default]
+    Pending,
+    Resolved,
+    Failed(String),
+}
+
+/// Whether the status has an address that this node's answers do not have yet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Adoption {
+    None,
+    Started,
+    Until(Instant),
+}
+
+impl Names {
+    /// The Service with addresses in place of its names, and warnings. `None` if it has no names.
+    pub(super) fn substitute(&mut self, object: &Object) -> Option<(Object, Vec<String>)> {
+        let previous = self.services.remove(&object.full_name());
+        if names(object).next().is_none() {
+            return previous.and_then(|_| {
+                self.prune();
+                None
+            });
+        }
+        let is_known = |address: &IpAddr| {
+            items(object).any(|item| item.parse() == Ok(*address))
+                || names(object).any(|name| self.answers.get(&name).is_some_and(|one| one.addresses.contains(address)))
+        };
+        let adoption = match previous.filter(|(before, _)| items(before).eq(items(object))) {
+            Some((before, adoption)) if ingress(&before) == ingress(object) => adoption,
+            Some(_) if !ingress(object).iter().all(is_known) => Adoption::Started,
+            Some(_) | None => Adoption::None,
+        };
+        self.services.insert(object.full_name(), (object.clone(), adoption));
+        self.prune();
+        for name in names(object) {
+            if self.answers.len() < MAX_NAMES {
+                self.answers.entry(name).or_default();
+            }
+        }
+        Some(self.resolve(object, adoption))
+    }
+
+    fn resolve(&self, object: &Object, adoption: Adoption) -> (Object, Vec<String>) {
+        let (mut texts, mut warnings) = (Vec::new(), Vec::new());
+        let mut unused = ingress(object);
+        unused.retain(|address| items(object).all(|item| item.parse() != Ok(*address)));
+        let has_family = |family: &&str| {
+            object.spec.ip_families.is_empty() || object.spec.ip_families.iter().any(|own| own == family)
+        };
+        let families: Vec<&str> = ["IPv4", "IPv6"].into_iter().filter(has_family).collect();
+        for item in items(object) {
+            let Some(name) = as_name(item) else {
+                texts.push(item.to_owned());
+                continue;
+            };
+            let refused =
+                Answer { state: State::Failed(format!("more than {MAX_NAMES} names are in use")), ..Answer::default() };
+            let (answer, count) = (self.answers.get(&name).unwrap_or(&refused), texts.len());
+            for is_v6 in families.iter().map(|family| *family == "IPv6") {
+                let mut current = unused.iter().filter(|address| address.is_ipv6() == is_v6);
+                let follows_status = adoption != Adoption::None || answer.state != State::Resolved;
+                let chosen = (current.clone().find(|address| answer.addresses.contains(address)))
+                    .or_else(|| current.next().filter(|_| follows_status))
+                    .or_else(|| answer.addresses.iter().find(|address| address.is_ipv6() == is_v6))
+                    .copied();
+                unused.retain(|address| Some(*address) != chosen);
+                texts.extend(chosen.map(|address| address.to_string()));
+            }
+            let problem = match &answer.state {
+                State::Failed(reason) => format!("cannot be resolved: {reason}"),
+                State::Resolved if texts.len() == count => format!("has no usable {} address", families.join(" or ")),
+                State::Resolved | State::Pending => continue,
+            };
+            warnings.push(format!("{ADDRESSES}: {} {problem}; correct the name or its DNS records", shortened(item)));
+        }
+        let mut object = object.clone();
+        // Without the comma, an empty list would request an address from the pool.
+        object.annotations.insert(ADDRESSES.to_owned(), texts.join(",") + ",");
+        (object, warnings)
+    }
+
+    pub(super) fn forget(&mut self, service: &ObjectName) {
+        if self.services.remove(service).is_some() {
+            self.prune();
+        }
+    }
+
+    fn prune(&mut self) {
+        let used: BTreeSet<String> = self.services.values().flat_map(|(object, _)| names(object)).collect();
+        self.answers.retain(|name, _| used.contains(name));
+    }
+
+    /// The names to resolve.
+    pub(super) fn all(&self) -> Vec<String> {
+        self.answers.keys().cloned().collect()
+    }
+
+    /// Records a round of lookups, and returns the Services that have to be read again.
+    pub(super) fn update(&mut self, now: Instant, lookups: Vec<(String, Lookup)>) -> Vec<Object> {
+        let mut changed = BTreeSet::new();
+        for (name, lookup) in lookups {
+            if self.answers.get_mut(&name).is_some_and(|answer| answer.update(lookup)) {
+                changed.insert(name);
+            }
+        }
+        let outdated = self.services.values_mut().filter_map(|(object, adoption)| {
+            let has_ended = matches!(*adoption, Adoption::Until(end) if end <= now);
+            *adoption = match *adoption {
+                Adoption::Started => Adoption::Until(now + ADOPTION_TIME),
+                _ if has_ended => Adoption::None,
+                unchanged => unchanged,
+            };
+            (has_ended || names(object).any(|name| changed.contains(&name))).then(|| object.clone())
+        });
+        outdated.collect()
+    }
+}
+
+impl Answer {
+    /// Returns whether anything changed. A lookup succeeds if one of its two queries does, so a missing family keeps
+    /// its addresses.
+    fn update(&mut self, lookup: Lookup) -> bool {
+        let before = self.clone();
+        match lookup {
+            Ok(mut found) => {
+                found.retain(|address| virtual_ip(&address.to_string()).is_ok());
+                self.addresses.retain(|known| found.iter().all(|address| address.is_ipv6() != known.is_ipv6()));
+                self.addresses.extend(found);
+                self.state = State::Resolved;
+            }
+            Err(reason) => self.state = State::Failed(reason),
+        }
+        *self != before
+    }
+}
+
+fn items(object: &Object) -> impl Iterator<Item = &str> {
+    object.annotations.get(ADDRESSES).into_iter().flat_map(|text| listed(text)).take(MAX_ADDRESSES + 1)
+}
+
+fn names(object: &Object) -> impl Iterator<Item = String> {
+    items(object).filter_map(as_name)
+}
+
+/// The last label must start with a letter, so that a mistyped address is reported as one.
+fn as_name(item: &str) -> Option<String> {
+    let name = item.strip_suffix('.').unwrap_or(item);
+    let starts_with_letter = name.rsplit('.').next()?.starts_with(|c: char| c.is_ascii_alphabetic());
+    (starts_with_letter && is_dns_subdomain(&name.to_lowercase())).then(|| item.to_lowercase())
+}
+
+fn ingress(object: &Object) -> Vec<IpAddr> {
+    object.status.load_balancer.ingress.iter().filter_map(|ingress| ingress.ip.as_ref()?.parse().ok()).collect()
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,210 @@
+//! Partial Service, EndpointSlice and Endpoints types, and their conversion to the Service model.
+
+use kube::api::ObjectMeta;
+use serde::Deserialize;
+
+use super::egress::Pods;
+use super::request::or_default;
+use super::{Object, Readiness, Spec, Status};
+use crate::base::vip::ObjectName;
+use crate::integrations::kube::partial::{metadata, resource};
+
+/// The label of a slice that names its Service.
+const SERVICE: &str = "kubernetes.io/service-name";
+/// The finalizer by which a Service that is being deleted stays until a cloud provider has cleaned up.
+pub(super) const CLEANUP: &str = "service.kubernetes.io/load-balancer-cleanup";
+
+/// A Service.
+#[derive(Clone, Debug, Deserialize)]
+pub struct Service {
+    #[serde(deserialize_with = "metadata")]
+    metadata: ObjectMeta,
+    #[serde(default, deserialize_with = "or_default")]
+    spec: Spec,
+    #[serde(default, deserialize_with = "or_default")]
+    status: Status,
+}
+
+/// An `EndpointSlice`.
+#[derive(Clone, Debug, Deserialize)]
+pub struct Slice {
+    #[serde(deserialize_with = "metadata")]
+    metadata: ObjectMeta,
+    #[serde(default, rename = "addressType")]
+    address_type: String,
+    #[serde(default, deserialize_with = "or_default")]
+    endpoints: Vec<Endpoint>,
+}
+
+#[derive(Clone, Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Endpoint {
+    #[serde(default, deserialize_with = "or_default")]
+    addresses: Vec<String>,
+    #[serde(default, deserialize_with = "or_default")]
+    conditions: Conditions,
+    node_name: Option<String>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+struct Conditions {
+    ready: Option<bool>,
+    serving: Option<bool>,
+}
+
+/// An `Endpoints` object.
+#[derive(Clone, Debug, Deserialize)]
+pub struct Endpoints {
+    #[serde(deserialize_with = "metadata")]
+    metadata: ObjectMeta,
+    #[serde(default, deserialize_with = "or_default")]
+    subsets: Vec<Subset>,
+}
+
+#[derive(Clone, Debug, Deserialize)]
+struct Subset {
+    /// The ready addresses.
+    #[serde(default, deserialize_with = "or_default")]
+    addresses: Vec<Address>,
+    #[serde(default, deserialize_with = "or_default", rename = "notReadyAddresses")]
+    not_ready: Vec<Address>,
+}
+
+#[derive(Clone, Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Address {
+    ip: String,
+    node_name: Option<String>,
+}
+
+resource!(Service, NamespaceResourceScope, "Service", "", "services");
+resource!(Slice, NamespaceResourceScope, "EndpointSlice", "discovery.k8s.io", "endpointslices");
+resource!(Endpoints, NamespaceResourceScope, "Endpoints", "", "endpoints");
+
+/// Converts a Service to the model.
+#[must_use]
+pub fn object(Service { metadata, spec, status }: Service) -> Object {
+    let is_deleted = metadata.deletion_timestamp.is_some();
+    Object {
+        is_deleted,
+        awaits_cleanup: is_deleted && metadata.finalizers.iter().flatten().any(|one| one == CLEANUP),
+        name: metadata.name.unwrap_or_default(),
+        namespace: metadata.namespace.unwrap_or_default(),
+        uid: metadata.uid.unwrap_or_default(),
+        created: metadata.creation_timestamp.map_or(0, |time| time.0.as_second()),
+        annotations: metadata.annotations.unwrap_or_default(),
+        spec,
+        status,
+    }
+}
+
+/// The Service, name and readiness of a slice; `None` if it belongs to no Service.
+#[must_use]
+pub fn ready_of_slice(slice: &Slice) -> Option<(ObjectName, String, Readiness)> {
+    let meta = &slice.metadata;
+    let service = meta.labels.as_ref()?.get(SERVICE)?;
+    let mut readiness = Readiness { is_v6: Some(slice.address_type == "IPv6"), ..Readiness::default() };
+    for endpoint in &slice.endpoints {
+        // An unset condition counts as true (see EndpointConditions).
+        let ready = endpoint.conditions.ready.unwrap_or(true);
+        let serves = endpoint.conditions.serving.unwrap_or(ready);
+        readiness.see(endpoint.node_name.as_deref(), ready, serves);
+    }
+    let service = ObjectName::new(meta.namespace.as_deref()?, service);
+    if service.parts() == ("default", "kubernetes") {
+        let addresses = slice.endpoints.iter().flat_map(|endpoint| &endpoint.addresses);
+        readiness.servers = addresses.filter_map(|address| address.parse().ok()).collect();
+    }
+    Some((service, meta.name.clone()?, readiness))
+}
+
+/// The Service, name and readiness of an Endpoints object.
+#[must_use]
+pub fn ready_of_endpoints(endpoints: &Endpoints) -> Option<(ObjectName, String, Readiness)> {
+    let (namespace, name) = (endpoints.metadata.namespace.as_deref()?, endpoints.metadata.name.as_deref()?);
+    let mut readiness = Readiness::default();
+    for address in endpoints.subsets.iter().flat_map(|subset| &subset.addresses) {
+        readiness.see(address.node_name.as_deref(), true, true);
+        if let ("default", "kubernetes", Ok(ip)) = (namespace, name, address.ip.parse()) {
+            readiness.servers.insert(ip);
+        }
+    }
+    Some((ObjectName::new(namespace, name), name.to_owned(), readiness))
+}
+
+/// The endpoints of a slice that are on a node, ready or not.
+pub(super) fn pods_of_slice(slice: &Slice) -> Pods {
+    slice
+        .endpoints
+        .iter()
+        .filter_map(|endpoint| pod(endpoint.addresses.first()?, endpoint.node_name.as_ref()))
+        .collect()
+}
+
+/// The same for an Endpoints object.
+pub(super) fn pods_of_endpoints(endpoints: &Endpoints) -> Pods {
+    let all = endpoints.subsets.iter().flat_map(|subset| subset.addresses.iter().chain(&subset.not_ready));
+    all.filter_map(|address| pod(&address.ip, address.node_name.as_ref())).collect()
+}
+
+fn pod(address: &str, node: Option<&String>) -> Option<(std::net::IpAddr, String)> {
+    Some((address.parse().ok()?, node?.to_lowercase()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn who_is_being_deleted_may_wait_for_a_cloud_provider() {
+        let of = |meta: &str| {
+            let service: Service = serde_json::from_str(&format!(r#"{{"metadata": {{{meta}}}}}"#)).unwrap();
+            let object = object(service);
+            (object.is_deleted, object.awaits_cleanup)
+        };
+        let finalizers = format!(r#""finalizers": ["other", "{CLEANUP}"]"#);
+        let deleted = r#""deletionTimestamp": "2026-01-01T00:00:00Z""#;
+        assert_eq!([of(&finalizers), of(deleted)], [(false, false), (true, false)]);
+        assert_eq!(of(&format!("{finalizers}, {deleted}")), (true, true));
+    }
+
+    #[test]
+    fn endpoints_yield_the_ready_nodes_and_the_api_servers() {
+        let text = r#"{"metadata": {"name": "kubernetes", "namespace": "default"}, "subsets": [{
+            "addresses": [{"ip": "10.0.0.1", "nodeName": "n1"}], "notReadyAddresses": [{"ip": "10.0.0.2", "nodeName": "n2"}]}]}"#;
+        let (.., readiness) = ready_of_endpoints(&serde_json::from_str(text).unwrap()).unwrap();
+        assert_eq!(*readiness.nodes(), ["n1".to_owned()].into());
+        assert_eq!(readiness.servers, [[10, 0, 0, 1].into()].into());
+        assert_eq!(
+            pods_of_endpoints(&serde_json::from_str(text).unwrap()).into_values().collect::<Vec<_>>(),
+            ["n1", "n2"]
+        );
+    }
+
+    #[test]
+    fn the_endpoints_of_a_slice_are_of_one_family() {
+        let meta = r#"{"name": "a", "namespace": "b", "labels": {"kubernetes.io/service-name": "web"}}"#;
+        let family = |kind: &str| {
+            let text = format!(r#"{{"metadata": {meta}, "addressType": "{kind}", "endpoints": []}}"#);
+            ready_of_slice(&serde_json::from_str(&text).unwrap()).unwrap().2.is_v6
+        };
+        assert_eq!([family("IPv4"), family("IPv6")], [Some(false), Some(true)]);
+    }
+
+    #[test]
+    fn null_is_nothing_as_go_writes_it() {
+        let meta = r#""metadata": {"name": "a", "namespace": "b", "labels": {"kubernetes.io/service-name": "web"}}"#;
+        let slice = |rest: &str| {
+            let slice: Slice = serde_json::from_str(&format!("{{{meta}, {rest}}}")).unwrap();
+            ready_of_slice(&slice).unwrap().2.nodes().len()
+        };
+        assert_eq!(slice(r#""endpoints": null"#), 0);
+        assert_eq!(slice(r#""endpoints": [{"addresses": null, "conditions": null, "nodeName": "n1"}]"#), 1);
+        let nulls = r#""spec": {"type": "LoadBalancer", "ports": null, "ipFamilies": null, "loadBalancerIP": null},
+                       "status": {"loadBalancer": {"ingress": null}, "conditions": null}"#;
+        for rest in [nulls, r#""spec": null, "status": null"#, r#""status": {"loadBalancer": null}"#] {
+            let service: Service = serde_json::from_str(&format!("{{{meta}, {rest}}}")).unwrap();
+            assert_eq!(object(service).spec.ports, []);
+        }
+    }
+}

@@ -1,0 +1,106 @@
+//! Tells the tasks that change the kernel what Services need, and which node has each address.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use futures::future::OptionFuture;
+use tokio::sync::watch;
+
+use super::demand::Reconciled;
+use super::needs::{Holder, Needs, Target};
+use crate::announcer::State;
+use crate::base::clock::sleep_until;
+use crate::base::time::Instant;
+use crate::base::vip::{Facts, Mandate, Nodes, Vip};
+use crate::ownership::node_state::NodeState;
+use crate::ownership::placement::Placements;
+
+/// Where an address is announced.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Location {
+    Here,
+    /// On this other node.
+    On(String),
+    Nowhere,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Ownership {
+    node: String,
+    pub(super) reconciled: watch::Receiver<Arc<Reconciled>>,
+    placements: watch::Receiver<Arc<Placements>>,
+    facts: watch::Receiver<Facts>,
+    served: watch::Receiver<State>,
+}
+
+impl Ownership {
+    pub(super) fn new(
+        node: &str,
+        reconciled: &watch::Receiver<Arc<Reconciled>>,
+        placements: &watch::Receiver<Arc<Placements>>,
+        NodeState { facts, served, .. }: &NodeState,
+    ) -> Self {
+        let (reconciled, placements) = (reconciled.clone(), placements.clone());
+        Self { node: node.to_owned(), reconciled, placements, facts: facts.clone(), served: served.clone() }
+    }
+
+    pub(super) fn node(&self) -> &str {
+        &self.node
+    }
+
+    /// Waits for the first complete lists, before which nothing may be removed.
+    pub(super) async fn needs(&mut self) -> Arc<Needs> {
+        let needs = self.reconciled.wait_for(|all| !all.asked.is_incomplete).await.map(|all| all.needs.clone());
+        match needs {
+            Ok(needs) => needs,
+            Err(_) => std::future::pending().await,
+        }
+    }
+
+    /// Holds one borrow at a time, so that it cannot deadlock with the publishers.
+    pub(super) fn locate<'a>(&mut self, targets: impl Iterator<Item = &'a Target>) -> BTreeMap<IpAddr, Location> {
+        let targets: BTreeMap<IpAddr, &Holder> = targets.map(|target| (target.address, &target.holder)).collect();
+        if targets.is_empty() {
+            return BTreeMap::new();
+        }
+        let mut here = entitled(&self.facts.borrow_and_update(), |address| targets.contains_key(&address));
+        {
+            let served = self.served.borrow_and_update();
+            here.retain(|vip| served.bound.contains(vip) || served.told.outstanding.contains(vip));
+        }
+        let placements = self.placements.borrow_and_update().clone();
+        let location = |address: IpAddr, holder: &Holder| {
+            let named = match holder {
+                Holder::Elected(node) => node.as_deref(),
+                Holder::Sole(node) => Some(node.as_str()),
+                Holder::Several => None,
+            };
+            match placements.owners.get(&address).map(|node| &**node).or(named) {
+                _ if here.contains(&Vip::new(address)) => Location::Here,
+                Some(node) if node != self.node => Location::On(node.to_owned()),
+                Some(_) | None => Location::Nowhere,
+            }
+        };
+        targets.into_iter().map(|(address, holder)| (address, location(address, holder))).collect()
+    }
+
+    /// Waits for new needs, for `deadline` and, if the caller `follows_owners`, for any change of ownership.
+    pub(super) async fn changed(&mut self, follows_owners: bool, deadline: Option<Instant>) {
+        tokio::select! {
+            Ok(()) = self.reconciled.changed() => {}
+            Ok(()) = self.placements.changed(), if follows_owners => {}
+            Ok(()) = self.facts.changed(), if follows_owners => {}
+            Ok(()) = self.served.changed(), if follows_owners => {}
+            Some(()) = OptionFuture::from(deadline.map(sleep_until)) => {}
+            else => std::future::pending().await,
+        }
+    }
+}
+
+/// The selected addresses that this node may announce. A standby route does not count.
+fn entitled(facts: &Facts, is_selected: impl Fn(IpAddr) -> bool) -> BTreeSet<Vip> {
+    let claims = facts.claims.iter().filter(|claim| is_selected(claim.vip.address()));
+    let speaks = |nodes: &Nodes| matches!(facts.mandate(nodes), Mandate::Speak { term, .. } if term.is_some() || *nodes == Nodes::All);
+    claims.filter(|claim| speaks(&claim.nodes)).map(|claim| claim.vip).collect()
+}

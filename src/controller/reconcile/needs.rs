@@ -1,0 +1,117 @@
+//! Connects the egress, flush and VLAN requests of Services to their endpoints and placement.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use super::{EndpointSync, Services};
+use crate::base::vip::{Nodes, ObjectName};
+use crate::controller::egress::{EGRESS, Pods};
+use crate::controller::hints::Hints;
+use crate::controller::needs::{Holder, Needs};
+use crate::controller::{Readiness, Wanted};
+
+impl Services {
+    /// Keeps the addresses of endpoints only while a Service has egress. Returns whether they have to be listed again.
+    #[cfg(any(feature = "daemon", test))]
+    pub(in crate::controller) fn update_pod_cache(&mut self) -> bool {
+        self.pods.enable(!self.has_services || self.requests.values().any(|requests| requests.egress.is_some()))
+    }
+
+    /// `None` if the Service has no egress.
+    pub(super) fn egress_pods(&self, service: &ObjectName) -> Option<Pods> {
+        self.requests.get(service)?.egress.as_ref().map(|_| self.pods.of(service))
+    }
+
+    /// Without forwarding, egress works only where the pods are, so the address prefers their nodes.
+    pub(super) fn placement_hints(&self, (name, wanted): (&ObjectName, &Wanted), readiness: &Readiness) -> Arc<Hints> {
+        let hints = self.hints.get(name).unwrap_or(&self.no_hints);
+        match self.requests.get(name).and_then(|requests| requests.egress.as_ref()) {
+            Some(egress) if !egress.covers_all_nodes && !wanted.is_local => {
+                Arc::new(hints.following(readiness.nodes().clone()))
+            }
+            Some(_) | None => hints.clone(),
+        }
+    }
+
+    /// Adds the needs of one Service, and returns warnings.
+    pub(super) fn add_needs(
+        &self,
+        needs: &mut Needs,
+        (name, wanted): (&ObjectName, &Wanted),
+        nodes: &Nodes,
+        addresses: &[IpAddr],
+    ) -> Vec<String> {
+        let Some(requests) = self.requests.get(name) else { return Vec::new() };
+        let holder = |address: IpAddr| {
+            let readiness = self.readiness(name, &[address]);
+            match Vec::from_iter(readiness.nodes()).as_slice() {
+                _ if address.is_unspecified() => Holder::Elected(None),
+                _ if nodes.lease().is_some() => Holder::Elected(wanted.vip_host.clone()),
+                [] if wanted.is_local => Holder::Elected(None),
+                [only] if wanted.is_local => Holder::Sole((*only).clone()),
+                _ => Holder::Several,
+            }
+        };
+        let pods = self.egress_pods(name);
+        let is_denied = pods.is_some() && self.endpoint_sync == EndpointSync::Denied;
+        let mut warnings = requests.add_to(needs, (name, wanted), addresses, (holder, &pods.unwrap_or_default()));
+        warnings.extend(
+            is_denied
+                .then(|| format!("{EGRESS} requires permission to list and watch endpointslices.discovery.k8s.io")),
+        );
+        warnings
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::controller::demand::Reconciled;
+    use crate::controller::reconcile::tests::{host, name, object, services};
+    use crate::settings::Election;
+
+    /// An egress Service with an unready pod on each of these nodes.
+    fn reconcile(election: Election, policy: &str, nodes: &[&str]) -> Reconciled {
+        let mut web = object("web", 0, 1, 80, policy);
+        web.annotations.insert(EGRESS.to_owned(), "true".to_owned());
+        let mut all = services(election, &[web], &[]);
+        let pods = nodes.iter().zip(1..).map(|(node, last)| ([10, 244, 0, last].into(), (*node).to_owned()));
+        all.pods.see(&name("web"), "slice", || pods.collect());
+        all.reconcile(&host())
+    }
+
+    #[test]
+    fn unready_pods_attract_the_address() {
+        let local = reconcile(Election::One, "Local", &["n2"]);
+        assert_eq!(local.demands[0].endpoints, Some(["n2".to_owned()].into()));
+        let cluster = reconcile(Election::One, "Cluster", &["n2"]);
+        let hints = &cluster.demands[0].hints;
+        assert!(cluster.demands[0].endpoints.is_none() && hints.preference("n2") < hints.preference("n1"));
+        assert_eq!(reconcile(Election::One, "Cluster", &[]).demands, []);
+    }
+
+    #[test]
+    fn with_ecmp_only_a_single_announcing_node_translates() {
+        let of = |policy, nodes| {
+            let all = reconcile(Election::None, policy, nodes);
+            (all.needs.egress[0].target.holder.clone(), all.asked.verdicts[0].refusals.clone())
+        };
+        let refusal =
+            "kube-vip.io/egress needs a single announcing node; set --servicesElection or --perServiceElectionOnDemand";
+        let shared = (Holder::Several, vec![refusal.to_owned()]);
+        assert_eq!(of("Local", &["n2", "n2"]), (Holder::Sole("n2".to_owned()), Vec::new()));
+        assert_eq!([of("Local", &["n1", "n2"]), of("Cluster", &["n2"])], [shared.clone(), shared]);
+    }
+
+    #[test]
+    fn pod_addresses_are_kept_only_while_a_service_has_egress() {
+        let mut web = object("web", 0, 1, 80, "Local");
+        let mut all = services(Election::One, std::slice::from_ref(&web), &[]);
+        assert!(!all.update_pod_cache());
+        all.pods.see(&name("web"), "slice", || [([10, 244, 0, 1].into(), "n1".to_owned())].into());
+        assert_eq!(all.pods.of(&name("web")), Pods::new());
+        web.annotations.insert(EGRESS.to_owned(), "true".to_owned());
+        all.see(&web);
+        assert_eq!([all.update_pod_cache(), all.update_pod_cache()], [true, false]);
+    }
+}

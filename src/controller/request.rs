@@ -1,0 +1,484 @@
+//! Parses and validates the spec and annotations of one Service.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use serde::{Deserialize, Deserializer};
+
+use super::ipam::record::{ALLOCATED, Record};
+use crate::base::vip::{Attributes, Interface, ObjectName};
+use crate::settings::{ServicesConfig, attributes, listed, shortened, virtual_ip};
+
+/// Comma-separated addresses and DNS names. Takes precedence over all other sources.
+pub(super) const ADDRESSES: &str = "kube-vip.io/loadbalancerIPs";
+/// Excludes the Service from vipcast.
+const IGNORE: &str = "kube-vip.io/ignore";
+/// The interface of its addresses.
+pub(crate) const INTERFACE: &str = "kube-vip.io/serviceInterface";
+/// A lease that Services share.
+const LEASE: &str = "kube-vip.io/leaseName";
+/// It has a lease of its own.
+const OWN_ELECTION: &str = "kube-vip.io/forcePerServiceElection";
+/// Announces the Service even without endpoints.
+const WITHOUT_ENDPOINTS: &str = "kube-vip.io/allow-reconcile-without-endpoints";
+/// Exempts the Service from port filtering.
+const OPEN: &str = "kube-vip.io/ignore-service-security";
+/// BGP attributes in the syntax of `--vipOptions`.
+pub(super) const OPTIONS: &str = "vipcast.io/options";
+/// The node that owns the addresses, written by that node.
+pub(super) const HOST: &str = "kube-vip.io/vipHost";
+/// The addresses that it got by DHCP, of IPv4 and of IPv6.
+pub(super) const LEASED: [&str; 2] = ["vipcast.io/dhcp-ipv4", "vipcast.io/dhcp-ipv6"];
+/// The address to request by DHCP. kube-vip also stores the leased address here.
+const REQUESTED: &str = "kube-vip.io/requestedIP";
+/// The DHCP hostname and MAC address.
+const HOST_NAME: &str = "kube-vip.io/loadbalancerHostname";
+const HARDWARE: &str = "kube-vip.io/hwaddr";
+/// The status condition that marks ingress addresses as written by vipcast at the Service's request.
+pub const ASSIGNED: &str = "vipcast.io/Assigned";
+
+/// Unsupported kube-vip annotations, each with an explanation.
+const UNSUPPORTED: [(&str, &str); 1] = [("kube-vip.io/forwardUPNP", "UPnP port forwarding is not supported")];
+
+/// Maximum number of addresses per Service.
+pub(super) const MAX_ADDRESSES: usize = 16;
+/// Maximum length of an error about the BGP options, in characters.
+const MAX_ERROR_CHARS: usize = 200;
+
+/// The fields of a Service that vipcast reads.
+#[derive(Clone, Debug, Default)]
+pub struct Object {
+    /// Its name.
+    pub name: String,
+    /// Its namespace.
+    pub namespace: String,
+    /// Distinguishes it from another one that has its name later.
+    pub uid: String,
+    /// When it was made, in seconds since 1970.
+    pub created: i64,
+    /// Its annotations.
+    pub annotations: BTreeMap<String, String>,
+    /// Whether it is being deleted.
+    pub is_deleted: bool,
+    /// Whether deletion is blocked by the load balancer finalizer.
+    pub awaits_cleanup: bool,
+    /// The spec.
+    pub spec: Spec,
+    /// The status.
+    pub status: Status,
+}
+
+impl Object {
+    /// Its name with its namespace.
+    #[must_use]
+    pub fn full_name(&self) -> ObjectName {
+        ObjectName::new(&self.namespace, &self.name)
+    }
+}
+
+/// Deserializes `null`, which Go writes for an empty list, as the default value.
+pub(super) fn or_default<'de, D: Deserializer<'de>, T: Default + Deserialize<'de>>(from: D) -> Result<T, D::Error> {
+    Ok(Option::deserialize(from)?.unwrap_or_default())
+}
+
+/// `ServiceSpec`.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Spec {
+    /// The Service type. Only `LoadBalancer` is managed.
+    #[serde(rename = "type")]
+    pub kind: String,
+    /// The deprecated field for requesting one address.
+    #[serde(rename = "loadBalancerIP")]
+    pub load_balancer_ip: Option<String>,
+    /// Its addresses within the cluster, or `None`.
+    #[serde(rename = "clusterIPs", deserialize_with = "or_default")]
+    pub cluster_ips: Vec<String>,
+    /// The load balancer implementation that manages the Service.
+    pub load_balancer_class: Option<String>,
+    /// `Local`: only nodes with an endpoint serve it.
+    pub external_traffic_policy: Option<String>,
+    /// The labels of its pods.
+    #[serde(deserialize_with = "or_default")]
+    pub selector: BTreeMap<String, String>,
+    /// `IPv4`, `IPv6` or both.
+    #[serde(deserialize_with = "or_default")]
+    pub ip_families: Vec<String>,
+    /// The dual-stack policy.
+    pub ip_family_policy: Option<String>,
+    /// The ports.
+    #[serde(deserialize_with = "or_default")]
+    pub ports: Vec<Port>,
+}
+
+/// `ServicePort`.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
+pub struct Port {
+    /// `TCP`, `UDP` or `SCTP`.
+    #[serde(default)]
+    pub protocol: String,
+    /// Its number.
+    pub port: u16,
+}
+
+impl Port {
+    /// The protocol's number in IP.
+    #[must_use]
+    pub fn number(&self) -> u8 {
+        match self.protocol.as_str() {
+            "UDP" => 17,
+            "SCTP" => 132,
+            _ => 6,
+        }
+    }
+}
+
+/// `ServiceStatus`.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Status {
+    /// The load balancer status.
+    #[serde(deserialize_with = "or_default")]
+    pub load_balancer: LoadBalancer,
+    /// The conditions.
+    #[serde(deserialize_with = "or_default")]
+    pub conditions: Vec<Condition>,
+}
+
+/// `LoadBalancerStatus`.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct LoadBalancer {
+    /// The addresses.
+    #[serde(deserialize_with = "or_default")]
+    pub ingress: Vec<Ingress>,
+}
+
+/// `LoadBalancerIngress`.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct Ingress {
+    /// An address.
+    pub ip: Option<String>,
+}
+
+/// `Condition`.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct Condition {
+    /// The condition type.
+    #[serde(rename = "type")]
+    pub kind: String,
+}
+
+/// The source of a Service's addresses.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Origin {
+    /// The annotation or `loadBalancerIP`.
+    Words,
+    /// A status written by another controller.
+    Status,
+    /// The Service requests no address and is eligible for allocation.
+    #[default]
+    None,
+    /// The Service is being deleted or is ignored.
+    Over,
+}
+
+/// An address that a Service wants by DHCP.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ByDhcp {
+    /// Whether it is to be an IPv6 one.
+    pub is_v6: bool,
+    /// The hostname to send.
+    pub host: String,
+    /// The MAC address, if configured.
+    pub mac: Option<[u8; 6]>,
+    /// The leased or requested address.
+    pub known: Option<IpAddr>,
+}
+
+/// The validated request of a Service.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Wanted {
+    /// Distinguishes it from another one that has its name later.
+    pub uid: String,
+    /// The creation time. The older Service wins an address conflict.
+    pub created: i64,
+    /// The valid addresses.
+    pub addresses: Vec<IpAddr>,
+    /// Those that it wants by DHCP.
+    pub by_dhcp: Vec<ByDhcp>,
+    /// The source of the addresses.
+    pub origin: Origin,
+    /// Whether each of its families is IPv6, the first one first.
+    pub families: Vec<bool>,
+    /// Whether a dual-stack Service accepts a single family.
+    pub one_is_enough: bool,
+    /// The ports.
+    pub ports: BTreeSet<Port>,
+    /// Whether only nodes with an endpoint serve it.
+    pub is_local: bool,
+    /// The pod selector, kept only for policy Local, where it restricts address sharing.
+    pub selector: BTreeMap<String, String>,
+    /// Whether the Service is announced without endpoints.
+    pub without_endpoints: bool,
+    /// The interface to bind to; `None` for the default.
+    pub interface: Option<Interface>,
+    /// The lease whose holder serves it, where it names one.
+    pub lease: Option<ObjectName>,
+    /// Whether it asks for a lease of its own.
+    pub own_election: bool,
+    /// The BGP attributes; `None` if the annotation is invalid.
+    pub attributes: Option<Attributes>,
+    /// The addresses in its status.
+    pub ingress: Vec<IpAddr>,
+    /// Whether vipcast wrote the ingress addresses.
+    pub is_assigned: bool,
+    /// Whether it is being deleted, and waits for a cloud provider.
+    pub awaits_cleanup: bool,
+    /// The node named by the `vipHost` annotation.
+    pub vip_host: Option<String>,
+    /// Whether the Service is exempt from port filtering.
+    pub is_open: bool,
+    /// Validation errors.
+    pub refusals: Vec<String>,
+}
+
+impl Wanted {
+    /// Whether a node has already served the Service at this address. A status alone does not show that: another load
+    /// balancer may have written it, and may still be answering.
+    #[must_use]
+    pub fn was_served_at(&self, address: IpAddr) -> bool {
+        self.ingress.contains(&address) && self.vip_host.is_some()
+    }
+
+    /// Whether both Services can share an address: their ports differ and the same nodes serve them.
+    #[must_use]
+    pub fn goes_with(&self, other: &Self) -> bool {
+        self.ports.is_disjoint(&other.ports) && self.is_local == other.is_local && self.selector == other.selector
+    }
+}
+
+/// Parses a Service. Returns `None` if vipcast does not manage it.
+#[must_use]
+pub fn read(object: &Object, config: &ServicesConfig) -> Option<Wanted> {
+    let Object { annotations, spec, status, .. } = object;
+    let is_on = |key| annotations.get(key).is_some_and(|text| text.trim() == "true");
+    if spec.kind != "LoadBalancer" || !config.class.has(spec.load_balancer_class.as_deref()) {
+        return None;
+    }
+    let is_assigned = status.conditions.iter().any(|condition| condition.kind == ASSIGNED);
+    if object.is_deleted || is_on(IGNORE) {
+        return released(object, is_assigned);
+    }
+    let mut refusals = unsupported(annotations);
+    let ingress: Vec<IpAddr> =
+        status.load_balancer.ingress.iter().filter_map(|ingress| ingress.ip.as_ref()?.parse().ok()).collect();
+    let (mut texts, origin) = requested_addresses(annotations.get(ADDRESSES), spec, &ingress, is_assigned);
+    let families: Vec<bool> = spec.ip_families.iter().map(|family| family == "IPv6").collect();
+    let record = Record::of(object);
+    if let Some(record) = &record {
+        texts = record.effective(&families).iter().map(ToString::to_string).collect();
+    }
+    refusals.extend(overridden_request(object, &texts));
+    let by_dhcp = by_dhcp(&mut texts, object, &mut refusals);
+    let is_local = spec.external_traffic_policy.as_deref() == Some("Local");
+    let lease = annotations.get(LEASE).and_then(|text| lease(text, is_local, &object.namespace, &mut refusals));
+    let mut addresses = addresses(&texts, &families, &mut refusals);
+    if origin == Origin::None && config.pool.is_some() {
+        // `kubectl replace` drops the allocation but not the status, which applies until the allocator restores it.
+        addresses.extend(ingress.iter().filter(|address| has_family(&families, **address)));
+    }
+    let one_is_enough = spec.ip_family_policy.as_deref() != Some("RequireDualStack");
+    let is_pooled = config.pool.is_some() && (record.is_some() || origin == Origin::None);
+    if !one_is_enough && !is_pooled {
+        refusals.extend(missing_family(&addresses, &by_dhcp));
+    }
+    Some(Wanted {
+        uid: object.uid.clone(),
+        created: object.created,
+        by_dhcp,
+        origin,
+        addresses,
+        families,
+        one_is_enough,
+        ports: spec.ports.iter().cloned().collect(),
+        is_local,
+        selector: if is_local { spec.selector.clone() } else { BTreeMap::new() },
+        without_endpoints: is_on(WITHOUT_ENDPOINTS),
+        interface: annotations.get(INTERFACE).and_then(|text| interface(text, config, &mut refusals)),
+        lease,
+        own_election: is_on(OWN_ELECTION),
+        attributes: annotations
+            .get(OPTIONS)
+            .map_or_else(|| Some(Attributes::default()), |text| options(text, &mut refusals)),
+        ingress,
+        is_assigned,
+        awaits_cleanup: false,
+        vip_host: annotations.get(HOST).cloned(),
+        is_open: is_on(OPEN),
+        refusals,
+    })
+}
+
+/// A warning if a Service that requires both IP families requests only one.
+fn missing_family(addresses: &[IpAddr], by_dhcp: &[ByDhcp]) -> Option<String> {
+    let has = |is_v6: bool| {
+        addresses.iter().any(|address| address.is_ipv6() == is_v6) || by_dhcp.iter().any(|one| one.is_v6 == is_v6)
+    };
+    let missing = if has(true) { "IPv4" } else { "IPv6" };
+    (has(false) != has(true)).then(|| {
+        format!("ipFamilyPolicy is RequireDualStack but no {missing} address is requested; add one to {ADDRESSES}")
+    })
+}
+
+/// A warning if the owner set a `loadBalancerIP` that is not among the `effective` addresses.
+fn overridden_request(object: &Object, effective: &[String]) -> Option<String> {
+    let requested = object.spec.load_balancer_ip.as_deref().map(str::trim).filter(|text| !text.is_empty())?;
+    let allocated = object.annotations.get(ALLOCATED).map_or("", String::as_str);
+    let is_same = |text: &str| text == requested || virtual_ip(text).is_ok_and(|vip| virtual_ip(requested) == Ok(vip));
+    let is_known = effective.iter().map(String::as_str).chain(listed(allocated)).any(is_same);
+    let shown = shortened(requested);
+    (!is_known).then(|| format!("spec.loadBalancerIP {shown} is overridden by {ADDRESSES}; remove one of them"))
+}
+
+/// A warning for each unsupported annotation.
+fn unsupported(annotations: &BTreeMap<String, String>) -> Vec<String> {
+    let is_set = |key: &str| annotations.get(key).is_some_and(|text| !matches!(text.trim(), "" | "false"));
+    UNSUPPORTED.iter().filter(|(key, _)| is_set(key)).map(|(key, why)| format!("{key} has no effect: {why}")).collect()
+}
+
+/// The request of a deleted or ignored Service; `None` if there is nothing to clean up.
+fn released(object: &Object, is_assigned: bool) -> Option<Wanted> {
+    let (uid, origin, awaits_cleanup) = (object.uid.clone(), Origin::Over, object.awaits_cleanup);
+    let released = Wanted { uid, origin, is_assigned, awaits_cleanup, ..Wanted::default() };
+    (object.is_deleted || is_assigned).then_some(released)
+}
+
+/// The requested addresses in kube-vip's order of precedence: the annotation, then a status written by another
+/// controller, in which `loadBalancerIP` replaces the address of its family.
+fn requested_addresses(
+    annotation: Option<&String>,
+    spec: &Spec,
+    ingress: &[IpAddr],
+    is_assigned: bool,
+) -> (Vec<String>, Origin) {
+    let asked = spec.load_balancer_ip.as_deref().map(str::trim).filter(|text| !text.is_empty());
+    if let Some(text) = annotation.map(|text| text.trim()).filter(|text| !text.is_empty()) {
+        return (listed(text).take(MAX_ADDRESSES + 1).map(str::to_owned).collect(), Origin::Words);
+    }
+    let asked_family = asked.and_then(|text| text.parse::<IpAddr>().ok()).map(|address| address.is_ipv4());
+    let of_others = ingress.iter().filter(|address| !is_assigned && Some(address.is_ipv4()) != asked_family);
+    let of_others: Vec<String> = of_others.map(ToString::to_string).collect();
+    let origin = match (asked, of_others.is_empty()) {
+        (_, false) => Origin::Status,
+        (Some(_), true) => Origin::Words,
+        (None, true) => Origin::None,
+    };
+    (asked.map(str::to_owned).into_iter().chain(of_others).collect(), origin)
+}
+
+/// Turns `0.0.0.0` and `::` into DHCP requests, and replaces them in `texts` with the leased addresses.
+fn by_dhcp(texts: &mut Vec<String>, object: &Object, refusals: &mut Vec<String>) -> Vec<ByDhcp> {
+    let word = |key: &str| object.annotations.get(key).map(|text| text.trim()).filter(|text| !text.is_empty());
+    let mut wanted = Vec::new();
+    for (any, leased) in ["0.0.0.0", "::"].into_iter().zip(LEASED) {
+        let (before, is_v6) = (texts.len(), any == "::");
+        let family = if is_v6 { "IPv6" } else { "IPv4" };
+        // A placeholder of the wrong family stays in the list and fails validation.
+        let has_family = object.spec.ip_families.is_empty() || object.spec.ip_families.iter().any(|own| own == family);
+        texts.retain(|text| text != any || !has_family);
+        if texts.len() == before {
+            continue;
+        }
+        texts.extend(word(leased).map(str::to_owned));
+        let mut known = word(leased).into_iter().chain(word(REQUESTED).into_iter().flat_map(listed));
+        let mac = word(HARDWARE).and_then(|text| {
+            let mac = mac(text);
+            if mac.is_none() {
+                refusals
+                    .push(format!("{HARDWARE}: {} is not a valid MAC address; using a generated one", shortened(text)));
+            }
+            mac
+        });
+        let known = known.find_map(|text| text.parse().ok().filter(|address: &IpAddr| address.is_ipv6() == is_v6));
+        wanted.push(ByDhcp { is_v6, host: word(HOST_NAME).unwrap_or(&object.name).to_owned(), mac, known });
+    }
+    wanted
+}
+
+fn mac(text: &str) -> Option<[u8; 6]> {
+    let octets = text.split(':').map(|octet| u8::from_str_radix(octet, 16).ok()).collect::<Option<Vec<u8>>>()?;
+    octets.try_into().ok()
+}
+
+/// Whether a Service with these IP families can use the address.
+pub(super) fn has_family(families: &[bool], address: IpAddr) -> bool {
+    families.is_empty() || families.contains(&address.is_ipv6())
+}
+
+fn addresses(texts: &[String], families: &[bool], refusals: &mut Vec<String>) -> Vec<IpAddr> {
+    let mut addresses = Vec::new();
+    for text in texts.iter().take(MAX_ADDRESSES) {
+        let shown = shortened(text);
+        match virtual_ip(text) {
+            Err(why) => refusals.push(format!("{shown} {why}")),
+            Ok(vip) => {
+                let address = vip.address();
+                if !has_family(families, address) {
+                    let family = if address.is_ipv6() { "IPv6" } else { "IPv4" };
+                    refusals.push(format!(
+                        "{shown} is an {family} address, but spec.ipFamilies does not include that family"
+                    ));
+                } else if !addresses.contains(&address) {
+                    addresses.push(address);
+                }
+            }
+        }
+    }
+    if texts.len() > MAX_ADDRESSES {
+        refusals.push(format!("more than {MAX_ADDRESSES} addresses requested; using the first {MAX_ADDRESSES}"));
+    }
+    addresses
+}
+
+fn interface(text: &str, config: &ServicesConfig, refusals: &mut Vec<String>) -> Option<Interface> {
+    let name = text.trim();
+    if config.interface == Interface::None || name.is_empty() || name == "auto" {
+        return None;
+    }
+    if !crate::settings::is_interface_name(name) {
+        refusals.push(format!(
+            "{INTERFACE}: {} is not a valid interface name; using the default interface",
+            shortened(name)
+        ));
+        return None;
+    }
+    Some(Interface::Named(name.into()))
+}
+
+/// The shared lease that an annotation names. A prefix keeps it apart from the leases of other programs.
+fn lease(text: &str, is_local: bool, namespace: &str, refusals: &mut Vec<String>) -> Option<ObjectName> {
+    if is_local {
+        let why = "the pods of Services that share a lease may be on different nodes";
+        refusals.push(format!("{LEASE} has no effect with externalTrafficPolicy Local: {why}"));
+        return None;
+    }
+    // Per-Service lease names contain no dot.
+    let name = format!("kubevip.{}", text.rsplit('/').next().unwrap_or_default());
+    if crate::settings::is_dns_subdomain(&name) {
+        return Some(ObjectName::new(namespace, &name));
+    }
+    refusals.push(format!("{LEASE}: {} is not a valid lease name; using the default lease", shortened(text)));
+    None
+}
+
+fn options(text: &str, refusals: &mut Vec<String>) -> Option<Attributes> {
+    // The errors quote input of any length.
+    let say = |wrong: &String| format!("{OPTIONS}: {}", wrong.chars().take(MAX_ERROR_CHARS).collect::<String>());
+    attributes(text).map_err(|wrong| refusals.extend(wrong.iter().take(MAX_ADDRESSES).map(say))).ok()
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,148 @@
+use super::*;
+use crate::settings::{Class, Election};
+
+fn config() -> ServicesConfig {
+    ServicesConfig {
+        namespace: None,
+        class: Class { name: "kube-vip.io/kube-vip-class".to_owned(), or_none: true },
+        election: Election::None,
+        leases_on_demand: false,
+        lease: None,
+        interface: Interface::Usual,
+        reads_endpoints: false,
+        closes_ports: false,
+        writes_status: true,
+        pool: None,
+        reserved: Vec::new(),
+    }
+}
+
+/// A Service by its JSON, as the API has it, with these annotations.
+fn service(spec: &str, status: &str, annotations: &[(&str, &str)]) -> Option<Wanted> {
+    let annotations = annotations.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
+    let object = Object {
+        name: "web".to_owned(),
+        namespace: "shop".to_owned(),
+        annotations,
+        spec: serde_json::from_str(spec).unwrap(),
+        status: serde_json::from_str(status).unwrap(),
+        ..Object::default()
+    };
+    read(&object, &config())
+}
+
+fn balanced(annotations: &[(&str, &str)]) -> Wanted {
+    service(r#"{"type": "LoadBalancer", "ipFamilies": ["IPv4"]}"#, "{}", annotations).unwrap()
+}
+
+fn of(wanted: Wanted) -> (Vec<String>, Origin) {
+    (wanted.addresses.iter().map(ToString::to_string).collect(), wanted.origin)
+}
+
+fn addresses(texts: &[&str], origin: Origin) -> (Vec<String>, Origin) {
+    (texts.iter().map(|text| (*text).to_owned()).collect(), origin)
+}
+
+#[test]
+fn the_annotation_counts_before_the_status_and_that_before_the_older_field() {
+    let (asked, has) = (r#"{"type": "LoadBalancer", "loadBalancerIP": "10.0.0.1"}"#, r#"{"type": "LoadBalancer"}"#);
+    let status = |ip: &str| format!(r#"{{"loadBalancer": {{"ingress": [{{"ip": "{ip}"}}]}}}}"#);
+    let annotation = [(ADDRESSES, "10.0.0.3, fd00::3")];
+    let all = |spec, status: &str, annotations| of(service(spec, status, annotations).unwrap());
+    assert_eq!(all(asked, &status("10.0.0.2"), &annotation), addresses(&["10.0.0.3", "fd00::3"], Origin::Words));
+    assert_eq!(all(asked, &status("10.0.0.2"), &[]), addresses(&["10.0.0.1"], Origin::Words));
+    assert_eq!(all(asked, &status("fd00::2"), &[]), addresses(&["10.0.0.1", "fd00::2"], Origin::Status));
+    assert_eq!(all(has, &status("10.0.0.2"), &[]), addresses(&["10.0.0.2"], Origin::Status));
+    assert_eq!(all(has, "{}", &[]), addresses(&[], Origin::None));
+    // What we wrote there goes with the words it was written for.
+    let ours =
+        r#"{"loadBalancer": {"ingress": [{"ip": "10.0.0.2"}]}, "conditions": [{"type": "vipcast.io/Assigned"}]}"#;
+    assert_eq!(all(has, ours, &[]), addresses(&[], Origin::None));
+}
+
+#[test]
+fn only_those_of_our_class_are_ours() {
+    let is_ours = |spec| service(spec, "{}", &[]).is_some();
+    assert!(is_ours(r#"{"type": "LoadBalancer", "loadBalancerClass": "kube-vip.io/kube-vip-class"}"#));
+    assert!(!is_ours(r#"{"type": "LoadBalancer", "loadBalancerClass": "metallb"}"#));
+    assert!(!is_ours(r#"{"type": "ClusterIP"}"#));
+    assert!(service(r#"{"type": "LoadBalancer"}"#, "{}", &[(IGNORE, "true")]).is_none());
+}
+
+#[test]
+fn who_is_deleted_or_left_alone_has_nothing_but_what_is_to_be_taken_back() {
+    let ours =
+        r#"{"loadBalancer": {"ingress": [{"ip": "10.0.0.2"}]}, "conditions": [{"type": "vipcast.io/Assigned"}]}"#;
+    let ignored = service(r#"{"type": "LoadBalancer"}"#, ours, &[(ADDRESSES, "10.0.0.2"), (IGNORE, "true")]);
+    let over = Wanted { origin: Origin::Over, is_assigned: true, ..Wanted::default() };
+    assert_eq!(ignored, Some(over.clone()));
+    let spec = serde_json::from_str(r#"{"type": "LoadBalancer", "loadBalancerIP": "10.0.0.2"}"#).unwrap();
+    let deleted = Object { spec, is_deleted: true, awaits_cleanup: true, ..Object::default() };
+    let expected = Wanted { is_assigned: false, awaits_cleanup: true, ..over };
+    assert_eq!(read(&deleted, &config()), Some(expected));
+}
+
+#[test]
+fn what_cannot_be_is_refused_by_name_and_the_rest_counts() {
+    let long = "x".repeat(200_000);
+    let words = format!("10.0.0.9,10.0.0.9,fd00::9,web.example.com,127.0.0.1,{long}");
+    let wanted = balanced(&[
+        (ADDRESSES, &words),
+        ("kube-vip.io/forwardUPNP", "true"),
+        (OPTIONS, "med=5;communty=65000:1"),
+        (INTERFACE, "a name that is none"),
+        (LEASE, "Not a name"),
+    ]);
+    let expected = [
+        "kube-vip.io/forwardUPNP has no effect: UPnP port forwarding is not supported".to_owned(),
+        "kube-vip.io/leaseName: \"Not a name\" is not a valid lease name; using the default lease".to_owned(),
+        "\"fd00::9\" is an IPv6 address, but spec.ipFamilies does not include that family".to_owned(),
+        "\"web.example.com\" is not an IP address; expected a value such as 10.0.0.40 or 2001:db8::40".to_owned(),
+        "\"127.0.0.1\" is a loopback address; expected a routable address".to_owned(),
+        format!("{:?}… is not an IP address; expected a value such as 10.0.0.40 or 2001:db8::40", &long[..64]),
+        "kube-vip.io/serviceInterface: \"a name that is none\" is not a valid interface name; using the default interface".to_owned(),
+        "vipcast.io/options: unknown key \"communty\"; did you mean community?".to_owned(),
+    ];
+    assert_eq!(wanted.refusals, expected);
+    assert_eq!(of(wanted), addresses(&["10.0.0.9"], Origin::Words));
+}
+
+#[test]
+fn who_is_served_where_its_pods_are_shares_no_lease() {
+    let local = r#"{"type": "LoadBalancer", "externalTrafficPolicy": "Local"}"#;
+    let wanted = service(local, "{}", &[(LEASE, "shared"), ("kube-vip.io/forwardUPNP", "false")]).unwrap();
+    let refused = "kube-vip.io/leaseName has no effect with externalTrafficPolicy Local: the pods of Services that share a \
+                   lease may be on different nodes";
+    assert_eq!((wanted.lease, wanted.refusals), (None, vec![refused.to_owned()]));
+}
+
+#[test]
+fn a_service_says_what_its_routes_carry() {
+    let attributes = balanced(&[(OPTIONS, "med=5; prepend=2")]).attributes.unwrap();
+    assert_eq!(attributes, Attributes { med: Some(5), prepend: Some(2), ..Attributes::default() });
+}
+
+#[test]
+fn what_is_asked_by_dhcp_has_the_address_that_it_got() {
+    let of = |annotations: &[(&str, &str)]| {
+        let wanted = balanced(annotations);
+        let addresses: Vec<String> = wanted.addresses.iter().map(ToString::to_string).collect();
+        (addresses.join(","), wanted.by_dhcp, wanted.refusals)
+    };
+    let by_dhcp = |host: &str, mac, known: Option<&str>| ByDhcp {
+        is_v6: false,
+        host: host.to_owned(),
+        mac,
+        known: known.map(|ip| ip.parse().unwrap()),
+    };
+    let any = (ADDRESSES, "0.0.0.0");
+    assert_eq!(of(&[any]), (String::new(), vec![by_dhcp("web", None, None)], vec![]));
+    let got = (LEASED[0], "10.0.0.7");
+    assert_eq!(of(&[any, got]), ("10.0.0.7".to_owned(), vec![by_dhcp("web", None, Some("10.0.0.7"))], vec![]));
+    // As kube-vip left it.
+    let theirs = [any, (REQUESTED, "fd00::8,10.0.0.8"), (HARDWARE, "00:00:6c:01:02:03"), (HOST_NAME, "shop")];
+    let mac = Some([0, 0, 0x6c, 1, 2, 3]);
+    assert_eq!(of(&theirs), (String::new(), vec![by_dhcp("shop", mac, Some("10.0.0.8"))], vec![]));
+    let wrong = "kube-vip.io/hwaddr: \"00:00\" is not a valid MAC address; using a generated one".to_owned();
+    assert_eq!(of(&[any, (HARDWARE, "00:00")]).2, [wrong]);
+}

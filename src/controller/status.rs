@@ -1,0 +1,273 @@
+//! Writes the load balancer status and the `vipHost` annotation of Services.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use k8s_openapi::jiff::Timestamp;
+use kube::Client;
+use kube::api::{Api, ApiResource, DynamicObject, PostParams};
+use serde_json::{Value, json};
+
+use super::objects::CLEANUP;
+use super::request::{ASSIGNED, HOST};
+use super::writer::{self, Reporting, Terms, Writer};
+use super::{Service, Verdict};
+use crate::base::clock::{Timer, now};
+use crate::base::time::{Instant, Said};
+use crate::base::vip::ObjectName;
+use crate::integrations::kube::{CallError, Refusal, Route};
+
+/// Maximum number of concurrent writes.
+const CONCURRENCY: usize = 8;
+/// Timeout of one write.
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// Minimum interval between identical writes, in case another controller reverts them.
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// Delay before a failed write is retried on another API server.
+const FAILOVER_DELAY: Duration = Duration::from_millis(500);
+/// Delay before a forbidden write is retried.
+const DENIED_FOR: Duration = Duration::from_secs(60);
+
+/// A pending write and its earliest time.
+struct Task {
+    at: Instant,
+    verdict: Verdict,
+    /// The node that alone has its addresses.
+    host: Option<String>,
+}
+
+/// The last write to each Service by UID, and when it may be repeated.
+type Written = BTreeMap<String, (Instant, Vec<IpAddr>, Option<String>)>;
+
+impl Writer {
+    /// Updates Service statuses until the process exits.
+    ///
+    /// # Errors
+    /// If a timer cannot be created.
+    pub async fn keep_statuses(self) -> io::Result<()> {
+        self.write_statuses(Reporting::default()).await
+    }
+
+    /// Like [`Self::keep_statuses`], also for the Services that placement gives to other nodes.
+    pub(super) async fn write_statuses(mut self, reporting: Reporting) -> io::Result<()> {
+        let mut idle: Vec<Route> = (0..CONCURRENCY).map(|_| self.api.route("status of Services")).collect();
+        let (mut busy, mut timer) = (FuturesUnordered::new(), Timer::new()?);
+        let (mut tasks, mut written) = (Vec::new(), Written::new());
+        let (mut terms, mut not_before, mut logged) = (Terms::new(), now(), Said::default());
+        let mut is_stale = true;
+        loop {
+            if is_stale {
+                terms = writer::terms(&self.facts.borrow());
+                written.retain(|_, (at, ..)| now() < *at);
+                tasks = self.tasks(&terms, &reporting, &written, &tasks);
+                is_stale = false;
+            }
+            while let Some(due) = tasks.iter().position(|task| task.at.max(not_before) <= now()) {
+                let Some(route) = idle.pop() else { break };
+                let Task { verdict, host, .. } = tasks.swap_remove(due);
+                written.insert(
+                    verdict.wanted.uid.clone(),
+                    (now() + RETRY_INTERVAL, verdict.addresses.clone(), host.clone()),
+                );
+                busy.push(write(route, verdict, host));
+            }
+            // An overdue write waits for an idle route.
+            let next = tasks.iter().map(|task| task.at.max(not_before)).min().filter(|_| !idle.is_empty());
+            tokio::select! {
+                Ok(()) = self.asked.changed() => is_stale = true,
+                Ok(_) = self.facts.wait_for(|facts| writer::terms(facts) != terms) => is_stale = true,
+                Some((route, (name, uid), outcome)) = busy.next() => {
+                    idle.push(route);
+                    if outcome.is_ok() {
+                        reporting.note_write();
+                    }
+                    if let Err(error) = outcome {
+                        match error {
+                            // A denial may concern one namespace, object or field, so other writes continue.
+                            CallError::Denied(_) => {
+                                written.entry(uid).and_modify(|(at, ..)| *at = now() + DENIED_FOR);
+                            }
+                            CallError::Failed(_) => {
+                                not_before = now() + FAILOVER_DELAY;
+                                written.remove(&uid);
+                            }
+                            CallError::Answer(_) => {}
+                        }
+                        let (is_late, why) = (matches!(error, CallError::Answer(Refusal::Conflict)), error.to_string());
+                        if !is_late && logged.is_news(now(), &why) {
+                            tracing::warn!(service = %name, reason = why, event = "service_status_failed", "failed to update the Service; retrying");
+                        }
+                        // A failed write produces no watch event, so schedule it again.
+                        is_stale = true;
+                    }
+                }
+                () = timer.until(next) => {}
+            }
+        }
+    }
+
+    /// The writes that this node is responsible for.
+    fn tasks(&mut self, terms: &Terms, reporting: &Reporting, written: &Written, before: &[Task]) -> Vec<Task> {
+        let before: BTreeMap<&str, Instant> =
+            before.iter().map(|task| (task.verdict.wanted.uid.as_str(), task.at)).collect();
+        self.asked.mark_unchanged();
+        let (asked, placements) = (self.asked.borrow(), reporting.placements());
+        let task = |verdict: &Verdict| {
+            let delay = self.delay(verdict, terms, placements.turn)?;
+            let (wanted, host) = (
+                &verdict.wanted,
+                match placements.services.get(&verdict.name) {
+                    Some(owner) => owner.as_ref().map(|(node, _)| node.to_string()),
+                    None => self.has(verdict, terms).then(|| self.node.clone()),
+                },
+            );
+            let is_host_wrong = host.is_some() && wanted.vip_host != host;
+            let is_wrong = verdict.is_status_wrong || is_host_wrong || verdict.awaits_cleanup;
+            let same = written.get(&wanted.uid).filter(|(_, those, by)| *those == verdict.addresses && *by == host);
+            let waits = before.get(wanted.uid.as_str()).copied();
+            let at = same.map(|(at, ..)| *at).or(waits).unwrap_or_else(|| now() + delay);
+            is_wrong.then(|| Task { at, verdict: verdict.clone(), host })
+        };
+        asked.verdicts.iter().filter_map(task).collect()
+    }
+
+    /// Whether this node alone has its addresses.
+    fn has(&self, verdict: &Verdict, terms: &Terms) -> bool {
+        verdict.is_here && matches!(terms.get(&verdict.nodes), Some(Some(_)))
+    }
+}
+
+/// An untyped Service API, which preserves unknown fields on update.
+fn dynamic_api(client: Client, namespace: &str) -> Api<DynamicObject> {
+    Api::namespaced_with(client, namespace, &ApiResource::erase::<Service>(&()))
+}
+
+/// Applies `change` to a Service if it still has this UID. Returns whether the Service was updated.
+pub(super) async fn revise(
+    route: &mut Route,
+    limit: Duration,
+    (object, uid): (&ObjectName, &str),
+    change: impl Fn(&mut DynamicObject) -> bool + Clone + Send + 'static,
+) -> Result<bool, CallError> {
+    let revised = route.call(limit, |client| {
+        let (object, uid, change) = (object.clone(), uid.to_owned(), change.clone());
+        async move {
+            let (namespace, name) = object.parts();
+            let api = dynamic_api(client, namespace);
+            let mut service = api.get(name).await?;
+            if service.metadata.uid.as_ref() != Some(&uid) || !change(&mut service) {
+                return Ok(false);
+            }
+            api.replace(name, &PostParams::default(), &service).await.map(|_| true)
+        }
+    });
+    match revised.await {
+        Err(CallError::Answer(Refusal::Doubled | Refusal::NotFound(_))) => Ok(false),
+        outcome => outcome,
+    }
+}
+
+/// `host`: the node that alone has its addresses.
+async fn write(
+    mut route: Route,
+    Verdict { name, wanted, addresses, is_status_wrong, awaits_cleanup, .. }: Verdict,
+    host: Option<String>,
+) -> (Route, (ObjectName, String), Result<(), CallError>) {
+    let written = route.call(REQUEST_TIMEOUT, |client| {
+        let (object, wanted, addresses, host) = (name.clone(), wanted.clone(), addresses.clone(), host.clone());
+        async move {
+            let (namespace, name) = object.parts();
+            let api = dynamic_api(client, namespace);
+            let mut service = api.get(name).await?;
+            if service.metadata.uid.as_ref() != Some(&wanted.uid) {
+                return Ok(());
+            }
+            if awaits_cleanup {
+                // Remove the finalizer of the cloud provider that vipcast replaces.
+                service.metadata.finalizers.get_or_insert_default().retain(|one| one != CLEANUP);
+                return api.replace(name, &PostParams::default(), &service).await.map(drop);
+            }
+            // The annotation does not carry over to a new address.
+            let is_moved = addresses.iter().any(|address| !wanted.ingress.contains(address));
+            let annotations = service.metadata.annotations.get_or_insert_default();
+            let before = annotations.get(HOST).cloned();
+            match host.or_else(|| before.clone().filter(|_| !is_moved)) {
+                Some(host) => annotations.insert(HOST.to_owned(), host),
+                None => annotations.remove(HOST),
+            };
+            let mut annotated = Ok(());
+            if annotations.get(HOST) != before.as_ref() {
+                match api.replace(name, &PostParams::default(), &service).await {
+                    // The status has a permission of its own.
+                    Err(kube::Error::Api(status)) if status.code == 403 => annotated = Err(kube::Error::Api(status)),
+                    result => service = result?,
+                }
+            }
+            // Another node may have been faster.
+            if is_status_wrong && !has_ingress(&service.data, &addresses) {
+                set_ingress(&mut service.data, &addresses);
+                api.replace_status(name, &PostParams::default(), &service).await?;
+            }
+            annotated
+        }
+    });
+    let outcome = match written.await {
+        // The Service was updated or deleted.
+        Ok(()) | Err(CallError::Answer(Refusal::Doubled | Refusal::NotFound(_))) => Ok(()),
+        Err(error) => Err(error),
+    };
+    (route, (name, wanted.uid.clone()), outcome)
+}
+
+/// Whether the status already has these addresses and the matching condition.
+fn has_ingress(service: &Value, addresses: &[IpAddr]) -> bool {
+    let list = |path| service.pointer(path).and_then(Value::as_array).into_iter().flatten();
+    let ingress = list("/status/loadBalancer/ingress").map(|one| one.get("ip").and_then(Value::as_str)?.parse().ok());
+    let is_assigned = list("/status/conditions").any(|one| one.get("type").is_some_and(|kind| kind == ASSIGNED));
+    ingress.eq(addresses.iter().copied().map(Some)) && is_assigned != addresses.is_empty()
+}
+
+/// Sets the ingress addresses, and the condition that marks them as written by vipcast.
+fn set_ingress(service: &mut Value, addresses: &[IpAddr]) {
+    let ingress: Vec<Value> = addresses.iter().map(|address| json!({"ip": address, "ipMode": "VIP"})).collect();
+    let conditions = service.pointer("/status/conditions").and_then(Value::as_array).cloned().unwrap_or_default();
+    let of_others =
+        conditions.into_iter().filter(|condition| condition.get("type").is_none_or(|kind| kind != ASSIGNED));
+    let ours = (!addresses.is_empty()).then(|| {
+        json!({
+            "type": ASSIGNED, "status": "True", "reason": "AsTheServiceSays", "lastTransitionTime": Timestamp::now(),
+            "message": "vipcast assigned the addresses that the Service requests",
+        })
+    });
+    let conditions: Vec<Value> = of_others.chain(ours).collect();
+    if let Some(service) = service.as_object_mut() {
+        service.insert("status".to_owned(), json!({"loadBalancer": {"ingress": ingress}, "conditions": conditions}));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_status_has_the_addresses_and_whose_word_they_are() {
+        let mut service = json!({"spec": {"type": "LoadBalancer"}, "status": {"conditions": [{"type": "other"}]}});
+        let address = "10.0.0.9".parse().unwrap();
+        assert!(!has_ingress(&service, &[address]) && has_ingress(&service, &[]));
+        set_ingress(&mut service, &[address]);
+        assert!(has_ingress(&service, &[address]) && !has_ingress(&service, &[]));
+        let ours = service.pointer("/status/conditions/1/type");
+        assert_eq!(ours, Some(&json!(ASSIGNED)));
+        assert_eq!(
+            service.pointer("/status/loadBalancer"),
+            Some(&json!({"ingress": [{"ip": "10.0.0.9", "ipMode": "VIP"}]}))
+        );
+        set_ingress(&mut service, &[]);
+        let empty = json!({"loadBalancer": {"ingress": []}, "conditions": [{"type": "other"}]});
+        assert_eq!(service.get("status"), Some(&empty));
+    }
+}

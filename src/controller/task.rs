@@ -1,0 +1,302 @@
+//! Starts the tasks of the Service controller and supplies them with the state of this host.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+
+use crate::announcer::State;
+use crate::base::clock::{now, sleep_until};
+use crate::base::publish;
+use crate::base::tasks::Tasks;
+use crate::base::time::Instant;
+use crate::base::vip::{Condition, Facts, Fitness, Nodes, ObjectName};
+use crate::controller::demand::Reconciled;
+use crate::controller::effects::{Effects, Reporter};
+use crate::controller::follow::reconcile;
+use crate::controller::ipam::pool::Pool;
+use crate::controller::ownership::Ownership;
+use crate::controller::writer::Reporting;
+use crate::controller::{
+    Asked, Assigner, Host, Leaser, Whose, Writer, egress, firewall, flush, follow_pool, owners, vlan,
+};
+use crate::host::net::{Link, gateways};
+use crate::integrations::kube::Endpoints;
+use crate::integrations::kube::context::Kubernetes;
+use crate::integrations::kube::nodes::{NodeAddresses, NodeWatch};
+use crate::ownership::election::Neighbour;
+use crate::ownership::election::groups::Leases;
+use crate::ownership::election::store::SharedStore;
+use crate::ownership::election::store::kubernetes::KubernetesStore;
+use crate::ownership::election::store::owned::{OwnedStore, Owners};
+use crate::ownership::node_state::{NodeState, page_at};
+use crate::ownership::placement::{Channels, Placements, Setup};
+use crate::protocols::bgp::PeerHost;
+use crate::settings::options::SERVICES_LEASE;
+use crate::settings::{Config, Features, LeaseConfig, Register, ServicesConfig};
+
+/// Interval between reads of the default routes.
+const GATEWAY_POLL_INTERVAL: Duration = Duration::from_secs(60);
+/// An address conflict that lasts this long is not caused by a handover.
+const CONFLICT_GRACE: Duration = Duration::from_secs(5);
+
+/// The outputs of the Service controller.
+pub(crate) struct Services {
+    pub(crate) asked: watch::Receiver<Arc<Asked>>,
+    pub(crate) placements: watch::Receiver<Arc<Placements>>,
+    pub(crate) effects: watch::Receiver<Effects>,
+    /// The leases that Services need.
+    pub(crate) leases: watch::Receiver<Leases>,
+    /// The other nodes, if no election reports them.
+    pub(crate) neighbours: Option<watch::Receiver<Vec<Neighbour>>>,
+    /// Placement, which starts after the elections. It adds the claims of Services to the facts.
+    pub(crate) placement: Option<Setup>,
+    /// The owners of this node's Leases and of per-Service leases.
+    owners: watch::Receiver<Owners>,
+}
+
+impl Services {
+    /// Makes `store` set owner references if it is the Kubernetes API.
+    pub(crate) fn with_owners(&self, config: &Config, store: SharedStore) -> SharedStore {
+        match config.register == Register::Kubernetes && self.placement.is_some() {
+            true => Arc::new(OwnedStore::new(store.session("lease"), self.owners.clone())),
+            false => store,
+        }
+    }
+}
+
+/// Starts the controller if Services are enabled. `interface` is the default interface.
+pub(crate) fn start(
+    tasks: &mut Tasks,
+    (config, features): (&Config, &Features),
+    kubernetes: Option<&Kubernetes>,
+    nodes: &NodeWatch,
+    facts: &watch::Sender<Facts>,
+    node_state: &NodeState,
+    interface: &str,
+) -> Services {
+    let initial =
+        Arc::new(Asked { is_incomplete: config.services.is_some() && kubernetes.is_some(), ..Asked::default() });
+    let (asked, placements, leases) =
+        (watch::Sender::new(initial.clone()), watch::Sender::default(), watch::Sender::default());
+    let (owners, owners_rx) = watch::channel(Owners::new());
+    let effects = watch::Sender::new(Effects::default());
+    let mut outputs = Services {
+        effects: effects.subscribe(),
+        asked: asked.subscribe(),
+        placements: placements.subscribe(),
+        leases: leases.subscribe(),
+        neighbours: None,
+        placement: None,
+        owners: owners_rx,
+    };
+    let (Some(services), Some(Kubernetes { api, notices })) = (&config.services, kubernetes.cloned()) else {
+        return outputs;
+    };
+    let (host, host_rx) = watch::channel(Host::default());
+    let is_elected = config.election.is_some() || services.lease.is_some();
+    outputs.neighbours = (!is_elected).then(|| neighbours(config, nodes.addresses(&api)));
+    let sources = (nodes.addresses(&api), outputs.placements.clone());
+    tasks.spawn(
+        "host address watch",
+        watch_host(config.node_name.clone(), api.clone(), sources, node_state.clone(), host),
+    );
+    let pool = services.pool.as_ref().map(|name| {
+        let (pool, pool_rx) = watch::channel(Pool::default());
+        tasks.spawn("address pool watch", follow_pool(name.clone(), api.clone(), pool));
+        pool_rx
+    });
+    let (reconciled_tx, reconciled) = watch::channel(Arc::new(Reconciled { asked: initial, ..Reconciled::default() }));
+    let (cache, links) = (cache(config, features, services), node_state.links.clone());
+    tasks.spawn(
+        "Service watch",
+        reconcile(cache, (services.clone(), api.clone()), host_rx, links, pool.clone(), reconciled_tx),
+    );
+
+    if services.closes_ports {
+        let filter = firewall::guard(outputs.asked.clone(), reconciled.clone(), node_state.served.clone());
+        tasks.spawn("Service firewall", filter);
+    }
+    let ownership = Ownership::new(&config.node_name, &reconciled, &outputs.placements, node_state);
+    let reporter = Reporter::new(config.node_name.clone(), effects, notices.clone());
+    fulfil_needs(tasks, (features, services), (nodes, &api), node_state, (ownership, reporter));
+
+    let inventory = nodes.inventory(&api);
+    let store = Arc::new(OwnedStore::new(Box::new(KubernetesStore::new(api.clone())), outputs.owners.clone()));
+    let lease = services.lease.clone().or_else(|| features.services_lease.clone()).unwrap_or_else(default_lease);
+    let channels =
+        Channels { reconciled, inventory: inventory.clone(), asked, placements, leases, facts: facts.clone() };
+    let setup = Setup::new((config, features, services), &lease, interface, (store, channels, node_state.clone()));
+    tasks.spawn(
+        "Lease owners",
+        owners::follow(config, setup.member_lease(), (inventory, outputs.asked.clone()), owners),
+    );
+    outputs.placement = Some(setup);
+
+    let writer =
+        Writer { api, node: config.node_name.clone(), asked: outputs.asked.clone(), facts: facts.subscribe(), notices };
+    write(tasks, services, (pool, interface), writer, &outputs.placements);
+    outputs
+}
+
+/// Starts the tasks for egress, conntrack flushes and VLANs. They sleep until a Service requests one.
+fn fulfil_needs(
+    tasks: &mut Tasks,
+    (features, services): (&Features, &ServicesConfig),
+    (nodes, api): (&NodeWatch, &Endpoints),
+    NodeState { links, .. }: &NodeState,
+    (ownership, reporter): (Ownership, Reporter),
+) {
+    let selection = ObjectName::new(services.namespace.as_deref().unwrap_or_default(), &services.class.name);
+    tasks.spawn("VLANs", vlan::task::run(selection.hash_with(""), ownership.clone(), links.clone(), reporter.clone()));
+    tasks.spawn("conntrack flush", flush::task::run(ownership.clone(), reporter.clone()));
+    let (config, inventory, nodes) = (features.egress.clone(), nodes.inventory(api), nodes.addresses(api));
+    tasks.spawn(
+        "egress",
+        egress::task::Task { config, ownership, nodes, inventory, links: links.clone(), reporter }.run(),
+    );
+}
+
+/// An empty cache with the optional features applied.
+fn cache(config: &Config, features: &Features, services: &ServicesConfig) -> super::Services {
+    let mut cache = super::Services::new(services.clone());
+    cache.selects_interface = features.selects_interface;
+    let ports = config.balancers.iter().map(|balancer| balancer.port).chain([config.api_port]);
+    cache.admission.control_plane_ports = features.shares_control_plane_vip.then(|| ports.collect());
+    cache
+}
+
+/// Names the member Leases if the lease settings are unused and invalid.
+fn default_lease() -> LeaseConfig {
+    let [duration, renew_deadline, retry_period] = [5, 3, 1].map(Duration::from_secs);
+    let (name, namespace) = (SERVICES_LEASE.default.to_owned(), "kube-system".to_owned());
+    LeaseConfig { name, namespace, duration, renew_deadline, retry_period }
+}
+
+/// Starts the tasks that write addresses, statuses and Events.
+fn write(
+    tasks: &mut Tasks,
+    services: &ServicesConfig,
+    (pool, interface): (Option<watch::Receiver<Pool>>, &str),
+    writer: Writer,
+    placements: &watch::Receiver<Arc<Placements>>,
+) {
+    let nodes = services.for_all().map_or(Nodes::All, |lease| Nodes::Holder(lease.lease()));
+    tasks.spawn("Service DHCP client", Leaser { nodes, interface: interface.into(), writer: writer.clone() }.run());
+    let duty = Reporting::new(placements.clone());
+    tasks.spawn("Service Event recorder", writer.clone().record_events(duty.clone()));
+    if let (Some(pool), Some(lease)) = (pool, &services.lease) {
+        let assigner = Assigner {
+            lease: lease.lease(),
+            config: services.clone(),
+            pool,
+            writer: writer.clone(),
+            refused: BTreeMap::new(),
+        };
+        tasks.spawn("IP allocator", assigner.run());
+    }
+    if services.writes_status {
+        tasks.spawn("Service status writer", writer.write_statuses(duty));
+    }
+}
+
+/// The other nodes with their status page URLs, assuming that they use the same port as this node.
+fn neighbours(config: &Config, mut nodes: watch::Receiver<NodeAddresses>) -> watch::Receiver<Vec<Neighbour>> {
+    let (neighbours, neighbours_rx) = watch::channel(Vec::new());
+    let (own, port) =
+        (config.node_name.clone(), config.http.filter(|http| !http.ip().is_loopback()).map(|http| http.port()));
+    let of = move |(node, addresses): (String, Vec<IpAddr>)| {
+        let reason = "leader election is disabled; see the node's status page".to_owned();
+        let page = addresses.first().zip(port).map(|(ip, port)| page_at(SocketAddr::new(*ip, port)));
+        Neighbour { node, condition: Condition { fitness: Fitness::Unknown, reason, ..Condition::default() }, page }
+    };
+    tokio::spawn(async move {
+        while nodes.changed().await.is_ok() {
+            let others = nodes.borrow_and_update().clone().unwrap_or_default();
+            publish::set(&neighbours, others.into_iter().filter(|(node, _)| *node != own).map(&of).collect());
+        }
+    });
+    neighbours_rx
+}
+
+/// Publishes the host state, including the addresses that Services must not use.
+async fn watch_host(
+    node: String,
+    mut api: Endpoints,
+    (mut nodes, mut placements): (watch::Receiver<NodeAddresses>, watch::Receiver<Arc<Placements>>),
+    NodeState { mut links, mut served, vips: mut own, mut peers, .. }: NodeState,
+    host: watch::Sender<Host>,
+) {
+    let (mut routes, mut poll_at, mut since) = (BTreeSet::new(), now(), BTreeMap::new());
+    loop {
+        if now() >= poll_at {
+            // If the gateways cannot be read, they are not reserved.
+            routes = gateways().await.unwrap_or_default();
+            poll_at = now() + GATEWAY_POLL_INTERVAL;
+        }
+        let (addresses, floating, interfaces) = {
+            let links = links.borrow_and_update();
+            let names = links.values().flat_map(Link::names).cloned().collect();
+            (links.values().flat_map(Link::own).collect(), links.values().flat_map(Link::floating).collect(), names)
+        };
+        let remote = placements.borrow_and_update().conflicts.clone();
+        let (bound, answered_elsewhere) = bindings_and_conflicts(&served.borrow_and_update(), remote, &mut since);
+        let next = since.values().map(|since| *since + CONFLICT_GRACE).filter(|at| *at > now()).min();
+        let peers_now: BTreeSet<PeerHost> = peers.borrow_and_update().keys().map(|key| key.host.clone()).collect();
+        let routers = peers_now.iter().filter_map(PeerHost::address);
+        let vips = own.borrow_and_update().clone().into_iter().map(|vip| (vip, Whose::ControlPlane));
+        let routers = routers.chain(routes.iter().copied()).map(|router| (router, Whose::Router));
+        // A namespaced endpoint watch does not include the API servers.
+        let servers = api.servers().into_iter().filter_map(|server| server.parse().ok());
+        let servers = servers.map(|server: SocketAddr| (server.ip(), Whose::ApiServer));
+        let reserved = servers.chain(routers).chain(vips).collect();
+        let all = Host {
+            node: node.clone(),
+            addresses,
+            floating,
+            bound,
+            peers: peers_now,
+            interfaces,
+            reserved,
+            nodes: nodes.borrow_and_update().as_ref().map(|nodes| nodes.values().flatten().copied().collect()),
+            answered_elsewhere,
+        };
+        publish::set(&host, all);
+        let more = tokio::select! {
+            more = links.changed() => {
+                poll_at = now();
+                more
+            }
+            more = served.changed() => more,
+            more = nodes.changed() => more,
+            more = placements.changed() => more,
+            more = own.changed() => more,
+            more = peers.changed() => more,
+            more = api.changed() => more,
+            () = sleep_until(next.map_or(poll_at, |next| next.min(poll_at))) => Ok(()),
+        };
+        if more.is_err() {
+            return;
+        }
+    }
+}
+
+/// Returns the bound addresses and the lasting address conflicts. `all` holds the conflicts that other nodes have
+/// detected, and `since` tracks when each conflict began.
+fn bindings_and_conflicts(
+    served: &State,
+    mut all: BTreeMap<IpAddr, String>,
+    since: &mut BTreeMap<IpAddr, Instant>,
+) -> (BTreeSet<IpAddr>, BTreeMap<IpAddr, String>) {
+    let local = served.failures.iter().filter(|(_, why)| why.is_everywhere);
+    all.extend(local.map(|(vip, why)| (vip.address(), format!("failed to {why}"))));
+    since.retain(|address, _| all.contains_key(address));
+    for address in all.keys() {
+        since.entry(*address).or_insert_with(now);
+    }
+    let is_so = |address: &IpAddr| since.get(address).is_some_and(|since| now() >= *since + CONFLICT_GRACE);
+    let elsewhere = all.into_iter().filter(|(address, _)| is_so(address)).collect();
+    (served.bound.iter().map(|vip| vip.address()).collect(), elsewhere)
+}

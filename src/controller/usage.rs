@@ -1,0 +1,50 @@
+//! Which optional features the existing Services use, for `vipcast check`.
+
+use std::collections::BTreeSet;
+
+use kube::Client;
+use kube::api::{Api, ListParams};
+
+use super::egress::{ALL_NODES, EGRESS};
+use super::flush::FLUSH;
+use super::vlan::VLAN;
+use super::{Host, Service, Services, object};
+use crate::settings::ServicesConfig;
+
+#[derive(Debug)]
+pub(crate) struct Usage {
+    pub(crate) has_egress: bool,
+    /// Whether any Service forwards pods on other nodes.
+    pub(crate) forwards: bool,
+    pub(crate) has_flush: bool,
+    /// The name and the parent of each VLAN interface.
+    pub(crate) vlans: Vec<(String, String)>,
+    pub(crate) names: Vec<String>,
+    /// The errors in the annotations of these features.
+    pub(crate) warnings: Vec<String>,
+}
+
+impl Usage {
+    pub(crate) async fn list(config: &ServicesConfig, client: Client) -> kube::Result<Self> {
+        let api: Api<Service> = match &config.namespace {
+            Some(namespace) => Api::namespaced(client, namespace),
+            None => Api::all(client),
+        };
+        let mut services = Services::new(config.clone());
+        services.replace(api.list(&ListParams::default()).await?.into_iter().map(object));
+        services.replace_endpoints(std::iter::empty());
+        let all = services.reconcile(&Host { nodes: Some(BTreeSet::new()), ..Host::default() });
+        let is_relevant = |text: &&String| [EGRESS, ALL_NODES, FLUSH, VLAN].iter().any(|key| text.starts_with(key));
+        let warnings = all.asked.verdicts.iter().flat_map(|verdict| {
+            verdict.refusals.iter().filter(is_relevant).map(|text| format!("{}: {text}", verdict.name))
+        });
+        Ok(Self {
+            has_egress: !all.needs.egress.is_empty(),
+            forwards: all.needs.egress.iter().any(|one| one.request.covers_all_nodes),
+            has_flush: !all.needs.flushes.is_empty(),
+            vlans: all.needs.vlans.iter().map(|(vlan, _)| (vlan.name().to_string(), vlan.parent.clone())).collect(),
+            names: services.names.all(),
+            warnings: warnings.collect(),
+        })
+    }
+}

@@ -1,0 +1,55 @@
+//! `kube-vip.io/serviceVLAN`: the 802.1Q interface on which a Service's addresses are bound.
+
+#[cfg(feature = "daemon")]
+pub(super) mod task;
+
+use std::sync::Arc;
+
+use super::annotations::Annotations;
+use crate::settings::is_interface_name;
+
+pub(super) const VLAN: &str = "kube-vip.io/serviceVLAN";
+/// The maximum number of VLANs. A node's placement profile lists at most 64 interfaces.
+pub(super) const MAX_VLANS: usize = 32;
+/// The kernel's limit.
+const MAX_NAME_LENGTH: usize = 15;
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Vlan {
+    pub(super) parent: String,
+    tag: u16,
+}
+
+impl Vlan {
+    /// `None` without the annotation. An invalid one keeps the `previous` VLAN.
+    pub(super) fn read(annotations: &mut Annotations<'_>, previous: Option<Self>) -> Option<Self> {
+        let text = Some(annotations.text(VLAN)).filter(|text| !text.is_empty())?;
+        let expected = "PARENT.TAG such as eth0.100, with a tag from 1 to 4094 and at most 15 characters";
+        Self::parse(text).or_else(|| annotations.invalid(VLAN, text, expected)).or(previous)
+    }
+
+    fn parse(text: &str) -> Option<Self> {
+        let (parent, tag) = text.split_once('.')?;
+        let vlan = Self { parent: parent.to_owned(), tag: tag.parse().ok().filter(|tag| (1..=4094).contains(tag))? };
+        // The kernel treats a percent sign in a name as a template.
+        let is_valid = is_interface_name(parent) && !parent.contains('%') && text.len() <= MAX_NAME_LENGTH;
+        (is_valid && *vlan.name() == *text).then_some(vlan)
+    }
+
+    pub(super) fn name(&self) -> Arc<str> {
+        format!("{}.{}", self.parent, self.tag).into()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_parent_and_a_valid_tag_name_a_vlan() {
+        assert_eq!(Vlan::parse("enp129s0f1.4094"), Some(Vlan { parent: "enp129s0f1".to_owned(), tag: 4094 }));
+        for text in ["eth0", "eth0.0", "eth0.4095", "eth0.1.2", ".7", "eth0.+7", "a b.7", "e%d.7", "enp129s0f10.4094"] {
+            assert_eq!(Vlan::parse(text), None, "{text}");
+        }
+    }
+}

@@ -1,0 +1,389 @@
+//! The composition root: starts the components, connects their `watch` channels, and shuts them down.
+
+mod rlimit;
+mod shutdown;
+mod systemd;
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv4Addr};
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::TryFutureExt as _;
+use tokio::sync::watch;
+
+use crate::announcer::backends::{self, Media};
+use crate::announcer::return_path;
+use crate::announcer::{Announcer, Moves, State, restart, speaker};
+use crate::base::clock::now;
+use crate::base::memory;
+use crate::base::tasks::Tasks;
+use crate::base::time::Until;
+use crate::base::vip::{Facts, Mandate, Vip};
+use crate::controller;
+use crate::daemon::balance;
+use crate::daemon::control::endpoints::answer;
+use crate::daemon::control::running::StatusSource;
+use crate::daemon::control::starting::WaitingNode;
+use crate::daemon::hooks;
+use crate::daemon::http::{self, Alive};
+use crate::daemon::reload::Remake;
+use crate::daemon::reload::{self, Loaded, Reloader, passwords, startup};
+use crate::daemon::shutdown::{SignalStream, Signals};
+use crate::daemon::status::kube_events::EventRecorder;
+use crate::daemon::status::snapshot::Sources;
+use crate::daemon::status::{history, node_labels};
+use crate::host::listen::everywhere;
+use crate::host::net::{Addresses, Identity, Links, removals, router_id};
+use crate::integrations::kube::context::Kubernetes;
+use crate::integrations::kube::nodes::NodeWatch;
+use crate::integrations::provider::{self, Reported};
+use crate::ownership::claims;
+use crate::ownership::drain::{self, Switch, cordon};
+use crate::ownership::election::groups::Standing;
+use crate::ownership::election::store;
+use crate::ownership::health;
+use crate::ownership::liveness;
+use crate::ownership::node_state::NodeState;
+use crate::protocols::bgp::{Speaker, SpeakerHandle};
+use crate::settings::{Config, Election, Features, PeerSettings, Register};
+use shutdown::{LastSteps, Node, SPEAKER};
+
+/// The time from readiness until the memory that startup needed is released.
+const STARTUP: Duration = Duration::from_secs(3);
+
+/// Why the daemon could not start, or had to stop.
+#[derive(Debug, thiserror::Error)]
+enum Error {
+    #[error("failed to {0}")]
+    Net(#[from] crate::host::net::Error),
+    #[error("failed to start the BGP speaker: {0}")]
+    Bgp(#[from] crate::protocols::bgp::Error),
+    #[error("failed to start: {0}")]
+    Io(#[from] std::io::Error),
+    #[error(
+        "failed to find a router ID: this host has neither an IPv4 nor a global IPv6 address besides the VIPs; \
+         set --bgpRouterID (bgp_routerid)"
+    )]
+    NoRouterId,
+    #[error("failed to find a router ID: bgp_routerinterface {name:?} has no IPv4 address; set bgp_routerid")]
+    NoRouterInterface { name: String },
+    #[error("failed to detect the LAN interface: this host has no default route; set --interface (vip_interface)")]
+    NoLan,
+    #[error("failed to {0}")]
+    Register(String),
+    #[error(transparent)]
+    Task(#[from] crate::base::tasks::Error),
+}
+
+/// Runs the daemon until a signal stops it. `remake` rebuilds the configuration on reload.
+#[must_use]
+pub fn run(config: Config, remake: Remake) -> ExitCode {
+    // The image runs the binary as /kube-vip. Set the name by which `ps` and `vipcast check` identify the process.
+    let _ = rustix::thread::set_name(c"vipcast");
+    rlimit::raise();
+    // With two workers, routes can still be withdrawn if one hangs. If both hang, the watchdog thread closes the
+    // sessions.
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
+    let result = runtime.map_err(Error::Io).and_then(|runtime| {
+        let result = runtime.block_on(daemon(config, remake));
+        runtime.shutdown_background();
+        result
+    });
+    match result {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            tracing::error!(event = "fatal", "{error}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+async fn daemon(config: Config, mut remake: Remake) -> Result<(), Error> {
+    let mut signals = Signals::new()?;
+    let hang_ups = SignalStream::to_reload()?;
+    let mut tasks = Tasks::default();
+    if let Some(port) = config.health_port {
+        tasks.spawn("/healthz", http::serve(everywhere(port), "--healthCheckPort", Arc::new(Alive)));
+    }
+    let vips = watch::Sender::new(config.vip_addresses());
+    let (nodes, node_watch) = NodeWatch::new(config.node_name.clone());
+    tasks.spawn("Node watch", node_watch);
+    let mut node = tokio::select! {
+        begun = async {
+            let (config, reported) = learn(config, &mut remake, vips.subscribe(), &nodes, &mut tasks).await;
+            let features = remake.features().clone();
+            build(config, &features, Source { remake, reported, hang_ups, vips }, &nodes, &mut tasks).await
+        } => begun?,
+        signal = signals.next() => {
+            tracing::info!(signal, event = "shutdown_before_start", "shutting down before startup completed");
+            systemd::stopping();
+            tasks.end().await;
+            return Ok(());
+        }
+    };
+    systemd::ready(&mut tasks);
+    tokio::spawn(async {
+        tokio::time::sleep(STARTUP).await;
+        memory::release();
+    });
+    let ended = tokio::select! {
+        signal = signals.next() => {
+            tracing::info!(signal, event = "shutdown_started", "shutting down gracefully; a second signal forces an immediate exit");
+            Ok(())
+        }
+        error = tasks.ended() => {
+            tracing::error!(event = "task_failed", "{error}");
+            Err(error.into())
+        }
+        () = crate::daemon::shutdown::hang_on_demand() => Ok(()),
+        () = die_as_holder(node.facts.subscribe()) => Ok(()),
+    };
+    systemd::stopping();
+    tokio::spawn(signals.exit_at_next());
+    let return_path = node.return_path.take();
+    node.drain(&mut tasks).await;
+    if let Some(return_path) = return_path {
+        return_path.remove().await;
+    }
+    tasks.end().await;
+    tracing::info!(event = "shutdown_complete", "shutdown complete");
+    ended
+}
+
+/// Waits for providers to complete the initial configuration, and returns it with a channel of their updates. Meanwhile
+/// the control socket reports what is missing.
+async fn learn(
+    config: Config,
+    remake: &mut Remake,
+    vips: watch::Receiver<Vec<IpAddr>>,
+    nodes: &NodeWatch,
+    tasks: &mut Tasks,
+) -> (Config, watch::Receiver<Reported>) {
+    let (providers, mut reported) = provider::watch_with(&config, vips, nodes);
+    if !config.is_learned() {
+        return (config, reported);
+    }
+    tasks.spawn("configuration providers", providers);
+    let (lacks, lacks_rx) = watch::channel(String::new());
+    let answers = answer(&config, Arc::new(WaitingNode::new(&config, lacks_rx)));
+    let config = tokio::select! {
+        config = startup::complete(remake, &mut reported, &lacks) => config,
+        never = answers => match never {},
+    };
+    (config, reported)
+}
+
+/// Fault injection for test builds: once armed, exits as soon as this node is the leader.
+async fn die_as_holder(mut facts: watch::Receiver<Facts>) {
+    crate::daemon::shutdown::death_on_demand().await;
+    let leads = |mandate: &Mandate| matches!(mandate, Mandate::Speak { term: Some(_), .. });
+    let _ = facts.wait_for(|facts| facts.mandates.values().any(leads)).await;
+    crate::daemon::shutdown::die()
+}
+
+/// Logs a one-line summary of the configuration.
+fn log_start(config: &Config, interface: &str, router_id: Ipv4Addr) {
+    let list = |items: Vec<String>| items.join(",");
+    let election = match &config.election {
+        Some(lease) => match &config.register {
+            Register::Kubernetes => format!("lease {}", lease.lease()),
+            Register::Etcd(_) => format!("lease {} in etcd", lease.lease()),
+            Register::Members(members) => format!("a majority of {} members", members.others.len() + 1),
+        },
+        None => "none: every node announces".to_owned(),
+    };
+    let services = config.services.as_ref().map(|services| match (&services.election, &services.lease) {
+        (Election::One, Some(lease)) => format!("by the holder of {}", lease.lease()),
+        (Election::Each, Some(_)) => "spread over the nodes".to_owned(),
+        _ => "by every node".to_owned(),
+    });
+    let bgp = config.bgp.is_on.then_some(&config.bgp);
+    tracing::info!(
+        version = env!("CARGO_PKG_VERSION"),
+        node = config.node_name,
+        vips = list(config.vips.iter().map(ToString::to_string).collect()),
+        interface,
+        arp = config.arp.is_some().then_some("on"),
+        table = config.table.as_ref().map(|table| table.id),
+        local_as = bgp.map(|bgp| bgp.local_as),
+        router_id = bgp.map(|_| tracing::field::display(router_id)),
+        peers = bgp.map(|bgp| list(bgp.peers.iter().map(PeerSettings::name).collect())),
+        election = (!config.vips.is_empty()).then_some(election),
+        services,
+        health_check = config.health.as_ref().map_or_else(|| "off".to_owned(), |check| check.target.url()),
+        event = "starting",
+        "starting"
+    );
+}
+
+/// The inputs of a configuration reload.
+struct Source {
+    remake: Remake,
+    reported: watch::Receiver<Reported>,
+    hang_ups: SignalStream,
+    /// Publishes the VIPs to clients that must not connect through them.
+    vips: watch::Sender<Vec<IpAddr>>,
+}
+
+/// The IPv4 address of an interface that the configuration names for our BGP Identifier.
+async fn router_interface(addresses: &Addresses, name: &str, vips: &[IpAddr]) -> Result<Ipv4Addr, Error> {
+    let found = addresses.ipv4_of(name, vips).await?;
+    found.ok_or_else(|| Error::NoRouterInterface { name: name.to_owned() })
+}
+
+/// Handles to the announcer and its backends.
+struct Outlet {
+    /// Our BGP Identifier.
+    id: Ipv4Addr,
+    /// Where virtual IPs are bound.
+    interface: String,
+    speaker: SpeakerHandle,
+    links: watch::Receiver<Links>,
+    served: watch::Receiver<State>,
+    moves: Option<watch::Receiver<Moves>>,
+    /// Whether no earlier process left a virtual IP bound.
+    is_clean: bool,
+    /// Until when a lease was fenced, so that unbinding does not reset connections at once.
+    fenced: watch::Sender<Option<Until>>,
+}
+
+/// Starts the tasks that bind and announce VIPs according to `facts`.
+async fn announce(
+    tasks: &mut Tasks,
+    config: &Config,
+    features: &Features,
+    vips: &[IpAddr],
+    facts: watch::Receiver<Facts>,
+) -> Result<Outlet, Error> {
+    let addresses = backends::addresses(config).await?;
+    if config.arp.is_some() && config.interface.is_none() && addresses.interface() == "lo" {
+        return Err(Error::NoLan);
+    }
+    let leftover: BTreeSet<Vip> =
+        addresses.leftovers(&vips.iter().copied().collect()).await?.into_iter().map(Vip::new).collect();
+    let (is_clean, fenced) = (leftover.is_empty(), addresses.fenced());
+    let id = identify(config, &addresses, vips).await?;
+    let interface = addresses.interface().to_owned();
+    log_start(config, &interface, id);
+    let (speaker, handle) = Speaker::new(speaker::settings(config, id))?;
+    let (links, own) = speaker::watch_links(tasks).await;
+    let Media { medium, routes, moves } =
+        backends::all(tasks, config, features, &addresses, &handle, links.clone(), facts.clone())?;
+    let gives_way = config.arp.as_ref().is_some_and(|arp| !arp.take_address);
+    let (announcer, served) = Announcer::new(addresses, (leftover, gives_way), facts.clone(), medium, removals()?);
+    let speaker = restart::enable(tasks, speaker, features.graceful_restart, (&facts, &served, &routes));
+    tasks.spawn("announcer", announcer.run());
+    tasks.spawn(SPEAKER, speaker.run(routes, own).map_err(std::io::Error::other));
+    if let Some(lease) = config.election.clone() {
+        tasks.spawn("hold time check", speaker::warn_of_long_holds(handle.status(), lease, config));
+    }
+    Ok(Outlet { id, interface, speaker: handle, links, served, moves, is_clean, fenced })
+}
+
+/// The initial facts, before any Service has been listed.
+fn first_facts(config: &Config) -> Facts {
+    let is_incomplete = config.services.is_some();
+    Facts { claims: claims::of_control_plane(config), is_incomplete, ..Facts::default() }
+}
+
+/// Builds all parts and starts them.
+async fn build(
+    config: Config,
+    features: &Features,
+    Source { remake, reported, hang_ups, vips: vips_tx }: Source,
+    nodes: &NodeWatch,
+    tasks: &mut Tasks,
+) -> Result<Node, Error> {
+    vips_tx.send_replace(config.vip_addresses());
+    let (facts, facts_rx) = watch::channel(first_facts(&config));
+    let Outlet { id, interface, speaker: handle, links, served, moves, is_clean, fenced } =
+        announce(tasks, &config, features, &config.vip_addresses(), facts_rx).await?;
+    let current = watch::Sender::new(config.clone());
+    tasks.spawn("password file watcher", passwords::follow(current.subscribe(), handle.clone()));
+    let switch = Switch::new(config.control_socket.as_deref());
+    let drained = watch::Sender::new(switch.drains().borrow().is_carried_out);
+    let kubernetes = Kubernetes::connect(tasks, &config, vips_tx.subscribe());
+    let node_state = NodeState {
+        liveness: liveness::start(tasks, (&config, features), &interface, (links.clone(), handle.status()), fenced),
+        facts: facts.subscribe(),
+        served: served.clone(),
+        links,
+        peers: handle.status(),
+        vips: vips_tx.subscribe(),
+        drained: drained.subscribe(),
+    };
+    let (settings, api) = ((&config, features), kubernetes.as_ref());
+    let services = controller::task::start(tasks, settings, api, nodes, &facts, &node_state, &interface);
+    let return_path = features
+        .symmetric_return_path
+        .then(|| return_path::start(tasks, &node_state, &interface, features.egress.fwmark_mask));
+    let conditions = health::monitor::watch(tasks, &config, services.asked.clone(), &node_state, &interface);
+    tasks.spawn("draining", drain::carry_out(switch.drains(), handle.clone(), drained.clone()));
+    let (register, member) = store::open(tasks, &config, api, &node_state.vips, is_clean).map_err(Error::Register)?;
+    cordon::watch(tasks, &config, api, nodes, switch.drains());
+    let unlabelled = node_labels::watch(tasks, &config, api, &node_state, services.asked.clone());
+    let store = register.map(|store| services.with_owners(&config, store));
+    let standing = Standing::begin(tasks, settings, &facts, store, services.leases, &conditions, &node_state);
+    let placement = services.placement.map(|it| it.start(tasks, conditions.for_services.clone(), &standing));
+    let (loaded, liveness) = (watch::Sender::new(Loaded::first(now())), node_state.liveness.clone());
+    let hooks = features.hooks.as_ref().map(|hooks| hooks::start(tasks, hooks, &config.node_name, &node_state));
+    let sources = Sources {
+        hooks: hooks.as_ref().map(|hooks| hooks.progress.clone()),
+        elections: standing.elections.clone(),
+        neighbours: services.neighbours.unwrap_or_else(|| standing.neighbours.clone()),
+        member,
+        balancers: balance::setup::start(tasks, &config, api, &node_state),
+        services: services.asked,
+        placements: services.placements,
+        effects: services.effects,
+        condition: conditions.shown,
+        for_services: conditions.for_services,
+        health: conditions.health,
+        moves: moves.clone(),
+        drains: switch.drains().subscribe(),
+        loaded: loaded.subscribe(),
+        failover: liveness.summary(),
+        node_state,
+    };
+    serve_status(tasks, settings, sources, kubernetes, (handle.clone(), switch));
+    let (speaker, facts_tx) = (handle.clone(), facts.clone());
+    let ends = reload::Ends { speaker, facts: facts_tx, vips: vips_tx, served: served.clone(), current, loaded };
+    let reloader = Reloader::new(remake, reported, hang_ups, (config, id), ends);
+    let (live, last) = (tasks.spawn("configuration reloader", reloader.run()), LastSteps { moves, unlabelled, hooks });
+    let (speaker, restarts) = (handle, features.graceful_restart.is_some());
+    Ok(Node { facts, served, speaker, live, standing, liveness, placement, restarts, return_path, last })
+}
+
+/// Starts the event history and the status endpoints.
+fn serve_status(
+    tasks: &mut Tasks,
+    (config, features): (&Config, &Features),
+    sources: Sources,
+    kubernetes: Option<Kubernetes>,
+    (speaker, switch): (SpeakerHandle, Switch),
+) {
+    let recorder = kubernetes.map(|kubernetes| EventRecorder::new(config.node_name.clone(), kubernetes.notices));
+    let (write, log) = history::begin();
+    tasks.spawn("event history", history::keep(sources.clone(), write, recorder));
+    let (node, features) = (config.node_name.clone(), features.clone());
+    let pool = config.services.as_ref().and_then(|services| services.pool.as_ref());
+    let pool = pool.map(|pool| format!("{}/{}", pool.namespace, pool.name));
+    let source = Arc::new(StatusSource { node, started: now(), sources, log, speaker, switch, features, pool });
+    let answers = answer(config, source);
+    tasks.spawn("status endpoints", answers);
+}
+
+/// Our BGP Identifier.
+async fn identify(config: &Config, addresses: &Addresses, vips: &[IpAddr]) -> Result<Ipv4Addr, Error> {
+    let peers: Vec<IpAddr> = config.bgp.peers.iter().filter_map(|peer| peer.host.address()).collect();
+    let identity = Identity::find(&peers, &addresses.all().await?, vips);
+    // Without BGP the router ID is never sent, so a placeholder is enough.
+    let unseen = (!config.bgp.is_on).then_some(Ipv4Addr::LOCALHOST);
+    let named = match &config.bgp.router_interface {
+        Some(name) if config.bgp.router_id.is_none() => Some(router_interface(addresses, name, vips).await?),
+        _ => config.bgp.router_id,
+    };
+    named.or_else(|| router_id(identity)).or(unseen).ok_or(Error::NoRouterId)
+}

@@ -1,0 +1,151 @@
+//! Graceful shutdown: hand over, withdraw, unbind, release the leases.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures::future::OptionFuture;
+use tokio::sync::watch;
+use tokio::task::AbortHandle;
+
+use crate::announcer::{Moves, State};
+use crate::base::clock::{now, sleep_until};
+use crate::base::tasks::Tasks;
+use crate::base::vip::{Facts, Leftovers, Vip};
+use crate::ownership::election::groups::Standing;
+use crate::ownership::liveness::Liveness;
+use crate::ownership::placement;
+use crate::protocols::bgp::SpeakerHandle;
+
+/// The Shutdown Communication sent to peers (RFC 9003).
+const SHUTDOWN_MESSAGE: &str = "vipcast is shutting down on this node";
+/// The handover timeout. It leaves part of the pod's 30 s grace period for the remaining steps.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(15);
+/// The timeout for sending withdrawals and closing the sessions. It is short because a router that does not close its
+/// side uses all of it, while the next leader waits for the lease.
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(1500);
+/// The base timeout for unbinding the VIPs.
+const UNBIND_TIMEOUT: Duration = Duration::from_millis(500);
+/// The additional time per VIP, because the kernel scans all addresses on each removal.
+const UNBIND_EACH: Duration = Duration::from_millis(2);
+/// The timeout for unassigning the Elastic IPs that no successor has taken, after the lease is released.
+const DETACH_TIMEOUT: Duration = Duration::from_secs(4);
+/// The timeout for releasing the leases. An unreleased lease expires.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The timeout for removing the Node labels.
+const UNLABEL_TIMEOUT: Duration = Duration::from_secs(1);
+/// The timeout for the loss hooks, after the leases are released.
+const HOOKS_TIMEOUT: Duration = Duration::from_secs(5);
+/// The timeout for a leader to stop naming this node as its only successor.
+const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(2);
+/// The name of the speaker task, which exits on request.
+pub(super) const SPEAKER: &str = "BGP speaker";
+
+/// The handles needed for shutdown.
+pub(super) struct Node {
+    pub(super) facts: watch::Sender<Facts>,
+    pub(super) served: watch::Receiver<State>,
+    pub(super) speaker: SpeakerHandle,
+    /// Stops configuration reloads.
+    pub(super) live: AbortHandle,
+    pub(super) standing: Standing,
+    pub(super) liveness: Liveness,
+    pub(super) placement: Option<placement::Handle>,
+    /// Whether BGP Graceful Restart is enabled.
+    pub(super) restarts: bool,
+    /// Removed last, once nothing attracts traffic.
+    pub(super) return_path: Option<crate::announcer::return_path::Handle>,
+    pub(super) last: LastSteps,
+}
+
+/// What is awaited after the leases are released, because the next leader does not depend on it.
+pub(super) struct LastSteps {
+    /// The state of the Elastic IPs, if they replace BGP.
+    pub(super) moves: Option<watch::Receiver<Moves>>,
+    /// Whether all Node labels have been removed, if labelling is enabled.
+    pub(super) unlabelled: Option<watch::Receiver<bool>>,
+    pub(super) hooks: Option<crate::daemon::hooks::Handle>,
+}
+
+impl Node {
+    /// Shuts down in order: hands leases over to healthy nodes, signals BGP graceful shutdown if configured, delivers
+    /// the withdrawals, sends Cease, unbinds, and releases the remaining leases. Leases are renewed until the sessions
+    /// close, and losing one withdraws its routes immediately.
+    pub(super) async fn drain(mut self, tasks: &mut Tasks) {
+        self.live.abort();
+        let placed = OptionFuture::from(self.placement.as_mut().map(placement::Handle::hand_over));
+        tokio::select! {
+            () = self.standing.hand_over(placed) => {}
+            () = sleep_until(now() + HANDOVER_TIMEOUT) => tracing::warn!(event = "shutdown_handover_timeout", "handover timed out; shutting down without a successor"),
+        }
+        tokio::select! {
+            () = self.liveness.released() => {}
+            () = sleep_until(now() + SUCCESSOR_TIMEOUT) => {}
+        }
+        let deadline = now() + CLOSE_TIMEOUT;
+        let restarts = self.restarts && !self.speaker.is_about_to_go();
+        if restarts {
+            tracing::info!(event = "graceful_restart", "leaving routes and addresses in place for the next process");
+            self.speaker.stop_for_restart(SHUTDOWN_MESSAGE, deadline);
+        } else {
+            self.speaker.stop(SHUTDOWN_MESSAGE, deadline);
+        }
+        tokio::select! {
+            () = tasks.end_of(SPEAKER) => {}
+            // The speaker aborts the remaining sessions at its deadline. Failing that, process exit closes them.
+            () = sleep_until(deadline + self.speaker.graceful_shutdown() + UNBIND_TIMEOUT) => tracing::warn!(event = "shutdown_sessions_timeout", "timed out closing BGP sessions"),
+        }
+        if restarts {
+            // The routers still send traffic here, so the addresses and Node labels stay.
+            return self.standing.release(now() + RELEASE_TIMEOUT).await;
+        }
+        if OptionFuture::from(self.placement.as_mut().map(placement::Handle::stop)).await == Some(true) {
+            self.standing.keep_services();
+            self.placement = None;
+        }
+        self.facts.send_modify(|facts| facts.is_leaving = true);
+        self.unbound().await;
+        let placed = OptionFuture::from(self.placement.as_mut().map(placement::Handle::release));
+        tokio::join!(self.standing.release(now() + RELEASE_TIMEOUT), placed);
+        self.last.wait().await;
+    }
+
+    /// Waits until this process's VIPs are unbound.
+    async fn unbound(&mut self) {
+        let foreign: BTreeSet<Vip> = {
+            let facts = self.facts.borrow();
+            let claims = facts.claims.iter().filter(|claim| facts.leftovers(claim) == Leftovers::Foreign);
+            claims.map(|claim| claim.vip).collect()
+        };
+        let served = self.served.clone();
+        let count = u32::try_from(served.borrow().bound.len()).unwrap_or(u32::MAX);
+        tokio::select! {
+            _ = self.served.wait_for(|served| served.bound.is_subset(&foreign)) => {}
+            () = sleep_until(now() + UNBIND_TIMEOUT + UNBIND_EACH * count) => {
+                let left = served.borrow().bound.difference(&foreign).map(ToString::to_string).collect::<Vec<_>>();
+                tracing::warn!(addresses = left.join(","), event = "shutdown_unbind_timeout", "timed out removing VIPs; remove them with `ip address del`");
+            }
+        }
+    }
+}
+
+impl LastSteps {
+    async fn wait(mut self) {
+        // The next leader reassigns the address from any device.
+        if let Some(moves) = &mut self.moves {
+            tokio::select! {
+                _ = moves.wait_for(|moves| moves.values().all(|moved| moved.here == Some(false))) => {}
+                () = sleep_until(now() + DETACH_TIMEOUT) => tracing::warn!(event = "shutdown_elastic_ip_timeout", "timed out releasing an Elastic IP; it stays assigned to this device"),
+            }
+        }
+        if let Some(unlabelled) = &mut self.unlabelled {
+            tokio::select! {
+                _ = unlabelled.wait_for(|unlabelled| *unlabelled) => {}
+                () = sleep_until(now() + UNLABEL_TIMEOUT) => tracing::warn!(event = "shutdown_labels_timeout", "timed out removing Node labels"),
+            }
+        }
+        tokio::select! {
+            _ = OptionFuture::from(self.hooks.map(crate::daemon::hooks::Handle::finish)) => {}
+            () = sleep_until(now() + HOOKS_TIMEOUT) => tracing::warn!(event = "shutdown_hooks_timeout", "timed out waiting for the loss hooks"),
+        }
+    }
+}

@@ -1,0 +1,167 @@
+//! A TCP load balancer that proxies connections to healthy backends, typically the cluster's API servers.
+//!
+//! Each CPU has a relay thread, separate from the main runtime, so traffic cannot delay BGP or leader election.
+
+mod relay;
+mod servers;
+pub(crate) mod setup;
+
+pub use servers::{Dialect, Server, Servers, follow};
+
+use std::io;
+use std::net::{SocketAddr, TcpListener};
+use std::os::fd::AsFd;
+use std::sync::Arc;
+use std::thread::{self, available_parallelism};
+use std::time::Duration;
+
+use relay::Pair;
+use servers::Connection;
+use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
+use tokio::net::TcpStream;
+use tokio::runtime::Builder;
+use tokio::sync::mpsc;
+use tokio::time::{sleep, timeout};
+
+use crate::protocols::dns;
+
+/// After this timeout, the next backend is tried.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(200);
+/// The client's connection is reset if no backend accepts within this time.
+const TOTAL_CONNECT_TIMEOUT: Duration = Duration::from_millis(800);
+/// Length of the kernel's accept queue.
+const BACKLOG: i32 = 4096;
+/// Every new connection wakes all accepting threads, so their number is limited.
+const MAX_ACCEPT_THREADS: usize = 4;
+/// Connected pairs queued per relay thread. If the queue is full, the connecting task waits.
+const RELAY_QUEUE: usize = 64;
+/// TCP keepalive: the idle time before the first probe, and the number of unanswered probes that close a connection.
+const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
+const KEEPALIVE_PROBES: u32 = 4;
+
+/// Listens on `address`, and returns the port and one handle to the socket per accepting thread. Port 0 picks a free port.
+///
+/// The threads share one socket. With `SO_REUSEPORT`, the kernel would silently split the connections between vipcast and any other
+/// process that listens on the port with that option, as HAProxy does by default.
+///
+/// # Errors
+/// If the port is in use or cannot be bound.
+pub fn listen(address: SocketAddr) -> io::Result<(u16, Vec<TcpListener>)> {
+    let listener = bind(address)?;
+    let handles = (0..cpus().min(MAX_ACCEPT_THREADS)).map(|_| listener.try_clone()).collect::<io::Result<_>>()?;
+    Ok((listener.local_addr()?.port(), handles))
+}
+
+fn cpus() -> usize {
+    available_parallelism().map_or(1, usize::from)
+}
+
+fn bind(address: SocketAddr) -> io::Result<TcpListener> {
+    let socket = Socket::new(Domain::for_address(address), Type::STREAM.nonblocking(), Some(Protocol::TCP))?;
+    socket.set_reuse_address(true)?;
+    if address.is_ipv6() {
+        socket.set_only_v6(false)?;
+    }
+    // Accepted sockets inherit these options.
+    socket.set_tcp_nodelay(true)?;
+    socket.set_tcp_keepalive(&keepalive())?;
+    socket.bind(&address.into())?;
+    socket.listen(BACKLOG)?;
+    Ok(socket.into())
+}
+
+/// Starts the threads that serve `listeners` until the process exits. With `redirected_only`, connections that were not
+/// redirected by DNAT are reset.
+///
+/// # Errors
+/// When a thread cannot be started.
+pub fn serve(listeners: Vec<TcpListener>, servers: &Arc<Servers>, redirected_only: bool) -> io::Result<()> {
+    let (relays, queues): (Vec<_>, Vec<_>) =
+        (0..cpus().max(listeners.len())).map(|_| mpsc::channel(RELAY_QUEUE)).unzip();
+    let mut listeners = listeners.into_iter();
+    for pairs in queues {
+        let runtime = Builder::new_current_thread().enable_all().build()?;
+        if let Some(listener) = listeners.next() {
+            runtime.spawn(accept(listener, redirected_only, servers.clone(), relays.clone()));
+        }
+        thread::Builder::new().name("balancer".to_owned()).spawn(move || {
+            if let Err(error) = runtime.block_on(relay::run(pairs)) {
+                tracing::error!(reason = %error, event = "balancer_thread_failed", "load balancer thread exited unexpectedly; please report this bug");
+            }
+        })?;
+    }
+    Ok(())
+}
+
+/// Accepts clients and distributes them over the relay threads in round-robin order.
+async fn accept(listener: TcpListener, redirected_only: bool, servers: Arc<Servers>, relays: Vec<mpsc::Sender<Pair>>) {
+    let listener = match tokio::net::TcpListener::from_std(listener) {
+        Ok(listener) => listener,
+        Err(error) => {
+            return tracing::error!(reason = %error, event = "balancer_listener_lost", "failed to register the load balancer's listening socket; please report this bug");
+        }
+    };
+    for relay in relays.iter().cycle() {
+        match listener.accept().await {
+            Ok((client, _)) if redirected_only && !was_redirected(&client) => reset(&client),
+            Ok((client, _)) => {
+                tokio::spawn(dispatch(client, servers.clone(), relay.clone()));
+            }
+            // Usually the file descriptor limit.
+            Err(_) => sleep(CONNECT_TIMEOUT).await,
+        }
+    }
+}
+
+/// Whether the client originally connected to a different port.
+fn was_redirected(client: &TcpStream) -> bool {
+    let socket = SockRef::from(client);
+    let original = socket.original_dst_v4().or_else(|_| socket.original_dst_v6());
+    let original = original.ok().and_then(|address| address.as_socket()).map(|address| address.port());
+    original.is_some() && original != client.local_addr().ok().map(|address| address.port())
+}
+
+/// Connects a client to a backend and hands the pair to a relay thread.
+async fn dispatch(client: TcpStream, servers: Arc<Servers>, connected: mpsc::Sender<Pair>) {
+    let Ok(Some((server, stream))) = timeout(TOTAL_CONNECT_TIMEOUT, connect(&servers)).await else {
+        return reset(&client);
+    };
+    if let Ok(pair) = Pair::new(client, stream, Connection::new(server)) {
+        let _ = connected.send(pair).await;
+    }
+}
+
+/// Tries the backends in round-robin order until one accepts.
+async fn connect(servers: &Servers) -> Option<(Arc<Server>, TcpStream)> {
+    for server in servers.round_robin() {
+        match timeout(CONNECT_TIMEOUT, dns::connect(&server.address)).await {
+            Ok(Ok(stream)) => {
+                let _ = stream.set_nodelay(true);
+                let _ = SockRef::from(&stream).set_tcp_keepalive(&keepalive());
+                return Some((server, stream));
+            }
+            // A local resource shortage does not count against the backend.
+            Ok(Err(error)) if is_local_exhaustion(&error) => {}
+            Ok(Err(_)) | Err(_) => server.failed(),
+        }
+    }
+    None
+}
+
+fn keepalive() -> TcpKeepalive {
+    TcpKeepalive::new().with_time(KEEPALIVE_IDLE).with_interval(KEEPALIVE_IDLE / 6).with_retries(KEEPALIVE_PROBES)
+}
+
+/// Whether this host ran out of file descriptors, memory or ephemeral ports.
+fn is_local_exhaustion(error: &io::Error) -> bool {
+    let code = error.raw_os_error().unwrap_or_default();
+    [libc::EMFILE, libc::ENFILE, libc::ENOBUFS, libc::ENOMEM, libc::EADDRNOTAVAIL].contains(&code)
+}
+
+/// Makes closing the socket send a TCP reset.
+fn reset(stream: &impl AsFd) {
+    let _ = SockRef::from(stream).set_linger(Some(Duration::ZERO));
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,291 @@
+//! The backends of a load balancer, their health checks and round-robin selection.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, PoisonError, RwLock};
+use std::time::Duration;
+
+use http::StatusCode;
+use tokio::sync::watch;
+use tokio::task::AbortHandle;
+use tokio::time::timeout;
+
+use super::is_local_exhaustion;
+use crate::base::clock::now;
+use crate::integrations::kube::{Pulse, Trouble, Vips};
+use crate::ownership::health::{Ask, Health, Outcome, Rules, State, probe};
+use crate::protocols::dns;
+
+/// Health check interval and thresholds.
+const RULES: Rules = Rules { period: Duration::from_secs(1), fall: 2, rise: 1 };
+/// A backend is unresponsive once a probe has been pending for this long.
+const UNRESPONSIVE_AFTER_MS: u64 = 1600;
+/// The value of `pending_since_ms` when every probe has been answered.
+const NO_PENDING_PROBE: u64 = u64::MAX;
+/// Timeout for an API server's `/readyz`.
+const READYZ_TIMEOUT: Duration = Duration::from_millis(500);
+/// Timeout for `/version` or a TCP connect. Unlike `/readyz`, these do not wait for etcd.
+const FALLBACK_TIMEOUT: Duration = Duration::from_millis(300);
+/// Timeouts for backends of unknown protocol and for plain HTTP backends.
+const GENERIC_TIMEOUT: Duration = Duration::from_millis(900);
+const HTTP_TIMEOUT: Duration = Duration::from_millis(1500);
+/// Exceeds the sum of the timeouts within one check.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Milliseconds since boot.
+fn millis() -> u64 {
+    u64::try_from(now().since_boot().as_millis()).unwrap_or(u64::MAX)
+}
+
+/// The protocol used for health checks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Dialect {
+    /// HTTPS requests for `/readyz`.
+    ApiServer,
+    /// HTTP without TLS.
+    Http,
+    /// Tries `/readyz`, and falls back to a TCP connect if no backend has ever answered it.
+    Unknown,
+}
+
+/// A backend.
+#[derive(Debug)]
+pub struct Server {
+    /// `HOST:PORT`.
+    pub address: String,
+    health: watch::Receiver<Health>,
+    /// When the oldest unanswered probe was sent, in milliseconds since boot.
+    pending_since_ms: AtomicU64,
+    /// Whether a connection attempt has failed since the last answered probe.
+    is_suspect: AtomicBool,
+    open: AtomicU64,
+    total: AtomicU64,
+    failures: AtomicU64,
+}
+
+/// Counts as an open connection of its backend until dropped.
+pub(super) struct Connection(Arc<Server>);
+
+impl Connection {
+    pub(super) fn new(server: Arc<Server>) -> Self {
+        server.open.fetch_add(1, Ordering::Relaxed);
+        server.total.fetch_add(1, Ordering::Relaxed);
+        Self(server)
+    }
+
+    /// Whether the backend answers probes.
+    pub(super) fn is_responsive(&self) -> bool {
+        self.0.is_responsive()
+    }
+}
+
+impl Drop for Connection {
+    fn drop(&mut self) {
+        self.0.open.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+impl Server {
+    /// Records a failed connection attempt. Other backends are preferred until this one answers a probe.
+    pub(super) fn failed(&self) {
+        self.failures.fetch_add(1, Ordering::Relaxed);
+        self.is_suspect.store(true, Ordering::Relaxed);
+    }
+
+    /// Marks a probe as pending, unless an earlier one still is.
+    fn unanswered(&self) {
+        let _ =
+            self.pending_since_ms.compare_exchange(NO_PENDING_PROBE, millis(), Ordering::Relaxed, Ordering::Relaxed);
+    }
+
+    fn answered(&self) {
+        self.pending_since_ms.store(NO_PENDING_PROBE, Ordering::Relaxed);
+    }
+
+    /// Whether the backend answers probes, even if with an error.
+    fn is_responsive(&self) -> bool {
+        millis() < self.pending_since_ms.load(Ordering::Relaxed).saturating_add(UNRESPONSIVE_AFTER_MS)
+    }
+
+    /// The result of the health checks.
+    #[must_use]
+    pub fn health(&self) -> Health {
+        self.health.borrow().clone()
+    }
+
+    /// Whether the backend is in the rotation for new connections.
+    #[must_use]
+    pub fn is_ready(&self) -> bool {
+        let is_suspect = self.is_suspect.load(Ordering::Relaxed);
+        !is_suspect && self.is_responsive() && self.health.borrow().state != State::Bad
+    }
+
+    /// The numbers of open, total and failed connections.
+    #[must_use]
+    pub fn counts(&self) -> [u64; 3] {
+        [&self.open, &self.total, &self.failures].map(|count| count.load(Ordering::Relaxed))
+    }
+}
+
+/// The backends of one load balancer.
+#[derive(Debug, Default)]
+pub struct Servers {
+    all: RwLock<Arc<[Arc<Server>]>>,
+    turn: AtomicUsize,
+}
+
+impl Servers {
+    /// The current backends.
+    #[must_use]
+    pub fn all(&self) -> Arc<[Arc<Server>]> {
+        self.all.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// The ready backends in round-robin order, then the unready but responsive ones, which may only be waiting for
+    /// etcd.
+    pub(super) fn round_robin(&self) -> Vec<Arc<Server>> {
+        let responsive = self.all().iter().filter(|one| one.is_responsive()).cloned().collect::<Vec<_>>();
+        let (mut ready, others): (Vec<_>, Vec<_>) = responsive.into_iter().partition(|one| one.is_ready());
+        let turn = self.turn.fetch_add(1, Ordering::Relaxed) % ready.len().max(1);
+        ready.rotate_left(turn);
+        ready.extend(others);
+        ready
+    }
+}
+
+/// Keeps `servers` in sync with the `wanted` addresses and runs a health check for each. Never returns.
+pub async fn follow(servers: Arc<Servers>, mut wanted: watch::Receiver<Vec<String>>, dialect: Dialect, vips: Vips) {
+    let mut known: BTreeMap<String, (Arc<Server>, AbortHandle)> = BTreeMap::new();
+    let speaks_http = Arc::new(AtomicBool::new(dialect != Dialect::Unknown));
+    loop {
+        let addresses = wanted.borrow_and_update().clone();
+        known.retain(|address, (_, task)| {
+            let stays = addresses.contains(address);
+            if !stays {
+                task.abort();
+            }
+            stays
+        });
+        for address in &addresses {
+            let start_checks = || start_checks(address.clone(), dialect, vips.clone(), speaks_http.clone());
+            known.entry(address.clone()).or_insert_with(start_checks);
+        }
+        let all = addresses.iter().filter_map(|address| known.get(address)).map(|(server, _)| server.clone()).collect();
+        *servers.all.write().unwrap_or_else(PoisonError::into_inner) = all;
+        if wanted.changed().await.is_err() {
+            std::future::pending::<()>().await;
+        }
+    }
+}
+
+fn start_checks(
+    address: String,
+    dialect: Dialect,
+    vips: Vips,
+    speaks_http: Arc<AtomicBool>,
+) -> (Arc<Server>, AbortHandle) {
+    let (health, health_rx) = watch::channel(Health::UNKNOWN);
+    let (open, total, failures) = Default::default();
+    let server = Arc::new(Server {
+        address,
+        health: health_rx,
+        pending_since_ms: AtomicU64::new(NO_PENDING_PROBE),
+        is_suspect: AtomicBool::new(false),
+        open,
+        total,
+        failures,
+    });
+    let checker = Checker { server: server.clone(), dialect, vips, pulse: None, speaks_http };
+    let task = tokio::spawn(async move {
+        let subject = format!("load balancer backend {}", checker.server.address);
+        if let Err(error) = probe(RULES, CHECK_TIMEOUT, checker, health, Some(subject)).await {
+            tracing::error!(reason = %error, event = "backend_check_stopped", "health check of a load balancer backend stopped");
+        }
+    });
+    (server, task.abort_handle())
+}
+
+/// The health check of one backend.
+struct Checker {
+    server: Arc<Server>,
+    dialect: Dialect,
+    vips: Vips,
+    pulse: Option<Pulse>,
+    /// Whether the backends are known to answer HTTP probes. A backend of another protocol may ignore them and still be
+    /// healthy.
+    speaks_http: Arc<AtomicBool>,
+}
+
+/// A removed backend must not become unresponsive, which would reset its remaining connections.
+impl Drop for Checker {
+    fn drop(&mut self) {
+        self.server.answered();
+    }
+}
+
+impl Ask for Checker {
+    async fn ask(&mut self) -> Outcome {
+        // Backends of other protocols may never answer the probe.
+        if self.speaks_http.load(Ordering::Relaxed) {
+            self.server.unanswered();
+        }
+        let outcome = self.check().await;
+        if matches!(outcome, Outcome::Refused(_)) {
+            // A backend that refuses new connections may be draining its existing ones.
+            self.server.answered();
+        } else if self.server.pending_since_ms.load(Ordering::Relaxed) == NO_PENDING_PROBE {
+            self.server.is_suspect.store(false, Ordering::Relaxed);
+        }
+        outcome
+    }
+}
+
+impl Checker {
+    async fn check(&mut self) -> Outcome {
+        let (ready, limit) = match self.dialect {
+            Dialect::ApiServer => ("/readyz", READYZ_TIMEOUT),
+            Dialect::Unknown => ("/readyz", GENERIC_TIMEOUT),
+            Dialect::Http => ("/", HTTP_TIMEOUT),
+        };
+        match self.get(ready, limit).await {
+            Ok(status) if status.is_server_error() => Outcome::Failed(status.to_string()),
+            Ok(_) => Outcome::Good,
+            Err(Trouble::Refused(why)) => Outcome::Refused(why),
+            Err(trouble) if self.dialect != Dialect::Http && self.get("/version", FALLBACK_TIMEOUT).await.is_ok() => {
+                Outcome::Failed(trouble.to_string())
+            }
+            Err(_) if !self.speaks_http.load(Ordering::Relaxed) && self.accepts_connections().await => {
+                self.server.answered();
+                Outcome::Good
+            }
+            Err(trouble) => {
+                self.server.unanswered();
+                Outcome::Failed(trouble.to_string())
+            }
+        }
+    }
+
+    async fn accepts_connections(&self) -> bool {
+        match timeout(FALLBACK_TIMEOUT, dns::connect(&self.server.address)).await {
+            Ok(Ok(_)) => true,
+            Ok(Err(error)) => is_local_exhaustion(&error),
+            Err(_) => false,
+        }
+    }
+
+    async fn get(&mut self, path: &str, limit: Duration) -> Result<StatusCode, Trouble> {
+        let pulse = match &self.pulse {
+            Some(pulse) => pulse,
+            None => {
+                let scheme = if self.dialect == Dialect::Http { "http" } else { "https" };
+                let made = Pulse::new(&format!("{scheme}://{}", self.server.address), self.vips.clone()).await?;
+                self.pulse.insert(made)
+            }
+        };
+        let late = || Trouble::Failed(format!("timed out after {limit:?}"));
+        let status = timeout(limit, pulse.take(path)).await.map_err(|_| late())??;
+        self.server.answered();
+        self.speaks_http.store(true, Ordering::Relaxed);
+        Ok(status)
+    }
+}

@@ -1,0 +1,187 @@
+//! Starts the configured load balancers: backend discovery, listeners, and the nftables redirect for those on the VIPs.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+use crate::announcer::State;
+use crate::base::clock::now;
+use crate::base::publish;
+use crate::base::tasks::Tasks;
+use crate::base::time::Said;
+use crate::daemon::balance::{self, Dialect, Servers, follow, serve};
+use crate::host::listen::{self, everywhere};
+use crate::host::net::Firewall;
+use crate::integrations::kube::context::Kubernetes;
+use crate::integrations::kube::{Endpoints, Vips};
+use crate::ownership::node_state::NodeState;
+use crate::protocols::dns::Directory;
+use crate::settings::{BalancerConfig, Config, split_host_port};
+
+/// How often the list of API servers is refreshed.
+const DISCOVERY_INTERVAL: Duration = Duration::from_secs(15);
+/// Delay before retrying a failed nftables update.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A running load balancer, for status and metrics.
+#[derive(Clone, Debug)]
+pub(crate) struct Balancer {
+    pub(crate) port: u16,
+    pub(crate) servers: Arc<Servers>,
+    listen_error: watch::Receiver<Option<String>>,
+}
+
+impl Balancer {
+    /// Why the load balancer is not listening, for `vipcast status`.
+    pub(crate) fn problem(&self) -> Option<String> {
+        let (port, error) = (self.port, self.listen_error.borrow().clone()?);
+        Some(format!(
+            "load balancer failed to listen on port {port}: {error}; free the port or configure a different one"
+        ))
+    }
+}
+
+/// Starts every configured load balancer.
+pub(crate) fn start(
+    tasks: &mut Tasks,
+    config: &Config,
+    kubernetes: Option<&Kubernetes>,
+    NodeState { vips, served, .. }: &NodeState,
+) -> Arc<[Balancer]> {
+    let start = |balancer: &BalancerConfig| {
+        let servers = Arc::new(Servers::default());
+        let (wanted, dialect) = match kubernetes.filter(|_| balancer.servers.is_empty()) {
+            Some(kubernetes) => (api_servers(kubernetes.api.clone()), Dialect::ApiServer),
+            None => {
+                let dialect = if balancer.is_http { Dialect::Http } else { Dialect::Unknown };
+                (static_backends(balancer.servers.clone()), dialect)
+            }
+        };
+        let following = follow(servers.clone(), wanted, dialect, vips.clone());
+        tasks.spawn("load balancer health checks", following);
+        let (port, vips) = (balancer.port, balancer.at_vips.then(|| vips.clone()));
+        let (errors, listen_error) = watch::channel(None);
+        let opening = open(port, servers.clone(), vips, served.clone(), errors);
+        tasks.spawn("load balancer", opening);
+        Balancer { port: balancer.port, servers, listen_error }
+    };
+    config.balancers.iter().map(start).collect()
+}
+
+/// Resolves the configured backends and tracks DNS changes.
+fn static_backends(servers: Vec<String>) -> watch::Receiver<Vec<String>> {
+    let hosts = servers.iter().filter_map(|server| Some(split_host_port(server)?.0.to_owned())).collect();
+    let directory = Directory::default();
+    let (wanted, wanted_rx) = watch::channel(servers.clone());
+    tokio::spawn(async move {
+        let resolve = |server: &String| {
+            let (host, port) = split_host_port(server).unwrap_or_default();
+            let mut found: BTreeSet<IpAddr> = directory.of(host).into_iter().collect();
+            // A dual-stack backend counts once.
+            if found.iter().any(IpAddr::is_ipv4) {
+                found.retain(IpAddr::is_ipv4);
+            }
+            // Keep an unresolved name, so that its health check reports the error.
+            let all = found.into_iter().map(|address| SocketAddr::new(address, port).to_string()).collect::<Vec<_>>();
+            if all.is_empty() { vec![server.clone()] } else { all }
+        };
+        // Several names may resolve to the same address.
+        let all = || servers.iter().flat_map(resolve).collect::<BTreeSet<_>>().into_iter().collect();
+        directory.follow(hosts, || publish::set(&wanted, all())).await;
+    });
+    wanted_rx
+}
+
+/// Tracks the addresses of the cluster's API servers.
+fn api_servers(mut api: Endpoints) -> watch::Receiver<Vec<String>> {
+    let (servers, wanted) = watch::channel(api.servers());
+    tokio::spawn(async move {
+        loop {
+            match timeout(DISCOVERY_INTERVAL, api.changed()).await {
+                Ok(Ok(())) => publish::set(&servers, api.servers()),
+                Ok(Err(_)) => return,
+                Err(_) => api.refresh(),
+            }
+        }
+    });
+    wanted
+}
+
+/// Listens on `port`. With `vips`, listens on an ephemeral port and redirects to it instead, because the local API
+/// server may have bound `port` on all addresses.
+async fn open(
+    port: u16,
+    servers: Arc<Servers>,
+    vips: Option<Vips>,
+    served: watch::Receiver<State>,
+    errors: watch::Sender<Option<String>>,
+) -> io::Result<()> {
+    let address = everywhere(if vips.is_some() { 0 } else { port });
+    let bind = move |address: SocketAddr| {
+        let result = balance::listen(address);
+        errors.send_replace(result.as_ref().err().map(ToString::to_string));
+        std::future::ready(result)
+    };
+    let (own, listeners) = listen::at(address, "load balancer connections (--loadBalancers or --lbPort)", bind).await;
+    serve(listeners, &servers, vips.is_some())?;
+    tracing::info!(port, event = "balancer_listening", "load balancer listening");
+    if let Some(vips) = vips {
+        let _table = filter_by_original_port(port, own).await;
+        redirect(port, own, vips, served).await;
+    }
+    std::future::pending().await
+}
+
+/// Makes a host firewall's rules for `port` apply to the redirected connections, until the returned table is dropped.
+async fn filter_by_original_port(port: u16, internal: u16) -> Option<Firewall> {
+    let (table, result) = Firewall::change(None, move |table| table.filter_by_original_port(port, internal)).await;
+    if let Err(error) = result {
+        tracing::warn!(
+            port,
+            reason = %error,
+            event = "balancer_firewall_rule_needed",
+            "failed to install nftables rules, so a host firewall sees load balancer connections on port {internal}; \
+             if it blocks them, add the input rule \"meta l4proto tcp ct original proto-dst {port} accept\""
+        );
+    }
+    table
+}
+
+/// Keeps the redirect rules in sync with the VIPs that are bound on this node.
+async fn redirect(from: u16, to: u16, mut vips: Vips, mut served: watch::Receiver<State>) {
+    let (mut firewall, mut known, mut reported) = (None, BTreeSet::new(), Said::default());
+    loop {
+        let own = vips.borrow_and_update().clone();
+        let bound: BTreeSet<IpAddr> =
+            served.borrow_and_update().bound.iter().map(|vip| vip.address()).filter(|vip| own.contains(vip)).collect();
+        let mut succeeded = true;
+        if bound != known {
+            let done;
+            let addresses = bound.clone();
+            (firewall, done) = Firewall::change(firewall, move |table| table.redirect(&addresses, from, to)).await;
+            match done {
+                Ok(()) => known = bound,
+                Err(error) => {
+                    succeeded = false;
+                    if reported.is_news(now(), &error.to_string()) {
+                        tracing::error!(
+                            reason = %error,
+                            event = "balancer_redirect_failed",
+                            "failed to redirect VIP traffic to the load balancer (requires CAP_NET_ADMIN and Linux 5.12); retrying"
+                        );
+                    }
+                }
+            }
+        }
+        tokio::select! {
+            more = served.changed() => if more.is_err() { return },
+            more = vips.changed() => if more.is_err() { return },
+            () = sleep(RETRY_INTERVAL), if !succeeded => {}
+        }
+    }
+}

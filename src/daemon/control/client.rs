@@ -1,0 +1,138 @@
+//! The control socket client.
+
+use std::io::{self, ErrorKind, Read as _, Write as _};
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+use std::thread;
+use std::time::Duration;
+
+use socket2::{Domain, SockAddr, Socket, Type};
+
+use super::location;
+use super::protocol::{Command, LONGEST_ANSWER, Request, Response};
+use crate::base::clock::now;
+use crate::daemon::status::document::{Role, Status, VERSION};
+use crate::daemon::status::failover::Document;
+
+/// The timeout of a request.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// The interval between status requests while waiting for a drain.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Why a request failed.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// There is no socket.
+    #[error(
+        "control socket {} does not exist; check that vipcast is running on this node with the same --controlSocket",
+        .0.display()
+    )]
+    Absent(PathBuf),
+    /// The connection was refused.
+    #[error("failed to connect to {}: connection refused; check that vipcast is running", .0.display())]
+    Deserted(PathBuf),
+    /// Permission was denied.
+    #[error("failed to connect to {}: permission denied; run this command as root", .0.display())]
+    Forbidden(PathBuf),
+    /// The request timed out.
+    #[error(
+        "request to {} timed out after {} s; vipcast may be hung or stopped",
+        .0.display(),
+        REQUEST_TIMEOUT.as_secs()
+    )]
+    Silent(PathBuf),
+    /// Any other I/O error.
+    #[error("request to {} failed: {}", .0.display(), .1)]
+    Io(PathBuf, io::Error),
+    /// The response is invalid.
+    #[error("invalid response from {}: {}; check that the daemon is version {}, like this client", .0.display(), .1, env!("CARGO_PKG_VERSION"))]
+    Answer(PathBuf, String),
+    /// The daemon rejected the request.
+    #[error("failed to {0}")]
+    Refused(String),
+    /// The drain timed out.
+    #[error("drain timed out after {} s: {}; the drain continues, see vipcast status", .0.as_secs(), .1)]
+    NotDrained(Duration, String),
+}
+
+/// Sends a request and reads the response.
+///
+/// # Errors
+/// If the connection fails, the response is invalid, or the daemon rejects the request.
+pub fn ask(path: &Path, request: &Request) -> Result<Status, Error> {
+    ask_for_document(path, request).map(|document| document.status)
+}
+
+/// Like [`ask`], for the whole document.
+pub(crate) fn ask_for_document(path: &Path, request: &Request) -> Result<Document, Error> {
+    let answer = exchange(path, request).map_err(|why| named(path, why))?;
+    let wrong = |why: String| Error::Answer(path.to_owned(), why);
+    match serde_json::from_slice(&answer) {
+        Ok(Response::Status(all)) if all.status.version == VERSION => Ok(*all),
+        Ok(Response::Status(all)) => Err(wrong(format!("protocol version {}, expected {VERSION}", all.status.version))),
+        Ok(Response::Error(why)) => Err(Error::Refused(why)),
+        Err(_) if answer.is_empty() => Err(wrong("empty response".to_owned())),
+        Err(error) => Err(wrong(error.to_string())),
+    }
+}
+
+/// Requests a drain and waits until nothing is announced or bound. A zero `timeout` skips the wait.
+///
+/// # Errors
+/// As for [`ask`], or if the drain times out.
+pub fn drain(path: &Path, persistent: bool, timeout: Duration) -> Result<Status, Error> {
+    let deadline = now() + timeout;
+    let mut status = ask(path, &Request { persistent, ..Request::new(Command::Drain) })?;
+    while !status.drain.done && !timeout.is_zero() {
+        if now() >= deadline {
+            return Err(Error::NotDrained(timeout, left(&status)));
+        }
+        thread::sleep(POLL_INTERVAL);
+        status = ask(path, &Request::new(Command::Status))?;
+    }
+    Ok(status)
+}
+
+/// Why the drain has not finished.
+fn left(status: &Status) -> String {
+    let announced = status.vips.iter().find_map(|vip| {
+        let told = vip.announced_to.iter().map(|told| &told.peer).chain(&vip.withdrawing_from).next()?;
+        Some(format!("{} is still announced to {told}", vip.address))
+    });
+    let bound = || {
+        let vip = status.vips.iter().find(|vip| vip.bound)?;
+        Some(format!("{} is still bound", vip.address))
+    };
+    let alone = || {
+        let leadership = status.leadership.as_ref()?;
+        let keeps = leadership.role == Role::Holder && leadership.fit_others.is_empty();
+        keeps.then(|| "this node holds the lease and no other node is healthy".to_owned())
+    };
+    alone().or(announced).or_else(bound).unwrap_or_else(|| "the drain was cancelled".to_owned())
+}
+
+fn exchange(path: &Path, request: &Request) -> io::Result<Vec<u8>> {
+    let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
+    socket.set_read_timeout(Some(REQUEST_TIMEOUT))?;
+    // This also bounds `connect`, which blocks if a hung daemon's backlog is full.
+    socket.set_write_timeout(Some(REQUEST_TIMEOUT))?;
+    socket.connect(&SockAddr::unix(location::find(path))?)?;
+    let mut stream = UnixStream::from(socket);
+    let mut line = serde_json::to_vec(request)?;
+    line.push(b'\n');
+    stream.write_all(&line)?;
+    let mut answer = Vec::new();
+    stream.take(LONGEST_ANSWER as u64).read_to_end(&mut answer)?;
+    Ok(answer)
+}
+
+fn named(path: &Path, why: io::Error) -> Error {
+    let path = path.to_owned();
+    match why.kind() {
+        ErrorKind::NotFound => Error::Absent(path),
+        ErrorKind::ConnectionRefused => Error::Deserted(path),
+        ErrorKind::PermissionDenied => Error::Forbidden(path),
+        ErrorKind::WouldBlock | ErrorKind::TimedOut => Error::Silent(path),
+        _ => Error::Io(path, why),
+    }
+}

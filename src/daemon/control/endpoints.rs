@@ -1,0 +1,110 @@
+//! Serves the node's status over HTTP, on the control socket and on SIGUSR1.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::io::Write as _;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use http::StatusCode;
+
+use crate::base::clock::now;
+use crate::base::text::{escape, escape_json};
+use crate::base::time::Instant;
+use crate::daemon::control::server::document;
+use crate::daemon::control::{Node, Server};
+use crate::daemon::http::{self as web, Alive, Page, Pages, TEXT};
+use crate::daemon::shutdown::SignalStream;
+use crate::daemon::status::document::Status;
+use crate::daemon::status::failover::Document;
+use crate::daemon::status::{metrics, page, table};
+use crate::settings::Config;
+
+/// How long a rendered page is cached. Requests are unauthenticated and must not monopolize the CPU.
+const CACHE_TTL: Duration = Duration::from_millis(500);
+
+/// A page renderer.
+type Make = fn(&Document) -> Page;
+
+/// All pages, by path.
+const PAGES: [(&str, Make); 4] = [
+    ("/", |all| Page::new("text/html; charset=utf-8", page::render_with(all))),
+    ("/metrics", |all| Page::new("text/plain; version=0.0.4; charset=utf-8", metrics::render_with(all))),
+    ("/status", |status| {
+        Page::new("application/json", escape_json(&serde_json::to_string_pretty(status).unwrap_or_default()))
+    }),
+    ("/readyz", |all| ready(&all.status)),
+];
+
+/// Serves the status over HTTP, on the control socket and on SIGUSR1. Never returns.
+pub(crate) fn answer<N: Node>(config: &Config, node: Arc<N>) -> impl Future<Output = Infallible> + Send + use<N> {
+    let (address, path) = (config.http, config.control_socket.clone());
+    let (pages, dumped) = (Arc::new(Monitor::new(node.clone())), node.clone());
+    async move {
+        let pages = async {
+            if let Some(address) = address {
+                web::serve(address, "--prometheusHTTPServer", pages).await;
+            }
+        };
+        let socket = async {
+            if let Some(path) = path {
+                Server::new(path, node).run().await;
+            }
+        };
+        tokio::join!(pages, socket, print_on_demand(dumped));
+        std::future::pending().await
+    }
+}
+
+/// Prints the output of `vipcast status` on each SIGUSR1.
+async fn print_on_demand<N: Node>(node: Arc<N>) {
+    let mut signals = match SignalStream::to_print() {
+        Ok(signals) => signals,
+        Err(error) => {
+            return tracing::warn!(reason = %error, event = "signal_handler_failed", "failed to install the SIGUSR1 handler; the signal will terminate vipcast");
+        }
+    };
+    loop {
+        signals.next().await;
+        let text = table::render_with(&document(node.as_ref()));
+        // A full pipe must not block the runtime. Signals that arrive meanwhile are merged into one.
+        let _ = tokio::task::spawn_blocking(move || std::io::stdout().write_all(text.as_bytes())).await;
+    }
+}
+
+/// The HTTP handler and its page cache.
+#[derive(Debug)]
+struct Monitor<N> {
+    node: Arc<N>,
+    made: Mutex<BTreeMap<&'static str, (Instant, Page)>>,
+}
+
+impl<N> Monitor<N> {
+    fn new(node: Arc<N>) -> Self {
+        Self { node, made: Mutex::default() }
+    }
+}
+
+impl<N: Node> Pages for Monitor<N> {
+    fn page(&self, path: &str) -> Option<Page> {
+        let Some((path, make)) = PAGES.iter().find(|(known, _)| *known == path) else { return Alive.page(path) };
+        // Rendering thousands of addresses is slow and must not stall other tasks.
+        Some(tokio::task::block_in_place(|| {
+            let (now, mut made) = (now(), self.made.lock().unwrap_or_else(PoisonError::into_inner));
+            if let Some((_, page)) = made.get(path).filter(|(at, _)| now < *at + CACHE_TTL) {
+                return page.clone();
+            }
+            let page = make(&document(self.node.as_ref()));
+            made.insert(path, (now, page.clone()));
+            page
+        }))
+    }
+}
+
+/// As `vipcast status --ready`.
+fn ready(status: &Status) -> Page {
+    if status.is_ready() {
+        return Page::new(TEXT, "OK\n");
+    }
+    Page { status: StatusCode::SERVICE_UNAVAILABLE, ..Page::new(TEXT, escape(&status.unready()) + "\n") }
+}

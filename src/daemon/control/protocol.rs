@@ -1,0 +1,67 @@
+//! The control protocol: one JSON request line and one JSON response line per connection. Pure.
+
+use serde::{Deserialize, Serialize};
+
+use crate::daemon::status::document::{Status, VERSION};
+
+/// The maximum request size in bytes, including the newline.
+pub const LONGEST_REQUEST: usize = 1024;
+/// The maximum response size in bytes: enough for thousands of addresses with dozens of peers each.
+pub const LONGEST_ANSWER: usize = 64 << 20;
+
+/// A request.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Request {
+    /// [`VERSION`].
+    pub version: u32,
+    /// The operation.
+    pub command: Command,
+    /// For `drain`: whether the drain survives a restart.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub persistent: bool,
+    /// For `log`: the minimum level, named as in configuration files.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub level: Option<String>,
+}
+
+/// An operation on the daemon.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Command {
+    /// Return the status document.
+    Status,
+    /// Hand leases over, withdraw the VIPs and stop campaigning. The response does not wait for completion.
+    Drain,
+    /// Cancel a drain.
+    Undrain,
+    /// Change the log level.
+    Log,
+}
+
+impl Request {
+    /// Creates a request with the current protocol version.
+    #[must_use]
+    pub const fn new(command: Command) -> Self {
+        Self { version: VERSION, command, persistent: false, level: None }
+    }
+}
+
+/// A response.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Answer {
+    /// The status immediately after the command.
+    Status(Box<Status>),
+    /// Why the request failed. The text completes "failed to ".
+    Error(String),
+}
+
+/// [`Answer`] with the whole document. Both have the same encoding.
+#[cfg(feature = "daemon")]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Response {
+    Status(Box<crate::daemon::status::failover::Document>),
+    Error(String),
+}

@@ -1,0 +1,308 @@
+//! The control socket server. Only the socket's owner can connect; connections, request size and time are limited.
+
+use std::fs::{self, DirBuilder, Permissions};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{DirBuilderExt as _, FileTypeExt as _, MetadataExt as _, PermissionsExt as _};
+use std::os::unix::net::UnixListener as StdListener;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use socket2::{Domain, SockAddr, Socket, Type};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{UnixListener, UnixStream};
+use tokio::sync::Mutex;
+use tokio::task::JoinSet;
+
+use super::location;
+use super::protocol::{Command, LONGEST_REQUEST, Request, Response};
+use crate::daemon::status::document::{Status, VERSION};
+use crate::daemon::status::extras::Extras;
+use crate::daemon::status::failover::{Document, Failover};
+
+/// The maximum number of concurrent connections. Others wait in the backlog; a slot is freed within [`DEADLINE`].
+const MAX_CONNECTIONS: usize = 8;
+/// The listen backlog.
+const BACKLOG: i32 = 16;
+/// The timeout of a whole connection, including the response.
+const DEADLINE: Duration = Duration::from_secs(5);
+/// The timeout for reading the request, so that an idle client does not occupy a slot.
+const READ_TIMEOUT: Duration = Duration::from_secs(1);
+/// The delay after a failure to open the socket.
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+/// The interval between checks that the socket file still exists.
+const CHECK_INTERVAL: Duration = Duration::from_secs(30);
+
+/// The operations that the control socket exposes.
+pub trait Node: Send + Sync + 'static {
+    /// The node's current status.
+    fn status(&self) -> Status;
+    /// The state of early takeover and holdover, if the node takes part in an election.
+    fn failover(&self) -> Option<Failover> {
+        None
+    }
+    /// The state of the optional features that are on.
+    fn extras(&self) -> Extras {
+        Extras::default()
+    }
+    /// Drains the node. A persistent drain survives a restart. May block.
+    ///
+    /// # Errors
+    /// A message that completes "failed to ".
+    fn drain(&self, persistent: bool) -> Result<(), String>;
+    /// Cancels the drain, even a persistent one. May block.
+    ///
+    /// # Errors
+    /// A message that completes "failed to ".
+    fn undrain(&self) -> Result<(), String>;
+    /// Sets the log level.
+    ///
+    /// # Errors
+    /// A message that completes "failed to ".
+    fn log(&self, level: &str) -> Result<(), String>;
+}
+
+pub(super) fn document(node: &impl Node) -> Document {
+    Document { status: node.status(), failover: node.failover(), extras: node.extras() }
+}
+
+/// The control socket server.
+#[derive(Debug)]
+pub struct Server<N> {
+    path: PathBuf,
+    node: Arc<N>,
+    /// Serializes changes, which may block on disk I/O.
+    changes: Changes,
+}
+
+type Changes = Arc<Mutex<()>>;
+
+/// Why the socket could not be opened.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+enum Error {
+    #[error("another vipcast is listening on {}; give each instance its own --controlSocket (control_socket)", .0.display())]
+    Taken(PathBuf),
+    #[error("{} exists and is not a socket; remove it, or change --controlSocket (control_socket)", .0.display())]
+    NoSocket(PathBuf),
+    #[error("{} is on a read-only file system; mount a writable volume there", .0.display())]
+    ReadOnly(PathBuf),
+    #[error("{what} {}: {why}", .path.display())]
+    Io { what: &'static str, path: PathBuf, why: String },
+}
+
+impl<N: Node> Server<N> {
+    /// Creates a server for `node` that will listen at `path`.
+    pub fn new(path: PathBuf, node: Arc<N>) -> Self {
+        Self { path, node, changes: Changes::default() }
+    }
+
+    /// Serves forever. Failures are logged once and retried, because no VIP depends on the socket.
+    pub async fn run(self) {
+        let mut said = None;
+        loop {
+            match Bound::with_fallback(&self.path).and_then(|bound| bound.listen().map(|listener| (bound, listener))) {
+                Ok((bound, listener)) => {
+                    said = None;
+                    tracing::info!(path = %bound.path.display(), event = "control_socket_open", "listening on the control socket");
+                    self.serve(&bound, &listener).await;
+                    tracing::warn!(path = %bound.path.display(), event = "control_socket_removed", "the control socket was removed; recreating it");
+                }
+                Err(error) => {
+                    if said.as_ref() != Some(&error) {
+                        tracing::warn!(reason = %error, event = "control_socket_failed", "failed to open the control socket, so `vipcast status` and `drain` are unavailable; \
+                             retrying");
+                    }
+                    said = Some(error);
+                    tokio::time::sleep(RETRY_INTERVAL).await;
+                }
+            }
+        }
+    }
+
+    /// Serves until the socket file is removed or replaced.
+    async fn serve(&self, bound: &Bound, listener: &UnixListener) {
+        let mut connections = JoinSet::new();
+        loop {
+            tokio::select! {
+                accepted = listener.accept(), if connections.len() < MAX_CONNECTIONS => match accepted {
+                    Ok((stream, _)) => {
+                        let answer = answer(stream, self.node.clone(), self.changes.clone());
+                        connections.spawn(tokio::time::timeout(DEADLINE, answer));
+                    }
+                    // Avoid a busy loop, for example when out of file descriptors.
+                    Err(_) => tokio::time::sleep(Duration::from_millis(100)).await,
+                },
+                Some(_) = connections.join_next() => {}
+                () = tokio::time::sleep(CHECK_INTERVAL) => if !bound.is_in_place() { return },
+            }
+        }
+    }
+}
+
+/// Handles one connection.
+async fn answer<N: Node>(mut stream: UnixStream, node: Arc<N>, changes: Changes) -> io::Result<()> {
+    let Ok(line) = tokio::time::timeout(READ_TIMEOUT, read_line(&mut stream)).await else { return Ok(()) };
+    let Some(line) = line? else { return Ok(()) };
+    let answer = execute(&line, node, changes).await;
+    let mut bytes = serde_json::to_vec(&answer).unwrap_or_default();
+    bytes.push(b'\n');
+    stream.write_all(&bytes).await?;
+    stream.shutdown().await
+}
+
+/// Reads the first line, without its newline. `None` if the client sent nothing.
+async fn read_line(stream: &mut UnixStream) -> io::Result<Option<Vec<u8>>> {
+    let mut line = Vec::new();
+    let mut limited = stream.take(LONGEST_REQUEST as u64);
+    loop {
+        if limited.read_buf(&mut line).await? == 0 {
+            // The line is too long or unterminated. The parser reports an incomplete request.
+            return Ok((!line.is_empty()).then_some(line));
+        }
+        if let Some(end) = line.iter().position(|byte| *byte == b'\n') {
+            line.truncate(end);
+            return Ok(Some(line));
+        }
+    }
+}
+
+async fn execute<N: Node>(line: &[u8], node: Arc<N>, changes: Changes) -> Response {
+    let request: Request = match serde_json::from_slice(line) {
+        Ok(request) => request,
+        Err(error) => return Response::Error(format!("read the request: {error}")),
+    };
+    if request.version != VERSION {
+        return Response::Error(format!(
+            "handle protocol version {}: the daemon supports version {VERSION}; use the daemon's own binary as the \
+             client",
+            request.version
+        ));
+    }
+    let done = match request.command {
+        Command::Status => Ok(()),
+        Command::Drain | Command::Undrain | Command::Log => change(request, node.clone(), changes).await,
+    };
+    match done {
+        Ok(()) => Response::Status(Box::new(document(node.as_ref()))),
+        Err(why) => Response::Error(why),
+    }
+}
+
+/// Applies changes one at a time on a blocking thread, so that a hung disk neither stalls the BGP sessions nor exhausts
+/// the thread pool. A started change completes even if the client disconnects.
+async fn change<N: Node>(request: Request, node: Arc<N>, changes: Changes) -> Result<(), String> {
+    let turn = changes.lock_owned().await;
+    let changing = tokio::task::spawn_blocking(move || {
+        let _turn = turn;
+        match request.command {
+            Command::Status => Ok(()),
+            Command::Drain => node.drain(request.persistent),
+            Command::Undrain => node.undrain(),
+            Command::Log => node.log(request.level.as_deref().unwrap_or_default()),
+        }
+    });
+    changing.await.unwrap_or_else(|error| Err(format!("apply the request: {error}")))
+}
+
+/// A bound socket whose file is removed on drop.
+#[derive(Debug)]
+struct Bound {
+    path: PathBuf,
+    socket: Socket,
+    /// Its device and inode.
+    identity: (u64, u64),
+}
+
+impl Bound {
+    /// Binds at `path`, or at its fallback location if the file system is read-only.
+    fn with_fallback(path: &Path) -> Result<Self, Error> {
+        match Self::new(path) {
+            Err(Error::ReadOnly(path)) => match location::prepare_fallback(&path) {
+                Ok(fallback) => Self::new(&fallback),
+                Err(error) if error.kind() == ErrorKind::ReadOnlyFilesystem => Err(Error::ReadOnly(path)),
+                Err(error) => {
+                    Err(Error::Io { what: "failed to use /dev/shm instead of", path, why: error.to_string() })
+                }
+            },
+            bound => bound,
+        }
+    }
+
+    /// Binds to a temporary path, restricts access to the owner, and renames the file. Other users can never connect,
+    /// and a stale socket is replaced.
+    fn new(path: &Path) -> Result<Self, Error> {
+        let error = |what: &'static str| {
+            move |why: io::Error| match why.kind() {
+                ErrorKind::ReadOnlyFilesystem => Error::ReadOnly(path.to_owned()),
+                _ => Error::Io { what, path: path.to_owned(), why: why.to_string() },
+            }
+        };
+        if let Some(directory) = path.parent().filter(|directory| !directory.as_os_str().is_empty()) {
+            let made = DirBuilder::new().recursive(true).mode(0o700).create(directory);
+            made.map_err(error("failed to create the directory of"))?;
+        }
+        check_place(path)?;
+        let beside = path.with_extension(format!("{}.new", std::process::id()));
+        // An earlier process with the same PID may have left this file.
+        let _ = fs::remove_file(&beside);
+        let bind = || {
+            let socket = Socket::new(Domain::UNIX, Type::STREAM.cloexec().nonblocking(), None)?;
+            socket.bind(&SockAddr::unix(&beside)?)?;
+            fs::set_permissions(&beside, Permissions::from_mode(0o600))?;
+            let file = fs::metadata(&beside)?;
+            socket.listen(BACKLOG)?;
+            fs::rename(&beside, path)?;
+            Ok(Self { path: path.to_owned(), socket, identity: (file.dev(), file.ino()) })
+        };
+        bind().map_err(|why| {
+            let _ = fs::remove_file(&beside);
+            error("failed to bind")(why)
+        })
+    }
+
+    fn listen(&self) -> Result<UnixListener, Error> {
+        let listener = self.socket.try_clone().and_then(|socket| UnixListener::from_std(StdListener::from(socket)));
+        listener.map_err(|why| Error::Io { what: "failed to listen on", path: self.path.clone(), why: why.to_string() })
+    }
+
+    fn is_in_place(&self) -> bool {
+        fs::symlink_metadata(&self.path).is_ok_and(|file| (file.dev(), file.ino()) == self.identity)
+    }
+}
+
+impl Drop for Bound {
+    fn drop(&mut self) {
+        if self.is_in_place() {
+            // If this fails, the next process replaces the stale file.
+            let _ = fs::remove_file(&self.path);
+        }
+    }
+}
+
+/// Checks that `path` is unused or is a socket without a listener.
+fn check_place(path: &Path) -> Result<(), Error> {
+    let file = match fs::symlink_metadata(path) {
+        Ok(file) => file,
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
+        Err(error) => {
+            return Err(Error::Io { what: "failed to stat", path: path.to_owned(), why: error.to_string() });
+        }
+    };
+    if !file.file_type().is_socket() {
+        return Err(Error::NoSocket(path.to_owned()));
+    }
+    let connect = || {
+        let socket = Socket::new(Domain::UNIX, Type::STREAM.cloexec().nonblocking(), None)?;
+        socket.connect(&SockAddr::unix(path)?)
+    };
+    match connect() {
+        Err(error) if error.kind() == ErrorKind::ConnectionRefused => Ok(()),
+        Ok(()) => Err(Error::Taken(path.to_owned())),
+        // A full backlog means that a process is listening.
+        Err(error) if error.kind() == ErrorKind::WouldBlock => Err(Error::Taken(path.to_owned())),
+        Err(error) => Err(Error::Io { what: "failed to probe", path: path.to_owned(), why: error.to_string() }),
+    }
+}
+
+#[cfg(test)]
+mod tests;

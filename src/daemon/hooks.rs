@@ -1,0 +1,182 @@
+//! Runs a command or an HTTP call when this node gains or loses a VIP. See docs/hooks.md.
+//!
+//! The task only observes the desired and the bound VIPs. No other component waits for it, except the last step of a
+//! shutdown, so a slow or failing hook cannot delay a failover.
+
+mod command;
+mod request;
+mod schedule;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+
+use futures::StreamExt as _;
+use futures::future::{AbortHandle, abortable};
+use futures::stream::FuturesUnordered;
+use tokio::sync::watch;
+
+use crate::base::clock::{Timer, now, sleep_until};
+use crate::base::publish;
+use crate::base::tasks::Tasks;
+use crate::base::vip::Vip;
+use crate::ownership::node_state::NodeState;
+use crate::settings::hooks::{Hook, Hooks};
+use schedule::{Action, Call, Schedule};
+pub(crate) use schedule::{Event, Outcome, Progress};
+
+/// The number of bytes of a command's output or of a response that are kept for the debug log.
+const MAX_OUTPUT: usize = 2048;
+/// Shorter words, such as `Bearer` or `assign`, are not treated as secrets.
+const MIN_SECRET: usize = 8;
+
+/// Why an attempt failed.
+#[derive(Debug, PartialEq, Eq)]
+struct Failure {
+    /// Contains no secret, and nothing that the command or the server wrote.
+    reason: String,
+    /// What the command or the server wrote, without the secrets that vipcast passed to it.
+    output: String,
+}
+
+impl Failure {
+    fn with_output(reason: String, output: &[u8], secrets: &[String]) -> Self {
+        let mut secrets: Vec<&String> = secrets.iter().filter(|secret| !secret.is_empty()).collect();
+        // One secret may contain another.
+        secrets.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
+        let text = String::from_utf8_lossy(output).trim().to_owned();
+        let text = secrets.into_iter().fold(text, |text, secret| text.replace(secret, "***"));
+        Self { reason, output: text.chars().take(MAX_OUTPUT / 2).collect() }
+    }
+}
+
+impl From<String> for Failure {
+    fn from(reason: String) -> Self {
+        Self { reason, output: String::new() }
+    }
+}
+
+/// The parts of an argument, URL or header value that are long enough to be credentials.
+fn secret_words(text: &str) -> impl Iterator<Item = String> {
+    text.split([' ', '/', '?', '&', '=', ':', '"']).filter(|word| word.len() >= MIN_SECRET).map(str::to_owned)
+}
+
+/// The daemon's handle on the hooks.
+pub(crate) struct Handle {
+    pub(crate) progress: watch::Receiver<Progress>,
+    /// Asks the task to close this channel once no hook is pending.
+    finish: watch::Sender<bool>,
+}
+
+impl Handle {
+    /// Waits until the hooks for the current state of the VIPs have ended.
+    pub(crate) async fn finish(self) {
+        self.finish.send_replace(true);
+        self.finish.closed().await;
+    }
+}
+
+pub(crate) fn start(tasks: &mut Tasks, hooks: &Hooks, node: &str, state: &NodeState) -> Handle {
+    let (progress, (finish, finishing)) = (watch::Sender::default(), watch::channel(false));
+    let handle = Handle { progress: progress.subscribe(), finish };
+    let runner = Arc::new(Runner { hooks: hooks.clone(), node: node.to_owned() });
+    tasks.spawn("hooks", runner.run(state.clone(), progress, finishing));
+    handle
+}
+
+/// Why a hook cannot run, as far as local files show. It runs nothing and sends nothing. Blocks.
+pub(crate) fn inspect(hooks: &Hooks, hook: &Hook) -> Result<(), String> {
+    match hook {
+        Hook::Command(program) => command::inspect(program),
+        Hook::Http(call) => request::prepare(hooks, call).map(drop),
+    }
+}
+
+struct Runner {
+    hooks: Hooks,
+    node: String,
+}
+
+impl Runner {
+    async fn run(
+        self: Arc<Self>,
+        NodeState { mut facts, mut served, .. }: NodeState,
+        progress: watch::Sender<Progress>,
+        mut finishing: watch::Receiver<bool>,
+    ) -> io::Result<()> {
+        tokio::task::spawn_blocking({
+            let runner = self.clone();
+            move || runner.warn_of_problems()
+        });
+        let (mut schedule, mut due) = (Schedule::new(&self.hooks), Timer::new()?);
+        let (mut running, mut aborts) = (FuturesUnordered::new(), BTreeMap::<Vip, AbortHandle>::new());
+        loop {
+            let (at, is_finishing) = (now(), *finishing.borrow_and_update());
+            let bound = served.borrow_and_update().bound.clone();
+            let (owned, expiry) = schedule::owned(&facts.borrow_and_update(), &bound, &self.hooks, at);
+            for action in schedule.update(at, owned) {
+                match action {
+                    Action::Start(call) => {
+                        let (vip, (attempt, abort)) = (call.vip, abortable(self.clone().attempt(call)));
+                        aborts.insert(vip, abort);
+                        running.push(async move { (vip, attempt.await) });
+                    }
+                    Action::Cancel(vip) => aborts.remove(&vip).iter().for_each(AbortHandle::abort),
+                }
+            }
+            publish::set(&progress, schedule.progress());
+            if is_finishing && schedule.is_idle() {
+                drop(finishing);
+                return std::future::pending().await;
+            }
+            tokio::select! {
+                Some((vip, result)) = running.next() => {
+                    aborts.remove(&vip);
+                    if let Some(event) = schedule.finish(now(), vip, result.ok()) {
+                        let (hook, vip) = (event.name(), vip.address().to_string());
+                        tracing::error!(hook, vip, event = "hook_abandoned", "giving up on the hook; no retries are left");
+                    }
+                }
+                Ok(()) = facts.changed() => {}
+                Ok(()) = served.changed() => {}
+                Ok(()) = finishing.changed() => {}
+                () = due.until(expiry.into_iter().chain(schedule.next_retry(at)).min()) => {}
+            }
+        }
+    }
+
+    /// A missing file would otherwise go unnoticed until the first failover.
+    fn warn_of_problems(&self) {
+        for event in Event::ALL {
+            if let Some(Err(reason)) = event.hook(&self.hooks).map(|hook| inspect(&self.hooks, hook)) {
+                let hook = event.name();
+                tracing::warn!(hook, reason, event = "hook_unusable", "the hook will fail");
+            }
+        }
+    }
+
+    /// Runs a hook once. Dropping the future kills the command or abandons the request.
+    async fn attempt(self: Arc<Self>, call: Call) -> Result<(), String> {
+        let (timeout, started) = (self.hooks.timeout, now());
+        let run = async {
+            match call.event.hook(&self.hooks) {
+                Some(Hook::Command(program)) => command::run(program, &call, &self.node).await,
+                Some(Hook::Http(http)) => request::send(&self.hooks, http, &call, &self.node).await,
+                None => Ok(()),
+            }
+        };
+        let result = tokio::select! {
+            result = run => result,
+            () = sleep_until(started + timeout) => Err(format!("timed out after {} s", timeout.as_secs()).into()),
+        };
+        let (hook, vip, seconds) = (call.event.name(), call.vip.address().to_string(), (now() - started).as_secs_f64());
+        match &result {
+            Ok(()) => tracing::info!(hook, vip, seconds, event = "hook_succeeded", "hook succeeded"),
+            Err(Failure { reason, output }) => {
+                tracing::warn!(hook, vip, reason, event = "hook_failed", "hook failed");
+                tracing::debug!(hook, vip, output, event = "hook_output", "output of the failed hook");
+            }
+        }
+        result.map_err(|failure| failure.reason)
+    }
+}

@@ -1,0 +1,165 @@
+//! Runs a hook's command in its own process group, without a shell.
+
+use std::io::{self, ErrorKind, PipeReader, Read as _};
+use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::process::CommandExt as _;
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+use rustix::process::{Pid, Signal, WaitOptions, kill_process_group, waitpgid};
+
+use super::schedule::Call;
+use super::{Failure, MAX_OUTPUT, secret_words};
+use crate::settings::hooks::{Placeholder, Program};
+use crate::settings::options::OPTIONS;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// The capacity of a pipe. Reading no more per poll keeps a chatty command from occupying the runtime.
+const PIPE_BYTES: u64 = 1 << 16;
+
+/// Checks that the program exists and is executable. Blocks.
+pub(super) fn inspect(Program { path, .. }: &Program) -> Result<(), String> {
+    match std::fs::metadata(path) {
+        Ok(file) if file.is_file() && file.permissions().mode() & 0o111 != 0 => Ok(()),
+        Ok(_) => Err(format!("{} is not an executable file; run chmod +x on it", path.display())),
+        Err(error) => Err(format!("{}: {error}; check the path and that it is mounted into the pod", path.display())),
+    }
+}
+
+/// Runs the command to its end. When the future completes or is dropped, its whole process group is killed.
+pub(super) async fn run(program: &Program, call: &Call, node: &str) -> Result<(), Failure> {
+    let mut command = Command::new(&program.path);
+    command.args(program.arguments.iter().map(|argument| argument.expand(|one| call.value(one, node))));
+    // The rest of the environment is inherited, because provider tools read their tokens from it.
+    for name in OPTIONS.iter().filter(|spec| spec.kind.is_secret()).flat_map(|spec| spec.variables) {
+        command.env_remove(name);
+    }
+    command.envs(Placeholder::ALL.map(|one| (format!("VIPCAST_{}", one.name().to_uppercase()), call.value(one, node))));
+    let copy = program.clone();
+    let spawn = move || Group::spawn(command).map_err(|error| spawn_error(&copy, &error));
+    let (mut group, pipe) = tokio::task::spawn_blocking(spawn).await.map_err(|error| error.to_string())??;
+    let mut output = Vec::new();
+    loop {
+        let status = group.0.try_wait().map_err(|error| format!("failed to wait for the command: {error}"))?;
+        // The pipe does not block, and an error only shortens the output.
+        let _ = (&pipe).take(PIPE_BYTES).read_to_end(&mut output);
+        output.truncate(MAX_OUTPUT);
+        match status {
+            Some(status) if status.success() => return Ok(()),
+            Some(status) => {
+                let secrets: Vec<String> = program.arguments.iter().flat_map(|it| secret_words(it.expose())).collect();
+                return Err(Failure::with_output(status.to_string(), &output, &secrets));
+            }
+            None => tokio::time::sleep(POLL_INTERVAL).await,
+        }
+    }
+}
+
+fn spawn_error(program: &Program, error: &io::Error) -> String {
+    let path = program.path.display();
+    match inspect(program) {
+        Err(reason) => reason,
+        Ok(()) if error.kind() == ErrorKind::NotFound => format!(
+            "the interpreter or dynamic linker of {path} is missing; the vipcast image has no shell or C library, so \
+             use a static binary or your own image"
+        ),
+        Ok(()) => format!("failed to run {path}: {error}"),
+    }
+}
+
+/// A process group, by its leader.
+struct Group(Child);
+
+impl Group {
+    /// Also returns the combined standard output and error.
+    fn spawn(mut command: Command) -> io::Result<(Self, PipeReader)> {
+        let (reader, writer) = io::pipe()?;
+        rustix::io::ioctl_fionbio(&reader, true)?;
+        command.stdin(Stdio::null()).stdout(writer.try_clone()?).stderr(writer).process_group(0);
+        Ok((Self(command.spawn()?), reader))
+    }
+}
+
+impl Drop for Group {
+    fn drop(&mut self) {
+        let group = Pid::from_child(&self.0);
+        if kill_process_group(group, Signal::KILL).is_ok() {
+            // In a container vipcast is PID 1, so it also inherits and has to reap the command's children.
+            let reap = move || while waitpgid(group, WaitOptions::empty()).is_ok() {};
+            let _ = std::thread::Builder::new().name("hook reaper".to_owned()).spawn(reap);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+    use crate::daemon::hooks::Event;
+    use crate::daemon::hooks::schedule::tests::call;
+
+    async fn shell(script: &str, argument: &str) -> Result<(), Failure> {
+        let words = serde_json::json!(["/bin/sh", "-c", script, "hook", argument]).to_string();
+        run(&Program::parse(&words).unwrap(), &call(Event::Gain, 1, 7), "n $1").await
+    }
+
+    #[tokio::test]
+    async fn the_command_gets_literal_arguments_and_the_event() {
+        let failure =
+            shell("printenv VIPCAST_\"VIP\" VIPCAST_\"TERM\"; echo \"$1\" >&2; exit 3", "{{node}}; {{event}}");
+        let expected = Failure { reason: "exit status: 3".to_owned(), output: "192.0.2.1\n7\nn $1; gain".to_owned() };
+        assert_eq!(failure.await, Err(expected));
+        assert_eq!(shell("head -c 300000 /dev/zero", "").await, Ok(()));
+    }
+
+    #[tokio::test]
+    async fn an_echoed_secret_is_hidden() {
+        let failure = shell("echo bad $1; exit 1", "--token=hunter2hunter2").await.unwrap_err();
+        assert_eq!(failure.output, "bad --token=***");
+    }
+
+    #[tokio::test]
+    async fn cancelling_kills_the_command_and_its_children() {
+        let file = std::env::temp_dir().join(format!("vipcast-hook-{}", std::process::id()));
+        let pids = async {
+            loop {
+                match std::fs::read_to_string(&file) {
+                    Ok(text) if text.ends_with('\n') => break text,
+                    _ => tokio::time::sleep(POLL_INTERVAL).await,
+                }
+            }
+        };
+        let pids = tokio::select! {
+            result = shell("sleep 600 & echo $$ $! >$1; wait", file.to_str().unwrap()) => panic!("{result:?}"),
+            pids = pids => pids,
+        };
+        std::fs::remove_file(&file).unwrap();
+        let (leader, child) = pids.trim().split_once(' ').unwrap();
+        // The child is reaped by init, if at all.
+        let is_running = |pid| std::fs::read_to_string(format!("/proc/{pid}/stat")).is_ok_and(|it| !it.contains(") Z"));
+        let gone = async {
+            while Path::new(&format!("/proc/{leader}")).exists() || is_running(child) {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(30), gone).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_program_that_cannot_start_gets_a_remedy() {
+        let script = std::env::temp_dir().join(format!("vipcast-script-{}", std::process::id()));
+        // Written by another process, because a concurrent fork would inherit an open file and make it busy.
+        shell("echo '#!/no/such/shell' >$1; chmod +x $1", script.to_str().unwrap()).await.unwrap();
+        let cases = [
+            ("/no/such/hook", "check the path and that it is mounted into the pod"),
+            ("/etc/passwd", "run chmod +x on it"),
+            (script.to_str().unwrap(), "so use a static binary or your own image"),
+        ];
+        for (path, remedy) in cases {
+            let failure = run(&Program::parse(path).unwrap(), &call(Event::Gain, 1, 7), "n1").await.unwrap_err();
+            assert!(failure.reason.contains(path) && failure.reason.ends_with(remedy), "{failure:?}");
+        }
+        std::fs::remove_file(&script).unwrap();
+    }
+}

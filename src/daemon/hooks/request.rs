@@ -1,0 +1,177 @@
+//! Sends a hook's HTTP request. Each attempt reads the files again and uses a new connection.
+
+use std::path::Path;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use http::Request;
+use http::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+use serde_json::{Value, json};
+
+use super::schedule::Call;
+use super::{Failure, MAX_OUTPUT, secret_words};
+use crate::base::files;
+use crate::integrations::kube::web::Web;
+use crate::settings::hooks::{Hooks, HttpCall};
+
+const MAX_HEADERS_BYTES: u64 = 64 << 10;
+/// What is percent-encoded in a placeholder's value. Addresses stay as they are.
+const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'.').remove(b':').remove(b'-').remove(b'_');
+
+/// Reads the CA and the headers. Blocks.
+pub(super) fn prepare(hooks: &Hooks, http: &HttpCall) -> Result<(Web, HeaderMap), String> {
+    let web = Web::new(&http.url.origin, hooks.ca.as_deref()).map_err(|error| format!("--hookCA {error}"))?;
+    let read = |path: &Path| {
+        let text = files::read_to_string(path, MAX_HEADERS_BYTES).map_err(|error| error.to_string());
+        text.and_then(|text| headers(&text)).map_err(|error| format!("--hookHeadersFile {}: {error}", path.display()))
+    };
+    Ok((web, hooks.headers_file.as_deref().map(read).transpose()?.unwrap_or_default()))
+}
+
+/// Parses `NAME: VALUE` lines, skipping blank lines and comments. The error never quotes a line.
+fn headers(text: &str) -> Result<HeaderMap, String> {
+    let mut headers = HeaderMap::new();
+    let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim).zip(1..);
+    for (line, number) in lines.filter(|(line, _)| !line.is_empty() && !line.starts_with('#')) {
+        let header = line.split_once(':').filter(|_| line.is_ascii()).and_then(|(name, value)| {
+            Some((name.trim().parse::<HeaderName>().ok()?, value.trim().parse::<HeaderValue>().ok()?))
+        });
+        let invalid =
+            || format!("line {number} is not a header; expected ASCII such as \"Authorization: Bearer TOKEN\"");
+        let (name, mut value) = header.ok_or_else(invalid)?;
+        value.set_sensitive(true);
+        headers.try_append(name, value).map_err(|_| invalid())?;
+    }
+    if headers.is_empty() {
+        return Err("the file has no header; expected a line such as \"Authorization: Bearer TOKEN\"".to_owned());
+    }
+    Ok(headers)
+}
+
+/// Succeeds on a 2xx response.
+pub(super) async fn send(hooks: &Hooks, http: &HttpCall, call: &Call, node: &str) -> Result<(), Failure> {
+    let copies = (hooks.clone(), http.clone());
+    let prepared = tokio::task::spawn_blocking(move || prepare(&copies.0, &copies.1)).await;
+    let (web, headers) = prepared.map_err(|error| error.to_string())??;
+    let request =
+        request(http, headers, call, node).map_err(|error| format!("failed to build the request: {error}"))?;
+    let secrets = secrets(http, request.headers());
+    let reply = web.send(request, MAX_OUTPUT).await?;
+    match reply.status {
+        status if status.is_success() => Ok(()),
+        status if status.is_redirection() => Err(format!("HTTP {status}; use the URL that it redirects to").into()),
+        status => Err(Failure::with_output(format!("HTTP {status}"), &reply.body, &secrets)),
+    }
+}
+
+fn request(http: &HttpCall, mut headers: HeaderMap, call: &Call, node: &str) -> http::Result<Request<Vec<u8>>> {
+    let target = http.url.target.expand(|one| utf8_percent_encode(&call.value(one, node), ENCODED).to_string());
+    let in_json = |one| {
+        let quoted = Value::from(call.value(one, node)).to_string();
+        quoted.get(1..quoted.len() - 1).unwrap_or_default().to_owned()
+    };
+    let body = match &http.body {
+        Some(body) => body.expand(in_json),
+        None if matches!(http.method, "GET" | "DELETE") => String::new(),
+        None => {
+            let (event, vip, term) = (call.event.name(), call.vip.address(), call.ownership.term.unwrap_or_default());
+            json!({"event": event, "vip": vip, "node": node, "term": term, "services": call.ownership.services})
+                .to_string()
+        }
+    };
+    if !body.is_empty() {
+        headers.entry(CONTENT_TYPE).or_insert(HeaderValue::from_static("application/json"));
+    }
+    if let Some((user, password)) = login(http) {
+        let basic = format!("Basic {}", BASE64.encode(format!("{user}:{password}")));
+        headers.entry(AUTHORIZATION).or_insert(basic.parse()?);
+    }
+    let mut request = Request::builder().method(http.method).uri(target).body(body.into_bytes())?;
+    *request.headers_mut() = headers;
+    Ok(request)
+}
+
+/// The user name and password in the URL.
+fn login(http: &HttpCall) -> Option<(String, String)> {
+    let text = http.url.login.as_ref()?.expose();
+    let (user, password) = text.split_once(':').unwrap_or((text, ""));
+    let decode = |text| percent_decode_str(text).decode_utf8_lossy().into_owned();
+    Some((decode(user), decode(password)))
+}
+
+/// What must not reach the log if the server echoes it.
+fn secrets(http: &HttpCall, headers: &HeaderMap) -> Vec<String> {
+    let values = headers.iter().filter(|(name, _)| **name != CONTENT_TYPE).filter_map(|(_, it)| it.to_str().ok());
+    let templates = [Some(&http.url.target), http.body.as_ref()].into_iter().flatten().map(|it| it.expose());
+    let words = values.chain(templates).flat_map(secret_words);
+    words.chain(login(http).into_iter().flat_map(|(user, password)| [user, password])).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::net::TcpListener;
+
+    use super::*;
+    use crate::daemon::hooks::Event;
+    use crate::daemon::hooks::schedule::tests::{call, hooks};
+    use crate::settings::hooks::{Template, Url};
+
+    fn http(method: &'static str, url: &str, body: Option<&str>) -> HttpCall {
+        HttpCall { method, url: Url::parse(url).unwrap(), body: body.map(|text| Template::parse(text).unwrap()) }
+    }
+
+    #[test]
+    fn values_are_escaped_for_the_url_and_for_json() {
+        let build = |http: HttpCall, lines: &str| {
+            let request = request(&http, headers(lines).unwrap(), &call(Event::Loss, 1, 7), "n/\"1").unwrap();
+            let headers = request.headers().iter().map(|(name, it)| format!("{name}: {}\n", it.to_str().unwrap()));
+            let body = String::from_utf8_lossy(request.body());
+            format!("{} {}\n{}{body}", request.method(), request.uri(), headers.collect::<String>())
+        };
+        assert_eq!(
+            build(http("DELETE", "https://me:p%40ss@c/{{vip}}?n={{node}}", None), "A: b"),
+            "DELETE /192.0.2.1?n=n%2F%221\na: b\nauthorization: Basic bWU6cEBzcw==\n"
+        );
+        assert_eq!(
+            build(http("PUT", "https://c", Some(r#"{"n":"{{node}}"}"#)), "Content-Type: text/plain"),
+            "PUT /\ncontent-type: text/plain\n{\"n\":\"n/\\\"1\"}"
+        );
+        let default =
+            request(&http("POST", "https://c", None), HeaderMap::new(), &call(Event::Gain, 1, 7), "n1").unwrap();
+        let expected = json!({"event": "gain", "vip": "192.0.2.1", "node": "n1", "term": 7, "services": []});
+        assert_eq!(serde_json::from_slice::<Value>(default.body()).unwrap(), expected);
+    }
+
+    #[test]
+    fn a_headers_file_may_come_from_any_editor_and_is_never_quoted() {
+        let parsed = headers("\u{feff}# provider\r\n\r\n Authorization : Bearer a:b \r\n").unwrap();
+        assert_eq!((parsed.len(), parsed[AUTHORIZATION].to_str().unwrap()), (1, "Bearer a:b"));
+        let expected = "line 2 is not a header; expected ASCII such as \"Authorization: Bearer TOKEN\"";
+        assert_eq!(headers("\nhunter2").unwrap_err(), expected);
+        assert_eq!(headers("\nA: hunter2\u{a0}x").unwrap_err(), expected);
+        assert!(headers("\n").unwrap_err().starts_with("the file has no header"));
+    }
+
+    #[tokio::test]
+    async fn only_2xx_succeeds_and_an_echoed_secret_is_hidden() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let http = http("GET", &format!("http://me:hunter2@{}/?key=0123456789", listener.local_addr().unwrap()), None);
+        let attempt = async |status: &str| {
+            let serve = async {
+                let (mut stream, _) = listener.accept().await.unwrap();
+                assert_ne!(stream.read(&mut [0; 4096]).await.unwrap(), 0);
+                let response = format!("HTTP/1.1 {status}\r\ncontent-length: 18\r\n\r\nhunter2 0123456789");
+                stream.write_all(response.as_bytes()).await.unwrap();
+            };
+            let (hooks, call) = (hooks(), call(Event::Gain, 1, 7));
+            tokio::join!(send(&hooks, &http, &call, "n1"), serve).0
+        };
+        assert_eq!(attempt("201 Created").await, Ok(()));
+        let moved = "HTTP 302 Found; use the URL that it redirects to".to_owned();
+        assert_eq!(attempt("302 Found").await, Err(moved.into()));
+        let denied = Failure { reason: "HTTP 403 Forbidden".to_owned(), output: "*** ***".to_owned() };
+        assert_eq!(attempt("403 hunter2").await, Err(denied));
+    }
+}

@@ -1,0 +1,126 @@
+use super::*;
+use crate::base::vip::{Claim, Interface, Mandate, Nodes, ObjectName, Preference, Tenure};
+use crate::settings::hooks::Program;
+
+pub(in crate::daemon::hooks) fn hooks() -> Hooks {
+    let hook = Some(Hook::Command(Program::parse("/opt/hook").unwrap()));
+    let (addresses, timeout) = (Vec::new(), Duration::from_secs(10));
+    Hooks { gain: hook.clone(), loss: hook, addresses, timeout, retries: 7, headers_file: None, ca: None }
+}
+
+pub(in crate::daemon::hooks) fn call(event: Event, last: u8, term: u64) -> Call {
+    Call { event, vip: vip(last), ownership: Ownership { term: Some(term), services: Vec::new() } }
+}
+
+fn at(seconds: u64) -> Instant {
+    Instant::from_boot(Duration::from_secs(seconds))
+}
+
+fn vip(last: u8) -> Vip {
+    Vip::new([192, 0, 2, last].into())
+}
+
+/// The first VIP, in this term.
+fn held(term: u64) -> BTreeMap<Vip, Ownership> {
+    [(vip(1), call(Event::Gain, 1, term).ownership)].into()
+}
+
+fn start(event: Event, term: u64) -> Action {
+    Action::Start(call(event, 1, term))
+}
+
+fn failed() -> Option<Result<(), String>> {
+    Some(Err("exit status: 1".to_owned()))
+}
+
+#[test]
+fn each_term_has_one_gain_and_one_loss() {
+    let mut schedule = Schedule::new(&hooks());
+    assert_eq!(schedule.update(at(0), [].into()), []);
+    for term in [7, 8] {
+        assert_eq!(schedule.update(at(term), held(term)), [start(Event::Gain, term)]);
+        assert_eq!(schedule.finish(at(term), vip(1), Some(Ok(()))), None);
+        assert_eq!(schedule.update(at(term), held(term)), []);
+    }
+    assert_eq!(schedule.update(at(9), [].into()), [start(Event::Loss, 8)]);
+    assert!(!schedule.is_idle());
+    schedule.finish(at(9), vip(1), Some(Ok(())));
+    assert_eq!((schedule.update(at(9), [].into()), schedule.is_idle(), schedule.changes.len()), (vec![], true, 0));
+    let attempts = [((Event::Gain, Outcome::Success), 2), ((Event::Loss, Outcome::Success), 1)].into();
+    assert_eq!(schedule.progress(), Progress { attempts, pending: 0, failing: Vec::new() });
+}
+
+#[test]
+fn retries_back_off_and_end() {
+    let (mut schedule, mut next, mut attempts) = (Schedule::new(&hooks()), Some(at(0)), Vec::new());
+    while let Some(now) = next {
+        assert_eq!(schedule.update(now, held(7)), [start(Event::Gain, 7)]);
+        attempts.push((now.since_boot().as_secs(), schedule.finish(now, vip(1), failed())));
+        assert_eq!(schedule.update(now, held(7)), []);
+        next = schedule.next_retry(now);
+    }
+    let retried = [0, 1, 3, 7, 15, 31, 61].map(|seconds| (seconds, None));
+    assert_eq!(attempts, [&retried[..], &[(91, Some(Event::Gain))]].concat());
+    let reason = "exit status: 1".to_owned();
+    let failing = Failing { vip: vip(1), event: Event::Gain, attempts: 8, reason, will_retry: false };
+    assert_eq!(schedule.progress().failing, [failing]);
+}
+
+#[test]
+fn a_loss_cancels_the_gain_hook_and_its_retries() {
+    let mut schedule = Schedule::new(&hooks());
+    schedule.update(at(0), held(7));
+    assert_eq!(schedule.update(at(1), [].into()), [Action::Cancel(vip(1))]);
+    schedule.finish(at(1), vip(1), None);
+    assert_eq!(schedule.update(at(1), [].into()), [start(Event::Loss, 7)]);
+
+    let mut schedule = Schedule::new(&Hooks { loss: None, ..hooks() });
+    schedule.update(at(0), held(7));
+    schedule.finish(at(0), vip(1), failed());
+    assert_eq!(schedule.update(at(5), [].into()), []);
+    assert_eq!((schedule.next_retry(at(0)), schedule.is_idle()), (None, true));
+}
+
+#[test]
+fn a_gain_waits_for_the_running_loss_hook_and_ends_its_retries() {
+    let mut schedule = Schedule::new(&Hooks { retries: 0, ..hooks() });
+    schedule.update(at(0), held(7));
+    schedule.finish(at(0), vip(1), Some(Ok(())));
+    schedule.update(at(1), [].into());
+    assert_eq!(schedule.update(at(2), held(7)), []);
+    assert_eq!(schedule.finish(at(3), vip(1), failed()), None);
+    assert_eq!(schedule.update(at(3), held(7)), [start(Event::Gain, 7)]);
+    assert_eq!(schedule.progress().failing, []);
+}
+
+#[test]
+fn services_take_turns_and_never_delay_the_control_plane() {
+    let service = |last| (vip(last), Ownership { term: Some(7), services: vec!["a/b".to_owned()] });
+    let (mut schedule, mut owned) = (Schedule::new(&hooks()), (10..20).map(service).collect::<BTreeMap<_, _>>());
+    assert_eq!(schedule.update(at(0), owned.clone()).len(), MAX_RUNNING);
+    assert_eq!(schedule.next_retry(at(0)), None);
+    schedule.finish(at(0), vip(10), failed());
+    let next = Call { event: Event::Gain, vip: vip(14), ownership: service(14).1 };
+    assert_eq!(schedule.update(at(5), owned.clone()), [Action::Start(next)]);
+    owned.extend(held(7));
+    assert_eq!(schedule.update(at(5), owned), [start(Event::Gain, 7)]);
+}
+
+#[test]
+fn only_a_bound_vip_of_a_leader_or_an_anycast_node_is_owned() {
+    let speak =
+        |until, term| Mandate::Speak { until, term, tenure: Tenure::Settled, preference: Preference::default() };
+    let (claim, bound, leader) = (Claim::new(vip(1), Nodes::Fit), [vip(1)].into(), speak(Until::At(at(5)), Some(7)));
+    let of = |claim: &Claim, mandate, bound: &BTreeSet<Vip>, hooks: &Hooks| {
+        let facts = Facts { claims: vec![claim.clone()], mandates: [(Nodes::Fit, mandate)].into(), ..Facts::default() };
+        owned(&facts, bound, hooks, at(1)).0.remove(&vip(1))
+    };
+    let (anycast, standby) = (speak(Until::Forever, None), speak(Until::At(at(5)), None));
+    let mandates = [leader, anycast, standby, Mandate::Bind { until: at(5) }, speak(Until::At(at(1)), Some(7))];
+    let terms = mandates.map(|mandate| of(&claim, mandate, &bound, &hooks()).map(|ownership| ownership.term));
+    assert_eq!(terms, [Some(Some(7)), Some(None), None, None, None]);
+    assert_eq!(of(&claim, leader, &[].into(), &hooks()), None);
+    assert_eq!(of(&claim, leader, &bound, &Hooks { addresses: vec![vip(2).network()], ..hooks() }), None);
+    let routed = Claim { owner: Owner::Service(ObjectName::new("a", "b")), interface: Interface::None, ..claim };
+    assert_eq!(of(&routed, leader, &[].into(), &hooks()).unwrap().services, ["a/b"]);
+}

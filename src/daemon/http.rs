@@ -1,0 +1,176 @@
+//! A read-only HTTP server for health probes, metrics and the status page.
+
+use std::collections::VecDeque;
+use std::convert::Infallible;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::header::{ALLOW, CACHE_CONTROL, CONTENT_TYPE};
+use http::{HeaderValue, Method, Request, Response, StatusCode};
+use http_body_util::Full;
+use hyper::body::{Bytes, Incoming};
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::{AbortHandle, yield_now};
+use tokio::time::{sleep, timeout};
+
+use crate::host::listen;
+
+/// At this limit, a new connection closes the oldest one, so idle clients cannot lock out kubelet's probes.
+const MAX_CONNECTIONS: usize = 32;
+/// The maximum lifetime of a connection.
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
+/// Delay after a failed `accept`.
+const ACCEPT_BACKOFF: Duration = Duration::from_secs(1);
+
+/// The content type of plain text.
+pub const TEXT: &str = "text/plain; charset=utf-8";
+
+/// An HTTP response.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Page {
+    /// The status code.
+    pub status: StatusCode,
+    /// The content type.
+    pub kind: &'static str,
+    /// The response body.
+    pub body: Bytes,
+}
+
+impl Page {
+    /// A 200 response with this content type.
+    #[must_use]
+    pub fn new(kind: &'static str, body: impl Into<Bytes>) -> Self {
+        Self { status: StatusCode::OK, kind, body: body.into() }
+    }
+}
+
+/// Routes request paths to responses.
+pub trait Pages: Send + Sync + 'static {
+    /// The response for `path`, or `None` for 404.
+    fn page(&self, path: &str) -> Option<Page>;
+}
+
+/// The liveness endpoint of kube-vip's manifests (`health_check_port`): `/healthz` and `/livez` return 200 while the
+/// process is responsive. For node health, use `/readyz` or `vipcast status --ready`.
+#[derive(Debug)]
+pub struct Alive;
+
+impl Pages for Alive {
+    fn page(&self, path: &str) -> Option<Page> {
+        matches!(path, "/healthz" | "/livez").then(|| Page::new(TEXT, "OK\n"))
+    }
+}
+
+/// Serves `pages` on `address` and never returns. `option` names the setting in bind errors.
+pub async fn serve(address: SocketAddr, option: &str, pages: Arc<impl Pages>) {
+    accept(listen::at(address, &format!("HTTP ({option})"), TcpListener::bind).await, pages).await;
+}
+
+async fn accept(listener: TcpListener, pages: Arc<impl Pages>) {
+    // The oldest first.
+    let mut open: VecDeque<AbortHandle> = VecDeque::new();
+    loop {
+        match listener.accept().await {
+            Ok((stream, _)) => {
+                open.retain(|task| !task.is_finished());
+                if open.len() >= MAX_CONNECTIONS {
+                    open.pop_front().iter().for_each(AbortHandle::abort);
+                }
+                let pages = pages.clone();
+                // Client errors and timeouts are not logged.
+                let task =
+                    tokio::spawn(
+                        async move { drop(timeout(CONNECTION_TIMEOUT, serve_connection(stream, pages)).await) },
+                    );
+                open.push_back(task.abort_handle());
+                // Under load, answer pending requests before accepting more connections.
+                yield_now().await;
+            }
+            // Usually the file descriptor limit.
+            Err(_) => sleep(ACCEPT_BACKOFF).await,
+        }
+    }
+}
+
+async fn serve_connection(stream: TcpStream, pages: Arc<impl Pages>) -> hyper::Result<()> {
+    let mut server = http1::Builder::new();
+    server.keep_alive(false).timer(TokioTimer::new()).header_read_timeout(CONNECTION_TIMEOUT).max_buf_size(8 * 1024);
+    let answer = |request: Request<Incoming>| {
+        let answer = answer(&request, &*pages);
+        async move { Ok::<_, Infallible>(answer) }
+    };
+    server.serve_connection(TokioIo::new(stream), service_fn(answer)).await
+}
+
+fn answer<B>(request: &Request<B>, pages: &impl Pages) -> Response<Full<Bytes>> {
+    let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
+    let page = match is_read.then(|| pages.page(request.uri().path())) {
+        Some(Some(page)) => page,
+        Some(None) => Page { status: StatusCode::NOT_FOUND, ..Page::new(TEXT, "404 page not found\n") },
+        None => Page {
+            status: StatusCode::METHOD_NOT_ALLOWED,
+            ..Page::new(TEXT, "405 method not allowed; use GET or HEAD\n")
+        },
+    };
+    let mut response = Response::new(Full::new(page.body));
+    *response.status_mut() = page.status;
+    let headers = response.headers_mut();
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static(page.kind));
+    headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    if !is_read {
+        headers.insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
+    }
+    response
+}
+
+#[doc(hidden)]
+#[deprecated(note = "use `serve`")]
+pub async fn healthz(port: u16) {
+    serve(listen::everywhere(port), "--healthCheckPort", Arc::new(Alive)).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+    use super::*;
+
+    /// The status line of the response, or an empty string.
+    async fn probe(listener: SocketAddr) -> String {
+        let mut stream = TcpStream::connect(listener).await.unwrap();
+        let mut answer = String::new();
+        // A rejected client may receive a reset.
+        let _ = stream.write_all(b"GET /healthz HTTP/1.1\r\nHost: node\r\n\r\n").await;
+        let _ = timeout(Duration::from_secs(2), stream.read_to_string(&mut answer)).await;
+        answer.lines().next().unwrap_or_default().to_owned()
+    }
+
+    #[tokio::test]
+    async fn idle_connections_do_not_block_a_probe() {
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+        let address = listener.local_addr().unwrap();
+        tokio::spawn(accept(listener, Arc::new(Alive)));
+        let mut idle = Vec::new();
+        for _ in 0..3 * MAX_CONNECTIONS {
+            idle.push(TcpStream::connect(address).await.unwrap());
+        }
+        assert_eq!(probe(address).await, "HTTP/1.1 200 OK");
+    }
+
+    #[test]
+    fn only_get_and_head_are_allowed() {
+        let code = |method: Method, path: &str| {
+            let request = Request::builder().method(method).uri(path).body(()).unwrap();
+            answer(&request, &Alive).status().as_u16()
+        };
+        let requests =
+            [(Method::GET, "/healthz"), (Method::HEAD, "/livez"), (Method::POST, "/healthz"), (Method::GET, "/")];
+        assert_eq!(requests.map(|(method, path)| code(method, path)), [200, 200, 405, 404]);
+    }
+}

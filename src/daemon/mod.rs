@@ -1,0 +1,18 @@
+//! The running process: wiring, reload, shutdown, status, hooks and the load balancer.
+
+#[cfg(feature = "daemon")]
+pub(crate) mod app;
+#[cfg(feature = "daemon")]
+pub(crate) mod balance;
+pub(crate) mod control;
+#[cfg(feature = "daemon")]
+pub(crate) mod hooks;
+#[cfg(feature = "daemon")]
+pub(crate) mod http;
+#[cfg(feature = "daemon")]
+pub(crate) mod reload;
+#[cfg(feature = "daemon")]
+pub(crate) mod shutdown;
+pub(crate) mod status;
+#[cfg(feature = "daemon")]
+pub(crate) mod telemetry;

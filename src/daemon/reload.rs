@@ -1,0 +1,492 @@
+//! Configuration reload: re-reads files and provider data, validates them and applies the differences.
+//!
+//! ```text
+//! file change, SIGHUP or provider update
+//!   ─► Remake ─► errors: report them and keep the running configuration
+//!             └► Config ─► speaker: per-peer changes ─► facts: VIPs and attributes ─► password files, log level
+//! ```
+//!
+//! The speaker is updated first, so nothing has changed if it rejects the configuration. A VIP must never be a
+//! session's source address: the speaker avoids new VIPs before they are bound, and removed ones until they are
+//! unbound.
+
+mod file;
+pub(crate) mod passwords;
+pub(crate) mod startup;
+
+pub use passwords::read_password_file;
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::net::{IpAddr, Ipv4Addr};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+
+use crate::announcer::{State, backends, speaker};
+use crate::base::clock::{Timer, now};
+use crate::base::publish;
+use crate::base::tasks::Error;
+use crate::base::time::Instant;
+use crate::base::vip::{Facts, Owner, Vip};
+use crate::daemon::shutdown::SignalStream;
+use crate::daemon::telemetry;
+use crate::integrations::provider::Reported;
+use crate::ownership::claims;
+use crate::protocols::bgp::{Changes, PeerKey, SpeakerConfig, SpeakerHandle};
+use crate::settings::{Checked, Config, Features, Finding, Learned, Mistakes, RawConfig};
+use file::Watched;
+
+/// The interval between reads of the configuration file.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The delay before a rejected configuration is retried. The cause may be fixed on the host without a file change.
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Rebuilds the configuration from the original flags and environment, re-reading the files that they name.
+pub struct Remake {
+    read: Box<Read>,
+    /// The configuration file to watch, if any.
+    file: Option<PathBuf>,
+    /// The features that the daemon starts with. A reload only warns of changes to them.
+    features: Features,
+}
+
+type Read = dyn Fn(&Learned) -> Result<Reading, Mistakes> + Send + Sync;
+
+/// The result of one read of all inputs, so that the configuration and the features match.
+struct Reading {
+    checked: Checked,
+    /// The options from which the features derive. `None`: all features have their defaults.
+    options: Option<RawConfig>,
+}
+
+impl Reading {
+    fn features(&self) -> Features {
+        self.options.as_ref().map(|options| Features::read(options, &self.checked.config)).unwrap_or_default()
+    }
+}
+
+impl Remake {
+    /// Wraps `make`, which reads files and may block.
+    #[must_use]
+    pub fn new(make: impl Fn(&Learned) -> Result<Checked, Mistakes> + Send + Sync + 'static) -> Self {
+        let read = move |learned: &Learned| Ok(Reading { checked: make(learned)?, options: None });
+        Self { read: Box::new(read), file: None, features: Features::default() }
+    }
+
+    /// Like [`Self::new`], for a source that also returns its options. `features` come from the same read as the
+    /// configuration that the daemon starts with.
+    pub(crate) fn with_features(
+        features: Features,
+        read: impl Fn(&Learned) -> Result<(Checked, RawConfig), Mistakes> + Send + Sync + 'static,
+    ) -> Self {
+        let read = move |learned: &Learned| {
+            let (checked, options) = read(learned)?;
+            Ok(Reading { checked, options: Some(options) })
+        };
+        Self { read: Box::new(read), file: None, features }
+    }
+
+    /// Sets the configuration file whose changes trigger a reload.
+    #[must_use]
+    pub fn with_file(self, file: Option<PathBuf>) -> Self {
+        Self { file, ..self }
+    }
+
+    /// The features that belong to the initial configuration.
+    pub(crate) const fn features(&self) -> &Features {
+        &self.features
+    }
+
+    /// Builds the configuration from the current inputs.
+    ///
+    /// # Errors
+    /// All validation errors.
+    pub fn make(&self, learned: &Learned) -> Result<Checked, Mistakes> {
+        let reading = (self.read)(learned)?;
+        let changed = self.features.differences(&reading.features());
+        let Reading { mut checked, options } = reading;
+        if let Some(options) = options {
+            let text = "cannot change while vipcast runs; restart it to apply the new value";
+            let warning = |spec| Finding { subject: options.name(spec), text: text.to_owned() };
+            checked.warnings.extend(changed.into_iter().map(warning));
+        }
+        Ok(checked)
+    }
+}
+
+impl fmt::Debug for Remake {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Remake").field("file", &self.file).finish_non_exhaustive()
+    }
+}
+
+/// The reload state, for status output.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Loaded {
+    /// When the running configuration last changed.
+    pub(crate) since: Instant,
+    /// The sequence number and message of the latest reload event.
+    pub(crate) news: (u64, String),
+    /// The time and errors of a rejected configuration.
+    pub(crate) refused: Option<(Instant, Vec<String>)>,
+    /// The changed settings that require a restart.
+    pub(crate) waits: Vec<String>,
+}
+
+impl Loaded {
+    /// The state at startup.
+    pub(crate) const fn first(now: Instant) -> Self {
+        Self { since: now, news: (0, String::new()), refused: None, waits: Vec::new() }
+    }
+
+    fn tell(&mut self, news: String) {
+        self.news = (self.news.0 + 1, news);
+    }
+}
+
+/// The channels through which other components receive changes.
+pub(crate) struct Ends {
+    pub(crate) speaker: SpeakerHandle,
+    pub(crate) facts: watch::Sender<Facts>,
+    /// Publishes the VIPs to clients that must not connect through them.
+    pub(crate) vips: watch::Sender<Vec<IpAddr>>,
+    pub(crate) served: watch::Receiver<State>,
+    /// The configuration whose password files are watched.
+    pub(crate) current: watch::Sender<Config>,
+    pub(crate) loaded: watch::Sender<Loaded>,
+}
+
+/// Watches all configuration sources and applies their changes.
+pub(crate) struct Reloader {
+    remake: Arc<Remake>,
+    file: Option<Watched>,
+    reported: watch::Receiver<Reported>,
+    hang_ups: SignalStream,
+    running: Config,
+    router_id: Ipv4Addr,
+    ends: Ends,
+    /// The previous warnings, to log each only once.
+    odd: Vec<Finding>,
+    /// Removed VIPs that are still bound and must not become source addresses.
+    former: BTreeSet<Vip>,
+}
+
+/// What triggered a reload.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Cause {
+    /// Picks up changes made before the reloader started.
+    Start,
+    File,
+    HangUp,
+    Provider,
+    Refused,
+}
+
+impl fmt::Display for Cause {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Start => "start",
+            Self::File => "the configuration file changed",
+            Self::HangUp => "SIGHUP",
+            Self::Provider => "provider data changed",
+            Self::Refused => "retry of a failed reload",
+        })
+    }
+}
+
+impl Reloader {
+    /// `running` is the configuration that the process started with.
+    pub(crate) fn new(
+        remake: Remake,
+        reported: watch::Receiver<Reported>,
+        hang_ups: SignalStream,
+        (running, router_id): (Config, Ipv4Addr),
+        ends: Ends,
+    ) -> Self {
+        let file = remake.file.clone().map(Watched::new);
+        let remake = Arc::new(remake);
+        Self { remake, file, reported, hang_ups, running, router_id, ends, odd: Vec::new(), former: BTreeSet::new() }
+    }
+
+    /// Handles reload triggers until the process exits.
+    pub(crate) async fn run(mut self) -> Result<(), Error> {
+        let mut timer = Timer::new()?;
+        let mut is_gone = false;
+        let mut again_at = self.take_up(Cause::Start).await;
+        loop {
+            let look = self.file.is_some().then(|| now() + POLL_INTERVAL);
+            let cause = tokio::select! {
+                () = self.hang_ups.next() => Cause::HangUp,
+                more = self.reported.changed(), if !is_gone => match more {
+                    Ok(()) => Cause::Provider,
+                    Err(_) => {
+                        is_gone = true;
+                        continue;
+                    }
+                },
+                Ok(()) = self.ends.served.changed(), if !self.former.is_empty() => {
+                    self.let_go().await;
+                    continue;
+                }
+                () = timer.until([look, again_at].into_iter().flatten().min()) => match self.has_file_changed().await {
+                    true => Cause::File,
+                    false if again_at.is_some_and(|at| at <= now()) && !self.is_being_written() => Cause::Refused,
+                    false => continue,
+                },
+            };
+            again_at = self.take_up(cause).await;
+        }
+    }
+
+    fn is_being_written(&self) -> bool {
+        self.file.as_ref().is_some_and(Watched::is_being_written)
+    }
+
+    async fn has_file_changed(&mut self) -> bool {
+        let Some(mut file) = self.file.take() else { return false };
+        // A hung network file system must not block a runtime worker.
+        let looked = tokio::task::spawn_blocking(move || {
+            let has_changed = file.has_changed();
+            (file, has_changed)
+        });
+        let Ok((file, has_changed)) = looked.await else { return false };
+        self.file = Some(file);
+        has_changed
+    }
+
+    /// Reloads the configuration. Returns the retry time if it was rejected.
+    async fn take_up(&mut self, cause: Cause) -> Option<Instant> {
+        self.remake(cause).await;
+        self.ends.loaded.borrow().refused.is_some().then(|| now() + RETRY_INTERVAL)
+    }
+
+    async fn remake(&mut self, cause: Cause) {
+        let reported = self.reported.borrow_and_update().clone();
+        let (learned, troubles) = (reported.learned.clone(), reported.troubles());
+        let (remake, mut file) = (self.remake.clone(), self.file.take());
+        let made = tokio::task::spawn_blocking(move || {
+            // Record the content first, so that a concurrent write is detected as a change.
+            if let (Some(file), Cause::HangUp) = (&mut file, cause) {
+                file.take_up();
+            }
+            let made = remake.make(&learned);
+            (file, made.map(|checked| (checked.config.is_complete(&learned), checked)))
+        });
+        let Ok((file, made)) = made.await else {
+            return self.refuse(cause, vec!["the configuration reader failed; please report this bug".to_owned()]);
+        };
+        self.file = file;
+        match made {
+            Ok((true, checked)) => self.make_true(cause, checked, troubles).await,
+            Ok((false, checked)) if !checked.config.learns_as(&self.running) => {
+                self.refuse(
+                    cause,
+                    vec![
+                        "a change to --annotations, --metal, VIP host names or node label overrides requires a \
+                         restart; restart vipcast to apply the new configuration"
+                            .to_owned(),
+                    ],
+                );
+            }
+            // Provider data is incomplete, so keep the running configuration.
+            Ok((false, _)) => {}
+            Err(Mistakes(mistakes)) => {
+                let mistakes = mistakes.iter().map(ToString::to_string);
+                self.refuse(cause, troubles.into_iter().chain(mistakes).collect());
+            }
+        }
+    }
+
+    /// Reports new errors and keeps the running configuration.
+    fn refuse(&self, cause: Cause, mistakes: Vec<String>) {
+        self.ends.loaded.send_if_modified(|loaded| {
+            if loaded.refused.as_ref().is_some_and(|(_, known)| *known == mistakes) {
+                if cause == Cause::HangUp {
+                    let mistake = mistakes.first();
+                    tracing::error!(
+                        mistake,
+                        event = "reload_still_invalid",
+                        "the configuration is still invalid; keeping the previous one"
+                    );
+                }
+                return false;
+            }
+            for mistake in &mistakes {
+                tracing::error!(%cause, mistake, event = "reload_invalid", "cannot apply the configuration");
+            }
+            tracing::error!(
+                count = mistakes.len(),
+                event = "reload_failed",
+                "reload failed; keeping the previous configuration"
+            );
+            let more = match mistakes.len() {
+                0 | 1 => String::new(),
+                count => format!(" (and {} more)", count - 1),
+            };
+            let first = mistakes.first().cloned().unwrap_or_default();
+            loaded.tell(format!("reload failed: {first}{more}"));
+            loaded.refused = Some((now(), mistakes));
+            true
+        });
+    }
+
+    /// Applies a valid configuration. `troubles` are provider errors; `config` then has the last valid provider data.
+    async fn make_true(&mut self, cause: Cause, Checked { config, warnings, .. }: Checked, troubles: Vec<String>) {
+        let (next, waits) = self.running.taking_up(config);
+        if let Err(why) = self.look_at_new_vips(&next).await {
+            return self.refuse(cause, vec![why]);
+        }
+        let changes = match self.ends.speaker.set_peers(self.settings(&next)).await {
+            Ok(changes) => changes,
+            Err(crate::protocols::bgp::Error::Ending) => return,
+            Err(error) => return self.refuse(cause, vec![error.to_string()]),
+        };
+        self.warn(cause, warnings);
+        let news = difference(&self.running, &next, &changes);
+        self.former.extend(without(&self.running.vips, &next.vips));
+        let claims = claims::of_control_plane(&next);
+        self.ends.facts.send_if_modified(|facts| facts.replace(Owner::is_control_plane, claims));
+        publish::set(&self.ends.vips, next.vip_addresses());
+        // Preserve a level set through the control socket unless the configured one changed.
+        if next.log.level != self.running.log.level {
+            telemetry::set_level(next.log.level);
+        }
+        self.ends.current.send_replace(next.clone());
+        self.running = next;
+        self.tell(cause, &news, waits, troubles.is_empty());
+        if !troubles.is_empty() {
+            self.refuse(cause, troubles);
+        }
+    }
+
+    /// Rejects a new VIP that is one of the node's own addresses, which vipcast would later remove.
+    async fn look_at_new_vips(&self, next: &Config) -> Result<(), String> {
+        let new: BTreeSet<IpAddr> = without(&next.vips, &self.running.vips).map(Vip::address).collect();
+        if new.is_empty() {
+            return Ok(());
+        }
+        let failed = |error: crate::host::net::Error| format!("failed to {error}");
+        let host = backends::addresses(&self.running).await.map_err(failed)?;
+        host.leftovers(&new).await.map(|_| ()).map_err(failed)
+    }
+
+    /// The speaker configuration. Bound VIPs are also excluded as source addresses.
+    fn settings(&self, next: &Config) -> SpeakerConfig {
+        let mut settings = speaker::settings(next, next.bgp.router_id.unwrap_or(self.router_id));
+        let bound: Vec<Vip> = self.ends.served.borrow().bound.iter().copied().collect();
+        let more: Vec<IpAddr> = without(&bound, &next.vips).map(Vip::address).collect();
+        for peer in &mut settings.peers {
+            peer.avoid_source.extend(&more);
+        }
+        settings
+    }
+
+    /// Allows removed VIPs as source addresses once they are unbound. Keeps the current passwords, because password
+    /// files may be newer than the configuration.
+    async fn let_go(&mut self) {
+        let served = self.ends.served.borrow_and_update().clone();
+        self.former.retain(|vip| served.bound.contains(vip));
+        if !self.former.is_empty() {
+            return;
+        }
+        let settings = self.ends.speaker.with_passwords_of_now(self.settings(&self.running));
+        if let Err(error) = self.ends.speaker.set_peers(settings).await {
+            tracing::debug!(reason = %error, event = "reload_speaker_failed", "failed to notify the BGP speaker of removed VIPs");
+        }
+        // Make the password watcher reapply any change that raced with this update.
+        self.ends.current.send_replace(self.running.clone());
+    }
+
+    /// Logs new warnings.
+    fn warn(&mut self, cause: Cause, warnings: Vec<Finding>) {
+        if cause != Cause::Start {
+            for Finding { subject, text } in warnings.iter().filter(|warning| !self.odd.contains(warning)) {
+                tracing::warn!(option = subject, event = "reload_warning", "{text}");
+            }
+        }
+        self.odd = warnings;
+    }
+
+    fn tell(&self, cause: Cause, news: &[String], waits: Vec<String>, is_good: bool) {
+        self.ends.loaded.send_if_modified(|loaded| {
+            let before = loaded.clone();
+            let was_refused = is_good && loaded.refused.take().is_some();
+            let mut events = Vec::new();
+            if !news.is_empty() {
+                let text = format!("configuration reloaded: {}", news.join("; "));
+                tracing::info!(%cause, event = "reload_applied", "{text}");
+                loaded.since = now();
+                events.push(text);
+            } else if was_refused {
+                let text = "the configuration is valid again and matches the running one";
+                tracing::info!(%cause, event = "reload_recovered", "{text}");
+                events.push(text.to_owned());
+            } else if cause == Cause::HangUp && waits.is_empty() {
+                tracing::info!(%cause, event = "reload_unchanged", "configuration reloaded without changes");
+            }
+            if !waits.is_empty() && waits != loaded.waits {
+                let text = format!("a restart is needed for {}", waits.join(", "));
+                tracing::warn!(%cause, event = "reload_needs_restart", "configuration partly applied; {text}");
+                events.push(text);
+            }
+            if !events.is_empty() {
+                loaded.tell(events.join("; "));
+            }
+            loaded.waits = waits;
+            *loaded != before
+        });
+    }
+}
+
+/// Describes each change. Empty if nothing changed.
+fn difference(before: &Config, after: &Config, changes: &Changes) -> Vec<String> {
+    let peers = |what: &str, keys: &[PeerKey]| phrase(what, keys.iter().map(ToString::to_string));
+    let (come, gone) = (without(&after.vips, &before.vips), without(&before.vips, &after.vips));
+    let address = |vip: Vip| vip.address().to_string();
+    let level =
+        (before.log.level != after.log.level).then(|| format!("log level {:?}", after.log.level).to_lowercase());
+    let attributes = (before.vip_attributes != after.vip_attributes).then(|| "VIP route attributes".to_owned());
+    let phrases = [
+        phrase("added the VIP", come.map(address)),
+        phrase("removed the VIP", gone.map(address)),
+        attributes,
+        peers("added the peer", &changes.added),
+        peers("removed the peer", &changes.removed),
+        peers("reset the session with", &changes.restarted),
+        peers("updated the session with", &changes.adjusted),
+        level,
+    ];
+    phrases.into_iter().flatten().collect()
+}
+
+/// The `vips` that are not in `others`. Both lists may have thousands of entries.
+fn without<'a>(vips: &'a [Vip], others: &[Vip]) -> impl Iterator<Item = Vip> + use<'a> {
+    let others: BTreeSet<Vip> = others.iter().copied().collect();
+    vips.iter().copied().filter(move |vip| !others.contains(vip))
+}
+
+fn phrase(what: &str, items: impl Iterator<Item = String>) -> Option<String> {
+    let items: Vec<String> = items.collect();
+    (!items.is_empty()).then(|| format!("{what} {}", items.join(", ")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocols::bgp::PeerHost;
+
+    fn key(last: u8) -> PeerKey {
+        PeerKey { host: PeerHost::Address([10, 0, 0, last].into()), port: 179 }
+    }
+
+    #[test]
+    fn what_changed_is_said_in_one_phrase_each() {
+        assert_eq!(phrase("added the peer", std::iter::empty()), None);
+        let keys = [key(1), key(2)].map(|key| key.to_string());
+        let expected = "added the peer 10.0.0.1:179, 10.0.0.2:179";
+        assert_eq!(phrase("added the peer", keys.into_iter()).as_deref(), Some(expected));
+    }
+}

@@ -1,0 +1,99 @@
+//! Detects changes to the configuration file by comparing its content.
+
+use std::path::{Path, PathBuf};
+
+use secrecy::{ExposeSecret, SecretSlice};
+
+/// A larger file counts as unreadable; the reload then reports the size limit of configuration files.
+const MAX_FILE_SIZE: u64 = 4 << 20;
+
+/// A file with its last read and last loaded content. Content is compared because the kubelet updates a ConfigMap by
+/// swapping an intermediate symlink. A change must be read twice because editors write in several steps.
+#[derive(Debug)]
+pub(super) struct Watched {
+    path: PathBuf,
+    last: Content,
+    taken_up: Content,
+}
+
+/// A file's content, which may contain passwords. `None` if it is unreadable.
+type Content = Option<SecretSlice<u8>>;
+
+impl Watched {
+    /// Reads the file and treats its content as loaded.
+    pub(super) fn new(path: PathBuf) -> Self {
+        let content = read(&path);
+        Self { path, last: content.clone(), taken_up: content }
+    }
+
+    /// Returns `true` if this read and the previous one found the same new content, and marks that content as loaded.
+    pub(super) fn has_changed(&mut self) -> bool {
+        let now = read(&self.path);
+        let is_settled = is_same(&now, &self.last);
+        self.last = now;
+        let is_news = is_settled && !is_same(&self.last, &self.taken_up);
+        if is_news {
+            self.taken_up.clone_from(&self.last);
+        }
+        is_news
+    }
+
+    /// Whether new content has been read only once so far.
+    pub(super) fn is_being_written(&self) -> bool {
+        !is_same(&self.last, &self.taken_up)
+    }
+
+    /// Marks the current content as loaded.
+    pub(super) fn take_up(&mut self) {
+        self.last = read(&self.path);
+        self.taken_up.clone_from(&self.last);
+    }
+}
+
+fn read(path: &Path) -> Content {
+    crate::base::files::read(path, MAX_FILE_SIZE).ok().map(Into::into)
+}
+
+fn is_same(one: &Content, other: &Content) -> bool {
+    one.as_ref().map(ExposeSecret::expose_secret) == other.as_ref().map(ExposeSecret::expose_secret)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+
+    #[test]
+    fn content_counts_when_it_is_found_twice_and_the_same_again_is_no_change() {
+        let dir = std::env::temp_dir().join(format!("vipcast-live-{}", std::process::id()));
+        fs::create_dir(&dir).unwrap();
+        // What a kubelet does: new content in a directory of its own, a link to it that is swapped.
+        let mount = |generation: &str, content: &str| {
+            fs::create_dir(dir.join(generation)).unwrap();
+            fs::write(dir.join(generation).join("vipcast.yaml"), content).unwrap();
+            symlink(generation, dir.join("..data_tmp")).unwrap();
+            fs::rename(dir.join("..data_tmp"), dir.join("..data")).unwrap();
+        };
+        mount("..1", "a");
+        symlink("..data/vipcast.yaml", dir.join("vipcast.yaml")).unwrap();
+        let mut file = Watched::new(dir.join("vipcast.yaml"));
+        assert_eq!([file.has_changed(), file.has_changed()], [false, false]);
+        mount("..2", "b");
+        assert_eq!([file.has_changed(), file.has_changed(), file.has_changed()], [false, true, false]);
+        mount("..3", "b");
+        assert_eq!([file.has_changed(), file.has_changed()], [false, false]);
+        // Written in two steps.
+        mount("..4", "");
+        assert!(!file.has_changed());
+        mount("..5", "b");
+        assert_eq!([file.has_changed(), file.has_changed()], [false, false]);
+        fs::remove_file(dir.join("..data")).unwrap();
+        assert_eq!([file.has_changed(), file.has_changed(), file.has_changed()], [false, true, false]);
+        mount("..6", "c");
+        file.take_up();
+        assert_eq!([file.has_changed(), file.has_changed()], [false, false]);
+        fs::remove_dir_all(&dir).unwrap();
+    }
+}

@@ -1,0 +1,221 @@
+//! Reads TCP-MD5 password files and reloads them when they change, for example when a mounted Secret is edited.
+
+use std::collections::BTreeMap;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use secrecy::{ExposeSecret, SecretSlice, SecretString};
+use tokio::sync::watch;
+
+use crate::base::clock::{Timer, now};
+use crate::base::tasks::Error;
+use crate::protocols::bgp::{PeerKey, SpeakerHandle};
+use crate::settings::{Config, FilePassword};
+
+/// The interval between reads. The content is small, and is polled because the kubelet updates a Secret by swapping an
+/// intermediate symlink.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The size limit of password, token and provider files.
+const MAX_FILE_SIZE: u64 = 64 << 10;
+
+/// Reads a password, token or provider file of at most 64 KiB.
+///
+/// # Errors
+/// If the file is unreadable or too large.
+pub fn read_password_file(path: &Path) -> Result<SecretSlice<u8>, String> {
+    match crate::base::files::read(path, MAX_FILE_SIZE) {
+        Ok(content) => Ok(content.into()),
+        Err(error) => Err(match error.kind() {
+            ErrorKind::NotFound => "file not found; a hostPath must exist and be mounted".to_owned(),
+            ErrorKind::IsADirectory => {
+                "it is a directory; the kubelet creates one if a hostPath without a type does not exist".to_owned()
+            }
+            _ => error.to_string(),
+        }),
+    }
+}
+
+/// A password file, the peers that use it, and the result of the last read.
+struct Watched {
+    path: PathBuf,
+    peers: Vec<PeerKey>,
+    seen: Result<SecretString, String>,
+}
+
+/// Watches the running configuration's password files and passes changes to the speaker. Invalid content is logged once
+/// and ignored.
+pub(crate) async fn follow(mut current: watch::Receiver<Config>, speaker: SpeakerHandle) -> Result<(), Error> {
+    let mut timer = Timer::new()?;
+    let mut files = Files::of(&current.borrow_and_update());
+    loop {
+        let look = (!files.is_empty()).then(|| now() + POLL_INTERVAL);
+        tokio::select! {
+            changed = current.changed() => {
+                if changed.is_err() {
+                    return Ok(());
+                }
+                files = Files::of(&current.borrow_and_update());
+                continue;
+            }
+            () = timer.until(look) => {}
+        }
+        // A hung network file system must not block a runtime worker.
+        let read = tokio::task::spawn_blocking(move || {
+            let changes = files.changes();
+            (files, changes)
+        });
+        let Ok((again, changes)) = read.await else { return Ok(()) };
+        files = again;
+        for (peer, password) in changes {
+            speaker.change_password(&peer, password);
+        }
+    }
+}
+
+/// All password files.
+struct Files(Vec<Watched>);
+
+impl Files {
+    /// The files of `config`, with the passwords read when it was built.
+    fn of(config: &Config) -> Self {
+        let mut files: BTreeMap<&Path, Watched> = BTreeMap::new();
+        for peer in &config.bgp.peers {
+            let (Some(path), Some(password)) = (&peer.password_file, &peer.password) else { continue };
+            let new = || Watched { path: path.clone(), peers: Vec::new(), seen: Ok(password.clone()) };
+            let key = PeerKey { host: peer.host.clone(), port: peer.port };
+            files.entry(path).or_insert_with(new).peers.push(key);
+        }
+        Self(files.into_values().collect())
+    }
+
+    fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    fn changes(&mut self) -> Vec<(PeerKey, SecretString)> {
+        let mut changes = Vec::new();
+        for file in &mut self.0 {
+            if let Some(password) = file.change() {
+                changes.extend(file.peers.iter().map(|peer| (peer.clone(), password.clone())));
+            }
+        }
+        changes
+    }
+}
+
+impl Watched {
+    /// The new password, if the file changed and is valid.
+    fn change(&mut self) -> Option<SecretString> {
+        let content = read_password_file(&self.path).map_err(|why| format!("it cannot be read: {why}"));
+        let (trimmed, found) = match content.and_then(|content| FilePassword::read(content.expose_secret())) {
+            Ok(FilePassword { secret, trimmed }) => (trimmed, Ok(secret)),
+            Err(error) => (false, Err(error)),
+        };
+        if is_same(&found, &self.seen) {
+            return None;
+        }
+        self.seen = found;
+        let path = self.path.display();
+        match &self.seen {
+            Ok(_) if trimmed => {
+                tracing::info!(%path, event = "password_file_changed", "password file changed; {}", FilePassword::TRIMMED)
+            }
+            Ok(_) => tracing::info!(%path, event = "password_file_changed", "password file changed"),
+            Err(error) => {
+                tracing::error!(%path, reason = %error, event = "password_file_invalid", "invalid password file; keeping the previous password until the file is fixed")
+            }
+        }
+        if let Some(warning) = self.seen.as_ref().ok().and_then(FilePassword::invisible_characters) {
+            tracing::warn!(%path, event = "password_file_suspicious", "{warning}");
+        }
+        self.seen.clone().ok()
+    }
+}
+
+fn is_same(one: &Result<SecretString, String>, other: &Result<SecretString, String>) -> bool {
+    match (one, other) {
+        (Ok(one), Ok(other)) => one.expose_secret() == other.expose_secret(),
+        (Err(one), Err(other)) => one == other,
+        (Ok(_), Err(_)) | (Err(_), Ok(_)) => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+
+    struct Dir(PathBuf);
+
+    impl Dir {
+        fn new(name: &str) -> Self {
+            let path = std::env::temp_dir().join(format!("vipcast-{name}-{}", std::process::id()));
+            std::fs::create_dir(&path).unwrap();
+            Self(path)
+        }
+
+        fn file(&self, name: &str) -> PathBuf {
+            self.0.join(name)
+        }
+
+        /// What a kubelet does: new content in a directory of its own, a link to it that is swapped.
+        fn mount(&self, generation: &str, content: &[u8]) {
+            std::fs::create_dir(self.file(generation)).unwrap();
+            std::fs::write(self.file(generation).join("password"), content).unwrap();
+            symlink(generation, self.file("..data_tmp")).unwrap();
+            std::fs::rename(self.file("..data_tmp"), self.file("..data")).unwrap();
+        }
+    }
+
+    impl Drop for Dir {
+        fn drop(&mut self) {
+            let _ = std::fs::remove_dir_all(&self.0);
+        }
+    }
+
+    fn watched(path: PathBuf, password: &str) -> Watched {
+        Watched { path, peers: Vec::new(), seen: Ok(password.into()) }
+    }
+
+    fn change(file: &mut Watched) -> Option<String> {
+        file.change().map(|password| password.expose_secret().to_owned())
+    }
+
+    #[test]
+    fn a_swapped_secret_is_a_change_and_an_equal_one_is_none() {
+        let dir = Dir::new("swapped");
+        dir.mount("..1", b"old\n");
+        symlink("..data/password", dir.file("password")).unwrap();
+        let mut file = watched(dir.file("password"), "old");
+        assert_eq!(change(&mut file), None);
+        dir.mount("..2", b"new");
+        assert_eq!(change(&mut file).as_deref(), Some("new"));
+        dir.mount("..3", b"new\n");
+        assert_eq!(change(&mut file), None);
+    }
+
+    #[test]
+    fn what_is_no_password_changes_nothing_until_there_is_one() {
+        let dir = Dir::new("none");
+        let mut file = watched(dir.file("password"), "old");
+        let said = |file: &Watched| file.seen.as_ref().err().cloned().unwrap();
+        let absent = "it cannot be read: file not found; a hostPath must exist and be mounted";
+        assert_eq!((change(&mut file), said(&file)), (None, absent.to_owned()));
+        let cases: [(&[u8], &str); 4] = [
+            (b"\n", "the password is empty; expected 1 to 80 bytes"),
+            (b"GG\0", "the password contains a NUL byte"),
+            (&[b'G'; 81], "the password has 81 bytes; the TCP-MD5 limit is 80"),
+            (b"G\xff", "the password is not UTF-8"),
+        ];
+        for (content, wrong) in cases {
+            std::fs::write(&file.path, content).unwrap();
+            assert_eq!((change(&mut file), said(&file)), (None, wrong.to_owned()));
+        }
+        // The former one again: there is nothing for the session to do, and the speaker sees that.
+        std::fs::write(&file.path, b"old").unwrap();
+        assert_eq!(change(&mut file).as_deref(), Some("old"));
+    }
+}

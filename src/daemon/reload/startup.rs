@@ -1,0 +1,148 @@
+//! Waits at start-up until the providers (Node annotations, Equinix Metal, DNS, DHCP) complete the configuration.
+
+use std::time::Duration;
+
+use tokio::sync::watch;
+
+use crate::base::clock::{now, sleep_until};
+use crate::base::time::Instant;
+use crate::daemon::reload::{Reading, Remake};
+use crate::integrations::provider::Reported;
+use crate::settings::{Checked, Config, Finding, Mistakes};
+
+/// The interval between attempts, which picks up file changes.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The interval at which an unchanged message is repeated.
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
+/// The minimum interval between different messages, in case a server returns a new error each time.
+const MIN_LOG_INTERVAL: Duration = Duration::from_secs(5);
+/// How long providers may take for their first response before the wait is worth a warning.
+const GRACE: Duration = Duration::from_secs(2);
+
+/// Waits until provider data completes the configuration. Publishes what is missing or invalid to `lacks`.
+/// `remake` gets the features of the completed configuration.
+pub(crate) async fn complete(
+    remake: &mut Remake,
+    reported: &mut watch::Receiver<Reported>,
+    lacks: &watch::Sender<String>,
+) -> Config {
+    let mut said = Line::default();
+    let warn_from = now() + GRACE;
+    loop {
+        let now_told = reported.borrow_and_update().clone();
+        // This reads files and may block.
+        match tokio::task::block_in_place(|| attempt(remake, &now_told)) {
+            Ok(reading) => {
+                remake.features = reading.features();
+                let Checked { config, warnings, .. } = reading.checked;
+                for Finding { subject, text } in warnings {
+                    tracing::warn!(option = subject, event = "config_warning", "{text}");
+                }
+                return config;
+            }
+            Err(lacking) => {
+                if now() >= warn_from && said.is_due(now(), &lacking) {
+                    tracing::warn!(event = "startup_waiting", "waiting to start: {lacking}");
+                }
+                lacks.send_replace(lacking);
+            }
+        }
+        tokio::select! {
+            Ok(()) = reported.changed() => {}
+            () = sleep_until(now() + POLL_INTERVAL) => {}
+        }
+    }
+}
+
+/// Builds the configuration, or describes what is missing.
+fn attempt(remake: &Remake, reported: &Reported) -> Result<Reading, String> {
+    let mut wrong = reported.troubles();
+    match (remake.read)(&reported.learned) {
+        // A host name may resolve to no usable VIP.
+        Ok(Reading { checked: Checked { config, .. }, .. }) if config.names.is_some() && config.vips.is_empty() => {}
+        Ok(reading) if reading.checked.config.is_complete(&reported.learned) => return Ok(reading),
+        Ok(_) => {}
+        Err(Mistakes(mistakes)) => wrong.extend(mistakes.iter().map(ToString::to_string)),
+    }
+    if wrong.is_empty() {
+        wrong.push("no response from the configuration provider yet".to_owned());
+    }
+    Err(wrong.join("; "))
+}
+
+/// Rate-limits a repeated log message.
+#[derive(Debug, Default)]
+struct Line {
+    last: Option<(Instant, String)>,
+}
+
+impl Line {
+    /// Returns whether to log `text` at `now`, and records it if so.
+    fn is_due(&mut self, now: Instant, text: &str) -> bool {
+        let pause = |said: &String| if said == text { LOG_INTERVAL } else { MIN_LOG_INTERVAL };
+        let is_due = self.last.as_ref().is_none_or(|(at, said)| *at + pause(said) <= now);
+        if is_due {
+            self.last = Some((now, text.to_owned()));
+        }
+        is_due
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicBool, Ordering};
+
+    use super::*;
+    use crate::settings::options::{NODE_PRIORITY, named};
+    use crate::settings::{Command, Facts, Features, Learned, RawConfig, check};
+
+    /// A source with this node priority, which is unreadable after its first read.
+    fn readable_once(priority: &str) -> Remake {
+        let variables = [
+            ("address", "192.0.2.40"),
+            ("cp_enable", "true"),
+            ("vip_arp", "true"),
+            ("vip_interface", "eth0"),
+            ("vip_leaderelection", "true"),
+            ("vip_nodename", "n1"),
+        ];
+        let mut flags = variables.map(|(name, value)| (named(name).unwrap(), value.to_owned())).to_vec();
+        flags.push((&NODE_PRIORITY, priority.to_owned()));
+        let options = RawConfig::new(flags, Vec::new());
+        let checked = check(&options, Command::Manager, &Facts::elsewhere(&options)).unwrap();
+        let was_read = AtomicBool::new(false);
+        Remake::with_features(Features::default(), move |_| {
+            if was_read.swap(true, Ordering::Relaxed) {
+                return Err(Mistakes(vec![Finding { subject: "file".to_owned(), text: "unreadable".to_owned() }]));
+            }
+            Ok((checked.clone(), options.clone()))
+        })
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn the_features_come_from_the_same_read_as_the_configuration() {
+        let mut remake = readable_once("200");
+        complete(&mut remake, &mut watch::channel(Reported::default()).1, &watch::Sender::default()).await;
+        assert_eq!(remake.features().priority.value, 200);
+    }
+
+    #[test]
+    fn a_reload_reads_once_and_warns_of_changed_features() {
+        let warnings = readable_once("200").make(&Learned::default()).unwrap().warnings;
+        let changed = warnings.iter().filter(|warning| warning.text.starts_with("cannot change"));
+        let subjects: Vec<&str> = changed.map(|warning| warning.subject.as_str()).collect();
+        assert!(matches!(subjects[..], [subject] if subject.contains("--nodePriority")), "{warnings:?}");
+    }
+
+    #[test]
+    fn a_line_is_written_at_once_each_minute_and_soon_when_it_is_another() {
+        let mut line = Line::default();
+        let mut is_due = |seconds, text| line.is_due(Instant::from_boot(Duration::from_secs(seconds)), text);
+        assert!(is_due(100, "a"));
+        assert!(!is_due(101, "a"));
+        assert!(!is_due(104, "b"));
+        assert!(is_due(105, "b"));
+        assert!(!is_due(164, "b"));
+        assert!(is_due(165, "b"));
+    }
+}

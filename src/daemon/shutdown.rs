@@ -1,0 +1,117 @@
+//! Signal handling. The first SIGTERM or SIGINT starts a graceful shutdown; the second exits immediately.
+
+use std::io;
+
+use tokio::signal::unix::{Signal, SignalKind, signal};
+
+/// The exit code after a second signal: 128 + SIGTERM.
+const FORCED_EXIT_CODE: i32 = 143;
+
+/// SIGTERM and SIGINT.
+#[derive(Debug)]
+pub struct Signals {
+    term: Signal,
+    interrupt: Signal,
+}
+
+impl Signals {
+    /// Catches the signals from now on. Must be called inside a tokio runtime.
+    ///
+    /// # Errors
+    /// When the kernel refuses the handlers.
+    pub fn new() -> io::Result<Self> {
+        Ok(Self { term: signal(SignalKind::terminate())?, interrupt: signal(SignalKind::interrupt())? })
+    }
+
+    /// The next signal's name.
+    pub async fn next(&mut self) -> &'static str {
+        tokio::select! {
+            _ = self.term.recv() => "SIGTERM",
+            _ = self.interrupt.recv() => "SIGINT",
+        }
+    }
+
+    /// Exits immediately on the next signal. The kernel closes the sessions, so routers drop the routes, but the VIPs
+    /// stay bound and the lease is not released.
+    pub async fn exit_at_next(mut self) {
+        let name = self.next().await;
+        tracing::warn!(
+            signal = name,
+            event = "shutdown_forced",
+            "received a second signal; exiting without removing VIPs or releasing the lease"
+        );
+        crate::daemon::telemetry::flush();
+        std::process::exit(FORCED_EXIT_CODE);
+    }
+}
+
+/// A signal that triggers an action without terminating the process.
+#[derive(Debug)]
+pub struct SignalStream(Signal);
+
+impl SignalStream {
+    #[doc(hidden)]
+    #[deprecated(note = "use `to_reload`")]
+    pub fn new() -> io::Result<Self> {
+        Self::to_reload()
+    }
+
+    /// SIGHUP, which reloads the configuration. Must be called inside a tokio runtime.
+    ///
+    /// # Errors
+    /// When the kernel refuses the handler.
+    pub fn to_reload() -> io::Result<Self> {
+        Ok(Self(signal(SignalKind::hangup())?))
+    }
+
+    /// SIGUSR1, which prints the status. Must be called inside a tokio runtime.
+    ///
+    /// # Errors
+    /// When the kernel refuses the handler.
+    pub fn to_print() -> io::Result<Self> {
+        Ok(Self(signal(SignalKind::user_defined1())?))
+    }
+
+    /// Waits for the next signal. Cancel-safe.
+    pub async fn next(&mut self) {
+        if self.0.recv().await.is_none() {
+            std::future::pending().await
+        }
+    }
+}
+
+/// Waits for the signal in test builds (feature `test-faults`). Never returns in other builds.
+async fn demand(kind: SignalKind) {
+    if cfg!(feature = "test-faults")
+        && let Ok(mut signal) = signal(kind)
+    {
+        signal.recv().await;
+    } else {
+        std::future::pending().await
+    }
+}
+
+/// Fault injection for test builds: blocks every runtime thread on SIGUSR2. Never returns.
+pub async fn hang_on_demand() {
+    demand(SignalKind::user_defined2()).await;
+    tracing::warn!(event = "fault_hang", "fault injection: hanging the runtime");
+    let hang = || loop {
+        std::thread::park();
+    };
+    for _ in 0..16 {
+        tokio::spawn(async move { hang() });
+    }
+    hang()
+}
+
+/// Fault injection for test builds: returns on SIGALRM, which requests an exit when this node next leads. Never returns
+/// in other builds.
+pub async fn death_on_demand() {
+    demand(SignalKind::alarm()).await;
+    tracing::warn!(event = "fault_exit", "fault injection: exiting at the next term");
+}
+
+/// Ends the process as SIGKILL would: nothing is withdrawn, unbound or released.
+pub fn die() -> ! {
+    std::process::exit(FORCED_EXIT_CODE)
+}

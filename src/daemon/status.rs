@@ -1,0 +1,25 @@
+//! One snapshot of the node and its renderings: JSON, table, web page, metrics, Kubernetes Events and Node labels.
+
+pub(crate) mod document;
+pub(crate) mod events;
+pub(crate) mod extras;
+pub(crate) mod failover;
+#[cfg(feature = "daemon")]
+pub(crate) mod history;
+#[cfg(feature = "daemon")]
+pub(crate) mod kube_events;
+#[cfg(feature = "daemon")]
+pub(crate) mod metrics;
+#[cfg(feature = "daemon")]
+pub(crate) mod node_labels;
+#[cfg(feature = "daemon")]
+pub(crate) mod page;
+#[cfg(feature = "daemon")]
+mod process;
+#[cfg(feature = "daemon")]
+pub(crate) mod report;
+pub(crate) mod service_features;
+#[cfg(feature = "daemon")]
+pub(crate) mod snapshot;
+pub(crate) mod table;
+pub(crate) mod timestamps;

@@ -1,0 +1,463 @@
+//! The JSON document of `vipcast status`. Field names and values are a versioned interface. Pure.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::events::Kind;
+use super::timestamps::{Moment, Utc};
+use crate::base::time::Instant;
+
+/// The version of the document and the control protocol. It increases on incompatible changes, but not for new fields.
+pub const VERSION: u32 = 1;
+/// The source commit, if it was provided at build time.
+pub const BUILD: &str = match option_env!("VIPCAST_COMMIT") {
+    Some(commit) if !commit.is_empty() => commit,
+    Some(_) | None => "unknown",
+};
+
+/// The status of one node.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Status {
+    /// [`VERSION`].
+    pub version: u32,
+    /// The program's version.
+    pub vipcast: String,
+    /// This node's name.
+    pub node: String,
+    /// When the status was taken: RFC 3339, UTC.
+    pub time: String,
+    /// When the program started.
+    pub started: Since,
+    /// Which nodes announce the VIPs.
+    pub mode: Mode,
+    /// The state of the configuration.
+    pub configuration: Configuration,
+    /// The configured VIPs, and the Service VIPs that this node should serve.
+    pub vips: Vec<Vip>,
+    /// LoadBalancer Services that this node does not serve, or serves only in part. Omitted if empty.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub services: Vec<Service>,
+    /// The election; `null` without one.
+    pub leadership: Option<Leadership>,
+    /// The elections for other leases, such as per-Service leases. Omitted if empty.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub other_leases: Vec<Leadership>,
+    /// The self-reported state of the other candidates. Omitted if empty.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub other_nodes: Vec<OtherNode>,
+    /// The load balancers. Omitted if empty.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub balancers: Vec<Balancer>,
+    /// The node's health.
+    pub fitness: Fitness,
+    /// The drain state.
+    pub drain: Drain,
+    /// The BGP peers.
+    pub peers: Vec<Peer>,
+    /// The last events, oldest first.
+    pub events: Vec<Event>,
+    /// The number of events since startup, by kind.
+    #[serde(default)]
+    pub event_counts: BTreeMap<Kind, u64>,
+    /// The number of failed netlink requests.
+    #[serde(default)]
+    pub netlink_failures: u64,
+}
+
+impl Status {
+    /// Whether the node is ready. A drained node counts as ready, because waiting for it would never end.
+    #[must_use]
+    pub fn is_ready(&self) -> bool {
+        matches!(self.fitness.state.as_str(), "fit" | "unchecked" | "services-only" | "drained")
+    }
+
+    /// A message that explains why the node is not ready.
+    #[must_use]
+    pub fn unready(&self) -> String {
+        let why = self.fitness.reason.as_deref().map(|why| format!(": {why}")).unwrap_or_default();
+        format!("{} is not ready (state: {}){why}", self.node, state_label(&self.fitness.state))
+    }
+}
+
+/// The term that text output uses for a value of [`Fitness::state`].
+pub(crate) fn state_label(state: &str) -> &str {
+    match state {
+        "fit" => "healthy",
+        "unfit" => "unhealthy",
+        "unheard" => "degraded",
+        other => other,
+    }
+}
+
+/// The self-reported state of another node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OtherNode {
+    /// Its name.
+    pub node: String,
+    /// As in [`Fitness::state`].
+    pub state: String,
+    /// Why the node is unhealthy, if it is.
+    pub reason: Option<String>,
+    /// The URL of its status page.
+    pub page: Option<String>,
+}
+
+/// A load balancer.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Balancer {
+    /// The listening port.
+    pub port: u16,
+    /// The backends.
+    pub servers: Vec<BalancerServer>,
+}
+
+/// A load balancer backend.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BalancerServer {
+    /// `HOST:PORT`.
+    pub address: String,
+    /// Whether the backend receives new connections.
+    pub ready: bool,
+    /// The last health check error, if the backend is not ready.
+    pub reason: Option<String>,
+    /// The number of open connections.
+    pub open: u64,
+    /// The total number of connections.
+    pub total: u64,
+    /// The number of failed connection attempts.
+    pub failures: u64,
+}
+
+/// A moment in the past.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Since {
+    /// RFC 3339, UTC, derived from the current wall-clock time.
+    pub time: String,
+    /// The elapsed time on the monotonic clock.
+    pub seconds_ago: f64,
+}
+
+impl Since {
+    /// The moment `at`.
+    #[must_use]
+    pub fn new(at: Instant, moment: &Moment) -> Self {
+        Self { time: Utc(moment.wall_at(at)).to_string(), seconds_ago: seconds(moment.now - at) }
+    }
+}
+
+/// Converts to seconds with millisecond precision.
+#[must_use]
+pub fn seconds(duration: Duration) -> f64 {
+    Duration::from_millis(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)).as_secs_f64()
+}
+
+/// Which nodes announce the VIPs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Mode {
+    /// The holder of the lease.
+    #[default]
+    Lease,
+    /// Every node.
+    Anycast,
+}
+
+/// The running configuration and any changes that were not applied.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Configuration {
+    /// When the running configuration last changed.
+    pub since: Since,
+    /// The latest configuration from flags, file and providers, if it was rejected.
+    pub refused: Option<Refused>,
+    /// The changed settings that require a restart.
+    pub needs_restart: Vec<String>,
+}
+
+/// A rejected configuration.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Refused {
+    /// When it was rejected.
+    pub since: Since,
+    /// All validation errors.
+    pub mistakes: Vec<String>,
+}
+
+/// One virtual IP.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Vip {
+    /// The IP address.
+    pub address: String,
+    /// The Services that use the VIP. Omitted for a control-plane VIP.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub services: Vec<String>,
+    /// Whether this node should currently announce the VIP.
+    pub wanted: bool,
+    /// Whether it is bound here.
+    pub bound: bool,
+    /// Where the VIP is announced: BGP peers, "LAN of INTERFACE" or "table NUMBER".
+    pub announced_to: Vec<Announced>,
+    /// The peers that may not have received the withdrawal yet.
+    pub withdrawing_from: Vec<String>,
+    /// Why the VIP is not fully announced, or which other host owns it. `null` if there is nothing to report.
+    pub why_not: Option<String>,
+}
+
+impl Vip {
+    /// Whether this node should announce the VIP but has not fully done so.
+    #[must_use]
+    pub const fn is_incomplete(&self) -> bool {
+        self.wanted && self.why_not.is_some()
+    }
+
+    /// Whether this node serves the VIP. An Elastic IP is served without an entry in `announced_to`.
+    #[must_use]
+    pub const fn is_served(&self) -> bool {
+        !self.announced_to.is_empty() || (self.wanted && self.why_not.is_none())
+    }
+}
+
+/// One Service.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Service {
+    /// Namespace and name.
+    pub name: String,
+    /// The Service's addresses.
+    pub addresses: Vec<String>,
+    /// Why this node does not serve the Service. `null` if it does, or would as the leader.
+    pub why_not: Option<String>,
+    /// One message for each rejected address or setting.
+    pub refused: Vec<String>,
+}
+
+/// A recipient of an announcement.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Announced {
+    /// As in [`Peer::peer`].
+    pub peer: String,
+    /// Since when the VIP has been announced continuously.
+    pub since: Since,
+}
+
+/// This node's view of an election.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Leadership {
+    /// Namespace and name of the Lease.
+    pub lease: String,
+    /// This node's role.
+    pub role: Role,
+    /// The leader. `null` if the lease is vacant or its holder is unknown.
+    pub holder: Option<String>,
+    /// The term, if this node is the leader.
+    pub term: Option<u64>,
+    /// The time until this node, as leader or standby, stops announcing unless the lease is renewed.
+    pub seconds_left: Option<f64>,
+    /// When the role or the holder last changed.
+    pub since: Since,
+    /// The previous holder, if this process observed one.
+    pub last_holder: Option<LastHolder>,
+    /// The healthy candidates other than this node and the holder, most preferred first.
+    pub fit_others: Vec<String>,
+    /// A description of the handover in progress.
+    pub handover: Option<String>,
+    /// The last renewal, if this node is the leader.
+    #[serde(default)]
+    pub renewed: Option<Since>,
+    /// The number of leader changes that this process has observed.
+    #[serde(default)]
+    pub changes: u64,
+    /// The number of handovers that this node accepted.
+    #[serde(default)]
+    pub handovers: u64,
+}
+
+/// A node's role in the election.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Role {
+    /// The leader, which announces the VIPs.
+    Holder,
+    /// A node that announces nothing.
+    Follower,
+    /// A node that advertises less preferred routes than the leader.
+    Standby,
+    /// It announces nothing because another process on this node uses its name.
+    Twin,
+}
+
+/// A former holder.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LastHolder {
+    /// Its name.
+    pub node: String,
+    /// Whether routers prefer later holders' routes over this one's. True for vipcast, false for others such as
+    /// kube-vip.
+    pub fenced: bool,
+}
+
+/// The node's health, which decides whether it should announce.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Fitness {
+    /// One of:
+    ///
+    /// - `waiting`: not started (see `reason`), or not yet voting in the member election
+    /// - `unchecked`: no health check is configured
+    /// - `unknown`: not checked yet
+    /// - `starting`: healthy, but no router has connected yet
+    /// - `fit`: healthy
+    /// - `unheard`: degraded, so any healthy node is preferred
+    /// - `unfit`: unhealthy
+    /// - `services-only`: healthy for Services but not for the control plane, like a worker node
+    /// - `drained`: taken out of service
+    pub state: String,
+    /// When the state last changed.
+    pub since: Since,
+    /// Why the node is unhealthy, followed by any problem with its leases.
+    pub reason: Option<String>,
+    /// The last failed check, if there was one.
+    pub last_error: Option<Said>,
+}
+
+/// The node's drain state.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Drain {
+    /// Whether a drain is requested.
+    pub drained: bool,
+    /// Whether `vipcast drain` requested it.
+    pub by_hand: bool,
+    /// Whether the manual drain survives a restart.
+    pub persistent: bool,
+    /// Whether a cordon requested it.
+    pub cordoned: bool,
+    /// When the drain was requested.
+    pub since: Option<Since>,
+    /// Whether all VIPs are withdrawn and unbound.
+    pub done: bool,
+}
+
+/// One peer.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Peer {
+    /// Address or interface, and port.
+    pub peer: String,
+    /// The configured description.
+    pub description: Option<String>,
+    /// The discovered router address of an unnumbered peer.
+    pub router: Option<String>,
+    /// The session state (RFC 4271 §8.2.2).
+    pub state: String,
+    /// When the state last changed.
+    pub since: Since,
+    /// The local end of the connection.
+    pub local: Option<String>,
+    /// The number of times that the session was established.
+    pub times_up: u64,
+    /// The negotiated hold time; 0 disables the timer. `null` if the session is down.
+    pub hold_time_seconds: Option<u64>,
+    /// The BFD session, if enabled.
+    pub bfd: Option<Bfd>,
+    /// Why the last attempt or session failed.
+    pub last_error: Option<String>,
+    /// Why the last established session ended.
+    pub last_down: Option<Said>,
+    /// The last NOTIFICATION sent.
+    pub last_sent: Option<Said>,
+    /// The last NOTIFICATION received.
+    pub last_received: Option<Said>,
+    /// The routes advertised to the peer.
+    pub announced: Vec<String>,
+    /// The desired routes that cannot be advertised to the peer.
+    pub unsendable: Vec<Unsendable>,
+    /// When the last message was received.
+    #[serde(default)]
+    pub heard: Option<Since>,
+    /// Message counts across all sessions, by type.
+    #[serde(default)]
+    pub messages: Counts,
+    /// NOTIFICATION counts, by code and subcode.
+    #[serde(default)]
+    pub notifications: Counts,
+}
+
+/// Message counters.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Counts {
+    /// Messages sent to the peer.
+    pub sent: BTreeMap<String, u64>,
+    /// Messages received from the peer.
+    pub received: BTreeMap<String, u64>,
+}
+
+/// A BFD session.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Bfd {
+    /// The session state (RFC 5880 §6.2).
+    pub state: String,
+    /// When the state last changed.
+    pub since: Since,
+    /// The detection time. `null` if no packets are being received.
+    pub detection_ms: Option<f64>,
+    /// The number of path failures.
+    pub failures: u64,
+    /// The reason for the last failure.
+    pub last_failure: Option<String>,
+    /// The current send or receive error, if any.
+    pub trouble: Option<String>,
+}
+
+/// A timestamped message.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Said {
+    /// The timestamp.
+    pub at: Since,
+    /// The message.
+    pub text: String,
+}
+
+/// A route that is not sent.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Unsendable {
+    /// The route.
+    pub route: String,
+    /// The reason.
+    pub why: String,
+}
+
+/// An entry in the event history.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Event {
+    /// When the event occurred.
+    pub at: Since,
+    /// The category.
+    pub kind: Kind,
+    /// The message.
+    pub text: String,
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+
+    /// A document with something in each field.
+    #[cfg(feature = "daemon")]
+    pub(crate) fn example() -> Status {
+        serde_json::from_str(include_str!("example.json")).unwrap()
+    }
+
+    /// Names and shapes are what other programs read: a change of this file is one for them.
+    #[cfg(feature = "daemon")]
+    #[test]
+    fn the_document_is_written_as_the_example_has_it() {
+        let written = serde_json::to_string_pretty(&example()).unwrap() + "\n";
+        assert_eq!(written, include_str!("example.json"));
+    }
+
+    #[test]
+    fn a_moment_has_a_time_and_an_age_in_milliseconds() {
+        let now = Instant::from_boot(Duration::from_micros(50_000_900));
+        let moment = Moment { now, wall: Duration::from_micros(1_795_277_454_000_900) };
+        let since = Since::new(Instant::from_boot(Duration::from_millis(48_500)), &moment);
+        assert_eq!(since, Since { time: "2026-11-21T16:10:52.500Z".to_owned(), seconds_ago: 1.5 });
+    }
+}

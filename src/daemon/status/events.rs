@@ -1,0 +1,105 @@
+//! A ring buffer of recent events. Pure.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use crate::base::time::Instant;
+
+/// The buffer's capacity. The oldest event is dropped first.
+pub const KEPT: usize = 50;
+
+/// An entry in the event history.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Event {
+    /// When the event occurred.
+    pub at: Instant,
+    /// The category.
+    pub kind: Kind,
+    /// The message, without a final period.
+    pub text: String,
+}
+
+/// An event category.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Kind {
+    /// A leadership change.
+    Lease,
+    /// A session with a peer.
+    Peer,
+    /// An address was bound or unbound.
+    Address,
+    /// A route was advertised or withdrawn.
+    Route,
+    /// The node's health changed.
+    Fitness,
+    /// The node was drained or undrained.
+    Drain,
+    /// The configuration.
+    Configuration,
+}
+
+impl Kind {
+    /// All categories.
+    pub const ALL: [Self; 7] =
+        [Self::Lease, Self::Peer, Self::Address, Self::Route, Self::Fitness, Self::Drain, Self::Configuration];
+
+    /// The name used in the JSON document.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Lease => "lease",
+            Self::Peer => "peer",
+            Self::Address => "address",
+            Self::Route => "route",
+            Self::Fitness => "fitness",
+            Self::Drain => "drain",
+            Self::Configuration => "configuration",
+        }
+    }
+}
+
+/// The last [`KEPT`] events, oldest first, and how many there were of each kind.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Events {
+    last: VecDeque<Event>,
+    counts: BTreeMap<Kind, u64>,
+}
+
+impl Events {
+    /// Appends an event.
+    pub fn push(&mut self, event: Event) {
+        *self.counts.entry(event.kind).or_default() += 1;
+        if self.last.len() == KEPT {
+            self.last.pop_front();
+        }
+        self.last.push_back(event);
+    }
+
+    /// The retained events, oldest first.
+    pub fn iter(&self) -> impl Iterator<Item = &Event> {
+        self.last.iter()
+    }
+
+    /// The number of events of each kind, including dropped ones.
+    #[must_use]
+    pub const fn counts(&self) -> &BTreeMap<Kind, u64> {
+        &self.counts
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn the_oldest_goes_first() {
+        let mut events = Events::default();
+        let event = |n: usize| Event { at: Instant::from_boot(Duration::ZERO), kind: Kind::Peer, text: n.to_string() };
+        (0..KEPT + 3).for_each(|n| events.push(event(n)));
+        let expected: Vec<Event> = (3..KEPT + 3).map(event).collect();
+        assert_eq!(events.iter().cloned().collect::<Vec<_>>(), expected);
+        assert_eq!(events.counts(), &[(Kind::Peer, 53)].into());
+    }
+}

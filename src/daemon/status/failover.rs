@@ -1,0 +1,136 @@
+//! The `failover` object of the status: how the leases that this node holds fail over. Pure.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::document::Status;
+use super::extras::Extras;
+
+/// How other nodes detect that this one has failed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Detection {
+    /// By heartbeats, for every lease that this node holds.
+    Heartbeat,
+    /// By the expiry of a lease.
+    #[default]
+    LeaseTimer,
+}
+
+/// Early takeover and holdover on this node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Failover {
+    /// How a failure of this node is detected.
+    pub(crate) mode: Detection,
+    /// Why the lease timer applies.
+    pub(crate) reason: Option<String>,
+    /// The number of leases under which this node serves.
+    pub(crate) leases: usize,
+    /// The nodes that may take over before a lease expires.
+    pub(crate) successors: Vec<String>,
+    /// Whether this node serves addresses although it cannot renew their lease.
+    pub(crate) holdover: bool,
+    /// Whether it has lost its successors and has not renewed since.
+    pub(crate) fenced: bool,
+    /// Whether heartbeats are enabled, even if they do not work.
+    pub(crate) heartbeats: bool,
+    /// Where it receives heartbeats.
+    pub(crate) address: Option<String>,
+    /// The number of incidents since startup, by kind.
+    pub(crate) counts: BTreeMap<String, u64>,
+}
+
+impl Failover {
+    /// One line for the text and the web page. `None` if the node holds no lease.
+    pub(crate) fn describe(&self) -> Option<String> {
+        let detection = match (self.mode, &self.reason) {
+            _ if self.leases == 0 => return None,
+            (Detection::LeaseTimer, Some(reason)) => format!("by the lease timer: {reason}"),
+            (Detection::LeaseTimer | Detection::Heartbeat, _) => {
+                format!("by heartbeats; successors: {}", self.successors.join(", "))
+            }
+        };
+        Some(match (self.holdover, self.fenced) {
+            (true, _) => format!("in holdover, because a lease cannot be renewed; {detection}"),
+            (false, true) => format!("fenced until the next renewal; {detection}"),
+            (false, false) => detection,
+        })
+    }
+}
+
+/// The whole JSON document. [`Status`] is a public type, so later fields are kept beside it.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Document {
+    #[serde(flatten)]
+    pub(crate) status: Status,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) failover: Option<Failover>,
+    #[serde(flatten)]
+    pub(crate) extras: Extras,
+}
+
+impl From<Status> for Document {
+    fn from(status: Status) -> Self {
+        Self { status, failover: None, extras: Extras::default() }
+    }
+}
+
+#[cfg(feature = "daemon")]
+mod summary {
+    use std::collections::BTreeSet;
+
+    use super::{Detection, Failover};
+    use crate::ownership::liveness::{Evidence, Incident, Summary};
+
+    impl Failover {
+        pub(crate) fn new(Summary { leases, incidents }: &Summary, evidence: &Evidence, heartbeats: bool) -> Self {
+            let all = || leases.values();
+            let idle = || evidence.problem.clone().unwrap_or_else(|| "this node holds no lease".to_owned());
+            let reason = all().find_map(|lease| lease.reason.clone()).or_else(|| leases.is_empty().then(idle));
+            let successors: BTreeSet<&String> = all().flat_map(|lease| &lease.successors).collect();
+            let count = |one: Incident| (one.name().to_owned(), incidents.get(&one).map_or(0, |(count, _)| *count));
+            Self {
+                mode: if reason.is_some() { Detection::LeaseTimer } else { Detection::Heartbeat },
+                reason,
+                leases: leases.len(),
+                successors: successors.into_iter().cloned().collect(),
+                holdover: all().any(|lease| lease.is_holding_over),
+                fenced: all().any(|lease| lease.is_fenced),
+                heartbeats,
+                address: evidence.own.as_ref().map(|own| own.address.to_string()),
+                counts: Incident::ALL.map(count).into(),
+            }
+        }
+    }
+}
+
+#[cfg(all(test, feature = "daemon"))]
+mod tests {
+    use super::*;
+    use crate::ownership::liveness::{Evidence, Protection, Summary};
+
+    #[test]
+    fn one_unmonitored_lease_is_reported_and_older_readers_ignore_the_object() {
+        let monitored = Protection { successors: vec!["n2".to_owned()], ..Protection::default() };
+        let blocked = Protection { reason: Some("blocked".to_owned()), is_holding_over: true, ..Protection::default() };
+        let of = |all: &[&Protection]| {
+            let leases = all.iter().enumerate().map(|(name, one)| (name.to_string(), (*one).clone())).collect();
+            Failover::new(&Summary { leases, ..Summary::default() }, &Evidence::default(), true)
+        };
+        assert_eq!(of(&[]).describe(), None);
+        assert_eq!(of(&[&monitored]).describe().unwrap(), "by heartbeats; successors: n2");
+        let text = "in holdover, because a lease cannot be renewed; by the lease timer: blocked";
+        assert_eq!(of(&[&monitored, &blocked]).describe().unwrap(), text);
+        let document = Document {
+            status: serde_json::from_str(include_str!("example.json")).unwrap(),
+            failover: Some(of(&[&monitored])),
+            extras: crate::daemon::status::extras::tests::example(),
+        };
+        let json = serde_json::to_string(&document).unwrap();
+        assert!(json.contains(r#""failover":{"mode":"heartbeat","#), "{json}");
+        assert_eq!(serde_json::from_str::<Document>(&json).unwrap(), document);
+        assert_eq!(serde_json::from_str::<Status>(&json).unwrap(), document.status);
+    }
+}

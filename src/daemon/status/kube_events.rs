@@ -1,0 +1,215 @@
+//! Records Kubernetes Events on this node's Node object and on the Leases that it holds.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use k8s_openapi::jiff::Timestamp;
+use tokio::sync::mpsc;
+
+use crate::base::clock::now;
+use crate::base::time::Instant;
+use crate::base::vip::{Fitness, ObjectName, Vip};
+use crate::daemon::status::history::{fitness, lead, session};
+use crate::daemon::status::snapshot::Snapshot;
+use crate::integrations::kube::events::{Notice, Subject};
+use crate::ownership::election::Leadership;
+use crate::ownership::election::groups::ElectionState;
+use crate::ownership::liveness::Incident;
+use crate::protocols::bgp::PeerKey;
+
+/// The number of Events per topic and window that are sent immediately. After that only the latest is sent, following a
+/// quiet period or at the end of the window. A flapping session thus reports its final state without a flood.
+const BURST: u32 = 5;
+const WINDOW: Duration = Duration::from_secs(600);
+const QUIET_PERIOD: Duration = Duration::from_secs(30);
+
+/// The key for rate limiting.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Topic {
+    Lease(ObjectName),
+    Fitness,
+    Session(PeerKey),
+    Address(Vip),
+    Failover(Incident),
+}
+
+/// Converts snapshot changes into rate-limited Events.
+#[derive(Debug)]
+pub(crate) struct EventRecorder {
+    node: String,
+    out: mpsc::Sender<Notice>,
+    windows: Windows,
+}
+
+impl EventRecorder {
+    pub(crate) fn new(node: String, out: mpsc::Sender<Notice>) -> Self {
+        Self { node, out, windows: Windows::default() }
+    }
+
+    /// Sends new Events, and deferred ones that are due.
+    pub(crate) fn see(&mut self, before: &Snapshot, after: &Snapshot) {
+        let at = now();
+        let mut due = self.windows.over(at);
+        let news = notices(before, after, &self.node);
+        due.extend(news.into_iter().filter_map(|(topic, notice)| self.windows.hear(at, topic, notice)));
+        let occasion = u64::try_from(Timestamp::now().as_millisecond()).unwrap_or_default();
+        for notice in due {
+            // Drop the Event if the queue is full. The change is also logged.
+            let _ = self.out.try_send(Notice { occasion, ..notice });
+        }
+    }
+
+    /// When the next deferred Event is due.
+    pub(crate) fn next(&self) -> Option<Instant> {
+        self.windows.0.values().filter_map(|window| Some(window.last.as_ref()?.0)).min()
+    }
+}
+
+/// The changes between two snapshots that are relevant to the cluster.
+fn notices(before: &Snapshot, after: &Snapshot, node: &str) -> Vec<(Topic, Notice)> {
+    let mut notices = Vec::new();
+    let unknown = ElectionState::default();
+    for (lease, election) in &after.elections.all {
+        let before = before.elections.all.get(lease).unwrap_or(&unknown);
+        let is_lost = match (&before.leadership, &election.leadership) {
+            (_, Leadership::Held { .. }) => false,
+            (Leadership::Held { successor: None, .. }, Leadership::Follower { .. }) => !election.history.is_given_up,
+            // Other nodes, including a handover successor, report their own transitions.
+            (_, Leadership::Follower { .. }) => continue,
+        };
+        let (namespace, name) = lease.parts();
+        let about = Subject::lease(namespace, name, &election.history.uid);
+        let notice = |text| Notice { is_warning: is_lost, ..Notice::normal(about, "LeaderElection", text) };
+        let text = lead(before, election).map(|text| format!("{node}: {text}"));
+        notices.extend(text.map(|text| (Topic::Lease(lease.clone()), notice(text))));
+    }
+    let about = || Subject::node(node);
+    let notice = |text| match after.condition.fitness {
+        Fitness::Fit => Notice::normal(about(), "Fit", text),
+        _ => Notice::warning(about(), "Unfit", text),
+    };
+    notices.extend(fitness(&before.condition, &after.condition).map(|text| (Topic::Fitness, notice(text))));
+    for (key, peer) in &after.peers {
+        let (down, up) = session(key, before.peers.get(key), peer);
+        let down = down.map(|text| Notice::warning(about(), "SessionDown", text));
+        let up = up.map(|text| Notice::normal(about(), "SessionUp", text));
+        notices.extend(down.into_iter().chain(up).map(|notice| (Topic::Session(key.clone()), notice)));
+    }
+    let incidents = after.failover.incidents.iter();
+    for (incident, (_, lease)) in incidents.filter(|(kind, seen)| before.failover.incidents.get(kind) != Some(seen)) {
+        let reason = match incident {
+            Incident::EarlyTakeover => "EarlyTakeover",
+            Incident::SelfFenced => "SelfFenced",
+            Incident::Holdover => "Holdover",
+            Incident::OutageTakeover => "OutageTakeover",
+        };
+        let text = format!("lease {lease}: {}", incident.describe());
+        notices.push((Topic::Failover(*incident), Notice::warning(about(), reason, text)));
+    }
+    let remarks = after.served.told.remarks.iter();
+    let new = remarks.filter(|(vip, remark)| before.served.told.remarks.get(vip) != Some(remark));
+    notices.extend(new.map(|(vip, remark)| {
+        let text = format!("{}: {remark}", vip.address());
+        (Topic::Address(*vip), Notice::warning(about(), "AddressProblem", text))
+    }));
+    notices
+}
+
+/// The rate limit state of each topic.
+#[derive(Debug, Default)]
+struct Windows(BTreeMap<Topic, Window>);
+
+#[derive(Debug)]
+struct Window {
+    end: Instant,
+    count: u32,
+    /// The latest deferred notice and its due time.
+    last: Option<(Instant, Notice)>,
+}
+
+impl Windows {
+    /// Returns the notice if the rate limit allows it, and defers it otherwise.
+    fn hear(&mut self, at: Instant, topic: Topic, notice: Notice) -> Option<Notice> {
+        let window = self.0.entry(topic).or_insert(Window { end: at + WINDOW, count: 0, last: None });
+        window.count += 1;
+        if window.count <= BURST {
+            return Some(notice);
+        }
+        window.last = Some((window.end.min(at + QUIET_PERIOD), notice));
+        None
+    }
+
+    /// Returns the deferred notices that are due, and removes expired windows.
+    fn over(&mut self, at: Instant) -> Vec<Notice> {
+        let mut told = Vec::new();
+        self.0.retain(|_, Window { end, count, last }| {
+            if let Some((_, notice)) = last.take_if(|(due, _)| at >= *due) {
+                let text = format!("{} ({count} similar events in ten minutes)", notice.text);
+                told.push(Notice { text, ..notice });
+            }
+            at < *end
+        });
+        told
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::vip::Condition;
+    use crate::ownership::election::groups::Elections;
+    use crate::ownership::election::history::History;
+
+    fn at(seconds: u64) -> Instant {
+        Instant::from_boot(Duration::from_secs(seconds))
+    }
+
+    #[test]
+    fn what_other_nodes_do_they_say_themselves() {
+        let lease = ObjectName::new("kube-system", "lock");
+        let snapshot = |leadership| {
+            let history = History { uid: "u".to_owned(), ..History::default() };
+            let all = [(lease.clone(), ElectionState { leadership, history, ..ElectionState::default() })].into();
+            Snapshot { elections: Elections { are_on: true, main: None, all }, ..Snapshot::empty(at(0)) }
+        };
+        let follows = |holder: &str| Leadership::Follower { holder: Some(holder.to_owned()), standby_until: None };
+        let held = |successor| Leadership::Held { until: at(9), term: 7, prepend: 0, successor };
+        let told = |before, after| -> Vec<Notice> {
+            notices(&snapshot(before), &snapshot(after), "n1").into_iter().map(|(_, notice)| notice).collect()
+        };
+        assert_eq!(told(follows("n2"), follows("n3")), []);
+        let about = || Subject::lease("kube-system", "lock", "u");
+        let became = Notice::normal(about(), "LeaderElection", "n1: became the leader, term 7".to_owned());
+        assert_eq!(told(follows("n2"), held(None)), [became]);
+        let lost = Notice::warning(about(), "LeaderElection", "n1: lost the lease: n2 holds it".to_owned());
+        assert_eq!(told(held(None), follows("n2")), [lost]);
+        assert_eq!(told(held(Some("n2".to_owned())), follows("n2")), []);
+    }
+
+    #[test]
+    fn an_unfit_node_is_a_warning_on_it() {
+        let snapshot = |fitness, reason: &str| Snapshot {
+            condition: Condition { fitness, reason: reason.to_owned(), ..Condition::default() },
+            ..Snapshot::empty(at(0))
+        };
+        let notice = Notice::warning(Subject::node("n1"), "Unfit", "this node is unhealthy: 503".to_owned());
+        let (fit, unfit) = (snapshot(Fitness::Fit, ""), snapshot(Fitness::Unfit, "503"));
+        assert_eq!(notices(&fit, &unfit, "n1"), [(Topic::Fitness, notice)]);
+    }
+
+    #[test]
+    fn what_flaps_is_no_flood() {
+        let notice = |n: u64| Notice::normal(Subject::node("n1"), "Fit", n.to_string());
+        let mut windows = Windows::default();
+        let told = (0..9).filter_map(|n| windows.hear(at(n), Topic::Fitness, notice(n))).collect::<Vec<_>>();
+        assert_eq!(told, (0..5).map(notice).collect::<Vec<_>>());
+        assert_eq!(windows.over(at(37)), []);
+        let last = |n, count| Notice { text: format!("{n} ({count} similar events in ten minutes)"), ..notice(n) };
+        assert_eq!(windows.over(at(38)), [last(8, 9)]);
+        assert_eq!(windows.hear(at(590), Topic::Fitness, notice(9)), None);
+        assert_eq!(windows.over(at(599)), []);
+        assert_eq!(windows.over(at(600)), [last(9, 10)]);
+        assert_eq!(windows.hear(at(601), Topic::Fitness, notice(10)), Some(notice(10)));
+        assert_eq!(windows.over(at(1201)), []);
+    }
+}

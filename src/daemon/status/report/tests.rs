@@ -1,0 +1,331 @@
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::*;
+use crate::announcer::Failure;
+use crate::announcer::State as Served;
+use crate::base::vip::{Facts, Preference, Tenure};
+use crate::daemon::status::events::{Event, Events, Kind};
+use crate::ownership::drain::{Drains, Hand};
+use crate::ownership::election::Candidate;
+use crate::ownership::election::groups::Elections;
+use crate::ownership::election::history::Former;
+use crate::protocols::bgp::Advertised;
+use crate::protocols::bgp::adj_out::Unsendable as Why;
+use crate::protocols::bgp::fsm::StateName;
+
+const MOMENT: Moment = Moment { now: at(500), wall: Duration::from_secs(1_795_277_454) };
+
+const fn at(secs: u64) -> Instant {
+    Instant::from_boot(Duration::from_secs(secs))
+}
+
+fn vip() -> Vip {
+    Vip::new("10.88.0.40".parse().unwrap())
+}
+
+fn key(last: u8) -> PeerKey {
+    std::net::SocketAddr::from(([10, 77, 0, last], 179)).into()
+}
+
+fn peer(state: StateName) -> PeerStatus {
+    PeerStatus { state, ..PeerStatus::unknown(at(400), false) }
+}
+
+/// A session that has the route.
+fn told() -> PeerStatus {
+    let (route, told) = (vip().network(), Advertised { since: at(450), term: Some(7) });
+    PeerStatus { announced: [(route, told)].into(), outstanding: [route].into(), ..peer(StateName::Established) }
+}
+
+fn lease() -> ObjectName {
+    ObjectName::new("kube-system", "lock")
+}
+
+/// A node with one VIP, bound and told to one peer.
+fn node(mandate: Mandate, leadership: Option<Leadership>) -> Snapshot {
+    let lease = leadership.as_ref().map(|_| lease());
+    let nodes = lease.clone().map_or(Nodes::Fit, Nodes::Holder);
+    let candidates = vec![Candidate { node: "n3".to_owned(), instance: "n3/1f".to_owned() }];
+    let election = |leadership| ElectionState { leadership, candidates, ..ElectionState::default() };
+    let all = lease.clone().zip(leadership.map(election)).into_iter().collect();
+    Snapshot {
+        facts: Facts {
+            claims: vec![Claim::new(vip(), nodes.clone())],
+            mandates: [(nodes, mandate)].into(),
+            ..Facts::default()
+        },
+        served: Served { bound: [vip()].into(), ..Served::default() },
+        elections: Elections { are_on: lease.is_some(), main: lease, all },
+        condition: Condition { fitness: Fitness::Fit, reason: String::new(), ..Condition::default() },
+        peers: [(key(1), told())].into(),
+        ..Snapshot::empty(at(100))
+    }
+}
+
+impl Snapshot {
+    fn report(&self) -> Status {
+        let mut events = Events::default();
+        events.push(Event { at: at(490), kind: Kind::Peer, text: "something".to_owned() });
+        let leadership_since = [(lease(), at(480))].into();
+        let report = Report {
+            node: "n1",
+            started: at(100),
+            snapshot: self,
+            log: &EventLog { events, leadership_since, fitness_since: at(470) },
+            descriptions: &[(key(1), "leaf 1".to_owned())].into(),
+            netlink_failures: 0,
+            moment: MOMENT,
+        };
+        report.document()
+    }
+
+    fn why_not(&self) -> Option<String> {
+        self.report().vips.remove(0).why_not
+    }
+}
+
+fn since(secs: u64) -> Since {
+    Since::new(at(secs), &MOMENT)
+}
+
+fn speak(until: Until, term: Option<u64>) -> Mandate {
+    Mandate::Speak { until, term, tenure: Tenure::Settled, preference: Preference::default() }
+}
+
+fn holder() -> Snapshot {
+    let (until, term) = (Instant::from_boot(Duration::from_millis(502_300)), 7);
+    let leadership = Leadership::Held { until, term, prepend: 0, successor: None };
+    node(speak(Until::At(until), Some(term)), Some(leadership))
+}
+
+fn follower(holder: Option<&str>, leftovers: Leftovers) -> Snapshot {
+    let leadership = Leadership::Follower { holder: holder.map(str::to_owned), standby_until: None };
+    let peers = [(key(1), peer(StateName::Established))].into();
+    Snapshot { served: Served::default(), peers, ..node(Mandate::Silent(leftovers), Some(leadership)) }
+}
+
+/// Who has the route since then.
+fn of_peer() -> document::Peer {
+    document::Peer {
+        peer: "10.77.0.1:179".to_owned(),
+        description: Some("leaf 1".to_owned()),
+        router: None,
+        state: "Established".to_owned(),
+        since: since(400),
+        local: None,
+        times_up: 0,
+        hold_time_seconds: None,
+        bfd: None,
+        last_error: None,
+        last_down: None,
+        last_sent: None,
+        last_received: None,
+        announced: vec!["10.88.0.40/32".to_owned()],
+        unsendable: vec![],
+        heard: None,
+        messages: document::Counts::default(),
+        notifications: document::Counts::default(),
+    }
+}
+
+#[test]
+fn a_holder_whose_peer_has_the_route() {
+    let expected = Status {
+        version: 1,
+        vipcast: env!("CARGO_PKG_VERSION").to_owned(),
+        node: "n1".to_owned(),
+        time: "2026-11-21T16:10:54.000Z".to_owned(),
+        started: since(100),
+        mode: Mode::Lease,
+        configuration: document::Configuration { since: since(100), refused: None, needs_restart: vec![] },
+        vips: vec![document::Vip {
+            address: "10.88.0.40".to_owned(),
+            services: vec![],
+            wanted: true,
+            bound: true,
+            announced_to: vec![Announced { peer: "10.77.0.1:179".to_owned(), since: since(450) }],
+            withdrawing_from: vec![],
+            why_not: None,
+        }],
+        services: vec![],
+        leadership: Some(document::Leadership {
+            lease: "kube-system/lock".to_owned(),
+            role: Role::Holder,
+            holder: Some("n1".to_owned()),
+            term: Some(7),
+            seconds_left: Some(2.3),
+            since: since(480),
+            last_holder: None,
+            fit_others: vec!["n3".to_owned()],
+            handover: None,
+            renewed: None,
+            changes: 0,
+            handovers: 0,
+        }),
+        other_leases: vec![],
+        other_nodes: vec![],
+        balancers: vec![],
+        fitness: document::Fitness { state: "unchecked".to_owned(), since: since(470), reason: None, last_error: None },
+        drain: document::Drain {
+            drained: false,
+            by_hand: false,
+            persistent: false,
+            cordoned: false,
+            since: None,
+            done: false,
+        },
+        peers: vec![of_peer()],
+        events: vec![document::Event { at: since(490), kind: Kind::Peer, text: "something".to_owned() }],
+        event_counts: [(Kind::Peer, 1)].into(),
+        netlink_failures: 0,
+    };
+    assert_eq!(holder().report(), expected);
+}
+
+#[test]
+fn how_the_lease_came_here_and_where_it_goes() {
+    let former = Some(Former { node: "n2".to_owned(), fenced: false });
+    let history = History { former, offered_to: Some("n3".to_owned()), ..History::default() };
+    let said = |leadership: Leadership, history: History| {
+        let mut node = holder();
+        node.elections.all.insert(lease(), ElectionState { leadership, history, ..ElectionState::default() });
+        node.report().leadership.map(|leadership| (leadership.last_holder, leadership.handover)).unwrap()
+    };
+    let held = |successor: Option<&str>| Leadership::Held {
+        until: at(600),
+        term: 7,
+        prepend: 0,
+        successor: successor.map(str::to_owned),
+    };
+    let stranger = || Some(LastHolder { node: "n2".to_owned(), fenced: false });
+    assert_eq!(said(held(None), history.clone()), (stranger(), Some("handover to n3 in progress".to_owned())));
+    let taken = "n3 has acquired the lease; this node announces until it takes over".to_owned();
+    assert_eq!(said(held(Some("n3")), history.clone()), (stranger(), Some(taken)));
+    assert_eq!(said(Leadership::UNKNOWN, history), (stranger(), None));
+    assert_eq!(said(held(None), History::default()), (None, None));
+}
+
+#[test]
+fn why_a_node_is_to_announce_nothing() {
+    assert_eq!(follower(Some("n2"), Leftovers::Remove).why_not().as_deref(), Some("n2 holds the lease"));
+    assert_eq!(follower(None, Leftovers::Remove).why_not().as_deref(), Some("this node is shutting down"));
+    let unknown = follower(None, Leftovers::Keep).why_not();
+    assert_eq!(unknown.as_deref(), Some("the lease has no known holder"));
+    let twin = follower(Some("n1"), Leftovers::Foreign);
+    assert_eq!(twin.why_not().as_deref(), Some("another process on this node holds the lease under this node's name"));
+    let anycast = |fitness, reason: &str, leftovers| {
+        let condition = Condition { fitness, reason: reason.to_owned(), ..Condition::default() };
+        Snapshot { condition, ..node(Mandate::Silent(leftovers), None) }.why_not()
+    };
+    assert_eq!(anycast(Fitness::Unfit, "503", Leftovers::Remove).as_deref(), Some("this node is unhealthy: 503"));
+    assert_eq!(anycast(Fitness::Fit, "", Leftovers::Remove).as_deref(), Some("this node is shutting down"));
+    let unchecked = anycast(Fitness::Unknown, "no health check is over yet", Leftovers::Keep);
+    assert_eq!(unchecked.as_deref(), Some("no health check is over yet"));
+    let mut late = holder();
+    late.facts.mandates.insert(Nodes::Holder(lease()), speak(Until::At(at(500)), Some(7)));
+    assert_eq!(late.why_not().as_deref(), Some("the lease was not renewed in time"));
+}
+
+#[test]
+fn a_vip_with_a_lease_of_its_own_goes_by_that() {
+    let mut node = holder();
+    let (other, leadership) = (ObjectName::new("kube-system", "other"), follower(Some("n2"), Leftovers::Remove));
+    let second = Vip::new("10.88.0.41".parse().unwrap());
+    node.facts.claims.push(Claim::new(second, Nodes::Holder(other.clone())));
+    node.facts.mandates.insert(Nodes::Holder(other.clone()), Mandate::Silent(Leftovers::Remove));
+    node.elections.all.insert(other, leadership.elections.all[&lease()].clone());
+    let status = node.report();
+    let whys: Vec<Option<&str>> = status.vips.iter().map(|vip| vip.why_not.as_deref()).collect();
+    assert_eq!(whys, [None, Some("n2 holds the lease")]);
+    let leases = status.leadership.iter().chain(&status.other_leases);
+    let holders: Vec<(&str, Option<&str>)> = leases.map(|l| (l.lease.as_str(), l.holder.as_deref())).collect();
+    assert_eq!(holders, [("kube-system/lock", Some("n1")), ("kube-system/other", Some("n2"))]);
+}
+
+#[test]
+fn why_a_peer_does_not_have_what_it_should() {
+    let with = |peer: PeerStatus| Snapshot { peers: [(key(1), told()), (key(2), peer)].into(), ..holder() }.why_not();
+    let lost = |state| PeerStatus { established_count: 1, ..peer(state) };
+    let idle = PeerStatus { last_error: Some("connect: refused".to_owned()), ..lost(StateName::Idle) };
+    let unsendable = [(vip().network(), Why::NoNextHop)].into();
+    let cases = [
+        (told(), None),
+        (idle, Some("10.77.0.2:179 is Idle: connect: refused")),
+        (lost(StateName::Connect), Some("10.77.0.2:179 is Connect")),
+        (peer(StateName::Established), Some("advertising to 10.77.0.2:179")),
+        (
+            PeerStatus { unsendable, ..peer(StateName::Established) },
+            Some("not sent to 10.77.0.2:179: the session has no next hop for this address family"),
+        ),
+    ];
+    for (peer, why) in cases {
+        assert_eq!(with(peer).as_deref(), why);
+    }
+    let unbound = |failures| Snapshot { served: Served { failures, ..Served::default() }, ..holder() }.why_not();
+    assert_eq!(unbound(BTreeMap::new()).as_deref(), Some("binding the VIP"));
+    let failure = [(vip(), Failure { text: "no such device".to_owned(), is_everywhere: false })].into();
+    assert_eq!(unbound(failure).as_deref(), Some("failed to bind the VIP: no such device"));
+}
+
+#[test]
+fn a_peer_that_was_never_established_counts_only_while_no_peer_has_the_route() {
+    let with = |first| Snapshot { peers: [(key(1), first), (key(2), peer(StateName::Connect))].into(), ..holder() };
+    let status = with(told()).report();
+    let states: Vec<&str> = status.peers.iter().map(|peer| peer.state.as_str()).collect();
+    assert_eq!((&status.vips[0].why_not, states), (&None, vec!["Established", "Connect"]));
+    let why_not = with(peer(StateName::Idle)).why_not();
+    assert_eq!(why_not.as_deref(), Some("10.77.0.1:179 is Idle; 10.77.0.2:179 is Connect"));
+}
+
+#[test]
+fn a_member_that_does_not_vote_yet_is_not_ready() {
+    let status = Snapshot { is_mute: true, ..holder() }.report();
+    let said = "n1 is not ready (state: waiting): this election member is not voting yet";
+    assert_eq!((status.is_ready(), status.unready().as_str()), (false, said));
+}
+
+#[test]
+fn a_drain_is_done_when_no_peer_holds_anything_and_nothing_is_bound() {
+    let by_hand = Some(Hand { persistent: true });
+    let drains = Drains { by_hand, cordoned: false, since: Some(at(495)), is_carried_out: true };
+    let node = |peer: PeerStatus, bound: BTreeSet<Vip>| Snapshot {
+        served: Served { bound, ..Served::default() },
+        peers: [(key(1), peer)].into(),
+        drains: drains.clone(),
+        condition: Condition {
+            fitness: Fitness::Drained,
+            reason: "drained by its operator".to_owned(),
+            ..Condition::default()
+        },
+        ..node(Mandate::Silent(Leftovers::Remove), None)
+    };
+    let gone = || peer(StateName::Established);
+    let going = PeerStatus { outstanding: [vip().network()].into(), ..gone() };
+    let status = node(going, [vip()].into()).report();
+    assert_eq!((status.drain.done, status.fitness.state.as_str()), (false, "drained"));
+    let expected = document::Vip {
+        address: "10.88.0.40".to_owned(),
+        services: vec![],
+        wanted: false,
+        bound: true,
+        announced_to: vec![],
+        withdrawing_from: vec!["10.77.0.1:179".to_owned()],
+        why_not: Some("this node is drained".to_owned()),
+    };
+    assert_eq!(status.vips, [expected]);
+    assert!(!node(gone(), [vip()].into()).report().drain.done);
+    let done = node(gone(), BTreeSet::new()).report().drain;
+    let expected = document::Drain {
+        drained: true,
+        by_hand: true,
+        persistent: true,
+        cordoned: false,
+        since: Some(since(495)),
+        done: true,
+    };
+    assert_eq!(done, expected);
+    // Its routes are still to be marked, say.
+    let waiting = Drains { is_carried_out: false, ..drains.clone() };
+    assert!(!Snapshot { drains: waiting, ..node(gone(), BTreeSet::new()) }.report().drain.done);
+}

@@ -1,0 +1,336 @@
+//! Renders the status as text, wrapped at 100 columns. Pure.
+
+use super::document::{
+    BalancerServer, Configuration, Drain, Event, Leadership, Mode, Peer, Role, Said, Service, Since, Status, Vip,
+    state_label,
+};
+use super::extras::Extras;
+use super::failover::{Document, Failover};
+use crate::base::text::escape;
+
+/// The column at which lines wrap.
+const WIDTH: usize = 100;
+/// The number of events shown. The JSON document has all of them.
+const EVENTS: usize = 12;
+
+/// Renders the output of `vipcast status`.
+#[must_use]
+pub fn render(status: &Status) -> String {
+    render_with(&status.clone().into())
+}
+
+/// Like [`render`], with the state of failover and of optional features.
+pub(crate) fn render_with(Document { status, failover, extras }: &Document) -> String {
+    let mut text = Text::default();
+    head(&mut text, status, failover.as_ref(), extras);
+    text.rows(
+        &["VIP", "BOUND", "ANNOUNCED TO", "SINCE"],
+        status.vips.iter().flat_map(|vip| vip_rows(vip, &status.peers)),
+    );
+    for vip in &status.vips {
+        if let Some(why) = &vip.why_not {
+            text.line("  ", &format!("{}: {why}", vip.address));
+        }
+    }
+    if !status.services.is_empty() {
+        text.blank();
+        text.line("", "SERVICES not served by this node, or with errors");
+        status.services.iter().for_each(|service| remarks_of(&mut text, service));
+    }
+    if !status.balancers.is_empty() {
+        text.blank();
+        let servers = || status.balancers.iter().flat_map(|of| of.servers.iter().map(move |server| (of.port, server)));
+        text.rows(&["PORT", "BACKEND", "READY", "OPEN", "TOTAL", "FAILED"], servers().map(server_row));
+        for (_, server) in servers() {
+            if let Some(why) = &server.reason {
+                text.line("  ", &format!("{}: {why}", server.address));
+            }
+        }
+    }
+    if !status.peers.is_empty() {
+        text.blank();
+        text.rows(&["PEER", "STATE", "SINCE", "HOLD", "BFD", "ROUTES", "NAME"], status.peers.iter().map(peer_row));
+        status.peers.iter().for_each(|peer| remarks(&mut text, peer));
+    }
+    text.blank();
+    events(&mut text, &status.events);
+    text.0
+}
+
+fn head(text: &mut Text, status: &Status, failover: Option<&Failover>, extras: &Extras) {
+    let up = age(&status.started);
+    text.line("", &format!("vipcast {} on {}, up {up}, {}", status.vipcast, status.node, status.time));
+    match (&status.leadership, status.mode) {
+        (Some(leadership), _) => leads(text, leadership, status),
+        (None, Mode::Anycast) => text.field("lease", "none: every node announces (anycast)"),
+        (None, Mode::Lease) if status.other_leases.is_empty() => text.field("lease", "election not started"),
+        (None, Mode::Lease) => text.field("lease", "several, spread over the nodes"),
+    }
+    status.other_leases.iter().for_each(|leadership| text.field("", &joined(held(leadership, &status.node))));
+    if let Some(line) = failover.and_then(Failover::describe) {
+        text.field("", &format!("failover {line}"));
+    }
+    let fitness = &status.fitness;
+    let state = if fitness.state == "unchecked" {
+        "not checked".to_owned()
+    } else {
+        format!("{} for {}", state_label(&fitness.state), age(&fitness.since))
+    };
+    text.field("health", &fitness.reason.clone().map_or(state.clone(), |reason| joined((state, reason))));
+    if let Some(Said { at, text: error }) = &fitness.last_error {
+        text.field("", &format!("last failure {} ago: {error}", age(at)));
+    }
+    text.field("drain", &drain(&status.drain));
+    extras.describe().iter().for_each(|(name, line)| text.field(name, line));
+    configuration(text, &status.configuration);
+    text.blank();
+}
+
+/// Reports a failed reload or a required restart, if any.
+fn configuration(text: &mut Text, configuration: &Configuration) {
+    let Configuration { since, refused, needs_restart } = configuration;
+    let mut name = "config";
+    if let Some(refused) = refused {
+        let (of, ago) = (age(since), age(&refused.since));
+        text.field(name, &format!("reload failed {ago} ago; keeping the configuration loaded {of} ago"));
+        refused.mistakes.iter().for_each(|mistake| text.field("", mistake));
+        name = "";
+    }
+    if !needs_restart.is_empty() {
+        text.field(name, &format!("a restart is needed for {}", needs_restart.join(", ")));
+    }
+}
+
+fn joined((what, said): (String, String)) -> String {
+    format!("{what}: {said}")
+}
+
+fn leads(text: &mut Text, leadership: &Leadership, Status { node, peers, .. }: &Status) {
+    let Leadership { role, last_holder, fit_others, handover, .. } = leadership;
+    text.field("lease", &joined(held(leadership, node)));
+    if let Some(last) = last_holder {
+        let fence = match last.fenced {
+            _ if peers.is_empty() => "",
+            true => " (its routes are fenced)",
+            false => " (not vipcast, so its routes are not fenced)",
+        };
+        text.field("", &format!("previous leader: {}{fence}", last.node));
+    }
+    if !fit_others.is_empty() {
+        text.field("", &format!("healthy candidates: {}", fit_others.join(", ")));
+    } else if *role == Role::Holder {
+        text.field("", "no other healthy candidate");
+    }
+    if let Some(handover) = handover {
+        text.field("", handover);
+    }
+}
+
+/// The name of a lease and a description of its holder.
+pub(super) fn held(leadership: &Leadership, node: &str) -> (String, String) {
+    let Leadership { lease, role, holder, term, seconds_left, since, .. } = leadership;
+    let left = seconds_left.map(|left| format!(", {left:.1} s left")).unwrap_or_default();
+    let term = term.map(|term| format!(", term {term}")).unwrap_or_default();
+    let holder = holder.as_deref().unwrap_or("no known node");
+    let said = match role {
+        Role::Holder => format!("held by this node, {node}{term}{left}"),
+        Role::Follower => format!("held by {holder}"),
+        Role::Standby => format!("held by {holder}; this node is its standby{left}"),
+        Role::Twin => format!("held by another process with this node's name, {node}: stop one of them"),
+    };
+    (lease.clone(), format!("{said}, for {}", age(since)))
+}
+
+pub(super) fn drain(drain: &Drain) -> String {
+    if !drain.drained {
+        return "no".to_owned();
+    }
+    let whose = match (drain.by_hand, drain.cordoned) {
+        (true, true) => "manual and cordoned",
+        (false, true) => "cordoned",
+        (_, false) => "manual",
+    };
+    let lasts = if drain.persistent { ", persistent" } else { "" };
+    let since = drain.since.as_ref().map(|since| format!(" for {}", age(since))).unwrap_or_default();
+    let done = if drain.done { "complete" } else { "in progress" };
+    format!("{whose}{since}{lasts}; {done}")
+}
+
+fn remarks_of(text: &mut Text, Service { name, why_not, refused, .. }: &Service) {
+    for remark in why_not.iter().chain(refused) {
+        text.line("  ", &format!("{name}: {remark}"));
+    }
+}
+
+fn vip_rows(vip: &Vip, peers: &[Peer]) -> Vec<Vec<String>> {
+    let bound = if vip.bound { "yes" } else { "no" };
+    let to = |peer: &String| match peers.iter().find(|known| known.peer == *peer).map(|peer| &peer.description) {
+        Some(Some(name)) => format!("{peer} {name}"),
+        _ => peer.clone(),
+    };
+    let mut rows: Vec<Vec<String>> =
+        vip.announced_to.iter().map(|told| vec![to(&told.peer), age(&told.since)]).collect();
+    rows.extend(vip.withdrawing_from.iter().map(|peer| vec![to(peer), "being withdrawn".to_owned()]));
+    if rows.is_empty() {
+        rows.push(vec![if vip.wanted { "none" } else { "none (inactive)" }.to_owned(), "-".to_owned()]);
+    }
+    let name = match &vip.services[..] {
+        [] => vip.address.clone(),
+        services => format!("{} {}", vip.address, services.join(", ")),
+    };
+    let first = [name, bound.to_owned()];
+    let rest = [String::new(), String::new()];
+    let heads = std::iter::once(first).chain(std::iter::repeat(rest));
+    heads.zip(rows).map(|(head, row)| head.into_iter().chain(row).collect()).collect()
+}
+
+fn server_row((port, server): (u16, &BalancerServer)) -> Vec<String> {
+    let BalancerServer { address, ready, open, total, failures, .. } = server;
+    let ready = if *ready { "yes" } else { "no" };
+    vec![port.to_string(), address.clone(), ready.to_owned(), open.to_string(), total.to_string(), failures.to_string()]
+}
+
+fn peer_row(peer: &Peer) -> Vec<String> {
+    let hold = match peer.hold_time_seconds {
+        None => "-".to_owned(),
+        Some(0) => "none".to_owned(),
+        Some(seconds) => format!("{seconds} s"),
+    };
+    let bfd = peer.bfd.as_ref().map_or("-".to_owned(), |bfd| match bfd.detection_ms {
+        Some(ms) => format!("{} {ms} ms", bfd.state),
+        None => bfd.state.clone(),
+    });
+    let name = peer.description.clone().unwrap_or_default();
+    let since = age(&peer.since);
+    vec![peer.peer.clone(), peer.state.clone(), since, hold, bfd, peer.announced.len().to_string(), name]
+}
+
+/// Adds the peer details that are not in its table row.
+fn remarks(text: &mut Text, peer: &Peer) {
+    let is_up = peer.state == "Established";
+    let mut remarks: Vec<String> = Vec::new();
+    let error = peer.last_error.as_ref().filter(|_| !is_up);
+    remarks.extend(error.map(|error| format!("last failure: {error}")));
+    let said = |what: &str, said: &Option<Said>| {
+        said.as_ref().map(|said| format!("{what} {} ago: {}", age(&said.at), said.text))
+    };
+    let down = said("last down", &peer.last_down);
+    remarks.extend(down.filter(|down| error.is_none_or(|error| !down.ends_with(error.as_str()))));
+    remarks.extend(said("sent", &peer.last_sent));
+    remarks.extend(said("received", &peer.last_received));
+    if let Some(bfd) = &peer.bfd {
+        let failed = bfd.last_failure.as_ref();
+        remarks.extend(failed.map(|why| format!("BFD failed {}, last: {why}", times(bfd.failures))));
+        remarks.extend(bfd.trouble.as_ref().map(|trouble| format!("BFD: {trouble}")));
+    }
+    remarks.extend(peer.unsendable.iter().map(|route| format!("{} is not sent: {}", route.route, route.why)));
+    for remark in remarks {
+        text.line("  ", &format!("{}: {remark}", peer.peer));
+    }
+}
+
+fn events(text: &mut Text, events: &[Event]) {
+    let shown = events.get(events.len().saturating_sub(EVENTS)..).unwrap_or_default();
+    let more = if shown.len() < events.len() { format!(" (last {EVENTS}; use --json for all)") } else { String::new() };
+    text.line("", &format!("EVENTS{more}"));
+    for event in shown {
+        // Omit the date to save space. The header shows the current one.
+        let time = event.at.time.split_once('T').map_or(event.at.time.as_str(), |(_, time)| time);
+        text.hanging(&format!("  {} ", time.trim_end_matches('Z')), &event.text);
+    }
+}
+
+fn times(count: u64) -> String {
+    if count == 1 { "once".to_owned() } else { format!("{count} times") }
+}
+
+/// How long ago, in at most two units.
+pub(crate) fn age(since: &Since) -> String {
+    let seconds = since.seconds_ago;
+    if seconds < 10.0 {
+        return format!("{seconds:.1} s");
+    }
+    #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "it saturates, and is not negative")]
+    let seconds = seconds as u64;
+    match seconds {
+        ..60 => format!("{seconds} s"),
+        60..3600 => format!("{} min {} s", seconds / 60, seconds % 60),
+        3600..86_400 => format!("{} h {} min", seconds / 3600, seconds / 60 % 60),
+        86_400.. => format!("{} d {} h", seconds / 86_400, seconds / 3600 % 24),
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct Text(pub(crate) String);
+
+impl Text {
+    pub(crate) fn blank(&mut self) {
+        self.0.push('\n');
+    }
+
+    /// Columns as wide as their widest cell.
+    pub(crate) fn rows(&mut self, head: &[&str], rows: impl IntoIterator<Item = Vec<String>>) {
+        let head: Vec<String> = head.iter().map(|&word| word.to_owned()).collect();
+        let rows = rows.into_iter().map(|row| row.iter().map(|cell| escape(cell)).collect());
+        let all: Vec<Vec<String>> = std::iter::once(head).chain(rows).collect();
+        let count = all.iter().map(Vec::len).max().unwrap_or_default();
+        let width = |column: usize| all.iter().filter_map(|row| row.get(column)).map(|cell| cell.chars().count()).max();
+        let widths: Vec<usize> = (0..count).map(|column| width(column).unwrap_or_default()).collect();
+        for row in &all {
+            let cells = row.iter().zip(&widths).map(|(cell, width)| format!("{cell:width$}"));
+            self.0.push_str(cells.collect::<Vec<_>>().join("  ").trim_end());
+            self.0.push('\n');
+        }
+    }
+
+    /// Adds a value with a label of at most eight characters.
+    pub(crate) fn field(&mut self, name: &str, value: &str) {
+        self.hanging(&format!("{name:8}"), value);
+    }
+
+    /// Adds wrapped text, indenting continuation lines by two more spaces.
+    pub(crate) fn line(&mut self, indent: &str, sentence: &str) {
+        self.broken(indent, &format!("{indent}  "), sentence);
+    }
+
+    /// Adds wrapped text after `head`, with a hanging indent.
+    fn hanging(&mut self, head: &str, sentence: &str) {
+        self.broken(head, &" ".repeat(head.chars().count()), sentence);
+    }
+
+    fn broken(&mut self, first: &str, further: &str, sentence: &str) {
+        let mut line = first.to_owned();
+        let mut is_begun = false;
+        for word in unbroken(&escape(sentence)) {
+            if is_begun && line.chars().count() + 1 + word.chars().count() > WIDTH {
+                self.0.push_str(line.trim_end());
+                self.0.push('\n');
+                further.clone_into(&mut line);
+                is_begun = false;
+            }
+            if is_begun {
+                line.push(' ');
+            }
+            line.push_str(&word);
+            is_begun = true;
+        }
+        self.0.push_str(line.trim_end());
+        self.0.push('\n');
+    }
+}
+
+/// Splits text into words, keeping each number with its unit.
+fn unbroken(sentence: &str) -> Vec<String> {
+    let mut words: Vec<String> = Vec::new();
+    for word in sentence.split(' ') {
+        let is_unit = matches!(word.trim_end_matches(|c: char| !c.is_alphanumeric()), "ms" | "s" | "min" | "h" | "d");
+        match words.last_mut().filter(|_| is_unit) {
+            Some(number) => *number += &format!(" {word}"),
+            None => words.push(word.to_owned()),
+        }
+    }
+    words
+}
+
+#[cfg(all(test, feature = "daemon"))]
+mod tests;

@@ -1,0 +1,158 @@
+//! Logging: one line per event on stderr, as text or JSON, with RFC 3339 timestamps in UTC.
+//!
+//! Logs go to stderr, as in kube-vip, so that they never mix with a manifest or report on stdout.
+
+mod queue;
+
+use std::backtrace::{Backtrace, BacktraceStatus};
+use std::io::{self, Write};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use tracing_subscriber::filter::{LevelFilter, Targets};
+use tracing_subscriber::layer::SubscriberExt as _;
+use tracing_subscriber::reload::{self, Handle};
+use tracing_subscriber::util::SubscriberInitExt as _;
+use tracing_subscriber::{Layer as _, Registry, fmt, registry};
+
+use crate::base::text::{escape, escape_json};
+use crate::settings::{LogConfig, LogFormat, LogLevel};
+use queue::Queue;
+
+/// The size of the log queue: several thousand lines.
+const QUEUE_BYTES: usize = 1 << 20;
+/// How long an exiting process waits for its last lines to be written.
+const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
+
+static LEVEL: OnceLock<Handle<Targets, Registry>> = OnceLock::new();
+static QUEUE: OnceLock<Arc<Queue>> = OnceLock::new();
+
+/// Starts logging. It has no effect if the process already has a subscriber.
+pub fn init(config: LogConfig) {
+    let writer = move || LineWriter(config.format);
+    let layer = match config.format {
+        LogFormat::Text => fmt::layer().with_writer(writer).with_ansi(false).boxed(),
+        LogFormat::Json => fmt::layer().json().flatten_event(true).with_writer(writer).boxed(),
+    };
+    let (filter, level) = reload::Layer::new(targets(config.level));
+    if registry().with(layer.with_filter(filter)).try_init().is_ok() {
+        let _ = LEVEL.set(level);
+    }
+}
+
+/// Moves the writing of logs to a thread of its own. From then on, [`flush`] must be called before the process exits.
+pub(crate) fn write_in_background() -> io::Result<()> {
+    if LEVEL.get().is_none() || QUEUE.get().is_some() {
+        return Ok(());
+    }
+    let report = |count: u64| {
+        tracing::warn!(count, event = "log_lines_dropped", "dropped log lines because stderr was not writable");
+    };
+    let _ = QUEUE.set(Queue::start(QUEUE_BYTES, io::stderr(), report)?);
+    // The default hook writes to stderr directly: it would lose the queued lines, or hang instead of aborting.
+    std::panic::set_hook(Box::new(|panic| {
+        let Some(queue) = QUEUE.get() else { return };
+        queue.push(&escape(&format!("vipcast {panic}")));
+        let backtrace = Backtrace::capture();
+        if backtrace.status() == BacktraceStatus::Captured {
+            queue.push(&backtrace.to_string());
+        }
+        flush();
+    }));
+    Ok(())
+}
+
+/// Waits briefly for queued lines to be written.
+pub(crate) fn flush() {
+    if let Some(queue) = QUEUE.get() {
+        queue.flush(FLUSH_TIMEOUT);
+    }
+}
+
+/// The number of log lines dropped since the start.
+pub(crate) fn dropped_lines() -> u64 {
+    QUEUE.get().map_or(0, |queue| queue.dropped())
+}
+
+/// Escapes and emits log lines. The formatter passes each event in a single write.
+struct LineWriter(LogFormat);
+
+impl Write for LineWriter {
+    fn write(&mut self, event: &[u8]) -> io::Result<usize> {
+        let text = String::from_utf8_lossy(event);
+        let line = match self.0 {
+            LogFormat::Text => escape(text.trim_end()),
+            LogFormat::Json => escape_json(text.trim_end()),
+        };
+        match QUEUE.get() {
+            Some(queue) => queue.push(&line),
+            None => io::stderr().write_all((line + "\n").as_bytes())?,
+        }
+        Ok(event.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Changes the log level.
+pub fn set_level(level: LogLevel) {
+    if let Some(handle) = LEVEL.get() {
+        // This fails only if the subscriber has been dropped.
+        let _ = handle.modify(|filter| *filter = targets(level));
+    }
+}
+
+/// Changes the log level by name, for `vipcast log`.
+///
+/// # Errors
+/// If the name is not a level. The text follows "failed to ".
+pub fn log_from(name: &str) -> Result<(), String> {
+    set_level(match name {
+        "debug" => LogLevel::Debug,
+        "info" => LogLevel::Info,
+        "warn" => LogLevel::Warn,
+        "error" => LogLevel::Error,
+        _ => return Err(format!("set the log level to {name:?}: expected debug, info, warn or error")),
+    });
+    tracing::info!(event = "log_level_changed", "log level set to {name}");
+    Ok(())
+}
+
+/// Libraries log warnings and errors only, because their debug lines contain whole requests, including tokens. The
+/// Kubernetes client and the resolver log every failed request; their callers report those failures with context.
+fn targets(level: LogLevel) -> Targets {
+    let (ours, libraries) = match level {
+        LogLevel::Debug => (LevelFilter::DEBUG, LevelFilter::WARN),
+        LogLevel::Info => (LevelFilter::INFO, LevelFilter::WARN),
+        LogLevel::Warn => (LevelFilter::WARN, LevelFilter::WARN),
+        LogLevel::Error => (LevelFilter::ERROR, LevelFilter::ERROR),
+    };
+    Targets::new()
+        .with_default(libraries)
+        .with_target("kube_client", LevelFilter::OFF)
+        .with_target("hickory", LevelFilter::OFF)
+        .with_target(env!("CARGO_CRATE_NAME"), ours)
+}
+
+#[cfg(test)]
+mod tests {
+    use tracing_subscriber::filter::LevelFilter as Level;
+
+    use super::*;
+
+    #[test]
+    fn libraries_never_log_below_warn() {
+        let all = [Level::DEBUG, Level::INFO, Level::WARN, Level::ERROR];
+        let enabled = |target: &str, level: LogLevel| {
+            let targets = targets(level);
+            all.map(|event| event.into_level().is_some_and(|event| targets.would_enable(target, &event)))
+        };
+        let levels = [LogLevel::Debug, LogLevel::Info, LogLevel::Warn, LogLevel::Error];
+        let from = |first: usize| [0, 1, 2, 3].map(|n| n >= first);
+        assert_eq!(levels.map(|level| enabled("vipcast::bgp::peer", level)), [from(0), from(1), from(2), from(3)]);
+        assert_eq!(levels.map(|level| enabled("hyper_util::client", level)), [from(2), from(2), from(2), from(3)]);
+        assert_eq!(levels.map(|level| enabled("kube_client::client", level)), [from(4); 4]);
+    }
+}

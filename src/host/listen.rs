@@ -1,0 +1,47 @@
+//! Binds listening sockets, and retries while a port is in use: the previous pod may still hold it.
+
+use std::io::{self, ErrorKind};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use crate::base::clock::now;
+use crate::base::time::Said;
+
+/// Delay between bind attempts.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The dual-stack wildcard address. [`at`] falls back to IPv4 on a host without IPv6.
+#[must_use]
+pub fn everywhere(port: u16) -> SocketAddr {
+    (Ipv6Addr::UNSPECIFIED, port).into()
+}
+
+/// Calls `bind` until it succeeds. `purpose` names the listener in the log.
+pub async fn at<T>(address: SocketAddr, purpose: &str, bind: impl AsyncFn(SocketAddr) -> io::Result<T>) -> T {
+    let mut reported = Said::default();
+    loop {
+        let bound = match bind(address).await {
+            // A host without IPv6.
+            Err(error) if error.kind() != ErrorKind::AddrInUse && address.ip() == IpAddr::V6(Ipv6Addr::UNSPECIFIED) => {
+                bind((Ipv4Addr::UNSPECIFIED, address.port()).into()).await
+            }
+            bound => bound,
+        };
+        match bound {
+            Ok(listener) => return listener,
+            Err(error) => {
+                let reason = error.to_string();
+                if reported.is_news(now(), &reason) {
+                    let remedy = match error.kind() {
+                        ErrorKind::AddrNotAvailable => "configure an address that is assigned to this node",
+                        _ => "free the port or configure a different one",
+                    };
+                    tracing::error!(%address, reason, event = "listen_failed", "failed to listen for {purpose}; {remedy}; retrying every second");
+                }
+            }
+        }
+        sleep(RETRY_INTERVAL).await;
+    }
+}

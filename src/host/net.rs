@@ -1,0 +1,63 @@
+//! Host networking: addresses, links and routes over netlink, ARP and NDP sockets, and nftables rules.
+//!
+//! vipcast removes only addresses and routes that carry its mark, and configured VIPs that a crash or kube-vip left on the
+//! configured interface.
+
+mod address;
+mod anchor;
+mod arp_responder;
+mod connections;
+pub(crate) mod conntrack;
+mod datagrams;
+mod dump;
+pub(crate) mod egress;
+mod error;
+mod firewall;
+mod fwmark;
+mod identity;
+mod interface;
+pub(crate) mod lan;
+mod links;
+mod listed;
+mod local_route;
+mod mark;
+pub(crate) mod monitor;
+mod ndp_responder;
+pub(crate) mod neighbors;
+mod netlink;
+mod owner;
+mod pacer;
+mod removals;
+pub(crate) mod return_path;
+mod routes;
+mod step;
+pub(crate) mod tcp_sockets;
+pub(crate) mod vlan;
+
+pub use crate::wire::arp::Mac;
+pub use address::{Addresses, Binding, Form};
+pub(crate) use anchor::{ANCHOR, remove_abandoned};
+pub(crate) use arp_responder::ArpResponder;
+pub use datagrams::Datagrams;
+pub(crate) use dump::altnames;
+pub use error::{Error, failures};
+pub use firewall::{Allowed, Firewall};
+pub(crate) use fwmark::MarkMask;
+pub use identity::{Identity, router_id};
+pub use interface::gateways;
+pub(crate) use interface::{BEYOND_THE_GATEWAY, primary_name};
+pub use lan::Lan;
+pub(crate) use links::is_routable;
+pub use links::{Link, LinkWatch, Links, without_carrier};
+pub(crate) use ndp_responder::NdpResponder;
+pub(crate) use pacer::Pacer;
+pub use removals::removals;
+pub use routes::Table;
+pub(crate) use step::StepError;
+
+/// Drives a netlink socket on a blocking thread until its handles are dropped. A request can block for seconds on the
+/// RTNL lock, which must not stall the runtime's workers.
+fn drive(connection: impl Future<Output = ()> + Send + 'static) {
+    let runtime = tokio::runtime::Handle::current();
+    tokio::task::spawn_blocking(move || runtime.block_on(connection));
+}

@@ -1,0 +1,98 @@
+//! Decides whether an address may be bound: its interface must exist, and nobody else may use a new address.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::time::Duration;
+
+use futures::TryStreamExt;
+use rtnetlink::packet_route::link::LinkMessage;
+
+use super::{Addresses, Binding, locked};
+use crate::base::clock::now;
+use crate::host::net::error::{Error, kernel};
+use crate::host::net::interface::{links, names};
+use crate::host::net::lan::Lan;
+use crate::host::net::links::mac_of;
+use crate::host::net::listed::AddressEntry;
+use crate::wire::arp::Mac;
+
+/// How long to wait for replies to conflict probes.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(60);
+/// The number of probes sent in that time.
+const PROBE_COUNT: u32 = 3;
+/// How long the packet budget may delay one call's probes, and one round of them. Renewals wait meanwhile.
+const MAX_PROBE_DELAY: Duration = Duration::from_millis(100);
+
+impl Addresses {
+    /// The number of addresses that one call can probe within the packet budget.
+    pub(crate) fn max_probes(&self) -> usize {
+        self.pacer.packets_in(MAX_PROBE_DELAY / PROBE_COUNT).max(1)
+    }
+
+    /// For each binding, the index of its interface or the reason why it must not be bound.
+    pub(super) async fn admit(
+        &self,
+        bindings: &[Binding],
+        listed: &BTreeMap<IpAddr, Vec<AddressEntry>>,
+    ) -> Result<Vec<Result<u32, Error>>, Error> {
+        let places: BTreeSet<&str> = bindings.iter().map(|binding| self.interface_of(binding)).collect();
+        let (mut indexes, mut conflicts) = (BTreeMap::new(), BTreeMap::new());
+        locked(&self.used).extend(places.iter().map(|name| (*name).to_owned()));
+        for &name in &places {
+            let Some(index) = self.index_of(name).await? else { continue };
+            let is_asked = |binding: &&Binding| {
+                binding.gives_way && self.interface_of(binding) == name && !listed.contains_key(&binding.address)
+            };
+            let asked = bindings.iter().filter(is_asked).map(|binding| binding.address).collect();
+            conflicts.extend(self.conflicts((name, index), asked).await?);
+            indexes.insert(name, index);
+        }
+        // List the interfaces once for all error messages.
+        let known = if indexes.len() < places.len() { names(links().await?) } else { Vec::new() };
+        let missing = |name: &str| Error::NoInterface(name.to_owned(), known.clone());
+        let has_other_owner =
+            |address: &IpAddr| listed.get(address).into_iter().flatten().any(|entry| entry.has_other_owner);
+        // The replies may include addresses that were not probed.
+        let conflict = |binding: &Binding| conflicts.get(&binding.address).filter(|_| binding.gives_way)?.iter().min();
+        let admit = |binding: &Binding| match conflict(binding) {
+            Some(mac) => Err(Error::Taken(binding.address, *mac)),
+            None if binding.gives_way && has_other_owner(&binding.address) => Err(Error::Anothers(binding.address)),
+            None => indexes.get(self.interface_of(binding)).copied().ok_or_else(|| missing(self.interface_of(binding))),
+        };
+        Ok(bindings.iter().map(admit).collect())
+    }
+
+    /// Probes the link and returns the hosts that answer for these addresses.
+    async fn conflicts(
+        &self,
+        (name, index): (&str, u32),
+        addresses: Vec<IpAddr>,
+    ) -> Result<BTreeMap<IpAddr, Vec<Mac>>, Error> {
+        if addresses.is_empty() {
+            return Ok(BTreeMap::new());
+        }
+        let Some(mac) = self.link(index).await?.as_ref().and_then(mac_of) else { return Ok(BTreeMap::new()) };
+        let lan = Lan::open(name, index, mac).and_then(|lan| lan.listen_for(&addresses).map(|()| lan));
+        // The ARP backend reports the same socket error.
+        let Ok(lan) = lan else { return Ok(BTreeMap::new()) };
+        let mut found = BTreeMap::new();
+        // Probes may be lost. A send error counts as no conflict.
+        for _ in 0..PROBE_COUNT {
+            let silent: Vec<IpAddr> = addresses.iter().filter(|ip| !found.contains_key(*ip)).copied().collect();
+            // Charging before the wait puts the probes ahead of queued announcements.
+            let delay = self.pacer.delay(index, now());
+            self.pacer.charge(index, u32::try_from(silent.len()).unwrap_or(u32::MAX), now());
+            if let Some(delay) = delay {
+                tokio::time::sleep(delay.min(MAX_PROBE_DELAY)).await;
+            }
+            silent.into_iter().for_each(|address| drop(lan.ask(address)));
+            found.extend(lan.heard_within(PROBE_TIMEOUT / PROBE_COUNT).await);
+        }
+        Ok(found)
+    }
+
+    pub(super) async fn link(&self, index: u32) -> Result<Option<LinkMessage>, Error> {
+        let mut answers = self.handle.link().get().match_index(index).execute();
+        answers.try_next().await.map_err(kernel("query interface", index))
+    }
+}

@@ -1,0 +1,106 @@
+//! Adds one VIP to the kernel, or corrects how it is bound.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use super::placement::{LOOPBACK, Placement, Topology};
+use super::{Addresses, Binding, LOCAL_ROUTE_TIMEOUT, locked};
+use crate::base::clock;
+use crate::base::time::{FOREVER, LATE, Until, lifetime};
+use crate::host::net::error::{Error, kernel};
+use crate::host::net::interface::Uplinks;
+use crate::host::net::listed::{AddressEntry, entry};
+use crate::host::net::mark::{mark, whole_length};
+
+impl Addresses {
+    pub(super) async fn topology(&self, bindings: &[Binding], all: &BTreeMap<IpAddr, Vec<AddressEntry>>) -> Topology {
+        let uplinks = Uplinks::find(&self.handle).await;
+        // A VIP left by an old kube-vip looks like a node address.
+        let vips: BTreeSet<IpAddr> = bindings.iter().map(|binding| binding.address).collect();
+        let others = all.iter().filter(|(address, _)| !vips.contains(address));
+        Topology::new(uplinks, others.flat_map(|(address, entries)| entries.iter().map(|entry| (*address, *entry))))
+    }
+
+    /// Where this process last bound the address.
+    pub(super) fn placement(&self, address: IpAddr) -> Option<Placement> {
+        locked(&self.bound).get(&address).map(|(_, placement)| *placement)
+    }
+
+    /// Binds a VIP for the interface with index `configured`. Returns whether the address was added.
+    pub(super) async fn bind_one(
+        &self,
+        binding: &Binding,
+        configured: u32,
+        all: &BTreeMap<IpAddr, Vec<AddressEntry>>,
+        topology: &Topology,
+    ) -> Result<bool, Error> {
+        let address = binding.address;
+        let (listed, previous) = (all.get(&address), self.placement(address));
+        let is_relocated = topology.needs_loopback(address, configured, self.form.expires);
+        let placement = if is_relocated {
+            topology.place(address, LOOPBACK, whole_length(address))
+        } else {
+            topology.place(address, configured, self.length_on(address, configured, all))
+        };
+        let was_placed = |entry: &AddressEntry| previous.is_some_and(|previous| previous.index == entry.index);
+        let existing = entry(listed, placement.index);
+        let usable = existing.filter(|entry| {
+            entry.has_other_owner
+                || ((entry.is_no_source || previous == Some(placement))
+                    && !topology.is_misplaced(address, entry, placement))
+        });
+        if !usable.is_some_and(|entry| entry.stays(self.form.expires)) {
+            if existing.is_some() && usable.is_none_or(|entry| entry.length != placement.length) {
+                // Established connections survive, because they are not reset here.
+                let mut entries = listed.cloned().unwrap_or_default();
+                entries.retain(|entry| entry.route_of.is_none() && entry.is_removable(&[placement.index].into()));
+                self.unbind_one(address, entries).await?;
+            }
+            self.add(binding, placement, existing.is_some_and(|entry| entry.is_mine)).await?;
+        }
+        self.relocated.send_if_modified(|all| if is_relocated { all.insert(address) } else { all.remove(&address) });
+        for stale in listed.into_iter().flatten().filter(|entry| entry.index != placement.index) {
+            if stale.is_removable(&[configured].into()) || (was_placed(stale) && !stale.has_other_owner) {
+                if stale.route_of.is_some() && address.is_ipv6() {
+                    self.wait_local_route(address, clock::now() + LOCAL_ROUTE_TIMEOUT).await;
+                }
+                self.remove(address, stale).await?;
+            }
+        }
+        locked(&self.shared).routed.remove(&address);
+        if usable.is_none() && topology.hides_node_address(address, placement.index) {
+            tracing::warn!(
+                vip = %address,
+                event = "node_address_hidden",
+                "Kubernetes may detect this VIP as the node IP; set --node-ip for kubelet, or bind VIPs on a dummy interface"
+            );
+        }
+        Ok(usable.is_none() && !listed.into_iter().flatten().any(AddressEntry::is_own_route))
+    }
+
+    /// Adds the address, or updates its mark and lifetime.
+    async fn add(&self, binding: &Binding, placement: Placement, mut is_bound: bool) -> Result<(), Error> {
+        let (address, Placement { index, length, scope }) = (binding.address, placement);
+        let until = if self.form.expires { binding.until } else { Until::Forever };
+        loop {
+            let before = clock::now();
+            let Some(lifetime) = lifetime(until, before) else {
+                // A delayed request may have extended the lifetime beyond the lease.
+                if is_bound {
+                    self.delete(address, index, length).await?;
+                }
+                return Err(Error::TooLate(address));
+            };
+            let mut request = self.handle.address().add(index, address, length).replace();
+            request.message_mut().header.scope = scope;
+            mark(request.message_mut(), &self.owner, lifetime);
+            request.execute().await.map_err(kernel("bind", address))?;
+            is_bound = true;
+            locked(&self.bound).insert(address, (self.interface_of(binding).to_owned(), placement));
+            // The lifetime starts when the kernel processes the request, so a delayed request is repeated.
+            if lifetime == FOREVER || clock::now() < before + LATE {
+                return Ok(());
+            }
+        }
+    }
+}

@@ -1,0 +1,160 @@
+//! Chooses the interface and scope of a VIP so that it never becomes the node's own IP.
+//!
+//! Without `--node-ip`, kubelet, kubeadm and the API server take the first global unicast address that the kernel lists
+//! on the default route's interface, or on `lo` if that interface has none. They prefer IPv4 and ignore scope and flags
+//! (`ChooseHostInterface` in k8s.io/apimachinery).
+//!
+//! - The kernel lists IPv4 addresses by scope, narrowest first, then oldest first. Source address selection uses the same
+//!   order. A VIP therefore takes the scope of the node's address and is added after it.
+//! - The kernel always lists the newest global IPv6 address first. If Kubernetes would choose it, the VIP goes on `lo`.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use rtnetlink::packet_route::address::AddressScope;
+
+use crate::host::net::interface::Uplinks;
+use crate::host::net::listed::AddressEntry;
+
+/// The index of `lo` in every network namespace.
+pub(super) const LOOPBACK: u32 = 1;
+
+/// Where and how a VIP is bound.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Placement {
+    pub(super) index: u32,
+    pub(super) length: u8,
+    pub(super) scope: AddressScope,
+}
+
+/// The node's own addresses and default routes.
+#[derive(Debug)]
+pub(super) struct Topology {
+    uplinks: Uplinks,
+    /// The first node address by interface index and family (`true` for IPv4).
+    first: BTreeMap<(u32, bool), AddressEntry>,
+}
+
+impl Topology {
+    pub(super) fn new(uplinks: Uplinks, addresses: impl IntoIterator<Item = (IpAddr, AddressEntry)>) -> Self {
+        let mut first = BTreeMap::new();
+        for (address, entry) in addresses.into_iter().filter(|(_, entry)| entry.is_node_address) {
+            let known = first.entry((entry.index, address.is_ipv4())).or_insert(entry);
+            if entry.position < known.position {
+                *known = entry;
+            }
+        }
+        Self { uplinks, first }
+    }
+
+    fn node_address(&self, vip: IpAddr, index: u32) -> Option<&AddressEntry> {
+        self.first.get(&(index, vip.is_ipv4()))
+    }
+
+    /// The interface on which Kubernetes looks for the node IP, if it chooses the family of `vip`.
+    fn uplink(&self, vip: IpAddr) -> Option<u32> {
+        if vip.is_ipv4() { self.uplinks.v4 } else { self.uplinks.v6.filter(|_| self.uplinks.v4.is_none()) }
+    }
+
+    /// Whether a VIP configured for interface `index` must be bound on `lo` instead.
+    pub(super) fn needs_loopback(&self, vip: IpAddr, index: u32, uses_arp: bool) -> bool {
+        let is_numbered = |index| self.node_address(vip, index).is_some();
+        self.uplink(vip) == Some(index)
+            && match vip {
+                // With `arp_ignore` the kernel would not answer ARP requests for an address on `lo`.
+                IpAddr::V4(_) => !uses_arp && !is_numbered(index) && is_numbered(LOOPBACK),
+                IpAddr::V6(_) => is_numbered(index),
+            }
+    }
+
+    /// Whether Kubernetes would still choose a VIP bound on `index` over a node address on `lo`.
+    pub(super) fn hides_node_address(&self, vip: IpAddr, index: u32) -> bool {
+        let unnumbered = self.uplink(vip).filter(|uplink| self.node_address(vip, *uplink).is_none());
+        self.node_address(vip, LOOPBACK).is_some()
+            && unnumbered.is_some_and(|uplink| index == uplink || (index == LOOPBACK && vip.is_ipv6()))
+    }
+
+    /// The node address that the VIP must follow. The order on `lo` is irrelevant while the uplink has an address.
+    fn predecessor(&self, vip: IpAddr, index: u32) -> Option<&AddressEntry> {
+        let is_numbered = self.uplink(vip).is_some_and(|uplink| self.node_address(vip, uplink).is_some());
+        self.node_address(vip, index).filter(|_| index != LOOPBACK || !is_numbered)
+    }
+
+    pub(super) fn place(&self, vip: IpAddr, index: u32, length: u8) -> Placement {
+        let scope = match self.predecessor(vip, index) {
+            _ if vip.is_ipv6() || length < 32 => AddressScope::Universe,
+            Some(node) => node.scope,
+            // With no node address ahead of it, only scope host keeps the VIP from being a source address.
+            None => AddressScope::Host,
+        };
+        Placement { index, length, scope }
+    }
+
+    /// Whether a bound VIP must be removed and added again: the kernel cannot change scope or order in place.
+    pub(super) fn is_misplaced(&self, vip: IpAddr, entry: &AddressEntry, wanted: Placement) -> bool {
+        vip.is_ipv4()
+            && match self.predecessor(vip, entry.index) {
+                Some(node) => entry.position < node.position,
+                None => entry.scope != wanted.scope,
+            }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::{Ipv4Addr, Ipv6Addr};
+
+    use super::*;
+
+    const V4: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));
+    const V6: IpAddr = IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1));
+    const ETH: u32 = 2;
+
+    /// A node with addresses of both families on `index`.
+    fn node(index: u32, v4: Option<u32>) -> Topology {
+        let entry = AddressEntry { index, position: 5, is_node_address: true, ..AddressEntry::default() };
+        Topology::new(Uplinks { v4, v6: Some(ETH) }, [(V4, entry), (V6, entry)])
+    }
+
+    #[test]
+    fn an_ipv4_vip_follows_the_node_address_or_has_scope_host() {
+        use AddressScope::{Host, Universe};
+        let node = node(ETH, Some(ETH));
+        assert_eq!([ETH, LOOPBACK].map(|index| node.place(V4, index, 32).scope), [Universe, Host]);
+        let misplaced = |(index, position, scope)| {
+            node.is_misplaced(
+                V4,
+                &AddressEntry { index, position, scope, ..AddressEntry::default() },
+                node.place(V4, index, 32),
+            )
+        };
+        assert_eq!([(ETH, 4, Host), (ETH, 4, Universe), (LOOPBACK, 1, Universe)].map(misplaced), [true; 3]);
+        assert_eq!([(ETH, 6, Universe), (LOOPBACK, 1, Host)].map(misplaced), [false; 2]);
+    }
+
+    #[test]
+    fn a_vip_on_loopback_has_scope_host_unless_the_node_ip_is_there() {
+        let entry = |index| (V4, AddressEntry { index, is_node_address: true, ..AddressEntry::default() });
+        let numbered = Topology::new(Uplinks { v4: Some(ETH), v6: None }, [LOOPBACK, ETH].map(entry));
+        let scopes = [numbered, node(LOOPBACK, Some(ETH))].map(|node| node.place(V4, LOOPBACK, 32).scope);
+        assert_eq!(scopes, [AddressScope::Host, AddressScope::Universe]);
+    }
+
+    #[test]
+    fn a_vip_moves_to_loopback_only_if_kubernetes_would_choose_it() {
+        let moves = |node: Topology, index, arp| [V4, V6].map(|vip| node.needs_loopback(vip, index, arp));
+        assert_eq!(moves(node(ETH, Some(ETH)), ETH, false), [false, false]);
+        assert_eq!(moves(node(ETH, None), ETH, true), [false, true]);
+        assert_eq!(moves(node(3, None), 3, true), [false, false]);
+        assert_eq!(moves(node(LOOPBACK, Some(ETH)), ETH, false), [true, false]);
+        assert_eq!(moves(node(LOOPBACK, Some(ETH)), ETH, true), [false, false]);
+    }
+
+    #[test]
+    fn unsafe_placements_on_unnumbered_nodes_are_detected() {
+        let hides = |node: Topology, vip| [LOOPBACK, ETH, 3].map(|index| node.hides_node_address(vip, index));
+        assert_eq!(hides(node(LOOPBACK, None), V6), [true, true, false]);
+        assert_eq!(hides(node(LOOPBACK, Some(ETH)), V4), [false, true, false]);
+        assert_eq!(hides(node(ETH, None), V6), [false; 3]);
+    }
+}

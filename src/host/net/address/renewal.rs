@@ -1,0 +1,73 @@
+//! Extends the kernel lifetime of bound VIPs.
+//!
+//! Renewal runs every second, so it skips the address dump and uses one thread. Any error falls back to
+//! [`Addresses::bind`].
+
+use std::io;
+
+use rtnetlink::packet_core::{NLM_F_CREATE, NLM_F_REPLACE};
+use rtnetlink::packet_route::RouteNetlinkMessage;
+use rtnetlink::packet_route::address::AddressMessage;
+use rtnetlink::sys::protocols::NETLINK_ROUTE;
+
+use super::{Addresses, Binding, locked};
+use crate::base::clock::now;
+use crate::base::time::{LATE, Until, lifetime};
+use crate::host::net::mark::{mark, whole_length};
+use crate::host::net::netlink::Socket;
+use crate::host::net::owner::Owner;
+use crate::host::net::{ANCHOR, Error};
+
+impl Addresses {
+    /// Extends the lifetime of bound addresses. Results are as for [`Self::bind`]. The first binding may be the
+    /// anchor, which stands for all local routes.
+    ///
+    /// # Errors
+    /// As for [`Self::bind`].
+    pub async fn renew(&self, bindings: &[Binding]) -> Result<Vec<Result<bool, Error>>, Error> {
+        match bindings.split_first() {
+            Some((anchor, others)) if anchor.address == ANCHOR => {
+                let renewed = self.renew_anchor(anchor.until).await;
+                let others = if others.is_empty() { Vec::new() } else { self.renew_each(others).await? };
+                Ok(std::iter::once(renewed).chain(others).collect())
+            }
+            Some(_) | None => self.renew_each(bindings).await,
+        }
+    }
+
+    async fn renew_each(&self, bindings: &[Binding]) -> Result<Vec<Result<bool, Error>>, Error> {
+        let requests = bindings.iter().map(|binding| Some((self.message(binding)?, binding.until)));
+        if let Some(requests) = requests.collect::<Option<Vec<_>>>() {
+            let owner = self.owner.clone();
+            let renewed = tokio::task::spawn_blocking(move || renew(requests, &owner)).await;
+            if matches!(renewed, Ok(Ok(()))) {
+                return Ok(bindings.iter().map(|_| Ok(false)).collect());
+            }
+        }
+        self.reopened()?.bind(bindings).await
+    }
+
+    /// The unmarked renewal request, or `None` if the address needs a full bind.
+    fn message(&self, binding: &Binding) -> Option<AddressMessage> {
+        let (interface, placed) = locked(&self.bound).get(&binding.address)?.clone();
+        let mut request = self.handle.address().add(placed.index, binding.address, placed.length);
+        request.message_mut().header.scope = placed.scope;
+        // A shorter prefix is only safe next to a node address, which `bind` checks.
+        let is_host = placed.length == whole_length(binding.address);
+        (is_host && interface == self.interface_of(binding)).then(|| request.message_mut().clone())
+    }
+}
+
+fn renew(requests: Vec<(AddressMessage, Until)>, owner: &Owner) -> io::Result<()> {
+    let mut socket = Socket::open(NETLINK_ROUTE)?;
+    for (mut message, until) in requests {
+        let before = now();
+        mark(&mut message, owner, lifetime(until, before).ok_or(io::ErrorKind::TimedOut)?);
+        socket.request(RouteNetlinkMessage::NewAddress(message), NLM_F_REPLACE | NLM_F_CREATE, |_| ())?;
+        // The lifetime starts when the kernel processes the request.
+        if now() >= before + LATE {
+            return Err(io::ErrorKind::Other.into());
+        }
+    }
+    Ok(())
+}

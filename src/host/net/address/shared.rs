@@ -1,0 +1,187 @@
+//! Binds many VIPs as local routes that share the lifetime of one [anchor](crate::host::net::anchor).
+//!
+//! The kernel scans all addresses whenever one is updated, so renewing each one takes quadratic time.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::IpAddr;
+
+use futures::{StreamExt, stream};
+use rtnetlink::packet_route::RouteNetlinkMessage;
+use rtnetlink::packet_route::link::{InfoPortKind, LinkAttribute, LinkInfo};
+use rtnetlink::sys::protocols::NETLINK_ROUTE;
+
+use super::{Addresses, Binding, MAX_IN_FLIGHT, locked};
+use crate::base::time::Until;
+use crate::host::net::anchor::Anchor;
+use crate::host::net::error::{Error, refused};
+use crate::host::net::listed::AddressEntry;
+use crate::host::net::local_route::LocalRoute;
+use crate::host::net::netlink::{Socket, blocking};
+
+type Listed = BTreeMap<IpAddr, Vec<AddressEntry>>;
+type Outcomes = BTreeMap<IpAddr, Result<bool, Error>>;
+
+/// This process's anchor and routes.
+#[derive(Debug, Default)]
+pub(super) struct Shared {
+    interface: AnchorInterface,
+    /// The addresses that may have a route.
+    pub(super) routed: BTreeSet<IpAddr>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum AnchorInterface {
+    #[default]
+    Absent,
+    /// Creating it failed, and that was logged.
+    Unavailable,
+    Present(Anchor),
+}
+
+impl Addresses {
+    /// Like [`Self::bind`], but the addresses become routes. All routes of this process then expire by `until`, which
+    /// must not be later than any of their deadlines. An address that cannot be a route is bound as usual.
+    pub(crate) async fn bind_shared(
+        &self,
+        bindings: &[Binding],
+        until: Until,
+    ) -> Result<Vec<Result<bool, Error>>, Error> {
+        let Some(anchor) = self.anchor().await? else { return self.bind(bindings).await };
+        let vrf_ports = self.vrf_ports(bindings).await?;
+        let (single, shared): (Vec<Binding>, Vec<Binding>) =
+            bindings.iter().cloned().partition(|binding| vrf_ports.contains(self.interface_of(binding)));
+        let mut outcomes = self.route(anchor, &shared, until).await?;
+        if !single.is_empty() {
+            outcomes.extend(single.iter().map(|binding| binding.address).zip(self.bind(&single).await?));
+        }
+        self.release_anchor().await;
+        Ok(bindings.iter().map(|binding| outcomes.remove(&binding.address).unwrap_or(Ok(false))).collect())
+    }
+
+    /// Whether the address is bound as a route.
+    pub(crate) fn is_shared(&self, address: IpAddr) -> bool {
+        locked(&self.shared).routed.contains(&address)
+    }
+
+    /// Extends the lifetime of all IPv4 routes with one request.
+    pub(super) async fn renew_anchor(&self, until: Until) -> Result<bool, Error> {
+        let AnchorInterface::Present(anchor) = locked(&self.shared).interface else { return Ok(false) };
+        let extend = move || anchor.extend(&mut Socket::open(NETLINK_ROUTE)?, Vec::new(), until);
+        blocking("renew the addresses on", Anchor::name(self.owner.number()), extend).await.map(|_| false)
+    }
+
+    /// Removes the anchor interface if no route needs it.
+    pub(super) async fn release_anchor(&self) {
+        let anchor = match &*locked(&self.shared) {
+            Shared { interface: AnchorInterface::Present(anchor), routed } if routed.is_empty() => *anchor,
+            Shared { .. } => return,
+        };
+        // After an error the interface is reused, or removed by a later call.
+        if blocking("remove interface", anchor.index, move || anchor.delete()).await.is_ok() {
+            locked(&self.shared).interface = AnchorInterface::Absent;
+        }
+    }
+
+    /// Finds or creates this process's anchor interface. Returns `None` if the kernel refuses to create it.
+    async fn anchor(&self) -> Result<Option<Anchor>, Error> {
+        let (owner, known) = (self.owner.number(), locked(&self.shared).interface);
+        let name = Anchor::name(owner);
+        if let AnchorInterface::Present(anchor) = known
+            && self.index_of(&name).await? == Some(anchor.index)
+        {
+            return Ok(Some(anchor));
+        }
+        if let Err(error) = blocking("create bridge", &name, move || Anchor::create(owner)).await {
+            if known != AnchorInterface::Unavailable {
+                tracing::warn!(
+                    reason = %error,
+                    event = "shared_lifetime_unavailable",
+                    "failed to create the interface for local routes; binding each Service address separately, which \
+                     supports a few hundred per node; load the bridge kernel module"
+                );
+            }
+            locked(&self.shared).interface = AnchorInterface::Unavailable;
+            return Ok(None);
+        }
+        let anchor = self.index_of(&name).await?.map(|index| Anchor { index });
+        locked(&self.shared).interface = anchor.map_or(AnchorInterface::Absent, AnchorInterface::Present);
+        Ok(anchor)
+    }
+
+    /// The interfaces of these bindings that belong to a VRF, which does not use the `local` table.
+    async fn vrf_ports<'a>(&'a self, bindings: &'a [Binding]) -> Result<BTreeSet<&'a str>, Error> {
+        let is_vrf_port = |attribute: &LinkAttribute| matches!(attribute, LinkAttribute::LinkInfo(info) if info.contains(&LinkInfo::PortKind(InfoPortKind::Vrf)));
+        let names: BTreeSet<&str> = bindings.iter().map(|binding| self.interface_of(binding)).collect();
+        let mut ports = BTreeSet::new();
+        for name in names {
+            let Some(index) = self.index_of(name).await? else { continue };
+            if self.link(index).await?.is_some_and(|link| link.attributes.iter().any(is_vrf_port)) {
+                ports.insert(name);
+            }
+        }
+        Ok(ports)
+    }
+
+    /// Adds the routes first, and then removes the addresses and the routes of dead processes that they replace.
+    async fn route(&self, anchor: Anchor, bindings: &[Binding], until: Until) -> Result<Outcomes, Error> {
+        let listed = self.listed().await?;
+        let (mut outcomes, mut places) = (Outcomes::new(), BTreeMap::new());
+        for (binding, index) in bindings.iter().zip(self.admit(bindings, &listed).await?) {
+            match index {
+                Ok(index) => drop(places.insert(binding.address, index)),
+                Err(error) => drop(outcomes.insert(binding.address, Err(error))),
+            }
+        }
+        locked(&self.shared).routed.extend(places.keys());
+        // Verification also refreshes the lifetime of IPv6 routes.
+        let is_due = |address: &IpAddr| address.is_ipv6() || !has_own_route(&listed, address);
+        let owner = self.owner.number();
+        let routes = places.keys().copied().filter(is_due).map(|address| LocalRoute { address, owner }).collect();
+        let add = move || add_routes(anchor, routes, until);
+        for (address, error) in blocking("add local routes on", Anchor::name(owner), add).await? {
+            places.remove(&address);
+            if !has_own_route(&listed, &address) {
+                locked(&self.shared).routed.remove(&address);
+            }
+            outcomes.insert(address, Err(refused("bind", address, &error)));
+        }
+        self.relocated.send_if_modified(|all| places.keys().fold(false, |any, address| all.insert(*address) | any));
+        let replace = async |(address, index)| (address, self.remove_replaced(address, index, &listed).await);
+        let replaced = stream::iter(places.into_iter().map(replace)).buffered(MAX_IN_FLIGHT);
+        outcomes.extend(replaced.collect::<Vec<_>>().await);
+        Ok(outcomes)
+    }
+
+    /// Removes what this process's route for `address` replaces. Returns whether the address is new on this node.
+    async fn remove_replaced(&self, address: IpAddr, index: u32, listed: &Listed) -> Result<bool, Error> {
+        let Some(entries) = listed.get(&address) else {
+            locked(&self.bound).remove(&address);
+            return Ok(true);
+        };
+        let places = self.placement(address).map(|placed| placed.index).into_iter().chain([index]).collect();
+        for entry in entries.iter().filter(|entry| !entry.is_own_route() && entry.is_removable(&places)) {
+            self.remove(address, entry).await?;
+        }
+        locked(&self.bound).remove(&address);
+        Ok(false)
+    }
+}
+
+fn has_own_route(listed: &Listed, address: &IpAddr) -> bool {
+    listed.get(address).into_iter().flatten().any(AddressEntry::is_own_route)
+}
+
+/// Adds or refreshes routes, extends the anchor, and returns the addresses that the kernel refused. Blocks.
+fn add_routes(anchor: Anchor, routes: Vec<LocalRoute>, until: Until) -> io::Result<Vec<(IpAddr, io::Error)>> {
+    let (mut socket, mut errors) = (Socket::open(NETLINK_ROUTE)?, Vec::new());
+    if routes.is_empty() {
+        anchor.extend(&mut socket, Vec::new(), until)?;
+    }
+    for routes in routes.chunks(MAX_IN_FLIGHT) {
+        let requests = routes.iter().map(|route| RouteNetlinkMessage::NewRoute(route.message(anchor))).collect();
+        let results = routes.iter().zip(anchor.extend(&mut socket, requests, until)?);
+        errors.extend(results.filter_map(|(route, result)| Some((route.address, result.err()?))));
+    }
+    Ok(errors)
+}

@@ -1,0 +1,137 @@
+//! Removing VIPs.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use futures::{StreamExt, stream};
+use rtnetlink::packet_route::AddressFamily;
+use rtnetlink::packet_route::address::{AddressAttribute, AddressMessage};
+use tokio::sync::watch;
+
+use super::{Addresses, MAX_IN_FLIGHT, locked};
+use crate::base::clock::now;
+use crate::base::time::Until;
+use crate::host::net::connections;
+use crate::host::net::error::{EADDRNOTAVAIL, ENODEV, ESRCH, Error, kernel};
+use crate::host::net::listed::AddressEntry;
+use crate::host::net::local_route::LocalRoute;
+
+/// How long after the end of a fence an address may take to be bound again. Its connections survive until then.
+const FENCE_GRACE: Duration = Duration::from_secs(3);
+/// How long after its end a fence still explains an unbinding. That waits for the withdrawal, which a dead path delivers
+/// only when it recovers and so ends the fence.
+const FENCE_LAG: Duration = Duration::from_secs(1);
+
+impl Addresses {
+    /// Holds the end of the last fence, which is `Forever` while it lasts. During a fence, unbinding resets connections
+    /// only if the address is not bound again afterwards.
+    pub(crate) fn fenced(&self) -> watch::Sender<Option<Until>> {
+        self.fenced.clone()
+    }
+
+    fn was_just_fenced(&self) -> bool {
+        let until = *self.fenced.borrow();
+        until.is_some_and(|until| !until.is_over(now().saturating_sub(FENCE_LAG)))
+    }
+
+    /// Without the address no reset can be sent, but local clients and servers still see their connections end.
+    fn reset_later(&self, mut addresses: BTreeSet<IpAddr>) {
+        let (bound, shared) = (self.bound.clone(), self.shared.clone());
+        let mut fenced = self.fenced.subscribe();
+        tokio::spawn(async move {
+            // A fence ends when this node has renewed its lease, or has learned that another node holds it.
+            let _ = fenced.wait_for(|until| *until != Some(Until::Forever)).await.map(drop);
+            tokio::time::sleep(FENCE_GRACE).await;
+            addresses.retain(|address| !locked(&bound).contains_key(address));
+            addresses.retain(|address| !locked(&shared).routed.contains(address));
+            connections::end(addresses).await;
+        });
+    }
+
+    /// Removes VIPs from the configured interfaces and wherever they carry our mark. TCP connections are reset first,
+    /// unless another program also has the address on this host. Each result is `false` if the address was not bound.
+    ///
+    /// # Errors
+    /// If addresses cannot be listed. An individual result fails if the kernel rejects the request.
+    pub async fn unbind(&self, addresses: &[IpAddr]) -> Result<Vec<Result<bool, Error>>, Error> {
+        let mut places: BTreeSet<u32> =
+            addresses.iter().filter_map(|address| Some(self.placement(*address)?.index)).collect();
+        let used = locked(&self.used).clone();
+        for name in used {
+            places.extend(self.index_of(&name).await?);
+        }
+        let listed = self.listed().await?;
+        // A process that holds the lease now may have bound the address of an expired route.
+        let is_removable = |address: IpAddr, entry: &AddressEntry| match self.is_shared(address) {
+            true => entry.is_ours,
+            false => entry.is_removable(&places),
+        };
+        let goes = |address: &&IpAddr| {
+            listed.get(address).is_some_and(|entries| entries.iter().all(|entry| is_removable(**address, entry)))
+        };
+        let mut going: BTreeSet<IpAddr> = addresses.iter().filter(goes).copied().collect();
+        if self.was_just_fenced() {
+            self.reset_later(std::mem::take(&mut going));
+        }
+        let works = connections::end(going.clone()).await;
+        let unbind = async |address: &IpAddr| {
+            let mut entries = listed.get(address).cloned().unwrap_or_default();
+            entries.retain(|entry| is_removable(*address, entry));
+            let found = self.unbind_one(*address, entries).await?;
+            // An interrupted dump may have missed the address.
+            if let Some(placed) = self.placement(*address).filter(|_| !listed.contains_key(address)) {
+                self.delete(*address, placed.index, placed.length).await?;
+            }
+            if self.is_shared(*address) && !found {
+                self.delete_route(LocalRoute { address: *address, owner: self.owner.number() }).await?;
+            }
+            locked(&self.bound).remove(address);
+            locked(&self.shared).routed.remove(address);
+            self.relocated.send_if_modified(|all| all.remove(address));
+            Ok(found)
+        };
+        let outcomes = stream::iter(addresses.iter().map(unbind)).buffered(MAX_IN_FLIGHT).collect().await;
+        // Local clients may have reconnected before the address was removed.
+        if works {
+            connections::end(going).await;
+        }
+        self.release_anchor().await;
+        Ok(outcomes)
+    }
+
+    /// Returns whether there was an entry to remove.
+    pub(super) async fn unbind_one(&self, address: IpAddr, entries: Vec<AddressEntry>) -> Result<bool, Error> {
+        for entry in &entries {
+            self.remove(address, entry).await?;
+        }
+        Ok(!entries.is_empty())
+    }
+
+    /// Removes an address or a local route.
+    pub(super) async fn remove(&self, address: IpAddr, entry: &AddressEntry) -> Result<(), Error> {
+        match entry.route_of {
+            Some(owner) => self.delete_route(LocalRoute { address, owner }).await,
+            None => self.delete(address, entry.index, entry.length).await,
+        }
+    }
+
+    async fn delete_route(&self, route: LocalRoute) -> Result<(), Error> {
+        match self.handle.route().del(route.key()).execute().await {
+            Err(rtnetlink::Error::NetlinkError(e)) if e.raw_code() == ESRCH => Ok(()),
+            result => result.map_err(kernel("unbind", route.address)),
+        }
+    }
+
+    pub(super) async fn delete(&self, address: IpAddr, index: u32, length: u8) -> Result<(), Error> {
+        let mut message = AddressMessage::default();
+        message.header.index = index;
+        message.header.prefix_len = length;
+        message.header.family = if address.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
+        message.attributes.push(AddressAttribute::Local(address));
+        match self.handle.address().del(message).execute().await {
+            Err(rtnetlink::Error::NetlinkError(e)) if matches!(e.raw_code(), EADDRNOTAVAIL | ENODEV) => Ok(()),
+            result => result.map_err(kernel("unbind", address)),
+        }
+    }
+}

@@ -1,0 +1,153 @@
+//! The anchor: one expiring address on an otherwise unused interface, which limits the life of many routes.
+//!
+//! When an interface loses its last IPv4 address, the kernel removes all IPv4 routes through it, in every table. The
+//! interface is a bridge without ports, which stays down; unlike the dummy driver, every container host has that one.
+
+use std::io;
+use std::net::{IpAddr, Ipv4Addr};
+use std::time::Duration;
+
+use rtnetlink::packet_core::{NLM_F_CREATE, NLM_F_EXCL, NLM_F_REPLACE};
+use rtnetlink::packet_route::address::{AddressAttribute, AddressMessage, AddressScope, CacheInfo};
+use rtnetlink::packet_route::link::{InfoKind, LinkAttribute, LinkInfo, LinkMessage};
+use rtnetlink::packet_route::{AddressFamily, RouteNetlinkMessage};
+use rtnetlink::sys::protocols::NETLINK_ROUTE;
+
+use super::interface::{link_lookup, links};
+use super::mark::address_of;
+use super::netlink::Socket;
+use super::owner::Owner;
+use super::{Error, dump};
+use crate::base::clock::now;
+use crate::base::time::{LATE, Until, lifetime};
+
+/// The anchor address. As a loopback address it is never a node IP or the source of a packet on the wire. It carries no
+/// mark, so that no release takes it for a VIP.
+pub(crate) const ANCHOR: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 118, 0, 1));
+
+/// The interface name is this prefix and the owner's number.
+const PREFIX: &str = "vipcast";
+/// How often the interface of a dead process is checked until its anchor has expired.
+const CLEANUP_INTERVAL: Duration = Duration::from_secs(1);
+
+/// An anchor interface. All methods block.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Anchor {
+    pub(super) index: u32,
+}
+
+impl Anchor {
+    pub(super) fn name(owner: u32) -> String {
+        format!("{PREFIX}{owner:08x}")
+    }
+
+    /// Creates the interface, without an address.
+    pub(super) fn create(owner: u32) -> io::Result<()> {
+        let mut link = link_lookup(&Self::name(owner));
+        link.attributes.push(LinkAttribute::LinkInfo(vec![LinkInfo::Kind(InfoKind::Bridge)]));
+        Socket::open(NETLINK_ROUTE)?.request(RouteNetlinkMessage::NewLink(link), NLM_F_CREATE | NLM_F_EXCL, |_| ())
+    }
+
+    /// Removes the interface, and with it the address and the routes.
+    pub(super) fn delete(self) -> io::Result<()> {
+        let mut link = LinkMessage::default();
+        link.header.index = self.index;
+        match Socket::open(NETLINK_ROUTE)?.request(RouteNetlinkMessage::DelLink(link), 0, |_| ()) {
+            Err(error) if error.raw_os_error() == Some(libc::ENODEV) => Ok(()),
+            result => result,
+        }
+    }
+
+    /// Sends `requests`, which create or replace routes, and then makes the anchor expire by `until`. Returns one result
+    /// per request.
+    ///
+    /// A route would be permanent if it were added after the anchor expired. The kernel processes a whole datagram even
+    /// if the sender is killed or frozen, so the anchor is the last request of the same datagram.
+    pub(super) fn extend(
+        self,
+        socket: &mut Socket,
+        mut requests: Vec<RouteNetlinkMessage>,
+        until: Until,
+    ) -> io::Result<Vec<io::Result<()>>> {
+        let mut first = None;
+        loop {
+            let before = now();
+            let Some(lifetime) = lifetime(until, before) else {
+                // A delayed request may have extended the lifetime beyond the lease.
+                if first.is_some() {
+                    self.delete()?;
+                }
+                return Err(io::ErrorKind::TimedOut.into());
+            };
+            requests.push(self.request(lifetime));
+            let mut results = socket.requests(std::mem::take(&mut requests), NLM_F_CREATE | NLM_F_REPLACE)?;
+            if let Some(Err(error)) = results.pop() {
+                return self.delete().and(Err(error));
+            }
+            let results = first.take().unwrap_or(results);
+            // The lifetime starts when the kernel processes the request, so a delayed request is repeated.
+            if now() < before + LATE {
+                return Ok(results);
+            }
+            first = Some(results);
+        }
+    }
+
+    fn request(self, lifetime: u32) -> RouteNetlinkMessage {
+        let (mut message, mut lifetimes) = (AddressMessage::default(), CacheInfo::default());
+        (message.header.family, message.header.index) = (AddressFamily::Inet, self.index);
+        (message.header.prefix_len, message.header.scope) = (32, AddressScope::Host);
+        (lifetimes.ifa_preferred, lifetimes.ifa_valid) = (0, lifetime);
+        message.attributes = vec![AddressAttribute::Local(ANCHOR), AddressAttribute::CacheInfo(lifetimes)];
+        RouteNetlinkMessage::NewAddress(message)
+    }
+}
+
+/// The number of the process that created the interface with this name.
+fn owner_of(name: &str) -> Option<u32> {
+    u32::from_str_radix(name.strip_prefix(PREFIX)?, 16).ok().filter(|owner| Anchor::name(*owner) == name)
+}
+
+/// Removes the interfaces that dead processes left, each after its anchor has expired.
+pub(crate) async fn remove_abandoned() {
+    loop {
+        match remove_expired().await {
+            Ok(0) => return,
+            Ok(_) => tokio::time::sleep(CLEANUP_INTERVAL).await,
+            Err(error) => {
+                tracing::warn!(reason = %error, event = "interface_cleanup_failed", "failed to remove the unused interface of a previous run");
+                return;
+            }
+        }
+    }
+}
+
+/// Returns the number of abandoned interfaces that still have their anchor.
+async fn remove_expired() -> Result<usize, Error> {
+    let mut abandoned = links().await?;
+    abandoned.retain(|(_, name)| owner_of(name).is_some_and(|owner| !Owner::lives(owner)));
+    if abandoned.is_empty() {
+        return Ok(0);
+    }
+    let mut anchors = dump::addresses(AddressFamily::Inet).await?;
+    anchors.retain(|message| address_of(message) == Some(ANCHOR));
+    let has_anchor = |index: &u32| anchors.iter().any(|message| message.header.index == *index);
+    let (remaining, expired): (Vec<u32>, Vec<u32>) =
+        abandoned.into_iter().map(|(index, _)| index).partition(has_anchor);
+    for index in expired {
+        super::netlink::blocking("remove interface", index, move || Anchor { index }.delete()).await?;
+    }
+    Ok(remaining.len())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_names_that_vipcast_generates_have_an_owner() {
+        assert_eq!([7, u32::MAX].map(|owner| owner_of(&Anchor::name(owner))), [Some(7), Some(u32::MAX)]);
+        assert_eq!(["vipcast0", "vipcast", "vipcast+0000007", "vipcastDEADBEEF", "eth0"].map(owner_of), [None; 5]);
+        assert!(Anchor::name(u32::MAX).len() < libc::IFNAMSIZ);
+    }
+}

@@ -1,0 +1,212 @@
+//! The egress state that the kernel should have, and the conntrack entries that contradict it. Performs no I/O.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use ipnetwork::IpNetwork;
+
+use crate::host::net::conntrack::Flow;
+
+/// The desired state on this node. The default is no state at all.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Plan {
+    /// The first policy that matches a connection applies.
+    pub(crate) policies: Vec<Policy>,
+    /// Destinations that are never translated.
+    pub(crate) exempt: BTreeSet<IpNetwork>,
+    /// The pod and Service networks.
+    pub(crate) cluster: BTreeSet<IpNetwork>,
+    /// The UDP port of the tunnel, if any Service uses it.
+    pub(crate) tunnel_port: Option<u16>,
+    /// The addresses that may send into the tunnel.
+    pub(crate) nodes: BTreeSet<IpAddr>,
+    /// Whether IPVS implements Services on this node.
+    pub(crate) has_ipvs: bool,
+}
+
+/// The connections that leave with one address.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Policy {
+    pub(crate) address: IpAddr,
+    pub(crate) route: Route,
+    /// Whether the connections must not leave with any other address.
+    pub(crate) is_guarded: bool,
+    pub(crate) local_pods: BTreeSet<IpAddr>,
+    /// The pods whose nodes forward to this one.
+    pub(crate) remote_pods: BTreeMap<IpAddr, Hop>,
+    /// Destination networks of both families. An empty list allows all.
+    pub(crate) allowed: BTreeSet<IpNetwork>,
+    pub(crate) denied: BTreeSet<IpNetwork>,
+    /// Protocol numbers with destination ports. An empty list allows all.
+    pub(crate) ports: BTreeSet<(u8, u16)>,
+    /// Whether connections to pods and Services are translated too.
+    pub(crate) includes_cluster: bool,
+}
+
+/// Where the address is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Route {
+    Here,
+    Via(Hop),
+    /// On a node that this one does not forward to.
+    Elsewhere,
+    /// It has no owner at the moment.
+    Nowhere,
+}
+
+/// The outer addresses of tunnelled packets, of one family.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Hop {
+    pub(crate) from: IpAddr,
+    pub(crate) to: IpAddr,
+}
+
+impl Plan {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.policies.is_empty() && self.tunnel_port.is_none()
+    }
+
+    /// The plan for a node whose tunnel belongs to another process. Packets that needed it are dropped.
+    pub(super) fn without_tunnel(&self) -> Self {
+        let mut plan = Self { tunnel_port: None, ..self.clone() };
+        for policy in &mut plan.policies {
+            policy.remote_pods.clear();
+            if matches!(policy.route, Route::Via(_)) {
+                policy.route = Route::Elsewhere;
+            }
+        }
+        plan
+    }
+
+    /// Whether a connection has another source address than it would get now. While an address has no owner, its
+    /// connections are kept, because this node may resume.
+    pub(super) fn is_stale(&self, previous: &Self, flow: &Flow) -> bool {
+        let is_translated = flow.final_source != flow.source;
+        match self.policy(flow).map(|policy| (policy.route, policy.address)) {
+            Some((Route::Here, address)) => flow.final_source != address,
+            Some((Route::Via(_), _)) => is_translated,
+            Some((Route::Elsewhere | Route::Nowhere, _)) | None if is_translated => {
+                let uses = |policy: &&Policy| policy.address == flow.final_source;
+                match self.policies.iter().find(uses) {
+                    Some(policy) => policy.route != Route::Nowhere,
+                    None => previous.policies.iter().any(|policy| uses(&policy)),
+                }
+            }
+            Some((Route::Elsewhere | Route::Nowhere, _)) => false,
+            // A forwarded connection is exempt from masquerading, and would now leave with the pod's address.
+            None => previous.policy(flow).is_some_and(|policy| policy.is_guarded),
+        }
+    }
+
+    /// The policy that acts on a connection. This mirrors the nftables rules.
+    fn policy(&self, flow: &Flow) -> Option<&Policy> {
+        let is_in =
+            |networks: &BTreeSet<IpNetwork>| networks.iter().any(|net| net.contains(flow.final_destination.ip()));
+        self.policies.iter().filter(|policy| policy.has_rules()).find(|policy| {
+            (policy.local_pods.contains(&flow.source) || policy.remote_pods.contains_key(&flow.source))
+                && (policy.ports.is_empty() || policy.ports.contains(&(flow.protocol, flow.final_destination.port())))
+                && (policy.allowed.is_empty() || is_in(&policy.allowed))
+                && !(is_in(&policy.denied) || is_in(&self.exempt))
+                && (policy.includes_cluster || (flow.destination == flow.final_destination && !is_in(&self.cluster)))
+        })
+    }
+}
+
+impl Policy {
+    /// Whether this node translates, forwards or drops the connections.
+    pub(in crate::host::net) fn has_rules(&self) -> bool {
+        self.is_guarded || self.route == Route::Here
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::SocketAddr;
+
+    use super::*;
+
+    const POD: &str = "10.244.0.5";
+    const NODE: &str = "10.0.0.1";
+    const VIP: &str = "10.0.0.80";
+
+    fn ip(text: &str) -> IpAddr {
+        text.parse().unwrap()
+    }
+
+    fn plan(route: Route, change: impl FnOnce(&mut Policy)) -> Plan {
+        let mut policy = Policy {
+            address: ip(VIP),
+            route,
+            is_guarded: false,
+            local_pods: [ip(POD)].into(),
+            remote_pods: BTreeMap::new(),
+            allowed: BTreeSet::new(),
+            denied: BTreeSet::new(),
+            ports: BTreeSet::new(),
+            includes_cluster: false,
+        };
+        change(&mut policy);
+        let (exempt, cluster) = ([ip(NODE).into()].into(), ["10.244.0.0/16".parse().unwrap()].into());
+        Plan { policies: vec![policy], exempt, cluster, ..Plan::default() }
+    }
+
+    fn flow(destination: &str, final_source: &str) -> Flow {
+        let destination: SocketAddr = destination.parse().unwrap();
+        Flow {
+            protocol: 6,
+            source: ip(POD),
+            destination,
+            final_source: ip(final_source),
+            final_destination: destination,
+        }
+    }
+
+    /// Whether the pod's flows to a server are stale if they leave with its own, its node's and the Service's address.
+    fn stale(previous: &Plan, current: &Plan) -> [bool; 3] {
+        [POD, NODE, VIP].map(|source| current.is_stale(previous, &flow("192.0.2.1:443", source)))
+    }
+
+    #[test]
+    fn only_flows_with_the_wrong_source_address_are_stale() {
+        let (none, guard) = (Plan::default(), |policy: &mut Policy| policy.is_guarded = true);
+        let (here, via) =
+            (plan(Route::Here, |_| ()), plan(Route::Via(Hop { from: ip(NODE), to: ip("10.0.0.2") }), guard));
+        assert_eq!(stale(&none, &here), [true, true, false]);
+        assert_eq!(stale(&here, &via), [false, true, true]);
+        assert_eq!(stale(&via, &none), [true, false, true]);
+        assert_eq!(stale(&here, &none), [false, false, true]);
+        // A restarted process finds that the address has moved.
+        assert_eq!(stale(&none, &plan(Route::Elsewhere, |_| ())), [false, false, true]);
+        assert_eq!(stale(&here, &plan(Route::Nowhere, |_| ())), [false; 3]);
+        assert_eq!(stale(&via, &plan(Route::Nowhere, guard)), [false; 3]);
+    }
+
+    #[test]
+    fn without_the_tunnel_forwarded_pods_stay_guarded() {
+        let (hop, guard) = (Hop { from: ip(NODE), to: ip("10.0.0.2") }, |policy: &mut Policy| policy.is_guarded = true);
+        let forwarding = Plan { tunnel_port: Some(7480), ..plan(Route::Via(hop), guard) };
+        assert_eq!(forwarding.without_tunnel(), plan(Route::Elsewhere, guard));
+    }
+
+    #[test]
+    fn a_narrowed_policy_releases_the_flows_that_it_no_longer_matches() {
+        let changes: [fn(&mut Policy); 4] = [
+            |policy| policy.ports = [(17, 443), (6, 80)].into(),
+            |policy| policy.denied = ["192.0.2.0/24".parse().unwrap()].into(),
+            |policy| policy.allowed = ["2001:db8::/32".parse().unwrap()].into(),
+            |policy| policy.local_pods = [ip("10.244.0.6")].into(),
+        ];
+        for change in changes {
+            assert_eq!(stale(&plan(Route::Here, |_| ()), &plan(Route::Here, change)), [false, false, true]);
+        }
+    }
+
+    #[test]
+    fn flows_within_the_cluster_are_left_alone() {
+        let by_service = Flow { destination: "10.96.0.9:443".parse().unwrap(), ..flow("192.0.2.1:443", NODE) };
+        let flows = [flow("10.244.1.7:80", POD), by_service, flow("10.0.0.1:6443", POD)];
+        let stale = |plan: Plan| flows.map(|flow| plan.is_stale(&Plan::default(), &flow));
+        assert_eq!(stale(plan(Route::Here, |_| ())), [false; 3]);
+        assert_eq!(stale(plan(Route::Here, |policy| policy.includes_cluster = true)), [true, true, false]);
+    }
+}

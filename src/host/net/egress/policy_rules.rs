@@ -1,0 +1,91 @@
+//! The policy rules that send marked packets into the tunnel. Without the marks they have no effect.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use rtnetlink::packet_core::{NLM_F_CREATE, NLM_F_EXCL, Parseable as _};
+use rtnetlink::packet_route::RouteNetlinkMessage::{DelRule, GetRule, NewRule};
+use rtnetlink::packet_route::route::RouteProtocol;
+use rtnetlink::packet_route::rule::{RuleAction, RuleAttribute, RuleMessage};
+
+use crate::host::net::fwmark::{EgressMark, Fwmark, MarkMask};
+use crate::host::net::mark::{PROTOCOL, whole_length};
+use crate::host::net::netlink::Socket;
+use crate::host::net::return_path::IpVersion;
+use crate::host::net::step::{StepError, removed};
+
+/// The table with a route to each remote pod. The tables of forwarded addresses follow it.
+pub(super) const REPLY_TABLE: u32 = 118_000;
+/// Just before the rules of the return path.
+const PRIORITY: u32 = 1178;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Rule {
+    version: IpVersion,
+    /// The pod whose packets go to an owner; `None` for replies.
+    source: Option<IpAddr>,
+    mark: Fwmark,
+    table: u32,
+}
+
+impl Rule {
+    pub(super) fn to_owner(pod: IpAddr, mask: MarkMask, table: u32) -> Self {
+        Self { version: IpVersion::of(pod), source: Some(pod), mark: mask.egress(EgressMark::ToOwner), table }
+    }
+
+    /// The rule for replies to all pods of this one's family.
+    pub(super) fn to_pods(pod: IpAddr, mask: MarkMask) -> Self {
+        Self { version: IpVersion::of(pod), source: None, mark: mask.egress(EgressMark::ToPod), table: REPLY_TABLE }
+    }
+
+    /// `None` for any other rule.
+    fn read(version: IpVersion, message: &RuleMessage) -> Option<Self> {
+        let mut rule = Self { version, source: None, mark: Fwmark::of_rule(message)?, table: 0 };
+        let has = |attribute| message.attributes.contains(&attribute);
+        for attribute in &message.attributes {
+            match attribute {
+                RuleAttribute::Source(source) => rule.source = Some(*source),
+                RuleAttribute::Table(table) => rule.table = *table,
+                _ => {}
+            }
+        }
+        (has(RuleAttribute::Priority(PRIORITY)) && has(RuleAttribute::Protocol(PROTOCOL.into()))).then_some(rule)
+    }
+
+    fn message(self) -> RuleMessage {
+        use RuleAttribute::{Priority, Protocol, Source, Table};
+        let mut rule = RuleMessage::default();
+        (rule.header.family, rule.header.action) = (self.version.family(), RuleAction::ToTable);
+        rule.header.src_len = self.source.map_or(0, whole_length);
+        let protocol = Protocol(RouteProtocol::from(PROTOCOL));
+        rule.attributes = vec![Priority(PRIORITY), protocol, Table(self.table)];
+        rule.attributes.extend(self.mark.rule_attributes());
+        rule.attributes.extend(self.source.map(Source));
+        rule
+    }
+}
+
+pub(super) fn synchronize(socket: &mut Socket, wanted: &BTreeSet<Rule>) -> Result<(), StepError> {
+    for version in IpVersion::ALL {
+        let wanted: BTreeSet<Rule> = wanted.iter().copied().filter(|rule| rule.version == version).collect();
+        let mut filter = RuleMessage::default();
+        filter.header.family = version.family();
+        let select = |payload: &[u8]| Rule::read(version, &RuleMessage::parse(payload).ok()?);
+        let present: BTreeSet<Rule> = match socket.dump(GetRule(filter), select) {
+            // A kernel without rules for this version has no leftovers either.
+            Err(_) if wanted.is_empty() => continue,
+            found => {
+                found.map_err(StepError::routing(format!("list the {version} policy rules")))?.into_iter().collect()
+            }
+        };
+        for rule in wanted.difference(&present) {
+            let result = socket.request(NewRule(rule.message()), NLM_F_CREATE | NLM_F_EXCL, |_| ());
+            result.map_err(StepError::routing(format!("add an {version} policy rule")))?;
+        }
+        for rule in present.difference(&wanted) {
+            let result = removed(socket.request(DelRule(rule.message()), 0, |_| ()));
+            result.map_err(StepError::routing(format!("remove an {version} policy rule")))?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,214 @@
+//! The VXLAN-GPE interface between pods' nodes and owners, and the routes through it.
+//!
+//! The interface carries IP packets without an Ethernet header, and each route names its remote node. There are no
+//! neighbor or forwarding entries, so a failover replaces one route.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use ipnetwork::IpNetwork;
+use rtnetlink::packet_core::{NLM_F_CREATE, NLM_F_EXCL, NLM_F_REPLACE, Parseable as _};
+use rtnetlink::packet_route::AddressFamily;
+use rtnetlink::packet_route::RouteNetlinkMessage::{
+    DelLink, DelRoute, GetLink, GetRoute, NewAddress, NewLink, NewRoute, SetLink,
+};
+use rtnetlink::packet_route::address::{AddressAttribute, AddressMessage, AddressScope};
+use rtnetlink::packet_route::link::{InfoData, InfoKind, InfoVxlan, LinkAttribute, LinkFlags, LinkInfo, LinkMessage};
+use rtnetlink::packet_route::route::{
+    RouteAttribute, RouteIp6Tunnel, RouteIp6TunnelFlags, RouteIpTunnel, RouteIpTunnelFlags, RouteLwEnCapType,
+    RouteLwTunnelEncap, RouteMessage, RouteProtocol, RouteType,
+};
+use rtnetlink::sys::protocols::NETLINK_ROUTE;
+
+use super::policy_rules::{self, REPLY_TABLE};
+use super::{Hop, NAME, Plan, Route};
+use crate::host::net::MarkMask;
+use crate::host::net::interface::{family_of, link_lookup, set_ipv4_option};
+use crate::host::net::mark::PROTOCOL;
+use crate::host::net::netlink::Socket;
+use crate::host::net::step::{StepError, removed};
+
+/// Below this MTU the kernel disables IPv6 on an interface.
+pub(super) const MIN_MTU: u16 = 1280;
+const VNI: u64 = 118;
+const TTL: u8 = 64;
+/// `TUNNEL_CSUM`: IPv6 requires the UDP checksum, and receive offload depends on it.
+const CHECKSUM: u16 = 1;
+/// `rp_filter` drops all packets on an interface without an IPv4 address. This one is never a source or a node IP.
+pub(in crate::host::net) const ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 118, 0, 2);
+/// `IPV4_DEVCONF_RP_FILTER`. Loose mode is the highest value, so it overrides `all.rp_filter`.
+const RP_FILTER: (u16, u32) = (8, 2);
+const REQUIRES: &str = "the module vxlan and CONFIG_LWTUNNEL";
+
+/// A routing table and a destination.
+type Key = (u32, IpNetwork);
+
+/// All methods block.
+#[derive(Debug, Default)]
+pub(super) struct Tunnel {
+    /// `None` until this process has created the interface.
+    mtu: Option<u16>,
+    /// The routing table of each forwarded address.
+    tables: BTreeMap<IpAddr, u32>,
+    routes: BTreeSet<Key>,
+}
+
+impl Tunnel {
+    pub(super) fn mtu(&self) -> u16 {
+        self.mtu.unwrap_or(MIN_MTU)
+    }
+
+    pub(super) fn synchronize(&mut self, plan: &Plan, port: u16, mask: MarkMask) -> Result<(), StepError> {
+        let mut socket = open()?;
+        let (routes, rules) = self.routing(plan, mask);
+        let hops: BTreeSet<Hop> = routes.values().copied().collect();
+        let mtu = hops.into_iter().filter_map(|hop| path_mtu(&mut socket, hop)).min().unwrap_or(MIN_MTU).max(MIN_MTU);
+        let index = self.set_up(&mut socket, port, mtu).map_err(|error| {
+            let what = match error.kind() {
+                io::ErrorKind::AddrInUse => format!("open UDP port {port} for egress; change --egressTunnelPort"),
+                _ => format!("set up the interface {NAME}"),
+            };
+            StepError::of(what, REQUIRES)(error)
+        })?;
+        // One family may be disabled, so a failed route does not hold up the others.
+        let mut result = Ok(());
+        for key in std::mem::take(&mut self.routes).into_iter().filter(|key| !routes.contains_key(key)) {
+            let outcome = removed(socket.request(DelRoute(selector(key)), 0, |_| ()));
+            self.routes.extend(outcome.is_err().then_some(key));
+            result = result.and(outcome.map_err(StepError::of(format!("remove the route to {}", key.1), REQUIRES)));
+        }
+        for (key, hop) in routes {
+            let outcome = socket.request(NewRoute(route(key, index, hop)), NLM_F_CREATE | NLM_F_REPLACE, |_| ());
+            self.routes.insert(key);
+            result = result.and(outcome.map_err(StepError::of(format!("route {} through {NAME}", key.1), REQUIRES)));
+        }
+        result.and(policy_rules::synchronize(&mut socket, &rules))
+    }
+
+    /// Removes the interface, and with it the routes.
+    pub(super) fn remove(&mut self) -> Result<(), StepError> {
+        let mut socket = open()?;
+        *self = Self::default();
+        delete(&mut socket).map_err(StepError::of(format!("remove the interface {NAME}"), REQUIRES))?;
+        policy_rules::synchronize(&mut socket, &BTreeSet::new())
+    }
+
+    /// An address keeps its table while it is forwarded, so that a failover changes no rule.
+    fn routing(&mut self, plan: &Plan, mask: MarkMask) -> (BTreeMap<Key, Hop>, BTreeSet<policy_rules::Rule>) {
+        let (mut routes, mut rules) = (BTreeMap::new(), BTreeSet::new());
+        self.tables.retain(|address, _| plan.policies.iter().any(|policy| policy.address == *address));
+        for policy in &plan.policies {
+            let any =
+                if policy.address.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+            if let (Route::Via(hop), Ok(default)) = (policy.route, IpNetwork::new(any, 0)) {
+                let is_free = |table: &u32| !self.tables.values().any(|used| used == table);
+                let free = (REPLY_TABLE + 1..u32::MAX).find(is_free).unwrap_or(u32::MAX);
+                let table = *self.tables.entry(policy.address).or_insert(free);
+                routes.insert((table, default), hop);
+                rules.extend(policy.local_pods.iter().map(|pod| policy_rules::Rule::to_owner(*pod, mask, table)));
+            }
+            routes.extend(policy.remote_pods.iter().map(|(pod, hop)| ((REPLY_TABLE, (*pod).into()), *hop)));
+            rules.extend(policy.remote_pods.keys().map(|pod| policy_rules::Rule::to_pods(*pod, mask)));
+        }
+        (routes, rules)
+    }
+
+    /// Returns the index. An interface from an earlier process is replaced, because its port and routes are unknown.
+    fn set_up(&mut self, socket: &mut Socket, port: u16, mtu: u16) -> io::Result<u32> {
+        if self.mtu.is_none() || find(socket, link_lookup(NAME)).is_err() {
+            delete(socket)?;
+            let data = vec![
+                InfoVxlan::CollectMetadata(true),
+                InfoVxlan::Gpe,
+                InfoVxlan::Learning(false),
+                InfoVxlan::Port(port),
+            ];
+            let mut link = link_lookup(NAME);
+            let info = vec![LinkInfo::Kind(InfoKind::Vxlan), LinkInfo::Data(InfoData::Vxlan(data))];
+            link.attributes.push(LinkAttribute::LinkInfo(info));
+            socket.request(NewLink(link), NLM_F_CREATE | NLM_F_EXCL, |_| ())?;
+        }
+        self.mtu = Some(mtu);
+        let index = find(socket, link_lookup(NAME))?.header.index;
+        let mut address = AddressMessage::default();
+        (address.header.family, address.header.index) = (AddressFamily::Inet, index);
+        (address.header.prefix_len, address.header.scope) = (32, AddressScope::Host);
+        address.attributes.push(AddressAttribute::Local(ADDRESS.into()));
+        socket.request(NewAddress(address), NLM_F_CREATE | NLM_F_REPLACE, |_| ())?;
+        let mut link = set_ipv4_option(NAME, RP_FILTER);
+        (link.header.flags, link.header.change_mask) = (LinkFlags::Up, LinkFlags::Up);
+        link.attributes.push(LinkAttribute::Mtu(mtu.into()));
+        socket.request(SetLink(link), 0, |_| ()).map(|()| index)
+    }
+}
+
+fn open() -> Result<Socket, StepError> {
+    Socket::open(NETLINK_ROUTE).map_err(StepError::routing("open a netlink socket"))
+}
+
+fn delete(socket: &mut Socket) -> io::Result<()> {
+    // A lookup needs no capability, so a process that never uses the tunnel reports no error.
+    removed(find(socket, link_lookup(NAME)).and_then(|_| socket.request(DelLink(link_lookup(NAME)), 0, |_| ())))
+}
+
+fn find(socket: &mut Socket, lookup: LinkMessage) -> io::Result<LinkMessage> {
+    let mut found = None;
+    socket.request(GetLink(lookup), 0, |payload| found = LinkMessage::parse(payload).ok())?;
+    found.ok_or_else(|| io::ErrorKind::InvalidData.into())
+}
+
+/// The largest inner packet that fits the interface towards a node; `None` if the node is unreachable.
+fn path_mtu(socket: &mut Socket, hop: Hop) -> Option<u16> {
+    let (mut route, mut lookup) = (None, LinkMessage::default());
+    socket.request(GetRoute(to(hop.to.into())), 0, |payload| route = RouteMessage::parse(payload).ok()).ok()?;
+    let interface = |attribute| if let RouteAttribute::Oif(index) = attribute { Some(index) } else { None };
+    lookup.header.index = route?.attributes.into_iter().find_map(interface)?;
+    let mtu = |attribute| if let LinkAttribute::Mtu(mtu) = attribute { Some(mtu) } else { None };
+    let mtu = find(socket, lookup).ok()?.attributes.into_iter().find_map(mtu)?;
+    // The outer IP header, UDP and VXLAN.
+    let overhead = if hop.to.is_ipv4() { 20 } else { 40 } + 8 + 8;
+    u16::try_from(mtu).unwrap_or(u16::MAX).checked_sub(overhead)
+}
+
+fn to(destination: IpNetwork) -> RouteMessage {
+    let mut route = RouteMessage::default();
+    route.header.address_family = family_of(destination.ip());
+    route.header.destination_prefix_length = destination.prefix();
+    route.attributes.push(RouteAttribute::Destination(destination.ip().into()));
+    route
+}
+
+fn selector((table, destination): Key) -> RouteMessage {
+    let mut route = to(destination);
+    (route.header.protocol, route.header.kind) = (RouteProtocol::from(PROTOCOL), RouteType::Unicast);
+    route.attributes.push(RouteAttribute::Table(table));
+    route
+}
+
+fn route(key: Key, index: u32, hop: Hop) -> RouteMessage {
+    let mut route = selector(key);
+    let (kind, encapsulation) = match (hop.from, hop.to) {
+        (IpAddr::V4(from), IpAddr::V4(to)) => {
+            use RouteIpTunnel::{Destination, Flags, Id, Source, Ttl};
+            let flags = Flags(RouteIpTunnelFlags::from_bits_retain(CHECKSUM));
+            (
+                RouteLwEnCapType::Ip,
+                [Id(VNI), Source(from), Destination(to), Ttl(TTL), flags].map(RouteLwTunnelEncap::Ip),
+            )
+        }
+        (from, to) => {
+            use RouteIp6Tunnel::{Destination, Flags, Hoplimit, Id, Source};
+            let v6 = |address| match address {
+                IpAddr::V4(v4) => v4.to_ipv6_mapped(),
+                IpAddr::V6(v6) => v6,
+            };
+            let flags = Flags(RouteIp6TunnelFlags::from_bits_retain(CHECKSUM));
+            let all = [Id(VNI), Source(v6(from)), Destination(v6(to)), Hoplimit(TTL), flags];
+            (RouteLwEnCapType::Ip6, all.map(RouteLwTunnelEncap::Ip6))
+        }
+    };
+    let encapsulation = RouteAttribute::Encap(encapsulation.into());
+    route.attributes.extend([RouteAttribute::Oif(index), RouteAttribute::EncapType(kind), encapsulation]);
+    route
+}

@@ -1,0 +1,197 @@
+//! Encodes an nftables transaction on one table.
+
+use std::time::Duration;
+
+use netlink_packet_netfilter::nftables::{
+    ChainAttribute, ChainMessage, DataAttribute, Expressions, Hook, HookNumber, InetHookNumber, ListAttribute,
+    NfTablesMessage, RuleAttribute, RuleMessage, SetAttribute, SetElementAttribute, SetElementFlags, SetElementList,
+    SetElementMessage, SetFlags, SetMessage, TableAttribute, TableFlags, TableMessage,
+};
+use netlink_packet_netfilter::none::ControlMessage;
+use netlink_packet_netfilter::{NetfilterHeader, NetfilterMessage, NetfilterProtoFamily, NetfilterSubsystem};
+use rtnetlink::packet_core::{NLM_F_APPEND, NLM_F_CREATE, NLM_F_REQUEST, NetlinkMessage};
+
+use super::expr::Family;
+use super::rules::{TYPE_IP6ADDR, TYPE_IPADDR};
+use crate::host::net::netlink::SEQUENCE;
+
+const NFNETLINK_V0: u8 = 0;
+/// Keeps the element list below the 64 KiB limit of a netlink attribute.
+const ELEMENTS_PER_MESSAGE: usize = 1000;
+
+#[derive(Clone, Copy)]
+pub(super) enum ChainType {
+    Filter,
+    Nat,
+    Route,
+}
+
+/// The key of a set.
+#[derive(Clone, Copy)]
+pub(super) struct KeyType {
+    /// Ignored by the kernel; `nft list` uses it to format the elements.
+    pub(super) datatype: u32,
+    /// In bytes.
+    pub(super) length: u32,
+}
+
+impl KeyType {
+    pub(super) const fn address(family: Family) -> Self {
+        match family {
+            Family::V4 => Self { datatype: TYPE_IPADDR, length: 4 },
+            Family::V6 => Self { datatype: TYPE_IP6ADDR, length: 16 },
+        }
+    }
+}
+
+/// Messages that the kernel applies completely or not at all.
+pub(super) struct Batch {
+    family: NetfilterProtoFamily,
+    table: String,
+    bytes: Vec<u8>,
+    last_set_id: u32,
+}
+
+impl Batch {
+    pub(super) fn begin(table: &str) -> Self {
+        Self::begin_in(NetfilterProtoFamily::Inet, table)
+    }
+
+    pub(super) fn begin_in(family: NetfilterProtoFamily, table: &str) -> Self {
+        let mut batch = Self { family, table: table.to_owned(), bytes: Vec::new(), last_set_id: 0 };
+        batch.control(ControlMessage::BatchBegin);
+        batch
+    }
+
+    pub(super) fn end(mut self) -> Vec<u8> {
+        self.control(ControlMessage::BatchEnd);
+        self.bytes
+    }
+
+    /// The kernel reports the errors in a batch that has no end, and then discards it.
+    pub(super) fn dry_run(self) -> Vec<u8> {
+        self.bytes
+    }
+
+    pub(super) fn delete_table(&mut self) {
+        let attributes = vec![TableAttribute::Name(self.table.clone())];
+        self.request(NfTablesMessage::DeleteTable(TableMessage { attributes }), 0);
+    }
+
+    /// Adds a table that disappears with the socket.
+    pub(super) fn add_table(&mut self) {
+        self.add_table_with(TableFlags::Owner);
+    }
+
+    /// Adds a table that outlives the process, unless it exists.
+    pub(super) fn add_persistent_table(&mut self) {
+        self.add_table_with(TableFlags::empty());
+    }
+
+    fn add_table_with(&mut self, flags: TableFlags) {
+        let attributes = vec![TableAttribute::Name(self.table.clone()), TableAttribute::Flags(flags)];
+        self.request(NfTablesMessage::NewTable(TableMessage { attributes }), NLM_F_CREATE);
+    }
+
+    pub(super) fn add_chain(&mut self, name: &str, kind: ChainType, hook: InetHookNumber, priority: i32) {
+        let kind = match kind {
+            ChainType::Filter => "filter",
+            ChainType::Nat => "nat",
+            ChainType::Route => "route",
+        };
+        let attributes = vec![
+            ChainAttribute::Table(self.table.clone()),
+            ChainAttribute::Name(name.to_owned()),
+            ChainAttribute::Hook(vec![Hook::Number(HookNumber::Inet(hook)), Hook::Priority(priority.cast_unsigned())]),
+            ChainAttribute::Type(kind.to_owned()),
+        ];
+        self.request(NfTablesMessage::NewChain(ChainMessage { attributes }), NLM_F_CREATE);
+    }
+
+    pub(super) fn add_rule(&mut self, chain: &str, statements: impl IntoIterator<Item = Vec<Expressions>>) {
+        let attributes = vec![
+            RuleAttribute::Table(self.table.clone()),
+            RuleAttribute::Chain(chain.to_owned()),
+            RuleAttribute::Expressions(statements.into_iter().flatten().map(Into::into).collect()),
+        ];
+        self.request(NfTablesMessage::NewRule(RuleMessage { attributes }), NLM_F_CREATE | NLM_F_APPEND);
+    }
+
+    pub(super) fn add_set(&mut self, name: &str, key: KeyType, elements: &[Vec<u8>]) {
+        self.add_expiring_set(name, key, elements, None);
+    }
+
+    /// Adds a set whose elements expire after `lifetime`, if there is one.
+    pub(super) fn add_expiring_set(
+        &mut self,
+        name: &str,
+        key: KeyType,
+        elements: &[Vec<u8>],
+        lifetime: Option<Duration>,
+    ) {
+        let timeout = lifetime.map(|lifetime| SetAttribute::Timeout(lifetime.as_secs() * 1000));
+        let options = timeout.into_iter().flat_map(|timeout| [SetAttribute::Flags(SetFlags::Timeout), timeout]);
+        self.add_set_with(name, key, options, elements.iter().map(|key| vec![element_key(key)]));
+    }
+
+    /// Each interval has its first key and the key after its last, if there is one.
+    pub(super) fn add_interval_set(&mut self, name: &str, key: KeyType, intervals: &[(Vec<u8>, Option<Vec<u8>>)]) {
+        let end = |key: &Vec<u8>| vec![element_key(key), SetElementAttribute::Flags(SetElementFlags::IntervalEnd)];
+        let elements =
+            intervals.iter().flat_map(|(first, after)| [Some(vec![element_key(first)]), after.as_ref().map(end)]);
+        self.add_set_with(name, key, [SetAttribute::Flags(SetFlags::Interval)], elements.flatten());
+    }
+
+    fn add_set_with(
+        &mut self,
+        name: &str,
+        key: KeyType,
+        options: impl IntoIterator<Item = SetAttribute>,
+        elements: impl Iterator<Item = Vec<SetElementAttribute>>,
+    ) {
+        self.last_set_id += 1;
+        let mut attributes = vec![
+            SetAttribute::Table(self.table.clone()),
+            SetAttribute::Name(name.to_owned()),
+            SetAttribute::KeyType(key.datatype),
+            SetAttribute::KeyLen(key.length),
+            SetAttribute::Id(self.last_set_id),
+        ];
+        attributes.extend(options);
+        self.request(NfTablesMessage::NewSet(SetMessage { attributes }), NLM_F_CREATE);
+        let mut elements = elements.map(ListAttribute::Element).peekable();
+        while elements.peek().is_some() {
+            let attributes = vec![
+                SetElementList::Table(self.table.clone()),
+                SetElementList::Set(name.to_owned()),
+                SetElementList::Elements(elements.by_ref().take(ELEMENTS_PER_MESSAGE).collect()),
+            ];
+            self.request(NfTablesMessage::NewSetElement(SetElementMessage { attributes }), NLM_F_CREATE);
+        }
+    }
+
+    fn control(&mut self, message: ControlMessage) {
+        let subsystem = u8::from(NetfilterSubsystem::NfTables).into();
+        let header = NetfilterHeader::new(NetfilterProtoFamily::Unspec, NFNETLINK_V0, subsystem);
+        self.push(NetfilterMessage::new(header, message), 0);
+    }
+
+    fn request(&mut self, message: NfTablesMessage, flags: u16) {
+        let header = NetfilterHeader::new(self.family, NFNETLINK_V0, 0);
+        self.push(NetfilterMessage::new(header, message), flags);
+    }
+
+    fn push(&mut self, message: NetfilterMessage, flags: u16) {
+        let mut message: NetlinkMessage<NetfilterMessage> = message.into();
+        message.header.flags = NLM_F_REQUEST | flags;
+        message.header.sequence_number = SEQUENCE;
+        message.finalize();
+        let mut bytes = vec![0; message.buffer_len()];
+        message.serialize(&mut bytes);
+        self.bytes.append(&mut bytes);
+    }
+}
+
+fn element_key(key: &[u8]) -> SetElementAttribute {
+    SetElementAttribute::Key(DataAttribute::Value(key.to_vec()))
+}

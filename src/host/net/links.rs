@@ -1,0 +1,363 @@
+//! Watches the host's links, their carrier state and their addresses.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use futures::channel::mpsc::UnboundedReceiver;
+use ipnetwork::IpNetwork;
+use rtnetlink::packet_core::{NetlinkMessage, NetlinkPayload};
+use rtnetlink::packet_route::address::{AddressHeaderFlags, AddressMessage};
+use rtnetlink::packet_route::link::{InfoKind, LinkAttribute, LinkFlags, LinkInfo, LinkMessage, Prop};
+use rtnetlink::packet_route::{AddressFamily, RouteNetlinkMessage};
+use rtnetlink::sys::SocketAddr;
+use rtnetlink::{Handle, MulticastGroup};
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+use super::interface::link_name;
+use super::mark::{address_of, is_host, is_no_source, owner_of};
+use super::{Error, drive, dump};
+use crate::base::clock::now;
+use crate::base::publish;
+use crate::base::time::Said;
+use crate::wire::arp::Mac;
+
+/// The interval of full resyncs, in case a notification was lost.
+const RESYNC_INTERVAL: Duration = Duration::from_secs(300);
+/// The timeout for listing links and addresses.
+const LIST_TIMEOUT: Duration = Duration::from_secs(5);
+/// The delay before a failed listing is retried.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// One link.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Link {
+    /// Its name.
+    pub name: String,
+    /// Whether the link is up and has carrier.
+    pub has_carrier: bool,
+    /// Its Ethernet address, where it has one.
+    pub mac: Option<Mac>,
+    altnames: Vec<String>,
+    /// The oldest first.
+    addresses: Vec<Address>,
+    /// The bridge or bond that this link is an external port of.
+    uplink_of: Option<u32>,
+    /// The link that it is a VLAN of.
+    vlan_of: Option<u32>,
+}
+
+/// All links by index.
+pub type Links = BTreeMap<u32, Link>;
+
+/// Names the interface whose missing carrier disconnects this link, if any. A bridge has carrier while any pod's port
+/// does, so only its external ports count.
+#[must_use]
+pub fn without_carrier(links: &Links, index: u32) -> Option<String> {
+    let Some(link) = links.get(&index) else { return Some(format!("the link with index {index}")) };
+    if !link.has_carrier {
+        return Some(link.name.clone());
+    }
+    let below = link.vlan_of.unwrap_or(index);
+    let uplinks: Vec<&Link> = links.values().filter(|port| port.uplink_of == Some(below)).collect();
+    if uplinks.is_empty() || uplinks.iter().any(|port| port.has_carrier) {
+        return None;
+    }
+    let names: Vec<&str> = uplinks.iter().map(|port| port.name.as_str()).collect();
+    Some(format!("{} of {}", names.join(" and "), links.get(&below).unwrap_or(link).name))
+}
+
+/// The dummy interface on which kube-proxy binds Service addresses in IPVS mode.
+const IPVS: &str = "kube-ipvs0";
+/// The same for kube-router.
+const KUBE_ROUTER_IPVS: &str = "kube-dummy-if";
+
+/// An address of a link. vipcast's VIPs and other addresses that cannot be a source are not tracked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Address {
+    network: IpNetwork,
+    rank: Rank,
+    /// Whether it looks like a virtual IP of another program: a host address that is never a source.
+    is_vip: bool,
+}
+
+/// How suitable an address is for identifying this host, from worst to best.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Rank {
+    /// Duplicate address detection is pending or has failed.
+    Unusable,
+    /// A /32 or /128 without a lifetime: another program's, that may move to another host at any time.
+    Floating,
+    /// Its preferred lifetime has ended.
+    Deprecated,
+    /// A secondary IPv4 address or a temporary IPv6 address.
+    Secondary,
+    Primary,
+}
+
+impl Link {
+    /// Creates a link with these addresses, in order of preference.
+    #[must_use]
+    pub fn new(name: &str, has_carrier: bool, addresses: &[IpNetwork]) -> Self {
+        let primary = |network: &IpNetwork| Address { network: *network, rank: Rank::Primary, is_vip: false };
+        let addresses = addresses.iter().map(primary).collect();
+        Self {
+            name: name.to_owned(),
+            has_carrier,
+            mac: None,
+            altnames: Vec::new(),
+            addresses,
+            uplink_of: None,
+            vlan_of: None,
+        }
+    }
+
+    /// The primary name and all altnames.
+    pub(crate) fn names(&self) -> impl Iterator<Item = &String> {
+        std::iter::once(&self.name).chain(&self.altnames)
+    }
+
+    /// Whether `name` is the primary name or an altname.
+    pub(crate) fn is_named(&self, name: &str) -> bool {
+        self.names().any(|known| known == name)
+    }
+
+    /// Whether it exists to hold the Service addresses of IPVS.
+    pub(crate) fn is_for_ipvs(&self) -> bool {
+        self.name == IPVS || self.name == KUBE_ROUTER_IPVS
+    }
+
+    /// Whether it has this address.
+    #[must_use]
+    pub fn has(&self, address: IpAddr) -> bool {
+        self.addresses.iter().any(|own| own.network.ip() == address)
+    }
+
+    /// The addresses that are this host's own: not those that kube-proxy (in IPVS mode) or a kube-vip has for Services.
+    pub fn own(&self) -> impl Iterator<Item = IpAddr> + '_ {
+        let own = self.addresses.iter().filter(|address| !address.is_vip && self.name != IPVS);
+        own.map(|address| address.network.ip())
+    }
+
+    /// Addresses that may be another program's VIPs: permanent host addresses next to a regular address. Router
+    /// loopback addresses look the same, but are alone on their link or on `lo`.
+    pub fn floating(&self) -> impl Iterator<Item = IpAddr> + '_ {
+        let is_local = |ip: IpAddr| matches!(ip, IpAddr::V6(v6) if v6.is_unicast_link_local());
+        let is_beside = move |one: &Address| {
+            let others = self.addresses.iter().filter(|other| other.rank > Rank::Floating);
+            let mut others = others.map(|other| other.network.ip()).filter(|ip| !is_local(*ip));
+            self.name != "lo" && others.any(|ip| ip.is_ipv4() == one.network.ip().is_ipv4())
+        };
+        let floating = self.addresses.iter().filter(|address| address.rank == Rank::Floating);
+        floating.filter(move |address| is_beside(address)).map(|address| address.network.ip())
+    }
+
+    /// The usable addresses, in order of preference.
+    #[must_use]
+    pub fn addresses(&self) -> Vec<IpNetwork> {
+        let mut usable: Vec<&Address> = self.addresses.iter().filter(|own| own.rank != Rank::Unusable).collect();
+        usable.sort_by_key(|own| Reverse(own.rank));
+        usable.into_iter().map(|own| own.network).collect()
+    }
+
+    /// The usable, routable addresses that are not host prefixes, in order of preference.
+    pub(crate) fn subnet_addresses(&self) -> impl Iterator<Item = IpNetwork> {
+        self.addresses().into_iter().filter(|net| *net != IpNetwork::from(net.ip()) && is_routable(&net.ip()))
+    }
+}
+
+/// Whether an address is neither a loopback nor a link-local address.
+pub(crate) const fn is_routable(ip: &IpAddr) -> bool {
+    match ip {
+        IpAddr::V4(v4) => !v4.is_loopback() && !v4.is_link_local(),
+        IpAddr::V6(v6) => !v6.is_loopback() && !v6.is_unicast_link_local(),
+    }
+}
+
+/// Watches all links.
+#[derive(Debug)]
+pub struct LinkWatch {
+    socket: Socket,
+    links: watch::Sender<Links>,
+}
+
+/// A netlink socket subscribed to link and address changes. It closes when both fields are dropped.
+#[derive(Debug)]
+struct Socket {
+    /// The library's own queue: without a bound, but emptied at once.
+    messages: UnboundedReceiver<(NetlinkMessage<RouteNetlinkMessage>, SocketAddr)>,
+    // Must be dropped after `messages`: dropping it wakes the driver thread, which then exits.
+    _handle: Handle,
+}
+
+impl LinkWatch {
+    /// Lists the links and returns a receiver that [`Self::run`] keeps current. Must be called inside a tokio runtime.
+    ///
+    /// # Errors
+    /// If a netlink socket cannot be opened, or if the kernel does not list them.
+    pub async fn new() -> Result<(Self, watch::Receiver<Links>), Error> {
+        let (socket, links) = Socket::open().await?;
+        let (tx, rx) = watch::channel(links);
+        Ok((Self { socket, links: tx }, rx))
+    }
+
+    /// Publishes changes forever. While listing fails, the last known state is kept.
+    pub async fn run(mut self) {
+        let (mut said, mut rest) = (Said::default(), RESYNC_INTERVAL);
+        loop {
+            // Returns early if notifications were lost.
+            let _ = timeout(rest, self.socket.follow(&self.links)).await;
+            // Use a new socket for each resync, in case the old one is broken.
+            rest = match Socket::open().await {
+                Ok((socket, all)) => {
+                    self.socket = socket;
+                    publish::change(&self.links, |links| *links = all);
+                    RESYNC_INTERVAL
+                }
+                Err(error) => {
+                    let reason = error.to_string();
+                    if said.is_news(now(), &reason) {
+                        tracing::warn!(
+                            reason,
+                            event = "link_watch_failed",
+                            "failed to list network interfaces; retrying every second"
+                        );
+                    }
+                    sleep(RETRY_INTERVAL).await;
+                    Duration::ZERO
+                }
+            };
+        }
+    }
+}
+
+impl Socket {
+    /// Subscribes and then lists, so that no change is missed.
+    async fn open() -> Result<(Self, Links), Error> {
+        let groups = [MulticastGroup::Link, MulticastGroup::Ipv4Ifaddr, MulticastGroup::Ipv6Ifaddr];
+        let (connection, handle, messages) = rtnetlink::new_multicast_connection(&groups)?;
+        drive(connection);
+        let socket = Self { messages, _handle: handle };
+        let links = timeout(LIST_TIMEOUT, list()).await.map_err(|_| Error::Silent(LIST_TIMEOUT))??;
+        Ok((socket, links))
+    }
+
+    /// Applies notifications until the socket overruns or closes.
+    async fn follow(&mut self, links: &watch::Sender<Links>) {
+        while let Some((message, _)) = futures::StreamExt::next(&mut self.messages).await {
+            match message.payload {
+                NetlinkPayload::InnerMessage(message) => publish::change(links, |links| take(links, &message)),
+                NetlinkPayload::Overrun(_) => return,
+                _ => {}
+            }
+        }
+    }
+}
+
+async fn list() -> Result<Links, Error> {
+    let mut links: Links = dump::links(read).await?.into_iter().collect();
+    let mut addresses = dump::addresses(AddressFamily::Unspec).await?;
+    // The kernel lists the oldest IPv4 address first, and the newest IPv6 one.
+    let (v4, v6): (Vec<_>, Vec<_>) = addresses.drain(..).partition(|m| m.header.family == AddressFamily::Inet);
+    for message in v4.into_iter().chain(v6.into_iter().rev()) {
+        take(&mut links, &RouteNetlinkMessage::NewAddress(message));
+    }
+    Ok(links)
+}
+
+/// Applies a notification. AF_BRIDGE messages are ignored: a port that leaves a bridge is still a link of the host.
+fn take(links: &mut Links, message: &RouteNetlinkMessage) {
+    match message {
+        RouteNetlinkMessage::NewLink(link) if is_of_host(link) => {
+            let Some((index, link)) = read(link) else { return };
+            let addresses = links.remove(&index).map(|before| before.addresses).unwrap_or_default();
+            links.insert(index, Link { addresses, ..link });
+        }
+        RouteNetlinkMessage::DelLink(link) if is_of_host(link) => drop(links.remove(&link.header.index)),
+        RouteNetlinkMessage::NewAddress(address) => {
+            let (Some(link), Some(address)) = (links.get_mut(&address.header.index), read_address(address)) else {
+                return;
+            };
+            match link.addresses.iter_mut().find(|own| own.network == address.network) {
+                Some(own) => *own = address,
+                None => link.addresses.push(address),
+            }
+        }
+        RouteNetlinkMessage::DelAddress(address) => {
+            if let (Some(link), Some(gone)) = (links.get_mut(&address.header.index), network(address)) {
+                link.addresses.retain(|own| own.network != gone);
+            }
+        }
+        _ => {}
+    }
+}
+
+fn is_of_host(message: &LinkMessage) -> bool {
+    message.header.interface_family == AddressFamily::Unspec
+}
+
+fn read(message: &LinkMessage) -> Option<(u32, Link)> {
+    let name = link_name(message)?;
+    let has_carrier = message.header.flags.contains(LinkFlags::Up | LinkFlags::LowerUp);
+    let mut link = Link { mac: mac_of(message), ..Link::new(name, has_carrier, &[]) };
+    let kind = kind_of(message);
+    // These link types connect pods and virtual machines.
+    let leads_out = !matches!(kind, Some(InfoKind::Veth | InfoKind::Tun | InfoKind::Netkit | InfoKind::Dummy));
+    for attribute in &message.attributes {
+        match attribute {
+            LinkAttribute::PropList(properties) => {
+                let altname = |p: &Prop| if let Prop::AltIfName(name) = p { Some(name.clone()) } else { None };
+                link.altnames = properties.iter().filter_map(altname).collect();
+            }
+            LinkAttribute::Controller(index) if leads_out => link.uplink_of = Some(*index),
+            LinkAttribute::Link(index) if kind == Some(&InfoKind::Vlan) => link.vlan_of = Some(*index),
+            _ => {}
+        }
+    }
+    Some((message.header.index, link))
+}
+
+/// The type of a virtual link, or `None` for a physical device.
+pub(super) fn kind_of(message: &LinkMessage) -> Option<&InfoKind> {
+    let infos =
+        message.attributes.iter().find_map(|a| if let LinkAttribute::LinkInfo(i) = a { Some(i) } else { None })?;
+    infos.iter().find_map(|info| if let LinkInfo::Kind(kind) = info { Some(kind) } else { None })
+}
+
+/// The Ethernet address of a link; others have addresses of other lengths.
+pub(super) fn mac_of(message: &LinkMessage) -> Option<Mac> {
+    message.attributes.iter().find_map(|attribute| match attribute {
+        LinkAttribute::Address(octets) => octets.as_slice().try_into().ok().map(Mac),
+        _ => None,
+    })
+}
+
+fn network(message: &AddressMessage) -> Option<IpNetwork> {
+    IpNetwork::new(address_of(message)?, message.header.prefix_len).ok()
+}
+
+/// Returns `None` for addresses that are not tracked.
+fn read_address(message: &AddressMessage) -> Option<Address> {
+    let flags = message.header.flags;
+    let has = |flag| flags.contains(flag);
+    let is_hidden = owner_of(message).is_some() || (is_host(message) && is_no_source(message));
+    let is_tentative = has(AddressHeaderFlags::Tentative) && !has(AddressHeaderFlags::Optimistic);
+    let rank = if is_tentative || has(AddressHeaderFlags::Dadfailed) {
+        Rank::Unusable
+    } else if is_host(message) && has(AddressHeaderFlags::Permanent) {
+        Rank::Floating
+    } else if has(AddressHeaderFlags::Deprecated) {
+        Rank::Deprecated
+    } else if has(AddressHeaderFlags::Secondary) {
+        Rank::Secondary
+    } else {
+        Rank::Primary
+    };
+    let is_vip = is_host(message) && has(AddressHeaderFlags::Deprecated);
+    Some(Address { network: network(message)?, rank, is_vip }).filter(|_| !is_hidden)
+}
+
+#[cfg(test)]
+mod tests;

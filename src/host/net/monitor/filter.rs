@@ -1,0 +1,114 @@
+//! Builds the classic BPF programs that select netlink notifications in the kernel.
+//!
+//! A program sees only the first message of a datagram. BPF loads big-endian values, and netlink uses host byte order.
+
+use socket2::SockFilter;
+
+use crate::host::net::lan::{DROP, IF_EQUAL, LOAD_BYTE, LOAD_HALF, LOAD_WORD, TAKE};
+use crate::host::net::netlink::SEQUENCE;
+
+// Offsets in `struct nlmsghdr`, and in the `struct rtmsg` that follows it.
+const TYPE: u32 = 4;
+const SEQUENCE_NUMBER: u32 = 8;
+const ROUTE_PREFIX_LENGTH: u32 = 17;
+const ROUTE_PROTOCOL: u32 = 21;
+
+/// A kind of notification.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::host::net) struct Match {
+    message_type: u16,
+    field: Option<Field>,
+}
+
+/// A byte that must have a certain value.
+#[derive(Clone, Copy, Debug)]
+struct Field {
+    offset: u32,
+    value: u8,
+}
+
+impl Match {
+    pub(in crate::host::net) const fn any(message_type: u16) -> Self {
+        Self { message_type, field: None }
+    }
+
+    pub(in crate::host::net) const fn removed_route(protocol: u8) -> Self {
+        Self { message_type: libc::RTM_DELROUTE, field: Some(Field { offset: ROUTE_PROTOCOL, value: protocol }) }
+    }
+
+    pub(super) const fn default_route(message_type: u16) -> Self {
+        Self { message_type, field: Some(Field { offset: ROUTE_PREFIX_LENGTH, value: 0 }) }
+    }
+
+    /// Accepts a matching message, and otherwise continues after the last instruction.
+    fn instructions(self) -> Vec<SockFilter> {
+        let load_type = SockFilter::new(LOAD_HALF, 0, 0, TYPE);
+        let message_type = self.message_type.to_be().into();
+        match self.field {
+            None => vec![load_type, SockFilter::new(IF_EQUAL, 0, 1, message_type), TAKE],
+            Some(Field { offset, value }) => vec![
+                load_type,
+                SockFilter::new(IF_EQUAL, 0, 3, message_type),
+                SockFilter::new(LOAD_BYTE, 0, 0, offset),
+                SockFilter::new(IF_EQUAL, 0, 1, value.into()),
+                TAKE,
+            ],
+        }
+    }
+}
+
+/// Accepts the notifications that fit one of `matches`.
+pub(in crate::host::net) fn accepting(matches: &[Match]) -> Vec<SockFilter> {
+    matches.iter().flat_map(|one| one.instructions()).chain([DROP]).collect()
+}
+
+/// The same, except for those that a vipcast process has caused.
+pub(super) fn accepting_foreign(matches: &[Match]) -> Vec<SockFilter> {
+    let mut program = vec![
+        SockFilter::new(LOAD_WORD, 0, 0, SEQUENCE_NUMBER),
+        SockFilter::new(IF_EQUAL, 0, 1, SEQUENCE.to_be()),
+        DROP,
+    ];
+    program.extend(accepting(matches));
+    program
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::net::UnixDatagram;
+
+    use socket2::SockRef;
+
+    use super::*;
+
+    /// Runs the program in the kernel, on a route notification.
+    fn accepts(program: &[SockFilter], message_type: u16, sequence: u32, prefix_length: u8, protocol: u8) -> bool {
+        let (sender, receiver) = UnixDatagram::pair().unwrap();
+        SockRef::from(&receiver).attach_filter(program).unwrap();
+        receiver.set_nonblocking(true).unwrap();
+        let header =
+            [&28_u32.to_ne_bytes()[..], &message_type.to_ne_bytes(), &[0; 2], &sequence.to_ne_bytes(), &[0; 4]];
+        let route = [2, prefix_length, 0, 0, 254, protocol, 0, 1, 0, 0, 0, 0];
+        sender.send(&[&header.concat()[..], &route].concat()).unwrap();
+        receiver.recv(&mut [0; 64]).is_ok()
+    }
+
+    #[test]
+    fn only_foreign_changes_of_the_selected_routes_pass() {
+        use libc::{RTM_DELROUTE, RTM_DELRULE, RTM_NEWROUTE, RTM_NEWRULE};
+        let matches = [Match::removed_route(118), Match::default_route(RTM_NEWROUTE), Match::any(RTM_DELRULE)];
+        let program = accepting_foreign(&matches);
+        for (message_type, sequence, prefix_length, protocol, expected) in [
+            (RTM_DELROUTE, 1, 32, 118, true),
+            (RTM_DELROUTE, SEQUENCE, 32, 118, false),
+            (RTM_DELROUTE, 1, 24, 186, false),
+            (RTM_NEWROUTE, 1, 0, 186, true),
+            (RTM_NEWROUTE, 1, 24, 118, false),
+            (RTM_DELRULE, 1, 0, 0, true),
+            (RTM_NEWRULE, 1, 0, 118, false),
+        ] {
+            let is_accepted = accepts(&program, message_type, sequence, prefix_length, protocol);
+            assert_eq!(is_accepted, expected, "{message_type} {sequence} /{prefix_length} {protocol}");
+        }
+    }
+}

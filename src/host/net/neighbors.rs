@@ -1,0 +1,117 @@
+//! Tests whether neighbors answer ARP or NDP. The kernel sends the probes, so this needs only CAP_NET_ADMIN, and no
+//! IP firewall affects IPv4. All functions block.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use rtnetlink::packet_core::{NLM_F_CREATE, Parseable as _};
+use rtnetlink::packet_route::neighbour::{
+    NeighbourAddress, NeighbourAttribute, NeighbourFlags, NeighbourMessage, NeighbourState,
+};
+use rtnetlink::packet_route::route::{RouteAddress, RouteAttribute, RouteMessage, RouteType, RouteVia};
+use rtnetlink::packet_route::{AddressFamily, RouteNetlinkMessage};
+use rtnetlink::sys::protocols::NETLINK_ROUTE;
+
+use super::interface::route_lookup;
+use super::netlink::Socket;
+use crate::base::clock::now;
+
+/// How often the state of a probed entry is read.
+const POLL_INTERVAL: Duration = Duration::from_millis(4);
+
+/// A neighbor on a link.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct NextHop {
+    pub(crate) link: u32,
+    pub(crate) address: IpAddr,
+}
+
+impl NextHop {
+    /// The neighbor that receives packets for `destination`. `None` without a route to another host.
+    pub(crate) fn towards(destination: IpAddr) -> Option<Self> {
+        let (request, mut route) = (RouteNetlinkMessage::GetRoute(route_lookup(destination)), None);
+        let mut socket = Socket::open(NETLINK_ROUTE).ok()?;
+        socket.request(request, 0, |payload| route = RouteMessage::parse(payload).ok()).ok()?;
+        let (mut link, mut address) = (None, destination);
+        for attribute in route.filter(|route| route.header.kind == RouteType::Unicast)?.attributes {
+            match attribute {
+                RouteAttribute::Oif(index) => link = Some(index),
+                RouteAttribute::Gateway(RouteAddress::Inet(v4)) => address = v4.into(),
+                RouteAttribute::Gateway(RouteAddress::Inet6(v6)) | RouteAttribute::Via(RouteVia::Inet6(v6)) => {
+                    address = v6.into();
+                }
+                _ => {}
+            }
+        }
+        Some(Self { link: link?, address })
+    }
+
+    fn message(self) -> NeighbourMessage {
+        let mut message = NeighbourMessage::default();
+        let (family, address) = match self.address {
+            IpAddr::V4(v4) => (AddressFamily::Inet, NeighbourAddress::Inet(v4)),
+            IpAddr::V6(v6) => (AddressFamily::Inet6, NeighbourAddress::Inet6(v6)),
+        };
+        (message.header.family, message.header.ifindex) = (family, self.link);
+        message.attributes.push(NeighbourAttribute::Destination(address));
+        message
+    }
+
+    /// The state and flags of the kernel's entry.
+    fn entry(self, socket: &mut Socket) -> io::Result<(NeighbourState, NeighbourFlags)> {
+        let mut entry = None;
+        let request = RouteNetlinkMessage::GetNeighbour(self.message());
+        match socket.request(request, 0, |payload| entry = NeighbourMessage::parse(payload).ok()) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+            Ok(()) | Err(_) => Ok(entry.map(|entry| (entry.header.state, entry.header.flags)).unwrap_or_default()),
+        }
+    }
+
+    /// Makes the kernel send a probe. Returns `false` for an entry that an operator or another program maintains.
+    fn solicit(self, socket: &mut Socket, is_urgent: bool) -> io::Result<bool> {
+        let (state, flags) = self.entry(socket)?;
+        let mut update = |state, flags, request_flags| {
+            let mut message = self.message();
+            (message.header.state, message.header.flags) = (state, flags);
+            socket.request(RouteNetlinkMessage::NewNeighbour(message), request_flags, |_| ())
+        };
+        match state {
+            _ if flags.contains(NeighbourFlags::ExtLearned) => return Ok(false),
+            NeighbourState::None | NeighbourState::Incomplete | NeighbourState::Failed => {
+                update(NeighbourState::None, NeighbourFlags::Use, NLM_F_CREATE)?;
+            }
+            // Restarting resets the kernel's counter, so an entry with an outdated MAC address would never be replaced.
+            NeighbourState::Probe if !is_urgent => {}
+            // The entry stays valid, so traffic continues. Only a change of state sends a packet.
+            NeighbourState::Reachable | NeighbourState::Stale | NeighbourState::Delay | NeighbourState::Probe => {
+                update(NeighbourState::Stale, NeighbourFlags::empty(), 0)?;
+                update(NeighbourState::Probe, NeighbourFlags::empty(), 0)?;
+            }
+            _ => return Ok(false),
+        }
+        Ok(true)
+    }
+}
+
+/// Sends one probe to each neighbor, and returns whether it answered in time. Those that cannot be probed are left out.
+/// Unless `is_urgent`, a probe that the kernel is still repeating is not restarted.
+pub(crate) fn probe(
+    neighbors: BTreeSet<NextHop>,
+    timeout: Duration,
+    is_urgent: bool,
+) -> io::Result<BTreeMap<NextHop, bool>> {
+    let mut socket = Socket::open(NETLINK_ROUTE)?;
+    let solicited =
+        neighbors.into_iter().filter(|neighbor| neighbor.solicit(&mut socket, is_urgent).unwrap_or_default());
+    let mut answers: BTreeMap<NextHop, bool> = solicited.map(|neighbor| (neighbor, false)).collect();
+    let deadline = now() + timeout;
+    while now() < deadline && answers.values().any(|has_answered| !has_answered) {
+        std::thread::sleep(POLL_INTERVAL);
+        for (neighbor, has_answered) in &mut answers {
+            *has_answered |= neighbor.entry(&mut socket)?.0 == NeighbourState::Reachable;
+        }
+    }
+    Ok(answers)
+}

@@ -1,0 +1,80 @@
+//! Limits the rate of ARP and NDP packets on each interface, because switches police it.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use crate::base::time::Instant;
+
+/// How far a sender may run ahead of the rate. It lets a few VIPs be announced at once, and saves wakeups.
+const MAX_BURST: Duration = Duration::from_millis(10);
+
+/// The packet budgets of all interfaces. Clones share them, so that announcements and conflict probes count together.
+/// The rate is unlimited until it is set.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Pacer(Arc<Mutex<Budgets>>);
+
+#[derive(Debug, Default)]
+struct Budgets {
+    per_packet: Duration,
+    /// By interface index, when the packets sent so far are paid for.
+    paid_at: BTreeMap<u32, Instant>,
+}
+
+impl Pacer {
+    /// Sets the packets per second and interface.
+    pub(crate) fn set_rate(&self, rate: u32) {
+        self.budgets().per_packet = Duration::from_secs(1) / rate.max(1);
+    }
+
+    /// The number of packets that the rate allows in `time`.
+    pub(super) fn packets_in(&self, time: Duration) -> usize {
+        let packets = time.as_nanos().checked_div(self.budgets().per_packet.as_nanos());
+        packets.and_then(|packets| packets.try_into().ok()).unwrap_or(usize::MAX)
+    }
+
+    /// How long a sender must wait, or `None` if it may send now. After the wait there is room for half a burst.
+    pub(crate) fn delay(&self, index: u32, now: Instant) -> Option<Duration> {
+        let ahead = self.budgets().paid_at.get(&index)?.saturating_since(now);
+        (ahead >= MAX_BURST).then(|| ahead - MAX_BURST / 2)
+    }
+
+    /// Counts packets that are sent now, or after the current [`Self::delay`].
+    pub(crate) fn charge(&self, index: u32, packets: u32, now: Instant) {
+        let mut budgets = self.budgets();
+        let cost = budgets.per_packet * packets;
+        budgets.paid_at.retain(|_, paid_at| now < *paid_at);
+        let paid_at = budgets.paid_at.entry(index).or_insert(now);
+        *paid_at = *paid_at + cost;
+    }
+
+    fn budgets(&self) -> MutexGuard<'_, Budgets> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_interface_gets_the_rate_and_saves_up_no_more_than_one_burst() {
+        let (pacer, second) = (Pacer::default(), Duration::from_secs(1));
+        pacer.set_rate(2000);
+        let send_for_a_second = |index, start| {
+            let (mut now, mut sent) = (Instant::from_boot(start), 0);
+            while now < Instant::from_boot(start + second) {
+                match pacer.delay(index, now) {
+                    Some(delay) => now = now + delay,
+                    None => {
+                        pacer.charge(index, 2, now);
+                        sent += 2;
+                    }
+                }
+            }
+            sent
+        };
+        assert_eq!([(1, second), (2, second), (1, second * 60)].map(|(i, at)| send_for_a_second(i, at)), [2010; 3]);
+        assert_eq!([&pacer, &Pacer::default()].map(|pacer| pacer.packets_in(second)), [2000, usize::MAX]);
+    }
+}

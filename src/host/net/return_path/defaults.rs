@@ -1,0 +1,61 @@
+//! Lists the default routes, from which the gateways are learned.
+
+use std::net::IpAddr;
+
+use rtnetlink::packet_route::route::{RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteType, RouteVia};
+
+use super::{IpVersion, PROTOCOL};
+use crate::host::net::{Error, dump};
+
+/// One next hop of a default route.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct DefaultRoute {
+    pub(crate) version: IpVersion,
+    /// Whether it is in the main table and applies to all source addresses.
+    pub(crate) is_main: bool,
+    pub(crate) metric: u32,
+    pub(crate) index: u32,
+    pub(crate) gateway: Option<IpAddr>,
+}
+
+/// The default routes of all tables except vipcast's own.
+pub(crate) async fn default_routes() -> Result<Vec<DefaultRoute>, Error> {
+    let mut all = Vec::new();
+    for version in IpVersion::ALL {
+        let mut filter = RouteMessage::default();
+        (filter.header.address_family, filter.header.kind) = (version.family(), RouteType::Unicast);
+        let select = move |route: RouteMessage| {
+            let RouteHeader { address_family, kind, protocol, .. } = route.header;
+            let is_wanted = address_family == version.family() && kind == RouteType::Unicast;
+            (is_wanted && u8::from(protocol) != PROTOCOL).then(|| next_hops(version, &route))
+        };
+        all.extend(dump::routes(filter, 0, select).await?.into_iter().flatten());
+    }
+    Ok(all)
+}
+
+pub(super) fn next_hops(version: IpVersion, route: &RouteMessage) -> Vec<DefaultRoute> {
+    let is_main = route.header.table == RouteHeader::RT_TABLE_MAIN && route.header.source_prefix_length == 0;
+    let (mut metric, mut hops) = (0, Vec::new());
+    for attribute in &route.attributes {
+        match attribute {
+            RouteAttribute::Priority(value) => metric = *value,
+            RouteAttribute::Oif(index) => hops.push((*index, gateway(&route.attributes))),
+            RouteAttribute::MultiPath(all) => {
+                hops.extend(all.iter().map(|hop| (hop.interface_index, gateway(&hop.attributes))));
+            }
+            _ => {}
+        }
+    }
+    hops.into_iter().map(|(index, gateway)| DefaultRoute { version, is_main, metric, index, gateway }).collect()
+}
+
+fn gateway(attributes: &[RouteAttribute]) -> Option<IpAddr> {
+    attributes.iter().find_map(|attribute| match attribute {
+        RouteAttribute::Gateway(RouteAddress::Inet(v4)) => Some(IpAddr::V4(*v4)),
+        RouteAttribute::Gateway(RouteAddress::Inet6(v6)) | RouteAttribute::Via(RouteVia::Inet6(v6)) => {
+            Some(IpAddr::V6(*v6))
+        }
+        _ => None,
+    })
+}

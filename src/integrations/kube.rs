@@ -1,0 +1,49 @@
+//! The Kubernetes client: credentials, API server discovery and failover, watches and Events.
+//!
+//! [`Endpoints::new`] returns the server list and the [`Keeper`] that maintains it. Each caller uses its own [`Route`],
+//! which bounds a call by a timeout and fails over to the next server. One call may send its request more than once: to
+//! further servers if the first is slow, and again to confirm a 401 or 403. Writes must therefore be
+//! idempotent or conditional; see [`Refusal::Doubled`]. Retrying a failed call is up to the caller.
+
+mod auth;
+mod backend_probe;
+mod client;
+mod connector;
+pub(crate) mod context;
+mod credentials;
+mod discovery;
+mod endpoints;
+pub(crate) mod events;
+mod fault;
+pub(crate) mod follow;
+mod health_check;
+mod https;
+pub(crate) mod inventory;
+pub(crate) mod keepalive;
+mod kubeconfig;
+pub(crate) mod local;
+#[cfg(test)]
+pub(crate) mod mock;
+pub(crate) mod nodes;
+pub(crate) mod partial;
+pub(crate) mod rights;
+mod route;
+mod staleness;
+mod startup;
+mod throttle;
+pub(crate) mod tls;
+mod url;
+mod validity;
+pub(crate) mod web;
+pub(crate) mod workstation;
+
+pub use backend_probe::Pulse;
+pub use client::Vips;
+pub use credentials::CredentialsError;
+pub use endpoints::{Endpoint, Endpoints, Keeper, Settings, endpoints_now};
+pub use fault::{CallError, Refusal};
+pub use follow::{Follow, QUIET, Scope, Seen, Select};
+pub use health_check::{Asker, Question, Trouble};
+pub use https::{Https, HttpsAnswer, HttpsError, HttpsRequest};
+pub use route::Route;
+pub use validity::{Validity, validity};

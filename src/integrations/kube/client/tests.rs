@@ -1,0 +1,216 @@
+use std::fs;
+use std::path::PathBuf;
+
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::TcpListener;
+
+use super::*;
+use crate::integrations::kube::fault::chain;
+use crate::integrations::kube::{CallError, Endpoint, credentials};
+
+/// A temporary directory.
+pub(in crate::integrations::kube) struct Dir(pub PathBuf);
+
+impl Dir {
+    pub fn new(name: &str) -> Self {
+        let path = std::env::temp_dir().join(format!("vipcast-kube-{name}-{}", std::process::id()));
+        fs::create_dir_all(&path).unwrap();
+        Self(path)
+    }
+
+    /// Writes the kubeconfig.
+    pub fn file(&self, text: &str) -> PathBuf {
+        let path = self.0.join("admin.conf");
+        fs::write(&path, text).unwrap();
+        path
+    }
+}
+
+impl Drop for Dir {
+    fn drop(&mut self) {
+        let _ = fs::remove_dir_all(&self.0);
+    }
+}
+
+/// An HTTP server that records request heads. After a CONNECT it also acts as the tunnel's destination.
+pub(in crate::integrations::kube) struct Server {
+    pub url: String,
+    requests: watch::Receiver<Vec<String>>,
+}
+
+impl Server {
+    /// `status` gets the number of earlier requests and the request head.
+    pub async fn start(status: fn(usize, &str) -> &'static str) -> Self {
+        let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
+        let (url, (log, requests)) = (format!("http://{}", listener.local_addr().unwrap()), watch::channel(Vec::new()));
+        tokio::spawn(async move {
+            while let Ok((stream, _)) = listener.accept().await {
+                let (mut stream, log, mut head) = (BufReader::new(stream), log.clone(), String::new());
+                tokio::spawn(async move {
+                    while stream.read_line(&mut head).await.is_ok_and(|length| length > 0) {
+                        if head.ends_with("\r\n\r\n") {
+                            let rest = if head.starts_with("CONNECT") { "\r\n" } else { "content-length: 2\r\n\r\nok" };
+                            let response = format!("HTTP/1.1 {}\r\n{rest}", status(log.borrow().len(), &head));
+                            log.send_modify(|log| log.push(std::mem::take(&mut head)));
+                            stream.write_all(response.as_bytes()).await.unwrap();
+                        }
+                    }
+                });
+            }
+        });
+        Self { url, requests }
+    }
+
+    pub fn requests(&self) -> Vec<String> {
+        self.requests.borrow().clone()
+    }
+
+    pub fn endpoint(&self) -> Endpoint {
+        Endpoint { name: self.url.clone(), client: anonymous(&self.url, Vec::new()), another: false }
+    }
+
+    fn headers(&self, name: &str) -> Vec<String> {
+        let heads = self.requests().concat();
+        let headers = heads.lines().filter_map(|line| line.split_once(": "));
+        headers.filter(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value.to_owned()).collect()
+    }
+}
+
+fn anonymous(url: &str, vips: Vec<IpAddr>) -> Client {
+    let options = ClientOptions::new(BaseUrl::server(url, "http").unwrap(), Trust::Insecure);
+    api_client(options, watch::channel(vips).1).unwrap()
+}
+
+fn kubeconfig(dir: &Dir, cluster: &str, user: &str) -> PathBuf {
+    dir.file(&format!("clusters: [{{cluster: {{server: {cluster}}}}}]\nusers: [{{user: {{{user}}}}}]"))
+}
+
+fn client(dir: &Dir, cluster: &str, user: &str) -> Client {
+    let options = credentials::load(&kubeconfig(dir, cluster, user)).unwrap().options;
+    api_client(options, watch::channel(Vec::new()).1).unwrap()
+}
+
+async fn get(client: &Client) -> Result<String, String> {
+    client.request_text(Request::get("/version").body(Vec::new()).unwrap()).await.map_err(|error| chain(&error))
+}
+
+#[tokio::test]
+async fn a_name_that_resolves_to_a_vip_is_not_called() {
+    let server = Server::start(|_, _| "200 OK").await;
+    let vips = ["127.0.0.1", "::1"].map(|text| text.parse().unwrap()).into();
+    let client = anonymous(&server.url.replace("127.0.0.1", "localhost"), vips);
+    assert!(get(&client).await.unwrap_err().contains("localhost resolves to the virtual IP"));
+}
+
+#[tokio::test]
+async fn requests_carry_the_path_prefix_user_agent_and_impersonation() {
+    let (dir, server) = (Dir::new("headers"), Server::start(|_, _| "200 OK").await);
+    let user = "as: vip, as-groups: [a, b], as-user-extra: {a/b: [c]}";
+    get(&client(&dir, &format!("{}/k8s/", server.url), user)).await.unwrap();
+    assert_eq!(server.requests()[0].lines().next(), Some("GET /k8s/version HTTP/1.1"));
+    let names = ["user-agent", "impersonate-user", "impersonate-group", "impersonate-extra-a%2fb"];
+    assert_eq!(names.map(|name| server.headers(name).join(",")), [AGENT, "vip", "a,b", "c"]);
+}
+
+fn revokes_the_old_token(count: usize, head: &str) -> &'static str {
+    if count == 0 || head.contains("Bearer new") { "200 OK" } else { "401 Unauthorized" }
+}
+
+#[tokio::test]
+async fn the_first_401_reloads_the_token_and_repeats_the_request() {
+    for user in ["tokenFile: token", "token: old"] {
+        let (dir, server) = (Dir::new("rotation"), Server::start(revokes_the_old_token).await);
+        fs::write(dir.0.join("token"), "old").unwrap();
+        let client = client(&dir, &server.url, user);
+        get(&client).await.unwrap();
+        // An unchanged token is not sent twice.
+        get(&client).await.unwrap_err();
+        fs::write(dir.0.join("token"), "new\n").unwrap();
+        kubeconfig(&dir, &server.url, &user.replace("old", "new"));
+        get(&client).await.unwrap();
+        get(&client).await.unwrap();
+        assert_eq!(
+            server.headers("authorization"),
+            ["old", "old", "old", "new", "new"].map(|token| format!("Bearer {token}"))
+        );
+    }
+}
+
+#[tokio::test]
+async fn the_token_of_another_cluster_is_not_sent() {
+    let (dir, server) = (Dir::new("moved"), Server::start(|_, _| "401 Unauthorized").await);
+    let client = client(&dir, &server.url, "token: old");
+    kubeconfig(&dir, &format!("{}/other", server.url), "token: new");
+    get(&client).await.unwrap_err();
+    assert_eq!(server.headers("authorization"), ["Bearer old"]);
+}
+
+#[tokio::test]
+async fn an_exec_plugin_runs_once_for_many_requests() {
+    let (dir, server) = (Dir::new("exec"), Server::start(|_, _| "200 OK").await);
+    let script = r#"echo run >> "$LOG"; echo "{\"status\": {\"token\": \"issued\"}}""#;
+    let log = dir.0.join("log");
+    let user = format!("exec: {{command: sh, args: [-c, '{script}'], env: [{{name: LOG, value: {log:?}}}]}}");
+    let client = client(&dir, &server.url, &user);
+    tokio::try_join!(get(&client), get(&client)).unwrap();
+    assert_eq!(server.headers("authorization"), ["Bearer issued"; 2]);
+    assert_eq!(fs::read_to_string(log).unwrap(), "run\n");
+}
+
+#[tokio::test]
+async fn proxy_url_opens_a_tunnel() {
+    let (dir, proxy) = (Dir::new("proxy"), Server::start(|_, _| "200 OK").await);
+    let cluster = format!("{}, proxy-url: '{}'", proxy.url, proxy.url.replace("//", "//u:p%40@"));
+    get(&client(&dir, &cluster, "")).await.unwrap();
+    assert!(proxy.requests()[0].starts_with(&proxy.url.replace("http://", "CONNECT ")));
+    assert_eq!(proxy.headers("proxy-authorization"), ["Basic dTpwQA=="]);
+}
+
+/// The result of one write, and the request lines that the server received.
+async fn write_to(status: fn(usize, &str) -> &'static str) -> (Result<String, CallError>, Vec<String>) {
+    let server = Server::start(status).await;
+    let request = Request::put("/lease").body(Vec::new()).unwrap();
+    let result = server.endpoint().client.request_text(request).await.map_err(CallError::from);
+    let lines = server.requests().iter().map(|head| head.split(" HTTP/").next().unwrap().to_owned()).collect();
+    (result, lines)
+}
+
+#[tokio::test]
+async fn a_rejection_by_a_starting_server_is_a_server_failure() {
+    let failed = |status| {
+        Err(CallError::Failed(format!("the API server is not ready and may be starting (it returned {status})")))
+    };
+    let requests = ["PUT /lease", "GET /readyz"].map(str::to_owned).to_vec();
+    assert_eq!(write_to(|_, _| "403 Forbidden").await, (failed("403 Forbidden"), requests.clone()));
+    assert_eq!(write_to(|_, _| "401 Unauthorized").await, (failed("401 Unauthorized"), requests));
+}
+
+#[tokio::test]
+async fn a_request_succeeds_if_the_startup_ends_just_after_the_rejection() {
+    let (result, requests) = write_to(|count, _| if count == 0 { "403 Forbidden" } else { "200 OK" }).await;
+    assert_eq!(result, Ok("ok".to_owned()));
+    assert_eq!(requests, ["PUT /lease", "GET /readyz", "PUT /lease"]);
+}
+
+#[tokio::test]
+async fn a_ready_server_is_believed_at_once() {
+    let (result, _) = write_to(|_, head| if head.contains(READYZ) { "200 OK" } else { "403 Forbidden" }).await;
+    assert!(matches!(result, Err(CallError::Denied(_))), "{result:?}");
+
+    // The credentials are rejected on every path.
+    let server = Server::start(|_, head| if head.contains("Bearer") { "401 Unauthorized" } else { "200 OK" }).await;
+    let dir = Dir::new("expired");
+    let request = Request::get("/lease").body(Vec::new()).unwrap();
+    let error = CallError::from(client(&dir, &server.url, "token: old").request_text(request).await.unwrap_err());
+    assert!(error.is_account_error(), "{error}");
+}
+
+#[tokio::test]
+async fn a_refused_connection_means_that_the_server_is_down() {
+    let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
+    let client = anonymous(&format!("http://{}", listener.local_addr().unwrap()), Vec::new());
+    drop(listener);
+    let request = Request::get("/version").body(Vec::new()).unwrap();
+    let error = CallError::from(client.request_text(request).await.unwrap_err());
+    assert!(error.is_server_down(), "{error}");
+}

@@ -1,0 +1,125 @@
+//! Opens TCP connections for the HTTP client, directly or through a proxy. A name never resolves to a VIP.
+
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use futures::{FutureExt as _, TryFutureExt as _};
+use http::Uri;
+use hyper_rustls::{HttpsConnector, MaybeHttpsStream};
+use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::client::legacy::connect::dns::Name;
+use hyper_util::client::legacy::connect::proxy::{SocksV5, Tunnel};
+use hyper_util::rt::TokioIo;
+use secrecy::ExposeSecret as _;
+use tokio::net::TcpStream;
+use tokio_rustls::rustls::ClientConfig;
+use tower::{BoxError, Service, ServiceExt as _};
+
+use super::auth;
+use super::client::Vips;
+use super::keepalive;
+use super::tls::{self, Trust};
+use super::url::BaseUrl;
+
+/// Shared among the addresses of a name, so that an unreachable one does not block the others.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Part of the error for a name that resolves only to VIPs.
+pub(super) const RESOLVES_TO_VIP: &str = "resolves to the virtual IP";
+
+#[derive(Clone)]
+pub(super) struct Connector {
+    vips: Vips,
+    proxy: Option<(BaseUrl, Arc<ClientConfig>)>,
+    has_keepalive: bool,
+}
+
+impl Connector {
+    /// As in client-go, an HTTPS proxy is verified with the cluster's CAs.
+    pub fn new(vips: Vips, proxy: Option<BaseUrl>, trust: &Trust) -> Result<Self, String> {
+        let proxy = proxy.map(|url| tls::client_config(trust, None).map(|tls| (url, Arc::new(tls))));
+        Ok(Self { vips, proxy: proxy.transpose()?, has_keepalive: false })
+    }
+
+    /// Enables TCP [`keepalive`] on all connections.
+    pub fn with_keepalive(self) -> Self {
+        Self { has_keepalive: true, ..self }
+    }
+}
+
+impl Service<Uri> for Connector {
+    type Response = MaybeHttpsStream<TokioIo<TcpStream>>;
+    type Error = BoxError;
+    type Future = BoxFuture<'static, Result<Self::Response, BoxError>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, server: Uri) -> Self::Future {
+        let vips = self.vips.clone();
+        let mut tcp = HttpConnector::new_with_resolver(tower::service_fn(move |name| resolve(name, vips.clone())));
+        tcp.enforce_http(false);
+        tcp.set_nodelay(true);
+        tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));
+        if self.has_keepalive {
+            tcp.set_keepalive(Some(keepalive::INTERVAL));
+            tcp.set_keepalive_interval(Some(keepalive::INTERVAL));
+            tcp.set_keepalive_retries(Some(keepalive::PROBES));
+        }
+        let Some((proxy, tls)) = &self.proxy else {
+            return tcp.oneshot(server).map_ok(MaybeHttpsStream::Http).err_into().boxed();
+        };
+        let login = proxy.login.as_ref().map(|(name, password)| (name, password.expose_secret()));
+        if proxy.scheme() == "socks5" {
+            let mut socks = SocksV5::new(proxy.uri(), tcp);
+            if let Some((name, password)) = login {
+                socks = socks.with_auth(name.clone(), password.to_owned());
+            }
+            return socks.oneshot(server).map_ok(MaybeHttpsStream::Http).err_into().boxed();
+        }
+        let mut tunnel = Tunnel::new(proxy.uri(), HttpsConnector::from((tcp, tls.clone())));
+        if let Some(Ok(header)) = login.map(|(name, password)| auth::basic(name, password)) {
+            tunnel = tunnel.with_auth(header);
+        }
+        tunnel.oneshot(server).err_into().boxed()
+    }
+}
+
+async fn resolve(name: Name, vips: Vips) -> io::Result<std::vec::IntoIter<SocketAddr>> {
+    let found = crate::protocols::dns::socket_addrs(name.as_str(), 0).await?;
+    without_vips(&vips.borrow(), name.as_str(), found).map(Vec::into_iter)
+}
+
+fn without_vips(vips: &[IpAddr], name: &str, found: Vec<SocketAddr>) -> io::Result<Vec<SocketAddr>> {
+    let (excluded, usable): (Vec<_>, Vec<_>) = found.into_iter().partition(|address| vips.contains(&address.ip()));
+    match excluded.first().filter(|_| usable.is_empty()).map(SocketAddr::ip) {
+        Some(vip) => Err(io::Error::other(format!(
+            "{name} {RESOLVES_TO_VIP} {vip}, which is reachable only while a leader serves it; use this node's address"
+        ))),
+        None => Ok(usable),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn addresses(texts: &[&str]) -> Vec<SocketAddr> {
+        texts.iter().map(|text| SocketAddr::new(text.parse().unwrap(), 0)).collect()
+    }
+
+    #[test]
+    fn vips_are_removed_from_resolved_addresses() {
+        let vips: Vec<IpAddr> = ["10.88.0.40", "fd88::40"].map(|text| text.parse().unwrap()).into();
+        let resolve = |found: &[&str]| without_vips(&vips, "cp", addresses(found)).map_err(|error| error.to_string());
+        assert_eq!(resolve(&["10.0.0.1", "10.88.0.40", "fd00::1"]), Ok(addresses(&["10.0.0.1", "fd00::1"])));
+        assert_eq!(resolve(&[]), Ok(Vec::new()));
+        let expected = "cp resolves to the virtual IP fd88::40, which is reachable only while a leader serves it; use \
+                        this node's address";
+        assert_eq!(resolve(&["fd88::40", "10.88.0.40"]), Err(expected.to_owned()));
+    }
+}

@@ -1,0 +1,43 @@
+//! The Kubernetes client and Event queue that the daemon's tasks share.
+
+use std::time::Duration;
+
+use tokio::sync::mpsc;
+
+use super::events::{self, Notice};
+use super::{Endpoints, Settings, Vips};
+use crate::base::tasks::Tasks;
+use crate::settings::Config;
+
+/// The timeout of API calls if there is no Kubernetes Lease.
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Shared handles for the Kubernetes API.
+#[derive(Clone, Debug)]
+pub(crate) struct Kubernetes {
+    /// The API servers.
+    pub(crate) api: Endpoints,
+    /// The queue of Events to write.
+    pub(crate) notices: mpsc::Sender<Notice>,
+}
+
+impl Kubernetes {
+    /// Starts API server discovery and the Event writer. Returns `None` if the configuration needs no Kubernetes API.
+    pub(crate) fn connect(tasks: &mut Tasks, config: &Config, vips: Vips) -> Option<Self> {
+        if !config.needs_kubernetes() {
+            return None;
+        }
+        let lease = config.lease_in_kubernetes();
+        let (api, keeper) = Endpoints::new(Settings {
+            kubeconfig: config.kubeconfig.clone(),
+            api_port: config.api_port,
+            vips,
+            call_limit: lease.map_or(DEFAULT_TIMEOUT, |lease| lease.renew_deadline),
+            leases_in: lease.map(|lease| lease.namespace.clone()),
+        });
+        tasks.spawn("API server discovery", keeper.run());
+        let (notices, writer) = events::writer(api.clone(), config.node_name.clone());
+        tasks.spawn("Kubernetes Event writer", writer);
+        Some(Self { api, notices })
+    }
+}

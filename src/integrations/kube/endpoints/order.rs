@@ -1,0 +1,93 @@
+//! The order in which API servers are tried. Performs no I/O.
+
+use std::net::{IpAddr, SocketAddr};
+
+use crate::integrations::kube::local::Resolved;
+
+/// Where an endpoint's address came from, which decides how to connect to it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Origin {
+    /// The local server, or an endpoint of the `kubernetes` Service.
+    Discovered,
+    /// The kubeconfig or `kubernetes_addr`.
+    Configured,
+    /// The kubeconfig's server through its `proxy-url`.
+    Proxied,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Target {
+    pub url: String,
+    pub origin: Origin,
+    /// Whether it is known to be another node's server.
+    pub another: bool,
+}
+
+/// Every known way to reach an API server.
+pub(super) struct Candidates {
+    pub local: SocketAddr,
+    /// Whether `local` has ever accepted a connection. On a worker it never does.
+    pub has_local: bool,
+    pub kubernetes_addr: Option<Resolved>,
+    pub kubeconfig: Resolved,
+    pub has_proxy: bool,
+    pub discovered: Vec<SocketAddr>,
+    pub vips: Vec<IpAddr>,
+}
+
+impl Candidates {
+    /// The servers in order of preference, without VIPs or duplicates. The local server's other addresses follow the
+    /// other nodes: if it hangs, calling it again would use up a leader's renew deadline.
+    pub fn ordered(&self, is_own: impl Fn(IpAddr) -> bool) -> Vec<Target> {
+        let scheme = self.kubeconfig.url.scheme();
+        let discovered = |address: SocketAddr, another| Target {
+            url: format!("{scheme}://{address}"),
+            origin: Origin::Discovered,
+            another,
+        };
+        let is_local = |address, port| port == self.local.port() && is_own(address);
+        let (mut preferred, mut last) = (Vec::new(), Vec::new());
+        let list = if self.has_local { &mut preferred } else { &mut last };
+        list.push(discovered(self.local, false));
+        for server in self.kubernetes_addr.iter().chain([&self.kubeconfig]).filter(|server| self.is_usable(server)) {
+            let is_alias = server.addresses.iter().all(|&address| is_local(address, server.url.port()));
+            let list = if is_alias && self.has_local { &mut last } else { &mut preferred };
+            list.push(Target { url: server.url.to_string(), origin: Origin::Configured, another: false });
+        }
+        let proxied = (self.has_proxy && !self.is_vip(&self.kubeconfig)).then(|| self.kubeconfig.url.to_string());
+        preferred.extend(proxied.map(|url| Target { url, origin: Origin::Proxied, another: false }));
+        for &address in self.discovered.iter().filter(|address| !self.vips.contains(&address.ip())) {
+            let list = if is_local(address.ip(), address.port()) { &mut last } else { &mut preferred };
+            list.push(discovered(address, !is_own(address.ip())));
+        }
+        let mut unique: Vec<Target> = Vec::new();
+        for target in preferred.into_iter().chain(last) {
+            match unique.iter_mut().find(|known| known.url == target.url && target.origin != Origin::Proxied) {
+                Some(known) => known.another |= target.another,
+                None => unique.push(target),
+            }
+        }
+        unique
+    }
+
+    fn is_vip(&self, server: &Resolved) -> bool {
+        server.addresses.iter().any(|address| self.vips.contains(address))
+    }
+
+    /// A name that does not resolve yet may be the VIP's, so it is left out until it does.
+    fn is_usable(&self, server: &Resolved) -> bool {
+        !server.addresses.is_empty() && !self.is_vip(server)
+    }
+
+    /// A warning if no server is reachable and the kubeconfig suggests that `--port` is wrong.
+    pub fn port_hint(&self) -> Option<String> {
+        let (url, port, local) = (&self.kubeconfig.url, self.kubeconfig.url.port(), self.local);
+        let has_other = self.kubernetes_addr.iter().chain([&self.kubeconfig]).any(|server| self.is_usable(server));
+        (port != local.port() && !(self.has_local || self.has_proxy || has_other)).then(|| {
+            format!(
+                "the kubeconfig's server is {url}, but vipcast connects to the local API server at {local}; if it \
+                 listens on port {port}, set --port {port} (port)"
+            )
+        })
+    }
+}

@@ -1,0 +1,234 @@
+//! Records Kubernetes Events through a rate-limited queue.
+//!
+//! An Event's name is a hash of its content, so the API server rejects duplicates from any node.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::fmt;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::{Event, EventSource, ObjectReference};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use k8s_openapi::jiff::Timestamp;
+use kube::api::{Api, ObjectMeta, PostParams};
+use tokio::sync::mpsc;
+
+use super::rights::{self, EVENT_CREATE, Right, Rule};
+use super::{CallError, Endpoints, Route};
+use crate::base::clock::{now, sleep_until};
+use crate::base::time::Instant;
+
+/// Minimum interval between two Events.
+const MIN_INTERVAL: Duration = Duration::from_millis(100);
+/// Capacity of the queue. Further Events are dropped.
+const QUEUE_DEPTH: usize = 500;
+/// Delay after a failed write.
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// Timeout of one API request.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a denied access review is cached.
+const DENIED_FOR: Duration = Duration::from_secs(60);
+/// The source component of the Events.
+const COMPONENT: &str = "vipcast";
+
+/// The object that an Event is about.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Subject {
+    kind: &'static str,
+    api_version: &'static str,
+    /// `None` for a cluster-scoped object.
+    namespace: Option<String>,
+    name: String,
+    uid: String,
+}
+
+impl Subject {
+    /// A Service.
+    #[must_use]
+    pub fn service(namespace: &str, name: &str, uid: &str) -> Self {
+        let namespace = Some(namespace.to_owned());
+        Self { kind: "Service", api_version: "v1", namespace, name: name.to_owned(), uid: uid.to_owned() }
+    }
+
+    /// A Lease.
+    #[must_use]
+    pub fn lease(namespace: &str, name: &str, uid: &str) -> Self {
+        Self { kind: "Lease", api_version: "coordination.k8s.io/v1", ..Self::service(namespace, name, uid) }
+    }
+
+    /// A Node. The kubelet takes its name for a UID in Events, and there `kubectl describe node` looks for them.
+    #[must_use]
+    pub fn node(name: &str) -> Self {
+        Self { kind: "Node", namespace: None, ..Self::service("", name, name) }
+    }
+
+    /// The namespace of Events about it.
+    fn place(&self) -> &str {
+        self.namespace.as_deref().unwrap_or("default")
+    }
+}
+
+/// An Event to record.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Notice {
+    /// The involved object.
+    pub about: Subject,
+    /// Whether the type is Warning rather than Normal.
+    pub is_warning: bool,
+    /// The machine-readable reason.
+    pub reason: &'static str,
+    /// The message.
+    pub text: String,
+    /// Distinguishes recurrences of an otherwise identical Event.
+    pub occasion: u64,
+}
+
+impl Notice {
+    /// An Event of type Warning.
+    #[must_use]
+    pub const fn warning(about: Subject, reason: &'static str, text: String) -> Self {
+        Self { about, is_warning: true, reason, text, occasion: 0 }
+    }
+
+    /// An Event of type Normal.
+    #[must_use]
+    pub fn normal(about: Subject, reason: &'static str, text: String) -> Self {
+        Self { is_warning: false, ..Self::warning(about, reason, text) }
+    }
+
+    /// A hash of the content.
+    #[must_use]
+    pub fn id(&self) -> u64 {
+        let mut hash = DefaultHasher::new();
+        self.hash(&mut hash);
+        hash.finish()
+    }
+
+    fn event(&self, node: &str) -> Event {
+        let Subject { kind, api_version, namespace, name, uid } = &self.about;
+        let at = Some(Time(Timestamp::now()));
+        Event {
+            metadata: ObjectMeta {
+                name: Some(format!("{name}.{:016x}", self.id())),
+                namespace: Some(self.about.place().to_owned()),
+                ..ObjectMeta::default()
+            },
+            involved_object: ObjectReference {
+                api_version: Some((*api_version).to_owned()),
+                kind: Some((*kind).to_owned()),
+                name: Some(name.clone()),
+                namespace: namespace.clone(),
+                uid: Some(uid.clone()),
+                ..ObjectReference::default()
+            },
+            type_: Some(if self.is_warning { "Warning" } else { "Normal" }.to_owned()),
+            reason: Some(self.reason.to_owned()),
+            message: Some(self.text.clone()),
+            source: Some(EventSource { component: Some(COMPONENT.to_owned()), host: Some(node.to_owned()) }),
+            first_timestamp: at.clone(),
+            last_timestamp: at,
+            count: Some(1),
+            ..Event::default()
+        }
+    }
+}
+
+impl fmt::Display for Notice {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Subject { kind, namespace, name, .. } = &self.about;
+        match namespace {
+            Some(namespace) => write!(f, "{kind} {namespace}/{name}: {}", self.text),
+            None => write!(f, "{kind} {name}: {}", self.text),
+        }
+    }
+}
+
+/// Returns the Event queue and the task that drains it. `node` is the local node name.
+pub fn writer(api: Endpoints, node: String) -> (mpsc::Sender<Notice>, impl Future<Output = ()> + Send) {
+    let (notices, waiting) = mpsc::channel(QUEUE_DEPTH);
+    (notices, write(api, node, waiting))
+}
+
+/// Writes the queued Events. A failed one moves to the back, so that a broken webhook in one namespace blocks no
+/// others.
+async fn write(api: Endpoints, node: String, mut waiting: mpsc::Receiver<Notice>) {
+    let (mut route, mut permissions) = (api.route("Events"), Permissions::default());
+    let (mut late, mut retry_at) = (VecDeque::new(), now());
+    loop {
+        let (namespace, event) = tokio::select! {
+            biased;
+            notice = waiting.recv(), if late.len() < QUEUE_DEPTH => match notice {
+                Some(notice) => (notice.about.place().to_owned(), notice.event(&node)),
+                None => return,
+            },
+            Some(event) = async { sleep_until(retry_at).await; late.pop_front() }, if !late.is_empty() => event,
+        };
+        match create(&mut route, &mut permissions, &namespace, &event).await {
+            Ok(()) => retry_at = now(),
+            Err(error) => {
+                tracing::debug!(reason = %error, event = "event_write_failed", "failed to create an Event; retrying");
+                late.push_back((namespace, event));
+                retry_at = now() + RETRY_INTERVAL;
+            }
+        }
+        sleep_until(now() + MIN_INTERVAL).await;
+    }
+}
+
+/// Creates an Event if the account is permitted to. Returns an error only if a retry may succeed.
+async fn create(
+    route: &mut Route,
+    permissions: &mut Permissions,
+    namespace: &str,
+    event: &Event,
+) -> Result<(), CallError> {
+    if !permissions.may_write(route, namespace).await? {
+        return Ok(());
+    }
+    let written = route.call(REQUEST_TIMEOUT, |client| {
+        let (api, event) = (Api::<Event>::namespaced(client, namespace), event.clone());
+        async move { api.create(&PostParams::default(), &event).await }
+    });
+    match written.await {
+        Err(error @ CallError::Failed(_)) => Err(error),
+        Err(CallError::Denied(_)) => {
+            permissions.0.remove(namespace);
+            Ok(())
+        }
+        // A rejection means that the Event exists or that the namespace is terminating.
+        Ok(_) | Err(CallError::Answer(_)) => Ok(()),
+    }
+}
+
+/// Cached access reviews by namespace. kube-vip's role cannot create Events, and each 403 would be logged as a failed
+/// call.
+#[derive(Default)]
+struct Permissions(BTreeMap<String, (bool, Instant)>);
+
+impl Permissions {
+    async fn may_write(&mut self, route: &mut Route, namespace: &str) -> Result<bool, CallError> {
+        match self.0.get(namespace) {
+            Some((true, _)) => return Ok(true),
+            Some((false, since)) if now() < *since + DENIED_FOR => return Ok(false),
+            Some(_) | None => {}
+        }
+        let question = EVENT_CREATE.question(Some(namespace));
+        let answer = route.call(REQUEST_TIMEOUT, |client| rights::review(client, question.clone()));
+        let may = match answer.await {
+            Ok(is_allowed) => is_allowed,
+            Err(error @ CallError::Failed(_)) => return Err(error),
+            Err(CallError::Answer(_) | CallError::Denied(_)) => false,
+        };
+        if !may && self.0.is_empty() {
+            let Right { group, resource, verb } = EVENT_CREATE;
+            let rule = Rule { group, resource, verbs: &[verb], namespace: Some(namespace), name: None };
+            tracing::info!(
+                namespace,
+                event = "events_denied",
+                "Events are not recorded because the account cannot create resource \"events\"; {rule}"
+            );
+        }
+        self.0.insert(namespace.to_owned(), (may, now()));
+        Ok(may)
+    }
+}

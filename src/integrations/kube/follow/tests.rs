@@ -1,0 +1,211 @@
+//! Tests against in-memory API servers.
+
+use std::sync::{Arc, Mutex};
+
+use k8s_openapi::api::coordination::v1::Lease;
+use serde_json::{Value, json};
+use tokio::sync::watch;
+
+use super::*;
+use crate::integrations::kube::mock::{Etcd, Mood};
+use crate::integrations::kube::{Endpoint, Endpoints};
+
+/// In place of the 90 s of Services.
+const QUIET: Duration = Duration::from_millis(50);
+const LIMIT: Duration = Duration::from_secs(3);
+
+/// What is listed next.
+async fn listed(follow: &mut Follow<Lease>) -> (String, Vec<Lease>) {
+    match follow.next(QUIET).await {
+        Seen::All { version, items } => (version, items),
+        other => panic!("{other:?}"),
+    }
+}
+
+#[tokio::test]
+async fn a_quiet_watch_shows_the_same_again_and_an_api_that_is_gone_shows_nothing() {
+    let etcd = Etcd::new();
+    etcd.put(json!({
+        "apiVersion": "coordination.k8s.io/v1", "kind": "Lease",
+        "metadata": { "name": "one", "namespace": "kube-system" },
+    }));
+    let (mood, server) = watch::channel(Mood::Serves);
+    let route = Endpoints::fixed(vec![etcd.serve(server).await]).route("test");
+    let scope = Scope { namespace: "kube-system".to_owned(), select: Select::All };
+    let mut follow = Follow::<Lease>::new(route, scope, LIMIT);
+    let all = listed(&mut follow).await;
+    assert_eq!(all.1.len(), 1);
+    assert_eq!(listed(&mut follow).await, all);
+    mood.send_replace(Mood::Unavailable);
+    let asked = etcd.requests().len() + 3;
+    let refused = async {
+        while etcd.requests().len() < asked {
+            tokio::time::sleep(QUIET).await;
+        }
+    };
+    tokio::select! {
+        seen = follow.next(QUIET) => panic!("{seen:?}"),
+        () = refused => {}
+    }
+    mood.send_replace(Mood::Serves);
+    assert_eq!(listed(&mut follow).await, all);
+}
+
+type Requests = Arc<Mutex<Vec<String>>>;
+
+/// A watch on a server that replies as `respond` says for the request number and URI. Lists take `delay`.
+fn scripted(delay: Duration, respond: fn(usize, &str) -> (u16, Value)) -> (Follow<Lease>, Requests) {
+    let requests = Requests::default();
+    let log = requests.clone();
+    let service = tower::service_fn(move |request: http::Request<kube::client::Body>| {
+        let (uri, mut log) = (request.uri().to_string(), log.lock().unwrap());
+        let (code, body) = respond(log.len(), &uri);
+        log.push(uri.rsplit(['/', '?']).next().unwrap().trim_start_matches('&').to_owned());
+        async move {
+            if uri.contains("limit=") {
+                tokio::time::sleep(delay).await;
+            }
+            http::Response::builder().status(code).body(kube::client::Body::from(format!("{body}\n").into_bytes()))
+        }
+    });
+    let endpoint = Endpoint { name: "scripted".to_owned(), client: Client::new(service, "default"), another: false };
+    let scope = Scope { namespace: String::new(), select: Select::All };
+    (Follow::new(Endpoints::fixed(vec![endpoint]).route("test"), scope, LIMIT), requests)
+}
+
+fn page(name: &str, next: &str) -> (u16, Value) {
+    (200, json!({"metadata": {"resourceVersion": "7", "continue": next}, "items": [{"metadata": {"name": name}}]}))
+}
+
+fn failure(code: u16) -> (u16, Value) {
+    (code, json!({"kind": "Status", "status": "Failure", "code": code}))
+}
+
+#[tokio::test]
+async fn a_list_is_paged_and_restarts_when_its_token_expires() {
+    let (mut follow, requests) = scripted(Duration::ZERO, |number, _| match number {
+        0 => page("stale", "old"),
+        1 => failure(410),
+        2 => page("a", "new"),
+        _ => page("b", ""),
+    });
+    let names: Vec<_> = listed(&mut follow).await.1.into_iter().filter_map(|lease| lease.metadata.name).collect();
+    assert_eq!(names, ["a", "b"]);
+    assert_eq!(
+        *requests.lock().unwrap(),
+        ["limit=500", "limit=500&continue=old", "limit=500", "limit=500&continue=new"]
+    );
+}
+
+#[tokio::test]
+async fn a_list_slower_than_the_timeout_succeeds_on_the_first_attempt() {
+    let (follow, _) = scripted(LIMIT * 5 / 2, |_, _| page("a", ""));
+    let update = follow.into_updates(None).next().await.unwrap();
+    assert_eq!(update.unwrap().only().unwrap().metadata.name.as_deref(), Some("a"));
+}
+
+#[tokio::test]
+async fn only_a_ready_server_is_believed_when_it_denies_a_list() {
+    let outcome = async |respond: fn(usize, &str) -> (u16, Value)| {
+        let result = scripted(Duration::ZERO, respond).0.try_next(QUIET).await;
+        result.map(drop).map_err(|error| matches!(error, ListError::Denied(_)))
+    };
+    assert_eq!(outcome(|_, uri| failure(if uri == "/readyz" { 200 } else { 403 })).await, Err(true));
+    assert_eq!(outcome(|_, uri| failure(if uri == "/readyz" { 200 } else { 404 })).await, Err(true));
+    assert_eq!(outcome(|_, uri| failure(if uri == "/readyz" { 500 } else { 404 })).await, Err(false));
+}
+
+#[tokio::test]
+async fn retry_after_in_a_watch_error_is_honoured_even_if_the_wait_is_cancelled() {
+    let (mut follow, requests) = scripted(Duration::ZERO, |_, uri| match uri.contains("watch=true") {
+        true => (200, json!({"type": "ERROR", "object": {"code": 429, "details": {"retryAfterSeconds": 60}}})),
+        false => page("a", ""),
+    });
+    listed(&mut follow).await;
+    for _ in 0..2 {
+        assert!(tokio::time::timeout(STABLE_AFTER, follow.next(LIMIT)).await.is_err());
+    }
+    assert_eq!(requests.lock().unwrap().len(), 2);
+}
+
+#[test]
+fn backoff_is_jittered_and_doubles_up_to_the_maximum() {
+    for (failures, full) in [(1, 250), (3, 250), (4, 500), (7, 4000), (8, 5000), (u32::MAX, 5000)] {
+        let delays: Vec<_> = (0..100).map(|_| backoff(failures, Duration::from_secs(5)).as_millis()).collect();
+        assert!(delays.iter().all(|delay| (full / 2..=full).contains(delay)), "{failures}: {delays:?}");
+        assert_ne!(delays.iter().min(), delays.iter().max());
+    }
+}
+
+fn list_at(version: u64) -> (u16, Value) {
+    (200, json!({"metadata": {"resourceVersion": version.to_string()}, "items": []}))
+}
+
+/// Each request as `list`, `cache` or `watch`.
+fn kinds(requests: &Requests) -> Vec<&'static str> {
+    let kind = |query: &String| match query {
+        _ if query.contains("watch=true") => "watch",
+        _ if query.contains("resourceVersion=0") => "cache",
+        _ => "list",
+    };
+    requests.lock().unwrap().iter().map(kind).collect()
+}
+
+fn event_at(version: u64) -> (u16, Value) {
+    let object = json!({"metadata": {"name": "a", "resourceVersion": version.to_string()}});
+    (200, json!({"type": "ADDED", "object": object}))
+}
+
+#[tokio::test]
+async fn after_a_restore_lists_replace_the_watch_until_etcd_has_caught_up_with_the_cache() {
+    let (mut follow, requests) = scripted(Duration::ZERO, |number, _| match number {
+        0 => list_at(50),
+        // Restored. The next watch would replay an event that the restore undid.
+        2 => list_at(10),
+        1 | 3 => event_at(60),
+        4 | 6 => list_at(60),
+        5 => list_at(11),
+        7 => list_at(61),
+        _ => event_at(62),
+    });
+    let mut versions = Vec::new();
+    for _ in 0..6 {
+        versions.push(match follow.next(LIMIT).await {
+            Seen::All { version, .. } => format!("list {version}"),
+            event => format!("event {}", event.only().unwrap().metadata.resource_version.unwrap()),
+        });
+    }
+    assert_eq!(versions, ["list 50", "event 60", "list 10", "list 11", "list 61", "event 62"]);
+    assert_eq!(kinds(&requests), ["list", "watch", "list", "watch", "cache", "list", "cache", "list", "watch"]);
+}
+
+/// Whether a watch moves after its server stops answering requests, while another request is under way.
+async fn moves_with_another_request(other_server: Mood) -> bool {
+    let first = Etcd::new();
+    let second = Etcd::new();
+    let (mood, moods) = watch::channel(Mood::Serves);
+    let servers = vec![first.serve(moods).await, second.serve(watch::channel(other_server).1).await];
+    let endpoints = Endpoints::fixed(servers);
+    let scope = Scope { namespace: "kube-system".to_owned(), select: Select::All };
+    let mut updates = Follow::<Lease>::new(endpoints.route("watch"), scope, LIMIT).into_updates(None);
+    updates.next().await.unwrap().unwrap();
+    let next = tokio::spawn(async move { updates.next().await });
+    while !first.requests().iter().any(|request| request.contains("watch=true")) {
+        tokio::task::yield_now().await;
+    }
+
+    mood.send_replace(Mood::Hangs);
+    let get = |client: Client| async move { Api::<Lease>::namespaced(client, "kube-system").get("a").await };
+    endpoints.route("other").call(LIMIT / 3, get).await.unwrap_err();
+    tokio::time::timeout(LIMIT * 2, next).await.is_ok()
+}
+
+#[tokio::test]
+async fn a_watch_leaves_a_frozen_server_for_a_ready_one() {
+    assert!(moves_with_another_request(Mood::Serves).await);
+}
+
+#[tokio::test]
+async fn a_watch_stays_if_no_other_server_is_ready() {
+    assert!(!moves_with_another_request(Mood::Hangs).await);
+}

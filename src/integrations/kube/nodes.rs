@@ -1,0 +1,308 @@
+//! The one Node watch, shared by Services, `--drainOnCordon`, node annotations and node selectors.
+//!
+//! The watch starts with its first subscriber and covers only the local Node, unless a subscriber needs the addresses of
+//! all nodes or the local Node has to be found by its hostname label.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::NodeAddress;
+use kube::ResourceExt as _;
+use kube::api::ObjectMeta;
+use serde::Deserialize;
+use tokio::sync::watch;
+
+use super::Endpoints;
+use super::follow::{Fallback, Follow, ListError, Seen, Select, Source};
+use super::inventory::{Inventory, NodeInfo};
+use super::partial::{metadata, resource};
+use crate::base::publish;
+
+/// Time after which an unresponsive API server is given up.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// The label that the kubelet sets to the hostname.
+const HOSTNAME: &str = "kubernetes.io/hostname";
+/// The impact of a denied list of all Nodes.
+pub(crate) const WITHOUT_ADDRESSES: &str = "Service addresses are not checked against the addresses of other nodes";
+
+/// The IP addresses of all nodes by name, InternalIPs first. `None` until the first list; empty if the account cannot list Nodes.
+pub(crate) type NodeAddresses = Option<BTreeMap<String, Vec<IpAddr>>>;
+
+/// The fields of a Node that vipcast reads.
+#[derive(Clone, Debug, Deserialize)]
+struct Node {
+    #[serde(deserialize_with = "metadata")]
+    metadata: ObjectMeta,
+    spec: Option<Spec>,
+    status: Option<Status>,
+}
+
+#[derive(Clone, Debug, Deserialize)]
+struct Spec {
+    unschedulable: Option<bool>,
+    #[serde(rename = "podCIDRs")]
+    pod_networks: Option<Vec<String>>,
+}
+
+#[derive(Clone, Debug, Deserialize)]
+struct Status {
+    addresses: Option<Vec<NodeAddress>>,
+    conditions: Option<Vec<Condition>>,
+}
+
+#[derive(Clone, Debug, Deserialize)]
+struct Condition {
+    #[serde(rename = "type")]
+    kind: String,
+    status: String,
+}
+
+resource!(Node, ClusterResourceScope, "Node", "", "nodes");
+
+impl Node {
+    /// Its IP addresses, without the hostnames in the same list. InternalIPs come first, because other nodes may
+    /// have no route to an ExternalIP.
+    fn addresses(&self) -> Vec<IpAddr> {
+        let all = self.status.iter().flat_map(|status| status.addresses.iter().flatten());
+        let (internal, others): (Vec<_>, Vec<_>) = all.partition(|entry| entry.type_ == "InternalIP");
+        internal.into_iter().chain(others).filter_map(|entry| entry.address.parse().ok()).collect()
+    }
+
+    fn info(&self) -> NodeInfo {
+        let mut conditions = self.status.iter().flat_map(|status| status.conditions.iter().flatten());
+        let is_ready = conditions.all(|condition| match condition.kind.as_str() {
+            "Ready" => condition.status == "True",
+            "NetworkUnavailable" => condition.status != "True",
+            _ => true,
+        });
+        let pod_networks = self.spec.iter().flat_map(|spec| spec.pod_networks.iter().flatten());
+        let pod_networks = pod_networks.filter_map(|text| text.parse().ok()).collect();
+        NodeInfo { uid: self.uid().unwrap_or_default(), labels: self.labels().clone(), is_ready, pod_networks }
+    }
+}
+
+/// The Node that vipcast runs on.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct LocalNode {
+    pub(crate) name: String,
+    pub(crate) labels: BTreeMap<String, String>,
+    pub(crate) annotations: BTreeMap<String, String>,
+    pub(crate) is_cordoned: bool,
+}
+
+/// The result of looking for the local Node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Lookup {
+    /// No API server has replied yet, for this reason.
+    Pending(String),
+    /// The last known state, which is kept during an API outage.
+    Found(LocalNode),
+    /// The Node is missing, ambiguous or forbidden; the text includes the remedy.
+    Failed(String),
+}
+
+/// What the subscribers need.
+#[derive(Clone, Debug, Default)]
+struct Demand {
+    api: Option<Endpoints>,
+    local: bool,
+    addresses: bool,
+}
+
+/// A handle for subscribing to the watch.
+#[derive(Clone, Debug)]
+pub(crate) struct NodeWatch {
+    demand: watch::Sender<Demand>,
+    local: watch::Receiver<Lookup>,
+    addresses: watch::Receiver<NodeAddresses>,
+    inventory: watch::Receiver<Option<Arc<Inventory>>>,
+}
+
+impl NodeWatch {
+    /// Returns the handle and the task that runs the watch. `name` is the configured name of the local node.
+    pub(crate) fn new(name: String) -> (Self, impl Future<Output = ()> + Send) {
+        let (demand, demand_rx) = watch::channel(Demand::default());
+        let cache = Cache::new(name);
+        let (local, addresses) = (cache.local.subscribe(), cache.addresses.subscribe());
+        (Self { demand, local, addresses, inventory: cache.inventory.subscribe() }, cache.run(demand_rx))
+    }
+
+    /// Subscribes to the local Node.
+    pub(crate) fn local(&self, api: &Endpoints) -> watch::Receiver<Lookup> {
+        self.require(api, |demand| &mut demand.local);
+        self.local.clone()
+    }
+
+    /// Subscribes to the addresses of all nodes.
+    pub(crate) fn addresses(&self, api: &Endpoints) -> watch::Receiver<NodeAddresses> {
+        self.require(api, |demand| &mut demand.addresses);
+        self.addresses.clone()
+    }
+
+    /// Subscribes to the labels and conditions of all nodes. They are `None` until the first list.
+    pub(crate) fn inventory(&self, api: &Endpoints) -> watch::Receiver<Option<Arc<Inventory>>> {
+        self.require(api, |demand| &mut demand.addresses);
+        self.inventory.clone()
+    }
+
+    fn require(&self, api: &Endpoints, flag: fn(&mut Demand) -> &mut bool) {
+        self.demand.send_if_modified(|demand| {
+            demand.api = Some(api.clone());
+            !std::mem::replace(flag(demand), true)
+        });
+    }
+}
+
+/// The state that the watch maintains.
+struct Cache {
+    /// The configured node name.
+    name: String,
+    /// The name of the Node that was last identified as the local one.
+    resolved: String,
+    /// The Nodes that match by name or by hostname label.
+    candidates: BTreeMap<String, LocalNode>,
+    local: watch::Sender<Lookup>,
+    addresses: watch::Sender<NodeAddresses>,
+    inventory: watch::Sender<Option<Arc<Inventory>>>,
+}
+
+impl Cache {
+    fn new(name: String) -> Self {
+        let local = watch::Sender::new(Lookup::Pending(format!("Node {name} has not been read yet")));
+        let (addresses, inventory) = (watch::Sender::new(None), watch::Sender::new(None));
+        Self { resolved: name.clone(), name, candidates: BTreeMap::new(), local, addresses, inventory }
+    }
+
+    async fn run(mut self, mut demand: watch::Receiver<Demand>) {
+        let mut is_searching = false;
+        loop {
+            let current = demand.borrow_and_update().clone();
+            tokio::select! {
+                () = self.watch(&current, is_searching) => is_searching = !is_searching,
+                Ok(()) = demand.changed() => {}
+            }
+        }
+    }
+
+    /// Runs the watch, and returns when the search for the local Node among all Nodes has to start or stop.
+    async fn watch(&mut self, demand: &Demand, is_searching: bool) {
+        let Some(api) = &demand.api else { return std::future::pending().await };
+        let open = |select, impact| {
+            Follow::<Node>::of_cluster(api.route("nodes"), select, REQUEST_TIMEOUT).into_updates(impact)
+        };
+        let (named, covers_all) = (Select::Named(self.resolved.clone()), demand.addresses || is_searching);
+        let select = if covers_all { Select::All } else { named.clone() };
+        let preferred = open(select, demand.addresses.then_some(WITHOUT_ADDRESSES));
+        // An account may be restricted to its own Node, as a kubelet is.
+        let mut updates = Fallback::new(preferred, || (covers_all && demand.local).then(|| open(named.clone(), None)));
+        loop {
+            let (source, update) = updates.next().await;
+            let is_of_all = covers_all && source == Source::Preferred;
+            match update {
+                Ok(seen) => {
+                    if is_of_all && demand.addresses {
+                        // Reconciliation waits for the addresses, and needs the inventory by then.
+                        self.update_inventory(&seen);
+                        self.update_addresses(&seen);
+                    }
+                    let lookup = self.identify(seen);
+                    let is_found = matches!(lookup, Lookup::Found(_));
+                    if is_found || covers_all {
+                        publish::set(&self.local, lookup);
+                    }
+                    if !demand.addresses && is_found == is_searching {
+                        return;
+                    }
+                }
+                Err(ListError::Denied(_)) if is_of_all => {
+                    publish::change(&self.addresses, |known| *known = Some(known.take().unwrap_or_default()));
+                    publish::change(&self.inventory, |known| *known = Some(known.take().unwrap_or_default()));
+                }
+                Err(error) => self.report(&error),
+            }
+        }
+    }
+
+    fn report(&self, error: &ListError) {
+        let reason = format!("failed to read the Node object {}: {error}", self.resolved);
+        let is_pending = matches!(*self.local.borrow(), Lookup::Pending(_));
+        match error {
+            ListError::Denied(_) => publish::set(&self.local, Lookup::Failed(reason)),
+            ListError::Transient(_) if is_pending => publish::set(&self.local, Lookup::Pending(reason)),
+            ListError::Transient(_) => {}
+        }
+    }
+
+    fn update_addresses(&self, seen: &Seen<Node>) {
+        self.addresses.send_if_modified(|known| match seen {
+            Seen::All { items, .. } => {
+                known.replace(items.iter().map(|node| (node.name_any(), node.addresses())).collect()) != *known
+            }
+            Seen::New(node) | Seen::Changed(node) => {
+                known.get_or_insert_default().insert(node.name_any(), node.addresses()) != Some(node.addresses())
+            }
+            Seen::Gone(node) => known.get_or_insert_default().remove(&node.name_any()).is_some(),
+        });
+    }
+
+    fn update_inventory(&self, seen: &Seen<Node>) {
+        let entry = |node: &Node| (node.name_any().to_lowercase(), node.info());
+        self.inventory.send_if_modified(|known| match seen {
+            Seen::All { items, .. } => known.replace(Arc::new(items.iter().map(entry).collect())) != *known,
+            Seen::New(node) | Seen::Changed(node) => {
+                let ((name, info), known) = (entry(node), known.get_or_insert_default());
+                known.get(&name) != Some(&info) && Arc::make_mut(known).insert(name, info.clone()) != Some(info)
+            }
+            Seen::Gone(node) => Arc::make_mut(known.get_or_insert_default()).remove(&entry(node).0).is_some(),
+        });
+    }
+
+    /// Applies an update and picks the local Node. Once identified, a Node stays the local one until it is deleted.
+    fn identify(&mut self, seen: Seen<Node>) -> Lookup {
+        match seen {
+            Seen::All { items, .. } => {
+                self.candidates.clear();
+                items.into_iter().for_each(|node| self.consider(node));
+            }
+            Seen::New(node) | Seen::Changed(node) => self.consider(node),
+            Seen::Gone(node) => drop(self.candidates.remove(&node.name_any())),
+        }
+        let Self { name, resolved, candidates, .. } = self;
+        let only = candidates.values().next().filter(|_| candidates.len() == 1);
+        let Some(node) = candidates.get(resolved).or_else(|| candidates.get(name)).or(only) else {
+            let problem = match candidates.keys().map(String::as_str).collect::<Vec<_>>().as_slice() {
+                [] => format!("no Node is named {name} or has the label {HOSTNAME}={name}"),
+                several => format!("several Nodes have the label {HOSTNAME}={name}: {}", several.join(", ")),
+            };
+            return Lookup::Failed(format!("{problem}; set --nodeName (vip_nodename) to the name of this Node"));
+        };
+        if node.name != *resolved && node.name != *name {
+            tracing::info!(
+                node = node.name,
+                host = name.as_str(),
+                event = "node_found_by_hostname",
+                "found this node by its hostname label"
+            );
+        }
+        resolved.clone_from(&node.name);
+        Lookup::Found(node.clone())
+    }
+
+    fn consider(&mut self, node: Node) {
+        let name = node.name_any();
+        let labels = node.metadata.labels.unwrap_or_default();
+        let has_label = labels.get(HOSTNAME).is_some_and(|label| label.eq_ignore_ascii_case(&self.name));
+        if has_label || name == self.name || name == self.resolved {
+            let annotations = node.metadata.annotations.unwrap_or_default();
+            let is_cordoned = node.spec.and_then(|spec| spec.unschedulable).unwrap_or_default();
+            self.candidates.insert(name.clone(), LocalNode { name, labels, annotations, is_cordoned });
+        } else {
+            self.candidates.remove(&name);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,146 @@
+//! Tells a real 401 or 403 from that of an API server that has just started.
+//!
+//! kube-apiserver accepts connections before it has loaded the RBAC rules and service accounts, and rejects valid
+//! requests until then. Such a rejection is part of the outage, so the client reports it as a server failure.
+
+use std::time::Duration;
+
+use http::StatusCode;
+use kube::core::Status;
+
+use crate::base::time::Instant;
+
+/// The path that shows whether a server has started.
+pub(super) const READYZ: &str = "/readyz";
+/// The `reason` of the Status that replaces a rejection by a starting server.
+pub(super) const NOT_READY_REASON: &str = "ServerNotReady";
+/// The start of its message.
+pub(super) const NOT_READY: &str = "the API server is not ready";
+
+/// Rejections count after this long even if `/readyz` is rejected too, because the account may have no access to it.
+const GRACE: Duration = Duration::from_secs(15);
+/// The same for a server that was down and has accepted no request since. An overloaded host starts slowly.
+pub(super) const RESTART_GRACE: Duration = Duration::from_secs(120);
+/// A longer pause ends a run of rejections. It exceeds the retry interval of a denied watch.
+const MAX_PAUSE: Duration = Duration::from_secs(30);
+/// The prefixes of the `/readyz` checks that fail until the server has loaded its caches.
+const STARTUP_CHECKS: [&str; 2] = ["informer-sync", "poststarthook/"];
+
+/// What a response to `/readyz` shows about a server's startup.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Phase {
+    Starting,
+    /// The server may still be unready for another reason, such as etcd.
+    Started,
+    /// `/readyz` was rejected, as it is early in the startup.
+    Unknown,
+}
+
+impl Phase {
+    pub(super) fn from_readyz(status: StatusCode, body: &str) -> Self {
+        if status.is_success() {
+            return Self::Started;
+        }
+        let failed: Vec<&str> = body.lines().filter_map(|line| line.strip_prefix("[-]")).collect();
+        if failed.is_empty() {
+            return Self::Unknown;
+        }
+        let is_startup_check = |check: &&str| STARTUP_CHECKS.iter().any(|prefix| check.starts_with(prefix));
+        if failed.iter().any(is_startup_check) { Self::Starting } else { Self::Started }
+    }
+}
+
+/// One server's current run of rejections in [`Phase::Unknown`].
+#[derive(Debug, Default)]
+pub(super) struct Rejections {
+    run: Option<Run>,
+    /// Whether a connection has failed since the last accepted request.
+    was_down: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Run {
+    first: Instant,
+    last: Instant,
+}
+
+impl Rejections {
+    /// Records a rejection by a server in this phase, and returns whether the server's decisions can be trusted.
+    pub(super) fn record(&mut self, now: Instant, phase: Phase) -> bool {
+        let previous = self.run.take().filter(|run| now <= run.last + MAX_PAUSE);
+        match phase {
+            Phase::Started => true,
+            Phase::Starting => false,
+            Phase::Unknown => {
+                let first = previous.map_or(now, |run| run.first);
+                self.run = Some(Run { first, last: now });
+                let grace = if self.was_down { RESTART_GRACE } else { GRACE };
+                now >= first + grace
+            }
+        }
+    }
+
+    /// Ends the run, because the server may be restarting.
+    pub(super) const fn record_connection_failure(&mut self) {
+        self.run = None;
+        self.was_down = true;
+    }
+
+    pub(super) const fn record_success(&mut self) {
+        self.was_down = false;
+    }
+}
+
+/// The error that replaces a starting server's response. `symptom` describes that response.
+pub(super) fn not_ready(symptom: &str) -> kube::Error {
+    let message = format!("{NOT_READY} and may be starting ({symptom})");
+    let status = Status::failure(&message, NOT_READY_REASON).with_code(StatusCode::SERVICE_UNAVAILABLE.as_u16());
+    kube::Error::Api(status.boxed())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_startup_checks_mark_a_server_as_starting() {
+        for (code, body, expected) in [
+            (200, "ok", Phase::Started),
+            (500, "[+]informer-sync ok\n[-]etcd failed: reason withheld\nreadyz check failed", Phase::Started),
+            (500, "[+]etcd ok\n[-]informer-sync failed: reason withheld", Phase::Starting),
+            (500, "[-]etcd failed\n[-]poststarthook/rbac/bootstrap-roles failed: reason withheld", Phase::Starting),
+            (403, r#"{"kind":"Status"}"#, Phase::Unknown),
+            (502, "Bad Gateway", Phase::Unknown),
+        ] {
+            assert_eq!(Phase::from_readyz(StatusCode::from_u16(code).unwrap(), body), expected, "{body}");
+        }
+    }
+
+    #[test]
+    fn without_readyz_only_an_unbroken_run_of_rejections_counts() {
+        let at = |seconds| Instant::from_boot(Duration::from_secs(seconds));
+        let mut rejections = Rejections::default();
+        for (seconds, phase, expected) in [
+            (0, Phase::Unknown, false),
+            (14, Phase::Unknown, false),
+            (15, Phase::Unknown, true),
+            (31, Phase::Unknown, true),
+            // The server may have restarted during the pause.
+            (62, Phase::Unknown, false),
+            (80, Phase::Starting, false),
+            (81, Phase::Unknown, false),
+            (82, Phase::Started, true),
+            (100, Phase::Unknown, false),
+        ] {
+            assert_eq!(rejections.record(at(seconds), phase), expected, "at {seconds} s");
+        }
+
+        rejections.record_connection_failure();
+        let trusted = [120, 150, 180, 210, 239, 240].map(|seconds| rejections.record(at(seconds), Phase::Unknown));
+        assert_eq!(trusted, [false, false, false, false, false, true]);
+
+        rejections.record_connection_failure();
+        rejections.record_success();
+        assert_eq!([250, 265].map(|seconds| rejections.record(at(seconds), Phase::Unknown)), [false, true]);
+    }
+}

@@ -1,0 +1,250 @@
+//! Parses BGP settings from kube-vip's Node annotations. Performs no I/O.
+//!
+//! `PREFIX/FIELD` is an alias of `PREFIX/bgp-peers-0-FIELD`. Other indexes inherit unset fields from index 0.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use base64::Engine as _;
+use base64::alphabet::STANDARD;
+use base64::engine::{GeneralPurpose, GeneralPurposeConfig};
+use secrecy::SecretString;
+
+use crate::settings::{FilePassword, Provided, ProvidedPeer, asn, before_colon, listed};
+
+/// Maximum number of peers, which bounds the work done on each Node update.
+const MAX_PEERS: usize = 256;
+
+/// Base64 as lenient as Go's decoder.
+const BASE64: GeneralPurpose =
+    GeneralPurpose::new(&STANDARD, GeneralPurposeConfig::new().with_decode_allow_trailing_bits(true));
+
+/// The last parts of the keys.
+const NODE_ASN: &str = "node-asn";
+const SRC_IP: &str = "src-ip";
+const PEER_ASN: &str = "peer-asn";
+const PEER_IP: &str = "peer-ip";
+const BGP_PASS: &str = "bgp-pass";
+const MULTI_HOP: &str = "peer-multi-hop";
+const FIELDS: [&str; 6] = [NODE_ASN, SRC_IP, PEER_ASN, PEER_IP, BGP_PASS, MULTI_HOP];
+
+/// Parses the annotations of `node` whose keys start with `prefix` and a slash.
+///
+/// # Errors
+/// One message for each missing or invalid annotation. Messages contain no passwords.
+pub fn read(prefix: &str, node: &str, annotations: &BTreeMap<String, String>) -> Result<Provided, Vec<String>> {
+    let given = gather(prefix, annotations);
+    let count = count(&given);
+    if count > MAX_PEERS {
+        return Err(vec![format!("{prefix}/… lists {count} peers; the maximum is {MAX_PEERS}")]);
+    }
+    let mut reader = Reader { prefix, given, errors: Vec::new() };
+    let local_as = reader.local_as();
+    let source = reader.source(0);
+    if source.is_none() && reader.scalar(0, SRC_IP).is_none() {
+        reader.missing(SRC_IP, "0");
+    }
+    let peers = reader.peers(source);
+    match (local_as, source, reader.errors) {
+        (Some(local_as), Some(source), errors) if errors.is_empty() => Ok(Provided {
+            source: format!("the annotations {prefix}/… of node {node}"),
+            local_as: Some(local_as),
+            // As in kube-vip. An IPv6 source address provides no router ID.
+            router_id: if let IpAddr::V4(v4) = source { Some(v4) } else { None },
+            source_ip: Some(source),
+            peers,
+        }),
+        (_, _, errors) => Err(errors),
+    }
+}
+
+/// The annotations of one field at one index, key and value; none of them is empty.
+type Given<'a> = BTreeMap<(u32, &'static str), Vec<(&'a str, &'a str)>>;
+
+fn gather<'a>(prefix: &str, annotations: &'a BTreeMap<String, String>) -> Given<'a> {
+    let mut given = Given::new();
+    for (key, value) in annotations {
+        let name = key.strip_prefix(prefix).and_then(|rest| rest.strip_prefix('/'));
+        let Some(place) = name.and_then(place) else { continue };
+        let value = value.trim();
+        if !value.is_empty() {
+            given.entry(place).or_default().push((key.as_str(), value));
+        }
+    }
+    given
+}
+
+/// The number of listed peers, including duplicates, or the number of indexes if that is larger.
+fn count(given: &Given<'_>) -> usize {
+    let lists = given.iter().filter(|((_, field), _)| *field == PEER_IP).flat_map(|(_, lists)| lists);
+    let peers = lists.flat_map(|(_, list)| listed(list)).count();
+    let indexes: BTreeSet<u32> = given.keys().map(|(index, _)| *index).collect();
+    peers.max(indexes.len())
+}
+
+/// Index and field of a key without its prefix.
+fn place(name: &str) -> Option<(u32, &'static str)> {
+    let known = |name: &str| FIELDS.into_iter().find(|field| *field == name);
+    if let Some(field) = known(name) {
+        return Some((0, field));
+    }
+    let (index, field) = name.strip_prefix("bgp-peers-")?.split_once('-')?;
+    let is_number = index.bytes().all(|byte| byte.is_ascii_digit());
+    Some((index.parse().ok().filter(|_| is_number)?, known(field)?))
+}
+
+struct Reader<'a> {
+    prefix: &'a str,
+    given: Given<'a>,
+    errors: Vec<String>,
+}
+
+impl<'a> Reader<'a> {
+    /// Records an error once.
+    fn error(&mut self, text: String) {
+        if !self.errors.contains(&text) {
+            self.errors.push(text);
+        }
+    }
+
+    fn missing(&mut self, field: &str, index: &str) {
+        let prefix = self.prefix;
+        self.error(format!("Node annotation {prefix}/{field} (or {prefix}/bgp-peers-{index}-{field}) is required"));
+    }
+
+    /// Key and value of a field that has one value.
+    fn scalar(&mut self, index: u32, field: &'static str) -> Option<(&'a str, &'a str)> {
+        let all = self.given.get(&(index, field))?;
+        let first = *all.first()?;
+        if let Some((key, value)) = all.iter().copied().find(|(_, value)| *value != first.1) {
+            let (one, shown) = first;
+            let differ = match field {
+                BGP_PASS => format!("{one} and {key} differ"),
+                _ => format!("{one} is {} and {key} is {}", before_colon(shown), before_colon(value)),
+            };
+            self.error(format!("{differ}; these annotations are aliases, so set only one"));
+        }
+        Some(first)
+    }
+
+    fn inherited(&mut self, index: u32, field: &'static str) -> Option<(&'a str, &'a str)> {
+        self.scalar(index, field).or_else(|| self.scalar(0, field))
+    }
+
+    fn asn(&mut self, (key, value): (&str, &str)) -> Option<u32> {
+        asn(value).map_err(|why| self.error(format!("{key}: AS number {} {why}", before_colon(value)))).ok()
+    }
+
+    /// The local AS number, which must be the same at every index.
+    fn local_as(&mut self) -> Option<u32> {
+        let Some(first) = self.scalar(0, NODE_ASN) else {
+            self.missing(NODE_ASN, "0");
+            return None;
+        };
+        let local_as = self.asn(first)?;
+        let indexes: Vec<u32> = self
+            .given
+            .keys()
+            .filter(|(index, field)| *index > 0 && *field == NODE_ASN)
+            .map(|(index, _)| *index)
+            .collect();
+        for index in indexes {
+            let Some(other) = self.scalar(index, NODE_ASN) else { continue };
+            if self.asn(other).is_some_and(|asn| asn != local_as) {
+                let ((one, one_as), (key, key_as)) = (first, other);
+                self.error(format!(
+                    "{one} is {one_as} and {key} is {key_as}; the local AS number must be the same for all peers"
+                ));
+            }
+        }
+        Some(local_as)
+    }
+
+    /// The source address set at this index.
+    fn source(&mut self, index: u32) -> Option<IpAddr> {
+        let (key, value) = self.scalar(index, SRC_IP)?;
+        let address = value.parse().ok();
+        if address.is_none() {
+            let shown = before_colon(value);
+            self.error(format!("{key}: {shown} is not an IP address; expected an address of this node"));
+        }
+        address
+    }
+
+    /// Parses one peer address. The error omits the value, which may be part of a `host:AS:password` entry.
+    fn router(&mut self, key: &str, number: usize, value: &str) -> Option<IpAddr> {
+        let address = value.parse().ok();
+        if address.is_none() {
+            let text = format!("{key}: address {number} (not shown) is not an IP address; expected a peer address");
+            self.error(text);
+        }
+        address
+    }
+
+    /// The peers ordered by index, then as listed. `source` is the default source address.
+    fn peers(&mut self, source: Option<IpAddr>) -> Vec<ProvidedPeer> {
+        let mut indexes: Vec<u32> =
+            self.given.keys().filter(|(_, field)| *field == PEER_IP).map(|(index, _)| *index).collect();
+        if indexes.is_empty() {
+            self.missing(PEER_IP, "N");
+            // Continue, to report the other missing annotations too.
+            indexes.push(0);
+        }
+        let mut peers: Vec<ProvidedPeer> = Vec::new();
+        for index in indexes {
+            for peer in self.peers_at(index, source) {
+                // kube-vip concatenates all lists. Identical entries are one peer.
+                let same = |other: &ProvidedPeer| ProvidedPeer { label: other.label.clone(), ..peer.clone() } == *other;
+                if !peers.iter().any(same) {
+                    peers.push(peer);
+                }
+            }
+        }
+        if peers.is_empty() && self.errors.is_empty() {
+            self.missing(PEER_IP, "N");
+        }
+        peers
+    }
+
+    fn peers_at(&mut self, index: u32, source: Option<IpAddr>) -> Vec<ProvidedPeer> {
+        let asn = match self.inherited(index, PEER_ASN) {
+            Some(given) => self.asn(given),
+            None => {
+                self.missing(PEER_ASN, "0");
+                None
+            }
+        };
+        let password = self.inherited(index, BGP_PASS).and_then(|(key, text)| self.password(key, text));
+        let multihop = self.inherited(index, MULTI_HOP).is_some_and(|(key, text)| self.multihop(key, text));
+        let source_ip = if index == 0 { None } else { self.source(index).filter(|own| Some(*own) != source) };
+        let mut peers = Vec::new();
+        for (key, list) in self.given.get(&(index, PEER_IP)).cloned().unwrap_or_default() {
+            for (number, text) in (1..).zip(listed(list)) {
+                let Some(address) = self.router(key, number, text) else { continue };
+                let (password, label) = (password.clone(), format!("peer {address} ({key})"));
+                let asn = asn.unwrap_or_default();
+                peers.push(ProvidedPeer { address, asn, password, multihop, source_ip, label });
+            }
+        }
+        peers
+    }
+
+    fn password(&mut self, key: &str, text: &str) -> Option<SecretString> {
+        // Ignore line breaks, as Go does.
+        let read = match BASE64.decode(text.replace(['\r', '\n'], "")) {
+            Ok(bytes) => FilePassword::read(&bytes),
+            Err(_) => Err("the value (not shown) is not base64; encode it with printf %s PASSWORD | base64".to_owned()),
+        };
+        read.map(|password| password.secret).map_err(|why| self.error(format!("{key}: {why}"))).ok()
+    }
+
+    fn multihop(&mut self, key: &str, text: &str) -> bool {
+        if !matches!(text, "true" | "false") {
+            self.error(format!("{key}: {} is neither \"true\" nor \"false\"", before_colon(text)));
+        }
+        text == "true"
+    }
+}
+
+#[cfg(test)]
+mod tests;

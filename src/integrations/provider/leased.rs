@@ -1,0 +1,49 @@
+//! Leases an address by DHCP for each VIP that is given by name (`--ddns`).
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use futures::future::join_all;
+
+use super::publisher::Publisher;
+use crate::base::clock::{now, sleep_until};
+use crate::protocols::dhcp::Keeper;
+use crate::settings::NamesConfig;
+
+/// Maintains one lease per name and address family on `interface`. Never returns.
+pub(super) async fn keep(config: NamesConfig, interface: Option<String>, publisher: Publisher) {
+    let families = [Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()];
+    let families: Vec<IpAddr> = families.into_iter().filter(|any| config.mode.has(*any)).collect();
+    let all = config.names.iter().flat_map(|name| families.iter().map(move |any| (name, any.is_ipv6())));
+    join_all(all.map(|(name, is_v6)| {
+        let keeper = Keeper::new(interface.as_deref(), name, name, is_v6, None).with_dns_name(name);
+        maintain_lease(name, keeper, is_v6, publisher.clone())
+    }))
+    .await;
+}
+
+/// Publishes the address of one lease. It stays published while no server responds.
+async fn maintain_lease(name: &str, mut keeper: Keeper, is_v6: bool, publisher: Publisher) {
+    let family = if is_v6 { "IPv6" } else { "IPv4" };
+    loop {
+        let outcome = keeper.ask().await;
+        publisher.change(|reported| {
+            let problem = match outcome {
+                Ok(address) => {
+                    let addresses = reported.learned.names.entry(name.to_owned()).or_default();
+                    addresses.retain(|known| known.is_ipv6() != is_v6);
+                    addresses.push(address);
+                    addresses.sort_unstable();
+                    None
+                }
+                Err(error) => {
+                    if let (true, Some(addresses)) = (error.takes_away(), reported.learned.names.get_mut(name)) {
+                        addresses.retain(|known| known.is_ipv6() != is_v6);
+                    }
+                    Some(format!("failed to obtain or renew the {family} DHCP lease for VIP name {name}: {error}"))
+                }
+            };
+            reported.trouble(&format!("{family} by DHCP for {name}"), problem.into_iter().collect());
+        });
+        sleep_until(now() + keeper.rest()).await;
+    }
+}

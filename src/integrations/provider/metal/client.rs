@@ -1,0 +1,281 @@
+//! The Equinix Metal API client: device lookup, BGP neighbours and IP assignments.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use secrecy::ExposeSecret as _;
+use serde::de::DeserializeOwned;
+
+use super::answers::{
+    Assignment, AssignmentEntry, Device, Entry, Neighbors, Page, Project, Reservation, find_device, find_project,
+    find_reservation, is_id,
+};
+use super::fault::Fault;
+use crate::integrations::kube::{Https, HttpsError, HttpsRequest};
+use crate::settings::{MetalConfig, MetalDevice, MetalProject, Provided};
+
+/// How long one request may take.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// The requested page size.
+const PER_PAGE: usize = 250;
+/// Guards against endless pagination. No real project has this many pages.
+const MAX_PAGES: u32 = 200;
+/// The header that the token goes in.
+const HEADER: &str = "x-auth-token";
+
+/// For each address, its assignment, if any, or the lookup error.
+pub type Assignments = BTreeMap<IpAddr, Result<Option<Assignment>, String>>;
+
+/// The API client, which caches this node's project and device.
+#[derive(Debug)]
+pub struct Metal {
+    config: MetalConfig,
+    https: Option<Https>,
+    project: Option<String>,
+    device: Option<Device>,
+}
+
+impl Metal {
+    /// Creates a client without performing any I/O.
+    #[must_use]
+    pub const fn new(config: MetalConfig) -> Self {
+        Self { config, https: None, project: None, device: None }
+    }
+
+    /// This node's BGP neighbours.
+    ///
+    /// # Errors
+    /// If a request fails or the neighbour data is unusable.
+    pub async fn neighbors(&mut self) -> Result<Provided, Fault> {
+        let device = self.device().await?;
+        let what = format!("list the BGP neighbours of device {}", name(&device));
+        let result = self.get::<Neighbors>(&what, &format!("/devices/{}/bgp/neighbors", device.id)).await;
+        let neighbors = self.forgetting(result)?;
+        neighbors.provided(&name(&device)).map_err(|why| Fault::lasting(&what, &why))
+    }
+
+    /// This node's device.
+    ///
+    /// # Errors
+    /// If a request fails or the device cannot be identified.
+    pub async fn device(&mut self) -> Result<Device, Fault> {
+        if let Some(device) = &self.device {
+            return Ok(device.clone());
+        }
+        let project = self.project().await?;
+        let device = match self.config.device.clone() {
+            MetalDevice::Id(id) => {
+                let what = format!("look up the device {id}");
+                self.get::<Device>(&what, &format!("/devices/{id}")).await?
+            }
+            wanted @ MetalDevice::Names(_) => {
+                let what = format!("list the devices of project {project}");
+                let result = self.all::<Device>(&what, &format!("/projects/{project}/devices")).await;
+                let devices = self.forgetting(result)?;
+                find_device(&devices, &wanted)
+                    .cloned()
+                    .map_err(|why| Fault::lasting("find this node's device", &why))?
+            }
+        };
+        tracing::info!(
+            device = device.id,
+            host = device.hostname,
+            project,
+            event = "metal_device_found",
+            "found this node's Equinix Metal device"
+        );
+        self.device = Some(device.clone());
+        Ok(device)
+    }
+
+    async fn project(&mut self) -> Result<String, Fault> {
+        if let Some(project) = &self.project {
+            return Ok(project.clone());
+        }
+        let project = match self.config.project.clone() {
+            MetalProject::Id(id) => id,
+            MetalProject::Name(name) => {
+                let projects = self.all::<Project>("list the projects", "/projects").await?;
+                find_project(&projects, &name).map_err(|why| Fault::lasting("find the project", &why))?
+            }
+        };
+        self.project = Some(project.clone());
+        Ok(project)
+    }
+
+    /// Looks up the assignment of each address.
+    ///
+    /// # Errors
+    /// If a failure affects all addresses.
+    pub async fn assignments(&mut self, addresses: &[IpAddr]) -> Result<Assignments, Fault> {
+        let project = self.project().await?;
+        let what = format!("list the addresses of project {project}");
+        let path = format!("/projects/{project}/ips?include=assignments");
+        let result = self.all::<Reservation>(&what, &path).await;
+        let reservations = self.forgetting(result)?;
+        let mut found = Assignments::new();
+        for &address in addresses {
+            let holder = match find_reservation(&reservations, address) {
+                Ok(reservation) => self.holder(address, reservation.entries()).await?,
+                Err(why) => Err(why),
+            };
+            found.insert(address, holder);
+        }
+        Ok(found)
+    }
+
+    /// Finds the assignment of `address`. Without a match, an unreadable entry is an error, because it could be the
+    /// match.
+    async fn holder(
+        &mut self,
+        address: IpAddr,
+        entries: Vec<Entry>,
+    ) -> Result<Result<Option<Assignment>, String>, Fault> {
+        let mut unread = None;
+        for entry in entries {
+            let known = match entry {
+                Entry::Known(of, assignment) => Some((of, assignment)),
+                Entry::Named(id) => match self.assignment(&id).await {
+                    Err(fault) if fault.is_of_one => {
+                        unread.get_or_insert(fault.text);
+                        None
+                    }
+                    known => known?,
+                },
+            };
+            if let Some((_, assignment)) = known.filter(|(of, _)| *of == address) {
+                return Ok(Ok(Some(assignment)));
+            }
+        }
+        Ok(unread.map_or(Ok(None), Err))
+    }
+
+    /// Reads an assignment. `None` if it no longer exists.
+    async fn assignment(&mut self, id: &str) -> Result<Option<(IpAddr, Assignment)>, Fault> {
+        let what = format!("look up the assignment {id}");
+        match self.get::<AssignmentEntry>(&what, &format!("/ips/{id}")).await {
+            Err(fault) if fault.is_missing => Ok(None),
+            Err(fault) => Err(fault),
+            Ok(entry) => match entry.entry() {
+                Some(Entry::Known(address, assignment)) => Ok(Some((address, assignment))),
+                Some(Entry::Named(_)) | None => {
+                    let fault = Fault::passing(&what, "the response contains neither an address nor a device");
+                    Err(Fault { is_of_one: true, ..fault })
+                }
+            },
+        }
+    }
+
+    /// Assigns an unassigned address to this node's device.
+    ///
+    /// # Errors
+    /// If the request fails. The API rejects an address that is already assigned.
+    pub async fn attach(&mut self, address: IpAddr) -> Result<(), Fault> {
+        let device = self.device().await?;
+        let what = format!("assign {address} to device {}", name(&device));
+        let body = format!(r#"{{"address":"{address}"}}"#);
+        let path = format!("/devices/{}/ips", device.id);
+        let result = self.call(&what, HttpsRequest { method: "POST", path: &path, body: Some(&body) }).await;
+        self.forgetting(result).map(drop)
+    }
+
+    /// Deletes an assignment. Succeeds if it no longer exists.
+    ///
+    /// # Errors
+    /// If `id` is invalid or the request fails.
+    pub async fn detach(&mut self, id: &str) -> Result<(), Fault> {
+        let what = format!("remove the assignment {id}");
+        // An invalid ID could make the path refer to another resource.
+        if !is_id(id) {
+            return Err(Fault::lasting(&what, "invalid ID"));
+        }
+        let path = format!("/ips/{id}");
+        match self.call(&what, HttpsRequest { method: "DELETE", path: &path, body: None }).await {
+            Err(fault) if fault.is_missing => Ok(()),
+            result => result.map(drop),
+        }
+    }
+
+    /// Clears the cached project and device after a 404, because they may be stale.
+    fn forgetting<T>(&mut self, result: Result<T, Fault>) -> Result<T, Fault> {
+        if result.as_ref().is_err_and(|fault| fault.is_missing) {
+            (self.project, self.device) = (None, None);
+        }
+        result
+    }
+
+    /// All pages of a list.
+    async fn all<T: DeserializeOwned>(&mut self, what: &str, path: &str) -> Result<Vec<T>, Fault> {
+        let joint = if path.contains('?') { '&' } else { '?' };
+        let mut all = Vec::new();
+        for page in 1..=MAX_PAGES {
+            let page: Page<T> = self.get(what, &format!("{path}{joint}per_page={PER_PAGE}&page={page}")).await?;
+            let (is_empty, meta) = (page.entries.is_empty(), page.meta.unwrap_or_default());
+            all.extend(page.entries);
+            let is_last = meta.current_page.zip(meta.last_page).is_none_or(|(current, last)| current >= last);
+            if !is_last && !is_empty {
+                continue;
+            }
+            return match meta.total.filter(|total| *total > all.len()) {
+                Some(total) => {
+                    Err(Fault::passing(what, &format!("the list ends after {} of {total} entries", all.len())))
+                }
+                None => Ok(all),
+            };
+        }
+        Err(Fault::lasting(what, &format!("the list exceeds the limit of {MAX_PAGES} pages")))
+    }
+
+    async fn get<T: DeserializeOwned>(&mut self, what: &str, path: &str) -> Result<T, Fault> {
+        let body = self.call(what, HttpsRequest { method: "GET", path, body: None }).await?;
+        // The parser's message may quote the response, which can contain passwords.
+        serde_json::from_slice(&body).map_err(|error| {
+            let (line, column, size) = (error.line(), error.column(), body.len());
+            let why = format!("invalid API response of {size} bytes (line {line}, column {column})");
+            Fault { is_of_one: true, ..Fault::passing(what, &why) }
+        })
+    }
+
+    /// Sends a request and returns the body of a 2xx response.
+    async fn call(&mut self, what: &str, request: HttpsRequest<'_>) -> Result<Vec<u8>, Fault> {
+        let https = self.https(what).await?;
+        let answer = https.ask(request, REQUEST_TIMEOUT).await.map_err(|error| https_fault(what, &error))?;
+        if (200..300).contains(&answer.status) {
+            return Ok(answer.body);
+        }
+        let token = self.config.token.expose_secret();
+        Err(Fault::of_status(what, answer.status, answer.retry_after, &answer.body, token))
+    }
+
+    async fn https(&mut self, what: &str) -> Result<Https, Fault> {
+        if let Some(https) = &self.https {
+            return Ok(https.clone());
+        }
+        let MetalConfig { api, authority, token, .. } = &self.config;
+        let made =
+            Https::new(api, authority.clone(), HEADER, token).await.map_err(|error| https_fault(what, &error))?;
+        Ok(self.https.insert(made).clone())
+    }
+}
+
+fn https_fault(what: &str, error: &HttpsError) -> Fault {
+    match error {
+        HttpsError::Certificate(text) => Fault::lasting(
+            what,
+            &format!(
+                "{text} (behind a TLS proxy, set --metalCA to its CA certificate; otherwise check the host name in \
+                 --metalAPI)"
+            ),
+        ),
+        HttpsError::Authority(text) => Fault::lasting(what, &format!("--metalCA (metal_ca) {text}")),
+        HttpsError::Failed(text) => Fault::passing(what, text),
+    }
+}
+
+fn name(device: &Device) -> String {
+    device.hostname.clone().unwrap_or_else(|| device.id.clone())
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,51 @@
+//! Polls the Equinix Metal API for this node's BGP neighbours.
+
+use std::time::Duration;
+
+use super::{Metal, answers::SOURCE, pause};
+use crate::base::clock::{now, sleep_until};
+use crate::integrations::provider::publisher::Publisher;
+use crate::settings::{Config, ProviderConfig};
+
+/// The polling interval after a successful request.
+const POLL_INTERVAL: Duration = Duration::from_secs(120);
+/// The name under which errors are reported.
+const METAL: &str = "Equinix Metal";
+
+/// The polling task.
+#[derive(Debug)]
+pub(in crate::integrations::provider) struct Follower {
+    metal: Metal,
+}
+
+impl Follower {
+    /// Returns `None` unless Equinix Metal is the provider.
+    pub(in crate::integrations::provider) fn new(config: &Config) -> Option<Self> {
+        match &config.provider {
+            Some(ProviderConfig::Metal(metal)) => Some(Self { metal: Metal::new(metal.clone()) }),
+            Some(ProviderConfig::Annotations { .. }) | None => None,
+        }
+    }
+
+    /// Polls forever. The last valid data stays in effect while the API fails.
+    pub(in crate::integrations::provider) async fn run(mut self, publisher: Publisher) {
+        publisher.change(|reported| reported.trouble(METAL, vec![format!("no response from {SOURCE} yet")]));
+        let mut failures = 0;
+        loop {
+            let rest = match self.metal.neighbors().await {
+                Ok(provided) => {
+                    failures = 0;
+                    publisher.change(|reported| reported.provided(METAL, Ok(provided)));
+                    POLL_INTERVAL
+                }
+                Err(fault) => {
+                    failures += 1;
+                    let wrong = vec![format!("failed to {fault}")];
+                    publisher.change(|reported| reported.provided(METAL, Err(wrong)));
+                    pause(fault.again, failures)
+                }
+            };
+            sleep_until(now() + rest).await;
+        }
+    }
+}

@@ -1,0 +1,124 @@
+//! Resolves the DNS names of virtual IPs and tracks changes to their records.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use super::publisher::Publisher;
+use crate::base::clock::now;
+use crate::base::time::Instant;
+use crate::protocols::dns;
+use crate::settings::{DnsMode, NamesConfig, virtual_ip};
+
+/// How long a previous address is served beside the new one, for clients that have cached it.
+const GRACE_PERIOD: Duration = Duration::from_secs(60);
+
+/// The key under which this provider reports errors.
+const SOURCE: &str = "names";
+
+/// Publishes the addresses of the names. The last known addresses stay in use while a name does not resolve.
+pub(super) async fn follow(config: NamesConfig, publisher: Publisher) {
+    let mut known: BTreeMap<String, Resolved> = BTreeMap::new();
+    dns::watch(&config.names, |results| {
+        let mut errors = Vec::new();
+        for (name, result) in config.names.iter().zip(results) {
+            match result {
+                Ok(found) => {
+                    let (valid, invalid): (Vec<IpAddr>, _) =
+                        found.into_iter().partition(|address| virtual_ip(&address.to_string()).is_ok());
+                    if let (true, Some(invalid)) = (valid.is_empty(), invalid.first()) {
+                        errors.push(format!(
+                            "VIP name {name} resolves to {invalid}, which cannot be a VIP; correct it in DNS or /etc/hosts"
+                        ));
+                    }
+                    let known = known.entry(name.clone()).or_default();
+                    known.update(now(), config.mode, &valid);
+                    if let (true, Some(other)) = (known.current.is_empty(), valid.first()) {
+                        errors.push(format!(
+                            "VIP name {name} resolves to {other}, but --dnsMode (dns_mode) selects the other address family"
+                        ));
+                    }
+                }
+                Err(error) => errors.push(format!("failed to resolve VIP name {name}: {error}")),
+            }
+        }
+        let addresses = known.iter_mut().map(|(name, known)| (name.clone(), known.served(now()))).collect();
+        publisher.change(|reported| {
+            reported.learned.names = addresses;
+            reported.trouble(SOURCE, errors);
+        });
+    })
+    .await;
+}
+
+/// The addresses of one name.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Resolved {
+    current: Vec<IpAddr>,
+    /// Replaced addresses, each with the end of its grace period.
+    previous: Vec<(IpAddr, Instant)>,
+}
+
+impl Resolved {
+    fn update(&mut self, now: Instant, mode: DnsMode, found: &[IpAddr]) {
+        // If only one of the A and AAAA queries fails, the lookup succeeds. Keep the addresses of the missing family.
+        let is_missing = |known: &&IpAddr| found.iter().all(|address| address.is_ipv6() != known.is_ipv6());
+        let all = found.iter().chain(self.current.iter().filter(is_missing));
+        let mut new: Vec<IpAddr> = all.copied().filter(|address| mode.has(*address)).collect();
+        new.sort_unstable();
+        new.dedup();
+        if mode == DnsMode::First {
+            // Name servers rotate records, so all nodes choose the lowest address.
+            new.truncate(1);
+        }
+        if new.is_empty() || new == self.current {
+            return;
+        }
+        let gone =
+            self.current.iter().filter(|address| !new.contains(address)).map(|address| (*address, now + GRACE_PERIOD));
+        self.previous.extend(gone);
+        self.previous.retain(|(address, _)| !new.contains(address));
+        self.current = new;
+    }
+
+    fn served(&mut self, now: Instant) -> Vec<IpAddr> {
+        self.previous.retain(|(_, until)| now < *until);
+        self.current.iter().chain(self.previous.iter().map(|(address, _)| address)).copied().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_new_address_is_served_beside_the_old_one_for_a_while() {
+        let at = |seconds| Instant::from_boot(Duration::from_secs(seconds));
+        let ip = |text: &str| text.parse::<IpAddr>().unwrap();
+        let (a, b, six) = (ip("10.0.0.1"), ip("10.0.0.2"), ip("fd00::1"));
+        let mut known = Resolved::default();
+        known.update(at(0), DnsMode::First, &[a, b]);
+        known.update(at(3), DnsMode::First, &[b, a]);
+        assert_eq!(known.served(at(3)), [a]);
+        known.update(at(6), DnsMode::First, &[b]);
+        assert_eq!([known.served(at(65)), known.served(at(66))], [vec![b, a], vec![b]]);
+        // No usable address for a moment.
+        known.update(at(70), DnsMode::Ipv6, &[b]);
+        assert_eq!(known.served(at(70)), [b]);
+        known.update(at(73), DnsMode::Dual, &[six, a]);
+        assert_eq!(known.served(at(200)), [a, six]);
+    }
+
+    #[test]
+    fn an_address_stays_until_another_one_of_its_family_is_there() {
+        let at = |seconds| Instant::from_boot(Duration::from_secs(seconds));
+        let ip = |text: &str| text.parse::<IpAddr>().unwrap();
+        let (a, b, six) = (ip("10.0.0.1"), ip("10.0.0.2"), ip("fd00::1"));
+        for (mode, expected) in [(DnsMode::Dual, vec![b, six]), (DnsMode::First, vec![b])] {
+            let mut known = Resolved::default();
+            known.update(at(0), mode, &[six, a]);
+            known.update(at(3), mode, &[b]);
+            assert_eq!(known.served(at(200)), expected, "{mode:?}");
+        }
+    }
+}

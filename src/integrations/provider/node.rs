@@ -1,0 +1,77 @@
+//! Publishes the BGP annotations and the labels of the local Node.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use tokio::sync::watch;
+
+use super::annotations;
+use super::publisher::Publisher;
+use crate::integrations::kube::nodes::{Lookup, NodeWatch};
+use crate::integrations::kube::{Endpoints, Keeper, Settings};
+use crate::settings::{Config, ProviderConfig};
+
+/// Timeout of one API request.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Keys under which problems are reported.
+const NODE: &str = "node";
+const ANNOTATIONS: &str = "annotations";
+
+/// The Node provider.
+#[derive(Debug)]
+pub(super) struct Follower {
+    endpoints: Endpoints,
+    keeper: Keeper,
+    nodes: NodeWatch,
+    /// The prefix of the annotations to read, if any.
+    prefix: Option<String>,
+    wants_labels: bool,
+}
+
+impl Follower {
+    /// Returns `None` if the configuration does not depend on the Node. API requests never go through `vips`.
+    pub(super) fn new(config: &Config, vips: watch::Receiver<Vec<IpAddr>>, nodes: &NodeWatch) -> Option<Self> {
+        let prefix = match &config.provider {
+            Some(ProviderConfig::Annotations { prefix }) => Some(prefix.clone()),
+            Some(ProviderConfig::Metal(_)) | None => None,
+        };
+        if prefix.is_none() && !config.depends_on_labels {
+            return None;
+        }
+        // The daemon's shared client is created later, from the configuration that this provider completes.
+        let (endpoints, keeper) = Endpoints::new(Settings {
+            kubeconfig: config.kubeconfig.clone(),
+            api_port: config.api_port,
+            vips,
+            call_limit: REQUEST_TIMEOUT,
+            leases_in: None,
+        });
+        Some(Self { endpoints, keeper, nodes: nodes.clone(), prefix, wants_labels: config.depends_on_labels })
+    }
+
+    /// Runs until the process exits. The last valid settings are kept during an API outage and if the Node is deleted.
+    pub(super) async fn run(self, publisher: Publisher) {
+        let Self { endpoints, keeper, nodes, prefix, wants_labels } = self;
+        let mut local = nodes.local(&endpoints);
+        local.mark_changed();
+        let publish = async {
+            while local.changed().await.is_ok() {
+                let lookup = local.borrow_and_update().clone();
+                publisher.change(|reported| match lookup {
+                    Lookup::Pending(reason) | Lookup::Failed(reason) => reported.trouble(NODE, vec![reason]),
+                    Lookup::Found(node) => {
+                        reported.trouble(NODE, Vec::new());
+                        if let Some(prefix) = &prefix {
+                            reported.provided(ANNOTATIONS, annotations::read(prefix, &node.name, &node.annotations));
+                        }
+                        if wants_labels {
+                            reported.learned.node_labels = Some(node.labels);
+                        }
+                    }
+                });
+            }
+        };
+        tokio::join!(keeper.run(), publish);
+    }
+}

@@ -1,0 +1,96 @@
+//! The channel through which providers publish their settings and errors.
+
+use std::collections::BTreeMap;
+
+use tokio::sync::watch;
+
+use crate::base::publish;
+use crate::settings::{Learned, Provided};
+
+/// The output of the providers.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Reported {
+    /// The last valid settings from each provider.
+    pub learned: Learned,
+    /// The current errors by provider.
+    troubles: BTreeMap<String, Vec<String>>,
+}
+
+impl Reported {
+    /// The current errors.
+    #[must_use]
+    pub fn troubles(&self) -> Vec<String> {
+        self.troubles.values().flatten().cloned().collect()
+    }
+
+    /// Stores a provider's BGP settings, or its errors. After an error the last valid settings are kept.
+    pub(super) fn provided(&mut self, provider: &str, result: Result<Provided, Vec<String>>) {
+        match result {
+            Ok(provided) => {
+                self.learned.provided = Some(provided);
+                self.trouble(provider, Vec::new());
+            }
+            Err(errors) => self.trouble(provider, errors),
+        }
+    }
+
+    /// Replaces the errors of a provider.
+    pub(super) fn trouble(&mut self, provider: &str, errors: Vec<String>) {
+        self.troubles.insert(provider.to_owned(), errors);
+        self.troubles.retain(|_, errors| !errors.is_empty());
+    }
+}
+
+/// The sending side of the channel.
+#[derive(Clone, Debug)]
+pub(super) struct Publisher(watch::Sender<Reported>);
+
+impl Publisher {
+    pub(super) fn new() -> (Self, watch::Receiver<Reported>) {
+        let (publisher, reported) = watch::channel(Reported::default());
+        (Self(publisher), reported)
+    }
+
+    /// Applies a change atomically. Receivers wake only if the value differs.
+    pub(super) fn change(&self, change: impl FnOnce(&mut Reported)) {
+        publish::change(&self.0, change);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn provided(local_as: u32) -> Provided {
+        let local_as = Some(local_as);
+        Provided { source: "x".to_owned(), local_as, router_id: None, source_ip: None, peers: vec![] }
+    }
+
+    #[test]
+    fn the_last_good_word_stays_and_only_news_are_told() {
+        let (publisher, mut reported) = Publisher::new();
+        let mut seen = || {
+            let is_news = reported.has_changed().unwrap();
+            let reported = reported.borrow_and_update();
+            let local_as = reported.learned.provided.as_ref().and_then(|provided| provided.local_as);
+            (is_news, local_as, reported.troubles().join("; "))
+        };
+        let mut says = |change: &dyn Fn(&mut Reported)| {
+            publisher.change(change);
+            seen()
+        };
+        let none = String::new;
+        assert_eq!(says(&|reported| reported.trouble("x", vec![])), (false, None, none()));
+        assert_eq!(says(&|reported| reported.provided("x", Ok(provided(1)))), (true, Some(1), none()));
+        assert_eq!(says(&|reported| reported.provided("x", Ok(provided(1)))), (false, Some(1), none()));
+        let bad = || Err(vec!["bad".to_owned()]);
+        assert_eq!(says(&|reported| reported.provided("x", bad())), (true, Some(1), "bad".to_owned()));
+        assert_eq!(says(&|reported| reported.provided("x", bad())), (false, Some(1), "bad".to_owned()));
+        let worse = |reported: &mut Reported| reported.trouble("a", vec!["worse".to_owned(), "worst".to_owned()]);
+        assert_eq!(says(&worse), (true, Some(1), "worse; worst; bad".to_owned()));
+        assert_eq!(
+            says(&|reported| reported.provided("x", Ok(provided(2)))),
+            (true, Some(2), "worse; worst".to_owned())
+        );
+    }
+}

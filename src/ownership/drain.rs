@@ -1,0 +1,250 @@
+//! Node drain: tracks drain requests and withdraws the node's VIPs gracefully.
+//!
+//! ```text
+//! vipcast drain, cordon ─► Drains ─► mark routes as about to go (RFC 8326), wait ─► watch<bool> ─► no candidate,
+//!                                    (only where it is set, and something is announced)             nothing announced
+//! ```
+
+pub(crate) mod cordon;
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+use tokio::sync::watch;
+
+use crate::base::clock::{Timer, now};
+use crate::base::publish;
+use crate::base::tasks::Error;
+use crate::base::time::Instant;
+use crate::protocols::bgp::SpeakerHandle;
+
+/// Extension of the persistent drain marker, which is stored beside the control socket.
+const EXTENSION: &str = "drained";
+
+/// The active drain requests.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Drains {
+    /// A request by `vipcast drain`.
+    pub(crate) by_hand: Option<Hand>,
+    /// Whether the Node is cordoned.
+    pub(crate) cordoned: bool,
+    /// When the current drain began.
+    pub(crate) since: Option<Instant>,
+    /// Whether the graceful shutdown period has passed, so that routes are withdrawn.
+    pub(crate) is_carried_out: bool,
+}
+
+/// A manual drain request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Hand {
+    /// Whether the drain survives a restart.
+    pub(crate) persistent: bool,
+}
+
+impl Drains {
+    pub(crate) const fn is_wanted(&self) -> bool {
+        self.by_hand.is_some() || self.cordoned
+    }
+
+    /// Applies `change` and returns whether the state changed.
+    fn change(&mut self, at: Instant, change: impl FnOnce(&mut Self)) -> bool {
+        let before = self.clone();
+        change(self);
+        if self.is_wanted() != before.is_wanted() {
+            self.since = self.is_wanted().then_some(at);
+            self.is_carried_out = false;
+        }
+        *self != before
+    }
+}
+
+/// The handle behind `vipcast drain` and `vipcast undrain`.
+#[derive(Debug)]
+pub(crate) struct Switch {
+    drains: watch::Sender<Drains>,
+    /// The persistent drain marker; `None` without a control socket.
+    file: Option<PathBuf>,
+}
+
+impl Switch {
+    /// Restores a persistent drain from the marker beside the control socket.
+    pub(crate) fn new(socket: Option<&Path>) -> Self {
+        let file = socket.map(|socket| socket.with_extension(EXTENSION));
+        let mut drains = Drains::default();
+        if file.as_deref().is_some_and(has_marker) {
+            drains.change(now(), |drains| drains.by_hand = Some(Hand { persistent: true }));
+            // No routes are advertised yet, so there is no graceful shutdown to wait for.
+            drains.is_carried_out = true;
+        }
+        Self { drains: watch::Sender::new(drains), file }
+    }
+
+    /// The channel of drain requests.
+    pub(crate) fn drains(&self) -> watch::Sender<Drains> {
+        self.drains.clone()
+    }
+
+    /// Starts a manual drain. A persistent drain stays persistent until it is ended.
+    pub(crate) fn drain(&self, persistent: bool) -> Result<(), String> {
+        if let (true, Some(file)) = (persistent, &self.file) {
+            create_marker(file)
+                .map_err(|error| format!("create the drain marker {}: {error}; nothing was changed", file.display()))?;
+        }
+        self.set(|drains| {
+            let persistent = persistent || drains.by_hand.is_some_and(|hand| hand.persistent);
+            drains.by_hand = Some(Hand { persistent });
+        });
+        Ok(())
+    }
+
+    /// Ends a manual drain.
+    pub(crate) fn undrain(&self) -> Result<(), String> {
+        if let Some(file) = &self.file {
+            match fs::remove_file(file) {
+                // A read-only file system refuses the removal even if there is no file.
+                Err(error) if error.kind() == ErrorKind::ReadOnlyFilesystem && !file.exists() => {}
+                Err(error) if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
+                    return Err(format!("remove {}: {error}; nothing was changed", file.display()));
+                }
+                Ok(()) | Err(_) => {}
+            }
+        }
+        self.set(|drains| drains.by_hand = None);
+        Ok(())
+    }
+
+    fn set(&self, change: impl FnOnce(&mut Drains)) {
+        self.drains.send_if_modified(|drains| drains.change(now(), change));
+    }
+}
+
+fn has_marker(file: &Path) -> bool {
+    let is_there = fs::exists(file);
+    let path = file.display();
+    match &is_there {
+        Ok(true) => {
+            tracing::warn!(%path, event = "drain_restored", "restored a persistent drain; run `vipcast undrain` to return this node to service")
+        }
+        Ok(false) => {}
+        Err(error) => {
+            tracing::warn!(%path, reason = %error, event = "drain_restore_failed", "failed to read the drain marker; starting undrained; run `vipcast drain --persistent` to drain this \
+                 node again");
+        }
+    }
+    is_there.unwrap_or_default()
+}
+
+/// Creates the marker and syncs it and its directory, so that an acknowledged drain survives a power loss.
+fn create_marker(file: &Path) -> io::Result<()> {
+    File::create(file)?.sync_all()?;
+    file.parent().map_or(Ok(()), |directory| File::open(directory)?.sync_all())
+}
+
+/// Whether the node is cordoned.
+pub(crate) fn set_cordoned(drains: &watch::Sender<Drains>, cordoned: bool) {
+    drains.send_if_modified(|drains| drains.change(now(), |drains| drains.cordoned = cordoned));
+}
+
+/// Executes drains: marks routes for graceful shutdown, waits for the configured period, then sets `gate`.
+pub(crate) async fn carry_out(
+    drains: watch::Sender<Drains>,
+    speaker: SpeakerHandle,
+    gate: watch::Sender<bool>,
+) -> Result<(), Error> {
+    let mut wanted = drains.subscribe();
+    let mut timer = Timer::new()?;
+    loop {
+        let current = wanted.borrow_and_update().clone();
+        speaker.mark_about_to_go(current.is_wanted());
+        publish::set(&gate, current.is_carried_out);
+        let announces = speaker.status().borrow().values().any(|status| !status.announced.is_empty());
+        let since = current.since.filter(|_| !current.is_carried_out);
+        let due = since.map(|since| if announces { since + speaker.graceful_shutdown() } else { since });
+        tokio::select! {
+            changed = wanted.changed() => if changed.is_err() { return Ok(()) },
+            () = timer.until(due) => {
+                drains.send_if_modified(|drains| {
+                    // The drain may have been cancelled in the meantime.
+                    let is_due = drains.since == since && !drains.is_carried_out;
+                    drains.is_carried_out |= is_due;
+                    is_due
+                });
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    struct Dir(PathBuf);
+
+    impl Dir {
+        fn new(name: &str) -> Self {
+            let path = std::env::temp_dir().join(format!("vipcast-drain-{name}-{}", std::process::id()));
+            fs::create_dir(&path).unwrap();
+            Self(path)
+        }
+
+        fn switch(&self) -> Switch {
+            Switch::new(Some(&self.0.join("vipcast.sock")))
+        }
+    }
+
+    impl Drop for Dir {
+        fn drop(&mut self) {
+            let _ = fs::remove_dir_all(&self.0);
+        }
+    }
+
+    fn by_hand(switch: &Switch) -> Option<bool> {
+        switch.drains.borrow().by_hand.map(|hand| hand.persistent)
+    }
+
+    #[test]
+    fn only_a_persistent_drain_is_there_after_a_restart() {
+        let dir = Dir::new("restart");
+        let switch = dir.switch();
+        assert_eq!((by_hand(&switch), switch.drains.borrow().since), (None, None));
+        switch.drain(false).unwrap();
+        assert_eq!((by_hand(&switch), by_hand(&dir.switch())), (Some(false), None));
+        switch.drain(true).unwrap();
+        // One that is asked for again without it stays what it is.
+        switch.drain(false).unwrap();
+        let again = dir.switch();
+        assert_eq!((by_hand(&switch), by_hand(&again)), (Some(true), Some(true)));
+        assert!(again.drains.borrow().is_carried_out, "nothing may be announced before it is looked at");
+        switch.undrain().unwrap();
+        switch.undrain().unwrap();
+        assert_eq!((by_hand(&switch), by_hand(&dir.switch())), (None, None));
+    }
+
+    #[test]
+    fn a_drain_that_cannot_be_kept_is_none() {
+        let dir = Dir::new("lost");
+        let switch = Switch::new(Some(&dir.0.join("gone").join("vipcast.sock")));
+        let why = format!(
+            "create the drain marker {}: No such file or directory (os error 2); nothing was changed",
+            dir.0.join("gone/vipcast.drained").display()
+        );
+        assert_eq!((switch.drain(true), by_hand(&switch)), (Err(why), None));
+        assert_eq!((switch.drain(false), by_hand(&switch), switch.undrain()), (Ok(()), Some(false), Ok(())));
+    }
+
+    #[test]
+    fn it_lasts_from_the_first_who_wants_it_to_the_last() {
+        let at = |secs| Instant::from_boot(Duration::from_secs(secs));
+        let mut drains = Drains::default();
+        assert!(drains.change(at(1), |drains| drains.cordoned = true));
+        drains.is_carried_out = true;
+        assert!(drains.change(at(2), |drains| drains.by_hand = Some(Hand { persistent: false })));
+        assert!(drains.change(at(3), |drains| drains.cordoned = false));
+        assert_eq!((drains.since, drains.is_carried_out), (Some(at(1)), true));
+        assert!(!drains.change(at(4), |drains| drains.cordoned = false));
+        assert!(drains.change(at(5), |drains| drains.by_hand = None));
+        assert_eq!(drains, Drains::default());
+    }
+}

@@ -1,0 +1,41 @@
+//! `--drainOnCordon`: drains the node while it is cordoned in Kubernetes.
+
+use tokio::sync::watch;
+
+use crate::base::clock::now;
+use crate::base::tasks::Tasks;
+use crate::base::time::Said;
+use crate::integrations::kube::context::Kubernetes;
+use crate::integrations::kube::nodes::{Lookup, NodeWatch};
+use crate::ownership::drain::{Drains, set_cordoned};
+use crate::settings::Config;
+
+/// Subscribes to the local Node if the feature is enabled.
+pub(crate) fn watch(
+    tasks: &mut Tasks,
+    config: &Config,
+    kubernetes: Option<&Kubernetes>,
+    nodes: &NodeWatch,
+    drains: watch::Sender<Drains>,
+) {
+    if let Some(kubernetes) = kubernetes.filter(|_| config.drain_on_cordon) {
+        tasks.spawn("cordon watch", run(nodes.local(&kubernetes.api), drains));
+    }
+}
+
+/// Keeps the last known state while the Node cannot be read, so that an API outage neither starts nor ends a drain.
+async fn run(mut node: watch::Receiver<Lookup>, drains: watch::Sender<Drains>) {
+    let mut logged = Said::default();
+    node.mark_changed();
+    while node.changed().await.is_ok() {
+        match &*node.borrow_and_update() {
+            Lookup::Found(node) => set_cordoned(&drains, node.is_cordoned),
+            Lookup::Failed(reason) if logged.is_news(now(), reason) => tracing::warn!(
+                reason,
+                event = "cordon_watch_failed",
+                "cannot determine whether this node is cordoned; keeping the last known state"
+            ),
+            Lookup::Failed(_) | Lookup::Pending(_) => {}
+        }
+    }
+}

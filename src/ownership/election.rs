@@ -1,0 +1,112 @@
+//! Leader election on a Lease, compatible with client-go. The Lease is stored in Kubernetes, in etcd or by the nodes.
+
+pub(crate) mod access;
+#[cfg(feature = "daemon")]
+mod candidacy;
+pub(crate) mod candidates;
+pub(crate) mod elector;
+pub(crate) mod fence;
+#[cfg(feature = "daemon")]
+pub(crate) mod groups;
+pub(crate) mod history;
+#[cfg(feature = "daemon")]
+mod lease;
+mod mandate;
+#[cfg(feature = "daemon")]
+pub(crate) mod names;
+#[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon has priorities"))]
+mod priority;
+pub(crate) mod record;
+#[cfg(feature = "daemon")]
+mod recovery;
+#[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon places Services"))]
+mod releases;
+#[cfg(feature = "daemon")]
+mod rivalry;
+mod spread;
+#[cfg(feature = "daemon")]
+pub(crate) mod store;
+
+#[cfg(feature = "daemon")]
+pub use candidacy::{Candidacy, Heard};
+#[cfg(feature = "daemon")]
+pub use lease::{Circumstances, LeaseElection, Order, Releaser};
+pub use mandate::{Rule, without_election};
+pub use spread::Share;
+#[cfg(feature = "daemon")]
+pub(crate) use {
+    lease::moment,
+    mandate::{fence as fenced, last_choice},
+    releases::{Census, Holder, is_same_host},
+};
+
+use crate::base::time::Instant;
+// Deprecated paths of types that moved to `vip`.
+#[doc(hidden)]
+pub use crate::base::vip::{Condition, Fitness};
+
+/// Builds an instance ID from the lowercase node name and a random nonce.
+#[must_use]
+pub fn instance(node: &str, nonce: &str) -> String {
+    format!("{}/{nonce}", node.to_lowercase())
+}
+
+/// Another node that is eligible for the lease.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Candidate {
+    /// Its name.
+    pub node: String,
+    /// Its instance ID, "node/nonce", which changes on restart.
+    pub instance: String,
+}
+
+/// The other candidates for the lease.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Others {
+    /// The healthy candidates, most preferred first.
+    pub fit: Vec<Candidate>,
+    /// No candidate has sent a heartbeat recently. Any that exist can take over only after a release.
+    pub are_unknown: bool,
+}
+
+/// The self-reported state of another node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Neighbour {
+    /// Its name.
+    pub node: String,
+    /// Its health.
+    pub condition: Condition,
+    /// The URL of its status page, if any.
+    pub page: Option<String>,
+}
+
+/// Leadership is a value with an expiry, not an event.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum Leadership {
+    /// This node is not the leader.
+    Follower {
+        /// The known holder. This node's own name means another process on this node. `None` if the lease is vacant or
+        /// unknown, or if this node's term has expired.
+        holder: Option<String>,
+        /// When standby routes expire: the last observed renewal by another holder, plus the lease duration and one
+        /// retry period. A release or deletion does not change it. `None` if no such holder is known.
+        standby_until: Option<Instant>,
+    },
+    /// This node is the leader.
+    Held {
+        /// When it ends unless renewed; it counts from the moment before the last successful renewal was sent
+        /// ([`crate::settings::LeaseConfig::entitlement`]). Sooner at the end of a handover.
+        until: Instant,
+        /// Higher in every later term, across nodes.
+        term: u64,
+        /// The AS prepend count: see [`fence`].
+        prepend: u8,
+        /// The successor during a handover. This node announces until the successor does.
+        successor: Option<String>,
+    },
+}
+
+impl Leadership {
+    /// Before anything is known.
+    pub const UNKNOWN: Self = Self::Follower { holder: None, standby_until: None };
+}

@@ -1,0 +1,93 @@
+//! Tracks whether the account may read the lease, and decides when the kubeadm bootstrap rule applies. Pure.
+//!
+//! The API denies the lease (403) until the `kubeadm:cluster-admins` binding exists, and kubeadm 1.29 to 1.33 create
+//! that binding through the VIP. No node can hold the lease yet, but kubeadm runs locally and only needs the address to
+//! be bound. So a node whose API server is ready and has always denied the lease binds the VIPs without advertising
+//! them.
+
+use std::time::Duration;
+
+use crate::base::time::Instant;
+
+/// How long the API must deny the lease before the rule applies. A kubeadm that creates the binding promptly never
+/// needs it.
+const BOOTSTRAP_DELAY: Duration = Duration::from_secs(5);
+/// The longest time the rule applies in the life of a process: kubeadm gives up before.
+const MAX_BOOTSTRAP_TIME: Duration = Duration::from_secs(600);
+
+/// The API's responses to reads of the lease so far.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Access {
+    /// Nothing yet.
+    #[default]
+    Unknown,
+    /// Every read was forbidden (403).
+    Denied {
+        /// When the first denied request was sent.
+        first: Instant,
+        /// When the latest denied request was sent.
+        last: Instant,
+    },
+    /// A read succeeded. Later denials do not change this state.
+    Granted,
+}
+
+impl Access {
+    /// Records the response to a read sent at `sent`.
+    pub fn hear(&mut self, sent: Instant, denied: bool) {
+        *self = match (*self, denied) {
+            (Self::Granted, _) | (_, false) => Self::Granted,
+            (Self::Unknown, true) => Self::Denied { first: sent, last: sent },
+            (Self::Denied { first, .. }, true) => Self::Denied { first, last: sent },
+        };
+    }
+
+    /// When the bootstrap rule expires for a node that has been healthy since `fit_since`. A denial is valid for
+    /// `renew_deadline`, like a lease renewal.
+    #[must_use]
+    pub fn bootstrap(self, fit_since: Instant, renew_deadline: Duration) -> Option<Instant> {
+        let Self::Denied { first, last } = self else { return None };
+        let applies = last >= fit_since && last.saturating_since(first) >= BOOTSTRAP_DELAY;
+        applies.then(|| (last + renew_deadline).min(first + MAX_BOOTSTRAP_TIME))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(seconds: u64) -> Instant {
+        Instant::from_boot(Duration::from_secs(seconds))
+    }
+
+    fn bootstrap(access: Access, fit_since: u64) -> Option<Instant> {
+        access.bootstrap(at(fit_since), Duration::from_secs(3))
+    }
+
+    #[test]
+    fn one_answer_ends_the_rule_for_good() {
+        let mut access = Access::Unknown;
+        for (sent, denied, expected) in [
+            (1, true, Access::Denied { first: at(1), last: at(1) }),
+            (9, true, Access::Denied { first: at(1), last: at(9) }),
+            (10, false, Access::Granted),
+            (11, true, Access::Granted),
+        ] {
+            access.hear(at(sent), denied);
+            assert_eq!(access, expected);
+        }
+    }
+
+    #[test]
+    fn it_applies_after_five_seconds_of_denials_to_the_fit_and_for_ten_minutes() {
+        let denied = |first, last| Access::Denied { first: at(first), last: at(last) };
+        assert_eq!(bootstrap(Access::Unknown, 0), None);
+        assert_eq!(bootstrap(Access::Granted, 0), None);
+        assert_eq!(bootstrap(denied(10, 14), 0), None);
+        assert_eq!(bootstrap(denied(10, 15), 0), Some(at(18)));
+        assert_eq!(bootstrap(denied(10, 15), 15), Some(at(18)));
+        // Denied by a server that was not ready, which denies everything to everybody.
+        assert_eq!(bootstrap(denied(10, 15), 16), None);
+        assert_eq!(bootstrap(denied(10, 609), 0), Some(at(610)));
+    }
+}

@@ -1,0 +1,81 @@
+//! Delays the handovers that health causes, if they would repeat or if all nodes share the fault.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use super::DWELL;
+use super::types::Holding;
+use crate::base::time::Instant;
+
+/// The dwell time applies to a leader whose takeover was the last of this many changes of holder within [`WINDOW`].
+const MOVES: usize = 3;
+const WINDOW: Duration = Duration::from_secs(45);
+/// The longest that a leader waits for its predecessor to stop advertising. A third holder would make the predecessor
+/// withdraw before routers have switched.
+pub(super) const SETTLE: Duration = Duration::from_millis(1500);
+/// A renewal that takes this long shows that the lease store has stalled, which fails the health check on every node.
+pub(super) const STALL: Duration = Duration::from_secs(2);
+/// After this long, a request has timed out or failed. A store that is merely slow answers sooner.
+const OUTAGE: Duration = Duration::from_secs(3);
+/// How long after a stall the leader's health check gets to recover.
+const RECOVERY: Duration = Duration::from_secs(5);
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct Damping {
+    holder: Option<String>,
+    /// When the holder last changed, oldest first.
+    moves: VecDeque<Instant>,
+    /// When the time to recover from a stall of the lease store ends.
+    recovered_at: Option<Instant>,
+    /// Whether the last write took [`STALL`] or longer.
+    was_slow: bool,
+    /// When the time to recover from a fault that the other candidates had too ends.
+    pub(super) grace_until: Option<Instant>,
+}
+
+impl Damping {
+    pub(super) fn see_holder(&mut self, now: Instant, holder: &str) {
+        if self.holder.replace(holder.to_owned()).is_some_and(|before| before != holder) {
+            self.moves.push_back(now);
+            self.moves.drain(..self.moves.len().saturating_sub(MOVES));
+        }
+    }
+
+    /// Records how long a successful write was awaited.
+    pub(super) fn see_write(&mut self, now: Instant, waited: Duration) {
+        let is_slow = waited >= STALL;
+        // A store that is slow all the time must not postpone a handover for ever.
+        if waited >= OUTAGE || (is_slow && !self.was_slow) {
+            self.recovered_at = Some(now + RECOVERY);
+        }
+        self.was_slow = is_slow;
+    }
+
+    /// From when the leader may hand over.
+    pub(super) fn movable_at(&self, &Holding { taken_at, settled_at, .. }: &Holding) -> Instant {
+        let is_repeated = self.moves.len() == MOVES && self.moves.front().is_some_and(|at| taken_at < *at + WINDOW);
+        if is_repeated { taken_at + DWELL } else { settled_at }
+    }
+
+    /// Like [`Self::movable_at`], for a leader that is unhealthy or has no BGP session.
+    pub(super) fn unfit_at(&self, held: &Holding) -> Instant {
+        let delays = self.recovered_at.into_iter().chain(self.grace_until);
+        delays.fold(self.movable_at(held), Instant::max)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_steadily_slow_store_postpones_a_handover_only_once() {
+        let at = |seconds| Instant::from_boot(Duration::from_secs(seconds));
+        let mut damping = Damping::default();
+        let recovered_at = [(2, 2), (4, 2), (6, 2), (26, 20), (28, 2)].map(|(now, waited)| {
+            damping.see_write(at(now), Duration::from_secs(waited));
+            damping.recovered_at
+        });
+        assert_eq!(recovered_at, [7, 7, 7, 31, 31].map(|seconds| Some(at(seconds))));
+    }
+}

@@ -1,0 +1,102 @@
+//! Several processes that run for one lease under one node name.
+//!
+//! The instance ID, `node/nonce.host.workload`, tells them apart. Processes on one host that serve different VIPs are
+//! siblings and hold the lease together, as kube-vip pods do. Each renews it and serves on the strength of its own
+//! writes only, so each stops by itself when it loses the API.
+
+use super::types::Holding;
+use super::{Elector, Past, View};
+use crate::base::time::Instant;
+use crate::ownership::election::record::{FROM, Record};
+
+/// How two processes with the same node name are related.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Relation {
+    /// On the same host, with different VIPs.
+    Sibling,
+    /// On different hosts, or separated by a reboot.
+    OtherHost,
+}
+
+impl Relation {
+    /// `None` for different node names, for the same workload on one host, and for IDs of earlier releases.
+    pub(super) fn between(one: &str, other: &str) -> Option<Self> {
+        let ((node, host, workload), (other_node, other_host, other_workload)) = (parse(one)?, parse(other)?);
+        if node != other_node {
+            None
+        } else if host != other_host {
+            Some(Self::OtherHost)
+        } else {
+            (workload != other_workload).then_some(Self::Sibling)
+        }
+    }
+}
+
+fn parse(instance: &str) -> Option<(&str, &str, &str)> {
+    let (node, process) = instance.rsplit_once('/')?;
+    let (host, workload) = process.split_once('.')?.1.split_once('.')?;
+    Some((node, host, workload))
+}
+
+/// Whether two instance IDs name one process or siblings.
+pub(super) fn is_same_holder(one: &str, other: &str) -> bool {
+    one == other || Relation::between(one, other) == Some(Relation::Sibling)
+}
+
+impl Elector {
+    /// How the holder in `record` is related to this process.
+    pub(super) fn relation(&self, record: &Record) -> Option<Relation> {
+        Relation::between(&self.author.instance, record.instance().filter(|_| record.is_of_vipcast())?)
+    }
+
+    /// Adopts a sibling's renewal of the lease that this process holds. Returns whether `record` was one.
+    pub(super) fn adopt_sibling_renewal(&mut self, now: Instant, record: &Record) -> bool {
+        let (relation, writable_at) = (self.relation(record), self.writable_at(now, record));
+        let (View::Ours(held), Some(Relation::Sibling)) = (&mut self.view, relation) else { return false };
+        if (&record.uid, record.spec.transitions) != (&held.record.uid, held.record.spec.transitions) {
+            // Another node may have held the lease in between.
+            return false;
+        }
+        held.record = record.clone();
+        // A sibling that restarts begins a new term.
+        held.term = held.term.max(record.term().unwrap_or_default());
+        held.renew_at = held.renew_at.max(writable_at);
+        self.shared_until = Some(now + record.spec.duration().unwrap_or_default().max(self.config.duration));
+        true
+    }
+
+    /// When a sibling's record may be overwritten. A write cancels a handover offer, so the successor gets time first.
+    pub(super) fn writable_at(&self, now: Instant, record: &Record) -> Instant {
+        if record.offered_to().is_some() { now + self.config.retry_period / 2 } else { now }
+    }
+
+    /// Whether a sibling may still be serving under the lease, which must then not be released.
+    pub(super) fn is_shared(&self, now: Instant) -> bool {
+        self.shared_until.is_some_and(|until| now < until)
+    }
+
+    /// Yields a shared lease without releasing it. It expires unless a sibling renews it, and this process joins again
+    /// when it recovers.
+    pub(super) fn leave_to_sibling(&mut self, now: Instant) {
+        if let View::Ours(Holding { record, .. }) = &self.view {
+            let free_at = self.writable_at(now, record);
+            self.view = View::Theirs { record: record.clone(), free_at, past: Past::Sibling };
+        }
+    }
+
+    /// Keeps a sibling's longer lease duration in `draft`. Other nodes would otherwise take over while it still serves.
+    pub(super) fn keep_shared_duration(&self, now: Instant, draft: &mut Record) {
+        let (View::Ours(Holding { record, .. }) | View::Theirs { record, .. }) = &self.view else { return };
+        if self.is_shared(now) && draft.spec.holder().is_some() {
+            draft.spec.duration_seconds = draft.spec.duration_seconds.max(record.spec.duration_seconds);
+        }
+    }
+
+    /// Whether the holder in `record` accepted an offer that this process or a sibling made in `term`.
+    pub(super) fn is_successor(&self, record: &Record, term: u64) -> bool {
+        let from = record.annotations.get(FROM).and_then(|from| from.split_once(' '));
+        from.is_some_and(|(_, instance)| {
+            record.is_from(term, instance) && is_same_holder(instance, &self.author.instance)
+        })
+    }
+}

@@ -1,0 +1,268 @@
+//! The elector's inputs and outputs.
+
+use std::fmt;
+
+use super::draft::Origin;
+use crate::base::time::Instant;
+use crate::ownership::election::Candidate;
+use crate::ownership::election::fence::Notice;
+use crate::ownership::election::record::{MicroTime, Record, Version};
+
+/// The current monotonic and wall-clock time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Moment {
+    /// The monotonic time, used for all deadlines.
+    pub now: Instant,
+    /// The wall-clock time, used for record timestamps and as the term's lower bound, never for expiry.
+    pub wall: MicroTime,
+}
+
+/// A request ID.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Attempt(pub u64);
+
+/// A watch event or a response.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum Input {
+    /// A watch event or the initial list. Watches lag behind writes, so an outdated version is verified by a read.
+    Seen {
+        /// The version of the object or, if it is absent, of the list or deletion.
+        version: Version,
+        /// The object; `None`: there is none.
+        record: Option<Record>,
+    },
+    /// The response to [`Action::Get`], a consistent read.
+    Got {
+        /// The request ID.
+        attempt: Attempt,
+        /// The object, `None` if it does not exist, or the error.
+        result: Result<Option<Record>, String>,
+    },
+    /// The response to [`Action::Create`] or [`Action::Update`].
+    Wrote {
+        /// The request ID.
+        attempt: Attempt,
+        /// The object as stored.
+        result: Result<Record, WriteError>,
+    },
+}
+
+/// Why a write failed or has an unknown outcome.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum WriteError {
+    /// The object was modified concurrently (409).
+    Conflict,
+    /// There is no such object (404).
+    NotFound,
+    /// The object already exists (409).
+    AlreadyExists,
+    /// A conflict after the request was sent to two servers. The other copy may have been applied.
+    Doubled,
+    /// Any other error. The write may have been applied.
+    Failed(String),
+}
+
+/// An action for the driver to execute.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum Action {
+    /// Read the object consistently (no resourceVersion), answer with [`Input::Got`].
+    Get {
+        /// The request ID.
+        attempt: Attempt,
+    },
+    /// Create the object, answer with [`Input::Wrote`].
+    Create {
+        /// The request ID.
+        attempt: Attempt,
+        /// What to write.
+        record: Record,
+    },
+    /// Replace the object if it still has the record's version, answer with [`Input::Wrote`].
+    Update {
+        /// The request ID.
+        attempt: Attempt,
+        /// What to write.
+        record: Record,
+    },
+    /// Report an event.
+    Report(Event),
+}
+
+/// An election event, for logs and status.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum Event {
+    /// This node became the leader and may announce.
+    BecameHolder {
+        /// Our term.
+        term: u64,
+    },
+    /// This node accepted an offer. The previous leader announces until this node's routes are advertised.
+    TookOver {
+        /// The previous leader's instance ID.
+        from: String,
+    },
+    /// This node offered the lease.
+    Offered {
+        /// The candidate's node name.
+        to: String,
+    },
+    /// A successor accepted the offer. This node announces until the successor's routes are advertised.
+    HandingOver {
+        /// The successor's node name.
+        to: String,
+    },
+    /// [`super::Elector::hand_over`] has finished.
+    HandedOver {
+        /// The successor. `None` if no candidate accepted or the lease was not held.
+        to: Option<String>,
+    },
+    /// An AS path fencing event.
+    Fence(Notice),
+    /// This node is no longer the leader.
+    Lost(Loss),
+    /// Another process uses this node's name.
+    Twin {
+        /// The instance id the record carries; kube-vip leaves ours or none.
+        instance: Option<String>,
+    },
+    /// The holder uses a different lease duration. The longer one applies.
+    ConfigDiffers {
+        /// Seconds in the record.
+        record: i32,
+        /// Seconds in our configuration.
+        ours: i32,
+    },
+    /// The holder changed.
+    NewHolder {
+        /// The new holder, or `None` if the lease is vacant.
+        holder: Option<String>,
+    },
+    /// This node released the lease and remains a candidate: see [`Loss::GivesWay`].
+    GaveWay,
+    /// The election has ended.
+    Released {
+        /// Whether the lease was held and has been released.
+        given_back: bool,
+    },
+}
+
+/// Why the leadership ended.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum Loss {
+    /// No renewal was confirmed within the renew deadline.
+    Expired,
+    /// Another client changed the holder.
+    Taken {
+        /// The new holder, or `None` if the field was cleared.
+        by: Option<String>,
+    },
+    /// The object was deleted.
+    Deleted,
+    /// The record is older than what we had written: etcd was restored.
+    WentBack,
+    /// A second process under our name renews it.
+    Twin,
+    /// This node is releasing the lease.
+    Released,
+    /// This node is unhealthy and knows no successor, so it yields to candidates that it cannot see.
+    GivesWay,
+    /// The lease was handed over.
+    HandedOver {
+        /// The successor's node name.
+        to: String,
+        /// Whether the successor confirmed that its routes are advertised.
+        acknowledged: bool,
+    },
+}
+
+impl fmt::Display for Loss {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Expired => f.write_str("no renewal was confirmed within the renew deadline"),
+            Self::Taken { by: Some(by) } => write!(f, "{by} holds it"),
+            Self::Taken { by: None } => f.write_str("another client cleared the holder"),
+            Self::Deleted => f.write_str("it was deleted"),
+            Self::WentBack => f.write_str("the record reverted to an older version: etcd was restored"),
+            Self::Twin => f.write_str("another process renews it under this node's name"),
+            Self::Released => f.write_str("this node is releasing it"),
+            Self::GivesWay => f.write_str("this node is unhealthy and has no vipcast successor, so it yields"),
+            Self::HandedOver { to, acknowledged: true } => write!(f, "handed over to {to}, which is announcing"),
+            Self::HandedOver { to, acknowledged: false } => {
+                write!(f, "handed over to {to}, but its confirmation timed out")
+            }
+        }
+    }
+}
+
+/// Whether an observation can be stale.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) enum Freshness {
+    /// A consistent response, ordered after all completed requests.
+    Certain,
+    /// A watch event, which may be stale.
+    PerhapsLate,
+}
+
+/// A write that was sent: what, and when.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Write {
+    pub attempt: Attempt,
+    /// The moment before it was sent.
+    pub sent: Instant,
+    pub record: Record,
+    pub kind: Kind,
+}
+
+/// What a write is for.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) enum Kind {
+    Claim {
+        term: u64,
+        origin: Origin,
+        /// Whether this node was unhealthy and no other node claimed the lease.
+        is_last_resort: bool,
+    },
+    Renewal {
+        term: u64,
+        /// Confirms to the previous leader that the routes are advertised.
+        acknowledges: bool,
+        /// To whom the lease is offered.
+        offer: Option<Candidate>,
+    },
+    Release,
+}
+
+impl Kind {
+    /// The term held after this write. `None` for a release.
+    pub(super) const fn term(&self) -> Option<u64> {
+        match self {
+            Self::Claim { term, .. } | Self::Renewal { term, .. } => Some(*term),
+            Self::Release => None,
+        }
+    }
+}
+
+/// The state of a held lease.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Holding {
+    pub record: Record,
+    pub term: u64,
+    pub until: Instant,
+    pub renew_at: Instant,
+    /// When we took it.
+    pub taken_at: Instant,
+    /// Since when the entitlement has not lapsed, which shows that the lease store has been available.
+    pub unbroken_since: Instant,
+    /// When routers have had time to select this term's routes, so that the lease may move again.
+    pub settled_at: Instant,
+    /// Whether this node acquired the lease as a last resort and is still unhealthy.
+    pub is_last_resort: bool,
+    /// Whether the previous leader is waiting for an acknowledgement.
+    pub owes_word: bool,
+    /// Whether this term's routes are advertised.
+    pub announced: bool,
+    /// To whom it is offered.
+    pub offer: Option<Candidate>,
+    /// When to release the lease, if this node is yielding.
+    pub gives_way: Option<Instant>,
+}

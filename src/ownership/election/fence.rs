@@ -1,0 +1,279 @@
+//! AS path fencing: chooses the prepend count so that routers prefer a new leader over a failed leader's stale route
+//! even if they do not compare MED, as between leaves or different ASes. Pure.
+//!
+//! Each leader advertises a path one *step* shorter than the shortest stale path that a router may still have. The
+//! default step is 3, because a route through another leaf and a spine is 2 ASes longer than a direct one. The first
+//! leader prepends [`MARGIN`] steps, and later leaders return to that length once all stale routes have expired. The
+//! record stores a lower bound on the path length from before a route is advertised until after it is gone, so the
+//! bound holds whenever a leader crashes.
+//!
+//! The caller supplies the *stale bound*: how long routers keep the routes of a failed node.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::base::time::Instant;
+use crate::ownership::election::record::{Notes, Record};
+
+/// The number of steps that the first leader prepends, and thus of rapid failovers that can be fenced.
+pub const MARGIN: u8 = 4;
+/// The step used if fencing is needed but not configured. See the module documentation.
+pub const DEFAULT_STEP: u8 = 3;
+/// The longest step: standbys prepend five of them.
+pub const LONGEST_STEP: u8 = 10;
+/// The stale bound for a holder that records none: kube-vip's default hold time, doubled for BIRD.
+const STRANGER: Duration = Duration::from_secs(60);
+
+/// The prepend count of standby routes: one step more than any leader's. It also applies while fencing is off, because
+/// any leader may enable it.
+#[must_use]
+pub fn standby_prepend(step: Option<u8>) -> u8 {
+    step.unwrap_or(DEFAULT_STEP).saturating_mul(MARGIN + 1)
+}
+
+/// A fencing event.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Notice {
+    /// The margin is exhausted: a stale route may have the shortest possible path, so routers may keep using it.
+    Spent {
+        /// The time until the stale routes expire.
+        clear_in: Duration,
+    },
+    /// The previous holder is in another AS, which enables fencing automatically.
+    OtherAs {
+        /// Its AS.
+        theirs: u32,
+        /// The local AS.
+        ours: u32,
+    },
+    /// All stale routes have expired, and the full margin is restored.
+    Restored,
+}
+
+/// One candidate's fencing state.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Fence {
+    /// The local AS. `None` disables the annotations.
+    asn: Option<u32>,
+    /// The configured step. If `None`, fencing is enabled only when needed.
+    step: Option<u8>,
+    need: Need,
+    /// How long routers keep this node's routes after it fails, if known.
+    stale: Option<Duration>,
+    /// For each observed prepend count, when the routes with that count expire.
+    standing: BTreeMap<u8, Instant>,
+    /// The annotations of the last observed holder.
+    last: Option<Notes>,
+    /// The term of the last record of another holder.
+    last_term: Option<u64>,
+    /// This node's latest term. It still applies during a handover, after the successor's record arrives.
+    held: Option<Held>,
+}
+
+/// Whether fencing is wanted without a configured step.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon compares the nodes' ASes"))]
+enum Need {
+    /// Only if the previous holder's record calls for it.
+    #[default]
+    Unknown,
+    /// Some router cannot compare this node's MED with that of another candidate.
+    Detected,
+    /// The operator has turned fencing off.
+    Refused,
+}
+
+/// The fencing state of one term.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct Held {
+    term: u64,
+    /// The prepend count. `None` if fencing is off.
+    path: Option<u8>,
+    /// When earlier leaders' routes expire. `None` if the full margin already applies.
+    clear_at: Option<Instant>,
+    /// The same time for a term without fencing. A longer path would lose to those routes.
+    unfenced_until: Instant,
+}
+
+impl Fence {
+    /// Creates the fence for a node in `asn`. Without a `step`, fencing is enabled only if the previous holder used it
+    /// or is in another AS.
+    #[must_use]
+    pub fn new(asn: u32, step: Option<u8>) -> Self {
+        Self { asn: Some(asn), step, ..Self::default() }
+    }
+
+    /// Creates a fence that never prepends.
+    #[cfg(feature = "daemon")]
+    pub(crate) fn off(asn: u32) -> Self {
+        Self { need: Need::Refused, ..Self::new(asn, None) }
+    }
+
+    /// Turns fencing on for good, also in the current term. Returns whether that is a change.
+    #[cfg(feature = "daemon")]
+    pub(crate) fn require(&mut self) -> bool {
+        let is_new = self.need == Need::Unknown && self.step.is_none();
+        if is_new {
+            self.need = Need::Detected;
+        }
+        is_new
+    }
+
+    /// Sets how long routers may keep this node's routes after it fails: the maximum over all sessions so far.
+    pub const fn set_stale(&mut self, stale: Duration) {
+        self.stale = Some(stale);
+    }
+
+    /// Applies another holder's record. Its routes may persist for its lease duration plus its stale bound.
+    pub fn observe(&mut self, now: Instant, record: &Record) {
+        let of_vipcast = record.is_of_vipcast() || (record.spec.holder().is_none() && record.instance().is_some());
+        let notes = if of_vipcast { record.notes() } else { Notes::default() };
+        let ours = self.stale.unwrap_or_default();
+        let stale = notes.stale.unwrap_or_else(|| ours.max(STRANGER));
+        let was_unfenced = self.last.is_some_and(|last| last.prepend.is_none());
+        let is_same_term = self.last_term.is_some() && self.last_term == record.term();
+        if was_unfenced && is_same_term && notes.prepend.is_some() {
+            // The holder has replaced its short path: see `engage`.
+            self.standing.remove(&0);
+        }
+        self.stand(now, notes.prepend.unwrap_or(0), record.spec.duration().unwrap_or_default() + stale);
+        self.last = Some(notes);
+        self.last_term = record.term();
+    }
+
+    /// The annotations for a claim.
+    #[must_use]
+    pub fn claim(&self, now: Instant) -> Notes {
+        self.noted(now, self.is_on().then(|| self.shorter(now)), self.clear_at(now))
+    }
+
+    /// The annotations for a renewal. They record the shortest path that a router may still have.
+    #[must_use]
+    pub fn renewal(&self, now: Instant) -> Notes {
+        let Some(held) = self.held else { return self.claim(now) };
+        let path = held.path.map(|path| self.shortest(now).map_or(path, |shortest| path.min(shortest)));
+        self.noted(now, path, held.clear_at)
+    }
+
+    /// Applies a confirmed write by this node in `term`.
+    pub fn took(&mut self, now: Instant, term: u64, record: &Record) -> Vec<Notice> {
+        let mut notices = Vec::new();
+        if self.held.is_none_or(|held| held.term != term) {
+            notices = self.begin(now, term, record.notes().prepend);
+        }
+        let path = self.prepend();
+        self.stand(now, path, record.spec.duration().unwrap_or_default() + self.stale.unwrap_or_default());
+        self.last = Some(record.notes());
+        notices
+    }
+
+    fn begin(&mut self, now: Instant, term: u64, path: Option<u8>) -> Vec<Notice> {
+        let clear_at = self.clear_at(now);
+        let differs = self.other_as().filter(|_| self.step.is_none() && self.need == Need::Unknown);
+        let spent = clear_at.filter(|_| path == Some(0) && self.shortest(now) == Some(0));
+        let is_full = path.is_none_or(|path| path >= self.full());
+        let unfenced_until = clear_at.unwrap_or(now);
+        self.held = Some(Held { term, path, clear_at: clear_at.filter(|_| !is_full), unfenced_until });
+        let spent = spent.map(|at| Notice::Spent { clear_in: at.saturating_since(now) });
+        differs.map(|(theirs, ours)| Notice::OtherAs { theirs, ours }).into_iter().chain(spent).collect()
+    }
+
+    /// When a term that began without fencing gets the full margin.
+    fn engage_at(&self) -> Option<Instant> {
+        let held = self.held?;
+        (self.need == Need::Detected && held.path.is_none()).then_some(held.unfenced_until)
+    }
+
+    /// Lengthens the path of a term that began without fencing.
+    ///
+    /// The short path is forgotten at once. If a router misses the update, no successor could beat that path anyway.
+    pub(super) fn engage(&mut self, now: Instant) {
+        if self.engage_at().is_none_or(|at| now < at) {
+            return;
+        }
+        let full = self.full();
+        if let Some(held) = &mut self.held {
+            held.path = Some(full);
+        }
+        self.standing.remove(&0);
+    }
+
+    /// Restores the full margin once all stale routes have expired.
+    pub fn handle_timeout(&mut self, now: Instant) -> Option<Notice> {
+        let full = self.full();
+        let held = self.held.as_mut().filter(|held| held.clear_at.is_some_and(|at| now >= at))?;
+        (held.path, held.clear_at) = (Some(full), None);
+        Some(Notice::Restored)
+    }
+
+    /// When [`Self::handle_timeout`] has something to do.
+    #[must_use]
+    pub fn next_deadline(&self) -> Option<Instant> {
+        self.held.and_then(|held| held.clear_at).or(self.engage_at())
+    }
+
+    /// The prepend count while this node leads.
+    #[must_use]
+    pub fn prepend(&self) -> u8 {
+        self.held.and_then(|held| held.path).unwrap_or(0)
+    }
+
+    fn noted(&self, now: Instant, prepend: Option<u8>, clear_at: Option<Instant>) -> Notes {
+        let Some(asn) = self.asn else { return Notes::default() };
+        let others = clear_at.map(|at| at.saturating_since(now)).unwrap_or_default();
+        let stale = self.stale.map(|stale| stale.max(others)).map(whole_seconds);
+        Notes { asn: Some(asn), prepend, stale }
+    }
+
+    /// Configured, in use, or needed.
+    fn is_on(&self) -> bool {
+        let is_in_use = self.last.is_some_and(|last| last.prepend.is_some());
+        match self.need {
+            Need::Unknown => self.step.is_some() || is_in_use || self.other_as().is_some(),
+            Need::Detected => true,
+            Need::Refused => false,
+        }
+    }
+
+    /// The last holder's AS and the local AS, if they differ.
+    fn other_as(&self) -> Option<(u32, u32)> {
+        let theirs = self.last?.asn?;
+        Some((theirs, self.asn?)).filter(|(theirs, ours)| theirs != ours)
+    }
+
+    /// One step less than the shortest path that a router may still have.
+    fn shorter(&self, now: Instant) -> u8 {
+        self.shortest(now).map_or(self.full(), |shortest| shortest.saturating_sub(self.step()).min(self.full()))
+    }
+
+    fn step(&self) -> u8 {
+        self.step.unwrap_or(DEFAULT_STEP)
+    }
+
+    fn full(&self) -> u8 {
+        self.step().saturating_mul(MARGIN)
+    }
+
+    fn stand(&mut self, now: Instant, path: u8, lasting: Duration) {
+        self.standing.retain(|_, until| *until > now);
+        let until = self.standing.entry(path).or_insert(now);
+        *until = (*until).max(now + lasting);
+    }
+
+    fn shortest(&self, now: Instant) -> Option<u8> {
+        self.standing.iter().find(|(_, until)| **until > now).map(|(path, _)| *path)
+    }
+
+    fn clear_at(&self, now: Instant) -> Option<Instant> {
+        self.standing.values().copied().filter(|until| *until > now).max()
+    }
+}
+
+/// Rounds up to whole seconds, within the range of the annotation.
+fn whole_seconds(time: Duration) -> Duration {
+    let seconds = time.as_secs() + u64::from(time.subsec_nanos() > 0);
+    Duration::from_secs(seconds.min(u32::MAX.into()))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,41 @@
+//! Builds the instance ID, `node/nonce.host.workload`, by which the elector tells processes with one node name apart.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use ring::digest::{SHA256, digest};
+
+use crate::base::files;
+use crate::ownership::election::instance;
+use crate::ownership::election::releases::PLACING;
+use crate::settings::Config;
+
+const MAX_BOOT_ID_SIZE: u64 = 64;
+
+/// The ID for control-plane leases. The workload is the set of VIPs at startup.
+pub(super) fn for_control_plane(config: &Config) -> String {
+    let vips: BTreeSet<String> = config.vips.iter().map(ToString::to_string).collect();
+    build(&config.node_name, None, &Vec::from_iter(vips).join(","))
+}
+
+/// The ID for Service leases. The workload is the namespace and load balancer class that select the Services.
+pub(super) fn for_services(config: &Config) -> String {
+    let selector =
+        config.services.as_ref().map(|s| format!("{}/{}", s.namespace.as_deref().unwrap_or_default(), s.class.name));
+    build(&config.node_name, config.places_services().then_some(PLACING), &selector.unwrap_or_default())
+}
+
+fn build(node: &str, marker: Option<char>, workload: &str) -> String {
+    let suffix = host().map(|host| format!(".{}.{}", fingerprint(&host), fingerprint(workload))).unwrap_or_default();
+    instance(node, &format!("{}{:016x}{suffix}", String::from_iter(marker), rand::random::<u64>()))
+}
+
+/// Identifies the running kernel and network namespace, which all host-network pods of a node share.
+fn host() -> Option<String> {
+    let boot_id = files::read_to_string(Path::new("/proc/sys/kernel/random/boot_id"), MAX_BOOT_ID_SIZE).ok()?;
+    Some(format!("{boot_id}{}", std::fs::read_link("/proc/self/ns/net").ok()?.display()))
+}
+
+fn fingerprint(text: &str) -> String {
+    digest(&SHA256, text.as_bytes()).as_ref().iter().take(6).map(|byte| format!("{byte:02x}")).collect()
+}

@@ -1,0 +1,144 @@
+//! Reports to each election whether its VIPs are bound and advertised on this node.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tokio::sync::watch;
+
+use crate::announcer::State;
+use crate::base::publish;
+use crate::base::vip::{Claim, Facts, Interface, Mandate, Nodes, ObjectName, Vip};
+
+/// The local state of one lease's VIPs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Presence {
+    /// No VIP is bound or advertised.
+    is_silent: bool,
+    /// The term in which all VIPs are advertised.
+    advertised_in: Option<u64>,
+}
+
+/// By lease.
+pub(super) type Presences = BTreeMap<ObjectName, Presence>;
+
+/// Computes the state of all leases in one pass, because there may be hundreds and renewals are frequent.
+pub(super) async fn follow(
+    mut served: watch::Receiver<State>,
+    mut facts: watch::Receiver<Facts>,
+    all: watch::Sender<Presences>,
+) {
+    loop {
+        publish::set(&all, summarize(&facts.borrow_and_update(), &served.borrow_and_update()));
+        let more = tokio::select! {
+            more = facts.changed() => more,
+            more = served.changed() => more,
+        };
+        if more.is_err() {
+            return;
+        }
+    }
+}
+
+/// Forwards the state of one lease to its election.
+pub(super) async fn forward(
+    lease: ObjectName,
+    mut all: watch::Receiver<Presences>,
+    silent: watch::Sender<bool>,
+    announced: watch::Sender<Option<u64>>,
+) {
+    loop {
+        if let Some(Presence { is_silent, advertised_in }) = all.borrow_and_update().get(&lease).copied() {
+            publish::set(&silent, is_silent);
+            // Report each term once. A later session failure does not affect the handover.
+            announced.send_if_modified(|known| {
+                advertised_in.is_some() && std::mem::replace(known, advertised_in) != advertised_in
+            });
+        }
+        if all.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+fn summarize(facts: &Facts, served: &State) -> Presences {
+    if let [(nodes, mandate)] = &facts.mandates.iter().collect::<Vec<_>>()[..]
+        && let Some(lease) = nodes.lease()
+        && facts.claims.iter().all(|claim| claim.nodes == **nodes)
+    {
+        // Fast path: a single lease may cover thousands of VIPs.
+        let is_silent = served.bound.is_empty() && served.told.outstanding.is_empty();
+        let advertised_in =
+            mandate.term().filter(|_| facts.claims.iter().all(|claim| is_advertised(claim, facts, served)));
+        return [(lease.clone(), Presence { is_silent, advertised_in })].into();
+    }
+    // `None` if several leases claim the VIP.
+    let mut wanted_by: BTreeMap<Vip, Option<&Nodes>> = BTreeMap::new();
+    let mut missing: BTreeSet<&Nodes> = BTreeSet::new();
+    for claim in &facts.claims {
+        let by = wanted_by.entry(claim.vip).or_insert(Some(&claim.nodes));
+        *by = by.filter(|nodes| **nodes == claim.nodes);
+        if !missing.contains(&claim.nodes) && !is_advertised(claim, facts, served) {
+            missing.insert(&claim.nodes);
+        }
+    }
+    let here = || served.bound.iter().chain(&served.told.outstanding);
+    // An unclaimed VIP counts against every lease.
+    let has_stray = here().any(|vip| !wanted_by.contains_key(vip));
+    let active: BTreeSet<&Nodes> = here().filter_map(|vip| *wanted_by.get(vip)?).collect();
+    let presence = |(nodes, mandate): (&Nodes, &Mandate)| {
+        let advertised_in = mandate.term().filter(|_| !missing.contains(nodes));
+        Some((nodes.lease()?.clone(), Presence { is_silent: !has_stray && !active.contains(nodes), advertised_in }))
+    };
+    facts.mandates.iter().filter_map(presence).collect()
+}
+
+/// Whether the VIP is bound and advertised in this term. A new VIP with an address conflict does not delay the
+/// handover.
+fn is_advertised(claim: &Claim, facts: &Facts, served: &State) -> bool {
+    if claim.is_new && served.failures.get(&claim.vip).is_some_and(|failure| failure.is_everywhere) {
+        return true;
+    }
+    let is_there = claim.interface == Interface::None || served.bound.contains(&claim.vip);
+    is_there && served.told.out.get(&claim.vip).copied() == facts.mandate(&claim.nodes).term()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::announcer::Told;
+    use crate::base::time::{Instant, Until};
+    use crate::base::vip::{Preference, Tenure};
+
+    #[test]
+    fn each_lease_hears_of_what_hangs_on_it_alone() {
+        let vip = |last| Vip::new([192, 0, 2, last].into());
+        let [a, b] = ["a", "b"].map(|name| Nodes::Holder(ObjectName::new("kube-system", name)));
+        let claim = |last, nodes: &Nodes| Claim::new(vip(last), nodes.clone());
+        let until = Until::At(Instant::from_boot(Duration::from_secs(9)));
+        let speak = |term| Mandate::Speak {
+            until,
+            term: Some(term),
+            tenure: Tenure::Settled,
+            preference: Preference::default(),
+        };
+        let facts = Facts {
+            claims: vec![claim(1, &a), claim(2, &a), claim(3, &b)],
+            mandates: [(a.clone(), speak(7)), (b.clone(), speak(8))].into(),
+            ..Facts::default()
+        };
+        let see = |bound: &[u8], out: &[(u8, u64)]| {
+            let bound = bound.iter().copied().map(vip).collect();
+            let out = out.iter().map(|(last, term)| (vip(*last), *term)).collect();
+            let served = State { bound, told: Told { out, ..Told::default() }, ..State::default() };
+            let all = summarize(&facts, &served);
+            [&a, &b].map(|nodes| all[nodes.lease().unwrap()]).map(|one| (one.is_silent, one.advertised_in))
+        };
+        assert_eq!(see(&[], &[]), [(true, None), (true, None)]);
+        assert_eq!(see(&[1, 2], &[(1, 7)]), [(false, None), (true, None)]);
+        assert_eq!(see(&[1, 2, 3], &[(1, 7), (2, 7), (3, 7)]), [(false, Some(7)), (false, None)]);
+        assert_eq!(see(&[3], &[(3, 8)]), [(true, None), (false, Some(8))]);
+        // One that is in the configuration no more is everybody's.
+        assert_eq!(see(&[9], &[]), [(false, None), (false, None)]);
+    }
+}

@@ -1,0 +1,166 @@
+//! The observed history of a lease, for status output and Events. Pure.
+
+use std::time::Duration;
+
+use super::elector::{Event, Loss};
+use super::record::{MicroTime, Record};
+use crate::base::time::Instant;
+
+/// What this process has observed of a lease.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct History {
+    /// The Lease object's `metadata.uid`; empty: none was seen.
+    pub uid: String,
+    /// The current or most recent holder.
+    pub holder: Option<Former>,
+    /// The holder before that.
+    pub former: Option<Former>,
+    /// Whether no holder has served the lease's VIPs yet.
+    pub is_first: bool,
+    /// Whether this node is handing the lease over.
+    pub is_ending: bool,
+    /// The recipient of this node's current offer.
+    pub offered_to: Option<String>,
+    /// The node that handed the lease over, while this node holds it.
+    pub taken_from: Option<String>,
+    /// Why this node lost the lease. Cleared when it is reacquired.
+    pub lost: Option<String>,
+    /// Whether the loss was voluntary.
+    pub is_given_up: bool,
+    /// The number of leader changes.
+    pub changes: u64,
+    /// The number of handovers that this node accepted.
+    pub handovers: u64,
+    /// The latest renewal by any holder.
+    pub renewed: Option<Renewal>,
+}
+
+/// A renewal that was seen.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Renewal {
+    /// When, on our clock.
+    pub at: Instant,
+    /// The record's `renewTime`.
+    said: Option<MicroTime>,
+    /// The record's lease duration, if set.
+    lasts: Option<Duration>,
+}
+
+/// A holder.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Former {
+    /// Its node.
+    pub node: String,
+    /// Whether it was a vipcast, so that routers prefer the routes of later holders.
+    pub fenced: bool,
+}
+
+impl History {
+    /// Applies an observed record. A vacant record keeps the last known holder.
+    pub fn see(&mut self, now: Instant, record: &Record) {
+        self.uid.clone_from(&record.uid);
+        let Some(node) = record.spec.holder() else { return };
+        let (said, lasts) = (record.spec.renew_time, record.spec.duration());
+        if self.renewed.as_ref().is_none_or(|renewed| renewed.said != said) {
+            self.renewed = Some(Renewal { at: now, said, lasts });
+        }
+        let holder = Former { node: node.to_owned(), fenced: record.is_of_vipcast() };
+        if self.holder.as_ref().is_some_and(|before| before.node != holder.node) {
+            self.former = self.holder.take();
+            self.changes += 1;
+        }
+        self.holder = Some(holder);
+        self.is_first = record.is_unserved();
+    }
+
+    /// Whether the lease has not been renewed for twice its duration. Any node with write access would have acquired
+    /// it.
+    #[must_use]
+    pub fn is_old(&self, now: Instant) -> bool {
+        self.renewed.as_ref().and_then(|it| Some(it.at + it.lasts? * 2)).is_some_and(|end| now >= end)
+    }
+
+    /// Applies an elector event.
+    pub fn hear(&mut self, event: &Event) {
+        match event {
+            Event::Offered { to } => self.offered_to = Some(to.clone()),
+            // The instance ID starts with the node name.
+            Event::TookOver { from } => {
+                self.taken_from = from.split('/').next().map(str::to_owned);
+                self.handovers += 1;
+            }
+            Event::BecameHolder { .. } => (self.offered_to, self.lost) = (None, None),
+            Event::HandingOver { .. } | Event::HandedOver { .. } => self.offered_to = None,
+            Event::Lost(loss) => self.lose(loss),
+            Event::Twin { .. }
+            | Event::ConfigDiffers { .. }
+            | Event::NewHolder { .. }
+            | Event::Fence(_)
+            | Event::GaveWay
+            | Event::Released { .. } => {}
+        }
+    }
+
+    fn lose(&mut self, loss: &Loss) {
+        (self.offered_to, self.taken_from, self.lost) = (None, None, Some(loss.to_string()));
+        self.is_given_up = matches!(loss, Loss::Released | Loss::GivesWay | Loss::HandedOver { .. });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ownership::election::record::Spec;
+
+    #[test]
+    fn the_former_holder_is_the_last_other_one() {
+        let mut history = History::default();
+        let seen = |history: &mut History, holder: Option<&str>| {
+            let spec = Spec { holder: holder.map(str::to_owned), ..Spec::default() };
+            history.see(Instant::from_boot(Duration::ZERO), &Record { spec, ..Record::default() });
+            history.former.as_ref().map(|former| former.node.clone())
+        };
+        assert_eq!(seen(&mut history, None), None);
+        assert_eq!(seen(&mut history, Some("n1")), None);
+        assert_eq!(seen(&mut history, Some("n1")), None);
+        assert_eq!(seen(&mut history, None), None);
+        assert_eq!(seen(&mut history, Some("n2")).as_deref(), Some("n1"));
+        assert_eq!(seen(&mut history, Some("n1")).as_deref(), Some("n2"));
+        assert_eq!(history.former, Some(Former { node: "n2".to_owned(), fenced: false }));
+        assert_eq!(history.changes, 2);
+    }
+
+    #[test]
+    fn a_holder_of_whom_nothing_is_heard_is_old() {
+        let (mut history, at) = (History::default(), |seconds| Instant::from_boot(Duration::from_secs(seconds)));
+        let mut see = |now, renewed| {
+            let (holder, renew_time) = (Some("n1".to_owned()), Some(MicroTime(renewed)));
+            let spec = Spec { holder, renew_time, duration_seconds: Some(3), ..Spec::default() };
+            history.see(at(now), &Record { spec, ..Record::default() });
+            [now + 5, now + 6].map(|later| history.is_old(at(later)))
+        };
+        assert_eq!(see(10, 1), [false, true]);
+        // The same once more is no renewal.
+        assert_eq!(see(12, 1), [true, true]);
+        assert_eq!(see(13, 2), [false, true]);
+    }
+
+    #[test]
+    fn an_offer_ends_with_what_comes_of_it() {
+        let (to, from) = (|| "n2".to_owned(), "n3".to_owned());
+        let process = "n3/8c1f".to_owned();
+        let mut history = History::default();
+        let hear = |history: &mut History, event: &Event| {
+            history.hear(event);
+            (history.offered_to.clone(), history.taken_from.clone(), history.lost.clone())
+        };
+        assert_eq!(hear(&mut history, &Event::TookOver { from: process }), (None, Some(from.clone()), None));
+        assert_eq!(hear(&mut history, &Event::BecameHolder { term: 7 }), (None, Some(from.clone()), None));
+        assert_eq!(hear(&mut history, &Event::Offered { to: to() }), (Some(to()), Some(from.clone()), None));
+        assert_eq!(hear(&mut history, &Event::HandingOver { to: to() }), (None, Some(from), None));
+        let lost = Some("no renewal was confirmed within the renew deadline".to_owned());
+        assert_eq!(hear(&mut history, &Event::Lost(Loss::Expired)), (None, None, lost));
+        assert_eq!(hear(&mut history, &Event::BecameHolder { term: 9 }), (None, None, None));
+        assert_eq!(history.handovers, 1);
+    }
+}

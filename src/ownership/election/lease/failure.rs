@@ -1,0 +1,88 @@
+//! Tracks the last failed lease request for `vipcast status`.
+
+use std::fmt;
+
+use crate::base::time::Instant;
+use crate::integrations::kube::CallError;
+
+/// A lease request, named by its Kubernetes verb.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Operation {
+    Get,
+    Create,
+    Update,
+}
+
+impl fmt::Display for Operation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Get => "get",
+            Self::Create => "create",
+            Self::Update => "update",
+        })
+    }
+}
+
+/// How a request ended. A lost compare-and-swap is not an error.
+pub(super) struct Outcome {
+    pub(super) operation: Operation,
+    pub(super) error: Option<CallError>,
+}
+
+/// A failed request from which the election has not recovered.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct FailedCall {
+    at: Instant,
+    operation: Operation,
+    error: CallError,
+}
+
+impl FailedCall {
+    /// The text for `vipcast status`.
+    pub(crate) fn describe(&self, now: Instant) -> String {
+        format!("last {} failed {} s ago: {}", self.operation, now.saturating_since(self.at).as_secs(), self.error)
+    }
+}
+
+impl Outcome {
+    /// Whether a read was forbidden. `None` for a write, or if the store did not decide.
+    pub(super) fn is_read_denied(&self) -> Option<bool> {
+        match (self.operation, &self.error) {
+            (Operation::Get, None) => Some(false),
+            (Operation::Get, Some(CallError::Denied(_))) => Some(true),
+            _ => None,
+        }
+    }
+
+    /// Updates `last`. A successful read does not clear a failed write: an admission webhook blocks only writes.
+    pub(super) fn record(self, at: Instant, last: &mut Option<FailedCall>) {
+        let Self { operation, error } = self;
+        *last = match error {
+            Some(error) => Some(FailedCall { at, operation, error }),
+            None => last.take().filter(|last| operation == Operation::Get && last.operation != Operation::Get),
+        };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn only_a_write_clears_a_failed_write() {
+        let (at, mut last) = (Instant::from_boot(Duration::ZERO), None);
+        for (operation, error, expected) in [
+            (Operation::Get, Some("401"), Some("last get failed 2 s ago: 401")),
+            (Operation::Get, None, None),
+            (Operation::Update, Some("timed out"), Some("last update failed 2 s ago: timed out")),
+            (Operation::Get, None, Some("last update failed 2 s ago: timed out")),
+            (Operation::Create, None, None),
+        ] {
+            let error = error.map(|text| CallError::Failed(text.to_owned()));
+            Outcome { operation, error }.record(at, &mut last);
+            assert_eq!(last.as_ref().map(|last| last.describe(at + Duration::from_secs(2))).as_deref(), expected);
+        }
+    }
+}

@@ -1,0 +1,81 @@
+//! Runs the elector's reads and writes against the lease store.
+
+use futures::future::BoxFuture;
+
+use super::convert;
+use super::failure::{Operation, Outcome};
+use crate::base::clock;
+use crate::base::time::Instant;
+use crate::ownership::election::elector::{Attempt, Input, WriteError};
+use crate::ownership::election::record::{Record, UNSERVED};
+use crate::ownership::election::store::LeaseStore;
+use crate::settings::LeaseConfig;
+
+/// Runs one request at a time. Each may take a whole renew deadline, so that a slow store is not treated as down.
+pub(super) struct Requests {
+    config: LeaseConfig,
+    idle: Option<Box<dyn LeaseStore>>,
+    in_flight: Option<BoxFuture<'static, (Box<dyn LeaseStore>, Response)>>,
+}
+
+/// The result of a request.
+pub(super) struct Response {
+    pub(super) sent: Instant,
+    pub(super) input: Input,
+    pub(super) outcome: Outcome,
+}
+
+impl Requests {
+    pub(super) fn new(config: LeaseConfig, store: Box<dyn LeaseStore>) -> Self {
+        Self { config, idle: Some(store), in_flight: None }
+    }
+
+    /// Starts a write of `record`, or a read if there is none.
+    pub(super) fn start(&mut self, attempt: Attempt, record: Option<Record>) {
+        // The elector never has two attempts in flight.
+        let Some(mut store) = self.idle.take() else { return };
+        let (config, sent) = (self.config.clone(), clock::now());
+        self.in_flight = Some(Box::pin(async move {
+            let (input, outcome) = match record {
+                Some(record) => write(&mut *store, &config, attempt, record).await,
+                None => read(&mut *store, &config, attempt).await,
+            };
+            (store, Response { sent, input, outcome })
+        }));
+    }
+
+    /// Waits for the request in flight. Cancel-safe.
+    pub(super) async fn response(&mut self) -> Response {
+        let Some(request) = self.in_flight.as_mut() else { return std::future::pending().await };
+        let (store, response) = request.await;
+        (self.idle, self.in_flight) = (Some(store), None);
+        response
+    }
+}
+
+async fn read(store: &mut dyn LeaseStore, config: &LeaseConfig, attempt: Attempt) -> (Input, Outcome) {
+    let result = store.get(config.lease(), config.renew_deadline).await;
+    let outcome = Outcome { operation: Operation::Get, error: result.as_ref().err().cloned() };
+    let result = result.map(|lease| lease.map(convert::record)).map_err(|error| error.to_string());
+    (Input::Got { attempt, result }, outcome)
+}
+
+async fn write(
+    store: &mut dyn LeaseStore,
+    config: &LeaseConfig,
+    attempt: Attempt,
+    mut record: Record,
+) -> (Input, Outcome) {
+    let create = record.version.0.is_empty();
+    if create {
+        record.annotations.insert(UNSERVED.to_owned(), "true".to_owned());
+    }
+    let result = store.put(convert::lease(&record, config), config.renew_deadline).await;
+    let error = result.as_ref().err().cloned();
+    let result = result.map(convert::record).map_err(|error| convert::write_error(error, create));
+    let outcome = Outcome {
+        operation: if create { Operation::Create } else { Operation::Update },
+        error: error.filter(|_| matches!(result, Err(WriteError::Failed(_)))),
+    };
+    (Input::Wrote { attempt, result }, outcome)
+}

@@ -1,0 +1,207 @@
+//! Derives what this node may announce from its leadership or, without an election, from its health. Pure; the
+//! simulation uses it too.
+
+use std::time::Duration;
+
+use super::Leadership;
+use super::access::Access;
+use crate::base::time::{Instant, Until};
+use crate::base::vip::{Fitness, Leftovers, Mandate, Preference, Tenure};
+
+/// The prepend count of last-resort routes. It exceeds the difference in path length between two nodes of a fabric.
+const LAST_RESORT: u8 = 6;
+
+/// The node's settings and state for converting leadership into a mandate.
+#[derive(Clone, Debug)]
+pub struct Rule {
+    /// The node's identity in the lease.
+    node: String,
+    /// The prepend count of standby routes, if they are enabled.
+    standby: Option<u8>,
+    /// The lease's renew deadline.
+    renew_deadline: Duration,
+    /// Since when the backend of the VIPs has been serving.
+    serves_since: Option<Instant>,
+    /// The latest expiry of the bootstrap rule.
+    bootstrap: Option<Instant>,
+    /// Whether the bootstrap rule is enabled.
+    has_bootstrap: bool,
+}
+
+impl Rule {
+    /// Creates the rule for `node`. `standby` is the prepend count of standby routes, if they are enabled.
+    #[must_use]
+    pub const fn new(node: String, standby: Option<u8>, renew_deadline: Duration) -> Self {
+        Self { node, standby, renew_deadline, serves_since: None, bootstrap: None, has_bootstrap: true }
+    }
+
+    /// Disables the bootstrap rule, for VIPs that are not needed to create a cluster.
+    #[must_use]
+    pub fn without_bootstrap(self) -> Self {
+        Self { has_bootstrap: false, ..self }
+    }
+
+    /// What this node may do.
+    pub fn mandate(&mut self, now: Instant, leadership: &Leadership, fitness: Fitness, access: Access) -> Mandate {
+        let bootstrap = self.bootstrap(now, fitness, access);
+        let standby = self.standby.filter(|_| fitness == Fitness::Fit);
+        match leadership {
+            Leadership::Held { until, term, prepend, .. } => Mandate::Speak {
+                until: Until::At(*until),
+                term: Some(*term),
+                tenure: Tenure::Settled,
+                preference: fence(*term, *prepend),
+            },
+            Leadership::Follower { holder: Some(holder), .. } if *holder == self.node => {
+                Mandate::Silent(Leftovers::Foreign)
+            }
+            Leadership::Follower { holder, standby_until } => match (standby, *standby_until, holder, bootstrap) {
+                (Some(prepend), Some(until), _, _) => Mandate::Speak {
+                    until: Until::At(until),
+                    term: None,
+                    tenure: Tenure::Settled,
+                    preference: last_choice(prepend),
+                },
+                (_, _, None, Some(until)) => Mandate::Bind { until },
+                (_, _, None, None) => Mandate::Silent(Leftovers::Keep),
+                (_, _, Some(_), _) => Mandate::Silent(Leftovers::Remove),
+            },
+        }
+    }
+
+    /// When the bootstrap rule expires. Once the lease is readable the last expiry is kept, which leaves time to
+    /// acquire it. The rule does not depend on BGP sessions.
+    fn bootstrap(&mut self, now: Instant, fitness: Fitness, access: Access) -> Option<Instant> {
+        let serves = matches!(fitness, Fitness::Fit | Fitness::Starting | Fitness::Unheard);
+        self.serves_since = serves.then(|| self.serves_since.unwrap_or(now));
+        if access != Access::Granted {
+            let applies = |since| access.bootstrap(since, self.renew_deadline);
+            self.bootstrap = self.serves_since.and_then(applies);
+        }
+        self.bootstrap.filter(|until| self.has_bootstrap && serves && now < *until)
+    }
+}
+
+/// Without an election, all healthy nodes advertise equal routes (anycast, ECMP), regardless of session state. Leftover
+/// VIPs are kept until the first health check. With `fail_open`, an unhealthy node advertises a last-resort route.
+#[must_use]
+pub const fn without_election(fitness: Fitness, fail_open: bool) -> Mandate {
+    let preference = match fitness {
+        Fitness::Unknown => return Mandate::UNKNOWN,
+        Fitness::Fit | Fitness::Starting | Fitness::Unheard => Preference { med: None, local_pref: None, prepend: 0 },
+        Fitness::Unfit if fail_open => last_choice(LAST_RESORT),
+        Fitness::Unfit | Fitness::Drained => return Mandate::Silent(Leftovers::Remove),
+    };
+    // There is no former holder to take an address from.
+    Mandate::Speak { until: Until::Forever, term: None, tenure: Tenure::First, preference }
+}
+
+/// The attributes that make routers prefer the newest leader over a stale route: each term has a lower MED and, for
+/// iBGP, a higher LOCAL_PREF. Terms are roughly Unix seconds, which fit in 32 bits until 2106 and then saturate.
+/// `prepend` comes from the AS path fence.
+pub(crate) fn fence(term: u64, prepend: u8) -> Preference {
+    let term = u32::try_from(term).unwrap_or(u32::MAX);
+    Preference { med: Some(u32::MAX - term), local_pref: Some(term), prepend }
+}
+
+/// Attributes that lose to any leader's route on MED, LOCAL_PREF and AS path length.
+pub(crate) const fn last_choice(prepend: u8) -> Preference {
+    Preference { med: Some(u32::MAX), local_pref: Some(0), prepend }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const EVERY: [Fitness; 6] =
+        [Fitness::Unknown, Fitness::Fit, Fitness::Starting, Fitness::Unheard, Fitness::Unfit, Fitness::Drained];
+
+    fn at(seconds: u64) -> Instant {
+        Instant::from_boot(Duration::from_secs(seconds))
+    }
+
+    fn rule(standby: Option<u8>) -> Rule {
+        Rule::new("n1".to_owned(), standby, Duration::from_secs(3))
+    }
+
+    fn follower(holder: Option<&str>, standby_until: Option<Instant>) -> Leadership {
+        Leadership::Follower { holder: holder.map(str::to_owned), standby_until }
+    }
+
+    fn silent(leftovers: Leftovers) -> Mandate {
+        Mandate::Silent(leftovers)
+    }
+
+    #[test]
+    fn a_holder_speaks_in_its_term_and_a_follower_does_not() {
+        let held = Leadership::Held { until: at(9), term: 7, prepend: 2, successor: None };
+        let mandate = |leadership: &Leadership| rule(None).mandate(at(0), leadership, Fitness::Fit, Access::Granted);
+        let speaks =
+            Mandate::Speak { until: Until::At(at(9)), term: Some(7), tenure: Tenure::Settled, preference: fence(7, 2) };
+        assert_eq!(mandate(&held), speaks);
+        // Only a holder under our own name is a twin.
+        let all = [None, Some("n1"), Some("n2")].map(|holder| mandate(&follower(holder, None)));
+        assert_eq!(all, [Leftovers::Keep, Leftovers::Foreign, Leftovers::Remove].map(silent));
+    }
+
+    #[test]
+    fn a_fit_standby_stands_by_behind_another_live_node() {
+        let standby =
+            |holder, until, fitness| rule(Some(15)).mandate(at(0), &follower(holder, until), fitness, Access::Granted);
+        let speaks = Mandate::Speak {
+            until: Until::At(at(5)),
+            term: None,
+            tenure: Tenure::Settled,
+            preference: last_choice(15),
+        };
+        // Nobody: the lease was just given back, or deleted.
+        let all = [None, Some("n1"), Some("n2")].map(|holder| standby(holder, Some(at(5)), Fitness::Fit));
+        assert_eq!(all, [speaks, silent(Leftovers::Foreign), speaks]);
+        assert_eq!(standby(Some("n2"), None, Fitness::Fit), silent(Leftovers::Remove));
+        for fitness in EVERY.into_iter().filter(|fitness| *fitness != Fitness::Fit) {
+            assert_eq!(standby(Some("n2"), Some(at(5)), fitness), silent(Leftovers::Remove));
+        }
+    }
+
+    #[test]
+    fn the_bootstrap_rule_is_for_a_node_that_serves_and_knows_no_holder() {
+        let denied = |last| Access::Denied { first: at(0), last: at(last) };
+        let mut rule = rule(None);
+        let mut mandate =
+            |now, holder, fitness, access| rule.mandate(at(now), &follower(holder, None), fitness, access);
+        let binds = |until| Mandate::Bind { until: at(until) };
+        let keeps = silent(Leftovers::Keep);
+        assert_eq!(mandate(10, None, Fitness::Unfit, denied(10)), keeps);
+        assert_eq!(mandate(11, None, Fitness::Starting, denied(10)), keeps);
+        assert_eq!(mandate(12, None, Fitness::Fit, denied(12)), binds(15));
+        assert_eq!(mandate(12, Some("n2"), Fitness::Fit, denied(12)), silent(Leftovers::Remove));
+        assert_eq!(mandate(13, None, Fitness::Fit, Access::Granted), binds(15));
+        assert_eq!(mandate(15, None, Fitness::Fit, Access::Granted), keeps);
+        assert_eq!(mandate(16, None, Fitness::Fit, denied(16)), binds(19));
+        assert_eq!(mandate(17, None, Fitness::Drained, denied(17)), keeps);
+    }
+
+    #[test]
+    fn without_election_the_fit_announce_and_the_unfit_only_where_it_must_not_become_empty() {
+        let speaks =
+            |preference| Mandate::Speak { until: Until::Forever, term: None, tenure: Tenure::First, preference };
+        let (equal, worst) = (speaks(Preference::default()), speaks(last_choice(6)));
+        let removes = silent(Leftovers::Remove);
+        let all = |fail_open| EVERY.map(|fitness| without_election(fitness, fail_open));
+        assert_eq!(all(false), [Mandate::UNKNOWN, equal, equal, equal, removes, removes]);
+        assert_eq!(all(true), [Mandate::UNKNOWN, equal, equal, equal, worst, removes]);
+    }
+
+    #[test]
+    fn every_later_term_has_a_lower_med_and_a_higher_local_pref_and_the_last_choice_is_worse() {
+        let terms = [1, 2, 1_790_000_000, 1_790_000_001, u64::from(u32::MAX)];
+        let fences: Vec<Preference> = terms.into_iter().map(|term| fence(term, 0)).collect();
+        assert!(fences.is_sorted_by(|a, b| a.med > b.med && a.local_pref < b.local_pref));
+        assert_eq!(fence(u64::MAX, 3), Preference { med: Some(0), local_pref: Some(u32::MAX), prepend: 3 });
+        let worst = last_choice(15);
+        let is_worse = |holder: Preference| {
+            worst.med > holder.med && worst.local_pref < holder.local_pref && worst.prepend > holder.prepend
+        };
+        assert!([1, u64::MAX].map(|term| fence(term, 12)).into_iter().all(is_worse));
+    }
+}

@@ -1,0 +1,152 @@
+//! Gives the leader time to recover from a fault that the other candidates had too. Pure.
+//!
+//! When a router restarts, for example, the nodes reconnect in any order. The first one back is no better than the
+//! leader, and a handover would only reset connections.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::base::backoff;
+use crate::base::time::Instant;
+use crate::base::vip::Fitness;
+
+/// How long the leader may need after another node to reconnect to a router. It covers the longest backoff.
+const RECONNECT_TIME: Duration = backoff::LONGEST.saturating_add(Duration::from_secs(2));
+/// The same for passing the health check.
+const CHECK_TIME: Duration = Duration::from_secs(5);
+
+/// What a node reports about itself.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Health {
+    pub(super) fitness: Fitness,
+    pub(super) sessions: usize,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct History {
+    had_sessions: bool,
+    state: State,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum State {
+    #[default]
+    NeverFailed,
+    FailingSince(Instant),
+    RecoveredAt(Instant),
+}
+
+impl History {
+    fn update(&mut self, now: Instant, health: Health) {
+        self.had_sessions |= health.sessions > 0;
+        let is_failing = match health.fitness {
+            Fitness::Unheard | Fitness::Unfit => true,
+            // A node still counts as healthy for a second after its last session has ended.
+            Fitness::Fit => self.had_sessions && health.sessions == 0,
+            Fitness::Unknown | Fitness::Starting | Fitness::Drained => false,
+        };
+        self.state = match (self.state, is_failing) {
+            (State::NeverFailed | State::RecoveredAt(_), true) => State::FailingSince(now),
+            (State::FailingSince(_), false) => State::RecoveredAt(now),
+            (state @ State::FailingSince(_), true) | (state @ (State::NeverFailed | State::RecoveredAt(_)), false) => {
+                state
+            }
+        };
+    }
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Recovery {
+    own: History,
+    grace: Duration,
+    /// By instance ID, because a restarted process may have another configuration.
+    others: BTreeMap<String, History>,
+}
+
+impl Recovery {
+    pub(super) fn update<'a>(&mut self, now: Instant, own: Health, others: impl Iterator<Item = (&'a String, Health)>) {
+        self.own.update(now, own);
+        self.grace = if own.fitness == Fitness::Unfit { CHECK_TIME } else { RECONNECT_TIME };
+        let mut known = std::mem::take(&mut self.others);
+        for (instance, health) in others {
+            let mut history = known.remove(instance).unwrap_or_default();
+            history.update(now, health);
+            self.others.insert(instance.clone(), history);
+        }
+    }
+
+    fn state_of(&self, instance: &str) -> State {
+        self.others.get(instance).map(|history| history.state).unwrap_or_default()
+    }
+
+    /// Whether a candidate cannot serve, even if it still reports that it is healthy.
+    pub(super) fn is_failing(&self, instance: &str) -> bool {
+        matches!(self.state_of(instance), State::FailingSince(_))
+    }
+
+    /// Until when this node keeps the lease despite its fault. `None` if one of `successors` did not share the fault.
+    pub(super) fn grace_until<'a>(&self, successors: impl Iterator<Item = &'a str>) -> Option<Instant> {
+        let State::FailingSince(failed_at) = self.own.state else { return None };
+        let mut recoveries = Vec::new();
+        for instance in successors {
+            match self.state_of(instance) {
+                State::RecoveredAt(at) if at >= failed_at => recoveries.push(at),
+                State::FailingSince(_) => {}
+                State::RecoveredAt(_) | State::NeverFailed => return None,
+            }
+        }
+        let first = recoveries.into_iter().min()?;
+        Some(first + self.grace)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const UP: Health = Health { fitness: Fitness::Fit, sessions: 1 };
+    const JUST_LOST: Health = Health { fitness: Fitness::Fit, sessions: 0 };
+    const DOWN: Health = Health { fitness: Fitness::Unheard, sessions: 0 };
+    const UNHEALTHY: Health = Health { fitness: Fitness::Unfit, sessions: 1 };
+
+    /// Applies the health of the leader and of two candidates, one step per second. Returns the end of the grace.
+    fn grace_after(steps: &[[Health; 3]]) -> Option<u64> {
+        let names = ["a".to_owned(), "b".to_owned()];
+        let mut recovery = Recovery::default();
+        for (second, [own, a, b]) in (0..).zip(steps) {
+            recovery.update(Instant::from_boot(Duration::from_secs(second)), *own, names.iter().zip([*a, *b]));
+        }
+        recovery.grace_until(names.iter().map(String::as_str)).map(|at| at.since_boot().as_secs())
+    }
+
+    #[test]
+    fn after_a_shared_fault_the_grace_starts_when_the_first_candidate_recovers() {
+        assert_eq!(grace_after(&[[UP; 3], [DOWN; 3], [DOWN, UP, DOWN], [DOWN, UP, UP]]), Some(14));
+        assert_eq!(grace_after(&[[UP; 3], [JUST_LOST; 3], [DOWN, UP, UP]]), Some(14));
+        assert_eq!(grace_after(&[[UP; 3], [UNHEALTHY; 3], [UNHEALTHY, UP, UP]]), Some(7));
+    }
+
+    #[test]
+    fn a_fault_that_some_candidate_did_not_share_gets_no_grace() {
+        assert_eq!(grace_after(&[[UP; 3], [DOWN, UP, UP]]), None);
+        assert_eq!(grace_after(&[[UP; 3], [DOWN, DOWN, UP], [DOWN, UP, UP]]), None);
+        assert_eq!(grace_after(&[[UP, DOWN, DOWN], [UP; 3], [DOWN, UP, UP]]), None);
+    }
+
+    #[test]
+    fn a_candidate_fails_as_soon_as_it_loses_its_last_session() {
+        let node = "a".to_owned();
+        let now = Instant::from_boot(Duration::ZERO);
+        let mut recovery = Recovery::default();
+        let is_failing = [JUST_LOST, UP, JUST_LOST].map(|health| {
+            recovery.update(now, UP, [(&node, health)].into_iter());
+            recovery.is_failing("a")
+        });
+        // In ARP mode a healthy node never has a session.
+        assert_eq!(is_failing, [false, false, true]);
+
+        let restarted = "a/2".to_owned();
+        recovery.update(now, UP, [(&restarted, JUST_LOST)].into_iter());
+        assert!(!recovery.is_failing(&restarted));
+    }
+}

@@ -1,0 +1,106 @@
+//! Spreads leases across nodes by rendezvous hashing. Another node takes over while the preferred one is unavailable.
+//! Pure.
+
+use std::collections::BTreeSet;
+
+use super::{Candidate, Others};
+use crate::base::vip::{Condition, Fitness, ObjectName};
+
+const NO_ENDPOINT: &str = "the Services of this lease have no endpoint on this node";
+
+/// One of several leases, as this node sees it.
+#[derive(Clone, Copy, Debug)]
+pub struct Share<'a> {
+    /// The lease's name.
+    pub lease: &'a ObjectName,
+    /// The eligible nodes. `None` means all nodes.
+    pub able: Option<&'a BTreeSet<String>>,
+    /// This node's name.
+    pub node: &'a str,
+    /// Whether this node holds it.
+    pub is_held: bool,
+}
+
+impl Share<'_> {
+    /// Adjusts this node's `condition` for the lease, and ranks the other eligible candidates. Any eligible node claims
+    /// a vacant lease immediately; the holder then hands it over to the preferred node.
+    #[must_use]
+    pub fn stand(&self, condition: &Condition, others: &Others) -> (Condition, Others) {
+        let is_able = |node: &str| self.able.is_none_or(|able| able.contains(node));
+        let mut fit: Vec<Candidate> = others.fit.iter().filter(|other| is_able(&other.node)).cloned().collect();
+        fit.sort_by_key(|other| std::cmp::Reverse(self.rank(&other.node)));
+        let mut others = Others { fit, ..*others };
+        let own = self.rank(self.node);
+        let worse = |fitness, reason| Condition { fitness, reason, ..Condition::default() };
+        let condition = match (condition.fitness, others.fit.first()) {
+            // A node without an endpoint never claims the lease.
+            _ if !is_able(self.node) && !self.is_held => worse(Fitness::Unknown, NO_ENDPOINT.to_owned()),
+            // A holder without an endpoint hands over immediately, like a drained node.
+            (Fitness::Fit | Fitness::Starting | Fitness::Unheard, _) if !is_able(self.node) => {
+                worse(Fitness::Drained, NO_ENDPOINT.to_owned())
+            }
+            (Fitness::Fit, Some(first)) if self.is_held && self.rank(&first.node) > own => {
+                let reason = format!("{} is the preferred holder of this lease", first.node);
+                // Do not fall back to a lower-ranked node if the preferred one has just failed.
+                others.fit.retain(|other| self.rank(&other.node) > own);
+                worse(Fitness::Unheard, reason)
+            }
+            _ => condition.clone(),
+        };
+        (condition, others)
+    }
+
+    /// The rendezvous hash. The healthy node with the highest rank is preferred, so adding or removing a node moves
+    /// only that node's leases.
+    fn rank(&self, node: &str) -> u64 {
+        self.lease.hash_with(node)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn others(names: &[&str]) -> Others {
+        let of = |name: &&str| Candidate { node: (*name).to_owned(), instance: format!("{name}/1") };
+        Others { fit: names.iter().map(of).collect(), ..Others::default() }
+    }
+
+    fn fit() -> Condition {
+        Condition { fitness: Fitness::Fit, reason: String::new(), ..Condition::default() }
+    }
+
+    /// Who is to have each of these leases among the nodes.
+    fn holders(nodes: &[&str], leases: usize) -> Vec<String> {
+        let holder = |number| {
+            let lease = ObjectName::new("kube-system", &format!("plndr-svcs-lock-{number}"));
+            let wants = |node: &&&str| {
+                let rest: Vec<&str> = nodes.iter().copied().filter(|other| *other != **node).collect();
+                let share = Share { lease: &lease, able: None, node, is_held: true };
+                share.stand(&fit(), &others(&rest)).0 == fit()
+            };
+            let all: Vec<&&str> = nodes.iter().filter(wants).collect();
+            assert_eq!(all.len(), 1);
+            (*all[0]).to_owned()
+        };
+        (0..leases).map(holder).collect()
+    }
+
+    #[test]
+    fn leases_are_spread_and_stay_where_they_are_when_a_node_goes() {
+        let (three, two) = (holders(&["n1", "n2", "n3"], 100), holders(&["n1", "n2"], 100));
+        let count = |node: &str| three.iter().filter(|holder| *holder == node).count();
+        assert!(["n1", "n2", "n3"].iter().all(|node| (20..=47).contains(&count(node))), "{three:?}");
+        assert!(three.iter().zip(&two).all(|(before, after)| before == after || before == "n3"));
+    }
+
+    #[test]
+    fn what_is_free_is_taken_by_whoever_is_fit_and_has_something_to_serve() {
+        let (lease, able) = (ObjectName::new("a", "b"), BTreeSet::from(["n1".to_owned(), "n2".to_owned()]));
+        let stand = |node, others: &Others| {
+            Share { lease: &lease, able: Some(&able), node, is_held: false }.stand(&fit(), others)
+        };
+        assert_eq!(stand("n1", &others(&["n2", "n3"])), (fit(), others(&["n2"])));
+        assert_eq!(stand("n3", &others(&["n2"])).0.fitness, Fitness::Unknown);
+    }
+}

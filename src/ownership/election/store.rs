@@ -1,0 +1,119 @@
+//! The lease store: one trait with implementations for Kubernetes, etcd and the member election.
+//!
+//! Every store keeps Kubernetes Lease objects and offers compare-and-swap on their `resourceVersion`, so elections,
+//! handovers and fencing work the same way on all three.
+
+pub(crate) mod etcd;
+mod failover;
+pub(crate) mod kubernetes;
+pub(crate) mod members;
+pub(crate) mod owned;
+
+use std::fmt::Debug;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use futures::stream::BoxStream;
+use k8s_openapi::api::coordination::v1::Lease;
+use tokio::sync::watch;
+
+use crate::base::tasks::Tasks;
+use crate::base::vip::ObjectName;
+use crate::integrations::kube::context::Kubernetes;
+use crate::integrations::kube::{CallError, Endpoints, Refusal, Scope, Seen, Select, Vips};
+use crate::ownership::paxos::Member;
+use crate::settings::{Config, Register};
+use etcd::EtcdStore;
+use kubernetes::KubernetesStore;
+use members::MemberStore;
+
+/// The purpose of the session that acquires and renews a lease.
+pub(crate) const RENEWALS: &str = "lease";
+
+/// The configured store. Each task opens its own [`LeaseStore::session`] on it.
+pub(crate) type SharedStore = Arc<dyn LeaseStore>;
+
+/// A request in flight.
+pub(crate) type Call<'a, T> = BoxFuture<'a, Result<T, CallError>>;
+
+/// Reads, writes and watches Leases. `timeout` bounds one request, including endpoint failover.
+pub(crate) trait LeaseStore: Debug + Send + Sync {
+    /// Opens a handle with its own endpoint failover state. `purpose` identifies it in the log.
+    fn session(&self, purpose: &'static str) -> Box<dyn LeaseStore>;
+
+    /// Reads a Lease linearizably. Returns `None` if it does not exist.
+    fn get(&mut self, name: ObjectName, timeout: Duration) -> Call<'_, Option<Lease>>;
+
+    /// Replaces the Lease that has the same `resourceVersion`, or creates one if `lease` has none. Returns the stored
+    /// Lease. After [`CallError::Failed`] or [`Refusal::Doubled`] the write may have been applied.
+    fn put(&mut self, lease: Lease, timeout: Duration) -> Call<'_, Lease>;
+
+    /// Lists the Leases in `scope`, then streams their changes. The stream never ends: it lists again after an error,
+    /// and after `idle` without an event.
+    fn watch(
+        self: Box<Self>,
+        scope: Scope,
+        timeout: Duration,
+        idle: watch::Receiver<Duration>,
+    ) -> BoxStream<'static, Seen<Lease>>;
+
+    /// The Kubernetes API servers behind this store, if any.
+    fn api_servers(&self) -> Endpoints {
+        Endpoints::fixed(Vec::new())
+    }
+}
+
+/// Opens the configured store, and starts the local member if the store is the member election. `is_clean` is false if
+/// a previous process left a VIP on this node. The error completes "failed to ".
+pub(crate) fn open(
+    tasks: &mut Tasks,
+    config: &Config,
+    kubernetes: Option<&Kubernetes>,
+    vips: &Vips,
+    is_clean: bool,
+) -> Result<(Option<SharedStore>, Option<Member>), String> {
+    match &config.register {
+        Register::Kubernetes => {
+            let Some(kubernetes) = kubernetes else { return Ok((None, None)) };
+            Ok((Some(Arc::new(KubernetesStore::new(kubernetes.api.clone()))), None))
+        }
+        Register::Etcd(etcd) => Ok((Some(Arc::new(EtcdStore::new(etcd, config.election.as_ref(), vips)?)), None)),
+        Register::Members(members) => {
+            let of_services = || config.services.as_ref().and_then(|services| services.lease.as_ref());
+            let Some(lease) = config.election.as_ref().or_else(of_services) else { return Ok((None, None)) };
+            let (member, run) = members::local_member(members, lease.duration, is_clean)?;
+            tasks.spawn("member election", run);
+            Ok((Some(Arc::new(MemberStore::new(member.clone()))), Some(member)))
+        }
+    }
+}
+
+fn name_of(lease: &Lease) -> ObjectName {
+    let meta = &lease.metadata;
+    ObjectName::new(meta.namespace.as_deref().unwrap_or_default(), meta.name.as_deref().unwrap_or_default())
+}
+
+/// The error for a failed compare-and-swap of `lease`.
+fn conflict(lease: &Lease) -> CallError {
+    CallError::Answer(match lease.metadata.resource_version {
+        Some(_) => Refusal::Conflict,
+        None => Refusal::AlreadyExists,
+    })
+}
+
+/// Evaluates a selector on the client, for the stores that cannot filter.
+fn is_selected(select: &Select, lease: &Lease) -> bool {
+    match select {
+        Select::Named(name) => lease.metadata.name.as_ref() == Some(name),
+        Select::Labels(label) => {
+            lease.metadata.labels.iter().flatten().any(|(key, value)| label.split_once('=') == Some((key, value)))
+        }
+        Select::All => true,
+    }
+}
+
+/// The JSON document that etcd and the members store.
+fn to_json(lease: &Lease) -> Result<serde_json::Value, CallError> {
+    serde_json::to_value(lease).map_err(|error| CallError::Failed(format!("failed to encode the lease: {error}")))
+}

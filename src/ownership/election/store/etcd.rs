@@ -1,0 +1,226 @@
+//! Stores Leases in etcd, as JSON under `/vipcast/leases/NAMESPACE/NAME`.
+//!
+//! A Lease's `resourceVersion` is the key's modification revision, and its `uid` is the creation revision.
+
+mod client;
+mod kube_vip;
+mod proto;
+
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use futures::future::join_all;
+use futures::stream::{self, BoxStream};
+use k8s_openapi::api::coordination::v1::Lease;
+use tokio::sync::watch;
+
+use super::failover::{Events, Failover};
+use super::{Call, LeaseStore, conflict, is_selected, name_of, to_json};
+use crate::base::vip::ObjectName;
+use crate::integrations::kube::{CallError, Refusal, Scope, Seen, Select, Vips};
+use crate::settings::{EtcdConfig, LeaseConfig};
+pub(crate) use client::is_http_only;
+use client::{Client, Endpoint, call_error};
+use kube_vip::Interlock;
+use proto::{
+    Compare, DELETE, Event, KeyValue, RangeRequest, RequestOp, TxnRequest, TxnResponse, WatchCreateRequest,
+    WatchResponse,
+};
+
+/// The directory of all Leases.
+const ROOT: &str = "/vipcast/leases";
+
+#[derive(Debug)]
+pub(crate) struct EtcdStore {
+    failover: Failover<Endpoint>,
+    interlock: Option<Interlock>,
+}
+
+/// What a preflight check found at one endpoint.
+pub(crate) struct Probe {
+    /// The control-plane lease.
+    pub(crate) lease: Option<Lease>,
+    /// The node that leads kube-vip's election for that lease.
+    pub(crate) kube_vip_leader: Option<String>,
+}
+
+impl EtcdStore {
+    /// `control_plane` is the only lease for which kube-vip can run an etcd election. The error completes "failed to ".
+    pub(crate) fn new(config: &EtcdConfig, control_plane: Option<&LeaseConfig>, vips: &Vips) -> Result<Self, String> {
+        let endpoints = Endpoint::all(config, vips)?;
+        Ok(Self { failover: Failover::new(endpoints), interlock: control_plane.map(Interlock::new) })
+    }
+
+    /// The key prefixes that the etcd user must be able to read and write.
+    pub(crate) fn prefixes(&self) -> Vec<String> {
+        let elections = self.interlock.iter().flat_map(Interlock::directories);
+        [ROOT.to_owned()].into_iter().chain(elections).map(|directory| directory + "/").collect()
+    }
+
+    /// Checks quorum and permissions at every endpoint without modifying a key. Returns each URL with its result.
+    pub(crate) async fn probe(&self, timeout: Duration) -> Vec<(String, Result<Probe, CallError>)> {
+        let probe = async |endpoint: &Endpoint| {
+            (endpoint.to_string(), endpoint.clone().run(timeout, |client| self.probe_with(client)).await)
+        };
+        join_all(self.failover.endpoints().iter().map(probe)).await
+    }
+
+    async fn probe_with(&self, client: Client) -> Result<Probe, CallError> {
+        // etcd authorizes both branches of a transaction. Without comparisons it never executes the failure branch.
+        let failure = self.prefixes().iter().map(|prefix| RequestOp::put(prefix, "", None)).collect();
+        client.txn(TxnRequest { failure, ..TxnRequest::default() }).await?;
+        let Some(interlock) = &self.interlock else { return Ok(Probe { lease: None, kube_vip_leader: None }) };
+        let kube_vip_leader = interlock.leader(&client).await?;
+        Ok(Probe { lease: read(client, key_of(&interlock.name)).await?, kube_vip_leader })
+    }
+}
+
+impl LeaseStore for EtcdStore {
+    fn session(&self, purpose: &'static str) -> Box<dyn LeaseStore> {
+        Box::new(Self { failover: self.failover.session(purpose), interlock: self.interlock.clone() })
+    }
+
+    fn get(&mut self, name: ObjectName, timeout: Duration) -> Call<'_, Option<Lease>> {
+        Box::pin(self.failover.call(timeout, move |endpoint| {
+            let key = key_of(&name);
+            endpoint.run(timeout, |client| read(client, key))
+        }))
+    }
+
+    fn put(&mut self, lease: Lease, timeout: Duration) -> Call<'_, Lease> {
+        let interlock = self.interlock.clone().filter(|interlock| interlock.name == name_of(&lease));
+        Box::pin(self.failover.call(timeout, move |endpoint| {
+            let (lease, interlock) = (lease.clone(), interlock.clone());
+            endpoint.run(timeout, |client| write(client, lease, interlock))
+        }))
+    }
+
+    fn watch(
+        self: Box<Self>,
+        scope: Scope,
+        timeout: Duration,
+        idle: watch::Receiver<Duration>,
+    ) -> BoxStream<'static, Seen<Lease>> {
+        self.failover.watch(timeout, idle, move |endpoint| {
+            let scope = scope.clone();
+            // Watches must not use up the server's stream limit on the connection that carries renewals.
+            endpoint.dedicated().run(timeout, |client| list_and_watch(client, scope))
+        })
+    }
+}
+
+fn key_of(name: &ObjectName) -> String {
+    format!("{ROOT}/{name}")
+}
+
+async fn read(client: Client, key: String) -> Result<Option<Lease>, CallError> {
+    let found = client.range(RangeRequest::single(&key)).await?;
+    let invalid = |error| CallError::Failed(format!("etcd key {key} is not a valid Lease ({error}); delete the key"));
+    found.kvs.first().map(decode).transpose().map_err(invalid)
+}
+
+async fn write(client: Client, lease: Lease, interlock: Option<Interlock>) -> Result<Lease, CallError> {
+    match interlock {
+        Some(interlock) => interlock.write(&client, lease).await,
+        None => committed(&client.txn(compare_and_swap(&lease)?).await?, lease),
+    }
+}
+
+/// The transaction that stores `lease` if its key is still at the lease's `resourceVersion`.
+fn compare_and_swap(lease: &Lease) -> Result<TxnRequest, CallError> {
+    let key = key_of(&name_of(lease));
+    let revision = lease.metadata.resource_version.as_deref().map_or(Ok(0), str::parse).map_err(|_| conflict(lease))?;
+    Ok(TxnRequest {
+        compare: vec![Compare::modified_at(&key, revision)],
+        success: vec![RequestOp::put(&key, &to_json(lease)?.to_string(), None)],
+        failure: Vec::new(),
+    })
+}
+
+/// The result of a [`compare_and_swap`] of `lease`.
+fn committed(response: &TxnResponse, mut lease: Lease) -> Result<Lease, CallError> {
+    if !response.succeeded {
+        return Err(conflict(&lease));
+    }
+    let revision = response.header.revision.to_string();
+    if lease.metadata.resource_version.replace(revision.clone()).is_none() {
+        lease.metadata.uid = Some(revision);
+    }
+    Ok(lease)
+}
+
+async fn list_and_watch(client: Client, Scope { namespace, select }: Scope) -> Result<Events, CallError> {
+    let range = match &select {
+        Select::Named(name) => RangeRequest::single(&key_of(&ObjectName::new(&namespace, name))),
+        Select::Labels(_) | Select::All => RangeRequest::under(&format!("{ROOT}/{namespace}")),
+    };
+    let listed = client.range(range.clone()).await?;
+    let items = listed.kvs.iter().flat_map(decode).filter(|lease| is_selected(&select, lease)).collect();
+    let list = Seen::All { version: listed.header.revision.to_string(), items };
+    let (RangeRequest { key, range_end }, start_revision) = (range, listed.header.revision.saturating_add(1));
+    let responses = client.watch(WatchCreateRequest { key, range_end, start_revision, prev_kv: true }).await?;
+    let changes = responses.map(move |response| match response {
+        Ok(WatchResponse { compact_revision: 1.., .. }) => vec![Err(CallError::Answer(Refusal::Expired))],
+        Ok(WatchResponse { canceled: true, cancel_reason, .. }) => vec![Err(CallError::Failed(cancel_reason))],
+        Ok(WatchResponse { events, .. }) => events.iter().filter_map(|event| change(event, &select)).map(Ok).collect(),
+        Err(status) => vec![Err(call_error(status))],
+    });
+    Ok(stream::iter([Ok(list)]).chain(changes.flat_map(stream::iter)).boxed())
+}
+
+fn change(event: &Event, select: &Select) -> Option<Seen<Lease>> {
+    let is_deleted = event.r#type == DELETE;
+    let stored = if is_deleted { event.prev_kv.as_ref()? } else { &event.kv };
+    let mut lease = decode(stored).ok().filter(|lease| is_selected(select, lease))?;
+    lease.metadata.resource_version = Some(event.kv.mod_revision.to_string());
+    Some(if is_deleted { Seen::Gone(lease) } else { Seen::Changed(lease) })
+}
+
+fn decode(stored: &KeyValue) -> serde_json::Result<Lease> {
+    let mut lease: Lease = serde_json::from_slice(&stored.value)?;
+    lease.metadata.uid = Some(stored.create_revision.to_string());
+    lease.metadata.resource_version = Some(stored.mod_revision.to_string());
+    Ok(lease)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const STORED: &str = concat!(
+        r#"{"apiVersion":"coordination.k8s.io/v1","kind":"Lease","#,
+        r#""metadata":{"name":"vip","namespace":"ns","resourceVersion":"7","uid":"3"},"spec":{"holderIdentity":"n1"}}"#
+    );
+
+    fn stored() -> KeyValue {
+        KeyValue { create_revision: 3, mod_revision: 7, value: STORED.into(), ..KeyValue::default() }
+    }
+
+    #[test]
+    fn the_stored_key_and_value_keep_their_format() {
+        let txn = compare_and_swap(&decode(&stored()).unwrap()).unwrap();
+        assert_eq!(txn.compare, [Compare::modified_at("/vipcast/leases/ns/vip", 7)]);
+        assert_eq!(txn.success, [RequestOp::put("/vipcast/leases/ns/vip", STORED, None)]);
+    }
+
+    #[test]
+    fn oversized_certificate_files_are_rejected() {
+        let (file, vips) = (|| "/dev/zero".into(), watch::channel(Vec::new()).1);
+        for (authority, certificate, flag) in
+            [(Some(file()), None, "--etcdCACert"), (None, Some((file(), file())), "--etcdKey")]
+        {
+            let config = EtcdConfig { endpoints: Vec::new(), authority, certificate };
+            let error = EtcdStore::new(&config, None, &vips).unwrap_err();
+            assert!(error.contains(flag) && error.contains("/dev/zero: the file exceeds the size limit"), "{error}");
+        }
+    }
+
+    #[test]
+    fn a_deleted_lease_carries_the_revision_of_the_deletion() {
+        let kv = KeyValue { mod_revision: 9, ..KeyValue::default() };
+        let event = Event { r#type: DELETE, kv, prev_kv: Some(stored()) };
+        let Some(Seen::Gone(lease)) = change(&event, &Select::All) else { panic!("not a deletion") };
+        assert_eq!(lease.metadata.resource_version.as_deref(), Some("9"));
+        assert!(change(&event, &Select::Labels("app=other".to_owned())).is_none());
+    }
+}

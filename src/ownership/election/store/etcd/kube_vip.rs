@@ -1,0 +1,173 @@
+//! Interlocks the control-plane Lease with kube-vip's etcd election, so that a mixed cluster has one VIP owner.
+//!
+//! Each kube-vip creates `ELECTION/LEASE_ID` with a TTL. It leads once all older keys in that directory are gone, and
+//! then waits one TTL before it binds the VIP.
+//!
+//! - **kube-vip waits for vipcast.** The leader keeps a guard key in the directory. The guard is created only while no
+//!   kube-vip key exists, so it is the oldest key for as long as it lives. A successor inherits it, a release deletes
+//!   it, and it expires one lease duration after the last renewal.
+//! - **vipcast waits for kube-vip.** A claim that finds kube-vip leading stores a placeholder Lease that names that
+//!   leader, and fails with a conflict. Every vipcast then treats kube-vip like any other holder. When the last
+//!   kube-vip key is gone, a final placeholder gives kube-vip one lease duration to withdraw.
+//!
+//! The Lease and the guards are always compared and written in one transaction.
+
+use k8s_openapi::api::coordination::v1::Lease;
+
+use super::client::Client;
+use super::proto::{Compare, KeyValue, RangeRequest, RequestOp, TxnRequest, TxnResponse};
+use super::{committed, compare_and_swap, conflict};
+use crate::base::vip::ObjectName;
+use crate::integrations::kube::CallError;
+use crate::ownership::election::record::{RESUMED, TERM};
+use crate::settings::LeaseConfig;
+
+/// Marks the placeholder for a leading kube-vip. A claim inherits the annotations of the record that it replaces.
+const LEADER_ANNOTATION: &str = "vipcast.io/kube-vip-leader";
+/// The holder of the final placeholder.
+const WITHDRAWING: &str = "kube-vip";
+
+#[derive(Clone, Debug)]
+pub(super) struct Interlock {
+    pub(super) name: ObjectName,
+    /// This process's etcd lease, which expires the guards.
+    lease_id: i64,
+    ttl_seconds: i64,
+}
+
+impl Interlock {
+    pub(super) fn new(config: &LeaseConfig) -> Self {
+        let ttl_seconds = i64::try_from(config.duration.as_secs()).unwrap_or(i64::MAX);
+        Self { name: config.lease(), lease_id: rand::random_range(1..i64::MAX), ttl_seconds }
+    }
+
+    /// kube-vip 1.2 names the election `NAMESPACE-NAME`; older releases use `NAME`.
+    pub(super) fn directories(&self) -> [String; 2] {
+        let (namespace, name) = self.name.parts();
+        [format!("{namespace}-{name}"), name.to_owned()]
+    }
+
+    /// The namespace keeps the guards of equally named Leases apart.
+    fn guards(&self) -> [String; 2] {
+        self.directories().map(|directory| format!("{directory}/vipcast.{}", self.name.parts().0))
+    }
+
+    fn ranges(&self) -> [RangeRequest; 2] {
+        self.directories().map(|directory| RangeRequest::under(&directory))
+    }
+
+    /// The node on which kube-vip leads, if any.
+    pub(super) async fn leader(&self, client: &Client) -> Result<Option<String>, CallError> {
+        let read = TxnRequest { success: self.ranges().map(RequestOp::range).into(), ..TxnRequest::default() };
+        Ok(self.inspect(&client.txn(read).await?).err())
+    }
+
+    /// Stores `lease`, unless that would make it compete with kube-vip.
+    pub(super) async fn write(&self, client: &Client, lease: Lease) -> Result<Lease, CallError> {
+        let mut txn = compare_and_swap(&lease)?;
+        let holder = lease.spec.as_ref().and_then(|spec| spec.holder_identity.clone()).unwrap_or_default();
+        let delete_guards = self.guards().map(|guard| RequestOp::delete(&guard));
+        if holder.is_empty() {
+            txn.success.extend(delete_guards);
+            return committed(&client.txn(txn).await?, lease);
+        }
+        // The elector counts its entitlement from before this call, so the guards outlive it.
+        client.keep_alive(self.lease_id, self.ttl_seconds).await?;
+        txn.compare.extend(self.guards().map(|guard| Compare::attached_to(&guard, self.lease_id)));
+        txn.failure = self.ranges().map(RequestOp::range).into();
+        let renewal = client.txn(txn).await?;
+        if renewal.succeeded {
+            return committed(&renewal, lease);
+        }
+        let (placeholder, conditions, guards) = match self.inspect(&renewal) {
+            Err(leader) => (Some(placeholder(&lease, Some(leader))), Vec::new(), delete_guards),
+            Ok(conditions) => {
+                let was_leading = lease.metadata.annotations.iter().any(|all| all.contains_key(LEADER_ANNOTATION));
+                let put_guards = self.guards().map(|guard| RequestOp::put(&guard, &holder, Some(self.lease_id)));
+                (was_leading.then(|| placeholder(&lease, None)), conditions, put_guards)
+            }
+        };
+        let mut txn = compare_and_swap(placeholder.as_ref().unwrap_or(&lease))?;
+        txn.compare.extend(conditions);
+        txn.success.extend(guards);
+        let response = client.txn(txn).await?;
+        if placeholder.is_some() { Err(conflict(&lease)) } else { committed(&response, lease) }
+    }
+
+    /// Evaluates a read of [`Self::ranges`]. Returns the conditions under which the guards may be written, or the node
+    /// on which kube-vip leads.
+    fn inspect(&self, read: &TxnResponse) -> Result<Vec<Compare>, String> {
+        let listed = read.responses.iter().filter_map(|response| response.response_range.as_ref());
+        let mut conditions = Vec::new();
+        for ((listed, range), guard) in listed.zip(self.ranges()).zip(self.guards()) {
+            let existing = listed.kvs.iter().find(|stored| stored.key == guard.as_bytes());
+            let candidates = listed.kvs.iter().filter(|stored| is_candidate(stored));
+            conditions.push(match (existing, candidates.min_by_key(|stored| stored.create_revision)) {
+                (Some(existing), _) => Compare::modified_at(&guard, existing.mod_revision),
+                (None, Some(leader)) => return Err(String::from_utf8_lossy(&leader.value).to_lowercase()),
+                (None, None) => Compare::created_before(range, read.header.revision.saturating_add(1)),
+            });
+        }
+        Ok(conditions)
+    }
+}
+
+/// Whether the key is named after its own etcd lease, in Go's signed hexadecimal format.
+fn is_candidate(stored: &KeyValue) -> bool {
+    let sign = if stored.lease < 0 { "-" } else { "" };
+    stored.lease != 0 && stored.key.ends_with(format!("/{sign}{:x}", stored.lease.unsigned_abs()).as_bytes())
+}
+
+/// Turns `claim` into a record held by kube-vip. `leader` is `None` once kube-vip has left the election.
+fn placeholder(claim: &Lease, leader: Option<String>) -> Lease {
+    let mut lease = claim.clone();
+    let annotations = lease.metadata.annotations.get_or_insert_default();
+    annotations.retain(|key, _| key == TERM || !key.starts_with("vipcast.io/"));
+    // Stops a vipcast that starts on kube-vip's node from resuming the lease as its own.
+    annotations.insert(RESUMED.to_owned(), WITHDRAWING.to_owned());
+    annotations.extend(leader.clone().map(|leader| (LEADER_ANNOTATION.to_owned(), leader)));
+    let spec = lease.spec.get_or_insert_default();
+    spec.holder_identity = leader.filter(|leader| !leader.is_empty()).or_else(|| Some(WITHDRAWING.to_owned()));
+    spec.lease_transitions = None;
+    lease
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::proto::{RangeResponse, ResponseHeader, ResponseOp};
+    use super::*;
+
+    /// Key, value, etcd lease and revision.
+    type Key = (&'static str, &'static str, i64, i64);
+
+    fn inspect(current: &[Key], legacy: &[Key]) -> Result<Vec<Compare>, String> {
+        let stored = |&(key, value, lease, revision): &Key| KeyValue {
+            key: key.into(),
+            value: value.into(),
+            lease,
+            create_revision: revision,
+            mod_revision: revision,
+        };
+        let responses = [current, legacy].map(|keys| ResponseOp {
+            response_range: Some(RangeResponse { kvs: keys.iter().map(stored).collect(), ..RangeResponse::default() }),
+        });
+        let read =
+            TxnResponse { header: ResponseHeader { revision: 20 }, succeeded: false, responses: responses.into() };
+        Interlock { name: ObjectName::new("ns", "vip"), lease_id: 1, ttl_seconds: 5 }.inspect(&read)
+    }
+
+    #[test]
+    fn the_oldest_candidate_in_either_directory_leads() {
+        assert_eq!(inspect(&[("ns-vip/1f", "n1", 31, 9), ("ns-vip/-2a", "N2", -42, 8)], &[]), Err("n2".to_owned()));
+        assert_eq!(inspect(&[("ns-vip/vipcast.ns", "n3", 1, 4)], &[("vip/1f", "n1", 31, 9)]), Err("n1".to_owned()));
+    }
+
+    #[test]
+    fn queued_candidates_and_unrelated_keys_do_not_block_a_claim() {
+        let queued = [("ns-vip/1f", "n1", 31, 9), ("ns-vip/vipcast.ns", "n3", 7, 4)];
+        let unrelated = [("vip/0", "", 0, 2), ("vip/vipcast.other", "n4", 5, 3)];
+        let expected =
+            vec![Compare::modified_at("ns-vip/vipcast.ns", 4), Compare::created_before(RangeRequest::under("vip"), 21)];
+        assert_eq!(inspect(&queued, &unrelated), Ok(expected));
+    }
+}

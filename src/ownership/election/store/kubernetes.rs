@@ -1,0 +1,97 @@
+//! Stores Leases in the Kubernetes API (`coordination.k8s.io/v1`).
+
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use futures::stream::{self, BoxStream};
+use k8s_openapi::api::coordination::v1::Lease;
+use kube::Client;
+use kube::api::{Api, PostParams};
+use tokio::sync::watch;
+
+use super::{Call, LeaseStore, RENEWALS, name_of};
+use crate::base::vip::ObjectName;
+use crate::integrations::kube::{CallError, Endpoints, Follow, Refusal, Route, Scope, Seen};
+
+#[derive(Debug)]
+pub(crate) struct KubernetesStore {
+    endpoints: Endpoints,
+    route: Route,
+    /// The Lease that this session last read or wrote, and its `resourceVersion`.
+    last: Option<(ObjectName, u64)>,
+}
+
+impl KubernetesStore {
+    pub(crate) fn new(endpoints: Endpoints) -> Self {
+        Self { route: endpoints.route("lease").for_leases(), endpoints, last: None }
+    }
+
+    /// Detects an etcd restore, which leaves watches silent. Reads and writes are linearizable, so nothing else lowers
+    /// the version of a Lease.
+    fn check_version(&mut self, lease: &Lease) {
+        let Some(version) = lease.metadata.resource_version.as_ref().and_then(|text| text.parse().ok()) else { return };
+        let name = name_of(lease);
+        if self.last.as_ref().is_some_and(|(last_name, last_version)| *last_name == name && version < *last_version) {
+            self.route.report_restore();
+        }
+        self.last = Some((name, version));
+    }
+}
+
+impl LeaseStore for KubernetesStore {
+    fn session(&self, purpose: &'static str) -> Box<dyn LeaseStore> {
+        let route = self.endpoints.route(purpose).for_leases();
+        let route = if purpose == RENEWALS { route.for_lease_renewal() } else { route };
+        Box::new(Self { endpoints: self.endpoints.clone(), route, last: None })
+    }
+
+    fn get(&mut self, name: ObjectName, timeout: Duration) -> Call<'_, Option<Lease>> {
+        Box::pin(async move {
+            match self.route.call(timeout, |client| read(client, name.clone())).await {
+                Err(CallError::Answer(Refusal::NotFound(_))) => Ok(None),
+                result => result.inspect(|lease| self.check_version(lease)).map(Some),
+            }
+        })
+    }
+
+    fn put(&mut self, lease: Lease, timeout: Duration) -> Call<'_, Lease> {
+        Box::pin(async move {
+            let stored = self.route.call(timeout, |client| write(client, lease.clone(), PostParams::default())).await?;
+            self.check_version(&stored);
+            Ok(stored)
+        })
+    }
+
+    fn watch(
+        self: Box<Self>,
+        scope: Scope,
+        timeout: Duration,
+        idle: watch::Receiver<Duration>,
+    ) -> BoxStream<'static, Seen<Lease>> {
+        stream::unfold(Follow::<Lease>::new(self.route, scope, timeout), move |mut leases| {
+            let idle = *idle.borrow();
+            async move { Some((leases.next(idle).await, leases)) }
+        })
+        .boxed()
+    }
+
+    fn api_servers(&self) -> Endpoints {
+        self.endpoints.clone()
+    }
+}
+
+async fn read(client: Client, name: ObjectName) -> kube::Result<Lease> {
+    let (namespace, name) = name.parts();
+    Api::namespaced(client, namespace).get(name).await
+}
+
+/// Updates `lease`, or creates it if it has no `resourceVersion`.
+pub(crate) async fn write(client: Client, lease: Lease, params: PostParams) -> kube::Result<Lease> {
+    let name = name_of(&lease);
+    let (namespace, name) = name.parts();
+    let api = Api::<Lease>::namespaced(client, namespace);
+    match lease.metadata.resource_version {
+        Some(_) => api.replace(name, &params, &lease).await,
+        None => api.create(&params, &lease).await,
+    }
+}

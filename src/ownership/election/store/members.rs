@@ -1,0 +1,174 @@
+//! Stores Leases in the memory of the nodes themselves, replicated by [`crate::ownership::paxos`].
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use futures::stream::{self, BoxStream};
+use k8s_openapi::api::coordination::v1::Lease;
+use serde_json::Value;
+use tokio::sync::watch;
+
+use super::failover::{Events, Failover};
+use super::{Call, LeaseStore, conflict, is_selected, name_of, to_json};
+use crate::base::clock;
+use crate::base::files;
+use crate::base::vip::ObjectName;
+use crate::integrations::kube::{CallError, Scope, Seen};
+use crate::ownership::paxos::{Learned, Member, Numbered, Trouble, Wish};
+use crate::settings::MembersConfig;
+
+/// The size limit of `--memberKeyFile`.
+const MAX_KEY_FILE_BYTES: u64 = 1024 * 1024;
+/// The `endpoint` of this store in the log.
+pub(crate) const ENDPOINT: &str = "the members of the election";
+
+/// Creates this node's member and the task that runs it. The error completes "failed to ".
+pub(crate) fn local_member(
+    config: &MembersConfig,
+    lease_duration: Duration,
+    is_clean: bool,
+) -> Result<(Member, impl Future<Output = ()> + Send + use<>), String> {
+    let key = config.key_file.as_deref().map(read_key).transpose()?;
+    Member::new(config.clone(), key.as_deref().map(<[u8]>::trim_ascii_end), lease_duration, is_clean).map_err(|error| {
+        let path = config.key_file.clone().unwrap_or_default();
+        format!("use --memberKeyFile (member_key_file): {} {error}", path.display())
+    })
+}
+
+fn read_key(path: &Path) -> Result<Vec<u8>, String> {
+    files::read(path, MAX_KEY_FILE_BYTES).map_err(|error| {
+        format!(
+            "read --memberKeyFile (member_key_file) {}: {error}; generate a key with `openssl rand -hex 32` and copy it to \
+             every member",
+            path.display()
+        )
+    })
+}
+
+#[derive(Debug)]
+pub(crate) struct MemberStore {
+    member: Member,
+    /// Has a single endpoint: a stalled proposal is hedged with a new one.
+    failover: Failover<&'static str>,
+}
+
+impl MemberStore {
+    pub(crate) fn new(member: Member) -> Self {
+        Self { member, failover: Failover::new(vec![ENDPOINT]) }
+    }
+}
+
+impl LeaseStore for MemberStore {
+    fn session(&self, purpose: &'static str) -> Box<dyn LeaseStore> {
+        Box::new(Self { member: self.member.clone(), failover: self.failover.session(purpose) })
+    }
+
+    fn get(&mut self, name: ObjectName, timeout: Duration) -> Call<'_, Option<Lease>> {
+        let member = self.member.clone();
+        Box::pin(self.failover.call(timeout, move |_| read(member.clone(), name.to_string(), timeout)))
+    }
+
+    fn put(&mut self, lease: Lease, timeout: Duration) -> Call<'_, Lease> {
+        let member = self.member.clone();
+        Box::pin(self.failover.call(timeout, move |_| write(member.clone(), lease.clone(), timeout)))
+    }
+
+    fn watch(
+        self: Box<Self>,
+        scope: Scope,
+        timeout: Duration,
+        idle: watch::Receiver<Duration>,
+    ) -> BoxStream<'static, Seen<Lease>> {
+        let Self { member, failover } = *self;
+        failover.watch(timeout, idle, move |_| list_and_watch(member.clone(), scope.clone(), timeout))
+    }
+}
+
+async fn read(member: Member, key: String, timeout: Duration) -> Result<Option<Lease>, CallError> {
+    member.propose(&key, Wish::Read, timeout).await.map_err(failed)?.map(decode).transpose()
+}
+
+async fn write(member: Member, mut lease: Lease, timeout: Duration) -> Result<Lease, CallError> {
+    let expected = lease.metadata.resource_version.as_ref().and_then(|version| version.parse::<u64>().ok());
+    // Versions follow the wall clock, so none is reused after all members have restarted.
+    let now = u64::try_from(clock::wall().as_micros()).unwrap_or_default();
+    let number = expected.map_or(now, |expected| now.max(expected.saturating_add(1)));
+    if expected.is_none() {
+        lease.metadata.uid = Some(number.to_string());
+    }
+    let replace = Wish::Replace(expected, Numbered { number, value: to_json(&lease)? });
+    match member.propose(&name_of(&lease).to_string(), replace, timeout).await {
+        Ok(Some(stored)) => decode(stored),
+        Ok(None) | Err(Trouble::Differs) => Err(conflict(&lease)),
+        Err(error @ (Trouble::NoMajority { .. } | Trouble::Contended)) => Err(failed(error)),
+    }
+}
+
+async fn list_and_watch(member: Member, scope: Scope, timeout: Duration) -> Result<Events, CallError> {
+    let (prefix, mut items) = (format!("{}/", scope.namespace), Vec::new());
+    for key in member.names(timeout).await.map_err(failed)? {
+        if key.starts_with(&prefix) {
+            items.extend(read(member.clone(), key, timeout).await?);
+        }
+    }
+    items.retain(|lease| is_selected(&scope.select, lease));
+    // The members share no revision counter, so the watch starts by replaying every learned value.
+    let list = Seen::All { version: "0".to_owned(), items };
+    let watch = Watch { learned: member.learned(), prefix, scope, reported: BTreeMap::new() };
+    let changes = stream::unfold(watch, Watch::next).flat_map(stream::iter);
+    Ok(stream::iter([list]).chain(changes).map(Ok).boxed())
+}
+
+/// Turns the values that this member learns into watch events.
+struct Watch {
+    learned: watch::Receiver<Learned>,
+    prefix: String,
+    scope: Scope,
+    /// The last version reported for each key.
+    reported: BTreeMap<String, u64>,
+}
+
+impl Watch {
+    async fn next(mut self) -> Option<(Vec<Seen<Lease>>, Self)> {
+        loop {
+            let mut events = Vec::new();
+            for (key, (_, value)) in self.learned.borrow_and_update().iter() {
+                if key.starts_with(&self.prefix) && self.reported.get(key) != Some(&value.number) {
+                    self.reported.insert(key.clone(), value.number);
+                    let lease = decode(value.clone()).ok().filter(|lease| is_selected(&self.scope.select, lease));
+                    events.extend(lease.map(Seen::Changed));
+                }
+            }
+            if !events.is_empty() {
+                return Some((events, self));
+            }
+            self.learned.changed().await.ok()?;
+        }
+    }
+}
+
+fn decode(Numbered { number, value }: Numbered<Value>) -> Result<Lease, CallError> {
+    let mut lease: Lease = serde_json::from_value(value)
+        .map_err(|error| CallError::Failed(format!("the members store an invalid lease: {error}")))?;
+    lease.metadata.resource_version = Some(number.to_string());
+    Ok(lease)
+}
+
+fn failed(error: Trouble) -> CallError {
+    CallError::Failed(error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_oversized_key_file_is_rejected() {
+        let error = read_key(Path::new("/dev/zero")).unwrap_err();
+        let expected =
+            "read --memberKeyFile (member_key_file) /dev/zero: the file exceeds the size limit of 1048576 bytes";
+        assert!(error.starts_with(expected), "{error}");
+    }
+}

@@ -1,0 +1,82 @@
+//! Adds owner references to Leases, so that the garbage collector deletes them with their Node or Service.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use futures::stream::BoxStream;
+use k8s_openapi::api::coordination::v1::Lease;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
+use tokio::sync::watch;
+
+use super::{Call, LeaseStore, name_of};
+use crate::base::vip::ObjectName;
+use crate::integrations::kube::{CallError, Endpoints, Scope, Seen};
+
+/// The owner of each Lease that has one.
+pub(crate) type Owners = BTreeMap<ObjectName, OwnerReference>;
+
+/// A store that sets the owner of the Leases written through it.
+#[derive(Debug)]
+pub(crate) struct OwnedStore {
+    inner: Box<dyn LeaseStore>,
+    owners: watch::Receiver<Owners>,
+    /// Whether the API forbids changing the owner of an existing Lease, as OwnerReferencesPermissionEnforcement does.
+    is_forbidden: Arc<AtomicBool>,
+}
+
+impl OwnedStore {
+    pub(crate) fn new(inner: Box<dyn LeaseStore>, owners: watch::Receiver<Owners>) -> Self {
+        Self { inner, owners, is_forbidden: Arc::default() }
+    }
+}
+
+impl LeaseStore for OwnedStore {
+    fn session(&self, purpose: &'static str) -> Box<dyn LeaseStore> {
+        Box::new(Self {
+            inner: self.inner.session(purpose),
+            owners: self.owners.clone(),
+            is_forbidden: self.is_forbidden.clone(),
+        })
+    }
+
+    fn get(&mut self, name: ObjectName, timeout: Duration) -> Call<'_, Option<Lease>> {
+        self.inner.get(name, timeout)
+    }
+
+    fn put(&mut self, lease: Lease, timeout: Duration) -> Call<'_, Lease> {
+        let may_change = lease.metadata.resource_version.is_none() || !self.is_forbidden.load(Ordering::Relaxed);
+        let owner = self.owners.borrow().get(&name_of(&lease)).filter(|_| may_change).cloned();
+        let has =
+            |owner: &OwnerReference| lease.metadata.owner_references.iter().flatten().any(|one| one.uid == owner.uid);
+        let Some(owner) = owner.filter(|owner| !has(owner)) else { return self.inner.put(lease, timeout) };
+        let mut owned = lease.clone();
+        let references = owned.metadata.owner_references.get_or_insert_default();
+        references.retain(|one| (&one.kind, &one.name) != (&owner.kind, &owner.name));
+        references.push(owner);
+        Box::pin(async move {
+            match self.inner.put(owned, timeout).await {
+                Err(CallError::Denied(_)) => {
+                    let stored = self.inner.put(lease, timeout).await?;
+                    self.is_forbidden.store(true, Ordering::Relaxed);
+                    Ok(stored)
+                }
+                result => result,
+            }
+        })
+    }
+
+    fn watch(
+        self: Box<Self>,
+        scope: Scope,
+        timeout: Duration,
+        idle: watch::Receiver<Duration>,
+    ) -> BoxStream<'static, Seen<Lease>> {
+        self.inner.watch(scope, timeout, idle)
+    }
+
+    fn api_servers(&self) -> Endpoints {
+        self.inner.api_servers()
+    }
+}

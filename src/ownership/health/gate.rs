@@ -1,0 +1,163 @@
+//! Turns check results into a health state with rise and fall thresholds, and schedules the next check. Performs no
+//! I/O.
+
+use std::time::Duration;
+
+use crate::base::time::Instant;
+
+/// The interval and thresholds of a health check.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Rules {
+    /// The interval between checks. It gets 10% jitter, so that nodes do not check in step.
+    pub period: Duration,
+    /// Consecutive failures that make the target unhealthy.
+    pub fall: u32,
+    /// Consecutive successes that make it healthy again.
+    pub rise: u32,
+}
+
+/// Checks run this many times more often until the first success, so that a starting node serves early.
+const STARTUP_SPEEDUP: u32 = 4;
+
+/// The result of one check.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    /// The check passed.
+    Good,
+    /// An error status or a timeout, which may be transient.
+    Failed(String),
+    /// The connection was refused, which counts immediately.
+    Refused(String),
+    /// A configuration error such as an unverifiable certificate, which counts immediately.
+    Fault(String),
+}
+
+/// The health state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum State {
+    /// The check is disabled.
+    Off,
+    /// No check has completed yet.
+    Unknown,
+    /// Healthy.
+    Good,
+    /// Unhealthy; see [`Health::last_error`].
+    Bad,
+}
+
+/// A check that failed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Failure {
+    /// When it completed.
+    pub at: Instant,
+    /// The error message.
+    pub text: String,
+    /// Whether the connection was refused.
+    pub is_refused: bool,
+}
+
+/// The health state and the last failure.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Health {
+    /// The current state.
+    pub state: State,
+    /// Whether it has ever been healthy. The first time, one success is enough.
+    pub was_good: bool,
+    /// The last check that failed, if any has.
+    pub last_error: Option<Failure>,
+}
+
+impl Health {
+    /// The state before the first check completes.
+    pub const UNKNOWN: Self = Self { state: State::Unknown, was_good: false, last_error: None };
+
+    /// The state if the check is disabled.
+    pub const OFF: Self = Self { state: State::Off, ..Self::UNKNOWN };
+
+    /// Whether the node has refused connections to the API since startup, as a worker does.
+    #[cfg(feature = "daemon")]
+    pub(crate) fn is_worker(&self) -> bool {
+        !self.was_good && self.last_error.as_ref().is_some_and(|error| error.is_refused)
+    }
+}
+
+/// Applies the rise and fall thresholds to check results.
+#[derive(Clone, Debug)]
+pub struct Gate {
+    rules: Rules,
+    health: Health,
+    /// Consecutive results that contradict the current state.
+    streak: u32,
+    next: Instant,
+}
+
+impl Gate {
+    /// Starts in the unknown state, with the first check due immediately.
+    #[must_use]
+    pub const fn new(rules: Rules, now: Instant) -> Self {
+        Self { rules, health: Health::UNKNOWN, streak: 0, next: now }
+    }
+
+    /// The current state.
+    #[must_use]
+    pub const fn health(&self) -> &Health {
+        &self.health
+    }
+
+    /// When the next check should begin.
+    #[must_use]
+    pub const fn next_check(&self) -> Instant {
+        self.next
+    }
+
+    /// Records the result of a check that ran from `began` to `now`. `dice` is a random number for jitter.
+    pub fn take(&mut self, began: Instant, now: Instant, outcome: Outcome, dice: u64) {
+        match outcome {
+            Outcome::Good => self.record_success(),
+            Outcome::Failed(text) => self.record_failure(Failure { at: now, text, is_refused: false }, false),
+            Outcome::Refused(text) => self.record_failure(Failure { at: now, text, is_refused: true }, true),
+            Outcome::Fault(text) => self.record_failure(Failure { at: now, text, is_refused: false }, true),
+        }
+        let period = if self.health.was_good { self.rules.period } else { self.rules.period / STARTUP_SPEEDUP };
+        self.next = now.max(began + jittered(period, dice));
+    }
+
+    fn record_success(&mut self) {
+        if self.health.state == State::Good {
+            self.streak = 0;
+            return;
+        }
+        self.streak += 1;
+        if self.streak >= self.rules.rise || !self.health.was_good {
+            self.health.was_good = true;
+            self.transition(State::Good);
+        }
+    }
+
+    /// A `certain` failure bypasses the threshold, as does any failure of the first check.
+    fn record_failure(&mut self, failure: Failure, certain: bool) {
+        self.health.last_error = Some(failure);
+        if self.health.state == State::Bad {
+            self.streak = 0;
+            return;
+        }
+        self.streak += 1;
+        if certain || self.streak >= self.rules.fall || self.health.state == State::Unknown {
+            self.transition(State::Bad);
+        }
+    }
+
+    const fn transition(&mut self, state: State) {
+        self.health.state = state;
+        self.streak = 0;
+    }
+}
+
+/// `period` ± a tenth.
+fn jittered(period: Duration, dice: u64) -> Duration {
+    let per_mille = 900 + u32::try_from(dice % 201).unwrap_or(0);
+    period * per_mille / 1000
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,396 @@
+//! Derives the node's condition from the health check, BGP sessions, links and drain state.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+
+use crate::base::clock::{Timer, now};
+use crate::base::tasks::Tasks;
+use crate::base::time::{Instant, Said};
+use crate::base::vip::{Condition, Fitness, Interface, Owner};
+use crate::controller::Asked;
+use crate::host::net::{Links, without_carrier};
+use crate::integrations::kube::local::is_loopback_api;
+use crate::integrations::kube::{Asker, Question, Trouble, Vips};
+use crate::ownership::health::served;
+use crate::ownership::health::vip_port::{VipCheck, VipPort};
+use crate::ownership::health::{self, Ability, Ask, Health, Heard, Outcome, Rules, Serving, Sessions, probe};
+use crate::ownership::node_state::NodeState;
+use crate::protocols::bgp::{PeerKey, PeerStatus};
+use crate::settings::{Config, HealthConfig, HealthTarget, ServicesConfig};
+
+/// How long a rate-limited change of reason is delayed.
+const REPUBLISH_INTERVAL: Duration = Duration::from_secs(60);
+
+type Statuses = BTreeMap<PeerKey, PeerStatus>;
+
+/// The VIPs that a condition applies to.
+struct Scope {
+    owners: fn(&Owner) -> bool,
+    /// The interface that has them.
+    interface: String,
+    /// Whether another node may take over.
+    is_elected: bool,
+    /// Whether changes are logged.
+    logs_changes: bool,
+}
+
+/// This node's conditions for the control plane and for Services.
+pub(crate) struct Conditions {
+    pub(crate) for_control_plane: watch::Receiver<Condition>,
+    pub(crate) for_services: watch::Receiver<Condition>,
+    /// The one of the two that `status` shows.
+    pub(crate) shown: watch::Receiver<Condition>,
+    /// The state of the API server health check.
+    pub(crate) health: watch::Receiver<Health>,
+}
+
+/// Starts the health check and the monitors. `interface` carries the VIPs.
+pub(crate) fn watch(
+    tasks: &mut Tasks,
+    config: &Config,
+    asked: watch::Receiver<Arc<Asked>>,
+    node_state: &NodeState,
+    interface: &str,
+) -> Conditions {
+    let health = check(tasks, config, node_state.vips.clone());
+    let for_services = match &config.services {
+        Some(services) => watch_for_services(tasks, config, services, asked, node_state, interface),
+        None => watch::channel(Condition::default()).1,
+    };
+    let is_asked = !config.vips.is_empty();
+    let scope = Scope {
+        owners: Owner::is_control_plane,
+        interface: interface.to_owned(),
+        // Without an election no other node can take over.
+        is_elected: config.election.is_some(),
+        logs_changes: is_asked,
+    };
+    let for_control_plane = spawn_monitor(tasks, config, health.clone(), node_state, scope);
+    let shown = if is_asked { &for_control_plane } else { &for_services }.clone();
+    Conditions { for_control_plane, for_services, shown, health }
+}
+
+/// Services do not depend on the local API server, but a node cannot serve them before it has listed them.
+fn watch_for_services(
+    tasks: &mut Tasks,
+    config: &Config,
+    services: &ServicesConfig,
+    mut asked: watch::Receiver<Arc<Asked>>,
+    node_state: &NodeState,
+    usual: &str,
+) -> watch::Receiver<Condition> {
+    let unread =
+        health::Failure { at: now(), text: "waiting for the initial list of Services".to_owned(), is_refused: false };
+    let (read, health) = watch::channel(Health { last_error: Some(unread), ..Health::UNKNOWN });
+    tokio::spawn(async move {
+        let _ = asked.wait_for(|asked| !asked.is_incomplete).await;
+        read.send_replace(Health::OFF);
+    });
+    let interface = match &services.interface {
+        Interface::Named(name) => name.to_string(),
+        Interface::Usual | Interface::None => usual.to_owned(),
+    };
+    // If the node also serves the control plane, that monitor does the logging.
+    let logs_changes = config.vips.is_empty();
+    spawn_monitor(
+        tasks,
+        config,
+        health,
+        node_state,
+        Scope { owners: Owner::is_service, interface, is_elected: true, logs_changes },
+    )
+}
+
+fn spawn_monitor(
+    tasks: &mut Tasks,
+    config: &Config,
+    health: watch::Receiver<Health>,
+    node_state: &NodeState,
+    scope: Scope,
+) -> watch::Receiver<Condition> {
+    let (condition_tx, condition) = watch::channel(Condition::default());
+    let monitor = Monitor {
+        health,
+        node_state: node_state.clone(),
+        scope,
+        session_links: SessionLinks::default(),
+        needs_carrier: config.arp.is_some(),
+        needs_session: config.bgp.is_on,
+        reason: Said::default(),
+        condition: condition_tx,
+    };
+    tasks.spawn("node health monitor", monitor.run());
+    condition
+}
+
+/// Starts the health check, if there is one.
+fn check(tasks: &mut Tasks, config: &Config, vips: Vips) -> watch::Receiver<Health> {
+    let (tx, health) = watch::channel(Health::OFF);
+    let Some(check) = config.health.clone() else {
+        // The sender is dropped, so the state stays `Off`.
+        return health;
+    };
+    tx.send_replace(Health::UNKNOWN);
+    let vip_port = VipPort::new(config, vips.clone());
+    let asker = VipCheck { check: Asker::new(question(&check, config, vips)), vip_port };
+    let rules = Rules { period: check.period, fall: check.fall, rise: check.rise };
+    let timeout = check.timeout;
+    tasks.spawn("health check", probe(rules, timeout, asker, tx, None));
+    health
+}
+
+pub(crate) fn question(check: &HealthConfig, config: &Config, vips: Vips) -> Question {
+    let kubeconfig = match &check.target {
+        HealthTarget::Own { .. } => Some(config.kubeconfig.clone()),
+        HealthTarget::Url(url) => is_loopback_api(url, config.api_port).then(|| config.kubeconfig.clone()),
+    };
+    Question { url: check.target.url(), server_name: check.server_name.clone(), ca: check.ca.clone(), kubeconfig, vips }
+}
+
+impl Ask for Asker {
+    async fn ask(&mut self) -> Outcome {
+        match Self::ask(self).await {
+            Ok(()) => Outcome::Good,
+            Err(Trouble::Failed(text)) => Outcome::Failed(text),
+            Err(Trouble::Refused(text)) => Outcome::Refused(text),
+            Err(Trouble::Fault(text)) => Outcome::Fault(text),
+        }
+    }
+}
+
+/// The task that derives one condition from the node's state.
+struct Monitor {
+    health: watch::Receiver<Health>,
+    node_state: NodeState,
+    scope: Scope,
+    session_links: SessionLinks,
+    /// Whether ARP mode needs carrier on the interface.
+    needs_carrier: bool,
+    /// Whether a BGP session is required.
+    needs_session: bool,
+    /// The last published reason.
+    reason: Said,
+    condition: watch::Sender<Condition>,
+}
+
+impl Monitor {
+    async fn run(mut self) -> std::io::Result<()> {
+        let (mut heard, mut serving) = (Heard::new(now()), Serving::default());
+        let (mut timer, mut evidence) = (Timer::new()?, self.node_state.liveness.evidence.clone());
+        loop {
+            let outage = evidence.borrow_and_update().outage();
+            heard.see(now(), &self.sessions());
+            let hearing = heard.hearing(now());
+            let drained = *self.node_state.drained.borrow_and_update();
+            let ability = self.ability(&mut serving);
+            let health = self.health.borrow_and_update().clone();
+            // Without an election, draining takes precedence over the health check.
+            let health = if drained && !self.scope.is_elected { Health::OFF } else { health };
+            let heard_by = self.node_state.peers.borrow().values().filter(|peer| peer.established()).count();
+            let condition = health::condition(&health, ability, hearing, drained);
+            let is_published = self.publish(Condition { heard_by, ..condition });
+            let again = (!is_published).then(|| now() + REPUBLISH_INTERVAL);
+            let deadline =
+                heard.next_deadline(now()).into_iter().chain(serving.next_deadline(now())).chain(again).min();
+            tokio::select! {
+                Ok(()) = self.health.changed() => {}
+                Ok(()) = self.node_state.peers.changed() => {}
+                Ok(()) = self.node_state.links.changed() => {}
+                Ok(()) = self.node_state.drained.changed() => {}
+                true = async { evidence.wait_for(|evidence| evidence.outage() != outage).await.is_ok() } => {}
+                Ok(()) = self.node_state.facts.changed(), if self.scope.is_elected => {}
+                Ok(()) = self.node_state.served.changed(), if self.scope.is_elected => {}
+                () = timer.until(deadline) => {}
+            }
+        }
+    }
+
+    /// The state of the links and sessions that advertise the VIPs.
+    fn sessions(&mut self) -> Sessions {
+        let links = self.node_state.links.borrow_and_update();
+        if self.needs_carrier {
+            let name = &self.scope.interface;
+            let lacks = match links.iter().find(|(_, link)| link.is_named(name)) {
+                Some((index, _)) => without_carrier(&links, *index).map(|dark| format!("no carrier on {dark}")),
+                None => Some(format!("interface {name} does not exist")),
+            };
+            if let Some(lacks) = lacks {
+                return Sessions::Dark(format!("{lacks}; cannot advertise the virtual IPs by ARP or NDP"));
+            }
+        }
+        if let Some(reason) = self.node_state.liveness.evidence.borrow().outage() {
+            return Sessions::Dark(reason.to_owned());
+        }
+        let established = established(&self.node_state.peers.borrow_and_update());
+        if self.needs_session { self.session_links.sessions(&established, &links) } else { Sessions::Some }
+    }
+
+    fn ability(&mut self, serving: &mut Serving) -> Ability {
+        if !self.scope.is_elected {
+            return Ability::Able;
+        }
+        if let Some(served) = served::current(&mut self.node_state, self.scope.owners, now()) {
+            serving.see(now(), served);
+        }
+        serving.ability(now())
+    }
+
+    /// Returns whether the published condition is current. If not, the caller retries later.
+    fn publish(&mut self, condition: Condition) -> bool {
+        let before = self.condition.borrow().clone();
+        if !is_news(&mut self.reason, now(), &before, &condition) {
+            return before == condition;
+        }
+        match (before.fitness, condition.fitness) {
+            _ if !self.scope.logs_changes => {}
+            (_, Fitness::Unheard) => {
+                tracing::warn!(reason = condition.reason, event = "serving_degraded", "node is degraded")
+            }
+            (Fitness::Unheard, Fitness::Fit) => {
+                tracing::info!(event = "serving_recovered", "node is no longer degraded")
+            }
+            _ => {}
+        }
+        self.condition.send_replace(condition);
+        true
+    }
+}
+
+/// Whether to publish `condition`. Each change causes an API write, so changes of the reason alone are rate-limited.
+fn is_news(reason: &mut Said, now: Instant, before: &Condition, condition: &Condition) -> bool {
+    let is_other = (before.fitness, before.heard_by) != (condition.fitness, condition.heard_by);
+    if is_other {
+        *reason = Said::default();
+    }
+    before != condition && (reason.is_news(now, &condition.reason) || is_other)
+}
+
+/// The established sessions and their local addresses.
+fn established(statuses: &Statuses) -> BTreeMap<PeerKey, SocketAddr> {
+    let up = statuses.iter().filter(|(_, status)| status.established());
+    up.filter_map(|(key, status)| Some((key.clone(), status.local?))).collect()
+}
+
+/// The link that has each session's local address. It is remembered, because a link that goes down can lose its
+/// addresses.
+#[derive(Debug, Default)]
+struct SessionLinks(BTreeMap<PeerKey, (SocketAddr, u32)>);
+
+impl SessionLinks {
+    fn sessions(&mut self, established: &BTreeMap<PeerKey, SocketAddr>, links: &Links) -> Sessions {
+        self.0.retain(|key, (local, _)| established.get(key) == Some(&*local));
+        let mut dark = BTreeSet::new();
+        let mut is_heard = false;
+        for (key, local) in established {
+            if let Some(index) = link_of(local, links) {
+                self.0.insert(key.clone(), (*local, index));
+            }
+            match self.0.get(key).and_then(|(_, index)| without_carrier(links, *index)) {
+                Some(link) => drop(dark.insert(link)),
+                None => is_heard = true,
+            }
+        }
+        match dark.is_empty() {
+            _ if is_heard => Sessions::Some,
+            true => Sessions::None,
+            false => {
+                let links = dark.into_iter().collect::<Vec<_>>().join(", ");
+                Sessions::Dark(format!("no carrier on {links}, used by the BGP sessions"))
+            }
+        }
+    }
+}
+
+/// The index of the link that has `local`. A link-local address carries it as its scope.
+fn link_of(local: &SocketAddr, links: &Links) -> Option<u32> {
+    match local {
+        SocketAddr::V6(local) if local.scope_id() != 0 => Some(local.scope_id()),
+        _ => {
+            let owners = links.iter().filter(|(_, link)| link.has(local.ip()));
+            owners.max_by_key(|(_, link)| link.has_carrier).map(|(index, _)| *index)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use ipnetwork::IpNetwork;
+
+    use super::*;
+    use crate::host::net::Link;
+    use crate::protocols::bgp::PeerHost;
+
+    fn key(last: u8) -> PeerKey {
+        PeerKey { host: PeerHost::Address([10, 0, 0, last].into()), port: 179 }
+    }
+
+    fn local(last: u8) -> SocketAddr {
+        SocketAddr::from(([10, 0, last, 1], 40000))
+    }
+
+    fn dark(links: &str) -> Sessions {
+        Sessions::Dark(format!("no carrier on {links}, used by the BGP sessions"))
+    }
+
+    /// A link with the end of the session with this peer.
+    fn link(name: &str, last: u8, has_carrier: bool) -> Link {
+        Link::new(name, has_carrier, &[IpNetwork::new(local(last).ip(), 24).unwrap()])
+    }
+
+    #[test]
+    fn a_reason_that_changes_with_every_check_is_published_once_a_minute() {
+        let (mut said, mut published) = (Said::default(), Condition::default());
+        let mut tell = |seconds, fitness, reason: &str| {
+            let condition = Condition { fitness, reason: reason.to_owned(), ..Condition::default() };
+            let is_news = is_news(&mut said, Instant::from_boot(Duration::from_secs(seconds)), &published, &condition);
+            if is_news {
+                published = condition;
+            }
+            is_news
+        };
+        assert!(!tell(0, Fitness::Unknown, ""));
+        assert!(tell(1, Fitness::Unfit, "expired 1 seconds ago"));
+        assert!(!tell(2, Fitness::Unfit, "expired 2 seconds ago"));
+        assert!(!tell(3, Fitness::Unfit, "no answer"));
+        assert!(tell(61, Fitness::Unfit, "no answer"));
+        assert!(!tell(62, Fitness::Unfit, "500"));
+        assert!(tell(63, Fitness::Fit, ""));
+        assert!(tell(64, Fitness::Unfit, "500"));
+    }
+
+    #[test]
+    fn a_session_is_dark_when_its_link_is() {
+        let sees = |peers: &[u8], links: &[(u32, Link)]| {
+            let established = peers.iter().map(|n| (key(*n), local(*n))).collect();
+            SessionLinks::default().sessions(&established, &links.iter().cloned().collect())
+        };
+        let both = |one, two| [(1, link("eth0", 1, one)), (2, link("eth1", 2, two))];
+        assert_eq!(sees(&[], &both(true, true)), Sessions::None);
+        assert_eq!(sees(&[1, 2], &both(false, true)), Sessions::Some);
+        assert_eq!(sees(&[1], &both(false, true)), dark("eth0"));
+        assert_eq!(sees(&[1, 2], &both(false, false)), dark("eth0, eth1"));
+        // Nobody knows over which link the third runs.
+        assert_eq!(sees(&[1, 2, 3], &both(false, false)), Sessions::Some);
+    }
+
+    #[test]
+    fn a_link_that_is_made_anew_carries_its_sessions_again() {
+        let mut session_links = SessionLinks::default();
+        let mut sees = |links: &[(u32, Link)]| {
+            session_links.sessions(&[(key(1), local(1))].into(), &links.iter().cloned().collect())
+        };
+        let bare = |has_carrier| Link::new("eth0", has_carrier, &[]);
+        assert_eq!(sees(&[(1, link("eth0", 1, true))]), Sessions::Some);
+        assert_eq!(sees(&[(1, bare(false))]), dark("eth0"));
+        assert_eq!(sees(&[]), dark("the link with index 1"));
+        assert_eq!(sees(&[(7, bare(true))]), dark("the link with index 1"));
+        assert_eq!(sees(&[(7, link("eth0", 1, true))]), Sessions::Some);
+        assert_eq!(sees(&[(7, bare(false))]), dark("eth0"));
+    }
+}

@@ -1,0 +1,171 @@
+//! Runs a health check periodically, and logs and publishes the resulting state.
+
+use std::future::Future;
+use std::io;
+use std::time::Duration;
+
+use tokio::sync::watch;
+
+use super::gate::{Gate, Health, Outcome, Rules, State};
+use crate::base::clock::{Timer, now};
+use crate::base::publish;
+use crate::base::time::{Instant, Said};
+
+/// A health check.
+pub trait Ask: Send + 'static {
+    /// Runs the check once.
+    fn ask(&mut self) -> impl Future<Output = Outcome> + Send;
+}
+
+/// Runs the check forever; exceeding `timeout` is a failure. `subject` names a backend in log lines, and is `None` for
+/// the node's own check.
+///
+/// # Errors
+/// If a timer cannot be created.
+pub async fn probe(
+    rules: Rules,
+    timeout: Duration,
+    mut ask: impl Ask,
+    tx: watch::Sender<Health>,
+    subject: Option<String>,
+) -> io::Result<()> {
+    let mut gate = Gate::new(rules, now());
+    let (mut due, mut limit) = (Timer::new()?, Timer::new()?);
+    let mut state_log = StateLog { subject, ..StateLog::default() };
+    loop {
+        due.until(Some(gate.next_check())).await;
+        let began = now();
+        let outcome = tokio::select! {
+            biased;
+            outcome = ask.ask() => outcome,
+            () = limit.until(Some(began + timeout)) => Outcome::Failed(format!("timed out after {timeout:?}")),
+        };
+        let who = state_log.subject.as_deref().unwrap_or("this node's API server");
+        tracing::debug!(
+            seconds = (now() - began).as_secs_f64(),
+            event = "health_probe",
+            "health check of {who}: {outcome:?}"
+        );
+        let is_fault = matches!(outcome, Outcome::Fault(_));
+        let before = gate.health().state;
+        gate.take(began, now(), outcome, rand::random());
+        state_log.record(now(), before, gate.health(), is_fault);
+        publish::set(&tx, gate.health().clone());
+    }
+}
+
+/// Suppresses repeated log lines while the target stays unhealthy.
+#[derive(Debug, Default)]
+struct StateLog {
+    subject: Option<String>,
+    /// Configuration errors.
+    faults: Said,
+    failures: Said,
+}
+
+/// The kind of line to log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Line {
+    Good,
+    Failed,
+    Fault,
+}
+
+impl StateLog {
+    /// Logs each change of state or kind of failure, and rate-limits other changes of reason.
+    fn record(&mut self, now: Instant, before: State, after: &Health, is_fault: bool) {
+        let reason = after.last_error.as_ref().map(|failure| failure.text.as_str()).unwrap_or_default();
+        let line = self.line(now, before, after.state, is_fault, reason);
+        if let Some(subject) = &self.subject {
+            match line {
+                Some(Line::Good) => tracing::info!(event = "backend_ready", "{subject}, is ready"),
+                Some(Line::Failed | Line::Fault) => {
+                    tracing::warn!(reason, event = "backend_not_ready", "{subject}, is not ready")
+                }
+                None => {}
+            }
+            return;
+        }
+        match line {
+            Some(Line::Good) => {
+                tracing::info!(event = "healthy", "health check passed; node is healthy")
+            }
+            Some(Line::Failed) => {
+                tracing::warn!(reason, event = "unhealthy", "health check failed; node is unhealthy")
+            }
+            Some(Line::Fault) => {
+                tracing::error!(
+                    reason,
+                    event = "health_check_invalid",
+                    "health check is misconfigured; node is unhealthy"
+                );
+            }
+            None => {}
+        }
+    }
+
+    fn line(&mut self, now: Instant, before: State, after: State, is_fault: bool, reason: &str) -> Option<Line> {
+        if before != after {
+            (self.faults, self.failures) = Default::default();
+        }
+        let (said, line) = match is_fault {
+            true => (&mut self.faults, Line::Fault),
+            false => (&mut self.failures, Line::Failed),
+        };
+        match (before, after) {
+            (State::Good, State::Good) | (_, State::Off | State::Unknown) => None,
+            (_, State::Good) => Some(Line::Good),
+            (_, State::Bad) => said.is_news(now, reason).then_some(line),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::VecDeque;
+
+    use super::*;
+
+    /// Answers one after the other; `None`: never.
+    struct Script(VecDeque<Option<Outcome>>);
+
+    impl Ask for Script {
+        async fn ask(&mut self) -> Outcome {
+            match self.0.pop_front().flatten() {
+                Some(outcome) => outcome,
+                None => std::future::pending().await,
+            }
+        }
+    }
+
+    #[test]
+    fn a_trouble_that_goes_on_is_said_once_and_each_kind_of_it() {
+        use State::{Bad, Good, Unknown};
+        let mut state_log = StateLog::default();
+        let mut line = |seconds, before, after, is_fault, reason: &str| {
+            let now = Instant::from_boot(Duration::from_secs(seconds));
+            state_log.line(now, before, after, is_fault, reason)
+        };
+        assert_eq!(line(1, Unknown, Bad, true, "expired 1 seconds ago"), Some(Line::Fault));
+        assert_eq!(line(2, Bad, Bad, true, "expired 2 seconds ago"), None);
+        assert_eq!(line(3, Bad, Bad, false, "500"), Some(Line::Failed));
+        assert_eq!(line(4, Bad, Bad, false, "no answer"), None);
+        assert_eq!(line(5, Bad, Good, false, "no answer"), Some(Line::Good));
+        assert_eq!(line(6, Good, Good, false, "no answer"), None);
+        assert_eq!(line(7, Good, Bad, false, "no answer"), Some(Line::Failed));
+    }
+
+    #[tokio::test]
+    async fn silence_is_a_failure_and_verdicts_are_published() {
+        let rules = Rules { period: Duration::from_millis(20), fall: 2, rise: 2 };
+        let script = [Some(Outcome::Good), Some(Outcome::Failed("500".to_owned())), None, Some(Outcome::Good)];
+        let (tx, mut rx) = watch::channel(Health::OFF);
+        let _task = tokio::spawn(probe(rules, Duration::from_millis(10), Script(script.into()), tx, None));
+        let mut states = Vec::new();
+        for wanted in [State::Good, State::Bad] {
+            let health = rx.wait_for(|health| health.state == wanted).await.unwrap().clone();
+            states.push(health.last_error.map(|failure| failure.text));
+        }
+        assert_eq!(states, [None, Some("timed out after 10ms".to_owned())]);
+    }
+}

@@ -1,0 +1,94 @@
+//! Authenticates heartbeat packets with HMAC-SHA-256, under a key that each pair of processes derives by X25519.
+//!
+//! A packet is the magic bytes, the sender's public key, a [`Message`] and the tag over all of these. Public keys come
+//! only from Leases, so a host without write access to the lease store cannot influence an election.
+
+use std::collections::BTreeMap;
+
+use ring::{hkdf, hmac};
+use x25519_dalek::{PublicKey, StaticSecret};
+
+use super::contact::Key;
+use super::message::Message;
+
+/// Identifies the protocol and its version.
+const MAGIC: &[u8; 4] = b"vhb1";
+const TAG_LENGTH: usize = 32;
+
+pub(super) struct Keyring {
+    secret: StaticSecret,
+    public: Key,
+    /// `None` for a public key of low order, which anybody could impersonate.
+    shared: BTreeMap<Key, Option<hmac::Key>>,
+}
+
+impl Keyring {
+    /// Generates a key pair, which exists only in this process's memory.
+    pub(super) fn generate() -> Self {
+        let secret = StaticSecret::from(rand::random::<[u8; 32]>());
+        Self { public: Key(PublicKey::from(&secret).to_bytes()), secret, shared: BTreeMap::new() }
+    }
+
+    pub(super) const fn public(&self) -> Key {
+        self.public
+    }
+
+    /// Forgets the keys for other processes.
+    pub(super) fn retain(&mut self, is_known: impl Fn(Key) -> bool) {
+        self.shared.retain(|key, _| is_known(*key));
+    }
+
+    fn shared(&mut self, peer: Key) -> Option<&hmac::Key> {
+        let derive = || {
+            let secret = Some(self.secret.diffie_hellman(&peer.0.into())).filter(|it| it.was_contributory())?;
+            let (low, high) = (self.public.min(peer), self.public.max(peer));
+            let (material, info) = (hkdf::Salt::new(hkdf::HKDF_SHA256, MAGIC), [&low.0[..], &high.0[..]]);
+            material.extract(secret.as_bytes()).expand(&info, hmac::HMAC_SHA256).ok().map(hmac::Key::from)
+        };
+        self.shared.entry(peer).or_insert_with(derive).as_ref()
+    }
+
+    pub(super) fn seal(&mut self, to: Key, message: &Message) -> Option<Vec<u8>> {
+        let mut packet = [&MAGIC[..], &self.public.0, &message.encode()].concat();
+        let tag = hmac::sign(self.shared(to)?, &packet);
+        packet.extend_from_slice(tag.as_ref());
+        Some(packet)
+    }
+
+    /// The sender and the message, if the packet is authentic. Unknown senders cost no key agreement.
+    pub(super) fn open(&mut self, packet: &[u8], is_known: impl Fn(Key) -> bool) -> Option<(Key, Message)> {
+        let (signed, tag) = packet.split_last_chunk::<TAG_LENGTH>()?;
+        let (sender, message) = signed.strip_prefix(MAGIC)?.split_first_chunk()?;
+        let sender = Some(Key(*sender)).filter(|key| is_known(*key))?;
+        hmac::verify(self.shared(sender)?, signed, tag).ok()?;
+        Some((sender, Message::decode(message)?))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::base::time::Instant;
+    use crate::ownership::liveness::message::Body;
+
+    #[test]
+    fn only_an_unchanged_packet_from_a_known_sender_to_this_process_is_accepted() {
+        let [mut one, mut other, mut third] = [(); 3].map(|()| Keyring::generate());
+        let body = Body::Acknowledgement { is_replaced: false };
+        let message = Message { body, stamp: Instant::from_boot(Duration::from_secs(1)), is_store_failing: false };
+        let packet = one.seal(other.public(), &message).unwrap();
+        assert_eq!(other.open(&packet, |_| true), Some((one.public(), message)));
+        assert_eq!(
+            [other.open(&packet, |_| false), third.open(&packet, |_| true), one.open(&packet, |_| true)],
+            [None; 3]
+        );
+        for index in 0..packet.len() {
+            let mut changed = packet.clone();
+            changed[index] ^= 1;
+            assert_eq!([other.open(&changed, |_| true), other.open(&packet[..index], |_| true)], [None; 2]);
+        }
+        assert_eq!(one.seal(Key([0; 32]), &message), None);
+    }
+}

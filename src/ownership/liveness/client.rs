@@ -1,0 +1,201 @@
+//! Connects elections and Service placement to the detector, and collects and logs their state.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use tokio::sync::watch;
+
+use super::evidence::{Evidence, Interest};
+use super::guard::Protection;
+use crate::base::clock;
+use crate::base::publish;
+use crate::base::time::Until;
+
+type Interests = BTreeMap<u64, Interest>;
+
+/// Something that the status counts and that becomes a Kubernetes Event.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Incident {
+    EarlyTakeover,
+    SelfFenced,
+    Holdover,
+    OutageTakeover,
+}
+
+impl Incident {
+    pub(crate) const ALL: [Self; 4] = [Self::EarlyTakeover, Self::SelfFenced, Self::Holdover, Self::OutageTakeover];
+
+    /// The name in the status, in metrics and in the log.
+    pub(crate) const fn name(self) -> &'static str {
+        match self {
+            Self::EarlyTakeover => "early_takeover",
+            Self::SelfFenced => "self_fenced",
+            Self::Holdover => "holdover_started",
+            Self::OutageTakeover => "outage_takeover",
+        }
+    }
+
+    pub(crate) const fn describe(self) -> &'static str {
+        match self {
+            Self::EarlyTakeover => "the owner stopped sending heartbeats; taking over before its lease expires",
+            Self::SelfFenced => "no successor acknowledges heartbeats; the lease is not used until it is renewed",
+            Self::Holdover => "the lease cannot be renewed; keeping its addresses until a successor announces them",
+            Self::OutageTakeover => "the owner failed while the API is unreachable; serving its Service addresses",
+        }
+    }
+}
+
+/// The state of all leases that this node holds.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Summary {
+    pub(crate) leases: BTreeMap<String, Protection>,
+    /// How often each incident has occurred, and for which lease it last did.
+    pub(crate) incidents: BTreeMap<Incident, (u64, String)>,
+}
+
+/// The handle on this process's detector.
+#[derive(Clone, Debug)]
+pub(crate) struct Liveness {
+    interests: watch::Sender<Interests>,
+    pub(crate) evidence: watch::Receiver<Arc<Evidence>>,
+    summary: watch::Sender<Summary>,
+    fenced: watch::Sender<Option<Until>>,
+}
+
+impl Default for Liveness {
+    /// Without a detector.
+    fn default() -> Self {
+        Self::new("heartbeats are off", watch::Sender::default()).0
+    }
+}
+
+impl Liveness {
+    /// Also returns the detector's ends of the channels. `problem` says why there are no heartbeats until it runs.
+    pub(super) fn new(
+        problem: &str,
+        fenced: watch::Sender<Option<Until>>,
+    ) -> (Self, watch::Receiver<Interests>, watch::Sender<Arc<Evidence>>) {
+        let (interests, interests_rx) = watch::channel(Interests::new());
+        let first = Evidence { problem: Some(problem.to_owned()), ..Evidence::default() };
+        let (evidence_tx, evidence) = watch::channel(Arc::new(first));
+        (Self { interests, evidence, summary: watch::Sender::default(), fenced }, interests_rx, evidence_tx)
+    }
+
+    pub(crate) fn summary(&self) -> watch::Receiver<Summary> {
+        self.summary.subscribe()
+    }
+
+    /// Waits until no leader depends on this process's acknowledgements alone.
+    pub(crate) async fn released(&mut self) {
+        let _ = self.evidence.wait_for(|evidence| !evidence.is_sole_successor).await;
+    }
+
+    /// Registers a user of the detector. `lease` names it in the status.
+    pub(crate) fn client(&self, lease: String) -> Client {
+        let mut id = 0;
+        self.interests.send_if_modified(|all| {
+            id = all.last_key_value().map_or(0, |(last, _)| last + 1);
+            all.insert(id, Interest::default());
+            false
+        });
+        Client { liveness: self.clone(), id, lease, protection: None }
+    }
+}
+
+/// One user of the detector. Dropping it ends its heartbeats.
+#[derive(Debug)]
+pub(crate) struct Client {
+    pub(crate) liveness: Liveness,
+    id: u64,
+    lease: String,
+    protection: Option<Protection>,
+}
+
+impl Client {
+    pub(crate) fn set_interest(&self, interest: Interest) {
+        self.liveness.interests.send_if_modified(|all| {
+            let is_changed = all.get(&self.id) != Some(&interest);
+            all.insert(self.id, interest);
+            is_changed
+        });
+    }
+
+    /// Logs and counts an incident. `lease` is the lease concerned, if it is not this client's own.
+    pub(crate) fn record(&self, incident: Incident, lease: Option<&str>) {
+        let (lease, text) = (lease.unwrap_or(&self.lease), incident.describe());
+        match incident {
+            Incident::EarlyTakeover => tracing::info!(lease, event = "early_takeover", "{text}"),
+            Incident::SelfFenced => tracing::warn!(lease, event = "self_fenced", "{text}"),
+            Incident::Holdover => tracing::warn!(lease, event = "holdover_started", "{text}"),
+            Incident::OutageTakeover => tracing::warn!(lease, event = "outage_takeover", "{text}"),
+        }
+        self.liveness.summary.send_modify(|summary| {
+            let (count, last) = summary.incidents.entry(incident).or_default();
+            (*count, *last) = (*count + 1, lease.to_owned());
+        });
+    }
+
+    /// Publishes how the lease is protected. `None` if this node does not hold it.
+    pub(crate) fn report(&mut self, protection: Option<Protection>) {
+        if protection == self.protection {
+            return;
+        }
+        let before = std::mem::replace(&mut self.protection, protection.clone()).unwrap_or_default();
+        self.log(&before, &protection.clone().unwrap_or_default());
+        self.liveness.summary.send_modify(|summary| {
+            match protection {
+                Some(protection) => summary.leases.insert(self.lease.clone(), protection),
+                None => summary.leases.remove(&self.lease),
+            };
+            let is_fenced = summary.leases.values().any(|lease| lease.is_fenced);
+            publish::change(&self.liveness.fenced, |until| {
+                if is_fenced {
+                    *until = Some(Until::Forever);
+                } else if *until == Some(Until::Forever) {
+                    *until = Some(Until::At(clock::now()));
+                }
+            });
+        });
+    }
+
+    fn log(&self, before: &Protection, now: &Protection) {
+        let lease = self.lease.as_str();
+        if now.is_fenced && !before.is_fenced {
+            self.record(Incident::SelfFenced, None);
+        }
+        match (before.is_holding_over, now.is_holding_over) {
+            (false, true) => self.record(Incident::Holdover, None),
+            (true, false) => tracing::info!(lease, event = "holdover_ended", "holdover ended"),
+            (false, false) | (true, true) => {}
+        }
+        let has_resumed = before.is_fenced && !now.is_fenced && *now != Protection::default();
+        match &now.reason {
+            _ if before.successors == now.successors && !has_resumed => {}
+            Some(reason) => {
+                tracing::info!(
+                    lease,
+                    reason,
+                    event = "fast_failover_unavailable",
+                    "failover falls back to the lease timer"
+                );
+            }
+            None if now.successors.is_empty() => {}
+            None => {
+                let successors = now.successors.join(",");
+                tracing::info!(
+                    lease,
+                    successors,
+                    event = "fast_failover_ready",
+                    "successors monitor this node by heartbeats"
+                );
+            }
+        }
+    }
+}
+
+impl Drop for Client {
+    fn drop(&mut self) {
+        self.report(None);
+        self.liveness.interests.send_modify(|all| drop(all.remove(&self.id)));
+    }
+}

@@ -1,0 +1,143 @@
+//! How processes address and identify each other. These values are published in Leases.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD_NO_PAD;
+use serde::{Deserialize, Serialize};
+
+use super::rack::Rack;
+use crate::base::time::Instant;
+
+/// The maximum number of successors. With the leader, one promise is a majority and so are two expired ones.
+pub(super) const MAX_SUCCESSORS: usize = 2;
+/// The maximum number of addresses of one process. A missed heartbeat is repeated on every pair of addresses.
+pub(super) const MAX_ADDRESSES: usize = 4;
+
+/// The X25519 public key of a process. A restarted process has a new key, so it never forgets a promise.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(into = "String", try_from = "String")]
+pub(crate) struct Key(pub(crate) [u8; 32]);
+
+impl From<Key> for String {
+    fn from(key: Key) -> Self {
+        STANDARD_NO_PAD.encode(key.0)
+    }
+}
+
+impl TryFrom<String> for Key {
+    type Error = &'static str;
+
+    fn try_from(text: String) -> Result<Self, Self::Error> {
+        let bytes = STANDARD_NO_PAD.decode(text).ok().and_then(|bytes| bytes.try_into().ok());
+        bytes.map(Self).ok_or("expected 32 bytes in Base64")
+    }
+}
+
+/// Where a process receives heartbeats.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Contact {
+    pub(crate) node: String,
+    /// The only address that older releases use.
+    pub(crate) address: SocketAddr,
+    pub(crate) key: Key,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) other_addresses: Vec<SocketAddr>,
+    #[serde(default, skip_serializing_if = "Rack::is_unknown")]
+    pub(super) rack: Rack,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) uplink: Option<Uplink>,
+}
+
+impl Contact {
+    pub(super) fn new(node: String, address: SocketAddr, key: Key) -> Self {
+        Self { node, address, key, other_addresses: Vec::new(), rack: Rack::default(), uplink: None }
+    }
+
+    pub(super) fn addresses(&self) -> Vec<SocketAddr> {
+        let others = self.other_addresses.iter().copied();
+        std::iter::once(self.address).chain(others).take(MAX_ADDRESSES).collect()
+    }
+
+    /// The part that a [`Group`] repeats.
+    pub(super) fn for_group(&self) -> Self {
+        let other_addresses = self.other_addresses.clone();
+        Self { other_addresses, ..Self::new(self.node.clone(), self.address, self.key) }
+    }
+
+    /// Whether the process reports that it reaches no other rack.
+    pub(crate) const fn has_lost_uplink(&self) -> bool {
+        matches!(self.uplink, Some(Uplink::Lost(_)))
+    }
+}
+
+/// What a process reports while a rack may have lost its uplink.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) enum Uplink {
+    /// It reaches no other rack.
+    Lost(LossId),
+    /// It reaches a third rack, but not those that report these losses.
+    Confirms(BTreeSet<LossId>),
+}
+
+/// Identifies one loss, so that the confirmation in a failed node's Lease does not apply to a later one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub(super) struct LossId(u64);
+
+impl LossId {
+    /// Clocks start at boot, so the same microsecond on two nodes is unlikely.
+    pub(super) fn new(began: Instant) -> Self {
+        Self(u64::try_from(began.since_boot().as_micros()).unwrap_or(u64::MAX))
+    }
+}
+
+/// A leader and the nodes that may take over from it before its lease expires.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(crate) struct Group {
+    pub(crate) leader: Contact,
+    /// In order of succession.
+    pub(crate) successors: Vec<Contact>,
+    /// Whether the leader's kernel answers ARP and NDP for its VIPs after the process has died.
+    pub(crate) arp: bool,
+}
+
+impl Group {
+    /// The position of `key` among the successors. A larger group than this release can poll has none.
+    pub(crate) fn rank(&self, key: Key) -> Option<usize> {
+        self.successors.iter().position(|one| one.key == key).filter(|_| self.successors.len() <= MAX_SUCCESSORS)
+    }
+
+    /// The successor other than `key`.
+    pub(crate) fn other(&self, key: Key) -> Option<&Contact> {
+        self.successors.iter().find(|one| one.key != key)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const RELEASED: &str =
+        r#"{"node":"n1","address":"10.0.0.1:7470","key":"BwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwc"}"#;
+
+    #[test]
+    fn new_fields_only_extend_the_released_format() {
+        let plain = Contact::new("n1".to_owned(), "10.0.0.1:7470".parse().unwrap(), Key([7; 32]));
+        assert_eq!(serde_json::from_str::<Contact>(RELEASED).unwrap(), plain);
+        assert_eq!(serde_json::to_string(&plain).unwrap(), RELEASED);
+
+        let full = Contact {
+            other_addresses: vec!["10.9.0.1:7470".parse().unwrap()],
+            rack: Rack { router_as: [65101].into(), subnets: [([10, 0, 0, 0].into(), 24)].into() },
+            uplink: Some(Uplink::Lost(LossId(5))),
+            ..plain
+        };
+        let added = r#","otherAddresses":["10.9.0.1:7470"],"rack":{"routerAs":[65101],"subnets":[["10.0.0.0",24]]},"uplink":{"lost":5}}"#;
+        let text = serde_json::to_string(&full).unwrap();
+        assert_eq!(text, RELEASED.replace('}', added));
+        assert_eq!(serde_json::from_str::<Contact>(&text).unwrap(), full);
+    }
+}

@@ -1,0 +1,236 @@
+//! Detects that this node's rack has lost its uplink.
+//!
+//! A leaf that answers ARP proves only the first hop, and a node that loses the other racks cannot tell on which side
+//! the fault is. It therefore reports the loss in its Lease. The other nodes then query each other, and one that still
+//! reaches a third rack confirms the report in its own Lease. Nothing is sent while no loss is reported.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use super::PROMISED;
+use crate::base::time::Instant;
+use crate::ownership::liveness::contact::{Contact, Key, LossId, Uplink};
+use crate::ownership::liveness::rack::{Distance, Rack};
+
+/// The maximum number of nodes that are queried.
+const MAX_QUERIED: usize = 16;
+/// Queries are sent every interval for this many intervals, and then every [`SLOW_INTERVAL`].
+const QUICK_ROUNDS: u32 = 30;
+const SLOW_INTERVAL: Duration = Duration::from_secs(1);
+/// A report that is this old may be a failed node's, whose Lease stays for ever. It is checked only rarely.
+const OLD_REPORT: Duration = Duration::from_secs(300);
+const OLD_REPORT_INTERVAL: Duration = Duration::from_secs(30);
+/// A node counts as reachable until it has missed this many queries.
+const MISSED_QUERIES: u32 = 4;
+/// How long a third rack must be reachable before a loss is confirmed. Routing converges within this time.
+const CONFIRM_DELAY: Duration = Duration::from_secs(2);
+/// The same if this node had lost the other racks too. After a spine's restart, the leaves return in any order.
+const SHARED_DELAY: Duration = Duration::from_secs(30);
+
+/// A loss that another node has reported.
+#[derive(Debug)]
+struct Report {
+    rack: Rack,
+    seen_at: Instant,
+    /// When this node confirms it, if nothing changes.
+    confirm_at: Option<Instant>,
+}
+
+#[derive(Debug)]
+pub(super) struct UplinkMonitor {
+    interval: Duration,
+    rack: Rack,
+    /// The processes in other racks.
+    remote: BTreeMap<Key, Rack>,
+    reports: BTreeMap<LossId, Report>,
+    /// The losses that other nodes have confirmed.
+    confirmed: BTreeSet<LossId>,
+    /// Whether a packet from another rack has ever arrived.
+    has_worked: bool,
+    /// Since when no other rack has answered this node, which had cause to check.
+    lost_at: Option<Instant>,
+    /// For each process in another rack, when the last request that it answered was sent.
+    answered: BTreeMap<Key, Instant>,
+    queried_at: Option<Instant>,
+    quick_until: Option<Instant>,
+}
+
+impl UplinkMonitor {
+    pub(super) fn new(interval: Duration) -> Self {
+        Self {
+            interval,
+            rack: Rack::default(),
+            remote: BTreeMap::new(),
+            reports: BTreeMap::new(),
+            confirmed: BTreeSet::new(),
+            has_worked: false,
+            lost_at: None,
+            answered: BTreeMap::new(),
+            queried_at: None,
+            quick_until: None,
+        }
+    }
+
+    /// Applies this node's rack and what the other processes have published.
+    pub(super) fn update(&mut self, now: Instant, rack: &Rack, peers: &[Contact]) {
+        self.rack = rack.clone();
+        let remote = peers.iter().filter(|peer| rack.is_apart(&peer.rack));
+        self.remote = remote.map(|peer| (peer.key, peer.rack.clone())).collect();
+        self.answered.retain(|key, _| self.remote.contains_key(key));
+        if self.remote.is_empty() {
+            self.lost_at = None;
+        }
+        self.confirmed.clear();
+        let mut known = std::mem::take(&mut self.reports);
+        for peer in peers {
+            match &peer.uplink {
+                Some(Uplink::Lost(id)) if !self.reports.contains_key(id) => {
+                    let report = known.remove(id).unwrap_or_else(|| self.begin_report(now, &peer.rack));
+                    self.reports.insert(*id, report);
+                }
+                Some(Uplink::Confirms(ids)) => self.confirmed.extend(ids),
+                Some(Uplink::Lost(_)) | None => {}
+            }
+        }
+    }
+
+    fn begin_report(&mut self, now: Instant, rack: &Rack) -> Report {
+        if self.rack.distance(rack) == Distance::SameRack {
+            self.begin_loss(now);
+        }
+        self.hurry(now);
+        Report { rack: rack.clone(), seen_at: now, confirm_at: None }
+    }
+
+    pub(super) fn is_remote(&self, key: Key) -> bool {
+        self.remote.contains_key(&key)
+    }
+
+    /// Records an authentic packet.
+    pub(super) fn record_contact(&mut self, from: Key) {
+        self.has_worked |= self.is_remote(from);
+    }
+
+    /// Starts to check whether any other rack answers. A firewall that has never passed a packet is no cause for that.
+    pub(super) fn suspect(&mut self, now: Instant) {
+        if self.has_worked {
+            self.begin_loss(now);
+        }
+    }
+
+    fn begin_loss(&mut self, now: Instant) {
+        if self.lost_at.is_none() && !self.remote.is_empty() {
+            self.lost_at = Some(now);
+            self.hurry(now);
+        }
+    }
+
+    fn hurry(&mut self, now: Instant) {
+        self.quick_until = Some(now + self.interval * QUICK_ROUNDS);
+    }
+
+    /// Records that `from` has answered a request that was sent at `sent`.
+    pub(super) fn record_answer(&mut self, from: Key, sent: Instant) {
+        if !self.is_remote(from) {
+            return;
+        }
+        let last = self.answered.entry(from).or_insert(sent);
+        *last = sent.max(*last);
+        // Timestamps in messages are rounded down.
+        if self.lost_at.is_some_and(|at| sent + Duration::from_micros(1) > at) {
+            self.lost_at = None;
+        }
+    }
+
+    fn period(&self, now: Instant) -> Duration {
+        let is_quick = self.quick_until.is_some_and(|until| now < until);
+        let are_reports_old = self.reports.values().all(|report| now >= report.seen_at + OLD_REPORT);
+        if is_quick {
+            self.interval
+        } else if self.lost_at.is_none() && are_reports_old {
+            OLD_REPORT_INTERVAL
+        } else {
+            SLOW_INTERVAL.max(self.interval)
+        }
+    }
+
+    /// When the next queries are due.
+    pub(super) fn deadline(&self, now: Instant) -> Option<Instant> {
+        let is_active = self.lost_at.is_some() || !self.reports.is_empty();
+        if !is_active || self.remote.is_empty() {
+            return None;
+        }
+        Some(self.queried_at.map_or(now, |at| at + self.period(now)))
+    }
+
+    /// Assesses the reports, and returns the processes to query now.
+    pub(super) fn poll(&mut self, now: Instant) -> Vec<Key> {
+        let mut reports = std::mem::take(&mut self.reports);
+        for report in reports.values_mut() {
+            report.confirm_at = self.confirm_at(now, report);
+        }
+        self.reports = reports;
+        if self.deadline(now).is_none_or(|at| now < at) {
+            return Vec::new();
+        }
+        self.queried_at = Some(now);
+        self.remote.keys().copied().take(MAX_QUERIED).collect()
+    }
+
+    fn confirm_at(&self, now: Instant, report: &Report) -> Option<Instant> {
+        if !self.is_cut_off(now, &report.rack) {
+            return None;
+        }
+        let is_prompt = now <= report.seen_at + self.interval * PROMISED;
+        let delay = if is_prompt { CONFIRM_DELAY } else { SHARED_DELAY };
+        Some(report.confirm_at.unwrap_or(now + delay))
+    }
+
+    /// Whether no node in `rack` answers, while one in a third rack does.
+    fn is_cut_off(&self, now: Instant, rack: &Rack) -> bool {
+        let distance = self.rack.distance(rack);
+        if distance <= Distance::SameRack {
+            return false;
+        }
+        // A longer period keeps older answers, so they must not date from before the loss.
+        let oldest = now.saturating_sub(self.period(now) * MISSED_QUERIES);
+        let mut has_third_rack = false;
+        for (key, theirs) in &self.remote {
+            if self.answered.get(key).is_none_or(|sent| *sent < oldest) {
+                continue;
+            }
+            if !theirs.is_apart(rack) {
+                return false;
+            }
+            // If racks differ by AS, another subnet in this node's AS may be behind the same leaf.
+            has_third_rack |= self.rack.distance(theirs) >= distance;
+        }
+        has_third_rack
+    }
+
+    /// This node's loss, once the other racks have had time to answer.
+    fn loss(&self, now: Instant) -> Option<LossId> {
+        let lost_at = self.lost_at?;
+        (now >= lost_at + self.interval * PROMISED).then(|| LossId::new(lost_at))
+    }
+
+    /// What this node publishes.
+    pub(super) fn state(&self, now: Instant) -> Option<Uplink> {
+        if let Some(id) = self.loss(now) {
+            return Some(Uplink::Lost(id));
+        }
+        let due = self.reports.iter().filter(|(_, report)| report.confirm_at.is_some_and(|at| now >= at));
+        let ids: BTreeSet<LossId> = due.map(|(id, _)| *id).collect();
+        (!ids.is_empty()).then_some(Uplink::Confirms(ids))
+    }
+
+    /// Whether this node reaches no other rack, and another node has confirmed that the fault is in this rack.
+    pub(super) fn is_isolated(&self, now: Instant) -> bool {
+        let Some(own) = self.loss(now) else { return false };
+        let is_local = |id: &LossId| {
+            let report = self.reports.get(id);
+            report.is_some_and(|report| self.rack.distance(&report.rack) == Distance::SameRack)
+        };
+        self.confirmed.iter().any(|id| *id == own || is_local(id))
+    }
+}

@@ -1,0 +1,160 @@
+//! The inputs and outputs of the failure detector.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use super::contact::{Contact, Group, Key};
+use crate::base::time::Instant;
+
+/// What an election or Service placement needs from the detector.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Interest {
+    /// Further processes whose packets are accepted.
+    pub(crate) peers: Vec<Contact>,
+    /// The processes to send heartbeats to.
+    pub(crate) targets: Vec<Contact>,
+    /// The groups of other leaders. The detector monitors those that name this process.
+    pub(crate) groups: Vec<Group>,
+    pub(crate) is_store_failing: bool,
+    /// The leaders whose addresses this node serves during an API outage.
+    pub(crate) replaced: BTreeSet<Key>,
+}
+
+impl Interest {
+    pub(crate) fn merge(mut self, other: &Self) -> Self {
+        self.peers.extend_from_slice(&other.peers);
+        self.targets.extend_from_slice(&other.targets);
+        self.groups.extend_from_slice(&other.groups);
+        self.is_store_failing |= other.is_store_failing;
+        self.replaced.extend(&other.replaced);
+        self
+    }
+
+    /// All processes that are mentioned. Of several addresses for one key, the last is the most recent.
+    pub(super) fn contacts(&self) -> impl Iterator<Item = &Contact> {
+        let groups = self.groups.iter().flat_map(|group| group.successors.iter().chain([&group.leader]));
+        groups.chain(&self.targets).chain(&self.peers)
+    }
+}
+
+/// What the detector knows. It does not change with each heartbeat.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(crate) struct Evidence {
+    /// This process, if it can receive heartbeats.
+    pub(crate) own: Option<Contact>,
+    /// Why it cannot.
+    pub(crate) problem: Option<String>,
+    pub(crate) interval: Duration,
+    /// The promises to this process that are in force.
+    pub(crate) promises: BTreeMap<Key, Promise>,
+    pub(crate) path: Path,
+    /// Whether the path has been dead for longer than a blip.
+    pub(crate) is_path_lost: bool,
+    /// Whether a gateway or router has answered a probe, so that this node can test its path without its peers.
+    pub(crate) has_witness: bool,
+    /// Whether a node that holds no lease has only just regained its path. After a fault that all nodes shared, it must
+    /// not become healthy before the leader does.
+    pub(crate) is_recovering: bool,
+    /// Whether this node's rack is cut off from the others, which still reach each other.
+    pub(crate) is_isolated: bool,
+    /// Whether a live leader would have to fence itself if this process exited.
+    pub(crate) is_sole_successor: bool,
+    /// The monitored leaders to which this process has no promise in force.
+    pub(crate) silent: BTreeMap<Key, Silence>,
+    /// Whether a leader reports that it cannot reach the lease store.
+    pub(crate) is_store_doubted: bool,
+}
+
+/// An uninterrupted series of promises from one process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Promise {
+    pub(crate) since: Instant,
+    pub(crate) quality: Quality,
+    pub(crate) is_store_failing: bool,
+    /// Whether the process serves this node's addresses.
+    pub(crate) is_replaced: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Quality {
+    /// Acknowledgements have only just started or resumed.
+    New,
+    Steady,
+    /// The promise is about to expire.
+    Overdue,
+}
+
+/// The state of this node's data path.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub(crate) enum Path {
+    #[default]
+    Works,
+    Checking,
+    /// Neither a peer nor a witness answers.
+    Dead,
+    /// The node has lost its address on the path.
+    Unaddressed,
+}
+
+impl Path {
+    /// Whether the path is known to pass no traffic.
+    pub(crate) const fn is_down(self) -> bool {
+        matches!(self, Self::Dead | Self::Unaddressed)
+    }
+}
+
+/// What is known about a leader that has stopped sending heartbeats.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Silence {
+    /// When the last heartbeat arrived.
+    pub(crate) since: Instant,
+    /// When the other successors were last asked.
+    pub(crate) checked_at: Instant,
+    pub(crate) opinions: BTreeMap<Key, Opinion>,
+    /// Whether the leader's kernel has stopped answering ARP or NDP.
+    pub(crate) is_host_silent: bool,
+}
+
+/// Another successor's view of a silent leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Opinion {
+    /// Its promise had expired too when it received the query that was sent `at`.
+    Agrees {
+        at: Instant,
+        is_store_failing: bool,
+    },
+    Disagrees,
+    /// It does not answer.
+    Absent,
+}
+
+impl Evidence {
+    /// Whether this process may replace the record of `group`, which it first saw at `seen_at`, before it expires.
+    ///
+    /// That is so if no promise was in force at some time after `seen_at`. The leader has then fenced itself, and resumes
+    /// only after a later write, which makes the successor's compare-and-swap fail.
+    pub(crate) fn has_failed(&self, group: &Group, seen_at: Instant) -> bool {
+        let Some(own) = self.own.as_ref().filter(|own| group.rank(own.key).is_some()) else { return false };
+        let Some(silence) = self.silent.get(&group.leader.key) else { return false };
+        let is_confirmed = match group.other(own.key).map(|other| silence.opinions.get(&other.key)) {
+            Some(Some(Opinion::Agrees { at, .. })) => *at > seen_at,
+            Some(Some(Opinion::Disagrees | Opinion::Absent) | None) => false,
+            None => silence.checked_at > seen_at,
+        };
+        is_confirmed && self.path == Path::Works && (silence.is_host_silent || !group.arp)
+    }
+
+    /// Why this node cannot carry traffic, if that is known for sure.
+    pub(crate) const fn outage(&self) -> Option<&'static str> {
+        match self.path {
+            Path::Unaddressed => Some("the node has lost its own address on the data path"),
+            _ if self.has_witness && (self.is_recovering || self.is_path_lost) => {
+                Some("neither the gateway nor another node answers on the data path")
+            }
+            _ if self.is_isolated => {
+                Some("no node in another rack answers, although those racks reach each other; check this rack's uplink")
+            }
+            Path::Works | Path::Checking | Path::Dead => None,
+        }
+    }
+}

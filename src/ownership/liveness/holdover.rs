@@ -1,0 +1,134 @@
+//! Holdover: an owner that cannot renew its Lease keeps serving until it learns of a successor.
+
+use std::time::Duration;
+
+use super::guard::Guard;
+use crate::base::time::Instant;
+use crate::base::vip::WITHDRAW_LEAD;
+use crate::settings::Config;
+
+/// How far ahead ownership is extended. It leaves room for an address lifetime of 3 s.
+const HORIZON: Duration = Duration::from_millis(3500);
+/// Ownership is extended when this much is left, so that the address lifetime is refreshed in time.
+const MARGIN: Duration = Duration::from_millis(2500);
+/// A request that takes longer than this counts as failing.
+const SLOW: Duration = Duration::from_millis(500);
+
+/// How a node attracts traffic, which decides how it learns of a successor.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub(crate) enum Medium {
+    /// A successor's gratuitous ARP or Neighbor Advertisement is heard directly.
+    Arp,
+    /// BGP, a routing table or a provider's API. A successor goes unnoticed.
+    #[default]
+    Bgp,
+    Both,
+}
+
+impl Medium {
+    /// Whether addresses are announced by ARP and NDP.
+    pub(crate) const fn uses_arp(self) -> bool {
+        matches!(self, Self::Arp | Self::Both)
+    }
+
+    pub(crate) const fn of(config: &Config) -> Self {
+        match (config.arp.is_some(), config.has_routes()) {
+            (true, true) => Self::Both,
+            (true, false) => Self::Arp,
+            (false, _) => Self::Bgp,
+        }
+    }
+}
+
+/// Tracks whether requests to the lease store succeed promptly.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub(crate) struct StoreHealth {
+    /// When the first request after the last success was sent.
+    waiting_since: Option<Instant>,
+}
+
+impl StoreHealth {
+    pub(crate) fn sending(&mut self, now: Instant) {
+        self.waiting_since.get_or_insert(now);
+    }
+
+    /// Records a success, and returns how long it was awaited.
+    pub(crate) fn succeeded(&mut self, now: Instant) -> Duration {
+        let waited = self.waited(now);
+        self.waiting_since = None;
+        waited
+    }
+
+    pub(crate) fn waited(&self, now: Instant) -> Duration {
+        self.waiting_since.map_or(Duration::ZERO, |since| now - since)
+    }
+
+    /// From when the store counts as failing, unless a request succeeds.
+    pub(crate) fn fails_at(&self) -> Option<Instant> {
+        self.waiting_since.map(|since| since + SLOW)
+    }
+
+    pub(crate) fn is_failing(&self, now: Instant) -> bool {
+        self.fails_at().is_some_and(|at| now >= at)
+    }
+}
+
+/// Ownership beyond what the Lease grants.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Extension {
+    pub(crate) until: Instant,
+    /// Whether the Lease no longer protects the owner, which must then yield to any successor.
+    pub(crate) is_unleased: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub(crate) struct Holdover {
+    /// The end of the entitlement from the last confirmed write. `None` if holdover does not apply.
+    leased_until: Option<Instant>,
+    until: Option<Instant>,
+}
+
+impl Holdover {
+    /// Applies a confirmed write that entitles the owner until this time. A write that waited out the outage may grant
+    /// less than the extension has left.
+    pub(crate) fn renew(&mut self, until: Instant) {
+        (self.leased_until, self.until) = (Some(until), self.until.filter(|extended| *extended > until));
+    }
+
+    /// Ownership that rests on no Lease.
+    pub(crate) fn unleased(now: Instant) -> Self {
+        Self { leased_until: Some(now), until: Some(now + HORIZON) }
+    }
+
+    /// Whether the owner would be withdrawing by now without holdover.
+    fn has_expired(&self, now: Instant) -> bool {
+        Some(now + WITHDRAW_LEAD) >= self.leased_until
+    }
+
+    fn end(&self) -> Option<Instant> {
+        self.leased_until.map(|leased| self.until.map_or(leased, |until| until.max(leased)))
+    }
+
+    /// Extends the ownership if it is about to end because the store fails. Once it has ended, for example in a frozen
+    /// process, it stays so.
+    pub(crate) fn extend(&mut self, now: Instant, store: &StoreHealth) {
+        let is_needed = (self.until.is_some() && self.has_expired(now)) || store.is_failing(now);
+        if is_needed && self.end().is_some_and(|end| now < end && end <= now + MARGIN) {
+            self.until = Some(now + HORIZON);
+        }
+    }
+
+    /// The ownership at `now`, if the Lease alone does not grant it.
+    pub(crate) fn extension(&self, now: Instant, guard: &Guard) -> Option<Extension> {
+        let until = self.end().filter(|end| now < *end && !guard.is_cut_off())?;
+        let is_unleased = guard.is_fenced() || self.has_expired(now);
+        (self.until.is_some() || guard.is_fenced()).then_some(Extension { until, is_unleased })
+    }
+
+    /// When to call [`Self::extend`] and [`Self::extension`] again.
+    pub(crate) fn deadline(&self, now: Instant) -> Option<Instant> {
+        let unleased_at = self.until.and(self.leased_until).map(|until| until.saturating_sub(WITHDRAW_LEAD));
+        let times = [self.end().map(|end| end.saturating_sub(MARGIN)), self.end(), unleased_at];
+        times.into_iter().flatten().filter(|at| now < *at).min()
+    }
+}

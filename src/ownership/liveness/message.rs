@@ -1,0 +1,100 @@
+//! The messages of the heartbeat protocol and their encoding.
+//!
+//! A message is a type byte, a flags byte, a timestamp in microseconds on the requester's clock, and then the interval
+//! in milliseconds (heartbeat) or the leader's key (query and answer). Integers are big-endian. Further bytes and
+//! unknown flags are ignored, so that later releases can add them.
+
+use std::time::Duration;
+
+use super::contact::Key;
+use crate::base::time::Instant;
+
+const STORE_FAILING: u8 = 1;
+/// `is_replaced` in an acknowledgement, and `is_silent` in an answer.
+const YES: u8 = 2;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Message {
+    pub(super) body: Body,
+    /// When the heartbeat or query was sent. A response echoes it.
+    pub(super) stamp: Instant,
+    /// Whether the sender's requests to the lease store fail.
+    pub(super) is_store_failing: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Body {
+    /// Asks for a promise of five intervals.
+    Heartbeat {
+        interval: Duration,
+    },
+    /// Gives the promise. `is_replaced` if the sender serves the leader's addresses during an API outage.
+    Acknowledgement {
+        is_replaced: bool,
+    },
+    /// Asks whether the promise to a leader has expired.
+    Query {
+        leader: Key,
+    },
+    Answer {
+        leader: Key,
+        is_silent: bool,
+    },
+}
+
+impl Message {
+    pub(super) const fn is_response(&self) -> bool {
+        matches!(self.body, Body::Acknowledgement { .. } | Body::Answer { .. })
+    }
+
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let (kind, is_yes, tail) = match self.body {
+            Body::Heartbeat { interval } => {
+                (1, false, u16::try_from(interval.as_millis()).unwrap_or(u16::MAX).to_be_bytes().to_vec())
+            }
+            Body::Acknowledgement { is_replaced } => (2, is_replaced, Vec::new()),
+            Body::Query { leader } => (3, false, leader.0.to_vec()),
+            Body::Answer { leader, is_silent } => (4, is_silent, leader.0.to_vec()),
+        };
+        let flags = u8::from(self.is_store_failing) * STORE_FAILING + u8::from(is_yes) * YES;
+        let stamp = u64::try_from(self.stamp.since_boot().as_micros()).unwrap_or(u64::MAX);
+        [&[kind, flags][..], &stamp.to_be_bytes(), &tail].concat()
+    }
+
+    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
+        let (&[kind, flags], rest) = bytes.split_first_chunk()?;
+        let (stamp, tail) = rest.split_first_chunk()?;
+        let leader = || tail.first_chunk().copied().map(Key);
+        let body = match kind {
+            1 => {
+                let millis = Some(u16::from_be_bytes(*tail.first_chunk()?)).filter(|millis| *millis > 0)?;
+                Body::Heartbeat { interval: Duration::from_millis(millis.into()) }
+            }
+            2 => Body::Acknowledgement { is_replaced: flags & YES != 0 },
+            3 => Body::Query { leader: leader()? },
+            4 => Body::Answer { leader: leader()?, is_silent: flags & YES != 0 },
+            _ => return None,
+        };
+        let stamp = Instant::from_boot(Duration::from_micros(u64::from_be_bytes(*stamp)));
+        Some(Self { body, stamp, is_store_failing: flags & STORE_FAILING != 0 })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_encoding_is_stable_and_truncated_messages_are_rejected() {
+        let (leader, stamp) = (Key([7; 32]), Instant::from_boot(Duration::from_micros(0x0102)));
+        let heartbeat = Body::Heartbeat { interval: Duration::from_millis(100) };
+        let message = |body| Message { body, stamp, is_store_failing: true };
+        assert_eq!(message(heartbeat).encode(), [1, 1, 0, 0, 0, 0, 0, 0, 1, 2, 0, 100]);
+        let answer = Body::Answer { leader, is_silent: true };
+        for body in [heartbeat, Body::Acknowledgement { is_replaced: true }, Body::Query { leader }, answer] {
+            let bytes = message(body).encode();
+            assert_eq!(Message::decode(&[&bytes[..], b"more"].concat()), Some(message(body)));
+            assert!((0..bytes.len()).all(|length| Message::decode(&bytes[..length]).is_none()));
+        }
+    }
+}

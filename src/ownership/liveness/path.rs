@@ -1,0 +1,280 @@
+//! Finds this node's addresses and its witnesses on the path that clients use, and starts the detector there.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::time::Duration;
+
+use ipnetwork::IpNetwork;
+use tokio::sync::watch;
+
+use super::client::Liveness;
+use super::contact::MAX_ADDRESSES;
+use super::rack::Rack;
+use super::thread::{self, Channels, Settings};
+use crate::base::publish;
+use crate::base::tasks::Tasks;
+use crate::base::time::Until;
+use crate::host::net::{BEYOND_THE_GATEWAY, Identity, Link, Links, is_routable};
+use crate::protocols::bgp::{PeerKey, PeerStatus};
+use crate::settings::{Config, Features};
+
+/// The maximum number of routers that serve as witnesses.
+const MAX_ROUTERS: usize = 2;
+/// The maximum number of node addresses in one family. The others on `lo` are usually anycast addresses.
+const MAX_NODE_ADDRESSES: usize = 2;
+/// A subnet with at most this many host bits connects a single node to its router.
+const POINT_TO_POINT_BITS: u8 = 2;
+/// How often a node without an address looks for one. Changes of the default route cause no event.
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+
+type Statuses = BTreeMap<PeerKey, PeerStatus>;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct DataPath {
+    /// The addresses on which this node receives heartbeats, or why it has none.
+    pub(super) addresses: Result<Vec<IpAddr>, String>,
+    /// Those that attach it to the data path. If the last one disappears, the node cannot carry traffic.
+    anchors: Vec<IpAddr>,
+    pub(super) rack: Rack,
+    /// The only interface that counts, in ARP mode.
+    pub(super) link: Option<u32>,
+    /// Destinations whose next hop is a gateway or a router.
+    pub(super) witnesses: BTreeSet<IpAddr>,
+}
+
+/// Starts the failure detector, unless it is off or nothing is elected. `interface` carries the VIPs. `fenced` tells
+/// until when a lease was fenced.
+pub(crate) fn start(
+    tasks: &mut Tasks,
+    (config, features): (&Config, &Features),
+    interface: &str,
+    (mut links, mut peers): (watch::Receiver<Links>, watch::Receiver<Statuses>),
+    fenced: watch::Sender<Option<Until>>,
+) -> Liveness {
+    let is_elected = config.election.is_some() || config.services.as_ref().is_some_and(|it| it.lease.is_some());
+    let interval = match features.heartbeat_interval {
+        None => Err("heartbeats are off (--heartbeatInterval 0)"),
+        Some(_) if !is_elected => Err("there is no election"),
+        Some(_) if config.arp.is_none() && !config.bgp.is_on => Err("heartbeats require --arp or --bgp"),
+        Some(interval) => Ok(interval),
+    };
+    let (liveness, interests, evidence) = Liveness::new(interval.err().unwrap_or("starting"), fenced);
+    let Ok(interval) = interval else { return liveness };
+    let lan = config.arp.as_ref().map(|_| interface.to_owned());
+    let prefers_v6 = config.vips.first().is_some_and(|vip| vip.address().is_ipv6());
+    let vips = config.vip_addresses();
+    let find = move |links: &Links, peers: &Statuses, before: Option<&DataPath>| match &lan {
+        Some(name) => on_lan(links, name, prefers_v6, before),
+        None => by_sessions(links, peers, Identity::find(&[], &BTreeSet::new(), &vips), before),
+    };
+    let path = watch::Sender::new(find(&links.borrow(), &peers.borrow(), None));
+    let settings = Settings { node: config.node_name.to_lowercase(), port: features.heartbeat_port, interval };
+    tasks.spawn("heartbeats", thread::run(settings, Channels { path: path.subscribe(), interests, evidence }));
+    tokio::spawn(async move {
+        loop {
+            let lacks_address = path.borrow().addresses.is_err();
+            tokio::select! {
+                () = tokio::time::sleep(RETRY_INTERVAL), if lacks_address => {}
+                Ok(()) = links.changed() => {}
+                Ok(()) = peers.changed() => {}
+                else => return,
+            }
+            let found = find(&links.borrow(), &peers.borrow(), Some(&path.borrow()));
+            publish::set(&path, found);
+        }
+    });
+    liveness
+}
+
+/// In ARP mode, the node's address on the VIPs' interface. The family never changes, so that losing the address counts
+/// as a failure.
+fn on_lan(links: &Links, name: &str, prefers_v6: bool, before: Option<&DataPath>) -> DataPath {
+    let link = links.iter().find(|(_, link)| link.is_named(name));
+    let own: Vec<IpAddr> = link.into_iter().flat_map(|(_, link)| link.subnet_addresses()).map(|net| net.ip()).collect();
+    let family = before.and_then(|path| path.witnesses.first()).map(IpAddr::is_ipv6);
+    let kept = before.and_then(|path| path.anchors.first().copied()).filter(|ip| own.contains(ip));
+    let of_family = |is_v6| own.iter().copied().find(|ip| ip.is_ipv6() == is_v6);
+    let address =
+        kept.or_else(|| of_family(family.unwrap_or(prefers_v6))).or(own.first().copied().filter(|_| family.is_none()));
+    let family = address.map(|ip| ip.is_ipv6()).or(family);
+    DataPath {
+        anchors: address.into_iter().collect(),
+        rack: Rack::default(),
+        addresses: address
+            .map(|ip| vec![ip])
+            .ok_or_else(|| format!("{name} has no address for heartbeats; give the node one in the VIPs' subnet")),
+        link: link.map(|(index, _)| *index),
+        witnesses: BEYOND_THE_GATEWAY.into_iter().filter(|ip| Some(ip.is_ipv6()) == family).collect(),
+    }
+}
+
+/// With BGP, the local addresses of the sessions and the node address. An address stays in use if its session goes down.
+///
+/// All are of one family, IPv4 if any peer has it, so that all nodes choose alike. `default_source` is the source address
+/// of the default route.
+fn by_sessions(links: &Links, peers: &Statuses, default_source: Identity, before: Option<&DataPath>) -> DataPath {
+    let is_own = |ip: &IpAddr| links.values().any(|link| link.has(*ip));
+    let established: Vec<(&PeerKey, &PeerStatus)> = peers.iter().filter(|(_, peer)| peer.established()).collect();
+    let locals: Vec<IpAddr> =
+        established.iter().filter_map(|(_, peer)| Some(peer.local?.ip().to_canonical())).collect();
+    let routers = peers.keys().filter_map(|key| key.host.address());
+    let has_v4_router = routers.filter(|ip| !ip.is_loopback()).any(|ip| ip.is_ipv4());
+    let sources = [default_source.v4.map(IpAddr::V4), default_source.v6.map(IpAddr::V6)];
+    let sources: Vec<IpAddr> = sources.into_iter().flatten().collect();
+    let node_addresses = node_addresses(links, &sources);
+
+    let mut anchors: Vec<IpAddr> = before.map(|path| path.anchors.clone()).unwrap_or_default();
+    anchors.extend(locals.iter().filter(|ip| is_routable(ip) && (ip.is_ipv4() || !has_v4_router)));
+    anchors.retain(is_own);
+    // An unnumbered session, or one with a daemon on this host, has no address that other nodes could reach.
+    if anchors.is_empty() && locals.iter().any(|ip| !is_routable(ip)) {
+        let has_local_router = locals.iter().any(IpAddr::is_loopback);
+        let fallback = sources.first().filter(|_| has_local_router);
+        anchors.extend(node_addresses.first().or(fallback));
+    }
+    let anchors = distinct_of_one_family(anchors);
+
+    let first = anchors.first();
+    let all = first.into_iter().chain(node_addresses.iter().filter(|_| first.is_some())).chain(&anchors);
+    let addresses = distinct_of_one_family(all.copied().collect());
+    let witnesses = witnesses(&established, before);
+    let rack = rack(links, peers, &addresses);
+    let problem = "no BGP session has a routable local address for heartbeats, and the node has none on lo";
+    let addresses = if addresses.is_empty() { Err(problem.to_owned()) } else { Ok(addresses) };
+    DataPath { addresses, anchors, link: None, witnesses, rack }
+}
+
+/// The addresses that only routing can reach: those on `lo`, and a default source that belongs to no subnet.
+fn node_addresses(links: &Links, sources: &[IpAddr]) -> Vec<IpAddr> {
+    let on_loopback = links.values().filter(|link| link.name == "lo").flat_map(Link::own).filter(is_routable);
+    let is_host_prefix = |ip: &IpAddr| links.values().flat_map(Link::addresses).any(|net| net == IpNetwork::from(*ip));
+    let mut all: Vec<IpAddr> = sources.iter().copied().filter(is_host_prefix).chain(on_loopback).collect();
+    // All nodes must choose the same family.
+    all.sort_by_key(IpAddr::is_ipv6);
+    let mut kept: Vec<IpAddr> = Vec::new();
+    for ip in all {
+        let of_family = kept.iter().filter(|other| other.is_ipv4() == ip.is_ipv4()).count();
+        if of_family < MAX_NODE_ADDRESSES && !kept.contains(&ip) {
+            kept.push(ip);
+        }
+    }
+    kept
+}
+
+/// Removes duplicates and the addresses of another family than the first, and limits their number.
+fn distinct_of_one_family(all: Vec<IpAddr>) -> Vec<IpAddr> {
+    let mut kept: Vec<IpAddr> = Vec::new();
+    for ip in all {
+        let is_same_family = kept.first().is_none_or(|first| first.is_ipv4() == ip.is_ipv4());
+        if is_same_family && !kept.contains(&ip) && kept.len() < MAX_ADDRESSES {
+            kept.push(ip);
+        }
+    }
+    kept
+}
+
+/// The routers, or the gateway in place of a router on this host. They stay when the last session goes down.
+fn witnesses(established: &[(&PeerKey, &PeerStatus)], before: Option<&DataPath>) -> BTreeSet<IpAddr> {
+    let mut all = BTreeSet::new();
+    for router in established.iter().filter_map(|(key, _)| key.host.address()).take(MAX_ROUTERS) {
+        if router.is_loopback() {
+            all.extend(BEYOND_THE_GATEWAY);
+        } else {
+            all.insert(router);
+        }
+    }
+    match before {
+        Some(before) if all.is_empty() => before.witnesses.clone(),
+        Some(_) | None => all,
+    }
+}
+
+fn rack(links: &Links, peers: &Statuses, addresses: &[IpAddr]) -> Rack {
+    let external = peers.iter().filter(|(key, _)| !key.host.is_loopback());
+    let router_as = external.filter_map(|(_, peer)| peer.remote_as()).collect();
+    let networks = links.values().flat_map(Link::subnet_addresses).filter(|net| addresses.contains(&net.ip()));
+    let shared = networks.filter(|net| net.prefix() + POINT_TO_POINT_BITS < IpNetwork::from(net.ip()).prefix());
+    let subnets = shared.map(|net| (net.network(), net.prefix())).collect();
+    Rack { router_as, subnets }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::SocketAddr;
+
+    use super::*;
+    use crate::base::time::Instant;
+    use crate::protocols::bgp::fsm::StateName;
+
+    fn ips(all: &[&str]) -> Vec<IpAddr> {
+        all.iter().map(|text| text.parse().unwrap()).collect()
+    }
+
+    /// Links by name, each with one address.
+    fn links(all: &[(&str, &str)]) -> Links {
+        (1..).zip(all).map(|(index, (name, net))| (index, Link::new(name, true, &[net.parse().unwrap()]))).collect()
+    }
+
+    /// Established sessions, each from a local address to a router.
+    fn sessions(all: &[(&str, &str)]) -> Statuses {
+        let end = |ip: &str| SocketAddr::new(ip.parse().unwrap(), 179);
+        let session = |(local, router): &(&str, &str)| {
+            let idle = PeerStatus::unknown(Instant::from_boot(Duration::ZERO), false);
+            (end(router).into(), PeerStatus { state: StateName::Established, local: Some(end(local)), ..idle })
+        };
+        all.iter().map(session).collect()
+    }
+
+    #[test]
+    fn a_dual_homed_node_publishes_both_links_and_its_node_address() {
+        let all = [("lo", "10.9.0.1/32"), ("up1", "10.1.0.1/31"), ("up2", "10.2.0.1/31"), ("mgmt", "10.3.0.1/24")];
+        let management = Identity { v4: Some([10, 3, 0, 1].into()), v6: None };
+        let both = sessions(&[("10.1.0.1", "10.1.0.0"), ("10.2.0.1", "10.2.0.0")]);
+        let first = by_sessions(&links(&all), &both, management, None);
+        assert_eq!(first.addresses, Ok(ips(&["10.1.0.1", "10.9.0.1", "10.2.0.1"])));
+        assert_eq!(first.rack, Rack::default());
+
+        let without_sessions = by_sessions(&links(&all), &sessions(&[]), management, Some(&first));
+        assert_eq!(without_sessions, first);
+        let one_link = by_sessions(&links(&[all[0], all[2]]), &sessions(&[]), management, Some(&first));
+        assert_eq!(one_link.addresses, Ok(ips(&["10.2.0.1", "10.9.0.1"])));
+        let no_link = by_sessions(&links(&[all[0]]), &sessions(&[]), management, Some(&one_link));
+        assert!(no_link.addresses.is_err());
+    }
+
+    #[test]
+    fn an_ipv6_session_that_comes_up_first_does_not_decide_the_family() {
+        let all = links(&[("bond0", "10.66.0.1/31"), ("bond0", "2001:db8::1/127")]);
+        let mut peers = sessions(&[("2001:db8::1", "2001:db8::"), ("10.66.0.1", "169.254.255.1")]);
+        let both = by_sessions(&all, &peers, Identity::default(), None);
+        assert_eq!(both.addresses, Ok(ips(&["10.66.0.1"])));
+        peers.first_entry().unwrap().get_mut().state = StateName::Connect;
+        assert!(by_sessions(&all, &peers, Identity::default(), None).addresses.is_err());
+    }
+
+    #[test]
+    fn with_a_router_on_the_host_heartbeats_use_the_node_address_or_the_default_route() {
+        let local = sessions(&[("127.0.0.2", "127.0.0.1")]);
+        let source = Identity { v4: Some([10, 1, 0, 5].into()), v6: None };
+        let on_lan = by_sessions(&links(&[("lo", "127.0.0.1/8"), ("eth0", "10.1.0.5/24")]), &local, source, None);
+        assert_eq!(on_lan.addresses, Ok(ips(&["10.1.0.5"])));
+        assert_eq!(on_lan.rack.subnets, [([10, 1, 0, 0].into(), 24)].into());
+        assert_eq!(on_lan.witnesses, BEYOND_THE_GATEWAY.into());
+        let routed = by_sessions(&links(&[("lo", "10.9.0.1/32"), ("eth0", "10.1.0.5/31")]), &local, source, None);
+        assert_eq!(routed.addresses, Ok(ips(&["10.9.0.1"])));
+    }
+
+    #[test]
+    fn the_other_family_does_not_replace_a_lost_address() {
+        let with = |all: &[&str], before: Option<&DataPath>| {
+            let networks: Vec<IpNetwork> = all.iter().map(|text| text.parse().unwrap()).collect();
+            on_lan(&[(2, Link::new("eth0", true, &networks))].into(), "eth0", false, before)
+        };
+        let first = with(&["fe80::1/64", "2001:db8::1/64", "10.0.0.9/32", "10.0.0.1/24"], None);
+        assert_eq!(first.addresses, Ok(ips(&["10.0.0.1"])));
+        let lost = with(&["2001:db8::1/64"], Some(&first));
+        assert!(lost.addresses.is_err() && with(&["2001:db8::1/64"], Some(&lost)).addresses.is_err());
+        assert_eq!(with(&["10.0.0.2/24"], Some(&lost)).addresses, Ok(ips(&["10.0.0.2"])));
+        assert_eq!(with(&["2001:db8::1/64"], Some(&with(&[], None))).addresses, Ok(ips(&["2001:db8::1"])));
+    }
+}

@@ -1,0 +1,178 @@
+//! Runs the detector on a thread of its own, so that a busy runtime does not delay heartbeats.
+//!
+//! Packets are processed before timers, so those that were queued while the thread was descheduled count as on time.
+//! The thread never logs, because logging may block.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::OptionFuture;
+use tokio::sync::{oneshot, watch};
+use tokio::task::JoinHandle;
+
+use super::auth::Keyring;
+use super::contact::Contact;
+use super::detector::{Actions, Detector, Probe, Probed, Reach, Request};
+use super::evidence::{Evidence, Interest};
+use super::path::DataPath;
+use super::sockets::{BindError, Pair, Sockets};
+use crate::base::clock::{Timer, now};
+use crate::base::publish;
+use crate::host::net::neighbors::{self, NextHop};
+use crate::host::sockopt::scheduling::run_before_others;
+
+/// The maximum number of packets read between timer checks.
+const BURST: usize = 256;
+/// The pause after a full [`BURST`], so that a flood cannot monopolize a CPU.
+const FLOOD_PAUSE: Duration = Duration::from_millis(1);
+/// When a socket that could not be bound is tried again.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// Larger than any packet.
+const BUFFER_SIZE: usize = 512;
+
+pub(super) struct Settings {
+    pub(super) node: String,
+    pub(super) port: u16,
+    pub(super) interval: Duration,
+}
+
+pub(super) struct Channels {
+    pub(super) path: watch::Receiver<DataPath>,
+    pub(super) interests: watch::Receiver<BTreeMap<u64, Interest>>,
+    pub(super) evidence: watch::Sender<Arc<Evidence>>,
+}
+
+/// Starts the thread and waits until it ends. Without it no leader could fence itself, so the daemon must then stop.
+pub(super) async fn run(settings: Settings, channels: Channels) -> io::Result<()> {
+    let (ended, result) = oneshot::channel();
+    std::thread::Builder::new().name("heartbeat".to_owned()).spawn(move || {
+        // A thread that mostly sleeps is scheduled promptly even without this.
+        let _ = run_before_others();
+        let keyring = Keyring::generate();
+        let detector = Detector::new(keyring.public(), settings.interval);
+        let thread = Thread { settings, channels, keyring, detector, sockets: Sockets::default(), probe: None };
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build();
+        let _ = ended.send(runtime.and_then(|runtime| runtime.block_on(thread.run())));
+    })?;
+    result.await.map_err(io::Error::other)?
+}
+
+struct Thread {
+    settings: Settings,
+    channels: Channels,
+    keyring: Keyring,
+    detector: Detector,
+    sockets: Sockets,
+    probe: Option<JoinHandle<Probed>>,
+}
+
+impl Thread {
+    async fn run(mut self) -> io::Result<()> {
+        let (mut timer, mut retry_at) = (Timer::new()?, Some(now()));
+        loop {
+            if retry_at.is_some_and(|at| now() >= at) {
+                retry_at = (!self.bind()).then(|| now() + RETRY_INTERVAL);
+            }
+            self.receive();
+            let at = now();
+            let Actions { requests, probe, deadline } = self.detector.poll(at);
+            requests.iter().for_each(|request| self.send(request));
+            if let Some(probe) = probe {
+                let path = self.channels.path.borrow().clone();
+                self.probe = Some(tokio::task::spawn_blocking(move || carry_out(&probe, &path)));
+            }
+            let evidence = self.detector.evidence(at);
+            if **self.channels.evidence.borrow() != evidence {
+                self.channels.evidence.send_replace(Arc::new(evidence));
+            }
+            tokio::select! {
+                () = self.sockets.readable() => {}
+                Some(probed) = OptionFuture::from(self.probe.as_mut()) => {
+                    self.probe = None;
+                    self.detector.handle_probe(&probed.map_err(io::Error::other)?);
+                }
+                Ok(()) = self.channels.path.changed() => retry_at = Some(now()),
+                more = self.channels.interests.changed() => {
+                    if more.is_err() {
+                        return Ok(());
+                    }
+                    let all = self.channels.interests.borrow().values().fold(Interest::default(), Interest::merge);
+                    self.detector.set_interest(now(), all);
+                    self.keyring.retain(|key| self.detector.addresses(key).is_some());
+                    self.sockets.retain(|key| self.detector.addresses(key).is_some());
+                }
+                () = timer.until(deadline.into_iter().chain(retry_at).min()) => {}
+            }
+        }
+    }
+
+    /// Binds a socket to each of the node's addresses on the data path. Returns `false` if that should be tried again.
+    fn bind(&mut self) -> bool {
+        let path = publish::get(&self.channels.path);
+        let wanted = path.addresses.as_deref().unwrap_or_default();
+        let result = self.sockets.bind(wanted, self.settings.port);
+        let mut bound = self.sockets.addresses();
+        let own = match (bound.next(), &result) {
+            (Some(first), _) => {
+                let contact = Contact::new(self.settings.node.clone(), first, self.keyring.public());
+                Ok(Contact { other_addresses: bound.collect(), rack: path.rack, ..contact })
+            }
+            (None, Err(BindError { ip, cause })) => {
+                Err(format!("cannot receive heartbeats on {ip}: {cause}; set another --heartbeatPort"))
+            }
+            (None, Ok(())) => Err(path.addresses.err().unwrap_or_default()),
+        };
+        self.detector.set_own(now(), own);
+        result.is_ok()
+    }
+
+    fn receive(&mut self) {
+        let mut buffer = [0; BUFFER_SIZE];
+        for _ in 0..BURST {
+            let Some((length, pair)) = self.sockets.receive(&mut buffer) else { return };
+            self.handle(buffer.get(..length).unwrap_or_default(), pair);
+        }
+        std::thread::sleep(FLOOD_PAUSE);
+    }
+
+    fn handle(&mut self, packet: &[u8], pair: Pair) {
+        let is_known = |key| self.detector.addresses(key).is_some();
+        let Some((from, message)) = self.keyring.open(packet, is_known) else { return };
+        let response = self.detector.handle(now(), from, message);
+        let published = self.detector.addresses(from).unwrap_or_default();
+        if message.is_response() {
+            self.sockets.confirm(from, published, pair);
+        }
+        if let Some(packet) = response.and_then(|response| self.keyring.seal(from, &response)) {
+            self.sockets.respond(published, pair, &packet);
+        }
+    }
+
+    fn send(&mut self, request: &Request) {
+        let Some(published) = self.detector.addresses(request.to) else { return };
+        if let Some(packet) = self.keyring.seal(request.to, &request.message) {
+            self.sockets.request(request.to, published, request.paths, &packet);
+        }
+    }
+}
+
+/// Probes the next hops towards the hosts and the witnesses. Blocks.
+fn carry_out(Probe { started, hosts, timeout, is_urgent }: &Probe, path: &DataPath) -> Probed {
+    let next_hop = |address: &IpAddr| {
+        let hop = NextHop::towards(*address).filter(|hop| path.link.is_none_or(|link| hop.link == link))?;
+        Some((*address, hop))
+    };
+    let hops: BTreeMap<IpAddr, NextHop> = hosts.iter().chain(&path.witnesses).filter_map(next_hop).collect();
+    let answers = neighbors::probe(hops.values().copied().collect(), *timeout, *is_urgent).unwrap_or_default();
+    let reach = |host: &IpAddr| match hops.get(host).filter(|hop| hop.address == *host).and_then(|hop| answers.get(hop))
+    {
+        Some(true) => (*host, Reach::Answered),
+        Some(false) => (*host, Reach::Silent),
+        None => (*host, Reach::Unknown),
+    };
+    let is_witnessed = answers.iter().any(|(hop, has_answered)| *has_answered && !hosts.contains(&hop.address));
+    Probed { started: *started, hosts: hosts.iter().map(reach).collect(), is_witnessed }
+}

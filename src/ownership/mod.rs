@@ -1,0 +1,14 @@
+//! Decides which node serves an address: elections, placement, failure detection and health.
+
+pub(crate) mod claims;
+#[cfg(feature = "daemon")]
+pub(crate) mod drain;
+pub(crate) mod election;
+pub(crate) mod health;
+#[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon sends heartbeats"))]
+pub(crate) mod liveness;
+#[cfg(feature = "daemon")]
+pub(crate) mod node_state;
+pub(crate) mod paxos;
+#[cfg(feature = "daemon")]
+pub(crate) mod placement;

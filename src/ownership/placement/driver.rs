@@ -1,0 +1,521 @@
+//! Runs the placement agent: sends its requests, feeds it the node's state, and publishes the resulting claims.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use futures::future::{BoxFuture, OptionFuture};
+use futures::stream::BoxStream;
+use k8s_openapi::api::coordination::v1::Lease;
+use tokio::sync::watch;
+
+use super::agent::{Actions, Agent, Event, Inputs, Mode, Scope, Settings};
+use super::choice::Strategy;
+use super::duties::Local;
+use super::heartbeats::Heartbeats;
+use super::membership::{Failure, Response};
+use super::output::{Output, Placements, View};
+use super::profile::{self, Observed};
+use super::proxy::{self, Proxy};
+use super::records::Records;
+use super::report::{Profile, State};
+use super::shutdown::{Handle, Reply, Stage};
+use crate::announcer::speaker::stale_bound;
+use crate::base::clock::{Timer, now, sleep_until};
+use crate::base::publish;
+use crate::base::tasks::Tasks;
+use crate::base::time::Instant;
+use crate::base::vip::{
+    Condition, Facts, Fitness, Interface, Leftovers, Mandate, Nodes, ObjectName, Owner, Peering, Tenure,
+};
+use crate::controller::demand::{Demand, Reconciled};
+use crate::controller::rest::Rest;
+use crate::controller::{Asked, Verdict};
+use crate::integrations::kube::inventory::Inventory;
+use crate::ownership::election::candidates::GONE_AFTER;
+use crate::ownership::election::fence::standby_prepend;
+use crate::ownership::election::groups::{ElectionState, Elections, Leases, Standing};
+use crate::ownership::election::store::{LeaseStore, RENEWALS, SharedStore};
+use crate::ownership::election::{Census, Holder, Leadership, last_choice, moment};
+use crate::ownership::liveness::Medium;
+use crate::ownership::node_state::NodeState;
+use crate::settings::{Config, Election, Features, LeaseConfig, ServicesConfig};
+
+/// The channels between placement and the rest of the Service controller.
+pub(crate) struct Channels {
+    pub(crate) reconciled: watch::Receiver<Arc<Reconciled>>,
+    pub(crate) inventory: watch::Receiver<Option<Arc<Inventory>>>,
+    pub(crate) asked: watch::Sender<Arc<Asked>>,
+    pub(crate) placements: watch::Sender<Arc<Placements>>,
+    pub(crate) leases: watch::Sender<Leases>,
+    pub(crate) facts: watch::Sender<Facts>,
+}
+
+/// Placement before the elections and the health monitor have started.
+pub(crate) struct Setup {
+    settings: Settings,
+    services: ServicesConfig,
+    /// The parts of the profile that never change.
+    fixed: Profile,
+    peering: watch::Receiver<Option<Peering>>,
+    /// The number of BGP sessions whose hold timer is about to expire.
+    silent_sessions: watch::Receiver<usize>,
+    honors_exclude_label: bool,
+    proxy: Option<SocketAddr>,
+    /// The prepend count of standby routes, if they are enabled.
+    standby: Option<u8>,
+    records: Records,
+    store: SharedStore,
+    channels: Channels,
+    node_state: NodeState,
+}
+
+impl Setup {
+    /// `lease` names the records and gives their timers. `interface` is the default interface.
+    pub(crate) fn new(
+        (config, features, services): (&Config, &Features, &ServicesConfig),
+        lease: &LeaseConfig,
+        interface: &str,
+        (store, channels, node_state): (SharedStore, Channels, NodeState),
+    ) -> Self {
+        let (bgp, medium) = (config.bgp.is_on.then_some(&config.bgp), Medium::of(config));
+        let strategy = match services.election {
+            _ if !config.places_services() => None,
+            Election::None => None,
+            Election::One => Some(Strategy::Pack),
+            Election::Each => Some(Strategy::Spread),
+        };
+        let interface = match &services.interface {
+            _ if !medium.uses_arp() => "",
+            Interface::Named(name) => name,
+            Interface::Usual | Interface::None => interface,
+        };
+        let stale_seconds = bgp.map_or(0, |bgp| stale_bound(Some(bgp.hold_time)).as_secs());
+        let node = config.node_name.clone();
+        let fence = match bgp.and_then(|bgp| bgp.as_path_fence) {
+            None if !features.detects_path_fence => Some(0),
+            step => step,
+        };
+        let (instance, has_holdover) = (String::new(), features.services_holdover);
+        Self {
+            settings: Settings { lease: lease.clone(), node, instance, strategy, fence, medium, has_holdover },
+            services: services.clone(),
+            fixed: Profile {
+                interface: interface.to_owned(),
+                asn: bgp.map(|bgp| bgp.local_as),
+                stale_seconds,
+                ..Profile::default()
+            },
+            peering: node_state.watch_peering(config),
+            silent_sessions: node_state.watch_silent_sessions(),
+            honors_exclude_label: features.honors_exclude_label,
+            proxy: features.kube_proxy_health,
+            standby: bgp.filter(|bgp| bgp.standby).map(|bgp| standby_prepend(bgp.as_path_fence)),
+            records: Records::new(lease, services),
+            store,
+            channels,
+            node_state,
+        }
+    }
+
+    /// The name of this node's member Lease.
+    pub(crate) fn member_lease(&self) -> ObjectName {
+        self.records.member(&self.settings.node)
+    }
+
+    /// Starts placement. `condition` is this node's health for Services.
+    pub(crate) fn start(
+        mut self,
+        tasks: &mut Tasks,
+        condition: watch::Receiver<Condition>,
+        standing: &Standing,
+    ) -> Handle {
+        let (proxy_tx, proxy) = watch::channel(if self.proxy.is_some() { Proxy::Unknown } else { Proxy::Healthy });
+        if let Some(address) = self.proxy {
+            tasks.spawn("kube-proxy health check", proxy::monitor(address, proxy_tx));
+        }
+        self.settings.instance.clone_from(&standing.services.instance);
+        let (handle, stage, reply) = Handle::new(self.settings.lease.duration);
+        let driver = Driver {
+            agent: Agent::new(self.settings.clone()),
+            heartbeats: Heartbeats::new(&self.node_state.liveness, self.records.clone(), &self.settings.node),
+            member: Slot::Idle((self.store.session(RENEWALS), None)),
+            coordinator: Slot::Idle(self.store.session("placement")),
+            watch: None,
+            idle: watch::Sender::new(GONE_AFTER),
+            condition,
+            proxy,
+            elections: standing.elections.clone(),
+            census: standing.services.census.clone(),
+            observes: standing.services.observes.clone(),
+            stage,
+            reply,
+            profile: None,
+            output: Output::default(),
+            lingers: false,
+            logged: (Mode::Pending, None),
+            setup: self,
+        };
+        tasks.spawn("Service placement", driver.run());
+        handle
+    }
+
+    /// Whether claims with these nodes are placed. With a single Services lease, dedicated leases stay in force.
+    fn is_placed(&self, nodes: &Nodes) -> bool {
+        match self.settings.strategy {
+            None => false,
+            Some(Strategy::Pack) => {
+                nodes.lease().map(ObjectName::parts)
+                    == Some((&self.settings.lease.namespace, &self.settings.lease.name))
+            }
+            Some(Strategy::Spread) => nodes.lease().is_some(),
+        }
+    }
+}
+
+/// A store session that is either idle or busy with one request.
+enum Slot<S, R> {
+    Idle(S),
+    Busy(BoxFuture<'static, (S, R)>),
+}
+
+impl<S: Send + 'static, R: 'static> Slot<S, R> {
+    /// Starts a request. The agent never issues one while another is in flight.
+    fn start(&mut self, request: impl FnOnce(S) -> BoxFuture<'static, (S, R)>) {
+        *self = match std::mem::replace(self, Self::Busy(Box::pin(std::future::pending()))) {
+            Self::Idle(session) => Self::Busy(request(session)),
+            busy @ Self::Busy(_) => busy,
+        };
+    }
+
+    /// Waits for the result, or forever if there is no request. Cancel-safe.
+    async fn result(&mut self) -> R {
+        let Self::Busy(request) = self else { return std::future::pending().await };
+        let (session, result) = request.await;
+        *self = Self::Idle(session);
+        result
+    }
+}
+
+/// Waits until `rested`, and then for one of the changes that are continuous while many Services change. Cancel-safe.
+async fn churn<A, B>(
+    reconciled: &mut watch::Receiver<Arc<Reconciled>>,
+    (served, peers): (&mut watch::Receiver<A>, &mut watch::Receiver<B>),
+    is_elected: bool,
+    rested: Instant,
+) {
+    if now() < rested {
+        sleep_until(rested).await;
+    }
+    tokio::select! {
+        Ok(()) = reconciled.changed() => {}
+        Ok(()) = served.changed(), if is_elected => {}
+        Ok(()) = peers.changed(), if is_elected => {}
+        else => std::future::pending().await,
+    }
+}
+
+/// What placement reads from the elections. A renewal does not change it.
+fn holders(elections: &Elections) -> impl PartialEq + use<> {
+    let holder = |(lease, state): (&ObjectName, &ElectionState)| match &state.leadership {
+        Leadership::Held { term, successor, .. } => (lease.clone(), state.holder, Some(*term), successor.clone()),
+        Leadership::Follower { holder, .. } => (lease.clone(), state.holder, None, holder.clone()),
+    };
+    elections.all.iter().map(holder).collect::<Vec<_>>()
+}
+
+struct Driver {
+    setup: Setup,
+    agent: Agent,
+    heartbeats: Heartbeats,
+    /// The session for this node's member Lease, with the Lease as last stored.
+    member: Slot<(Box<dyn LeaseStore>, Option<Lease>), Response>,
+    coordinator: Slot<Box<dyn LeaseStore>, Result<(), Failure>>,
+    watch: Option<(Scope, BoxStream<'static, Event>)>,
+    /// How long the watch may be silent before it lists again.
+    idle: watch::Sender<Duration>,
+    condition: watch::Receiver<Condition>,
+    proxy: watch::Receiver<Proxy>,
+    elections: watch::Receiver<Elections>,
+    census: watch::Receiver<Census>,
+    /// Whether this node watches the other candidates for the Services lease.
+    observes: watch::Sender<bool>,
+    stage: watch::Receiver<Stage>,
+    reply: watch::Sender<Reply>,
+    profile: Option<Profile>,
+    output: Output,
+    /// Whether this node's addresses stay bound after the process exits.
+    lingers: bool,
+    logged: (Mode, Option<Failure>),
+}
+
+impl Driver {
+    async fn run(mut self) -> io::Result<()> {
+        let (mut timer, mut is_changed) = (Timer::new()?, true);
+        let is_elected = self.agent.settings().strategy.is_some();
+        let (mut rest, mut known) = (Rest::new(), holders(&self.elections.borrow()));
+        loop {
+            let start = now();
+            let deadline = self.step(is_changed);
+            if is_changed {
+                rest.record(start, now());
+            }
+            // A task whose inputs are always ready keeps its worker. Renewals need it for I/O and for the announcer.
+            tokio::task::yield_now().await;
+            let (Channels { reconciled, inventory, .. }, state) =
+                (&mut self.setup.channels, &mut self.setup.node_state);
+            is_changed = tokio::select! {
+                response = self.member.result() => {
+                    self.update_evidence();
+                    self.agent.handle_response(moment(), response);
+                    false
+                }
+                result = self.coordinator.result() => {
+                    self.heartbeats.handle_result(result.is_ok());
+                    self.agent.handle_result(now(), result);
+                    false
+                }
+                Some(Some(event)) = OptionFuture::from(self.watch.as_mut().map(|(_, events)| events.next())) => {
+                    self.agent.see(moment(), event);
+                    false
+                }
+                Ok(()) = self.heartbeats.evidence.changed(), if is_elected => false,
+                Ok(()) = inventory.changed() => true,
+                Ok(()) = state.links.changed() => true,
+                () = churn(reconciled, (&mut state.served, &mut state.peers), is_elected, rest.end()) => true,
+                Ok(()) = self.condition.changed() => true,
+                Ok(()) = self.proxy.changed() => true,
+                Ok(()) = self.setup.silent_sessions.changed() => true,
+                Ok(()) = self.setup.peering.changed() => true,
+                Ok(()) = self.elections.changed() => std::mem::replace(&mut known, holders(&self.elections.borrow())) != known,
+                Ok(()) = self.census.changed() => true,
+                Ok(()) = self.stage.changed() => true,
+                () = timer.until(deadline) => false,
+            };
+        }
+    }
+
+    /// Runs the agent and publishes its results. Returns its deadline.
+    fn step(&mut self, is_changed: bool) -> Option<Instant> {
+        let reconciled = self.setup.channels.reconciled.borrow().clone();
+        let inventory = self.setup.channels.inventory.borrow().clone();
+        let stage = *self.stage.borrow();
+        self.update_evidence();
+        if is_changed {
+            self.profile = inventory.as_ref().and_then(|inventory| self.observe(&reconciled, inventory, stage));
+            self.agent.invalidate();
+        }
+        if stage == Stage::Release {
+            self.agent.release();
+        }
+        let inventory = inventory.unwrap_or_default();
+        let (actions, is_holder) = self.poll(&reconciled, &inventory);
+        let deadline = actions.deadline;
+        let is_changed = is_changed || actions.is_changed;
+        if self.agent.settings().strategy.is_some() {
+            self.heartbeats.follow(&self.agent, is_changed, actions.command.as_ref());
+        }
+        self.watch.take_if(|_| actions.is_watch_stale);
+        self.send(actions, is_holder);
+        self.update_watch(is_holder);
+        if is_changed {
+            let (setup, profile) = (&self.setup, self.profile.as_ref());
+            let is_placed = &|nodes: &Nodes| setup.is_placed(nodes);
+            let view = View {
+                now: now(),
+                agent: &self.agent,
+                reconciled: &reconciled,
+                inventory: &inventory,
+                profile,
+                is_placed,
+            };
+            let output = view.render();
+            self.publish(output);
+        }
+        self.follow(stage);
+        deadline
+    }
+
+    /// The agent must never act on an outdated promise, however many other inputs are waiting.
+    fn update_evidence(&mut self) {
+        let evidence = self.heartbeats.evidence.borrow_and_update().clone();
+        self.agent.set_evidence(now(), evidence);
+    }
+
+    fn observe(&self, reconciled: &Reconciled, inventory: &Inventory, stage: Stage) -> Option<Profile> {
+        let Condition { fitness, heard_by, .. } = publish::get(&self.condition);
+        let observed = Observed {
+            fitness,
+            sessions: heard_by.saturating_sub(publish::get(&self.setup.silent_sessions)),
+            peering: publish::get(&self.setup.peering),
+            proxy: *self.proxy.borrow(),
+            node: &self.agent.settings().node,
+            inventory,
+            honors_exclude_label: self.setup.honors_exclude_label,
+            is_leaving: stage != Stage::Run,
+            links: &self.setup.node_state.links.borrow(),
+            demands: &reconciled.demands,
+        };
+        observed.profile(&self.setup.fixed).filter(|_| !reconciled.asked.is_incomplete)
+    }
+
+    /// Polls the agent. Also returns whether this node holds the Services lease.
+    fn poll(&mut self, reconciled: &Reconciled, inventory: &Inventory) -> (Actions, bool) {
+        let (setup, elections) = (&self.setup, self.elections.borrow());
+        let main = elections.all.get(&setup.settings.lease.lease()).filter(|_| setup.settings.strategy.is_some());
+        let term = match main.map(|main| &main.leadership) {
+            Some(Leadership::Held { term, successor: None, .. }) => Some(*term),
+            Some(Leadership::Held { .. } | Leadership::Follower { .. }) | None => None,
+        };
+        let (verdicts, problems) = (std::cell::OnceCell::new(), std::cell::OnceCell::new());
+        let nodes = |demand: &Demand| {
+            let all = || reconciled.asked.verdicts.iter().map(|Verdict { name, nodes, .. }| (name, nodes));
+            verdicts.get_or_init(|| all().collect::<BTreeMap<_, _>>()).get(&demand.service).copied()
+        };
+        let lease_holder = &|demand: &Demand| match &elections.all.get(nodes(demand)?.lease()?)?.leadership {
+            Leadership::Held { .. } => Some(setup.settings.node.clone()),
+            Leadership::Follower { holder, .. } => holder.clone(),
+        };
+        let (served, peers) = (setup.node_state.served.borrow(), setup.node_state.peers.borrow());
+        let local = &|address: IpAddr| {
+            let all = || reconciled.demands.iter().map(|one| (one.address, one.local_problem.as_ref()));
+            let problem = problems.get_or_init(|| all().collect::<BTreeMap<_, _>>()).get(&address);
+            match (problem, profile::local(address, &served, &peers)) {
+                (Some(Some(text)), _) => Local::Failed((*text).clone()),
+                (None, Local::Absent) => {
+                    Local::Failed("the node reserves the address, or has not seen its Service".into())
+                }
+                (_, state) => state,
+            }
+        };
+        let has_dedicated = setup.services.leases_on_demand && setup.services.election == Election::One;
+        let is_placed = |demand: &&Demand| nodes(demand).is_some_and(|nodes| setup.is_placed(nodes));
+        let placed: Option<Vec<Demand>> =
+            has_dedicated.then(|| reconciled.demands.iter().filter(is_placed).cloned().collect());
+        let inputs = Inputs {
+            profile: self.profile.as_ref(),
+            demands: placed.as_deref().unwrap_or(&reconciled.demands),
+            inventory,
+            holder: main.map_or(Holder::Unknown, |main| main.holder),
+            term,
+            census: *self.census.borrow(),
+            local,
+            lease_holder,
+        };
+        (self.agent.poll(moment(), &inputs), term.is_some())
+    }
+
+    fn send(&mut self, Actions { request, command, .. }: Actions, is_holder: bool) {
+        if let Some(request) = request {
+            let (records, node) = (self.setup.records.clone(), self.agent.settings().node.clone());
+            self.member.start(|(mut store, mut last)| {
+                Box::pin(async move {
+                    let response = records.send(store.as_mut(), &mut last, (&node, is_holder), request).await;
+                    ((store, last), response)
+                })
+            });
+        }
+        if let Some(command) = command {
+            let records = self.setup.records.clone();
+            super::log::command(&command, self.agent.plan());
+            self.coordinator.start(|mut store| {
+                Box::pin(async move {
+                    let result = records.execute(store.as_mut(), command).await;
+                    (store, result)
+                })
+            });
+        }
+    }
+
+    fn update_watch(&mut self, is_holder: bool) {
+        let scope = self.agent.scope(self.profile.as_ref(), is_holder);
+        // The coordinator's heartbeat, or this node's own, shows that the watch works.
+        let has_heartbeat =
+            self.agent.mode() == Mode::Placed || self.agent.membership().stored_state() == Some(State::Active);
+        let idle = if has_heartbeat { self.agent.settings().lease.duration } else { GONE_AFTER };
+        publish::set(&self.idle, idle);
+        publish::set(&self.observes, scope != Some(Scope::Broadcast));
+        if scope != self.watch.as_ref().map(|(scope, _)| *scope) {
+            let store = || self.setup.store.session("placement watch");
+            self.watch = scope.map(|scope| (scope, self.setup.records.watch(store(), scope, self.idle.subscribe())));
+            self.agent.restart_watch(scope);
+        }
+    }
+
+    fn publish(&mut self, mut output: Output) {
+        super::log::state(&self.agent, &mut self.logged);
+        output.placements.problem = super::log::problem(&self.agent);
+        let is_changed = !Arc::ptr_eq(&self.output.asked, &output.asked) && self.output.asked != output.asked;
+        let Channels { asked, placements, leases, facts, .. } = &self.setup.channels;
+        let main = self.setup.services.lease.iter().filter(|_| self.agent.settings().strategy.is_some());
+        let global = main.chain(self.setup.services.for_all()).map(|lease| (lease.lease(), None));
+        publish::set(leases, global.chain(output.asked.leases.clone()).collect());
+        let has_other_claims = is_changed && self.output.asked.claims != output.asked.claims;
+        if has_other_claims || facts.borrow().is_incomplete != output.asked.is_incomplete {
+            let mandates = self.mandates(&output);
+            facts.send_modify(|facts| {
+                facts.is_incomplete = output.asked.is_incomplete;
+                facts.replace(Owner::is_service, output.asked.claims.clone());
+                facts.mandates.retain(|nodes, _| !nodes.is_placed());
+                facts.mandates.extend(mandates);
+            });
+        }
+        let is_moved = **placements.borrow() != output.placements;
+        if is_moved {
+            placements.send_replace(Arc::new(output.placements.clone()));
+        }
+        // The writers read the placements whenever the verdicts change.
+        if is_changed || is_moved || asked.borrow().is_incomplete != output.asked.is_incomplete {
+            asked.send_replace(output.asked.clone());
+        }
+        self.output = output;
+    }
+
+    fn mandates(&self, output: &Output) -> Vec<(Nodes, Mandate)> {
+        let (membership, standby, at) = (self.agent.membership(), self.standby(), now());
+        let mandate = |role: &super::output::Role| match role.mandate(at, &self.agent, standby) {
+            _ if membership.has_local_twin() => Mandate::Silent(Leftovers::Foreign),
+            _ if membership.is_taken() => Mandate::Silent(Leftovers::Remove),
+            Mandate::Speak { term: Some(_), .. } if self.lingers => Mandate::Silent(Leftovers::Foreign),
+            mandate => mandate,
+        };
+        output.roles.iter().map(|(nodes, role)| (nodes.clone(), mandate(role))).collect()
+    }
+
+    /// The mandate for standby routes. They last as long as those of the Services lease would.
+    fn standby(&self) -> Option<Mandate> {
+        let prepend = self.setup.standby.filter(|_| self.condition.borrow().fitness == Fitness::Fit)?;
+        let main = self.setup.channels.facts.borrow().mandate(&Nodes::Holder(self.agent.settings().lease.lease()));
+        let Mandate::Speak { until, .. } = main else { return None };
+        Some(Mandate::Speak { until, term: None, tenure: Tenure::Settled, preference: last_choice(prepend) })
+    }
+
+    /// Renews the mandates, and carries out the shutdown.
+    fn follow(&mut self, stage: Stage) {
+        let (agent, previous) = (&self.agent, *self.reply.borrow());
+        let is_entitled = agent.membership().until().is_some_and(|until| now() < until);
+        if stage == Stage::Stop && matches!(previous, Reply::Running | Reply::HandedOver) {
+            self.lingers = agent.settings().medium.uses_arp() && is_entitled && self.output.is_serving();
+        }
+        let mandates = self.mandates(&self.output);
+        self.setup.channels.facts.send_if_modified(|facts| {
+            mandates
+                .into_iter()
+                .fold(false, |changed, (nodes, one)| changed | (facts.mandates.insert(nodes, one) != Some(one)))
+        });
+        let node = agent.settings().node.as_str();
+        let is_stranded = agent.plan().is_some_and(|plan| plan.stranded.contains(node));
+        let is_handed_over = !is_entitled || agent.duties().values().all(|duty| is_stranded && duty.limit.is_none());
+        let is_released = agent.membership().stored_state() == Some(State::Revoked) || agent.failure().is_some();
+        let reply = match stage {
+            Stage::HandOver if is_handed_over => Reply::HandedOver,
+            Stage::Release if is_released || self.profile.is_none() || agent.membership().is_taken() => Reply::Released,
+            Stage::Stop | Stage::Release => Reply::Stopped { lingers: self.lingers },
+            Stage::Run | Stage::HandOver => previous,
+        };
+        publish::set(&self.reply, reply);
+    }
+}

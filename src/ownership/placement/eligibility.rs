@@ -1,0 +1,88 @@
+//! Decides whether a node can serve an address.
+
+use std::net::IpAddr;
+
+use super::report::Profile;
+use crate::controller::demand::Demand;
+use crate::controller::hints::{Labels, NODE_SELECTOR};
+use crate::controller::request::INTERFACE;
+
+/// Why a node cannot serve an address, in the order of the checks.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Obstacle {
+    NoEndpoint,
+    NotSelected,
+    NoInterface(String),
+    /// Other nodes are attached to the address's subnet.
+    OtherNetwork,
+    NoCarrier(String),
+}
+
+/// A node as eligibility sees it.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Candidate<'a> {
+    pub(super) name: &'a str,
+    pub(super) profile: &'a Profile,
+    /// `None` if the Node object is unknown.
+    pub(super) labels: Option<&'a Labels>,
+}
+
+impl Candidate<'_> {
+    /// The first reason why the node cannot serve `demand`. `is_on_a_lan` tells whether any node is attached to the
+    /// address's subnet; if none is, a router delivers it and any node will do.
+    pub(super) fn obstacle(&self, demand: &Demand, is_on_a_lan: impl FnOnce() -> bool) -> Option<Obstacle> {
+        if demand.endpoints.as_ref().is_some_and(|nodes| !nodes.contains(self.name)) {
+            return Some(Obstacle::NoEndpoint);
+        }
+        if !demand.hints.selector.matches(self.labels) {
+            return Some(Obstacle::NotSelected);
+        }
+        let (profile, address) = (self.profile, demand.address);
+        let named = match demand.interface.as_deref().map(|name| (name, profile.link(name))) {
+            Some((name, None)) => return Some(Obstacle::NoInterface(name.to_owned())),
+            Some((_, link)) => link,
+            None => None,
+        };
+        if profile.interface.is_empty() {
+            // BGP delivers the address over any network.
+            return None;
+        }
+        let attached = || profile.links.iter().filter(|link| link.contains(address));
+        let used = named.or_else(|| profile.link(&profile.interface));
+        // An interface without an address of the family may be on any network.
+        let is_numbered = used.is_none_or(|link| link.subnets.iter().any(|(ip, _)| ip.is_ipv6() == address.is_ipv6()));
+        let is_bare = !is_numbered && (named.is_some() || used.is_some_and(|link| link.subnets.is_empty()));
+        if attached().next().is_none() && !is_bare && is_on_a_lan() {
+            return Some(Obstacle::OtherNetwork);
+        }
+        let link = named.or_else(|| attached().max_by_key(|link| link.has_carrier)).or(used)?;
+        (!link.has_carrier).then(|| Obstacle::NoCarrier(link.names.first().cloned().unwrap_or_default()))
+    }
+}
+
+/// Explains why no node can serve `demand`. `obstacle` is that of the node that passed the most checks.
+pub(super) fn explain(demand: &Demand, obstacle: Option<&Obstacle>) -> String {
+    let address: IpAddr = demand.address;
+    let nodes = if demand.endpoints.is_some() { "node with a ready endpoint" } else { "node" };
+    let reason = match obstacle {
+        None => "no node is available; check the vipcast pods".to_owned(),
+        Some(Obstacle::NoEndpoint) => {
+            let all = demand.endpoints.iter().flatten();
+            let names: Vec<&str> = all.clone().take(3).map(String::as_str).collect();
+            let more = if all.count() > names.len() { " and others" } else { "" };
+            format!(
+                "externalTrafficPolicy is Local and the endpoints are on {}{more}; run vipcast there, or move the pods",
+                names.join(", ")
+            )
+        }
+        Some(Obstacle::NotSelected) => {
+            format!("no {nodes} matches {NODE_SELECTOR}; label a node, and allow vipcast to list Nodes")
+        }
+        Some(Obstacle::NoInterface(name)) => format!("no {nodes} has the interface {name}; correct {INTERFACE}"),
+        Some(Obstacle::OtherNetwork) => {
+            format!("no available {nodes} is attached to its subnet; restore such a node, or choose another address")
+        }
+        Some(Obstacle::NoCarrier(name)) => format!("{name} has no carrier on any eligible node; check the links"),
+    };
+    format!("no node can serve {address}: {reason}")
+}

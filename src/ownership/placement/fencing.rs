@@ -1,0 +1,45 @@
+//! Decides whether the routes of placed addresses need the AS path fence.
+
+use super::report::Profile;
+use super::roster::Roster;
+use crate::base::vip::Peering;
+use crate::ownership::election::fence::{DEFAULT_STEP, MARGIN};
+
+/// The fence of one planning round.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Fence {
+    /// How much shorter the path of each new owner is.
+    pub(super) step: u8,
+    /// The prepend count while routers have no stale route. Zero if the fence is off.
+    pub(super) full: u8,
+}
+
+impl Fence {
+    /// `configured` is the step that the operator has set; zero turns the fence off.
+    pub(super) fn new(configured: Option<u8>, roster: &Roster) -> Self {
+        // The step applies even if the fence is not needed now, because the failed owner may have been the reason for it.
+        let step = configured.unwrap_or(DEFAULT_STEP);
+        let is_on = configured.is_some() || is_needed(roster);
+        Self { step, full: if is_on { step.saturating_mul(MARGIN) } else { 0 } }
+    }
+}
+
+/// Whether routers cannot compare the MED of some two members. Failed ones count, because they may return.
+fn is_needed(roster: &Roster) -> bool {
+    let mut distinct: Vec<Peering> = Vec::new();
+    for peering in roster.iter().filter_map(|(_, member)| peering(&member.report.profile)) {
+        if distinct.iter().any(|other| peering.needs_path_fence(other)) {
+            return true;
+        }
+        if !distinct.contains(&peering) {
+            distinct.push(peering);
+        }
+    }
+    false
+}
+
+/// Older releases publish only their local AS.
+fn peering(profile: &Profile) -> Option<Peering> {
+    let local_only = || profile.asn.map(|local_as| Peering { local_as, ..Peering::default() });
+    profile.peering.clone().or_else(local_only)
+}

@@ -1,0 +1,52 @@
+//! Postpones revocations after an API failure, because the other nodes may have been unable to renew too.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use crate::base::time::Instant;
+
+/// A member gets no more time once this node has renewed this often since the member last did. An API that is always
+/// slow, or fails every other request, would otherwise keep a dead owner in place forever.
+const RENEWALS: usize = 5;
+
+#[derive(Clone, Debug)]
+pub(super) struct Grace {
+    retry_period: Duration,
+    until: Instant,
+    /// This node's last renewals, oldest first, and at least a retry period apart.
+    renewals: VecDeque<Instant>,
+}
+
+impl Grace {
+    pub(super) const fn new(retry_period: Duration) -> Self {
+        Self { retry_period, until: Instant::from_boot(Duration::ZERO), renewals: VecDeque::new() }
+    }
+
+    /// Notes that an API request has failed or was slow.
+    pub(super) fn note_outage(&mut self, now: Instant) {
+        self.until = now + self.retry_period * 2;
+    }
+
+    /// Notes a successful write of this node's member Lease that was sent at `sent`.
+    pub(super) fn note_renewal(&mut self, sent: Instant) {
+        if self.renewals.back().is_none_or(|last| sent >= *last + self.retry_period) {
+            self.renewals.push_back(sent);
+        }
+        if self.renewals.len() > RENEWALS {
+            self.renewals.pop_front();
+        }
+    }
+
+    /// When all nodes have had time to write after the last outage.
+    pub(super) const fn until(&self) -> Instant {
+        self.until
+    }
+
+    /// When the grace period ends for a member that has not changed since `silent_since`.
+    pub(super) fn end_for(&self, silent_since: Instant) -> Instant {
+        match self.renewals.front() {
+            Some(oldest) if self.renewals.len() == RENEWALS && silent_since < *oldest => *oldest,
+            Some(_) | None => self.until,
+        }
+    }
+}

@@ -1,0 +1,56 @@
+//! Connects the placement agent to the failure detector, and reports its failovers.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use tokio::sync::watch;
+
+use super::agent::{Agent, Command};
+use super::plan::Node;
+use super::records::Records;
+use crate::base::clock::now;
+use crate::ownership::liveness::{Client, Evidence, Incident, Liveness};
+
+pub(super) struct Heartbeats {
+    /// This node's heartbeats and their state.
+    own: Client,
+    /// The other members, which change less often.
+    directory: Client,
+    pub(super) evidence: watch::Receiver<Arc<Evidence>>,
+    records: Records,
+    /// The owners whose addresses this node serves, as last reported.
+    replaced: BTreeSet<Node>,
+    /// The owner whose epoch the command in flight revokes early.
+    revoking: Option<String>,
+}
+
+impl Heartbeats {
+    pub(super) fn new(liveness: &Liveness, records: Records, node: &str) -> Self {
+        let evidence = liveness.evidence.clone();
+        let (own, directory) = (liveness.client(records.member(node).to_string()), liveness.client(String::new()));
+        Self { own, directory, evidence, records, replaced: BTreeSet::new(), revoking: None }
+    }
+
+    /// Applies the result of a command.
+    pub(super) fn handle_result(&mut self, has_succeeded: bool) {
+        if let Some(node) = self.revoking.take().filter(|_| has_succeeded) {
+            self.own.record(Incident::EarlyTakeover, Some(&self.records.member(&node).to_string()));
+        }
+    }
+
+    /// Publishes the agent's state after a poll. `is_changed` is the poll's result, and `command` is about to be sent.
+    pub(super) fn follow(&mut self, agent: &Agent, is_changed: bool, command: Option<&Command>) {
+        self.own.report(agent.protection(now()));
+        self.own.set_interest(agent.interest(now()));
+        if let Some(Command::Revoke { report, .. }) = command {
+            self.revoking = agent.has_failed(&report.node).then(|| report.node.clone());
+        }
+        if is_changed {
+            self.directory.set_interest(agent.directory());
+            let before = std::mem::replace(&mut self.replaced, agent.replaced().cloned().collect());
+            for node in self.replaced.difference(&before) {
+                self.own.record(Incident::OutageTakeover, Some(&self.records.member(node).to_string()));
+            }
+        }
+    }
+}

@@ -1,0 +1,137 @@
+//! Checks kube-proxy's health endpoint.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use tokio::sync::watch;
+
+use crate::base::clock::now;
+use crate::base::publish;
+use crate::base::time::Instant;
+use crate::integrations::kube::{Asker, Question, Trouble};
+
+/// The interval and timeout of the check.
+const INTERVAL: Duration = Duration::from_secs(2);
+/// How long a kube-proxy that was healthy may be absent. Its rules keep working while it restarts or is upgraded.
+const MAX_ABSENCE: Duration = Duration::from_secs(30);
+/// The number of consecutive errors after which it counts as down. kube-proxy reports one only if its rules are long
+/// outdated or its Node is being deleted, but a single one may be a connection that broke as it exited.
+const MAX_ERRORS: u32 = 2;
+
+/// The state of kube-proxy on this node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Proxy {
+    Unknown,
+    Healthy,
+    /// It was healthy a short time ago, so its rules probably still work.
+    Suspect,
+    /// It fails, or this node has none.
+    Down,
+}
+
+/// The result of one check.
+#[derive(Clone, Debug)]
+enum Check {
+    Passed,
+    /// Nothing listens or responds, for this reason.
+    Absent(String),
+    Error(String),
+}
+
+/// Derives the state from a series of checks.
+#[derive(Clone, Copy, Debug)]
+enum History {
+    Healthy,
+    Failing { since: Instant, errors: u32 },
+    Down,
+}
+
+impl History {
+    fn after(self, now: Instant, check: &Check) -> Self {
+        let (since, errors) = match self {
+            Self::Healthy => (now, 0),
+            Self::Failing { since, errors } => (since, errors),
+            Self::Down if matches!(check, Check::Passed) => return Self::Healthy,
+            Self::Down => return Self::Down,
+        };
+        let errors = match check {
+            Check::Passed => return Self::Healthy,
+            Check::Absent(_) => 0,
+            Check::Error(_) => errors + 1,
+        };
+        if errors >= MAX_ERRORS || now >= since + MAX_ABSENCE { Self::Down } else { Self::Failing { since, errors } }
+    }
+
+    const fn state(self) -> Proxy {
+        match self {
+            Self::Healthy => Proxy::Healthy,
+            Self::Failing { .. } => Proxy::Suspect,
+            Self::Down => Proxy::Down,
+        }
+    }
+}
+
+/// Checks kube-proxy's health endpoint until the process exits.
+pub(super) async fn monitor(address: SocketAddr, state: watch::Sender<Proxy>) {
+    let url = format!("http://{address}/healthz");
+    let vips = watch::channel(Vec::new()).1;
+    let mut asker = Asker::new(Question { url, server_name: None, ca: None, kubeconfig: None, vips });
+    let mut history = History::Down;
+    loop {
+        let check = match tokio::time::timeout(INTERVAL, asker.ask()).await {
+            Ok(Ok(())) => Check::Passed,
+            Ok(Err(Trouble::Refused(reason))) => Check::Absent(reason),
+            Ok(Err(Trouble::Failed(reason) | Trouble::Fault(reason))) => Check::Error(reason),
+            Err(_) => Check::Absent("timed out".to_owned()),
+        };
+        history = history.after(now(), &check);
+        let before = *state.borrow();
+        match (before, history.state(), check) {
+            (Proxy::Suspect, Proxy::Down, Check::Absent(reason) | Check::Error(reason)) => tracing::warn!(
+                reason,
+                event = "kube_proxy_unhealthy",
+                "kube-proxy is unhealthy; Services move to other nodes if any can serve them"
+            ),
+            (Proxy::Down, Proxy::Healthy, _) => tracing::info!(event = "kube_proxy_healthy", "kube-proxy is healthy"),
+            _ => {}
+        }
+        publish::set(&state, history.state());
+        tokio::time::sleep(INTERVAL).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The states after checks at the regular interval: `+` passes, `-` finds nothing, and `!` gets an error.
+    fn states(checks: &str) -> String {
+        let mut history = History::Down;
+        let state = |(symbol, number): (char, u32)| {
+            let check = match symbol {
+                '+' => Check::Passed,
+                '-' => Check::Absent(String::new()),
+                _ => Check::Error(String::new()),
+            };
+            history = history.after(Instant::from_boot(INTERVAL * number), &check);
+            match history.state() {
+                Proxy::Healthy => 'H',
+                Proxy::Suspect => 's',
+                Proxy::Down | Proxy::Unknown => 'D',
+            }
+        };
+        checks.chars().zip(0..).map(state).collect()
+    }
+
+    #[test]
+    fn a_restart_is_tolerated_for_30_seconds() {
+        assert_eq!(states("+!---+"), "HssssH");
+        assert_eq!(states("+----------------+"), "HsssssssssssssssDH");
+    }
+
+    #[test]
+    fn a_proxy_that_reports_errors_or_never_answered_is_down() {
+        assert_eq!(states("+!!-+"), "HsDDH");
+        assert_eq!(states("--+"), "DDH");
+    }
+}

@@ -1,0 +1,288 @@
+//! Stores the plan and the member reports in Lease objects, which kube-vip's RBAC rules already allow.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use futures::stream::BoxStream;
+use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1 as meta;
+use k8s_openapi::jiff::Timestamp;
+use tokio::sync::watch;
+
+use super::agent::{Command, Event, Scope};
+use super::membership::{Failure, Request, Response};
+use super::plan::Plan;
+use super::report::{Impairment, Report, State, Stored};
+use super::roster::Sighting;
+use crate::base::vip::ObjectName;
+use crate::integrations::kube::{self, CallError, Refusal, Seen, Select};
+use crate::ownership::election::names::{candidate_lease, label_value};
+use crate::ownership::election::record::{MicroTime, Version};
+use crate::ownership::election::store::LeaseStore;
+use crate::settings::{LeaseConfig, ServicesConfig};
+
+/// The annotation with a member's [`Report`].
+const REPORT: &str = "vipcast.io/member";
+/// The annotation with the [`Plan`].
+const PLAN: &str = "vipcast.io/plan";
+/// The class that kube-vip and vipcast serve by default.
+const DEFAULT_CLASS: &str = "kube-vip.io/kube-vip-class";
+
+impl Scope {
+    const ALL: [Self; 4] = [Self::All, Self::Broadcast, Self::Healthy, Self::Proxied];
+
+    /// The label that selects the records in this scope.
+    const fn label(self) -> &'static str {
+        match self {
+            Self::All => "vipcast.io/placement",
+            Self::Broadcast => "vipcast.io/broadcast",
+            Self::Healthy => "vipcast.io/healthy",
+            Self::Proxied => "vipcast.io/proxied",
+        }
+    }
+
+    fn includes(self, report: &Report, is_coordinator: bool) -> bool {
+        let mut impairments = report.profile.impairments.iter();
+        match self {
+            Self::All => true,
+            _ if report.state == State::Revoked => false,
+            Self::Broadcast => is_coordinator,
+            Self::Healthy => impairments.all(|one| *one == Impairment::NoProxy),
+            Self::Proxied => impairments.next().is_none(),
+        }
+    }
+}
+
+/// What a write of the plan must match. The API server ignores the `resourceVersion` of an update if the Lease was
+/// deleted, and creates it; only the UID makes that a conflict. The agent passes both along as one opaque [`Version`].
+struct PlanVersion {
+    version: Version,
+    uid: String,
+}
+
+impl PlanVersion {
+    fn of(lease: &Lease) -> Self {
+        Self { version: stored(lease, ()).version, uid: lease.metadata.uid.clone().unwrap_or_default() }
+    }
+
+    fn encode(&self) -> Version {
+        Version(format!("{} {}", self.uid, self.version.0))
+    }
+
+    fn decode(Version(text): &Version) -> Self {
+        let (uid, version) = text.split_once(' ').unwrap_or(("", text));
+        Self { version: Version(version.to_owned()), uid: uid.to_owned() }
+    }
+}
+
+/// Names and converts the records of one set of Services.
+#[derive(Clone, Debug)]
+pub(super) struct Records {
+    namespace: String,
+    /// The name of the Services lease, with a suffix if only some Services are selected.
+    base: String,
+    timeout: Duration,
+}
+
+impl Records {
+    pub(super) fn new(lease: &LeaseConfig, services: &ServicesConfig) -> Self {
+        let selection = ObjectName::new(services.namespace.as_deref().unwrap_or_default(), &services.class.name);
+        let base = match services.namespace.is_none() && services.class.name == DEFAULT_CLASS {
+            true => lease.name.clone(),
+            false => format!("{}-{:08x}", lease.name, selection.hash_with("") & 0xffff_ffff),
+        };
+        Self { namespace: lease.namespace.clone(), base, timeout: lease.renew_deadline }
+    }
+
+    pub(super) fn member(&self, node: &str) -> ObjectName {
+        ObjectName::new(&self.namespace, &candidate_lease(&format!("{}-member", self.base), node))
+    }
+
+    fn plan(&self) -> ObjectName {
+        ObjectName::new(&self.namespace, &candidate_lease(&format!("{}-placement", self.base), "plan"))
+    }
+
+    /// Lists and watches the records in `scope`. The stream lists again after `idle` without an event.
+    pub(super) fn watch(
+        &self,
+        store: Box<dyn LeaseStore>,
+        scope: Scope,
+        idle: watch::Receiver<Duration>,
+    ) -> BoxStream<'static, Event> {
+        let select = Select::Labels(format!("{}={}", scope.label(), label_value(&self.base)));
+        let seen = store.watch(kube::Scope { namespace: self.namespace.clone(), select }, self.timeout, idle);
+        let records = self.clone();
+        seen.filter_map(move |seen| std::future::ready(records.event(scope, seen))).boxed()
+    }
+
+    fn event(&self, scope: Scope, seen: Seen<Lease>) -> Option<Event> {
+        let name = self.plan();
+        let is_plan = |lease: &Lease| lease.metadata.name.as_deref() == Some(name.parts().1);
+        let plan = |lease: &Lease| Stored {
+            version: PlanVersion::of(lease).encode(),
+            value: annotation(lease, PLAN).and_then(Plan::decode),
+        };
+        Some(match seen {
+            Seen::All { items, .. } => {
+                let members = items.iter().filter_map(|lease| self.sighting(lease)).collect();
+                Event::List { scope, plan: items.iter().find(|lease| is_plan(lease)).map(plan), members }
+            }
+            Seen::New(lease) | Seen::Changed(lease) if is_plan(&lease) => Event::Plan(Some(plan(&lease))),
+            Seen::New(lease) | Seen::Changed(lease) => Event::Member(Box::new(self.sighting(&lease)?)),
+            Seen::Gone(lease) if is_plan(&lease) => Event::Plan(None),
+            Seen::Gone(lease) => Event::MemberGone(self.sighting(&lease)?.report.value.node),
+        })
+    }
+
+    /// `None` for a Lease that is not the member Lease of the node that it names.
+    fn sighting(&self, lease: &Lease) -> Option<Sighting> {
+        let report =
+            report(lease).filter(|one| lease.metadata.name.as_deref() == Some(self.member(&one.node).parts().1))?;
+        let renewed = lease.spec.as_ref().and_then(|spec| spec.renew_time.as_ref());
+        Some(Sighting {
+            report: stored(lease, report),
+            renewed: renewed.map(|time| MicroTime(time.0.as_microsecond())),
+        })
+    }
+
+    /// Sends a request for this node's member Lease. `last` is the stored Lease, whose foreign metadata is preserved.
+    pub(super) async fn send(
+        &self,
+        store: &mut dyn LeaseStore,
+        last: &mut Option<Lease>,
+        (node, is_coordinator): (&str, bool),
+        request: Request,
+    ) -> Response {
+        let result = match request {
+            Request::Read => store.get(self.member(node), self.timeout).await.map(|lease| {
+                *last = lease;
+                Response::Read(last.as_ref().map(|lease| stored(lease, report(lease).map(Box::new))))
+            }),
+            Request::Write { version, report } => {
+                let lease = self.member_lease(last.clone().unwrap_or_default(), version, &report, is_coordinator);
+                self.put(store, lease).await.map(|lease| Response::Wrote(stored(last.insert(lease), ()).version))
+            }
+        };
+        result.unwrap_or_else(|error| Response::Failed(failure(error)))
+    }
+
+    /// Executes a command of the coordinator.
+    pub(super) async fn execute(&self, store: &mut dyn LeaseStore, command: Command) -> Result<(), Failure> {
+        let lease = match command {
+            Command::Plan { version, plan } => self.plan_lease(version.as_ref().map(PlanVersion::decode), &plan),
+            Command::Revoke { version, report } => {
+                // The Lease is read for its owner reference; the write still requires the version that expired.
+                let lease = store.get(self.member(&report.node), self.timeout).await.map_err(failure)?;
+                self.member_lease(lease.ok_or(Failure::Conflict)?, Some(version), &report, false)
+            }
+        };
+        match self.put(store, lease).await.map_err(failure) {
+            // The plan's Lease exists but the watch does not show it, so it has lost its labels.
+            Err(Failure::Conflict) => self.relabel(store).await.and(Err(Failure::Conflict)),
+            result => result.map(drop),
+        }
+    }
+
+    /// Writes a Lease. A creation that is "not found" lacks its namespace, which no retry fixes.
+    async fn put(&self, store: &mut dyn LeaseStore, lease: Lease) -> Result<Lease, CallError> {
+        let is_new = lease.metadata.resource_version.is_none();
+        store.put(lease, self.timeout).await.map_err(|error| match error {
+            CallError::Answer(Refusal::NotFound(message)) if is_new => CallError::Denied(message),
+            error => error,
+        })
+    }
+
+    async fn relabel(&self, store: &mut dyn LeaseStore) -> Result<(), Failure> {
+        let Some(mut lease) = store.get(self.plan(), self.timeout).await.map_err(failure)? else { return Ok(()) };
+        let labels = lease.metadata.labels.get_or_insert_default();
+        let before = labels.clone();
+        labels.extend([Scope::All, Scope::Broadcast].map(|scope| (scope.label().to_owned(), label_value(&self.base))));
+        if *labels != before {
+            store.put(lease, self.timeout).await.map_err(failure)?;
+        }
+        Ok(())
+    }
+
+    fn plan_lease(&self, replaced: Option<PlanVersion>, plan: &Plan) -> Lease {
+        let mut lease = Lease::default();
+        let (version, uid) = replaced.map(|PlanVersion { version, uid }| (version, uid)).unzip();
+        lease.metadata.uid = uid;
+        let is_in = |scope| matches!(scope, Scope::All | Scope::Broadcast);
+        self.lease(lease, (self.plan(), version), (PLAN, plan.encode()), is_in)
+    }
+
+    fn member_lease(&self, lease: Lease, version: Option<Version>, report: &Report, is_coordinator: bool) -> Lease {
+        let text = serde_json::to_string(report).unwrap_or_default();
+        self.lease(lease, (self.member(&report.node), version), (REPORT, text), |scope| {
+            scope.includes(report, is_coordinator)
+        })
+    }
+
+    /// Sets the name, version, content and labels of `lease`.
+    fn lease(
+        &self,
+        mut lease: Lease,
+        (name, version): (ObjectName, Option<Version>),
+        (key, text): (&str, String),
+        is_in: impl Fn(Scope) -> bool,
+    ) -> Lease {
+        let metadata = &mut lease.metadata;
+        (metadata.namespace, metadata.name) = (Some(self.namespace.clone()), Some(name.parts().1.to_owned()));
+        (metadata.resource_version, metadata.managed_fields) = (version.map(|version| version.0), None);
+        metadata.annotations.get_or_insert_default().insert(key.to_owned(), text);
+        let labels: &mut BTreeMap<String, String> = metadata.labels.get_or_insert_default();
+        for scope in Scope::ALL {
+            match is_in(scope) {
+                true => labels.insert(scope.label().to_owned(), label_value(&self.base)),
+                false => labels.remove(scope.label()),
+            };
+        }
+        // A holder would look like a leader in `kubectl get leases`.
+        lease.spec = Some(LeaseSpec { renew_time: Some(meta::MicroTime(Timestamp::now())), ..LeaseSpec::default() });
+        lease
+    }
+}
+
+fn annotation<'a>(lease: &'a Lease, key: &str) -> Option<&'a str> {
+    lease.metadata.annotations.as_ref()?.get(key).map(String::as_str)
+}
+
+fn report(lease: &Lease) -> Option<Report> {
+    serde_json::from_str(annotation(lease, REPORT)?).ok()
+}
+
+fn stored<T>(lease: &Lease, value: T) -> Stored<T> {
+    Stored { version: Version(lease.metadata.resource_version.clone().unwrap_or_default()), value }
+}
+
+fn failure(error: CallError) -> Failure {
+    match error {
+        CallError::Answer(Refusal::Conflict | Refusal::AlreadyExists | Refusal::Doubled | Refusal::NotFound(_)) => {
+            Failure::Conflict
+        }
+        CallError::Answer(_) | CallError::Denied(_) => Failure::Denied(error.to_string()),
+        CallError::Failed(text) => Failure::Unavailable(text),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_plan_write_requires_the_uid_and_version_that_the_watch_showed() {
+        let records = Records { namespace: "ns".to_owned(), base: "lock".to_owned(), timeout: Duration::ZERO };
+        let preconditions = |lease: &Lease| (lease.metadata.uid.clone(), lease.metadata.resource_version.clone());
+        let mut lease = records.plan_lease(None, &Plan::default());
+        assert_eq!(preconditions(&lease), (None, None));
+
+        lease.metadata.uid = Some("0b7c-41".to_owned());
+        lease.metadata.resource_version = Some("17".to_owned());
+        let Some(Event::Plan(Some(seen))) = records.event(Scope::All, Seen::New(lease.clone())) else {
+            panic!("the Lease is not the plan");
+        };
+        let update = records.plan_lease(Some(PlanVersion::decode(&seen.version)), &Plan::default());
+        assert_eq!(preconditions(&update), preconditions(&lease));
+    }
+}

@@ -1,0 +1,95 @@
+//! Gives an owner time to recover from a fault that other nodes share.
+//!
+//! Each node reports the faults that it suspects and those that it has just recovered from. The coordinator does not
+//! hold such a fault against an owner when it compares the owner with that node. Nodes keep this history themselves,
+//! because the fault may also keep them from the API, and the coordinator may change.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use super::report::{Impairment, Profile};
+use super::roster::Member;
+use crate::base::backoff;
+use crate::base::time::Instant;
+
+/// How long an owner gets after another node has recovered: the longest BGP reconnection delay, and time to report.
+const RECOVERY_TIME: Duration = backoff::LONGEST.saturating_add(Duration::from_secs(2));
+
+/// Something that can fail on all nodes at once, and that ends without an operator.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Fault {
+    /// An impairment, whether it counts already or is only suspected.
+    Impaired(Impairment),
+    /// The interface with these names has no carrier.
+    NoCarrier(Vec<String>),
+}
+
+impl Fault {
+    /// The faults of a node.
+    pub(super) fn all(profile: &Profile) -> BTreeSet<Self> {
+        let is_fault = |one: &&Impairment| match one {
+            Impairment::NoProxy | Impairment::NotReady | Impairment::Disconnected => true,
+            Impairment::Excluded | Impairment::Failed | Impairment::Drained | Impairment::Leaving => false,
+        };
+        let impairments = profile.impairments.union(&profile.suspected).filter(is_fault);
+        let links = profile.links.iter().filter(|link| !link.has_carrier);
+        impairments
+            .map(|one| Self::Impaired(*one))
+            .chain(links.map(|link| Self::NoCarrier(link.names.clone())))
+            .collect()
+    }
+
+    const fn impairment(&self) -> Impairment {
+        match self {
+            Self::Impaired(impairment) => *impairment,
+            Self::NoCarrier(_) => Impairment::Disconnected,
+        }
+    }
+}
+
+/// This node's recent recoveries.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Recoveries {
+    /// The faults that have lasted since startup. A node that starts shares nothing with a running owner.
+    initial: Option<BTreeSet<Fault>>,
+    /// The other current faults.
+    current: BTreeSet<Fault>,
+    /// Until when each recovery is reported.
+    until: BTreeMap<Impairment, Instant>,
+}
+
+impl Recoveries {
+    /// Applies this node's profile, and returns the impairments that have ended recently.
+    pub(super) fn update(&mut self, now: Instant, profile: &Profile) -> BTreeSet<Impairment> {
+        let faults = Fault::all(profile);
+        for ended in self.current.difference(&faults) {
+            self.until.insert(ended.impairment(), now + RECOVERY_TIME);
+        }
+        let initial = self.initial.get_or_insert_with(|| faults.clone());
+        initial.retain(|fault| faults.contains(fault));
+        self.current = &faults - initial;
+        self.until.retain(|_, until| now < *until);
+        self.until.keys().copied().collect()
+    }
+
+    /// When the result of [`Self::update`] changes by itself.
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        self.until.values().copied().min()
+    }
+}
+
+/// The impairments of `owner` that are no reason to move an address to `other`. Reports that arrived until
+/// `unordered_until` may have been delayed by an API outage, so their order means nothing.
+pub(super) fn shared(owner: &Member, other: &Member, unordered_until: Instant) -> BTreeSet<Impairment> {
+    let profile = &other.report.profile;
+    let mut shared = profile.suspected.clone();
+    // A fault that began after the other node had recovered is the owner's alone.
+    if owner.failed_at <= other.recovered_at.max(unordered_until) {
+        shared.extend(&profile.recovered);
+    }
+    // Announcements fail on an interface without carrier.
+    if shared.contains(&Impairment::Disconnected) {
+        shared.insert(Impairment::Failed);
+    }
+    shared
+}

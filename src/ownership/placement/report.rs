@@ -1,0 +1,187 @@
+//! The content of a member Lease: a node's liveness, its health and networks, and its progress on the plan.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::time::Duration;
+
+use ipnetwork::IpNetwork;
+use serde::{Deserialize, Serialize};
+
+use crate::base::vip::Peering;
+use crate::ownership::election::record::Version;
+use crate::ownership::liveness::{Contact, Group};
+
+/// A record with its `resourceVersion`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Stored<T> {
+    pub(super) version: Version,
+    pub(super) value: T,
+}
+
+/// What a node publishes about itself.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Report {
+    pub(super) node: String,
+    /// The process that writes the Lease.
+    pub(super) instance: String,
+    pub(super) epoch: Epoch,
+    pub(super) state: State,
+    /// How long an active epoch must go without renewal before it may be revoked.
+    pub(super) duration_seconds: u64,
+    pub(super) profile: Profile,
+    #[serde(default)]
+    pub(super) progress: Progress,
+    /// Where the process receives heartbeats.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) contact: Option<Contact>,
+    /// The nodes that may revoke the epoch before it expires.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) group: Option<Group>,
+}
+
+impl Report {
+    pub(super) const fn duration(&self) -> Duration {
+        Duration::from_secs(self.duration_seconds)
+    }
+}
+
+/// One uninterrupted membership of a node. Assignments are valid only for the epoch that they name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Epoch(pub(super) u64);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) enum State {
+    /// The node serves nothing and renews rarely. Its epoch may be revoked at any time.
+    Idle,
+    /// The node may serve addresses, and renews every retry period.
+    Active,
+    /// The epoch has ended, by release or by revocation.
+    Revoked,
+}
+
+/// The properties that decide which addresses a node can serve.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(super) struct Profile {
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) impairments: BTreeSet<Impairment>,
+    /// Impairments that the node observes, but that have not lasted long enough to count.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) suspected: BTreeSet<Impairment>,
+    /// Impairments and suspicions that have ended in the last seconds.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) recovered: BTreeSet<Impairment>,
+    /// The default interface for Service addresses. Empty without ARP.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub(super) interface: String,
+    /// The interfaces that have a subnet or that a Service names.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) links: Vec<Attachment>,
+    /// The local AS, with BGP.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) asn: Option<u32>,
+    /// The ASes on both sides of the BGP sessions.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) peering: Option<Peering>,
+    /// How long routers may keep the node's routes after it fails.
+    pub(super) stale_seconds: u64,
+}
+
+impl Profile {
+    pub(super) fn penalty(&self) -> Penalty {
+        self.impairments.iter().fold(Penalty::NONE, |penalty, one| penalty.with(*one))
+    }
+
+    pub(super) fn is_leaving(&self) -> bool {
+        self.impairments.contains(&Impairment::Leaving)
+    }
+
+    /// Whether the node is connected and neither drained nor shutting down.
+    pub(super) fn is_available(&self) -> bool {
+        self.impairments.iter().all(|one| *one < Impairment::Disconnected)
+    }
+
+    pub(super) fn link(&self, name: &str) -> Option<&Attachment> {
+        self.links.iter().find(|link| link.names.iter().any(|known| known == name))
+    }
+}
+
+/// A reason to prefer other nodes, from least to most severe. None of them stops the last node from serving.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) enum Impairment {
+    /// The Node has the label `exclude-from-external-load-balancers`.
+    Excluded,
+    /// kube-proxy is unhealthy or absent.
+    NoProxy,
+    /// The Node is NotReady, NetworkUnavailable or deleted.
+    NotReady,
+    /// The node failed to announce the address in question.
+    Failed,
+    /// The node has no BGP session, or no carrier on its default interface.
+    Disconnected,
+    Drained,
+    /// The process is shutting down.
+    Leaving,
+}
+
+/// Ranks nodes by their impairments; lower is better. A more severe impairment outweighs all lesser ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Penalty(u8);
+
+impl Penalty {
+    pub(super) const NONE: Self = Self(0);
+
+    pub(super) const fn with(self, impairment: Impairment) -> Self {
+        Self(self.0 | 1 << impairment as u8)
+    }
+
+    pub(super) const fn without(self, impairment: Impairment) -> Self {
+        Self(self.0 & !(1 << impairment as u8))
+    }
+}
+
+/// An interface of a node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Attachment {
+    /// The name and the altnames.
+    pub(super) names: Vec<String>,
+    pub(super) has_carrier: bool,
+    /// Network addresses with their prefix lengths.
+    pub(super) subnets: BTreeSet<(IpAddr, u8)>,
+}
+
+impl Attachment {
+    pub(super) fn contains(&self, address: IpAddr) -> bool {
+        self.subnets.iter().any(|(ip, length)| IpNetwork::new(*ip, *length).is_ok_and(|net| net.contains(address)))
+    }
+}
+
+/// How far a node has carried out the plan.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(super) struct Progress {
+    /// The last revision of the plan that the node had to acknowledge.
+    pub(super) applied: u64,
+    /// Set while the node follows per-Service leases, to the revision of the plan that it ignores.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) follows_leases: Option<u64>,
+    /// The failed owners whose addresses the node has taken during an API outage.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) replaces: BTreeSet<String>,
+    /// Addresses that, as of `applied`, are not yet announced or not yet withdrawn.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) pending: BTreeSet<IpAddr>,
+    /// Addresses that the node has recently failed to announce.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) failed: BTreeSet<IpAddr>,
+    /// The reason for the first of those failures.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub(super) failure: String,
+    /// Addresses that another host on the LAN uses, each with its error message.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) conflicts: BTreeMap<IpAddr, String>,
+}

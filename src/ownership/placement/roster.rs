@@ -1,0 +1,130 @@
+//! The members that this node has observed, and their liveness.
+//!
+//! Expiry is measured on the local clock from the last observed change. A member's own timestamp only decides whether a
+//! member that has never been seen to change is worth trying.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::plan::Node;
+use super::recovery::Fault;
+use super::report::{Profile, Report, State, Stored};
+use crate::base::time::Instant;
+use crate::ownership::election::candidates::GONE_AFTER;
+use crate::ownership::election::elector::Moment;
+use crate::ownership::election::record::{MicroTime, Version};
+
+/// A member Lease as read.
+#[derive(Clone, Debug)]
+pub(super) struct Sighting {
+    pub(super) report: Stored<Report>,
+    /// The write time on the member's wall clock.
+    pub(super) renewed: Option<MicroTime>,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Member {
+    pub(super) report: Report,
+    pub(super) version: Version,
+    /// When the version was first observed.
+    pub(super) changed: Instant,
+    /// Whether the member was seen to change, or its timestamp is recent.
+    pub(super) is_plausible: bool,
+    /// Since when the member has been alive with the same impairments.
+    pub(super) steady_since: Instant,
+    /// When the member last reported a new fault, or was first observed.
+    pub(super) failed_at: Instant,
+    /// When it last reported the end of a fault, or was first observed.
+    pub(super) recovered_at: Instant,
+}
+
+impl Member {
+    pub(super) fn expires_at(&self) -> Instant {
+        match self.report.state {
+            State::Active => self.changed + self.report.duration().min(Duration::from_secs(u32::MAX.into())),
+            State::Idle => self.changed + GONE_AFTER,
+            State::Revoked => self.changed,
+        }
+    }
+
+    /// Whether the member can be given an address.
+    pub(super) fn is_alive(&self, now: Instant) -> bool {
+        self.is_plausible && now < self.expires_at()
+    }
+
+    /// Whether `next` has a fault that the member did not have.
+    fn fails_in(&self, next: &Profile) -> bool {
+        let profile = &self.report.profile;
+        profile != next && !Fault::all(next).is_subset(&Fault::all(profile))
+    }
+
+    /// Whether `next` shows the end of a fault, including one that the member could not report in time.
+    fn recovers_in(&self, next: &Profile) -> bool {
+        let profile = &self.report.profile;
+        let has_lost_fault = profile != next && !Fault::all(profile).is_subset(&Fault::all(next));
+        has_lost_fault || !next.recovered.is_subset(&profile.recovered)
+    }
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Roster {
+    members: BTreeMap<Node, Member>,
+}
+
+impl Roster {
+    /// Applies a complete list. Members whose Lease is unchanged keep their timers.
+    pub(super) fn replace(&mut self, at: Moment, all: Vec<Sighting>) {
+        let mut before = std::mem::take(&mut self.members);
+        for sighting in all {
+            self.members.extend(before.remove_entry(sighting.report.value.node.as_str()));
+            self.see(at, sighting, false);
+        }
+    }
+
+    /// Applies one Lease; `is_event` if it was just written. Returns whether more than the heartbeat changed.
+    pub(super) fn see(&mut self, at: Moment, Sighting { report, renewed }: Sighting, is_event: bool) -> bool {
+        let (now, Stored { version, value: report }) = (at.now, report);
+        let before = self.members.get(report.node.as_str());
+        if before.is_some_and(|before| before.version == version) {
+            return false;
+        }
+        let is_recent = renewed.is_some_and(|time| time.seconds().abs_diff(at.wall.seconds()) <= GONE_AFTER.as_secs());
+        let is_plausible = is_event || is_recent;
+        let failed_at = match before {
+            Some(before) if !before.fails_in(&report.profile) => before.failed_at,
+            Some(_) | None => now,
+        };
+        let recovered_at = match before {
+            Some(before) if !before.recovers_in(&report.profile) => before.recovered_at,
+            Some(_) | None => now,
+        };
+        let before = before.filter(|before| before.is_alive(now) && is_plausible);
+        let is_changed = before.is_none_or(|before| before.report != report);
+        let steady = before.filter(|before| before.report.profile.impairments == report.profile.impairments);
+        let steady_since = steady.map_or(now, |before| before.steady_since);
+        let member = Member { report, version, changed: now, is_plausible, steady_since, failed_at, recovered_at };
+        self.members.insert(member.report.node.as_str().into(), member);
+        is_changed
+    }
+
+    pub(super) fn remove(&mut self, node: &str) {
+        self.members.remove(node);
+    }
+
+    pub(super) fn get(&self, node: &str) -> Option<&Member> {
+        self.members.get(node)
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&Node, &Member)> {
+        self.members.iter()
+    }
+
+    pub(super) fn alive(&self, now: Instant) -> impl Iterator<Item = (&Node, &Member)> {
+        self.iter().filter(move |(_, member)| member.is_alive(now))
+    }
+
+    /// The first expiry after `time`.
+    pub(super) fn next_expiry(&self, time: Instant) -> Option<Instant> {
+        self.members.values().map(Member::expires_at).filter(|at| time < *at).min()
+    }
+}

@@ -1,0 +1,471 @@
+//! A simulated cluster that runs the shipped agent against an in-memory API, and checks ownership at every step.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::net::IpAddr;
+use std::time::Duration;
+
+use super::super::agent::{Agent, Command, Event, Inputs, Mode, Scope, Settings};
+use super::super::choice::Strategy;
+use super::super::duties::Local;
+use super::super::membership::{Failure, Request, Response};
+use super::super::plan::Plan;
+use super::super::report::{Attachment, Profile, Report, Stored};
+use super::super::roster::Sighting;
+use crate::base::time::{Instant, Until};
+use crate::base::vip::{Mandate, Tenure};
+use crate::controller::demand::Demand;
+use crate::integrations::kube::inventory::Inventory;
+use crate::ownership::election::elector::Moment;
+use crate::ownership::election::record::{MicroTime, Version};
+use crate::ownership::election::{Census, Holder};
+use crate::ownership::liveness::Medium;
+use crate::ownership::liveness::tests::network::Network;
+use crate::settings::LeaseConfig;
+
+/// The length of one step. A request takes one step to reach the API, and its response another.
+pub(super) const STEP: Duration = Duration::from_millis(20);
+const LEASE_DURATION: Duration = Duration::from_secs(5);
+/// The API's limit on the size of an object's annotations.
+const MAX_ANNOTATIONS: usize = 256 * 1024;
+
+enum Message {
+    Request(Request, bool),
+    Command(Command),
+    Response(Response),
+    Result(Result<(), Failure>),
+}
+
+pub(super) struct Node {
+    pub(super) name: String,
+    /// `None` while no process runs.
+    agent: Option<Agent>,
+    pub(super) profile: Profile,
+    /// Requests fail and the watch is silent.
+    pub(super) is_cut_off: bool,
+    /// The API forbids its member Lease.
+    pub(super) is_denied: bool,
+    /// Requests work, but watch events are held back.
+    pub(super) is_lagging: bool,
+    /// The current watch delivers nothing more.
+    pub(super) has_dead_watch: bool,
+    /// The process does not run, but resumes later.
+    pub(super) is_frozen: bool,
+    /// The node believes that it holds the Services lease, whether or not it does.
+    pub(super) usurps: bool,
+    /// Addresses that the node fails to bind.
+    pub(super) broken: BTreeSet<IpAddr>,
+    boots: u32,
+    scope: Option<Scope>,
+    needs_list: bool,
+    events: VecDeque<Event>,
+    /// The messages under way, each with its time of arrival.
+    messages: Vec<(Instant, Message)>,
+    deadline: Option<Instant>,
+    /// The addresses that the host answers for: until when, in which term, and whether it is handing them over.
+    serving: BTreeMap<IpAddr, (Instant, u64, bool)>,
+}
+
+pub(super) struct Cluster {
+    pub(super) now: Instant,
+    strategy: Strategy,
+    pub(super) nodes: Vec<Node>,
+    pub(super) demands: Vec<Demand>,
+    pub(super) inventory: Inventory,
+    /// The holder of the Services lease, and when it last renewed.
+    holder: Option<(usize, Instant)>,
+    pub(super) plan: Option<Stored<Plan>>,
+    /// The member Leases, each with its write time and whether it is broadcast.
+    members: BTreeMap<String, (Stored<Report>, MicroTime, bool)>,
+    version: u64,
+    is_changed: bool,
+    /// The numbers of API calls and of delivered watch events.
+    pub(super) load: (usize, usize),
+    /// For how long each requested address has had no node, in total.
+    pub(super) downtime: BTreeMap<IpAddr, Duration>,
+    /// How long a request waits in the API.
+    pub(super) latency: Duration,
+    /// The configured step of the AS path fence, for processes that start later.
+    pub(super) fence: Option<u8>,
+    /// With a network, nodes exchange heartbeats and holdover is on.
+    pub(super) network: Option<(Network, Medium)>,
+}
+
+pub(super) fn subnet(name: &str, third: u8) -> Attachment {
+    Attachment { names: vec![name.to_owned()], has_carrier: true, subnets: [([10, 0, third, 0].into(), 24)].into() }
+}
+
+impl Cluster {
+    /// Nodes `n0`, `n1` and so on, attached to 10.0.0.0/24. No process runs yet.
+    pub(super) fn new(count: usize, strategy: Strategy, demands: Vec<Demand>) -> Self {
+        let node = |number| Node {
+            name: format!("n{number}"),
+            agent: None,
+            profile: Profile { interface: "eth0".to_owned(), links: vec![subnet("eth0", 0)], ..Profile::default() },
+            is_cut_off: false,
+            is_denied: false,
+            is_lagging: false,
+            has_dead_watch: false,
+            is_frozen: false,
+            usurps: false,
+            broken: BTreeSet::new(),
+            boots: 0,
+            scope: None,
+            needs_list: true,
+            events: VecDeque::new(),
+            messages: Vec::new(),
+            deadline: None,
+            serving: BTreeMap::new(),
+        };
+        Self {
+            now: Instant::from_boot(Duration::from_secs(1000)),
+            strategy,
+            nodes: (0..count).map(node).collect(),
+            demands,
+            inventory: Inventory::new(),
+            holder: None,
+            plan: None,
+            members: BTreeMap::new(),
+            version: 0,
+            is_changed: true,
+            load: (0, 0),
+            downtime: BTreeMap::new(),
+            latency: Duration::ZERO,
+            fence: Some(3),
+            network: None,
+        }
+    }
+
+    /// Starts a process. After a reboot, the host has no addresses and another identity.
+    pub(super) fn start(&mut self, index: usize, is_rebooted: bool) {
+        self.version += 1;
+        let node = &mut self.nodes[index];
+        node.boots += u32::from(is_rebooted);
+        let [duration, renew_deadline, retry_period] = [LEASE_DURATION, Duration::from_secs(4), Duration::from_secs(1)];
+        let lease = LeaseConfig { name: "lock".into(), namespace: "ns".into(), duration, renew_deadline, retry_period };
+        let instance = format!("{}/p{}.{}.w", node.name, self.version, node.boots);
+        let (name, strategy) = (node.name.clone(), Some(self.strategy));
+        let fence = self.fence;
+        let has_holdover = self.network.is_some();
+        let medium = self.network.as_ref().map_or(Medium::Arp, |(_, medium)| *medium);
+        if let Some((network, _)) = &mut self.network {
+            network.start(self.now, index);
+        }
+        let settings = Settings { lease, node: name, instance, strategy, fence, medium, has_holdover };
+        node.agent = Some(Agent::new(settings));
+        (node.scope, node.deadline, node.is_frozen) = (None, Some(self.now), false);
+        node.messages.clear();
+        node.serving.retain(|_, _| !is_rebooted);
+    }
+
+    pub(super) fn start_all(&mut self) {
+        (0..self.nodes.len()).for_each(|index| self.start(index, false));
+    }
+
+    /// Kills a process. Its addresses stay until they expire.
+    pub(super) fn kill(&mut self, index: usize) {
+        self.nodes[index].agent = None;
+    }
+
+    /// Stops a host, with its addresses.
+    pub(super) fn power_off(&mut self, index: usize) {
+        self.kill(index);
+        self.nodes[index].serving.clear();
+        if let Some((network, _)) = &mut self.network {
+            network.kill(index);
+            network.hosts[index].is_off = true;
+        }
+    }
+
+    pub(super) fn is_running(&self, index: usize) -> bool {
+        self.nodes[index].agent.is_some()
+    }
+
+    pub(super) fn mode(&self, index: usize) -> Mode {
+        self.nodes[index].agent.as_ref().unwrap().mode()
+    }
+
+    pub(super) fn coordinator(&self) -> usize {
+        self.holder.unwrap().0
+    }
+
+    pub(super) fn delete_plan(&mut self) {
+        self.plan = None;
+        self.notify(&Event::Plan(None), true);
+    }
+
+    pub(super) fn delete_member(&mut self, index: usize) {
+        let name = self.nodes[index].name.clone();
+        self.members.remove(&name);
+        self.notify(&Event::MemberGone(name), true);
+    }
+
+    /// Stores a renewal that a node sent earlier.
+    pub(super) fn store_late_renewal(&mut self, index: usize) {
+        let (Stored { version, value }, _, is_broadcast) = self.members[&self.nodes[index].name].clone();
+        self.write(Some(&version), value, is_broadcast).unwrap();
+    }
+
+    /// The nodes that answer for an address.
+    pub(super) fn owners(&self, address: IpAddr) -> Vec<usize> {
+        let answers = |node: &Node| node.serving.get(&address).is_some_and(|(until, ..)| self.now < *until);
+        (0..self.nodes.len()).filter(|index| answers(&self.nodes[*index])).collect()
+    }
+
+    /// The prepend counts of all routes for the address, shortest first.
+    pub(super) fn prepends(&self, address: IpAddr) -> Vec<u8> {
+        let mut all = Vec::new();
+        for agent in self.nodes.iter().filter_map(|node| node.agent.as_ref()) {
+            let mandate = agent.duties().get(&address).map(|duty| agent.mandate(self.now, *duty));
+            if let Some(Mandate::Speak { preference, .. }) = mandate {
+                all.push(preference.prepend);
+            }
+        }
+        all.sort_unstable();
+        all
+    }
+
+    /// Why the coordinator leaves Services unserved.
+    pub(super) fn unserved(&self) -> Vec<String> {
+        self.nodes[self.coordinator()].agent.as_ref().unwrap().unserved().values().cloned().collect()
+    }
+
+    /// Runs the cluster. The caller may have changed any input since the last run.
+    pub(super) fn run(&mut self, time: Duration) {
+        let end = self.now + time;
+        self.is_changed = true;
+        while self.now < end {
+            self.now = self.now + STEP;
+            self.elect();
+            (0..self.nodes.len()).for_each(|index| self.step(index));
+            self.is_changed = false;
+            self.check();
+        }
+    }
+
+    fn moment(&self) -> Moment {
+        let micros = i64::try_from(self.now.since_boot().as_micros()).unwrap();
+        Moment { now: self.now, wall: MicroTime(1_790_000_000_000_000 + micros) }
+    }
+
+    fn elect(&mut self) {
+        let can_renew = |node: &Node| node.agent.is_some() && !node.is_cut_off && !node.is_frozen;
+        let next = match self.holder {
+            Some((index, _)) if can_renew(&self.nodes[index]) => Some(index),
+            Some((_, renewed)) if self.now < renewed + LEASE_DURATION => return,
+            Some(_) | None => self.nodes.iter().position(can_renew),
+        };
+        self.is_changed |= next != self.holder.map(|(index, _)| index);
+        self.holder = next.map(|index| (index, self.now));
+    }
+
+    fn step(&mut self, index: usize) {
+        let at = self.moment();
+        if self.nodes[index].is_frozen {
+            return;
+        }
+        let Some(mut agent) = self.nodes[index].agent.take() else { return };
+        let mut is_awake = self.is_changed || self.nodes[index].deadline.is_some_and(|due| at.now >= due);
+        if let Some((network, _)) = &mut self.network
+            && network.step(at.now, index)
+        {
+            agent.set_evidence(at.now, network.hosts[index].evidence.clone());
+            is_awake = true;
+        }
+        let arrived: Vec<_> = self.nodes[index].messages.extract_if(.., |(due, _)| at.now >= *due).collect();
+        for (_, message) in arrived {
+            match message {
+                Message::Response(response) => agent.handle_response(at, response),
+                Message::Result(result) => agent.handle_result(at.now, result),
+                request => {
+                    let response = self.serve(request, index);
+                    self.nodes[index].messages.push((at.now, response));
+                    continue;
+                }
+            }
+            is_awake = true;
+        }
+        is_awake |= self.deliver(index, &mut agent);
+        if self.is_changed {
+            agent.invalidate();
+        }
+        if is_awake {
+            self.poll(index, &mut agent);
+        }
+        self.nodes[index].agent = Some(agent);
+    }
+
+    fn deliver(&mut self, index: usize, agent: &mut Agent) -> bool {
+        let (at, node) = (self.moment(), &mut self.nodes[index]);
+        node.needs_list |= node.is_cut_off;
+        let is_silent = node.is_cut_off || node.is_lagging || node.has_dead_watch;
+        let Some(scope) = node.scope.filter(|_| !is_silent) else { return false };
+        if std::mem::take(&mut node.needs_list) {
+            let members = self.members.values().filter(|(.., is_broadcast)| scope == Scope::All || *is_broadcast);
+            let members = members.map(|(report, time, _)| Sighting { report: report.clone(), renewed: Some(*time) });
+            let plan = self.plan.clone().map(|Stored { version, value }| Stored { version, value: Some(value) });
+            node.events = [Event::List { scope, plan, members: members.collect() }].into();
+        }
+        let count = node.events.len();
+        self.load.1 += count;
+        node.events.drain(..).for_each(|event| agent.see(at, event));
+        count > 0
+    }
+
+    fn poll(&mut self, index: usize, agent: &mut Agent) {
+        let (at, node) = (self.moment(), &self.nodes[index]);
+        let is_holder = node.usurps || self.holder.is_some_and(|(holder, _)| holder == index);
+        let local = &|address| match node.serving.get(&address).filter(|(until, ..)| at.now < *until) {
+            _ if node.broken.contains(&address) => Local::Failed("failed to bind".to_owned()),
+            Some((_, term, _)) => Local::Announced(*term),
+            None => Local::Absent,
+        };
+        let inputs = Inputs {
+            profile: Some(&node.profile),
+            demands: &self.demands,
+            inventory: &self.inventory,
+            holder: Holder::Placing,
+            term: is_holder.then_some(1),
+            census: Census::Current,
+            local,
+            lease_holder: &|_| None,
+        };
+        let actions = agent.poll(at, &inputs);
+        let node = &mut self.nodes[index];
+        node.deadline = actions.deadline;
+        let due = at.now + self.latency;
+        node.messages.extend(actions.request.map(|request| (due, Message::Request(request, is_holder))));
+        node.messages.extend(actions.command.map(|command| (due, Message::Command(command))));
+        let scope = agent.scope(Some(&node.profile), is_holder);
+        if std::mem::replace(&mut node.scope, scope) != scope || actions.is_watch_stale {
+            (node.needs_list, node.has_dead_watch) = (true, false);
+            agent.restart_watch(scope);
+        }
+        if let Some((network, _)) = &mut self.network {
+            network.set_interest(at.now, index, agent.directory().merge(&agent.interest(at.now)));
+        }
+        self.announce(index, agent);
+    }
+
+    /// Makes the host answer for the addresses that its agent serves.
+    fn announce(&mut self, index: usize, agent: &mut Agent) {
+        let (at, node) = (self.moment(), &mut self.nodes[index]);
+        // Addresses of a previous process stay until the plan gives them to another node.
+        if agent.membership().until().is_none() && self.network.is_none() {
+            let is_own = |address: &IpAddr| {
+                agent.plan().is_none_or(|plan| {
+                    plan.entries.get(address).is_some_and(|one| {
+                        *one.owner == node.name && one.destination().is_some_and(|to| **to == node.name)
+                    })
+                })
+            };
+            return node.serving.retain(|address, _| is_own(address));
+        }
+        let has_routes = agent.settings().medium != Medium::Arp;
+        let duties = agent.duties().iter().map(|(address, duty)| (*address, agent.mandate(at.now, *duty)));
+        let interim = agent
+            .interim()
+            .iter()
+            .map(|(address, it)| (*address, agent.interim_mandate(at.now, it.term, it.is_defended)));
+        let serving = duties.chain(interim).filter_map(|(address, mandate)| match mandate {
+            Mandate::Speak { until: Until::At(until), term: Some(term), tenure, preference }
+                if !node.broken.contains(&address) =>
+            {
+                // A route with the worst preference yields to any other.
+                let is_worst_route = has_routes && preference.med == Some(u32::MAX);
+                Some((address, (until, term, tenure == Tenure::Ending || is_worst_route)))
+            }
+            Mandate::Speak { .. } | Mandate::Bind { .. } | Mandate::Silent(_) => None,
+        });
+        let serving: BTreeMap<_, _> = serving.filter(|(_, (until, ..))| at.now < *until).collect();
+        let terms = |all: &BTreeMap<IpAddr, (Instant, u64, bool)>| {
+            all.iter().filter(|(_, one)| at.now < one.0).map(|(address, one)| (*address, one.1)).collect::<Vec<_>>()
+        };
+        if terms(&serving) != terms(&node.serving) {
+            agent.invalidate();
+            node.deadline = Some(at.now);
+        }
+        node.serving = serving;
+    }
+
+    /// Executes a request in the API.
+    fn serve(&mut self, message: Message, index: usize) -> Message {
+        let is_cut_off = self.nodes[index].is_cut_off;
+        self.load.0 += 1;
+        let unavailable = || Failure::Unavailable("timed out".to_owned());
+        match message {
+            Message::Request(..) if is_cut_off => Message::Response(Response::Failed(unavailable())),
+            Message::Request(..) if self.nodes[index].is_denied => {
+                Message::Response(Response::Failed(Failure::Denied("forbidden".to_owned())))
+            }
+            Message::Command(_) if is_cut_off => Message::Result(Err(unavailable())),
+            Message::Request(Request::Read, _) => {
+                let stored = self.members.get(&self.nodes[index].name).map(|(stored, ..)| stored.clone());
+                Message::Response(Response::Read(
+                    stored.map(|Stored { version, value }| Stored { version, value: Some(value.into()) }),
+                ))
+            }
+            Message::Request(Request::Write { version, report }, is_holder) => Message::Response(
+                self.write(version.as_ref(), *report, is_holder).map_or_else(Response::Failed, Response::Wrote),
+            ),
+            Message::Command(Command::Revoke { version, report }) => {
+                Message::Result(self.write(Some(&version), *report, false).map(drop))
+            }
+            Message::Command(Command::Plan { version, .. })
+                if version != self.plan.as_ref().map(|plan| plan.version.clone()) =>
+            {
+                Message::Result(Err(Failure::Conflict))
+            }
+            Message::Command(Command::Plan { plan, .. }) if plan.encode().len() > MAX_ANNOTATIONS => {
+                Message::Result(Err(Failure::Denied("annotations: too long".to_owned())))
+            }
+            Message::Command(Command::Plan { plan, .. }) => {
+                let (version, value) = (self.next_version(), Plan::decode(&plan.encode()).unwrap());
+                self.plan = Some(Stored { version: version.clone(), value: value.clone() });
+                self.notify(&Event::Plan(Some(Stored { version, value: Some(value) })), true);
+                Message::Result(Ok(()))
+            }
+            response @ (Message::Response(_) | Message::Result(_)) => response,
+        }
+    }
+
+    fn write(&mut self, version: Option<&Version>, value: Report, is_broadcast: bool) -> Result<Version, Failure> {
+        if version != self.members.get(&value.node).map(|(stored, ..)| &stored.version) {
+            return Err(Failure::Conflict);
+        }
+        let (report, renewed) = (Stored { version: self.next_version(), value }, self.moment().wall);
+        self.notify(
+            &Event::Member(Box::new(Sighting { report: report.clone(), renewed: Some(renewed) })),
+            is_broadcast,
+        );
+        self.members.insert(report.value.node.clone(), (report.clone(), renewed, is_broadcast));
+        Ok(report.version)
+    }
+
+    fn next_version(&mut self) -> Version {
+        self.version += 1;
+        Version(self.version.to_string())
+    }
+
+    fn notify(&mut self, event: &Event, is_broadcast: bool) {
+        for node in self.nodes.iter_mut().filter(|node| is_broadcast || node.scope == Some(Scope::All)) {
+            node.events.push_back(event.clone());
+        }
+    }
+
+    /// At most one node answers for an address without having agreed to yield it.
+    fn check(&mut self) {
+        let mut all: BTreeMap<IpAddr, Vec<(bool, u64, &str)>> = BTreeMap::new();
+        for node in &self.nodes {
+            for (address, (_, term, is_ending)) in node.serving.iter().filter(|(_, (until, ..))| self.now < *until) {
+                all.entry(*address).or_default().push((*is_ending, *term, &node.name));
+            }
+        }
+        for (address, owners) in &all {
+            let settled: Vec<_> = owners.iter().filter(|(is_ending, ..)| !is_ending).collect();
+            assert!(settled.len() <= 1, "dual ownership of {address} at {:?}: {owners:?}", self.now);
+        }
+        for demand in self.demands.iter().filter(|demand| !all.contains_key(&demand.address)) {
+            *self.downtime.entry(demand.address).or_default() += STEP;
+        }
+    }
+}

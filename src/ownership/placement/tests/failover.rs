@@ -1,0 +1,232 @@
+//! Early takeover and holdover of Service addresses.
+
+use std::time::Duration;
+
+use super::super::plan::Phase;
+use super::super::report::Impairment;
+use super::cluster::{Cluster, STEP};
+use super::{SECOND, SETTLE, Strategy, address, demand, on, owners, running};
+use crate::controller::demand::Demand;
+use crate::ownership::liveness::Medium;
+use crate::ownership::liveness::tests::network::Network;
+
+/// A cluster with heartbeats, in which every owner has named its successors.
+fn monitored(nodes: usize, medium: Medium, demands: Vec<Demand>) -> Cluster {
+    let mut cluster = Cluster::new(nodes, Strategy::Spread, demands);
+    cluster.network = Some((Network::new(nodes, 0), medium));
+    cluster.start_all();
+    cluster.run(SETTLE * 2);
+    cluster.downtime.clear();
+    cluster
+}
+
+fn set_outage(cluster: &mut Cluster, is_down: bool, time: Duration) {
+    cluster.nodes.iter_mut().for_each(|node| node.is_cut_off = is_down);
+    cluster.run(time);
+}
+
+fn longest_downtime(cluster: &Cluster) -> Duration {
+    cluster.downtime.values().copied().max().unwrap_or_default()
+}
+
+#[test]
+fn the_addresses_of_an_owner_that_loses_power_move_within_a_second() {
+    for (nodes, medium) in [(2, Medium::Arp), (3, Medium::Arp), (3, Medium::Bgp), (20, Medium::Arp)] {
+        let mut cluster = monitored(nodes, medium, (0..6).map(demand).collect());
+        let failed = owners(&cluster).into_iter().flatten().find(|node| *node != cluster.coordinator()).unwrap();
+        cluster.power_off(failed);
+        cluster.run(SETTLE);
+        let downtime = longest_downtime(&cluster);
+        assert!(!downtime.is_zero() && downtime < SECOND, "{nodes} {medium:?}: {downtime:?}");
+    }
+}
+
+#[test]
+fn watches_that_die_with_the_owner_are_replaced_at_once() {
+    let mut cluster = monitored(3, Medium::Arp, (0..6).map(demand).collect());
+    cluster.nodes.iter_mut().for_each(|node| node.has_dead_watch = true);
+    cluster.power_off((cluster.coordinator() + 1) % 3);
+    cluster.run(SETTLE);
+    assert!(longest_downtime(&cluster) < SECOND * 5 / 4, "{:?}", cluster.downtime);
+}
+
+#[test]
+fn an_api_outage_of_any_length_costs_nothing_and_moves_nothing() {
+    for (nodes, medium) in [(1, Medium::Bgp), (3, Medium::Arp), (3, Medium::Bgp), (5, Medium::Bgp), (20, Medium::Bgp)] {
+        for seconds in [5, 40] {
+            let mut cluster = monitored(nodes, medium, (0..nodes.max(2) - 1).map(demand).collect());
+            let before = owners(&cluster);
+            set_outage(&mut cluster, true, SECOND * seconds);
+            set_outage(&mut cluster, false, SECOND * 6);
+            assert_eq!((owners(&cluster), longest_downtime(&cluster)), (before, Duration::ZERO), "{nodes} {medium:?}");
+        }
+    }
+}
+
+#[test]
+fn a_new_owner_in_holdover_keeps_its_preference_until_the_stale_route_has_expired() {
+    let mut cluster = monitored(3, Medium::Bgp, vec![demand(0)]);
+    cluster.nodes.iter_mut().for_each(|node| node.profile.stale_seconds = 18);
+    cluster.power_off(owners(&cluster)[0].unwrap());
+    // The owner may have been the coordinator, which the model replaces by the lease timer.
+    cluster.run(SECOND * 8);
+    assert_eq!(cluster.prepends(address(0)), [9]);
+    set_outage(&mut cluster, true, SECOND * 9);
+    assert_eq!(cluster.prepends(address(0)), [9]);
+    cluster.run(SECOND * 10);
+    assert_eq!(cluster.prepends(address(0)), [15]);
+}
+
+#[test]
+fn nothing_moves_if_all_owners_lose_their_path_and_the_api_stays() {
+    for first in 0..3 {
+        let mut cluster = monitored(3, Medium::Bgp, (0..3).map(demand).collect());
+        let before = owners(&cluster);
+        for index in [first, (first + 1) % 3, (first + 2) % 3] {
+            cluster.network.as_mut().unwrap().0.hosts[index].is_unplugged = true;
+            cluster.run(if index == first { STEP * 5 } else { Duration::ZERO });
+        }
+        cluster.run(SECOND);
+        cluster.nodes.iter_mut().for_each(|node| node.profile.impairments = [Impairment::Disconnected].into());
+        cluster.run(SECOND * 5);
+        assert_eq!(owners(&cluster), before, "{first}");
+    }
+}
+
+#[test]
+fn a_route_is_not_held_over_while_other_nodes_have_the_api() {
+    let mut cluster = monitored(3, Medium::Bgp, (0..3).map(demand).collect());
+    let cut_off = (cluster.coordinator() + 1) % 3;
+    cluster.nodes[cut_off].is_cut_off = true;
+    cluster.run(SECOND * 6);
+    assert!(owners(&cluster).iter().all(|owner| owner.is_some_and(|node| node != cut_off)));
+}
+
+#[test]
+fn successors_replace_owners_that_fail_during_an_api_outage_and_keep_their_addresses() {
+    let demands = (0..6).map(demand).chain([on(&[0, 1], demand(6)), on(&[0, 2], demand(7))]).collect::<Vec<_>>();
+    for (failed, has_late_renewal) in (0..3).flat_map(|failed| [(failed, false), (failed, true)]) {
+        let mut cluster = monitored(3, Medium::Arp, demands.clone());
+        set_outage(&mut cluster, true, SECOND * 8);
+        cluster.power_off(failed);
+        cluster.run(SECOND * 10);
+        let during = owners(&cluster);
+        assert!(during.iter().all(Option::is_some) && longest_downtime(&cluster) < SECOND, "{failed}: {during:?}");
+        cluster.downtime.clear();
+        if has_late_renewal {
+            cluster.store_late_renewal(failed);
+        }
+        set_outage(&mut cluster, false, SECOND * 8);
+        let after = (owners(&cluster), longest_downtime(&cluster));
+        assert_eq!(after, (during, Duration::ZERO), "{failed} {has_late_renewal}");
+    }
+}
+
+#[test]
+fn a_substitute_keeps_its_addresses_whichever_node_reaches_the_api_first() {
+    for (failed, first) in [(0, 1), (0, 2), (1, 0), (1, 2), (2, 0), (2, 1)] {
+        let mut cluster = monitored(3, Medium::Arp, (0..3).map(demand).collect());
+        set_outage(&mut cluster, true, SECOND * 2);
+        cluster.power_off(failed);
+        cluster.run(SECOND);
+        let during = owners(&cluster);
+        cluster.downtime.clear();
+        cluster.nodes[first].is_cut_off = false;
+        cluster.run(SECOND / 2);
+        set_outage(&mut cluster, false, SECOND * 8);
+        assert_eq!((owners(&cluster), longest_downtime(&cluster)), (during, Duration::ZERO), "{failed} {first}");
+    }
+}
+
+#[test]
+fn the_last_node_takes_over_from_both_others_during_an_api_outage() {
+    let mut cluster = monitored(3, Medium::Arp, (0..6).map(demand).collect());
+    set_outage(&mut cluster, true, SECOND * 8);
+    for failed in 0..2 {
+        cluster.power_off(failed);
+        cluster.run(SECOND * 2);
+    }
+    assert_eq!(owners(&cluster), [Some(2); 6]);
+}
+
+#[test]
+fn a_successor_that_alone_lacks_the_api_does_not_contest_a_live_owner() {
+    let mut cluster = monitored(2, Medium::Arp, (0..4).map(demand).collect());
+    let cut_off = 1 - cluster.coordinator();
+    cluster.nodes[cut_off].is_cut_off = true;
+    // The cluster checks at every step that at most one node defends an address.
+    cluster.run(SECOND * 40);
+    cluster.nodes[cut_off].is_cut_off = false;
+    cluster.run(SECOND * 6);
+    assert_eq!(owners(&cluster), [Some(1 - cut_off); 4]);
+}
+
+#[test]
+fn a_dead_owner_is_replaced_while_the_api_is_slow() {
+    let demands = || (0..3).map(demand).collect();
+    let clusters = [running(3, Strategy::Spread, demands()), monitored(3, Medium::Arp, demands())];
+    for mut cluster in clusters {
+        let before = owners(&cluster);
+        cluster.latency = Duration::from_millis(1400);
+        cluster.run(SECOND * 20);
+        assert_eq!(owners(&cluster), before);
+        let failed = (cluster.coordinator() + 1) % 3;
+        cluster.power_off(failed);
+        cluster.run(SECOND * 25);
+        let entries = &cluster.plan.as_ref().unwrap().value.entries;
+        assert!(entries.values().all(|entry| *entry.owner != cluster.nodes[failed].name), "{entries:#?}");
+        assert!(owners(&cluster).iter().all(Option::is_some) && longest_downtime(&cluster) < SECOND * 12);
+    }
+}
+
+#[test]
+fn nothing_moves_if_a_restarted_api_server_denies_requests_at_first() {
+    for (medium, outage) in [(Medium::Arp, 2), (Medium::Arp, 8), (Medium::Bgp, 8)] {
+        for first in 0..3 {
+            let mut cluster = monitored(3, medium, (0..3).map(demand).collect());
+            let before = owners(&cluster);
+            set_outage(&mut cluster, true, SECOND * outage);
+            cluster.nodes.iter_mut().for_each(|node| node.is_denied = true);
+            cluster.nodes[first].is_denied = false;
+            set_outage(&mut cluster, false, SECOND / 2);
+            cluster.nodes.iter_mut().for_each(|node| node.is_denied = false);
+            cluster.run(SECOND * 10);
+            let after = (owners(&cluster), longest_downtime(&cluster));
+            assert_eq!(after, (before, Duration::ZERO), "{medium:?} {outage} {first}");
+        }
+    }
+}
+
+#[test]
+fn an_api_outage_during_a_planned_move_leaves_the_address_served() {
+    for medium in [Medium::Arp, Medium::Bgp] {
+        for steps in 0..10 {
+            let mut cluster = monitored(3, medium, vec![demand(0)]);
+            let owner = owners(&cluster)[0].unwrap();
+            cluster.nodes[owner].profile.impairments.insert(Impairment::Excluded);
+            cluster.run(STEP * steps);
+            set_outage(&mut cluster, true, SECOND * 30);
+            let prepends = cluster.prepends(address(0));
+            assert!(prepends.is_sorted_by(|a, b| a < b), "{medium:?} {steps}: equal routes {prepends:?}");
+            set_outage(&mut cluster, false, SECOND * 6);
+            assert_eq!(longest_downtime(&cluster), Duration::ZERO, "{medium:?} {steps}");
+            assert_ne!(owners(&cluster), [Some(owner)]);
+            assert_eq!(cluster.plan.as_ref().unwrap().value.entries[&address(0)].phase, Phase::Settled);
+        }
+    }
+}
+
+#[test]
+fn a_node_that_was_alone_needs_confirmation_for_holdover_once_another_has_joined() {
+    for fifths in 0..5 {
+        let mut cluster = Cluster::new(2, Strategy::Pack, vec![demand(0)]);
+        cluster.network = Some((Network::new(2, 0), Medium::Bgp));
+        cluster.start(0, false);
+        cluster.run(SETTLE + SECOND * fifths / 5);
+        cluster.start(1, false);
+        cluster.run(STEP * 10);
+        cluster.nodes[0].is_cut_off = true;
+        cluster.run(SECOND * 15);
+        assert_eq!(cluster.owners(address(0)), [1], "{fifths}");
+    }
+}

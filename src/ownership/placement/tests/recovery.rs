@@ -1,0 +1,132 @@
+//! Faults that all nodes share, from which they recover in any order.
+
+use std::time::Duration;
+
+use super::super::report::Impairment;
+use super::cluster::{Cluster, STEP};
+use super::{SECOND, SETTLE, Strategy, demand, owners, running};
+
+/// The longest BGP reconnection delay.
+const BACKOFF: Duration = crate::base::backoff::LONGEST;
+const FAULTS: [Impairment; 3] = [Impairment::NoProxy, Impairment::NotReady, Impairment::Disconnected];
+
+fn set(cluster: &mut Cluster, nodes: &[usize], fault: Option<Impairment>, time: Duration) {
+    for node in nodes {
+        cluster.nodes[*node].profile.impairments = fault.into_iter().collect();
+    }
+    cluster.run(time);
+}
+
+fn set_carrier(cluster: &mut Cluster, nodes: &[usize], has_carrier: bool, time: Duration) {
+    nodes.iter().for_each(|node| cluster.nodes[*node].profile.links[0].has_carrier = has_carrier);
+    set(cluster, nodes, (!has_carrier).then_some(Impairment::Disconnected), time);
+}
+
+/// Three nodes, of which the first owns the address.
+fn three() -> Cluster {
+    let cluster = running(3, Strategy::Pack, vec![demand(0)]);
+    assert_eq!(owners(&cluster), [Some(0)]);
+    cluster
+}
+
+#[test]
+fn an_owner_that_recovers_last_keeps_its_addresses() {
+    for fault in FAULTS {
+        let mut cluster = three();
+        set(&mut cluster, &[1, 2], Some(fault), STEP * 2);
+        set(&mut cluster, &[0], Some(fault), SECOND * 20);
+        set(&mut cluster, &[1, 2], None, BACKOFF);
+        set(&mut cluster, &[0], None, SECOND * 20);
+        assert_eq!(owners(&cluster), [Some(0)], "{fault:?}");
+    }
+}
+
+#[test]
+fn an_owner_that_does_not_recover_yields() {
+    for fault in FAULTS {
+        let mut cluster = three();
+        set(&mut cluster, &[1, 2], Some(fault), STEP * 2);
+        set(&mut cluster, &[0], Some(fault), SECOND * 20);
+        set(&mut cluster, &[2], None, BACKOFF + SETTLE * 2);
+        assert_eq!(owners(&cluster), [Some(2)], "{fault:?}");
+    }
+}
+
+#[test]
+fn addresses_stay_while_a_switch_restarts() {
+    let mut cluster = three();
+    set_carrier(&mut cluster, &[1, 2], false, STEP * 2);
+    set_carrier(&mut cluster, &[0], false, SECOND * 20);
+    set_carrier(&mut cluster, &[1, 2], true, SECOND * 5);
+    set_carrier(&mut cluster, &[0], true, SECOND * 20);
+    assert_eq!((owners(&cluster), cluster.downtime.len()), (vec![Some(0)], 0));
+}
+
+#[test]
+fn an_owner_gets_time_even_if_an_api_outage_hid_the_fault() {
+    let mut cluster = three();
+    cluster.nodes.iter_mut().for_each(|node| node.is_cut_off = true);
+    set(&mut cluster, &[0, 1, 2], Some(Impairment::Disconnected), SECOND * 20);
+    set(&mut cluster, &[1, 2], None, SECOND);
+    for node in [1, 2, 0] {
+        cluster.nodes[node].is_cut_off = false;
+        cluster.run(SECOND / 2);
+    }
+    cluster.run(SECOND * 6);
+    set(&mut cluster, &[0], None, SECOND * 20);
+    assert_eq!(owners(&cluster), [Some(0)]);
+}
+
+#[test]
+fn a_fault_of_the_owner_alone_moves_its_addresses_at_once() {
+    // The successor must answer within the requests of one planned move.
+    let moved = |cluster: &mut Cluster, fault| {
+        set(cluster, &[0], Some(fault), STEP * 10);
+        cluster.owners(cluster.demands[0].address).into_iter().find(|node| *node != 0)
+    };
+    for fault in FAULTS {
+        assert_eq!(moved(&mut three(), fault), Some(1), "{fault:?}");
+
+        let mut cluster = three();
+        set(&mut cluster, &[1, 2], Some(fault), SECOND);
+        set(&mut cluster, &[1, 2], None, SECOND);
+        assert_eq!(moved(&mut cluster, fault), Some(1), "{fault:?} after the others had it");
+
+        let mut cluster = three();
+        set(&mut cluster, &[1], Some(fault), SECOND);
+        assert_eq!(moved(&mut cluster, fault), Some(2), "{fault:?} that one other node has");
+
+        let mut cluster = three();
+        set(&mut cluster, &[1, 2], Some(fault), STEP * 2);
+        set(&mut cluster, &[0], Some(fault), SECOND);
+        set(&mut cluster, &[1, 2], None, SECOND);
+        assert_eq!(moved(&mut cluster, Impairment::Drained), Some(1), "a drain after {fault:?}");
+    }
+}
+
+#[test]
+fn a_suspected_fault_of_the_other_nodes_keeps_the_address_with_its_owner() {
+    let suspect = |cluster: &mut Cluster, fault: Option<Impairment>| {
+        cluster.nodes[1..].iter_mut().for_each(|node| node.profile.suspected = fault.into_iter().collect());
+        cluster.run(SECOND);
+    };
+    for fault in [Impairment::NoProxy, Impairment::Disconnected] {
+        // The fault counts on the owner first, and never does on the nodes that recover sooner.
+        let mut cluster = three();
+        suspect(&mut cluster, Some(fault));
+        set(&mut cluster, &[0], Some(fault), SECOND);
+        suspect(&mut cluster, None);
+        set(&mut cluster, &[0], None, SECOND * 20);
+        assert_eq!(owners(&cluster), [Some(0)], "{fault:?}");
+    }
+}
+
+#[test]
+fn a_new_address_avoids_a_node_with_a_suspected_fault() {
+    let mut cluster = three();
+    cluster.nodes[0].profile.suspected.insert(Impairment::NoProxy);
+    cluster.run(SECOND);
+    cluster.demands.push(demand(1));
+    cluster.run(SETTLE);
+    assert_eq!(owners(&cluster), [Some(0), Some(1)]);
+}

@@ -1,0 +1,28 @@
+//! Bidirectional Forwarding Detection (RFC 5880), single hop (RFC 5881) and multihop (RFC 5883).
+//!
+//! ```text
+//! peer ─ Handle: aim(path), take_down() ─► Service ─► one plain thread: session ⇄ UDP sockets
+//!   ▲                                                       │
+//!   └──────────────────────── watch<Status> ◄───────────────┘
+//! ```
+//!
+//! The thread does not share the runtime of the BGP sessions, so a busy runtime causes no false failures. A frozen
+//! process stops transmitting, which the routers detect.
+//!
+//! Not implemented: local Demand mode, the Echo function and authentication.
+
+pub(crate) mod session;
+mod settings;
+
+#[cfg(feature = "daemon")]
+mod service;
+#[cfg(feature = "daemon")]
+mod socket;
+#[cfg(feature = "daemon")]
+mod thread;
+
+#[cfg(feature = "daemon")]
+pub use service::{Handle, Service, Status};
+pub use settings::BfdSettings;
+#[cfg(feature = "daemon")]
+pub use socket::{Path, Reach};

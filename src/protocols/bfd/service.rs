@@ -1,0 +1,233 @@
+//! Handles to the BFD thread and to its sessions.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::os::fd::OwnedFd;
+use std::sync::mpsc::sync_channel;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::thread;
+use std::time::Duration;
+
+use rustix::event::{EventfdFlags, eventfd};
+use tokio::sync::watch;
+
+use super::session::{Cause, View};
+use super::socket::Path;
+use super::thread::Thread;
+use crate::base::time::Instant;
+use crate::host::sockopt::scheduling;
+use crate::protocols::bfd::BfdSettings;
+use crate::wire::bfd::{Diagnostic, State};
+
+/// The thread's timer slack. By default the kernel may delay wakeups by 50 µs to save power.
+const TIMER_SLACK: Duration = Duration::from_micros(1);
+
+/// The status of a BFD session.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Status {
+    /// The current state and timers.
+    pub view: View,
+    /// When the session entered its current state.
+    pub since: Instant,
+    /// The number of transitions to Up.
+    pub ups: u64,
+    /// The number of path failures: transitions out of Up that were not administrative on either side.
+    pub failures: u64,
+    /// Why the path last failed.
+    pub last_failure: Option<Cause>,
+    /// Why the state last changed.
+    pub last_cause: Option<Cause>,
+    /// The error that prevents sending or receiving packets, if any.
+    pub trouble: Option<String>,
+    /// The reason for the first packet discard since the last state change.
+    pub ignored: Option<String>,
+}
+
+impl Status {
+    /// The status of a session that has not started.
+    pub(super) const fn new(now: Instant) -> Self {
+        Self {
+            view: View {
+                state: State::Down,
+                diagnostic: Diagnostic::NONE,
+                remote_state: State::Down,
+                interval: None,
+                detection_time: None,
+            },
+            since: now,
+            ups: 0,
+            failures: 0,
+            last_failure: None,
+            last_cause: None,
+            trouble: None,
+            ignored: None,
+        }
+    }
+}
+
+/// The desired state of a session.
+#[derive(Clone, Debug)]
+pub(super) struct Wanted {
+    pub(super) settings: BfdSettings,
+    /// `None`: not known yet.
+    pub(super) path: Option<Path>,
+    /// Shutdown was requested: signal AdminDown to the peer, then remove the session.
+    pub(super) is_over: bool,
+    pub(super) status: watch::Sender<Status>,
+}
+
+/// State shared between the thread and its handles.
+#[derive(Debug)]
+pub(super) struct Shared {
+    wanted: Mutex<Table>,
+    pub(super) bell: OwnedFd,
+}
+
+/// The desired state of all sessions, keyed by handle number.
+#[derive(Debug, Default)]
+pub(super) struct Table {
+    pub(super) sessions: BTreeMap<u64, Wanted>,
+    next: u64,
+    /// The service and all handles have been dropped.
+    pub(super) is_closed: bool,
+}
+
+impl Shared {
+    /// Updates the desired state and wakes the thread.
+    fn want<R>(&self, change: impl FnOnce(&mut Table) -> R) -> R {
+        let result = self.look(change);
+        self.ring();
+        result
+    }
+
+    /// Wakes the thread to apply the desired state.
+    pub(super) fn ring(&self) {
+        // Fails only if the counter is full, in which case a wakeup is already pending.
+        let _ = rustix::io::write(&self.bell, &1_u64.to_ne_bytes());
+    }
+
+    pub(super) fn look<R>(&self, look: impl FnOnce(&mut Table) -> R) -> R {
+        look(&mut self.wanted.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+}
+
+/// A handle to the BFD thread. The thread exits once all clones and session handles are dropped and all sessions have
+/// shut down.
+#[derive(Clone, Debug)]
+pub struct Service(Arc<Owner>);
+
+#[derive(Debug)]
+struct Owner(Arc<Shared>);
+
+impl Drop for Owner {
+    fn drop(&mut self) {
+        self.0.want(|table| table.is_closed = true);
+    }
+}
+
+impl Service {
+    /// Starts the thread, with real-time scheduling if permitted.
+    ///
+    /// # Errors
+    /// Fails if the eventfd or the thread cannot be created.
+    pub fn start() -> io::Result<Self> {
+        let bell = eventfd(0, EventfdFlags::NONBLOCK | EventfdFlags::CLOEXEC)?;
+        let shared = Arc::new(Shared { wanted: Mutex::default(), bell });
+        let thread = Thread::new(shared.clone());
+        let (scheduled, outcome) = sync_channel(1);
+        thread::Builder::new().name("bfd".into()).spawn(move || {
+            // Best effort: sessions also work with the default timer slack.
+            let _ = rustix::thread::set_current_timer_slack(
+                u64::try_from(TIMER_SLACK.as_nanos()).ok().and_then(std::num::NonZeroU64::new),
+            );
+            let _ = scheduled.send(scheduling::run_before_others());
+            thread.run();
+        })?;
+        match outcome.recv() {
+            Ok(Ok(())) => tracing::info!(event = "bfd_realtime", "BFD runs with real-time scheduling (SCHED_RR)"),
+            Ok(Err(error)) => tracing::info!(
+                reason = %error,
+                event = "bfd_not_realtime",
+                "BFD runs without real-time scheduling, so a busy node may cause false failures; grant CAP_SYS_NICE"
+            ),
+            Err(_) => return Err(io::Error::other("the BFD thread exited unexpectedly")),
+        }
+        Ok(Self(Arc::new(Owner(shared))))
+    }
+
+    /// Creates a session, which starts once its path is set.
+    #[must_use]
+    pub fn session(&self, settings: BfdSettings, now: Instant) -> Handle {
+        let (status, receiver) = watch::channel(Status::new(now));
+        let number = self.0.0.want(|table| {
+            table.next += 1;
+            let wanted = Wanted { settings, path: None, is_over: false, status };
+            table.sessions.insert(table.next, wanted);
+            table.next
+        });
+        Handle { service: self.clone(), number, status: receiver }
+    }
+}
+
+/// A handle to one peer's session. Dropping it moves the session to AdminDown and then removes it.
+#[derive(Debug)]
+pub struct Handle {
+    service: Service,
+    number: u64,
+    status: watch::Receiver<Status>,
+}
+
+impl Handle {
+    /// Sets the session's endpoints. The same path has no effect; a different path replaces the session.
+    pub fn aim(&self, path: Path) {
+        self.change(|wanted| wanted.path = Some(path));
+    }
+
+    /// Moves the session to AdminDown permanently and notifies the peer immediately.
+    pub fn take_down(&self) {
+        self.change(|wanted| wanted.is_over = true);
+    }
+
+    /// Returns the current status and marks it as seen.
+    #[must_use]
+    pub fn status(&mut self) -> Status {
+        self.status.borrow_and_update().clone()
+    }
+
+    /// Whether it is Up.
+    #[must_use]
+    pub fn is_up(&self) -> bool {
+        self.status.borrow().view.state == State::Up
+    }
+
+    /// Whether the session has entered AdminDown.
+    #[must_use]
+    pub fn is_over(&self) -> bool {
+        self.status.borrow().view.state == State::AdminDown
+    }
+
+    /// Waits until the status has changed since it was last read. Never completes if the thread has exited.
+    /// Cancel-safe.
+    pub async fn changed(&mut self) {
+        if self.status.changed().await.is_err() {
+            std::future::pending().await
+        }
+    }
+
+    fn change(&self, change: impl FnOnce(&mut Wanted)) {
+        self.service.0.0.want(|table| {
+            if let Some(wanted) = table.sessions.get_mut(&self.number) {
+                change(wanted);
+            }
+        });
+    }
+}
+
+impl Drop for Handle {
+    fn drop(&mut self) {
+        self.take_down();
+    }
+}
+
+#[cfg(test)]
+mod tests;

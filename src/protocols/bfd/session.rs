@@ -1,0 +1,391 @@
+//! One BFD session in asynchronous mode (RFC 5880 §6.8), without echo and authentication. Pure: `now` and inputs go
+//! in, the next deadline and actions come out.
+//!
+//! The contract matches [`crate::protocols::bgp::fsm`]: after every call, drain the actions and execute them in order, and call
+//! [`Session::handle_timeout`] at the deadline. Early or repeated calls have no effect.
+//!
+//! The session always takes the Active role (§6.1). It never requests Demand mode (§6.6), but the remote system may.
+
+use std::collections::VecDeque;
+use std::fmt;
+use std::num::NonZeroU32;
+use std::time::Duration;
+
+use crate::base::backoff::{Jitter, part};
+use crate::base::time::Instant;
+use crate::wire::bfd::{Diagnostic, Packet, State};
+
+/// The minimum transmit interval while a session is not Up (§6.8.3).
+pub const SLOW: Duration = Duration::from_secs(1);
+
+/// Local session parameters.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Config {
+    /// Desired Min TX Interval while Up.
+    pub tx: Duration,
+    /// Required Min RX Interval.
+    pub rx: Duration,
+    /// Detect Mult: the number of missed packets after which the remote system declares the session down. Nonzero.
+    pub multiplier: u8,
+    /// The local discriminator, unique on this system.
+    pub discriminator: NonZeroU32,
+    /// The seed for timer jitter.
+    pub seed: u64,
+}
+
+/// An event for the session, other than timer expiry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Input {
+    /// A packet demultiplexed to this session by discriminator or by address (§6.8.6).
+    Received(Packet),
+    /// Administrative shutdown, which signals to the remote system that no path failure is implied.
+    AdminDown,
+}
+
+/// An action for the driver to execute.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Action {
+    /// Send this packet immediately.
+    Send(Packet),
+    /// The state changed.
+    Changed(Change),
+}
+
+/// A change of the session's state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Change {
+    /// The previous state.
+    pub from: State,
+    /// The new state.
+    pub to: State,
+    /// The cause of the transition.
+    pub cause: Cause,
+}
+
+impl Change {
+    /// Whether the path or the remote system failed: the session left Up for a reason other than administrative
+    /// shutdown (RFC 5882 §3.2, §4).
+    #[must_use]
+    pub const fn is_failure(&self) -> bool {
+        matches!((self.from, self.cause), (State::Up, Cause::Expired(_) | Cause::Signaled(_)))
+    }
+}
+
+/// Why a session's state changed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Cause {
+    /// A received packet advanced the three-way handshake.
+    Handshake,
+    /// No packet was received within the given Detection Time.
+    Expired(Duration),
+    /// The remote system signaled Down with this diagnostic.
+    Signaled(Diagnostic),
+    /// The remote system signaled AdminDown.
+    RemoteAdminDown,
+    /// Local administrative shutdown.
+    AdminDown,
+}
+
+impl fmt::Display for Cause {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Handshake => f.write_str("packet received from the peer"),
+            Self::Expired(time) => write!(f, "no packet received for {} ms", time.as_millis()),
+            Self::Signaled(diagnostic) => write!(f, "the peer signalled Down: {diagnostic}"),
+            Self::RemoteAdminDown => f.write_str("administratively down on the peer"),
+            Self::AdminDown => f.write_str("administratively down on this node"),
+        }
+    }
+}
+
+/// A snapshot of a session's state and timers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct View {
+    /// The local session state.
+    pub state: State,
+    /// The local diagnostic sent to the remote system: why the session last went down.
+    pub diagnostic: Diagnostic,
+    /// The remote session state, or Down if no packets are being received.
+    pub remote_state: State,
+    /// The transmit interval before jitter, or `None` if the remote system has disabled periodic packets.
+    pub interval: Option<Duration>,
+    /// The Detection Time, or `None` if no packets are being received.
+    pub detection_time: Option<Duration>,
+}
+
+/// Values from the last received packet: the `Remote` state variables of §6.8.1.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Remote {
+    /// When the last packet was received, or `None` if none arrived within the Detection Time.
+    last_received: Option<Instant>,
+    discriminator: Option<NonZeroU32>,
+    state: State,
+    diagnostic: Diagnostic,
+    multiplier: u8,
+    desired_min_tx: Duration,
+    required_min_rx: Duration,
+    demand: bool,
+}
+
+impl Remote {
+    /// The initial values. RemoteMinRxInterval starts at 1 µs, which imposes no limit (§6.8.1).
+    const INITIAL: Self = Self {
+        last_received: None,
+        discriminator: None,
+        state: State::Down,
+        diagnostic: Diagnostic::NONE,
+        multiplier: 0,
+        desired_min_tx: Duration::ZERO,
+        required_min_rx: Duration::from_micros(1),
+        demand: false,
+    };
+
+    fn from(now: Instant, packet: &Packet) -> Self {
+        Self {
+            last_received: Some(now),
+            discriminator: Some(packet.my_discriminator),
+            state: packet.state,
+            diagnostic: packet.diagnostic,
+            multiplier: packet.multiplier,
+            desired_min_tx: Duration::from_micros(packet.desired_min_tx.into()),
+            required_min_rx: Duration::from_micros(packet.required_min_rx.into()),
+            demand: packet.demand,
+        }
+    }
+}
+
+/// The state machine of a BFD session.
+#[derive(Clone, Debug)]
+pub struct Session {
+    config: Config,
+    state: State,
+    diagnostic: Diagnostic,
+    remote: Remote,
+    /// A Poll Sequence is under way (§6.5).
+    polling: bool,
+    /// When the last periodic packet was sent, and the jitter factor for the next one in thousandths. The interval is
+    /// not stored, so that a change takes effect immediately (§6.8.3).
+    sent: Option<(Instant, u16)>,
+    /// When AdminDown will have been signaled for one remote Detection Time.
+    told_by: Option<Instant>,
+    jitter: Jitter,
+    actions: VecDeque<Action>,
+}
+
+impl Session {
+    /// A session in Down. Its first packet is due at once.
+    #[must_use]
+    pub fn new(config: Config) -> Self {
+        Self {
+            config,
+            state: State::Down,
+            diagnostic: Diagnostic::NONE,
+            remote: Remote::INITIAL,
+            polling: false,
+            sent: None,
+            told_by: None,
+            jitter: Jitter::new(config.seed),
+            actions: VecDeque::new(),
+        }
+    }
+
+    /// The local session state.
+    #[must_use]
+    pub const fn state(&self) -> State {
+        self.state
+    }
+
+    /// The local discriminator.
+    #[must_use]
+    pub const fn discriminator(&self) -> NonZeroU32 {
+        self.config.discriminator
+    }
+
+    /// Returns a snapshot of the state and timers.
+    #[must_use]
+    pub fn view(&self) -> View {
+        View {
+            state: self.state,
+            diagnostic: self.diagnostic,
+            remote_state: self.remote.state,
+            interval: self.interval(),
+            detection_time: self.remote.last_received.map(|_| self.detection_time()),
+        }
+    }
+
+    /// When the session may be removed, having signaled AdminDown for one remote Detection Time.
+    #[must_use]
+    pub const fn told_by(&self) -> Option<Instant> {
+        self.told_by
+    }
+
+    /// Returns the next pending action.
+    pub fn poll_action(&mut self) -> Option<Action> {
+        self.actions.pop_front()
+    }
+
+    /// When [`Self::handle_timeout`] is next due. For the first packet, which is due immediately, this is boot time.
+    #[must_use]
+    pub fn next_deadline(&self) -> Option<Instant> {
+        [self.detect_at(), self.send_at()].into_iter().flatten().min()
+    }
+
+    /// Processes an input event.
+    pub fn handle(&mut self, now: Instant, input: Input) {
+        match input {
+            Input::Received(packet) => self.received(now, &packet),
+            Input::AdminDown if self.state == State::AdminDown => {}
+            Input::AdminDown => {
+                let silence = self.interval().unwrap_or(SLOW) * self.config.multiplier.into();
+                self.told_by = Some(now + silence);
+                self.diagnostic = Diagnostic::ADMINISTRATIVELY_DOWN;
+                self.change(State::AdminDown, Cause::AdminDown);
+                self.send(now);
+            }
+        }
+    }
+
+    /// Processes expired timers. Has no effect before the deadline.
+    pub fn handle_timeout(&mut self, now: Instant) {
+        if self.detect_at().is_some_and(|at| now >= at) {
+            self.expire(now);
+        }
+        if self.send_at().is_some_and(|at| now >= at) {
+            self.send(now);
+        }
+    }
+
+    /// Handles expiry of the Detection Time (§6.8.4). The remote variables are reset even in Down (§6.8.1,
+    /// RemoteDiscr), because the next packet may come from a different system.
+    fn expire(&mut self, now: Instant) {
+        let time = self.detection_time();
+        let was_heard = matches!(self.state, State::Init | State::Up);
+        self.remote = Remote::INITIAL;
+        if was_heard {
+            self.diagnostic = Diagnostic::DETECTION_TIME_EXPIRED;
+            self.change(State::Down, Cause::Expired(time));
+        }
+        // No remote system is left to complete a Poll Sequence.
+        self.polling = false;
+        if was_heard {
+            self.send(now);
+        }
+    }
+
+    /// The reception procedure of §6.8.6, after demultiplexing.
+    fn received(&mut self, now: Instant, packet: &Packet) {
+        self.remote = Remote::from(now, packet);
+        if packet.is_final {
+            self.polling = false;
+        }
+        if self.state == State::AdminDown {
+            return;
+        }
+        let next = self.after(packet);
+        if let Some((state, cause)) = next {
+            if state == State::Down {
+                self.diagnostic = Diagnostic::NEIGHBOR_SIGNALED_DOWN;
+            }
+            self.change(state, cause);
+        }
+        match (packet.poll, next) {
+            // The Final packet also carries the new state. A local Poll is deferred to the next packet (§6.5).
+            (true, _) => self.answer(),
+            // "… SHOULD be transmitted … in order to more rapidly communicate a change in state" (§6.8.7).
+            (false, Some(_)) => self.send(now),
+            (false, None) => {}
+        }
+    }
+
+    /// Returns the next state and its cause, or `None` if unchanged. Every pair of states is listed explicitly.
+    const fn after(&self, packet: &Packet) -> Option<(State, Cause)> {
+        match (self.state, packet.state) {
+            (State::AdminDown, _) => None,
+            (State::Down, State::AdminDown | State::Up) => None,
+            (State::Down, State::Down) => Some((State::Init, Cause::Handshake)),
+            (State::Down, State::Init) | (State::Init, State::Init | State::Up) => Some((State::Up, Cause::Handshake)),
+            (State::Init, State::Down) | (State::Up, State::Init | State::Up) => None,
+            (State::Init | State::Up, State::AdminDown) => Some((State::Down, Cause::RemoteAdminDown)),
+            (State::Up, State::Down) => Some((State::Down, Cause::Signaled(packet.diagnostic))),
+        }
+    }
+
+    fn change(&mut self, to: State, cause: Cause) {
+        let (from, before) = (self.state, self.desired_min_tx());
+        self.state = to;
+        self.actions.push_back(Action::Changed(Change { from, to, cause }));
+        // §6.8.3: an interval change starts a Poll Sequence. AdminDown needs no confirmation.
+        let is_new = self.desired_min_tx() != before;
+        self.polling = to != State::AdminDown && (self.polling || is_new);
+    }
+
+    /// §6.8.3: not below a second unless Up.
+    fn desired_min_tx(&self) -> Duration {
+        match self.state {
+            State::Up => self.config.tx,
+            State::AdminDown | State::Down | State::Init => self.config.tx.max(SLOW),
+        }
+    }
+
+    /// The transmit interval (§6.8.2), or `None` if the remote system has disabled periodic packets (§6.8.7).
+    fn interval(&self) -> Option<Duration> {
+        let both_up = self.state == State::Up && self.remote.state == State::Up;
+        let silenced = self.remote.demand && both_up && !self.polling;
+        let wanted = !self.remote.required_min_rx.is_zero() && !silenced;
+        wanted.then(|| self.desired_min_tx().max(self.remote.required_min_rx))
+    }
+
+    fn send_at(&self) -> Option<Instant> {
+        let interval = self.interval()?;
+        Some(self.sent.map_or(Instant::from_boot(Duration::ZERO), |(at, per_mille)| at + part(interval, per_mille)))
+    }
+
+    /// §6.8.4. The local receive interval is constant, so no change has to wait for a Poll Sequence.
+    fn detection_time(&self) -> Duration {
+        self.config.rx.max(self.remote.desired_min_tx) * self.remote.multiplier.into()
+    }
+
+    fn detect_at(&self) -> Option<Instant> {
+        let last_received = self.remote.last_received.filter(|_| self.state != State::AdminDown)?;
+        Some(last_received + self.detection_time())
+    }
+
+    /// Sends a periodic or triggered packet and restarts the transmit timer.
+    fn send(&mut self, now: Instant) {
+        // §6.8.7: with a multiplier of 1 the next packet must come before the interval is over.
+        let highest = if self.config.multiplier == 1 { 900 } else { 1000 };
+        self.sent = Some((now, self.jitter.per_mille(highest)));
+        let packet = Packet { poll: self.polling, ..self.packet() };
+        self.actions.push_back(Action::Send(packet));
+    }
+
+    /// Responds to a Poll immediately, without affecting the transmit timer (§6.8.7).
+    fn answer(&mut self) {
+        let packet = Packet { is_final: true, ..self.packet() };
+        self.actions.push_back(Action::Send(packet));
+    }
+
+    fn packet(&self) -> Packet {
+        Packet {
+            diagnostic: self.diagnostic,
+            state: self.state,
+            poll: false,
+            is_final: false,
+            control_plane_independent: false,
+            demand: false,
+            multiplier: self.config.multiplier,
+            my_discriminator: self.config.discriminator,
+            your_discriminator: self.remote.discriminator,
+            desired_min_tx: micros(self.desired_min_tx()),
+            required_min_rx: micros(self.config.rx),
+            required_min_echo_rx: 0,
+        }
+    }
+}
+
+fn micros(d: Duration) -> u32 {
+    u32::try_from(d.as_micros()).unwrap_or(u32::MAX)
+}
+
+#[cfg(test)]
+mod tests;

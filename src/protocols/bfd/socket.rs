@@ -1,0 +1,162 @@
+//! UDP sockets that send and receive BFD control packets.
+
+use std::io;
+use std::net::{IpAddr, SocketAddr, SocketAddrV6};
+use std::ops::RangeInclusive;
+
+use socket2::{Domain, Protocol, SockAddr, Socket, Type};
+
+use crate::host::sockopt::datagram;
+
+/// RFC 5881 §4.
+const SINGLE_HOP: u16 = 3784;
+/// RFC 5883 §5.
+const MULTIHOP: u16 = 4784;
+/// RFC 5881 §4: each session uses one fixed, unique source port from this range.
+const SOURCE_PORTS: RangeInclusive<u16> = 49152..=65535;
+/// The number of random source ports to try. Each is very unlikely to be in use.
+const TRIES: u8 = 32;
+/// DSCP CS6 (internetwork control), which routers use for BFD.
+const TRAFFIC_CLASS: u32 = 0xc0;
+/// RFC 5881 §5, RFC 5082: any forwarded packet has a lower TTL.
+pub(super) const FULL_TTL: u8 = u8::MAX;
+
+/// Whether a session is single hop or multihop.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Reach {
+    /// On the same link (RFC 5881): packets arrive with TTL 255.
+    Single,
+    /// Multihop (RFC 5883), with the minimum TTL of received packets.
+    Multihop(u8),
+}
+
+impl Reach {
+    /// The minimum TTL or hop limit of received packets.
+    pub(super) const fn least_ttl(self) -> u8 {
+        match self {
+            Self::Single => FULL_TTL,
+            Self::Multihop(least) => least,
+        }
+    }
+
+    const fn port(self) -> u16 {
+        match self {
+            Self::Single => SINGLE_HOP,
+            Self::Multihop(_) => MULTIHOP,
+        }
+    }
+}
+
+/// The endpoints of a session.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Path {
+    /// The local address.
+    pub local: IpAddr,
+    /// The peer's address.
+    pub remote: IpAddr,
+    /// The interface index for link-local addresses, otherwise 0.
+    pub scope: u32,
+    /// The interface that the BGP session is bound to, if any.
+    pub interface: Option<String>,
+    /// Single hop or multihop.
+    pub reach: Reach,
+}
+
+impl Path {
+    /// The local endpoint that receives the session's packets.
+    pub(super) fn endpoint(&self) -> Endpoint {
+        let (local, scope, interface) = (self.local, self.scope, self.interface.clone());
+        Endpoint { local, scope, interface, port: self.reach.port() }
+    }
+
+    /// Opens a transmit socket with a unique source port.
+    pub(super) fn sender(&self) -> io::Result<Sender> {
+        let endpoint = self.endpoint();
+        let socket = endpoint.open()?;
+        if self.local.is_ipv4() {
+            socket.set_ttl_v4(FULL_TTL.into())?;
+            socket.set_tos_v4(TRAFFIC_CLASS)?;
+        } else {
+            socket.set_unicast_hops_v6(FULL_TTL.into())?;
+            socket.set_tclass_v6(TRAFFIC_CLASS)?;
+        }
+        let mut taken = io::Error::from(io::ErrorKind::AddrInUse);
+        for _ in 0..TRIES {
+            match socket.bind(&address(self.local, rand::random_range(SOURCE_PORTS), self.scope)) {
+                Ok(()) => return Ok(Sender { socket, to: address(self.remote, endpoint.port, self.scope) }),
+                Err(error) if error.kind() == io::ErrorKind::AddrInUse => taken = error,
+                Err(error) => return Err(error),
+            }
+        }
+        Err(taken)
+    }
+}
+
+/// Sends a session's packets.
+#[derive(Debug)]
+pub(super) struct Sender {
+    socket: Socket,
+    to: SockAddr,
+}
+
+impl Sender {
+    pub(super) fn send(&self, bytes: &[u8]) -> io::Result<()> {
+        self.socket.send_to(bytes, &self.to).map(drop)
+    }
+}
+
+/// A local receive endpoint. Sessions with the same endpoint share a socket.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Endpoint {
+    local: IpAddr,
+    scope: u32,
+    interface: Option<String>,
+    pub(super) port: u16,
+}
+
+impl Endpoint {
+    pub(super) fn listener(&self) -> io::Result<Listener> {
+        let socket = self.open()?;
+        datagram::tell_hops(&socket, self.local.is_ipv4())?;
+        // No SO_REUSEADDR: two BFD daemons on one port would receive each other's packets.
+        socket.bind(&address(self.local, self.port, self.scope))?;
+        Ok(Listener { socket, is_ipv4: self.local.is_ipv4() })
+    }
+
+    fn open(&self) -> io::Result<Socket> {
+        let domain = Domain::for_address(SocketAddr::new(self.local, 0));
+        let socket = Socket::new(domain, Type::DGRAM.nonblocking().cloexec(), Some(Protocol::UDP))?;
+        if self.local.is_ipv6() {
+            socket.set_only_v6(true)?;
+        }
+        if let Some(name) = &self.interface {
+            socket.bind_device(Some(name.as_bytes()))?;
+        }
+        Ok(socket)
+    }
+}
+
+/// A receive socket.
+#[derive(Debug)]
+pub(super) struct Listener {
+    socket: Socket,
+    is_ipv4: bool,
+}
+
+impl Listener {
+    pub(super) const fn socket(&self) -> &Socket {
+        &self.socket
+    }
+
+    /// Receives the next queued packet.
+    pub(super) fn receive(&self) -> io::Result<datagram::Datagram> {
+        datagram::receive(&self.socket, self.is_ipv4)
+    }
+}
+
+fn address(ip: IpAddr, port: u16, scope: u32) -> SockAddr {
+    match ip {
+        IpAddr::V4(v4) => SocketAddr::new(v4.into(), port).into(),
+        IpAddr::V6(v6) => SocketAddrV6::new(v6, port, 0, scope).into(),
+    }
+}

@@ -1,0 +1,326 @@
+//! The BFD thread: receives packets, runs the timers and transmits.
+//!
+//! ```text
+//! loop { desired state ─► received packets ─► timers ─► sleep until a packet, a timer or a wakeup }
+//! ```
+//!
+//! Packets are processed before timers, so those queued while the thread was descheduled count as on time. The thread
+//! never logs, because logging may block; it reports through each session's status.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::IpAddr;
+use std::num::NonZeroU32;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use tokio::sync::watch;
+
+use super::service::{Shared, Status, Wanted};
+use super::session::{Action, Change, Config, Input, Session};
+use super::socket::{Endpoint, Listener, Path, Sender};
+use crate::base::clock;
+use crate::base::time::Instant;
+use crate::host::sockopt::datagram::Datagram;
+use crate::protocols::bfd::BfdSettings;
+use crate::wire::bfd::{Packet, State, decode};
+
+/// The maximum number of packets read from one socket between timer checks. Enough for 255 sessions at 10 ms.
+const BURST: usize = 256;
+
+/// The pause after a full [`BURST`]. Without it, a flood would let the real-time thread monopolize a CPU.
+const FLOOD_PAUSE: Duration = Duration::from_millis(1);
+
+/// The poll timeout when no timer is running.
+const IDLE_WAIT: Duration = Duration::from_secs(3600);
+
+/// All sessions and their sockets.
+pub(super) struct Thread {
+    shared: Arc<Shared>,
+    sessions: BTreeMap<u64, Running>,
+    listeners: BTreeMap<Endpoint, Listener>,
+}
+
+/// A session with its sockets.
+struct Running {
+    session: Session,
+    path: Path,
+    endpoint: Endpoint,
+    sender: Option<Sender>,
+    status: watch::Sender<Status>,
+}
+
+impl Thread {
+    pub(super) const fn new(shared: Arc<Shared>) -> Self {
+        Self { shared, sessions: BTreeMap::new(), listeners: BTreeMap::new() }
+    }
+
+    pub(super) fn run(mut self) {
+        while self.obey() {
+            let now = clock::now();
+            let is_flooded = self.receive(now);
+            self.mind_timers(now);
+            if is_flooded {
+                std::thread::sleep(FLOOD_PAUSE);
+            } else {
+                self.sleep();
+            }
+        }
+    }
+
+    /// Applies the desired state. Returns false when the thread should exit.
+    fn obey(&mut self) -> bool {
+        let now = clock::now();
+        // Clear the eventfd before reading the table, so that any later change triggers another wakeup.
+        let mut counter = [0; 8];
+        let rung = rustix::io::read(&self.shared.bell, &mut counter).is_ok();
+        if rung {
+            let wanted = self.shared.look(|table| table.sessions.clone());
+            for (number, wanted) in wanted {
+                self.make_true(now, number, wanted);
+            }
+        }
+        let told: Vec<u64> =
+            self.sessions.iter().filter(|(_, running)| running.is_told(now)).map(|(n, _)| *n).collect();
+        for number in told {
+            self.sessions.remove(&number);
+            self.shared.look(|table| table.sessions.remove(&number));
+            // Another session may be waiting for these endpoints.
+            self.shared.ring();
+        }
+        let sessions = &self.sessions;
+        self.listeners.retain(|endpoint, _| sessions.values().any(|running| running.endpoint == *endpoint));
+        !(self.sessions.is_empty() && self.shared.look(|table| table.is_closed))
+    }
+
+    fn make_true(&mut self, now: Instant, number: u64, wanted: Wanted) {
+        if self.sessions.get(&number).is_some_and(|running| wanted.path.as_ref() != Some(&running.path)) {
+            // The peer on the old path, if any, will time out.
+            self.sessions.remove(&number);
+            self.shared.ring();
+        }
+        match (wanted.path, wanted.is_over) {
+            (Some(path), false) if !self.sessions.contains_key(&number) => {
+                let endpoint = path.endpoint();
+                // Packets of two sessions with the same endpoints could not be demultiplexed (RFC 5881 §3).
+                if self.sessions.values().any(|other| other.endpoint == endpoint && other.path.remote == path.remote) {
+                    return refuse(&wanted.status, &path);
+                }
+                let session = Session::new(self.config(wanted.settings));
+                let running = Running { session, path, endpoint, sender: None, status: wanted.status };
+                self.sessions.insert(number, running);
+            }
+            (_, true) => match self.sessions.get_mut(&number) {
+                Some(running) => {
+                    running.session.handle(now, Input::AdminDown);
+                    running.act(now, &mut self.listeners);
+                }
+                None => {
+                    // The session never started, so there is no peer to notify. Report AdminDown to release waiters.
+                    wanted.status.send_modify(|status| {
+                        status.view.state = State::AdminDown;
+                        status.since = now;
+                    });
+                    self.shared.look(|table| table.sessions.remove(&number));
+                }
+            },
+            (Some(_) | None, false) => {}
+        }
+    }
+
+    fn config(&self, settings: BfdSettings) -> Config {
+        let BfdSettings { tx, rx, multiplier, strict: _ } = settings;
+        Config { tx, rx, multiplier, discriminator: self.discriminator(), seed: rand::random() }
+    }
+
+    /// Picks a random unused discriminator.
+    fn discriminator(&self) -> NonZeroU32 {
+        loop {
+            let Some(number) = NonZeroU32::new(rand::random()) else { continue };
+            if self.sessions.values().all(|running| running.session.discriminator() != number) {
+                return number;
+            }
+        }
+    }
+
+    /// Processes received packets. Returns true if more may be queued.
+    fn receive(&mut self, now: Instant) -> bool {
+        let mut is_flooded = false;
+        let mut arrived = Vec::new();
+        for (endpoint, listener) in &self.listeners {
+            for count in 1..=BURST {
+                // A persistent error will recur in the next iteration.
+                let Ok(datagram) = listener.receive() else { break };
+                arrived.push((endpoint.clone(), datagram));
+                is_flooded |= count == BURST;
+            }
+        }
+        for (endpoint, datagram) in arrived {
+            self.take(now, &endpoint, &datagram);
+        }
+        is_flooded
+    }
+
+    /// Demultiplexes a packet (RFC 5880 §6.8.6). The session is selected by endpoint and source address; the TTL and
+    /// any nonzero Your Discriminator are then checked against it.
+    fn take(&mut self, now: Instant, endpoint: &Endpoint, datagram: &Datagram) {
+        let from: IpAddr = datagram.from.ip();
+        let here = |running: &&mut Running| running.endpoint == *endpoint && running.path.remote == from;
+        let Some(running) = self.sessions.values_mut().find(here) else { return };
+        let least = running.path.reach.least_ttl();
+        if datagram.hops.is_none_or(|hops| hops < least) {
+            let hops = datagram.hops.map_or_else(|| "unknown".to_owned(), |hops| hops.to_string());
+            return running.ignore(&format!("TTL {hops}, expected {least} or more"));
+        }
+        let packet = match decode(datagram.bytes()) {
+            Ok(packet) => packet,
+            Err(why) => return running.ignore(&why.to_string()),
+        };
+        match packet.your_discriminator {
+            Some(number) if number != running.session.discriminator() => {
+                running.ignore("Your Discriminator matches no session with this peer");
+            }
+            Some(_) | None => {
+                running.session.handle(now, Input::Received(packet));
+                running.act(now, &mut self.listeners);
+            }
+        }
+    }
+
+    fn mind_timers(&mut self, now: Instant) {
+        for running in self.sessions.values_mut() {
+            running.session.handle_timeout(now);
+            running.act(now, &mut self.listeners);
+        }
+    }
+
+    fn sleep(&self) {
+        let deadlines = self
+            .sessions
+            .values()
+            .flat_map(|running| [running.session.next_deadline(), running.session.told_by()].into_iter().flatten());
+        let now = clock::now();
+        let for_time = deadlines.min().map_or(IDLE_WAIT, |deadline| deadline.saturating_since(now).min(IDLE_WAIT));
+        let timeout = Timespec {
+            tv_sec: i64::try_from(for_time.as_secs()).unwrap_or(0),
+            tv_nsec: i64::from(for_time.subsec_nanos()),
+        };
+        let bell = PollFd::new(&self.shared.bell, PollFlags::IN);
+        let listeners = self.listeners.values().map(|listener| PollFd::new(listener.socket(), PollFlags::IN));
+        let mut fds: Vec<PollFd<'_>> = std::iter::once(bell).chain(listeners).collect();
+        match poll(&mut fds, Some(&timeout)) {
+            Ok(_) | Err(rustix::io::Errno::INTR) => {}
+            // Cannot happen with these arguments; a real-time thread must not spin.
+            Err(_) => std::thread::sleep(FLOOD_PAUSE),
+        }
+    }
+}
+
+impl Running {
+    /// Whether AdminDown has been signaled long enough to remove the session.
+    fn is_told(&self, now: Instant) -> bool {
+        self.session.told_by().is_some_and(|at| now >= at)
+    }
+
+    /// Executes the session's actions and publishes its status.
+    fn act(&mut self, now: Instant, listeners: &mut BTreeMap<Endpoint, Listener>) {
+        let mut changes = Vec::new();
+        let mut trouble = None;
+        while let Some(action) = self.session.poll_action() {
+            match action {
+                Action::Send(packet) => trouble = Some(self.send(&packet, listeners).err()),
+                Action::Changed(change) => changes.push(change),
+            }
+        }
+        let view = self.session.view();
+        let (before, unchanged) = {
+            let status = self.status.borrow();
+            (status.view, trouble.as_ref().is_none_or(|trouble| *trouble == status.trouble))
+        };
+        if view == before && unchanged && changes.is_empty() {
+            return;
+        }
+        self.status.send_modify(|status| {
+            status.view = view;
+            if let Some(trouble) = trouble {
+                status.trouble = trouble;
+            }
+            changes.iter().for_each(|change| note(status, now, change));
+        });
+    }
+
+    /// Sends a packet, opening the sockets if needed. A failed send is not retried, as the next packet is due soon.
+    fn send(&mut self, packet: &Packet, listeners: &mut BTreeMap<Endpoint, Listener>) -> Result<(), String> {
+        if !listeners.contains_key(&self.endpoint) {
+            let listener = self.endpoint.listener().map_err(|error| self.no_listener(&error))?;
+            listeners.insert(self.endpoint.clone(), listener);
+        }
+        if self.sender.is_none() {
+            let sender = self.path.sender();
+            self.sender =
+                Some(sender.map_err(|error| format!("failed to open a socket on {}: {error}", self.path.local))?);
+        }
+        let sent = self.sender.as_ref().map_or(Ok(()), |sender| sender.send(&packet.encode()));
+        sent.map_err(|error| {
+            // The interface may have been recreated. While Up, leave failure detection to the timers.
+            if self.session.state() == State::Down {
+                self.sender = None;
+                // Other sessions may share the receive socket. Keep it if this peer is merely unreachable.
+                if !matches!(
+                    error.kind(),
+                    io::ErrorKind::NetworkUnreachable
+                        | io::ErrorKind::HostUnreachable
+                        | io::ErrorKind::PermissionDenied
+                ) {
+                    listeners.remove(&self.endpoint);
+                }
+            }
+            format!("failed to send to {}: {error}", self.path.remote)
+        })
+    }
+
+    fn no_listener(&self, error: &io::Error) -> String {
+        let (local, port) = (self.path.local, self.endpoint.port);
+        match error.kind() {
+            io::ErrorKind::AddrInUse => {
+                format!("UDP port {port} on {local} is in use; stop the other BFD daemon on this node")
+            }
+            _ => format!("failed to bind UDP port {port} on {local}: {error}"),
+        }
+    }
+
+    fn ignore(&self, why: &str) {
+        self.status.send_if_modified(|status| {
+            let is_first = status.ignored.is_none();
+            if is_first {
+                status.ignored = Some(why.to_owned());
+            }
+            is_first
+        });
+    }
+}
+
+/// Reports that another session already uses these endpoints.
+fn refuse(status: &watch::Sender<Status>, path: &Path) {
+    let trouble = format!(
+        "another peer already uses BFD between {} and {}; enable BFD for only one of them",
+        path.local, path.remote
+    );
+    status.send_if_modified(|status| {
+        let is_new = status.trouble.as_ref() != Some(&trouble);
+        status.trouble = Some(trouble);
+        is_new
+    });
+}
+
+fn note(status: &mut Status, now: Instant, change: &Change) {
+    status.since = now;
+    status.ups += u64::from(change.to == State::Up);
+    if change.is_failure() {
+        status.failures += 1;
+        status.last_failure = Some(change.cause);
+    }
+    status.last_cause = Some(change.cause);
+    status.ignored = None;
+}

@@ -1,0 +1,76 @@
+//! The BGP speaker: a pure state machine and an Adj-RIB-Out per peer, driven over a socket.
+//!
+//! ```text
+//! watch<RouteSet> ─► Speaker ─┬─► peer ─► adj_out ─► fsm ─► socket      one task per peer
+//!                             └─► …         │
+//!                                           └─► watchdog               one OS thread; resets on lease expiry
+//! ```
+//!
+//! The speaker stores no received routes and does not manage leases. Each route carries an expiry time, after which
+//! nothing is sent that would keep the route alive.
+
+use std::collections::BTreeMap;
+
+use ipnetwork::IpNetwork;
+
+use crate::base::vip::Announcement;
+
+pub(crate) mod adj_out;
+mod changes;
+pub(crate) mod fsm;
+pub(crate) mod gtsm;
+pub(crate) mod keys;
+pub(crate) mod lookup;
+pub(crate) mod md5;
+pub(crate) mod next_hops;
+mod settings;
+
+#[cfg(feature = "daemon")]
+mod error;
+#[cfg(feature = "daemon")]
+mod finder;
+#[cfg(feature = "daemon")]
+mod listener;
+#[cfg(feature = "daemon")]
+mod other_speaker;
+#[cfg(feature = "daemon")]
+mod peer;
+#[cfg(feature = "daemon")]
+mod reach;
+#[cfg(feature = "daemon")]
+pub(crate) mod socket;
+#[cfg(feature = "daemon")]
+mod speaker;
+#[cfg(feature = "daemon")]
+pub(crate) mod watchdog;
+
+pub use changes::Changes;
+pub use next_hops::HostAddresses;
+pub use settings::{Connect, Hops, LocalEnd, Passwords, PeerKey, PeerSettings, SpeakerConfig};
+
+pub use crate::base::vip::{Attributes, PeerHost};
+pub use crate::protocols::bfd::BfdSettings;
+pub use crate::wire::bgp::Family;
+
+#[cfg(feature = "daemon")]
+pub use crate::host::sockopt::local_addresses;
+#[cfg(feature = "daemon")]
+pub use error::Error;
+#[cfg(feature = "daemon")]
+pub use peer::{Advertised, Counts, Direction, PeerStatus, Said};
+#[cfg(feature = "daemon")]
+pub(crate) use peer::{GracefulRestart, Loading};
+#[cfg(feature = "daemon")]
+pub use reach::{Reach, reach};
+#[cfg(feature = "daemon")]
+pub use socket::is_on_our_link;
+#[cfg(feature = "daemon")]
+pub use speaker::{Speaker, SpeakerHandle};
+#[cfg(feature = "daemon")]
+pub(crate) use {other_speaker::REMEDY as CONFLICT_REMEDY, reach::connected_speaker};
+
+/// BGP's port (RFC 4271 §8.2.1).
+pub(crate) const BGP_PORT: u16 = 179;
+
+/// The complete set of routes to advertise.
+pub type RouteSet = BTreeMap<IpNetwork, Announcement>;

@@ -1,0 +1,280 @@
+//! Router discovery for unnumbered peers: drives [`Lookup`] over a raw ICMPv6 socket and sends router advertisements.
+//!
+//! A router with an interface neighbour, such as FRR, accepts connections only after receiving a router advertisement
+//! from that neighbour. One is therefore sent before each lookup and every ten seconds. Its Router Lifetime is zero, so
+//! it does not affect hosts on the link.
+
+use std::io;
+use std::net::{IpAddr, Ipv6Addr, SocketAddr, SocketAddrV6};
+use std::time::Duration;
+
+use socket2::{Domain, Protocol, Socket, Type};
+use tokio::io::unix::AsyncFd;
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::JoinSet;
+
+use super::lookup::{Lookup, Sign, Unfound};
+use crate::base::clock::{Timer, now};
+use crate::base::time::Instant;
+use crate::host::net::primary_name;
+use crate::host::sockopt;
+use crate::host::sockopt::datagram::{self, Datagram};
+use crate::wire::ndp::{self, Message};
+
+/// Matches FRR's advertisement interval for unnumbered neighbours.
+const ADVERTISE_INTERVAL: Duration = Duration::from_secs(10);
+/// The shortest time between two advertisements.
+const MIN_DELAY_BETWEEN_RAS: Duration = Duration::from_secs(1);
+/// The identifier of echo requests, followed by their sequence numbers.
+const ECHO: u16 = 0x7670;
+const TO_ROUTERS: u16 = 1;
+const TO_NODES: u16 = 2;
+/// The maximum number of messages read at once, so that a flood cannot starve other work.
+const BATCH: usize = 64;
+
+/// Why the router of an unnumbered peer is not found; the text fits after "connect: ".
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The interface does not exist.
+    #[error("interface {0} does not exist; waiting for it")]
+    NoInterface(String),
+    /// The interface has no link-local address.
+    #[error("{0} has no link-local address; bring it up and enable IPv6")]
+    NoAddress(String),
+    /// There is no candidate router, or more than one.
+    #[error("on {0} {1}")]
+    Unfound(String, Unfound),
+    /// A socket operation failed.
+    #[error("discover the router on {}: {}{}", .0, .1, hint(.1))]
+    Socket(String, io::Error),
+    /// The discovery task dropped the request.
+    #[error("discover the router on {0}: cancelled")]
+    Ended(String),
+}
+
+fn hint(error: &io::Error) -> &'static str {
+    if error.kind() == io::ErrorKind::PermissionDenied { ": unnumbered peers need the capability NET_RAW" } else { "" }
+}
+
+type Answer = oneshot::Sender<Result<Ipv6Addr, Error>>;
+
+/// A lookup in progress.
+#[derive(Debug)]
+pub(super) struct Search {
+    interface: String,
+    answer: oneshot::Receiver<Result<Ipv6Addr, Error>>,
+}
+
+impl Search {
+    /// Waits for the result. Cancel-safe, but must not be called again after it completes.
+    pub(super) async fn outcome(&mut self) -> Result<Ipv6Addr, Error> {
+        match (&mut self.answer).await {
+            Ok(found) => found,
+            Err(_) => Err(Error::Ended(self.interface.clone())),
+        }
+    }
+}
+
+/// Discovers the router of one unnumbered peer. Dropping it stops the task.
+#[derive(Debug)]
+pub(super) struct Finder {
+    interface: String,
+    requests: mpsc::Sender<Answer>,
+    _task: JoinSet<()>,
+}
+
+impl Finder {
+    /// Starts discovery on an interface, which need not exist yet. Must be called inside a tokio runtime.
+    ///
+    /// # Errors
+    /// Fails if the timer cannot be created.
+    pub(super) fn start(interface: &str) -> io::Result<Self> {
+        // Only one request is active at a time; a new one supersedes it.
+        let (requests, asked) = mpsc::channel(1);
+        let watch = Watch::new(interface.to_owned())?;
+        let mut task = JoinSet::new();
+        task.spawn(watch.run(asked));
+        Ok(Self { interface: interface.to_owned(), requests, _task: task })
+    }
+
+    /// Starts a lookup, cancelling any in progress.
+    pub(super) fn find(&self) -> Search {
+        let (answer, outcome) = oneshot::channel();
+        // The queue is full only if the task has not run since the previous, now abandoned, request. This request then
+        // fails, and the next connection attempt retries it.
+        let _ = self.requests.try_send(answer);
+        Search { interface: self.interface.clone(), answer: outcome }
+    }
+}
+
+/// The discovery state of one interface.
+#[derive(Debug)]
+struct Watch {
+    interface: String,
+    /// Open while the interface exists.
+    socket: Option<Open>,
+    lookup: Lookup,
+    answer: Option<Answer>,
+    advertise_at: Instant,
+    advertised_at: Option<Instant>,
+    timer: Timer,
+}
+
+#[derive(Debug)]
+struct Open {
+    socket: AsyncFd<Socket>,
+    index: u32,
+}
+
+impl Watch {
+    fn new(interface: String) -> io::Result<Self> {
+        let (lookup, timer) = (Lookup::default(), Timer::new()?);
+        Ok(Self { interface, socket: None, lookup, answer: None, advertise_at: now(), advertised_at: None, timer })
+    }
+
+    async fn run(mut self, mut asked: mpsc::Receiver<Answer>) {
+        loop {
+            self.act(now());
+            let deadline = self.lookup.next_deadline().into_iter().chain([self.advertise_at]).min();
+            tokio::select! {
+                answer = asked.recv() => match answer {
+                    Some(answer) => self.begin(answer),
+                    None => return,
+                },
+                heard = Open::heard(self.socket.as_ref()) => self.hear(heard),
+                () = self.timer.until(deadline) => {}
+            }
+        }
+    }
+
+    fn begin(&mut self, answer: Answer) {
+        match self.open() {
+            Ok(()) => {
+                let now = now();
+                self.lookup.begin(now);
+                self.answer = Some(answer);
+                self.advertise_soon(now);
+            }
+            Err(error) => {
+                // The requester may have been cancelled.
+                let _ = answer.send(Err(error));
+            }
+        }
+    }
+
+    /// Opens the socket, or reopens it if the interface was recreated under the same name.
+    fn open(&mut self) -> Result<(), Error> {
+        let failed = |error| Error::Socket(self.interface.clone(), error);
+        let socket = Socket::new(Domain::IPV6, Type::RAW.nonblocking().cloexec(), Some(Protocol::ICMPV6));
+        let socket = socket.map_err(failed)?;
+        let name = primary_name(&self.interface);
+        let Ok(index) = rustix::net::netdevice::name_to_index(&socket, &name) else {
+            self.socket = None;
+            return Err(Error::NoInterface(self.interface.clone()));
+        };
+        let addresses = sockopt::local_addresses().map_err(failed)?;
+        let is_link_local = |ip: IpAddr| matches!(ip, IpAddr::V6(v6) if v6.is_unicast_link_local());
+        if !addresses.iter().any(|own| own.interface == name && is_link_local(own.address)) {
+            return Err(Error::NoAddress(self.interface.clone()));
+        }
+        if self.socket.as_ref().is_none_or(|open| open.index != index) {
+            prepare(&socket, &name, index).map_err(failed)?;
+            #[expect(deprecated, reason = "a Socket owns its descriptor; the replacement is an unsafe function")]
+            let socket = AsyncFd::new(socket).map_err(failed)?;
+            self.socket = Some(Open { socket, index });
+        }
+        Ok(())
+    }
+
+    fn hear(&mut self, heard: io::Result<Vec<Datagram>>) {
+        let now = now();
+        let Ok(heard) = heard else {
+            // The next lookup or advertisement reopens the socket.
+            self.socket = None;
+            return;
+        };
+        for datagram in heard {
+            let SocketAddr::V6(from) = datagram.from else { continue };
+            // RFC 4861 §6.1.2: only link-local sources are accepted as neighbours.
+            let from = *from.ip();
+            if !from.is_unicast_link_local() {
+                continue;
+            }
+            let sign = match ndp::decode(datagram.bytes(), datagram.hops) {
+                Some(Message::RouterAdvertisement { lifetime }) => Sign::Advertisement { lifetime },
+                Some(Message::EchoReply { identifier: ECHO, sequence: TO_ROUTERS }) => Sign::RouterEcho,
+                Some(Message::EchoReply { identifier: ECHO, sequence: TO_NODES }) => Sign::NodeEcho,
+                Some(Message::RouterSolicitation) => {
+                    self.advertise_soon(now);
+                    continue;
+                }
+                Some(Message::EchoReply { .. } | Message::NeighborAdvertisement { .. }) | None => continue,
+            };
+            if self.lookup.hear(now, from, sign) {
+                self.advertise_soon(now);
+            }
+        }
+    }
+
+    fn advertise_soon(&mut self, now: Instant) {
+        let soon = self.advertised_at.map_or(now, |at| at + MIN_DELAY_BETWEEN_RAS);
+        self.advertise_at = self.advertise_at.min(soon.max(now));
+    }
+
+    fn act(&mut self, now: Instant) {
+        if now >= self.advertise_at {
+            self.advertise_at = now + ADVERTISE_INTERVAL;
+            self.advertised_at = Some(now);
+            // A missing interface is reported by the connection attempt.
+            if self.open().is_ok() {
+                self.send(&ndp::router_advertisement(), ndp::ALL_NODES);
+            }
+        }
+        if self.lookup.ask(now) {
+            self.send(&ndp::router_solicitation(), ndp::ALL_ROUTERS);
+            self.send(&ndp::echo_request(ECHO, TO_ROUTERS), ndp::ALL_ROUTERS);
+            self.send(&ndp::echo_request(ECHO, TO_NODES), ndp::ALL_NODES);
+        }
+        if let Some(found) = self.lookup.outcome(now)
+            && let Some(answer) = self.answer.take()
+        {
+            let interface = self.interface.clone();
+            // The requester may have been cancelled.
+            let _ = answer.send(found.map_err(|unfound| Error::Unfound(interface, unfound)));
+        }
+    }
+
+    /// Sends a packet, ignoring errors: a link fault shows up as a missing reply, and the next round retries.
+    fn send(&self, bytes: &[u8], to: Ipv6Addr) {
+        let Some(open) = &self.socket else { return };
+        let to = SocketAddrV6::new(to, 0, 0, open.index);
+        let _ = open.socket.get_ref().send_to(bytes, &to.into());
+    }
+}
+
+impl Open {
+    /// Waits until the socket is readable and returns a batch of datagrams. Never completes without a socket.
+    async fn heard(open: Option<&Self>) -> io::Result<Vec<Datagram>> {
+        let Some(open) = open else { return std::future::pending().await };
+        let mut ready = open.socket.readable().await?;
+        let mut heard = Vec::new();
+        while heard.len() < BATCH {
+            match ready.try_io(|socket| datagram::receive(socket.get_ref(), false)) {
+                Ok(datagram) => heard.push(datagram?),
+                Err(_would_block) => break,
+            }
+        }
+        Ok(heard)
+    }
+}
+
+/// Configures the socket to receive only the required ICMPv6 types on this interface, and to send with hop limit 255
+/// (RFC 4861 §4.1) without multicast loopback.
+fn prepare(socket: &Socket, interface: &str, index: u32) -> io::Result<()> {
+    sockopt::pass_icmpv6(socket, &[ndp::ECHO_REPLY, ndp::ROUTER_SOLICITATION, ndp::ROUTER_ADVERTISEMENT])?;
+    socket.bind_device(Some(interface.as_bytes()))?;
+    socket.set_multicast_hops_v6(u8::MAX.into())?;
+    socket.set_multicast_loop_v6(false)?;
+    socket.join_multicast_v6(&ndp::ALL_ROUTERS, index)?;
+    datagram::tell_hops(socket, false)
+}

@@ -1,0 +1,226 @@
+//! Connection collision detection for one peer (RFC 4271 §6.8, RFC 6286 §2.3).
+//!
+//! This module coordinates the two per-connection state machines. It resolves collisions, suspends outgoing attempts
+//! while an incoming connection is in use, and resets both backoffs after a stable session.
+
+use std::collections::VecDeque;
+
+use super::{Action, BySide, Config, Fsm, Input, STABLE_AFTER, Side, State, StateName};
+use crate::base::time::Instant;
+use crate::protocols::bgp::settings::Connect;
+use crate::wire::bgp::{Message, Notification, Open, Session, error};
+
+/// How to handle an incoming connection.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Admission {
+    /// Accept it: [`Input::Connected`] on [`Side::Incoming`].
+    Take,
+    /// Accept it in place of the previous one, which the peer abandoned without sending an OPEN: [`Input::Yield`] and
+    /// then [`Input::Connected`] on [`Side::Incoming`].
+    Replace,
+    /// Leave it queued: the previous connection is still open, or its backoff has not elapsed.
+    Wait,
+    /// Reject it with this NOTIFICATION.
+    Refuse(Notification),
+}
+
+/// The state machines of a peer's outgoing and incoming connections.
+#[derive(Clone, Debug)]
+pub struct Peering {
+    config: Config,
+    connect: Connect,
+    machines: BySide<Fsm>,
+    actions: VecDeque<(Side, Action)>,
+}
+
+/// The result of collision detection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Verdict {
+    /// Keep both connections for now.
+    Both,
+    /// Keep only this connection.
+    Only(Side),
+}
+
+impl Peering {
+    /// Creates both state machines in Idle, waiting for [`Input::Start`].
+    #[must_use]
+    pub fn new(config: Config, connect: Connect) -> Self {
+        let other = Config { seed: config.seed.wrapping_add(1), ..config.clone() };
+        let machines =
+            BySide { outgoing: Fsm::new(config.clone(), Side::Outgoing), incoming: Fsm::new(other, Side::Incoming) };
+        Self { config, connect, machines, actions: VecDeque::new() }
+    }
+
+    /// Delivers a peer-wide event to both state machines: [`Input::Start`], [`Input::Stop`] or [`Input::Reset`].
+    pub fn tell(&mut self, now: Instant, input: &Input) {
+        for side in Side::ALL {
+            let starts = match (self.connect, side) {
+                (Connect::Active | Connect::Both, Side::Outgoing)
+                | (Connect::Passive | Connect::Both, Side::Incoming) => true,
+                (Connect::Active, Side::Incoming) | (Connect::Passive, Side::Outgoing) => false,
+            };
+            if starts || *input != Input::Start {
+                self.step(now, side, |fsm| fsm.handle(now, input.clone()));
+            }
+        }
+    }
+
+    /// Delivers an event to the state machine of one connection.
+    pub fn handle(&mut self, now: Instant, side: Side, input: Input) {
+        if let Input::Received(Message::Open(open)) = &input {
+            match self.verdict(side, open) {
+                Verdict::Both => {}
+                Verdict::Only(kept) if kept == side => self.yield_side(now, side.other()),
+                Verdict::Only(_) => return self.yield_side(now, side),
+            }
+        }
+        // The peer has chosen this connection and abandoned the session on the other one.
+        let confirms = input == Input::Received(Message::Keepalive) && self.side(side).name() == StateName::OpenConfirm;
+        if confirms && self.side(side.other()).name() == StateName::Established {
+            self.yield_side(now, side.other());
+        }
+        // Do not connect while the incoming connection is in use. The retry timer resumes when it closes.
+        if input == Input::Start && self.is_held(side) {
+            return;
+        }
+        self.step(now, side, |fsm| fsm.handle(now, input));
+    }
+
+    /// Processes expired timers. Has no effect before the deadline.
+    pub fn handle_timeout(&mut self, now: Instant) {
+        for side in Side::ALL {
+            if !self.is_held(side) {
+                self.step(now, side, |fsm| fsm.handle_timeout(now));
+            }
+        }
+    }
+
+    /// When [`Self::handle_timeout`] is due next.
+    #[must_use]
+    pub fn next_deadline(&self) -> Option<Instant> {
+        let running = Side::ALL.into_iter().filter(|side| !self.is_held(*side));
+        running.filter_map(|side| self.machines[side].next_deadline()).min()
+    }
+
+    /// Returns the next pending action and the connection it applies to.
+    pub fn poll_action(&mut self) -> Option<(Side, Action)> {
+        self.actions.pop_front()
+    }
+
+    /// Whether [`Self::poll_action`] has a pending action.
+    #[must_use]
+    pub fn has_actions(&self) -> bool {
+        !self.actions.is_empty()
+    }
+
+    /// The state of the connection that is closest to Established.
+    #[must_use]
+    pub fn state(&self) -> &State {
+        self.side(self.furthest())
+    }
+
+    /// The connection that is closest to Established.
+    #[must_use]
+    pub fn furthest(&self) -> Side {
+        let BySide { outgoing, incoming } = &self.machines;
+        if incoming.state().name() > outgoing.state().name() { Side::Incoming } else { Side::Outgoing }
+    }
+
+    /// The state of one connection.
+    #[must_use]
+    pub fn side(&self, side: Side) -> &State {
+        self.machines[side].state()
+    }
+
+    /// The current encoding parameters of one connection.
+    #[must_use]
+    pub fn session(&self, side: Side) -> Session {
+        self.machines[side].session()
+    }
+
+    /// Whether both state machines are idle until the next [`Input::Start`].
+    #[must_use]
+    pub fn is_stopped(&self) -> bool {
+        self.machines.iter().all(|fsm| matches!(fsm.state(), State::Idle { retry_at: None }))
+    }
+
+    /// Decides how to handle a new incoming connection.
+    #[must_use]
+    pub fn admission(&self) -> Admission {
+        // RFC 4271 §6.8: an Established session is kept, regardless of the OPEN on the new connection.
+        if self.state().name() == StateName::Established {
+            return Admission::Refuse(Notification::plain(error::CEASE_COLLISION));
+        }
+        match self.machines.incoming.state() {
+            State::Active => Admission::Take,
+            State::OpenSent { .. } => Admission::Replace,
+            State::Idle { .. } | State::Connect { .. } | State::OpenConfirm { .. } => Admission::Wait,
+            State::Established { .. } => Admission::Refuse(Notification::plain(error::CEASE_COLLISION)),
+        }
+    }
+
+    /// Runs collision detection for a received OPEN. An unacceptable OPEN does not affect the other connection.
+    fn verdict(&self, side: Side, open: &Open) -> Verdict {
+        if self.side(side).name() != StateName::OpenSent || self.config.negotiate(open).is_err() {
+            return Verdict::Both;
+        }
+        let preferred = self.preferred(open);
+        match self.side(side.other()) {
+            State::Idle { .. } | State::Active => Verdict::Both,
+            // The other side is not connected yet. Cancelling it avoids a collision.
+            State::Connect { .. } => Verdict::Only(side),
+            // The RFC allows resolution in OpenSent once the peer's identifier is known. Resolve only in favour of the
+            // connection that received the OPEN, because the other may never receive one.
+            State::OpenSent { .. } if preferred == side => Verdict::Only(side),
+            State::OpenSent { .. } => Verdict::Both,
+            State::OpenConfirm { .. } => Verdict::Only(preferred),
+            // Both connections predate the session, as later ones are rejected. The peer may have chosen this one
+            // before reaching Established, or may be about to close it. Closing it now could lose both connections, so
+            // wait for the peer's KEEPALIVE or Cease.
+            State::Established { .. } if preferred == side => Verdict::Both,
+            State::Established { .. } => Verdict::Only(side.other()),
+        }
+    }
+
+    /// Prefers the connection initiated by the speaker with the higher BGP Identifier (RFC 4271 §6.8), or with the
+    /// higher AS number if the identifiers are equal (RFC 6286 §2.3).
+    fn preferred(&self, open: &Open) -> Side {
+        let (ours, theirs) = ((self.config.router_id, self.config.local_as), (open.id, open.asn));
+        if ours > theirs { Side::Outgoing } else { Side::Incoming }
+    }
+
+    fn yield_side(&mut self, now: Instant, side: Side) {
+        self.step(now, side, |fsm| fsm.handle(now, Input::Yield));
+    }
+
+    /// Whether outgoing attempts are suspended because the incoming connection is in use.
+    fn is_held(&self, side: Side) -> bool {
+        side == Side::Outgoing
+            && self.side(Side::Outgoing).name() == StateName::Idle
+            && self.side(Side::Incoming).name() >= StateName::OpenConfirm
+    }
+
+    fn step(&mut self, now: Instant, side: Side, input: impl FnOnce(&mut Fsm)) {
+        let was_stable = matches!(self.side(side), State::Established { since, .. } if now - *since >= STABLE_AFTER);
+        let was_held = self.is_held(Side::Outgoing);
+        input(&mut self.machines[side]);
+        self.collect(side);
+        if was_stable && self.side(side).name() != StateName::Established {
+            self.machines[side.other()].forgive();
+        }
+        // The router may have opened the lost session, but only this node retries promptly.
+        self.machines.outgoing.lost_at = self.machines.outgoing.lost_at.max(self.machines.incoming.lost_at);
+        if was_held && !self.is_held(Side::Outgoing) {
+            // Process a retry that became due while attempts were suspended.
+            self.machines.outgoing.handle_timeout(now);
+            self.collect(Side::Outgoing);
+        }
+    }
+
+    fn collect(&mut self, side: Side) {
+        while let Some(action) = self.machines[side].poll_action() {
+            self.actions.push_back((side, action));
+        }
+    }
+}

@@ -1,0 +1,304 @@
+//! Selects the router of an unnumbered peer from the neighbours on a link. Pure; early or repeated calls have no
+//! effect.
+//!
+//! Each lookup probes the link again, so that a replaced router is found at its new address. It sends a router
+//! solicitation and echo requests to all routers and all nodes. Responses are ranked, and exactly one neighbour must
+//! have the highest rank; the lookup never picks a peer arbitrarily.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::net::Ipv6Addr;
+use std::time::Duration;
+
+use crate::base::time::Instant;
+
+/// How long to wait for further responses after the first router responds.
+const SETTLE_TIME: Duration = Duration::from_millis(200);
+/// The lookup timeout. A router answers a solicitation within 3.5 s, including rate limiting (RFC 4861 §6.2.6).
+pub const LIMIT: Duration = Duration::from_millis(3600);
+/// The interval between probes.
+const SOLICIT_INTERVAL: Duration = Duration::from_secs(1);
+/// The maximum number of neighbours tracked. Further ones are ignored.
+const MAX_NEIGHBOURS: usize = 32;
+
+/// A message received from a neighbour.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Sign {
+    /// A router advertisement.
+    Advertisement {
+        /// The Router Lifetime; zero if the sender is not a default router.
+        lifetime: Duration,
+    },
+    /// It answered an echo request to all routers.
+    RouterEcho,
+    /// It answered an echo request to all nodes.
+    NodeEcho,
+}
+
+/// The rank of a neighbour, in increasing order of preference.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Rank {
+    Node,
+    Router,
+    DefaultRouter,
+}
+
+/// Why no router was selected.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Unfound {
+    /// No neighbour responded.
+    Nobody,
+    /// These neighbours share the highest rank.
+    Several(Vec<Ipv6Addr>),
+}
+
+impl fmt::Display for Unfound {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Nobody => {
+                f.write_str("no router answered: no router advertisement (RFC 4861) and no echo reply from ff02::2")
+            }
+            Self::Several(all) => {
+                f.write_str("several neighbours could be the router: ")?;
+                for (n, address) in all.iter().enumerate() {
+                    write!(f, "{}{address}", if n == 0 { "" } else { ", " })?;
+                }
+                f.write_str(
+                    "; unnumbered peering needs a point-to-point link, so configure the router's address instead",
+                )
+            }
+        }
+    }
+}
+
+/// The neighbours of one interface, and the look-up under way.
+#[derive(Clone, Debug, Default)]
+pub struct Lookup {
+    /// The advertised default routers and their expiry times.
+    advertised: BTreeMap<Ipv6Addr, Instant>,
+    search: Option<Search>,
+}
+
+#[derive(Clone, Debug)]
+struct Search {
+    ask_at: Instant,
+    settled_at: Option<Instant>,
+    ends_at: Instant,
+    heard: BTreeMap<Ipv6Addr, Rank>,
+}
+
+impl Lookup {
+    /// Starts a lookup, cancelling any in progress.
+    pub fn begin(&mut self, now: Instant) {
+        self.advertised.retain(|_, until| *until > now);
+        self.search = Some(Search { ask_at: now, settled_at: None, ends_at: now + LIMIT, heard: BTreeMap::new() });
+    }
+
+    /// Records a message. Returns true for a new default router, which may not have discovered this node yet.
+    pub fn hear(&mut self, now: Instant, from: Ipv6Addr, sign: Sign) -> bool {
+        let is_new = match sign {
+            Sign::Advertisement { lifetime } => self.advertised(now, from, lifetime),
+            Sign::RouterEcho | Sign::NodeEcho => false,
+        };
+        let standing = match sign {
+            _ if self.advertised.get(&from).is_some_and(|until| *until > now) => Rank::DefaultRouter,
+            Sign::Advertisement { .. } | Sign::RouterEcho => Rank::Router,
+            Sign::NodeEcho => Rank::Node,
+        };
+        if let Some(search) = &mut self.search {
+            search.hear(now, from, standing);
+        }
+        is_new
+    }
+
+    fn advertised(&mut self, now: Instant, from: Ipv6Addr, lifetime: Duration) -> bool {
+        if lifetime.is_zero() {
+            self.advertised.remove(&from);
+            return false;
+        }
+        if self.advertised.len() >= MAX_NEIGHBOURS && !self.advertised.contains_key(&from) {
+            self.advertised.retain(|_, until| *until > now);
+            if self.advertised.len() >= MAX_NEIGHBOURS {
+                return false;
+            }
+        }
+        self.advertised.insert(from, now + lifetime).is_none_or(|until| until <= now)
+    }
+
+    /// Returns whether probes are due, and if so schedules the next round.
+    pub fn ask(&mut self, now: Instant) -> bool {
+        let Some(search) = self.search.as_mut().filter(|search| now >= search.ask_at) else { return false };
+        search.ask_at = now + SOLICIT_INTERVAL;
+        true
+    }
+
+    /// Returns the result once it is available, and ends the lookup.
+    pub fn outcome(&mut self, now: Instant) -> Option<Result<Ipv6Addr, Unfound>> {
+        let found = self.search.as_ref()?.outcome(now)?;
+        self.search = None;
+        Some(found)
+    }
+
+    /// When the next probe or the result is due.
+    #[must_use]
+    pub fn next_deadline(&self) -> Option<Instant> {
+        let search = self.search.as_ref()?;
+        // With several candidates, the lookup runs until its timeout.
+        let settled_at = search.settled_at.filter(|_| search.best().1.len() == 1);
+        [Some(search.ask_at), settled_at, Some(search.ends_at)].into_iter().flatten().min()
+    }
+}
+
+impl Search {
+    fn hear(&mut self, now: Instant, from: Ipv6Addr, standing: Rank) {
+        if self.heard.len() >= MAX_NEIGHBOURS && !self.heard.contains_key(&from) {
+            return;
+        }
+        let known = self.heard.entry(from).or_insert(standing);
+        *known = standing.max(*known);
+        if standing > Rank::Node {
+            self.settled_at.get_or_insert(now + SETTLE_TIME);
+        }
+    }
+
+    /// The highest rank and the neighbours that have it.
+    fn best(&self) -> (Option<Rank>, Vec<Ipv6Addr>) {
+        let best = self.heard.values().max().copied();
+        (best, self.heard.iter().filter(|(_, standing)| Some(**standing) == best).map(|(&from, _)| from).collect())
+    }
+
+    fn outcome(&self, now: Instant) -> Option<Result<Ipv6Addr, Unfound>> {
+        let is_settled = self.settled_at.is_some_and(|at| now >= at);
+        let is_over = now >= self.ends_at;
+        if !is_settled && !is_over {
+            return None;
+        }
+        match self.best().1.as_slice() {
+            [] => is_over.then_some(Err(Unfound::Nobody)),
+            [one] => Some(Ok(*one)),
+            // One of them may turn out to be the default router.
+            several => is_over.then(|| Err(Unfound::Several(several.to_vec()))),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const START: Instant = Instant::from_boot(Duration::from_secs(1000));
+
+    fn at(millis: u64) -> Instant {
+        START + Duration::from_millis(millis)
+    }
+
+    fn ip(last: u16) -> Ipv6Addr {
+        Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, last)
+    }
+
+    /// After so many milliseconds, of this neighbour.
+    type Heard = (u64, u16, Sign);
+
+    const ROUTER: Sign = Sign::Advertisement { lifetime: Duration::from_secs(30) };
+    const NO_DEFAULT_ROUTER: Sign = Sign::Advertisement { lifetime: Duration::ZERO };
+
+    /// What becomes of a look-up that hears this, and after how many milliseconds.
+    fn look(lookup: &mut Lookup, from: Instant, heard: &[Heard]) -> (u64, Result<Ipv6Addr, Unfound>) {
+        lookup.begin(from);
+        let mut heard = heard.to_vec();
+        loop {
+            let deadline = lookup.next_deadline().unwrap();
+            let next = heard.first().map(|(millis, ..)| from + Duration::from_millis(*millis));
+            let now = match next {
+                Some(next) if next <= deadline => {
+                    let (_, neighbour, sign) = heard.remove(0);
+                    lookup.hear(next, ip(neighbour), sign);
+                    next
+                }
+                _ => deadline,
+            };
+            lookup.ask(now);
+            if let Some(found) = lookup.outcome(now) {
+                return (u64::try_from((now - from).as_millis()).unwrap(), found);
+            }
+        }
+    }
+
+    fn found(heard: &[Heard]) -> (u64, Result<Ipv6Addr, Unfound>) {
+        look(&mut Lookup::default(), START, heard)
+    }
+
+    #[test]
+    fn the_best_kind_of_answer_counts() {
+        let several = |all: &[u16]| Err(Unfound::Several(all.iter().map(|last| ip(*last)).collect()));
+        let cases: [(&[Heard], _); 9] = [
+            (&[], (3600, Err(Unfound::Nobody))),
+            (&[(1, 1, Sign::RouterEcho)], (201, Ok(ip(1)))),
+            (&[(1, 1, Sign::NodeEcho), (1, 2, Sign::NodeEcho), (2, 1, Sign::RouterEcho)], (202, Ok(ip(1)))),
+            (&[(1, 1, Sign::RouterEcho), (9, 2, Sign::RouterEcho)], (3600, several(&[1, 2]))),
+            (&[(1, 1, Sign::RouterEcho), (1, 2, Sign::RouterEcho), (900, 2, ROUTER)], (900, Ok(ip(2)))),
+            (&[(5, 1, NO_DEFAULT_ROUTER), (6, 2, Sign::RouterEcho), (7, 3, ROUTER)], (205, Ok(ip(3)))),
+            (&[(5, 1, ROUTER), (6, 2, ROUTER)], (3600, several(&[1, 2]))),
+            // No router answers: a neighbour does, who is the only one.
+            (&[(1, 7, Sign::NodeEcho)], (3600, Ok(ip(7)))),
+            (&[(1, 7, Sign::NodeEcho), (2, 8, Sign::NodeEcho)], (3600, several(&[7, 8]))),
+        ];
+        for (heard, expected) in cases {
+            assert_eq!(found(heard), expected, "{heard:?}");
+        }
+    }
+
+    #[test]
+    fn who_advertised_before_is_the_router_as_long_as_that_holds_and_it_answers() {
+        let mut lookup = Lookup::default();
+        assert!(lookup.hear(START, ip(1), ROUTER));
+        assert!(!lookup.hear(at(10), ip(1), ROUTER));
+        assert!(!lookup.hear(at(10), ip(2), NO_DEFAULT_ROUTER));
+        let both = [(1, 1, Sign::RouterEcho), (1, 2, Sign::RouterEcho)];
+        assert_eq!(look(&mut lookup, at(1000), &both), (201, Ok(ip(1))));
+        // Replaced: the old one is silent.
+        assert_eq!(look(&mut lookup, at(9000), &both[1..]), (201, Ok(ip(2))));
+        let several = Err(Unfound::Several(vec![ip(1), ip(2)]));
+        assert_eq!(look(&mut lookup, at(40_000), &both), (3600, several.clone()));
+        assert!(lookup.hear(at(50_000), ip(1), ROUTER));
+        assert!(!lookup.hear(at(51_000), ip(1), NO_DEFAULT_ROUTER));
+        assert_eq!(look(&mut lookup, at(52_000), &both), (3600, several));
+    }
+
+    #[test]
+    fn it_asks_at_once_and_every_second_and_early_calls_do_nothing() {
+        let mut lookup = Lookup::default();
+        assert_eq!((lookup.ask(START), lookup.outcome(START), lookup.next_deadline()), (false, None, None));
+        lookup.begin(START);
+        assert_eq!(lookup.next_deadline(), Some(START));
+        let asked: Vec<u64> = (0..3600).filter(|millis| lookup.ask(at(*millis))).collect();
+        assert_eq!(asked, [0, 1000, 2000, 3000]);
+        assert_eq!(lookup.outcome(at(3599)), None);
+        assert_eq!(lookup.next_deadline(), Some(at(3600)));
+        assert_eq!(lookup.outcome(at(3600)), Some(Err(Unfound::Nobody)));
+        assert_eq!((lookup.outcome(at(3601)), lookup.next_deadline()), (None, None));
+    }
+
+    #[test]
+    fn a_flood_of_neighbours_takes_no_more_room_than_those_told_apart() {
+        let mut lookup = Lookup::default();
+        lookup.begin(START);
+        for last in 0..1000 {
+            lookup.hear(START, ip(last), ROUTER);
+        }
+        assert_eq!((lookup.advertised.len(), lookup.search.unwrap().heard.len()), (MAX_NEIGHBOURS, MAX_NEIGHBOURS));
+    }
+
+    #[test]
+    fn what_was_not_found_names_the_candidates() {
+        assert_eq!(
+            Unfound::Several(vec![ip(1), ip(2)]).to_string(),
+            "several neighbours could be the router: fe80::1, fe80::2; unnumbered peering needs a point-to-point \
+             link, so configure the router's address instead"
+        );
+        assert_eq!(
+            Unfound::Nobody.to_string(),
+            "no router answered: no router advertisement (RFC 4861) and no echo reply from ff02::2"
+        );
+    }
+}

@@ -1,0 +1,148 @@
+//! Finds other BGP speakers on this node that use the same pair of addresses as a session.
+//!
+//! A router accepts one session per neighbor address. If that session has Graceful Restart, as Calico's do, a mere TCP
+//! connection from the address ends it (RFC 4724 §5). The search must therefore come before any connection.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::io;
+use std::net::SocketAddr;
+use std::path::Path;
+
+use crate::host::net::tcp_sockets::{ClosedSockets, Selector, TcpSocket, TcpState, list};
+
+/// How to resolve a conflict.
+pub(crate) const REMEDY: &str =
+    "give vipcast a second address of the node with --sourceIP, or peer with the other speaker at 127.0.0.1";
+
+/// The ends of a session. The local port is not meaningful.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Ends {
+    pub(super) local: SocketAddr,
+    pub(super) remote: SocketAddr,
+}
+
+/// Another process's connection with the router.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct OtherSpeaker {
+    /// The inode of its socket.
+    inode: u32,
+    /// False while it is still connecting.
+    pub(super) is_connected: bool,
+    /// Whether it also listens for sessions, as BIRD and FRR do. kube-vip does not, nor does vipcast by default.
+    pub(super) is_routing_daemon: bool,
+}
+
+impl Ends {
+    fn has_addresses_of(&self, socket: &TcpSocket) -> bool {
+        // Several links can have the same link-local addresses.
+        let is_same_link = match self.remote {
+            SocketAddr::V6(remote) if remote.scope_id() != 0 => socket.interface == remote.scope_id(),
+            SocketAddr::V4(_) | SocketAddr::V6(_) => true,
+        };
+        is_same_link && socket.local.ip() == self.local.ip() && socket.remote.ip() == self.remote.ip()
+    }
+
+    /// The open connections between these addresses: to the router's port, or accepted on `listen_port`.
+    fn connections(&self, listen_port: Option<u16>) -> io::Result<Vec<TcpSocket>> {
+        let mut sockets = list(Selector::RemotePort(self.remote.port()))?;
+        // If both ends have one address, the accepted sockets are the peer's own.
+        if let Some(port) = listen_port.filter(|_| self.local.ip() != self.remote.ip()) {
+            sockets.extend(list(Selector::LocalPort(port))?);
+        }
+        // A closing socket, such as that of a previous vipcast process, is no session.
+        sockets.retain(|socket| socket.state != TcpState::Other && socket.inode != 0 && self.has_addresses_of(socket));
+        Ok(sockets)
+    }
+}
+
+/// Finds another process's connection between `ends`, including one that it has accepted on `listen_port`.
+pub(super) fn find(ends: Ends, listen_port: u16) -> io::Result<Option<OtherSpeaker>> {
+    let listeners = list(Selector::ListeningOn(listen_port))?;
+    let listen_port = (!listeners.is_empty()).then_some(listen_port);
+    let before = ends.connections(listen_port)?;
+    if before.is_empty() {
+        return Ok(None);
+    }
+    // A socket that is listed both before and after the descriptors was open while they were read.
+    let own = own_sockets()?;
+    let mut others = ends.connections(listen_port)?;
+    others.retain(|socket| !own.contains(&socket.inode) && before.iter().any(|known| known.inode == socket.inode));
+    let Some(socket) = others.iter().max_by_key(|socket| socket.state == TcpState::Established) else {
+        return Ok(None);
+    };
+    let is_its_listener = |listener: &TcpSocket| listener.cgroup == socket.cgroup && !own.contains(&listener.inode);
+    Ok(Some(OtherSpeaker {
+        inode: socket.inode,
+        is_connected: socket.state == TcpState::Established,
+        is_routing_daemon: listeners.iter().any(is_its_listener),
+    }))
+}
+
+/// Waits until another process has tried to open a session between `ends`, and the connection has closed.
+///
+/// A router rejects such an attempt within milliseconds, so polling would miss it. A port probe sends no data and is
+/// ignored. So are the connections that already exist, which include this process's and those of its predecessor.
+pub(super) async fn rejected_attempt(ends: Ends) -> io::Result<()> {
+    let existing = list(Selector::RemotePort(ends.remote.port()))?;
+    let closed = ClosedSockets::to_port(ends.remote.port())?;
+    loop {
+        let socket = closed.next().await?;
+        let is_new = existing.iter().all(|known| known.local != socket.local);
+        if is_new && socket.has_sent_data && ends.has_addresses_of(&socket) {
+            return Ok(());
+        }
+    }
+}
+
+/// The inodes of this process's sockets.
+fn own_sockets() -> io::Result<BTreeSet<u32>> {
+    sockets_of(Path::new("/proc/self"))
+}
+
+fn sockets_of(process: &Path) -> io::Result<BTreeSet<u32>> {
+    let descriptors = fs::read_dir(process.join("fd"))?.flatten();
+    Ok(descriptors.filter_map(|descriptor| socket_inode(&fs::read_link(descriptor.path()).ok()?)).collect())
+}
+
+fn socket_inode(link: &Path) -> Option<u32> {
+    link.to_str()?.strip_prefix("socket:[")?.strip_suffix(']')?.parse().ok()
+}
+
+impl OtherSpeaker {
+    /// The name of its process, if this user may inspect it. Reads the descriptors of all processes.
+    pub(crate) fn process_name(&self) -> Option<String> {
+        let mut processes = fs::read_dir("/proc").ok()?.flatten().map(|entry| entry.path());
+        let owner = processes.find(|process| sockets_of(process).is_ok_and(|sockets| sockets.contains(&self.inode)))?;
+        Some(fs::read_to_string(owner.join("comm")).ok()?.trim().to_owned())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::{TcpListener, TcpStream};
+    use std::os::fd::OwnedFd;
+    use std::process::{Command, Stdio};
+
+    use super::*;
+
+    #[test]
+    fn a_conflict_is_an_open_connection_of_another_process_between_the_same_addresses() {
+        let router = TcpListener::bind("127.0.0.1:0").unwrap();
+        let remote = router.local_addr().unwrap();
+        let from = |local: &str| find(Ends { local: local.parse().unwrap(), remote }, remote.port()).unwrap();
+        let stream = TcpStream::connect(remote).unwrap();
+        let accepted = router.accept().unwrap();
+        assert_eq!(from("127.0.0.1:0"), None);
+
+        // The child keeps the socket until its input ends.
+        let mut child = Command::new("cat").stdin(Stdio::piped()).stdout(OwnedFd::from(stream)).spawn().unwrap();
+        let other = from("127.0.0.1:0").unwrap();
+        assert_eq!((other.is_connected, other.is_routing_daemon), (true, false));
+        assert_eq!(from("127.0.0.2:0"), None);
+
+        child.wait().unwrap();
+        assert_eq!(from("127.0.0.1:0"), None);
+        drop(accepted);
+    }
+}

@@ -1,0 +1,500 @@
+//! One peer: drives its state machine and its Adj-RIB-Out over a socket.
+//!
+//! ```text
+//! loop { turn: lease expiry, timers, routes, write, delivery, shutdown   until no actions remain
+//!        wait: deadline, routes, commands, socket }
+//! ```
+//!
+//! Invariants: lease expiry is checked before every write, and a connection with an expired route is reset. No step
+//! blocks on the peer. Input is read last, one chunk per iteration, so that a flood cannot starve other work.
+
+mod admission;
+mod attempt;
+mod bfd;
+mod conflict;
+mod connection;
+mod hold_off;
+mod input;
+mod link;
+mod output;
+mod probe;
+mod repeats;
+mod restart;
+mod status;
+mod stop;
+mod traffic;
+mod wanted;
+
+use std::io;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use tokio::net::TcpStream;
+use tokio::sync::{mpsc, watch};
+
+pub(crate) use restart::{GracefulRestart, Loading};
+pub use status::{Advertised, PeerStatus, Said};
+pub(super) use status::{Report, Statuses};
+pub(super) use stop::{Routes, StopOrder};
+pub use traffic::{Counts, Direction, Traffic};
+pub(super) use wanted::{End, Wanted};
+
+use super::RouteSet;
+use super::adj_out::{AdjOut, Profile};
+use super::finder::Finder;
+use super::fsm::{self, Action, BySide, Close, Input, Negotiated, Peering, Reason, Side, State, StateName};
+use super::keys::Keys;
+use super::listener::ListenerKeys;
+use super::next_hops::{HostAddresses, NextHops, OwnAddresses};
+use super::settings::{Connect, Hops, LocalEnd, Passwords, PeerSettings};
+use super::socket::{self, Target};
+use super::speaker::user_timeout;
+use super::watchdog::Watchdog;
+use crate::base::clock::{self, Timer};
+use crate::base::time::Instant;
+use crate::host::net::primary_name;
+use crate::protocols::bfd::Service;
+use crate::wire::bgp::Outgoing;
+use admission::arrival;
+use attempt::{Attempt, PasswordProbe};
+use bfd::Bfd;
+use conflict::Conflict;
+use link::Link;
+use repeats::RepeatedFailure;
+use restart::Restart;
+use stop::Stopping;
+
+/// The timeout for delivering a NOTIFICATION after an error.
+const NOTIFICATION_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The hint for an eBGP peer that is not directly connected (RFC 4271 §5.1.3).
+const OUT_OF_REACH: &str = "the peer is not directly connected, and multihop is off";
+/// The hint for a peer that is farther away than ttl-security allows.
+const NOT_ONE_HOP: &str = "the peer is not directly connected, so it is more than 1 hop away";
+
+/// The channels and shared services of a peer task.
+#[derive(Debug)]
+pub(super) struct Wiring {
+    pub(super) routes: watch::Receiver<RouteSet>,
+    pub(super) passwords: watch::Receiver<Passwords>,
+    /// This host's addresses, VIPs among them.
+    pub(super) addresses: watch::Receiver<HostAddresses>,
+    pub(super) stop: watch::Receiver<Option<StopOrder>>,
+    /// The desired state of this peer.
+    pub(super) wanted: watch::Receiver<Wanted>,
+    /// Whether routes should carry GRACEFUL_SHUTDOWN, if that is enabled for the peer.
+    pub(super) marked: watch::Receiver<bool>,
+    pub(super) report: Report,
+    pub(super) watchdog: Watchdog,
+    /// The BFD service, if any peer uses BFD.
+    pub(super) bfd: Option<Service>,
+    /// The queue of incoming connections, if they are accepted.
+    pub(super) incoming: Option<mpsc::Receiver<TcpStream>>,
+    /// The TCP-MD5 keys for incoming connections.
+    pub(super) listener: Option<ListenerKeys>,
+    /// The Graceful Restart settings, if it is enabled.
+    pub(super) graceful_restart: Option<GracefulRestart>,
+}
+
+#[derive(Debug)]
+pub(super) struct Peer {
+    fsm: Peering,
+    target: Target,
+    settings: PeerSettings,
+    local_as: u32,
+    ibgp: bool,
+    wiring: Wiring,
+    links: BySide<Link>,
+    /// The FSM requested an outgoing connection while the previous one was still closing.
+    dial_pending: bool,
+    /// Router discovery, for an unnumbered peer.
+    finder: Option<Finder>,
+    keys: Keys,
+    traffic: Traffic,
+    /// The connection attempt in progress.
+    attempt: Option<Attempt>,
+    /// The TCPMinTTLDrop counter at the start of the last attempt.
+    dropped: Option<u64>,
+    /// Probes the new password while the session uses the old one.
+    trial: Option<PasswordProbe>,
+    repeats: RepeatedFailure,
+    conflict: Conflict,
+    bfd: Option<Bfd>,
+    restart: Option<Restart>,
+    /// The desired routes may have changed since the Adj-RIB-Out was last updated.
+    routes_new: bool,
+    /// Whether the route channel is still open.
+    routes_open: bool,
+    stopping: Option<Stopping>,
+    /// Whether the speaker-wide stop request has been received.
+    is_ordered: bool,
+    timer: Timer,
+}
+
+impl Peer {
+    /// Creates a peer in Idle. Must be called inside a tokio runtime.
+    pub(super) fn new(
+        machine: fsm::Config,
+        target: Target,
+        settings: PeerSettings,
+        wiring: Wiring,
+    ) -> io::Result<Self> {
+        let bfd = Bfd::new(wiring.bfd.as_ref(), &settings, clock::now());
+        Ok(Self {
+            local_as: machine.local_as,
+            ibgp: machine.is_ibgp(),
+            conflict: Conflict::new(Duration::from_secs(machine.hold_time.into())),
+            fsm: Peering::new(machine, settings.connect),
+            keys: Keys::new(settings.password.clone()),
+            target,
+            finder: settings.host.interface().map(Finder::start).transpose()?,
+            settings,
+            traffic: wiring.report.traffic(),
+            restart: wiring.graceful_restart.clone().map(Restart::new),
+            wiring,
+            links: BySide::default(),
+            dial_pending: false,
+            attempt: None,
+            dropped: None,
+            trial: None,
+            repeats: RepeatedFailure::default(),
+            bfd,
+            routes_new: true,
+            routes_open: true,
+            stopping: None,
+            is_ordered: false,
+            timer: Timer::new()?,
+        })
+    }
+
+    /// Runs until a requested shutdown completes.
+    pub(super) async fn run(mut self) {
+        self.fsm.tell(clock::now(), &Input::Start);
+        loop {
+            self.turn();
+            if self.is_done() {
+                return;
+            }
+            self.wait().await;
+        }
+    }
+
+    fn is_done(&self) -> bool {
+        let is_idle = self.fsm.is_stopped() && self.links.iter().all(|link| matches!(link, Link::None));
+        self.stopping.is_some() && is_idle && self.take_down_bfd()
+    }
+
+    /// Performs all work that is ready, starting with timers.
+    fn turn(&mut self) {
+        loop {
+            let now = clock::now();
+            self.look_at_clock(now);
+            self.act(now);
+            self.end_drain(now);
+            self.end_deferral();
+            self.recheck_conflict(now);
+            self.bfd.iter_mut().for_each(|bfd| bfd.start_if_due(now));
+            for side in Side::ALL {
+                self.take_routes(now, side);
+                self.write(side);
+                self.check_delivery(side);
+                self.check_closing(side);
+            }
+            self.obey(now);
+            if !self.fsm.has_actions() {
+                return;
+            }
+        }
+    }
+
+    async fn wait(&mut self) {
+        let admits = self.admits(clock::now());
+        let deadline = self.next_deadline();
+        let (side, event) = tokio::select! {
+            biased;
+            () = self.timer.until(deadline) => return,
+            order = self.wiring.stop.changed(), if !self.is_ordered => {
+                self.take_order(order.is_ok());
+                return;
+            }
+            routes = self.wiring.routes.changed(), if self.routes_open => {
+                self.routes_open = routes.is_ok();
+                self.routes_new = true;
+                return;
+            }
+            Ok(()) = self.wiring.marked.changed() => {
+                self.routes_new = true;
+                return;
+            }
+            Ok(()) = self.wiring.wanted.changed() => return self.take_wanted(clock::now()),
+            Ok(()) = self.wiring.passwords.changed() => return self.take_password(clock::now()),
+            Ok(()) = self.wiring.addresses.changed() => return self.follow_addresses(),
+            () = Restart::changed(&mut self.restart) => return,
+            () = Bfd::changed(&mut self.bfd) => return self.hear_bfd(clock::now()),
+            answer = PasswordProbe::answer(&mut self.trial) => return self.tried(clock::now(), answer),
+            attempts = self.conflict.attempts() => return self.on_attempts(clock::now(), attempts),
+            stream = arrival(&mut self.wiring.incoming), if admits => return self.admit(clock::now(), stream),
+            event = self.links.outgoing.event() => (Side::Outgoing, event),
+            event = self.links.incoming.event() => (Side::Incoming, event),
+            // Queue the next batch of UPDATEs only after other events and tasks have run.
+            () = tokio::task::yield_now(), if self.has_more_to_tell() => return,
+        };
+        self.on_event(side, event);
+    }
+
+    /// Whether UPDATEs are pending and the write buffer has room. If it is full, socket readiness wakes the task.
+    fn has_more_to_tell(&self) -> bool {
+        self.links.iter().any(|link| match link {
+            Link::Live(live) if live.closing.is_none() && live.connection.has_room(0) => {
+                live.adj_out.as_ref().is_some_and(|adj| !adj.is_told())
+            }
+            Link::Live(_) | Link::Finding(_) | Link::Dialing(_) | Link::None => false,
+        })
+    }
+
+    fn next_deadline(&self) -> Option<Instant> {
+        let stopping = self.stopping.as_ref().and_then(Stopping::next_deadline);
+        let links = self.links.iter().filter_map(Link::next_deadline).min();
+        let bfd = self.bfd.as_ref().and_then(Bfd::next_deadline);
+        [self.fsm.next_deadline(), links, stopping, bfd, self.conflict.next_deadline()].into_iter().flatten().min()
+    }
+
+    fn act(&mut self, now: Instant) {
+        while let Some((side, action)) = self.fsm.poll_action() {
+            match action {
+                Action::Dial => self.dial(now),
+                Action::Send(message) => self.send(now, side, message),
+                Action::Up(negotiated) => self.come_up(now, side, &negotiated),
+                Action::Resend(family) => {
+                    if let Some(adj) = self.links[side].adj_out() {
+                        adj.resend(family);
+                    }
+                }
+                Action::Close(how) => self.close(now, side, how),
+                Action::Changed { from, to, reason } => self.changed(now, side, from, to, &reason),
+            }
+        }
+    }
+
+    fn dial(&mut self, now: Instant) {
+        if !matches!(self.links.outgoing, Link::None) {
+            self.dial_pending = true;
+            return;
+        }
+        match &self.finder {
+            Some(finder) => self.links.outgoing = Link::Finding(finder.find()),
+            None => self.connect(now),
+        }
+    }
+
+    fn connect(&mut self, now: Instant) {
+        if let Some(why) = self.outgoing_conflict(now).or_else(|| self.held_by_bfd()) {
+            return self.fsm.handle(now, Side::Outgoing, Input::Down(why));
+        }
+        self.begin_attempt(now);
+        match self.target.connect(&self.is_vip()) {
+            Ok(stream) => self.links.outgoing = Link::Dialing(stream),
+            Err(error) => self.fsm.handle(now, Side::Outgoing, Input::Down(error.to_string())),
+        }
+    }
+
+    fn send(&mut self, now: Instant, side: Side, mut message: Outgoing) {
+        if let (Outgoing::Open(open), Some(restart)) = (&mut message, &self.restart) {
+            restart.offer(open);
+        }
+        let session = self.fsm.session(side);
+        let Link::Live(live) = &mut self.links[side] else { return };
+        if let Outgoing::Notification(notification) = &message {
+            let said = Said { at: now, text: notification.to_string() };
+            self.wiring.report.update(|status| status.last_sent = Some(said));
+            self.traffic.notified(Direction::Sent, notification);
+        }
+        // A KEEPALIVE behind pending output is redundant, and skipping it keeps the buffer bounded. Before Established
+        // it is always sent, because it confirms the peer's OPEN.
+        let says_nothing = message == Outgoing::Keepalive && live.adj_out.is_some() && !live.connection.is_flushed();
+        if !says_nothing {
+            live.connection.queue(&message, &session);
+            self.traffic.sent(message.kind(), 1);
+            tracing::debug!(peer = %self.settings.key(), event = "bgp_sent", "sent {}", message.kind().name());
+        }
+    }
+
+    /// Creates the Adj-RIB-Out of a newly established session from the negotiated parameters.
+    fn come_up(&mut self, now: Instant, side: Side, negotiated: &Negotiated) {
+        let Some(hops) = self.next_hops(side, negotiated) else { return };
+        let loopback_next_hop = self.allows_loopback_next_hop(side);
+        let Link::Live(live) = &mut self.links[side] else { return };
+        let _ = socket::set_user_timeout(live.connection.stream(), user_timeout(negotiated.hold_time));
+        live.adj_out = Some(AdjOut::new(Profile {
+            peer: self.settings.host.clone(),
+            local_as: self.local_as,
+            ibgp: self.ibgp,
+            families: negotiated.families.clone(),
+            next_hop_v4: hops.v4,
+            next_hop_v6: hops.v6,
+            attributes: self.settings.attributes.clone(),
+            loopback_next_hop,
+        }));
+        self.restart.iter_mut().for_each(Restart::established);
+        self.bfd.iter_mut().for_each(|bfd| bfd.established(now));
+        self.routes_new = true;
+    }
+
+    /// Whether the next hop may be a loopback address. A session with a loopback address at either end leads to a
+    /// routing daemon on this host, which replaces the next hop when it advertises the route.
+    fn allows_loopback_next_hop(&self, side: Side) -> bool {
+        let is_from_loopback = self.links[side].local().is_some_and(|local| local.ip().is_loopback());
+        self.settings.loopback_next_hop || is_from_loopback || self.target.peer.ip().is_loopback()
+    }
+
+    /// Selects a session's next hops from the current local addresses.
+    fn next_hops(&self, side: Side, negotiated: &Negotiated) -> Option<NextHops> {
+        let (is_vip, settings) = (self.is_vip(), &self.settings);
+        let allows_loopback = self.allows_loopback_next_hop(side);
+        let may_be = |hop: IpAddr| !is_vip(hop) && (allows_loopback || !hop.is_loopback());
+        let interface = match &settings.source {
+            LocalEnd::Interface(name) => Some(primary_name(name)),
+            LocalEnd::Any | LocalEnd::Address(_) => None,
+        };
+        let ends = (self.links[side].local()?.ip(), self.target.peer.ip());
+        let own = OwnAddresses::beside(ends, interface.as_deref(), &self.wiring.addresses.borrow(), may_be);
+        Some(NextHops::choose(&own, settings, negotiated))
+    }
+
+    /// Handles a change of local addresses or VIPs. Routes whose next hop changed are re-advertised without a reset.
+    fn follow_addresses(&mut self) {
+        for side in Side::ALL {
+            let State::Established { negotiated, .. } = self.fsm.side(side) else { continue };
+            let Some(hops) = self.next_hops(side, negotiated) else { continue };
+            if let Some(adj) = self.links[side].adj_out() {
+                self.routes_new |= adj.set_next_hops(hops);
+            }
+        }
+    }
+
+    fn close(&mut self, now: Instant, side: Side, how: Close) {
+        if side == Side::Outgoing && self.dial_pending {
+            // Cancel the deferred attempt. The existing connection is already closing.
+            self.dial_pending = false;
+            return;
+        }
+        let deadline = self.stopping.as_ref().map_or(now + NOTIFICATION_TIMEOUT, |stopping| stopping.deadline(now));
+        match (how, &mut self.links[side]) {
+            (Close::Deliver, Link::Live(live)) => live.closing = Some(deadline),
+            (Close::Deliver | Close::Drop, _) => self.drop_link(side),
+        }
+    }
+
+    /// Closes the connection, with a RST if the kernel would otherwise keep sending unacknowledged data.
+    fn drop_link(&mut self, side: Side) {
+        match &self.links[side] {
+            Link::Live(live) if !live.connection.is_delivered() => self.reset_link(side),
+            Link::Live(_) | Link::Finding(_) | Link::Dialing(_) | Link::None => self.forget_link(side),
+        }
+    }
+
+    /// Aborts the connection with a RST.
+    fn reset_link(&mut self, side: Side) {
+        if let Link::Live(live) = &self.links[side] {
+            live.connection.reset();
+        }
+        self.forget_link(side);
+    }
+
+    fn forget_link(&mut self, side: Side) {
+        self.links[side] = Link::None;
+        output::report_routes(clock::now(), &self.wiring.report, &self.links);
+        self.report_local();
+    }
+
+    /// Publishes the local address of the connection that is closest to Established.
+    fn report_local(&self) {
+        let local = self.links[self.fsm.furthest()].local();
+        self.wiring.report.update(|status| status.local = local);
+    }
+
+    fn changed(&mut self, now: Instant, side: Side, from: StateName, to: StateName, reason: &Reason) {
+        let mut text = self.explain(from, reason);
+        if let Some(hint) = self.note_conflict(now, to, reason) {
+            text = format!("{text}; {hint}");
+        }
+        self.note_password(side, from, to, reason);
+        let (peer, description) = (self.settings.key(), self.settings.description());
+        // Log the direction only if both are possible.
+        let connection = (self.settings.connect == Connect::Both).then(|| side.to_string());
+        let on_purpose = matches!(reason, Reason::Stopped | Reason::ConfigChanged) || self.stopping.is_some();
+        // Losing collision resolution is not a failure.
+        let failed = to == StateName::Idle && !on_purpose && self.fsm.state().name() < StateName::OpenConfirm;
+        if !self.repeats.should_log(to, failed.then_some(text.as_str())) {
+            tracing::debug!(%peer, description, connection, %from, %to, reason = %text, event = "session_state", "session state changed");
+        } else if failed {
+            tracing::warn!(%peer, description, connection, %from, %to, reason = %text, event = "session_state", "session state changed");
+        } else {
+            tracing::info!(%peer, description, connection, %from, %to, reason = %text, event = "session_state", "session state changed");
+        }
+        self.report_state(now, (from, to), text, failed);
+    }
+
+    fn report_state(&self, now: Instant, (from, to): (StateName, StateName), text: String, failed: bool) {
+        let negotiated = match self.fsm.state() {
+            State::OpenConfirm { negotiated, .. } | State::Established { negotiated, .. } => Some(negotiated.clone()),
+            State::Idle { .. } | State::Active | State::Connect { .. } | State::OpenSent { .. } => None,
+        };
+        let state = self.fsm.state().name();
+        let local = self.links[self.fsm.furthest()].local();
+        self.wiring.report.update(|status| {
+            if status.state != state || to == StateName::Established {
+                status.since = now;
+            }
+            status.state = state;
+            status.local = local;
+            status.negotiated = negotiated;
+            status.established_count += u64::from(to == StateName::Established);
+            if from == StateName::Established && state != StateName::Established {
+                status.last_down = Some(Said { at: now, text: text.clone() });
+            }
+            if failed {
+                status.last_error = Some(text);
+            }
+        });
+    }
+
+    /// Formats the reason, with any diagnostics for a failed attempt.
+    fn explain(&mut self, from: StateName, reason: &Reason) -> String {
+        let ttl = self.ttl_evidence(from, reason);
+        // TTL drops already explain the failure, so do not suggest a missing password.
+        let explained = ttl.is_some_and(|ttl| ttl.dropped.is_some_and(|dropped| dropped > 0));
+        let md5 = self.evidence(reason).filter(|md5| md5.has_password || !explained).map(|md5| md5.to_string());
+        let unreached = self.finder.is_none()
+            && from == StateName::Connect
+            && matches!(reason, Reason::ConnectTimeout | Reason::Down(_));
+        let ttl = ttl.map(|ttl| ttl.to_string());
+        let hops = (unreached && self.target.is_out_of_reach()).then(|| match self.settings.hops {
+            Hops::Security(_) => NOT_ONE_HOP.to_owned(),
+            Hops::Default | Hops::Multihop => OUT_OF_REACH.to_owned(),
+        });
+        [Some(reason.to_string()), md5, ttl, hops].into_iter().flatten().collect::<Vec<_>>().join("; ")
+    }
+
+    /// Handles a socket error during the operation `doing`.
+    fn broken(&mut self, now: Instant, side: Side, doing: &str, error: &io::Error) {
+        match error.kind() {
+            io::ErrorKind::TimedOut => self.lost(now, side, "timed out waiting for a TCP acknowledgement"),
+            _ => self.lost(now, side, &format!("{doing}: {error}")),
+        }
+    }
+
+    /// Handles a connection that was lost or must be dropped.
+    fn lost(&mut self, now: Instant, side: Side, why: &str) {
+        if let Link::Live(live) = &self.links[side]
+            && live.closing.is_some()
+        {
+            tracing::debug!(peer = %self.settings.key(), reason = why, event = "bgp_close_interrupted", "connection lost while closing");
+            return self.closed(now, side);
+        }
+        self.fsm.handle(now, side, Input::Down(why.to_owned()));
+    }
+}
+
+#[cfg(test)]
+mod tests;

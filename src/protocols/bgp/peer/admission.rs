@@ -1,0 +1,121 @@
+//! Accepts or rejects a peer's incoming connections.
+
+use std::io;
+use std::net::IpAddr;
+
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use tokio::net::TcpStream;
+use tokio::sync::mpsc;
+
+use super::Peer;
+use super::bfd::Bfd;
+use super::connection::Connection;
+use super::link::{Link, Live};
+use crate::base::time::Instant;
+use crate::protocols::bgp::fsm::{Admission, Input, Side};
+use crate::protocols::bgp::listener::refuse;
+use crate::wire::bgp::{Notification, error};
+
+/// Waits for the next incoming connection. Never completes if the peer has no open queue.
+pub(super) async fn arrival(incoming: &mut Option<mpsc::Receiver<TcpStream>>) -> TcpStream {
+    match incoming {
+        Some(queue) => match queue.recv().await {
+            Some(stream) => stream,
+            None => std::future::pending().await,
+        },
+        None => std::future::pending().await,
+    }
+}
+
+impl Peer {
+    /// Whether an incoming connection can be handled now. Otherwise it stays queued.
+    pub(super) fn admits(&mut self, now: Instant) -> bool {
+        self.bfd.iter_mut().for_each(Bfd::rest);
+        match self.fsm.admission() {
+            Admission::Take => {
+                let is_free = matches!(self.links.incoming, Link::None) && self.stopping.is_none();
+                // Only the connection reveals an unnumbered peer's address, which BFD needs.
+                let tells = self.settings.host.interface().is_some();
+                is_free && self.wiring.incoming.is_some() && (tells || !self.waits_for_bfd(now))
+            }
+            Admission::Refuse(_) => true,
+            Admission::Replace => self.stopping.is_none(),
+            Admission::Wait => false,
+        }
+    }
+
+    pub(super) fn admit(&mut self, now: Instant, stream: TcpStream) {
+        // Use the newest open connection: the peer has abandoned older ones, and any may have closed while queued.
+        let Some(stream) = self.waiting().chain([stream]).find(is_open) else { return };
+        match self.fsm.admission() {
+            Admission::Take => self.take_connection(now, stream),
+            Admission::Replace => {
+                self.fsm.handle(now, Side::Incoming, Input::Yield);
+                self.act(now);
+                self.write(Side::Incoming);
+                self.drop_link(Side::Incoming);
+                self.take_connection(now, stream);
+            }
+            Admission::Refuse(cease) => self.turn_away(&stream, &cease, "the session is already established"),
+            // The queue is not polled in this state.
+            Admission::Wait => {}
+        }
+    }
+
+    fn take_connection(&mut self, now: Instant, stream: TcpStream) {
+        // A router connects only if it has no session with this address, so a search for other speakers is not needed.
+        if let Some(reason) = self.conflict.reason() {
+            return self.turn_away(&stream, &Notification::plain(error::CEASE_CONNECTION_REJECTED), reason);
+        }
+        let options = self.target.adopt(&stream).map_err(io::Error::other);
+        let connection = Connection::new(stream);
+        match options.and_then(|()| self.recognise(&connection)).and_then(|()| self.vouch(&connection)) {
+            Ok((guard, local)) => {
+                self.links.incoming = Link::Live(Box::new(Live::new(connection, guard, local)));
+                self.fsm.handle(now, Side::Incoming, Input::Connected);
+            }
+            Err(error) => {
+                let rejected = Notification::plain(error::CEASE_CONNECTION_REJECTED);
+                self.turn_away(connection.stream(), &rejected, &error.to_string());
+            }
+        }
+    }
+
+    /// Learns an unnumbered peer's address, and thus its BFD path, from an incoming connection. In strict mode,
+    /// connections are rejected until BFD is Up.
+    fn recognise(&mut self, connection: &Connection) -> io::Result<()> {
+        let remote = connection.stream().peer_addr()?;
+        let (Some(_), IpAddr::V6(address)) = (self.settings.host.interface(), remote.ip()) else { return Ok(()) };
+        self.found_at(address);
+        match self.held_by_bfd() {
+            Some(why) => Err(io::Error::other(why)),
+            None => Ok(()),
+        }
+    }
+
+    /// Drains the queued connections, newest first.
+    fn waiting(&mut self) -> impl Iterator<Item = TcpStream> + use<> {
+        let mut streams = Vec::new();
+        if let Some(queue) = &mut self.wiring.incoming {
+            streams.extend(std::iter::from_fn(|| queue.try_recv().ok()));
+        }
+        streams.into_iter().rev()
+    }
+
+    /// Drops the queued connections, which use the previous password.
+    pub(super) fn turn_out(&mut self) {
+        self.waiting().for_each(drop);
+    }
+
+    fn turn_away(&self, stream: &TcpStream, why: &Notification, reason: &str) {
+        let (peer, description) = (self.settings.key(), self.settings.description());
+        tracing::info!(%peer, description, reason, told = %why, event = "bgp_peer_rejected", "rejected an incoming connection from the peer");
+        refuse(stream, why);
+    }
+}
+
+/// Whether the peer has not closed the connection, regardless of unread data.
+fn is_open(stream: &TcpStream) -> bool {
+    let mut fds = [PollFd::new(stream, PollFlags::RDHUP)];
+    !poll(&mut fds, Some(&Timespec { tv_sec: 0, tv_nsec: 0 })).is_ok_and(|ended| ended > 0)
+}

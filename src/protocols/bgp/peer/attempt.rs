@@ -1,0 +1,204 @@
+//! Diagnostics for failed connection attempts, and password rotation.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use ipnetwork::IpNetwork;
+
+use super::Peer;
+use super::probe::{PROBE_DELAY, Probe};
+use crate::base::time::Instant;
+use crate::base::vip::PeerHost;
+use crate::protocols::bgp::fsm::{Input, Reason, Reset, Side, StateName};
+use crate::protocols::bgp::gtsm;
+use crate::protocols::bgp::md5::{Answer, Counters, Evidence};
+use crate::protocols::bgp::settings::{Connect, Hops};
+use crate::protocols::bgp::socket::Target;
+
+/// The interval between probes with the new password while the session still uses the old one.
+const PROBE_INTERVAL: Duration = Duration::from_secs(2);
+
+/// An attempt to connect.
+#[derive(Debug)]
+pub(super) struct Attempt {
+    began: Instant,
+    /// The TCP-MD5 counters at the start of the attempt.
+    before: Option<Counters>,
+    /// An unsigned probe, if the peer has a password.
+    unsigned: Option<Probe>,
+}
+
+/// Tests whether the peer accepts the new password.
+#[derive(Debug)]
+pub(super) struct PasswordProbe {
+    probe: Probe,
+    is_told: bool,
+}
+
+impl PasswordProbe {
+    /// Waits for the result. Never completes if no probe is running.
+    pub(super) async fn answer(trial: &mut Option<Self>) -> Answer {
+        match trial {
+            Some(trial) => trial.probe.wait().await,
+            None => std::future::pending().await,
+        }
+    }
+}
+
+impl Peer {
+    /// Returns a predicate that matches VIPs, which must not be used as the source address.
+    pub(super) fn is_vip(&self) -> impl Fn(IpAddr) -> bool + Send + Sync + 'static {
+        let (routes, avoided) = (self.wiring.routes.clone(), self.settings.avoid_source.clone());
+        move |address| avoided.contains(&address) || routes.borrow().contains_key(&IpNetwork::from(address))
+    }
+
+    pub(super) fn begin_attempt(&mut self, now: Instant) {
+        self.target.password = self.keys.in_use().cloned();
+        let unsigned = self.target.password.as_ref().map(|_| {
+            let target = Target { password: None, ..self.target.clone() };
+            Probe::start(target, PROBE_DELAY, self.is_vip())
+        });
+        let netstat = netstat();
+        self.dropped = gtsm::dropped(&netstat);
+        let before = Counters::parse(&netstat);
+        self.attempt = Some(Attempt { began: now, before, unsigned });
+    }
+
+    /// Collects TCP-MD5 diagnostics for an attempt that timed out.
+    pub(super) fn evidence(&mut self, reason: &Reason) -> Option<Evidence> {
+        let Attempt { began, before, unsigned } =
+            self.attempt.as_mut().filter(|_| *reason == Reason::ConnectTimeout)?;
+        let counters = before.zip(Counters::parse(&netstat())).map(|(before, after)| after.since(before));
+        let has_password = self.target.password.is_some();
+        Some(Evidence {
+            has_password,
+            counters: counters.unwrap_or_default(),
+            unsigned: unsigned.as_mut().and_then(Probe::answer),
+            others: self.wiring.report.silent_since(*began, has_password),
+        })
+    }
+
+    /// Collects GTSM diagnostics. If the router's listener always sends TTL 255 (FRR, OpenBGPD), the TCP handshake
+    /// succeeds and only later segments are dropped.
+    pub(super) fn ttl_evidence(&self, from: StateName, reason: &Reason) -> Option<gtsm::Evidence> {
+        let Hops::Security(hops) = self.settings.hops else { return None };
+        let dropped = self.dropped.zip(gtsm::dropped(&netstat()));
+        let dropped = dropped.map(|(before, after)| after.saturating_sub(before));
+        let is_silence = match from {
+            StateName::Connect => *reason == Reason::ConnectTimeout,
+            StateName::OpenSent | StateName::OpenConfirm => dropped.is_some_and(|dropped| dropped > 0),
+            StateName::Idle | StateName::Active | StateName::Established => false,
+        };
+        is_silence.then_some(gtsm::Evidence { hops, dropped })
+    }
+
+    /// Updates password rotation after a state transition.
+    pub(super) fn note_password(&mut self, side: Side, from: StateName, to: StateName, reason: &Reason) {
+        if side == Side::Incoming {
+            return self.note_incoming(from, to);
+        }
+        if from == StateName::Connect {
+            self.attempt = None;
+        }
+        match (from, to) {
+            (StateName::Connect, StateName::Idle) if *reason == Reason::ConnectTimeout => self.keys.silent(),
+            (StateName::Connect, StateName::Idle) => {}
+            (_, StateName::Idle) => {
+                self.keys.renew();
+                self.trial = None;
+            }
+            (_, StateName::OpenSent) => {
+                self.keys.connected();
+                self.ask_for_new(Duration::ZERO, false);
+            }
+            _ => {}
+        }
+    }
+
+    /// Updates password rotation after a transition of the incoming connection.
+    fn note_incoming(&mut self, from: StateName, to: StateName) {
+        let connected = |state| state >= StateName::OpenSent;
+        if to == StateName::OpenSent {
+            self.keys.dialled_by_peer();
+            self.trial = None;
+        } else if connected(from) && !connected(to) {
+            // An outgoing attempt or connection keeps its key.
+            if self.attempt.is_none() && !connected(self.fsm.side(Side::Outgoing).name()) {
+                self.keys.renew();
+                self.trial = None;
+            }
+        }
+    }
+
+    /// Applies a password change. Without a connection, reconnects immediately. An existing connection keeps its
+    /// password until the peer accepts the new one.
+    pub(super) fn take_password(&mut self, now: Instant) {
+        let passwords = self.wiring.passwords.borrow_and_update();
+        let Some(password) = passwords.get(&self.settings.key()) else { return };
+        let connected = self.fsm.state().name() >= StateName::OpenSent;
+        if !self.keys.change(password, connected) {
+            return;
+        }
+        if let (Some(listener), PeerHost::Address(address)) = (&self.wiring.listener, &self.settings.host) {
+            // The session keeps the key it was made with.
+            if let Err(error) = listener.set(*address, password) {
+                tracing::error!(peer = %self.settings.key(), reason = %error, event = "password_install_failed", "failed to set the new TCP-MD5 key on the BGP listener");
+            }
+        }
+        drop(passwords);
+        self.turn_out();
+        let (peer, description) = (self.settings.key(), self.settings.description());
+        tracing::info!(%peer, description, event = "password_changed", "TCP-MD5 password changed");
+        self.trial = None;
+        // In passive mode, the peer reconnects by itself once it has the new password.
+        if self.stopping.is_some() || self.settings.connect == Connect::Passive {
+            return;
+        }
+        if connected {
+            self.ask_for_new(Duration::ZERO, false);
+        } else {
+            self.start_anew(now);
+        }
+    }
+
+    fn ask_for_new(&mut self, delay: Duration, is_told: bool) {
+        if self.keys.is_former() {
+            let target = Target { password: self.keys.wanted().cloned(), ..self.target.clone() };
+            self.trial = Some(PasswordProbe { probe: Probe::start(target, delay, self.is_vip()), is_told });
+        }
+    }
+
+    pub(super) fn tried(&mut self, now: Instant, answer: Answer) {
+        let is_told = self.trial.take().is_some_and(|trial| trial.is_told);
+        // The result matters only if the session uses the old password and is not shutting down.
+        if !self.keys.is_former() || self.stopping.is_some() {
+            return;
+        }
+        let (peer, description) = (self.settings.key(), self.settings.description());
+        if answer == Answer::Accepted {
+            tracing::info!(%peer, description, event = "password_accepted", "the peer accepts the new password; resetting the session to use it");
+            return self.start_anew(now);
+        }
+        if !is_told {
+            tracing::warn!(
+                %peer,
+                description,
+                event = "password_pending",
+                "the peer does not accept the new password yet; keeping the session with the previous one"
+            );
+        }
+        self.ask_for_new(PROBE_INTERVAL, true);
+    }
+
+    /// Resets the session and reconnects immediately. An open connection cannot be rekeyed: the kernel would accept the
+    /// key and then drop every incoming segment.
+    fn start_anew(&mut self, now: Instant) {
+        self.keys.renew();
+        self.fsm.tell(now, &Input::Reset(Reset::ConfigChange));
+    }
+}
+
+/// Reads the counters of this thread's network namespace. Returns an empty string on error.
+fn netstat() -> String {
+    std::fs::read_to_string("/proc/thread-self/net/netstat").unwrap_or_default()
+}

@@ -1,0 +1,406 @@
+//! The interaction of BFD with a BGP session (RFC 5882).
+
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use super::Peer;
+use crate::base::clock;
+use crate::base::time::Instant;
+use crate::host::net::primary_name;
+use crate::protocols::bfd::session::View;
+use crate::protocols::bfd::{Handle, Path, Reach, Service, Status};
+use crate::protocols::bgp::fsm::{Input, Reset, STABLE_AFTER, Side, State};
+use crate::protocols::bgp::next_hops::is_link_local;
+use crate::protocols::bgp::settings::{Connect, Hops, LocalEnd, PeerSettings};
+use crate::protocols::bgp::socket::is_on_our_link;
+use crate::protocols::bgp::speaker::TTL_MULTIHOP;
+use crate::wire::bfd;
+
+/// The timeout for delivering the Cease after a path failure. It arrives within a round trip or not at all, and the
+/// routes stay outstanding until it does or the connection is reset.
+const CEASE_TIMEOUT: Duration = Duration::from_millis(100);
+
+/// The default iBGP TTL, and therefore the maximum hop count.
+const IBGP_HOPS: u8 = 64;
+
+/// The initial TTL assumed for the peer's packets.
+const DEFAULT_TTL: u8 = 64;
+
+/// How often the BFD path is refreshed while strict mode blocks a passive peer. Active peers do so on each attempt.
+const PATH_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The delay from Established to the first BFD packet. When a neighbor is first established, FRR replaces its BFD
+/// session. It signals Down instead of AdminDown (RFC 5880 §6.8.16), so a session that is already Up resets BGP.
+const START_DELAY: Duration = Duration::from_secs(1);
+
+/// The delay from a connection to the first BFD packet if BGP is not established, as the router may be waiting for BFD.
+const STALLED_START_DELAY: Duration = Duration::from_secs(3);
+
+/// A path on which BFD is about to start.
+#[derive(Debug)]
+struct PendingStart {
+    path: Path,
+    at: Instant,
+}
+
+/// A peer's BFD session.
+#[derive(Debug)]
+pub(super) struct Bfd {
+    handle: Handle,
+    is_strict: bool,
+    /// The most recently set path.
+    path: Option<Path>,
+    pending: Option<PendingStart>,
+    /// Whether the path never failed, or was Up for [`STABLE_AFTER`] before its last failure. A flapping path is
+    /// subject to the normal reconnect backoff.
+    is_steady: bool,
+    /// The last reported status.
+    told: Status,
+    /// The last logged reason for blocking incoming connections.
+    said: Option<String>,
+    /// When to refresh the path while incoming connections are blocked.
+    aim_at: Option<Instant>,
+}
+
+impl Bfd {
+    pub(super) fn new(service: Option<&Service>, settings: &PeerSettings, now: Instant) -> Option<Self> {
+        let wanted = settings.bfd?;
+        let mut handle = service?.session(wanted, now);
+        let told = handle.status();
+        Some(Self {
+            handle,
+            is_strict: wanted.strict,
+            path: None,
+            pending: None,
+            is_steady: true,
+            told,
+            said: None,
+            aim_at: None,
+        })
+    }
+
+    /// When the next path refresh or the pending start is due.
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        let start = self.pending.as_ref().map(|pending| pending.at);
+        [self.aim_at, start].into_iter().flatten().min()
+    }
+
+    /// Whether BFD is running or about to start.
+    pub(super) const fn has_path(&self) -> bool {
+        self.path.is_some() || self.pending.is_some()
+    }
+
+    /// Runs BFD on `path` from now on.
+    fn start(&mut self, path: Path) {
+        self.pending = None;
+        if self.path.as_ref() != Some(&path) {
+            self.handle.aim(path.clone());
+            self.path = Some(path);
+        }
+    }
+
+    /// Handles a new BGP connection over `path`.
+    fn connected(&mut self, now: Instant, path: Path) {
+        if self.is_strict || self.path.as_ref() == Some(&path) {
+            return self.start(path);
+        }
+        // Further connections do not postpone the start.
+        let at = self.pending.as_ref().map_or(now + STALLED_START_DELAY, |pending| pending.at);
+        self.pending = Some(PendingStart { path, at });
+    }
+
+    /// Handles the establishment of the BGP session.
+    pub(super) fn established(&mut self, now: Instant) {
+        if let Some(pending) = &mut self.pending {
+            pending.at = now + START_DELAY;
+        }
+    }
+
+    /// Starts BFD on the pending path if that is due.
+    pub(super) fn start_if_due(&mut self, now: Instant) {
+        if let Some(pending) = self.pending.take_if(|pending| now >= pending.at) {
+            self.start(pending.path);
+        }
+    }
+
+    /// Cancels the path refresh.
+    pub(super) const fn rest(&mut self) {
+        self.aim_at = None;
+    }
+
+    /// Waits for a status change. Never completes if BFD is disabled. Cancel-safe.
+    pub(super) async fn changed(bfd: &mut Option<Self>) {
+        match bfd {
+            Some(bfd) => bfd.handle.changed().await,
+            None => std::future::pending().await,
+        }
+    }
+}
+
+impl Peer {
+    /// Sets the BFD path to a connection's endpoints. BFD keeps running there if the connection is lost.
+    pub(super) fn aim_bfd(&mut self, now: Instant, local: SocketAddr, remote: SocketAddr) {
+        let Some(bfd) = &mut self.bfd else { return };
+        let scope = match local {
+            SocketAddr::V6(v6) if v6.ip().is_unicast_link_local() => v6.scope_id(),
+            SocketAddr::V4(_) | SocketAddr::V6(_) => 0,
+        };
+        let interface = match &self.settings.source {
+            LocalEnd::Interface(name) => Some(primary_name(name)),
+            LocalEnd::Any | LocalEnd::Address(_) => None,
+        };
+        let reach = reach(self.settings.hops, self.ibgp, || is_neighbour(remote.ip()));
+        let path = Path { local: local.ip(), remote: remote.ip(), scope, interface, reach };
+        bfd.connected(now, path);
+    }
+
+    /// Returns the reason if strict mode blocks BGP because BFD is not Up. In that case it also refreshes the BFD path,
+    /// because either address or the interface may have changed.
+    pub(super) fn held_by_bfd(&mut self) -> Option<String> {
+        self.bfd.as_ref().filter(|bfd| bfd.is_strict && !bfd.handle.is_up())?;
+        match self.target.ends(&self.is_vip()) {
+            Ok((local, remote)) => self.aim_bfd(clock::now(), local, remote),
+            Err(error) => return Some(error.to_string()),
+        }
+        let told = &self.bfd.as_ref()?.told;
+        let why = match (&told.trouble, told.last_cause) {
+            (Some(trouble), _) => trouble.clone(),
+            (None, Some(cause)) => cause.to_string(),
+            (None, None) => "no packets received from the peer".to_owned(),
+        };
+        Some(format!("BFD is {} in strict mode: {why}", told.view.state))
+    }
+
+    /// Whether strict mode blocks incoming connections. A passive peer has no outgoing attempts to log the reason and
+    /// retry the BFD setup, so both are done here.
+    pub(super) fn waits_for_bfd(&mut self, now: Instant) -> bool {
+        // BFD must not start for a blocked session, whose connections are rejected in any case.
+        if self.conflict.is_blocked() {
+            return false;
+        }
+        let why = self.held_by_bfd();
+        let Some(bfd) = &mut self.bfd else { return false };
+        if self.settings.connect == Connect::Passive {
+            bfd.aim_at = why.as_ref().map(|_| now + PATH_REFRESH_INTERVAL);
+            if let Some(reason) = why.as_ref().filter(|_| bfd.said != why) {
+                let (peer, description) = (self.settings.key(), self.settings.description());
+                tracing::warn!(%peer, description, reason, event = "bfd_blocks_session", "rejecting incoming connections until BFD is up");
+                self.wiring.report.update(|status| status.last_error = Some(reason.clone()));
+            }
+            bfd.said.clone_from(&why);
+        }
+        why.is_some()
+    }
+
+    /// Handles a BFD status change.
+    pub(super) fn hear_bfd(&mut self, now: Instant) {
+        let Some(bfd) = &mut self.bfd else { return };
+        let status = bfd.handle.status();
+        let before = std::mem::replace(&mut bfd.told, status.clone());
+        let has_failed = status.failures > before.failures;
+        if has_failed {
+            let was_up = before.view.state == bfd::State::Up;
+            bfd.is_steady = was_up && status.since - before.since >= STABLE_AFTER;
+        }
+        let is_steady = bfd.is_steady;
+        self.log_bfd(&before, &status, has_failed);
+        let has_come_up = status.ups > before.ups && status.view.state == bfd::State::Up;
+        self.wiring.report.update(|of_peer| of_peer.bfd = Some(status));
+        if has_failed {
+            self.fsm.tell(now, &Input::Reset(Reset::BfdDown));
+            self.act(now);
+            for side in Side::ALL {
+                self.links[side].close_by(now + CEASE_TIMEOUT);
+            }
+        }
+        // The peer is reachable again, so skip the remaining backoff.
+        let waits = matches!(self.fsm.side(Side::Outgoing), State::Idle { retry_at: Some(_) });
+        if has_come_up && is_steady && waits {
+            self.fsm.handle(now, Side::Outgoing, Input::Start);
+        }
+    }
+
+    fn log_bfd(&self, before: &Status, status: &Status, has_failed: bool) {
+        let (peer, description) = (self.settings.key(), self.settings.description());
+        let View { state, interval, detection_time, .. } = status.view;
+        // During shutdown, a router that removes BFD with the BGP session signals Down. That is not a failure.
+        if has_failed && self.stopping.is_none() {
+            let reason = status.last_failure.map(|cause| cause.to_string());
+            tracing::warn!(%peer, description, %state, reason, event = "bfd_down", "BFD session down");
+        } else if state != before.view.state {
+            let reason = status.last_cause.map(|cause| cause.to_string());
+            tracing::info!(%peer, description, from = %before.view.state, to = %state, reason, event = "bfd_state", "BFD state changed");
+        }
+        let figures = (interval, detection_time);
+        if state == bfd::State::Up && figures != (before.view.interval, before.view.detection_time) {
+            let milliseconds = |d: Option<Duration>| d.map(|d| d.as_secs_f64() * 1000.0);
+            let (interval, detection) = (milliseconds(interval), milliseconds(detection_time));
+            tracing::info!(%peer, description, interval, detection, event = "bfd_timers", "BFD timers negotiated (milliseconds)");
+        }
+        if let (Some(trouble), true) = (&status.trouble, status.trouble != before.trouble) {
+            tracing::warn!(%peer, description, reason = trouble, event = "bfd_socket_failed", "BFD socket error");
+        }
+        if let (Some(why), true) = (&status.ignored, status.ignored != before.ignored) {
+            tracing::warn!(%peer, description, reason = why, event = "bfd_packet_ignored", "discarding invalid BFD packets from the peer's address");
+        }
+    }
+
+    /// Requests AdminDown. Returns true once it has been signaled, or if BFD is not running.
+    ///
+    /// Call this only after the BGP session has closed. FRR 8.4 treats AdminDown as a failure, contrary to RFC 5882
+    /// §3.2, and would send Cease 6/10 before reading the local Cease.
+    pub(super) fn take_down_bfd(&self) -> bool {
+        let Some(bfd) = self.bfd.as_ref().filter(|bfd| bfd.path.is_some()) else { return true };
+        bfd.handle.take_down();
+        bfd.handle.is_over()
+    }
+}
+
+/// Selects single hop BFD for a single hop BGP session (RFC 5881 §1), otherwise multihop with a minimum TTL derived
+/// from the hop count. RFC 5883 specifies no initial TTL and BIRD uses 64, so 255 is assumed only with GTSM.
+fn reach(hops: Hops, ibgp: bool, is_on_link: impl Fn() -> bool) -> Reach {
+    let least = |first: u8, hops: u8| Reach::Multihop(first.saturating_sub(hops.saturating_sub(1)).max(1));
+    match hops {
+        Hops::Multihop => least(DEFAULT_TTL, TTL_MULTIHOP),
+        Hops::Security(0 | 1) => Reach::Single,
+        Hops::Security(hops) => least(u8::MAX, hops),
+        Hops::Default if ibgp && !is_on_link() => least(DEFAULT_TTL, IBGP_HOPS),
+        Hops::Default => Reach::Single,
+    }
+}
+
+/// Whether the address is on a directly connected network.
+fn is_neighbour(address: IpAddr) -> bool {
+    is_link_local(address) || is_on_our_link(address).is_ok_and(|is| is)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+    use std::sync::Arc;
+
+    use tokio::sync::watch;
+
+    use super::*;
+    use crate::base::vip::PeerHost;
+    use crate::protocols::bfd::BfdSettings;
+    use crate::protocols::bgp::peer::status::Statuses;
+    use crate::protocols::bgp::peer::{PeerStatus, Report, Wanted, Wiring};
+    use crate::protocols::bgp::settings::Passwords;
+    use crate::protocols::bgp::socket::Target;
+    use crate::protocols::bgp::watchdog::Watchdog;
+    use crate::protocols::bgp::{HostAddresses, RouteSet, fsm};
+
+    /// A peer on the loopback whose BFD is strict, and that does not answer.
+    fn strict(connect: Connect, source: LocalEnd) -> (Peer, Arc<Statuses>) {
+        let host = IpAddr::V4(Ipv4Addr::LOCALHOST);
+        let interval = Duration::from_millis(300);
+        let bfd = BfdSettings { tx: interval, rx: interval, multiplier: 3, strict: true };
+        let settings =
+            PeerSettings { bfd: Some(bfd), connect, ..PeerSettings::new(PeerHost::Address(host), 179, Some(65000)) };
+        let key = settings.key();
+        let statuses = Arc::new(watch::Sender::new([(key.clone(), PeerStatus::unknown(clock::now(), false))].into()));
+        let wiring = Wiring {
+            routes: watch::channel(RouteSet::new()).1,
+            passwords: watch::channel(Passwords::new()).1,
+            addresses: watch::channel(HostAddresses::new()).1,
+            stop: watch::channel(None).1,
+            wanted: watch::channel(Wanted { settings: settings.clone(), end: None }).1,
+            marked: watch::channel(false).1,
+            report: Report::new(statuses.clone(), key),
+            watchdog: Watchdog::start().unwrap(),
+            bfd: Some(Service::start().unwrap()),
+            incoming: (connect != Connect::Active).then(|| tokio::sync::mpsc::channel(1).1),
+            listener: None,
+            graceful_restart: None,
+        };
+        let machine = fsm::Config {
+            local_as: 65001,
+            router_id: Ipv4Addr::new(10, 0, 0, 1),
+            peer_as: Some(65000),
+            hold_time: 90,
+            keepalive: Duration::from_secs(30),
+            families: settings.families.clone(),
+            require_families: false,
+            extended_next_hop: false,
+            seed: 1,
+        };
+        let target = Target { peer: SocketAddr::new(host, 179), password: None, ttl: 1, lowest_ttl: None, source };
+        (Peer::new(machine, target, settings, wiring).unwrap(), statuses)
+    }
+
+    fn local(peer: &Peer) -> Option<IpAddr> {
+        peer.bfd.as_ref()?.path.as_ref().map(|path| path.local)
+    }
+
+    #[tokio::test]
+    async fn strict_bfd_runs_where_bgp_would_now() {
+        let [one, two] = [2, 3].map(|n| IpAddr::V4(Ipv4Addr::new(127, 0, 0, n)));
+        let (mut peer, _) = strict(Connect::Active, LocalEnd::Address(one));
+        assert_eq!(local(&peer), None);
+        let waits = Some("BFD is Down in strict mode: no packets received from the peer".to_owned());
+        assert_eq!((peer.held_by_bfd(), local(&peer)), (waits.clone(), Some(one)));
+        peer.target.source = LocalEnd::Address(two);
+        assert_eq!((peer.held_by_bfd(), local(&peer)), (waits, Some(two)));
+    }
+
+    #[tokio::test]
+    async fn strict_bfd_of_a_peer_that_only_dials_us_is_tried_again_and_said() {
+        let [vip, own] = [2, 3].map(|n| IpAddr::V4(Ipv4Addr::new(127, 0, 0, n)));
+        let (mut peer, statuses) = strict(Connect::Passive, LocalEnd::Address(vip));
+        peer.settings.avoid_source.push(vip);
+        let key = peer.settings.key();
+        peer.fsm.tell(clock::now(), &Input::Start);
+        peer.turn();
+        assert_eq!(peer.next_deadline(), None);
+        let no_end = format!(
+            "source address {vip} for peer {key} is a VIP, which moves on failover; use one of the node's own \
+             addresses"
+        );
+        let unheard = "BFD is Down in strict mode: no packets received from the peer".to_owned();
+        for (source, path, why) in [(vip, None, no_end), (own, Some(own), unheard)] {
+            peer.target.source = LocalEnd::Address(source);
+            let now = clock::now();
+            assert!(!peer.admits(now));
+            assert_eq!(peer.next_deadline(), Some(now + PATH_REFRESH_INTERVAL));
+            assert_eq!((local(&peer), &statuses.borrow()[&key].last_error), (path, &Some(why)));
+        }
+        // Nothing waits any more.
+        peer.take_order(false);
+        assert!(!peer.admits(clock::now()));
+        assert_eq!(peer.bfd.as_ref().unwrap().next_deadline(), None);
+    }
+
+    #[tokio::test]
+    async fn bfd_starts_a_second_after_established_or_three_after_a_stalled_connection() {
+        let local_end = "127.0.0.4:0".parse().unwrap();
+        let remote = "127.0.0.1:179".parse().unwrap();
+        let start = clock::now();
+        let at = |millis| start + Duration::from_millis(millis);
+        for (established, due) in [(Some(at(100)), 1100), (Some(at(2900)), 3900), (None, 3000)] {
+            let (mut peer, _) = strict(Connect::Active, LocalEnd::Any);
+            peer.bfd.as_mut().unwrap().is_strict = false;
+            peer.aim_bfd(at(0), local_end, remote);
+            peer.aim_bfd(at(50), local_end, remote);
+            let bfd = peer.bfd.as_mut().unwrap();
+            established.into_iter().for_each(|now| bfd.established(now));
+            bfd.start_if_due(at(due - 1));
+            assert_eq!((bfd.path.is_some(), bfd.next_deadline()), (false, Some(at(due))));
+            bfd.start_if_due(at(due));
+            // A reconnect on the same path does not interrupt BFD.
+            peer.aim_bfd(at(5000), local_end, remote);
+            assert_eq!((local(&peer), peer.bfd.as_ref().unwrap().next_deadline()), (Some(local_end.ip()), None));
+        }
+    }
+
+    #[test]
+    fn bfd_is_multihop_where_bgp_is() {
+        let reach = |hops, ibgp, on_link| reach(hops, ibgp, || on_link);
+        assert_eq!(reach(Hops::Default, false, false), Reach::Single);
+        assert_eq!(reach(Hops::Default, true, true), Reach::Single);
+        assert_eq!(reach(Hops::Default, true, false), Reach::Multihop(1));
+        assert_eq!(reach(Hops::Security(1), false, true), Reach::Single);
+        assert_eq!(reach(Hops::Security(2), false, true), Reach::Multihop(254));
+        assert_eq!(reach(Hops::Multihop, false, true), Reach::Multihop(15));
+    }
+}

@@ -1,0 +1,240 @@
+//! Keeps the session down while another speaker on this node needs the same pair of addresses.
+
+use std::io;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use tokio::task::JoinSet;
+
+use super::Peer;
+use super::bfd::Bfd;
+use super::hold_off::{HoldOff, Sighting};
+use crate::base::clock::{self, sleep_until};
+use crate::base::time::Instant;
+use crate::protocols::bgp::BGP_PORT;
+use crate::protocols::bgp::fsm::{Input, Reason, Reset, Side, State, StateName};
+use crate::protocols::bgp::other_speaker::{self, Ends, REMEDY};
+use crate::wire::bgp::error;
+
+/// How often a blocked session checks whether the other speaker has gone.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long a new session yields to a speaker that the router rejects. After a reboot, vipcast starts before the CNI.
+/// An older session is kept, so that a later change to the CNI cannot take the VIPs down on all nodes at once.
+const YIELD_PERIOD: Duration = Duration::from_secs(300);
+
+/// The delay before that period, in which this process's other connections to the router close.
+const YIELD_DELAY: Duration = Duration::from_secs(1);
+
+/// The shortest time for which a router is assumed to keep a stale session: kube-vip's default hold time.
+const MIN_STALE_TIME: Duration = Duration::from_secs(30);
+
+/// A peer's knowledge of other speakers.
+#[derive(Debug)]
+pub(super) struct Conflict {
+    hold_off: HoldOff,
+    /// How long the router may keep an earlier session of this node.
+    stale_for: Duration,
+    blocked: Option<Blocked>,
+    /// Watches for another speaker's attempts while the session is new. Holds at most one task.
+    watch: JoinSet<io::Result<Attempts>>,
+    has_logged_failure: bool,
+}
+
+/// Why the session stays down.
+#[derive(Debug)]
+struct Blocked {
+    ends: Ends,
+    reason: String,
+    recheck_at: Instant,
+}
+
+/// Whether another speaker tried to connect during [`YIELD_PERIOD`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Attempts {
+    Rejected(Ends),
+    None,
+}
+
+impl Conflict {
+    pub(super) fn new(hold_time: Duration) -> Self {
+        Self {
+            hold_off: HoldOff::default(),
+            stale_for: hold_time.max(MIN_STALE_TIME),
+            blocked: None,
+            watch: JoinSet::new(),
+            has_logged_failure: false,
+        }
+    }
+
+    pub(super) const fn is_blocked(&self) -> bool {
+        self.blocked.is_some()
+    }
+
+    /// Why the session stays down, if it is blocked.
+    pub(super) fn reason(&self) -> Option<&str> {
+        self.blocked.as_ref().map(|blocked| blocked.reason.as_str())
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        self.blocked.as_ref().map(|blocked| blocked.recheck_at)
+    }
+
+    /// Waits for the result of the watch. Never completes if none is running. Cancel-safe.
+    pub(super) async fn attempts(&mut self) -> io::Result<Attempts> {
+        match self.watch.join_next().await {
+            Some(result) => result?,
+            None => std::future::pending().await,
+        }
+    }
+}
+
+async fn watch_attempts(ends: Ends) -> io::Result<Attempts> {
+    let start = clock::now();
+    sleep_until(start + YIELD_DELAY).await;
+    tokio::select! {
+        result = other_speaker::rejected_attempt(ends) => result.map(|()| Attempts::Rejected(ends)),
+        () = sleep_until(start + YIELD_PERIOD) => Ok(Attempts::None),
+    }
+}
+
+/// Whether the router has reported another connection from this node's address.
+fn is_collision(reason: &Reason) -> bool {
+    matches!(reason, Reason::Received(notification) if notification.error() == error::CEASE_COLLISION)
+}
+
+impl Peer {
+    /// Returns the reason if another speaker rules out an outgoing connection.
+    pub(super) fn outgoing_conflict(&mut self, now: Instant) -> Option<String> {
+        // Without a route or a source address, the attempt itself reports the error.
+        let (local, remote) = self.target.ends(&self.is_vip()).ok()?;
+        self.check_conflict(now, Ends { local, remote })
+    }
+
+    /// Returns the reason if another speaker rules out a session between `ends`.
+    fn check_conflict(&mut self, now: Instant, ends: Ends) -> Option<String> {
+        let sighting = match other_speaker::find(ends, BGP_PORT) {
+            Ok(Some(other)) if other.is_routing_daemon => Sighting::RoutingDaemon,
+            Ok(Some(_)) => Sighting::Speaker,
+            Ok(None) => Sighting::None,
+            Err(error) => {
+                self.log_search_failure(&error);
+                Sighting::None
+            }
+        };
+        self.conflict.hold_off.observe(now, sighting);
+        let local = ends.local.ip();
+        let finding = match sighting {
+            Sighting::Speaker | Sighting::RoutingDaemon => {
+                format!("another BGP speaker on this node is connected to this router from {local}")
+            }
+            Sighting::None if self.conflict.hold_off.is_running(now) => {
+                format!("waiting for another BGP speaker to reconnect to this router from {local}")
+            }
+            Sighting::None => {
+                self.conflict.blocked = None;
+                return None;
+            }
+        };
+        let reason = format!("{finding}, and a router accepts one session per address; {REMEDY}");
+        self.block(Blocked { ends, reason: reason.clone(), recheck_at: now + RECHECK_INTERVAL });
+        Some(reason)
+    }
+
+    fn block(&mut self, blocked: Blocked) {
+        let reason = &blocked.reason;
+        if self.conflict.blocked.as_ref().is_none_or(|before| before.reason != *reason) {
+            let peer = self.settings.key();
+            let description = self.settings.description();
+            tracing::warn!(%peer, description, reason, event = "bgp_speaker_conflict", "keeping the session down for another BGP speaker");
+            self.wiring.report.update(|status| status.last_error = Some(reason.clone()));
+        }
+        // The other speaker needs the BFD port as well. Dropping the handle releases it.
+        let is_connected = self.fsm.state().name() >= StateName::OpenSent;
+        if !is_connected && self.bfd.as_ref().is_some_and(Bfd::has_path) {
+            self.bfd = Bfd::new(self.wiring.bfd.as_ref(), &self.settings, clock::now());
+            self.wiring.report.update(|status| status.bfd = None);
+        }
+        self.conflict.blocked = Some(blocked);
+    }
+
+    /// Connects as soon as the other speaker has gone, without waiting for the backoff.
+    pub(super) fn recheck_conflict(&mut self, now: Instant) {
+        let due = self.conflict.blocked.as_ref().filter(|blocked| now >= blocked.recheck_at);
+        let Some(ends) = due.map(|blocked| blocked.ends) else { return };
+        let is_clear = self.check_conflict(now, ends).is_none();
+        if is_clear && matches!(self.fsm.side(Side::Outgoing), State::Idle { retry_at: Some(_) }) {
+            self.fsm.handle(now, Side::Outgoing, Input::Start);
+        }
+    }
+
+    /// Tracks a state transition. Returns a hint if it is a failure that points to another speaker.
+    pub(super) fn note_conflict(&mut self, now: Instant, to: StateName, reason: &Reason) -> Option<String> {
+        let state = self.fsm.state().name();
+        if to == StateName::Established {
+            self.conflict.hold_off.end_collisions();
+            self.conflict.blocked = None;
+            self.start_watch();
+        } else if state != StateName::Established {
+            self.conflict.watch = JoinSet::new();
+        }
+        // A collision with this peer's other connection is normal, and a blocked attempt has not reached the router.
+        if to != StateName::Idle || state >= StateName::OpenSent || self.conflict.is_blocked() {
+            return None;
+        }
+        if !is_collision(reason) {
+            self.conflict.hold_off.end_collisions();
+            return None;
+        }
+        self.conflict.hold_off.collided(now, self.conflict.stale_for);
+        Some(format!(
+            "the router has another session with this address; if that persists, it is another BGP speaker's: {REMEDY}"
+        ))
+    }
+
+    fn start_watch(&mut self) {
+        self.conflict.watch = JoinSet::new();
+        if let Some(ends) = self.links[self.fsm.furthest()].local().map(|local| self.ends_from(local)) {
+            self.conflict.watch.spawn(watch_attempts(ends));
+        }
+    }
+
+    /// The ends of a session with this local address.
+    fn ends_from(&self, local: SocketAddr) -> Ends {
+        let mut remote = self.target.peer;
+        if let (SocketAddr::V6(local), SocketAddr::V6(remote)) = (local, &mut remote) {
+            remote.set_scope_id(local.scope_id());
+        }
+        Ends { local, remote }
+    }
+
+    /// Handles the result of the watch: closes the session if the router has rejected another speaker because of it.
+    pub(super) fn on_attempts(&mut self, now: Instant, attempts: io::Result<Attempts>) {
+        match attempts {
+            Ok(Attempts::Rejected(_)) if self.stopping.is_some() => {}
+            Ok(Attempts::Rejected(ends)) => {
+                self.conflict.hold_off.start(now);
+                self.fsm.tell(now, &Input::Reset(Reset::ConfigChange));
+                self.act(now);
+                self.check_conflict(now, ends);
+            }
+            Ok(Attempts::None) => self.conflict.hold_off = HoldOff::default(),
+            Err(error) => self.log_search_failure(&error),
+        }
+    }
+
+    fn log_search_failure(&mut self, error: &io::Error) {
+        if !self.conflict.has_logged_failure {
+            self.conflict.has_logged_failure = true;
+            let peer = self.settings.key();
+            let description = self.settings.description();
+            tracing::warn!(
+                %peer,
+                description,
+                reason = %error,
+                event = "bgp_speaker_search_failed",
+                "failed to list TCP sockets, so other BGP speakers on this node go undetected; the kernel needs CONFIG_INET_DIAG"
+            );
+        }
+    }
+}

@@ -1,0 +1,169 @@
+//! I/O for one connection: message framing, a bounded write buffer, and tracking of acknowledged bytes.
+
+use std::collections::VecDeque;
+use std::io;
+use std::net::SocketAddr;
+
+use rustix::net::RecvFlags;
+use tokio::io::{Interest, Ready};
+use tokio::net::TcpStream;
+
+use crate::host::sockopt;
+use crate::protocols::bgp::fsm::{Input, StateName};
+use crate::wire::bgp::{Inbox, MessageType, Outgoing, Packer, Session, decode, encode};
+
+/// The buffer size up to which UPDATEs are queued. The rest stay in the Adj-RIB-Out, where withdrawals can still
+/// overtake them.
+const WRITE_BUFFER: usize = 16 * 1024;
+
+/// The maximum read per iteration, so that a flooding peer cannot delay timers.
+const READ_CHUNK: usize = 16 * 1024;
+
+#[derive(Debug)]
+pub(super) struct Connection {
+    stream: TcpStream,
+    inbox: Inbox,
+    outbox: VecDeque<u8>,
+    /// The total number of bytes written to the socket.
+    written: u64,
+}
+
+/// The result of a read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Read {
+    Some,
+    Nothing,
+    End,
+}
+
+impl Connection {
+    pub(super) fn new(stream: TcpStream) -> Self {
+        Self { stream, inbox: Inbox::default(), outbox: VecDeque::new(), written: 0 }
+    }
+
+    pub(super) fn stream(&self) -> &TcpStream {
+        &self.stream
+    }
+
+    pub(super) fn local(&self) -> io::Result<SocketAddr> {
+        self.stream.local_addr()
+    }
+
+    /// Waits until the socket is readable, or writable if output is pending.
+    pub(super) async fn ready(&self) -> io::Result<Ready> {
+        let writing = Interest::READABLE | Interest::WRITABLE;
+        self.stream.ready(if self.outbox.is_empty() { Interest::READABLE } else { writing }).await
+    }
+
+    pub(super) fn queue(&mut self, message: &Outgoing, session: &Session) {
+        self.outbox.extend(encode(message, session));
+    }
+
+    /// Queues packed UPDATE messages.
+    pub(super) fn queue_packed(&mut self, messages: Packer<'_>) {
+        self.outbox.extend(messages.finish());
+    }
+
+    /// Whether the write buffer has room left after another `beside` bytes.
+    pub(super) fn has_room(&self, beside: usize) -> bool {
+        self.outbox.len() + beside < WRITE_BUFFER
+    }
+
+    pub(super) fn is_flushed(&self) -> bool {
+        self.outbox.is_empty()
+    }
+
+    /// Writes without blocking. Returns whether any data was written.
+    pub(super) fn write(&mut self) -> io::Result<bool> {
+        match self.stream.try_write(self.outbox.as_slices().0) {
+            Ok(n) => {
+                self.outbox.drain(..n);
+                self.written += n as u64;
+                Ok(true)
+            }
+            Err(e) if is_transient(&e) => Ok(false),
+            Err(e) => Err(e),
+        }
+    }
+
+    /// The stream offset just past all queued data.
+    pub(super) fn queued(&self) -> u64 {
+        self.written + self.outbox.len() as u64
+    }
+
+    /// The stream offset that the peer has acknowledged at the TCP level.
+    pub(super) fn acknowledged(&self) -> io::Result<u64> {
+        Ok(self.written.saturating_sub(sockopt::unacknowledged(&self.stream)?))
+    }
+
+    /// Whether all queued data has been acknowledged.
+    pub(super) fn is_delivered(&self) -> bool {
+        self.acknowledged().is_ok_and(|acknowledged| acknowledged == self.queued())
+    }
+
+    /// Reads once.
+    pub(super) fn read(&mut self) -> io::Result<Read> {
+        let mut chunk = [0; READ_CHUNK];
+        let result = self.stream.try_read(&mut chunk);
+        self.take_in(result, &chunk)
+    }
+
+    /// Reads once, bypassing the runtime's readiness state, which may be stale.
+    pub(super) fn read_arrived(&mut self) -> io::Result<Read> {
+        let mut chunk = [0; READ_CHUNK];
+        let result = rustix::net::recv(&self.stream, &mut chunk, RecvFlags::DONTWAIT);
+        self.take_in(result.map(|(n, _)| n).map_err(io::Error::from), &chunk)
+    }
+
+    fn take_in(&mut self, result: io::Result<usize>, chunk: &[u8]) -> io::Result<Read> {
+        match result {
+            Ok(0) => Ok(Read::End),
+            Ok(n) => {
+                self.inbox.push(chunk.get(..n).unwrap_or_default());
+                Ok(Read::Some)
+            }
+            Err(e) if is_transient(&e) => Ok(Read::Nothing),
+            Err(e) => Err(e),
+        }
+    }
+
+    /// Discards buffered input.
+    pub(super) fn discard(&mut self) {
+        self.inbox.clear();
+    }
+
+    /// Returns the next complete message as a state machine input. A type that is unexpected in `state` yields an FSM
+    /// Error without being decoded.
+    pub(super) fn message(&mut self, state: StateName, session: &Session) -> Option<Input> {
+        let kind = self.inbox.next_type();
+        let message = match self.inbox.next_frame() {
+            Ok(frame) => {
+                let frame = frame?;
+                kind.and_then(|kind| state.refusal(kind)).map_or_else(|| decode(frame, session), Err)
+            }
+            Err(notification) => Err(notification),
+        };
+        let is_notification = kind == Some(MessageType::Notification);
+        Some(match message {
+            Ok(message) => Input::Received(message),
+            // RFC 4271 §6.4: an error in a NOTIFICATION is not answered.
+            Err(error) if is_notification => Input::Down(format!("received a malformed NOTIFICATION: {error}")),
+            Err(error) => Input::Malformed(error),
+        })
+    }
+
+    /// Shuts down the write half.
+    pub(super) fn shutdown(&self) -> io::Result<()> {
+        Ok(rustix::net::shutdown(&self.stream, rustix::net::Shutdown::Write)?)
+    }
+
+    /// Aborts the connection with a RST.
+    pub(super) fn reset(&self) {
+        // Fails only if the connection is already closed.
+        let _ = sockopt::reset(&self.stream);
+    }
+}
+
+fn is_transient(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted)
+}

@@ -1,0 +1,161 @@
+//! Handles established connections and received messages.
+
+use std::io;
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::time::Duration;
+
+use super::connection::{Connection, Read};
+use super::link::{Event, Link, Live};
+use super::{Direction, Peer, Said};
+use crate::base::clock;
+use crate::base::time::Instant;
+use crate::protocols::bgp::fsm::{Input, Side};
+use crate::protocols::bgp::socket;
+use crate::protocols::bgp::speaker::user_timeout;
+use crate::protocols::bgp::watchdog::Guard;
+use crate::wire::bgp::{Message, Outcome};
+
+/// How long the OPEN may stay unacknowledged with GTSM. A router whose listener always sends TTL 255 completes the
+/// handshake, so only later segments reveal that it lacks ttl-security for this node.
+const GTSM_OPEN_TIMEOUT: Duration = Duration::from_secs(10);
+
+impl Peer {
+    pub(super) fn on_event(&mut self, side: Side, event: Event) {
+        let now = clock::now();
+        match event {
+            Event::Found(Ok(address)) => self.found(now, address),
+            Event::Found(Err(error)) => self.fsm.handle(now, side, Input::Down(error.to_string())),
+            Event::Dialed(Ok(())) => self.connected(now),
+            Event::Dialed(Err(error)) => self.fsm.handle(now, side, Input::Down(format!("connect: {error}"))),
+            Event::Readable => self.read(now, side),
+            Event::Writable => {}
+            Event::Failed(error) => self.lost(now, side, &error.to_string()),
+        }
+    }
+
+    /// Connects to the discovered router of an unnumbered peer, whose address may have changed.
+    fn found(&mut self, now: Instant, address: Ipv6Addr) {
+        self.links.outgoing = Link::None;
+        self.found_at(address);
+        self.connect(now);
+    }
+
+    pub(super) fn found_at(&mut self, address: Ipv6Addr) {
+        if self.target.peer.ip() != IpAddr::V6(address) {
+            let (peer, description) = (self.settings.key(), self.settings.description());
+            tracing::info!(%peer, description, %address, event = "router_discovered", "router discovered");
+            self.target.peer.set_ip(IpAddr::V6(address));
+        }
+        self.wiring.report.update(|status| status.found = Some(address));
+    }
+
+    fn connected(&mut self, now: Instant) {
+        let Link::Dialing(stream) = std::mem::take(&mut self.links.outgoing) else { return };
+        let connection = Connection::new(stream);
+        match self.vouch(&connection) {
+            Ok((guard, local)) => {
+                self.links.outgoing = Link::Live(Box::new(Live::new(connection, guard, local)));
+                self.fsm.handle(now, Side::Outgoing, Input::Connected);
+            }
+            Err(error) => self.fsm.handle(now, Side::Outgoing, Input::Down(error.to_string())),
+        }
+    }
+
+    /// Checks that the local address is not a VIP, registers the connection with the watchdog and sets the BFD path.
+    pub(super) fn vouch(&mut self, connection: &Connection) -> io::Result<(Guard, SocketAddr)> {
+        let local: SocketAddr = connection.local()?;
+        if self.is_vip()(local.ip()) {
+            return Err(io::Error::other(format!(
+                "the local address is the VIP {}, which moves on failover",
+                local.ip()
+            )));
+        }
+        // A GTSM mismatch drops traffic in one direction, which only this timeout detects promptly.
+        let unheard = self.target.lowest_ttl.map_or(user_timeout(None), |_| GTSM_OPEN_TIMEOUT);
+        socket::set_user_timeout(connection.stream(), unheard)?;
+        let guard = self.wiring.watchdog.guard(connection.stream())?;
+        self.aim_bfd(clock::now(), local, connection.stream().peer_addr()?);
+        Ok((guard, local))
+    }
+
+    /// Reads once and processes the result.
+    fn read(&mut self, now: Instant, side: Side) {
+        // The process may have been paused, so check for expiry before responding to any message.
+        self.look_at_clock(now);
+        self.act(now);
+        let Link::Live(live) = &mut self.links[side] else { return };
+        let read = live.connection.read();
+        self.take_in(now, side, read);
+    }
+
+    /// Resets connections with expired routes and runs the FSM timers. If a timer is due, pending input is read first:
+    /// after a process pause, the socket may hold a KEEPALIVE that arrived on time.
+    pub(super) fn look_at_clock(&mut self, now: Instant) {
+        for side in Side::ALL {
+            self.cut_if_over(now, side);
+        }
+        for side in Side::ALL {
+            let is_due = self.fsm.next_deadline().is_some_and(|at| now >= at);
+            if let (true, Link::Live(live)) = (is_due, &mut self.links[side]) {
+                let read = live.connection.read_arrived();
+                self.take_in(now, side, read);
+            }
+        }
+        self.fsm.handle_timeout(now);
+    }
+
+    fn take_in(&mut self, now: Instant, side: Side, read: io::Result<Read>) {
+        let Link::Live(live) = &mut self.links[side] else { return };
+        match read {
+            Ok(Read::Some) if live.closing.is_some() => live.connection.discard(),
+            Ok(Read::Some) => self.hear(now, side),
+            Ok(Read::Nothing) => {}
+            Ok(Read::End) => self.lost(now, side, "the peer closed the connection"),
+            Err(error) => self.broken(now, side, "read", &error),
+        }
+    }
+
+    fn hear(&mut self, now: Instant, side: Side) {
+        loop {
+            let (state, session) = (self.fsm.side(side).name(), self.fsm.session(side));
+            let Link::Live(live) = &mut self.links[side] else { return };
+            if live.closing.is_some() {
+                return live.connection.discard();
+            }
+            let Some(input) = live.connection.message(state, &session) else { return };
+            self.note(now, &input);
+            self.fsm.handle(now, side, input);
+            self.act(now);
+        }
+    }
+
+    fn note(&mut self, now: Instant, input: &Input) {
+        if let Input::Received(message) = input {
+            self.traffic.received(now, message.kind());
+            tracing::debug!(peer = %self.settings.key(), event = "bgp_received", "received {}", message.kind().name());
+        }
+        match input {
+            Input::Received(Message::Open(open)) => {
+                self.traffic.received_open(open.asn);
+                self.restart.iter_mut().for_each(|restart| restart.receive(open, &self.settings));
+            }
+            Input::Received(Message::Update(update)) => self.note_update(&update.outcome),
+            Input::Received(Message::Notification(notification)) => {
+                let said = Said { at: now, text: notification.to_string() };
+                self.wiring.report.update(|status| status.last_received = Some(said));
+                self.traffic.notified(Direction::Received, notification);
+            }
+            _ => {}
+        }
+    }
+
+    /// Logs a malformed UPDATE for troubleshooting. Received routes are otherwise ignored.
+    fn note_update(&self, outcome: &Outcome) {
+        let (outcome, what) = match outcome {
+            Outcome::Accepted => return,
+            Outcome::AttributeDiscard(what) => ("attribute discard", what),
+            Outcome::TreatAsWithdraw(what) => ("treat as withdraw", what),
+        };
+        tracing::debug!(peer = %self.settings.key(), outcome, reason = %what, event = "bgp_update_malformed", "received a malformed UPDATE");
+    }
+}

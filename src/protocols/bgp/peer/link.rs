@@ -1,0 +1,187 @@
+//! The life cycle of a peer's TCP connection.
+
+use std::io;
+use std::net::{Ipv6Addr, SocketAddr};
+use std::time::Duration;
+
+use tokio::net::TcpStream;
+
+use super::connection::Connection;
+use crate::base::time::Instant;
+use crate::protocols::bgp::adj_out::AdjOut;
+use crate::protocols::bgp::finder::{self, Search};
+use crate::protocols::bgp::watchdog::Guard;
+
+/// The initial interval for polling TCP acknowledgements. It doubles up to [`LONGEST_POLL`].
+const FIRST_POLL: Duration = Duration::from_millis(1);
+const LONGEST_POLL: Duration = Duration::from_millis(5);
+
+#[derive(Debug, Default)]
+pub(super) enum Link {
+    #[default]
+    None,
+    /// Router discovery for an unnumbered peer is in progress.
+    Finding(Search),
+    /// An outgoing connection attempt is in progress.
+    Dialing(TcpStream),
+    Live(Box<Live>),
+}
+
+/// An established TCP connection.
+#[derive(Debug)]
+pub(super) struct Live {
+    pub(super) connection: Connection,
+    pub(super) guard: Guard,
+    pub(super) local: SocketAddr,
+    /// Present from Established until the connection closes, because the peer holds the routes until then.
+    pub(super) adj_out: Option<AdjOut>,
+    pub(super) delivery: Delivery,
+    /// During a graceful close, the deadline for the peer to close its side.
+    pub(super) closing: Option<Instant>,
+    /// The write half has been shut down.
+    pub(super) is_shut: bool,
+    /// The deadline last set on the watchdog.
+    armed: Option<Instant>,
+}
+
+/// The schedule for polling TCP acknowledgements.
+#[derive(Debug, Default)]
+pub(super) struct Delivery {
+    ask_at: Option<Instant>,
+    wait: Duration,
+}
+
+impl Delivery {
+    /// Restarts polling after an update is queued.
+    pub(super) fn expect(&mut self) {
+        *self = Self { ask_at: None, wait: FIRST_POLL };
+    }
+}
+
+/// An I/O event on a link.
+#[derive(Debug)]
+pub(super) enum Event {
+    Found(Result<Ipv6Addr, finder::Error>),
+    Dialed(io::Result<()>),
+    Readable,
+    Writable,
+    Failed(io::Error),
+}
+
+impl Link {
+    /// Waits for the next event. Never completes if the link is idle.
+    pub(super) async fn event(&mut self) -> Event {
+        match self {
+            Self::None => std::future::pending().await,
+            Self::Finding(search) => Event::Found(search.outcome().await),
+            Self::Dialing(stream) => Event::Dialed(outcome(stream).await),
+            Self::Live(live) => match live.connection.ready().await {
+                Ok(ready) if ready.is_readable() || ready.is_error() => Event::Readable,
+                Ok(_) => Event::Writable,
+                Err(error) => Event::Failed(error),
+            },
+        }
+    }
+
+    pub(super) fn adj_out(&mut self) -> Option<&mut AdjOut> {
+        let Self::Live(live) = self else { return None };
+        live.adj_out.as_mut()
+    }
+
+    /// The connection, unless it is being closed.
+    pub(super) fn open(&mut self) -> Option<&mut Live> {
+        let Self::Live(live) = self else { return None };
+        Some(&mut **live).filter(|live| live.closing.is_none())
+    }
+
+    /// The local address of the connection.
+    pub(super) fn local(&self) -> Option<SocketAddr> {
+        let Self::Live(live) = self else { return None };
+        Some(live.local)
+    }
+
+    /// The Adj-RIB-Out of this connection.
+    pub(super) fn told(&self) -> Option<&AdjOut> {
+        let Self::Live(live) = self else { return None };
+        live.adj_out.as_ref()
+    }
+
+    /// Whether no routes are outstanding, or the connection is closing.
+    pub(super) fn is_clear(&self) -> bool {
+        match self {
+            Self::Live(live) if live.closing.is_some() => true,
+            Self::Live(live) => live.adj_out.as_ref().is_none_or(|adj| adj.outstanding().is_empty()),
+            Self::None | Self::Finding(_) | Self::Dialing(_) => true,
+        }
+    }
+
+    /// Whether the peer has acknowledged all updates, or the connection is closing.
+    pub(super) fn is_synchronized(&self) -> bool {
+        let Self::Live(live) = self else { return true };
+        live.closing.is_some() || live.adj_out.as_ref().is_none_or(|adj| adj.is_told() && !adj.awaits_delivery())
+    }
+
+    /// Limits a close in progress to `deadline`.
+    pub(super) fn close_by(&mut self, deadline: Instant) {
+        if let Self::Live(live) = self {
+            live.closing = live.closing.map(|at| at.min(deadline));
+        }
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        let Self::Live(live) = self else { return None };
+        [live.end(), live.delivery.ask_at, live.closing].into_iter().flatten().min()
+    }
+}
+
+impl Live {
+    pub(super) fn new(connection: Connection, guard: Guard, local: SocketAddr) -> Self {
+        let delivery = Delivery::default();
+        Self { connection, guard, local, adj_out: None, delivery, closing: None, is_shut: false, armed: None }
+    }
+
+    /// The earliest lease expiry among routes that the peer may hold.
+    pub(super) fn end(&self) -> Option<Instant> {
+        self.adj_out.as_ref().and_then(AdjOut::end)
+    }
+
+    pub(super) fn is_over(&self, now: Instant) -> bool {
+        self.end().is_some_and(|end| now >= end)
+    }
+
+    /// Arms the watchdog with the earliest lease expiry. Must be called before the routes are written.
+    pub(super) fn arm(&mut self) {
+        let end = self.end();
+        if end != self.armed {
+            self.guard.set(end);
+            self.armed = end;
+        }
+    }
+
+    /// Polls TCP acknowledgements if due. Returns whether any update was newly delivered.
+    pub(super) fn check_delivery(&mut self, now: Instant) -> bool {
+        let Some(adj) = self.adj_out.as_mut().filter(|adj| adj.awaits_delivery()) else {
+            self.delivery.ask_at = None;
+            return false;
+        };
+        if self.delivery.ask_at.is_some_and(|at| now < at) {
+            return false;
+        }
+        let has_arrived = self.connection.acknowledged().is_ok_and(|acknowledged| adj.delivered(acknowledged));
+        self.delivery.ask_at = adj.awaits_delivery().then(|| now + self.delivery.wait);
+        self.delivery.wait = (self.delivery.wait * 2).min(LONGEST_POLL);
+        if has_arrived {
+            self.arm();
+        }
+        has_arrived
+    }
+}
+
+/// Waits for the result of a non-blocking connect.
+pub(super) async fn outcome(stream: &TcpStream) -> io::Result<()> {
+    stream.writable().await?;
+    match stream.take_error()? {
+        Some(error) => Err(error),
+        None => stream.peer_addr().map(|_| ()),
+    }
+}

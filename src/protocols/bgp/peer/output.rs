@@ -1,0 +1,195 @@
+//! Sends routes from the Adj-RIB-Out, and withdraws those whose lease has expired.
+
+use super::Peer;
+use super::link::Link;
+use super::restart::Restart;
+use super::status::{Advertised, Report};
+use super::stop::Stopping;
+use crate::base::clock;
+use crate::base::time::Instant;
+use crate::protocols::bgp::RouteSet;
+use crate::protocols::bgp::adj_out::{Told, Unsendable};
+use crate::protocols::bgp::fsm::{BySide, Input, Side};
+use crate::protocols::bgp::settings::PeerSettings;
+use crate::wire::bgp::{MessageType, Packer, Route, Update};
+
+/// The maximum number of routes logged individually per iteration. The rest are logged as a count.
+const MAX_LOGGED_ROUTES: usize = 50;
+
+const EXPIRED: &str = "the lease expired before the withdrawal was delivered: connection reset";
+const WATCHDOG: &str = "the lease expired while vipcast was unresponsive: connection reset by the watchdog";
+
+impl Peer {
+    /// Applies the desired routes to the Adj-RIB-Out and queues the resulting UPDATEs.
+    pub(super) fn take_routes(&mut self, now: Instant, side: Side) {
+        self.want(now, side);
+        let session = self.fsm.session(side);
+        let defers_end_of_rib = self.restart.as_ref().is_some_and(Restart::defers_end_of_rib);
+        let Some(live) = self.links[side].open() else { return };
+        let Some(adj) = &mut live.adj_out else { return };
+        let (mut messages, mut count, mut more) = (Packer::new(&session), 0_usize, 0_usize);
+        while live.connection.has_room(messages.len()) {
+            // Give withdrawals their own offset, so that their delivery does not wait for later advertisements.
+            if adj.has_unplaced() && adj.is_withdrawn() {
+                live.connection.queue_packed(std::mem::replace(&mut messages, Packer::new(&session)));
+                adj.told_at(live.connection.queued());
+            }
+            let Some(next) = adj.poll(now) else { break };
+            if defers_end_of_rib && matches!(next.update, Update::EndOfRib(_)) {
+                continue;
+            }
+            count += 1;
+            if count <= MAX_LOGGED_ROUTES {
+                log(&self.settings, &next);
+            } else if next.is_news() {
+                more += 1;
+            }
+            messages.push(next.update);
+        }
+        if more > 0 {
+            let (peer, description) = (self.settings.key(), self.settings.description());
+            tracing::info!(%peer, description, count = more, event = "route_log_truncated", "further route changes are not logged individually");
+        }
+        let told = count > 0;
+        self.traffic.sent(MessageType::Update, messages.messages());
+        live.connection.queue_packed(messages);
+        adj.told_at(live.connection.queued());
+        if told {
+            live.delivery.expect();
+        }
+        // Outstanding routes were published by `want`. Publish advertised routes once all are queued.
+        if told && adj.is_told() {
+            report_routes(now, &self.wiring.report, &self.links);
+        }
+    }
+
+    fn want(&mut self, now: Instant, side: Side) {
+        let Some(live) = self.links[side].open().filter(|_| self.routes_new) else { return };
+        let Some(adj) = &mut live.adj_out else { return };
+        self.routes_new = false;
+        // Holding this borrow blocks the next route set: see `PeerStatus::outstanding`.
+        let routes = self.wiring.routes.borrow_and_update();
+        let unsendable = adj.unsendable().clone();
+        let draining = self.stopping.as_ref().is_some_and(Stopping::is_draining);
+        let marked = self.settings.graceful_shutdown.is_some() && *self.wiring.marked.borrow_and_update();
+        adj.set_about_to_go(draining || marked);
+        let advertises = self.routes_open && self.stopping.as_ref().is_none_or(Stopping::advertises);
+        match &mut self.restart {
+            _ if !advertises => adj.want(now, &RouteSet::new()),
+            Some(restart) => adj.want(now, &restart.without_leased(&routes, &self.settings)),
+            None => adj.want(now, &routes),
+        }
+        let news = adj.unsendable().iter().filter(|(prefix, _)| !unsendable.contains_key(prefix));
+        for (prefix, why) in news.filter(|(_, why)| **why != Unsendable::OtherPeers) {
+            let (peer, description) = (self.settings.key(), self.settings.description());
+            tracing::warn!(%peer, description, %prefix, reason = %why, event = "route_not_advertised", "route not advertised");
+        }
+        report_routes(now, &self.wiring.report, &self.links);
+    }
+
+    /// Writes until the buffer is empty or the socket would block, checking lease expiry before each write.
+    pub(super) fn write(&mut self, side: Side) {
+        loop {
+            let Link::Live(live) = &mut self.links[side] else { return };
+            live.arm();
+            if live.connection.is_flushed() {
+                return;
+            }
+            let now = clock::now();
+            if live.is_over(now) {
+                return self.cut_if_over(now, side);
+            }
+            match live.connection.write() {
+                Ok(true) => self.fsm.handle(now, side, Input::Unblocked),
+                Ok(false) => return self.fsm.handle(now, side, Input::Blocked),
+                Err(error) => return self.broken(now, side, "write", &error),
+            }
+        }
+    }
+
+    /// Resets the connection if a route expired before its withdrawal was delivered, so that the peer drops it.
+    pub(super) fn cut_if_over(&mut self, now: Instant, side: Side) {
+        let why = match &self.links[side] {
+            Link::Live(live) if live.guard.fired() => WATCHDOG,
+            Link::Live(live) if live.is_over(now) => EXPIRED,
+            Link::Live(_) | Link::Finding(_) | Link::Dialing(_) | Link::None => return,
+        };
+        let is_closing = matches!(&self.links[side], Link::Live(live) if live.closing.is_some());
+        self.reset_link(side);
+        // If the connection was closing, the FSM may already have started the next attempt.
+        if is_closing { self.closed(now, side) } else { self.lost(now, side, why) }
+    }
+
+    pub(super) fn check_delivery(&mut self, side: Side) {
+        let Link::Live(live) = &mut self.links[side] else { return };
+        let now = clock::now();
+        if live.check_delivery(now) {
+            report_routes(now, &self.wiring.report, &self.links);
+        }
+    }
+
+    /// Advances a graceful close: shuts down the write half once flushed, then waits for EOF or the deadline.
+    pub(super) fn check_closing(&mut self, side: Side) {
+        let now = clock::now();
+        let Link::Live(live) = &mut self.links[side] else { return };
+        let Some(deadline) = live.closing else { return };
+        if live.connection.is_flushed() && !live.is_shut {
+            live.is_shut = true;
+            if live.connection.shutdown().is_err() {
+                return self.closed(now, side);
+            }
+        }
+        if now >= deadline {
+            self.closed(now, side);
+        }
+    }
+
+    pub(super) fn closed(&mut self, now: Instant, side: Side) {
+        self.drop_link(side);
+        if side == Side::Outgoing && std::mem::take(&mut self.dial_pending) {
+            self.dial(now);
+        }
+    }
+}
+
+/// Logs an update. Re-advertisements use debug level, because a peer can request any number of route refreshes.
+fn log(peer: &PeerSettings, told: &Told) {
+    let (peer, description) = (peer.key(), peer.description());
+    match &told.update {
+        Update::Announce(Route { prefix, .. }) if told.is_repeated => {
+            tracing::debug!(%peer, description, %prefix, event = "route_readvertised", "route re-advertised");
+        }
+        Update::Announce(Route { prefix, next_hop, med, communities, .. }) => {
+            let communities = (!communities.is_empty()).then(|| tracing::field::display(communities));
+            tracing::info!(%peer, description, %prefix, %next_hop, med, communities, event = "route_advertised", "route advertised");
+        }
+        Update::Withdraw(prefix) => {
+            tracing::info!(%peer, description, %prefix, event = "route_withdrawn", "route withdrawn")
+        }
+        Update::EndOfRib(family) => {
+            tracing::debug!(%peer, description, ?family, event = "end_of_rib", "initial route advertisement complete")
+        }
+    }
+}
+
+/// Publishes the routes of both connections. The peer may hold a connection's routes until it closes.
+pub(super) fn report_routes(now: Instant, report: &Report, links: &BySide<Link>) {
+    let mut told = links.iter().filter_map(Link::told);
+    let first = told.next().map(|adj| (adj.outstanding(), adj.announced(), adj.unsendable().clone()));
+    let (mut outstanding, mut announced, mut unsendable) = first.unwrap_or_default();
+    for adj in told {
+        outstanding.extend(adj.outstanding());
+        announced.extend(adj.announced());
+        unsendable.extend(adj.unsendable().clone());
+    }
+    report.update(|status| {
+        status.outstanding = outstanding;
+        // A route keeps its timestamp while it is continuously advertised.
+        let since = |prefix| status.announced.get(prefix).map_or(now, |before| before.since);
+        status.announced = announced
+            .iter()
+            .map(|(prefix, term)| (*prefix, Advertised { since: since(prefix), term: *term }))
+            .collect();
+        status.unsendable = unsendable;
+    });
+}

@@ -1,0 +1,134 @@
+//! Graceful Restart (RFC 4724) in the role of the restarting speaker.
+//!
+//! ```text
+//! stop ─► deliver pending UPDATEs ─► close without NOTIFICATION      the peer retains the routes as stale
+//! start ─► OPEN ─► routes ─► route set complete ─► End-of-RIB        the peer removes those that are still stale
+//! ```
+
+use std::borrow::Cow;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use ipnetwork::IpNetwork;
+use tokio::sync::watch;
+
+use super::Peer;
+use crate::base::time::Until;
+use crate::protocols::bgp::RouteSet;
+use crate::protocols::bgp::fsm::{Side, StateName};
+use crate::protocols::bgp::settings::PeerSettings;
+use crate::wire::bgp::{Open, RestartState};
+
+/// Whether the route set contains everything that this node should advertise.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Loading {
+    /// An End-of-RIB would make peers remove stale routes that are about to be advertised again.
+    Incomplete,
+    /// This state is final.
+    Complete,
+}
+
+/// The speaker-wide Graceful Restart settings.
+#[derive(Clone, Debug)]
+pub(crate) struct GracefulRestart {
+    /// How long peers retain the routes after the connection closes.
+    pub(crate) time: Duration,
+    /// Must change only after the complete route set has been published.
+    pub(crate) loading: watch::Receiver<Loading>,
+}
+
+/// The Graceful Restart state of one peer.
+#[derive(Debug)]
+pub(super) struct Restart {
+    settings: GracefulRestart,
+    state: RestartState,
+    /// Whether End-of-RIB markers are suppressed.
+    defers_end_of_rib: bool,
+    /// Whether the peer's last OPEN lacked the capability.
+    is_unsupported: bool,
+    /// The desired routes that have a deadline, which are logged once.
+    refused: BTreeSet<IpNetwork>,
+}
+
+impl Restart {
+    pub(super) fn new(settings: GracefulRestart) -> Self {
+        let (state, refused) = (RestartState::Restarted, BTreeSet::new());
+        Self { settings, state, defers_end_of_rib: true, is_unsupported: false, refused }
+    }
+
+    /// Adds the capability to the local OPEN.
+    pub(super) fn offer(&self, open: &mut Open) {
+        open.offer_graceful_restart(self.settings.time, self.state);
+    }
+
+    /// Records whether the peer supports Graceful Restart.
+    pub(super) fn receive(&mut self, open: &Open, peer: &PeerSettings) {
+        let was_unsupported = std::mem::replace(&mut self.is_unsupported, !open.supports_graceful_restart());
+        if self.is_unsupported && !was_unsupported {
+            let (peer, description) = (peer.key(), peer.description());
+            tracing::warn!(%peer, description, event = "graceful_restart_unsupported", "the peer does not support Graceful Restart and will drop the routes when vipcast restarts; enable helper mode on the router");
+        }
+    }
+
+    /// Clears the Restart State bit for later sessions (RFC 4724 §4.1).
+    pub(super) const fn established(&mut self) {
+        self.state = RestartState::Running;
+    }
+
+    pub(super) const fn defers_end_of_rib(&self) -> bool {
+        self.defers_end_of_rib
+    }
+
+    /// Removes the routes that have a deadline. The peer would retain them past it, even after a connection reset.
+    pub(super) fn without_leased<'a>(&mut self, routes: &'a RouteSet, peer: &PeerSettings) -> Cow<'a, RouteSet> {
+        let leased = routes.iter().filter(|(_, route)| route.until != Until::Forever).map(|(prefix, _)| *prefix);
+        let before = std::mem::replace(&mut self.refused, leased.collect());
+        for prefix in self.refused.difference(&before) {
+            let (peer, description) = (peer.key(), peer.description());
+            let reason = "the route depends on a lease, which --bgpGracefulRestart would outlast";
+            tracing::warn!(%peer, description, %prefix, reason, event = "route_not_advertised", "route not advertised");
+        }
+        if self.refused.is_empty() {
+            return Cow::Borrowed(routes);
+        }
+        let mut routes = routes.clone();
+        routes.retain(|prefix, _| !self.refused.contains(prefix));
+        Cow::Owned(routes)
+    }
+
+    /// Waits until the route set may have become complete. Cancel-safe.
+    pub(super) async fn changed(restart: &mut Option<Self>) {
+        if let Some(restart) = restart
+            && restart.settings.loading.changed().await.is_ok()
+        {
+            return;
+        }
+        std::future::pending().await
+    }
+}
+
+impl Peer {
+    /// Queues the deferred End-of-RIB once the route set is complete. A drained node does not wait for that, because
+    /// its stale routes must go.
+    pub(super) fn end_deferral(&mut self) {
+        let Some(restart) = self.restart.as_mut().filter(|restart| restart.defers_end_of_rib) else { return };
+        if *restart.settings.loading.borrow() == Loading::Incomplete && !*self.wiring.marked.borrow() {
+            return;
+        }
+        restart.defers_end_of_rib = false;
+        // The last route set may not have been read yet, and must precede the marker.
+        self.routes_new = true;
+        for side in Side::ALL {
+            if let Some(adj) = self.links[side].adj_out() {
+                adj.queue_end_of_rib();
+            }
+        }
+    }
+
+    /// Whether the peer may retain routes if the connection closes. Without a session it may still hold those of the
+    /// previous process, which a NOTIFICATION would remove.
+    pub(super) fn may_retain_routes(&self) -> bool {
+        let is_up = self.fsm.state().name() == StateName::Established;
+        self.restart.as_ref().is_some_and(|restart| !(is_up && restart.is_unsupported))
+    }
+}

@@ -1,0 +1,312 @@
+//! Graceful shutdown of a session.
+//!
+//! ```text
+//! stop ─► advertise with GRACEFUL_SHUTDOWN, wait ─► withdraw ─► delivered ─► Cease ─► close
+//!         (RFC 8326; only if configured)
+//! ```
+//!
+//! A Graceful Restart (RFC 4724) delivers pending UPDATEs and closes, without any of these steps.
+
+use std::time::Duration;
+
+use super::Peer;
+use super::link::Link;
+use super::wanted::End;
+use crate::base::clock;
+use crate::base::time::Instant;
+use crate::protocols::bgp::fsm::{Input, Side, StateName};
+use crate::wire::bgp::{Notification, error};
+
+/// The shutdown timeout if the handle is dropped without a stop request.
+const DEFAULT_STOP_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The timeout for closing a single session: delivering the withdrawals and the Cease, and waiting for EOF.
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(1500);
+
+/// A request for an orderly shutdown.
+#[derive(Clone, Debug)]
+pub(in crate::protocols::bgp) struct StopOrder {
+    /// The Shutdown Communication, unless one is configured for the peer.
+    pub(in crate::protocols::bgp) text: String,
+    /// When remaining connections are dropped. A graceful shutdown period extends this deadline.
+    pub(in crate::protocols::bgp) deadline: Instant,
+    pub(in crate::protocols::bgp) routes: Routes,
+}
+
+/// What a shutdown does with the advertised routes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::protocols::bgp) enum Routes {
+    Withdraw,
+    /// Leave them with the peers that support Graceful Restart.
+    Retain,
+}
+
+/// A shutdown in progress. Pure.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Stopping {
+    cease: Notification,
+    /// How long withdrawals and the Cease may take together.
+    goodbye: Duration,
+    stage: Stage,
+}
+
+/// The stage of a shutdown.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    /// Routes are advertised with GRACEFUL_SHUTDOWN until this time.
+    Draining(Instant),
+    /// Routes are being withdrawn. This may use half of the timeout; the rest is reserved for the Cease.
+    Withdrawing { cease_by: Instant, deadline: Instant },
+    /// Pending UPDATEs are being delivered before a Graceful Restart.
+    Restarting { close_by: Instant },
+    /// The Cease is sent, or the connection was closed without one.
+    Ceased { deadline: Instant },
+}
+
+impl Stopping {
+    /// Starts an administrative shutdown, beginning with the graceful shutdown period if configured.
+    fn begin(now: Instant, order: StopOrder, text: Option<&str>, graceful: Option<Duration>) -> Self {
+        let cease = Notification::administrative_shutdown(text.unwrap_or(&order.text));
+        Self::with(now, cease, order.deadline - now, graceful)
+    }
+
+    /// Turns a shutdown that has just begun into a Graceful Restart.
+    fn for_restart(self, now: Instant) -> Self {
+        Self { stage: Stage::Restarting { close_by: now + self.goodbye / 2 }, ..self }
+    }
+
+    /// Starts the shutdown of a removed peer, ending with Cease, Peer De-configured.
+    fn of_removed(now: Instant, graceful: Option<Duration>) -> Self {
+        Self::with(now, Notification::plain(error::CEASE_PEER_DECONFIGURED), CLOSE_TIMEOUT, graceful)
+    }
+
+    /// Starts a reset after a configuration change. Routes are not withdrawn first, as they will be re-advertised.
+    fn of_changed(now: Instant) -> Self {
+        let stage = Stage::Withdrawing { cease_by: now, deadline: now + CLOSE_TIMEOUT };
+        Self { cease: Notification::plain(error::CEASE_CONFIGURATION_CHANGE), goodbye: CLOSE_TIMEOUT, stage }
+    }
+
+    fn with(now: Instant, cease: Notification, goodbye: Duration, graceful: Option<Duration>) -> Self {
+        let stage = graceful.map_or_else(|| Stage::withdrawing(now, goodbye), |time| Stage::Draining(now + time));
+        Self { cease, goodbye, stage }
+    }
+
+    /// Skips the rest of the graceful shutdown period.
+    fn hurry(&mut self, now: Instant) {
+        if self.is_draining() {
+            self.stage = Stage::withdrawing(now, self.goodbye);
+        }
+    }
+
+    /// Whether the graceful shutdown period is in progress.
+    pub(super) const fn is_draining(&self) -> bool {
+        matches!(self.stage, Stage::Draining(_))
+    }
+
+    /// Whether the desired routes are still advertised.
+    pub(super) const fn advertises(&self) -> bool {
+        self.is_draining() || self.is_restarting()
+    }
+
+    const fn is_restarting(&self) -> bool {
+        matches!(self.stage, Stage::Restarting { .. })
+    }
+
+    /// Advances to withdrawal if the graceful shutdown period has elapsed. Returns whether it advanced.
+    fn end_drain(&mut self, now: Instant) -> bool {
+        let is_over = matches!(self.stage, Stage::Draining(until) if now >= until);
+        if is_over {
+            self.stage = Stage::withdrawing(now, self.goodbye);
+        }
+        is_over
+    }
+
+    /// Whether the Cease is still to be sent.
+    const fn is_pending(&self) -> bool {
+        !matches!(self.stage, Stage::Ceased { .. })
+    }
+
+    /// Whether there is no more time to wait for the withdrawals.
+    fn is_late(&self, now: Instant) -> bool {
+        matches!(self.stage, Stage::Withdrawing { cease_by: by, .. } | Stage::Restarting { close_by: by } if now >= by)
+    }
+
+    /// Enters the final stage and returns the Cease to send.
+    fn cease(&mut self, now: Instant) -> Notification {
+        self.stage = Stage::Ceased { deadline: self.deadline(now) };
+        self.cease.clone()
+    }
+
+    /// The deadline for a connection that starts closing now.
+    pub(super) fn deadline(&self, now: Instant) -> Instant {
+        match self.stage {
+            Stage::Draining(_) => now + self.goodbye,
+            Stage::Restarting { close_by } => close_by,
+            Stage::Withdrawing { deadline, .. } | Stage::Ceased { deadline } => deadline,
+        }
+    }
+
+    pub(super) const fn next_deadline(&self) -> Option<Instant> {
+        match self.stage {
+            Stage::Draining(until) | Stage::Restarting { close_by: until } => Some(until),
+            Stage::Withdrawing { cease_by, .. } => Some(cease_by),
+            Stage::Ceased { .. } => None,
+        }
+    }
+}
+
+impl Stage {
+    fn withdrawing(now: Instant, goodbye: Duration) -> Self {
+        Self::Withdrawing { cease_by: now + goodbye / 2, deadline: now + goodbye }
+    }
+}
+
+impl Peer {
+    /// Handles the speaker-wide stop request. Without a session there are no routes to drain, so it stops immediately.
+    pub(super) fn take_order(&mut self, ordered: bool) {
+        let now = clock::now();
+        self.is_ordered = true;
+        self.routes_new = true;
+        let order = self.wiring.stop.borrow_and_update().clone().filter(|_| ordered);
+        if let Some(stopping) = &mut self.stopping {
+            // This peer was already shutting down individually.
+            return stopping.hurry(now);
+        }
+        let graceful = self.settings.graceful_shutdown.filter(|_| order.is_some());
+        let deadline = now + DEFAULT_STOP_TIMEOUT;
+        let order = order.unwrap_or(StopOrder { text: String::new(), deadline, routes: Routes::Withdraw });
+        let restarts = order.routes == Routes::Retain && self.may_retain_routes();
+        self.say_mark(graceful.filter(|_| !restarts));
+        let stopping = Stopping::begin(now, order, self.settings.shutdown_text.as_deref(), graceful);
+        self.stopping = Some(if restarts { stopping.for_restart(now) } else { stopping });
+    }
+
+    /// Stops only this peer, for removal or restart.
+    pub(super) fn leave(&mut self, now: Instant, end: End) {
+        match (end, &mut self.stopping) {
+            (End::Removed, None) => {
+                let graceful = self.settings.graceful_shutdown;
+                self.say_mark(graceful);
+                self.stopping = Some(Stopping::of_removed(now, graceful));
+                self.routes_new = true;
+            }
+            (End::Changed, None) => self.stopping = Some(Stopping::of_changed(now)),
+            (End::Changed, Some(stopping)) => {
+                stopping.hurry(now);
+                self.routes_new = true;
+            }
+            (End::Removed, Some(_)) => {}
+        }
+    }
+
+    /// Cancels the peer's removal, unless withdrawal has already started.
+    pub(super) fn stay(&mut self) {
+        if self.stopping.as_ref().is_some_and(Stopping::is_draining) && !self.is_ordered {
+            self.stopping = None;
+            self.routes_new = true;
+        }
+    }
+
+    fn say_mark(&self, graceful: Option<Duration>) {
+        if let Some(time) = graceful.filter(|_| !self.links.iter().all(Link::is_clear)) {
+            let (peer, description) = (self.settings.key(), self.settings.description());
+            let seconds = time.as_secs_f64();
+            tracing::info!(
+                %peer,
+                description,
+                seconds,
+                event = "graceful_shutdown",
+                "advertising routes with GRACEFUL_SHUTDOWN (RFC 8326) before withdrawing them"
+            );
+        }
+    }
+
+    /// Starts withdrawing routes once the graceful shutdown period has elapsed.
+    pub(super) fn end_drain(&mut self, now: Instant) {
+        if self.stopping.as_mut().is_some_and(|stopping| stopping.end_drain(now)) {
+            self.routes_new = true;
+        }
+    }
+
+    /// Sends the Cease once the withdrawals are delivered or time out, or immediately if no session is established.
+    /// A Graceful Restart closes the connection instead, because a NOTIFICATION makes the peer remove the routes.
+    pub(super) fn obey(&mut self, now: Instant) {
+        let Some(stopping) = self.stopping.as_mut().filter(|stopping| stopping.is_pending()) else { return };
+        let restarts = stopping.is_restarting();
+        let is_settled = if restarts { Link::is_synchronized } else { Link::is_clear };
+        let delivered = self.links.iter().all(is_settled) && !self.routes_new;
+        if delivered || stopping.is_late(now) || self.fsm.state().name() != StateName::Established {
+            let cease = stopping.cease(now);
+            let deadline = stopping.deadline(now);
+            for side in Side::ALL {
+                self.links[side].close_by(deadline);
+            }
+            if restarts {
+                // Without a connection, the stop that follows sends nothing.
+                self.fsm.tell(now, &Input::Down("closed for a graceful restart".to_owned()));
+            }
+            self.fsm.tell(now, &Input::Stop(cease));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const T0: Instant = Instant::from_boot(Duration::from_secs(1000));
+
+    fn at(millis: u64) -> Instant {
+        T0 + Duration::from_millis(millis)
+    }
+
+    fn begin(own_text: Option<&str>, graceful: Option<u64>) -> Stopping {
+        let order = StopOrder { text: "leaving".to_owned(), deadline: at(1000), routes: Routes::Withdraw };
+        Stopping::begin(T0, order, own_text, graceful.map(Duration::from_millis))
+    }
+
+    #[test]
+    fn without_a_graceful_shutdown_half_of_the_time_is_for_the_withdrawals() {
+        let mut stopping = begin(None, None);
+        assert!(!stopping.is_draining() && !stopping.end_drain(at(1000)));
+        assert_eq!((stopping.next_deadline(), stopping.deadline(T0)), (Some(at(500)), at(1000)));
+        assert_eq!([at(499), at(500)].map(|now| stopping.is_late(now)), [false, true]);
+        assert_eq!(stopping.cease(at(500)), Notification::administrative_shutdown("leaving"));
+        assert_eq!((stopping.next_deadline(), stopping.deadline(at(500))), (None, at(1000)));
+        assert!(!stopping.is_pending());
+    }
+
+    #[test]
+    fn a_graceful_shutdown_comes_first_and_moves_the_rest() {
+        let mut stopping = begin(None, Some(3000));
+        assert!(stopping.is_draining() && !stopping.is_late(at(2999)) && !stopping.end_drain(at(2999)));
+        assert_eq!(stopping.next_deadline(), Some(at(3000)));
+        assert!(stopping.end_drain(at(3001)) && !stopping.is_draining());
+        assert_eq!((stopping.next_deadline(), stopping.deadline(at(3001))), (Some(at(3501)), at(4001)));
+        assert!(!stopping.end_drain(at(3001)));
+    }
+
+    #[test]
+    fn a_session_to_be_made_anew_waits_for_no_withdrawal() {
+        let mut stopping = Stopping::of_changed(T0);
+        assert!(!stopping.is_draining() && stopping.is_late(T0));
+        assert_eq!(stopping.cease(T0), Notification::plain((6, 6)));
+        assert_eq!(stopping.deadline(T0), T0 + CLOSE_TIMEOUT);
+    }
+
+    #[test]
+    fn a_removed_peer_that_is_waited_for_can_be_hurried() {
+        let mut stopping = Stopping::of_removed(T0, Some(Duration::from_secs(60)));
+        assert!(stopping.is_draining());
+        stopping.hurry(at(5));
+        assert_eq!((stopping.is_draining(), stopping.deadline(at(5))), (false, at(5) + CLOSE_TIMEOUT));
+        assert_eq!(stopping.cease(at(6)), Notification::plain((6, 3)));
+    }
+
+    #[test]
+    fn a_session_that_ends_before_has_no_more_than_the_goodbye() {
+        let mut stopping = begin(Some("rack 7 is being moved"), Some(3000));
+        assert_eq!(stopping.cease(at(100)), Notification::administrative_shutdown("rack 7 is being moved"));
+        assert_eq!(stopping.deadline(at(200)), at(1100));
+    }
+}

@@ -1,0 +1,82 @@
+//! Per-peer message counters. Updating them wakes no watcher.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use crate::base::time::Instant;
+use crate::wire::bgp::{MessageType, Notification};
+
+/// The direction of a message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Direction {
+    /// Sent to the peer.
+    Sent,
+    /// Received from the peer.
+    Received,
+}
+
+/// Message counters.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Counts {
+    /// Messages by direction and type.
+    pub messages: BTreeMap<(Direction, MessageType), u64>,
+    /// NOTIFICATIONs by code and subcode.
+    pub notifications: BTreeMap<(Direction, (u8, u8)), u64>,
+    /// When the last message was received.
+    pub heard: Option<Instant>,
+}
+
+/// The counts of one peer.
+#[derive(Clone, Debug, Default)]
+pub struct Traffic(Arc<Mutex<Observed>>);
+
+#[derive(Debug, Default)]
+struct Observed {
+    counts: Counts,
+    /// The AS number in the last OPEN that was received.
+    remote_as: Option<u32>,
+}
+
+/// Always equal, so that counter updates do not count as status changes.
+impl PartialEq for Traffic {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl Eq for Traffic {}
+
+impl Traffic {
+    /// Returns a snapshot of the counters.
+    #[must_use]
+    pub fn counts(&self) -> Counts {
+        self.lock().counts.clone()
+    }
+
+    pub(super) fn remote_as(&self) -> Option<u32> {
+        self.lock().remote_as
+    }
+
+    pub(super) fn received_open(&self, asn: u32) {
+        self.lock().remote_as = Some(asn);
+    }
+
+    pub(super) fn sent(&self, kind: MessageType, count: u64) {
+        *self.lock().counts.messages.entry((Direction::Sent, kind)).or_default() += count;
+    }
+
+    pub(super) fn received(&self, now: Instant, kind: MessageType) {
+        let counts = &mut self.lock().counts;
+        counts.heard = Some(now);
+        *counts.messages.entry((Direction::Received, kind)).or_default() += 1;
+    }
+
+    pub(super) fn notified(&self, direction: Direction, notification: &Notification) {
+        let code = (notification.code, notification.subcode);
+        *self.lock().counts.notifications.entry((direction, code)).or_default() += 1;
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Observed> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

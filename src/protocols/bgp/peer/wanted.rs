@@ -1,0 +1,52 @@
+//! The desired state of one running peer.
+
+use super::Peer;
+use super::link::Link;
+use crate::base::time::Instant;
+use crate::protocols::bgp::fsm::{Input, Reset, Side};
+use crate::protocols::bgp::settings::PeerSettings;
+
+/// The desired state of a peer task.
+#[derive(Clone, Debug)]
+pub(in crate::protocols::bgp) struct Wanted {
+    /// The desired settings. Only those that need no session reset are applied.
+    pub(in crate::protocols::bgp) settings: PeerSettings,
+    /// Set if the task should exit.
+    pub(in crate::protocols::bgp) end: Option<End>,
+}
+
+/// Why a single peer task should exit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::protocols::bgp) enum End {
+    /// The peer was removed from the configuration.
+    Removed,
+    /// A session parameter changed, so a new task will replace this one.
+    Changed,
+}
+
+impl Peer {
+    pub(super) fn take_wanted(&mut self, now: Instant) {
+        let Wanted { settings, end } = self.wiring.wanted.borrow_and_update().clone();
+        match end {
+            Some(end) => return self.leave(now, end),
+            None => self.stay(),
+        }
+        let PeerSettings { description, avoid_source, attributes, shutdown_text, graceful_shutdown, .. } = settings;
+        for side in Side::ALL {
+            if let Some(adj) = self.links[side].adj_out() {
+                adj.set_attributes(attributes.clone());
+            }
+        }
+        let own = &mut self.settings;
+        (own.description, own.shutdown_text, own.graceful_shutdown) = (description, shutdown_text, graceful_shutdown);
+        (own.avoid_source, own.attributes) = (avoid_source, attributes);
+        self.routes_new = true;
+        self.follow_addresses();
+        let is_vip = self.is_vip();
+        let stays = self.stopping.is_none();
+        if stays && self.links.iter().filter_map(Link::local).any(|local| is_vip(local.ip())) {
+            // The local address has become a VIP, which moves on failover.
+            self.fsm.tell(now, &Input::Reset(Reset::ConfigChange));
+        }
+    }
+}

@@ -1,0 +1,246 @@
+//! Creates, configures and connects the TCP socket of a session.
+//!
+//! All options are set before the SYN is sent, and any failure aborts the attempt, so that a session never runs without
+//! its configured key, TTL or source address.
+
+use std::io;
+use std::net::{IpAddr, Ipv6Addr, SocketAddr, SocketAddrV6, UdpSocket};
+use std::time::Duration;
+
+use ipnetwork::IpNetwork;
+use secrecy::{ExposeSecret, SecretString};
+use socket2::{Domain, Protocol, SockAddr, SockRef, Socket, TcpKeepalive, Type};
+use tokio::net::TcpStream;
+
+use super::error::Error;
+use super::settings::{LocalEnd, PeerKey};
+use crate::host::net::primary_name;
+use crate::host::sockopt::{self, LocalAddress};
+
+/// DSCP CS6 (internetwork control), which routers use for BGP.
+pub(super) const TRAFFIC_CLASS: u32 = 0xc0;
+
+/// TCP keepalive (RFC 9293 §3.8.4), the only liveness probe with a zero hold time or in OpenSent. The limit comes from
+/// [`set_user_timeout`], which Linux applies instead of the probe count.
+const KEEPALIVE: TcpKeepalive =
+    TcpKeepalive::new().with_time(Duration::from_secs(10)).with_interval(Duration::from_secs(5));
+
+/// Where and how to connect.
+#[derive(Clone, Debug)]
+pub struct Target {
+    /// The peer.
+    pub peer: SocketAddr,
+    /// The TCP-MD5 key.
+    pub password: Option<SecretString>,
+    /// The TTL or hop limit of sent packets.
+    pub ttl: u8,
+    /// The minimum TTL of received packets (GTSM, RFC 5082).
+    pub lowest_ttl: Option<u8>,
+    /// The source address or interface.
+    pub source: LocalEnd,
+}
+
+impl Target {
+    /// Starts connecting. The stream becomes writable on success or failure. Must be called inside a tokio runtime.
+    ///
+    /// # Errors
+    /// Returns an error that names the failed operation.
+    pub fn connect(&self, is_vip: &dyn Fn(IpAddr) -> bool) -> Result<TcpStream, Error> {
+        let socket = self.socket()?;
+        if let LocalEnd::Interface(name) = &self.source {
+            socket
+                .bind_device(Some(primary_name(name).as_bytes()))
+                .map_err(|e| self.failed("bind to the source interface", e))?;
+        }
+        if let Some(source) = self.source_address(is_vip)? {
+            socket
+                .bind(&SocketAddr::new(source, 0).into())
+                .map_err(|e| self.failed("bind to the source address", e))?;
+        }
+        match socket.connect(&self.remote()?) {
+            Ok(()) => {}
+            Err(e) if e.raw_os_error() == Some(rustix::io::Errno::INPROGRESS.raw_os_error()) => {}
+            Err(e) => return Err(self.failed("connect", e)),
+        }
+        TcpStream::from_std(socket.into()).map_err(|e| self.failed("register the socket", e))
+    }
+
+    /// The local and remote addresses that a new connection would use. The ports are not meaningful.
+    ///
+    /// # Errors
+    /// Returns an error that names the failed operation.
+    pub fn ends(&self, is_vip: &dyn Fn(IpAddr) -> bool) -> Result<(SocketAddr, SocketAddr), Error> {
+        let local = match self.source_address(is_vip)? {
+            Some(address) => address,
+            None => self.route_from(None).map_err(|e| self.failed("find a route", e))?,
+        };
+        let remote = self.remote()?.as_socket().unwrap_or(self.peer);
+        let local = match (local, remote) {
+            (IpAddr::V6(v6), SocketAddr::V6(remote)) => SocketAddrV6::new(v6, 0, 0, remote.scope_id()).into(),
+            (local, _) => SocketAddr::new(local, 0),
+        };
+        Ok((local, remote))
+    }
+
+    /// Checks that the kernel accepts the peer's TCP-MD5 key, if any (fail closed).
+    ///
+    /// # Errors
+    /// Fails if the socket cannot be configured with the key.
+    pub fn probe(&self) -> Result<(), Error> {
+        if self.password.is_some() { self.socket().map(|_| ()) } else { Ok(()) }
+    }
+
+    /// Whether the peer is not directly connected although TTL 1 or GTSM limits the session to one hop.
+    #[must_use]
+    pub fn is_out_of_reach(&self) -> bool {
+        (self.ttl == 1 || self.lowest_ttl == Some(u8::MAX)) && is_on_our_link(self.peer.ip()).is_ok_and(|is| !is)
+    }
+
+    /// Applies the session's socket options to an accepted connection, which inherits its key from the listener.
+    ///
+    /// # Errors
+    /// Returns an error that names the failed operation.
+    pub fn adopt(&self, stream: &TcpStream) -> Result<(), Error> {
+        let socket = SockRef::from(stream);
+        self.set_options(&socket)
+    }
+
+    /// Creates an unbound socket of the peer's address family, with all options set.
+    fn socket(&self) -> Result<Socket, Error> {
+        let domain = Domain::for_address(self.peer);
+        let socket = Socket::new(domain, Type::STREAM.nonblocking().cloexec(), Some(Protocol::TCP))
+            .map_err(|e| self.failed("open a socket", e))?;
+        if self.peer.is_ipv6() {
+            // An IPv4-mapped peer address would bypass the key, which is set for the native address.
+            socket.set_only_v6(true).map_err(|e| self.failed("set IPv6 only", e))?;
+        }
+        self.set_options(&socket)?;
+        if let Some(password) = &self.password {
+            let (peer, length) = (PeerKey::from(self.peer), password.expose_secret().len());
+            if !(1..=sockopt::LONGEST_KEY).contains(&length) {
+                return Err(Error::PasswordLength(peer, length));
+            }
+            sockopt::set_md5_key(&socket, self.peer.ip(), password).map_err(|e| Error::Md5Refused(peer, e))?;
+        }
+        Ok(socket)
+    }
+
+    fn set_options(&self, socket: &Socket) -> Result<(), Error> {
+        self.set_hops(socket).map_err(|e| self.failed("set the TTL", e))?;
+        if let Some(lowest) = self.lowest_ttl {
+            sockopt::set_lowest_ttl(socket, self.peer.ip(), lowest)
+                .map_err(|e| Error::TtlRefused(self.peer.into(), e))?;
+        }
+        let keepalive = socket.set_tcp_keepalive(&KEEPALIVE);
+        keepalive.and_then(|()| socket.set_tcp_nodelay(true)).map_err(|e| self.failed("set TCP options", e))
+    }
+
+    fn set_hops(&self, socket: &Socket) -> io::Result<()> {
+        match self.peer {
+            SocketAddr::V4(_) => {
+                socket.set_ttl_v4(self.ttl.into())?;
+                socket.set_tos_v4(TRAFFIC_CLASS)
+            }
+            SocketAddr::V6(_) => {
+                socket.set_unicast_hops_v6(self.ttl.into())?;
+                socket.set_tclass_v6(TRAFFIC_CLASS)
+            }
+        }
+    }
+
+    /// The peer's address; a link-local one needs the interface.
+    fn remote(&self) -> Result<SockAddr, Error> {
+        let (SocketAddr::V6(v6), LocalEnd::Interface(name)) = (self.peer, &self.source) else {
+            return Ok(self.peer.into());
+        };
+        let index = interface_index(name).map_err(|e| self.failed("find the source interface", e))?;
+        let scope = if v6.ip().is_unicast_link_local() { index } else { 0 };
+        Ok(SocketAddrV6::new(*v6.ip(), v6.port(), 0, scope).into())
+    }
+
+    /// The address to bind to, or `None` if the kernel's choice is not a VIP.
+    fn source_address(&self, is_vip: &dyn Fn(IpAddr) -> bool) -> Result<Option<IpAddr>, Error> {
+        let peer = self.peer.ip();
+        if let LocalEnd::Address(address) = self.source {
+            return if is_vip(address) {
+                Err(Error::SourceIsVip(self.peer.into(), address))
+            } else {
+                Ok(Some(address))
+            };
+        }
+        let vip = match self.route_from(None) {
+            Ok(address) if is_vip(address) => address,
+            Ok(_) => return Ok(None),
+            Err(e) => return Err(self.failed("find a route", e)),
+        };
+        let addresses = sockopt::local_addresses().map_err(|e| self.failed("list the addresses of this node", e))?;
+        let mut others: Vec<_> = addresses.into_iter().filter(|local| self.may_use(local, is_vip)).collect();
+        // Prefer the peer's subnet, where it needs no route to the next hop. Addresses on `lo` come last.
+        others.sort_by_key(|local| (!is_on_link(local, peer), local.interface == "lo"));
+        let reaches = |local: &LocalAddress| self.route_from(Some(local.address)).is_ok();
+        match others.iter().find(|local| reaches(local)) {
+            Some(local) => Ok(Some(local.address)),
+            None => Err(Error::NoSource(self.peer.into(), vip)),
+        }
+    }
+
+    fn may_use(&self, local: &LocalAddress, is_vip: &dyn Fn(IpAddr) -> bool) -> bool {
+        let scope = match local.address {
+            IpAddr::V4(v4) => !v4.is_loopback(),
+            IpAddr::V6(v6) => !v6.is_loopback() && !v6.is_unicast_link_local(),
+        };
+        let on_interface = match &self.source {
+            LocalEnd::Interface(name) => primary_name(name) == local.interface,
+            LocalEnd::Any | LocalEnd::Address(_) => true,
+        };
+        scope && on_interface && local.address.is_ipv4() == self.peer.is_ipv4() && !is_vip(local.address)
+    }
+
+    /// The kernel's source address for the peer, bound to `source` if given. Connecting a UDP socket sends nothing.
+    fn route_from(&self, source: Option<IpAddr>) -> io::Result<IpAddr> {
+        let udp = Socket::new(Domain::for_address(self.peer), Type::DGRAM.cloexec(), Some(Protocol::UDP))?;
+        if let LocalEnd::Interface(name) = &self.source {
+            udp.bind_device(Some(primary_name(name).as_bytes()))?;
+        }
+        if let Some(source) = source {
+            udp.bind(&SocketAddr::new(source, 0).into())?;
+        }
+        udp.connect(&self.remote().map_err(io::Error::other)?)?;
+        let local = udp.local_addr()?.as_socket().ok_or_else(|| io::Error::other("not an IP socket"))?;
+        Ok(local.ip())
+    }
+
+    fn failed(&self, step: &'static str, source: io::Error) -> Error {
+        Error::Socket { peer: self.peer.into(), step, source }
+    }
+}
+
+/// Whether the address is on a directly connected network.
+///
+/// # Errors
+/// Fails if the local addresses cannot be listed.
+pub fn is_on_our_link(address: IpAddr) -> io::Result<bool> {
+    Ok(sockopt::local_addresses()?.iter().any(|local| is_on_link(local, address)))
+}
+
+fn is_on_link(local: &LocalAddress, peer: IpAddr) -> bool {
+    IpNetwork::with_netmask(local.address, local.netmask).is_ok_and(|network| network.contains(peer))
+}
+
+/// The index of an interface.
+pub(super) fn interface_index(name: &str) -> io::Result<u32> {
+    let udp = UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0))?;
+    Ok(rustix::net::netdevice::name_to_index(&udp, &primary_name(name))?)
+}
+
+/// Sets TCP_USER_TIMEOUT, the time that data may stay unacknowledged. Call this only once connected: Linux also applies
+/// it to the SYN, which would preempt the connect timeout and its TCP-MD5 diagnostics.
+///
+/// # Errors
+/// Returns the error from `setsockopt`.
+pub fn set_user_timeout(stream: &TcpStream, timeout: Duration) -> io::Result<()> {
+    SockRef::from(stream).set_tcp_user_timeout(Some(timeout))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,284 @@
+//! The speaker and its handle. Each peer runs in its own task, so that a fault in one does not affect the others.
+
+mod supervisor;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use secrecy::SecretString;
+use tokio::sync::{mpsc, oneshot, watch};
+
+use super::changes::Changes;
+use super::error::Error;
+use super::fsm;
+use super::gtsm;
+use super::listener::Listener;
+use super::next_hops::HostAddresses;
+use super::peer::{GracefulRestart, PeerStatus, Routes, StopOrder};
+use super::settings::{Hops, LocalEnd, Passwords, PeerKey, PeerSettings, SpeakerConfig};
+use super::socket::Target;
+use super::{RouteSet, fsm::SEND_HOLD_WITHOUT_HOLD};
+use crate::base::publish;
+use crate::base::time::Instant;
+use crate::base::vip::PeerHost;
+use supervisor::Supervisor;
+
+/// Default TTLs: an eBGP peer is one hop away (RFC 4271 §5.1.3), while an iBGP peer may be at any distance.
+const TTL_EBGP: u8 = 1;
+const TTL_IBGP: u8 = 64;
+/// The multihop TTL, as in kube-vip.
+pub(super) const TTL_MULTIHOP: u8 = 50;
+
+/// The capacity of the reconfiguration queue. One slot suffices, as callers await the result; others wait their turn.
+const COMMAND_QUEUE: usize = 1;
+
+/// A configured BGP speaker, ready to run.
+#[derive(Debug)]
+pub struct Speaker {
+    supervisor: Supervisor,
+    orders: mpsc::Receiver<Command>,
+    stop: watch::Receiver<Option<StopOrder>>,
+}
+
+/// A reconfiguration request and its reply channel.
+#[derive(Debug)]
+struct Command {
+    config: SpeakerConfig,
+    answer: oneshot::Sender<Result<Changes, Error>>,
+}
+
+/// A handle to a running speaker. The speaker stops when the last handle is dropped.
+#[derive(Clone, Debug)]
+pub struct SpeakerHandle {
+    config: watch::Receiver<SpeakerConfig>,
+    statuses: Arc<watch::Sender<BTreeMap<PeerKey, PeerStatus>>>,
+    passwords: Arc<watch::Sender<Passwords>>,
+    orders: mpsc::Sender<Command>,
+    stop: Arc<watch::Sender<Option<StopOrder>>>,
+    marked: Arc<watch::Sender<bool>>,
+    listens_at: watch::Receiver<Vec<SocketAddr>>,
+}
+
+impl SpeakerHandle {
+    /// Subscribes to the status of all peers, including removed ones that are still shutting down. Do not hold a borrow
+    /// while publishing routes: peers write their status while borrowing the routes, so this could deadlock.
+    #[must_use]
+    pub fn status(&self) -> watch::Receiver<BTreeMap<PeerKey, PeerStatus>> {
+        self.statuses.subscribe()
+    }
+
+    /// Subscribes to the active configuration.
+    #[must_use]
+    pub fn config(&self) -> watch::Receiver<SpeakerConfig> {
+        self.config.clone()
+    }
+
+    /// The longest graceful shutdown period of any peer, which adds to the shutdown time.
+    #[must_use]
+    pub fn graceful_shutdown(&self) -> Duration {
+        self.config.borrow().peers.iter().filter_map(|peer| peer.graceful_shutdown).max().unwrap_or_default()
+    }
+
+    /// The listen addresses. Empty if no peer accepts incoming connections.
+    #[must_use]
+    pub fn listens_at(&self) -> Vec<SocketAddr> {
+        self.listens_at.borrow().clone()
+    }
+
+    /// Changes a peer's password (1 to 80 bytes). A connection attempt is restarted with it. An existing session
+    /// continues until a TCP probe shows that the peer accepts the new password, and is then reset (Cease 6/6). Has no
+    /// effect on a peer without a password.
+    pub fn change_password(&self, peer: &PeerKey, password: SecretString) {
+        self.passwords.send_modify(|passwords| {
+            passwords.insert(peer.clone(), password);
+        });
+    }
+
+    /// Copies the passwords set by [`SpeakerHandle::change_password`] into `config`, so that applying it keeps them.
+    #[must_use]
+    pub fn with_passwords_of_now(&self, config: SpeakerConfig) -> SpeakerConfig {
+        supervisor::with_passwords(config, &self.passwords.borrow())
+    }
+
+    /// Applies `config` to the running speaker and returns the changes, which complete asynchronously. Peers are
+    /// matched by key. Unchanged peers keep their BGP and BFD sessions. Removed peers receive withdrawals and Cease
+    /// 6/3, after any graceful shutdown period. Changing the local AS, router ID, hold time or keepalive interval
+    /// resets all sessions.
+    ///
+    /// # Errors
+    /// Fails if the configuration cannot be applied, in which case nothing changes.
+    pub async fn set_peers(&self, config: SpeakerConfig) -> Result<Changes, Error> {
+        let (answer, answered) = oneshot::channel();
+        self.orders.send(Command { config, answer }).await.map_err(|_| Error::Ending)?;
+        answered.await.map_err(|_| Error::Ending)?
+    }
+
+    /// Sets whether routes carry GRACEFUL_SHUTDOWN (RFC 8326) for peers that have it enabled, so that they move to
+    /// another path while this one still works. The sessions stay up.
+    pub fn mark_about_to_go(&self, marked: bool) {
+        publish::set(&self.marked, marked);
+    }
+
+    /// Shuts down all sessions: delivers withdrawals, sends Cease 6/2 with `text` (RFC 9003) and closes. Connections
+    /// still open at `deadline` are dropped, and [`Speaker::run`] returns. A peer's [`PeerSettings::graceful_shutdown`]
+    /// period runs first and extends its deadline.
+    pub fn stop(&self, text: impl Into<String>, deadline: Instant) {
+        self.stop.send_replace(Some(StopOrder { text: text.into(), deadline, routes: Routes::Withdraw }));
+    }
+
+    /// Like [`Self::stop`], but peers that negotiated Graceful Restart get neither withdrawals nor a Cease.
+    pub(crate) fn stop_for_restart(&self, text: impl Into<String>, deadline: Instant) {
+        self.stop.send_replace(Some(StopOrder { text: text.into(), deadline, routes: Routes::Retain }));
+    }
+
+    /// Whether the node is drained or about to be: see [`Self::mark_about_to_go`].
+    pub(crate) fn is_about_to_go(&self) -> bool {
+        *self.marked.borrow()
+    }
+}
+
+impl Speaker {
+    /// Validates the timers, source addresses and TCP-MD5 keys, and starts the watchdog thread. Also binds the listener
+    /// and starts the BFD thread if any peer needs them.
+    ///
+    /// # Errors
+    /// Returns the first validation or setup error.
+    pub fn new(mut config: SpeakerConfig) -> Result<(Self, SpeakerHandle), Error> {
+        config.check()?;
+        let listener = Listener::bind(&config)?;
+        let (stop, stopped) = watch::channel(None);
+        let (mark, marked) = watch::channel(false);
+        let (orders, ordered) = mpsc::channel(COMMAND_QUEUE);
+        let listens_at = listener.addresses();
+        let supervisor = Supervisor::new(config, listener, stopped.clone(), marked)?;
+        let handle = SpeakerHandle {
+            config: supervisor.config.subscribe(),
+            statuses: supervisor.statuses.clone(),
+            passwords: supervisor.passwords.clone(),
+            orders,
+            stop: Arc::new(stop),
+            marked: Arc::new(mark),
+            listens_at,
+        };
+        Ok((Self { supervisor, orders: ordered, stop: stopped }, handle))
+    }
+
+    /// Offers Graceful Restart (RFC 4724) to all peers. Routes with a deadline are then never advertised.
+    pub(crate) fn with_graceful_restart(mut self, settings: GracefulRestart) -> Self {
+        self.supervisor.graceful_restart = Some(settings);
+        self
+    }
+
+    /// Runs all peers and advertises `routes` until stopped. If the sender of `routes` is dropped, the routes are no
+    /// longer maintained and are withdrawn. Next hops track the host's `addresses` without session resets.
+    ///
+    /// # Errors
+    /// Fails, before connecting to any peer, if a timer cannot be created or a socket cannot be registered.
+    pub async fn run(
+        self,
+        routes: watch::Receiver<RouteSet>,
+        addresses: watch::Receiver<HostAddresses>,
+    ) -> Result<(), Error> {
+        let Self { mut supervisor, mut orders, mut stop } = self;
+        supervisor.begin(routes, addresses)?;
+        let mut leaving = false;
+        while !(leaving && supervisor.is_idle()) {
+            tokio::select! {
+                biased;
+                // A stop was requested or all handles were dropped. The peers watch the same channel.
+                _ = stop.changed(), if !leaving => leaving = true,
+                ended = supervisor.ended() => supervisor.take_over(ended, leaving),
+                Some(Command { config, answer }) = orders.recv(), if !leaving => {
+                    // The requester may have been cancelled.
+                    let _ = answer.send(supervisor.change(config).await);
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+impl SpeakerConfig {
+    /// Fills in derived settings and validates the configuration locally.
+    fn check(&mut self) -> Result<(), Error> {
+        let seconds = self.hold_time.as_secs();
+        if matches!(seconds, 1 | 2) || seconds > u16::MAX.into() || self.hold_time.subsec_nanos() != 0 {
+            return Err(Error::HoldTime(seconds));
+        }
+        for peer in &mut self.peers {
+            // An unnumbered peer's interface is also the source interface.
+            if let PeerHost::Interface(name) = &peer.host {
+                peer.source = LocalEnd::Interface(name.clone());
+            }
+        }
+        let mut keys = BTreeSet::new();
+        for peer in &self.peers {
+            peer.check(self)?;
+            let has_bfd = |other: &&PeerSettings| other.bfd.is_some() && other.host == peer.host;
+            let twin = self.peers.iter().find(has_bfd).filter(|twin| twin.key() != peer.key());
+            if let (Some(twin), true) = (twin, peer.bfd.is_some()) {
+                return Err(Error::SameHostBfd(twin.key(), peer.key()));
+            }
+            if !keys.insert(peer.key()) {
+                return Err(Error::Duplicate(peer.key()));
+            }
+        }
+        Ok(())
+    }
+}
+
+impl PeerSettings {
+    fn check(&self, config: &SpeakerConfig) -> Result<(), Error> {
+        if let LocalEnd::Address(address) = self.source
+            && self.avoid_source.contains(&address)
+        {
+            return Err(Error::SourceIsVip(self.key(), address));
+        }
+        self.target(config).probe()
+    }
+
+    pub(super) fn target(&self, config: &SpeakerConfig) -> Target {
+        let address = match self.host {
+            PeerHost::Address(address) => address,
+            // A placeholder until discovery, with the right family and scope for validation.
+            PeerHost::Interface(_) => IpAddr::V6(Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0)),
+        };
+        let ttl = match self.hops {
+            Hops::Default if self.asn == Some(config.local_as) => TTL_IBGP,
+            Hops::Default => TTL_EBGP,
+            Hops::Multihop => TTL_MULTIHOP,
+            Hops::Security(_) => u8::MAX,
+        };
+        let peer = SocketAddr::new(address, self.port);
+        let lowest_ttl = match self.hops {
+            Hops::Security(hops) => Some(gtsm::lowest_ttl(hops)),
+            Hops::Default | Hops::Multihop => None,
+        };
+        Target { peer, password: self.password.clone(), ttl, lowest_ttl, source: self.source.clone() }
+    }
+
+    fn machine(&self, config: &SpeakerConfig, seed: u64) -> fsm::Config {
+        fsm::Config {
+            local_as: config.local_as,
+            router_id: config.router_id,
+            peer_as: self.asn,
+            hold_time: u16::try_from(config.hold_time.as_secs()).unwrap_or(u16::MAX),
+            keepalive: config.keepalive,
+            families: self.families.clone(),
+            require_families: self.require_families,
+            extended_next_hop: self.extended_next_hop,
+            seed,
+        }
+    }
+}
+
+/// How long the kernel waits for an acknowledgement (TCP_USER_TIMEOUT): just short of the hold time, after which the
+/// peer would end the session anyway. `None`: no hold time, or none is negotiated yet.
+pub(super) fn user_timeout(hold_time: Option<Duration>) -> Duration {
+    hold_time.unwrap_or(SEND_HOLD_WITHOUT_HOLD) * 9 / 10
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,331 @@
+//! Starts, updates and stops peer tasks to match the configuration.
+//!
+//! ```text
+//! change ─► validate, prepare new peers ─► update the listener ─► spawn new tasks ─► update existing tasks
+//! task exit ─► forget the peer if it was removed, otherwise start a replacement task
+//! ```
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use tokio::net::TcpStream;
+use tokio::sync::{mpsc, watch};
+use tokio::task::{Id, JoinError, JoinSet};
+
+use crate::base::clock::now;
+use crate::protocols::bfd;
+use crate::protocols::bgp::RouteSet;
+use crate::protocols::bgp::changes::{Changes, Effect, effect};
+use crate::protocols::bgp::error::Error;
+use crate::protocols::bgp::listener::Listener;
+use crate::protocols::bgp::next_hops::HostAddresses;
+use crate::protocols::bgp::peer::{
+    End, GracefulRestart, Peer, PeerStatus, Report, Statuses, StopOrder, Wanted, Wiring,
+};
+use crate::protocols::bgp::settings::{Passwords, PeerKey, PeerSettings, SpeakerConfig};
+use crate::protocols::bgp::watchdog::Watchdog;
+
+/// The peer tasks and their shared resources.
+#[derive(Debug)]
+pub(super) struct Supervisor {
+    pub(super) config: watch::Sender<SpeakerConfig>,
+    watchdog: Watchdog,
+    /// Kept once started, because a second thread could not bind the ports while the first is signaling AdminDown.
+    bfd: Option<bfd::Service>,
+    listener: Listener,
+    pub(super) statuses: Arc<Statuses>,
+    pub(super) passwords: Arc<watch::Sender<Passwords>>,
+    pub(super) graceful_restart: Option<GracefulRestart>,
+    stop: watch::Receiver<Option<StopOrder>>,
+    marked: watch::Receiver<bool>,
+    routes: watch::Receiver<RouteSet>,
+    addresses: watch::Receiver<HostAddresses>,
+    members: BTreeMap<PeerKey, PeerTask>,
+    tasks: JoinSet<()>,
+}
+
+/// A running or prepared peer task.
+#[derive(Debug)]
+struct PeerTask {
+    wanted: watch::Sender<Wanted>,
+    /// The configuration that the task started with, against which changes are compared.
+    begun: (SpeakerConfig, PeerSettings),
+    task: Option<Id>,
+    /// The queue of incoming connections for the replacement task.
+    incoming: Option<mpsc::Receiver<TcpStream>>,
+}
+
+/// The ID and result of a finished task.
+pub(super) type Ended = (Id, Result<(), JoinError>);
+
+impl Supervisor {
+    pub(super) fn new(
+        config: SpeakerConfig,
+        listener: Listener,
+        stop: watch::Receiver<Option<StopOrder>>,
+        marked: watch::Receiver<bool>,
+    ) -> Result<Self, Error> {
+        let watchdog = Watchdog::start().map_err(Error::Watchdog)?;
+        let statuses = config.peers.iter().map(|peer| (peer.key(), unknown(peer))).collect();
+        let mut supervisor = Self {
+            config: watch::Sender::new(config.clone()),
+            watchdog,
+            bfd: None,
+            listener,
+            statuses: Arc::new(watch::Sender::new(statuses)),
+            passwords: Arc::default(),
+            graceful_restart: None,
+            stop,
+            marked,
+            // Placeholders until `begin` supplies the real channels.
+            routes: watch::channel(RouteSet::new()).1,
+            addresses: watch::channel(HostAddresses::new()).1,
+            members: BTreeMap::new(),
+            tasks: JoinSet::new(),
+        };
+        supervisor.bfd = supervisor.service_for(&config)?;
+        Ok(supervisor)
+    }
+
+    /// Returns the running BFD service, or starts one if any peer uses BFD.
+    fn service_for(&self, config: &SpeakerConfig) -> Result<Option<bfd::Service>, Error> {
+        let is_wanted = config.peers.iter().any(|peer| peer.bfd.is_some());
+        match (&self.bfd, is_wanted) {
+            (None, false) => Ok(None),
+            (Some(running), _) => Ok(Some(running.clone())),
+            (None, true) => bfd::Service::start().map(Some).map_err(Error::Bfd),
+        }
+    }
+
+    /// Spawns a task for each peer, after all of them have been prepared successfully.
+    pub(super) fn begin(
+        &mut self,
+        routes: watch::Receiver<RouteSet>,
+        addresses: watch::Receiver<HostAddresses>,
+    ) -> Result<(), Error> {
+        (self.routes, self.addresses) = (routes, addresses);
+        let config = self.config.borrow().clone();
+        let prepared: Vec<(PeerTask, Peer)> = config
+            .peers
+            .iter()
+            .map(|peer| self.prepare(&config, &self.with_password(peer), None))
+            .collect::<Result<_, _>>()?;
+        self.listener.accept().map_err(Error::Accept)?;
+        prepared.into_iter().for_each(|(member, peer)| self.spawn(member, peer));
+        Ok(())
+    }
+
+    /// Returns the settings with the current password, which may be newer than the configuration.
+    fn with_password(&self, settings: &PeerSettings) -> PeerSettings {
+        with_password(settings.clone(), &self.passwords.borrow())
+    }
+
+    /// Creates a peer without starting it. `incoming` is its existing connection queue, if any.
+    fn prepare(
+        &self,
+        config: &SpeakerConfig,
+        settings: &PeerSettings,
+        incoming: Option<mpsc::Receiver<TcpStream>>,
+    ) -> Result<(PeerTask, Peer), Error> {
+        let key = settings.key();
+        let (wanted, wanted_rx) = watch::channel(Wanted { settings: settings.clone(), end: None });
+        let mut passwords = self.passwords.subscribe();
+        // Pick up any password change made after the settings were built.
+        passwords.mark_changed();
+        let wiring = Wiring {
+            routes: self.routes.clone(),
+            passwords,
+            addresses: self.addresses.clone(),
+            stop: self.stop.clone(),
+            wanted: wanted_rx,
+            marked: self.marked.clone(),
+            report: Report::new(self.statuses.clone(), key.clone()),
+            watchdog: self.watchdog.clone(),
+            bfd: self.bfd.clone(),
+            incoming: incoming.or_else(|| settings.is_awaited().then(|| self.listener.open(settings))),
+            listener: settings.is_awaited().then(|| self.listener.keys()),
+            graceful_restart: self.graceful_restart.clone(),
+        };
+        let peer =
+            Peer::new(settings.machine(config, rand::random()), settings.target(config), settings.clone(), wiring);
+        let peer = peer.map_err(|error| Error::Timer(key, error))?;
+        Ok((PeerTask { wanted, begun: (config.clone(), settings.clone()), task: None, incoming: None }, peer))
+    }
+
+    fn spawn(&mut self, mut member: PeerTask, peer: Peer) {
+        let settings = member.begun.1.clone();
+        let denied = self.listener.denied().filter(|_| settings.is_awaited());
+        if let Some(why) = denied {
+            tracing::error!(peer = %settings.key(), event = "bgp_passive_failed", "incoming connections are unavailable for this peer: {why}");
+        }
+        self.statuses.send_modify(|statuses| {
+            let status = statuses.entry(settings.key()).or_insert_with(|| unknown(&settings));
+            status.has_password = settings.password.is_some();
+            status.bfd = None;
+            status.last_error = denied.map(str::to_owned).or(status.last_error.take());
+        });
+        member.task = Some(self.tasks.spawn(peer.run()).id());
+        self.members.insert(settings.key(), member);
+    }
+
+    /// Whether no task runs.
+    pub(super) fn is_idle(&self) -> bool {
+        self.tasks.is_empty()
+    }
+
+    /// Waits for a task to exit. Never completes if none is running. Cancel-safe.
+    pub(super) async fn ended(&mut self) -> Ended {
+        match self.tasks.join_next_with_id().await {
+            Some(Ok((id, ()))) => (id, Ok(())),
+            Some(Err(error)) => (error.id(), Err(error)),
+            None => std::future::pending().await,
+        }
+    }
+
+    /// Handles a task exit by forgetting the peer or starting a replacement task.
+    pub(super) fn take_over(&mut self, (id, how): Ended, leaving: bool) {
+        let Some(key) = self.members.iter().find_map(|(key, member)| (member.task == Some(id)).then(|| key.clone()))
+        else {
+            return;
+        };
+        let Some(member) = self.members.remove(&key) else { return };
+        let config = self.config.borrow().clone();
+        match (config.peers.iter().find(|peer| peer.key() == key), how) {
+            (None, _) => self.forget(&key),
+            (Some(_), Ok(())) if leaving => {}
+            (Some(settings), Ok(())) => match self.prepare(&config, &self.with_password(settings), member.incoming) {
+                Ok((member, peer)) => self.spawn(member, peer),
+                Err(error) => self.fail(&key, &error.to_string()),
+            },
+            // A restarted task would most likely fail in the same way.
+            (Some(_), Err(error)) => self.fail(&key, &error.to_string()),
+        }
+    }
+
+    fn forget(&self, key: &PeerKey) {
+        self.passwords.send_if_modified(|passwords| passwords.remove(key).is_some());
+        self.statuses.send_modify(|statuses| {
+            statuses.remove(key);
+        });
+    }
+
+    /// Marks a peer as failed. It stays down until the configuration changes.
+    fn fail(&self, key: &PeerKey, error: &str) {
+        tracing::error!(peer = %key, reason = error, event = "peer_task_failed", "peer task failed; the session stays down until the configuration changes");
+        self.statuses.send_modify(|statuses| {
+            if let Some(status) = statuses.get_mut(key) {
+                status.last_error = Some(format!("peer task failed: {error}"));
+            }
+        });
+    }
+
+    /// Applies a new configuration. Nothing changes on error.
+    pub(super) async fn change(&mut self, mut after: SpeakerConfig) -> Result<Changes, Error> {
+        after.check()?;
+        let before = self.config.borrow().clone();
+        let changes = Changes::between(&before, &after);
+        let service = self.service_for(&after)?;
+        let bfd = std::mem::replace(&mut self.bfd, service);
+        if let Err(error) = self.prepare_new(&before, &after).await {
+            self.bfd = bfd;
+            return Err(error);
+        }
+        for (key, member) in &mut self.members {
+            match after.peers.iter().find(|peer| peer.key() == *key) {
+                Some(settings) => member.change(&after, settings, &self.listener),
+                None => member.remove(&self.listener),
+            }
+        }
+        self.tell_passwords(&before, &after);
+        let members = &self.members;
+        // A removed peer whose task had failed has only its status left to clean up.
+        self.statuses.send_if_modified(|statuses| {
+            let count = statuses.len();
+            statuses.retain(|key, _| members.contains_key(key) || after.peers.iter().any(|peer| peer.key() == *key));
+            statuses.len() != count
+        });
+        self.config.send_replace(after);
+        Ok(changes)
+    }
+
+    /// Performs the fallible steps of a change, then spawns the new peers.
+    async fn prepare_new(&mut self, before: &SpeakerConfig, after: &SpeakerConfig) -> Result<(), Error> {
+        let is_new = |peer: &&PeerSettings| !self.members.contains_key(&peer.key());
+        let prepared: Result<Vec<(PeerTask, Peer)>, Error> =
+            after.peers.iter().filter(is_new).map(|peer| self.prepare(after, peer, None)).collect();
+        let shaped = match &prepared {
+            Ok(_) => {
+                let before = with_passwords(before.clone(), &self.passwords.borrow());
+                self.listener.reshape(&before, after).await
+            }
+            Err(_) => Ok(()),
+        };
+        match (prepared, shaped) {
+            (Ok(prepared), Ok(())) => {
+                prepared.into_iter().for_each(|(member, peer)| self.spawn(member, peer));
+                Ok(())
+            }
+            (Err(error), _) | (_, Err(error)) => {
+                after.peers.iter().filter(|peer| !self.members.contains_key(&peer.key())).for_each(|peer| {
+                    self.listener.shut(&peer.key());
+                });
+                Err(error)
+            }
+        }
+    }
+
+    /// Publishes the new passwords. Each peer handles its own rotation.
+    fn tell_passwords(&self, before: &SpeakerConfig, after: &SpeakerConfig) {
+        let had_one = |key: PeerKey| before.peers.iter().any(|peer| peer.key() == key && peer.password.is_some());
+        let with_one = after.peers.iter().filter(|peer| had_one(peer.key()));
+        let told: Passwords = with_one.filter_map(|peer| Some((peer.key(), peer.password.clone()?))).collect();
+        // Peers without an entry use the password from their settings, if any.
+        self.passwords.send_modify(|passwords| *passwords = told);
+    }
+}
+
+impl PeerTask {
+    /// Updates the task's desired state. If it must restart, incoming connections are queued for its replacement.
+    fn change(&mut self, config: &SpeakerConfig, settings: &PeerSettings, listener: &Listener) {
+        let is_other = effect((&self.begun.0, &self.begun.1), (config, settings)) == Effect::Restarted;
+        // A task that was asked to exit has lost its connection queue, so it cannot resume.
+        let is_to_end = is_other || (self.wanted.borrow().end.is_some() && settings.is_awaited());
+        if is_to_end && settings.is_awaited() {
+            self.incoming = Some(listener.open(settings));
+        } else if is_to_end {
+            listener.shut(&settings.key());
+            self.incoming = None;
+        }
+        self.wanted.send_replace(Wanted { settings: settings.clone(), end: is_to_end.then_some(End::Changed) });
+    }
+
+    fn remove(&mut self, listener: &Listener) {
+        let key = self.begun.1.key();
+        listener.shut(&key);
+        self.incoming = None;
+        self.wanted.send_if_modified(|wanted| {
+            let is_news = wanted.end != Some(End::Removed);
+            wanted.end = Some(End::Removed);
+            is_news
+        });
+    }
+}
+
+fn with_password(settings: PeerSettings, passwords: &Passwords) -> PeerSettings {
+    let key = settings.key();
+    let password = settings.password.map(|given| passwords.get(&key).cloned().unwrap_or(given));
+    PeerSettings { password, ..settings }
+}
+
+/// Returns the configuration with the peers' current passwords.
+pub(super) fn with_passwords(config: SpeakerConfig, passwords: &Passwords) -> SpeakerConfig {
+    let peers = config.peers.into_iter().map(|peer| with_password(peer, passwords)).collect();
+    SpeakerConfig { peers, ..config }
+}
+
+fn unknown(peer: &PeerSettings) -> PeerStatus {
+    PeerStatus::unknown(now(), peer.password.is_some())
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,214 @@
+//! The DHCP client for control-plane VIPs and Service addresses.
+//!
+//! Every node acts as the same client, identified by a MAC address derived from the VIP's name. All nodes therefore share
+//! one lease, and a failover does not involve the DHCP server. Messages use packet sockets, so the host's own DHCP client
+//! is not affected.
+
+mod machine;
+mod transport;
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use ring::digest::{SHA256, digest};
+
+use self::machine::{Action, Failure, Machine, Probe, RETRY_INTERVAL};
+use self::transport::Transport;
+use crate::base::clock::{now, sleep_until};
+use crate::host::net::Mac;
+use crate::protocols::dns;
+use crate::wire::dhcp::Client;
+use crate::wire::dhcp::message::Reply;
+
+/// How long the lookup of the VIP's name may delay a lease. It leaves time to try three name servers.
+const DNS_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Why a lease could not be obtained or renewed.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The interface lookup failed.
+    #[error("failed to {0}")]
+    Net(#[from] crate::host::net::Error),
+    /// A socket operation failed on this interface.
+    #[error("DHCP socket error on {0}: {1}; check that the interface is up and that vipcast has CAP_NET_RAW")]
+    Link(String, std::io::Error),
+    /// This interface has no source address for DHCPv6.
+    #[error("DHCPv6 requires a link-local address on {0}; enable IPv6 on the interface, or request IPv4 only")]
+    NoIpv6(String),
+    /// No server responded on this interface.
+    #[error("timed out waiting for a DHCP server on {0}; check the server, or select another interface")]
+    Silent(String),
+    /// The server refused the request, or the client declined the address. Carries the explanation.
+    #[error("{0}")]
+    Refused(String),
+    /// The server on this interface keeps changing the address.
+    #[error("the DHCP server on {0} keeps changing the address; configure it to keep one lease per client")]
+    Unsettled(String),
+}
+
+impl Error {
+    /// Whether the caller must stop using the previous address.
+    #[must_use]
+    pub const fn takes_away(&self) -> bool {
+        matches!(self, Self::Refused(_) | Self::Unsettled(_))
+    }
+
+    fn from_failure(failure: Failure, interface: &str) -> Self {
+        match failure {
+            Failure::Timeout => Self::Silent(interface.to_owned()),
+            Failure::Unstable => Self::Unsettled(interface.to_owned()),
+            Failure::Refused(text) => {
+                let text = if text.is_empty() { "no reason given" } else { &text };
+                Self::Refused(format!("the DHCP server on {interface} refused the request ({text}); check its pool"))
+            }
+            Failure::Declined(address) => Self::Refused(format!(
+                "declined {address} because another host on {interface} uses it; exclude it from the DHCP pool"
+            )),
+        }
+    }
+}
+
+/// Obtains and renews the lease of one address.
+#[derive(Debug)]
+pub struct Keeper {
+    /// `None` selects the interface of the default route.
+    interface: Option<String>,
+    client: Client,
+    is_v6: bool,
+    machine: Machine,
+    rest: Duration,
+    dns_name: Option<String>,
+}
+
+impl Keeper {
+    /// `name` determines the client identity, and the first label of `host` is sent as the host name. `known` is the
+    /// address that the VIP already has or should get.
+    #[must_use]
+    pub fn new(interface: Option<&str>, name: &str, host: &str, is_v6: bool, known: Option<IpAddr>) -> Self {
+        let mut mac = [0; 6];
+        mac.iter_mut().zip(digest(&SHA256, name.as_bytes()).as_ref()).for_each(|(octet, hashed)| *octet = *hashed);
+        // Unicast and locally administered.
+        mac[0] = mac[0] & 0xfc | 2;
+        let label = host.split('.').next().unwrap_or_default().chars();
+        let label = label.filter(|c| c.is_ascii_alphanumeric() || *c == '-').collect();
+        // BGP mode binds VIPs to the loopback interface, which has no DHCP server.
+        let interface = interface.filter(|name| *name != "lo").map(str::to_owned);
+        let machine = Machine::new(is_v6, known, rand::random(), now());
+        let client = Client { name: label, mac: Mac(mac) };
+        Self { interface, client, is_v6, machine, rest: RETRY_INTERVAL, dns_name: None }
+    }
+
+    /// Overrides the MAC address, for example to match a reservation on the server.
+    #[must_use]
+    pub fn with_mac(mut self, mac: Option<[u8; 6]>) -> Self {
+        self.client.mac = mac.map_or(self.client.mac, Mac);
+        self
+    }
+
+    /// Never declines an address to which `name` resolves: the host that uses it is the VIP's owner, even if the server
+    /// has lost the lease.
+    pub(crate) fn with_dns_name(self, name: &str) -> Self {
+        Self { dns_name: Some(name.to_owned()), ..self }
+    }
+
+    /// Returns the leased address, after obtaining or renewing the lease if that is due.
+    ///
+    /// # Errors
+    /// If the attempt fails. The previous address stays usable unless [`Error::takes_away`] is true.
+    pub async fn ask(&mut self) -> Result<IpAddr, Error> {
+        self.attempt(&|_| Probe::InUse).await
+    }
+
+    /// Like [`Self::ask`], for a VIP whose address is recorded where all nodes can read it. An address that is in use
+    /// but is not the `recorded` one is a conflict, without consulting the server.
+    pub(crate) async fn ask_with_record(
+        &mut self,
+        recorded: impl Fn() -> Option<IpAddr> + Sync,
+    ) -> Result<IpAddr, Error> {
+        self.attempt(&|address| if recorded() == Some(address) { Probe::Available } else { Probe::Conflict }).await
+    }
+
+    /// How long to wait before the next call to [`Self::ask`].
+    #[must_use]
+    pub const fn rest(&self) -> Duration {
+        self.rest
+    }
+
+    /// Releases the lease. If that fails, the lease expires on the server.
+    pub async fn release(mut self) {
+        if self.machine.release(now()) {
+            let _ = self.ask().await;
+        }
+    }
+
+    async fn attempt(&mut self, classify: &Classify<'_>) -> Result<IpAddr, Error> {
+        self.rest = RETRY_INTERVAL;
+        let result = match self.machine.idle_address(now()) {
+            Some(address) => Ok(address),
+            None => {
+                let transport = Transport::open(self.interface.as_deref(), self.is_v6).await?;
+                let (result, interface) = (self.drive(&transport, classify).await?, transport.interface());
+                if let Err(Failure::Declined(address)) = &result {
+                    tracing::warn!(%address, interface, event = "dhcp_declined", "address conflict detected; declined the DHCP lease");
+                }
+                result.map_err(|failure| Error::from_failure(failure, interface))
+            }
+        };
+        self.rest = self.machine.deadline().saturating_since(now());
+        result
+    }
+
+    /// Runs the state machine until it reports a result. The outer error is a socket error.
+    async fn drive(
+        &mut self,
+        transport: &Transport,
+        classify: &Classify<'_>,
+    ) -> Result<Result<IpAddr, Failure>, Error> {
+        let Self { machine, client, is_v6, dns_name, .. } = self;
+        loop {
+            while let Some(action) = machine.next_action() {
+                match action {
+                    Action::Send(request, elapsed) => {
+                        transport.send(&request, &request.encode(client, *is_v6, machine.xid(), elapsed)).await?;
+                    }
+                    Action::Report(result) => return Ok(result),
+                }
+            }
+            if let Some(address) = machine.address_to_probe() {
+                let is_suspect =
+                    transport.is_in_use(address).await? && !resolves_to(dns_name.as_deref(), address).await;
+                let probe = if is_suspect { classify(address) } else { Probe::Available };
+                machine.handle_probe(probe, now());
+                continue;
+            }
+            tokio::select! {
+                messages = transport.receive() => for bytes in messages? {
+                    if let Some(reply) = Reply::decode(client, *is_v6, machine.xid(), &bytes) {
+                        machine.handle_reply(reply, now());
+                    }
+                },
+                () = sleep_until(machine.deadline()) => machine.handle_timeout(now()),
+            }
+        }
+    }
+}
+
+async fn resolves_to(name: Option<&str>, address: IpAddr) -> bool {
+    let Some(name) = name else { return false };
+    matches!(tokio::time::timeout(DNS_TIMEOUT, dns::lookup(name)).await, Ok(Ok(found)) if found.contains(&address))
+}
+
+/// Decides what it means that an offered address is in use.
+type Classify<'a> = dyn Fn(IpAddr) -> Probe + Sync + 'a;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Existing leases and reservations depend on these values.
+    #[test]
+    fn the_client_identity_is_stable() {
+        let Client { name, mac } = Keeper::new(None, "api.cluster.example", "api.cluster.example", false, None).client;
+        assert_eq!((&*name, &*mac.to_string()), ("api", "46:77:d0:65:7e:48"));
+    }
+}

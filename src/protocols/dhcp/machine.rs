@@ -1,0 +1,460 @@
+//! The DHCP client state machine (RFC 2131 §4.4, RFC 8415 §18.2). It performs no I/O and reads no clock.
+//!
+//! ```text
+//! Init ─► Selecting ─► Probing ─► (Verifying) ─► Requesting ─► Settling ─► Confirming ─► Bound ◄─► Checking
+//!  │ ▲                                               │                                   ▲ │ T1
+//!  │ └───────────────── Declining ◄── conflict ──────┘                                   │ ▼          T2
+//!  └─► Rebooting (known address) ────────────────────────────────────────────────────────┴ Renewing ─► Rebinding
+//! ```
+//!
+//! A refusal leads back to Selecting. Verifying, Settling, Confirming and Checking are not in the RFCs: they are needed
+//! because several nodes run this machine with one client identity. Also unlike in the RFCs, an expired address stays in
+//! use while no server responds, so that a DHCP outage does not take the control plane down.
+
+use std::cmp::Reverse;
+use std::collections::VecDeque;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use crate::base::backoff::Jitter;
+use crate::base::time::Instant;
+use crate::wire::dhcp::Server;
+use crate::wire::dhcp::message::{Grant, Reply, ReplyKind, Request};
+
+/// The timeout after each transmission of an exchange, before jitter.
+const TIMEOUTS: [Duration; 3] = [Duration::from_secs(1), Duration::from_secs(2), Duration::from_secs(4)];
+/// The pause after a failed attempt to get an address. RFC 2131 §3.1 asks for at least 10 s after a DHCPDECLINE.
+pub(super) const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+/// The longest pause between renewal attempts.
+const MAX_RENEWAL_PAUSE: Duration = Duration::from_secs(60);
+/// How long other servers have to respond after the first offer or refusal.
+const COLLECT_V4: Duration = Duration::from_millis(300);
+const COLLECT_V6: Duration = Duration::from_secs(1);
+/// How long the caller probes an address.
+pub(super) const PROBE_TIME: Duration = Duration::from_millis(450);
+/// The allowance for scheduling delays in [`State::Settling`].
+const SETTLE_MARGIN: Duration = Duration::from_millis(700);
+/// How many times one attempt may start over.
+const MAX_RESTARTS: u8 = 5;
+const MIN_T1: Duration = Duration::from_secs(1);
+const MAX_T1: Duration = Duration::from_secs(24 * 3600);
+/// A new address is renewed early, so that nodes that disagree about it find out soon.
+const MAX_FIRST_T1: Duration = Duration::from_secs(10);
+
+/// What the caller must do.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Action {
+    /// Send a message. The duration is the time since its exchange began.
+    Send(Request, Duration),
+    /// Report the result of an attempt. No replies are expected before the next deadline.
+    Report(Result<IpAddr, Failure>),
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Failure {
+    /// No server responded. The current address stays in use.
+    Timeout,
+    /// A server refused, with this message.
+    Refused(String),
+    /// Another host uses the address that the server assigned.
+    Declined(IpAddr),
+    /// The server keeps changing the address.
+    Unstable,
+}
+
+/// The result of probing an offered address.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Probe {
+    /// No host uses the address, or it is known to be this VIP.
+    Available,
+    /// A host uses it, possibly the node that owns this VIP.
+    InUse,
+    /// A host uses it, and it is known not to be this VIP.
+    Conflict,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Offer {
+    server: Server,
+    address: IpAddr,
+}
+
+#[derive(Clone, Debug)]
+struct Lease {
+    server: Server,
+    address: IpAddr,
+    t1: Instant,
+    t2: Instant,
+    expiry: Instant,
+}
+
+#[derive(Clone, Debug)]
+enum State {
+    Init,
+    Rebooting(IpAddr),
+    /// Holds the best offer so far: by preference, then by server identifier, so that all nodes choose the same one.
+    Selecting(Option<(Reverse<u8>, Offer)>),
+    /// Waits for the caller's probe. It precedes the request so that Verifying sees the server's earlier state.
+    Probing(Offer),
+    /// The offered address is in use. If the server has already leased it to this client, the user is the VIP's owner.
+    Verifying(Offer, Query),
+    /// A conflicting address is requested too, because servers accept a decline only for a lease.
+    Requesting {
+        offer: Offer,
+        conflict: bool,
+    },
+    Declining(Offer),
+    /// Nodes that start together can be offered different addresses, and the server keeps the one requested last.
+    /// Waits until all of them have sent their request.
+    Settling(Lease),
+    /// Finds out whether the server kept this node's address.
+    Confirming(Lease),
+    Bound(Lease),
+    /// Halfway to T1, finds out whether another node has moved the DHCPv4 lease. A renewal cannot: Kea would move the
+    /// lease back, and two nodes would keep different addresses indefinitely.
+    Checking(Lease),
+    Renewing(Lease),
+    Rebinding(Lease),
+    Releasing(Lease),
+}
+
+/// How the client asks whether the server has already leased an address to it.
+#[derive(Clone, Copy, Debug)]
+enum Query {
+    /// A DHCPv4 server acknowledges INIT-REBOOT for a lease, and may ignore it otherwise (RFC 2131 §4.3.2).
+    Reboot,
+    /// A server that offers a different address the second time has no binding. This is the only query in DHCPv6. In
+    /// DHCPv4 it distinguishes an ignored INIT-REBOOT from an outage.
+    Discover,
+    /// The server is reachable and repeated its offer, so the first replies may have been lost.
+    RebootAgain,
+}
+
+/// A message with its retransmissions.
+#[derive(Debug)]
+struct Exchange {
+    started: Instant,
+    transmissions: usize,
+    /// Takes effect at the deadline, unless another server responds positively first.
+    refusal: Option<String>,
+}
+
+/// The client for one address.
+#[derive(Debug)]
+pub(super) struct Machine {
+    is_v6: bool,
+    state: State,
+    deadline: Instant,
+    exchange: Exchange,
+    xid: u32,
+    /// The address that the VIP has or last had. It is requested again, and never probed.
+    known: Option<IpAddr>,
+    /// The server's message, if it has refused an address during this attempt.
+    revoked: Option<String>,
+    restarts: u8,
+    jitter: Jitter,
+    actions: VecDeque<Action>,
+}
+
+impl Machine {
+    /// `seed` determines the transaction IDs and the jitter.
+    pub(super) fn new(is_v6: bool, known: Option<IpAddr>, seed: u32, now: Instant) -> Self {
+        Self {
+            is_v6,
+            state: State::Init,
+            deadline: now,
+            exchange: Exchange { started: now, transmissions: 0, refusal: None },
+            xid: seed,
+            known,
+            revoked: None,
+            restarts: 0,
+            jitter: Jitter::new(seed.into()),
+            actions: VecDeque::new(),
+        }
+    }
+
+    /// When to call [`Self::handle_timeout`]. An earlier call does nothing.
+    pub(super) const fn deadline(&self) -> Instant {
+        self.deadline
+    }
+
+    /// The transaction ID of the current exchange.
+    pub(super) const fn xid(&self) -> u32 {
+        self.xid
+    }
+
+    pub(super) fn next_action(&mut self) -> Option<Action> {
+        self.actions.pop_front()
+    }
+
+    /// The address for which the machine awaits [`Self::handle_probe`].
+    pub(super) const fn address_to_probe(&self) -> Option<IpAddr> {
+        if let State::Probing(offer) = &self.state { Some(offer.address) } else { None }
+    }
+
+    /// The leased address, if there is nothing to do before the deadline.
+    pub(super) fn idle_address(&self, now: Instant) -> Option<IpAddr> {
+        self.known.filter(|_| matches!(self.state, State::Bound(_)) && now < self.deadline)
+    }
+
+    /// Starts to release the lease. Returns false if there is none.
+    pub(super) fn release(&mut self, now: Instant) -> bool {
+        let (State::Bound(lease) | State::Checking(lease) | State::Renewing(lease) | State::Rebinding(lease)) =
+            &self.state
+        else {
+            return false;
+        };
+        self.begin(State::Releasing(lease.clone()), now);
+        true
+    }
+
+    pub(super) fn handle_probe(&mut self, probe: Probe, now: Instant) {
+        let State::Probing(offer) = self.state.clone() else { return };
+        let next = match probe {
+            Probe::Available => State::Requesting { offer, conflict: false },
+            Probe::InUse => State::Verifying(offer, if self.is_v6 { Query::Discover } else { Query::Reboot }),
+            Probe::Conflict => State::Requesting { offer, conflict: true },
+        };
+        self.begin(next, now);
+    }
+
+    pub(super) fn handle_timeout(&mut self, now: Instant) {
+        if now < self.deadline {
+            return;
+        }
+        match (self.state.clone(), self.exchange.refusal.take()) {
+            (State::Init, _) => self.begin(self.known.map_or(State::Selecting(None), State::Rebooting), now),
+            (State::Selecting(Some((_, offer))), _) => self.consider(offer, now),
+            (State::Probing(_), _) => {}
+            (State::Settling(lease), _) => self.begin(State::Confirming(lease), now),
+            (State::Bound(lease), _) if now < lease.t1 => self.begin(State::Checking(lease), now),
+            (State::Bound(lease), _) if now < lease.t2 => self.begin(State::Renewing(lease), now),
+            (State::Bound(lease), _) => self.begin(State::Rebinding(lease), now),
+
+            // Refused.
+            (State::Selecting(None), Some(text)) => self.fail(Failure::Refused(text), now),
+            (State::Verifying(offer, _), Some(_)) => {
+                self.begin(State::Requesting { offer, conflict: !self.is_v6 }, now)
+            }
+            (State::Requesting { .. }, Some(text)) if self.restarts > 0 => self.fail(Failure::Refused(text), now),
+            (_, Some(text)) => {
+                self.revoked = Some(text);
+                self.restart(None, now);
+            }
+
+            // No response so far.
+            (State::Checking(lease), None) => self.finish_check(lease),
+            (State::Renewing(lease), None) if now >= lease.t2 => self.begin(State::Rebinding(lease), now),
+            (_, None) if self.exchange.transmissions < TIMEOUTS.len() => self.transmit(now),
+
+            // No response to any transmission.
+            (State::Rebooting(_), None) => self.begin(State::Selecting(None), now),
+            (State::Verifying(offer, Query::Reboot), None) => self.begin(State::Verifying(offer, Query::Discover), now),
+            (State::Verifying(offer, Query::RebootAgain), None) => {
+                self.begin(State::Requesting { offer, conflict: true }, now)
+            }
+            (State::Declining(offer), None) => self.fail(Failure::Declined(offer.address), now),
+            (State::Confirming(lease), None) => self.bind(lease, now),
+            (State::Rebinding(lease), None) if now >= lease.expiry => self.begin(State::Selecting(None), now),
+            (State::Renewing(lease), None) => self.pause_renewal(lease.t2, lease, now),
+            (State::Rebinding(lease), None) => self.pause_renewal(lease.expiry, lease, now),
+            (
+                State::Selecting(None)
+                | State::Verifying(_, Query::Discover)
+                | State::Requesting { .. }
+                | State::Releasing(_),
+                None,
+            ) => {
+                let failure = self.revoked.take().map_or(Failure::Timeout, Failure::Refused);
+                self.fail(failure, now);
+            }
+        }
+    }
+
+    /// Handles a reply with the current transaction ID.
+    pub(super) fn handle_reply(&mut self, Reply { server, kind }: Reply, now: Instant) {
+        let (address, expected) = match &self.state {
+            State::Init | State::Probing(_) | State::Settling(_) | State::Bound(_) => return,
+            State::Declining(_) | State::Releasing(_) => return self.finish_notification(now),
+            State::Selecting(_) => (None, None),
+            State::Rebooting(address) | State::Rebinding(Lease { address, .. }) => (Some(*address), None),
+            State::Verifying(offer, _) | State::Requesting { offer, .. } => (Some(offer.address), Some(&offer.server)),
+            State::Confirming(lease) | State::Checking(lease) | State::Renewing(lease) => {
+                (Some(lease.address), Some(&lease.server))
+            }
+        };
+        // Any server may confirm the address, as a failover partner does. Only the chosen one may refuse or replace it.
+        if let ReplyKind::Ack(grants) = &kind
+            && let Some(grant) = grants.iter().find(|grant| Some(grant.address) == address)
+        {
+            return self.handle_ack(server, *grant, now);
+        }
+        if !server.is_empty() && expected.is_some_and(|expected| *expected != server) {
+            return;
+        }
+        match (kind, address) {
+            (ReplyKind::Offer { address, preference }, _) => {
+                self.handle_offer(Offer { server, address }, preference, now)
+            }
+            (ReplyKind::Ack(grants), Some(_)) => {
+                self.restart(grants.last().map(|grant| Offer { server, address: grant.address }), now);
+            }
+            // RFC 8415 §18.2.10.1: a Request restores the binding. After a Rebind, another server may still have it.
+            (ReplyKind::NoBinding(_), Some(address)) if expected.is_some() => {
+                self.restart(Some(Offer { server, address }), now);
+            }
+            (ReplyKind::Nak(text) | ReplyKind::NoBinding(text), _) => {
+                if self.exchange.refusal.replace(text).is_none() {
+                    self.deadline = self.deadline.min(now + self.collect_time());
+                    self.read_back(now);
+                }
+            }
+            (ReplyKind::Ack(_), None) | (ReplyKind::Empty(_), _) => {}
+        }
+    }
+
+    fn handle_offer(&mut self, offer: Offer, preference: u8, now: Instant) {
+        match self.state.clone() {
+            State::Selecting(best) => {
+                self.state = State::Selecting(best.into_iter().chain([(Reverse(preference), offer)]).min());
+                // RFC 8415 §18.2.1: the highest preference ends the wait.
+                self.deadline = if preference == u8::MAX { now } else { self.deadline.min(now + self.collect_time()) };
+            }
+            State::Verifying(first, Query::Discover) if !self.is_v6 && first == offer => {
+                self.begin(State::Verifying(first, Query::RebootAgain), now);
+            }
+            State::Verifying(first, Query::Discover) => {
+                self.begin(State::Requesting { conflict: first != offer, offer: first }, now);
+            }
+            _ => {}
+        }
+    }
+
+    fn handle_ack(&mut self, server: Server, grant: Grant, now: Instant) {
+        // RFC 2131 §4.4.1: the lease counts from the time the request was sent.
+        let at = |timer| (self.exchange.started + timer).max(now + MIN_T1);
+        let t1 = grant.t1.min(if self.known == Some(grant.address) { MAX_T1 } else { MAX_FIRST_T1 });
+        let lease = Lease { server, address: grant.address, t1: at(t1), t2: at(grant.t2), expiry: at(grant.lifetime) };
+        match self.state.clone() {
+            State::Verifying(offer, _) => self.begin(State::Requesting { offer, conflict: false }, now),
+            State::Requesting { offer, conflict: true } => self.begin(State::Declining(offer), now),
+            State::Requesting { conflict: false, .. } => {
+                self.state = State::Settling(lease);
+                self.deadline = now + self.collect_time() + PROBE_TIME + SETTLE_MARGIN;
+            }
+            State::Checking(current) => self.finish_check(Lease { t1: current.t1.min(lease.t1), ..lease }),
+            _ => self.bind(lease, now),
+        }
+    }
+
+    fn consider(&mut self, offer: Offer, now: Instant) {
+        if self.known == Some(offer.address) {
+            self.begin(State::Requesting { offer, conflict: false }, now);
+        } else {
+            self.state = State::Probing(offer);
+        }
+    }
+
+    /// Starts over with an address that the server named, or with discovery.
+    fn restart(&mut self, offer: Option<Offer>, now: Instant) {
+        self.restarts += 1;
+        match offer {
+            _ if self.restarts > MAX_RESTARTS => self.fail(Failure::Unstable, now),
+            Some(offer) => self.consider(offer, now),
+            None => self.begin(State::Selecting(None), now),
+        }
+    }
+
+    /// Enters a state and sends its message.
+    fn begin(&mut self, state: State, now: Instant) {
+        // RFC 2131, table 5: a DHCPREQUEST continues the transaction of the offer.
+        let follows_offer = matches!(self.state, State::Selecting(_) | State::Probing(_) | State::Verifying(..));
+        if self.is_v6 || !follows_offer {
+            self.xid = self.xid.wrapping_add(1);
+        }
+        self.state = state;
+        self.exchange = Exchange { started: now, transmissions: 0, refusal: None };
+        self.transmit(now);
+        if !self.is_v6 {
+            self.finish_notification(now);
+        }
+    }
+
+    fn transmit(&mut self, now: Instant) {
+        let (request, limit) = match self.state.clone() {
+            State::Init | State::Probing(_) | State::Settling(_) | State::Bound(_) => return,
+            State::Rebooting(address) => (Request::Reboot(address), None),
+            State::Selecting(_) => (Request::Discover(self.known), None),
+            State::Verifying(_, Query::Discover) => (Request::Discover(self.known), None),
+            State::Verifying(offer, Query::Reboot | Query::RebootAgain) => (Request::Reboot(offer.address), None),
+            State::Requesting { offer, .. } => (Request::Select(offer.address, offer.server), None),
+            State::Declining(offer) => (Request::Decline(offer.address, offer.server), None),
+            State::Confirming(lease) => (Request::Reboot(lease.address), None),
+            State::Checking(lease) => (Request::Reboot(lease.address), Some(lease.t1)),
+            State::Renewing(lease) => (Request::Renew(lease.address, lease.server), Some(lease.t2)),
+            State::Rebinding(lease) => (Request::Rebind(lease.address), None),
+            State::Releasing(lease) => (Request::Release(lease.address, lease.server), None),
+        };
+        self.actions.push_back(Action::Send(request, now.saturating_since(self.exchange.started)));
+        if self.exchange.transmissions > 0 {
+            self.read_back(now);
+        }
+        // The jitter factor is between 0.75 and 1; this centres it on 1.
+        let timeout = TIMEOUTS.get(self.exchange.transmissions).copied().unwrap_or_default();
+        let deadline = now + self.jitter.of(timeout) + timeout / 8;
+        self.deadline = limit.map_or(deadline, |limit| deadline.min(limit));
+        self.exchange.transmissions += 1;
+    }
+
+    /// A DHCPv4 server unicasts the reply to a renewal to the VIP, which may be on another node. The reply to
+    /// INIT-REBOOT is broadcast, so this node can learn from it that the renewal succeeded.
+    fn read_back(&mut self, now: Instant) {
+        if let (false, State::Renewing(lease) | State::Rebinding(lease)) = (self.is_v6, &self.state) {
+            let elapsed = now.saturating_since(self.exchange.started);
+            self.actions.push_back(Action::Send(Request::Reboot(lease.address), elapsed));
+        }
+    }
+
+    /// Ends a decline or a release, which only DHCPv6 servers acknowledge.
+    fn finish_notification(&mut self, now: Instant) {
+        if let State::Declining(offer) = &self.state {
+            self.fail(Failure::Declined(offer.address), now);
+        } else if let State::Releasing(lease) = &self.state {
+            self.report(Ok(lease.address), now + RETRY_INTERVAL, State::Init);
+        }
+    }
+
+    fn bind(&mut self, lease: Lease, now: Instant) {
+        self.known = Some(lease.address);
+        let deadline = if self.is_v6 { lease.t1 } else { now + lease.t1.saturating_since(now) / 2 };
+        self.report(Ok(lease.address), deadline, State::Bound(lease));
+    }
+
+    fn finish_check(&mut self, lease: Lease) {
+        self.report(Ok(lease.address), lease.t1, State::Bound(lease));
+    }
+
+    /// Backs off exponentially, but not beyond `limit`. RFC 2131 §4.4.5 suggests half of the remaining time, which could
+    /// leave the VIP unprotected for hours on a server that comes back without its leases.
+    fn pause_renewal(&mut self, limit: Instant, lease: Lease, now: Instant) {
+        let pause = now.saturating_since(lease.t1).clamp(RETRY_INTERVAL, MAX_RENEWAL_PAUSE);
+        self.report(Err(Failure::Timeout), limit.min(now + pause), State::Bound(lease));
+    }
+
+    fn fail(&mut self, failure: Failure, now: Instant) {
+        self.report(Err(failure), now + RETRY_INTERVAL, State::Init);
+    }
+
+    /// Ends the attempt and waits in `state` until `deadline`.
+    fn report(&mut self, result: Result<IpAddr, Failure>, deadline: Instant, state: State) {
+        (self.state, self.deadline, self.revoked, self.restarts) = (state, deadline, None, 0);
+        self.actions.push_back(Action::Report(result));
+    }
+
+    const fn collect_time(&self) -> Duration {
+        if self.is_v6 { COLLECT_V6 } else { COLLECT_V4 }
+    }
+}
+
+#[cfg(test)]
+mod tests;

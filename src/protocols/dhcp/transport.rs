@@ -1,0 +1,107 @@
+//! Sends and receives DHCP messages on one interface, and probes addresses with ARP or neighbour discovery.
+
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use super::Error;
+use super::machine::PROBE_TIME;
+use crate::host::net::{Addresses, Datagrams, Lan, Link, LinkWatch};
+use crate::wire::dhcp::message::Request;
+use crate::wire::dhcp::ports;
+use crate::wire::udp::Datagram;
+
+/// RFC 8415 §7.1.
+const ALL_DHCP_RELAY_AGENTS_AND_SERVERS: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 1, 2);
+/// RFC 5227 §1.1.
+const PROBE_NUM: u32 = 3;
+
+/// Opened for each attempt, so that an idle lease needs no socket and a recreated interface is picked up.
+pub(super) struct Transport {
+    host: Addresses,
+    index: u32,
+    link: Link,
+    datagrams: Datagrams,
+    source: IpAddr,
+}
+
+impl Transport {
+    /// Without a name, uses the interface of the default route.
+    pub(super) async fn open(interface: Option<&str>, is_v6: bool) -> Result<Self, Error> {
+        let host = Addresses::new(interface, &[]).await?;
+        let name = host.interface().to_owned();
+        let links = LinkWatch::new().await?.1;
+        let found =
+            links.borrow().iter().find(|(_, link)| link.name == name).map(|(index, link)| (*index, link.clone()));
+        let Some((index, link)) = found else {
+            return Err(Error::Link(name, io::Error::from_raw_os_error(libc::ENODEV)));
+        };
+        let mut addresses = link.addresses().into_iter().map(|network| network.ip());
+        let source = match addresses.find(|own| matches!(own, IpAddr::V6(v6) if v6.is_unicast_link_local())) {
+            _ if !is_v6 => Ipv4Addr::UNSPECIFIED.into(),
+            Some(link_local) => link_local,
+            None => return Err(Error::NoIpv6(name)),
+        };
+        let datagrams = Datagrams::open(index, is_v6, ports(is_v6).0).map_err(|error| Error::Link(name, error))?;
+        Ok(Self { host, index, link, datagrams, source })
+    }
+
+    pub(super) fn interface(&self) -> &str {
+        &self.link.name
+    }
+
+    /// Sends `payload`, the encoding of `request`.
+    ///
+    /// Only a node that has bound the VIP sends from it. Any other node broadcasts its DHCPv4 renewals
+    /// from 0.0.0.0, because switches that learn IP addresses from traffic would move the VIP to its port.
+    pub(super) async fn send(&self, request: &Request, payload: &[u8]) -> Result<(), Error> {
+        let (client_port, server_port) = ports(self.source.is_ipv6());
+        let source = match request {
+            Request::Renew(vip, _) | Request::Rebind(vip) if vip.is_ipv4() && self.host.all().await?.contains(vip) => {
+                *vip
+            }
+            _ => self.source,
+        };
+        let to =
+            |server: IpAddr| Datagram { from: (source, client_port).into(), to: (server, server_port).into(), payload };
+        // If there is no route to the server or the host firewall rejects the packet, a broadcast still reaches it.
+        if let Request::Renew(vip, server) = request
+            && source == *vip
+            && let Ok(server) = <[u8; 4]>::try_from(server.as_slice())
+            && self.datagrams.send_unicast_v4(&to(server.into())).is_ok()
+        {
+            return Ok(());
+        }
+        let all = if source.is_ipv6() { ALL_DHCP_RELAY_AGENTS_AND_SERVERS.into() } else { Ipv4Addr::BROADCAST.into() };
+        self.datagrams.send(&to(all)).map_err(|error| self.error(error))
+    }
+
+    /// Waits for messages to the client port. Cancel-safe.
+    pub(super) async fn receive(&self) -> Result<Vec<Vec<u8>>, Error> {
+        self.datagrams.received().await.map_err(|error| self.error(error))
+    }
+
+    /// Whether a host on the link uses `address`. A VIP on this node does not count.
+    pub(super) async fn is_in_use(&self, address: IpAddr) -> Result<bool, Error> {
+        self.probe(address).await.map_err(|error| self.error(error))
+    }
+
+    async fn probe(&self, address: IpAddr) -> io::Result<bool> {
+        if self.link.has(address) {
+            return Ok(self.link.own().any(|own| own == address));
+        }
+        let Some(mac) = self.link.mac else { return Ok(false) };
+        let lan = Lan::open(&self.link.name, self.index, mac)?;
+        lan.listen_for(&[address])?;
+        for _ in 0..PROBE_NUM {
+            lan.ask(address)?;
+            if lan.heard_within(PROBE_TIME / PROBE_NUM).await.contains_key(&address) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    fn error(&self, error: io::Error) -> Error {
+        Error::Link(self.link.name.clone(), error)
+    }
+}

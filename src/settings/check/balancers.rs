@@ -1,0 +1,153 @@
+//! Validates `--loadBalancers` and kube-vip's load balancer options.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use super::reader::Reader;
+use super::{enabled, vips};
+use crate::settings::options::{
+    ADD_PEERS, LB_BACKEND_PORT, LB_BACKENDS, LB_BIND, LB_PORT, LB_TYPE, LOAD_BALANCER, LOAD_BALANCERS, PORT,
+};
+use crate::settings::scalar::{decimal, host_port, listed, split_host_port};
+use crate::settings::{BalancerConfig, Register};
+
+/// The remedy for a forwarding loop or a port conflict.
+const REMEDY: &str = "listen only on the VIPs (;vip, --lbBindToVip or bindToVip: true), or use another port";
+
+/// All load balancers, or `None` on error.
+pub(super) fn balancers(r: &mut Reader<'_>, register: Option<&Register>) -> Option<Vec<BalancerConfig>> {
+    let (mut all, mut is_good) = (Vec::new(), true);
+    for text in listed(r.text(&LOAD_BALANCERS).unwrap_or_default()) {
+        match parse(text) {
+            Ok(balancer) => all.push(balancer),
+            Err(why) => {
+                r.mistake(&LOAD_BALANCERS, format!("{text:?} {why}"));
+                is_good = false;
+            }
+        }
+    }
+    if is_described(r) {
+        all.push(of_kube_vip(r)?);
+    }
+    for balancer in all.iter_mut().filter(|balancer| balancer.servers.is_empty()) {
+        balancer.servers = members(r, register)?;
+    }
+    let mut ports = BTreeSet::new();
+    for balancer in &all {
+        let port = balancer.port;
+        if !ports.insert(port) {
+            r.mistake(&LOAD_BALANCERS, format!("port {port} is used twice; give each load balancer its own port (--enableLoadBalancer uses --lbPort)"));
+            is_good = false;
+        }
+        if let Some(wrong) = backends(r, balancer, register) {
+            r.mistake(&LOAD_BALANCERS, format!("port {port} {wrong}"));
+            is_good = false;
+        }
+    }
+    is_good.then_some(all)
+}
+
+/// Whether any load balancer is configured.
+pub(super) fn are_there(r: &Reader<'_>) -> bool {
+    !r.is_default(&LOAD_BALANCERS) || is_described(r)
+}
+
+/// Whether kube-vip's options configure a load balancer. v0.1.5 had no enable flag, so the settings alone enable it.
+fn is_described(r: &Reader<'_>) -> bool {
+    let has_words = [&LB_TYPE, &LB_BACKENDS].into_iter().any(|spec| !r.is_default(spec));
+    enabled::is_on(r, &LOAD_BALANCER) || (r.is_default(&LOAD_BALANCER) && has_words)
+}
+
+/// Whether Kubernetes is available for discovering API servers.
+fn has_kubernetes(r: &Reader<'_>, register: Option<&Register>) -> bool {
+    enabled::has_services(r) || register == Some(&Register::Kubernetes)
+}
+
+/// The election members as backends, if `--addPeersToLB` is set.
+fn members(r: &mut Reader<'_>, register: Option<&Register>) -> Option<Vec<String>> {
+    let (true, Some(Register::Members(members))) = (r.switch(&ADD_PEERS)?, register) else { return Some(Vec::new()) };
+    let port = r.number(&LB_BACKEND_PORT, 1..=65535, "a port")?;
+    Some(members.others.iter().chain([&members.own]).map(|member| host_port(&member.host, port)).collect())
+}
+
+/// The error for missing backends or a forwarding loop, if any.
+fn backends(r: &Reader<'_>, balancer: &BalancerConfig, register: Option<&Register>) -> Option<String> {
+    let BalancerConfig { port, at_vips, servers, .. } = balancer;
+    // An invalid lease store has already been reported.
+    if servers.is_empty() && register.is_some() && !has_kubernetes(r, register) {
+        return Some(
+            "has no backends, and API servers cannot be discovered without Kubernetes; list the backends".to_owned(),
+        );
+    }
+    if servers.is_empty() && !at_vips && decimal(r.raw.get(&PORT).text) == Some(u64::from(*port)) {
+        return Some(format!("conflicts with the API server; {REMEDY}"));
+    }
+    servers.iter().find_map(|server| {
+        let (host, to) = split_host_port(server)?;
+        if host.parse::<IpAddr>().is_ok_and(|address| vips::is_one(r, address)) {
+            return Some(format!("has the backend {server}, which is a VIP; use the servers' own addresses"));
+        }
+        let is_itself = !at_vips && to == *port && is_here(r, host, register);
+        is_itself.then(|| format!("has the backend {server}, which is the load balancer itself; {REMEDY}"))
+    })
+}
+
+/// Whether `host` is this node or another member, which runs the same load balancers.
+fn is_here(r: &Reader<'_>, host: &str, register: Option<&Register>) -> bool {
+    let is_member = matches!(register, Some(Register::Members(members))
+        if members.others.iter().chain([&members.own]).any(|member| member.host == host));
+    let is_own = |address: IpAddr| address.is_loopback() || r.facts.addresses.contains(&address);
+    is_member || host == "localhost" || host.parse::<IpAddr>().is_ok_and(is_own)
+}
+
+/// The load balancer of `--enableLoadBalancer`. It fronts all API servers at the VIP, unless legacy options list
+/// backends.
+fn of_kube_vip(r: &mut Reader<'_>) -> Option<BalancerConfig> {
+    let port = r.number(&LB_PORT, 1..=65535, "a port").and_then(|port| u16::try_from(port).ok());
+    let bind = r.switch(&LB_BIND)?;
+    let servers: Vec<String> = listed(r.text(&LB_BACKENDS).unwrap_or_default()).map(str::to_owned).collect();
+    if let Some(wrong) = servers.iter().find(|server| !is_place(server)) {
+        return r.refuse(&LB_BACKENDS, format!("{wrong:?} is not a valid backend; expected HOST:PORT"));
+    }
+    let is_http = kind(r.text(&LB_TYPE).unwrap_or_default()).map_err(|why| r.mistake(&LB_TYPE, why)).ok()?;
+    Some(BalancerConfig { port: port?, at_vips: bind || servers.is_empty(), servers, is_http })
+}
+
+/// `PORT;vip;type=tcp;backends=HOST:PORT …`.
+fn parse(text: &str) -> Result<BalancerConfig, String> {
+    let mut words = text.split(';').map(str::trim);
+    let port = words.next().and_then(|port| port.parse().ok()).filter(|port| *port != 0);
+    let port = port.ok_or("does not begin with a port; expected PORT;backends=HOST:PORT …")?;
+    let mut balancer = BalancerConfig { port, at_vips: false, servers: Vec::new(), is_http: false };
+    for word in words.filter(|word| !word.is_empty()) {
+        match word.split_once('=').unwrap_or((word, "true")) {
+            ("vip", "true") => balancer.at_vips = true,
+            ("vip", "false") => balancer.at_vips = false,
+            ("type", text) => balancer.is_http = kind(text)?,
+            ("backends", list) => {
+                balancer.servers = list.split_whitespace().map(str::to_owned).collect();
+                if let Some(wrong) = balancer.servers.iter().find(|server| !is_place(server)) {
+                    return Err(format!("has {wrong:?}, which is not a valid backend; expected HOST:PORT"));
+                }
+            }
+            (key, _) => return Err(format!("has {key:?}, which is an unknown key; expected backends, vip or type")),
+        }
+    }
+    Ok(balancer)
+}
+
+/// Parses the type. Returns `true` for HTTP.
+fn kind(text: &str) -> Result<bool, String> {
+    match text.to_ascii_lowercase().as_str() {
+        "" | "tcp" => Ok(false),
+        "http" => Ok(true),
+        _ => Err(format!("{text:?} is not a supported protocol; expected tcp or http")),
+    }
+}
+
+/// Whether it is `HOST:PORT`.
+pub(super) fn is_place(text: &str) -> bool {
+    text.rsplit_once(':').is_some_and(|(host, port)| {
+        !host.is_empty() && !host.contains(['/', '@', ' ', '?', '#']) && port.parse::<u16>().is_ok_and(|port| port != 0)
+    })
+}

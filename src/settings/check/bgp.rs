@@ -1,0 +1,107 @@
+//! Validates the BGP speaker's settings and timers.
+
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use super::effects;
+use super::enabled;
+use super::fences;
+use super::peers;
+use super::provided::{self, State};
+use super::reader::Reader;
+use super::tuning::{self, VipOptions};
+use crate::base::vip::Vip;
+use crate::settings::options::{
+    ARP, HOLD_TIME, KEEPALIVE, LISTEN_PORT, LOCAL_AS, ROUTER_ID, ROUTER_INTERFACE, STANDBY, Spec,
+};
+use crate::settings::scalar::decimal;
+use crate::settings::{BgpConfig, before_colon, peer};
+
+/// The BGP configuration, or `None` on error.
+pub(super) fn bgp(r: &mut Reader<'_>, vips: &[Vip], vip_options: Option<&VipOptions>) -> Option<BgpConfig> {
+    let local_as = asn(r, &LOCAL_AS);
+    let local_as = provided::local_as(r, local_as);
+    let router_id = router_id(r).map(|given| provided::router_id(r, given));
+    let router_interface = r.interface(&ROUTER_INTERFACE);
+    let timers = timers(r);
+    let is_awaited = matches!(provided::state(r), State::Awaited);
+    let peers = peers::peers(r, vips);
+    let peers = tuning::peers(r, peers, local_as, vips)
+        .filter(|peers| vip_options.is_none_or(|options| tuning::fit(r, peers, &options.attributes).is_some()));
+    if let (Some(options), Some(peers)) = (vip_options, peers.as_ref().filter(|_| !is_awaited)) {
+        effects::of_vips(r, options, peers, local_as);
+    }
+    let listen_port = r.number(&LISTEN_PORT, 1..=65535, "a TCP port").and_then(|port| u16::try_from(port).ok());
+    let (standby, as_path_fence) = (r.switch(&STANDBY), fences::as_path(r));
+    let is_alone = enabled::has_arp(r);
+    if standby == Some(true) && is_alone {
+        r.warn(&STANDBY, format!("has no effect with {}: only one node in a LAN can own the address", r.name(&ARP)));
+    }
+    let (hold_time, keepalive) = timers?;
+    let listen_port = listen_port?;
+    Some(BgpConfig {
+        is_on: enabled::has_bgp(r),
+        local_as: local_as?,
+        router_id: router_id?,
+        router_interface: router_interface?,
+        hold_time,
+        keepalive,
+        listen_port,
+        standby: standby? && enabled::has_bgp(r) && !is_alone,
+        as_path_fence: as_path_fence?,
+        peers: peers?,
+    })
+}
+
+/// The AS number of an option.
+pub(super) fn asn(r: &mut Reader<'_>, spec: &'static Spec) -> Option<u32> {
+    let text = r.raw.get(spec).text;
+    peer::asn(text).map_err(|why| r.mistake(spec, format!("AS number {} {why}", before_colon(text)))).ok()
+}
+
+/// The router ID. `Some(None)` means that it is derived at startup.
+fn router_id(r: &mut Reader<'_>) -> Option<Option<Ipv4Addr>> {
+    let Some(text) = r.text(&ROUTER_ID) else { return Some(None) };
+    match text.parse::<Ipv4Addr>() {
+        // RFC 6286 §2.1: any 4-octet number but zero.
+        Ok(id) if !id.is_unspecified() => Some(Some(id)),
+        _ => r.refuse(
+            &ROUTER_ID,
+            format!("{text:?} is not a BGP Identifier; expected an IPv4 address other than 0.0.0.0"),
+        ),
+    }
+}
+
+/// Hold time and keepalive interval (RFC 4271 §4.2 and §4.4).
+fn timers(r: &mut Reader<'_>) -> Option<(Duration, Duration)> {
+    let hold = hold_time(r);
+    let keepalive = r.number(&KEEPALIVE, 0..=65535, "a number of seconds");
+    let (hold, keepalive) = (hold?, keepalive?);
+    let keepalive = match keepalive {
+        _ if hold == 0 => keepalive,
+        _ if r.is_default(&KEEPALIVE) => keepalive.min(hold / 3),
+        0 => {
+            let text = format!("0 disables keepalives, so the peer's hold time of {hold} s would end every session");
+            return r.refuse(&KEEPALIVE, text);
+        }
+        n if n >= hold => {
+            let why = format!("is not shorter than the {hold} s of {}; a third of it is usual", r.name(&HOLD_TIME));
+            return r.refuse(&KEEPALIVE, format!("{n} s {why}"));
+        }
+        n => n,
+    };
+    Some((Duration::from_secs(hold), Duration::from_secs(keepalive)))
+}
+
+fn hold_time(r: &mut Reader<'_>) -> Option<u64> {
+    let text = r.raw.get(&HOLD_TIME).text;
+    let Some(hold) = decimal(text).filter(|n| matches!(n, 0 | 3..=65535)) else {
+        let expected = "expected 0, or 3 to 65535 s (RFC 4271 §4.2)";
+        return r.refuse(&HOLD_TIME, format!("{text:?} is not a valid hold time; {expected}"));
+    };
+    if hold == 0 && enabled::has_bgp(r) && enabled::is_elected(r) {
+        let text = "0 disables the hold timer, so routers keep a failed leader's route indefinitely; use 3 or more";
+        r.warn(&HOLD_TIME, text);
+    }
+    Some(hold)
+}

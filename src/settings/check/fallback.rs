@@ -1,0 +1,88 @@
+//! Decides which invalid settings are ignored with a warning instead of stopping the daemon.
+//!
+//! A setting is ignored if the enabled features do not use it, or if kube-vip starts with that value and the default is
+//! a safe substitute.
+
+use super::reader::Reader;
+use super::{balancers, enabled, metal, provided, vips};
+use crate::settings::options::{self, Class, Group, Mode, OPTIONS, Spec};
+use crate::settings::scalar::{go_bool, split_host_port};
+use crate::settings::{Finding, Mistakes, RawConfig};
+
+const UNUSED: &str = "ignored, because this configuration does not use it";
+const DEFAULTED: &str = "using the default instead";
+
+/// The settings without those whose errors are tolerated; `None` if there are none.
+pub(super) fn without_tolerated(r: &Reader<'_>, Mistakes(errors): &Mistakes) -> Option<RawConfig> {
+    let mut raw = r.raw.clone();
+    let mut has_changed = is_bgp_off(r) && raw.tolerate_file_section("bgpConfig", UNUSED);
+    let warnings = r.raw.conflicts();
+    for &spec in OPTIONS.iter().filter(|spec| !r.is_default(spec)) {
+        let subject = r.name(spec);
+        let Some(error) = errors.iter().find(|error| error.subject == subject && !warnings.contains(error)) else {
+            continue;
+        };
+        let outcome = is_unused(r, spec).then_some(UNUSED).or_else(|| has_safe_default(r, spec).then_some(DEFAULTED));
+        if let Some(outcome) = outcome {
+            raw.remove(spec);
+            raw.warn(Finding { subject, text: format!("{} ({outcome})", error.text) });
+            has_changed = true;
+        }
+    }
+    has_changed.then_some(raw)
+}
+
+/// False if the switch itself is invalid, so that all BGP errors are reported together with that one.
+fn is_bgp_off(r: &Reader<'_>) -> bool {
+    go_bool(r.raw.get(&options::BGP).text) == Some(false)
+}
+
+fn is_unused(r: &Reader<'_>, spec: &'static Spec) -> bool {
+    use options::{
+        ARP, BGP, BGP_PEERS, LOAD_BALANCER, LOCAL_AS, METAL, MPBGP_IPV4, MPBGP_IPV6, MPBGP_NEXTHOP, MULTIHOP,
+        PEER_ADDRESS, PEER_AS, PEER_PASS, PEER_PASS_FILE, ROUTER_ID, ROUTER_INTERFACE, SERVICES, TABLE,
+    };
+    let is = |specs: &[&Spec]| specs.iter().any(|other| other.flag == spec.flag);
+    let has_provider = provided::spec(r).is_some();
+    match (spec.class, spec.group) {
+        // An unreadable feature switch leaves the intent unknown.
+        _ if is(&[&BGP, &ARP, &TABLE, &SERVICES, &LOAD_BALANCER, &METAL]) => false,
+        (Class::Of(_) | Class::Anyway(_) | Class::Ignored(_), _) => true,
+        (Class::Turns(Mode::Zebra), _) | (_, Group::Bgp) if is_bgp_off(r) => true,
+        _ if is(&[&options::FWMARK_MASK]) => !(enabled::has_services(r) || enabled::is_on(r, &options::RETURN_PATH)),
+        (_, Group::Arp) => !enabled::has_arp(r),
+        (_, Group::Table) => !enabled::has_table(r),
+        (_, Group::Services) => !enabled::has_services(r),
+        (_, Group::Balancer) => !balancers::are_there(r),
+        (_, Group::Metal) => !metal::is_on(r),
+        _ if is(&[&BGP_PEERS, &PEER_ADDRESS, &LOCAL_AS]) => has_provider,
+        _ if is(&[&PEER_AS, &PEER_PASS, &PEER_PASS_FILE, &MULTIHOP]) => has_provider || r.text(&PEER_ADDRESS).is_none(),
+        _ if is(&[&ROUTER_INTERFACE]) => r.text(&ROUTER_ID).is_some(),
+        _ if is(&[&MPBGP_IPV4, &MPBGP_IPV6]) => r.text(&MPBGP_NEXTHOP).is_none_or(|mode| mode.starts_with("auto_")),
+        _ => false,
+    }
+}
+
+/// Whether kube-vip starts with this invalid value, and vipcast can use its default instead.
+fn has_safe_default(r: &Reader<'_>, spec: &'static Spec) -> bool {
+    use options::{
+        ARP_RATE, DHCP_MODE, DNS_MODE, HEALTH_ADDRESS, HEALTH_FAILURES, HEALTH_PERIOD, HEALTH_TIMEOUT, INTERFACE,
+        KEEPALIVE, LB_PORT, PORT, SOURCE_IP, TABLE_TYPE, VIP_SUBNET,
+    };
+    let is = |specs: &[&Spec]| specs.iter().any(|other| other.flag == spec.flag);
+    let text = r.raw.get(spec).text;
+    let numbers = [&ARP_RATE, &KEEPALIVE, &TABLE_TYPE, &HEALTH_PERIOD, &HEALTH_TIMEOUT, &HEALTH_FAILURES];
+    match () {
+        () if is(&[&DNS_MODE, &DHCP_MODE]) => true,
+        () if is(&numbers) => text.parse::<i64>().is_ok(),
+        () if is(&[&PORT, &LB_PORT, &VIP_SUBNET]) => text == "0",
+        () if is(&[&SOURCE_IP]) => matches!(text, "0.0.0.0" | "::"),
+        () if is(&[&INTERFACE]) => text == "auto",
+        // kube-vip sends no probes in ARP mode. In the other modes it binds the VIP first, and so probes its own node.
+        () if is(&[&HEALTH_ADDRESS]) => {
+            let host = text.split('/').nth(2).and_then(split_host_port).and_then(|(host, _)| host.parse().ok());
+            !(enabled::has_bgp(r) || enabled::has_table(r)) || host.is_some_and(|host| vips::is_one(r, host))
+        }
+        () => false,
+    }
+}

@@ -1,0 +1,110 @@
+//! Validates the optional [`Features`].
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use super::reader::Reader;
+use crate::settings::options::{
+    ARP_BURST_RATE, AS_PATH_FENCE, EXCLUDE_LABEL, GRACEFUL_RESTART, HEARTBEAT_INTERVAL, HEARTBEAT_PORT,
+    KUBE_PROXY_HEALTH, PRESERVE, RETURN_PATH, SERVICES_HOLDOVER, SERVICES_INTERFACE, SHARE_VIP,
+};
+use crate::settings::{Config, Election, Features};
+
+/// The restart time has 12 bits (RFC 4724 §3).
+const MAX_RESTART_TIME: u64 = 4095;
+/// With a shorter interval in milliseconds, scheduling delays alone would cause failovers.
+const MIN_HEARTBEAT_INTERVAL: u64 = 20;
+const MAX_HEARTBEAT_INTERVAL: u64 = 10_000;
+/// The default interval for the default lease, and for shorter ones.
+const BASE_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
+/// The default number of heartbeats per lease duration.
+const HEARTBEATS_PER_LEASE: u32 = 50;
+
+pub(super) fn features(r: &mut Reader<'_>, config: &Config) -> Option<Features> {
+    let rate = r.number(&ARP_BURST_RATE, 1..=100_000, "a number of packets per second");
+    let (graceful_restart, kube_proxy_health) = (graceful_restart(r, config), kube_proxy_health(r));
+    let (return_path, label, shares) = (r.switch(&RETURN_PATH), r.switch(&EXCLUDE_LABEL), r.switch(&SHARE_VIP));
+    let heartbeat_interval = heartbeat_interval(r, config);
+    let port = r.number(&HEARTBEAT_PORT, 1..=65_535, "a UDP port");
+    let (preserves_vip, services_holdover) = (preserves_vip(r, config), r.switch(&SERVICES_HOLDOVER));
+    let (priority, hooks) = (super::priority::priority(r, config), super::hooks::hooks(r, config));
+    let egress = super::egress::egress(r);
+    Some(Features {
+        egress: egress?,
+        priority: priority?,
+        hooks: hooks?,
+        heartbeat_interval: heartbeat_interval?,
+        heartbeat_port: u16::try_from(port?).ok()?,
+        preserves_vip: preserves_vip?,
+        services_holdover: services_holdover?,
+        arp_burst_rate: u32::try_from(rate?).ok()?,
+        graceful_restart: graceful_restart?,
+        detects_path_fence: r.text(&AS_PATH_FENCE).is_none(),
+        symmetric_return_path: return_path?,
+        selects_interface: r.text(&SERVICES_INTERFACE) == Some("auto"),
+        honors_exclude_label: label?,
+        shares_control_plane_vip: shares?,
+        kube_proxy_health: kube_proxy_health?,
+        services_lease: None,
+    })
+}
+
+/// Operators lengthen the lease to ride out pauses, so the detection time grows with it.
+fn default_heartbeat_interval(config: &Config) -> Duration {
+    let of_services = config.services.as_ref().and_then(|services| services.lease.as_ref());
+    let lease = config.election.as_ref().or(of_services);
+    let duration = lease.map_or(Duration::ZERO, |lease| lease.duration);
+    let interval = duration / HEARTBEATS_PER_LEASE;
+    interval.clamp(BASE_HEARTBEAT_INTERVAL, Duration::from_millis(MAX_HEARTBEAT_INTERVAL))
+}
+
+fn heartbeat_interval(r: &mut Reader<'_>, config: &Config) -> Option<Option<Duration>> {
+    if r.text(&HEARTBEAT_INTERVAL).is_none() {
+        return Some(Some(default_heartbeat_interval(config)));
+    }
+    match r.number(&HEARTBEAT_INTERVAL, 0..=MAX_HEARTBEAT_INTERVAL, "a number of milliseconds")? {
+        0 => Some(None),
+        millis @ 1..MIN_HEARTBEAT_INTERVAL => {
+            let remedy = format!("use at least {MIN_HEARTBEAT_INTERVAL}, or 0 to turn heartbeats off");
+            r.refuse(&HEARTBEAT_INTERVAL, format!("{millis} ms would cause false failovers; {remedy}"))
+        }
+        millis => Some(Some(Duration::from_millis(millis))),
+    }
+}
+
+fn preserves_vip(r: &mut Reader<'_>, config: &Config) -> Option<bool> {
+    let (is_set, is_arp_only) = (r.switch(&PRESERVE)?, config.arp.is_some() && !config.has_routes());
+    if is_set && !is_arp_only {
+        r.warn(&PRESERVE, "applies only to --arp without routes: a route is always withdrawn with its lease");
+    }
+    Some(is_set && is_arp_only)
+}
+
+/// The capability covers a whole session, so no route on it may depend on a lease or a health check.
+fn graceful_restart(r: &mut Reader<'_>, config: &Config) -> Option<Option<Duration>> {
+    let seconds = r.number(&GRACEFUL_RESTART, 0..=MAX_RESTART_TIME, "a number of seconds")?;
+    let conflict = match &config.services {
+        _ if seconds == 0 => return Some(None),
+        _ if !config.bgp.is_on => "requires --bgp",
+        None => "requires --services",
+        _ if !config.vips.is_empty() || config.names.is_some() => {
+            "would keep the control-plane VIP's route after a failure; serve that VIP from a separate process"
+        }
+        Some(services) if services.election != Election::None || services.leases_on_demand => {
+            "would keep the routes of elected Services after a failure; remove --arp, --servicesElection and \
+             --perServiceElectionOnDemand"
+        }
+        Some(_) => return Some(Some(Duration::from_secs(seconds))),
+    };
+    r.refuse(&GRACEFUL_RESTART, format!("a restart time of {seconds} s {conflict}, or set it to 0"))
+}
+
+fn kube_proxy_health(r: &mut Reader<'_>) -> Option<Option<SocketAddr>> {
+    match r.text(&KUBE_PROXY_HEALTH)? {
+        "off" => Some(None),
+        text => text.parse().ok().map(Some).or_else(|| {
+            let expected = "expected a value such as 127.0.0.1:10256, or off";
+            r.refuse(&KUBE_PROXY_HEALTH, format!("{text:?} is not an IP address with a port; {expected}"))
+        }),
+    }
+}

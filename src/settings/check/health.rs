@@ -1,0 +1,168 @@
+//! Validates the health check settings.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use super::enabled;
+use super::reader::Reader;
+use crate::base::vip::Vip;
+use crate::settings::options::{
+    HEALTH_ADDRESS, HEALTH_CA, HEALTH_FAIL_OPEN, HEALTH_FAILURES, HEALTH_PERIOD, HEALTH_SERVER_NAME, HEALTH_TIMEOUT,
+    Spec,
+};
+use crate::settings::scalar::{decimal, is_dns_subdomain, is_host_name};
+use crate::settings::{HealthConfig, HealthTarget};
+
+/// A name in every API server certificate, including kubeadm's, which does not cover 127.0.0.1.
+const SERVER_NAME: &str = "kubernetes";
+/// The number of consecutive successes that restore health.
+const RISE: u32 = 2;
+/// The longest period, in seconds.
+const LONGEST: u64 = 3600;
+/// The value that disables the check.
+const OFF: &str = "off";
+
+/// The default period and timeout in seconds, and the failure threshold.
+struct Defaults {
+    period: u64,
+    timeout: u64,
+    failures: u64,
+}
+
+/// The defaults for the local API server, which is reached over loopback.
+const OWN: Defaults = Defaults { period: 1, timeout: 1, failures: 3 };
+/// kube-vip's defaults, used with an explicit URL.
+const GIVEN: Defaults = Defaults { period: 5, timeout: 3, failures: 3 };
+
+/// The health check. `Some(None)` if it is disabled, `None` on error.
+pub(super) fn health(r: &mut Reader<'_>, api_port: Option<u64>, vips: &[Vip]) -> Option<Option<HealthConfig>> {
+    let address = r.text(&HEALTH_ADDRESS);
+    let fail_open = r.switch(&HEALTH_FAIL_OPEN);
+    if address == Some(OFF) {
+        idle(r, "the check is off");
+        return Some(None);
+    }
+    let is_alone_in_lan = enabled::is_single(r) && enabled::has_arp(r) && !enabled::has_bgp(r);
+    if address.is_none() && (super::lease_store::is_elsewhere(r) || is_alone_in_lan) {
+        idle(
+            r,
+            "health checks are off by default when the lease is not in Kubernetes; set a health check address to \
+             enable them",
+        );
+        return Some(None);
+    }
+    let target = match address {
+        None => api_port.and_then(|port| u16::try_from(port).ok()).map(|port| HealthTarget::Own { port }),
+        Some(text) => match url(text, vips) {
+            Ok(()) => Some(HealthTarget::Url(text.to_owned())),
+            Err(why) => r.refuse(&HEALTH_ADDRESS, why),
+        },
+    };
+    let times = times(r, if address.is_none() { &OWN } else { &GIVEN });
+    let server_name = server_name(r, address);
+    let ca = r.text(&HEALTH_CA).map(Into::into);
+    warn_of_http(r, address);
+    if fail_open == Some(true) && enabled::is_elected(r) {
+        let text = "has no effect with leader election: the leader already keeps the VIP if no candidate is healthy";
+        r.warn(&HEALTH_FAIL_OPEN, text);
+    }
+    let (target, (period, timeout, fall)) = (target?, times?);
+    let (server_name, fail_open) = (server_name?, fail_open?);
+    Some(Some(HealthConfig { target, server_name, ca, period, timeout, fall, rise: RISE, fail_open }))
+}
+
+/// Period, timeout and failures.
+fn times(r: &mut Reader<'_>, defaults: &Defaults) -> Option<(Duration, Duration, u32)> {
+    let mut number = |spec: &'static Spec, most, what, default| {
+        if r.is_default(spec) { Some(default) } else { r.number(spec, 1..=most, what) }
+    };
+    let period = number(&HEALTH_PERIOD, LONGEST, "a number of seconds", defaults.period);
+    let short = period.map_or(defaults.timeout, |period| defaults.timeout.min(period));
+    let timeout = number(&HEALTH_TIMEOUT, LONGEST, "a number of seconds", short);
+    let failures = number(&HEALTH_FAILURES, 1000, "a number of checks", defaults.failures);
+    let (period, timeout) = (period?, timeout?);
+    if timeout > period {
+        let name = r.name(&HEALTH_PERIOD);
+        let text = format!(
+            "{timeout} s is longer than the {period} s of {name}, so checks would overlap; expected 1 to {period}"
+        );
+        return r.refuse(&HEALTH_TIMEOUT, text);
+    }
+    Some((Duration::from_secs(period), Duration::from_secs(timeout), u32::try_from(failures?).ok()?))
+}
+
+fn server_name(r: &mut Reader<'_>, address: Option<&str>) -> Option<Option<String>> {
+    let Some(name) = r.text(&HEALTH_SERVER_NAME) else {
+        return Some(address.is_none().then(|| SERVER_NAME.to_owned()));
+    };
+    if is_dns_subdomain(name) || name.parse::<IpAddr>().is_ok() {
+        return Some(Some(name.to_owned()));
+    }
+    let text =
+        format!("{name:?} is not a valid TLS server name; expected a DNS name such as {SERVER_NAME}, or an IP address");
+    r.refuse(&HEALTH_SERVER_NAME, text)
+}
+
+/// Warns about TLS options that are set for a plain HTTP URL.
+fn warn_of_http(r: &mut Reader<'_>, address: Option<&str>) {
+    if address.is_some_and(|address| address.starts_with("http://")) {
+        let text = "has no effect: the health check URL uses plain HTTP";
+        r.warn_of_given(&[&HEALTH_CA, &HEALTH_SERVER_NAME], text);
+    }
+}
+
+/// Warns about options that are set while the check is disabled.
+fn idle(r: &mut Reader<'_>, why: &str) {
+    let specs = [&HEALTH_PERIOD, &HEALTH_TIMEOUT, &HEALTH_FAILURES, &HEALTH_CA, &HEALTH_SERVER_NAME, &HEALTH_FAIL_OPEN];
+    r.warn_of_given(&specs, &format!("has no effect: {why}"));
+}
+
+/// Validates the URL. The error is a complete message.
+fn url(text: &str, vips: &[Vip]) -> Result<(), String> {
+    let wrong = |what: &str| {
+        Err(format!(
+            "{text:?} {what}; expected a URL like https://10.0.0.1:6443/readyz, {OFF}, or nothing for /readyz of \
+             this node's own API server"
+        ))
+    };
+    if text.contains('@') {
+        // Do not quote the URL, which may contain a password.
+        return Err("the URL contains \"@\"; remove the user name and password".to_owned());
+    }
+    let Some(rest) = text.strip_prefix("https://").or_else(|| text.strip_prefix("http://")) else {
+        return wrong("is not a URL");
+    };
+    if !text.bytes().all(|b| b.is_ascii_graphic() && !b"\"<>\\^`{|}#".contains(&b)) {
+        return wrong("contains an invalid character");
+    }
+    let authority = rest.split(['/', '?']).next().unwrap_or_default();
+    let Some((host, port)) = host_and_port(authority) else {
+        return wrong("has no host");
+    };
+    if port.is_some_and(|port| !decimal(port).is_some_and(|port| (1..=65535).contains(&port))) {
+        return wrong("has an invalid port");
+    }
+    match host.parse::<IpAddr>() {
+        Ok(address) if vips.iter().any(|vip| vip.address() == address) => Err(format!(
+            "{text:?} points to the VIP, so the leader would answer for every node; use this node's own server"
+        )),
+        Ok(_) => Ok(()),
+        Err(_) if !authority.starts_with('[') && is_host_name(host) => Ok(()),
+        Err(_) => wrong("has no host"),
+    }
+}
+
+/// The parts of `host`, `host:port`, `[IPv6]` or `[IPv6]:port`.
+fn host_and_port(authority: &str) -> Option<(&str, Option<&str>)> {
+    if let Some(rest) = authority.strip_prefix('[') {
+        let (host, rest) = rest.split_once(']')?;
+        return match rest {
+            "" => Some((host, None)),
+            _ => Some((host, Some(rest.strip_prefix(':')?))),
+        };
+    }
+    match authority.split_once(':') {
+        Some((host, port)) => Some((host, Some(port))),
+        None => Some((authority, None)),
+    }
+}

@@ -1,0 +1,93 @@
+//! Validates the hooks. No message quotes a command, URL or body, because they may hold credentials.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use ipnetwork::IpNetwork;
+
+use super::reader::Reader;
+use crate::settings::Config;
+use crate::settings::hooks::{Hook, Hooks, HttpCall, Program, Template, Url};
+use crate::settings::options::{
+    GAIN_BODY, GAIN_COMMAND, GAIN_METHOD, GAIN_URL, HOOK_ADDRESSES, HOOK_CA, HOOK_HEADERS, HOOK_RETRIES, HOOK_TIMEOUT,
+    LOSS_BODY, LOSS_COMMAND, LOSS_METHOD, LOSS_URL, Spec,
+};
+use crate::settings::scalar::{listed, shortened};
+
+const METHODS: [&str; 5] = ["GET", "POST", "PUT", "PATCH", "DELETE"];
+
+/// `Some(None)` without a hook.
+pub(super) fn hooks(r: &mut Reader<'_>, config: &Config) -> Option<Option<Hooks>> {
+    let gain = hook(r, [&GAIN_COMMAND, &GAIN_URL, &GAIN_METHOD, &GAIN_BODY]);
+    let loss = hook(r, [&LOSS_COMMAND, &LOSS_URL, &LOSS_METHOD, &LOSS_BODY]);
+    let timeout = r.number(&HOOK_TIMEOUT, 1..=600, "a number of seconds");
+    let (retries, addresses) = (r.number(&HOOK_RETRIES, 0..=100_000, "a number of retries"), addresses(r));
+    let hooks = Hooks {
+        gain: gain?,
+        loss: loss?,
+        addresses: addresses?,
+        timeout: Duration::from_secs(timeout?),
+        retries: u32::try_from(retries?).ok()?,
+        headers_file: r.text(&HOOK_HEADERS).map(PathBuf::from),
+        ca: r.text(&HOOK_CA).map(PathBuf::from),
+    };
+    if r.text(&GAIN_URL).or(r.text(&LOSS_URL)).is_none() {
+        r.warn_of_given(&[&HOOK_HEADERS, &HOOK_CA], "has no effect without --gainHookURL or --lossHookURL");
+    }
+    if hooks.gain.is_none() && hooks.loss.is_none() {
+        r.warn_of_given(&[&HOOK_ADDRESSES, &HOOK_TIMEOUT, &HOOK_RETRIES], "has no effect without a hook");
+        return Some(None);
+    }
+    warn(r, config, &hooks);
+    Some(Some(hooks))
+}
+
+fn hook(r: &mut Reader<'_>, [command, url, method, body]: [&'static Spec; 4]) -> Option<Option<Hook>> {
+    let Some(address) = r.text(url) else {
+        r.warn_of_given(&[method, body], &format!("has no effect without {}", url.name()));
+        return parsed(r, command, Program::parse).map(|program| program.map(Hook::Command));
+    };
+    if r.text(command).is_some() {
+        return r.refuse(command, format!("conflicts with {}; set only one of them", r.name(url)));
+    }
+    let name = r.text(method)?;
+    let known = METHODS.into_iter().find(|known| known.eq_ignore_ascii_case(name)).or_else(|| {
+        r.refuse(method, format!("{} is not an HTTP method; expected {}", shortened(name), METHODS.join(", ")))
+    });
+    let (url, body) = (Url::parse(address).map_err(|why| r.mistake(url, why)), parsed(r, body, Template::parse));
+    Some(Some(Hook::Http(HttpCall { method: known?, url: url.ok()?, body: body? })))
+}
+
+/// `Some(None)` if the option is not set.
+fn parsed<T>(r: &mut Reader<'_>, spec: &'static Spec, parse: fn(&str) -> Result<T, String>) -> Option<Option<T>> {
+    r.text(spec).map(parse).transpose().map_err(|why| r.mistake(spec, why)).ok()
+}
+
+fn addresses(r: &mut Reader<'_>) -> Option<Vec<IpNetwork>> {
+    let items = listed(r.text(&HOOK_ADDRESSES).unwrap_or_default());
+    let parse = |item: &str| {
+        item.parse().ok().or_else(|| {
+            let expected = "expected a value such as 203.0.113.10 or 203.0.113.0/28";
+            r.refuse(&HOOK_ADDRESSES, format!("{} is not an IP address or CIDR; {expected}", shortened(item)))
+        })
+    };
+    items.map(parse).collect()
+}
+
+fn warn(r: &mut Reader<'_>, config: &Config, hooks: &Hooks) {
+    let is_fixed = config.services.is_none() && config.names.is_none();
+    if is_fixed && !config.vips.iter().any(|vip| hooks.covers(vip.address())) {
+        r.warn(&HOOK_ADDRESSES, "matches no VIP, so no hook runs; add the addresses of --address");
+    }
+    let has_several = hooks.addresses.is_empty() && (config.services.is_some() || config.vips.len() > 1);
+    for (hook, spec) in [(&hooks.gain, &GAIN_URL), (&hooks.loss, &LOSS_URL)] {
+        let Some(Hook::Http(HttpCall { method, url, body })) = hook else { continue };
+        let names_vip = body.as_ref().map_or(!matches!(*method, "GET" | "DELETE"), Template::names_vip);
+        if has_several && !names_vip && !url.target.names_vip() {
+            r.warn(spec, "the same request is sent for every VIP; use {{vip}} in it, or set --hookAddresses");
+        }
+        if !url.is_encrypted() && (url.has_credentials() || hooks.headers_file.is_some()) {
+            r.warn(spec, format!("{} receives credentials unencrypted; use https", url.origin));
+        }
+    }
+}

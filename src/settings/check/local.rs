@@ -1,0 +1,87 @@
+//! Validates the ARP and routing-table settings.
+
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use super::enabled;
+use super::reader::Reader;
+use crate::settings::options::{
+    ARP_RATE, ARP_TAKE, INTERFACE, TABLE_CLEAN, TABLE_ID, TABLE_PROTOCOL, TABLE_TYPE, VIP_SUBNET,
+};
+use crate::settings::scalar::{decimal, listed};
+use crate::settings::{ArpConfig, PrefixLengths, RouteKind, TableConfig};
+
+/// The shortest time between two announcements of an address, in milliseconds.
+const FASTEST: u64 = 500;
+/// The interval used if the configured one is too short, as in kube-vip.
+const USUAL: u64 = 3000;
+
+/// The ARP settings, or `Some(None)` if the mode is off.
+pub(super) fn arp(r: &mut Reader<'_>) -> Option<Option<ArpConfig>> {
+    let take = r.switch(&ARP_TAKE);
+    let every = r.number(&ARP_RATE, 0..=3_600_000, "a number of milliseconds");
+    if !enabled::has_arp(r) {
+        return Some(None);
+    }
+    if r.text(&INTERFACE) == Some("lo") {
+        r.warn(&INTERFACE, "ARP cannot reach other hosts from the loopback interface \"lo\"; use the LAN interface");
+    }
+    let every = match every? {
+        fast @ ..FASTEST => {
+            r.warn(&ARP_RATE, format!("{fast} is less than {FASTEST}; {USUAL} is used, as in kube-vip"));
+            USUAL
+        }
+        every => every,
+    };
+    Some(Some(ArpConfig { every: Duration::from_millis(every), take_address: take? }))
+}
+
+/// The routing-table settings, or `Some(None)` if the mode is off.
+pub(super) fn table(r: &mut Reader<'_>) -> Option<Option<TableConfig>> {
+    /// The kernel's table of local addresses.
+    const LOCAL: u64 = 255;
+    /// The table that the kernel uses for table 0.
+    const MAIN: u64 = 254;
+    let id = r.number(&TABLE_ID, 0..=u64::from(u32::MAX), "a routing table ID");
+    let protocol = r.number(&TABLE_PROTOCOL, 0..=255, "a routing protocol number");
+    let (kind, clean) = (r.number(&TABLE_TYPE, 0..=2, "a route type"), r.switch(&TABLE_CLEAN));
+    if !enabled::has_table(r) {
+        return Some(None);
+    }
+    // kube-vip replaces protocol 0 with 1.
+    let (id, protocol) = (if id? == 0 { MAIN } else { id? }, protocol?.max(1));
+    if id == LOCAL {
+        return r.refuse(&TABLE_ID, "255 is the kernel's local table; use another ID, such as 198");
+    }
+    Some(Some(TableConfig {
+        id: u32::try_from(id).ok()?,
+        protocol: u8::try_from(protocol).ok()?,
+        kind: if kind? == 2 { RouteKind::Local } else { RouteKind::Unicast },
+        clean: clean?,
+    }))
+}
+
+/// The prefix lengths for binding. The first value up to 32 applies to IPv4, and the first larger one to IPv6.
+pub(super) fn prefix_lengths(r: &mut Reader<'_>) -> Option<PrefixLengths> {
+    let (mut v4, mut v6) = (None, None);
+    for mask in listed(r.text(&VIP_SUBNET).unwrap_or_default()) {
+        let length = decimal(mask.strip_prefix('/').unwrap_or(mask)).and_then(|length| u8::try_from(length).ok());
+        match length {
+            Some(1..=31 | 33..=127) if !enabled::has_arp(r) => {
+                r.warn(&VIP_SUBNET, format!("{mask:?}: BGP always advertises host routes, /32 and /128"));
+            }
+            Some(length @ 1..=32) => drop(v4.get_or_insert(length)),
+            Some(length @ 33..=128) => drop(v6.get_or_insert(length)),
+            _ if mask == "auto" => r.note(&VIP_SUBNET, "\"auto\" is 32 and 128"),
+            _ => {
+                let bits = mask.parse::<Ipv4Addr>().ok().map(Ipv4Addr::to_bits);
+                let is_mask = |bits: &u32| *bits != 0 && bits.leading_ones() == bits.count_ones();
+                let length = bits.filter(is_mask).map(|bits| bits.leading_ones().to_string());
+                let expected = length.unwrap_or_else(|| "32 or 128, or the LAN's prefix length with --arp".to_owned());
+                return r.refuse(&VIP_SUBNET, format!("{mask:?} is not a valid prefix length; expected {expected}"));
+            }
+        }
+    }
+    let whole = PrefixLengths::default();
+    Some(PrefixLengths { v4: v4.unwrap_or(whole.v4), v6: v6.unwrap_or(whole.v6) })
+}

@@ -1,0 +1,132 @@
+//! Validates the settings of the member election.
+
+use std::net::IpAddr;
+use std::path::PathBuf;
+
+use super::enabled;
+use super::reader::Reader;
+use crate::settings::options::{ELECTION_TYPE, LEADER_ELECTION, LOCAL_PEER, MEMBER_KEY, REMOTE_PEERS, START_AS_LEADER};
+use crate::settings::scalar::{decimal, is_host_name, listed};
+use crate::settings::{MemberConfig, MembersConfig, Origin};
+
+/// Whether the member election is selected, explicitly or by a legacy kube-vip configuration.
+pub(super) fn are_chosen(r: &Reader<'_>) -> bool {
+    let is_said = !r.is_default(&ELECTION_TYPE);
+    r.text(&ELECTION_TYPE) == Some("members") || (!is_said && are_alone(r) && !enabled::is_single(r))
+}
+
+/// Whether members are listed without another election or routing mode, which implies one LAN. `vip_localpeer` alone
+/// does not count, because kube-vip's generator also wrote it for Kubernetes elections.
+pub(super) fn are_alone(r: &Reader<'_>) -> bool {
+    let is_by_itself =
+        matches!(r.raw.get(&LOCAL_PEER).origin, Origin::Variable(_)) && !enabled::is_on(r, &START_AS_LEADER);
+    let are_listed = r.text(&REMOTE_PEERS).is_some() || (r.text(&LOCAL_PEER).is_some() && !is_by_itself);
+    let is_elsewhere = enabled::has_bgp(r) || enabled::has_table(r) || super::metal::is_eip(r);
+    are_listed && !is_elsewhere && !enabled::is_on(r, &LEADER_ELECTION)
+}
+
+/// Reports member options that are ignored.
+pub(super) fn idle(r: &mut Reader<'_>) {
+    let on = r.name(&ELECTION_TYPE);
+    let instead = match enabled::is_elected(r) {
+        true => "another lease store is configured",
+        false => "leader election is disabled",
+    };
+    let names_others = !r.is_default(&REMOTE_PEERS);
+    for spec in [&LOCAL_PEER, &REMOTE_PEERS, &MEMBER_KEY, &START_AS_LEADER] {
+        let text = format!("is ignored: {instead}; set {on} members to use the member election");
+        match !r.is_default(spec) && r.text(spec) != Some("false") {
+            // See `are_alone`.
+            true if spec.flag == LOCAL_PEER.flag && !names_others => r.note(spec, text),
+            true => r.warn(spec, text),
+            false => {}
+        }
+    }
+}
+
+/// The member configuration, or `None` on error.
+pub(super) fn members(r: &mut Reader<'_>) -> Option<MembersConfig> {
+    let leads = r.switch(&START_AS_LEADER);
+    let Some(text) = r.text(&LOCAL_PEER) else {
+        return r.refuse(
+            &LOCAL_PEER,
+            "is required for the member election; expected a value such as server1:10.0.0.1:10000",
+        );
+    };
+    let own = member(text);
+    if own.is_none() {
+        r.mistake(
+            &LOCAL_PEER,
+            format!("{text:?} is not a valid member; expected a value such as server1:10.0.0.1:10000"),
+        );
+    }
+    let others = others(r, own.as_ref())?;
+    match others.len() {
+        0 => r.warn(&REMOTE_PEERS, "lists no other member, so this node always owns the VIPs"),
+        1 => r.warn(
+            &REMOTE_PEERS,
+            "a two-member cluster loses quorum and the VIP if either member fails; add a third member",
+        ),
+        more if more % 2 == 1 => {
+            let text = format!(
+                "the cluster has {} members, which tolerates no more failures than one fewer; use an odd number",
+                more + 1
+            );
+            r.note(&REMOTE_PEERS, text);
+        }
+        _ => {}
+    }
+    if !others.is_empty() && r.text(&MEMBER_KEY).is_none() {
+        r.warn(
+            &MEMBER_KEY,
+            "not set, so election traffic is unauthenticated and unencrypted; give all members the same key file",
+        );
+    }
+    Some(MembersConfig { own: own?, others, leads: leads?, key_file: r.text(&MEMBER_KEY).map(PathBuf::from) })
+}
+
+/// The other members, or `None` on error.
+fn others(r: &mut Reader<'_>, own: Option<&MemberConfig>) -> Option<Vec<MemberConfig>> {
+    let (mut others, mut is_good): (Vec<MemberConfig>, bool) = (Vec::new(), true);
+    for text in listed(r.text(&REMOTE_PEERS).unwrap_or_default()) {
+        let wrong = match member(text) {
+            // The list may include this node, so that all nodes can share it.
+            Some(other) if own.is_some_and(|own| own.host == other.host && own.port == other.port) => continue,
+            Some(other)
+                if others
+                    .iter()
+                    .chain(own)
+                    .any(|known| known.id == other.id || (&known.host, known.port) == (&other.host, other.port)) =>
+            {
+                "duplicates another member's name or address"
+            }
+            // Members identify each other by source address, which fails across families.
+            Some(other) if own.is_some_and(|own| is_ipv4(own).is_some_and(|own| is_ipv4(&other) == Some(!own))) => {
+                "and --localPeer use different address families; use one family for all members"
+            }
+            Some(other) => {
+                others.push(other);
+                continue;
+            }
+            None => "is not a valid member; expected a value such as server2:10.0.0.2:10000",
+        };
+        r.mistake(&REMOTE_PEERS, format!("{text:?} {wrong}"));
+        is_good = false;
+    }
+    is_good.then_some(others)
+}
+
+/// Whether the member's address is IPv4. `None` for a host name, which may resolve to both families.
+fn is_ipv4(member: &MemberConfig) -> Option<bool> {
+    member.host.parse::<IpAddr>().ok().map(|address| address.to_canonical().is_ipv4())
+}
+
+/// Parses `ID:HOST:PORT`. Brackets around an IPv6 address are optional.
+fn member(text: &str) -> Option<MemberConfig> {
+    let (id, place) = text.split_once(':')?;
+    let (host, port) = place.rsplit_once(':')?;
+    let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
+    let is_host = host.parse::<IpAddr>().is_ok() || is_host_name(host);
+    let port = decimal(port).and_then(|port| u16::try_from(port).ok()).filter(|port| *port != 0)?;
+    (!id.is_empty() && is_host).then(|| MemberConfig { id: id.to_owned(), host: host.to_owned(), port })
+}

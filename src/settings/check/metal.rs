@@ -1,0 +1,222 @@
+//! Validates the Equinix Metal token, project and device.
+
+use std::path::{Path, PathBuf};
+
+use secrecy::{ExposeSecret as _, SecretString};
+use serde::Deserialize;
+
+use super::reader::Reader;
+use crate::settings::options::{
+    ARP, BGP, LEADER_ELECTION, METAL, METAL_API, METAL_AUTH_TOKEN, METAL_CA, METAL_DEVICE, METAL_KEY, METAL_KEY_FILE,
+    METAL_PROJECT, METAL_PROJECT_ID, PROVIDER_CONFIG, STANDBY, Spec,
+};
+use crate::settings::scalar::{go_bool, is_dns_subdomain};
+use crate::settings::{LeaseConfig, MetalConfig, MetalDevice, MetalProject};
+
+/// The maximum token length. Equinix Metal's tokens have 32 characters.
+const LONGEST_TOKEN: usize = 1024;
+
+/// The contents of `--provider-config`.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct ProviderFile {
+    api_key: Option<String>,
+    project_id: Option<String>,
+}
+
+/// Whether Equinix Metal is enabled.
+pub(super) fn is_on(r: &Reader<'_>) -> bool {
+    go_bool(r.raw.get(&METAL).text) == Some(true)
+}
+
+/// Whether Elastic IPs take the place of BGP.
+pub(super) fn is_eip(r: &Reader<'_>) -> bool {
+    is_on(r) && go_bool(r.raw.get(&BGP).text) == Some(false)
+}
+
+/// The API settings, if Elastic IPs replace BGP.
+pub(super) fn eip(
+    r: &mut Reader<'_>,
+    metal: Option<&Option<MetalConfig>>,
+    election: Option<&Option<LeaseConfig>>,
+) -> Option<MetalConfig> {
+    if !is_eip(r) {
+        return None;
+    }
+    if go_bool(r.raw.get(&ARP).text) == Some(true) {
+        r.warn(&ARP, "has no effect: Equinix Metal routes each Elastic IP to a device without ARP");
+    }
+    if go_bool(r.raw.get(&STANDBY).text) == Some(true) {
+        r.warn(&STANDBY, "has no effect without --bgp: an Elastic IP is assigned to one device");
+    }
+    if election.is_some_and(Option::is_none) {
+        let leader_election = r.name(&LEADER_ELECTION);
+        let text =
+            format!("without --bgp, the Elastic IP is assigned to the leader; enable {leader_election} to elect one");
+        r.mistake(&METAL, text);
+    }
+    metal.cloned().flatten()
+}
+
+/// The API settings, or `Some(None)` if Equinix Metal is off. `node` is this node's name.
+pub(super) fn metal(r: &mut Reader<'_>, node: Option<&str>) -> Option<Option<MetalConfig>> {
+    if !r.switch(&METAL)? {
+        idle(r);
+        return Some(None);
+    }
+    let file = provider_file(r);
+    let (api, authority) = (api(r), r.text(&METAL_CA).map(PathBuf::from));
+    let (token, project) = match &file {
+        Some(file) => (token(r, file.as_ref()), project(r, file.as_ref())),
+        None => (None, None),
+    };
+    let device = device(r, node);
+    Some(Some(MetalConfig { api: api?, token: token?, project: project?, device: device?, authority }))
+}
+
+fn idle(r: &mut Reader<'_>) {
+    let all = [
+        &METAL_KEY,
+        &METAL_KEY_FILE,
+        &METAL_AUTH_TOKEN,
+        &METAL_PROJECT,
+        &METAL_PROJECT_ID,
+        &PROVIDER_CONFIG,
+        &METAL_DEVICE,
+        &METAL_CA,
+    ];
+    r.warn_of_given(&all, &format!("has no effect without {}", r.name(&METAL)));
+}
+
+/// The base URL. It must use HTTPS, because every request carries the token.
+fn api(r: &mut Reader<'_>) -> Option<String> {
+    let text = r.text(&METAL_API)?;
+    let host = text.strip_prefix("https://").and_then(|rest| rest.split('/').next());
+    let is_plain = |c: char| c.is_ascii_graphic() && !matches!(c, '?' | '#' | '@' | '\\');
+    if host.is_some_and(|host| !host.is_empty()) && text.chars().all(is_plain) {
+        return Some(text.trim_end_matches('/').to_owned());
+    }
+    // Do not quote a URL that may contain a password.
+    let shown = if text.contains('@') { "it".to_owned() } else { format!("{text:?}") };
+    r.refuse(&METAL_API, format!("{shown} is not a valid base URL; expected https://host[:port][/path]"))
+}
+
+/// Parses `--provider-config`. `Some(None)` if it is not set.
+fn provider_file(r: &mut Reader<'_>) -> Option<Option<ProviderFile>> {
+    let Some(path) = r.text(&PROVIDER_CONFIG) else { return Some(None) };
+    let content = content(r, &PROVIDER_CONFIG, path)?;
+    match serde_json::from_str(content.expose_secret()) {
+        Ok(file) => Some(Some(file)),
+        // The parser's message may quote the token.
+        Err(error) => {
+            let (line, column) = (error.line(), error.column());
+            let expected = "expected a JSON object with apiKey and projectId";
+            r.refuse(&PROVIDER_CONFIG, format!("{path:?}: line {line}, column {column}: {expected}"))
+        }
+    }
+}
+
+/// The text of a file that an option names.
+fn content(r: &mut Reader<'_>, spec: &'static Spec, path: &str) -> Option<SecretString> {
+    let wrong = match r.facts.password_files.get(Path::new(path)) {
+        Some(Ok(content)) => match std::str::from_utf8(content.expose_secret()) {
+            Ok(text) => return Some(text.trim_start_matches('\u{feff}').into()),
+            Err(_) => ": it is not UTF-8".to_owned(),
+        },
+        Some(Err(why)) => format!(" cannot be read: {why}"),
+        None => " was not read".to_owned(),
+    };
+    r.refuse(spec, format!("{path:?}{wrong}"))
+}
+
+/// The token from, in order of precedence, the flag or token file, the provider file, and the environment.
+fn token(r: &mut Reader<'_>, file: Option<&ProviderFile>) -> Option<SecretString> {
+    if let (Some(_), Some(path)) = (r.text(&METAL_KEY), r.text(&METAL_KEY_FILE)) {
+        let other = r.name(&METAL_KEY_FILE);
+        return r.refuse(&METAL_KEY, format!("conflicts with {other} {path:?}; set only one of them"));
+    }
+    let in_file = match r.text(&METAL_KEY_FILE) {
+        Some(path) => Some(content(r, &METAL_KEY_FILE, path)?),
+        None => None,
+    };
+    let of_provider =
+        file.and_then(|file| file.api_key.as_deref()).filter(|key| !key.is_empty()).map(SecretString::from);
+    let given = [
+        (&METAL_KEY, r.text(&METAL_KEY).map(SecretString::from)),
+        (&METAL_KEY_FILE, in_file),
+        (&PROVIDER_CONFIG, of_provider),
+        (&METAL_AUTH_TOKEN, r.text(&METAL_AUTH_TOKEN).map(SecretString::from)),
+    ];
+    let mut given = given.into_iter().filter_map(|(spec, token)| Some((spec, token?)));
+    let Some((spec, token)) = given.next() else {
+        return r.refuse(
+            &METAL,
+            "no API token is set; use --metalKeyFile (metal_key_file), --metalKey, --provider-config \
+             (provider_config) or PACKET_AUTH_TOKEN",
+        );
+    };
+    let token: SecretString = token.expose_secret().trim().into();
+    for (loser, other) in given {
+        if other.expose_secret().trim() != token.expose_secret() {
+            r.warn(loser, format!("its token differs from that of {}, which takes precedence", r.name(spec)));
+        }
+    }
+    let text = token.expose_secret();
+    if !text.is_empty() && text.len() <= LONGEST_TOKEN && text.bytes().all(|b| b.is_ascii_graphic()) {
+        return Some(token);
+    }
+    let what = format!("expected 1 to {LONGEST_TOKEN} printable ASCII characters without spaces");
+    r.refuse(spec, format!("invalid token (not shown): {what}"))
+}
+
+/// The project, by ID if one is set and otherwise by name.
+fn project(r: &mut Reader<'_>, file: Option<&ProviderFile>) -> Option<MetalProject> {
+    let of_file = file.and_then(|file| file.project_id.as_deref()).filter(|id| !id.is_empty());
+    let (spec, id) = match (r.text(&METAL_PROJECT_ID), of_file) {
+        (Some(id), other) => {
+            if let Some(other) = other.filter(|other| *other != id) {
+                let winner = r.name(&METAL_PROJECT_ID);
+                let text = format!("its projectId {other:?} is ignored: {winner} {id:?} takes precedence");
+                r.warn(&PROVIDER_CONFIG, text);
+            }
+            (&METAL_PROJECT_ID, id)
+        }
+        (None, Some(id)) => (&PROVIDER_CONFIG, id),
+        (None, None) => {
+            let name = r.text(&METAL_PROJECT).map(|name| MetalProject::Name(name.to_owned()));
+            if name.is_none() {
+                let wanted = r.name(&METAL_PROJECT_ID);
+                let text = format!("no project is set; set its ID with {wanted}, or its name with --metalProject");
+                r.mistake(&METAL, text);
+            }
+            return name;
+        }
+    };
+    if is_uuid(id) {
+        return Some(MetalProject::Id(id.to_ascii_lowercase()));
+    }
+    r.refuse(spec, format!("{id:?} is not a project ID; expected a UUID (use --metalProject for a name)"))
+}
+
+fn device(r: &mut Reader<'_>, node: Option<&str>) -> Option<MetalDevice> {
+    let Some(text) = r.text(&METAL_DEVICE).map(str::to_ascii_lowercase) else {
+        let host = r.facts.host_name.as_ref().map(|name| name.to_lowercase());
+        let mut names: Vec<String> = node.map(str::to_owned).into_iter().chain(host).collect();
+        names.dedup();
+        return (!names.is_empty()).then_some(MetalDevice::Names(names));
+    };
+    if is_uuid(&text) {
+        return Some(MetalDevice::Id(text));
+    }
+    if is_dns_subdomain(&text) {
+        return Some(MetalDevice::Names(vec![text]));
+    }
+    r.refuse(&METAL_DEVICE, format!("{text:?} is not a valid device; expected a host name or a UUID"))
+}
+
+/// 8-4-4-4-12 hexadecimal digits.
+fn is_uuid(text: &str) -> bool {
+    let groups: Vec<&str> = text.split('-').collect();
+    groups.iter().map(|group| group.len()).eq([8, 4, 4, 4, 12])
+        && groups.concat().bytes().all(|digit| digit.is_ascii_hexdigit())
+}

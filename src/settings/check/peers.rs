@@ -1,0 +1,280 @@
+//! Validates the peers from `--bgppeers`, `--peerAddress` and the configuration file.
+
+use std::net::IpAddr;
+
+use super::bgp::asn;
+use super::next_hops;
+use super::passwords::password;
+use super::provided::{self, State};
+use super::reader::Reader;
+use super::vips::class;
+use crate::base::vip::Vip;
+use crate::settings::file::FilePeer;
+use crate::settings::mpbgp::MpBgp;
+use crate::settings::options::{
+    BGP_PEERS, MULTIHOP, PEER_ADDRESS, PEER_AS, PEER_PASS, PEER_PASS_FILE, SOURCE_IF, SOURCE_IP,
+};
+use crate::settings::peer::{ANY_AS, PeerText, parse_address, parse_list};
+use crate::settings::{Facts, Hops, LocalEnd, Origin, PeerHost, PeerSettings, Place};
+
+/// A parsed peer and its names in messages.
+pub(super) struct Candidate {
+    /// The option or file location that defines the peer.
+    pub subject: String,
+    pub label: String,
+    pub peer: PeerSettings,
+    pub mpbgp: MpBgp,
+    /// The source address, if it overrides the global one.
+    pub own_source: Option<IpAddr>,
+}
+
+/// The peers, or `None` on error. Empty only if BGP is off or run-time data is pending.
+pub(super) fn peers(r: &mut Reader<'_>, vips: &[Vip]) -> Option<Vec<PeerSettings>> {
+    let source = source(r, vips);
+    let (listed, single) = (listed(r), single(r));
+    let mut good = listed.is_some() && single.is_some();
+    let words = listed.into_iter().flatten().chain(single.flatten()).collect();
+    let candidates: Vec<Candidate> = match provided::state(r) {
+        State::None => words,
+        State::Awaited => Vec::new(),
+        State::Here(given) => provided::candidates(r, given, vips)?,
+    };
+    provided::instead_of_peers(r);
+    if matches!(provided::state(r), State::Awaited) {
+        return (next_hops::given(r).is_some() && source.is_some() && good).then(Vec::new);
+    }
+    if candidates.is_empty() && good {
+        match provided::spec(r) {
+            Some(spec) => r.mistake(spec, "no peer is configured"),
+            None => r.mistake(&BGP_PEERS, "no peer is configured; set host:AS here, or use --peerAddress"),
+        }
+        return None;
+    }
+    for (n, candidate) in candidates.iter().enumerate() {
+        if let Some(text) = no_interface(r.facts, &candidate.peer.host) {
+            r.warn_at(candidate.subject.clone(), format!("{}: {text}", candidate.label));
+        }
+        if let Some(wrong) = wrong(candidate, candidates.get(..n).unwrap_or_default(), vips, source.as_ref()) {
+            r.mistake_at(candidate.subject.clone(), format!("{}: {wrong}", candidate.label));
+            good = false;
+        }
+    }
+    let mpbgp = next_hops::given(r);
+    let source = source.filter(|_| good)?;
+    let candidates = bind(r, candidates, &source)?;
+    finish(r, candidates, mpbgp?, vips)
+}
+
+/// Gives each peer its next hops.
+fn finish(r: &mut Reader<'_>, candidates: Vec<Candidate>, all: MpBgp, vips: &[Vip]) -> Option<Vec<PeerSettings>> {
+    let own: Vec<_> = candidates.iter().map(|c| (c.subject.as_str(), c.label.as_str(), c.mpbgp)).collect();
+    next_hops::unused(r, all, &own);
+    let mut peers = Some(Vec::new());
+    for Candidate { subject, label, mut peer, mpbgp, .. } in candidates {
+        match next_hops::set(r, &mut peer, mpbgp.over(all), vips) {
+            Ok(()) => peers.iter_mut().for_each(|peers| peers.push(peer.clone())),
+            Err(wrong) => {
+                r.mistake_at(subject, format!("{label}: {wrong}"));
+                peers = None;
+            }
+        }
+    }
+    peers
+}
+
+/// Why a parsed peer is unusable, if it is.
+fn wrong(candidate: &Candidate, earlier: &[Candidate], vips: &[Vip], source: Option<&LocalEnd>) -> Option<String> {
+    let PeerSettings { host, port, .. } = &candidate.peer;
+    if earlier.iter().any(|other| (&other.peer.host, &other.peer.port) == (host, port)) {
+        return Some("duplicates another peer's address and port".to_owned());
+    }
+    let address = host.address()?;
+    if vips.iter().any(|vip| vip.address() == address) {
+        return Some("is a VIP; expected the router's address".to_owned());
+    }
+    let link_local = matches!(address, IpAddr::V6(ip) if ip.is_unicast_link_local());
+    match class(address) {
+        Some(_) if link_local && matches!(source, Some(LocalEnd::Interface(_)) | None) => None,
+        Some(_) if link_local => Some("is a link-local address; set its interface with --sourceIF".to_owned()),
+        Some(_) if address.is_loopback() => None,
+        Some(_) if matches!(address, IpAddr::V4(ip) if ip.is_link_local()) => None,
+        Some(class) => Some(format!("is {class}; expected the router's own address")),
+        None => None,
+    }
+}
+
+/// The warning for an unnumbered peer's missing interface. An interface such as a bond may appear later.
+fn no_interface(facts: &Facts, host: &PeerHost) -> Option<String> {
+    let (PeerHost::Interface(name), Some(known)) = (host, &facts.interfaces) else { return None };
+    let known = (!known.contains(name)).then(|| known.join(", "))?;
+    Some(format!("the interface does not exist yet, so the session waits for it; available: {known}"))
+}
+
+/// The file's peers, unless a variable, flag or provider overrides them.
+pub(super) fn filed<'a>(r: &Reader<'a>) -> Option<&'a (Place, Vec<FilePeer>)> {
+    let is_file =
+        matches!(r.raw.get(&BGP_PEERS).origin, Origin::File(_) | Origin::Default) || r.raw.is_behind_file(&BGP_PEERS);
+    r.raw.file().and_then(|file| file.peers.as_ref()).filter(|_| is_file && provided::spec(r).is_none())
+}
+
+fn of_file(FilePeer { place, peer, mpbgp, .. }: &FilePeer) -> Candidate {
+    let label = match &peer.host {
+        PeerHost::Address(address) => format!("peer {address}"),
+        PeerHost::Interface(name) => format!("peer unnumbered on {name}"),
+    };
+    Candidate { subject: place.to_string(), label, peer: peer.clone(), mpbgp: *mpbgp, own_source: None }
+}
+
+/// The peers from `--bgppeers` and the file, or `None` on error.
+fn listed(r: &mut Reader<'_>) -> Option<Vec<Candidate>> {
+    let mut good = true;
+    let mut candidates: Vec<Candidate> = filed(r).into_iter().flat_map(|(_, peers)| peers).map(of_file).collect();
+    let ignored = r.raw.file().and_then(|file| file.peers.as_ref()).filter(|_| filed(r).is_none());
+    if let (Some((place, _)), None) = (ignored, provided::spec(r)) {
+        r.warn(
+            &BGP_PEERS,
+            format!("the peers of {place} are ignored: variables and flags take precedence over the file"),
+        );
+    }
+    let subject = r.name(&BGP_PEERS);
+    let mut text = r.text(&BGP_PEERS).unwrap_or_default();
+    if let Some((place, _)) = filed(r).filter(|_| r.raw.is_behind_file(&BGP_PEERS)) {
+        r.warn(
+            &BGP_PEERS,
+            format!("is ignored: with `start`, the file takes precedence over flags and lists peers at {place}"),
+        );
+        text = "";
+    }
+    for (n, parsed) in (1..).zip(parse_list(text)) {
+        let PeerText { peer, mpbgp, notes } = match parsed {
+            Ok(peer) => peer,
+            Err(mistakes) => {
+                mistakes.iter().for_each(|wrong| r.mistake(&BGP_PEERS, format!("peer {n}: {wrong}")));
+                good = false;
+                continue;
+            }
+        };
+        let label = match &peer.host {
+            PeerHost::Address(address) => format!("peer {n} ({address})"),
+            PeerHost::Interface(name) => format!("peer {n} (unnumbered on {name})"),
+        };
+        notes.iter().for_each(|note| r.warn(&BGP_PEERS, format!("{label}: {note}")));
+        candidates.push(Candidate { subject: subject.clone(), label, peer, mpbgp, own_source: None });
+    }
+    good.then_some(candidates)
+}
+
+/// The `--peerAddress` peer, or `Some(None)` if it is not set.
+fn single(r: &mut Reader<'_>) -> Option<Option<Candidate>> {
+    let multihop = r.switch(&MULTIHOP);
+    let asn = if r.text(&PEER_AS) == Some("0") { Some(None) } else { asn(r, &PEER_AS).map(Some) };
+    let password = password(r);
+    let Some(text) = r.text(&PEER_ADDRESS) else {
+        let idle = [(&PEER_PASS, r.text(&PEER_PASS).is_some()), (&PEER_PASS_FILE, r.text(&PEER_PASS_FILE).is_some())];
+        for (spec, _) in idle.into_iter().chain([(&MULTIHOP, multihop == Some(true))]).filter(|(_, given)| *given) {
+            r.warn(spec, "has no effect: it applies to the --peerAddress peer, which is not set");
+        }
+        return Some(None);
+    };
+    let Some((address, port)) = parse_address(text) else {
+        let expected = "expected an IP address, or one with a port as 10.0.0.1:179 or [2001:db8::1]:179";
+        let shown = harmless(text);
+        let more = if shown == text { "" } else { " and more" };
+        return r.refuse(&PEER_ADDRESS, format!("{shown:?}{more} is not a valid peer address; {expected}"));
+    };
+    if asn == Some(None) {
+        r.warn(&PEER_AS, ANY_AS);
+    }
+    let password = password?;
+    let peer = PeerSettings {
+        password: password.secret,
+        password_file: password.file,
+        hops: Hops::multihop(multihop?),
+        ..PeerSettings::new(PeerHost::Address(address), port, asn?)
+    };
+    let (subject, label) = (r.name(&PEER_ADDRESS), format!("{text:?}"));
+    Some(Some(Candidate { subject, label, peer, mpbgp: MpBgp::default(), own_source: None }))
+}
+
+/// The host part, which is safe to quote. In `--bgppeers` syntax a password may follow it.
+fn harmless(text: &str) -> &str {
+    let bracketed = text.find("]:").and_then(|end| text.get(..=end)).filter(|host| parse_address(host).is_some());
+    bracketed.or_else(|| text.split([':', ',']).next()).unwrap_or_default()
+}
+
+/// The global session source, before it is matched to address families. The provider's value takes precedence.
+fn source(r: &mut Reader<'_>, vips: &[Vip]) -> Option<LocalEnd> {
+    let words = source_of_words(r, vips)?;
+    let Some(ip) = provided::source_ip(r) else { return Some(words) };
+    provided::is_own(r, ip, "", vips).then_some(LocalEnd::Address(ip))
+}
+
+pub(super) const OWN: &str = "; expected one of this node's own addresses";
+
+/// Why `ip` cannot be a source address. A loopback address reaches a routing daemon on this host.
+pub(super) fn unfit(ip: IpAddr, vips: &[Vip]) -> Option<&'static str> {
+    let is_vip = vips.iter().any(|vip| vip.address() == ip);
+    if is_vip { Some("a virtual IP") } else { class(ip).filter(|_| !ip.is_loopback()) }
+}
+
+fn source_of_words(r: &mut Reader<'_>, vips: &[Vip]) -> Option<LocalEnd> {
+    let interface = r.interface(&SOURCE_IF);
+    let Some(text) = r.text(&SOURCE_IP) else {
+        return interface.map(|name| name.map_or(LocalEnd::Any, LocalEnd::Interface));
+    };
+    if r.text(&SOURCE_IF).is_some() {
+        let other = r.name(&SOURCE_IF);
+        return r.refuse(&SOURCE_IP, format!("{text:?} conflicts with {other}; set only one of them"));
+    }
+    let Ok(ip) = text.parse::<IpAddr>() else {
+        return r.refuse(&SOURCE_IP, format!("{text:?} is not an IP address; expected one of this node's addresses"));
+    };
+    match unfit(ip, vips) {
+        Some(class) => r.refuse(&SOURCE_IP, format!("{text:?} is {class}{OWN}")),
+        None => Some(LocalEnd::Address(ip)),
+    }
+}
+
+/// Assigns each peer's source. An address applies only to peers of its family; unnumbered peers use their own
+/// interface.
+fn bind(r: &mut Reader<'_>, mut candidates: Vec<Candidate>, source: &LocalEnd) -> Option<Vec<Candidate>> {
+    let fits = |host: &PeerHost| match (source, host) {
+        (LocalEnd::Any, _) | (LocalEnd::Interface(_), PeerHost::Address(_)) => true,
+        (LocalEnd::Address(ip), PeerHost::Address(address)) => ip.is_ipv4() == address.is_ipv4(),
+        (LocalEnd::Address(_), PeerHost::Interface(_)) => false,
+        (LocalEnd::Interface(source), PeerHost::Interface(name)) => source == name,
+    };
+    let spec = match source {
+        LocalEnd::Interface(_) => &SOURCE_IF,
+        LocalEnd::Address(_) | LocalEnd::Any => provided::spec_of_source(r).unwrap_or(&SOURCE_IP),
+    };
+    for Candidate { peer, own_source, .. } in &mut candidates {
+        peer.source = own_source.map_or(LocalEnd::Any, LocalEnd::Address);
+    }
+    let is_numbered = |c: &Candidate| c.peer.host.address().is_some() && c.own_source.is_none();
+    let none =
+        candidates.iter().any(is_numbered) && !candidates.iter().any(|c| c.own_source.is_some() || fits(&c.peer.host));
+    if let (LocalEnd::Address(ip), true) = (source, none) {
+        let (ours, theirs) = if ip.is_ipv4() { ("IPv4", "IPv6") } else { ("IPv6", "IPv4") };
+        let labels: Vec<&str> = candidates.iter().map(|c| c.label.as_str()).collect();
+        let list = labels.join(", ");
+        let text = format!("\"{ip}\" is {ours}, but every peer is {theirs}: {list}; give an {theirs} address");
+        return r.refuse(spec, text);
+    }
+    for Candidate { label, peer, .. } in candidates.iter_mut().filter(|c| c.own_source.is_none()) {
+        match (fits(&peer.host), &peer.host) {
+            (true, _) => peer.source = source.clone(),
+            (false, PeerHost::Address(_)) => {
+                let text = format!(
+                    "{}is not used for {label}, which has a different address family",
+                    provided::source_text(r)
+                );
+                r.warn(spec, text);
+            }
+            (false, PeerHost::Interface(name)) => {
+                r.warn(spec, format!("is not used for {label}: its sessions run over {name}"));
+            }
+        }
+    }
+    Some(candidates)
+}

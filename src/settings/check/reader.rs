@@ -1,0 +1,147 @@
+//! Parses option values and collects their errors and warnings.
+
+use std::ops::RangeInclusive;
+
+use crate::settings::options::{Kind, OPTIONS, Spec};
+use crate::settings::scalar::{go_bool, go_integer, is_interface_name};
+use crate::settings::{Facts, FileWords, Finding, Origin, RawConfig};
+
+/// The raw options, the host's facts, and the findings so far.
+pub(super) struct Reader<'a> {
+    pub raw: &'a RawConfig,
+    pub facts: &'a Facts,
+    mistakes: Vec<Finding>,
+    warnings: Vec<Finding>,
+    /// Warnings from before validation, mostly about ignored input.
+    odd: Vec<Finding>,
+    notes: Vec<Finding>,
+}
+
+impl<'a> Reader<'a> {
+    pub(super) fn new(raw: &'a RawConfig, facts: &'a Facts) -> Self {
+        let file = raw.file();
+        let mistakes = file.map(FileWords::mistakes).unwrap_or_default();
+        let mut odd = file.map(FileWords::warnings).unwrap_or_default();
+        odd.extend(raw.conflicts());
+        odd.extend(raw.misspelt());
+        odd.extend_from_slice(&raw.discarded);
+        Self { raw, facts, mistakes, warnings: Vec::new(), odd, notes: Vec::new() }
+    }
+
+    /// The errors, warnings and notes. Ignored input may explain an error, so it is reported with the errors.
+    pub(super) fn finish(self) -> (Vec<Finding>, Vec<Finding>, Vec<Finding>) {
+        let Self { mut mistakes, warnings, mut odd, notes, .. } = self;
+        if mistakes.is_empty() {
+            odd.extend(warnings);
+            return (mistakes, odd, notes);
+        }
+        mistakes.extend(odd);
+        (mistakes, warnings, notes)
+    }
+
+    /// Records an error. Skips unset options if the file is malformed, because the malformed part may set them.
+    pub(super) fn mistake(&mut self, spec: &'static Spec, text: impl Into<String>) {
+        if !(self.is_default(spec) && self.raw.file().is_some_and(FileWords::is_broken)) {
+            self.mistake_at(self.name(spec), text);
+        }
+    }
+
+    /// Records an error and returns `None`.
+    pub(super) fn refuse<T>(&mut self, spec: &'static Spec, text: impl Into<String>) -> Option<T> {
+        self.mistake(spec, text);
+        None
+    }
+
+    /// Records an error about `subject`, which need not be an option.
+    pub(super) fn mistake_at(&mut self, subject: String, text: impl Into<String>) {
+        keep(&mut self.mistakes, Finding { subject, text: text.into() });
+    }
+
+    pub(super) fn warn_at(&mut self, subject: String, text: impl Into<String>) {
+        keep(&mut self.warnings, Finding { subject, text: text.into() });
+    }
+
+    pub(super) fn warn(&mut self, spec: &'static Spec, text: impl Into<String>) {
+        self.warn_at(self.name(spec), text);
+    }
+
+    /// Warns about each of `specs` that is set.
+    pub(super) fn warn_of_given(&mut self, specs: &[&'static Spec], text: &str) {
+        for &spec in specs {
+            if !self.is_default(spec) {
+                self.warn(spec, text);
+            }
+        }
+    }
+
+    pub(super) fn note(&mut self, spec: &'static Spec, text: impl Into<String>) {
+        self.notes.push(Finding { subject: self.name(spec), text: text.into() });
+    }
+
+    /// The option's names, as in every message.
+    pub(super) fn name(&self, spec: &'static Spec) -> String {
+        self.raw.get(spec).origin.name(spec)
+    }
+
+    /// Whether the option is unset.
+    pub(super) fn is_default(&self, spec: &'static Spec) -> bool {
+        self.raw.get(spec).origin == Origin::Default
+    }
+
+    /// The option's value or default. `None` if both are empty.
+    pub(super) fn text(&self, spec: &'static Spec) -> Option<&'a str> {
+        let given = self.raw.get(spec).text;
+        [given, spec.default].into_iter().find(|text| !text.is_empty())
+    }
+
+    /// A boolean.
+    pub(super) fn switch(&mut self, spec: &'static Spec) -> Option<bool> {
+        debug_assert_eq!(spec.kind, Kind::Switch);
+        let text = self.raw.get(spec).text;
+        let on = go_bool(text);
+        if on.is_none() {
+            self.mistake(spec, format!("{text:?} is not a boolean; expected true or false (1, t, T, 0, f, F)"));
+        }
+        on
+    }
+
+    /// Validates all booleans that are set.
+    pub(super) fn switches(&mut self) {
+        for &spec in OPTIONS.iter().filter(|spec| spec.kind == Kind::Switch) {
+            if !self.raw.get(spec).text.is_empty() {
+                self.switch(spec);
+            }
+        }
+    }
+
+    /// Parses a number within `range`. `what` completes "is not" in the error.
+    pub(super) fn number(&mut self, spec: &'static Spec, range: RangeInclusive<u64>, what: &str) -> Option<u64> {
+        let text = self.raw.get(spec).text;
+        let number = go_integer(text).filter(|n| range.contains(n));
+        if number.is_none() {
+            self.mistake(spec, format!("{text:?} is not {what}; expected {} to {}", range.start(), range.end()));
+        }
+        number
+    }
+
+    /// Validates an interface name. `Some(None)` if the option is not set.
+    pub(super) fn interface(&mut self, spec: &'static Spec) -> Option<Option<String>> {
+        let Some(name) = self.text(spec) else { return Some(None) };
+        if !is_interface_name(name) {
+            let expected = "expected 1 to 127 bytes without \"/\", \":\" or white space";
+            return self.refuse(spec, format!("{name:?} is not a valid interface name; {expected}"));
+        }
+        if let Some(known) = self.facts.interfaces.as_ref().filter(|known| !known.iter().any(|k| k == name)) {
+            let known = known.join(", ");
+            return self.refuse(spec, format!("{name:?} is not an interface of this host; available: {known}"));
+        }
+        Some(Some(name.to_owned()))
+    }
+}
+
+/// Adds a finding unless it is a duplicate.
+fn keep(findings: &mut Vec<Finding>, finding: Finding) {
+    if !findings.contains(&finding) {
+        findings.push(finding);
+    }
+}

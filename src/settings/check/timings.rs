@@ -1,0 +1,114 @@
+//! Warnings for timer combinations that slow down failover.
+
+use std::time::Duration;
+
+use super::reader::Reader;
+use crate::settings::options::{
+    BGP_PEER_OPTIONS, BGP_PEERS, HEALTH_PERIOD, HOLD_TIME, KEEPALIVE, LEASE_DURATION, Spec,
+};
+use crate::settings::outages::{Notice, Outage, by_check, by_router, by_us, seconds};
+use crate::settings::{BgpConfig, Config, Failure, HealthConfig, LeaseConfig, PeerSettings, outages};
+
+/// Warns about timers that have no effect or prolong an outage.
+pub(super) fn timings(r: &mut Reader<'_>, config: &Config) {
+    keepalive(r, &config.bgp);
+    config.bgp.peers.iter().for_each(|peer| bfd(r, peer, config.bgp.hold_time));
+    let of_services = config.services.as_ref().and_then(|services| services.lease.as_ref());
+    if let Some(lease) = config.election.as_ref().or(of_services) {
+        duration(r, lease);
+    }
+    if let Some(lease) = &config.election {
+        hold(r, config, lease);
+    }
+    if let Some(health) = &config.health {
+        checks(r, health);
+    }
+}
+
+/// Warns about a duration that was probably meant as milliseconds.
+fn duration(r: &mut Reader<'_>, lease: &LeaseConfig) {
+    const LONG: Duration = Duration::from_secs(300);
+    if lease.duration > LONG {
+        let text =
+            format!("is {}, so failover takes that long; the unit is seconds, for example 5", seconds(lease.duration));
+        r.warn(&LEASE_DURATION, text);
+    }
+}
+
+/// Warns about very slow health checks.
+fn checks(r: &mut Reader<'_>, health: &HealthConfig) {
+    const LONG: Duration = Duration::from_secs(30);
+    let longest = by_check(health);
+    if longest > LONG {
+        let HealthConfig { period, timeout, fall, .. } = health;
+        let text = format!(
+            "detecting a hung API server takes up to {} ({fall} checks, period {}, timeout {}), during which the VIP \
+             points to it; reduce the period or the failure threshold",
+            seconds(longest),
+            seconds(*period),
+            seconds(*timeout),
+        );
+        r.warn(&HEALTH_PERIOD, text);
+    }
+}
+
+/// Warns if the keepalive interval is capped at a third of the hold time.
+fn keepalive(r: &mut Reader<'_>, bgp: &BgpConfig) {
+    let longest = bgp.hold_time / 3;
+    if bgp.keepalive > longest && !longest.is_zero() {
+        let hold = r.name(&HOLD_TIME);
+        let (given, hold_time, longest) = (seconds(bgp.keepalive), seconds(bgp.hold_time), seconds(longest));
+        r.warn(
+            &KEEPALIVE,
+            format!("{given} is more than a third of the {hold_time} of {hold}: a KEEPALIVE is sent every {longest}"),
+        );
+    }
+}
+
+/// Warns if BFD is slower than the hold timer.
+fn bfd(r: &mut Reader<'_>, peer: &PeerSettings, hold: Duration) {
+    let Some(bfd) = peer.bfd.filter(|_| !hold.is_zero()) else { return };
+    let multiplier = u32::from(bfd.multiplier);
+    let (detection, name) = (bfd.tx.max(bfd.rx) * multiplier, peer.name());
+    if detection >= hold {
+        let hold_name = r.name(&HOLD_TIME);
+        let text = format!(
+            "{name}: the BFD detection time of {} ({multiplier} x {}) is not shorter than the {} of {hold_name}, so \
+             this router may keep a failed leader's route for {}; reduce the interval or the multiplier",
+            seconds(detection),
+            seconds(bfd.tx.max(bfd.rx)),
+            seconds(hold),
+            by_router(peer, hold).after,
+        );
+        r.warn(spec_of_bfd(r), text);
+    }
+}
+
+/// The option that most likely configured BFD.
+fn spec_of_bfd(r: &Reader<'_>) -> &'static Spec {
+    if r.is_default(&BGP_PEER_OPTIONS) { &BGP_PEERS } else { &BGP_PEER_OPTIONS }
+}
+
+/// Warns if BFD or the hold timer takes much longer than the lease duration to detect a silent uplink failure.
+fn hold(r: &mut Reader<'_>, config: &Config, lease: &LeaseConfig) {
+    /// Detection times up to this many lease durations cause no warning.
+    const FAR: u32 = 2;
+    if r.is_default(&HOLD_TIME) && r.is_default(&LEASE_DURATION) {
+        return;
+    }
+    let notices = config.bgp.peers.iter().map(|peer| (peer.name(), by_us(peer, config.bgp.hold_time)));
+    let slowest = notices.max_by_key(|(_, notice)| notice.after);
+    let Some((name, Notice { after: after @ Outage::AtMost(_), by })) = slowest else { return };
+    if after <= Outage::AtMost(lease.duration * FAR) {
+        return;
+    }
+    let worst = outages(config).into_iter().find(|row| row.failure == Failure::UplinkSilent);
+    let worst = worst.map_or(after, |row| row.worst);
+    let duration = lease.duration.as_secs();
+    let text = format!(
+        "{name}: a silent uplink failure is detected after {after}, by {by}, which exceeds the lease of {duration} s \
+         and, without heartbeats, causes an outage of up to {worst}; enable BFD for this peer, or use a hold time of {} s or less",
+        (duration * u64::from(FAR)).max(3),
+    );
+    r.warn(&HOLD_TIME, text);
+}

@@ -1,0 +1,345 @@
+//! Applies per-peer and per-VIP options.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use super::effects::{self, Group};
+use super::next_hops::usable;
+use super::passwords::password_in;
+use super::peers;
+use super::provided::{self, State};
+use super::reader::Reader;
+use crate::base::vip::Vip;
+use crate::settings::file::FilePeer;
+use crate::settings::items::{self, Item, Of};
+use crate::settings::options::{BGP_PEER_OPTIONS, Spec, VIP_OPTIONS};
+use crate::settings::peer::parse_address;
+use crate::settings::scalar::is_interface_name;
+use crate::settings::settings::{Setting, bracketed};
+use crate::settings::{Attributes, BfdSettings, Hops, PeerHost, PeerSettings, Place};
+use crate::wire::bgp::Communities;
+
+/// The target of an item. Later variants are more specific and take precedence, key by key.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Selector<T> {
+    All,
+    Host(T),
+    /// Distinguishes peers that share an address.
+    Port(T, u16),
+}
+
+/// The items of an option, by selector.
+type Selected<'a, T> = BTreeMap<Selector<T>, Item<'a>>;
+
+/// Applies the per-peer options. `None` on error.
+pub(super) fn peers(
+    r: &mut Reader<'_>,
+    peers: Option<Vec<PeerSettings>>,
+    local_as: Option<u32>,
+    vips: &[Vip],
+) -> Option<Vec<PeerSettings>> {
+    let items = read(r, &BGP_PEER_OPTIONS, Of::Peers, peer_selector);
+    let (mut peers, items) = (peers?, items?);
+    let items = match provided::state(r) {
+        State::Awaited => return Some(peers),
+        State::Here(_) => present(r, items, &peers),
+        State::None => known(r, &BGP_PEER_OPTIONS, items, |selector| {
+            let is_one = peers.iter().any(|peer| selects(selector, peer));
+            (is_one, format!("is not a configured peer; the peers are {}", names(&peers)))
+        })?,
+    };
+    let mut good = true;
+    let filed = peers::filed(r).map(|(_, peers)| peers.as_slice()).unwrap_or_default();
+    for peer in &mut peers {
+        for (setting, place) in of_peer(peer, filed, &items) {
+            good &= put(r, peer, setting, place, vips);
+        }
+    }
+    good &= is_bfd_clear(r, &peers);
+    if good {
+        let mut groups: Vec<Group<'_>> = filed.iter().map(|peer| Group::filed(&peer.place, &peer.settings)).collect();
+        for (group, peer) in groups.iter_mut().zip(filed) {
+            group.peers = peers.iter().filter(|other| other.key() == peer.peer.key()).collect();
+        }
+        let subject = r.name(&BGP_PEER_OPTIONS);
+        groups.extend(items.iter().map(|(selector, item)| {
+            let mut group = Group::of(&subject, item);
+            group.peers = peers.iter().filter(|peer| selects(selector, peer)).collect();
+            group
+        }));
+        effects::of_peers(r, &groups, &peers, local_as);
+    }
+    good.then_some(peers)
+}
+
+/// Keeps the items that select a current peer. A provider's peers can change, so a missing one is only a warning.
+fn present<'a>(
+    r: &mut Reader<'_>,
+    mut items: Selected<'a, PeerHost>,
+    peers: &[PeerSettings],
+) -> Selected<'a, PeerHost> {
+    items.retain(|selector, Item { label, .. }| {
+        let is_one = peers.iter().any(|peer| selects(selector, peer));
+        if !is_one {
+            r.warn(&BGP_PEER_OPTIONS, format!("{label} is not currently a peer; the peers are {}", names(peers)));
+        }
+        is_one
+    });
+    items
+}
+
+fn names(peers: &[PeerSettings]) -> String {
+    peers.iter().map(PeerSettings::name).collect::<Vec<_>>().join(", ")
+}
+
+/// A peer's settings and their file locations. `--bgpPeerOptions` takes precedence over the file.
+fn of_peer<'a>(
+    peer: &PeerSettings,
+    filed: &'a [FilePeer],
+    items: &Selected<'_, PeerHost>,
+) -> Vec<(Setting, Option<&'a Place>)> {
+    let own = filed.iter().find(|own| own.peer.key() == peer.key());
+    let own = own.into_iter().flat_map(|own| &own.settings);
+    let own = own.map(|(place, key, setting)| (*key, (setting.clone(), Some(place))));
+    let chosen = items.iter().filter(|(selector, _)| selects(selector, peer));
+    let chosen =
+        chosen.flat_map(|(_, item)| item.settings.iter().map(|(key, setting)| (*key, (setting.clone(), None))));
+    let mut settings: BTreeMap<&'static str, (Setting, Option<&Place>)> = own.chain(chosen).collect();
+    if settings.get("bfd").is_some_and(|(setting, _)| *setting == Setting::Bfd(false)) {
+        settings.retain(|key, _| !key.starts_with("bfd-"));
+    }
+    settings.into_values().collect()
+}
+
+/// Applies a setting to a peer and reports any error. Returns whether it succeeded.
+fn put(r: &mut Reader<'_>, peer: &mut PeerSettings, setting: Setting, place: Option<&Place>, vips: &[Vip]) -> bool {
+    let label = format!("{}: ", peer.name());
+    let (subject, label) = match place {
+        Some(place) => (place.to_string(), ""),
+        None => (r.name(&BGP_PEER_OPTIONS), label.as_str()),
+    };
+    match apply(r, (&subject, label), peer, setting, vips) {
+        Ok(done) => done,
+        Err(why) => {
+            r.mistake_at(subject, format!("{label}{why}"));
+            false
+        }
+    }
+}
+
+/// Checks that at most one peer per address uses BFD, which cannot distinguish BGP ports.
+fn is_bfd_clear(r: &mut Reader<'_>, peers: &[PeerSettings]) -> bool {
+    let mut good = true;
+    for (n, peer) in peers.iter().enumerate().filter(|(_, peer)| peer.bfd.is_some()) {
+        let mut earlier = peers.iter().take(n);
+        if let Some(twin) = earlier.find(|other| other.bfd.is_some() && other.host == peer.host) {
+            let (host, one, other) = (&peer.host, twin.port, peer.port);
+            let wrong = format!("{host}:{one} and {host}:{other} share an address and both use BFD");
+            r.mistake(&BGP_PEER_OPTIONS, format!("{wrong}; enable it for only one of them"));
+            good = false;
+        }
+    }
+    good
+}
+
+/// The per-VIP options.
+pub(super) struct VipOptions {
+    /// The route attributes of the VIPs that set any.
+    pub attributes: BTreeMap<Vip, Attributes>,
+    /// The names of per-VIP leases.
+    pub leases: BTreeMap<Vip, String>,
+    /// The settings as they were specified, for warnings.
+    pub groups: Vec<Group<'static>>,
+}
+
+/// Resolves the per-VIP options. `None` on error.
+pub(super) fn vips(r: &mut Reader<'_>, vips: Option<&[Vip]>) -> Option<VipOptions> {
+    let items = read(r, &VIP_OPTIONS, Of::Vips, vip_selector);
+    let vips = vips?;
+    let items = known(r, &VIP_OPTIONS, items?, |selector| {
+        let names: Vec<String> = vips.iter().map(|vip| vip.address().to_string()).collect();
+        let is_one = vips.iter().any(|vip| matches!(selector, Selector::Host(host) if host == vip));
+        (is_one || *selector == Selector::All, format!("is not a configured VIP; the VIPs are {}", names.join(", ")))
+    })?;
+    // Use a set, because there may be thousands of VIPs.
+    let all: BTreeSet<Vip> = vips.iter().copied().collect();
+    let filed = r.raw.file().map(|file| file.vips.as_slice()).unwrap_or_default();
+    let used = filed.iter().filter(|own| all.contains(&own.vip));
+    let mut own: BTreeMap<Vip, Vec<&Setting>> = BTreeMap::new();
+    for filed in used.clone() {
+        own.entry(filed.vip).or_default().extend(filed.settings.iter().map(|(_, _, setting)| setting));
+    }
+    let (mut attributes, mut leases) = (BTreeMap::new(), BTreeMap::new());
+    for vip in vips {
+        let mut given = Attributes::default();
+        let chosen = [Selector::All, Selector::Host(*vip)];
+        let chosen = chosen.iter().filter_map(|selector| items.get(selector));
+        let settings = own.remove(vip).into_iter().flatten().chain(chosen.flat_map(|item| item.settings.values()));
+        for setting in settings {
+            match setting {
+                Setting::Lease(name) => drop(leases.insert(*vip, name.clone())),
+                setting => _ = setting.put(&mut given),
+            }
+        }
+        if given != Attributes::default() {
+            attributes.insert(*vip, given);
+        }
+    }
+    let mut groups: Vec<Group<'_>> = used.map(|own| Group::filed(&own.place, &own.settings)).collect();
+    let subject = r.name(&VIP_OPTIONS);
+    groups.extend(items.values().map(|item| Group::of(&subject, item)));
+    Some(VipOptions { attributes, leases, groups })
+}
+
+/// Rejects peer and VIP communities that fit in an UPDATE separately but not together.
+pub(super) fn fit(r: &mut Reader<'_>, peers: &[PeerSettings], vips: &BTreeMap<Vip, Attributes>) -> Option<()> {
+    for peer in peers {
+        for (vip, attributes) in vips {
+            let len = peer.attributes.communities.union(&attributes.communities).encoded_len();
+            if len > Communities::MAX_LEN {
+                let (peer, most) = (peer.name(), Communities::MAX_LEN);
+                let vip = vip.address();
+                let text = format!("{vip}: its communities and those of {peer} take {len} bytes; {most} is the limit");
+                return r.refuse(&VIP_OPTIONS, text);
+            }
+        }
+    }
+    Some(())
+}
+
+/// Parses an option's items and reports all errors.
+fn read<'a, T: Ord>(
+    r: &mut Reader<'a>,
+    spec: &'static Spec,
+    of: Of,
+    selector: fn(&str) -> Option<Selector<T>>,
+) -> Option<Selected<'a, T>> {
+    let (items, mistakes) = items::parse(r.text(spec).unwrap_or_default(), of);
+    let mut good = mistakes.is_empty();
+    mistakes.into_iter().for_each(|mistake| r.mistake(spec, mistake));
+    let mut selected = Selected::new();
+    for item in items {
+        let label = item.label.clone();
+        let wrong = match selector(item.selector) {
+            None if of == Of::Peers => "is not a peer; expected its address, its interface, or * for all",
+            None => "is not a virtual IP; expected its address, or * for all",
+            Some(selector) => match selected.insert(selector, item) {
+                None => continue,
+                Some(_) => "appears twice; put all of its settings in one item",
+            },
+        };
+        r.mistake(spec, format!("{label} {wrong}"));
+        good = false;
+    }
+    good.then_some(selected)
+}
+
+/// Returns the items if every selector matches. `is_known` tests one selector and supplies its error text.
+fn known<'a, T: Ord>(
+    r: &mut Reader<'a>,
+    spec: &'static Spec,
+    items: Selected<'a, T>,
+    is_known: impl Fn(&Selector<T>) -> (bool, String),
+) -> Option<Selected<'a, T>> {
+    let mut good = true;
+    for (selector, Item { label, .. }) in &items {
+        let (is_known, otherwise) = is_known(selector);
+        if !is_known {
+            r.mistake(spec, format!("{label} {otherwise}"));
+            good = false;
+        }
+    }
+    good.then_some(items)
+}
+
+fn peer_selector(text: &str) -> Option<Selector<PeerHost>> {
+    if text == "*" {
+        return Some(Selector::All);
+    }
+    if let Some(address) = bracketed(text) {
+        return Some(Selector::Host(PeerHost::Address(address)));
+    }
+    if let Some((address, port)) = parse_address(text) {
+        return Some(Selector::Port(PeerHost::Address(address), port));
+    }
+    let name = text.strip_prefix("unnumbered:").unwrap_or(text);
+    is_interface_name(name).then(|| Selector::Host(PeerHost::Interface(name.to_owned())))
+}
+
+fn vip_selector(text: &str) -> Option<Selector<Vip>> {
+    if text == "*" {
+        return Some(Selector::All);
+    }
+    let address: IpAddr = text.strip_suffix("/32").or(text.strip_suffix("/128")).unwrap_or(text).parse().ok()?;
+    Some(Selector::Host(Vip::new(address)))
+}
+
+fn selects(selector: &Selector<PeerHost>, peer: &PeerSettings) -> bool {
+    match selector {
+        Selector::All => true,
+        Selector::Host(host) => *host == peer.host,
+        Selector::Port(host, port) => (host, port) == (&peer.host, &peer.port),
+    }
+}
+
+/// Applies a setting to a peer. `Ok(false)` means that an error has already been reported.
+fn apply(
+    r: &mut Reader<'_>,
+    (subject, label): (&str, &str),
+    peer: &mut PeerSettings,
+    setting: Setting,
+    vips: &[Vip],
+) -> Result<bool, String> {
+    if setting.put(&mut peer.attributes) {
+        return Ok(true);
+    }
+    match setting {
+        // Handled above, or not a peer setting.
+        Setting::Communities(_)
+        | Setting::Med(_)
+        | Setting::LocalPref(_)
+        | Setting::Prepend(_)
+        | Setting::Peers(_)
+        | Setting::Lease(_) => {}
+        Setting::TtlSecurity(_) if peer.hops == Hops::Multihop => {
+            return Err(
+                "ttl-security and multihop are mutually exclusive; remove multihop and set the maximum distance with \
+                 ttl-security=N"
+                    .to_owned(),
+            );
+        }
+        Setting::TtlSecurity(hops) => peer.hops = Hops::Security(hops),
+        Setting::NextHop { v4, v6 } => {
+            for address in [v4.map(IpAddr::from), v6.map(IpAddr::from)].into_iter().flatten() {
+                usable(address, &peer.host, vips).map_err(|why| format!("next-hop {address} {why}"))?;
+            }
+            (peer.next_hop_v4, peer.next_hop_v6) = (v4, v6);
+        }
+        Setting::Families(families) => peer.families = families,
+        Setting::RequireFamilies(on) => peer.require_families = on,
+        Setting::ExtendedNextHop(on) => peer.extended_next_hop = on,
+        Setting::Connect(connect) => peer.connect = connect,
+        Setting::Description(text) => peer.description = Some(text),
+        Setting::ShutdownText(text) => peer.shutdown_text = Some(text),
+        Setting::GracefulShutdown(time) => peer.graceful_shutdown = Some(time).filter(|time| !time.is_zero()),
+        Setting::PasswordFile(_) if peer.password.is_some() => {
+            return Err("password-file: this peer has a password already; set only one of them".to_owned());
+        }
+        Setting::PasswordFile(path) => {
+            let Some(password) = password_in(r, subject, &format!("{label}password-file "), &path) else {
+                return Ok(false);
+            };
+            (peer.password, peer.password_file) = (password.secret, password.file);
+        }
+        Setting::Bfd(on) => peer.bfd = on.then(|| peer.bfd.unwrap_or_default()),
+        Setting::BfdRx(time) => bfd(peer, "bfd-rx")?.rx = time,
+        Setting::BfdTx(time) => bfd(peer, "bfd-tx")?.tx = time,
+        Setting::BfdMultiplier(times) => bfd(peer, "bfd-multiplier")?.multiplier = times,
+        Setting::BfdStrict(on) => bfd(peer, "bfd-strict")?.strict = on,
+    }
+    Ok(true)
+}
+
+fn bfd<'a>(peer: &'a mut PeerSettings, key: &str) -> Result<&'a mut BfdSettings, String> {
+    peer.bfd.as_mut().ok_or_else(|| format!("{key} has no effect because BFD is disabled for this peer; add bfd"))
+}

@@ -1,0 +1,199 @@
+//! Validates the VIP addresses and host names.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+
+use super::reader::Reader;
+use crate::base::vip::Vip;
+use crate::settings::options::{ADDRESS, DDNS, DHCP_MODE, DNS_MODE, Spec, VIP};
+use crate::settings::peer::is_ipv6_group;
+use crate::settings::scalar::{is_host_name, listed};
+use crate::settings::{DnsMode, NamesConfig, Origin, before_colon};
+
+/// The VIPs (`None` on error) and the VIP host names. The list is empty only while names are unresolved.
+pub(super) fn vips(r: &mut Reader<'_>) -> (Option<Vec<Vip>>, Option<NamesConfig>) {
+    let by_dhcp = r.switch(&DDNS) == Some(true);
+    let mode = mode(r, by_dhcp);
+    let Some((spec, text)) = source(r) else { return (None, None) };
+    let (names, addresses): (Vec<&str>, Vec<&str>) = listed(text).partition(|entry| is_name(entry));
+    // The final dot turns off DNS search domains, but is not part of a DHCP host name.
+    let names = names.into_iter().map(|name| if by_dhcp { name.trim_end_matches('.') } else { name });
+    let names: Vec<String> = names.map(str::to_lowercase).collect();
+    let mut all: Vec<String> = addresses.into_iter().map(str::to_owned).collect();
+    for address in names.iter().filter_map(|name| r.facts.names.get(name)).flatten().map(IpAddr::to_string) {
+        // A name may resolve to an address that is already listed.
+        if !all.contains(&address) {
+            all.push(address);
+        }
+    }
+    let vips = read(r, spec, &all, !names.is_empty());
+    let asks = if by_dhcp { &DDNS } else { &DNS_MODE };
+    if names.is_empty() && !r.is_default(asks) && mode != Some(DnsMode::First) {
+        r.note(asks, "has no effect: no VIP is a host name");
+    }
+    let names = mode.filter(|_| !names.is_empty()).map(|mode| NamesConfig { names, mode, by_dhcp });
+    (vips.filter(|_| mode.is_some()), names)
+}
+
+/// Which addresses of a host name to use. With DHCP, `first` means IPv4.
+fn mode(r: &mut Reader<'_>, by_dhcp: bool) -> Option<DnsMode> {
+    let of_dns = read_mode(r, &DNS_MODE);
+    let of_dhcp = r.text(&DHCP_MODE).map(|_| read_mode(r, &DHCP_MODE));
+    match (by_dhcp, of_dhcp) {
+        (false, None) => of_dns,
+        (false, Some(_)) => {
+            r.note(&DHCP_MODE, format!("has no effect without {}", r.name(&DDNS)));
+            of_dns
+        }
+        (true, of_dhcp) => {
+            of_dhcp.unwrap_or(of_dns).map(|mode| if mode == DnsMode::First { DnsMode::Ipv4 } else { mode })
+        }
+    }
+}
+
+fn read_mode(r: &mut Reader<'_>, spec: &'static Spec) -> Option<DnsMode> {
+    match r.text(spec).unwrap_or_default().to_lowercase().as_str() {
+        "first" => Some(DnsMode::First),
+        "ipv4" => Some(DnsMode::Ipv4),
+        "ipv6" => Some(DnsMode::Ipv6),
+        "dual" => Some(DnsMode::Dual),
+        other => r.refuse(spec, format!("{other:?} is not a valid mode; expected first, ipv4, ipv6 or dual")),
+    }
+}
+
+/// Whether `address` is a configured VIP.
+pub(super) fn is_one(r: &Reader<'_>, address: IpAddr) -> bool {
+    let given = [&ADDRESS, &VIP].map(|spec| r.text(spec).unwrap_or_default());
+    given.into_iter().flat_map(listed).any(|entry| vip(entry) == Ok(Vip::new(address)))
+}
+
+/// The control-plane VIPs that another process manages. Services must not use them.
+pub(super) fn of_others(r: &mut Reader<'_>) -> Vec<IpAddr> {
+    let mut addresses = Vec::new();
+    for spec in [&ADDRESS, &VIP] {
+        for entry in r.text(spec).into_iter().flat_map(listed) {
+            match vip(entry) {
+                Ok(vip) => addresses.push(vip.address()),
+                // Do not quote the value, which may be a peer with a password.
+                Err(_) => r.warn(
+                    spec,
+                    "contains an invalid IP address; without --controlplane, it lists the addresses that \
+                         Services cannot use",
+                ),
+            }
+        }
+    }
+    addresses
+}
+
+/// Whether `entry` is a host name rather than a possibly malformed address.
+pub(crate) fn is_name(entry: &str) -> bool {
+    let is_like_an_address = entry.contains([':', '/']) || !entry.bytes().any(|b| b.is_ascii_alphabetic());
+    !is_like_an_address && is_host_name(entry)
+}
+
+fn read(r: &mut Reader<'_>, spec: &'static Spec, entries: &[String], has_names: bool) -> Option<Vec<Vip>> {
+    let (mut vips, mut seen): (Vec<Vip>, BTreeSet<Vip>) = Default::default();
+    let mut good = true;
+    for entry in entries {
+        let link_local = entry.parse().ok().filter(Ipv4Addr::is_link_local);
+        if link_local.is_some() {
+            r.warn(spec, format!("{entry:?} is a link-local address; only clients on the same link can reach it"));
+        }
+        match link_local.map_or_else(|| vip(entry), |address| Ok(Vip::new(address.into()))) {
+            Ok(vip) if !seen.insert(vip) => r.warn(spec, format!("{entry:?} is listed twice; remove one")),
+            Ok(vip) => vips.push(vip),
+            Err(why) => {
+                r.mistake(spec, format!("{} {why}", shown(entry)));
+                good = false;
+            }
+        }
+    }
+    if good && vips.is_empty() && !has_names {
+        r.mistake(spec, "is empty; set at least one IPv4 or IPv6 address");
+    }
+    (good && (has_names || !vips.is_empty())).then_some(vips)
+}
+
+/// Parses an address that has brackets or a port.
+fn adorned(text: &str) -> Option<IpAddr> {
+    let in_brackets = || text.strip_prefix('[')?.strip_suffix(']')?.parse().ok();
+    text.parse().map(|at: SocketAddr| at.ip()).ok().or_else(in_brackets)
+}
+
+/// Quotes only the address-like part of an invalid VIP, which may be a peer with a password.
+fn shown(entry: &str) -> String {
+    let (address, _) = entry.split_once('/').filter(|(_, mask)| is_ipv6_group(mask)).unwrap_or((entry, ""));
+    if address.parse::<IpAddr>().is_ok() || adorned(address).is_some() {
+        return format!("{entry:?}");
+    }
+    match address.split_once("::") {
+        Some((first, _)) if first.split(':').all(is_ipv6_group) => format!("\"{first}::\" and more (not shown)"),
+        _ => before_colon(entry),
+    }
+}
+
+/// The option the addresses are read from.
+fn source<'a>(r: &mut Reader<'a>) -> Option<(&'static Spec, &'a str)> {
+    match (r.text(&ADDRESS), r.text(&VIP)) {
+        // A legacy variable or flag takes precedence over the file.
+        (Some(address), Some(vip)) if is_filed(r, &ADDRESS) && !is_filed(r, &VIP) => {
+            if address != vip {
+                let name = r.name(&VIP);
+                r.warn(&ADDRESS, format!("{} is ignored, because {name} is given too", shown(address)));
+            }
+            Some((&VIP, vip))
+        }
+        (Some(address), Some(vip)) => {
+            if address != vip {
+                let name = r.name(&ADDRESS);
+                r.warn(&VIP, format!("{} is ignored, because {name} is given too", shown(vip)));
+            }
+            Some((&ADDRESS, address))
+        }
+        (Some(address), None) => Some((&ADDRESS, address)),
+        (None, Some(vip)) => Some((&VIP, vip)),
+        (None, None) => r.refuse(&ADDRESS, "no VIP is set; expected an IPv4 or IPv6 address"),
+    }
+}
+
+fn is_filed(r: &Reader<'_>, spec: &'static Spec) -> bool {
+    matches!(r.raw.get(spec).origin, Origin::File(_))
+}
+
+/// Parses a VIP. The error text follows the quoted value.
+pub(crate) fn vip(entry: &str) -> Result<Vip, String> {
+    let (address, mask) = entry.split_once('/').map_or((entry, None), |(a, m)| (a, Some(m)));
+    if let Some(ip) = adorned(address) {
+        return Err(format!("has text after the address; expected {ip} (set the API server's port with --port)"));
+    }
+    let Ok(ip) = address.parse::<IpAddr>() else {
+        return Err("is not an IP address; expected a value such as 10.0.0.40 or 2001:db8::40".to_owned());
+    };
+    let host = if ip.is_ipv4() { "32" } else { "128" };
+    if mask.is_some_and(|mask| mask != host) {
+        return Err(format!("is a subnet; expected {ip} or {ip}/{host}"));
+    }
+    match class(ip) {
+        Some(class) => Err(format!("is {class}; expected a routable address")),
+        None => Ok(Vip::new(ip)),
+    }
+}
+
+/// The special-purpose class that makes `ip` unusable as a host address, if any.
+pub(super) fn class(ip: IpAddr) -> Option<&'static str> {
+    let mapped = matches!(ip, IpAddr::V6(v6) if v6.to_ipv4_mapped().is_some());
+    let (link_local, broadcast) = match ip {
+        IpAddr::V4(v4) => (v4.is_link_local(), v4.is_broadcast()),
+        IpAddr::V6(v6) => (v6.is_unicast_link_local(), false),
+    };
+    match () {
+        () if ip.is_unspecified() => Some("the unspecified address"),
+        () if ip.is_loopback() => Some("a loopback address"),
+        () if ip.is_multicast() => Some("a multicast address"),
+        () if link_local => Some("a link-local address"),
+        () if broadcast => Some("the broadcast address"),
+        () if mapped => Some("an IPv4-mapped IPv6 address"),
+        () => None,
+    }
+}

@@ -1,0 +1,226 @@
+//! Configuration files, in vipcast's format and in all of kube-vip's.
+//!
+//! A file is parsed into a tree with source locations ([`tree`]) and converted to option values, which variables and
+//! flags override. [`kubevip`] maps kube-vip's keys. [`typed`] maps vipcast's keys and also defines the JSON schema.
+//! Messages name the file, line, column and key, but never quote the surrounding text.
+
+mod form;
+mod keys;
+mod kubevip;
+mod place;
+mod schema;
+mod tree;
+mod typed;
+mod values;
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+
+use super::mpbgp::MpBgp;
+use super::settings::Setting;
+use super::{Finding, Mistakes, PeerSettings};
+use crate::base::vip::Vip;
+use form::Misfit;
+pub(super) use keys::rows;
+pub use place::Place;
+use place::Source;
+pub use schema::schema;
+use tree::{Entry, Fault, Node, Position, Value};
+pub use values::FileWords;
+
+/// A per-peer or per-VIP setting with its location and its `--bgpPeerOptions` key.
+pub(super) type PlacedSetting = (Place, &'static str, Setting);
+
+/// A peer defined in a file.
+#[derive(Clone)]
+pub(super) struct FilePeer {
+    pub place: Place,
+    pub peer: PeerSettings,
+    pub mpbgp: MpBgp,
+    pub settings: Vec<PlacedSetting>,
+}
+
+/// A VIP's settings in a file.
+#[derive(Clone)]
+pub(super) struct FileVip {
+    pub place: Place,
+    pub vip: Vip,
+    pub settings: Vec<PlacedSetting>,
+}
+
+/// A parsed configuration file. Not `Debug`, because it may contain passwords.
+#[derive(Clone)]
+pub struct File {
+    source: Source,
+    root: Node,
+    is_ours: bool,
+}
+
+impl File {
+    /// Parses a file. `name` appears in messages, and a `.json` extension selects strict JSON.
+    ///
+    /// # Errors
+    /// If the text is not a YAML or JSON mapping.
+    pub fn parse(name: &str, text: &str) -> Result<Self, Mistakes> {
+        let text = text.trim_start_matches('\u{feff}');
+        let source = Source(Arc::from(name));
+        let wrong = |faults: Vec<Fault>| {
+            let finding = |Fault { at, text }| Finding { subject: source.at(at, "").to_string(), text };
+            Mistakes(faults.into_iter().map(finding).collect())
+        };
+        if Path::new(name).extension().is_some_and(|ending| ending.eq_ignore_ascii_case("json")) {
+            strict_json(text).map_err(|fault| wrong(vec![fault]))?;
+        }
+        let root = tree::parse(text).map_err(wrong)?;
+        if !matches!(root.value, Value::Map(_)) {
+            return Err(wrong(vec![Fault { at: root.at, text: "is not a mapping of keys to values".to_owned() }]));
+        }
+        // kube-vip has neither key.
+        let is_ours = ["apiVersion", "kind"].iter().any(|key| root.get(key).is_some());
+        Ok(Self { source, root, is_ours })
+    }
+
+    /// The node name set in the file, ignoring overrides.
+    #[must_use]
+    pub fn node_name(&self) -> Option<&str> {
+        let name = if self.is_ours { self.root.get("node")?.get("name")? } else { kubevip::node_name(&self.root)? };
+        if let Value::Scalar { text, .. } = &name.value { Some(text) } else { None }
+    }
+
+    /// Whether any override has a `nodeSelector`.
+    #[must_use]
+    pub fn wants_labels(&self) -> bool {
+        self.is_ours && self.overrides().any(|item| item.get("nodeSelector").is_some())
+    }
+
+    /// The option values and errors for a node with the given lowercase name and labels. Overrides that select labels
+    /// are skipped if `labels` is `None`.
+    #[must_use]
+    pub fn words(&self, node: &str, labels: Option<&BTreeMap<String, String>>) -> FileWords {
+        self.with_overrides(|_, item| is_for(item, node, labels), labels.is_some())
+    }
+
+    /// The settings without overrides, then with each override alone, then with all of them.
+    #[cfg(feature = "daemon")]
+    pub(crate) fn variants(&self) -> Vec<FileWords> {
+        let count = self.overrides().count();
+        let mut variants = vec![self.with_overrides(|_, _| false, true)];
+        variants.extend((0..count).map(|chosen| self.with_overrides(|index, _| index == chosen, true)));
+        variants.extend((count > 1).then(|| self.with_overrides(|_, _| true, true)));
+        variants
+    }
+
+    fn with_overrides(&self, applies: impl Fn(usize, &Node) -> bool, has_labels: bool) -> FileWords {
+        if !self.is_ours {
+            return kubevip::words(&self.root, &self.source);
+        }
+        let mut misfits = Vec::new();
+        typed::ROOT.check(&self.root, false, &mut misfits);
+        let places: Vec<(Place, String)> = misfits.iter().map(|misfit| self.misfit(misfit)).collect();
+        let good = without(&self.root, &places).unwrap_or_else(|| self.root.clone());
+        let overrides = good.get("overrides").map(Node::items).unwrap_or_default();
+        let chosen = overrides.iter().enumerate().filter(|(index, item)| applies(*index, item));
+        let merged = chosen.fold(good.clone(), |base, (_, item)| merge(Some(base), item));
+        let mut words = typed::words(&merged, &self.source);
+        words.depends_on_labels = self.wants_labels();
+        words.awaits_labels = words.depends_on_labels && !has_labels;
+        let is_new = |(place, _): &(Place, String)| !places.iter().any(|(other, _)| related(&other.key, &place.key));
+        words.mistakes.retain(is_new);
+        words.mistakes.splice(0..0, places);
+        self.overrides().for_each(|item| self.check_override(item, &mut words));
+        words
+    }
+
+    fn overrides(&self) -> impl Iterator<Item = &Node> {
+        self.root.get("overrides").map(Node::items).unwrap_or_default().iter()
+    }
+
+    fn misfit(&self, misfit: &Misfit<'_>) -> (Place, String) {
+        let place = misfit.key.map_or_else(|| self.source.place(misfit.node), |entry| self.source.key(entry));
+        (place, misfit.text.clone())
+    }
+
+    fn check_override(&self, item: &Node, words: &mut FileWords) {
+        if item.get("nodes").is_none() && item.get("nodeSelector").is_none() {
+            words.mistake(&self.source.place(item), "selects no node; set nodes, nodeSelector or both");
+        }
+        if let Some(name) = item.get("node").and_then(|node| node.get("name")) {
+            words.mistake(&self.source.place(name), "cannot be overridden, because it selects the overrides");
+        }
+        if words.awaits_labels && item.get("nodeSelector").is_some() {
+            let why = "selects nodes by label, and this node's labels are not known yet";
+            words.warn(&self.source.place(item), why);
+        }
+    }
+}
+
+/// Checks JSON syntax, which is stricter than YAML.
+fn strict_json(text: &str) -> Result<(), Fault> {
+    serde_json::from_str::<serde::de::IgnoredAny>(text).map(|_| ()).map_err(|error| {
+        let at = Position { line: error.line().max(1), column: error.column().max(1) };
+        let said = error.to_string();
+        // The message quotes no input. Strip its trailing position.
+        let why = said.split(" at line ").next().unwrap_or_default();
+        Fault { at, text: format!("is not JSON: {why}") }
+    })
+}
+
+/// Whether one key path contains the other. The root does not count, because a missing top-level key causes no other
+/// errors.
+fn related(one: &str, other: &str) -> bool {
+    let part = |whole: &str, part: &str| {
+        part.strip_prefix(whole)
+            .is_some_and(|rest| rest.is_empty() || (!whole.is_empty() && rest.starts_with(['.', '['])))
+    };
+    part(one, other) || part(other, one)
+}
+
+/// The tree without its invalid values. `None` if `node` itself is removed.
+fn without(node: &Node, wrong: &[(Place, String)]) -> Option<Node> {
+    // A missing key is reported on its mapping, which must be kept.
+    let is_whole = matches!(node.value, Value::Map(_));
+    if !is_whole && wrong.iter().any(|(place, _)| place.key == node.path) {
+        return None;
+    }
+    let value = match &node.value {
+        Value::List(items) => Value::List(items.iter().filter_map(|item| without(item, wrong)).collect()),
+        Value::Map(entries) => {
+            let kept = |entry: &Entry| Some(Entry { value: without(&entry.value, wrong)?, ..entry.clone() });
+            Value::Map(entries.iter().filter_map(kept).collect())
+        }
+        value => value.clone(),
+    };
+    Some(Node { value, ..node.clone() })
+}
+
+/// Whether an override is for this node.
+fn is_for(item: &Node, node: &str, labels: Option<&BTreeMap<String, String>>) -> bool {
+    let is_text = |node: &Node, wanted: &str| matches!(&node.value, Value::Scalar { text, .. } if text == wanted);
+    let named = item.get("nodes").is_none_or(|names| {
+        let all = if names.items().is_empty() { std::slice::from_ref(names) } else { names.items() };
+        all.iter().any(|name| matches!(&name.value, Value::Scalar { text, .. } if text.to_lowercase() == node))
+    });
+    let labelled = item.get("nodeSelector").is_none_or(|selector| {
+        let has = |entry: &Entry| labels?.get(&entry.key).map(|value| is_text(&entry.value, value));
+        selector.entries().iter().all(|entry| has(entry) == Some(true))
+    });
+    named && labelled
+}
+
+/// Applies a merge patch (RFC 7396): mappings are merged, `null` deletes a key, and other values are replaced.
+fn merge(base: Option<Node>, patch: &Node) -> Node {
+    let Value::Map(changes) = &patch.value else { return patch.clone() };
+    let (at, path, mut entries) = match base {
+        Some(Node { at, path, value: Value::Map(entries) }) => (at, path, entries),
+        _ => (patch.at, patch.path.clone(), Vec::new()),
+    };
+    for change in changes {
+        let index = entries.iter().position(|entry| entry.key == change.key);
+        let old = index.map(|index| entries.remove(index).value);
+        if !matches!(change.value.value, Value::Null) {
+            entries.push(Entry { value: merge(old, &change.value), ..change.clone() });
+        }
+    }
+    Node { at, path, value: Value::Map(entries) }
+}

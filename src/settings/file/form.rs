@@ -1,0 +1,201 @@
+//! Value types of vipcast's file format. File validation and the JSON schema both derive from them.
+
+use super::tree::{Entry, Node, Value};
+use crate::settings::items::{NEAR, distance};
+use crate::settings::scalar::decimal;
+
+/// The type of a value.
+#[derive(Clone, Copy)]
+pub(super) enum Form {
+    /// `true` or `false`, without quotes.
+    Switch,
+    /// A decimal number, optionally quoted.
+    Number { from: u64, to: u64 },
+    /// A decimal number or the keyword `word`.
+    NumberOr { from: u64, to: u64, word: &'static str },
+    /// A string. It must be quoted if YAML would read it as another type.
+    Text,
+    /// Text that is never shown.
+    Secret,
+    /// One of these keywords.
+    Word(&'static [&'static str]),
+    /// A list. With `alone`, a scalar is accepted as a list of one.
+    List { of: &'static Form, least: usize, alone: bool },
+    /// A list of merge patches, in which no key is required and `null` deletes a value.
+    Patches(&'static Form),
+    /// A string or the given mapping.
+    TextOr(&'static Form),
+    /// A mapping with these keys and no others.
+    Keys(&'static [&'static [Field]]),
+    /// A mapping of any keys to text.
+    Labels,
+}
+
+/// A key of a mapping.
+pub(super) struct Field {
+    pub key: &'static str,
+    pub form: Form,
+    pub target: Target,
+    /// A one-line description. If empty, that of the option or setting is used.
+    pub help: &'static str,
+    pub required: bool,
+}
+
+/// What a key sets.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Target {
+    /// The option with this flag name.
+    Option(&'static str),
+    /// This key of `--bgpPeerOptions` or `--vipOptions`.
+    Setting(&'static str),
+    /// A section, or a key with custom handling.
+    Own,
+}
+
+/// A type error in a value or one of its keys.
+pub(super) struct Misfit<'a> {
+    /// The location of the error, unless `key` is set.
+    pub node: &'a Node,
+    pub key: Option<&'a Entry>,
+    pub text: String,
+}
+
+impl Form {
+    /// The fields of a `Keys` mapping. Empty for other types.
+    pub(super) fn fields(&self) -> impl Iterator<Item = &'static Field> {
+        let groups: &'static [&'static [Field]] = if let Self::Keys(groups) = self { groups } else { &[] };
+        groups.iter().flat_map(|group| group.iter())
+    }
+
+    /// Collects all type errors. In a `patch`, no key is required and `null` is allowed.
+    pub(super) fn check<'a>(&self, node: &'a Node, patch: bool, found: &mut Vec<Misfit<'a>>) {
+        let mut misfit = |text: String| found.push(Misfit { node, key: None, text });
+        match (self, &node.value) {
+            (_, Value::Null) if patch => {}
+            (Self::Keys(_), Value::Null) => misfit(format!("has no value; expected {}, or {{}}", self.expected())),
+            (_, Value::Null) => misfit(format!("has no value; expected {}", self.expected())),
+            (Self::TextOr(_), Value::Scalar { .. }) => Self::Text.check(node, patch, found),
+            (Self::TextOr(form), _) => form.check(node, patch, found),
+            (Self::Keys(_), Value::Map(entries)) => self.check_keys(node, entries, patch, found),
+            (Self::Labels, Value::Map(entries)) => {
+                entries.iter().for_each(|entry| Self::Text.check(&entry.value, false, found));
+            }
+            (Self::List { of, least, .. }, Value::List(items)) => {
+                if items.len() < *least {
+                    misfit(format!("is empty; expected {}", self.expected()));
+                }
+                items.iter().for_each(|item| of.check(item, false, found));
+            }
+            (Self::Patches(of), Value::List(items)) => items.iter().for_each(|item| of.check(item, true, found)),
+            (Self::List { of, alone: true, .. }, Value::Scalar { .. }) => of.check(node, patch, found),
+            (_, Value::Scalar { text, quoted }) => {
+                if let Some(wrong) = self.misfit(text, *quoted) {
+                    misfit(wrong);
+                }
+            }
+            (_, Value::List(_)) => misfit(format!("is a list; expected {}", self.expected())),
+            (_, Value::Map(_)) => misfit(format!("is a mapping; expected {}", self.expected())),
+        }
+    }
+
+    fn check_keys<'a>(&self, node: &'a Node, entries: &'a [Entry], patch: bool, found: &mut Vec<Misfit<'a>>) {
+        for entry in entries {
+            match self.fields().find(|field| field.key == entry.key) {
+                Some(field) => field.form.check(&entry.value, patch, found),
+                None => {
+                    let text = format!("unknown key{}", self.suggestion(&entry.key));
+                    found.push(Misfit { node: &entry.value, key: Some(entry), text });
+                }
+            }
+        }
+        let missing = self.fields().filter(|field| field.required && !patch && node.get(field.key).is_none());
+        for field in missing {
+            let text = format!("has no {}; expected {}", field.key, field.form.expected());
+            found.push(Misfit { node, key: None, text });
+        }
+    }
+
+    /// The hint that follows "unknown key".
+    fn suggestion(&self, key: &str) -> String {
+        let keys: Vec<&str> = self.fields().map(|field| field.key).collect();
+        let same = keys.iter().find(|known| known.eq_ignore_ascii_case(key));
+        let near = keys.iter().map(|known| (distance(key, known), *known)).min().filter(|(far, _)| *far <= NEAR);
+        match (same.copied(), near) {
+            (Some(known), _) | (None, Some((_, known))) => format!("; did you mean {known}?"),
+            (None, None) => format!("; expected one of {}", keys.join(", ")),
+        }
+    }
+
+    /// The type error in a scalar, if any.
+    fn misfit(&self, text: &str, quoted: bool) -> Option<String> {
+        let expected = || self.expected();
+        let unless = |fits: bool| (!fits).then(|| format!("{} is not valid; expected {}", shown(text), expected()));
+        match self {
+            Self::Switch if quoted => Some(format!("is a quoted string; expected {}", expected())),
+            Self::Switch => {
+                (!is_switch(text)).then(|| format!("{} is not a boolean; expected {}", shown(text), expected()))
+            }
+            Self::Number { from, to } => unless(is_number(text, *from, *to)),
+            Self::NumberOr { from, to, word } => unless(text == *word || is_number(text, *from, *to)),
+            Self::Word(words) => unless(words.contains(&text)),
+            Self::Text | Self::Secret if text.is_empty() => Some(format!("is empty; expected {}", expected())),
+            Self::Text | Self::Secret => {
+                let what = if quoted { None } else { not_text(text) };
+                what.map(|what| format!("is {what} in YAML; put it in quotes"))
+            }
+            Self::Keys(_) if is_switch(text) => {
+                Some(format!("is a boolean; expected {}, or {{}} to turn it on", self.expected()))
+            }
+            Self::List { .. } | Self::Patches(_) | Self::TextOr(_) | Self::Keys(_) | Self::Labels => {
+                Some(format!("is a single value; expected {}", expected()))
+            }
+        }
+    }
+
+    /// Describes the type for error messages.
+    pub(super) fn expected(&self) -> String {
+        match self {
+            Self::Switch => "true or false".to_owned(),
+            Self::Number { from, to } => format!("a number, {from} to {to}"),
+            Self::NumberOr { from, to, word } => format!("a number, {from} to {to}, or {word}"),
+            Self::Text | Self::Secret => "text".to_owned(),
+            Self::Word([only]) => format!("{only:?}"),
+            Self::Word(words) => format!("one of {}", words.join(", ")),
+            Self::List { of, alone: true, .. } => format!("one or a list of {}", of.expected()),
+            Self::List { of, .. } | Self::Patches(of) => format!("a list of {}", of.expected()),
+            Self::TextOr(form) => format!("text or {}", form.expected()),
+            Self::Keys(_) if self.fields().count() > 8 => "a mapping".to_owned(),
+            Self::Keys(_) => {
+                let keys: Vec<&str> = self.fields().map(|field| field.key).collect();
+                format!("a mapping with {}", keys.join(", "))
+            }
+            Self::Labels => "a mapping of text to text".to_owned(),
+        }
+    }
+}
+
+/// Quotes an invalid value, unless it may contain a password.
+fn shown(text: &str) -> String {
+    let is_word = text.len() <= 40 && !text.contains([':', ',', ' ']);
+    if is_word { format!("{text:?}") } else { "the value (not shown)".to_owned() }
+}
+
+pub(super) fn is_switch(text: &str) -> bool {
+    matches!(text, "true" | "True" | "TRUE" | "false" | "False" | "FALSE")
+}
+
+fn is_number(text: &str, from: u64, to: u64) -> bool {
+    decimal(text).is_some_and(|number| (from..=to).contains(&number))
+}
+
+/// The non-string type of a plain scalar under the YAML 1.2 core schema, if any.
+fn not_text(text: &str) -> Option<&'static str> {
+    let digits = text.trim_start_matches(['+', '-', '.']);
+    let is_number = digits.starts_with(|c: char| c.is_ascii_digit())
+        && (text.parse::<f64>().is_ok() || digits.starts_with("0x") || digits.starts_with("0o"));
+    match () {
+        () if is_switch(text) => Some("a boolean"),
+        () if is_number => Some("a number"),
+        () => None,
+    }
+}

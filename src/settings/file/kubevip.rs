@@ -1,0 +1,389 @@
+//! kube-vip's file formats: `start -c` from v0.1 and v0.3, and the current `--config-file`.
+//!
+//! Keys are case-insensitive, as in Go's JSON decoder, and legacy names are accepted. Unlike kube-vip, vipcast applies
+//! every supported key and warns about unknown ones.
+
+mod keys;
+
+use secrecy::SecretString;
+
+use super::place::Source;
+use super::tree::{Entry, MAX_EXPANSION, Node, Value, expansion_error};
+use super::{FilePeer, FileWords, Place};
+use crate::settings::bfd;
+use crate::settings::items::{NEAR, distance};
+use crate::settings::mpbgp::{MpBgp, Wrong};
+use crate::settings::options::{
+    Kind, LB_BACKEND_PORT, LB_BIND, LEADER_ELECTION, LOAD_BALANCERS, PEER_ADDRESS, Spec, named,
+};
+use crate::settings::peer::{BGP_PORT, asn, before_colon, parse_address, password_rules};
+use crate::settings::scalar::{decimal, go_bool, host_port, is_interface_name};
+use crate::settings::{BfdSettings, Hops, PeerHost, PeerSettings};
+use keys::{Key, Means, PEER, TOP};
+
+/// The node name, if the file sets it.
+pub(super) fn node_name(root: &Node) -> Option<&Node> {
+    let is_name = |entry: &&Entry| ["nodename", "leasenodename"].contains(&entry.key.to_lowercase().as_str());
+    root.entries().iter().find(is_name).map(|entry| &entry.value)
+}
+
+/// Converts a file to option values.
+pub(super) fn words(root: &Node, file: &Source) -> FileWords {
+    let mut words = FileWords::default();
+    section(root, TOP, file, &mut words);
+    single_node(root, file, &mut words);
+    words
+}
+
+/// Converts a mapping using the table `keys`.
+fn section(node: &Node, keys: &'static [Key], file: &Source, words: &mut FileWords) {
+    if !matches!(node.value, Value::Map(_)) {
+        if !matches!(node.value, Value::Null) {
+            words.mistake(&file.place(node), "is not a mapping of keys to values");
+        }
+        return;
+    }
+    let mut seen: Vec<(&str, usize)> = Vec::new();
+    for entry in node.entries() {
+        let Some(key) = find(keys, &entry.key) else {
+            words.warn(
+                &file.key(entry),
+                format!("is not a kube-vip key and is ignored{}", suggestion(keys, &entry.key)),
+            );
+            continue;
+        };
+        if let Some((_, line)) = seen.iter().find(|(name, _)| *name == key.name) {
+            let text = format!("appears twice, first in line {line} (keys are case-insensitive)");
+            words.mistake(&file.key(entry), text);
+            continue;
+        }
+        seen.push((key.name, entry.at.line));
+        if !matches!(entry.value.value, Value::Null) {
+            take(key, entry, file, words);
+        }
+    }
+}
+
+fn find(keys: &'static [Key], name: &str) -> Option<&'static Key> {
+    keys.iter().find(|key| key.name.eq_ignore_ascii_case(name))
+}
+
+fn suggestion(keys: &'static [Key], name: &str) -> String {
+    let far = |key: &Key| distance(&name.to_lowercase(), &key.name.to_lowercase());
+    let near = keys.iter().map(|key| (far(key), key.name)).min().filter(|(far, _)| *far <= NEAR);
+    near.map(|(_, known)| format!("; did you mean {known}?")).unwrap_or_default()
+}
+
+fn take(key: &'static Key, entry: &Entry, file: &Source, words: &mut FileWords) {
+    let value = &entry.value;
+    match key.means {
+        Means::Option(name) => match named(name) {
+            Some(spec) => option(spec, value, file, words),
+            None => words.warn(&file.key(entry), "is a kube-vip key that vipcast does not use"),
+        },
+        Means::Section(keys) => section(value, keys, file, words),
+        Means::Peers => {
+            let peers = value.items().iter().filter_map(|item| peer(item, file, words)).collect();
+            if !matches!(value.value, Value::List(_)) {
+                words.mistake(&file.place(value), "is not a list; expected a list of peers");
+            }
+            words.peers = Some((file.place(value), peers));
+        }
+        Means::SinglePeer => single_peer(value, file, words),
+        Means::Balancers => balancers(value, file, words),
+        Means::RaftPeers => raft_peers(name_of_raft(key), value, file, words),
+        Means::Nothing(why) => words.warn(&file.key(entry), format!("is ignored: {why}")),
+        Means::Part => {}
+    }
+}
+
+/// Sets an option from a scalar or a list.
+fn option(spec: &'static Spec, value: &Node, file: &Source, words: &mut FileWords) {
+    let place = file.place(value);
+    match &value.value {
+        Value::Scalar { text, quoted } if !quoted && is_unsaid(spec, text) => {}
+        Value::Scalar { text, quoted } => words.set(spec, word(spec, text, *quoted), place),
+        Value::List(items) if spec.kind.is_list() => {
+            for item in items {
+                match &item.value {
+                    Value::Scalar { text, .. } => words.push(spec, text, place.clone()),
+                    Value::Null => {}
+                    Value::List(_) | Value::Map(_) => words.mistake(&file.place(item), "is not a single value"),
+                }
+            }
+        }
+        Value::List(_) => words.mistake(&place, "is a list; expected one value"),
+        Value::Map(_) => words.mistake(&place, "is a mapping; expected one value"),
+        Value::Null => {}
+    }
+}
+
+/// Whether the value is Go's zero value for an unset number, which `sample config` prints. Log level 0 is also the
+/// default.
+fn is_unsaid(spec: &Spec, text: &str) -> bool {
+    text == "0" && matches!(spec.value, "PORT" | "AS" | "SECONDS" | "CHECKS" | "NUMBER")
+}
+
+/// Normalizes the unquoted booleans of YAML 1.1, which kube-vip's parser accepts.
+fn word<'a>(spec: &Spec, text: &'a str, quoted: bool) -> &'a str {
+    match text {
+        "yes" | "Yes" | "YES" | "on" | "On" | "ON" | "y" | "Y" if spec.kind == Kind::Switch && !quoted => "true",
+        "no" | "No" | "NO" | "off" | "Off" | "OFF" | "n" | "N" if spec.kind == Kind::Switch && !quoted => "false",
+        _ => text,
+    }
+}
+
+/// Looks up a key case-insensitively, as kube-vip does.
+fn value<'a>(node: &'a Node, name: &str) -> Option<&'a Node> {
+    node.entries().iter().find(|entry| entry.key.eq_ignore_ascii_case(name)).map(|entry| &entry.value)
+}
+
+fn scalar<'a>(node: &'a Node, name: &str) -> Option<(&'a str, &'a Node)> {
+    let found = value(node, name)?;
+    match &found.value {
+        Value::Scalar { text, .. } if !text.is_empty() => Some((text, found)),
+        _ => None,
+    }
+}
+
+/// In all kube-vip versions, `singleNode: true` disables both Raft and any configured lease.
+fn single_node(root: &Node, file: &Source, words: &mut FileWords) {
+    let Some((text, node)) = scalar(root, "singleNode") else { return };
+    if go_bool(word(&LEADER_ELECTION, text, false)) != Some(true) {
+        return;
+    }
+    // Such a file would use the member election, which needs no further setting.
+    let are_members = value(root, "remotePeers").is_some() && value(root, "enableBGP").is_none();
+    let instead = if are_members { "" } else { " and set enableLeaderElection: true" };
+    words.warn(
+        &file.place(node),
+        format!(
+            "disables leader election, as in kube-vip, so every node with this file announces; if there are several \
+             nodes, remove it{instead}"
+        ),
+    );
+    words.set(&LEADER_ELECTION, "false", file.place(node));
+}
+
+fn name_of_raft(key: &Key) -> &'static str {
+    if key.name == "localPeer" { "vip_localpeer" } else { "vip_peers" }
+}
+
+/// Converts Raft peers to the `id:address:port` form of the legacy variables.
+fn raft_peers(variable: &str, value: &Node, file: &Source, words: &mut FileWords) {
+    let items = if let Value::List(items) = &value.value { items } else { std::slice::from_ref(value) };
+    let text = |item: &Node| match &item.value {
+        Value::Scalar { text, .. } => text.clone(),
+        _ => ["id", "address", "port"].map(|key| scalar(item, key).map_or("", |(text, _)| text)).join(":"),
+    };
+    // A peer without a name and address is Go's zero value.
+    let all: Vec<String> = items.iter().map(text).filter(|text| !matches!(text.as_str(), "" | "::" | "::0")).collect();
+    match named(variable) {
+        _ if all.is_empty() => {}
+        Some(spec) => words.set(spec, all.join(","), file.place(value)),
+        None => {}
+    }
+}
+
+/// Converts each load balancer port to `--loadBalancers` syntax. Current files list several ports; legacy files have
+/// one.
+fn balancers(list: &Node, file: &Source, words: &mut FileWords) {
+    if !matches!(list.value, Value::List(_) | Value::Null) {
+        words.mistake(&file.place(list), "is not a list; expected a list of load balancers, such as [{port: 8443}]");
+    }
+    let text = |node, key| scalar(node, key).map_or("", |(text, _)| text);
+    // The backend port used if the members are the backends.
+    let mut members_port = None;
+    let mut copied_bytes = 0;
+    for item in list.items() {
+        section(item, keys::BALANCER, file, words);
+        let backends = value(item, "backends").map(Node::items).unwrap_or_default();
+        let backends: Vec<String> = backends.iter().map(|backend| server(backend, file, words)).collect();
+        if let (true, Some(port)) = (backends.is_empty(), value(item, "backendPort")) {
+            let before = members_port.replace(text(item, "backendPort"));
+            if before.is_some_and(|before| before != text(item, "backendPort")) {
+                words.mistake(&file.place(port), "differs from another load balancer's; list the backends of this one");
+            }
+            option(&LB_BACKEND_PORT, port, file, words);
+        }
+        let at = match scalar(item, "bindToVip").map(|(text, node)| (go_bool(word(&LB_BIND, text, false)), node)) {
+            Some((None, node)) => {
+                words.mistake(&file.place(node), "is not a boolean; expected true or false");
+                ""
+            }
+            Some((Some(true), _)) => ";vip",
+            Some((Some(false), _)) | None => "",
+        };
+        let ports = value(item, "ports").map_or(std::slice::from_ref(item), Node::items);
+        for port in ports {
+            let (kind, backends) = (text(port, "type"), backends.join(" "));
+            let balancer = format!("{};type={kind}{at};backends={backends}", text(port, "port"));
+            copied_bytes += balancer.len();
+            if copied_bytes > MAX_EXPANSION {
+                return words.mistake(&file.place(item), expansion_error("the backends of all ports"));
+            }
+            words.push(&LOAD_BALANCERS, &balancer, file.place(item));
+        }
+    }
+}
+
+/// A backend as `HOST:PORT`. Legacy `type: http` backends have a URL instead of an address.
+fn server(backend: &Node, file: &Source, words: &mut FileWords) -> String {
+    section(backend, keys::BACKEND, file, words);
+    let text = |key| scalar(backend, key).map_or("", |(text, _)| text);
+    let Some((url, node)) = scalar(backend, "url").or_else(|| scalar(backend, "rawURL")) else {
+        return host_port(text("address"), text("port"));
+    };
+    let (scheme, rest) = url.split_once("://").unwrap_or(("http", url));
+    let (place, path) = rest.split_once('/').unwrap_or((rest, ""));
+    if !scheme.eq_ignore_ascii_case("http") {
+        words.mistake(&file.place(node), "is not an http:// URL; for other backends, set address and port");
+    }
+    if !path.is_empty() {
+        words.warn(&file.place(node), "has a path, which is ignored because vipcast forwards TCP connections");
+    }
+    let has_port = place.rsplit_once(':').is_some_and(|(_, port)| !port.ends_with(']'));
+    if has_port { place.to_owned() } else { format!("{place}:80") }
+}
+
+/// Converts the `--peerAddress` peer, appending its port to the address.
+fn single_peer(value: &Node, file: &Source, words: &mut FileWords) {
+    section(value, keys::SINGLE_PEER, file, words);
+    let (Some((address, node)), Some((port, _))) = (scalar(value, "address"), scalar(value, "port")) else { return };
+    if let (Some((ip, BGP_PORT)), Some(port)) =
+        (parse_address(address), decimal(port).and_then(|n| u16::try_from(n).ok()))
+    {
+        let at = std::net::SocketAddr::new(ip, if port == 0 { BGP_PORT } else { port });
+        words.set(&PEER_ADDRESS, at.to_string(), file.place(node));
+    }
+}
+
+fn peer(node: &Node, file: &Source, words: &mut FileWords) -> Option<FilePeer> {
+    let before = words.mistakes.len();
+    section(node, PEER, file, words);
+    let mut reader = PeerReader { node, file, words };
+    let (host, mut port) = match reader.host() {
+        Some((host, port)) => (Some(host), port),
+        None => (None, BGP_PORT),
+    };
+    if let Some(given) =
+        reader.read("port", |text| decimal(text).and_then(|n| u16::try_from(n).ok()), "expected 1 to 65535")
+        && given != 0
+    {
+        port = given;
+    }
+    let asn = reader.asn(host.as_ref());
+    let multihop = reader.read("multiHop", go_bool, "expected true or false").unwrap_or_default();
+    let password = reader.password();
+    let (mpbgp, bfd) = (reader.mpbgp(), reader.bfd());
+    let host = host.filter(|_| words.mistakes.len() == before)?;
+    let peer = PeerSettings { password, hops: Hops::multihop(multihop), bfd, ..PeerSettings::new(host, port, asn) };
+    Some(FilePeer { place: file.place(node), peer, mpbgp, settings: Vec::new() })
+}
+
+struct PeerReader<'a> {
+    node: &'a Node,
+    file: &'a Source,
+    words: &'a mut FileWords,
+}
+
+impl PeerReader<'_> {
+    fn place(&self, node: &Node) -> Place {
+        self.file.place(node)
+    }
+
+    fn read<T>(&mut self, key: &str, read: impl Fn(&str) -> Option<T>, expected: &str) -> Option<T> {
+        let (text, node) = scalar(self.node, key)?;
+        let value = read(text);
+        if value.is_none() {
+            self.words.mistake(&self.place(node), format!("is invalid (not shown); {expected}"));
+        }
+        value
+    }
+
+    fn host(&mut self) -> Option<(PeerHost, u16)> {
+        match (scalar(self.node, "address"), scalar(self.node, "interface")) {
+            (Some((address, node)), _) => {
+                let host = parse_address(address).map(|(ip, port)| (PeerHost::Address(ip), port));
+                if host.is_none() {
+                    self.words
+                        .mistake(&self.place(node), "is not an IP address (not shown); host names are not supported");
+                }
+                host
+            }
+            (None, Some((name, _))) if is_interface_name(name) => {
+                Some((PeerHost::Interface(name.to_owned()), BGP_PORT))
+            }
+            (None, Some((_, node))) => {
+                self.words.mistake(
+                    &self.place(node),
+                    "is not a valid interface name (not shown); expected a value such as eth0",
+                );
+                None
+            }
+            (None, None) => {
+                self.words.mistake(
+                    &self.place(self.node),
+                    "has no address; give the peer's IP address, or the interface of an unnumbered peer",
+                );
+                None
+            }
+        }
+    }
+
+    fn asn(&mut self, host: Option<&PeerHost>) -> Option<u32> {
+        match (scalar(self.node, "as").filter(|(text, _)| *text != "0"), host) {
+            (Some((text, node)), _) => {
+                let said = before_colon(text);
+                asn(text).map_err(|why| self.words.mistake(&self.place(node), format!("AS number {said} {why}"))).ok()
+            }
+            (None, Some(PeerHost::Address(_))) => {
+                self.words.mistake(&self.place(self.node), "has no as; expected the peer's AS number, 1 to 4294967295");
+                None
+            }
+            (None, Some(PeerHost::Interface(_)) | None) => None,
+        }
+    }
+
+    fn password(&mut self) -> Option<SecretString> {
+        let (text, node) = scalar(self.node, "password")?;
+        match password_rules(text.as_bytes()) {
+            Ok(()) => Some(text.into()),
+            Err(why) => {
+                self.words.mistake(&self.place(node), why);
+                None
+            }
+        }
+    }
+
+    fn mpbgp(&mut self) -> MpBgp {
+        let mut given = MpBgp::default();
+        for (key, name) in [("mpbgpNexthop", "mpbgp_nexthop"), ("mpbgpIPv4", "mpbgp_ipv4"), ("mpbgpIPv6", "mpbgp_ipv6")]
+        {
+            let Some((text, node)) = scalar(self.node, key) else { continue };
+            if let Err(Wrong::Value(why)) = given.set(name, text) {
+                self.words.mistake(&self.place(node), format!("{text:?} {why}"));
+            }
+        }
+        given
+    }
+
+    fn bfd(&mut self) -> Option<BfdSettings> {
+        let (_, node) = scalar(self.node, "bfdEnabled")?;
+        // Zero is Go's value for an unset field.
+        let part = |key: &str| scalar(self.node, key).map_or("", |(text, _)| text.trim_start_matches('0'));
+        let parts = ["bfdReceiveInterval", "bfdTransmitInterval", "bfdDetectMultiplier"].map(part).join(";");
+        let enabled = scalar(self.node, "bfdEnabled").map_or("", |(text, _)| text);
+        let place = self.place(node);
+        match bfd::parse(&format!("{enabled};{parts}"), false) {
+            Ok((bfd, notes)) => {
+                notes.into_iter().for_each(|note| self.words.warn(&place, note));
+                bfd
+            }
+            Err(wrong) => {
+                wrong.into_iter().for_each(|wrong| self.words.mistake(&place, wrong));
+                None
+            }
+        }
+    }
+}

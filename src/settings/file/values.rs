@@ -1,0 +1,105 @@
+//! The option values that a configuration file sets.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use super::{FilePeer, FileVip, Place};
+use crate::settings::Finding;
+use crate::settings::options::Spec;
+use crate::settings::settings::Setting;
+
+/// A file's option values with their locations, and its structured settings.
+#[derive(Clone, Default)]
+pub struct FileWords {
+    words: BTreeMap<&'static str, (String, Place)>,
+    /// The structured peer list and its location, if the file has one.
+    pub(in crate::settings) peers: Option<(Place, Vec<FilePeer>)>,
+    /// The per-VIP settings.
+    pub(in crate::settings) vips: Vec<FileVip>,
+    /// Whether an override selects Node labels. `awaits_labels` is then true until they are known.
+    pub(in crate::settings) depends_on_labels: bool,
+    pub(in crate::settings) awaits_labels: bool,
+    /// The errors and their locations.
+    pub(super) mistakes: Vec<(Place, String)>,
+    /// The warnings and their locations.
+    pub(super) warnings: Vec<(Place, String)>,
+}
+
+impl FileWords {
+    /// Sets an option, replacing any previous value.
+    pub(super) fn set(&mut self, spec: &'static Spec, text: impl Into<String>, place: Place) {
+        self.words.insert(spec.flag, (text.into(), place));
+    }
+
+    /// Sets an option unless the file already has.
+    pub(super) fn set_if_absent(&mut self, spec: &'static Spec, text: impl Into<String>, place: Place) {
+        self.words.entry(spec.flag).or_insert_with(|| (text.into(), place));
+    }
+
+    pub(in crate::settings) fn remove(&mut self, spec: &Spec) {
+        self.words.remove(spec.flag);
+    }
+
+    /// Turns the errors below a top-level key into warnings; returns whether there were any.
+    pub(in crate::settings) fn tolerate_section(&mut self, key: &str, outcome: &str) -> bool {
+        let before = self.warnings.len();
+        let is_below = |place: &Place| place.key.split_once('.').is_some_and(|(top, _)| top.eq_ignore_ascii_case(key));
+        let errors = self.mistakes.extract_if(.., |(place, _)| is_below(place));
+        self.warnings.extend(errors.map(|(place, text)| (place, format!("{text} ({outcome})"))));
+        self.warnings.len() > before
+    }
+
+    /// Adds to a list.
+    pub(super) fn push(&mut self, spec: &'static Spec, text: &str, place: Place) {
+        let (list, _) = self.words.entry(spec.flag).or_insert_with(|| (String::new(), place));
+        if !list.is_empty() {
+            list.push(',');
+        }
+        list.push_str(text);
+    }
+
+    /// Records an error only once, although the peer defaults are validated with every peer.
+    pub(super) fn mistake(&mut self, place: &Place, text: impl Into<String>) {
+        let mistake = (place.clone(), text.into());
+        if !self.mistakes.contains(&mistake) {
+            self.mistakes.push(mistake);
+        }
+    }
+
+    pub(super) fn warn(&mut self, place: &Place, text: impl Into<String>) {
+        self.warnings.push((place.clone(), text.into()));
+    }
+
+    /// The file's errors.
+    pub(in crate::settings) fn mistakes(&self) -> Vec<Finding> {
+        self.mistakes.iter().map(finding).collect()
+    }
+
+    /// The file's warnings.
+    pub(in crate::settings) fn warnings(&self) -> Vec<Finding> {
+        self.warnings.iter().map(finding).collect()
+    }
+
+    /// An option's value and location, unless it is empty.
+    pub(in crate::settings) fn get(&self, spec: &Spec) -> Option<(&str, &Place)> {
+        self.words.get(spec.flag).map(|(text, place)| (text.as_str(), place)).filter(|(text, _)| !text.is_empty())
+    }
+
+    /// The password files of the peers.
+    pub(in crate::settings) fn password_files(&self) -> impl Iterator<Item = PathBuf> {
+        let settings = self.peers.iter().flat_map(|(_, peers)| peers).flat_map(|peer| &peer.settings);
+        settings.filter_map(|(_, _, setting)| match setting {
+            Setting::PasswordFile(path) => Some(path.clone()),
+            _ => None,
+        })
+    }
+
+    /// Whether the file has errors, which may hide options that it sets.
+    pub(in crate::settings) fn is_broken(&self) -> bool {
+        !self.mistakes.is_empty()
+    }
+}
+
+fn finding((place, text): &(Place, String)) -> Finding {
+    Finding { subject: place.to_string(), text: text.clone() }
+}

@@ -1,0 +1,25 @@
+//! Configuration errors and warnings.
+
+use std::fmt;
+
+use crate::base::text::escape;
+
+/// One sentence about one option. Never holds a password.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Finding {
+    /// The name under which the option was set, with the alternative name in parentheses.
+    pub subject: String,
+    /// The problem and its remedy.
+    pub text: String,
+}
+
+impl fmt::Display for Finding {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", escape(&self.subject), escape(&self.text))
+    }
+}
+
+/// All errors in a configuration, in validation order. Never empty.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("read the configuration: {}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))]
+pub struct Mistakes(pub Vec<Finding>);

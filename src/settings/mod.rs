@@ -1,0 +1,68 @@
+//! Configuration parsing and validation. Returns a valid [`Config`] or all errors at once. Pure.
+//!
+//! There are two passes. Flags and variables, defined in [`options`], are collected in a [`RawConfig`] that records
+//! each value's origin. [`check`] then converts it to a [`Config`] or a list of all errors.
+
+mod bfd;
+mod capabilities;
+mod change;
+mod check;
+mod egress;
+mod features;
+mod file;
+mod finding;
+mod health;
+#[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon runs hooks"))]
+pub(crate) mod hooks;
+mod items;
+mod metal;
+mod mpbgp;
+pub(crate) mod options;
+mod outages;
+mod password;
+mod peer;
+mod provided;
+mod raw;
+mod redacted;
+mod reference;
+mod scalar;
+mod services;
+mod settings;
+mod types;
+
+pub use crate::base::vip::Attributes;
+pub use capabilities::Capability;
+pub(crate) use check::virtual_ip;
+pub use check::{Checked, Command, Facts, check};
+pub(crate) use egress::EgressConfig;
+pub(crate) use features::{Features, Priority};
+pub use file::{File, FileWords, Place, schema};
+pub use finding::{Finding, Mistakes};
+pub use health::{HealthConfig, HealthTarget};
+#[cfg(feature = "daemon")]
+pub(crate) use items::distance;
+pub use metal::{MetalConfig, MetalDevice, MetalProject};
+#[cfg(feature = "daemon")]
+pub(crate) use outages::describe_outages;
+pub use outages::{Failure, Outage, OutageEstimate, ROUTER_SLACK, outage_table, outages};
+pub use password::{FilePassword, password_files};
+pub(crate) use peer::before_colon;
+pub use peer::{asn, password_rules};
+pub use provided::{Learned, Provided, ProvidedPeer, ProviderConfig};
+pub use raw::{Given, Origin, RawConfig, meant_by};
+pub use redacted::{Redacted, with_password_file, without_passwords};
+pub use reference::{compatibility, reference};
+#[cfg(feature = "daemon")]
+pub(crate) use scalar::{go_bool, split_host_port};
+pub(crate) use scalar::{is_dns_subdomain, is_interface_name, listed, shortened};
+pub use services::{Class, Election, PoolName, ServicesConfig, attributes};
+pub use types::{
+    ArpConfig, BalancerConfig, BgpConfig, Config, DnsMode, EtcdConfig, GRACE_PERIOD, LEAVING, LeaseConfig, LogConfig,
+    LogFormat, LogLevel, MemberConfig, MembersConfig, NamesConfig, PrefixLengths, Register, RouteKind, TableConfig,
+};
+
+pub use crate::base::vip::PeerHost;
+pub use crate::protocols::bgp::{BfdSettings, Connect, Hops, LocalEnd, PeerSettings};
+
+#[cfg(test)]
+mod tests;

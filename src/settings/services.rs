@@ -1,0 +1,102 @@
+//! Settings for LoadBalancer Services.
+
+use std::net::IpAddr;
+
+use super::LeaseConfig;
+use super::items::{self, Of};
+use crate::base::vip::{Attributes, Interface};
+
+/// Which Services vipcast manages, and how it serves them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ServicesConfig {
+    /// The namespace to watch. `None` means all namespaces.
+    pub namespace: Option<String>,
+    /// The load balancer class to match.
+    pub class: Class,
+    /// Which nodes serve a Service.
+    pub election: Election,
+    /// Whether a Service can request its own lease regardless of `election`.
+    pub leases_on_demand: bool,
+    /// The lease whose holder serves all Services and allocates addresses. `None` if no election is needed.
+    pub lease: Option<LeaseConfig>,
+    /// The default interface for Service addresses.
+    pub interface: Interface,
+    /// Whether Endpoints are read in place of EndpointSlices.
+    pub reads_endpoints: bool,
+    /// Whether traffic to a Service address is dropped unless it is for a Service port.
+    pub closes_ports: bool,
+    /// Whether addresses are written to the Service status.
+    pub writes_status: bool,
+    /// The address pool. `None` disables allocation.
+    pub pool: Option<PoolName>,
+    /// The control-plane VIPs that another process manages. Services must not use them.
+    pub reserved: Vec<IpAddr>,
+}
+
+impl ServicesConfig {
+    /// Whether Services can have their own leases.
+    #[must_use]
+    pub fn has_own_leases(&self) -> bool {
+        self.leases_on_demand || self.election == Election::Each
+    }
+
+    /// The lease that is needed even without Services, because its holder serves all of them or allocates addresses.
+    #[must_use]
+    pub fn for_all(&self) -> Option<&LeaseConfig> {
+        self.lease.as_ref().filter(|_| self.election == Election::One || self.pool.is_some())
+    }
+}
+
+/// Selects Services by `loadBalancerClass`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Class {
+    /// The class name.
+    pub name: String,
+    /// Whether Services without a class also match.
+    pub or_none: bool,
+}
+
+impl Class {
+    /// Whether a Service with `class` matches.
+    #[must_use]
+    pub fn has(&self, class: Option<&str>) -> bool {
+        class.map_or(self.or_none, |class| class == self.name)
+    }
+}
+
+/// Which nodes serve a Service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Election {
+    /// Every node that has an endpoint for it.
+    None,
+    /// One node serves all.
+    One,
+    /// Separate leases spread the Services across the nodes.
+    Each,
+}
+
+/// The name of the pool ConfigMap.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PoolName {
+    /// Its namespace.
+    pub namespace: String,
+    /// Its name.
+    pub name: String,
+}
+
+/// Parses a Service's route attributes from an annotation in `--vipOptions` syntax.
+///
+/// # Errors
+/// One message fragment for each error.
+pub fn attributes(text: &str) -> Result<Attributes, Vec<String>> {
+    let item = format!("*;{text}");
+    let (items, mistakes) = items::parse(&item, Of::Services);
+    if !mistakes.is_empty() {
+        return Err(mistakes.iter().map(|wrong| wrong.trim_start_matches("\"*\": ").to_owned()).collect());
+    }
+    let mut attributes = Attributes::default();
+    for setting in items.iter().flat_map(|item| item.settings.values()) {
+        setting.put(&mut attributes);
+    }
+    Ok(attributes)
+}

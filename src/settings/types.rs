@@ -1,0 +1,362 @@
+//! The types of a validated configuration.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use super::scalar::host_port;
+use super::{HealthConfig, Learned, MetalConfig, ProviderConfig, ServicesConfig};
+use crate::base::vip::{Attributes, ObjectName, Vip};
+use crate::protocols::bgp::PeerSettings;
+
+/// The validated configuration of the daemon.
+#[derive(Clone, Debug)]
+pub struct Config {
+    /// This node's name: the identity in the lease, lower case.
+    pub node_name: String,
+    /// The control-plane VIPs. Empty only if just Services are enabled or host names are unresolved.
+    pub vips: Vec<Vip>,
+    /// The VIP host names, if any.
+    pub names: Option<NamesConfig>,
+    /// The per-VIP route attributes.
+    pub vip_attributes: BTreeMap<Vip, Attributes>,
+    /// The Lease names of the VIPs that do not use the control-plane lease.
+    pub vip_leases: BTreeMap<Vip, String>,
+    /// The prefix lengths with which VIPs are bound.
+    pub prefix_lengths: PrefixLengths,
+    /// The interface to bind the VIPs to. If `None`, that of their subnet or the default route is used, or else `lo`.
+    pub interface: Option<String>,
+    /// The API server's port behind the VIP, and on 127.0.0.1.
+    pub api_port: u16,
+    /// The BGP speaker.
+    pub bgp: BgpConfig,
+    /// ARP mode, if enabled.
+    pub arp: Option<ArpConfig>,
+    /// Routing-table mode, if enabled.
+    pub table: Option<TableConfig>,
+    /// The provider that supplies the peers at run time, if any.
+    pub provider: Option<ProviderConfig>,
+    /// The API that assigns Elastic IPs to the leader instead of BGP. Implies an election and no peers.
+    pub eip: Option<MetalConfig>,
+    /// Whether the configuration depends on this node's labels.
+    pub depends_on_labels: bool,
+    /// The election; `None`: every node announces.
+    pub election: Option<LeaseConfig>,
+    /// The lease store.
+    pub register: Register,
+    /// The load balancers.
+    pub balancers: Vec<BalancerConfig>,
+    /// LoadBalancer Services, if enabled.
+    pub services: Option<ServicesConfig>,
+    /// The health check of the VIPs' backend, if enabled.
+    pub health: Option<HealthConfig>,
+    /// The kubeconfig path. If the file is missing, the service account is used.
+    pub kubeconfig: PathBuf,
+    /// The control socket's absolute path, if enabled.
+    pub control_socket: Option<PathBuf>,
+    /// The port that serves `/healthz` on all addresses, if enabled.
+    pub health_port: Option<u16>,
+    /// The listen address for metrics and status, if enabled.
+    pub http: Option<SocketAddr>,
+    /// Whether the Node is labelled with the VIPs that it holds.
+    pub labels_node: bool,
+    /// Whether this node is drained while it is cordoned.
+    pub drain_on_cordon: bool,
+    /// What is logged, and how.
+    pub log: LogConfig,
+}
+
+impl Config {
+    /// The addresses of the control plane's virtual IPs.
+    #[must_use]
+    pub fn vip_addresses(&self) -> Vec<IpAddr> {
+        self.vips.iter().map(|vip| vip.address()).collect()
+    }
+
+    /// Whether Service addresses are placed on nodes one by one. With other lease stores they follow their leases.
+    #[cfg(feature = "daemon")]
+    pub(crate) fn places_services(&self) -> bool {
+        let is_elected = self.services.as_ref().is_some_and(|services| services.election != super::Election::None);
+        is_elected && self.register == Register::Kubernetes
+    }
+
+    /// The control-plane lease, if it is stored in Kubernetes.
+    #[must_use]
+    pub fn lease_in_kubernetes(&self) -> Option<&LeaseConfig> {
+        self.election.as_ref().filter(|_| self.register == Register::Kubernetes)
+    }
+
+    /// Whether any feature other than providers and the health check uses the Kubernetes API.
+    #[must_use]
+    pub fn needs_kubernetes(&self) -> bool {
+        let is_before_servers = self.balancers.iter().any(|balancer| balancer.servers.is_empty());
+        let is_needed = self.lease_in_kubernetes().is_some() || self.services.is_some() || is_before_servers;
+        is_needed || self.drain_on_cordon || self.labels_node
+    }
+
+    /// Whether the configuration depends on run-time data: a provider, Node labels or VIP host names.
+    #[must_use]
+    pub const fn is_learned(&self) -> bool {
+        self.provider.is_some() || self.depends_on_labels || self.names.is_some()
+    }
+
+    /// Whether `other` depends on the same run-time data.
+    #[must_use]
+    pub fn learns_as(&self, other: &Self) -> bool {
+        (&self.provider, &self.names, self.depends_on_labels)
+            == (&other.provider, &other.names, other.depends_on_labels)
+    }
+
+    /// Whether `learned` has all the run-time data that the configuration needs.
+    #[must_use]
+    pub fn is_complete(&self, learned: &Learned) -> bool {
+        let are_known = |names: &NamesConfig| names.names.iter().all(|name| learned.names.contains_key(name));
+        self.names.as_ref().is_none_or(are_known)
+            && (self.provider.is_none() || learned.provided.is_some())
+            && (!self.depends_on_labels || learned.node_labels.is_some())
+    }
+}
+
+/// DNS names of virtual IPs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NamesConfig {
+    /// The names, in lower case.
+    pub names: Vec<String>,
+    /// Which addresses to use.
+    pub mode: DnsMode,
+    /// Whether addresses come from DHCP instead of DNS.
+    pub by_dhcp: bool,
+}
+
+/// Which addresses of a host name to use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DnsMode {
+    /// A single address of either family.
+    First,
+    /// The IPv4 addresses.
+    Ipv4,
+    /// The IPv6 addresses.
+    Ipv6,
+    /// The addresses of both families.
+    Dual,
+}
+
+impl DnsMode {
+    /// Whether the mode allows the family of `address`.
+    #[must_use]
+    pub const fn has(self, address: IpAddr) -> bool {
+        match self {
+            Self::First | Self::Dual => true,
+            Self::Ipv4 => address.is_ipv4(),
+            Self::Ipv6 => address.is_ipv6(),
+        }
+    }
+}
+
+/// The prefix lengths of bound addresses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PrefixLengths {
+    /// For IPv4: 1 to 32.
+    pub v4: u8,
+    /// For IPv6: 33 to 128.
+    pub v6: u8,
+}
+
+impl Default for PrefixLengths {
+    /// Host addresses.
+    fn default() -> Self {
+        Self { v4: 32, v6: 128 }
+    }
+}
+
+/// ARP and NDP.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ArpConfig {
+    /// The interval between announcements after the initial burst.
+    pub every: Duration,
+    /// Whether a new cluster claims a VIP despite an address conflict.
+    pub take_address: bool,
+}
+
+/// Routing-table mode: kernel routes for a local routing daemon to advertise.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TableConfig {
+    /// The table's number, never 0 or 255.
+    pub id: u32,
+    /// The protocol number that identifies vipcast's routes. Never 0.
+    pub protocol: u8,
+    /// The route type.
+    pub kind: RouteKind,
+    /// Whether other routes with this protocol are removed from the table.
+    pub clean: bool,
+}
+
+/// A kernel route type.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RouteKind {
+    /// To the interface.
+    Unicast,
+    /// To the host itself.
+    Local,
+}
+
+/// The local BGP settings.
+#[derive(Clone, Debug)]
+pub struct BgpConfig {
+    /// Whether BGP is enabled. If not, there are no peers.
+    pub is_on: bool,
+    /// Our AS number, never 0.
+    pub local_as: u32,
+    /// Our BGP Identifier; `None`: derived from the node's addresses at start.
+    pub router_id: Option<Ipv4Addr>,
+    /// The interface whose IPv4 address is the default router ID.
+    pub router_interface: Option<String>,
+    /// The hold time we offer: zero, or 3 s and more (RFC 4271 §4.2). Whole seconds.
+    pub hold_time: Duration,
+    /// The keepalive interval. Sessions cap it at a third of the negotiated hold time.
+    pub keepalive: Duration,
+    /// The port for incoming connections, bound only if a peer may initiate one. Never 0.
+    pub listen_port: u16,
+    /// Whether followers advertise less preferred standby routes.
+    pub standby: bool,
+    /// The number of prepends removed at each takeover, 1 to 10. If `None`, fencing is enabled only when needed, such
+    /// as between leaders in different ASes.
+    pub as_path_fence: Option<u8>,
+    /// The peers. Empty only if BGP is off or run-time data is pending.
+    pub peers: Vec<PeerSettings>,
+}
+
+/// The default `terminationGracePeriodSeconds` of a pod.
+pub const GRACE_PERIOD: Duration = Duration::from_secs(30);
+/// The time allowed for handover, withdrawal, unbinding and release, excluding BGP graceful shutdown.
+pub const LEAVING: Duration = Duration::from_secs(20);
+
+/// The lease that elects the leader. Invariant: `duration` > `renew_deadline` > 1.2 × `retry_period`.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct LeaseConfig {
+    /// The Lease object's name.
+    pub name: String,
+    /// Its namespace.
+    pub namespace: String,
+    /// How long candidates wait after the last observed change. Whole seconds.
+    pub duration: Duration,
+    /// How long the leader retries a renewal before it steps down. Also the timeout of each request.
+    pub renew_deadline: Duration,
+    /// The time between attempts.
+    pub retry_period: Duration,
+}
+
+impl LeaseConfig {
+    /// The Lease's namespace and name.
+    #[must_use]
+    pub fn lease(&self) -> ObjectName {
+        ObjectName::new(&self.namespace, &self.name)
+    }
+
+    /// How long the leader may announce after a renewal that took `took`, measured from just before it was sent. As in
+    /// client-go, the renew deadline starts when the next renewal is due, or at the response if that is later, so a
+    /// slow API does not cause a failover. The result is capped at 95% of the lease duration to allow for clock drift
+    /// and withdrawal.
+    #[must_use]
+    pub fn entitlement(&self, took: Duration) -> Duration {
+        (self.retry_period.max(took) + self.renew_deadline).min(self.duration - self.duration / 20)
+    }
+}
+
+/// The lease store.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Register {
+    /// In Kubernetes.
+    Kubernetes,
+    /// In etcd.
+    Etcd(EtcdConfig),
+    /// On the nodes themselves, by majority.
+    Members(MembersConfig),
+}
+
+/// The settings of the member election.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MembersConfig {
+    /// This node.
+    pub own: MemberConfig,
+    /// The other members.
+    pub others: Vec<MemberConfig>,
+    /// Whether this node should lead if all members start together.
+    pub leads: bool,
+    /// The file with the shared secret. Without it, member traffic is unencrypted.
+    pub key_file: Option<PathBuf>,
+}
+
+/// An election member.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MemberConfig {
+    /// The member's name.
+    pub id: String,
+    /// Its IP address or host name.
+    pub host: String,
+    /// Its listening port.
+    pub port: u16,
+}
+
+impl fmt::Display for MemberConfig {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} ({})", self.id, host_port(&self.host, self.port))
+    }
+}
+
+/// A load balancer.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BalancerConfig {
+    /// The listening port.
+    pub port: u16,
+    /// Whether it accepts connections only at the VIPs.
+    pub at_vips: bool,
+    /// The backends as `HOST:PORT`. Empty means the cluster's API servers.
+    pub servers: Vec<String>,
+    /// Whether the backends serve plain HTTP.
+    pub is_http: bool,
+}
+
+/// The settings of the etcd lease store.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct EtcdConfig {
+    /// The endpoint URLs. Never empty.
+    pub endpoints: Vec<String>,
+    /// The CA certificate file. `None` means the system CAs.
+    pub authority: Option<PathBuf>,
+    /// The client certificate and key files.
+    pub certificate: Option<(PathBuf, PathBuf)>,
+}
+
+/// Logging.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LogConfig {
+    /// The lowest level that is written.
+    pub level: LogLevel,
+    /// Text or JSON.
+    pub format: LogFormat,
+}
+
+/// Levels, by kube-vip's numbers: -4 debug, 0 info, 4 warn, 8 error.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LogLevel {
+    /// Details for troubleshooting.
+    Debug,
+    /// State changes.
+    Info,
+    /// Conditions that need attention.
+    Warn,
+    /// Failures.
+    Error,
+}
+
+/// The form of a log line.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LogFormat {
+    /// Human-readable text.
+    Text,
+    /// One JSON object per line.
+    Json,
+}
