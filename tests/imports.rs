@@ -118,6 +118,8 @@ const PURE: &[&str] = &[
     "src/ownership/placement/recovery.rs",
     "src/ownership/placement/roster.rs",
     "src/ownership/placement/succession.rs",
+    "src/ownership/session",
+    "src/ownership/session.rs",
     "src/protocols/bfd/session",
     "src/protocols/bfd/session.rs",
     "src/protocols/bgp/adj_out.rs",

@@ -35,9 +35,9 @@ pub use mandate::{Rule, without_election};
 pub use spread::Share;
 #[cfg(feature = "daemon")]
 pub(crate) use {
+    super::session::{is_same_host, term_preference as fenced, worst_preference as last_choice},
     lease::moment,
-    mandate::{fence as fenced, last_choice},
-    releases::{Census, Holder, is_same_host},
+    releases::{Census, Holder},
 };
 
 use crate::base::time::Instant;

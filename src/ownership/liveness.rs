@@ -43,8 +43,6 @@ pub(crate) use evidence::{Evidence, Interest};
 #[cfg(feature = "daemon")]
 pub(crate) use evidence::{Opinion, Path};
 pub(crate) use guard::{Guard, Protection};
-#[cfg(feature = "daemon")]
-pub(crate) use holdover::Extension;
-pub(crate) use holdover::{Holdover, Medium, StoreHealth};
+pub(crate) use holdover::{Extension, Holdover, Medium, StoreHealth};
 #[cfg(feature = "daemon")]
 pub(crate) use path::start;

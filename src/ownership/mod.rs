@@ -12,3 +12,5 @@ pub(crate) mod node_state;
 pub(crate) mod paxos;
 #[cfg(feature = "daemon")]
 pub(crate) mod placement;
+#[expect(dead_code, reason = "placement does not use it yet")]
+pub(crate) mod session;

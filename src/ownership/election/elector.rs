@@ -40,6 +40,8 @@ use crate::ownership::election::Others;
 use crate::ownership::election::fence::Fence;
 use crate::ownership::election::priority::Ranking;
 use crate::ownership::election::record::{Record, Version};
+use crate::ownership::liveness::Medium;
+use crate::ownership::session::{HoldoverPolicy, Relation, Session};
 use crate::settings::LeaseConfig;
 
 use damping::Damping;
@@ -47,7 +49,6 @@ use draft::{Author, Origin};
 use early::Failover;
 pub use handover::DWELL;
 use handover::{Offers, Parting};
-use sharing::Relation;
 pub use types::{Action, Attempt, Event, Input, Loss, Moment, WriteError};
 use types::{Freshness, Holding, Kind, Write};
 
@@ -100,6 +101,8 @@ pub struct Elector {
     config: LeaseConfig,
     author: Author,
     view: View,
+    /// The entitlement, the successors and holdover. It applies only while `view` is [`View::Ours`].
+    session: Session,
     /// Whether `BecameHolder` has been reported without a subsequent `Lost`.
     live: bool,
     leaving: Leaving,
@@ -147,6 +150,7 @@ impl Elector {
     pub fn new(config: LeaseConfig, identity: &str, instance: String) -> Self {
         Self {
             author: Author::new(&config, identity, instance),
+            session: Session::new(config.clone(), Medium::default(), HoldoverPolicy::Off),
             config,
             view: View::Unknown,
             live: false,
@@ -212,7 +216,7 @@ impl Elector {
     pub fn next_deadline(&self) -> Option<Instant> {
         let expiry = match (&self.view, &self.parting) {
             (_, Some(parting)) => Some(parting.until),
-            (View::Ours(held), None) if self.live => Some(held.until),
+            (View::Ours(_), None) if self.live => self.session.until(),
             (View::Unknown | View::Gone { .. } | View::Theirs { .. } | View::Ours(_), None) => None,
         };
         let request = match self.flying {
@@ -290,7 +294,7 @@ impl Elector {
 
     /// Limits retries after a failure to four per retry period.
     fn pause(&mut self, now: Instant, sent: Instant) {
-        self.not_before = now.max(sent + self.config.retry_period / 4);
+        self.not_before = now.max(self.session.retry_at(sent));
     }
 
     /// Retries immediately after a rejection, until the burst allowance is used up.
@@ -385,9 +389,8 @@ impl Elector {
         self.check = false;
         self.burst = BURST;
         self.not_before = now;
-        self.damping.see_write(now, self.failover.store.succeeded(now));
-        let until = write.sent + self.config.entitlement(now.saturating_since(write.sent));
-        self.confirm_failover(now, write, until);
+        let was_entitled = self.session.is_entitled(now);
+        self.confirm_in_session(now, write);
         let Some(term) = write.kind.term() else {
             self.view = View::Theirs { record, free_at: now, past: Past::Plain };
             return match self.leaving {
@@ -399,7 +402,7 @@ impl Elector {
         if let View::Ours(held) = &mut self.view
             && held.record.is_write(&write.record)
         {
-            (held.record, held.until) = (record, held.until.max(until));
+            held.record = record;
             return self.tend_failover(now);
         }
         self.highest_term = self.highest_term.max(term);
@@ -414,11 +417,11 @@ impl Elector {
             self.end_parting();
         }
         self.fence_by(now, term, &record);
-        let held = self.holding(now, write, record, term, until);
-        let (until, gives_way) = (held.until, held.gives_way.is_some());
+        let held = self.holding(now, write, record, term, was_entitled);
+        let gives_way = held.gives_way.is_some();
         self.view = View::Ours(held);
         self.tend_failover(now);
-        let is_entitled = now < until && !self.failover.guard.is_fenced();
+        let is_entitled = self.session.is_entitled(now);
         if !self.live && is_entitled && self.is_candidate_or_holder() && !gives_way {
             self.live = true;
             self.report(Event::BecameHolder { term });
@@ -433,8 +436,8 @@ impl Elector {
         self.give_up_at().into_iter().chain(self.give_way_at()).min()
     }
 
-    /// The leader state after a successful `write`, whose entitlement ends at `until`.
-    fn holding(&self, now: Instant, write: &Write, record: Record, term: u64, until: Instant) -> Holding {
+    /// The leader state after a successful `write`. `was_entitled` is whether the entitlement lasted until then.
+    fn holding(&self, now: Instant, write: &Write, record: Record, term: u64, was_entitled: bool) -> Holding {
         let before = match &self.view {
             View::Ours(held) => Some(held),
             View::Unknown | View::Gone { .. } | View::Theirs { .. } => None,
@@ -442,7 +445,6 @@ impl Elector {
         let new = Holding {
             record,
             term,
-            until: before.map_or(until, |held| until.max(held.until)),
             renew_at: write.sent + self.config.retry_period,
             taken_at: now,
             unbroken_since: now,
@@ -462,7 +464,7 @@ impl Elector {
             },
             (Kind::Renewal { offer, acknowledges, .. }, Some(held)) => Holding {
                 taken_at: held.taken_at,
-                unbroken_since: if now < held.until { held.unbroken_since } else { now },
+                unbroken_since: if was_entitled { held.unbroken_since } else { now },
                 settled_at: if *acknowledges { held.settled_at.min(new.settled_at) } else { held.settled_at },
                 is_last_resort: held.is_last_resort,
                 owes_word: held.owes_word && !acknowledges,
@@ -477,7 +479,7 @@ impl Elector {
 
     /// Handles a held lease that was overwritten or deleted.
     fn lose(&mut self, now: Instant, version: Version, record: Option<Record>, went_back: bool, held: &Holding) {
-        let until = held.until;
+        let until = self.session.until().unwrap_or(now);
         let Some(record) = record else {
             self.end(Loss::Deleted);
             // Candidates that saw the deleted record wait for it to expire, so this node waits too.
@@ -503,9 +505,7 @@ impl Elector {
 
     fn expire(&mut self, now: Instant) {
         self.tend_failover(now);
-        if let View::Ours(held) = &self.view
-            && now >= held.until
-        {
+        if matches!(self.view, View::Ours(_)) && !self.session.is_entitled(now) {
             self.end(Loss::Expired);
         }
         self.expire_parting(now);

@@ -7,6 +7,7 @@ use super::Leadership;
 use super::access::Access;
 use crate::base::time::{Instant, Until};
 use crate::base::vip::{Fitness, Leftovers, Mandate, Preference, Tenure};
+use crate::ownership::session::{term_preference, worst_preference};
 
 /// The prepend count of last-resort routes. It exceeds the difference in path length between two nodes of a fabric.
 const LAST_RESORT: u8 = 6;
@@ -50,7 +51,7 @@ impl Rule {
                 until: Until::At(*until),
                 term: Some(*term),
                 tenure: Tenure::Settled,
-                preference: fence(*term, *prepend),
+                preference: term_preference(*term, *prepend),
             },
             Leadership::Follower { holder: Some(holder), .. } if *holder == self.node => {
                 Mandate::Silent(Leftovers::Foreign)
@@ -60,7 +61,7 @@ impl Rule {
                     until: Until::At(until),
                     term: None,
                     tenure: Tenure::Settled,
-                    preference: last_choice(prepend),
+                    preference: worst_preference(prepend),
                 },
                 (_, _, None, Some(until)) => Mandate::Bind { until },
                 (_, _, None, None) => Mandate::Silent(Leftovers::Keep),
@@ -89,24 +90,11 @@ pub const fn without_election(fitness: Fitness, fail_open: bool) -> Mandate {
     let preference = match fitness {
         Fitness::Unknown => return Mandate::UNKNOWN,
         Fitness::Fit | Fitness::Starting | Fitness::Unheard => Preference { med: None, local_pref: None, prepend: 0 },
-        Fitness::Unfit if fail_open => last_choice(LAST_RESORT),
+        Fitness::Unfit if fail_open => worst_preference(LAST_RESORT),
         Fitness::Unfit | Fitness::Drained => return Mandate::Silent(Leftovers::Remove),
     };
     // There is no former holder to take an address from.
     Mandate::Speak { until: Until::Forever, term: None, tenure: Tenure::First, preference }
-}
-
-/// The attributes that make routers prefer the newest leader over a stale route: each term has a lower MED and, for
-/// iBGP, a higher LOCAL_PREF. Terms are roughly Unix seconds, which fit in 32 bits until 2106 and then saturate.
-/// `prepend` comes from the AS path fence.
-pub(crate) fn fence(term: u64, prepend: u8) -> Preference {
-    let term = u32::try_from(term).unwrap_or(u32::MAX);
-    Preference { med: Some(u32::MAX - term), local_pref: Some(term), prepend }
-}
-
-/// Attributes that lose to any leader's route on MED, LOCAL_PREF and AS path length.
-pub(crate) const fn last_choice(prepend: u8) -> Preference {
-    Preference { med: Some(u32::MAX), local_pref: Some(0), prepend }
 }
 
 #[cfg(test)]
@@ -136,8 +124,12 @@ mod tests {
     fn a_holder_speaks_in_its_term_and_a_follower_does_not() {
         let held = Leadership::Held { until: at(9), term: 7, prepend: 2, successor: None };
         let mandate = |leadership: &Leadership| rule(None).mandate(at(0), leadership, Fitness::Fit, Access::Granted);
-        let speaks =
-            Mandate::Speak { until: Until::At(at(9)), term: Some(7), tenure: Tenure::Settled, preference: fence(7, 2) };
+        let speaks = Mandate::Speak {
+            until: Until::At(at(9)),
+            term: Some(7),
+            tenure: Tenure::Settled,
+            preference: term_preference(7, 2),
+        };
         assert_eq!(mandate(&held), speaks);
         // Only a holder under our own name is a twin.
         let all = [None, Some("n1"), Some("n2")].map(|holder| mandate(&follower(holder, None)));
@@ -152,7 +144,7 @@ mod tests {
             until: Until::At(at(5)),
             term: None,
             tenure: Tenure::Settled,
-            preference: last_choice(15),
+            preference: worst_preference(15),
         };
         // Nobody: the lease was just given back, or deleted.
         let all = [None, Some("n1"), Some("n2")].map(|holder| standby(holder, Some(at(5)), Fitness::Fit));
@@ -185,7 +177,7 @@ mod tests {
     fn without_election_the_fit_announce_and_the_unfit_only_where_it_must_not_become_empty() {
         let speaks =
             |preference| Mandate::Speak { until: Until::Forever, term: None, tenure: Tenure::First, preference };
-        let (equal, worst) = (speaks(Preference::default()), speaks(last_choice(6)));
+        let (equal, worst) = (speaks(Preference::default()), speaks(worst_preference(6)));
         let removes = silent(Leftovers::Remove);
         let all = |fail_open| EVERY.map(|fitness| without_election(fitness, fail_open));
         assert_eq!(all(false), [Mandate::UNKNOWN, equal, equal, equal, removes, removes]);
@@ -195,13 +187,13 @@ mod tests {
     #[test]
     fn every_later_term_has_a_lower_med_and_a_higher_local_pref_and_the_last_choice_is_worse() {
         let terms = [1, 2, 1_790_000_000, 1_790_000_001, u64::from(u32::MAX)];
-        let fences: Vec<Preference> = terms.into_iter().map(|term| fence(term, 0)).collect();
+        let fences: Vec<Preference> = terms.into_iter().map(|term| term_preference(term, 0)).collect();
         assert!(fences.is_sorted_by(|a, b| a.med > b.med && a.local_pref < b.local_pref));
-        assert_eq!(fence(u64::MAX, 3), Preference { med: Some(0), local_pref: Some(u32::MAX), prepend: 3 });
-        let worst = last_choice(15);
+        assert_eq!(term_preference(u64::MAX, 3), Preference { med: Some(0), local_pref: Some(u32::MAX), prepend: 3 });
+        let worst = worst_preference(15);
         let is_worse = |holder: Preference| {
             worst.med > holder.med && worst.local_pref < holder.local_pref && worst.prepend > holder.prepend
         };
-        assert!([1, u64::MAX].map(|term| fence(term, 12)).into_iter().all(is_worse));
+        assert!([1, u64::MAX].map(|term| term_preference(term, 12)).into_iter().all(is_worse));
     }
 }

@@ -29,12 +29,3 @@ pub(crate) enum Census {
 pub(super) fn is_placing(instance: &str) -> bool {
     instance.rsplit_once('/').is_some_and(|(_, nonce)| nonce.starts_with(PLACING))
 }
-
-/// Whether two instance IDs name processes of one node on one running host.
-pub(crate) fn is_same_host(one: &str, other: &str) -> bool {
-    let host = |instance: &str| {
-        let (node, process) = instance.rsplit_once('/')?;
-        Some((node.to_owned(), process.split('.').nth(1)?.to_owned()))
-    };
-    host(one).is_some() && host(one) == host(other)
-}

@@ -8,13 +8,11 @@ use serde::{Deserialize, Serialize};
 use super::requests::Want;
 use super::types::{Kind, Loss, Moment, Write};
 use super::{Elector, Leaving, Past, View};
-use crate::base::time::{Instant, Until};
+use crate::base::time::Instant;
 use crate::base::vip::{Fitness, Mandate, Tenure};
-use crate::ownership::election::mandate::{fence, last_choice};
 use crate::ownership::election::record::Record;
-use crate::ownership::liveness::{
-    Contact, Evidence, Group, Guard, Holdover, Interest, Medium, Protection, StoreHealth,
-};
+use crate::ownership::liveness::{Contact, Evidence, Group, Interest, Medium, Protection};
+use crate::ownership::session::{Announcement, HoldoverPolicy, Session};
 
 /// The annotation with a [`Notice`].
 const FAILOVER: &str = "vipcast.io/failover";
@@ -70,31 +68,27 @@ enum Claim {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Failover {
-    pub(super) guard: Guard,
-    pub(super) store: StoreHealth,
-    allows_holdover: bool,
     /// Whether a leader gets time to renew after an outage of the lease store.
     checks_store: bool,
-    holdover: Holdover,
     watched: Option<Watched>,
     /// Whether the current term began with an early takeover.
     is_early: bool,
 }
 
 impl Elector {
-    /// Call it before the first input. Holdover requires ARP alone, because no other medium reveals a successor.
+    /// Call it before the first input.
     pub(crate) fn set_medium(&mut self, medium: Medium, wants_holdover: bool) {
-        self.failover.guard = Guard::new(medium);
+        let policy = if wants_holdover { HoldoverPolicy::ArpOnly } else { HoldoverPolicy::Off };
+        self.session = Session::new(self.config.clone(), medium, policy);
         self.failover.checks_store = true;
-        self.failover.allows_holdover = wants_holdover && medium == Medium::Arp;
     }
 
     /// Updates the detector's evidence, and the candidates that receive heartbeats, best first.
     pub(crate) fn set_evidence(&mut self, at: Moment, evidence: Arc<Evidence>, candidates: Vec<Contact>) {
-        self.failover.guard.set_candidates(candidates);
-        self.failover.guard.set_evidence(at.now, evidence);
+        self.session.set_candidates(candidates);
+        self.session.set_evidence(at.now, evidence);
         self.expire(at.now);
-        let evidence = self.failover.guard.evidence();
+        let evidence = self.session.evidence();
         if let (View::Theirs { free_at, past: Past::Plain, .. }, Some(watched)) =
             (&mut self.view, &mut self.failover.watched)
             && let (Some(group), Some(own)) = (&watched.group, &evidence.own)
@@ -109,35 +103,44 @@ impl Elector {
         self.plan(at);
     }
 
+    /// What this election needs from the failure detector.
     pub(crate) fn interest(&self, now: Instant) -> Interest {
-        let Failover { guard, store, watched, .. } = &self.failover;
-        let (targets, groups) = match &self.view {
-            View::Ours(_) => (guard.targets(), None),
-            View::Theirs { .. } => (Vec::new(), watched.as_ref().and_then(|watched| watched.group.clone())),
-            View::Unknown | View::Gone { .. } => (Vec::new(), None),
-        };
-        let (groups, is_store_failing) = (groups.into_iter().collect(), store.is_failing(now));
-        Interest { targets, groups, is_store_failing, ..Interest::default() }
+        if let View::Ours(_) = self.view {
+            return self.session.interest(now);
+        }
+
+        let mut interest = Interest { is_store_failing: self.session.store().is_failing(now), ..Interest::default() };
+        if let (View::Theirs { .. }, Some(watched)) = (&self.view, &self.failover.watched) {
+            interest.groups.extend(watched.group.clone());
+        }
+        interest
     }
 
     /// The mandate of a leader that serves beyond its entitlement.
     pub(crate) fn holdover(&self, now: Instant) -> Option<Mandate> {
         let View::Ours(held) = &self.view else { return None };
-        let is_staying = self.leaving == Leaving::No && held.gives_way.is_none();
-        let extension = self.failover.holdover.extension(now, &self.failover.guard).filter(|_| is_staying)?;
-        let tenure = if extension.is_unleased || self.is_ending() { Tenure::Ending } else { Tenure::Settled };
-        // Holdover is for ARP only. The worst preference tells the announcer that there may be no successor.
-        let preference = if extension.is_unleased { last_choice(0) } else { fence(held.term, self.fence.prepend()) };
-        Some(Mandate::Speak { until: Until::At(extension.until), term: Some(held.term), tenure, preference })
+        if self.leaving != Leaving::No || held.gives_way.is_some() {
+            return None;
+        }
+
+        // An election holds over only with ARP alone, so there are no routes to rank.
+        let announcement = Announcement {
+            term: held.term,
+            tenure: if self.is_ending() { Tenure::Ending } else { Tenure::Settled },
+            prepend: self.fence.prepend(),
+            holdover_prepend: 0,
+            stale_until: None,
+            limit: None,
+        };
+        self.session.holdover_mandate(now, &announcement)
     }
 
     /// `None` unless the last known record is this process's.
     pub(crate) fn protection(&self, now: Instant) -> Option<Protection> {
         let View::Ours(_) = &self.view else { return None };
         let is_holding_over = !self.live && self.holdover(now).is_some();
-        let protection = self.failover.guard.protection(is_holding_over);
-        let shared = self.is_shared(now).then(|| "another process on this node shares the lease".to_owned());
-        Some(Protection { reason: protection.reason.clone().map(|own| shared.unwrap_or(own)), ..protection })
+        let obstacle = self.is_shared(now).then(|| "another process on this node shares the lease".to_owned());
+        Some(self.session.protection(is_holding_over, obstacle))
     }
 
     /// Whether the current term began with an early takeover. It is reported once.
@@ -147,19 +150,20 @@ impl Elector {
 
     /// When [`Self::interest`] or [`Self::holdover`] next changes, if [`Self::handle_timeout`] is called then.
     pub(crate) fn failover_deadline(&self, now: Instant) -> Option<Instant> {
-        let fails_at = self.failover.store.fails_at().filter(|at| now < *at);
-        fails_at.into_iter().chain(self.failover.holdover.deadline(now)).min()
+        self.session.deadline(now)
     }
 
     /// Ends the entitlement of a leader that has no promise left, and extends that of one in holdover.
     pub(super) fn tend_failover(&mut self, now: Instant) {
-        let View::Ours(held) = &mut self.view else {
-            self.failover.holdover = Holdover::default();
+        if !matches!(self.view, View::Ours(_)) {
+            self.session.relinquish();
             return;
-        };
-        self.failover.holdover.extend(now, &self.failover.store);
-        if self.failover.guard.is_fenced() {
-            held.until = held.until.min(now);
+        }
+
+        // Followers need not publish a candidate Lease, so a leader never knows that it is alone.
+        self.session.hold_over(now, false);
+        if self.session.is_fenced() {
+            self.session.expire(now);
             self.end(Loss::Expired);
         }
     }
@@ -168,9 +172,9 @@ impl Elector {
     pub(super) fn note_failover(&mut self, now: Instant, record: &mut Record, kind: &Kind) {
         let is_alone = kind.term().is_some() && !self.is_shared(now);
         let is_renewal = matches!(kind, Kind::Renewal { .. });
-        let group = self.failover.guard.group(now).filter(|_| is_alone && is_renewal);
-        self.failover.guard.sending(now, group.clone());
-        let holdover = is_alone && self.failover.allows_holdover;
+        let group = self.session.group(now).filter(|_| is_alone && is_renewal);
+        self.session.sending_write(now, group.clone());
+        let holdover = is_alone && self.session.allows_holdover();
         let notice = Notice { renewed: record.spec.renew_time.map_or(0, |time| time.0), group, holdover };
         match serde_json::to_string(&notice) {
             Ok(text) if holdover || notice.group.is_some() => record.annotations.insert(FAILOVER.to_owned(), text),
@@ -178,16 +182,23 @@ impl Elector {
         };
     }
 
-    /// Applies a confirmed write that entitles this node until `until`.
-    pub(super) fn confirm_failover(&mut self, now: Instant, write: &Write, until: Instant) {
-        let (notice, failover) = (Notice::of(&write.record), &mut self.failover);
-        failover.guard.confirmed(now, write.sent, notice.group);
-        match notice.holdover {
-            true => failover.holdover.renew(until),
-            false => failover.holdover = Holdover::default(),
+    /// Passes a confirmed write to the session.
+    pub(super) fn confirm_in_session(&mut self, now: Instant, write: &Write) {
+        let notice = Notice::of(&write.record);
+        let waited = self.session.confirm(now, write.sent, notice.group);
+        self.damping.see_write(now, waited);
+
+        if write.kind.term().is_some() {
+            self.session.renew(now, write.sent);
         }
+        // Followers allow for holdover only if the record announces it.
+        if !notice.holdover {
+            self.session.forgo_holdover();
+        }
+
         if matches!(write.kind, Kind::Claim { .. }) {
-            failover.is_early = failover.watched.take().is_some_and(|watched| watched.claim == Claim::Early);
+            let watched = self.failover.watched.take();
+            self.failover.is_early = watched.is_some_and(|watched| watched.claim == Claim::Early);
         }
     }
 
@@ -205,15 +216,15 @@ impl Elector {
         };
         let was_failing = matches!(self.fitness, Fitness::Unheard | Fitness::Unfit);
         self.failover.watched = Some(Watched { seen_at: now, group, claim, was_failing });
-        self.failover.guard.reset();
-        self.failover.store.succeeded(now);
+        self.session.forget_writes();
+        self.session.store_answered(now);
     }
 
     /// Applies a successful read that was sent at `sent`.
     pub(super) fn note_read(&mut self, now: Instant, sent: Instant) {
-        let was_failing = self.failover.store.is_failing(now);
+        let was_failing = self.session.store().is_failing(now);
         if !matches!(self.view, View::Ours(_)) {
-            self.failover.store.succeeded(now);
+            self.session.store_answered(now);
         }
         let (View::Theirs { free_at, .. }, Some(watched)) = (&self.view, &mut self.failover.watched) else { return };
         let head_start = if was_failing { self.config.retry_period * HEAD_START } else { Duration::ZERO };

@@ -8,7 +8,6 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::damping::STALL;
-use super::sharing::is_same_holder;
 use super::types::{Event, Holding, Kind, Loss, Moment, Write};
 use super::{Elector, Leaving, Past, View};
 use crate::base::time::Instant;
@@ -16,6 +15,7 @@ use crate::base::vip::Fitness;
 use crate::ownership::election::priority::Failback;
 use crate::ownership::election::record::Record;
 use crate::ownership::election::{Candidate, Others};
+use crate::ownership::session::is_same_holder;
 
 /// How long the old leader stays entitled after the successor's acknowledgement. Routers may need 500 ms to select the
 /// new routes, and withdrawal starts 250 ms before expiry.
@@ -145,7 +145,7 @@ impl Elector {
     /// When to renew. A pending acknowledgement or offer brings the renewal forward.
     pub(super) fn renew_at(&self, held: &Holding) -> Instant {
         let word = (held.owes_word && held.announced).then_some(self.not_before);
-        let offer = (held.offer.is_none() && !self.failover.guard.is_fenced()).then(|| self.offer_at(held)).flatten();
+        let offer = (held.offer.is_none() && !self.session.is_fenced()).then(|| self.offer_at(held)).flatten();
         word.into_iter().chain(offer).fold(held.renew_at, Instant::min)
     }
 
@@ -172,7 +172,7 @@ impl Elector {
     pub(super) fn next_offer(&self, now: Instant) -> Option<Candidate> {
         let View::Ours(held) = &self.view else { return None };
         let has_fault = self.leaving == Leaving::No && matches!(self.fitness, Fitness::Unfit | Fitness::Unheard);
-        let is_stalled = has_fault && self.failover.store.waited(now) >= STALL;
+        let is_stalled = has_fault && self.session.store().waited(now) >= STALL;
         let is_due = self.live && !is_stalled && self.offer_at(held).is_some_and(|at| now >= at);
         // Start over once all candidates have been tried.
         let to = self.next_successor().or_else(|| self.successors().next());
@@ -211,7 +211,8 @@ impl Elector {
         }
         let to = Candidate { node: node.to_owned(), instance: instance.to_owned() };
         self.report(Event::HandingOver { to: to.node.clone() });
-        self.parting = Some(Parting { term: held.term, until: held.until, to, acknowledged: false });
+        let until = self.session.until().unwrap_or(now);
+        self.parting = Some(Parting { term: held.term, until, to, acknowledged: false });
         self.follow_parting(now, Some(record));
         true
     }

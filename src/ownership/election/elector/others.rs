@@ -1,9 +1,10 @@
 //! Interprets records written by other candidates: their holder and their expiry.
 
-use super::{BURST, Elector, Past, Relation, View};
+use super::{BURST, Elector, Past, View};
 use crate::base::time::Instant;
 use crate::ownership::election::elector::types::Event;
 use crate::ownership::election::record::Record;
+use crate::ownership::session::Relation;
 
 impl Elector {
     /// Applies a changed record that this process does not hold. A rolled-back record with this node's name results

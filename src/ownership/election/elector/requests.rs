@@ -33,7 +33,7 @@ impl Elector {
             }
             (Leaving::No | Leaving::HandingOver | Leaving::HandedOver, View::Ours(held)) => match held.gives_way {
                 Some(at) => Some((at, Want::Release)),
-                None => Some((self.failover.guard.write_at(self.renew_at(held)), Want::Renew)),
+                None => Some((self.session.write_at(self.renew_at(held)), Want::Renew)),
             },
             (Leaving::HandingOver | Leaving::HandedOver, View::Unknown | View::Gone { .. } | View::Theirs { .. }) => {
                 None
@@ -71,9 +71,9 @@ impl Elector {
         let attempt = Attempt(self.last_attempt);
         self.flying = Some((attempt, at.now));
         self.asked_with = self.known_version();
-        self.failover.store.sending(at.now);
         let Some((mut record, kind)) = self.draft(at, want).map(|draft| self.note_routes(at.now, draft)) else {
             self.check = false;
+            self.session.sending_read(at.now);
             return self.actions.push_back(Action::Get { attempt });
         };
         self.keep_shared_duration(at.now, &mut record);

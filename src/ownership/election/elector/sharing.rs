@@ -8,40 +8,7 @@ use super::types::Holding;
 use super::{Elector, Past, View};
 use crate::base::time::Instant;
 use crate::ownership::election::record::{FROM, Record};
-
-/// How two processes with the same node name are related.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Relation {
-    /// On the same host, with different VIPs.
-    Sibling,
-    /// On different hosts, or separated by a reboot.
-    OtherHost,
-}
-
-impl Relation {
-    /// `None` for different node names, for the same workload on one host, and for IDs of earlier releases.
-    pub(super) fn between(one: &str, other: &str) -> Option<Self> {
-        let ((node, host, workload), (other_node, other_host, other_workload)) = (parse(one)?, parse(other)?);
-        if node != other_node {
-            None
-        } else if host != other_host {
-            Some(Self::OtherHost)
-        } else {
-            (workload != other_workload).then_some(Self::Sibling)
-        }
-    }
-}
-
-fn parse(instance: &str) -> Option<(&str, &str, &str)> {
-    let (node, process) = instance.rsplit_once('/')?;
-    let (host, workload) = process.split_once('.')?.1.split_once('.')?;
-    Some((node, host, workload))
-}
-
-/// Whether two instance IDs name one process or siblings.
-pub(super) fn is_same_holder(one: &str, other: &str) -> bool {
-    one == other || Relation::between(one, other) == Some(Relation::Sibling)
-}
+use crate::ownership::session::{Relation, is_same_holder};
 
 impl Elector {
     /// How the holder in `record` is related to this process.

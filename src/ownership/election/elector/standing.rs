@@ -50,10 +50,13 @@ impl Elector {
             return Leadership::Held { until: parting.until, term: parting.term, prepend, successor };
         }
         match &self.view {
-            View::Ours(Holding { until, term, gives_way: None, .. })
-                if now < *until && self.is_candidate_or_holder() =>
-            {
-                Leadership::Held { until: *until, term: *term, prepend: self.fence.prepend(), successor: None }
+            View::Ours(Holding { term, gives_way: None, .. }) if self.is_candidate_or_holder() => {
+                match self.session.until() {
+                    Some(until) if now < until => {
+                        Leadership::Held { until, term: *term, prepend: self.fence.prepend(), successor: None }
+                    }
+                    Some(_) | None => Leadership::UNKNOWN,
+                }
             }
             View::Theirs { record, .. } if !self.is_our_trace(record) => {
                 let holder = self.holder_of(record);

@@ -40,14 +40,21 @@ fn version(n: u64) -> Version {
     Version(n.to_string())
 }
 
-fn elector() -> Elector {
-    let config = LeaseConfig {
+fn config() -> LeaseConfig {
+    LeaseConfig {
         name: "plndr-cp-lock".to_owned(),
         namespace: "kube-system".to_owned(),
         duration: Duration::from_secs(15),
         renew_deadline: Duration::from_secs(8),
         retry_period: Duration::from_secs(2),
-    };
+    }
+}
+
+fn elector() -> Elector {
+    elector_with(config())
+}
+
+fn elector_with(config: LeaseConfig) -> Elector {
     let mut elector = Elector::new(config, "Node-A", "a1".to_owned());
     elector.fitness = Fitness::Fit;
     elector

@@ -247,7 +247,6 @@ impl Kind {
 pub(super) struct Holding {
     pub record: Record,
     pub term: u64,
-    pub until: Instant,
     pub renew_at: Instant,
     /// When we took it.
     pub taken_at: Instant,

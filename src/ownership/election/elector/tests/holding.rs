@@ -25,8 +25,7 @@ fn creates_an_absent_lease_and_counts_from_before_it_was_sent() {
 
 #[test]
 fn the_entitlement_ends_before_others_may_take_the_lease() {
-    let mut e = elector();
-    e.config.renew_deadline = Duration::from_secs(60);
+    let mut e = elector_with(LeaseConfig { renew_deadline: Duration::from_secs(60), ..config() });
     timeout(&mut e, 0);
     handle(&mut e, 0, got(1, None));
     handle(&mut e, 100, wrote(2, ours(10, EPOCH, 0, 0, 0)));
@@ -35,13 +34,12 @@ fn the_entitlement_ends_before_others_may_take_the_lease() {
 
 #[test]
 fn an_api_that_takes_two_seconds_to_answer_costs_nobody_the_lease() {
-    let mut e = elector();
-    e.config = LeaseConfig {
+    let mut e = elector_with(LeaseConfig {
         duration: Duration::from_secs(5),
         renew_deadline: Duration::from_secs(3),
         retry_period: Duration::from_secs(1),
-        ..e.config
-    };
+        ..config()
+    });
     timeout(&mut e, 0);
     handle(&mut e, 0, got(1, None));
     // It was fast, and is slow from the first renewal on.

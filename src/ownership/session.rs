@@ -1,0 +1,305 @@
+//! One process's hold on one Lease: how long it may serve, who may succeed it, and what it does when renewals fail.
+//!
+//! The elector keeps a [`Session`] for its election Lease, and placement keeps one for the node's member Lease. The
+//! caller decides what to write and interprets what it reads. The session applies the rules that make serving safe:
+//!
+//! - A confirmed write grants an *entitlement*, which counts from just before the write was sent.
+//! - A write with an unknown outcome grants nothing, but the successors that it names may act on it.
+//! - The entitlement is void while the owner is fenced, that is, while a named successor may take over.
+//! - Holdover extends ownership beyond the entitlement, but only if no successor could go unnoticed.
+//!
+//! ```text
+//! sending_write ─► confirm ─► renew ─► until, mandate
+//!       │             │         │
+//!       ▼             ▼         ▼
+//!      Guard, StoreHealth ─► Holdover ─► holdover_mandate
+//! ```
+//!
+//! The session performs no I/O and reads no clock.
+
+mod instance;
+mod preference;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::base::time::{Instant, Until};
+use crate::base::vip::{Mandate, Preference, Tenure};
+use crate::ownership::liveness::{
+    Contact, Evidence, Extension, Group, Guard, Holdover, Interest, Medium, Protection, StoreHealth,
+};
+use crate::settings::LeaseConfig;
+
+pub(crate) use instance::{Relation, is_same_holder, is_same_host};
+pub(crate) use preference::{term_preference, worst_preference};
+
+/// The number of requests per retry period while the lease store fails.
+const RETRIES_PER_PERIOD: u32 = 4;
+
+/// In which announce modes an owner keeps serving while the lease store is down.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum HoldoverPolicy {
+    Off,
+    /// Only with ARP alone, which reveals a successor. Elections use this: their followers send no requests while the
+    /// leader renews, so they cannot confirm an outage in time.
+    ArpOnly,
+    /// Also with routes, while the other nodes confirm the outage. Placement uses this: each member writes a Lease of
+    /// its own, and so knows whether the store works.
+    AnyMode,
+}
+
+/// How an owner announces one address, or the addresses of one lease.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Announcement {
+    pub(crate) term: u64,
+    pub(crate) tenure: Tenure,
+    /// The prepend count that the AS-path fence gives this term.
+    pub(crate) prepend: u8,
+    /// The prepend count once the Lease no longer protects the owner.
+    pub(crate) holdover_prepend: u8,
+    /// Until when routers may have the route of a failed predecessor.
+    pub(crate) stale_until: Option<Instant>,
+    /// When the announcement ends, even if the session lasts longer.
+    pub(crate) limit: Option<Instant>,
+}
+
+impl Announcement {
+    fn mandate(&self, until: Instant, tenure: Tenure, preference: Preference) -> Mandate {
+        let until = self.limit.map_or(until, |limit| limit.min(until));
+        Mandate::Speak { until: Until::At(until), term: Some(self.term), tenure, preference }
+    }
+
+    /// The mandate with the term's own preference.
+    fn regular_mandate(&self, until: Instant) -> Mandate {
+        self.mandate(until, self.tenure, term_preference(self.term, self.prepend))
+    }
+}
+
+/// The ownership that this process derives from its writes to one Lease.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Session {
+    config: LeaseConfig,
+    mode: Medium,
+    policy: HoldoverPolicy,
+    /// The end of the entitlement from the last renewal.
+    until: Option<Instant>,
+    guard: Guard,
+    store: StoreHealth,
+    holdover: Holdover,
+}
+
+// Requests and their outcomes.
+impl Session {
+    pub(crate) fn new(config: LeaseConfig, mode: Medium, policy: HoldoverPolicy) -> Self {
+        Self {
+            config,
+            mode,
+            policy,
+            until: None,
+            guard: Guard::new(mode),
+            store: StoreHealth::default(),
+            holdover: Holdover::default(),
+        }
+    }
+
+    /// Records a read that is about to be sent.
+    pub(crate) fn sending_read(&mut self, now: Instant) {
+        self.store.sending(now);
+    }
+
+    /// Records a write that is about to be sent. It may be stored even if no response arrives, so the owner depends on
+    /// the promises of `group` from now on.
+    pub(crate) fn sending_write(&mut self, now: Instant, group: Option<Group>) {
+        self.store.sending(now);
+        self.guard.sending(now, group);
+    }
+
+    /// Records that the write sent at `sent`, which names `group`, is stored. Returns how long the store was awaited.
+    ///
+    /// This grants nothing, because the write may have released the Lease. See [`Self::renew`].
+    pub(crate) fn confirm(&mut self, now: Instant, sent: Instant, group: Option<Group>) -> Duration {
+        self.guard.confirmed(now, sent, group);
+        self.store.succeeded(now)
+    }
+
+    /// Grants the entitlement of a confirmed write that holds the Lease.
+    ///
+    /// It counts from `sent`, because other nodes start their timers when they see the write, which is no earlier.
+    pub(crate) fn renew(&mut self, now: Instant, sent: Instant) {
+        let latency = now.saturating_since(sent);
+        let until = sent + self.config.entitlement(latency);
+        self.until = Some(until);
+        self.holdover.renew(until);
+    }
+
+    /// Ends the entitlement and any holdover.
+    pub(crate) fn relinquish(&mut self) {
+        self.until = None;
+        self.forgo_holdover();
+    }
+
+    /// Records that the store works, although it has confirmed no write. An owner must not call this for a read: a
+    /// store can serve reads while writes fail.
+    pub(crate) fn store_answered(&mut self, now: Instant) {
+        self.store.succeeded(now);
+    }
+
+    /// Forgets this process's writes, because the record of another process has replaced them.
+    pub(crate) fn forget_writes(&mut self) {
+        self.guard.reset();
+    }
+
+    /// When to repeat a failed request that was sent at `sent`.
+    pub(crate) fn retry_at(&self, sent: Instant) -> Instant {
+        sent + self.config.retry_period / RETRIES_PER_PERIOD
+    }
+
+    /// When to write next, if a renewal is due at `renew_at`. Failing successors move that time.
+    pub(crate) fn write_at(&self, renew_at: Instant) -> Instant {
+        self.guard.write_at(renew_at)
+    }
+
+    pub(crate) const fn store(&self) -> &StoreHealth {
+        &self.store
+    }
+}
+
+// The entitlement.
+impl Session {
+    /// When the entitlement ends, unless it is renewed. `None` if there is none, or if the owner is fenced.
+    pub(crate) const fn until(&self) -> Option<Instant> {
+        if self.is_fenced() { None } else { self.until }
+    }
+
+    pub(crate) fn is_entitled(&self, now: Instant) -> bool {
+        self.until().is_some_and(|until| now < until)
+    }
+
+    /// Whether the Lease was renewed and not relinquished since. The entitlement may have expired.
+    pub(crate) const fn was_renewed(&self) -> bool {
+        self.until.is_some()
+    }
+
+    /// Whether a successor may be entitled to take over.
+    pub(crate) const fn is_fenced(&self) -> bool {
+        self.guard.is_fenced()
+    }
+
+    /// Lets the entitlement expire now, so that only a renewal can restore it.
+    pub(crate) fn expire(&mut self, now: Instant) {
+        self.until = self.until.map(|until| until.min(now));
+    }
+
+    /// What the owner may announce, in holdover or under the Lease. `None` without an entitlement.
+    pub(crate) fn mandate(&self, now: Instant, announcement: &Announcement) -> Option<Mandate> {
+        if let Some(mandate) = self.holdover_mandate(now, announcement) {
+            return Some(mandate);
+        }
+        Some(announcement.regular_mandate(self.until()?))
+    }
+}
+
+// Heartbeats and successors.
+impl Session {
+    pub(crate) fn evidence(&self) -> &Evidence {
+        self.guard.evidence()
+    }
+
+    /// Applies the failure detector's evidence, which may fence the owner.
+    pub(crate) fn set_evidence(&mut self, now: Instant, evidence: Arc<Evidence>) {
+        self.guard.set_evidence(now, evidence);
+    }
+
+    /// Sets the processes that could take over, best first.
+    pub(crate) fn set_candidates(&mut self, candidates: Vec<Contact>) {
+        self.guard.set_candidates(candidates);
+    }
+
+    /// The group to name in a write that is sent now.
+    pub(crate) fn group(&self, now: Instant) -> Option<Group> {
+        self.guard.group(now)
+    }
+
+    /// What an owner needs from the failure detector.
+    pub(crate) fn interest(&self, now: Instant) -> Interest {
+        Interest { targets: self.guard.targets(), is_store_failing: self.store.is_failing(now), ..Interest::default() }
+    }
+
+    /// How the Lease is protected, for the status. `obstacle` is the caller's own reason for naming no successors.
+    pub(crate) fn protection(&self, is_holding_over: bool, obstacle: Option<String>) -> Protection {
+        let mut protection = self.guard.protection(is_holding_over);
+        if protection.reason.is_some() && obstacle.is_some() {
+            protection.reason = obstacle;
+        }
+        protection
+    }
+}
+
+// Holdover.
+impl Session {
+    pub(crate) fn allows_holdover(&self) -> bool {
+        match self.policy {
+            HoldoverPolicy::Off => false,
+            HoldoverPolicy::ArpOnly => self.mode == Medium::Arp,
+            HoldoverPolicy::AnyMode => true,
+        }
+    }
+
+    /// Rules out holdover until the next renewal.
+    pub(crate) fn forgo_holdover(&mut self) {
+        self.holdover = Holdover::default();
+    }
+
+    /// Extends the ownership if renewals fail and that is safe. `is_alone` is whether it is known that no other node
+    /// could take over.
+    pub(crate) fn hold_over(&mut self, now: Instant, is_alone: bool) {
+        // An ARP owner receives its successor's announcement. An owner of routes would not notice a successor, so it
+        // needs to know that there can be none.
+        let is_safe = self.mode == Medium::Arp || is_alone || self.guard.is_outage_shared();
+        if self.allows_holdover() && is_safe {
+            self.holdover.extend(now, &self.store);
+        }
+    }
+
+    /// The ownership at `now`, if the Lease alone does not grant it.
+    pub(crate) fn extension(&self, now: Instant) -> Option<Extension> {
+        if !self.allows_holdover() {
+            return None;
+        }
+        self.holdover.extension(now, &self.guard)
+    }
+
+    /// What the owner may announce in holdover. `None` if it is not in holdover.
+    pub(crate) fn holdover_mandate(&self, now: Instant, announcement: &Announcement) -> Option<Mandate> {
+        // An address that no node has served yet may belong to another host.
+        if announcement.tenure == Tenure::First {
+            return None;
+        }
+
+        let extension = self.extension(now)?;
+        if !extension.is_unleased || self.has_stale_rival(now, announcement) {
+            return Some(announcement.regular_mandate(extension.until));
+        }
+
+        // Without the Lease the owner must lose to any successor. With ARP it yields to the first other host that
+        // announces the address, and routers prefer any other route to its own.
+        let tenure = if self.mode.uses_arp() { Tenure::Ending } else { announcement.tenure };
+        Some(announcement.mandate(extension.until, tenure, worst_preference(announcement.holdover_prepend)))
+    }
+
+    /// Whether routers may still have a failed predecessor's route, which would beat the worst preference. This term's
+    /// own preference beats it, and still loses to that of any later term.
+    fn has_stale_rival(&self, now: Instant, announcement: &Announcement) -> bool {
+        let is_recent = announcement.stale_until.is_some_and(|until| now < until);
+        self.mode == Medium::Bgp && announcement.tenure == Tenure::Settled && is_recent
+    }
+
+    /// When [`Self::interest`] or [`Self::extension`] next changes, if [`Self::hold_over`] is called then.
+    pub(crate) fn deadline(&self, now: Instant) -> Option<Instant> {
+        let store_fails_at = self.store.fails_at().filter(|at| now < *at);
+        store_fails_at.into_iter().chain(self.holdover.deadline(now)).min()
+    }
+}
+
+#[cfg(test)]
+mod tests;
