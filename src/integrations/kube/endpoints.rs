@@ -1,5 +1,6 @@
 //! Maintains the ordered list of API servers and their clients. The list never contains a VIP.
 
+mod known;
 mod order;
 
 use std::net::{Ipv4Addr, SocketAddr};
@@ -17,6 +18,8 @@ use super::rights;
 use super::route::Route;
 use super::staleness::Staleness;
 use super::url::BaseUrl;
+use crate::base::clock;
+use known::KnownServers;
 use order::{Candidates, Origin, Target};
 
 /// How often the list is refreshed without a request.
@@ -115,7 +118,7 @@ impl Endpoints {
             settings,
             tx,
             trigger: trigger.clone(),
-            learned: Vec::new(),
+            discovered: KnownServers::default(),
             published: (Vec::new(), 0),
             last_error: None,
             uses_super_admin: false,
@@ -193,7 +196,7 @@ pub struct Keeper {
     local: watch::Sender<Option<SocketAddr>>,
     /// Whether the local API server has ever accepted a connection.
     has_local: bool,
-    learned: Vec<SocketAddr>,
+    discovered: KnownServers,
     /// What the published list was made of: the targets, and the credentials' fingerprint.
     published: (Vec<Target>, u64),
     last_error: Option<String>,
@@ -218,11 +221,12 @@ impl Keeper {
                 }
             };
             tokio::time::sleep(pause).await;
-            if pause == MIN_REFRESH_INTERVAL && !self.learned.is_empty() && !self.uses_super_admin {
+            if pause == MIN_REFRESH_INTERVAL && !self.discovered.addresses().is_empty() && !self.uses_super_admin {
                 // Failed calls request a refresh, so a long wait is safe. It is skipped until a server has been
                 // discovered to fail over to, and while super-admin.conf is in use.
                 let is_alone = !self.tx.borrow().iter().any(|endpoint| endpoint.another);
-                let rest = if is_alone { SINGLE_SERVER_INTERVAL } else { REFRESH_INTERVAL };
+                let is_changing = is_alone || self.discovered.has_missing();
+                let rest = if is_changing { SINGLE_SERVER_INTERVAL } else { REFRESH_INTERVAL };
                 tokio::select! {
                     () = tokio::time::sleep(rest) => {}
                     () = self.trigger.0.notified() => {}
@@ -247,8 +251,7 @@ impl Keeper {
         let Ok(learned) = route.call(self.settings.call_limit, super::discovery::api_servers).await else {
             return Ok(());
         };
-        if !learned.is_empty() && learned != self.learned {
-            self.learned = learned;
+        if self.discovered.update(clock::now(), &learned) {
             self.publish().await?;
         }
         Ok(())
@@ -309,7 +312,7 @@ impl Keeper {
         let (kubeconfig, kubernetes_addr) = tokio::join!(Resolved::lookup(&options.url), local::kubernetes_addr());
         let local = local::address(self.settings.api_port, kubernetes_addr.as_ref(), &self.settings.vips);
         let has_local = self.has_local || local::is_listening(local).await;
-        let (discovered, vips) = (self.learned.clone(), self.settings.vips.borrow().clone());
+        let (discovered, vips) = (self.discovered.addresses(), self.settings.vips.borrow().clone());
         Candidates {
             local,
             has_local,
