@@ -283,10 +283,12 @@ impl Detector {
         };
         let is_heard = |group: &Group| self.watchers.get(&group.leader.key).is_some_and(|it| !it.is_suspected());
         let is_follower = !self.was_owner && self.senders.is_empty();
+        // A successor doubts its path by another leader's heartbeats, and so up to one interval before its own promises end.
+        let has_promise = self.senders.values().any(|sender| sender.promise(now).is_some());
         Evidence {
             is_recovering: is_follower && self.recovered_at.is_some_and(|at| now < at),
             is_sole_successor: self.interest.groups.iter().any(|group| group.successors.len() == 1 && is_heard(group)),
-            is_path_lost: self.unhealthy_at().is_some_and(|at| now >= at),
+            is_path_lost: !has_promise && self.unhealthy_at().is_some_and(|at| now >= at),
             is_isolated: self.uplink.is_isolated(now),
             own: self.own.clone().ok().map(|own| Contact { uplink: self.uplink.state(now), ..own }),
             problem: self.own.as_ref().err().cloned(),
