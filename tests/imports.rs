@@ -104,6 +104,7 @@ const PURE: &[&str] = &[
     "src/ownership/liveness/rack.rs",
     "src/ownership/paxos.rs",
     "src/ownership/paxos/opening.rs",
+    "src/ownership/placement/absence.rs",
     "src/ownership/placement/agent",
     "src/ownership/placement/agent.rs",
     "src/ownership/placement/choice.rs",

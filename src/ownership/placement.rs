@@ -12,6 +12,7 @@
 //!
 //! [`agent::Agent`] makes all decisions without I/O; `driver` connects it to the API and to the other components.
 
+mod absence;
 mod agent;
 mod choice;
 mod driver;

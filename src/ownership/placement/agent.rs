@@ -173,7 +173,7 @@ impl Agent {
         let Settings { lease, node, instance, strategy, fence, medium, .. } = &settings;
         let start = Instant::from_boot(Duration::ZERO);
         Self {
-            membership: Membership::new(lease.clone(), node, instance, *medium),
+            membership: Membership::new(lease.clone(), node, instance, *medium, settings.has_holdover),
             planner: strategy.map(|strategy| Planner::new(lease.clone(), node, strategy, *fence, medium.uses_arp())),
             grace: Grace::new(lease.retry_period),
             settings,
@@ -319,6 +319,7 @@ impl Agent {
         let before = (self.membership.epoch(), self.membership.until(), self.membership.is_taken());
         let (was_late, extension) = (self.is_late(at.now), self.extension(at.now));
         self.membership.handle(at, response);
+        self.update_absence(at.now);
         if self.membership.is_denied_briefly(at.now) {
             self.grace.note_outage(at.now);
         }
@@ -406,6 +407,9 @@ impl Agent {
         }
         let plan = self.plan.as_ref().filter(|_| self.mode == Mode::Placed && !self.membership.is_taken());
         self.duties.update(at.now, plan, &self.settings.node, self.membership.epoch(), &self.membership.store);
+        if self.membership.is_absent() {
+            self.duties.end_handovers();
+        }
         // Binding also fails if renewals are late, which is no fault of the address.
         let is_late = self.is_late(at.now);
         let local = |address| match (inputs.local)(address) {
@@ -415,6 +419,7 @@ impl Agent {
         self.progress = self.duties.progress(at.now, (plan, self.progress.applied), &self.settings.node, &local);
         self.evaluate_failover(at.now, inputs, profile);
         self.progress.replaces = self.replaced().map(ToString::to_string).collect();
+        self.progress.is_absent = self.membership.is_absent();
         let follows_leases = self.mode == Mode::Leases && self.settings.strategy == Some(Strategy::Spread);
         self.progress.follows_leases = follows_leases.then(|| self.fell_back_at.unwrap_or_default());
         self.decision = self.decide(at, inputs).unwrap_or_default();

@@ -98,6 +98,11 @@ impl Duties {
         self.all = self.all.iter().filter_map(|(address, duty)| Some((*address, duty.ending(limit)?))).collect();
     }
 
+    /// Drops the addresses that are being handed over. A node that does not serve them has nothing to overlap with.
+    pub(super) fn end_handovers(&mut self) {
+        self.all.retain(|_, duty| duty.tenure != Tenure::Ending);
+    }
+
     /// Follows `plan`. Without a plan, only the duties that are already ending remain.
     pub(super) fn update(
         &mut self,

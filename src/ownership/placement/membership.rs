@@ -6,13 +6,14 @@
 
 use std::time::Duration;
 
+use super::absence::{Absence, Observation};
 use super::report::{Epoch, Impairment, Profile, Progress, Report, State, Stored};
 use crate::base::time::Instant;
 use crate::ownership::election::candidates::{GONE_AFTER, PERIOD};
 use crate::ownership::election::elector::Moment;
 use crate::ownership::election::is_same_host;
 use crate::ownership::election::record::Version;
-use crate::ownership::liveness::{Extension, Guard, Holdover, Medium, StoreHealth};
+use crate::ownership::liveness::{Extension, Group, Guard, Holdover, Medium, StoreHealth};
 use crate::settings::LeaseConfig;
 
 /// The minimum interval between writes, which batches progress reports.
@@ -98,10 +99,15 @@ pub(super) struct Membership {
     pub(super) guard: Guard,
     pub(super) store: StoreHealth,
     holdover: Holdover,
+    /// Whether a successor may serve this node's addresses during an API outage.
+    is_replaceable: bool,
+    /// The last group that this node has named.
+    last_group: Option<Group>,
+    absence: Option<Absence>,
 }
 
 impl Membership {
-    pub(super) fn new(config: LeaseConfig, node: &str, instance: &str, medium: Medium) -> Self {
+    pub(super) fn new(config: LeaseConfig, node: &str, instance: &str, medium: Medium, has_holdover: bool) -> Self {
         let start = Instant::from_boot(Duration::ZERO);
         Self {
             config,
@@ -118,6 +124,9 @@ impl Membership {
             guard: Guard::new(medium),
             store: StoreHealth::default(),
             holdover: Holdover::default(),
+            is_replaceable: has_holdover && medium == Medium::Arp,
+            last_group: None,
+            absence: None,
         }
     }
 
@@ -127,7 +136,7 @@ impl Membership {
 
     /// When the entitlement to serve ends, unless it is renewed.
     pub(super) fn until(&self) -> Option<Instant> {
-        self.until.filter(|_| !self.guard.is_fenced())
+        self.until.filter(|_| !self.guard.is_fenced() && !self.is_absent())
     }
 
     /// Extends the ownership if the Lease cannot be renewed.
@@ -137,11 +146,49 @@ impl Membership {
 
     /// The ownership in holdover.
     pub(super) fn extension(&self, now: Instant) -> Option<Extension> {
+        if self.is_absent() {
+            return None;
+        }
         self.holdover.extension(now, &self.guard)
     }
 
+    /// Whether this node serves nothing, because a successor may have taken its addresses.
+    pub(super) const fn is_absent(&self) -> bool {
+        self.absence.is_some()
+    }
+
+    /// Begins an absence if the node has had to stop serving, and ends it once no successor can have taken over.
+    pub(super) fn update_absence(&mut self, now: Instant, is_reported_replaced: bool) {
+        let is_fenced = self.guard.is_fenced();
+        let has_stopped = is_fenced && self.holdover.extension(now, &self.guard).is_none();
+        if has_stopped {
+            self.begin_absence();
+        }
+        let Some(absence) = &mut self.absence else { return };
+        let observation = Observation {
+            evidence: self.guard.evidence(),
+            is_fenced,
+            is_store_failing: self.store.is_failing(now),
+            is_reported_replaced,
+        };
+        if absence.is_over(now, &observation) && !has_stopped {
+            self.absence = None;
+        }
+    }
+
+    fn begin_absence(&mut self) {
+        if !self.is_replaceable || self.is_absent() {
+            return;
+        }
+        let Some(group) = &self.last_group else { return };
+        let successors = group.successors.iter().map(|successor| successor.key).collect();
+        self.absence = Some(Absence::new(successors, self.config.retry_period));
+    }
+
     pub(super) fn failover_deadline(&self, now: Instant) -> Option<Instant> {
-        self.store.fails_at().filter(|at| now < *at).into_iter().chain(self.holdover.deadline(now)).min()
+        let of_absence = self.absence.iter().flat_map(Absence::deadlines);
+        let deadlines = [self.store.fails_at(), self.holdover.deadline(now)].into_iter().chain(of_absence);
+        deadlines.flatten().filter(|at| now < *at).min()
     }
 
     /// Whether another process on this host holds the Lease, so that bound addresses are not this process's to remove.
@@ -213,6 +260,9 @@ impl Membership {
         }
         let group = self.guard.group(now).filter(|_| state == State::Active && content.is_owner);
         self.guard.sending(now, group.clone());
+        if group.is_some() {
+            self.last_group.clone_from(&group);
+        }
         self.store.sending(now);
         let report = Box::new(Report {
             node: self.node.clone(),
@@ -276,6 +326,11 @@ impl Membership {
     fn learn(&mut self, at: Moment, stored: Option<Stored<Option<Box<Report>>>>) {
         let (version, report) = stored.map_or((None, None), |stored| (Some(stored.version), stored.value));
         let is_first = self.epoch.is_none() && !self.is_taken();
+        // The previous process may have been replaced while this one waited for the API.
+        if is_first && self.store.is_failing(at.now) {
+            self.last_group = report.as_ref().and_then(|report| report.group.clone());
+            self.begin_absence();
+        }
         match (report.filter(|report| report.state != State::Revoked), &version) {
             (Some(report), _) if report.instance == self.instance => {}
             // A restarted process continues its predecessor's epoch, whose addresses may still be bound on this host.

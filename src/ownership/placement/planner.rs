@@ -96,7 +96,28 @@ struct Round<'a> {
     fence: Fence,
 }
 
-impl Round<'_> {
+impl<'a> Round<'a> {
+    /// The successor that took the demand's address during an API outage, while its owner still does not serve it.
+    fn substitute(&self, demand: &Demand) -> Option<&'a Node> {
+        let roster = self.world.roster;
+        let owner = match self.decision.plan.entries.get(&demand.address) {
+            Some(entry) => {
+                let owner = roster.get(&entry.owner)?;
+                let is_unmoved = entry.destination() == Some(&entry.owner);
+                (is_unmoved && owner.report.progress.is_absent).then_some(owner)?
+            }
+            None => roster.get(&self.orphans.get(&demand.address)?.owner)?,
+        };
+        let has_endpoint = |node: &str| demand.endpoints.as_ref().is_none_or(|nodes| nodes.contains(node));
+        let substitutes = roster.alive(self.world.at.now).filter(|(node, member)| {
+            member.report.progress.replaces.contains(&owner.report.node) && has_endpoint(node)
+        });
+        // The first successor takes every address that it can serve.
+        let successors = owner.report.group.iter().flat_map(|group| &group.successors);
+        let rank = |node: &str| successors.clone().position(|one| one.node == node).unwrap_or(usize::MAX);
+        substitutes.map(|(node, _)| node).min_by_key(|node| rank(node))
+    }
+
     /// Whether `at` has passed. If not, schedules a round for it.
     fn is_due(&mut self, at: Instant) -> bool {
         let is_due = self.world.at.now >= at;
@@ -216,6 +237,14 @@ impl Planner {
                     };
                     continue;
                 }
+                Some(member) if member.report.progress.is_absent && member.is_alive(now) => {
+                    // It has returned from a failure. After an API outage, its successors need time to report.
+                    self.silent_since.insert(node.clone(), silent_since);
+                    if !round.is_due(grace.end_for(silent_since)) {
+                        round.suspects.insert(node);
+                    }
+                    continue;
+                }
                 Some(member) if member.report.state == State::Idle && member.report.progress.applied < since => {
                     self.silent_since.insert(node.clone(), silent_since);
                     round.is_due(silent_since + self.config.retry_period)
@@ -304,16 +333,8 @@ impl Planner {
                 continue;
             }
             let is_young = !newcomers.is_empty() && unit.iter().all(|one| self.young_until.contains_key(&one.address));
-            let substitute = |demand: &&Demand| {
-                let owner = &round.orphans.get(&demand.address)?.owner;
-                let has_endpoint = |node: &str| demand.endpoints.as_ref().is_none_or(|nodes| nodes.contains(node));
-                let successors = &roster.get(owner)?.report.group.as_ref()?.successors;
-                successors.iter().filter(|one| has_endpoint(&one.node)).find_map(|one| {
-                    let mut members = roster.alive(now).filter(|(node, _)| ***node == *one.node);
-                    members.find(|(_, member)| member.report.progress.replaces.contains(&**owner)).map(|(node, _)| node)
-                })
-            };
-            let current = entries.find_map(Entry::destination).or_else(|| unit.iter().find_map(substitute));
+            let substitute = unit.iter().find_map(|demand| round.substitute(demand));
+            let current = substitute.or_else(|| entries.find_map(Entry::destination));
             let Choice { node, unserved } = chooser.choose(&unit, current, is_young.then_some(&newcomers));
             for demand in unit.iter().filter(|one| !unserved.iter().any(|(other, _)| std::ptr::eq(**one, *other))) {
                 let Some(node) = &node else { break };

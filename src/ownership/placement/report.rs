@@ -172,6 +172,9 @@ pub(super) struct Progress {
     /// The failed owners whose addresses the node has taken during an API outage.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub(super) replaces: BTreeSet<String>,
+    /// Whether the node has stopped serving, and waits to learn if a successor has taken its addresses.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_absent: bool,
     /// Addresses that, as of `applied`, are not yet announced or not yet withdrawn.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub(super) pending: BTreeSet<IpAddr>,

@@ -34,19 +34,18 @@ pub(super) struct Interim {
     /// successors, so the address is not defended against it.
     pub(super) is_defended: bool,
     version: Version,
-    /// Whether `version` is a renewal that appeared while the owner was silent.
+    /// Whether `version` is a renewal that appeared after the takeover.
     is_late_renewal: bool,
 }
 
 impl Interim {
-    /// A renewal that waited in the API can be stored after its sender has died. Only one can, because each is a
-    /// compare-and-swap, so the next one shows that the owner is alive.
-    fn discount_late_renewal(&mut self, evidence: &Evidence, roster: &Roster) {
-        let is_silent =
-            |one: &&Member| one.report.contact.as_ref().is_some_and(|it| evidence.silent.contains_key(&it.key));
-        let renewed = roster.get(&self.owner).filter(|one| !self.is_late_renewal && one.version != self.version);
-        if let Some(owner) = renewed.filter(is_silent) {
-            (self.version, self.is_late_renewal) = (owner.version.clone(), true);
+    /// A renewal that waited in the API can be stored after its sender has failed. Only one can, because each is a
+    /// compare-and-swap, so the next one shows the owner's present state.
+    fn discount_late_renewal(&mut self, roster: &Roster) {
+        let Some(owner) = roster.get(&self.owner) else { return };
+        if !self.is_late_renewal && owner.version != self.version {
+            self.version = owner.version.clone();
+            self.is_late_renewal = true;
         }
     }
 }
@@ -115,7 +114,7 @@ impl Succession {
             vacancies
                 .extend(lifetime.and_then(|time| vacancy(now, evidence, member, time)).map(|it| (node.clone(), it)));
         }
-        self.interim.values_mut().for_each(|interim| interim.discount_late_renewal(evidence, roster));
+        self.interim.values_mut().for_each(|interim| interim.discount_late_renewal(roster));
         self.holdover.extend(now, store);
         let is_cut_off = evidence.path.is_down();
         let is_over = !self.interim.is_empty() && (is_cut_off || self.extension(now).is_none());
@@ -204,10 +203,13 @@ fn vacancy(now: Instant, evidence: &Evidence, owner: &Member, lifetime: Duration
 impl Estate<'_> {
     /// Whether no node serves the address under the plan yet.
     fn awaits(&self, address: IpAddr, interim: &Interim) -> bool {
-        let has_renewed = |one: &Member| one.version != interim.version && one.report.state != State::Revoked;
+        let has_resumed = |owner: &Member| {
+            let has_renewed = owner.version != interim.version && owner.report.state != State::Revoked;
+            has_renewed && !owner.report.progress.is_absent
+        };
         match self.plan.and_then(|plan| plan.entries.get(&address)).filter(|entry| entry.destination().is_some()) {
             None => false,
-            Some(entry) if entry.owner == interim.owner => !self.roster.get(&entry.owner).is_some_and(has_renewed),
+            Some(entry) if entry.owner == interim.owner => !self.roster.get(&entry.owner).is_some_and(has_resumed),
             Some(entry) if *entry.owner == *self.node => !(self.is_entitled)(address),
             Some(entry) => entry.phase != Phase::Settled,
         }

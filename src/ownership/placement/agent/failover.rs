@@ -10,6 +10,7 @@ use super::super::eligibility::Candidate;
 use super::super::plan::Node;
 use super::super::planner::SMALL_CLUSTER;
 use super::super::report::{Profile, State};
+use super::super::roster::Member;
 use super::super::succession::{Estate, Interim, candidates};
 use super::{Agent, Inputs};
 use crate::base::time::{Instant, Until};
@@ -25,7 +26,19 @@ impl Agent {
     pub(in super::super) fn set_evidence(&mut self, now: Instant, evidence: Arc<Evidence>) {
         let before = self.membership.until();
         self.membership.guard.set_evidence(now, evidence);
+        self.update_absence(now);
         self.is_dirty |= before != self.membership.until();
+    }
+
+    /// Decides whether this node must stay silent, because a successor may serve its addresses.
+    pub(super) fn update_absence(&mut self, now: Instant) {
+        let reports_this_node =
+            |(_, member): (_, &Member)| member.report.progress.replaces.contains(&self.settings.node);
+        let is_reported_replaced = self.membership.is_absent() && self.roster.alive(now).any(reports_this_node);
+        self.membership.update_absence(now, is_reported_replaced);
+        if self.membership.is_absent() != self.progress.is_absent {
+            self.is_dirty = true;
+        }
     }
 
     /// Whether an owner that this node monitors needs it to know if the API works.
@@ -48,6 +61,7 @@ impl Agent {
         if self.settings.has_holdover && is_safe {
             self.membership.hold_over(now);
         }
+        self.update_absence(now);
         let lifetime = (self.settings.has_holdover && medium == Medium::Arp).then_some(self.settings.lease.duration);
         let known = (self.membership.guard.evidence(), &self.membership.store);
         self.is_dirty |= self.succession.assess(now, known, &self.roster, lifetime);

@@ -139,6 +139,44 @@ fn a_substitute_keeps_its_addresses_whichever_node_reaches_the_api_first() {
 }
 
 #[test]
+fn an_owner_that_returns_during_an_api_outage_does_not_take_its_addresses_back() {
+    for (failed, is_restarted) in (0..3).flat_map(|failed| [(failed, false), (failed, true)]) {
+        // How long the owner is away, and how long the outage lasts after its return.
+        for (away, rest) in [(1200, 0), (1200, 3000), (7000, 60)] {
+            let case = format!("{failed} {is_restarted} {away} {rest}");
+            let mut cluster = monitored(3, Medium::Arp, (0..6).map(demand).collect());
+            set_outage(&mut cluster, true, SECOND);
+            if is_restarted {
+                cluster.power_off(failed);
+            } else {
+                cluster.network.as_mut().unwrap().0.hosts[failed].is_unplugged = true;
+            }
+            cluster.run(Duration::from_millis(away));
+            let during = owners(&cluster);
+            assert!(during.iter().all(|owner| owner.is_some_and(|node| node != failed)), "{case}: {during:?}");
+            cluster.downtime.clear();
+
+            let host = &mut cluster.network.as_mut().unwrap().0.hosts[failed];
+            host.is_unplugged = false;
+            host.is_off = false;
+            if is_restarted {
+                cluster.start(failed, false);
+                cluster.run(SECOND);
+            }
+            cluster.run(Duration::from_millis(rest));
+            set_outage(&mut cluster, false, Duration::ZERO);
+            for _ in 0..16 {
+                cluster.run(SECOND / 2);
+                assert_eq!(owners(&cluster), during, "{case}");
+            }
+            assert_eq!(longest_downtime(&cluster), Duration::ZERO, "{case}");
+            let entries = &cluster.plan.as_ref().unwrap().value.entries;
+            assert!(entries.values().all(|entry| *entry.owner != cluster.nodes[failed].name), "{case}: {entries:#?}");
+        }
+    }
+}
+
+#[test]
 fn the_last_node_takes_over_from_both_others_during_an_api_outage() {
     let mut cluster = monitored(3, Medium::Arp, (0..6).map(demand).collect());
     set_outage(&mut cluster, true, SECOND * 8);

@@ -1,0 +1,82 @@
+//! Keeps an ARP owner silent after a failure, until it knows that no successor serves its addresses.
+//!
+//! During an API outage a successor takes over without writing to the lease store. A renewal therefore proves nothing to
+//! an owner that has stopped serving. If it simply resumed, its addresses would move a second time.
+
+use std::time::Duration;
+
+use crate::base::time::Instant;
+use crate::ownership::liveness::{Evidence, Key, Path};
+
+/// How many heartbeat intervals a successor gets to acknowledge, if the store has worked throughout.
+const ACKNOWLEDGEMENT_INTERVALS: u32 = 3;
+/// How many retry periods it gets after an API outage. Its watch must first show a restarted owner's new key.
+const OUTAGE_PERIODS: u32 = 2;
+/// How many retry periods the coordinator gets to move the addresses. It waits two of them for reports.
+const PLAN_PERIODS: u32 = 6;
+
+/// What the owner observes while it is absent.
+pub(super) struct Observation<'a> {
+    pub(super) evidence: &'a Evidence,
+    pub(super) is_fenced: bool,
+    pub(super) is_store_failing: bool,
+    /// Whether a live member's Lease says that it serves this node's addresses.
+    pub(super) is_reported_replaced: bool,
+}
+
+/// A period in which an owner does not serve, and may have been replaced.
+#[derive(Clone, Debug)]
+pub(super) struct Absence {
+    /// The processes that may have taken over.
+    successors: Vec<Key>,
+    retry_period: Duration,
+    has_seen_outage: bool,
+    /// When the owner stops waiting for successors that do not answer.
+    answer_deadline: Option<Instant>,
+    /// When the owner stops waiting for the coordinator, which may prefer it to the successor or be an older release.
+    plan_deadline: Option<Instant>,
+}
+
+impl Absence {
+    pub(super) const fn new(successors: Vec<Key>, retry_period: Duration) -> Self {
+        Self { successors, retry_period, has_seen_outage: false, answer_deadline: None, plan_deadline: None }
+    }
+
+    /// Applies an observation, and returns whether the owner may serve again.
+    pub(super) fn is_over(&mut self, now: Instant, observation: &Observation<'_>) -> bool {
+        let evidence = observation.evidence;
+        self.has_seen_outage |= observation.is_store_failing;
+        let has_store = !observation.is_fenced && !observation.is_store_failing;
+
+        let is_replaced = evidence.promises.values().any(|promise| promise.is_replaced);
+        if is_replaced || observation.is_reported_replaced {
+            // The coordinator gives the addresses to the successor, which then stops reporting that it replaces this node.
+            self.answer_deadline = None;
+            if !has_store {
+                self.plan_deadline = None;
+                return false;
+            }
+            return now >= *self.plan_deadline.get_or_insert(now + self.retry_period * PLAN_PERIODS);
+        }
+        if self.successors.iter().all(|key| evidence.promises.contains_key(key)) {
+            return true;
+        }
+
+        // A silent successor may be dead, or heartbeats may be blocked. Its time runs only while it could answer.
+        if evidence.path != Path::Works && !has_store {
+            self.answer_deadline = None;
+            return false;
+        }
+        let timeout = if self.has_seen_outage {
+            self.retry_period * OUTAGE_PERIODS
+        } else {
+            evidence.interval * ACKNOWLEDGEMENT_INTERVALS
+        };
+        now >= *self.answer_deadline.get_or_insert(now + timeout)
+    }
+
+    /// When to call [`Self::is_over`] again.
+    pub(super) const fn deadlines(&self) -> [Option<Instant>; 2] {
+        [self.answer_deadline, self.plan_deadline]
+    }
+}
