@@ -10,13 +10,13 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
+use super::backend::{Audience, Told};
 use super::cadence::{Cadence, Queue, Reason, Turn};
-use super::medium::{Audience, Told};
 use super::responders::Responders;
 use crate::base::clock::{Timer, now};
 use crate::base::time::{Instant, Until};
 use crate::base::vip::{Announcement, Tenure, Vip};
-use crate::host::net::lan::{Claim, Heard, name_of};
+use crate::host::net::lan::{ClaimKind, ObservedClaim, describe_host};
 use crate::host::net::{Lan, Links, Mac, Pacer, without_carrier};
 
 /// How often the progress of a long burst is reported. Each report makes the announcer revisit all VIPs.
@@ -34,9 +34,9 @@ const CONFLICT_TTL: Duration = Duration::from_secs(30);
 
 /// The settings and inputs that the announcers of all interfaces share.
 #[derive(Clone, Debug)]
-pub(super) struct Wiring {
+pub(super) struct ArpSettings {
     /// The interval of periodic announcements.
-    pub(super) every: Duration,
+    pub(super) interval: Duration,
     /// The lease duration, for which the previous leader's kernel may still answer.
     pub(super) lease: Duration,
     pub(super) links: watch::Receiver<Links>,
@@ -45,22 +45,22 @@ pub(super) struct Wiring {
     pub(super) pacer: Pacer,
 }
 
-impl Wiring {
+impl ArpSettings {
     /// Without relocated VIPs or a limit on bursts.
-    pub(super) fn new(every: Duration, lease: Duration, links: watch::Receiver<Links>) -> Self {
-        Self { every, lease, links, relocated: watch::channel(BTreeSet::new()).1, pacer: Pacer::default() }
+    pub(super) fn new(interval: Duration, lease: Duration, links: watch::Receiver<Links>) -> Self {
+        Self { interval, lease, links, relocated: watch::channel(BTreeSet::new()).1, pacer: Pacer::default() }
     }
 }
 
 /// The ARP and NDP announcer for one interface.
 #[derive(Debug)]
-pub struct Arp {
+pub struct LinkAnnouncer {
     interface: String,
     /// The primary name, if `interface` is an altname.
     link_name: String,
     /// Whether the node's health check already covers this interface's carrier.
     is_watched: bool,
-    wiring: Wiring,
+    settings: ArpSettings,
     /// The sockets, or the reason why they are unavailable.
     lan: Result<Lan, String>,
     /// When the sockets were last usable.
@@ -74,7 +74,7 @@ pub struct Arp {
     /// The first announcements of the current burst, and when they were last reported.
     burst: Option<(usize, Instant)>,
     /// VIPs taken by the successor, each with the end of its grace period.
-    gone: BTreeMap<Vip, Instant>,
+    taken_over: BTreeMap<Vip, Instant>,
     responders: Responders,
     timer: Timer,
 }
@@ -131,26 +131,26 @@ fn turns(announced: &BTreeMap<Vip, Announced>, now: Instant) -> impl Iterator<It
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Conflict {
     mac: Mac,
-    claim: Claim,
+    claim: ClaimKind,
     /// Whether the host is probably the previous or next leader.
     is_expected: bool,
-    heard: Instant,
+    seen_at: Instant,
     text: String,
 }
 
-impl Arp {
+impl LinkAnnouncer {
     /// Creates the announcer for an interface. `is_watched` is set if the node's health check covers its carrier. Must
     /// be called inside a tokio runtime.
     ///
     /// # Errors
     /// If a timer cannot be created.
-    pub(super) fn new(interface: &str, is_watched: bool, wiring: Wiring) -> std::io::Result<Self> {
+    pub(super) fn new(interface: &str, is_watched: bool, settings: ArpSettings) -> std::io::Result<Self> {
         let (announced, gone) = Default::default();
         let mut arp = Self {
             interface: interface.to_owned(),
             link_name: interface.to_owned(),
             is_watched,
-            wiring,
+            settings,
             lan: Err(String::new()),
             lost_at: None,
             retry_at: None,
@@ -169,7 +169,7 @@ impl Arp {
     /// Applies link changes and announces all VIPs again when the link recovers. Returns whether the state changed.
     fn update_link(&mut self) -> bool {
         let found = {
-            let links = self.wiring.links.borrow_and_update();
+            let links = self.settings.links.borrow_and_update();
             let link = links.iter().find(|(_, link)| link.is_named(&self.interface));
             if let Some((_, link)) = link {
                 self.link_name.clone_from(&link.name);
@@ -184,7 +184,7 @@ impl Arp {
             Some((index, None, Some(mac))) => Ok((index, mac)),
         };
         match (there, &self.lan) {
-            (Ok((index, mac)), Ok(lan)) if lan.is(index, mac) => return false,
+            (Ok((index, mac)), Ok(lan)) if lan.is_on_link(index, mac) => return false,
             (Err(why), Err(known)) if why == *known => return false,
             (Ok((index, mac)), _) => {
                 self.open(index, mac);
@@ -203,7 +203,7 @@ impl Arp {
     /// Answers for those of the announced VIPs that are relocated.
     fn update_relocated(&mut self) {
         let is_announced = |address: &IpAddr| self.announced.contains_key(&Vip::new(*address));
-        let targets = self.wiring.relocated.borrow_and_update().iter().copied().filter(is_announced).collect();
+        let targets = self.settings.relocated.borrow_and_update().iter().copied().filter(is_announced).collect();
         if let Ok(lan) = &self.lan
             && let Err(error) = self.responders.set_targets(lan, targets)
         {
@@ -221,7 +221,7 @@ impl Arp {
     }
 
     fn open(&mut self, index: u32, mac: Mac) {
-        match Lan::open(&self.interface, index, mac) {
+        match Lan::on_link(index, mac) {
             Ok(lan) => (self.lan, self.retry_at) = (Ok(lan), None),
             Err(error) => self.fail(&error),
         }
@@ -279,13 +279,13 @@ impl Arp {
         let (start, was_failing) = (now(), self.is_failing());
         let Ok(lan) = &mut self.lan else { return false };
         if was_failing {
-            lan.complete(&self.interface);
+            lan.reopen_ndp();
         }
         let index = lan.index();
         let mut errors = self.announced.values().filter_map(|announced| announced.failure.clone()).collect();
         let (mut sent, mut changed, mut waiting) = (BTreeSet::new(), false, None);
         for turn in self.queue.due(turns(&self.announced, start), start) {
-            if let Some(delay) = self.wiring.pacer.delay(index, start) {
+            if let Some(delay) = self.settings.pacer.delay(index, start) {
                 waiting = Some((turn.reason, start + delay));
                 break;
             }
@@ -308,7 +308,7 @@ impl Arp {
         // Probe for passive duplicates, but not at first, while the previous leader may still answer.
         let probes = turn.reason == Reason::Periodic && !announced.is_contested;
         let packets = Lan::announcement_packets(address) + u32::from(probes);
-        self.wiring.pacer.charge(lan.index(), packets, now);
+        self.settings.pacer.charge(lan.index(), packets, now);
         self.queue.sent(turn, packets, now);
         if let Err(error) = lan.announce(address) {
             let reason = error.to_string();
@@ -319,13 +319,13 @@ impl Arp {
             return announced.failure.replace(reason).is_none();
         }
         if probes {
-            let _ = lan.ask(address);
+            let _ = lan.probe(address);
         }
         let is_first = !announced.cadence.has_begun();
         if is_first {
             self.burst.get_or_insert((0, now)).0 += 1;
         }
-        announced.cadence.sent(now, self.wiring.every);
+        announced.cadence.sent(now, self.settings.interval);
         let was_contested = std::mem::take(&mut announced.is_contested);
         announced.failure.take().is_some() || was_contested || (is_first && !turn.is_service)
     }
@@ -354,13 +354,13 @@ impl Arp {
     }
 
     /// Handles other hosts' claims to the VIPs. Returns whether the reported state changed.
-    fn handle_claims(&mut self, heard: &[Heard]) -> bool {
-        let (now, lease) = (now(), self.wiring.lease);
+    fn handle_claims(&mut self, heard: &[ObservedClaim]) -> bool {
+        let (now, lease) = (now(), self.settings.lease);
         // Ignore this host's other interfaces on the same LAN.
-        let own: BTreeSet<Mac> = self.wiring.links.borrow().values().filter_map(|link| link.mac).collect();
+        let own: BTreeSet<Mac> = self.settings.links.borrow().values().filter_map(|link| link.mac).collect();
         let mut changed = false;
         for other in heard.iter().filter(|heard| !own.contains(&heard.mac)) {
-            let Heard { address, mac, claim } = other;
+            let ObservedClaim { address, mac, claim } = other;
             let Some(announced) = self.announced.get_mut(&Vip::new(*address)) else { continue };
             changed |= !announced.is_contested;
             tracing::debug!(vip = %address, %mac, ?claim, event = "address_seen", "another host claimed the VIP");
@@ -372,57 +372,57 @@ impl Arp {
             let is_expected = now < announced.since + lease || announced.is_ending;
             let is_known = |conflict: &Conflict| {
                 let is_same = (conflict.mac, conflict.is_expected) == (*mac, is_expected);
-                is_same && conflict.claim >= *claim && now < conflict.heard + CONFLICT_TTL
+                is_same && conflict.claim >= *claim && now < conflict.seen_at + CONFLICT_TTL
             };
             if let Some(conflict) = announced.conflict.as_mut().filter(|conflict| is_known(conflict)) {
-                conflict.heard = now;
+                conflict.seen_at = now;
                 continue;
             }
             let text = conflict(other, is_expected);
             if !is_expected {
                 tracing::warn!(vip = %address, event = "address_conflict", "address conflict: {text}");
             }
-            announced.conflict = Some(Conflict { mac: *mac, claim: *claim, is_expected, heard: now, text });
+            announced.conflict = Some(Conflict { mac: *mac, claim: *claim, is_expected, seen_at: now, text });
         }
         changed
     }
 
     /// Whether no VIP is announced or in its handover grace period.
     pub(super) fn is_idle(&self) -> bool {
-        self.announced.is_empty() && self.gone.is_empty()
+        self.announced.is_empty() && self.taken_over.is_empty()
     }
 
     fn next(&self) -> Option<Instant> {
         match &self.lan {
-            Ok(_) => self.gone.values().copied().chain(self.send_at).min(),
+            Ok(_) => self.taken_over.values().copied().chain(self.send_at).min(),
             Err(_) => self.retry_at,
         }
     }
 }
 
 /// Describes the conflicting host and the remedy.
-fn conflict(&Heard { address, mac, claim }: &Heard, is_expected: bool) -> String {
+fn conflict(&ObservedClaim { address, mac, claim }: &ObservedClaim, is_expected: bool) -> String {
     let who = match claim {
         _ if is_expected => "also has the VIP; this is expected during a leader change",
-        Claim::AnnouncedByKubeVip => {
+        ClaimKind::AnnouncedByKubeVip => {
             "announces the VIP and appears to run kube-vip or MetalLB; stop it and remove the address from that host"
         }
-        Claim::Announced => "announces the VIP without holding the lease; remove the address from that host",
-        Claim::Answered => {
+        ClaimKind::Announced => "announces the VIP without holding the lease; remove the address from that host",
+        ClaimKind::Answered => {
             "answers for the VIP (an unknown host, or a node where kube-vip crashed); remove the address from that \
              host"
         }
     };
-    format!("{} {who}", name_of(mac, address))
+    format!("{} {who}", describe_host(mac, address))
 }
 
-impl Arp {
+impl LinkAnnouncer {
     /// Announces exactly these VIPs, which must be sorted.
-    pub(super) fn tell(&mut self, wanted: &[(Vip, &Announcement)], control_plane: &BTreeSet<Vip>) {
+    pub(super) fn apply(&mut self, wanted: &[(Vip, &Announcement)], control_plane: &BTreeSet<Vip>) {
         let now = now();
         if !self.announced.keys().eq(wanted.iter().map(|(vip, _)| vip)) {
             self.replace_vips(wanted, now);
-        } else if self.wiring.relocated.has_changed().unwrap_or(false) {
+        } else if self.settings.relocated.has_changed().unwrap_or(false) {
             self.update_relocated();
         } else {
             self.update_arp_responder();
@@ -439,7 +439,7 @@ impl Arp {
             // Holdover has the worst preference, whereas a planned handover keeps that of its term.
             announced.is_held_over = is_ending && announcement.preference.med == Some(u32::MAX);
         }
-        self.gone.retain(|_, until| now < *until);
+        self.taken_over.retain(|_, until| now < *until);
         self.send_due();
     }
 
@@ -447,7 +447,7 @@ impl Arp {
         let is_unwanted = |vip: &Vip| wanted.binary_search_by_key(vip, |(vip, _)| *vip).is_err();
         for (vip, announced) in self.announced.extract_if(.., |vip, _| is_unwanted(vip)) {
             if announced.is_ending && announced.is_contested {
-                self.gone.insert(vip, now + HANDOVER_GRACE);
+                self.taken_over.insert(vip, now + HANDOVER_GRACE);
             }
         }
         for (vip, announcement) in wanted {
@@ -457,15 +457,15 @@ impl Arp {
         self.update_relocated();
     }
 
-    pub(super) fn told(&self) -> Told {
+    pub(super) fn status(&self) -> Told {
         let now = now();
-        let why_untold = |announced| self.why_untold(announced);
+        let send_error = |announced| self.send_error(announced);
         let begun = || self.announced.iter().filter(|(_, announced)| announced.cadence.has_begun());
         let whom = format!("LAN of {}", self.interface);
         let audience = |announced: &Announced| vec![Audience { whom: whom.clone(), since: announced.since }];
-        let reached = begun().filter(|(_, announced)| why_untold(announced).is_none());
+        let reached = begun().filter(|(_, announced)| send_error(announced).is_none());
         let mut told = Told {
-            outstanding: self.gone.iter().filter(|(_, until)| now < **until).map(|(vip, _)| *vip).collect(),
+            outstanding: self.taken_over.iter().filter(|(_, until)| now < **until).map(|(vip, _)| *vip).collect(),
             out: begun().filter_map(|(vip, announced)| Some((*vip, announced.term?))).collect(),
             audience: reached.map(|(vip, announced)| (*vip, audience(announced))).collect(),
             ..Told::default()
@@ -474,8 +474,8 @@ impl Arp {
             if announced.is_contested || self.is_cut_off(announced, now) {
                 told.heard.insert(*vip);
             }
-            let conflict = announced.conflict.as_ref().filter(|conflict| now < conflict.heard + CONFLICT_TTL);
-            let remark = match why_untold(announced) {
+            let conflict = announced.conflict.as_ref().filter(|conflict| now < conflict.seen_at + CONFLICT_TTL);
+            let remark = match send_error(announced) {
                 Some(why) => {
                     // The health check already reports carrier loss on a watched interface.
                     if !self.is_watched || self.lan.is_ok() || self.retry_at.is_some() {
@@ -490,7 +490,7 @@ impl Arp {
         told
     }
 
-    fn why_untold<'a>(&'a self, announced: &'a Announced) -> Option<&'a String> {
+    fn send_error<'a>(&'a self, announced: &'a Announced) -> Option<&'a String> {
         self.lan.as_ref().err().or(announced.failure.as_ref())
     }
 
@@ -510,20 +510,20 @@ impl Arp {
                     self.fail(&error);
                     return true;
                 }
-                Ok(()) = self.wiring.relocated.changed() => {
+                Ok(()) = self.settings.relocated.changed() => {
                     let was_open = self.lan.is_ok();
                     self.update_relocated();
                     if was_open && self.lan.is_err() {
                         return true;
                     }
                 }
-                more = self.wiring.links.changed() => match more {
+                more = self.settings.links.changed() => match more {
                     Ok(()) => if self.update_link() { return true },
                     Err(_) => return false,
                 },
                 () = self.timer.until(next) => {
                     let changed = if self.lan.is_ok() { self.send_due() } else { self.update_link() };
-                    if changed || self.gone.values().any(|until| *until <= now()) {
+                    if changed || self.taken_over.values().any(|until| *until <= now()) {
                         return true;
                     }
                     // On a slow node the next packets of a burst are always due, and the announcer must see renewals.
@@ -538,9 +538,9 @@ async fn respond(responders: &Responders, announced: &BTreeMap<Vip, Announced>) 
     responders.serve(|target| announced.get(&Vip::new(target)).is_some_and(|vip| !vip.until.is_over(now()))).await
 }
 
-async fn heard(lan: &Result<Lan, String>) -> std::io::Result<Vec<Heard>> {
+async fn heard(lan: &Result<Lan, String>) -> std::io::Result<Vec<ObservedClaim>> {
     match lan {
-        Ok(lan) => lan.heard().await,
+        Ok(lan) => lan.receive_claims().await,
         Err(_) => std::future::pending().await,
     }
 }
@@ -569,34 +569,36 @@ mod tests {
     #[tokio::test]
     async fn a_short_carrier_loss_ends_a_handover_but_not_a_holdover() {
         let (_links, links) = watch::channel(Links::new());
-        let mut arp = Arp::new("eth0", true, Wiring::new(Duration::from_secs(3), Duration::ZERO, links)).unwrap();
+        let mut arp =
+            LinkAnnouncer::new("eth0", true, ArpSettings::new(Duration::from_secs(3), Duration::ZERO, links)).unwrap();
         let handover = Announcement { tenure: Tenure::Ending, ..Announcement::new(Until::Forever) };
         let mut holdover = handover.clone();
         holdover.preference.med = Some(u32::MAX);
         let [handed_over, held_over] = [1, 2].map(|last| Vip::new([192, 0, 2, last].into()));
-        arp.tell(&[(handed_over, &handover), (held_over, &holdover)], &BTreeSet::new());
+        arp.apply(&[(handed_over, &handover), (held_over, &holdover)], &BTreeSet::new());
         arp.lost_at = Some(now());
-        assert_eq!(arp.told().heard, [handed_over].into());
+        assert_eq!(arp.status().heard, [handed_over].into());
         arp.lost_at = Some(now().saturating_sub(MAX_FLAP));
-        assert_eq!(arp.told().heard, [handed_over, held_over].into());
+        assert_eq!(arp.status().heard, [handed_over, held_over].into());
     }
 
     #[tokio::test]
     async fn what_tells_more_of_another_machine_replaces_what_is_said_of_it() {
         let (_links, links) = watch::channel(Links::new());
-        let mut arp = Arp::new("eth0", true, Wiring::new(Duration::from_secs(3), Duration::ZERO, links)).unwrap();
+        let mut arp =
+            LinkAnnouncer::new("eth0", true, ArpSettings::new(Duration::from_secs(3), Duration::ZERO, links)).unwrap();
         let (address, mac) = (IpAddr::from([192, 0, 2, 7]), Mac([2, 0, 0, 0, 0, 7]));
         arp.announced.insert(Vip::new(address), announced(5, false));
         let mut says = |claim| {
-            arp.handle_claims(&[Heard { address, mac, claim }]);
+            arp.handle_claims(&[ObservedClaim { address, mac, claim }]);
             arp.announced
                 .values()
                 .filter_map(|announced| announced.conflict.as_ref())
                 .map(|conflict| conflict.claim)
                 .collect::<Vec<_>>()
         };
-        assert_eq!(says(Claim::Answered), [Claim::Answered]);
-        assert_eq!(says(Claim::AnnouncedByKubeVip), [Claim::AnnouncedByKubeVip]);
-        assert_eq!(says(Claim::Answered), [Claim::AnnouncedByKubeVip]);
+        assert_eq!(says(ClaimKind::Answered), [ClaimKind::Answered]);
+        assert_eq!(says(ClaimKind::AnnouncedByKubeVip), [ClaimKind::AnnouncedByKubeVip]);
+        assert_eq!(says(ClaimKind::Answered), [ClaimKind::AnnouncedByKubeVip]);
     }
 }

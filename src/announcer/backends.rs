@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use crate::announcer::arp::Wiring;
+use crate::announcer::arp::ArpSettings;
 use crate::announcer::metal;
-use crate::announcer::{Bgp, Lans, Medium, Moves, Table};
+use crate::announcer::{ArpBackend, Backend, BgpBackend, Moves, TableBackend};
 use crate::base::tasks::Tasks;
 use crate::base::vip::{Facts, Vip};
 use crate::host::net::{self, Addresses, Form, Links};
@@ -39,23 +39,23 @@ pub(crate) fn all(
     speaker: &SpeakerHandle,
     links: watch::Receiver<Links>,
     facts: watch::Receiver<Facts>,
-) -> Result<Media<impl Medium>, net::Error> {
+) -> Result<Media<impl Backend>, net::Error> {
     tokio::spawn(net::remove_abandoned());
     let (elastic, moves) = config.eip.clone().map(|metal| metal::start(tasks, metal, &config.vips)).unzip();
-    let (bgp, routes) = Bgp::new(speaker.status());
+    let (bgp, routes) = BgpBackend::new(speaker.status());
     let of_services = config.services.as_ref().and_then(|services| services.lease.as_ref());
     // Without an election there is no previous leader to tolerate.
     let lease = config.election.as_ref().or(of_services).map_or(Duration::ZERO, |lease| lease.duration);
     let pacer = addresses.pacer().clone();
     pacer.set_rate(features.arp_burst_rate);
-    let wiring = config.arp.as_ref().map(|arp| Wiring {
-        every: arp.every,
+    let settings = config.arp.as_ref().map(|arp| ArpSettings {
+        interval: arp.every,
         lease,
         links,
         relocated: addresses.relocated(),
         pacer,
     });
-    let arp = wiring.map(|wiring| Lans::wired(addresses.interface(), wiring, facts.clone())).transpose()?;
+    let arp = settings.map(|settings| ArpBackend::wired(addresses.interface(), settings, facts.clone())).transpose()?;
     let table = table(tasks, config, addresses, facts)?;
     let medium = ((config.bgp.is_on.then_some(bgp), elastic), (arp, table));
     Ok(Media { medium, routes, moves })
@@ -66,12 +66,12 @@ fn table(
     config: &Config,
     addresses: &Addresses,
     facts: watch::Receiver<Facts>,
-) -> Result<Option<Table>, net::Error> {
+) -> Result<Option<TableBackend>, net::Error> {
     let Some(wanted) = &config.table else { return Ok(None) };
     let is_local = wanted.kind == RouteKind::Local;
     let table = net::Table { id: wanted.id, protocol: wanted.protocol, is_local };
     let vips: &[Vip] = &config.vips;
-    let (table, installer) = Table::new(table, wanted.clean, addresses.reopened()?, vips, facts);
+    let (table, installer) = TableBackend::new(table, wanted.clean, addresses.reopened()?, vips, facts);
     tasks.spawn("routing table sync", installer.run());
     Ok(Some(table))
 }

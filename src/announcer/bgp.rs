@@ -5,19 +5,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use ipnetwork::IpNetwork;
 use tokio::sync::watch;
 
-use super::medium::{Medium, Order, Orders, Told};
+use super::backend::{Backend, Order, Orders, Told};
 use crate::base::publish;
 use crate::base::vip::Vip;
 use crate::protocols::bgp::{PeerKey, PeerStatus, RouteSet};
 
 /// The announcer's handle to the BGP speaker.
 #[derive(Debug)]
-pub struct Bgp {
+pub struct BgpBackend {
     routes: watch::Sender<RouteSet>,
     peers: watch::Receiver<BTreeMap<PeerKey, PeerStatus>>,
 }
 
-impl Bgp {
+impl BgpBackend {
     /// Creates the backend and the route receiver for the speaker.
     #[must_use]
     pub fn new(peers: watch::Receiver<BTreeMap<PeerKey, PeerStatus>>) -> (Self, watch::Receiver<RouteSet>) {
@@ -26,18 +26,18 @@ impl Bgp {
     }
 }
 
-impl Medium for Bgp {
-    fn tell(&mut self, orders: &Orders) {
+impl Backend for BgpBackend {
+    fn apply(&mut self, directives: &Orders) {
         let mut wanted = RouteSet::new();
-        for (vip, order) in orders {
-            if let Order::Announce(announcement) = order {
+        for (vip, directive) in directives {
+            if let Order::Announce(announcement) = directive {
                 wanted.insert(vip.network(), announcement.clone());
             }
         }
         publish::set(&self.routes, wanted);
     }
 
-    fn told(&mut self) -> Option<Told> {
+    fn status(&mut self) -> Option<Told> {
         // The same lock order as in the peers.
         let (routes, peers) = (self.routes.borrow(), self.peers.borrow_and_update());
         let outstanding = peers.values().flat_map(|peer| peer.outstanding.iter().map(|route| Vip::new(route.ip())));
@@ -95,16 +95,21 @@ mod tests {
     #[test]
     fn a_vip_is_out_in_its_own_term_when_all_who_can_be_told_have_it() {
         let (peers, peers_rx) = watch::channel(BTreeMap::new());
-        let (mut bgp, routes) = Bgp::new(peers_rx);
-        let order = |term| Order::Announce(Announcement { term, ..Announcement::new(Until::Forever) });
-        bgp.tell(
-            &[(vip(1), order(Some(7))), (vip(2), order(Some(8))), (vip(3), order(None)), (vip(4), Order::HandsOff)]
-                .into(),
+        let (mut bgp, routes) = BgpBackend::new(peers_rx);
+        let directive = |term| Order::Announce(Announcement { term, ..Announcement::new(Until::Forever) });
+        bgp.apply(
+            &[
+                (vip(1), directive(Some(7))),
+                (vip(2), directive(Some(8))),
+                (vip(3), directive(None)),
+                (vip(4), Order::HandsOff),
+            ]
+            .into(),
         );
         assert_eq!(routes.borrow().keys().copied().collect::<Vec<_>>(), [1, 2, 3].map(|last| vip(last).network()));
         let mut out = |all: &[(PeerKey, PeerStatus)]| {
             peers.send_replace(all.iter().cloned().collect());
-            bgp.told().map(|told| told.out.into_iter().collect::<Vec<_>>())
+            bgp.status().map(|told| told.out.into_iter().collect::<Vec<_>>())
         };
         assert_eq!(out(&[]), Some(vec![]));
         assert_eq!(out(&[peer(1, &[(1, 7), (2, 7)], &[])]), Some(vec![(vip(1), 7)]));

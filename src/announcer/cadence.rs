@@ -75,11 +75,11 @@ impl Cadence {
         self.defend_at.get_or_insert(rested.max(now + DEFEND_DELAY));
     }
 
-    /// Records an announcement. `every` is the interval of periodic announcements.
-    pub(super) fn sent(&mut self, now: Instant, every: Duration) {
+    /// Records an announcement. `interval` is the interval of periodic announcements.
+    pub(super) fn sent(&mut self, now: Instant, interval: Duration) {
         self.next = match INITIAL_INTERVALS.get(self.count) {
             Some(soon) => (Reason::Repeat, now + *soon),
-            None => (Reason::Periodic, now + every),
+            None => (Reason::Periodic, now + interval),
         };
         self.count = self.count.saturating_add(1);
         if self.defend_at.take().is_some_and(|at| at <= now) {
@@ -142,7 +142,7 @@ mod tests {
 
     use super::*;
 
-    const EVERY: Duration = Duration::from_secs(3);
+    const INTERVAL: Duration = Duration::from_secs(3);
 
     fn at(millis: u64) -> Instant {
         Instant::from_boot(Duration::from_millis(millis))
@@ -161,7 +161,7 @@ mod tests {
         let (mut queue, mut sent) = (Queue::new(at(0)), Vec::new());
         while let Some(now) = queue.next(turns(&all).into_iter()).filter(|now| *now < end) {
             for turn in queue.due(turns(&all).into_iter(), now) {
-                all.get_mut(&turn.vip).unwrap().sent(now, EVERY);
+                all.get_mut(&turn.vip).unwrap().sent(now, INTERVAL);
                 queue.sent(turn, if turn.reason == Reason::Periodic { 3 } else { 2 }, now);
                 sent.push((now, turn));
             }
@@ -210,11 +210,11 @@ mod tests {
     fn defenses_are_spaced_and_a_failed_announcement_is_retried_soon() {
         let mut cadence = Cadence::new(at(0));
         let first = |cadence: &Cadence| cadence.turns(vip(1), true).map(|turn| (turn.reason, turn.at)).min();
-        (0..5).for_each(|_| cadence.sent(at(0), EVERY));
+        (0..5).for_each(|_| cadence.sent(at(0), INTERVAL));
         cadence.contest(at(100));
         cadence.contest(at(140));
         assert_eq!(first(&cadence), Some((Reason::Defense, at(150))));
-        cadence.sent(at(150), EVERY);
+        cadence.sent(at(150), INTERVAL);
         assert_eq!(first(&cadence), Some((Reason::Periodic, at(3150))));
         cadence.contest(at(200));
         assert_eq!(first(&cadence), Some((Reason::Defense, at(1150))));

@@ -6,31 +6,31 @@ use super::job::{Failure, Operation};
 use crate::base::vip::Vip;
 
 /// Logs new failures.
-pub(super) fn log_failures(work: Operation, before: &BTreeMap<Vip, Failure>, failures: &BTreeMap<Vip, Failure>) {
+pub(super) fn log_failures(operation: Operation, before: &BTreeMap<Vip, Failure>, failures: &BTreeMap<Vip, Failure>) {
     let news: Vec<_> = failures.iter().filter(|(vip, error)| before.get(vip) != Some(error)).collect();
     for (vip, failure) in news.iter().take(ChangeLog::MAX_LINES) {
-        tracing::error!(%vip, reason = failure.text, event = "address_change_failed", "failed to {work} the address; retrying");
+        tracing::error!(%vip, reason = failure.text, event = "address_change_failed", "failed to {operation} the address; retrying");
     }
     if news.len() > ChangeLog::MAX_LINES {
         tracing::error!(
             count = news.len() - ChangeLog::MAX_LINES,
             event = "address_change_failed",
-            "failed to {work} addresses; retrying"
+            "failed to {operation} addresses; retrying"
         );
     }
 }
 
 /// Logs one line per VIP up to a limit, then a count.
 pub(super) struct ChangeLog {
-    work: Operation,
+    operation: Operation,
     count: usize,
 }
 
 impl ChangeLog {
     const MAX_LINES: usize = 50;
 
-    pub(super) const fn new(work: Operation) -> Self {
-        Self { work, count: 0 }
+    pub(super) const fn new(operation: Operation) -> Self {
+        Self { operation, count: 0 }
     }
 
     pub(super) fn record(&mut self, is_changed: bool, vip: Vip) {
@@ -48,7 +48,7 @@ impl ChangeLog {
 
     fn log(&self, vip: Option<Vip>, count: Option<usize>) {
         let vip = vip.map(tracing::field::display);
-        match self.work {
+        match self.operation {
             Operation::Bind | Operation::Share(_) | Operation::Renew => {
                 tracing::info!(vip, count, event = "address_bound", "address bound")
             }

@@ -3,12 +3,12 @@
 //! The API has no atomic move: one assignment is deleted and another created. Deletion is by ID, so it never removes a
 //! newer assignment. Assigning an address that is already assigned fails.
 
-use super::medium::Order;
+use super::backend::Order;
 use crate::base::time::{Instant, Until};
 
 /// The assignment of an address, as reported by the provider.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Assigned {
+pub enum Assignee {
     /// No device.
     Nobody,
     /// This node's device.
@@ -27,7 +27,7 @@ pub enum Assigned {
 
 /// The desired assignment of an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Stand {
+pub enum DesiredAssignment {
     /// Assign it to this node, which holds the lease.
     Have {
         /// The holder's term.
@@ -41,11 +41,11 @@ pub enum Stand {
     HandsOff,
 }
 
-impl Stand {
-    /// Derives the desired assignment from an order. `touched` is set if this process may have assigned the address.
+impl DesiredAssignment {
+    /// Derives the desired assignment from a directive. `touched` is set if this process may have assigned the address.
     #[must_use]
-    pub fn new(order: Option<&Order>, now: Instant, touched: bool) -> Self {
-        match order {
+    pub fn new(directive: Option<&Order>, now: Instant, touched: bool) -> Self {
+        match directive {
             Some(Order::Announce(announcement)) => match (announcement.term, announcement.until) {
                 (Some(term), Until::At(until)) if now < until => Self::Have { term, until },
                 // Leader election is disabled.
@@ -78,7 +78,7 @@ impl Stand {
 
     /// Whether this differs from `before` by more than a renewal.
     #[must_use]
-    pub fn is_other(self, before: Option<&Self>) -> bool {
+    pub fn differs_from(self, before: Option<&Self>) -> bool {
         match (self, before) {
             (Self::Have { term, .. }, Some(Self::Have { term: before, .. })) => term != *before,
             (Self::GiveUp, Some(Self::GiveUp)) | (Self::HandsOff, Some(Self::HandsOff)) => false,
@@ -89,7 +89,7 @@ impl Stand {
 
 /// What to do next about one address.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum AssignmentStep {
     /// The assignment is correct.
     Nothing,
     /// Check again after the next lease renewal.
@@ -105,40 +105,41 @@ pub enum Step {
 
 /// The assignment history of one address.
 #[derive(Clone, Debug, Default)]
-pub struct Keeper {
+pub struct AssignmentHistory {
     /// The last term in which the address was assigned to this device.
     had_in: Option<u64>,
     /// The ownership expiry at the time the assignment was found missing.
     lost: Option<Instant>,
 }
 
-impl Keeper {
+impl AssignmentHistory {
     /// Records that the address was assigned to this device.
-    pub const fn attached(&mut self, stand: Stand) {
-        if let Stand::Have { term, .. } = stand {
+    pub const fn attached(&mut self, desired: DesiredAssignment) {
+        if let DesiredAssignment::Have { term, .. } = desired {
             (self.had_in, self.lost) = (Some(term), None);
         }
     }
 
-    /// The next step towards `stand`. A new leader takes the address from any device. A leader that loses it mid-term
+    /// The next step towards `desired`. A new leader takes the address from any device. A leader that loses it mid-term
     /// takes it back only after another renewal, which proves that no successor holds the lease.
-    pub fn next(&mut self, stand: Stand, seen: &Assigned) -> Step {
-        match (stand, seen) {
-            (Stand::Have { term, .. }, Assigned::Here { .. }) => {
+    pub fn next(&mut self, desired: DesiredAssignment, seen: &Assignee) -> AssignmentStep {
+        match (desired, seen) {
+            (DesiredAssignment::Have { term, .. }, Assignee::Here { .. }) => {
                 (self.had_in, self.lost) = (Some(term), None);
-                Step::Nothing
+                AssignmentStep::Nothing
             }
-            (Stand::Have { term, until }, Assigned::Nobody | Assigned::Elsewhere { .. }) => {
+            (DesiredAssignment::Have { term, until }, Assignee::Nobody | Assignee::Elsewhere { .. }) => {
                 if self.had_in == Some(term) && until <= *self.lost.get_or_insert(until) {
-                    return Step::Wait;
+                    return AssignmentStep::Wait;
                 }
                 match seen {
-                    Assigned::Elsewhere { id, .. } => Step::Detach { id: id.clone() },
-                    Assigned::Nobody | Assigned::Here { .. } => Step::Attach,
+                    Assignee::Elsewhere { id, .. } => AssignmentStep::Detach { id: id.clone() },
+                    Assignee::Nobody | Assignee::Here { .. } => AssignmentStep::Attach,
                 }
             }
-            (Stand::GiveUp, Assigned::Here { id }) => Step::Detach { id: id.clone() },
-            (Stand::GiveUp, Assigned::Nobody | Assigned::Elsewhere { .. }) | (Stand::HandsOff, _) => Step::Nothing,
+            (DesiredAssignment::GiveUp, Assignee::Here { id }) => AssignmentStep::Detach { id: id.clone() },
+            (DesiredAssignment::GiveUp, Assignee::Nobody | Assignee::Elsewhere { .. })
+            | (DesiredAssignment::HandsOff, _) => AssignmentStep::Nothing,
         }
     }
 }
@@ -154,74 +155,75 @@ mod tests {
         Instant::from_boot(Duration::from_secs(seconds))
     }
 
-    fn have(term: u64, until: u64) -> Stand {
-        Stand::Have { term, until: at(until) }
+    fn have(term: u64, until: u64) -> DesiredAssignment {
+        DesiredAssignment::Have { term, until: at(until) }
     }
 
-    fn here() -> Assigned {
-        Assigned::Here { id: "a".to_owned() }
+    fn here() -> Assignee {
+        Assignee::Here { id: "a".to_owned() }
     }
 
-    fn elsewhere() -> Assigned {
-        Assigned::Elsewhere { id: "b".to_owned(), device: "d".to_owned() }
+    fn elsewhere() -> Assignee {
+        Assignee::Elsewhere { id: "b".to_owned(), device: "d".to_owned() }
     }
 
-    fn detach(id: &str) -> Step {
-        Step::Detach { id: id.to_owned() }
+    fn detach(id: &str) -> AssignmentStep {
+        AssignmentStep::Detach { id: id.to_owned() }
     }
 
     #[test]
     fn a_new_holder_takes_it_from_whoever_has_it() {
-        let mut keeper = Keeper::default();
-        assert_eq!(keeper.next(have(7, 10), &elsewhere()), detach("b"));
-        assert_eq!(keeper.next(have(7, 10), &Assigned::Nobody), Step::Attach);
-        assert_eq!(keeper.next(have(7, 11), &here()), Step::Nothing);
+        let mut history = AssignmentHistory::default();
+        assert_eq!(history.next(have(7, 10), &elsewhere()), detach("b"));
+        assert_eq!(history.next(have(7, 10), &Assignee::Nobody), AssignmentStep::Attach);
+        assert_eq!(history.next(have(7, 11), &here()), AssignmentStep::Nothing);
     }
 
     #[test]
     fn who_had_it_takes_it_back_only_after_a_renewal() {
-        let mut keeper = Keeper::default();
-        assert_eq!(keeper.next(have(7, 10), &here()), Step::Nothing);
-        for seen in [elsewhere(), Assigned::Nobody, elsewhere()] {
-            assert_eq!(keeper.next(have(7, 10), &seen), Step::Wait);
+        let mut history = AssignmentHistory::default();
+        assert_eq!(history.next(have(7, 10), &here()), AssignmentStep::Nothing);
+        for seen in [elsewhere(), Assignee::Nobody, elsewhere()] {
+            assert_eq!(history.next(have(7, 10), &seen), AssignmentStep::Wait);
         }
-        assert_eq!(keeper.next(have(7, 11), &elsewhere()), detach("b"));
-        assert_eq!(keeper.next(have(7, 11), &Assigned::Nobody), Step::Attach);
-        assert_eq!(keeper.next(have(7, 11), &here()), Step::Nothing);
+        assert_eq!(history.next(have(7, 11), &elsewhere()), detach("b"));
+        assert_eq!(history.next(have(7, 11), &Assignee::Nobody), AssignmentStep::Attach);
+        assert_eq!(history.next(have(7, 11), &here()), AssignmentStep::Nothing);
         // The next loss counts anew, and another term is another holder.
-        assert_eq!(keeper.next(have(7, 11), &Assigned::Nobody), Step::Wait);
-        assert_eq!(keeper.next(have(8, 11), &elsewhere()), detach("b"));
+        assert_eq!(history.next(have(7, 11), &Assignee::Nobody), AssignmentStep::Wait);
+        assert_eq!(history.next(have(8, 11), &elsewhere()), detach("b"));
     }
 
     #[test]
     fn a_leaver_removes_its_own_assignment_and_no_other() {
-        let mut keeper = Keeper::default();
-        let steps = [here(), elsewhere(), Assigned::Nobody].map(|seen| keeper.next(Stand::GiveUp, &seen));
-        assert_eq!(steps, [detach("a"), Step::Nothing, Step::Nothing]);
-        let steps = [here(), elsewhere(), Assigned::Nobody].map(|seen| keeper.next(Stand::HandsOff, &seen));
-        assert_eq!(steps, [Step::Nothing, Step::Nothing, Step::Nothing]);
+        let mut history = AssignmentHistory::default();
+        let steps = [here(), elsewhere(), Assignee::Nobody].map(|seen| history.next(DesiredAssignment::GiveUp, &seen));
+        assert_eq!(steps, [detach("a"), AssignmentStep::Nothing, AssignmentStep::Nothing]);
+        let steps =
+            [here(), elsewhere(), Assignee::Nobody].map(|seen| history.next(DesiredAssignment::HandsOff, &seen));
+        assert_eq!(steps, [AssignmentStep::Nothing, AssignmentStep::Nothing, AssignmentStep::Nothing]);
     }
 
     #[test]
     fn only_a_holder_in_its_time_has_it() {
         let announce = |term, until| Some(Order::Announce(Announcement { term, ..Announcement::new(until) }));
-        let stand = |order: &Option<Order>, touched| Stand::new(order.as_ref(), at(9), touched);
-        let both = |order: Option<Order>| [false, true].map(|touched| stand(&order, touched));
+        let desired = |directive: &Option<Order>, touched| DesiredAssignment::new(directive.as_ref(), at(9), touched);
+        let both = |directive: Option<Order>| [false, true].map(|touched| desired(&directive, touched));
         assert_eq!(both(announce(Some(7), Until::At(at(10)))), [have(7, 10); 2]);
-        assert_eq!(both(announce(Some(7), Until::At(at(9)))), [Stand::GiveUp; 2]);
-        assert_eq!(both(announce(None, Until::At(at(10)))), [Stand::GiveUp; 2]);
-        assert_eq!(both(announce(None, Until::Forever)), [Stand::HandsOff; 2]);
-        assert_eq!(both(Some(Order::KeepLeftover)), [Stand::HandsOff, Stand::GiveUp]);
-        assert_eq!(both(Some(Order::HandsOff)), [Stand::HandsOff; 2]);
-        assert_eq!(both(None), [Stand::GiveUp; 2]);
+        assert_eq!(both(announce(Some(7), Until::At(at(9)))), [DesiredAssignment::GiveUp; 2]);
+        assert_eq!(both(announce(None, Until::At(at(10)))), [DesiredAssignment::GiveUp; 2]);
+        assert_eq!(both(announce(None, Until::Forever)), [DesiredAssignment::HandsOff; 2]);
+        assert_eq!(both(Some(Order::KeepLeftover)), [DesiredAssignment::HandsOff, DesiredAssignment::GiveUp]);
+        assert_eq!(both(Some(Order::HandsOff)), [DesiredAssignment::HandsOff; 2]);
+        assert_eq!(both(None), [DesiredAssignment::GiveUp; 2]);
     }
 
     #[test]
     fn a_renewal_is_no_other_stand() {
-        assert!(!have(7, 10).is_other(Some(&have(7, 11))));
-        assert!(have(7, 10).is_other(Some(&have(8, 10))));
-        assert!(have(7, 10).is_other(Some(&Stand::GiveUp)));
-        assert!(!Stand::GiveUp.is_other(Some(&Stand::GiveUp)));
-        assert!(Stand::GiveUp.is_other(None));
+        assert!(!have(7, 10).differs_from(Some(&have(7, 11))));
+        assert!(have(7, 10).differs_from(Some(&have(8, 10))));
+        assert!(have(7, 10).differs_from(Some(&DesiredAssignment::GiveUp)));
+        assert!(!DesiredAssignment::GiveUp.differs_from(Some(&DesiredAssignment::GiveUp)));
+        assert!(DesiredAssignment::GiveUp.differs_from(None));
     }
 }

@@ -77,15 +77,15 @@ type Answer = Result<Vec<Result<bool, Failure>>, Failure>;
 /// A running job.
 #[derive(Debug)]
 pub(super) struct Job {
-    pub(super) work: Operation,
+    pub(super) operation: Operation,
     pub(super) vips: Vec<Vip>,
     answer: JoinHandle<Answer>,
 }
 
 /// A finished job.
 #[derive(Debug)]
-pub(super) struct Done {
-    pub(super) work: Operation,
+pub(super) struct FinishedJob {
+    pub(super) operation: Operation,
     pub(super) vips: Vec<Vip>,
     /// One result per VIP; `true` if something changed.
     pub(super) outcomes: Vec<Result<bool, JobError>>,
@@ -93,50 +93,55 @@ pub(super) struct Done {
 
 impl Job {
     /// Starts a bind or renew job. `bindings` is in the order of `vips`.
-    pub(super) fn bind<B: Binder>(binder: &Arc<B>, work: Operation, vips: Vec<Vip>, bindings: Vec<Binding>) -> Self {
+    pub(super) fn bind<B: Binder>(
+        binder: &Arc<B>,
+        operation: Operation,
+        vips: Vec<Vip>,
+        bindings: Vec<Binding>,
+    ) -> Self {
         let binder = binder.clone();
         let answer = tokio::spawn(async move {
-            match work {
+            match operation {
                 Operation::Renew => answer::<B>(binder.renew(&bindings)).await,
                 Operation::Share(until) => answer::<B>(binder.bind_shared(&bindings, until)).await,
                 Operation::Bind | Operation::Unbind | Operation::Check => answer::<B>(binder.bind(&bindings)).await,
             }
         });
-        Self { work, vips, answer }
+        Self { operation, vips, answer }
     }
 
     pub(super) fn unbind<B: Binder>(binder: &Arc<B>, vips: Vec<Vip>) -> Self {
         let binder = binder.clone();
         let addresses: Vec<IpAddr> = vips.iter().map(|vip| vip.address()).collect();
         let answer = tokio::spawn(async move { answer::<B>(binder.unbind(&addresses)).await });
-        Self { work: Operation::Unbind, vips, answer }
+        Self { operation: Operation::Unbind, vips, answer }
     }
 
     pub(super) fn check<B: Binder>(binder: &Arc<B>, vips: Vec<Vip>) -> Self {
         let binder = binder.clone();
         let addresses: Vec<IpAddr> = vips.iter().map(|vip| vip.address()).collect();
         let answer = tokio::spawn(async move { answer::<B>(binder.left(&addresses)).await });
-        Self { work: Operation::Check, vips, answer }
+        Self { operation: Operation::Check, vips, answer }
     }
 
     /// Waits for the job to finish, or forever if there is none. Cancel-safe.
-    pub(super) async fn done(running: &mut Option<Self>) -> Done {
+    pub(super) async fn done(running: &mut Option<Self>) -> FinishedJob {
         let Some(job) = running else { return std::future::pending().await };
         let defect = |_| Err(Failure::here("update addresses: internal error; please report this bug"));
         let answer = (&mut job.answer).await.unwrap_or_else(defect);
-        let (work, vips) = (job.work, std::mem::take(&mut job.vips));
+        let (operation, vips) = (job.operation, std::mem::take(&mut job.vips));
         *running = None;
         let outcomes = match answer {
             Ok(outcomes) => outcomes.into_iter().map(|outcome| outcome.map_err(JobError::Refused)).collect(),
             Err(error) => vips.iter().map(|_| Err(JobError::Unknown(error.clone()))).collect(),
         };
-        Done { work, vips, outcomes }
+        FinishedJob { operation, vips, outcomes }
     }
 }
 
-async fn answer<B: Binder>(work: impl Future<Output = Outcomes<B::Error>>) -> Answer {
+async fn answer<B: Binder>(operation: impl Future<Output = Outcomes<B::Error>>) -> Answer {
     let failure = |error: B::Error| Failure { text: error.to_string(), is_everywhere: B::is_everywhere(&error) };
-    match with_timeout(KERNEL_TIMEOUT, work).await {
+    match with_timeout(KERNEL_TIMEOUT, operation).await {
         Ok(Ok(outcomes)) => Ok(outcomes.into_iter().map(|outcome| outcome.map_err(failure)).collect()),
         Ok(Err(error)) => Err(failure(error)),
         Err(silent) => Err(Failure::here(silent)),
@@ -144,8 +149,8 @@ async fn answer<B: Binder>(work: impl Future<Output = Outcomes<B::Error>>) -> An
 }
 
 /// Applies a timeout to a kernel request. The error text follows "failed to ".
-pub(super) async fn with_timeout<T>(limit: Duration, work: impl Future<Output = T>) -> Result<T, String> {
-    let answer = tokio::time::timeout(limit, work).await;
+pub(super) async fn with_timeout<T>(limit: Duration, operation: impl Future<Output = T>) -> Result<T, String> {
+    let answer = tokio::time::timeout(limit, operation).await;
     answer.map_err(|_| format!("complete a netlink request: timed out after {} s", limit.as_secs()))
 }
 

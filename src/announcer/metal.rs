@@ -1,21 +1,21 @@
-//! Elastic IPs of Equinix Metal, for [`crate::announcer::Mover`].
+//! Elastic IPs of Equinix Metal, for [`crate::announcer::ElasticIpSync`].
 
 use std::net::IpAddr;
 
 use tokio::sync::watch;
 
-use crate::announcer::eip::Assigned;
-use crate::announcer::{Assignments, Cloud, ElasticIps, Mover, Moves, Trouble};
+use crate::announcer::eip::Assignee;
+use crate::announcer::{ApiFailure, Assignments, ElasticIpApi, ElasticIpBackend, ElasticIpSync, Moves};
 use crate::base::tasks::Tasks;
 use crate::base::vip::Vip;
 use crate::integrations::provider::metal::{Again, Assignment, Fault, Metal, pause};
 use crate::settings::MetalConfig;
 
 /// Starts the Elastic IP task and returns its backend and state.
-pub(crate) fn start(tasks: &mut Tasks, metal: MetalConfig, vips: &[Vip]) -> (ElasticIps, watch::Receiver<Moves>) {
-    let (mover, medium, moves) = Mover::new(Equinix::new(metal), vips);
-    tasks.spawn("Elastic IP sync", mover.run());
-    (medium, moves)
+pub(crate) fn start(tasks: &mut Tasks, metal: MetalConfig, vips: &[Vip]) -> (ElasticIpBackend, watch::Receiver<Moves>) {
+    let (sync, backend, moves) = ElasticIpSync::new(Equinix::new(metal), vips);
+    tasks.spawn("Elastic IP sync", sync.run());
+    (backend, moves)
 }
 
 /// The API client and its count of consecutive failures.
@@ -30,11 +30,11 @@ impl Equinix {
         Self { metal: Metal::new(config), failures: 0 }
     }
 
-    fn count<T>(&mut self, result: Result<T, Fault>) -> Result<T, Trouble> {
+    fn count<T>(&mut self, result: Result<T, Fault>) -> Result<T, ApiFailure> {
         result.inspect(|_| self.failures = 0).map_err(|Fault { text, again, .. }| {
             self.failures = self.failures.saturating_add(1);
             let is_ordered = matches!(again, Again::After(_));
-            Trouble { text, wait: pause(again, self.failures), is_ordered }
+            ApiFailure { text, wait: pause(again, self.failures), is_ordered }
         })
     }
 
@@ -42,26 +42,26 @@ impl Equinix {
         let own = self.metal.device().await?.id;
         let found = self.metal.assignments(addresses).await?;
         let meaning = |assignment: Option<Assignment>| match assignment {
-            None => Assigned::Nobody,
-            Some(Assignment { id, device }) if device == own => Assigned::Here { id },
-            Some(Assignment { id, device }) => Assigned::Elsewhere { id, device },
+            None => Assignee::Nobody,
+            Some(Assignment { id, device }) if device == own => Assignee::Here { id },
+            Some(Assignment { id, device }) => Assignee::Elsewhere { id, device },
         };
         Ok(found.into_iter().map(|(address, assignment)| (address, assignment.map(meaning))).collect())
     }
 }
 
-impl Cloud for Equinix {
-    async fn look(&mut self, addresses: &[IpAddr]) -> Result<Assignments, Trouble> {
+impl ElasticIpApi for Equinix {
+    async fn look(&mut self, addresses: &[IpAddr]) -> Result<Assignments, ApiFailure> {
         let found = self.find(addresses).await;
         self.count(found)
     }
 
-    async fn attach(&mut self, address: IpAddr) -> Result<(), Trouble> {
+    async fn attach(&mut self, address: IpAddr) -> Result<(), ApiFailure> {
         let done = self.metal.attach(address).await;
         self.count(done)
     }
 
-    async fn detach(&mut self, id: &str) -> Result<(), Trouble> {
+    async fn detach(&mut self, id: &str) -> Result<(), ApiFailure> {
         let done = self.metal.detach(id).await;
         self.count(done)
     }

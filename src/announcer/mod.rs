@@ -1,17 +1,17 @@
 //! Binds and advertises the desired VIPs: bind → verify → advertise, and withdraw → confirm delivery → unbind.
 
 mod arp;
+mod arp_backend;
+mod backend;
 pub(crate) mod backends;
 mod bgp;
 mod binder;
 mod cadence;
 mod change_log;
 pub(crate) mod eip;
+mod elastic_ip;
 mod job;
-mod lans;
-mod medium;
 mod metal;
-mod mover;
 mod responders;
 pub(crate) mod restart;
 pub(crate) mod return_path;
@@ -21,19 +21,19 @@ pub(crate) mod speaker;
 mod table;
 mod task;
 
-pub use bgp::Bgp;
+pub use arp_backend::ArpBackend;
+pub use backend::{Audience, Backend, Order, Orders, Told};
+pub use bgp::BgpBackend;
 pub use binder::Binder;
+pub use elastic_ip::{ApiFailure, Assignments, ElasticIpApi, ElasticIpBackend, ElasticIpSync, Moved, Moves};
 pub use job::Failure;
-pub use lans::Lans;
-pub use medium::{Audience, Medium, Order, Orders, Told};
-pub use mover::{Assignments, Cloud, ElasticIps, Moved, Mover, Moves, Trouble};
 pub use schedule::{Steps, View, orders, steps};
-pub use table::{Installer, Table};
+pub use table::{RouteInstaller, TableBackend};
 pub use task::{Announcer, State};
 
-// The deprecated name of `Cloud`. Rust cannot mark a re-export as deprecated.
+// The deprecated name of `ElasticIpApi`. Rust cannot mark a re-export as deprecated.
 #[doc(hidden)]
-pub use Cloud as Elastic;
+pub use ElasticIpApi as Elastic;
 
 #[cfg(test)]
 mod tests;

@@ -56,7 +56,7 @@ fn is_complete(facts: &Facts, served: &State, routes: &RouteSet, now: Instant) -
         return false;
     }
     let (wanted, _) = desired(facts, now);
-    let mut announced = wanted.iter().filter(|(_, wish)| matches!(wish, Wish::Announce(_)));
+    let mut announced = wanted.iter().filter(|(_, desired)| matches!(desired, Wish::Announce(_)));
     announced.all(|(vip, _)| routes.contains_key(&vip.network()) || served.failures.contains_key(vip))
 }
 

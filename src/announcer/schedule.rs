@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::medium::{Order, Orders};
+use super::backend::{Order, Orders};
 use crate::base::vip::{Facts, Leftovers, Vip, VipSet, Wish};
 
 /// The observed address state.
@@ -31,13 +31,13 @@ pub struct Steps {
     pub unbind: Vec<Vip>,
 }
 
-/// Computes the backends' orders. A VIP that needs binding is advertised only after this process has bound it.
+/// Computes the backends' directives. A VIP that needs binding is advertised only after this process has bound it.
 #[must_use]
 pub fn orders(facts: &Facts, wanted: &VipSet, view: &View) -> Orders {
-    let mut orders = Orders::new();
+    let mut directives = Orders::new();
     for claim in &facts.claims {
-        let order = match wanted.get(&claim.vip) {
-            Some(wish @ Wish::Announce(announcement)) if !wish.is_bound() || view.is_ours(&claim.vip) => {
+        let directive = match wanted.get(&claim.vip) {
+            Some(desired @ Wish::Announce(announcement)) if !desired.is_bound() || view.is_ours(&claim.vip) => {
                 Order::Announce(announcement.clone())
             }
             Some(Wish::Announce(_) | Wish::Bind { .. }) => Order::HandsOff,
@@ -47,22 +47,22 @@ pub fn orders(facts: &Facts, wanted: &VipSet, view: &View) -> Orders {
                 Leftovers::Foreign => Order::HandsOff,
             },
         };
-        // Of two claims for one VIP, the less disruptive order wins.
-        if order != Order::KeepLeftover || !orders.contains_key(&claim.vip) {
-            orders.insert(claim.vip, order);
+        // Of two claims for one VIP, the less disruptive directive wins.
+        if directive != Order::KeepLeftover || !directives.contains_key(&claim.vip) {
+            directives.insert(claim.vip, directive);
         }
     }
     if facts.is_incomplete {
         let claimed: BTreeSet<Vip> = facts.claims.iter().map(|claim| claim.vip).collect();
-        orders.extend(view.leftover.difference(&claimed).map(|vip| (*vip, Order::KeepLeftover)));
+        directives.extend(view.leftover.difference(&claimed).map(|vip| (*vip, Order::KeepLeftover)));
     }
-    orders
+    directives
 }
 
 /// The steps from `view` to `wanted`. `outstanding` holds the VIPs that may still attract traffic.
 #[must_use]
-pub fn steps(wanted: &VipSet, orders: &Orders, view: &View, outstanding: &BTreeSet<Vip>) -> Steps {
-    let is_removable = |vip: &&Vip| match orders.get(vip) {
+pub fn steps(wanted: &VipSet, directives: &Orders, view: &View, outstanding: &BTreeSet<Vip>) -> Steps {
+    let is_removable = |vip: &&Vip| match directives.get(vip) {
         _ if wanted.contains_key(vip) || outstanding.contains(vip) => false,
         None => true,
         Some(Order::KeepLeftover) => !view.leftover.contains(vip),
@@ -108,10 +108,10 @@ mod tests {
         let set = |all: &[u8]| all.iter().copied().map(vip).collect::<BTreeSet<Vip>>();
         let view = View { bound: set(bound), leftover: set(leftover) };
         let (mut wanted, _) = crate::base::vip::desired(facts, NOW);
-        let orders = orders(facts, &wanted, &view);
-        wanted.retain(|_, wish| wish.is_bound());
-        let steps = steps(&wanted, &orders, &view, &set(outstanding));
-        (orders.into_iter().collect(), steps)
+        let directives = orders(facts, &wanted, &view);
+        wanted.retain(|_, desired| desired.is_bound());
+        let steps = steps(&wanted, &directives, &view, &set(outstanding));
+        (directives.into_iter().collect(), steps)
     }
 
     fn bind(vips: &[u8]) -> Steps {
@@ -162,7 +162,7 @@ mod tests {
 
     #[test]
     fn a_leftover_stays_until_another_node_serves_it_and_a_twins_for_ever() {
-        let all = |order: Order| vec![(vip(1), order.clone()), (vip(2), order)];
+        let all = |directive: Order| vec![(vip(1), directive.clone()), (vip(2), directive)];
         let silent = |leftovers| plan(Mandate::Silent(leftovers), &[1, 2], &[1], &[]);
         assert_eq!(silent(Leftovers::Keep), (all(Order::KeepLeftover), unbind(&[2])));
         assert_eq!(silent(Leftovers::Foreign), (all(Order::HandsOff), Steps::default()));

@@ -28,11 +28,11 @@ impl Sharing {
     /// Follows the wanted VIPs and their deadlines. An unwanted member keeps its last deadline, because another node may
     /// take it over then. One that nothing claims any more has no next owner, so it does not hold up the others.
     pub(super) fn follow(&mut self, wanted: &VipSet, control_plane: &BTreeSet<Vip>, claims: &[Claim]) {
-        let mut services = wanted.iter().filter(|(vip, wish)| can_share(vip, wish, control_plane));
+        let mut services = wanted.iter().filter(|(vip, desired)| can_share(vip, desired, control_plane));
         self.is_crowded = services.nth(MAX_SEPARATE).is_some();
         let (mut unwanted, mut latest) = (BTreeMap::new(), None);
         for (vip, deadline) in &mut self.members {
-            match wanted.get(vip).and_then(|wish| wish.until().end()) {
+            match wanted.get(vip).and_then(|desired| desired.until().end()) {
                 Some(end) => (*deadline, latest) = (end, latest.max(Some(end))),
                 None => drop(unwanted.insert(*vip, deadline)),
             }
@@ -44,8 +44,8 @@ impl Sharing {
     }
 
     /// Whether the VIP should have the shared lifetime.
-    pub(super) fn is_for(&self, vip: &Vip, wish: &Wish, control_plane: &BTreeSet<Vip>) -> bool {
-        self.is_crowded && can_share(vip, wish, control_plane) && !self.refused.contains(vip)
+    pub(super) fn is_for(&self, vip: &Vip, desired: &Wish, control_plane: &BTreeSet<Vip>) -> bool {
+        self.is_crowded && can_share(vip, desired, control_plane) && !self.refused.contains(vip)
     }
 
     pub(super) fn contains(&self, vip: &Vip) -> bool {
@@ -95,8 +95,8 @@ impl Sharing {
     }
 }
 
-fn can_share(vip: &Vip, wish: &Wish, control_plane: &BTreeSet<Vip>) -> bool {
-    wish.is_bound() && wish.until() != Until::Forever && !control_plane.contains(vip)
+fn can_share(vip: &Vip, desired: &Wish, control_plane: &BTreeSet<Vip>) -> bool {
+    desired.is_bound() && desired.until() != Until::Forever && !control_plane.contains(vip)
 }
 
 #[cfg(test)]
@@ -112,7 +112,7 @@ mod tests {
         Vip::new([192, 0, 2, last].into())
     }
 
-    fn wish(millis: u64) -> Wish {
+    fn desired(millis: u64) -> Wish {
         Wish::Announce(Announcement::new(Until::At(at(millis))))
     }
 
@@ -121,9 +121,9 @@ mod tests {
         let (mut sharing, control_plane) = (Sharing::default(), BTreeSet::from([vip(0)]));
         sharing.leave(vip(1), true);
         let mut shares = |services| {
-            let wanted: VipSet = (0..=services).map(|last| (vip(last), wish(5000))).collect();
+            let wanted: VipSet = (0..=services).map(|last| (vip(last), desired(5000))).collect();
             sharing.follow(&wanted, &control_plane, &[]);
-            [0, 1, 2].map(|last| sharing.is_for(&vip(last), &wish(5000), &control_plane))
+            [0, 1, 2].map(|last| sharing.is_for(&vip(last), &desired(5000), &control_plane))
         };
         assert_eq!([64, 65, 64].map(&mut shares), [[false; 3], [false, false, true], [false; 3]]);
     }
@@ -134,7 +134,7 @@ mod tests {
         [1, 2, 3, 4].into_iter().for_each(|last| sharing.join(vip(last), Until::At(at(5000))));
         // The first is not renewed, the second is left in place for another process, and the fourth was deleted.
         let claims = [1, 2, 3].map(|last| Claim::new(vip(last), Nodes::Fit));
-        sharing.follow(&[(vip(1), wish(5000)), (vip(3), wish(8000))].into(), &BTreeSet::new(), &claims);
+        sharing.follow(&[(vip(1), desired(5000)), (vip(3), desired(8000))].into(), &BTreeSet::new(), &claims);
         assert_eq!((sharing.deadline(), sharing.next(at(0))), (Some(at(5000)), Some(at(3601))));
         assert_eq!([3600, 3601].map(|now| sharing.overdue(at(now))), [vec![], vec![vip(1), vip(2)]]);
         [1, 2].into_iter().for_each(|last| sharing.leave(vip(last), false));

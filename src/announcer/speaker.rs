@@ -36,11 +36,11 @@ pub(crate) fn settings(config: &Config, router_id: Ipv4Addr) -> SpeakerConfig {
 
 /// Starts the link watch, retrying until it succeeds, and publishes the host's addresses for the speaker.
 pub(crate) async fn watch_links(tasks: &mut Tasks) -> (watch::Receiver<Links>, watch::Receiver<HostAddresses>) {
-    let mut said = Said::default();
+    let mut log_throttle = Said::default();
     let (watch, all) = loop {
         match LinkWatch::new().await {
             Ok(begun) => break begun,
-            Err(error) if said.is_news(now(), &error.to_string()) => {
+            Err(error) if log_throttle.is_news(now(), &error.to_string()) => {
                 tracing::warn!(reason = %error, event = "link_watch_failed", "failed to list network interfaces; retrying every second");
             }
             Err(_) => {}

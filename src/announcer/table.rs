@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
+use super::backend::{Audience, Backend, Order, Orders, Told};
 use super::job::{KERNEL_TIMEOUT, with_timeout};
-use super::medium::{Audience, Medium, Order, Orders, Told};
 use crate::base::clock::{Timer, now};
 use crate::base::publish;
 use crate::base::time::{Instant, Said};
@@ -24,7 +24,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The announcer's handle to the routing table task.
 #[derive(Debug)]
-pub struct Table {
+pub struct TableBackend {
     name: String,
     wanted: watch::Sender<BTreeSet<Vip>>,
     /// The term of each wanted route.
@@ -45,7 +45,7 @@ struct Routes {
 
 /// The task that adds and removes routes.
 #[derive(Debug)]
-pub struct Installer {
+pub struct RouteInstaller {
     table: net::Table,
     host: Addresses,
     /// Whether every route of our protocol is ours.
@@ -56,10 +56,10 @@ pub struct Installer {
     ours: BTreeSet<Vip>,
     wanted: watch::Receiver<BTreeSet<Vip>>,
     routes: watch::Sender<Routes>,
-    said: Said,
+    log_throttle: Said,
 }
 
-impl Table {
+impl TableBackend {
     /// Creates the backend and its task. Stale routes to `vips` from a previous run are removed.
     #[must_use]
     pub fn new(
@@ -68,22 +68,22 @@ impl Table {
         host: Addresses,
         vips: &[Vip],
         facts: watch::Receiver<Facts>,
-    ) -> (Self, Installer) {
+    ) -> (Self, RouteInstaller) {
         let (wanted, wanted_rx) = watch::channel(BTreeSet::new());
         let (routes, routes_rx) = watch::channel(Routes::default());
-        let medium = Self { name: format!("table {}", table.id), wanted, terms: BTreeMap::new(), routes: routes_rx };
+        let backend = Self { name: format!("table {}", table.id), wanted, terms: BTreeMap::new(), routes: routes_rx };
         let ours = vips.iter().copied().collect();
-        let said = Said::default();
-        (medium, Installer { table, host, clean, facts, ours, wanted: wanted_rx, routes, said })
+        let log_throttle = Said::default();
+        (backend, RouteInstaller { table, host, clean, facts, ours, wanted: wanted_rx, routes, log_throttle })
     }
 }
 
-impl Medium for Table {
-    fn tell(&mut self, orders: &Orders) {
+impl Backend for TableBackend {
+    fn apply(&mut self, directives: &Orders) {
         self.terms.clear();
         let mut wanted = BTreeSet::new();
-        for (vip, order) in orders {
-            if let Order::Announce(announcement) = order {
+        for (vip, directive) in directives {
+            if let Order::Announce(announcement) = directive {
                 wanted.insert(*vip);
                 self.terms.extend(announcement.term.map(|term| (*vip, term)));
             }
@@ -91,7 +91,7 @@ impl Medium for Table {
         publish::set(&self.wanted, wanted);
     }
 
-    fn told(&mut self) -> Option<Told> {
+    fn status(&mut self) -> Option<Told> {
         let (routes, wanted) = (self.routes.borrow_and_update(), self.wanted.borrow());
         let mut outstanding: BTreeSet<Vip> = routes.installed.keys().copied().collect();
         if routes.wanted != *wanted {
@@ -123,7 +123,7 @@ impl Medium for Table {
     }
 }
 
-impl Installer {
+impl RouteInstaller {
     /// Runs until the announcer has gone.
     ///
     /// # Errors
@@ -136,7 +136,7 @@ impl Installer {
             self.ours.extend(&wanted);
             let made = with_timeout(KERNEL_TIMEOUT, self.reconcile(&wanted)).await;
             let failure = made.and_then(|made| made.map_err(|error| error.to_string())).err();
-            if let Some(reason) = failure.as_ref().filter(|reason| self.said.is_news(now(), reason)) {
+            if let Some(reason) = failure.as_ref().filter(|reason| self.log_throttle.is_news(now(), reason)) {
                 tracing::warn!(
                     table = self.table.id,
                     reason,

@@ -13,10 +13,10 @@ use std::time::Duration;
 use futures::{Stream, StreamExt};
 use tokio::sync::watch;
 
+use super::backend::{Backend, Told};
 use super::binder::Binder;
 use super::change_log::{ChangeLog, log_failures};
-use super::job::{Done, Failure, Job, JobError, Operation};
-use super::medium::{Medium, Told};
+use super::job::{Failure, FinishedJob, Job, JobError, Operation};
 use super::schedule::{Steps, View, orders, steps};
 use super::sharing::Sharing;
 use crate::base::clock::{Timer, now};
@@ -52,10 +52,10 @@ struct Plan {
     /// The VIPs that should be bound.
     wanted: VipSet,
     /// The addresses that have their own lifetime.
-    timed: VipSet,
+    expiring: VipSet,
     steps: Steps,
     /// When a deadline outdates the plan.
-    ends: Option<Instant>,
+    valid_until: Option<Instant>,
 }
 
 /// The task that reconciles VIPs with [`Facts`] and publishes their [`State`].
@@ -69,7 +69,7 @@ pub struct Announcer<B, M, R> {
     control_plane: BTreeSet<Vip>,
     /// Control-plane VIPs that were configured while this node was serving their lease, each with that term.
     added: BTreeMap<Vip, u64>,
-    medium: M,
+    backend: M,
     /// Addresses removed from this host. `None` requests verification of all VIPs.
     removals: R,
     state: watch::Sender<State>,
@@ -83,9 +83,9 @@ pub struct Announcer<B, M, R> {
     /// VIPs that this process has bound since they were claimed. They skip conflict detection.
     ever_bound: BTreeSet<Vip>,
     /// Whether an address conflict prevents the first bind of a VIP.
-    gives_way: bool,
+    detects_conflicts: bool,
     /// VIPs that the successor has taken over during a handover.
-    gone: BTreeSet<Vip>,
+    taken_over: BTreeSet<Vip>,
     /// When the kernel expires each address.
     lifetimes: Lifetimes,
     sharing: Sharing,
@@ -102,14 +102,14 @@ pub struct Announcer<B, M, R> {
     must_verify_shared: bool,
 }
 
-impl<B: Binder, M: Medium, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<B, M, R> {
-    /// Creates the announcer. `leftover` holds the VIPs that a previous run left bound. With `gives_way`, a VIP that
+impl<B: Binder, M: Backend, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<B, M, R> {
+    /// Creates the announcer. `leftover` holds the VIPs that a previous run left bound. With `detects_conflicts`, a VIP that
     /// the cluster has never owned is not bound while another host answers for it.
     pub fn new(
         binder: B,
-        (leftover, gives_way): (BTreeSet<Vip>, bool),
+        (leftover, detects_conflicts): (BTreeSet<Vip>, bool),
         facts: watch::Receiver<Facts>,
-        medium: M,
+        backend: M,
         removals: R,
     ) -> (Self, watch::Receiver<State>) {
         let (state, state_rx) = watch::channel(State { bound: leftover.clone(), ..State::default() });
@@ -122,7 +122,7 @@ impl<B: Binder, M: Medium, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<B
             known: Facts::default(),
             control_plane: BTreeSet::new(),
             added: BTreeMap::new(),
-            medium,
+            backend,
             removals,
             state,
             checked: leftover.clone(),
@@ -130,8 +130,8 @@ impl<B: Binder, M: Medium, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<B
             departed: BTreeSet::new(),
             missing: BTreeSet::new(),
             ever_bound: BTreeSet::new(),
-            gives_way,
-            gone: BTreeSet::new(),
+            detects_conflicts,
+            taken_over: BTreeSet::new(),
             lifetimes,
             sharing: Sharing::default(),
             job,
@@ -160,9 +160,9 @@ impl<B: Binder, M: Medium, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<B
                     Ok(()) => is_outdated = self.read_facts(),
                     Err(_) => return Ok(()),
                 },
-                more = self.medium.changed() => if !more { return Ok(()) },
-                done = Job::done(&mut self.job) => is_outdated = self.finish(done),
-                done = Job::done(&mut self.anchor_job) => is_outdated = self.finish(done),
+                more = self.backend.changed() => if !more { return Ok(()) },
+                done = Job::finished(&mut self.job) => is_outdated = self.finish(done),
+                done = Job::finished(&mut self.anchor_job) => is_outdated = self.finish(done),
                 Some(gone) = self.removals.next() => match gone.is_none_or(|gone| self.should_be_bound(Vip::new(gone))) {
                     true => self.schedule_verification(gone),
                     // Skip reconciliation, because thousands of addresses may be removed at once.
@@ -170,7 +170,7 @@ impl<B: Binder, M: Medium, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<B
                 },
                 () = timer.until(deadline) => {}
             }
-            if is_outdated || plan.ends.is_some_and(|end| end <= now()) {
+            if is_outdated || plan.valid_until.is_some_and(|end| end <= now()) {
                 plan = self.reconcile();
             }
             deadline = self.advance(&plan);
@@ -186,8 +186,8 @@ impl<B: Binder, M: Medium, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<B
         let (mut wanted, next) = desired(&self.known, now() + early);
         let next = next.map(|next| next.saturating_sub(early));
         // A VIP that the successor has taken stays unbound unless the handover is cancelled.
-        self.gone.retain(|vip| wanted.get(vip).is_some_and(is_ending));
-        wanted.retain(|vip, _| !self.gone.contains(vip));
+        self.taken_over.retain(|vip| wanted.get(vip).is_some_and(is_ending));
+        wanted.retain(|vip, _| !self.taken_over.contains(vip));
         if self.binder.form().expires {
             self.sharing.follow(&wanted, &self.control_plane, &self.known.claims);
         }
@@ -196,24 +196,29 @@ impl<B: Binder, M: Medium, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<B
         overdue.iter().for_each(|vip| drop(wanted.remove(vip)));
         let view = self.view();
         let orders = orders(&self.known, &wanted, &view);
-        self.medium.tell(&orders);
-        // Read after `tell`, so that it includes advertisements that are still in flight.
-        let told = self.medium.told().unwrap_or_default();
+        self.backend.apply(&orders);
+        // Read after `apply`, so that it includes advertisements that are still in flight.
+        let told = self.backend.status().unwrap_or_default();
         let mut went = told.heard.iter().filter(|vip| wanted.get(vip).is_some_and(is_ending)).peekable();
         if went.peek().is_some() {
-            self.gone.extend(went);
+            self.taken_over.extend(went);
             return self.reconcile();
         }
         let outstanding = told.outstanding.clone();
         self.state.send_if_modified(|state| std::mem::replace(&mut state.told, told) != state.told);
         // kube-proxy answers for VIPs that are advertised without being bound.
-        wanted.retain(|_, wish| wish.is_bound());
+        wanted.retain(|_, desired| desired.is_bound());
         let mut steps = steps(&wanted, &orders, &view, &outstanding);
         // The kernel does not wait for a withdrawal either when a lifetime ends.
         steps.unbind.retain(|vip| overdue.binary_search(vip).is_err());
         steps.unbind.splice(..0, overdue);
         steps.bind.extend(self.misplaced(&wanted, &view));
-        Plan { timed: self.timed(&wanted), wanted, steps, ends: next.into_iter().chain(self.sharing.next(at)).min() }
+        Plan {
+            expiring: self.expiring(&wanted),
+            wanted,
+            steps,
+            valid_until: next.into_iter().chain(self.sharing.next(at)).min(),
+        }
     }
 
     /// Starts the next kernel job unless one is running. Returns the next deadline.
@@ -226,23 +231,23 @@ impl<B: Binder, M: Medium, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<B
         }
         // What was due at `at` is under way, or nothing is to be done about it.
         let own = [self.verify_at, self.retry_at].into_iter().filter(|own| at < *own && self.job.is_none());
-        own.chain(self.lifetimes.next(&plan.timed, at)).chain(plan.ends).min()
+        own.chain(self.lifetimes.next(&plan.expiring, at)).chain(plan.valid_until).min()
     }
 
     /// Bound VIPs that should move to or from the shared lifetime. That is not worthwhile during a handover.
     fn misplaced(&self, wanted: &VipSet, view: &View) -> Vec<Vip> {
-        let is_misplaced = |(vip, wish): &(&Vip, &Wish)| {
-            let differs = self.sharing.is_for(vip, wish, &self.control_plane) != self.sharing.contains(vip);
-            differs && view.is_ours(vip) && !is_ending(wish)
+        let is_misplaced = |(vip, desired): &(&Vip, &Wish)| {
+            let differs = self.sharing.is_for(vip, desired, &self.control_plane) != self.sharing.contains(vip);
+            differs && view.is_ours(vip) && !is_ending(desired)
         };
         wanted.iter().filter(is_misplaced).map(|(vip, _)| *vip).collect()
     }
 
     /// The addresses to renew: the VIPs with their own lifetime, and the anchor for all others.
-    fn timed(&self, wanted: &VipSet) -> VipSet {
+    fn expiring(&self, wanted: &VipSet) -> VipSet {
         let separate = wanted.iter().filter(|(vip, _)| self.binder.form().expires && !self.sharing.contains(vip));
         let anchor = self.sharing.deadline().map(|until| (ANCHOR, Wish::Bind { until }));
-        separate.map(|(vip, wish)| (*vip, wish.clone())).chain(anchor).collect()
+        separate.map(|(vip, desired)| (*vip, desired.clone())).chain(anchor).collect()
     }
 
     /// Copies the facts, and returns whether that outdates the plan. A renewal changes only the mandates, so the claims
@@ -299,7 +304,7 @@ impl<B: Binder, M: Medium, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<B
 
     fn view(&self) -> View {
         let mut bound = self.state.borrow().bound.clone();
-        if let Some(Job { work: Operation::Unbind, vips, .. }) = &self.job {
+        if let Some(Job { operation: Operation::Unbind, vips, .. }) = &self.job {
             // Addresses that are being removed count as unbound.
             for vip in vips {
                 bound.remove(vip);
@@ -311,17 +316,17 @@ impl<B: Binder, M: Medium, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<B
     /// Whether a removed address should still be bound.
     fn should_be_bound(&self, gone: Vip) -> bool {
         match &self.job {
-            Some(job) if job.vips.contains(&gone) => job.work != Operation::Unbind,
+            Some(job) if job.vips.contains(&gone) => job.operation != Operation::Unbind,
             _ => self.state.borrow().bound.contains(&gone),
         }
     }
 
     /// Handles a finished job. Returns whether the plan is outdated.
-    fn finish(&mut self, done: Done) -> bool {
+    fn finish(&mut self, done: FinishedJob) -> bool {
         if self.is_plain_renewal(&done) {
             return self.facts.has_changed().unwrap_or(true);
         }
-        let has_unbound = done.work == Operation::Unbind;
+        let has_unbound = done.operation == Operation::Unbind;
         self.take(done);
         if has_unbound {
             self.forget_released();
@@ -330,29 +335,29 @@ impl<B: Binder, M: Medium, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<B
     }
 
     /// Whether a job only extended lifetimes, so that the state is unchanged.
-    fn is_plain_renewal(&self, Done { work, vips, outcomes }: &Done) -> bool {
+    fn is_plain_renewal(&self, FinishedJob { operation, vips, outcomes }: &FinishedJob) -> bool {
         let state = self.state.borrow();
         let is_settled =
             |vip: &Vip| state.bound.contains(vip) && !self.leftover.contains(vip) && !state.failures.contains_key(vip);
-        *work == Operation::Renew
+        *operation == Operation::Renew
             && outcomes.iter().all(|outcome| *outcome == Ok(false))
             && vips.iter().all(|vip| *vip == ANCHOR || is_settled(vip))
     }
 
     /// Applies the result of a job.
-    fn take(&mut self, Done { work, vips, outcomes }: Done) {
+    fn take(&mut self, FinishedJob { operation, vips, outcomes }: FinishedJob) {
         let mut there = self.state.borrow().bound.clone();
         let mut failures = BTreeMap::new();
-        let mut changed = ChangeLog::new(work);
+        let mut changed = ChangeLog::new(operation);
         // Each request of a long job sets the lifetime again, rounded down, so the last one counts.
-        if let Operation::Share(until) = work
+        if let Operation::Share(until) = operation
             && lifetime(until, now()).is_some()
         {
-            self.lifetimes.tell(ANCHOR, until, now());
+            self.lifetimes.apply(ANCHOR, until, now());
         }
         for (vip, outcome) in vips.iter().zip(outcomes) {
-            if work != Operation::Check && !self.binder.is_shared(vip.address()) {
-                self.sharing.leave(*vip, matches!(work, Operation::Share(_)) && outcome.is_ok());
+            if operation != Operation::Check && !self.binder.is_shared(vip.address()) {
+                self.sharing.leave(*vip, matches!(operation, Operation::Share(_)) && outcome.is_ok());
             }
             match outcome {
                 Ok(_) if *vip == ANCHOR => {}
@@ -360,15 +365,15 @@ impl<B: Binder, M: Medium, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<B
                 Err(_) if *vip == ANCHOR => self.schedule_verification(None),
                 Ok(is_changed) => {
                     changed.record(is_changed, *vip);
-                    self.done(work, *vip, is_changed, &mut there);
+                    self.done(operation, *vip, is_changed, &mut there);
                 }
                 // Retry the check.
-                Err(_) if work == Operation::Check => {
+                Err(_) if operation == Operation::Check => {
                     self.checked.remove(vip);
                     self.missing.insert(*vip);
                     self.retry_at = now() + RETRY_INTERVAL;
                 }
-                Err(trouble) => drop(failures.insert(*vip, self.failed(work, *vip, trouble, &mut there))),
+                Err(trouble) => drop(failures.insert(*vip, self.failed(operation, *vip, trouble, &mut there))),
             }
         }
         changed.finish();
@@ -382,13 +387,13 @@ impl<B: Binder, M: Medium, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<B
                 state.failures.remove(vip);
             }
             state.failures.extend(failures);
-            log_failures(work, &before, &state.failures);
+            log_failures(operation, &before, &state.failures);
         });
     }
 
     /// Records a successful operation in `there`, the set of bound VIPs.
-    fn done(&mut self, work: Operation, vip: Vip, is_changed: bool, there: &mut BTreeSet<Vip>) {
-        match work {
+    fn done(&mut self, operation: Operation, vip: Vip, is_changed: bool, there: &mut BTreeSet<Vip>) {
+        match operation {
             Operation::Bind | Operation::Share(_) | Operation::Renew => {
                 self.leftover.remove(&vip);
                 self.ever_bound.insert(vip);
@@ -408,18 +413,18 @@ impl<B: Binder, M: Medium, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<B
         }
     }
 
-    fn failed(&mut self, work: Operation, vip: Vip, trouble: JobError, there: &mut BTreeSet<Vip>) -> Failure {
+    fn failed(&mut self, operation: Operation, vip: Vip, trouble: JobError, there: &mut BTreeSet<Vip>) -> Failure {
         match trouble {
             JobError::Refused(failure) => {
                 self.lifetimes.forget(&vip);
-                if work != Operation::Unbind {
+                if operation != Operation::Unbind {
                     there.remove(&vip);
                 }
                 failure
             }
             // The state is unknown. After an attempted unbind, bind again before advertising.
             JobError::Unknown(failure) => {
-                if work == Operation::Unbind {
+                if operation == Operation::Unbind {
                     self.leftover.insert(vip);
                 }
                 self.verify_at = now() + RETRY_INTERVAL;
@@ -439,6 +444,6 @@ fn serving(facts: &Facts, told: &Told) -> BTreeMap<Nodes, u64> {
 }
 
 /// Whether a handover is in progress, so that another host with the address is the successor.
-const fn is_ending(wish: &Wish) -> bool {
-    matches!(wish, Wish::Announce(Announcement { tenure: Tenure::Ending, .. }))
+const fn is_ending(desired: &Wish) -> bool {
+    matches!(desired, Wish::Announce(Announcement { tenure: Tenure::Ending, .. }))
 }

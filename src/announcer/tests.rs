@@ -9,13 +9,13 @@ use futures::channel::mpsc;
 use tokio::sync::watch;
 
 use super::binder::Outcomes;
-use super::{Announcer, Binder, Failure, Medium, Order, Orders, State, Told};
+use super::{Announcer, Backend, Binder, Failure, Order, Orders, State, Told};
 use crate::base::clock::now;
 use crate::base::time::Until;
 use crate::base::vip::{Claim, Facts, Leftovers, Mandate, Nodes, ObjectName, Owner, Preference, Tenure, Vip};
 use crate::host::net::{Binding, Form};
 
-/// What was asked of it, in order.
+/// What was asked of it, in directive.
 #[derive(Clone)]
 struct Notes {
     calls: Arc<Mutex<Vec<String>>>,
@@ -106,12 +106,12 @@ struct Fake {
     told: watch::Receiver<Told>,
 }
 
-impl Medium for Fake {
-    fn tell(&mut self, orders: &Orders) {
-        self.routes.send_replace(orders.clone());
+impl Backend for Fake {
+    fn apply(&mut self, directives: &Orders) {
+        self.routes.send_replace(directives.clone());
     }
 
-    fn told(&mut self) -> Option<Told> {
+    fn status(&mut self) -> Option<Told> {
         Some(self.told.borrow_and_update().clone())
     }
 
@@ -160,9 +160,9 @@ fn bench_with(first: Facts, leftover: BTreeSet<Vip>, refuse: bool, sharing: Shar
     let (removals, removals_rx) = mpsc::unbounded();
     let (facts, facts_rx) = watch::channel(first);
     let (told, told_rx) = watch::channel(Told::default());
-    let (orders, routes) = watch::channel(Orders::new());
-    let medium = Fake { routes: orders, told: told_rx };
-    let (announcer, state) = Announcer::new(notes.clone(), (leftover, true), facts_rx, medium, removals_rx);
+    let (directives, routes) = watch::channel(Orders::new());
+    let backend = Fake { routes: directives, told: told_rx };
+    let (announcer, state) = Announcer::new(notes.clone(), (leftover, true), facts_rx, backend, removals_rx);
     tokio::spawn(announcer.run());
     Bench { notes, facts, told, routes, state, removals }
 }

@@ -18,11 +18,11 @@ const LOOPBACK: u32 = 1;
 pub(super) type Vips = BTreeMap<IpAddr, Option<Arc<str>>>;
 
 /// Includes the VIPs that other nodes serve, so that the rules are in place before a failover.
-pub(super) fn vips(facts: &Facts, usual: &str) -> Vips {
-    let usual: Arc<str> = usual.into();
+pub(super) fn vips(facts: &Facts, default_interface: &str) -> Vips {
+    let default_interface: Arc<str> = default_interface.into();
     let interface = |claim: &Claim| match &claim.interface {
         Interface::None => None,
-        Interface::Usual => Some(usual.clone()),
+        Interface::Usual => Some(default_interface.clone()),
         Interface::Named(name) => Some(name.clone()),
     };
     facts.claims.iter().map(|claim| (claim.vip.address(), interface(claim))).collect()

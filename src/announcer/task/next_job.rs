@@ -18,20 +18,20 @@ type Work = (Operation, Vec<Vip>);
 impl<B: Binder, M, R> Announcer<B, M, R> {
     /// Starts the most urgent job, if there is one.
     pub(super) fn start_job(&mut self, plan: &Plan) {
-        let Some((work, vips)) = self.next_work(plan) else { return };
+        let Some((operation, vips)) = self.next_work(plan) else { return };
         for vip in &vips {
             self.missing.remove(vip);
         }
-        self.job = Some(match work {
+        self.job = Some(match operation {
             Operation::Bind | Operation::Share(_) | Operation::Renew => {
-                let wishes = if work == Operation::Renew { &plan.timed } else { &plan.wanted };
+                let wishes = if operation == Operation::Renew { &plan.expiring } else { &plan.wanted };
                 let bindings: Vec<Binding> =
                     vips.iter().filter_map(|vip| Some(self.binding(*vip, wishes.get(vip)?))).collect();
-                if let Operation::Share(until) = work {
-                    self.lifetimes.tell(ANCHOR, until, now());
+                if let Operation::Share(until) = operation {
+                    self.lifetimes.apply(ANCHOR, until, now());
                     bindings.iter().for_each(|binding| self.sharing.join(Vip::new(binding.address), binding.until));
                 }
-                Job::bind(&self.binder, work, vips, bindings)
+                Job::bind(&self.binder, operation, vips, bindings)
             }
             Operation::Unbind => Job::unbind(&self.binder, vips),
             Operation::Check => {
@@ -45,11 +45,11 @@ impl<B: Binder, M, R> Announcer<B, M, R> {
     /// Renews the shared lifetime while another job is running. No job may start until that has finished, because this
     /// request could then overtake one that shortens the lifetime.
     pub(super) fn start_anchor_job(&mut self, plan: &Plan) {
-        if let Some(wish) = plan.timed.get(&ANCHOR)
+        if let Some(desired) = plan.expiring.get(&ANCHOR)
             && self.anchor_job.is_none()
-            && self.lifetimes.due(&plan.timed, now()).contains(&ANCHOR)
+            && self.lifetimes.due(&plan.expiring, now()).contains(&ANCHOR)
         {
-            let binding = self.binding(ANCHOR, wish);
+            let binding = self.binding(ANCHOR, desired);
             self.anchor_job = Some(Job::bind(&self.binder, Operation::Renew, vec![ANCHOR], vec![binding]));
         }
     }
@@ -57,7 +57,7 @@ impl<B: Binder, M, R> Announcer<B, M, R> {
     /// In order of urgency: renew the shared lifetime, unbind, renew, bind, verify, and check for leftovers.
     fn next_work(&mut self, plan: &Plan) -> Option<Work> {
         let Steps { mut bind, mut unbind } = self.ready_steps(plan);
-        let mut renewed = self.lifetimes.due(&plan.timed, now());
+        let mut renewed = self.lifetimes.due(&plan.expiring, now());
         renewed.sort_by_key(|vip| *vip != ANCHOR);
         if !unbind.is_empty() && renewed.first() != Some(&ANCHOR) {
             unbind.truncate(BATCH_SIZE);
@@ -66,7 +66,7 @@ impl<B: Binder, M, R> Announcer<B, M, R> {
         if !renewed.is_empty() {
             return Some((Operation::Renew, renewed));
         }
-        bind.retain(|vip| plan.wanted.get(vip).is_some_and(|wish| self.has_lifetime_left(wish)));
+        bind.retain(|vip| plan.wanted.get(vip).is_some_and(|desired| self.has_lifetime_left(desired)));
         // Verification restores lost routes and refreshes IPv6 routes, so a series of binds must not postpone it.
         let is_late = !self.sharing.is_empty() && now() >= self.verified_at + RETRY_INTERVAL;
         let may_verify = bind.is_empty() || is_late;
@@ -97,7 +97,7 @@ impl<B: Binder, M, R> Announcer<B, M, R> {
         let bound = |this: &Self, is_shared| -> Vec<Vip> {
             let state = this.state.borrow();
             let of_kind = wanted.iter().filter(|(vip, _)| this.sharing.contains(vip) == is_shared);
-            let due = of_kind.filter(|(vip, wish)| state.bound.contains(vip) && this.has_lifetime_left(wish));
+            let due = of_kind.filter(|(vip, desired)| state.bound.contains(vip) && this.has_lifetime_left(desired));
             due.map(|(vip, _)| *vip).collect()
         };
         if may_begin && now() >= self.verify_at && !self.must_verify_shared {
@@ -115,7 +115,7 @@ impl<B: Binder, M, R> Announcer<B, M, R> {
     /// Binds the VIPs that get their own lifetime before those that share one.
     fn binds(&mut self, vips: Vec<Vip>, wanted: &VipSet) -> Option<Work> {
         let is_shared =
-            |vip: &Vip| wanted.get(vip).is_some_and(|wish| self.sharing.is_for(vip, wish, &self.control_plane));
+            |vip: &Vip| wanted.get(vip).is_some_and(|desired| self.sharing.is_for(vip, desired, &self.control_plane));
         let (shared, separate): (Vec<Vip>, Vec<Vip>) = vips.into_iter().partition(is_shared);
         let separate = self.batch(separate, wanted);
         if !separate.is_empty() {
@@ -143,7 +143,7 @@ impl<B: Binder, M, R> Announcer<B, M, R> {
         self.reprobed = next.or(self.reprobed);
         vips.sort_by_key(|vip| !self.control_plane.contains(vip));
         let mut probes = 0..self.binder.max_probes();
-        let needs_probe = |vip: &Vip| wanted.get(vip).is_some_and(|wish| self.needs_probe(*vip, wish));
+        let needs_probe = |vip: &Vip| wanted.get(vip).is_some_and(|desired| self.needs_probe(*vip, desired));
         vips.into_iter().filter(|vip| !needs_probe(vip) || probes.next().is_some()).take(BATCH_SIZE).collect()
     }
 
@@ -162,14 +162,14 @@ impl<B: Binder, M, R> Announcer<B, M, R> {
     }
 
     /// Whether the address would have a lifetime of at least one second.
-    fn has_lifetime_left(&self, wish: &Wish) -> bool {
-        !self.binder.form().expires || lifetime(wish.until(), now()).is_some()
+    fn has_lifetime_left(&self, desired: &Wish) -> bool {
+        !self.binder.form().expires || lifetime(desired.until(), now()).is_some()
     }
 
     /// Whether the LAN is probed for another user of the address before it is bound.
-    fn needs_probe(&self, vip: Vip, wish: &Wish) -> bool {
+    fn needs_probe(&self, vip: Vip, desired: &Wish) -> bool {
         let is_taken = || self.state.borrow().failures.get(&vip).is_some_and(|failure| failure.is_everywhere);
-        let is_new = || match wish {
+        let is_new = || match desired {
             // A VIP added mid-term cannot belong to a previous leader. A detected conflict is checked again.
             Wish::Announce(Announcement { tenure, term, .. }) => {
                 *tenure == Tenure::First || (term.is_some() && self.added.get(&vip) == term.as_ref()) || is_taken()
@@ -177,19 +177,19 @@ impl<B: Binder, M, R> Announcer<B, M, R> {
             // Other nodes may be bootstrapping too.
             Wish::Bind { .. } => true,
         };
-        self.gives_way && !self.ever_bound.contains(&vip) && is_new()
+        self.detects_conflicts && !self.ever_bound.contains(&vip) && is_new()
     }
 
     /// Builds the bind request and records its lifetime.
-    fn binding(&mut self, vip: Vip, wish: &Wish) -> Binding {
-        let until = wish.until();
+    fn binding(&mut self, vip: Vip, desired: &Wish) -> Binding {
+        let until = desired.until();
         if self.binder.form().expires {
-            self.lifetimes.tell(vip, until, now());
+            self.lifetimes.apply(vip, until, now());
         }
-        let interface = match wish.interface() {
+        let interface = match desired.interface() {
             Interface::Named(name) => Some(name.clone()),
             Interface::Usual | Interface::None => None,
         };
-        Binding { address: vip.address(), interface, until, gives_way: self.needs_probe(vip, wish) }
+        Binding { address: vip.address(), interface, until, gives_way: self.needs_probe(vip, desired) }
     }
 }

@@ -23,10 +23,10 @@ use tokio::sync::watch;
 use super::anchor::ANCHOR;
 use super::dump;
 use super::error::{ENODEV, Error, kernel};
-use super::interface::{link_lookup, links, links_near, name_of, names, primary_name, route_lookup, usual_link};
+use super::interface::{default_link, link_lookup, links, links_near, name_of, names, primary_name, route_lookup};
 use super::listed::{AddressEntry, entry};
 use super::local_route::LocalRoute;
-use super::mark::{PROTOCOL, address_of, is_host, is_no_source, is_node_address, metric, owner_of};
+use super::mark::{PROTOCOL, address_of, is_host, is_never_source, is_node_address, metric, owner_of};
 use super::owner::Owner;
 use super::pacer::Pacer;
 use crate::base::clock;
@@ -110,7 +110,7 @@ impl Addresses {
         let interface = interface.map(primary_name);
         let wanted = match interface.as_deref() {
             Some(name) => name,
-            None => usual_link(in_lan).await?.and_then(|index| name_of(&links, index)).unwrap_or("lo"),
+            None => default_link(in_lan).await?.and_then(|index| name_of(&links, index)).unwrap_or("lo"),
         };
         let name = wanted.to_owned();
         if !links.iter().any(|(_, name)| name == wanted) {
@@ -252,10 +252,10 @@ impl Addresses {
         }
         let place = self.index_of(&self.name).await?.into_iter().collect();
         let is_configured = |address| configured.contains(&address);
-        let mut lives = BTreeMap::new();
+        let mut liveness = BTreeMap::new();
         let is_leftover = |message: &&AddressMessage| {
-            let entry = self.read(message, &mut lives);
-            entry.is_ours || (entry.is_at(&place) && address_of(message).is_some_and(is_configured))
+            let entry = self.read(message, &mut liveness);
+            entry.is_ours || (entry.is_vip_on(&place) && address_of(message).is_some_and(is_configured))
         };
         let mut found: BTreeSet<IpAddr> = dump.iter().filter(is_leftover).filter_map(address_of).collect();
         let routes = self.routes(found_anchor(&dump)).await?;
@@ -360,14 +360,17 @@ impl Addresses {
     /// Every address of the host, wherever it is, and the local routes of all vipcast processes.
     async fn listed(&self) -> Result<BTreeMap<IpAddr, Vec<AddressEntry>>, Error> {
         let mut listed: BTreeMap<IpAddr, Vec<AddressEntry>> = BTreeMap::new();
-        let mut lives = BTreeMap::new();
+        let mut liveness = BTreeMap::new();
         let dump = dump::addresses(AddressFamily::Unspec).await?;
         for (address, entry) in self.routes(found_anchor(&dump)).await? {
             listed.entry(address).or_default().push(entry);
         }
         for (position, message) in dump.into_iter().enumerate() {
             if let Some(address) = address_of(&message) {
-                listed.entry(address).or_default().push(AddressEntry { position, ..self.read(&message, &mut lives) });
+                listed
+                    .entry(address)
+                    .or_default()
+                    .push(AddressEntry { position, ..self.read(&message, &mut liveness) });
             }
         }
         Ok(listed)
@@ -380,23 +383,23 @@ impl Addresses {
         if has_anchor {
             routes.extend(LocalRoute::list(AddressFamily::Inet).await?);
         }
-        let mut lives = BTreeMap::new();
+        let mut liveness = BTreeMap::new();
         let entry = |LocalRoute { address, owner }| {
-            let is_mine = self.owner.is(owner);
-            let has_other_owner = !is_mine && *lives.entry(owner).or_insert_with(|| Owner::lives(owner));
+            let is_this_process = self.owner.is(owner);
+            let has_other_owner = !is_this_process && *liveness.entry(owner).or_insert_with(|| Owner::is_alive(owner));
             let (is_ours, route_of) = (!has_other_owner, Some(owner));
-            (address, AddressEntry { is_mine, has_other_owner, is_ours, route_of, ..AddressEntry::default() })
+            (address, AddressEntry { is_this_process, has_other_owner, is_ours, route_of, ..AddressEntry::default() })
         };
         Ok(routes.into_iter().map(entry).collect())
     }
 
     /// Classifies an address. `lives` caches which owners are running, because one owner may have thousands of
     /// addresses.
-    fn read(&self, message: &AddressMessage, lives: &mut BTreeMap<u32, bool>) -> AddressEntry {
+    fn read(&self, message: &AddressMessage, liveness: &mut BTreeMap<u32, bool>) -> AddressEntry {
         let owner = owner_of(message);
-        let is_mine = owner.is_some_and(|owner| self.owner.is(owner));
-        let mut lives = |owner| *lives.entry(owner).or_insert_with(|| Owner::lives(owner));
-        let has_other_owner = !is_mine && owner.is_some_and(&mut lives);
+        let is_this_process = owner.is_some_and(|owner| self.owner.is(owner));
+        let mut liveness = |owner| *liveness.entry(owner).or_insert_with(|| Owner::is_alive(owner));
+        let has_other_owner = !is_this_process && owner.is_some_and(&mut liveness);
         AddressEntry {
             index: message.header.index,
             length: message.header.prefix_len,
@@ -404,13 +407,13 @@ impl Addresses {
             position: 0,
             is_node_address: is_node_address(message),
             is_vip: self.is_vip(message),
-            is_mine,
+            is_this_process,
             has_other_owner,
             is_ours: owner.is_some() && !has_other_owner,
-            is_no_source: is_no_source(message),
+            is_never_source: is_never_source(message),
             is_left_on_loopback: message.header.index == LOOPBACK
-                && is_no_source(message)
-                && metric(message).is_some_and(|number| !lives(number)),
+                && is_never_source(message)
+                && metric(message).is_some_and(|number| !is_alive(number)),
             route_of: None,
         }
     }
@@ -437,7 +440,7 @@ mod tests {
             message.attributes.push(AddressAttribute::Address("2001:db8::75".parse().unwrap()));
             message.attributes.extend(metric.map(AddressAttribute::RoutePriority));
             let entry = addresses.read(&message, &mut BTreeMap::new());
-            [entry.is_at(&configured), entry.is_removable(&configured)]
+            [entry.is_vip_on(&configured), entry.is_removable(&configured)]
         };
         assert_eq!(classify(LOOPBACK, Some(exited)), [true; 2]);
         for (index, metric) in [(LOOPBACK, Some(running.number())), (LOOPBACK, None), (3, Some(exited))] {
@@ -450,15 +453,15 @@ mod tests {
         let form = Form { lengths: (24, 64), expires: true };
         let addresses = Addresses::new(Some("lo"), &[]).await.unwrap().in_form(form);
         let entry = |index, length, is_vip| {
-            let (is_mine, has_other_owner, is_ours, is_no_source) = (false, false, false, is_vip);
+            let (is_this_process, has_other_owner, is_ours, is_never_source) = (false, false, false, is_vip);
             vec![AddressEntry {
                 index,
                 length,
                 is_vip,
-                is_mine,
+                is_this_process,
                 has_other_owner,
                 is_ours,
-                is_no_source,
+                is_never_source,
                 ..AddressEntry::default()
             }]
         };

@@ -125,7 +125,7 @@ pub(crate) async fn remove_abandoned() {
 /// Returns the number of abandoned interfaces that still have their anchor.
 async fn remove_expired() -> Result<usize, Error> {
     let mut abandoned = links().await?;
-    abandoned.retain(|(_, name)| owner_of(name).is_some_and(|owner| !Owner::lives(owner)));
+    abandoned.retain(|(_, name)| owner_of(name).is_some_and(|owner| !Owner::is_alive(owner)));
     if abandoned.is_empty() {
         return Ok(0);
     }

@@ -6,11 +6,12 @@ use std::net::Ipv4Addr;
 use socket2::{SockFilter, Socket};
 use tokio::io::unix::AsyncFd;
 
-use super::lan::{ARP, DROP, IF_EQUAL, LOAD_BYTE, TAKE, arp_socket, link_address, received};
+use super::lan::{ACCEPT, ARP, DROP, IF_EQUAL, LOAD_BYTE, arp_socket, link_address, received};
 use crate::wire::arp::{self, Mac, Operation, Packet};
 
 /// Accepts requests, by the low octet of the opcode.
-const REQUESTS: [SockFilter; 4] = [SockFilter::new(LOAD_BYTE, 0, 0, 7), SockFilter::new(IF_EQUAL, 0, 1, 1), TAKE, DROP];
+const REQUESTS: [SockFilter; 4] =
+    [SockFilter::new(LOAD_BYTE, 0, 0, 7), SockFilter::new(IF_EQUAL, 0, 1, 1), ACCEPT, DROP];
 
 /// Answers ARP requests on one link.
 #[derive(Debug)]

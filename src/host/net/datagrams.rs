@@ -8,7 +8,7 @@ use socket2::{Domain, Protocol, SockFilter, Socket, Type};
 use tokio::io::unix::AsyncFd;
 
 use super::Mac;
-use super::lan::{DROP, IF_EQUAL, LOAD_BYTE, LOAD_HALF, TAKE, link_address, received, watched};
+use super::lan::{ACCEPT, DROP, IF_EQUAL, LOAD_BYTE, LOAD_HALF, link_address, received, watched};
 use crate::wire::udp::{Datagram, UDP};
 
 /// ETH_P_IP and ETH_P_IPV6.
@@ -85,13 +85,13 @@ fn port_filter(port: u16, is_v6: bool) -> Vec<SockFilter> {
     match is_v6 {
         true => {
             let port_at = SockFilter::new(LOAD_HALF, 0, 0, 42);
-            vec![SockFilter::new(LOAD_BYTE, 0, 0, 6), is(UDP.into(), 3), port_at, is(port, 1), TAKE, DROP]
+            vec![SockFilter::new(LOAD_BYTE, 0, 0, 6), is(UDP.into(), 3), port_at, is(port, 1), ACCEPT, DROP]
         }
         false => {
             // The IPv4 header's length is in its first octet.
             let (header, port_at) =
                 (SockFilter::new(HEADER_LENGTH, 0, 0, 0), SockFilter::new(LOAD_HALF_AFTER, 0, 0, 2));
-            vec![SockFilter::new(LOAD_BYTE, 0, 0, 9), is(UDP.into(), 4), header, port_at, is(port, 1), TAKE, DROP]
+            vec![SockFilter::new(LOAD_BYTE, 0, 0, 9), is(UDP.into(), 4), header, port_at, is(port, 1), ACCEPT, DROP]
         }
     }
 }

@@ -16,7 +16,7 @@ use rtnetlink::packet_route::{AddressFamily, RouteNetlinkMessage};
 use rtnetlink::sys::protocols::NETLINK_ROUTE;
 use rustix::net::netdevice::{index_to_name, name_to_index};
 
-use super::mark::{address_of, whole_length};
+use super::mark::{address_of, host_prefix_length};
 use super::{Error, dump, netlink};
 
 /// Reserved destinations that normally match only a default route. They are looked up; nothing is sent to them.
@@ -61,7 +61,7 @@ async fn uplink(handle: &Handle, destinations: [IpAddr; 2]) -> Option<u32> {
 pub(super) fn route_lookup(address: IpAddr) -> RouteMessage {
     let mut request = RouteMessage::default();
     request.header.address_family = family_of(address);
-    request.header.destination_prefix_length = whole_length(address);
+    request.header.destination_prefix_length = host_prefix_length(address);
     request.attributes.push(RouteAttribute::Destination(match address {
         IpAddr::V4(v4) => RouteAddress::Inet(v4),
         IpAddr::V6(v6) => RouteAddress::Inet6(v6),
@@ -181,7 +181,7 @@ pub(super) async fn links_near(vips: &[IpAddr]) -> Result<Vec<u32>, Error> {
 }
 
 /// The interface in the VIPs' subnet, or else the default route's.
-pub(super) async fn usual_link(vips: &[IpAddr]) -> Result<Option<u32>, Error> {
+pub(super) async fn default_link(vips: &[IpAddr]) -> Result<Option<u32>, Error> {
     let near = links_near(vips).await?;
     let default = default_route_link().await?;
     Ok(default.filter(|index| near.is_empty() || near.contains(index)).or(near.first().copied()))

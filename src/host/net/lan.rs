@@ -24,7 +24,7 @@ const MAX_FILTER_ADDRESSES: usize = 2000;
 
 /// How a host claims an address, from least to most informative.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Claim {
+pub enum ClaimKind {
     /// It replied to a request.
     Answered,
     /// It sent a gratuitous announcement, or used the address as a sender.
@@ -35,13 +35,13 @@ pub enum Claim {
 
 /// Another host's claim to an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Heard {
+pub struct ObservedClaim {
     /// The claimed address.
     pub address: IpAddr,
     /// The host's MAC address.
     pub mac: Mac,
     /// The kind of claim.
-    pub claim: Claim,
+    pub claim: ClaimKind,
 }
 
 /// ARP and NDP sockets on one link. They must be reopened if the link is recreated.
@@ -103,7 +103,7 @@ impl Lan {
     pub fn listen_for(&self, addresses: &[IpAddr]) -> io::Result<()> {
         let socket = self.arp.get_ref();
         // A filter for a few hundred addresses may exceed net.core.optmem_max.
-        socket.attach_filter(&sender_filter(addresses)).or_else(|_| socket.attach_filter(&[TAKE]))
+        socket.attach_filter(&sender_filter(addresses)).or_else(|_| socket.attach_filter(&[ACCEPT]))
     }
 
     /// Sends a gratuitous ARP or an unsolicited Neighbor Advertisement. ARP is sent as both request and reply, because
@@ -146,7 +146,7 @@ impl Lan {
         let mut found: BTreeMap<IpAddr, Vec<Mac>> = BTreeMap::new();
         let listen = async {
             while let Ok(heard) = self.heard().await {
-                for Heard { address, mac, .. } in heard {
+                for ObservedClaim { address, mac, .. } in heard {
                     let macs = found.entry(address).or_default();
                     if !macs.contains(&mac) {
                         macs.push(mac);
@@ -162,7 +162,7 @@ impl Lan {
     ///
     /// # Errors
     /// If the link is gone. The sockets must then be reopened.
-    pub async fn heard(&self) -> io::Result<Vec<Heard>> {
+    pub async fn heard(&self) -> io::Result<Vec<ObservedClaim>> {
         let heard = tokio::select! {
             packets = received(&self.arp, READ_LENGTH) => packets?.iter().filter_map(|packet| arp_claim(packet)).collect::<Vec<_>>(),
             messages = self.received_ndp() => messages?.iter().filter_map(|message| ndp_claim(message)).collect(),
@@ -180,7 +180,7 @@ impl Lan {
 
 /// Formats a neighbor as its MAC address, plus an IPv4 address other than `vip` if the ARP cache has one.
 #[must_use]
-pub fn name_of(mac: Mac, vip: IpAddr) -> String {
+pub fn describe_host(mac: Mac, vip: IpAddr) -> String {
     let (table, mac) = (std::fs::read_to_string("/proc/self/net/arp").unwrap_or_default(), mac.to_string());
     let of_it = table.lines().filter(|line| line.split_whitespace().nth(3) == Some(&mac));
     let mut addresses = of_it.filter_map(|line| line.split_whitespace().next()?.parse::<Ipv4Addr>().ok());
@@ -188,24 +188,24 @@ pub fn name_of(mac: Mac, vip: IpAddr) -> String {
     own.map_or_else(|| mac.clone(), |own| format!("{mac} ({own})"))
 }
 
-fn arp_claim(bytes: &[u8]) -> Option<Heard> {
+fn arp_claim(bytes: &[u8]) -> Option<ObservedClaim> {
     let packet = Packet::decode(bytes)?;
     let (mac, address) = packet.sender;
     let claim = match packet.operation {
-        _ if packet.target == (Mac::BROADCAST, address) => Claim::AnnouncedByKubeVip,
-        Operation::Reply if packet.target.1 != address => Claim::Answered,
-        Operation::Request | Operation::Reply => Claim::Announced,
+        _ if packet.target == (Mac::BROADCAST, address) => ClaimKind::AnnouncedByKubeVip,
+        Operation::Reply if packet.target.1 != address => ClaimKind::Answered,
+        Operation::Request | Operation::Reply => ClaimKind::Announced,
     };
-    Some(Heard { address: IpAddr::V4(address), mac, claim })
+    Some(ObservedClaim { address: IpAddr::V4(address), mac, claim })
 }
 
-fn ndp_claim(bytes: &[u8]) -> Option<Heard> {
+fn ndp_claim(bytes: &[u8]) -> Option<ObservedClaim> {
     // The socket filter has checked the hop limit.
     let Message::NeighborAdvertisement { target, mac, is_solicited } = ndp::decode(bytes, Some(u8::MAX))? else {
         return None;
     };
-    let claim = if is_solicited { Claim::Answered } else { Claim::Announced };
-    Some(Heard { address: IpAddr::V6(target), mac: mac?, claim })
+    let claim = if is_solicited { ClaimKind::Answered } else { ClaimKind::Announced };
+    Some(ObservedClaim { address: IpAddr::V6(target), mac: mac?, claim })
 }
 
 pub(super) fn watched(socket: Socket) -> io::Result<AsyncFd<Socket>> {
@@ -261,7 +261,7 @@ pub(super) const LOAD_WORD: u16 = 0x20;
 pub(super) const IF_EQUAL: u16 = 0x15;
 const END: u16 = 0x06;
 /// Return instructions that accept or drop the packet.
-pub(super) const TAKE: SockFilter = SockFilter::new(END, 0, 0, u32::MAX);
+pub(super) const ACCEPT: SockFilter = SockFilter::new(END, 0, 0, u32::MAX);
 pub(super) const DROP: SockFilter = SockFilter::new(END, 0, 0, 0);
 
 /// Accepts messages of one type with hop limit 255, which no router has forwarded (RFC 4861 §7.1).
@@ -273,7 +273,7 @@ const fn ndp_filter(icmp_type: u8) -> [SockFilter; 6] {
         SockFilter::new(IF_EQUAL, 0, 3, 255),
         SockFilter::new(LOAD_BYTE, 0, 0, 0),
         SockFilter::new(IF_EQUAL, 0, 1, icmp_type as u32),
-        TAKE,
+        ACCEPT,
         DROP,
     ]
 }
@@ -284,11 +284,11 @@ fn sender_filter(addresses: &[IpAddr]) -> Vec<SockFilter> {
     let ipv4 = addresses.iter().filter_map(|address| if let IpAddr::V4(v4) = address { Some(*v4) } else { None });
     let ipv4: Vec<Ipv4Addr> = ipv4.collect();
     if ipv4.len() > MAX_FILTER_ADDRESSES {
-        return vec![TAKE];
+        return vec![ACCEPT];
     }
     let mut filter = vec![SockFilter::new(LOAD_WORD, 0, 0, SENDER)];
     for address in ipv4 {
-        filter.extend([SockFilter::new(IF_EQUAL, 0, 1, address.to_bits()), TAKE]);
+        filter.extend([SockFilter::new(IF_EQUAL, 0, 1, address.to_bits()), ACCEPT]);
     }
     filter.push(DROP);
     filter
@@ -324,14 +324,14 @@ mod tests {
         let claim = |packet: Packet| arp_claim(&packet.encode()).map(|heard| (heard.address, heard.mac, heard.claim));
         let said = |claim| Some((IpAddr::V4(address), mac, claim));
         let announcement = Packet::announcement(Operation::Request, mac, address);
-        assert_eq!(claim(announcement), said(Claim::Announced));
-        assert_eq!(claim(Packet::announcement(Operation::Reply, mac, address)), said(Claim::Announced));
+        assert_eq!(claim(announcement), said(ClaimKind::Announced));
+        assert_eq!(claim(Packet::announcement(Operation::Reply, mac, address)), said(ClaimKind::Announced));
         let asks = Packet { target: (Mac::UNKNOWN, Ipv4Addr::new(192, 0, 2, 1)), ..announcement };
-        assert_eq!(claim(asks), said(Claim::Announced));
-        assert_eq!(claim(Packet { operation: Operation::Reply, ..asks }), said(Claim::Answered));
+        assert_eq!(claim(asks), said(ClaimKind::Announced));
+        assert_eq!(claim(Packet { operation: Operation::Reply, ..asks }), said(ClaimKind::Answered));
         for operation in [Operation::Request, Operation::Reply] {
             let broadcast = Packet { operation, target: (Mac::BROADCAST, address), ..announcement };
-            assert_eq!(claim(broadcast), said(Claim::AnnouncedByKubeVip));
+            assert_eq!(claim(broadcast), said(ClaimKind::AnnouncedByKubeVip));
         }
     }
 }

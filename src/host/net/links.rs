@@ -17,7 +17,7 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use super::interface::link_name;
-use super::mark::{address_of, is_host, is_no_source, owner_of};
+use super::mark::{address_of, is_host, is_never_source, owner_of};
 use super::{Error, drive, dump};
 use crate::base::clock::now;
 use crate::base::publish;
@@ -342,7 +342,7 @@ fn network(message: &AddressMessage) -> Option<IpNetwork> {
 fn read_address(message: &AddressMessage) -> Option<Address> {
     let flags = message.header.flags;
     let has = |flag| flags.contains(flag);
-    let is_hidden = owner_of(message).is_some() || (is_host(message) && is_no_source(message));
+    let is_hidden = owner_of(message).is_some() || (is_host(message) && is_never_source(message));
     let is_tentative = has(AddressHeaderFlags::Tentative) && !has(AddressHeaderFlags::Optimistic);
     let rank = if is_tentative || has(AddressHeaderFlags::Dadfailed) {
         Rank::Unusable

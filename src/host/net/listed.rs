@@ -15,12 +15,12 @@ pub(super) struct AddressEntry {
     pub(super) is_node_address: bool,
     pub(super) is_vip: bool,
     /// This process bound it.
-    pub(super) is_mine: bool,
+    pub(super) is_this_process: bool,
     /// Another running vipcast bound it.
     pub(super) has_other_owner: bool,
     /// This process bound it, or a vipcast that has exited.
     pub(super) is_ours: bool,
-    pub(super) is_no_source: bool,
+    pub(super) is_never_source: bool,
     /// It is on `lo` with the metric of a process that has exited. Before Linux 5.18, only this identifies a relocated VIP.
     pub(super) is_left_on_loopback: bool,
     /// It is a local route with this owner, and on no interface.
@@ -29,24 +29,24 @@ pub(super) struct AddressEntry {
 
 impl AddressEntry {
     /// Whether it is a VIP on one of these interfaces, or one that an earlier process relocated to `lo`.
-    pub(super) fn is_at(&self, places: &BTreeSet<u32>) -> bool {
-        self.is_vip && (places.contains(&self.index) || self.is_left_on_loopback)
+    pub(super) fn is_vip_on(&self, interfaces: &BTreeSet<u32>) -> bool {
+        self.is_vip && (interfaces.contains(&self.index) || self.is_left_on_loopback)
     }
 
     /// Whether a correctly bound address needs no update. Another running vipcast's address is never changed. An
     /// expiring address is renewed even without a mark, because kernels before 5.18 do not store one.
-    pub(super) const fn stays(&self, expires: bool) -> bool {
-        self.has_other_owner || (!expires && (self.is_mine || !self.is_ours))
+    pub(super) const fn is_up_to_date(&self, expires: bool) -> bool {
+        self.has_other_owner || (!expires && (self.is_this_process || !self.is_ours))
     }
 
     /// Whether it is a local route of this process.
     pub(super) const fn is_own_route(&self) -> bool {
-        self.is_mine && self.route_of.is_some()
+        self.is_this_process && self.route_of.is_some()
     }
 
     /// Whether the address may be removed. Another running vipcast's address never is.
-    pub(super) fn is_removable(&self, places: &BTreeSet<u32>) -> bool {
-        self.is_ours || (!self.has_other_owner && self.is_at(places))
+    pub(super) fn is_removable(&self, interfaces: &BTreeSet<u32>) -> bool {
+        self.is_ours || (!self.has_other_owner && self.is_vip_on(interfaces))
     }
 }
 
@@ -61,19 +61,19 @@ mod tests {
 
     #[test]
     fn what_has_a_lifetime_is_renewed_with_or_without_a_mark() {
-        let (index, length, is_vip, is_no_source) = (1, 32, true, true);
-        let stay = |is_mine, has_other_owner, is_ours| {
+        let (index, length, is_vip, is_never_source) = (1, 32, true, true);
+        let stay = |is_this_process, has_other_owner, is_ours| {
             let listed = AddressEntry {
                 index,
                 length,
                 is_vip,
-                is_mine,
+                is_this_process,
                 has_other_owner,
                 is_ours,
-                is_no_source,
+                is_never_source,
                 ..AddressEntry::default()
             };
-            [false, true].map(|expires| listed.stays(expires))
+            [false, true].map(|expires| listed.is_up_to_date(expires))
         };
         // Ours, another's that runs, a dead one's, without a mark.
         assert_eq!([stay(true, false, true), stay(false, true, false)], [[true, false], [true, true]]);
@@ -82,16 +82,16 @@ mod tests {
 
     #[test]
     fn what_another_vipcast_has_is_not_removed() {
-        let (index, length, is_vip, is_no_source, is_mine) = (1, 32, true, true, false);
+        let (index, length, is_vip, is_never_source, is_this_process) = (1, 32, true, true, false);
         let goes = |has_other_owner, is_ours| {
             let listed = AddressEntry {
                 index,
                 length,
                 is_vip,
-                is_mine,
+                is_this_process,
                 has_other_owner,
                 is_ours,
-                is_no_source,
+                is_never_source,
                 ..AddressEntry::default()
             };
             [1, 2].map(|place| listed.is_removable(&[place].into()))

@@ -29,13 +29,13 @@ pub(super) fn address_of(message: &AddressMessage) -> Option<IpAddr> {
 }
 
 /// The length of the prefix that is this address alone: 32 or 128.
-pub(super) fn whole_length(address: IpAddr) -> u8 {
+pub(super) fn host_prefix_length(address: IpAddr) -> u8 {
     IpNetwork::from(address).prefix()
 }
 
 /// Whether it is a /32 or /128: anything shorter is an address of the node in a network.
 pub(super) fn is_host(message: &AddressMessage) -> bool {
-    address_of(message).is_some_and(|address| message.header.prefix_len == whole_length(address))
+    address_of(message).is_some_and(|address| message.header.prefix_len == host_prefix_length(address))
 }
 
 /// Whether this can be the node's own IP: a global unicast address that is not a VIP of vipcast or kube-vip.
@@ -58,7 +58,7 @@ pub(super) fn metric(message: &AddressMessage) -> Option<u32> {
 }
 
 /// Whether the address is bound the way vipcast binds VIPs, to keep them from being source addresses.
-pub(super) fn is_no_source(message: &AddressMessage) -> bool {
+pub(super) fn is_never_source(message: &AddressMessage) -> bool {
     let is_deprecated = message.header.flags.contains(AddressHeaderFlags::Deprecated);
     match address_of(message) {
         Some(IpAddr::V4(_)) if is_host(message) => {

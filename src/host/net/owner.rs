@@ -37,7 +37,7 @@ impl Owner {
     }
 
     /// Whether the vipcast with this number is running. Zero is never allocated.
-    pub(super) fn lives(number: u32) -> bool {
+    pub(super) fn is_alive(number: u32) -> bool {
         let knock = |number| UnixDatagram::unbound()?.connect_addr(&name(number)?);
         number != 0 && knock(number).is_ok()
     }
@@ -59,8 +59,8 @@ mod tests {
     fn an_owner_lives_until_its_process_lets_go() {
         let owner = Owner::new().unwrap();
         let number = owner.number();
-        assert_eq!([Owner::lives(number), Owner::lives(0), owner.is(number)], [true, false, true]);
+        assert_eq!([Owner::is_alive(number), Owner::is_alive(0), owner.is(number)], [true, false, true]);
         drop(owner);
-        assert!(!Owner::lives(number));
+        assert!(!Owner::is_alive(number));
     }
 }

@@ -11,7 +11,7 @@ use rtnetlink::{Handle, RouteMessageBuilder};
 
 use super::address::Addresses;
 use super::error::{ESRCH, kernel};
-use super::mark::whole_length;
+use super::mark::host_prefix_length;
 use super::{Error, dump};
 
 /// A kernel routing table and the attributes of vipcast's routes in it.
@@ -113,7 +113,7 @@ pub(super) fn destination(route: &RouteMessage) -> Option<IpAddr> {
         RouteAttribute::Destination(RouteAddress::Inet6(v6)) => Some(IpAddr::V6(*v6)),
         _ => None,
     })?;
-    (route.header.destination_prefix_length == whole_length(address)).then_some(address)
+    (route.header.destination_prefix_length == host_prefix_length(address)).then_some(address)
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use rtnetlink::sys::protocols::NETLINK_SOCK_DIAG;
 use rtnetlink::sys::{AsyncSocket as _, AsyncSocketExt as _, TokioSocket};
 use socket2::{SockFilter, SockRef};
 
-use super::lan::{DROP, IF_EQUAL, LOAD_HALF, TAKE};
+use super::lan::{ACCEPT, DROP, IF_EQUAL, LOAD_HALF};
 use super::netlink::Socket;
 
 /// The attributes INET_DIAG_INFO and INET_DIAG_CGROUP_ID.
@@ -88,7 +88,7 @@ impl ClosedSockets {
         SockRef::from(&*socket).attach_filter(&[
             SockFilter::new(LOAD_HALF, 0, 0, REMOTE_PORT),
             SockFilter::new(IF_EQUAL, 0, 1, port.into()),
-            TAKE,
+            ACCEPT,
             DROP,
         ])?;
         socket.set_no_enobufs(true)?;

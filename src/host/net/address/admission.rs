@@ -35,10 +35,10 @@ impl Addresses {
         bindings: &[Binding],
         listed: &BTreeMap<IpAddr, Vec<AddressEntry>>,
     ) -> Result<Vec<Result<u32, Error>>, Error> {
-        let places: BTreeSet<&str> = bindings.iter().map(|binding| self.interface_of(binding)).collect();
+        let interfaces: BTreeSet<&str> = bindings.iter().map(|binding| self.interface_of(binding)).collect();
         let (mut indexes, mut conflicts) = (BTreeMap::new(), BTreeMap::new());
-        locked(&self.used).extend(places.iter().map(|name| (*name).to_owned()));
-        for &name in &places {
+        locked(&self.used).extend(interfaces.iter().map(|name| (*name).to_owned()));
+        for &name in &interfaces {
             let Some(index) = self.index_of(name).await? else { continue };
             let is_asked = |binding: &&Binding| {
                 binding.gives_way && self.interface_of(binding) == name && !listed.contains_key(&binding.address)
@@ -48,7 +48,7 @@ impl Addresses {
             indexes.insert(name, index);
         }
         // List the interfaces once for all error messages.
-        let known = if indexes.len() < places.len() { names(links().await?) } else { Vec::new() };
+        let known = if indexes.len() < interfaces.len() { names(links().await?) } else { Vec::new() };
         let missing = |name: &str| Error::NoInterface(name.to_owned(), known.clone());
         let has_other_owner =
             |address: &IpAddr| listed.get(address).into_iter().flatten().any(|entry| entry.has_other_owner);

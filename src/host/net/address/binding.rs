@@ -10,7 +10,7 @@ use crate::base::time::{FOREVER, LATE, Until, lifetime};
 use crate::host::net::error::{Error, kernel};
 use crate::host::net::interface::Uplinks;
 use crate::host::net::listed::{AddressEntry, entry};
-use crate::host::net::mark::{mark, whole_length};
+use crate::host::net::mark::{host_prefix_length, mark};
 
 impl Addresses {
     pub(super) async fn topology(&self, bindings: &[Binding], all: &BTreeMap<IpAddr, Vec<AddressEntry>>) -> Topology {
@@ -38,7 +38,7 @@ impl Addresses {
         let (listed, previous) = (all.get(&address), self.placement(address));
         let is_relocated = topology.needs_loopback(address, configured, self.form.expires);
         let placement = if is_relocated {
-            topology.place(address, LOOPBACK, whole_length(address))
+            topology.place(address, LOOPBACK, host_prefix_length(address))
         } else {
             topology.place(address, configured, self.length_on(address, configured, all))
         };
@@ -46,17 +46,17 @@ impl Addresses {
         let existing = entry(listed, placement.index);
         let usable = existing.filter(|entry| {
             entry.has_other_owner
-                || ((entry.is_no_source || previous == Some(placement))
+                || ((entry.is_never_source || previous == Some(placement))
                     && !topology.is_misplaced(address, entry, placement))
         });
-        if !usable.is_some_and(|entry| entry.stays(self.form.expires)) {
+        if !usable.is_some_and(|entry| entry.is_up_to_date(self.form.expires)) {
             if existing.is_some() && usable.is_none_or(|entry| entry.length != placement.length) {
                 // Established connections survive, because they are not reset here.
                 let mut entries = listed.cloned().unwrap_or_default();
                 entries.retain(|entry| entry.route_of.is_none() && entry.is_removable(&[placement.index].into()));
                 self.unbind_one(address, entries).await?;
             }
-            self.add(binding, placement, existing.is_some_and(|entry| entry.is_mine)).await?;
+            self.add(binding, placement, existing.is_some_and(|entry| entry.is_this_process)).await?;
         }
         self.relocated.send_if_modified(|all| if is_relocated { all.insert(address) } else { all.remove(&address) });
         for stale in listed.into_iter().flatten().filter(|entry| entry.index != placement.index) {

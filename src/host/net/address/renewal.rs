@@ -13,7 +13,7 @@ use rtnetlink::sys::protocols::NETLINK_ROUTE;
 use super::{Addresses, Binding, locked};
 use crate::base::clock::now;
 use crate::base::time::{LATE, Until, lifetime};
-use crate::host::net::mark::{mark, whole_length};
+use crate::host::net::mark::{host_prefix_length, mark};
 use crate::host::net::netlink::Socket;
 use crate::host::net::owner::Owner;
 use crate::host::net::{ANCHOR, Error};
@@ -53,7 +53,7 @@ impl Addresses {
         let mut request = self.handle.address().add(placed.index, binding.address, placed.length);
         request.message_mut().header.scope = placed.scope;
         // A shorter prefix is only safe next to a node address, which `bind` checks.
-        let is_host = placed.length == whole_length(binding.address);
+        let is_host = placed.length == host_prefix_length(binding.address);
         (is_host && interface == self.interface_of(binding)).then(|| request.message_mut().clone())
     }
 }

@@ -126,29 +126,29 @@ impl Addresses {
     /// Adds the routes first, and then removes the addresses and the routes of dead processes that they replace.
     async fn route(&self, anchor: Anchor, bindings: &[Binding], until: Until) -> Result<Outcomes, Error> {
         let listed = self.listed().await?;
-        let (mut outcomes, mut places) = (Outcomes::new(), BTreeMap::new());
+        let (mut outcomes, mut interfaces) = (Outcomes::new(), BTreeMap::new());
         for (binding, index) in bindings.iter().zip(self.admit(bindings, &listed).await?) {
             match index {
-                Ok(index) => drop(places.insert(binding.address, index)),
+                Ok(index) => drop(interfaces.insert(binding.address, index)),
                 Err(error) => drop(outcomes.insert(binding.address, Err(error))),
             }
         }
-        locked(&self.shared).routed.extend(places.keys());
+        locked(&self.shared).routed.extend(interfaces.keys());
         // Verification also refreshes the lifetime of IPv6 routes.
         let is_due = |address: &IpAddr| address.is_ipv6() || !has_own_route(&listed, address);
         let owner = self.owner.number();
-        let routes = places.keys().copied().filter(is_due).map(|address| LocalRoute { address, owner }).collect();
+        let routes = interfaces.keys().copied().filter(is_due).map(|address| LocalRoute { address, owner }).collect();
         let add = move || add_routes(anchor, routes, until);
         for (address, error) in blocking("add local routes on", Anchor::name(owner), add).await? {
-            places.remove(&address);
+            interfaces.remove(&address);
             if !has_own_route(&listed, &address) {
                 locked(&self.shared).routed.remove(&address);
             }
             outcomes.insert(address, Err(refused("bind", address, &error)));
         }
-        self.relocated.send_if_modified(|all| places.keys().fold(false, |any, address| all.insert(*address) | any));
+        self.relocated.send_if_modified(|all| interfaces.keys().fold(false, |any, address| all.insert(*address) | any));
         let replace = async |(address, index)| (address, self.remove_replaced(address, index, &listed).await);
-        let replaced = stream::iter(places.into_iter().map(replace)).buffered(MAX_IN_FLIGHT);
+        let replaced = stream::iter(interfaces.into_iter().map(replace)).buffered(MAX_IN_FLIGHT);
         outcomes.extend(replaced.collect::<Vec<_>>().await);
         Ok(outcomes)
     }
@@ -159,8 +159,8 @@ impl Addresses {
             locked(&self.bound).remove(&address);
             return Ok(true);
         };
-        let places = self.placement(address).map(|placed| placed.index).into_iter().chain([index]).collect();
-        for entry in entries.iter().filter(|entry| !entry.is_own_route() && entry.is_removable(&places)) {
+        let interfaces = self.placement(address).map(|placed| placed.index).into_iter().chain([index]).collect();
+        for entry in entries.iter().filter(|entry| !entry.is_own_route() && entry.is_removable(&interfaces)) {
             self.remove(address, entry).await?;
         }
         locked(&self.bound).remove(&address);

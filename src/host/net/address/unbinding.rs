@@ -55,17 +55,17 @@ impl Addresses {
     /// # Errors
     /// If addresses cannot be listed. An individual result fails if the kernel rejects the request.
     pub async fn unbind(&self, addresses: &[IpAddr]) -> Result<Vec<Result<bool, Error>>, Error> {
-        let mut places: BTreeSet<u32> =
+        let mut interfaces: BTreeSet<u32> =
             addresses.iter().filter_map(|address| Some(self.placement(*address)?.index)).collect();
         let used = locked(&self.used).clone();
         for name in used {
-            places.extend(self.index_of(&name).await?);
+            interfaces.extend(self.index_of(&name).await?);
         }
         let listed = self.listed().await?;
         // A process that holds the lease now may have bound the address of an expired route.
         let is_removable = |address: IpAddr, entry: &AddressEntry| match self.is_shared(address) {
             true => entry.is_ours,
-            false => entry.is_removable(&places),
+            false => entry.is_removable(&interfaces),
         };
         let goes = |address: &&IpAddr| {
             listed.get(address).is_some_and(|entries| entries.iter().all(|entry| is_removable(**address, entry)))

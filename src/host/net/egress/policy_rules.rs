@@ -9,7 +9,7 @@ use rtnetlink::packet_route::route::RouteProtocol;
 use rtnetlink::packet_route::rule::{RuleAction, RuleAttribute, RuleMessage};
 
 use crate::host::net::fwmark::{EgressMark, Fwmark, MarkMask};
-use crate::host::net::mark::{PROTOCOL, whole_length};
+use crate::host::net::mark::{PROTOCOL, host_prefix_length};
 use crate::host::net::netlink::Socket;
 use crate::host::net::return_path::IpVersion;
 use crate::host::net::step::{StepError, removed};
@@ -56,7 +56,7 @@ impl Rule {
         use RuleAttribute::{Priority, Protocol, Source, Table};
         let mut rule = RuleMessage::default();
         (rule.header.family, rule.header.action) = (self.version.family(), RuleAction::ToTable);
-        rule.header.src_len = self.source.map_or(0, whole_length);
+        rule.header.src_len = self.source.map_or(0, host_prefix_length);
         let protocol = Protocol(RouteProtocol::from(PROTOCOL));
         rule.attributes = vec![Priority(PRIORITY), protocol, Table(self.table)];
         rule.attributes.extend(self.mark.rule_attributes());

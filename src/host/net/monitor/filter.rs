@@ -4,7 +4,7 @@
 
 use socket2::SockFilter;
 
-use crate::host::net::lan::{DROP, IF_EQUAL, LOAD_BYTE, LOAD_HALF, LOAD_WORD, TAKE};
+use crate::host::net::lan::{ACCEPT, DROP, IF_EQUAL, LOAD_BYTE, LOAD_HALF, LOAD_WORD};
 use crate::host::net::netlink::SEQUENCE;
 
 // Offsets in `struct nlmsghdr`, and in the `struct rtmsg` that follows it.
@@ -45,13 +45,13 @@ impl Match {
         let load_type = SockFilter::new(LOAD_HALF, 0, 0, TYPE);
         let message_type = self.message_type.to_be().into();
         match self.field {
-            None => vec![load_type, SockFilter::new(IF_EQUAL, 0, 1, message_type), TAKE],
+            None => vec![load_type, SockFilter::new(IF_EQUAL, 0, 1, message_type), ACCEPT],
             Some(Field { offset, value }) => vec![
                 load_type,
                 SockFilter::new(IF_EQUAL, 0, 3, message_type),
                 SockFilter::new(LOAD_BYTE, 0, 0, offset),
                 SockFilter::new(IF_EQUAL, 0, 1, value.into()),
-                TAKE,
+                ACCEPT,
             ],
         }
     }

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use super::eip::{Assigned, Keeper, Stand, Step};
-use super::medium::{Medium, Orders, Told};
+use super::backend::{Backend, Orders, Told};
+use super::eip::{Assignee, AssignmentHistory, AssignmentStep, DesiredAssignment};
 use crate::base::clock::{Timer, now, sleep_until};
 use crate::base::publish;
 use crate::base::time::{Instant, Said};
@@ -28,7 +28,7 @@ const MAX_STEPS: usize = 2;
 
 /// A failed API request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Trouble {
+pub struct ApiFailure {
     /// The operation and cause; follows "failed to ".
     pub text: String,
     /// When to try again.
@@ -38,16 +38,16 @@ pub struct Trouble {
 }
 
 /// The assignment of each address, or the lookup error.
-pub type Assignments = BTreeMap<IpAddr, Result<Assigned, String>>;
+pub type Assignments = BTreeMap<IpAddr, Result<Assignee, String>>;
 
 /// A provider's Elastic IP API. A cancelled call may still take effect.
-pub trait Cloud: Send + 'static {
+pub trait ElasticIpApi: Send + 'static {
     /// Looks up the assignments of these addresses.
-    fn look(&mut self, addresses: &[IpAddr]) -> impl Future<Output = Result<Assignments, Trouble>> + Send;
+    fn look(&mut self, addresses: &[IpAddr]) -> impl Future<Output = Result<Assignments, ApiFailure>> + Send;
     /// Assigns an unassigned address to this device.
-    fn attach(&mut self, address: IpAddr) -> impl Future<Output = Result<(), Trouble>> + Send;
+    fn attach(&mut self, address: IpAddr) -> impl Future<Output = Result<(), ApiFailure>> + Send;
     /// Removes an assignment. An unknown ID counts as success.
-    fn detach(&mut self, id: &str) -> impl Future<Output = Result<(), Trouble>> + Send;
+    fn detach(&mut self, id: &str) -> impl Future<Output = Result<(), ApiFailure>> + Send;
 }
 
 /// The observed state of one address.
@@ -77,32 +77,32 @@ impl Moved {
 pub type Moves = BTreeMap<Vip, Moved>;
 
 /// An assignment, or an error text that follows "failed to ".
-type Found = Result<Assigned, String>;
+type Found = Result<Assignee, String>;
 
 /// Why a round was not finished.
 enum Stop {
     /// The desired assignment changed.
     Changed,
-    Trouble(Trouble),
+    ApiFailure(ApiFailure),
 }
 
 /// The desired assignment of each address.
-type Stands = BTreeMap<Vip, Stand>;
+type DesiredAssignments = BTreeMap<Vip, DesiredAssignment>;
 
 /// The announcer's handle to the Elastic IP task.
 #[derive(Debug)]
-pub struct ElasticIps {
-    orders: watch::Sender<Orders>,
+pub struct ElasticIpBackend {
+    directives: watch::Sender<Orders>,
     moves: watch::Receiver<Moves>,
 }
 
-impl Medium for ElasticIps {
-    fn tell(&mut self, orders: &Orders) {
-        publish::set(&self.orders, orders.clone());
+impl Backend for ElasticIpBackend {
+    fn apply(&mut self, directives: &Orders) {
+        publish::set(&self.directives, directives.clone());
     }
 
     /// Nothing is reported as outstanding, because the next leader reassigns the address without waiting for a release.
-    fn told(&mut self) -> Option<Told> {
+    fn status(&mut self) -> Option<Told> {
         let moves = self.moves.borrow_and_update();
         let here = moves.iter().filter(|(_, moved)| moved.here == Some(true));
         let out = here.filter_map(|(vip, moved)| Some((*vip, moved.seen_in?))).collect();
@@ -116,44 +116,44 @@ impl Medium for ElasticIps {
 
 /// The task that reconciles Elastic IP assignments.
 #[derive(Debug)]
-pub struct Mover<C> {
-    cloud: C,
-    orders: watch::Receiver<Orders>,
+pub struct ElasticIpSync<C> {
+    api: C,
+    directives: watch::Receiver<Orders>,
     state: watch::Sender<Moves>,
-    keepers: BTreeMap<Vip, Keeper>,
+    histories: BTreeMap<Vip, AssignmentHistory>,
     /// Addresses that this process may have assigned and has not released.
     touched: BTreeSet<Vip>,
     /// The desired assignments at the last reconciliation.
-    last: Stands,
+    last: DesiredAssignments,
     /// Whether the API has responded once. It is tested at startup, so that errors show before a failover.
-    is_tried: bool,
+    has_responded: bool,
     check_at: Instant,
     /// The end of the delay that the provider requested.
     retry_after: Instant,
     verify: Duration,
-    said: Said,
+    log_throttle: Said,
 }
 
-impl<C: Cloud> Mover<C> {
+impl<C: ElasticIpApi> ElasticIpSync<C> {
     /// Creates the task, its backend and a receiver for its state. Sends no requests.
-    pub fn new(cloud: C, vips: &[Vip]) -> (Self, ElasticIps, watch::Receiver<Moves>) {
+    pub fn new(api: C, vips: &[Vip]) -> (Self, ElasticIpBackend, watch::Receiver<Moves>) {
         let (state, known) = watch::channel(vips.iter().map(|vip| (*vip, Moved::default())).collect());
-        let (orders, orders_rx) = watch::channel(Orders::new());
+        let (directives, directives_rx) = watch::channel(Orders::new());
         let at = now();
-        let mover = Self {
-            cloud,
-            orders: orders_rx,
+        let sync = Self {
+            api,
+            directives: directives_rx,
             state,
-            keepers: BTreeMap::new(),
+            histories: BTreeMap::new(),
             touched: BTreeSet::new(),
-            last: Stands::new(),
-            is_tried: false,
+            last: DesiredAssignments::new(),
+            has_responded: false,
             check_at: at,
             retry_after: at,
             verify: MIN_VERIFY_INTERVAL,
-            said: Said::default(),
+            log_throttle: Said::default(),
         };
-        (mover, ElasticIps { orders, moves: known.clone() }, known)
+        (sync, ElasticIpBackend { directives, moves: known.clone() }, known)
     }
 
     /// Runs until the backend is dropped.
@@ -165,7 +165,7 @@ impl<C: Cloud> Mover<C> {
         loop {
             let deadline = self.reconcile().await;
             tokio::select! {
-                changed = self.orders.changed() => if changed.is_err() { return Ok(()) },
+                changed = self.directives.changed() => if changed.is_err() { return Ok(()) },
                 () = timer.until(deadline) => {}
             }
         }
@@ -173,56 +173,58 @@ impl<C: Cloud> Mover<C> {
 
     /// Reconciles the assignments and returns the next deadline.
     async fn reconcile(&mut self) -> Option<Instant> {
-        let stands = self.stands();
-        if stands.len() != self.last.len() || stands.iter().any(|(vip, stand)| stand.is_other(self.last.get(vip))) {
+        let desired = self.desired();
+        if desired.len() != self.last.len()
+            || desired.iter().any(|(vip, desired)| desired.differs_from(self.last.get(vip)))
+        {
             (self.check_at, self.verify) = (now(), MIN_VERIFY_INTERVAL);
         }
-        self.last.clone_from(&stands);
-        let due: Stands =
-            stands.iter().filter(|(vip, stand)| self.is_due(vip, **stand)).map(|(v, s)| (*v, *s)).collect();
-        if self.is_tried && due.is_empty() {
+        self.last.clone_from(&desired);
+        let due: DesiredAssignments =
+            desired.iter().filter(|(vip, desired)| self.is_due(vip, **desired)).map(|(v, s)| (*v, *s)).collect();
+        if self.has_responded && due.is_empty() {
             return None;
         }
         let at = self.check_at.max(self.retry_after);
         if now() >= at {
             let is_trial = due.is_empty();
-            let pause = self.round(if is_trial { stands } else { due }, is_trial).await;
+            let pause = self.round(if is_trial { desired } else { due }, is_trial).await;
             self.check_at = now() + pause;
             return Some(self.check_at.max(self.retry_after));
         }
-        let end = due.values().filter_map(|stand| stand.end()).min();
+        let end = due.values().filter_map(|desired| desired.end()).min();
         Some(end.map_or(at, |end| end.min(at)))
     }
 
     /// The desired assignment of every known address.
-    fn stands(&mut self) -> Stands {
-        let (orders, state) = (self.orders.borrow_and_update(), self.state.borrow());
-        let all = orders.keys().chain(state.keys());
-        all.map(|vip| (*vip, Stand::new(orders.get(vip), now(), self.touched.contains(vip)))).collect()
+    fn desired(&mut self) -> DesiredAssignments {
+        let (directives, state) = (self.directives.borrow_and_update(), self.state.borrow());
+        let all = directives.keys().chain(state.keys());
+        all.map(|vip| (*vip, DesiredAssignment::new(directives.get(vip), now(), self.touched.contains(vip)))).collect()
     }
 
     /// Whether an address needs checking: it is owned, or its release is unconfirmed.
-    fn is_due(&self, vip: &Vip, stand: Stand) -> bool {
-        match stand {
-            Stand::Have { .. } => true,
-            Stand::GiveUp => self.state.borrow().get(vip).is_none_or(|moved| moved.here != Some(false)),
-            Stand::HandsOff => false,
+    fn is_due(&self, vip: &Vip, desired: DesiredAssignment) -> bool {
+        match desired {
+            DesiredAssignment::Have { .. } => true,
+            DesiredAssignment::GiveUp => self.state.borrow().get(vip).is_none_or(|moved| moved.here != Some(false)),
+            DesiredAssignment::HandsOff => false,
         }
     }
 
     /// Reads the assignments and, unless `is_trial`, corrects them. Returns the delay before the next round.
-    async fn round(&mut self, stands: Stands, is_trial: bool) -> Duration {
-        let vips: BTreeSet<Vip> = stands.keys().copied().collect();
-        let guard = Guard { orders: self.orders.clone(), stands, touched: self.touched.clone() };
+    async fn round(&mut self, desired: DesiredAssignments, is_trial: bool) -> Duration {
+        let vips: BTreeSet<Vip> = desired.keys().copied().collect();
+        let guard = Guard { directives: self.directives.clone(), desired, touched: self.touched.clone() };
         let done = if is_trial { self.trial(&vips, guard).await } else { self.steps(&vips, guard).await };
         let pause = match done {
             Ok(pause) => {
-                self.is_tried = true;
+                self.has_responded = true;
                 pause
             }
             // The cancelled request may still take effect; the next round checks.
             Err(Stop::Changed) => CANCEL_DELAY,
-            Err(Stop::Trouble(Trouble { text, wait, is_ordered })) => {
+            Err(Stop::Failed(ApiFailure { text, wait, is_ordered })) => {
                 if is_ordered {
                     self.retry_after = now() + wait;
                 }
@@ -247,8 +249,8 @@ impl<C: Cloud> Mover<C> {
         let text = texts.into_iter().collect::<Vec<_>>().join("; ");
         drop(state);
         if text.is_empty() {
-            self.said = Said::default();
-        } else if self.said.is_news(now(), &text) {
+            self.log_throttle = Said::default();
+        } else if self.log_throttle.is_news(now(), &text) {
             tracing::error!(event = "elastic_ip_failed", "failed to {text}");
         }
     }
@@ -258,7 +260,7 @@ impl<C: Cloud> Mover<C> {
         for (vip, found) in self.look(vips, &mut guard).await? {
             match found {
                 Ok(seen) => {
-                    let here = matches!(seen, Assigned::Here { .. });
+                    let here = matches!(seen, Assignee::Here { .. });
                     self.publish(|state| *state.entry(vip).or_default() = Moved::new(here, None));
                 }
                 Err(text) => self.fail(vip, &text),
@@ -270,7 +272,7 @@ impl<C: Cloud> Mover<C> {
     /// Looks up the assignment of each address.
     async fn look(&mut self, vips: &BTreeSet<Vip>, guard: &mut Guard) -> Result<Vec<(Vip, Found)>, Stop> {
         let addresses: Vec<IpAddr> = vips.iter().map(|vip| vip.address()).collect();
-        let mut seen = guard.call(vips, self.cloud.look(&addresses)).await?;
+        let mut seen = guard.call(vips, self.api.look(&addresses)).await?;
         let of = |vip: &Vip| {
             let found = seen.remove(&vip.address())?;
             Some((*vip, found.map_err(|why| format!("find the Elastic IP {}: {why}", vip.address()))))
@@ -283,12 +285,12 @@ impl<C: Cloud> Mover<C> {
         for (vip, found) in self.look(vips, &mut guard).await? {
             let done = match found {
                 Ok(assigned) => self.one(vip, assigned, &mut guard).await,
-                Err(text) => Err(Stop::Trouble(Trouble { text, wait: MAX_VERIFY_INTERVAL, is_ordered: false })),
+                Err(text) => Err(Stop::Failed(ApiFailure { text, wait: MAX_VERIFY_INTERVAL, is_ordered: false })),
             };
             let soon = match done {
                 Ok(soon) => soon,
                 // One address's failure must not delay the others.
-                Err(Stop::Trouble(Trouble { text, wait, is_ordered: false })) => {
+                Err(Stop::Failed(ApiFailure { text, wait, is_ordered: false })) => {
                     self.fail(vip, &text);
                     Some(wait)
                 }
@@ -301,20 +303,20 @@ impl<C: Cloud> Mover<C> {
     }
 
     /// Reconciles one address. Returns a delay if it needs an early recheck.
-    async fn one(&mut self, vip: Vip, mut seen: Assigned, guard: &mut Guard) -> Result<Option<Duration>, Stop> {
+    async fn one(&mut self, vip: Vip, mut seen: Assignee, guard: &mut Guard) -> Result<Option<Duration>, Stop> {
         let (mut from, this) = (None, BTreeSet::from([vip]));
         for _ in 0..MAX_STEPS {
-            let stand = guard.stand(vip)?;
-            match self.keepers.entry(vip).or_default().next(stand, &seen) {
-                Step::Nothing => {
-                    let here = matches!(seen, Assigned::Here { .. });
+            let desired = guard.desired(vip)?;
+            match self.histories.entry(vip).or_default().next(desired, &seen) {
+                AssignmentStep::Nothing => {
+                    let here = matches!(seen, Assignee::Here { .. });
                     if !here {
                         self.touched.remove(&vip);
                     }
-                    self.publish(|state| *state.entry(vip).or_default() = Moved::new(here, stand.term()));
+                    self.publish(|state| *state.entry(vip).or_default() = Moved::new(here, desired.term()));
                     return Ok(None);
                 }
-                Step::Wait => {
+                AssignmentStep::Wait => {
                     if self.state.borrow().get(&vip).is_some_and(|moved| moved.here == Some(true)) {
                         let to = device(&seen);
                         tracing::warn!(%vip, to, event = "elastic_ip_lost", "Elastic IP was unassigned from this device by another client");
@@ -322,22 +324,22 @@ impl<C: Cloud> Mover<C> {
                     self.publish(|state| state.entry(vip).or_default().here = Some(false));
                     return Ok(Some(RECHECK_DELAY));
                 }
-                Step::Detach { id } => {
-                    guard.call(&this, self.cloud.detach(&id)).await?;
+                AssignmentStep::Detach { id } => {
+                    guard.call(&this, self.api.detach(&id)).await?;
                     from = device(&seen).map(str::to_owned);
                     if from.is_none() {
                         tracing::info!(%vip, event = "elastic_ip_released", "Elastic IP released");
                     }
-                    seen = Assigned::Nobody;
+                    seen = Assignee::Nobody;
                 }
-                Step::Attach => {
+                AssignmentStep::Attach => {
                     self.touched.insert(vip);
                     self.publish(|state| state.entry(vip).or_default().here = None);
-                    guard.call(&this, self.cloud.attach(vip.address())).await?;
+                    guard.call(&this, self.api.attach(vip.address())).await?;
                     let from = from.take();
                     tracing::info!(%vip, from, event = "elastic_ip_assigned", "Elastic IP assigned to this device");
-                    self.keepers.entry(vip).or_default().attached(stand);
-                    self.publish(|state| *state.entry(vip).or_default() = Moved::new(true, stand.term()));
+                    self.histories.entry(vip).or_default().record_assigned(desired);
+                    self.publish(|state| *state.entry(vip).or_default() = Moved::new(true, desired.term()));
                     return Ok(None);
                 }
             }
@@ -352,34 +354,35 @@ impl<C: Cloud> Mover<C> {
 
 /// Cancels API requests when the desired assignment changes or ownership expires.
 struct Guard {
-    orders: watch::Receiver<Orders>,
+    directives: watch::Receiver<Orders>,
     /// The desired assignments at the start of the round.
-    stands: Stands,
+    desired: DesiredAssignments,
     touched: BTreeSet<Vip>,
 }
 
 impl Guard {
     /// The current desired assignment, including the latest renewal.
-    fn stand(&mut self, vip: Vip) -> Result<Stand, Stop> {
-        let stand = Stand::new(self.orders.borrow_and_update().get(&vip), now(), self.touched.contains(&vip));
-        if stand.is_other(self.stands.get(&vip)) { Err(Stop::Changed) } else { Ok(stand) }
+    fn desired(&mut self, vip: Vip) -> Result<DesiredAssignment, Stop> {
+        let desired =
+            DesiredAssignment::new(self.directives.borrow_and_update().get(&vip), now(), self.touched.contains(&vip));
+        if desired.differs_from(self.desired.get(&vip)) { Err(Stop::Changed) } else { Ok(desired) }
     }
 
     /// Runs a request that concerns these addresses.
     async fn call<T>(
         &mut self,
         vips: &BTreeSet<Vip>,
-        call: impl Future<Output = Result<T, Trouble>>,
+        call: impl Future<Output = Result<T, ApiFailure>>,
     ) -> Result<T, Stop> {
         tokio::pin!(call);
         loop {
             let mut end = None;
             for vip in vips {
-                end = self.stand(*vip)?.end().into_iter().chain(end).min();
+                end = self.desired(*vip)?.end().into_iter().chain(end).min();
             }
             tokio::select! {
-                result = &mut call => return result.map_err(Stop::Trouble),
-                Ok(()) = self.orders.changed() => {}
+                result = &mut call => return result.map_err(Stop::Failed),
+                Ok(()) = self.directives.changed() => {}
                 () = over(end) => {}
             }
         }
@@ -387,10 +390,10 @@ impl Guard {
 }
 
 /// The other device that has it.
-fn device(seen: &Assigned) -> Option<&str> {
+fn device(seen: &Assignee) -> Option<&str> {
     match seen {
-        Assigned::Elsewhere { device, .. } => Some(device),
-        Assigned::Nobody | Assigned::Here { .. } => None,
+        Assignee::Elsewhere { device, .. } => Some(device),
+        Assignee::Nobody | Assignee::Here { .. } => None,
     }
 }
 

@@ -7,7 +7,7 @@ use std::future::Future;
 use crate::base::time::Instant;
 use crate::base::vip::{Announcement, Vip};
 
-/// The instruction for one VIP. A VIP without an order is withdrawn completely.
+/// The instruction for one VIP. A VIP without a directive is withdrawn completely.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Order {
     /// Advertise the VIP.
@@ -67,43 +67,43 @@ impl Told {
 }
 
 /// A backend that advertises VIPs.
-pub trait Medium: Send + 'static {
-    /// Applies orders. On return, [`Medium::told`] covers every advertisement that they may cause.
-    fn tell(&mut self, orders: &Orders);
+pub trait Backend: Send + 'static {
+    /// Applies directives. On return, [`Backend::status`] covers every advertisement that they may cause.
+    fn apply(&mut self, directives: &Orders);
     /// The advertisement state, or `None` if the backend is disabled.
-    fn told(&mut self) -> Option<Told>;
+    fn status(&mut self) -> Option<Told>;
     /// Waits until the state may have changed. Returns `false` if the backend has stopped.
     fn changed(&mut self) -> impl Future<Output = bool> + Send;
 }
 
-impl<M: Medium> Medium for Option<M> {
-    fn tell(&mut self, orders: &Orders) {
-        if let Some(medium) = self {
-            medium.tell(orders);
+impl<M: Backend> Backend for Option<M> {
+    fn apply(&mut self, directives: &Orders) {
+        if let Some(backend) = self {
+            backend.apply(directives);
         }
     }
 
-    fn told(&mut self) -> Option<Told> {
-        self.as_mut().and_then(Medium::told)
+    fn status(&mut self) -> Option<Told> {
+        self.as_mut().and_then(Backend::status)
     }
 
     async fn changed(&mut self) -> bool {
         match self {
-            Some(medium) => medium.changed().await,
+            Some(backend) => backend.changed().await,
             None => std::future::pending().await,
         }
     }
 }
 
 /// Combines two backends.
-impl<A: Medium, B: Medium> Medium for (A, B) {
-    fn tell(&mut self, orders: &Orders) {
-        self.0.tell(orders);
-        self.1.tell(orders);
+impl<A: Backend, B: Backend> Backend for (A, B) {
+    fn apply(&mut self, directives: &Orders) {
+        self.0.apply(directives);
+        self.1.apply(directives);
     }
 
-    fn told(&mut self) -> Option<Told> {
-        match (self.0.told(), self.1.told()) {
+    fn status(&mut self) -> Option<Told> {
+        match (self.0.status(), self.1.status()) {
             (Some(told), Some(other)) => Some(told.and(other)),
             (told, other) => told.or(other),
         }
