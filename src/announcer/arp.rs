@@ -276,14 +276,17 @@ impl LinkAnnouncer {
     /// Sends the announcements that are due, as far as the packet budget allows. Returns whether the reported state
     /// changed.
     fn send_due(&mut self) -> bool {
-        let (start, was_failing) = (now(), self.is_failing());
+        let start = now();
+        let was_failing = self.is_failing();
         let Ok(lan) = &mut self.lan else { return false };
         if was_failing {
             lan.reopen_ndp();
         }
         let index = lan.index();
         let mut errors = self.announced.values().filter_map(|announced| announced.failure.clone()).collect();
-        let (mut sent, mut changed, mut waiting) = (BTreeSet::new(), false, None);
+        let mut sent = BTreeSet::new();
+        let mut changed = false;
+        let mut waiting = None;
         for turn in self.queue.due(turns(&self.announced, start), start) {
             if let Some(delay) = self.settings.pacer.delay(index, start) {
                 waiting = Some((turn.reason, start + delay));
@@ -303,7 +306,8 @@ impl LinkAnnouncer {
     /// Sends one announcement. `errors` holds the errors that are already logged. Returns whether the reported state
     /// changed in a way that cannot wait for [`Self::report_burst`].
     fn send(&mut self, turn: Turn, now: Instant, errors: &mut BTreeSet<String>) -> bool {
-        let (vip, address) = (turn.vip, turn.vip.address());
+        let vip = turn.vip;
+        let address = turn.vip.address();
         let (Ok(lan), Some(announced)) = (&self.lan, self.announced.get_mut(&vip)) else { return false };
         // Probe for passive duplicates, but not at first, while the previous leader may still answer.
         let probes = turn.reason == Reason::Periodic && !announced.is_contested;
@@ -355,7 +359,8 @@ impl LinkAnnouncer {
 
     /// Handles other hosts' claims to the VIPs. Returns whether the reported state changed.
     fn handle_claims(&mut self, heard: &[ObservedClaim]) -> bool {
-        let (now, lease) = (now(), self.settings.lease);
+        let now = now();
+        let lease = self.settings.lease;
         // Ignore this host's other interfaces on the same LAN.
         let own: BTreeSet<Mac> = self.settings.links.borrow().values().filter_map(|link| link.mac).collect();
         let mut changed = false;
@@ -435,7 +440,8 @@ impl LinkAnnouncer {
             let is_ending = announcement.tenure == Tenure::Ending;
             // A claim received before the handover began is not the successor's.
             announced.is_contested &= announced.is_ending || !is_ending;
-            (announced.until, announced.is_ending) = (announcement.until, is_ending);
+            announced.until = announcement.until;
+            announced.is_ending = is_ending;
             // Holdover has the worst preference, whereas a planned handover keeps that of its term.
             announced.is_held_over = is_ending && announcement.preference.med == Some(u32::MAX);
         }
@@ -587,7 +593,8 @@ mod tests {
         let (_links, links) = watch::channel(Links::new());
         let mut arp =
             LinkAnnouncer::new("eth0", true, ArpSettings::new(Duration::from_secs(3), Duration::ZERO, links)).unwrap();
-        let (address, mac) = (IpAddr::from([192, 0, 2, 7]), Mac([2, 0, 0, 0, 0, 7]));
+        let address = IpAddr::from([192, 0, 2, 7]);
+        let mac = Mac([2, 0, 0, 0, 0, 7]);
         arp.announced.insert(Vip::new(address), announced(5, false));
         let mut says = |claim| {
             arp.handle_claims(&[ObservedClaim { address, mac, claim }]);

@@ -39,7 +39,8 @@ impl Backend for BgpBackend {
 
     fn status(&mut self) -> Option<Told> {
         // The same lock order as in the peers.
-        let (routes, peers) = (self.routes.borrow(), self.peers.borrow_and_update());
+        let routes = self.routes.borrow();
+        let peers = self.peers.borrow_and_update();
         let outstanding = peers.values().flat_map(|peer| peer.outstanding.iter().map(|route| Vip::new(route.ip())));
         let up: Vec<(&PeerKey, &PeerStatus)> = peers.iter().filter(|(_, peer)| peer.established()).collect();
         // The terms in which at least one peer has received a route.

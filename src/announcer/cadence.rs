@@ -89,7 +89,8 @@ impl Cadence {
 
     /// Records a send error. The retry does not wait behind periodic announcements.
     pub(super) fn failed(&mut self, now: Instant) {
-        (self.next, self.defend_at) = ((self.next.0.min(Reason::Repeat), now + RETRY_INTERVAL), None);
+        self.next = (self.next.0.min(Reason::Repeat), now + RETRY_INTERVAL);
+        self.defend_at = None;
     }
 }
 
@@ -158,7 +159,8 @@ mod tests {
         let turns = |all: &BTreeMap<Vip, Cadence>| -> Vec<Turn> {
             all.iter().flat_map(|(one, cadence)| cadence.turns(*one, *one >= vip(control_plane))).collect()
         };
-        let (mut queue, mut sent) = (Queue::new(at(0)), Vec::new());
+        let mut queue = Queue::new(at(0));
+        let mut sent = Vec::new();
         while let Some(now) = queue.next(turns(&all).into_iter()).filter(|now| *now < end) {
             for turn in queue.due(turns(&all).into_iter(), now) {
                 all.get_mut(&turn.vip).unwrap().sent(now, INTERVAL);

@@ -116,7 +116,8 @@ impl AssignmentHistory {
     /// Records that the address was assigned to this device.
     pub const fn attached(&mut self, desired: DesiredAssignment) {
         if let DesiredAssignment::Have { term, .. } = desired {
-            (self.had_in, self.lost) = (Some(term), None);
+            self.had_in = Some(term);
+            self.lost = None;
         }
     }
 
@@ -125,7 +126,8 @@ impl AssignmentHistory {
     pub fn next(&mut self, desired: DesiredAssignment, seen: &Assignee) -> AssignmentStep {
         match (desired, seen) {
             (DesiredAssignment::Have { term, .. }, Assignee::Here { .. }) => {
-                (self.had_in, self.lost) = (Some(term), None);
+                self.had_in = Some(term);
+                self.lost = None;
                 AssignmentStep::Nothing
             }
             (DesiredAssignment::Have { term, until }, Assignee::Nobody | Assignee::Elsewhere { .. }) => {

@@ -177,7 +177,8 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
         if desired.len() != self.last.len()
             || desired.iter().any(|(vip, desired)| desired.differs_from(self.last.get(vip)))
         {
-            (self.check_at, self.verify) = (now(), MIN_VERIFY_INTERVAL);
+            self.check_at = now();
+            self.verify = MIN_VERIFY_INTERVAL;
         }
         self.last.clone_from(&desired);
         let due: DesiredAssignments =
@@ -198,7 +199,8 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
 
     /// The desired assignment of every known address.
     fn desired(&mut self) -> DesiredAssignments {
-        let (directives, state) = (self.directives.borrow_and_update(), self.state.borrow());
+        let directives = self.directives.borrow_and_update();
+        let state = self.state.borrow();
         let all = directives.keys().chain(state.keys());
         all.map(|vip| (*vip, DesiredAssignment::new(directives.get(vip), now(), self.touched.contains(vip)))).collect()
     }

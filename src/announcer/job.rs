@@ -129,7 +129,8 @@ impl Job {
         let Some(job) = running else { return std::future::pending().await };
         let defect = |_| Err(Failure::here("update addresses: internal error; please report this bug"));
         let answer = (&mut job.answer).await.unwrap_or_else(defect);
-        let (operation, vips) = (job.operation, std::mem::take(&mut job.vips));
+        let operation = job.operation;
+        let vips = std::mem::take(&mut job.vips);
         *running = None;
         let outcomes = match answer {
             Ok(outcomes) => outcomes.into_iter().map(|outcome| outcome.map_err(JobError::Refused)).collect(),

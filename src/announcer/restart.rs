@@ -34,7 +34,8 @@ async fn await_routes(
 ) -> Infallible {
     loop {
         // Cloned, because the announcer writes these channels and must not wait for a reader of the others.
-        let (known, state) = (facts.borrow_and_update().clone(), served.borrow_and_update().clone());
+        let known = facts.borrow_and_update().clone();
+        let state = served.borrow_and_update().clone();
         if is_complete(&known, &state, &routes.borrow_and_update(), now()) {
             loading.send_replace(Loading::Complete);
             tracing::info!(event = "graceful_restart_complete", "all Services are loaded; sending End-of-RIB");
@@ -78,7 +79,8 @@ mod tests {
             let served = State { failures: failed.iter().map(failure).collect(), ..State::default() };
             is_complete(&facts, &served, &routes, now())
         };
-        let (until, preference) = (Until::Forever, Preference::default());
+        let until = Until::Forever;
+        let preference = Preference::default();
         let speak = Mandate::Speak { until, term: None, tenure: Tenure::First, preference };
         assert!(!check(true, speak, &[one, two], &[]));
         assert!(!check(false, Mandate::UNKNOWN, &[], &[]));

@@ -30,7 +30,8 @@ impl Sharing {
     pub(super) fn follow(&mut self, wanted: &VipSet, control_plane: &BTreeSet<Vip>, claims: &[Claim]) {
         let mut services = wanted.iter().filter(|(vip, desired)| can_share(vip, desired, control_plane));
         self.is_crowded = services.nth(MAX_SEPARATE).is_some();
-        let (mut unwanted, mut latest) = (BTreeMap::new(), None);
+        let mut unwanted = BTreeMap::new();
+        let mut latest = None;
         for (vip, deadline) in &mut self.members {
             match wanted.get(vip).and_then(|desired| desired.until().end()) {
                 Some(end) => (*deadline, latest) = (end, latest.max(Some(end))),
@@ -118,7 +119,8 @@ mod tests {
 
     #[test]
     fn only_service_addresses_share_and_only_above_the_threshold() {
-        let (mut sharing, control_plane) = (Sharing::default(), BTreeSet::from([vip(0)]));
+        let mut sharing = Sharing::default();
+        let control_plane = BTreeSet::from([vip(0)]);
         sharing.leave(vip(1), true);
         let mut shares = |services| {
             let wanted: VipSet = (0..=services).map(|last| (vip(last), desired(5000))).collect();

@@ -92,7 +92,8 @@ impl Backend for TableBackend {
     }
 
     fn status(&mut self) -> Option<Told> {
-        let (routes, wanted) = (self.routes.borrow_and_update(), self.wanted.borrow());
+        let routes = self.routes.borrow_and_update();
+        let wanted = self.wanted.borrow();
         let mut outstanding: BTreeSet<Vip> = routes.installed.keys().copied().collect();
         if routes.wanted != *wanted {
             // The task may be adding a route right now.
@@ -165,7 +166,8 @@ impl RouteInstaller {
         let kept = self.kept();
         let is_orphan = |vip: &Vip| kept.as_ref().is_some_and(|kept| !kept.contains_key(vip));
         let goes = |vip: &&Vip| !wanted.contains(vip) && (self.ours.contains(vip) || is_orphan(vip));
-        let (gone, mut new) = (addresses(installed.iter().filter(goes)), addresses(wanted.difference(&installed)));
+        let gone = addresses(installed.iter().filter(goes));
+        let mut new = addresses(wanted.difference(&installed));
         self.table.remove(&self.host, &gone).await?;
         let outcome = self.table.add(&self.host, &new).await;
         let installed = if outcome.is_ok() { wanted.clone() } else { &self.installed().await? & wanted };

@@ -113,8 +113,12 @@ impl<B: Binder, M: Backend, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<
         removals: R,
     ) -> (Self, watch::Receiver<State>) {
         let (state, state_rx) = watch::channel(State { bound: leftover.clone(), ..State::default() });
-        let (binder, job, start) = (Arc::new(binder), None, now());
-        let (retry_at, verified_at, verify_at) = (start, start, start + VERIFY_INTERVAL);
+        let binder = Arc::new(binder);
+        let job = None;
+        let start = now();
+        let retry_at = start;
+        let verified_at = start;
+        let verify_at = start + VERIFY_INTERVAL;
         let lifetimes = Lifetimes::default();
         let announcer = Self {
             binder,
@@ -278,7 +282,8 @@ impl<B: Binder, M: Backend, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<
             self.known.claims.clone_from(claims);
         }
         self.known.mandates.clone_from(mandates);
-        (self.known.is_incomplete, self.known.is_leaving) = (*is_incomplete, *is_leaving);
+        self.known.is_incomplete = *is_incomplete;
+        self.known.is_leaving = *is_leaving;
         drop(facts);
         if has_other_claims {
             self.forget_released();

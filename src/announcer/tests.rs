@@ -278,7 +278,8 @@ async fn a_kernel_that_does_not_answer_delays_no_renewal_and_no_end() {
 
 #[tokio::test]
 async fn an_address_of_a_new_cluster_is_left_to_a_stranger_but_not_once_it_was_here() {
-    let (until, preference) = (Until::At(now() + Duration::from_secs(60)), Preference::default());
+    let until = Until::At(now() + Duration::from_secs(60));
+    let preference = Preference::default();
     let first = Mandate::Speak { until, term: Some(7), tenure: Tenure::First, preference };
     let mut bench = bench(facts(first), BTreeSet::new(), false);
     bench.bound(true).await;
@@ -334,7 +335,8 @@ fn service(number: u32) -> Claim {
 
 /// The facts of a leader in term 7.
 fn leader(claims: Vec<Claim>) -> Facts {
-    let (until, preference) = (Until::At(now() + Duration::from_secs(60)), Preference::default());
+    let until = Until::At(now() + Duration::from_secs(60));
+    let preference = Preference::default();
     Facts { claims, ..facts(Mandate::Speak { until, term: Some(7), tenure: Tenure::Settled, preference }) }
 }
 

@@ -175,10 +175,12 @@ pub fn decode(bytes: &[u8]) -> Result<Packet, Discard> {
     let mut reader = Reader::new(bytes.get(..LEN).ok_or_else(short)?);
     let [first, flags, multiplier, length] = reader.array().ok_or_else(short)?;
     let mut word = || reader.array().map(u32::from_be_bytes).ok_or_else(short);
-    let (mine, yours) = (word()?, word()?);
+    let mine = word()?;
+    let yours = word()?;
     let [desired_min_tx, required_min_rx, required_min_echo_rx] = [word()?, word()?, word()?];
     let set = |bit: u8| flags & bit != 0;
-    let (state, authenticated) = (State::from_bits(flags >> 6), set(0x04));
+    let state = State::from_bits(flags >> 6);
+    let authenticated = set(0x04);
 
     if first >> 5 != VERSION {
         return Err(Discard::Version(first >> 5));

@@ -67,7 +67,8 @@ pub enum Message {
 #[must_use]
 pub fn decode(bytes: &[u8], hop_limit: Option<u8>) -> Option<Message> {
     let mut reader = Reader::new(bytes);
-    let (kind, code) = (reader.u8()?, reader.u8()?);
+    let kind = reader.u8()?;
+    let code = reader.u8()?;
     let _checksum = reader.u16()?;
     let is_of_the_link = code == 0 && hop_limit == Some(u8::MAX);
     match kind {
@@ -77,13 +78,15 @@ pub fn decode(bytes: &[u8], hop_limit: Option<u8>) -> Option<Message> {
             are_options(reader.rest()).then_some(Message::RouterSolicitation)
         }
         ROUTER_ADVERTISEMENT if is_of_the_link => {
-            let (_hop_limit, _flags) = (reader.u8()?, reader.u8()?);
+            let _hop_limit = reader.u8()?;
+            let _flags = reader.u8()?;
             let lifetime = Duration::from_secs(reader.u16()?.into());
             let _reachable_and_retransmit = (reader.u16()?, reader.u16()?, reader.u16()?, reader.u16()?);
             are_options(reader.rest()).then_some(Message::RouterAdvertisement { lifetime })
         }
         NEIGHBOR_ADVERTISEMENT if is_of_the_link => {
-            let (flags, _reserved) = (reader.u8()?, (reader.u8()?, reader.u16()?));
+            let flags = reader.u8()?;
+            let _reserved = (reader.u8()?, reader.u16()?);
             let target = Ipv6Addr::from(reader.array::<16>()?);
             let mac = match reader.rest() {
                 [TARGET_MAC, 1, mac @ ..] => mac.first_chunk().copied().map(Mac),
@@ -167,7 +170,8 @@ pub const fn solicited_node(address: Ipv6Addr) -> Ipv6Addr {
 /// Builds an Echo Request.
 #[must_use]
 pub const fn echo_request(identifier: u16, sequence: u16) -> [u8; 8] {
-    let ([a, b], [c, d]) = (identifier.to_be_bytes(), sequence.to_be_bytes());
+    let [a, b] = identifier.to_be_bytes();
+    let [c, d] = sequence.to_be_bytes();
     [ECHO_REQUEST, 0, 0, 0, a, b, c, d]
 }
 
@@ -196,7 +200,8 @@ mod tests {
 
     #[test]
     fn a_neighbour_says_which_address_it_has() {
-        let (target, mac) = ("2001:db8::12:3456".parse().unwrap(), Mac([2, 0, 0, 0, 0, 7]));
+        let target = "2001:db8::12:3456".parse().unwrap();
+        let mac = Mac([2, 0, 0, 0, 0, 7]);
         let bytes = neighbor_advertisement(target, mac);
         assert_eq!((bytes.len(), bytes[4]), (32, 0x20));
         let said = |is_solicited, mac| Some(Message::NeighborAdvertisement { target, mac, is_solicited });

@@ -29,7 +29,8 @@ impl<'a> Datagram<'a> {
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let length = u16::try_from(8 + self.payload.len()).unwrap_or(u16::MAX);
-        let (from, to) = (octets(self.from.ip()), octets(self.to.ip()));
+        let from = octets(self.from.ip());
+        let to = octets(self.to.ip());
         let udp = |sum: u16| [self.from.port(), self.to.port(), length, sum].map(u16::to_be_bytes).concat();
         // The pseudo-headers of IPv4 and IPv6 sum to the same value as this layout.
         let checksummed = [&from[..], &to, &[0, UDP], &length.to_be_bytes()[..], &udp(0), self.payload].concat();
@@ -62,7 +63,8 @@ impl<'a> Datagram<'a> {
         let (from, to): (IpAddr, IpAddr) = match first >> 4 {
             4 => {
                 reader.take(5)?;
-                let (fragment, [_, protocol]) = (reader.u16()?, reader.array()?);
+                let fragment = reader.u16()?;
+                let [_, protocol] = reader.array()?;
                 reader.take(2)?;
                 let addresses = (Ipv4Addr::from(reader.array::<4>()?), Ipv4Addr::from(reader.array::<4>()?));
                 reader.take(usize::from(first & 15).checked_sub(5)? * 4)?;
@@ -77,7 +79,8 @@ impl<'a> Datagram<'a> {
             }
             _ => return None,
         };
-        let (from, to) = (SocketAddr::new(from, reader.u16()?), SocketAddr::new(to, reader.u16()?));
+        let from = SocketAddr::new(from, reader.u16()?);
+        let to = SocketAddr::new(to, reader.u16()?);
         let length = usize::from(reader.u16()?).checked_sub(8)?;
         reader.take(2)?;
         Some(Self { from, to, payload: reader.take(length)? })

@@ -76,7 +76,8 @@ impl ElasticIpApi for Fake {
     async fn attach(&mut self, address: IpAddr) -> Result<(), ApiFailure> {
         self.ask("attach".to_owned()).await?;
         if self.with(|world| world.refused == Some(address)) {
-            let (text, wait) = ("assign: no".to_owned(), Duration::from_millis(50));
+            let text = "assign: no".to_owned();
+            let wait = Duration::from_millis(50);
             return Err(ApiFailure { text, wait, is_ordered: false });
         }
         self.assign_to(address, OWN);

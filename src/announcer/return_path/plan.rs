@@ -112,7 +112,8 @@ impl Demand {
     /// The networks that need policy routing, and those that lack a gateway for it.
     pub(super) fn plan(&self, defaults: &[DefaultRoute]) -> (Vec<Network>, Vec<Missing>) {
         let versions: BTreeSet<IpVersion> = self.vips.iter().copied().map(IpVersion::of).collect();
-        let (mut networks, mut missing) = (Vec::new(), Vec::new());
+        let mut networks = Vec::new();
+        let mut missing = Vec::new();
         for (&index, port) in &self.ports {
             let mut gateways = BTreeMap::new();
             for &version in versions.iter().filter(|version| !is_only_uplink(defaults, **version, index)) {

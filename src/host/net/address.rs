@@ -148,7 +148,9 @@ impl Addresses {
     /// # Errors
     /// If a netlink socket cannot be opened.
     pub fn reopened(&self) -> Result<Self, Error> {
-        let (name, used, bound) = (self.name.clone(), self.used.clone(), self.bound.clone());
+        let name = self.name.clone();
+        let used = self.used.clone();
+        let bound = self.bound.clone();
         Ok(Self {
             handle: open()?,
             name,
@@ -387,7 +389,8 @@ impl Addresses {
         let entry = |LocalRoute { address, owner }| {
             let is_this_process = self.owner.is(owner);
             let has_other_owner = !is_this_process && *liveness.entry(owner).or_insert_with(|| Owner::is_alive(owner));
-            let (is_ours, route_of) = (!has_other_owner, Some(owner));
+            let is_ours = !has_other_owner;
+            let route_of = Some(owner);
             (address, AddressEntry { is_this_process, has_other_owner, is_ours, route_of, ..AddressEntry::default() })
         };
         Ok(routes.into_iter().map(entry).collect())
@@ -431,11 +434,14 @@ mod tests {
 
     #[tokio::test]
     async fn a_relocated_vip_is_found_and_removable_without_a_mark() {
-        let (addresses, running) = (Addresses::new(Some("lo"), &[]).await.unwrap(), Owner::new().unwrap());
-        let (exited, configured) = (running.number() ^ 1, BTreeSet::from([2]));
+        let addresses = Addresses::new(Some("lo"), &[]).await.unwrap();
+        let running = Owner::new().unwrap();
+        let exited = running.number() ^ 1;
+        let configured = BTreeSet::from([2]);
         let classify = |index, metric: Option<u32>| {
             let mut message = AddressMessage::default();
-            (message.header.index, message.header.prefix_len) = (index, 128);
+            message.header.index = index;
+            message.header.prefix_len = 128;
             message.header.flags = AddressHeaderFlags::Deprecated;
             message.attributes.push(AddressAttribute::Address("2001:db8::75".parse().unwrap()));
             message.attributes.extend(metric.map(AddressAttribute::RoutePriority));
@@ -453,7 +459,10 @@ mod tests {
         let form = Form { lengths: (24, 64), expires: true };
         let addresses = Addresses::new(Some("lo"), &[]).await.unwrap().in_form(form);
         let entry = |index, length, is_vip| {
-            let (is_this_process, has_other_owner, is_ours, is_never_source) = (false, false, false, is_vip);
+            let is_this_process = false;
+            let has_other_owner = false;
+            let is_ours = false;
+            let is_never_source = is_vip;
             vec![AddressEntry {
                 index,
                 length,

@@ -94,10 +94,14 @@ impl Anchor {
     }
 
     fn request(self, lifetime: u32) -> RouteNetlinkMessage {
-        let (mut message, mut lifetimes) = (AddressMessage::default(), CacheInfo::default());
-        (message.header.family, message.header.index) = (AddressFamily::Inet, self.index);
-        (message.header.prefix_len, message.header.scope) = (32, AddressScope::Host);
-        (lifetimes.ifa_preferred, lifetimes.ifa_valid) = (0, lifetime);
+        let mut message = AddressMessage::default();
+        let mut lifetimes = CacheInfo::default();
+        message.header.family = AddressFamily::Inet;
+        message.header.index = self.index;
+        message.header.prefix_len = 32;
+        message.header.scope = AddressScope::Host;
+        lifetimes.ifa_preferred = 0;
+        lifetimes.ifa_valid = lifetime;
         message.attributes = vec![AddressAttribute::Local(ANCHOR), AddressAttribute::CacheInfo(lifetimes)];
         RouteNetlinkMessage::NewAddress(message)
     }

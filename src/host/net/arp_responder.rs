@@ -66,7 +66,9 @@ mod tests {
 
     #[test]
     fn requests_and_probes_are_answered_but_announcements_are_not() {
-        let (own, other, vip) = (Mac([2, 0, 0, 0, 0, 1]), Mac([2, 0, 0, 0, 0, 2]), Ipv4Addr::new(192, 0, 2, 7));
+        let own = Mac([2, 0, 0, 0, 0, 1]);
+        let other = Mac([2, 0, 0, 0, 0, 2]);
+        let vip = Ipv4Addr::new(192, 0, 2, 7);
         let probe = Packet::probe(other, vip);
         for request in [probe, Packet { sender: (other, Ipv4Addr::new(192, 0, 2, 1)), ..probe }] {
             let expected = Packet { operation: Operation::Reply, sender: (own, vip), target: request.sender };

@@ -130,7 +130,8 @@ mod tests {
         for (family, local) in [(AF_INET, "127.0.0.1"), (AF_INET6, "::ffff:127.0.0.1"), (AF_INET6, "::1")] {
             let server = TcpListener::bind((local, 0)).unwrap();
             let client = TcpStream::connect(server.local_addr().unwrap()).unwrap();
-            let (from, to) = (client.local_addr().unwrap(), client.peer_addr().unwrap());
+            let from = client.local_addr().unwrap();
+            let to = client.peer_addr().unwrap();
             let states = |address: IpAddr| {
                 let mut all = list(&mut Socket::open(NETLINK_SOCK_DIAG).unwrap(), family, &[address].into()).unwrap();
                 all.retain(|c| (c.socket_id.source_port, c.socket_id.destination_port) == (from.port(), to.port()));

@@ -61,7 +61,8 @@ fn flow(entry: &[u8]) -> Option<Flow> {
     else {
         return None;
     };
-    let ((protocol, source, destination), (_, responder, initiator)) = (ends(&original)?, ends(&reply)?);
+    let (protocol, source, destination) = ends(&original)?;
+    let (_, responder, initiator) = ends(&reply)?;
     Some(Flow {
         protocol,
         source: source.ip(),
@@ -73,7 +74,9 @@ fn flow(entry: &[u8]) -> Option<Flow> {
 
 /// The protocol, source and destination.
 fn ends(tuple: &[Tuple]) -> Option<(u8, SocketAddr, SocketAddr)> {
-    let (mut protocol, mut source, mut destination) = (None, (None, 0), (None, 0));
+    let mut protocol = None;
+    let mut source = (None, 0);
+    let mut destination = (None, 0);
     for part in tuple {
         match part {
             Tuple::Ip(fields) => fields.iter().for_each(|field| match field {
@@ -95,7 +98,8 @@ fn ends(tuple: &[Tuple]) -> Option<(u8, SocketAddr, SocketAddr)> {
 
 /// The request that deletes this very entry. It must have a tuple, or the kernel would flush the table.
 fn deletion(entry: &[u8]) -> Option<NetfilterMessage> {
-    let (mut key, mut has_tuple) = (Vec::new(), false);
+    let mut key = Vec::new();
+    let mut has_tuple = false;
     for attribute in NlasIterator::new(entry.get(HEADER_LENGTH..)?).map_while(Result::ok) {
         let kind = match attribute.kind() {
             CTA_TUPLE_ORIG => CTA_TUPLE_ORIG | NLA_F_NESTED,

@@ -89,8 +89,8 @@ fn port_filter(port: u16, is_v6: bool) -> Vec<SockFilter> {
         }
         false => {
             // The IPv4 header's length is in its first octet.
-            let (header, port_at) =
-                (SockFilter::new(HEADER_LENGTH, 0, 0, 0), SockFilter::new(LOAD_HALF_AFTER, 0, 0, 2));
+            let header = SockFilter::new(HEADER_LENGTH, 0, 0, 0);
+            let port_at = SockFilter::new(LOAD_HALF_AFTER, 0, 0, 2);
             vec![SockFilter::new(LOAD_BYTE, 0, 0, 9), is(UDP.into(), 4), header, port_at, is(port, 1), ACCEPT, DROP]
         }
     }

@@ -111,7 +111,8 @@ impl Egress {
             Some((_, known, known_mtu)) if known == plan && *known_mtu == mtu => {}
             Some((firewall, known, known_mtu)) => {
                 firewall.translate_egress(plan, self.mask, mtu)?;
-                (*known, *known_mtu) = (plan.clone(), mtu);
+                *known = plan.clone();
+                *known_mtu = mtu;
             }
             None => {
                 let mut firewall = Firewall::new()?;

@@ -119,7 +119,8 @@ impl Firewall {
 
     /// Returns the first error. The kernel processes a batch during `send`, and replies only to messages that it rejects.
     fn drain_replies(&self) -> io::Result<()> {
-        let (mut buffer, mut result) = (vec![0; REPLY_BUFFER], Ok(()));
+        let mut buffer = vec![0; REPLY_BUFFER];
+        let mut result = Ok(());
         loop {
             match recv(&self.socket, &mut buffer[..], RecvFlags::DONTWAIT).map_err(io::Error::from) {
                 Ok((length, _)) => result = result.and(parse_reply(buffer.get(..length).unwrap_or_default())),

@@ -82,7 +82,8 @@ pub(crate) fn primary_name(name: &str) -> String {
             let socket = UnixDatagram::unbound().ok()?;
             return index_to_name(&socket, name_to_index(&socket, name).ok()?).ok();
         }
-        let (request, mut link) = (RouteNetlinkMessage::GetLink(link_lookup(name)), None);
+        let request = RouteNetlinkMessage::GetLink(link_lookup(name));
+        let mut link = None;
         let mut socket = netlink::Socket::open(NETLINK_ROUTE).ok()?;
         socket.request(request, 0, |payload| link = LinkMessage::parse(payload).ok()).ok()?;
         link_name(&link?).cloned()
@@ -145,7 +146,9 @@ fn link_of(attribute: &RouteAttribute) -> Option<u32> {
 /// The unicast default routes of one family in one table, or in all with `RT_TABLE_UNSPEC`.
 async fn default_routes(family: AddressFamily, table: u8) -> Result<Vec<RouteMessage>, Error> {
     let mut filter = RouteMessage::default();
-    (filter.header.address_family, filter.header.table, filter.header.kind) = (family, table, RouteType::Unicast);
+    filter.header.address_family = family;
+    filter.header.table = table;
+    filter.header.kind = RouteType::Unicast;
     dump::routes(filter, 0, Some).await
 }
 

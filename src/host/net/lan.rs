@@ -181,7 +181,8 @@ impl Lan {
 /// Formats a neighbor as its MAC address, plus an IPv4 address other than `vip` if the ARP cache has one.
 #[must_use]
 pub fn describe_host(mac: Mac, vip: IpAddr) -> String {
-    let (table, mac) = (std::fs::read_to_string("/proc/self/net/arp").unwrap_or_default(), mac.to_string());
+    let table = std::fs::read_to_string("/proc/self/net/arp").unwrap_or_default();
+    let mac = mac.to_string();
     let of_it = table.lines().filter(|line| line.split_whitespace().nth(3) == Some(&mac));
     let mut addresses = of_it.filter_map(|line| line.split_whitespace().next()?.parse::<Ipv4Addr>().ok());
     let own = addresses.find(|address| *address != vip);
@@ -320,7 +321,8 @@ mod tests {
 
     #[test]
     fn a_machine_shows_what_it_has_in_three_ways() {
-        let (mac, address) = (Mac([2, 0, 0, 0, 0, 1]), Ipv4Addr::new(192, 0, 2, 7));
+        let mac = Mac([2, 0, 0, 0, 0, 1]);
+        let address = Ipv4Addr::new(192, 0, 2, 7);
         let claim = |packet: Packet| arp_claim(&packet.encode()).map(|heard| (heard.address, heard.mac, heard.claim));
         let said = |claim| Some((IpAddr::V4(address), mac, claim));
         let announcement = Packet::announcement(Operation::Request, mac, address);

@@ -205,7 +205,8 @@ impl LinkWatch {
 
     /// Publishes changes forever. While listing fails, the last known state is kept.
     pub async fn run(mut self) {
-        let (mut said, mut rest) = (Said::default(), RESYNC_INTERVAL);
+        let mut said = Said::default();
+        let mut rest = RESYNC_INTERVAL;
         loop {
             // Returns early if notifications were lost.
             let _ = timeout(rest, self.socket.follow(&self.links)).await;

@@ -61,7 +61,10 @@ mod tests {
 
     #[test]
     fn what_has_a_lifetime_is_renewed_with_or_without_a_mark() {
-        let (index, length, is_vip, is_never_source) = (1, 32, true, true);
+        let index = 1;
+        let length = 32;
+        let is_vip = true;
+        let is_never_source = true;
         let stay = |is_this_process, has_other_owner, is_ours| {
             let listed = AddressEntry {
                 index,
@@ -82,7 +85,11 @@ mod tests {
 
     #[test]
     fn what_another_vipcast_has_is_not_removed() {
-        let (index, length, is_vip, is_never_source, is_this_process) = (1, 32, true, true, false);
+        let index = 1;
+        let length = 32;
+        let is_vip = true;
+        let is_never_source = true;
+        let is_this_process = false;
         let goes = |has_other_owner, is_ours| {
             let listed = AddressEntry {
                 index,

@@ -30,7 +30,8 @@ impl LocalRoute {
     /// Lists the routes of all vipcast processes in one family.
     pub(super) async fn list(family: AddressFamily) -> Result<Vec<Self>, Error> {
         let mut filter = RouteMessage::default();
-        (filter.header.address_family, filter.header.table) = (family, libc::RT_TABLE_LOCAL);
+        filter.header.address_family = family;
+        filter.header.table = libc::RT_TABLE_LOCAL;
         filter.header.protocol = RouteProtocol::from(PROTOCOL);
         dump::routes(filter, if family == AddressFamily::Inet { 32 } else { 128 }, |route| Self::read(&route)).await
     }
@@ -51,8 +52,10 @@ impl LocalRoute {
             IpAddr::V4(v4) => RouteMessageBuilder::<Ipv4Addr>::new().destination_prefix(v4, 32).build(),
             IpAddr::V6(v6) => RouteMessageBuilder::<Ipv6Addr>::new().destination_prefix(v6, 128).build(),
         };
-        (route.header.table, route.header.protocol) = (libc::RT_TABLE_LOCAL, RouteProtocol::from(PROTOCOL));
-        (route.header.kind, route.header.scope) = (RouteType::Local, RouteScope::Host);
+        route.header.table = libc::RT_TABLE_LOCAL;
+        route.header.protocol = RouteProtocol::from(PROTOCOL);
+        route.header.kind = RouteType::Local;
+        route.header.scope = RouteScope::Host;
         route.attributes.push(RouteAttribute::Priority(self.owner));
         route
     }

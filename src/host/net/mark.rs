@@ -84,7 +84,8 @@ pub(super) fn mark(message: &mut AddressMessage, owner: &Owner, lifetime: u32) {
     lifetimes.ifa_preferred = 0;
     lifetimes.ifa_valid = lifetime;
     message.attributes.push(AddressAttribute::CacheInfo(lifetimes));
-    let (is_ipv6, is_host) = (address_of(message).is_some_and(|address| address.is_ipv6()), is_host(message));
+    let is_ipv6 = address_of(message).is_some_and(|address| address.is_ipv6());
+    let is_host = is_host(message);
     if is_ipv6 {
         let no_route = if is_host { AddressFlags::Noprefixroute } else { AddressFlags::empty() };
         message.attributes.push(AddressAttribute::Flags(AddressFlags::Nodad | no_route));

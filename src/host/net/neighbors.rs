@@ -31,10 +31,12 @@ pub(crate) struct NextHop {
 impl NextHop {
     /// The neighbor that receives packets for `destination`. `None` without a route to another host.
     pub(crate) fn towards(destination: IpAddr) -> Option<Self> {
-        let (request, mut route) = (RouteNetlinkMessage::GetRoute(route_lookup(destination)), None);
+        let request = RouteNetlinkMessage::GetRoute(route_lookup(destination));
+        let mut route = None;
         let mut socket = Socket::open(NETLINK_ROUTE).ok()?;
         socket.request(request, 0, |payload| route = RouteMessage::parse(payload).ok()).ok()?;
-        let (mut link, mut address) = (None, destination);
+        let mut link = None;
+        let mut address = destination;
         for attribute in route.filter(|route| route.header.kind == RouteType::Unicast)?.attributes {
             match attribute {
                 RouteAttribute::Oif(index) => link = Some(index),
@@ -54,7 +56,8 @@ impl NextHop {
             IpAddr::V4(v4) => (AddressFamily::Inet, NeighbourAddress::Inet(v4)),
             IpAddr::V6(v6) => (AddressFamily::Inet6, NeighbourAddress::Inet6(v6)),
         };
-        (message.header.family, message.header.ifindex) = (family, self.link);
+        message.header.family = family;
+        message.header.ifindex = self.link;
         message.attributes.push(NeighbourAttribute::Destination(address));
         message
     }
@@ -74,7 +77,8 @@ impl NextHop {
         let (state, flags) = self.entry(socket)?;
         let mut update = |state, flags, request_flags| {
             let mut message = self.message();
-            (message.header.state, message.header.flags) = (state, flags);
+            message.header.state = state;
+            message.header.flags = flags;
             socket.request(RouteNetlinkMessage::NewNeighbour(message), request_flags, |_| ())
         };
         match state {

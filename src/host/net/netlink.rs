@@ -60,7 +60,8 @@ impl Socket {
         messages: Vec<M>,
         flags: u16,
     ) -> io::Result<Vec<io::Result<()>>> {
-        let (count, socket) = (messages.len(), SockRef::from(&self.socket));
+        let count = messages.len();
+        let socket = SockRef::from(&self.socket);
         let datagram: Vec<u8> = messages.into_iter().flat_map(|message| encode(message, NLM_F_ACK | flags)).collect();
         (&*socket).write_all(&datagram)?;
         let acknowledgement = |_| {

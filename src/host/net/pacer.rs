@@ -59,10 +59,12 @@ mod tests {
 
     #[test]
     fn each_interface_gets_the_rate_and_saves_up_no_more_than_one_burst() {
-        let (pacer, second) = (Pacer::default(), Duration::from_secs(1));
+        let pacer = Pacer::default();
+        let second = Duration::from_secs(1);
         pacer.set_rate(2000);
         let send_for_a_second = |index, start| {
-            let (mut now, mut sent) = (Instant::from_boot(start), 0);
+            let mut now = Instant::from_boot(start);
+            let mut sent = 0;
             while now < Instant::from_boot(start + second) {
                 match pacer.delay(index, now) {
                     Some(delay) => now = now + delay,

@@ -132,7 +132,8 @@ impl ReturnPath {
             Some(known) if known.networks == networks && known.vips == *vips => {}
             Some(known) => {
                 known.firewall.mark_return_path(self.mask, &networks, vips)?;
-                (known.networks, known.vips) = (networks, vips.clone());
+                known.networks = networks;
+                known.vips = vips.clone();
             }
             None => {
                 let mut firewall = Firewall::new()?;

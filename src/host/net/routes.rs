@@ -42,7 +42,8 @@ impl Table {
 
     fn filter(&self, family: AddressFamily) -> RouteMessage {
         let mut filter = RouteMessage::default();
-        (filter.header.address_family, filter.header.protocol) = (family, RouteProtocol::from(self.protocol));
+        filter.header.address_family = family;
+        filter.header.protocol = RouteProtocol::from(self.protocol);
         filter.attributes.push(RouteAttribute::Table(self.id));
         filter
     }
@@ -81,7 +82,8 @@ impl Table {
         for address in addresses {
             let mut route = self.route(*address, None);
             // Match any type and scope, because kube-vip's routes use a different scope.
-            (route.header.kind, route.header.scope) = (RouteType::Unspec, RouteScope::NoWhere);
+            route.header.kind = RouteType::Unspec;
+            route.header.scope = RouteScope::NoWhere;
             match handle.route().del(route).execute().await {
                 Err(rtnetlink::Error::NetlinkError(e)) if e.raw_code() == ESRCH => {}
                 result => result.map_err(kernel("remove the route to", address))?,
@@ -126,7 +128,8 @@ mod tests {
             let filter = Table { id, protocol, is_local: true }.filter(AddressFamily::Inet);
             dump::routes(filter, 32, |route| destination(&route)).await.unwrap()
         };
-        let (local, kernel) = (u32::from(libc::RT_TABLE_LOCAL), libc::RTPROT_KERNEL);
+        let local = u32::from(libc::RT_TABLE_LOCAL);
+        let kernel = libc::RTPROT_KERNEL;
         assert!(unfiltered(local, kernel).await.contains(&Ipv4Addr::LOCALHOST.into()));
         assert_eq!([unfiltered(local, 248).await.len(), unfiltered(987_654, kernel).await.len()], [0, 0]);
     }

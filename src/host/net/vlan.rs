@@ -50,7 +50,8 @@ pub(crate) fn synchronize(instance: u64, wanted: &BTreeMap<String, Vlan>) -> Vec
     }
     for (name, vlan) in wanted.iter().filter(|(name, _)| present.iter().all(|(known, _)| known != *name)) {
         let mut link = link_lookup(name);
-        (link.header.flags, link.header.change_mask) = (LinkFlags::Up, LinkFlags::Up);
+        link.header.flags = LinkFlags::Up;
+        link.header.change_mask = LinkFlags::Up;
         let info = vec![LinkInfo::Kind(InfoKind::Vlan), LinkInfo::Data(InfoData::Vlan(vec![InfoVlan::Id(vlan.tag)]))];
         link.attributes.extend([LinkAttribute::Link(vlan.parent), mark.clone(), LinkAttribute::LinkInfo(info)]);
         check("create", name, socket.request(NewLink(link), NLM_F_CREATE | NLM_F_EXCL, |_| ()));

@@ -196,7 +196,8 @@ fn administered(role: u8, admin: &str, text: &str) -> Option<Community> {
     }
     let asn = number::<u32>(admin)?;
     let Ok(short) = u16::try_from(asn) else { return long(FOUR_OCTET_AS, asn.to_be_bytes()) };
-    let ([a, b], [c, d, e, g]) = (short.to_be_bytes(), number::<u32>(text)?.to_be_bytes());
+    let [a, b] = short.to_be_bytes();
+    let [c, d, e, g] = number::<u32>(text)?.to_be_bytes();
     Some(Community::Extended([TWO_OCTET_AS, role, a, b, c, d, e, g]))
 }
 

@@ -254,7 +254,9 @@ pub fn decode(frame: &[u8], session: &Session) -> Result<Message, Notification> 
 /// negotiated. A longer message carries outbound route filters (RFC 5291), which are not negotiated either.
 fn refreshed(body: &[u8]) -> Option<Family> {
     let mut reader = Reader::new(body);
-    let (afi, _reserved, safi) = (reader.u16()?, reader.u8()?, reader.u8()?);
+    let afi = reader.u16()?;
+    let _reserved = reader.u8()?;
+    let safi = reader.u8()?;
     reader.is_empty().then(|| Family::from_afi_safi(afi, safi))?
 }
 

@@ -18,11 +18,15 @@ fn hex(bytes: &[u8]) -> String {
 
 #[test]
 fn dhcpv4_requests_follow_table_5_of_rfc_2131() {
-    let (server, address) = (vec![10, 0, 0, 1], ip("10.0.0.9"));
-    let (id, requested, server_id) = ("3d0701020000000007", "32040a000009", "36040a000001");
+    let server = vec![10, 0, 0, 1];
+    let address = ip("10.0.0.9");
+    let id = "3d0701020000000007";
+    let requested = "32040a000009";
+    let server_id = "36040a000001";
     let end = "0c036170693703333a3bff";
     // secs, flags and ciaddr.
-    let (unbound, bound) = ("0003800000000000", "000380000a000009");
+    let unbound = "0003800000000000";
+    let bound = "000380000a000009";
     let expected = [
         (Request::Discover(None), unbound, format!("350101{id}{end}")),
         (Request::Discover(Some(address)), unbound, format!("350101{id}{requested}{end}")),
@@ -44,9 +48,13 @@ fn dhcpv4_requests_follow_table_5_of_rfc_2131() {
 
 #[test]
 fn dhcpv6_requests_follow_rfc_8415() {
-    let (server, address) = (vec![7], ip("fd00::9"));
-    let (id, server_id, elapsed) = ("1234560001000a00030001020000000007", "0002000107", "00080002012c");
-    let (empty, end) = ("0003000c000000000000000000000000", format!("000600020052{elapsed}002700050103617069"));
+    let server = vec![7];
+    let address = ip("fd00::9");
+    let id = "1234560001000a00030001020000000007";
+    let server_id = "0002000107";
+    let elapsed = "00080002012c";
+    let empty = "0003000c000000000000000000000000";
+    let end = format!("000600020052{elapsed}002700050103617069");
     let ia = "0003002800000000000000000000000000050018fd0000000000000000000000000000090000000000000000";
     let expected = [
         (Request::Discover(None), format!("01{id}{empty}{end}")),

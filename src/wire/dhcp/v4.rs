@@ -76,7 +76,8 @@ pub(super) fn decode(client: &Client, xid: u32, bytes: &[u8]) -> Option<Reply> {
     }
     let value = |code| options.iter().find(|option| option.code() == code).map(borrowed::DhcpOption::data);
     let seconds = |code| Some(u32::from_be_bytes(value(code)?.try_into().ok()?));
-    let (address, server) = (IpAddr::V4(message.yiaddr()), value(OptionCode::ServerIdentifier).unwrap_or_default());
+    let address = IpAddr::V4(message.yiaddr());
+    let server = value(OptionCode::ServerIdentifier).unwrap_or_default();
     let is_usable = is_assignable(address) && server.len() == 4;
     let kind = match MessageType::from(*value(OptionCode::MessageType)?.first()?) {
         MessageType::Offer if is_usable => ReplyKind::Offer { address, preference: 0 },

@@ -36,7 +36,8 @@ impl Addresses {
         listed: &BTreeMap<IpAddr, Vec<AddressEntry>>,
     ) -> Result<Vec<Result<u32, Error>>, Error> {
         let interfaces: BTreeSet<&str> = bindings.iter().map(|binding| self.interface_of(binding)).collect();
-        let (mut indexes, mut conflicts) = (BTreeMap::new(), BTreeMap::new());
+        let mut indexes = BTreeMap::new();
+        let mut conflicts = BTreeMap::new();
         locked(&self.used).extend(interfaces.iter().map(|name| (*name).to_owned()));
         for &name in &interfaces {
             let Some(index) = self.index_of(name).await? else { continue };

@@ -35,7 +35,8 @@ impl Addresses {
         topology: &Topology,
     ) -> Result<bool, Error> {
         let address = binding.address;
-        let (listed, previous) = (all.get(&address), self.placement(address));
+        let listed = all.get(&address);
+        let previous = self.placement(address);
         let is_relocated = topology.needs_loopback(address, configured, self.form.expires);
         let placement = if is_relocated {
             topology.place(address, LOOPBACK, host_prefix_length(address))
@@ -80,7 +81,8 @@ impl Addresses {
 
     /// Adds the address, or updates its mark and lifetime.
     async fn add(&self, binding: &Binding, placement: Placement, mut is_bound: bool) -> Result<(), Error> {
-        let (address, Placement { index, length, scope }) = (binding.address, placement);
+        let address = binding.address;
+        let Placement { index, length, scope } = placement;
         let until = if self.form.expires { binding.until } else { Until::Forever };
         loop {
             let before = clock::now();

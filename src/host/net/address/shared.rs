@@ -85,7 +85,8 @@ impl Addresses {
 
     /// Finds or creates this process's anchor interface. Returns `None` if the kernel refuses to create it.
     async fn anchor(&self) -> Result<Option<Anchor>, Error> {
-        let (owner, known) = (self.owner.number(), locked(&self.shared).interface);
+        let owner = self.owner.number();
+        let known = locked(&self.shared).interface;
         let name = Anchor::name(owner);
         if let AnchorInterface::Present(anchor) = known
             && self.index_of(&name).await? == Some(anchor.index)
@@ -126,7 +127,8 @@ impl Addresses {
     /// Adds the routes first, and then removes the addresses and the routes of dead processes that they replace.
     async fn route(&self, anchor: Anchor, bindings: &[Binding], until: Until) -> Result<Outcomes, Error> {
         let listed = self.listed().await?;
-        let (mut outcomes, mut interfaces) = (Outcomes::new(), BTreeMap::new());
+        let mut outcomes = Outcomes::new();
+        let mut interfaces = BTreeMap::new();
         for (binding, index) in bindings.iter().zip(self.admit(bindings, &listed).await?) {
             match index {
                 Ok(index) => drop(interfaces.insert(binding.address, index)),
@@ -174,7 +176,8 @@ fn has_own_route(listed: &Listed, address: &IpAddr) -> bool {
 
 /// Adds or refreshes routes, extends the anchor, and returns the addresses that the kernel refused. Blocks.
 fn add_routes(anchor: Anchor, routes: Vec<LocalRoute>, until: Until) -> io::Result<Vec<(IpAddr, io::Error)>> {
-    let (mut socket, mut errors) = (Socket::open(NETLINK_ROUTE)?, Vec::new());
+    let mut socket = Socket::open(NETLINK_ROUTE)?;
+    let mut errors = Vec::new();
     if routes.is_empty() {
         anchor.extend(&mut socket, Vec::new(), until)?;
     }

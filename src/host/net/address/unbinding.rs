@@ -37,7 +37,8 @@ impl Addresses {
 
     /// Without the address no reset can be sent, but local clients and servers still see their connections end.
     fn reset_later(&self, mut addresses: BTreeSet<IpAddr>) {
-        let (bound, shared) = (self.bound.clone(), self.shared.clone());
+        let bound = self.bound.clone();
+        let shared = self.shared.clone();
         let mut fenced = self.fenced.subscribe();
         tokio::spawn(async move {
             // A fence ends when this node has renewed its lease, or has learned that another node holds it.

@@ -146,7 +146,8 @@ mod tests {
             includes_cluster: false,
         };
         change(&mut policy);
-        let (exempt, cluster) = ([ip(NODE).into()].into(), ["10.244.0.0/16".parse().unwrap()].into());
+        let exempt = [ip(NODE).into()].into();
+        let cluster = ["10.244.0.0/16".parse().unwrap()].into();
         Plan { policies: vec![policy], exempt, cluster, ..Plan::default() }
     }
 
@@ -168,9 +169,10 @@ mod tests {
 
     #[test]
     fn only_flows_with_the_wrong_source_address_are_stale() {
-        let (none, guard) = (Plan::default(), |policy: &mut Policy| policy.is_guarded = true);
-        let (here, via) =
-            (plan(Route::Here, |_| ()), plan(Route::Via(Hop { from: ip(NODE), to: ip("10.0.0.2") }), guard));
+        let none = Plan::default();
+        let guard = |policy: &mut Policy| policy.is_guarded = true;
+        let here = plan(Route::Here, |_| ());
+        let via = plan(Route::Via(Hop { from: ip(NODE), to: ip("10.0.0.2") }), guard);
         assert_eq!(stale(&none, &here), [true, true, false]);
         assert_eq!(stale(&here, &via), [false, true, true]);
         assert_eq!(stale(&via, &none), [true, false, true]);
@@ -183,7 +185,8 @@ mod tests {
 
     #[test]
     fn without_the_tunnel_forwarded_pods_stay_guarded() {
-        let (hop, guard) = (Hop { from: ip(NODE), to: ip("10.0.0.2") }, |policy: &mut Policy| policy.is_guarded = true);
+        let hop = Hop { from: ip(NODE), to: ip("10.0.0.2") };
+        let guard = |policy: &mut Policy| policy.is_guarded = true;
         let forwarding = Plan { tunnel_port: Some(7480), ..plan(Route::Via(hop), guard) };
         assert_eq!(forwarding.without_tunnel(), plan(Route::Elsewhere, guard));
     }

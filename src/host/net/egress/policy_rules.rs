@@ -55,7 +55,8 @@ impl Rule {
     fn message(self) -> RuleMessage {
         use RuleAttribute::{Priority, Protocol, Source, Table};
         let mut rule = RuleMessage::default();
-        (rule.header.family, rule.header.action) = (self.version.family(), RuleAction::ToTable);
+        rule.header.family = self.version.family();
+        rule.header.action = RuleAction::ToTable;
         rule.header.src_len = self.source.map_or(0, host_prefix_length);
         let protocol = Protocol(RouteProtocol::from(PROTOCOL));
         rule.attributes = vec![Priority(PRIORITY), protocol, Table(self.table)];

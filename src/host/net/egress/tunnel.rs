@@ -96,7 +96,8 @@ impl Tunnel {
 
     /// An address keeps its table while it is forwarded, so that a failover changes no rule.
     fn routing(&mut self, plan: &Plan, mask: MarkMask) -> (BTreeMap<Key, Hop>, BTreeSet<policy_rules::Rule>) {
-        let (mut routes, mut rules) = (BTreeMap::new(), BTreeSet::new());
+        let mut routes = BTreeMap::new();
+        let mut rules = BTreeSet::new();
         self.tables.retain(|address, _| plan.policies.iter().any(|policy| policy.address == *address));
         for policy in &plan.policies {
             let any =
@@ -132,12 +133,15 @@ impl Tunnel {
         self.mtu = Some(mtu);
         let index = find(socket, link_lookup(NAME))?.header.index;
         let mut address = AddressMessage::default();
-        (address.header.family, address.header.index) = (AddressFamily::Inet, index);
-        (address.header.prefix_len, address.header.scope) = (32, AddressScope::Host);
+        address.header.family = AddressFamily::Inet;
+        address.header.index = index;
+        address.header.prefix_len = 32;
+        address.header.scope = AddressScope::Host;
         address.attributes.push(AddressAttribute::Local(ADDRESS.into()));
         socket.request(NewAddress(address), NLM_F_CREATE | NLM_F_REPLACE, |_| ())?;
         let mut link = set_ipv4_option(NAME, RP_FILTER);
-        (link.header.flags, link.header.change_mask) = (LinkFlags::Up, LinkFlags::Up);
+        link.header.flags = LinkFlags::Up;
+        link.header.change_mask = LinkFlags::Up;
         link.attributes.push(LinkAttribute::Mtu(mtu.into()));
         socket.request(SetLink(link), 0, |_| ()).map(|()| index)
     }
@@ -160,7 +164,8 @@ fn find(socket: &mut Socket, lookup: LinkMessage) -> io::Result<LinkMessage> {
 
 /// The largest inner packet that fits the interface towards a node; `None` if the node is unreachable.
 fn path_mtu(socket: &mut Socket, hop: Hop) -> Option<u16> {
-    let (mut route, mut lookup) = (None, LinkMessage::default());
+    let mut route = None;
+    let mut lookup = LinkMessage::default();
     socket.request(GetRoute(to(hop.to.into())), 0, |payload| route = RouteMessage::parse(payload).ok()).ok()?;
     let interface = |attribute| if let RouteAttribute::Oif(index) = attribute { Some(index) } else { None };
     lookup.header.index = route?.attributes.into_iter().find_map(interface)?;
@@ -181,7 +186,8 @@ fn to(destination: IpNetwork) -> RouteMessage {
 
 fn selector((table, destination): Key) -> RouteMessage {
     let mut route = to(destination);
-    (route.header.protocol, route.header.kind) = (RouteProtocol::from(PROTOCOL), RouteType::Unicast);
+    route.header.protocol = RouteProtocol::from(PROTOCOL);
+    route.header.kind = RouteType::Unicast;
     route.attributes.push(RouteAttribute::Table(table));
     route
 }

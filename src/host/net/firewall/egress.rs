@@ -202,7 +202,8 @@ fn add_selector<'a>(
     pods: impl Iterator<Item = &'a IpAddr>,
     lifetime: Option<Duration>,
 ) -> Statement {
-    let (family, name) = (Family::of(policy.address), |set: &str| format!("{set}{number}"));
+    let family = Family::of(policy.address);
+    let name = |set: &str| format!("{set}{number}");
     let destination = Field::Destination(family);
     add_addresses(batch, &name("pods"), family, pods, lifetime);
     let mut matches = vec![

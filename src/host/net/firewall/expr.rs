@@ -175,7 +175,8 @@ impl Field {
 
 /// `FIELD . FIELD … @SET`
 pub(super) fn in_set(fields: &[Field], set: &str) -> Vec<Expressions> {
-    let (mut expressions, mut register) = (Vec::new(), u32::from(REGISTER));
+    let mut expressions = Vec::new();
+    let mut register = u32::from(REGISTER);
     for field in fields {
         expressions.push(field.load(register));
         register += field.padded_length() / REGISTER_LENGTH;

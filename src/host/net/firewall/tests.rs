@@ -14,7 +14,9 @@ use super::*;
 fn decode(fill: impl FnOnce(&mut Batch)) -> Vec<NfTablesMessage> {
     let mut batch = Batch::begin("t");
     fill(&mut batch);
-    let (bytes, mut offset, mut messages) = (batch.end(), 0, Vec::new());
+    let bytes = batch.end();
+    let mut offset = 0;
+    let mut messages = Vec::new();
     while offset < bytes.len() {
         let message = NetlinkMessage::<NetfilterMessage>::deserialize(&bytes[offset..]).unwrap();
         offset += usize::try_from(message.header.length).unwrap();

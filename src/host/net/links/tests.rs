@@ -4,7 +4,8 @@ use super::*;
 
 fn message(family: AddressFamily, has_carrier: bool) -> LinkMessage {
     let mut message = LinkMessage::default();
-    (message.header.interface_family, message.header.index) = (family, 7);
+    message.header.interface_family = family;
+    message.header.index = 7;
     message.header.flags = if has_carrier { LinkFlags::Up | LinkFlags::LowerUp } else { LinkFlags::Up };
     message.attributes.push(LinkAttribute::IfName("eth7".to_owned()));
     message
@@ -13,7 +14,9 @@ fn message(family: AddressFamily, has_carrier: bool) -> LinkMessage {
 fn address(text: &str, flags: AddressHeaderFlags) -> AddressMessage {
     let network: IpNetwork = text.parse().unwrap();
     let mut message = AddressMessage::default();
-    (message.header.index, message.header.prefix_len, message.header.flags) = (7, network.prefix(), flags);
+    message.header.index = 7;
+    message.header.prefix_len = network.prefix();
+    message.header.flags = flags;
     message.header.family = if network.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
     message.attributes.push(AddressAttribute::Address(network.ip()));
     message
@@ -51,7 +54,8 @@ fn a_bridge_is_heard_outside_while_a_port_is_that_leads_out() {
             [1, 2].map(|index| without_carrier(&links, index))
         };
     let both = |dark: &str| [1, 2].map(|_| Some(dark.to_owned()));
-    let (on, in_it) = (|| Some(Below(1)), || Some(Controller(1)));
+    let on = || Some(Below(1));
+    let in_it = || Some(Controller(1));
     after(1, "br0", true, Some(InfoKind::Bridge), None);
     assert_eq!(after(2, "br0.7", true, Some(InfoKind::Vlan), on()), [None, None]);
     assert_eq!(after(3, "veth3", true, Some(InfoKind::Veth), in_it()), [None, None]);

@@ -23,7 +23,8 @@ pub(crate) async fn default_routes() -> Result<Vec<DefaultRoute>, Error> {
     let mut all = Vec::new();
     for version in IpVersion::ALL {
         let mut filter = RouteMessage::default();
-        (filter.header.address_family, filter.header.kind) = (version.family(), RouteType::Unicast);
+        filter.header.address_family = version.family();
+        filter.header.kind = RouteType::Unicast;
         let select = move |route: RouteMessage| {
             let RouteHeader { address_family, kind, protocol, .. } = route.header;
             let is_wanted = address_family == version.family() && kind == RouteType::Unicast;
@@ -36,7 +37,8 @@ pub(crate) async fn default_routes() -> Result<Vec<DefaultRoute>, Error> {
 
 pub(super) fn next_hops(version: IpVersion, route: &RouteMessage) -> Vec<DefaultRoute> {
     let is_main = route.header.table == RouteHeader::RT_TABLE_MAIN && route.header.source_prefix_length == 0;
-    let (mut metric, mut hops) = (0, Vec::new());
+    let mut metric = 0;
+    let mut hops = Vec::new();
     for attribute in &route.attributes {
         match attribute {
             RouteAttribute::Priority(value) => metric = *value,

@@ -54,7 +54,8 @@ fn list(kernel: &mut Kernel<'_>, version: IpVersion) -> Result<Vec<(Slot, RouteM
 
 fn marked(version: IpVersion) -> RouteMessage {
     let mut route = RouteMessage::default();
-    (route.header.address_family, route.header.protocol) = (version.family(), RouteProtocol::from(PROTOCOL));
+    route.header.address_family = version.family();
+    route.header.protocol = RouteProtocol::from(PROTOCOL);
     route
 }
 

@@ -18,7 +18,9 @@ pub(super) struct Key {
 
 impl Key {
     fn of(rule: &RuleMessage) -> Option<Self> {
-        let (mut priority, mut interface, mut is_ours) = (None, None, false);
+        let mut priority = None;
+        let mut interface = None;
+        let mut is_ours = false;
         for attribute in &rule.attributes {
             match attribute {
                 RuleAttribute::Priority(value) => priority = Some(*value),
@@ -89,7 +91,8 @@ fn rules(version: IpVersion, mask: MarkMask, slot: Slot, interface: &str) -> [(K
         let rule = key.rule(version, action, more);
         (key, rule)
     };
-    let (end, main) = (first + 3, Table(RouteHeader::RT_TABLE_MAIN.into()));
+    let end = first + 3;
+    let main = Table(RouteHeader::RT_TABLE_MAIN.into());
     [
         rule(end, None, None, RuleAction::Nop, Vec::new()),
         rule(first, Some(interface), Some(mask.network(number)), RuleAction::Goto, vec![Goto(end)]),

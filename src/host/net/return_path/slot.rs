@@ -75,7 +75,8 @@ mod tests {
 
     #[test]
     fn only_reserved_tables_and_priorities_belong_to_a_slot() {
-        let (first, last) = (Some(Slot(0)), Some(Slot(15)));
+        let first = Some(Slot(0));
+        let last = Some(Slot(15));
         assert_eq!([1179, 1180, 1195, 1196].map(Slot::of_table), [None, first, last, None]);
         assert_eq!([1179, 1183, 1243, 1244, u32::MAX].map(Slot::of_priority), [None, first, last, None, None]);
     }

@@ -71,7 +71,8 @@ fn announce_ipv6_has_mp_reach_first() {
 
 #[test]
 fn announce_ipv6_with_a_link_local_next_hop_behind_the_global_one() {
-    let (global, link_local) = ("2001:db8::1".parse().unwrap(), Some("fe80::1".parse().unwrap()));
+    let global = "2001:db8::1".parse().unwrap();
+    let link_local = Some("fe80::1".parse().unwrap());
     let next_hop = NextHop::V6 { global, link_local };
     assert_eq!(next_hop.to_string(), "2001:db8::1 (fe80::1)");
     sends(

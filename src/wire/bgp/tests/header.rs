@@ -100,7 +100,8 @@ fn kind_of_each_message_is_its_type_octet() {
 
 /// What is taken of a stream that arrives in these pieces, and the error that ends it.
 fn taken(pieces: &[&[u8]]) -> (Vec<Vec<u8>>, Option<Notification>) {
-    let (mut inbox, mut frames) = (Inbox::default(), Vec::new());
+    let mut inbox = Inbox::default();
+    let mut frames = Vec::new();
     for piece in pieces {
         inbox.push(piece);
         loop {

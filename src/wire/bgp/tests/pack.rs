@@ -29,7 +29,8 @@ fn packed(updates: impl IntoIterator<Item = Update>, session: &Session) -> Vec<u
 }
 
 fn frames(bytes: &[u8]) -> Vec<&[u8]> {
-    let (mut rest, mut frames) = (bytes, Vec::new());
+    let mut rest = bytes;
+    let mut frames = Vec::new();
     while let Some(len) = frame_len(rest).unwrap() {
         let (frame, more) = rest.split_at(len);
         frames.push(frame);
@@ -124,12 +125,14 @@ proptest! {
     #[test]
     fn nothing_is_lost_and_every_message_is_good(list in vec(updates(), 0..60), session in sessions()) {
         let bytes = packed(list.clone(), &session);
-        let (mut announced, mut withdrawn) = (0, 0);
+        let mut announced = 0;
+        let mut withdrawn = 0;
         for frame in frames(&bytes) {
             prop_assert!(frame.len() <= MAX_LEN);
             let Ok(Message::Update(update)) = decode(frame, &session) else { panic!("{frame:?}") };
             prop_assert_eq!(update.outcome, Outcome::Accepted);
-            (announced, withdrawn) = (announced + update.announced, withdrawn + update.withdrawn);
+            announced = announced + update.announced;
+            withdrawn = withdrawn + update.withdrawn;
         }
         let count = |wanted: fn(&Update) -> bool| list.iter().filter(|update| wanted(update)).count();
         prop_assert_eq!(announced, count(|update| matches!(update, Update::Announce(_))));

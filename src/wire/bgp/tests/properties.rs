@@ -190,7 +190,9 @@ proptest! {
     fn the_length_of_communities_is_what_they_add(route in decorated_routes()) {
         let bare = Route { communities: Communities::default(), ..route.clone() };
         let len = |route| encode(&Outgoing::Update(Update::Announce(route)), &Session { ibgp: true, four_octet_as: true }).len();
-        let (with, without, bound) = (len(route.clone()), len(bare), route.communities.encoded_len());
+        let with = len(route.clone());
+        let without = len(bare);
+        let bound = route.communities.encoded_len();
         prop_assert!(with <= without + bound && without + bound <= with + 3, "{with} {without} {bound}");
     }
 

@@ -175,7 +175,8 @@ proptest! {
 
     #[test]
     fn announce_to_a_two_octet_peer_is_read_as_meant(route in routes()) {
-        let (path, meant) = (route.as_path.clone(), meant(&route, false));
+        let path = route.as_path.clone();
+        let meant = meant(&route, false);
         let bytes = bgp::encode(&bgp::Outgoing::Update(bgp::Update::Announce(route)), &TWO_OCTET);
         // One puts the path together from AS4_PATH as RFC 6793 §4.2.3 says, the other shows what there is.
         prop_assert_eq!(rustbgpd::seen(&bytes, TWO_OCTET), meant);
@@ -204,7 +205,8 @@ fn end_of_rib_is_read_as_nothing() {
 
 /// A message of several prefixes as so many messages of one.
 fn one_by_one(seen: Seen) -> Vec<Seen> {
-    let (announced, withdrawn) = (seen.announced.clone(), seen.withdrawn.clone());
+    let announced = seen.announced.clone();
+    let withdrawn = seen.withdrawn.clone();
     let rest = Seen { announced: Vec::new(), withdrawn: Vec::new(), ..seen };
     if announced.is_empty() && withdrawn.is_empty() {
         return vec![rest];
