@@ -47,7 +47,7 @@ pub struct Packet {
 pub const LENGTH: usize = 28;
 
 /// Ethernet, IPv4, and the lengths of their addresses.
-const HEAD: [u8; 6] = [0, 1, 8, 0, 6, 4];
+const HEADER: [u8; 6] = [0, 1, 8, 0, 6, 4];
 
 impl Packet {
     /// An ARP Probe, which tests whether `address` is in use without claiming it (RFC 5227 §2.1.1).
@@ -75,7 +75,7 @@ impl Packet {
             Operation::Request => 1,
             Operation::Reply => 2,
         };
-        let mut bytes = HEAD.to_vec();
+        let mut bytes = HEADER.to_vec();
         bytes.extend(operation.to_be_bytes());
         for (mac, address) in [self.sender, self.target] {
             bytes.extend(mac.0);
@@ -88,7 +88,7 @@ impl Packet {
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let mut reader = Reader::new(bytes);
-        if reader.array() != Some(HEAD) {
+        if reader.array() != Some(HEADER) {
             return None;
         }
         let operation = match reader.u16()? {
@@ -110,7 +110,7 @@ mod tests {
     const MAC: Mac = Mac([2, 0, 0, 0, 0x4d, 0x0b]);
 
     #[test]
-    fn packets_are_as_rfc_826_has_them() {
+    fn packets_follow_rfc_826() {
         let address = Ipv4Addr::new(192, 0, 2, 7);
         let hex = |packet: Packet| packet.encode().iter().map(|octet| format!("{octet:02x}")).collect::<String>();
         let packets = [
@@ -134,8 +134,8 @@ mod tests {
         #[test]
         fn any_bytes_are_read_or_discarded(bytes: Vec<u8>) {
             let _ = Packet::decode(&bytes);
-            let packet = Packet::decode(&[&HEAD[..], &bytes].concat());
-            prop_assert!(packet.is_none_or(|packet| [&HEAD[..], &bytes].concat().starts_with(&packet.encode())));
+            let packet = Packet::decode(&[&HEADER[..], &bytes].concat());
+            prop_assert!(packet.is_none_or(|packet| [&HEADER[..], &bytes].concat().starts_with(&packet.encode())));
         }
     }
 }

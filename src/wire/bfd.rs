@@ -14,6 +14,14 @@ const LEN_WITH_AUTHENTICATION: u8 = 26;
 /// The protocol's version.
 const VERSION: u8 = 1;
 
+// The flags that share an octet with the state.
+const POLL: u8 = 0x20;
+const FINAL: u8 = 0x10;
+const CONTROL_PLANE_INDEPENDENT: u8 = 0x08;
+const AUTHENTICATION_PRESENT: u8 = 0x04;
+const DEMAND: u8 = 0x02;
+const MULTIPOINT: u8 = 0x01;
+
 /// The session state (RFC 5880 §6.2).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum State {
@@ -175,12 +183,14 @@ pub fn decode(bytes: &[u8]) -> Result<Packet, Discard> {
     let mut reader = Reader::new(bytes.get(..LEN).ok_or_else(short)?);
     let [first, flags, multiplier, length] = reader.array().ok_or_else(short)?;
     let mut word = || reader.array().map(u32::from_be_bytes).ok_or_else(short);
-    let mine = word()?;
-    let yours = word()?;
-    let [desired_min_tx, required_min_rx, required_min_echo_rx] = [word()?, word()?, word()?];
-    let set = |bit: u8| flags & bit != 0;
+    let my_discriminator = word()?;
+    let your_discriminator = word()?;
+    let desired_min_tx = word()?;
+    let required_min_rx = word()?;
+    let required_min_echo_rx = word()?;
+    let has_flag = |bit: u8| flags & bit != 0;
     let state = State::from_bits(flags >> 6);
-    let authenticated = set(0x04);
+    let authenticated = has_flag(AUTHENTICATION_PRESENT);
 
     if first >> 5 != VERSION {
         return Err(Discard::Version(first >> 5));
@@ -192,11 +202,11 @@ pub fn decode(bytes: &[u8]) -> Result<Packet, Discard> {
     if multiplier == 0 {
         return Err(Discard::Multiplier);
     }
-    if set(0x01) {
+    if has_flag(MULTIPOINT) {
         return Err(Discard::Multipoint);
     }
-    let my_discriminator = NonZeroU32::new(mine).ok_or(Discard::MyDiscriminator)?;
-    let your_discriminator = NonZeroU32::new(yours);
+    let my_discriminator = NonZeroU32::new(my_discriminator).ok_or(Discard::MyDiscriminator)?;
+    let your_discriminator = NonZeroU32::new(your_discriminator);
     if your_discriminator.is_none() && matches!(state, State::Init | State::Up) {
         return Err(Discard::YourDiscriminator(state));
     }
@@ -206,10 +216,10 @@ pub fn decode(bytes: &[u8]) -> Result<Packet, Discard> {
     Ok(Packet {
         diagnostic: Diagnostic::new(first),
         state,
-        poll: set(0x20),
-        is_final: set(0x10),
-        control_plane_independent: set(0x08),
-        demand: set(0x02),
+        poll: has_flag(POLL),
+        is_final: has_flag(FINAL),
+        control_plane_independent: has_flag(CONTROL_PLANE_INDEPENDENT),
+        demand: has_flag(DEMAND),
         multiplier,
         my_discriminator,
         your_discriminator,
@@ -225,10 +235,10 @@ impl Packet {
     pub fn encode(&self) -> [u8; LEN] {
         let bit = |set: bool, bit: u8| if set { bit } else { 0 };
         let flags = self.state.bits() << 6
-            | bit(self.poll, 0x20)
-            | bit(self.is_final, 0x10)
-            | bit(self.control_plane_independent, 0x08)
-            | bit(self.demand, 0x02);
+            | bit(self.poll, POLL)
+            | bit(self.is_final, FINAL)
+            | bit(self.control_plane_independent, CONTROL_PLANE_INDEPENDENT)
+            | bit(self.demand, DEMAND);
         let words = [
             self.my_discriminator.get(),
             self.your_discriminator.map_or(0, NonZeroU32::get),
@@ -236,9 +246,9 @@ impl Packet {
             self.required_min_rx,
             self.required_min_echo_rx,
         ];
-        let head = [VERSION << 5 | self.diagnostic.code(), flags, self.multiplier, 24];
+        let header = [VERSION << 5 | self.diagnostic.code(), flags, self.multiplier, 24];
         let mut bytes = [0; LEN];
-        for (to, from) in bytes.iter_mut().zip(head.into_iter().chain(words.into_iter().flat_map(u32::to_be_bytes))) {
+        for (to, from) in bytes.iter_mut().zip(header.into_iter().chain(words.into_iter().flat_map(u32::to_be_bytes))) {
             *to = from;
         }
         bytes

@@ -1,4 +1,4 @@
-//! ICMPv6 router solicitations and advertisements (RFC 4861 §4.1, §4.2), neighbour solicitations and advertisements
+//! ICMPv6 router solicitations and advertisements (RFC 4861 §4.1, §4.2), neighbor solicitations and advertisements
 //! (§4.3, §4.4), and echo messages (RFC 4443 §4). Pure.
 //!
 //! Checksums are left to the kernel, which computes and verifies them on raw ICMPv6 sockets.
@@ -70,30 +70,30 @@ pub fn decode(bytes: &[u8], hop_limit: Option<u8>) -> Option<Message> {
     let kind = reader.u8()?;
     let code = reader.u8()?;
     let _checksum = reader.u16()?;
-    let is_of_the_link = code == 0 && hop_limit == Some(u8::MAX);
+    let is_on_link = code == 0 && hop_limit == Some(u8::MAX);
     match kind {
         ECHO_REPLY if code == 0 => Some(Message::EchoReply { identifier: reader.u16()?, sequence: reader.u16()? }),
-        ROUTER_SOLICITATION if is_of_the_link => {
-            let _reserved = (reader.u16()?, reader.u16()?);
-            are_options(reader.rest()).then_some(Message::RouterSolicitation)
+        ROUTER_SOLICITATION if is_on_link => {
+            let _reserved = reader.take(4)?;
+            has_valid_options(reader.rest()).then_some(Message::RouterSolicitation)
         }
-        ROUTER_ADVERTISEMENT if is_of_the_link => {
+        ROUTER_ADVERTISEMENT if is_on_link => {
             let _hop_limit = reader.u8()?;
             let _flags = reader.u8()?;
             let lifetime = Duration::from_secs(reader.u16()?.into());
-            let _reachable_and_retransmit = (reader.u16()?, reader.u16()?, reader.u16()?, reader.u16()?);
-            are_options(reader.rest()).then_some(Message::RouterAdvertisement { lifetime })
+            let _reachable_and_retransmit = reader.take(8)?;
+            has_valid_options(reader.rest()).then_some(Message::RouterAdvertisement { lifetime })
         }
-        NEIGHBOR_ADVERTISEMENT if is_of_the_link => {
+        NEIGHBOR_ADVERTISEMENT if is_on_link => {
             let flags = reader.u8()?;
-            let _reserved = (reader.u8()?, reader.u16()?);
+            let _reserved = reader.take(3)?;
             let target = Ipv6Addr::from(reader.array::<16>()?);
             let mac = match reader.rest() {
                 [TARGET_MAC, 1, mac @ ..] => mac.first_chunk().copied().map(Mac),
                 _ => None,
             };
             let is_solicited = flags & SOLICITED != 0;
-            are_options(reader.rest()).then_some(Message::NeighborAdvertisement { target, mac, is_solicited })
+            has_valid_options(reader.rest()).then_some(Message::NeighborAdvertisement { target, mac, is_solicited })
         }
         _ => None,
     }
@@ -101,7 +101,7 @@ pub fn decode(bytes: &[u8], hop_limit: Option<u8>) -> Option<Message> {
 
 /// Validates options (§4.6): each has a type and a nonzero length in units of 8 octets. The last may be truncated,
 /// because only the start of a message is read from the socket.
-fn are_options(mut bytes: &[u8]) -> bool {
+fn has_valid_options(mut bytes: &[u8]) -> bool {
     while let [_, length, ..] = bytes {
         if *length == 0 {
             return false;
@@ -130,8 +130,8 @@ pub fn neighbor_advertisement(target: Ipv6Addr, mac: Mac) -> Vec<u8> {
 }
 
 fn advertisement(flags: u8, target: Ipv6Addr, mac: Mac) -> Vec<u8> {
-    let head = [NEIGHBOR_ADVERTISEMENT, 0, 0, 0, flags, 0, 0, 0];
-    [&head[..], &target.octets(), &[TARGET_MAC, 1], &mac.0].concat()
+    let header = [NEIGHBOR_ADVERTISEMENT, 0, 0, 0, flags, 0, 0, 0];
+    [&header[..], &target.octets(), &[TARGET_MAC, 1], &mac.0].concat()
 }
 
 /// The target address of a valid Neighbor Solicitation (RFC 4861 §7.1.1). The caller checks the hop limit.
@@ -140,7 +140,7 @@ pub(crate) fn solicitation_target(bytes: &[u8]) -> Option<Ipv6Addr> {
     let mut reader = Reader::new(bytes);
     let [NEIGHBOR_SOLICITATION, 0, ..] = reader.array::<8>()? else { return None };
     let target = Ipv6Addr::from(reader.array::<16>()?);
-    (!target.is_multicast() && are_options(reader.rest())).then_some(target)
+    (!target.is_multicast() && has_valid_options(reader.rest())).then_some(target)
 }
 
 /// The destination and content of the reply to a Neighbor Solicitation from `source` (RFC 4861 §7.2.4).
@@ -156,8 +156,8 @@ pub(crate) fn solicitation_reply(source: Ipv6Addr, target: Ipv6Addr, mac: Mac) -
 /// Builds a Neighbor Solicitation for `target`.
 #[must_use]
 pub fn neighbor_solicitation(target: Ipv6Addr, mac: Mac) -> Vec<u8> {
-    let head = [NEIGHBOR_SOLICITATION, 0, 0, 0, 0, 0, 0, 0];
-    [&head[..], &target.octets(), &[SOURCE_MAC, 1], &mac.0].concat()
+    let header = [NEIGHBOR_SOLICITATION, 0, 0, 0, 0, 0, 0, 0];
+    [&header[..], &target.octets(), &[SOURCE_MAC, 1], &mac.0].concat()
 }
 
 /// The solicited-node multicast address of `address` (RFC 4291 §2.7.1).
@@ -188,7 +188,7 @@ mod tests {
     const FROM_FRR: Message = Message::RouterAdvertisement { lifetime: Duration::from_secs(30) };
 
     #[test]
-    fn what_we_send_is_what_others_read() {
+    fn sent_messages_have_the_standard_encoding() {
         let silent = Message::RouterAdvertisement { lifetime: Duration::ZERO };
         assert_eq!(decode(&router_advertisement(), Some(255)), Some(silent));
         assert_eq!(decode(&router_solicitation(), Some(255)), Some(Message::RouterSolicitation));
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn a_neighbour_says_which_address_it_has() {
+    fn a_neighbor_advertisement_yields_its_target() {
         let target = "2001:db8::12:3456".parse().unwrap();
         let mac = Mac([2, 0, 0, 0, 0, 7]);
         let bytes = neighbor_advertisement(target, mac);
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn an_advertisement_is_of_the_link_and_whole() {
+    fn an_advertisement_must_be_on_link_and_complete() {
         assert_eq!(decode(&FRR, Some(255)), Some(FROM_FRR));
         assert_eq!(decode(&FRR, Some(254)), None);
         assert_eq!(decode(&FRR, None), None);

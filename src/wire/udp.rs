@@ -29,29 +29,28 @@ impl<'a> Datagram<'a> {
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let length = u16::try_from(8 + self.payload.len()).unwrap_or(u16::MAX);
-        let from = octets(self.from.ip());
-        let to = octets(self.to.ip());
-        let udp = |sum: u16| [self.from.port(), self.to.port(), length, sum].map(u16::to_be_bytes).concat();
+        let addresses = [octets(self.from.ip()), octets(self.to.ip())].concat();
+
         // The pseudo-headers of IPv4 and IPv6 sum to the same value as this layout.
-        let checksummed = [&from[..], &to, &[0, UDP], &length.to_be_bytes()[..], &udp(0), self.payload].concat();
-        let udp = udp(match checksum(&checksummed) {
+        let pseudo_header = [&addresses[..], &[0, UDP], &length.to_be_bytes()].concat();
+        let sum = match checksum(&[&pseudo_header, &self.udp_header(length, 0), self.payload].concat()) {
+            // Zero means that there is no checksum (RFC 768).
             0 => u16::MAX,
             sum => sum,
-        });
-        let ip = match self.to {
-            SocketAddr::V4(_) => {
-                let head = |sum: u16| {
-                    let words = [0x4500, 20 + length, 0, DONT_FRAGMENT, u16::from_be_bytes([HOP_LIMIT, UDP]), sum];
-                    [&words.map(u16::to_be_bytes).concat()[..], &from, &to].concat()
-                };
-                head(checksum(&head(0)))
-            }
-            SocketAddr::V6(_) => {
-                let words = [0x6000, 0, length, u16::from_be_bytes([UDP, HOP_LIMIT])];
-                [&words.map(u16::to_be_bytes).concat()[..], &from, &to].concat()
-            }
         };
-        [&ip, &udp, self.payload].concat()
+
+        let ip_header = match self.to {
+            SocketAddr::V4(_) => {
+                let header_sum = checksum(&ipv4_header(length, &addresses, 0));
+                ipv4_header(length, &addresses, header_sum)
+            }
+            SocketAddr::V6(_) => ipv6_header(length, &addresses),
+        };
+        [&ip_header, &self.udp_header(length, sum), self.payload].concat()
+    }
+
+    fn udp_header(&self, length: u16, checksum: u16) -> Vec<u8> {
+        [self.from.port(), self.to.port(), length, checksum].map(u16::to_be_bytes).concat()
     }
 
     /// Decodes a packet that starts with an IP header. Returns `None` if it is truncated, fragmented or not UDP.
@@ -60,23 +59,9 @@ impl<'a> Datagram<'a> {
     pub fn decode(packet: &'a [u8]) -> Option<Self> {
         let mut reader = Reader::new(packet);
         let first = reader.u8()?;
-        let (from, to): (IpAddr, IpAddr) = match first >> 4 {
-            4 => {
-                reader.take(5)?;
-                let fragment = reader.u16()?;
-                let [_, protocol] = reader.array()?;
-                reader.take(2)?;
-                let addresses = (Ipv4Addr::from(reader.array::<4>()?), Ipv4Addr::from(reader.array::<4>()?));
-                reader.take(usize::from(first & 15).checked_sub(5)? * 4)?;
-                (fragment & FRAGMENT_MASK == 0 && protocol == UDP)
-                    .then_some((addresses.0.into(), addresses.1.into()))?
-            }
-            6 => {
-                reader.take(5)?;
-                let [protocol, _] = reader.array()?;
-                let addresses = (Ipv6Addr::from(reader.array::<16>()?), Ipv6Addr::from(reader.array::<16>()?));
-                (protocol == UDP).then_some((addresses.0.into(), addresses.1.into()))?
-            }
+        let (from, to) = match first >> 4 {
+            4 => decode_ipv4_header(&mut reader, first & 15)?,
+            6 => decode_ipv6_header(&mut reader)?,
             _ => return None,
         };
         let from = SocketAddr::new(from, reader.u16()?);
@@ -85,6 +70,45 @@ impl<'a> Datagram<'a> {
         reader.take(2)?;
         Some(Self { from, to, payload: reader.take(length)? })
     }
+}
+
+fn ipv4_header(udp_length: u16, addresses: &[u8], checksum: u16) -> Vec<u8> {
+    let words = [0x4500, 20 + udp_length, 0, DONT_FRAGMENT, u16::from_be_bytes([HOP_LIMIT, UDP]), checksum];
+    [&words.map(u16::to_be_bytes).concat(), addresses].concat()
+}
+
+fn ipv6_header(udp_length: u16, addresses: &[u8]) -> Vec<u8> {
+    let words = [0x6000, 0, udp_length, u16::from_be_bytes([UDP, HOP_LIMIT])];
+    [&words.map(u16::to_be_bytes).concat(), addresses].concat()
+}
+
+/// Reads an IPv4 header of `words` 32-bit words, after its first octet. Returns the source and destination.
+fn decode_ipv4_header(reader: &mut Reader<'_>, words: u8) -> Option<(IpAddr, IpAddr)> {
+    let _service_length_and_id = reader.take(5)?;
+    let fragment = reader.u16()?;
+    let [_ttl, protocol] = reader.array()?;
+    let _checksum = reader.u16()?;
+    let source = Ipv4Addr::from(reader.array::<4>()?);
+    let destination = Ipv4Addr::from(reader.array::<4>()?);
+    let _options = reader.take(usize::from(words).checked_sub(5)? * 4)?;
+
+    if fragment & FRAGMENT_MASK != 0 || protocol != UDP {
+        return None;
+    }
+    Some((source.into(), destination.into()))
+}
+
+/// Reads an IPv6 header, after its first octet. Returns the source and destination.
+fn decode_ipv6_header(reader: &mut Reader<'_>) -> Option<(IpAddr, IpAddr)> {
+    let _flow_and_length = reader.take(5)?;
+    let [next_header, _hop_limit] = reader.array()?;
+    let source = Ipv6Addr::from(reader.array::<16>()?);
+    let destination = Ipv6Addr::from(reader.array::<16>()?);
+
+    if next_header != UDP {
+        return None;
+    }
+    Some((source.into(), destination.into()))
 }
 
 fn octets(address: IpAddr) -> Vec<u8> {
@@ -115,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn packets_are_as_tcpdump_and_the_kernel_have_them() {
+    fn packets_match_captures_from_the_kernel() {
         let hex = |from: &str, to: &str| {
             let datagram = Datagram { from: from.parse().unwrap(), to: to.parse().unwrap(), payload: b"abc" };
             let packet = datagram.encode();

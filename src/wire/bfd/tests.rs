@@ -22,7 +22,7 @@ fn up() -> Packet {
     }
 }
 
-/// [`UP`] with some octets changed, and so many octets of it.
+/// [`UP`] with some octets changed, truncated to a length.
 fn changed(changes: &[(usize, u8)], octets: usize) -> Vec<u8> {
     let mut bytes = UP.to_vec();
     bytes.resize(octets.max(LEN), 0);
@@ -51,7 +51,7 @@ fn a_packet_is_laid_out_as_in_section_4_1() {
 }
 
 #[test]
-fn what_section_6_8_6_discards_is_discarded() {
+fn packets_are_discarded_as_in_section_6_8_6() {
     const AUTHENTICATED: u8 = 0xc4;
     type Case = (&'static [(usize, u8)], usize, Discard);
     let cases: &[Case] = &[
@@ -123,7 +123,7 @@ prop_compose! {
             demand: bits & 8 != 0,
             multiplier,
             my_discriminator: NonZeroU32::new(mine).unwrap(),
-            your_discriminator: NonZeroU32::new(yours).filter(|_| known || must_know),
+            your_discriminator: if known || must_know { NonZeroU32::new(yours) } else { None },
             desired_min_tx,
             required_min_rx,
             required_min_echo_rx,
@@ -133,12 +133,12 @@ prop_compose! {
 
 proptest! {
     #[test]
-    fn what_is_encoded_is_decoded(packet in packet()) {
+    fn packets_round_trip(packet in packet()) {
         prop_assert_eq!(decode(&packet.encode()), Ok(packet));
     }
 
     #[test]
-    fn any_bytes_are_read_without_panic_and_what_is_read_is_written_the_same(
+    fn arbitrary_bytes_never_panic_and_decoded_packets_round_trip(
         bytes in prop::collection::vec(any::<u8>(), 0..40),
         changes in prop::collection::vec((0..LEN, any::<u8>()), 0..4),
     ) {

@@ -165,7 +165,7 @@ fn is_number(text: &str) -> bool {
 }
 
 fn number<N: FromStr>(text: &str) -> Option<N> {
-    text.parse().ok().filter(|_| is_number(text))
+    if is_number(text) { text.parse().ok() } else { None }
 }
 
 fn standard(high: &str, low: &str) -> Option<Community> {
@@ -178,7 +178,10 @@ fn large(asn: &str, first: &str, second: &str) -> Option<Community> {
 
 fn raw_extended(digits: &str) -> Option<Community> {
     let is_hex = digits.len() == 16 && digits.bytes().all(|b| b.is_ascii_hexdigit());
-    let octets = u64::from_str_radix(digits, 16).ok().filter(|_| is_hex)?.to_be_bytes();
+    if !is_hex {
+        return None;
+    }
+    let octets = u64::from_str_radix(digits, 16).ok()?.to_be_bytes();
     Some(Community::Extended(octets))
 }
 

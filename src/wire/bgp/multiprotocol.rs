@@ -59,14 +59,18 @@ pub(super) fn encode_reach(family: Family, prefixes: &[IpNetwork], next_hop: Nex
     value.push(header::len8(next_hop.len()));
     value.extend(next_hop);
     value.push(0); // Reserved
-    prefixes.iter().for_each(|&prefix| prefix::encode(prefix, &mut value));
+    for &prefix in prefixes {
+        prefix::encode(prefix, &mut value);
+    }
     value
 }
 
 /// The value of an MP_UNREACH_NLRI: without prefixes, the family's End-of-RIB (RFC 4724 §2).
 pub(super) fn encode_unreach(family: Family, withdrawn: &[IpNetwork]) -> Vec<u8> {
     let mut value = family_header(family);
-    withdrawn.iter().for_each(|&prefix| prefix::encode(prefix, &mut value));
+    for &prefix in withdrawn {
+        prefix::encode(prefix, &mut value);
+    }
     value
 }
 

@@ -63,12 +63,12 @@ fn four_octet_as(capabilities: &[Capability]) -> Option<u32> {
 /// Decodes the Optional Parameters, starting at their length field.
 fn parameters(reader: Reader<'_>) -> Result<Vec<Capability>, Notification> {
     let malformed = || Notification::plain(error::OPEN_UNSPECIFIC);
-    let (list, extended) = parameter_list(reader).ok_or_else(malformed)?;
+    let ParameterList { list, is_extended } = parameter_list(reader).ok_or_else(malformed)?;
     let mut capabilities = Vec::new();
     let mut reader = Reader::new(list);
     while !reader.is_empty() {
         let kind = reader.u8().ok_or_else(malformed)?;
-        let value = if extended { reader.field16() } else { reader.field8() }.ok_or_else(malformed)?;
+        let value = if is_extended { reader.field16() } else { reader.field8() }.ok_or_else(malformed)?;
         if kind != PARAMETER_CAPABILITIES {
             return Err(Notification::plain(error::UNSUPPORTED_PARAMETER));
         }
@@ -77,16 +77,24 @@ fn parameters(reader: Reader<'_>) -> Result<Vec<Capability>, Notification> {
     Ok(capabilities)
 }
 
-/// Returns the parameter list and whether it uses two-octet lengths, or `None` if it does not match the message length.
-fn parameter_list(mut reader: Reader<'_>) -> Option<(&[u8], bool)> {
+/// The undecoded Optional Parameters.
+struct ParameterList<'a> {
+    list: &'a [u8],
+    /// Whether each parameter has a two-octet length (RFC 9072).
+    is_extended: bool,
+}
+
+/// Returns `None` if the list does not match the message length.
+fn parameter_list(mut reader: Reader<'_>) -> Option<ParameterList<'_>> {
     let len = reader.u8()?;
     // RFC 9072 §2: with any nonzero length, the type octet alone selects the extended encoding.
     if len != 0 && reader.rest().first() == Some(&PARAMETER_EXTENDED) {
         reader.u8()?;
         let list = reader.field16()?;
-        return reader.is_empty().then_some((list, true));
+        return reader.is_empty().then_some(ParameterList { list, is_extended: true });
     }
-    (reader.rest().len() == usize::from(len)).then_some((reader.rest(), false))
+    let list = reader.rest();
+    (list.len() == usize::from(len)).then_some(ParameterList { list, is_extended: false })
 }
 
 /// Encodes the body with all capabilities in one parameter, omitting those that exceed its 255 octets.

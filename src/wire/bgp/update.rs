@@ -178,7 +178,9 @@ fn announce(route: &Route, prefixes: &[IpNetwork], session: &Session) -> Vec<u8>
         attribute::push(&mut attributes, attribute::MULTI_EXIT_DISC, &med.to_be_bytes());
     }
     // RFC 4271 §5.1.5: never to an external peer.
-    if let Some(local_pref) = route.local_pref.filter(|_| session.ibgp) {
+    if session.ibgp
+        && let Some(local_pref) = route.local_pref
+    {
         attribute::push(&mut attributes, attribute::LOCAL_PREF, &local_pref.to_be_bytes());
     }
     let nlri = own_next_hop.map(|_| field(prefixes)).unwrap_or_default();
@@ -250,7 +252,9 @@ fn unreach(family: Family, withdrawn: &[IpNetwork]) -> Vec<u8> {
 
 fn field(prefixes: &[IpNetwork]) -> Vec<u8> {
     let mut field = Vec::new();
-    prefixes.iter().for_each(|&prefix| prefix::encode(prefix, &mut field));
+    for &prefix in prefixes {
+        prefix::encode(prefix, &mut field);
+    }
     field
 }
 

@@ -119,7 +119,7 @@ fn v6(kind: u8, lasts: u8, more: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn answers_are_read_and_those_to_others_are_not() {
+fn only_replies_to_this_client_are_decoded() {
     let read = |is_v6, bytes: &[u8]| decode(&client(), is_v6, TRANSACTION, bytes);
     let lease = |address, server: &[u8], lasts, again| {
         let [lasts, again] = [lasts, again].map(Duration::from_secs);

@@ -32,7 +32,7 @@ fn every_kind_is_read_and_written() {
 }
 
 #[test]
-fn what_is_no_community_is_refused_by_its_shape() {
+fn malformed_communities_are_rejected_by_their_syntax() {
     let table = [
         ("", CommunityError::Shape),
         ("65000", CommunityError::Shape),
@@ -60,7 +60,7 @@ fn what_is_no_community_is_refused_by_its_shape() {
 }
 
 #[test]
-fn a_set_is_sorted_without_doubles_and_the_empty_one_is_nothing() {
+fn a_set_is_sorted_and_deduplicated_and_may_be_empty() {
     let set =
         |text: &str| text.split_whitespace().map(|one| one.parse::<Community>().unwrap()).collect::<Communities>();
     let all = set("1:1:1 rt:1:1 2:2 1:1 2:2");

@@ -1,4 +1,4 @@
-//! What we send, byte for byte. The first three bodies are those that BIRD, GoBGP, OpenBGPD and ExaBGP emit too.
+//! The exact encoding of the messages that we send. The first three bodies are those that BIRD, GoBGP, OpenBGPD and ExaBGP emit too.
 
 use std::net::IpAddr;
 

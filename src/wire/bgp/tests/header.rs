@@ -1,4 +1,4 @@
-//! RFC 4271 §6.1: the header, as early as its bytes are there.
+//! RFC 4271 §6.1: header errors are detected as soon as the bytes arrive.
 
 use super::*;
 
@@ -54,7 +54,7 @@ fn unknown_type_is_1_3_with_the_octet() {
 }
 
 #[test]
-fn message_is_whole_at_its_last_octet_and_the_next_one_does_not_matter() {
+fn a_message_is_complete_at_its_last_octet_regardless_of_what_follows() {
     let mut bytes = message(5, &hex("0001 00 01"));
     let len = bytes.len();
     bytes.extend(hex("00"));
@@ -66,7 +66,7 @@ fn message_is_whole_at_its_last_octet_and_the_next_one_does_not_matter() {
 }
 
 #[test]
-fn decode_of_what_is_not_one_whole_message_is_1_2() {
+fn anything_but_one_complete_message_is_a_bad_length() {
     let bytes = message(5, &hex("0001 00 01"));
     let two = [bytes.clone(), bytes.clone()].concat();
     assert_eq!(decode(&bytes[..22], &EBGP), Err(notification((1, 2), "0016")));
@@ -74,7 +74,7 @@ fn decode_of_what_is_not_one_whole_message_is_1_2() {
     assert_eq!(decode(&[], &EBGP), Err(notification((1, 2), "0000")));
 }
 
-/// RFC 4271 §6.4: the caller sees that the error is in a NOTIFICATION, and keeps silent.
+/// RFC 4271 §6.4: the caller sees that the error is in a NOTIFICATION, and sends none in reply.
 #[test]
 fn type_is_known_once_its_octet_is_there() {
     let short = message(3, &hex("06"));
@@ -98,7 +98,7 @@ fn kind_of_each_message_is_its_type_octet() {
     }
 }
 
-/// What is taken of a stream that arrives in these pieces, and the error that ends it.
+/// The messages decoded from a stream that arrives in these chunks, and the error that ends it.
 fn taken(pieces: &[&[u8]]) -> (Vec<Vec<u8>>, Option<Notification>) {
     let mut inbox = Inbox::default();
     let mut frames = Vec::new();
@@ -130,7 +130,7 @@ fn a_stream_cut_anywhere_gives_the_same_messages() {
 }
 
 #[test]
-fn what_was_thrown_away_does_not_come_back() {
+fn discarded_input_is_not_decoded_later() {
     let mut inbox = Inbox::default();
     inbox.push(&message(4, &[]));
     assert_eq!(inbox.next_type(), Some(MessageType::Keepalive));

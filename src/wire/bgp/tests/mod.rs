@@ -1,4 +1,4 @@
-//! Bytes and their meaning, both ways; every rule of the RFCs by a test that bears its name.
+//! Tests encoding and decoding. Each test is named after the RFC rule that it checks.
 
 mod community;
 mod golden;
@@ -24,7 +24,7 @@ fn hex(text: &str) -> Vec<u8> {
     digits.chunks(2).map(|pair| pair[0] << 4 | pair[1]).collect()
 }
 
-/// A whole message, put together without the code under test.
+/// A whole message, built without the code under test.
 fn message(kind: u8, body: &[u8]) -> Vec<u8> {
     let mut bytes = vec![0xff; 16];
     bytes.extend(u16::try_from(19 + body.len()).unwrap().to_be_bytes());
@@ -33,7 +33,7 @@ fn message(kind: u8, body: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// A field behind its length in two octets.
+/// A field with a two-octet length prefix.
 fn field16(bytes: &[u8]) -> Vec<u8> {
     let mut field = u16::try_from(bytes.len()).unwrap().to_be_bytes().to_vec();
     field.extend(bytes);

@@ -1,4 +1,4 @@
-//! NOTIFICATION: what it says on the wire and in a log.
+//! NOTIFICATION: its encoding and its log text.
 
 use super::*;
 
@@ -17,7 +17,7 @@ fn text_of_a_peer_cannot_break_a_line_or_a_terminal() {
 }
 
 #[test]
-fn empty_text_is_no_text() {
+fn an_empty_shutdown_message_is_omitted() {
     assert_eq!(Notification::administrative_shutdown("").to_string(), "Cease/Administrative Shutdown (6/2)");
     assert_eq!(
         Notification::plain(error::CEASE_ADMINISTRATIVE_SHUTDOWN).to_string(),
@@ -26,7 +26,7 @@ fn empty_text_is_no_text() {
 }
 
 #[test]
-fn text_whose_length_or_letters_are_wrong_is_shown_as_octets() {
+fn malformed_text_is_shown_as_octets() {
     assert_eq!(notification((6, 2), "05 6162").to_string(), "Cease/Administrative Shutdown (6/2): 0x056162");
     assert_eq!(notification((6, 4), "02 ffff").to_string(), "Cease/Administrative Reset (6/4): 0x02ffff");
 }
@@ -67,7 +67,7 @@ fn unknown_codes_are_numbers() {
 }
 
 #[test]
-fn each_one_we_send_is_what_its_rfc_says() {
+fn sent_notifications_match_their_rfcs() {
     assert_eq!(Notification::hold_timer_expired(), notification((4, 0), ""));
     let unexpected = [
         (error::UNEXPECTED_IN_OPEN_SENT, MessageType::Update, notification((5, 1), "02")),
@@ -89,7 +89,7 @@ fn data_too_long_for_a_message_is_cut() {
     assert_eq!(decode(&bytes, &EBGP), Ok(Message::Notification(cut)));
 }
 
-/// RFC 4271 §6.4: an unknown code is no error, there would be nobody to tell.
+/// RFC 4271 §6.4: an unknown code is not an error, because it could not be reported to the peer.
 #[test]
 fn unknown_code_is_read() {
     let expected = notification((200, 201), "ca");

@@ -1,4 +1,4 @@
-//! RFC 4271 §6.2, RFC 5492, RFC 6286, RFC 6793, RFC 7607, RFC 9072: what is read of an OPEN and what it is refused for.
+//! RFC 4271 §6.2, RFC 5492, RFC 6286, RFC 6793, RFC 7607, RFC 9072: decoding and rejecting an OPEN.
 
 use super::*;
 
@@ -102,7 +102,7 @@ fn unknown_capability_is_kept() {
 }
 
 #[test]
-fn family_of_others_is_kept_as_it_is() {
+fn an_unsupported_family_is_preserved() {
     let capabilities = vec![
         Capability::Multiprotocol(Family::Ipv4Unicast),
         Capability::Other { code: 1, value: hex("00190046") },
@@ -127,7 +127,7 @@ fn four_octet_capability_wins_over_the_field() {
 }
 
 #[test]
-fn extended_next_hop_is_read_where_it_is_of_ipv4_unicast_by_ipv6() {
+fn extended_next_hop_is_recognized_for_ipv4_unicast_over_ipv6() {
     assert_eq!(open("0a 02 08 0506 000100010002"), accepted(65001, vec![Capability::ExtendedNextHop]));
     // FRR lists labelled unicast and VPNs as well.
     let three = "16 02 14 0512 000100040002 000100010002 000100800002";
@@ -146,7 +146,7 @@ fn rfc_9072_form_is_read() {
 }
 
 #[test]
-fn rfc_9072_form_is_read_whatever_the_short_length_says() {
+fn rfc_9072_encoding_is_recognized_regardless_of_the_short_length() {
     assert_eq!(open("01 ff 0005 02 0002 0200"), accepted(65001, vec![Capability::RouteRefresh]));
 }
 

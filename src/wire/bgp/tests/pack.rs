@@ -1,4 +1,4 @@
-//! Many UPDATEs in few messages.
+//! Packing several UPDATEs into one message.
 
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -24,7 +24,9 @@ fn withdraw(prefix: &str) -> Update {
 
 fn packed(updates: impl IntoIterator<Item = Update>, session: &Session) -> Vec<u8> {
     let mut packer = Packer::new(session);
-    updates.into_iter().for_each(|update| packer.push(update));
+    for update in updates {
+        packer.push(update);
+    }
     packer.finish()
 }
 
@@ -41,7 +43,7 @@ fn frames(bytes: &[u8]) -> Vec<&[u8]> {
 }
 
 #[test]
-fn neighbours_with_the_same_attributes_share_a_message() {
+fn consecutive_updates_with_the_same_attributes_share_a_message() {
     let all = [
         route("10.99.0.1/32", None),
         route("10.99.0.2/32", None),
@@ -121,9 +123,9 @@ fn no_community_is_left_out_of_a_full_message() {
 }
 
 proptest! {
-    /// What is packed is what was told, in its order, in messages a peer accepts.
+    /// Packing preserves the updates and their order, and yields valid messages.
     #[test]
-    fn nothing_is_lost_and_every_message_is_good(list in vec(updates(), 0..60), session in sessions()) {
+    fn packing_loses_nothing_and_yields_valid_messages(list in vec(updates(), 0..60), session in sessions()) {
         let bytes = packed(list.clone(), &session);
         let mut announced = 0;
         let mut withdrawn = 0;
@@ -131,17 +133,17 @@ proptest! {
             prop_assert!(frame.len() <= MAX_LEN);
             let Ok(Message::Update(update)) = decode(frame, &session) else { panic!("{frame:?}") };
             prop_assert_eq!(update.outcome, Outcome::Accepted);
-            announced = announced + update.announced;
-            withdrawn = withdrawn + update.withdrawn;
+            announced += update.announced;
+            withdrawn += update.withdrawn;
         }
         let count = |wanted: fn(&Update) -> bool| list.iter().filter(|update| wanted(update)).count();
         prop_assert_eq!(announced, count(|update| matches!(update, Update::Announce(_))));
         prop_assert_eq!(withdrawn, count(|update| matches!(update, Update::Withdraw(_))));
     }
 
-    /// One alone is what [`encode`] makes of it.
+    /// A single update is packed as [`encode`] encodes it.
     #[test]
-    fn one_alone_is_unchanged(update in updates(), session in sessions()) {
+    fn a_single_update_is_unchanged(update in updates(), session in sessions()) {
         prop_assert_eq!(packed([update.clone()], &session), encode(&Outgoing::Update(update), &session));
     }
 }

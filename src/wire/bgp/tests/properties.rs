@@ -1,4 +1,4 @@
-//! What holds for any bytes and any message.
+//! Properties that hold for arbitrary bytes and messages.
 
 use std::net::Ipv6Addr;
 
@@ -19,7 +19,7 @@ pub(super) fn prefixes() -> impl Strategy<Value = IpNetwork> {
     prop_oneof![four, six]
 }
 
-/// Routes that a peer accepts: an own next hop that is a host's, on iBGP with LOCAL_PREF.
+/// Valid routes: the next hop is a host address, and iBGP routes have LOCAL_PREF.
 pub(super) fn routes() -> impl Strategy<Value = Route> {
     let rest = (any::<u16>(), vec(1..=u32::MAX, 1..40), any::<Option<u32>>(), any::<u32>());
     (prefixes(), rest).prop_map(|(prefix, (host, as_path, med, local_pref))| {
@@ -120,7 +120,7 @@ fn mutated() -> impl Strategy<Value = Vec<u8>> {
     })
 }
 
-/// What a message we send must be read as.
+/// The expected decoding of a message that we send.
 fn expected(message: &Outgoing) -> Message {
     let counted =
         |announced, withdrawn| Message::Update(ReceivedUpdate { announced, withdrawn, outcome: Outcome::Accepted });
@@ -135,7 +135,7 @@ fn expected(message: &Outgoing) -> Message {
     }
 }
 
-/// An octet more never changes what was found, and a whole message is never kept waiting.
+/// A further octet never changes an earlier result, and a complete message is returned at once.
 fn frame_len_is_steady(bytes: &[u8]) -> Result<(), TestCaseError> {
     let mut found = Ok(None);
     for there in 0..=bytes.len() {
@@ -182,12 +182,12 @@ proptest! {
     }
 
     #[test]
-    fn no_text_that_is_no_community_panics(text in "(rt|soo|ext|0|65000)?:?[0-9a-fL.:+]{0,30}") {
+    fn parsing_arbitrary_text_never_panics(text in "(rt|soo|ext|0|65000)?:?[0-9a-fL.:+]{0,30}") {
         let _ = text.parse::<Community>();
     }
 
     #[test]
-    fn the_length_of_communities_is_what_they_add(route in decorated_routes()) {
+    fn the_encoded_length_of_communities_matches_the_message(route in decorated_routes()) {
         let bare = Route { communities: Communities::default(), ..route.clone() };
         let len = |route| encode(&Outgoing::Update(Update::Announce(route)), &Session { ibgp: true, four_octet_as: true }).len();
         let with = len(route.clone());
@@ -197,19 +197,19 @@ proptest! {
     }
 
     #[test]
-    fn what_is_sent_can_be_read(message in outgoing(), session in sessions()) {
+    fn sent_messages_can_be_decoded(message in outgoing(), session in sessions()) {
         let bytes = encode(&message, &session);
         prop_assert_eq!(frame_len(&bytes), Ok(Some(bytes.len())));
         prop_assert_eq!(decode(&bytes, &session), Ok(expected(&message)));
     }
 
     #[test]
-    fn any_body_of_any_type_is_judged(kind in any::<u8>(), body in vec(any::<u8>(), 0..600), session in sessions()) {
+    fn any_body_of_any_type_is_validated(kind in any::<u8>(), body in vec(any::<u8>(), 0..600), session in sessions()) {
         nothing_panics(&message(kind, &body), &session)?;
     }
 
     #[test]
-    fn any_attributes_are_judged(
+    fn any_attributes_are_validated(
         attributes in vec((any::<u8>(), 0_u8..42, vec(any::<u8>(), 0..40)), 0..12),
         nlri in vec(any::<u8>(), 0..8),
         session in sessions(),
@@ -227,18 +227,18 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_judged(bytes in vec(any::<u8>(), 0..100), session in sessions()) {
+    fn any_bytes_are_validated(bytes in vec(any::<u8>(), 0..100), session in sessions()) {
         nothing_panics(&bytes, &session)?;
         frame_len_is_steady(&bytes)?;
     }
 
     #[test]
-    fn mutated_messages_are_judged(bytes in mutated(), session in sessions()) {
+    fn mutated_messages_are_validated(bytes in mutated(), session in sessions()) {
         nothing_panics(&bytes, &session)?;
     }
 
     #[test]
-    fn every_split_of_a_stream_finds_the_same(first in mutated(), second in mutated()) {
+    fn decoding_is_independent_of_how_a_stream_is_split(first in mutated(), second in mutated()) {
         frame_len_is_steady(&[first, second].concat())?;
     }
 }

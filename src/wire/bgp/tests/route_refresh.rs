@@ -8,7 +8,7 @@ fn reads(body: &str, family: Option<Family>) {
 }
 
 #[test]
-fn family_of_ours_is_asked_for() {
+fn a_supported_family_is_requested() {
     reads("0001 00 01", Some(Family::Ipv4Unicast));
     reads("0002 00 01", Some(Family::Ipv6Unicast));
 }
@@ -27,7 +27,7 @@ fn reserved_octet_is_ignored() {
 
 /// CVE-2023-41360: FRR read past the end of such filters.
 #[test]
-fn filters_nobody_agreed_on_are_ignored() {
+fn unnegotiated_filters_are_ignored() {
     reads("0001 00 01 01 40 ffff", None);
     reads("0001 00 01 00", None);
 }

@@ -1,4 +1,4 @@
-//! What we send, read by two codecs that are not ours: two of one hand could share a mistake.
+//! Decodes our messages with two third-party codecs, because our own encoder and decoder could share a bug.
 
 mod rustbgpd;
 
@@ -12,7 +12,7 @@ use crate::wire::bgp::{self, Capability, Community};
 
 /// The third party's view of an UPDATE.
 #[derive(Clone, Debug, Default, PartialEq)]
-struct Seen {
+struct Decoded {
     announced: Vec<(IpAddr, u8)>,
     withdrawn: Vec<(IpAddr, u8)>,
     origin_igp: bool,
@@ -36,7 +36,7 @@ fn addresses(addrs: &BgpAddrs) -> Vec<(IpAddr, u8)> {
     }
 }
 
-fn seen(bytes: &[u8], session: Session) -> Seen {
+fn seen(bytes: &[u8], session: Session) -> Decoded {
     let mut peer = BgpSessionParams::new(65001, 9, BgpTransportMode::IPv4, std::net::Ipv4Addr::LOCALHOST, Vec::new());
     peer.has_as32bit = session.four_octet_as;
     peer.fuzzy_pathid = false;
@@ -44,8 +44,11 @@ fn seen(bytes: &[u8], session: Session) -> Seen {
     assert_eq!((kind, len), (BgpMessageType::Update, bytes.len() - 19));
     let mut update = BgpUpdateMessage::new();
     update.decode_from(&peer, &bytes[19..]).unwrap();
-    let mut seen =
-        Seen { announced: addresses(&update.updates), withdrawn: addresses(&update.withdraws), ..Seen::default() };
+    let mut seen = Decoded {
+        announced: addresses(&update.updates),
+        withdrawn: addresses(&update.withdraws),
+        ..Decoded::default()
+    };
     for attribute in update.attrs {
         match attribute {
             BgpAttrItem::Origin(origin) => seen.origin_igp = matches!(origin.value, BgpAttrOrigin::Igp),
@@ -88,19 +91,19 @@ fn network(prefix: IpNetwork) -> (IpAddr, u8) {
     (prefix.network(), prefix.prefix())
 }
 
-/// As both read it.
+/// Decodes with both codecs.
 #[track_caller]
-fn sent(update: bgp::Update, session: Session) -> Seen {
+fn sent(update: bgp::Update, session: Session) -> Decoded {
     let bytes = bgp::encode(&bgp::Outgoing::Update(update), &session);
     let one = seen(&bytes, session);
     assert_eq!(rustbgpd::seen(&bytes, session), one);
     one
 }
 
-/// What an announcement must be read as by a peer with four-octet AS numbers.
-fn meant(route: &bgp::Route, internal: bool) -> Seen {
+/// The expected decoding of an announcement by a peer with four-octet AS numbers.
+fn expected_decoding(route: &bgp::Route, internal: bool) -> Decoded {
     let communities = route.communities.iter().filter(|community| internal || community.is_transitive());
-    Seen {
+    Decoded {
         announced: vec![network(route.prefix)],
         origin_igp: true,
         as_path: route.as_path.clone(),
@@ -110,39 +113,39 @@ fn meant(route: &bgp::Route, internal: bool) -> Seen {
             bgp::NextHop::V6 { link_local, .. } => link_local.map(IpAddr::V6),
         },
         med: route.med,
-        local_pref: route.local_pref.filter(|_| internal),
+        local_pref: if internal { route.local_pref } else { None },
         communities: communities.collect(),
-        ..Seen::default()
+        ..Decoded::default()
     }
 }
 
 proptest! {
     #[test]
-    fn announce_is_read_as_meant(route in routes(), decorated in decorated_routes(), internal in any::<bool>()) {
+    fn announce_decodes_as_intended(route in routes(), decorated in decorated_routes(), internal in any::<bool>()) {
         let route = bgp::Route { communities: decorated.communities, ..route };
-        let expected = meant(&route, internal);
+        let expected = expected_decoding(&route, internal);
         prop_assert_eq!(sent(bgp::Update::Announce(route), if internal { IBGP } else { EBGP }), expected);
     }
 
-    /// The forms of next hops that zettabgp 0.6.0 does not read (RFC 8950, RFC 2545), by the other one alone.
+    /// The forms of next hops that zettabgp 0.6.0 does not read (RFC 8950, RFC 2545), checked with rustbgpd-wire only.
     #[test]
-    fn announce_with_any_next_hop_is_read_as_meant(route in decorated_routes(), internal in any::<bool>()) {
+    fn announce_with_any_next_hop_decodes_as_intended(route in decorated_routes(), internal in any::<bool>()) {
         let session = if internal { IBGP } else { EBGP };
-        let expected = meant(&route, internal);
+        let expected = expected_decoding(&route, internal);
         let bytes = bgp::encode(&bgp::Outgoing::Update(bgp::Update::Announce(route)), &session);
         prop_assert_eq!(rustbgpd::seen(&bytes, session), expected);
     }
 
-    /// Many in few messages say what each says alone, in the same order.
+    /// Packed updates decode to the same routes as separate ones, in the same order.
     #[test]
-    fn packed_updates_are_read_as_meant(list in proptest::collection::vec(updates(), 0..30), internal in any::<bool>()) {
+    fn packed_updates_decode_as_intended(list in proptest::collection::vec(updates(), 0..30), internal in any::<bool>()) {
         let session = if internal { IBGP } else { EBGP };
         let alone = |update: &bgp::Update| {
             rustbgpd::seen(&bgp::encode(&bgp::Outgoing::Update(update.clone()), &session), session)
         };
-        let expected: Vec<Seen> = list.iter().map(alone).collect();
+        let expected: Vec<Decoded> = list.iter().map(alone).collect();
         let mut packer = bgp::Packer::new(&session);
-        list.into_iter().for_each(|update| packer.push(update));
+        for update in list { packer.push(update); }
         let mut inbox = bgp::Inbox::default();
         inbox.push(&packer.finish());
         let mut read = Vec::new();
@@ -154,10 +157,10 @@ proptest! {
     }
 
     #[test]
-    fn open_is_read_as_meant(open in opens()) {
+    fn open_decodes_as_intended(open in opens()) {
         let bytes = bgp::encode(&bgp::Outgoing::Open(open.clone()), &EBGP);
         prop_assert_eq!(rustbgpd::open(&bytes), open.clone());
-        // zettabgp 0.6.0 is asked about what it knows only.
+        // zettabgp 0.6.0 gets only the attributes that it supports.
         let known = |one: &Capability| !matches!(one, Capability::Other { .. } | Capability::ExtendedNextHop);
         let capabilities: Vec<Capability> = open.capabilities.iter().filter(|one| known(one)).cloned().collect();
         let plain = bgp::Open { capabilities, ..open };
@@ -168,18 +171,18 @@ proptest! {
     }
 
     #[test]
-    fn notification_is_read_as_meant(notification in notifications()) {
+    fn notification_decodes_as_intended(notification in notifications()) {
         let bytes = bgp::encode(&bgp::Outgoing::Notification(notification.clone()), &EBGP);
         prop_assert_eq!(rustbgpd::notification(&bytes), notification);
     }
 
     #[test]
-    fn announce_to_a_two_octet_peer_is_read_as_meant(route in routes()) {
+    fn announce_to_a_two_octet_peer_decodes_as_intended(route in routes()) {
         let path = route.as_path.clone();
-        let meant = meant(&route, false);
+        let expected_decoding = expected_decoding(&route, false);
         let bytes = bgp::encode(&bgp::Outgoing::Update(bgp::Update::Announce(route)), &TWO_OCTET);
-        // One puts the path together from AS4_PATH as RFC 6793 §4.2.3 says, the other shows what there is.
-        prop_assert_eq!(rustbgpd::seen(&bytes, TWO_OCTET), meant);
+        // One codec merges AS4_PATH into the path (RFC 6793 §4.2.3); the other reports the attributes as sent.
+        prop_assert_eq!(rustbgpd::seen(&bytes, TWO_OCTET), expected_decoding);
         let seen = seen(&bytes, TWO_OCTET);
         let two_octets: Vec<u32> = path.iter().map(|&asn| if asn > 65535 { 23456 } else { asn }).collect();
         prop_assert_eq!(&seen.as_path, &two_octets);
@@ -190,8 +193,8 @@ proptest! {
     }
 
     #[test]
-    fn withdraw_is_read_as_meant(prefix in prefixes()) {
-        let expected = Seen { withdrawn: vec![network(prefix)], ..Seen::default() };
+    fn withdraw_decodes_as_intended(prefix in prefixes()) {
+        let expected = Decoded { withdrawn: vec![network(prefix)], ..Decoded::default() };
         prop_assert_eq!(sent(bgp::Update::Withdraw(prefix), EBGP), expected);
     }
 }
@@ -199,20 +202,20 @@ proptest! {
 #[test]
 fn end_of_rib_is_read_as_nothing() {
     for family in [bgp::Family::Ipv4Unicast, bgp::Family::Ipv6Unicast] {
-        assert_eq!(sent(bgp::Update::EndOfRib(family), EBGP), Seen::default());
+        assert_eq!(sent(bgp::Update::EndOfRib(family), EBGP), Decoded::default());
     }
 }
 
-/// A message of several prefixes as so many messages of one.
-fn one_by_one(seen: Seen) -> Vec<Seen> {
+/// Splits a message with several prefixes into one message per prefix.
+fn one_by_one(seen: Decoded) -> Vec<Decoded> {
     let announced = seen.announced.clone();
     let withdrawn = seen.withdrawn.clone();
-    let rest = Seen { announced: Vec::new(), withdrawn: Vec::new(), ..seen };
+    let rest = Decoded { announced: Vec::new(), withdrawn: Vec::new(), ..seen };
     if announced.is_empty() && withdrawn.is_empty() {
         return vec![rest];
     }
-    let announced = announced.into_iter().map(|prefix| Seen { announced: vec![prefix], ..rest.clone() });
-    let withdrawn = withdrawn.into_iter().map(|prefix| Seen { withdrawn: vec![prefix], ..rest.clone() });
+    let announced = announced.into_iter().map(|prefix| Decoded { announced: vec![prefix], ..rest.clone() });
+    let withdrawn = withdrawn.into_iter().map(|prefix| Decoded { withdrawn: vec![prefix], ..rest.clone() });
     announced.chain(withdrawn).collect()
 }
 
@@ -233,7 +236,7 @@ fn zettabgp_open(bytes: &[u8]) -> bgp::Open {
 }
 
 #[test]
-fn keepalive_and_route_refresh_are_read_as_meant() {
+fn keepalive_and_route_refresh_decode_as_intended() {
     let bytes = bgp::encode(&bgp::Outgoing::Keepalive, &EBGP);
     let peer = BgpSessionParams::new(65001, 9, BgpTransportMode::IPv4, std::net::Ipv4Addr::LOCALHOST, Vec::new());
     assert_eq!(peer.decode_message_head(&bytes).unwrap(), (BgpMessageType::Keepalive, 0));

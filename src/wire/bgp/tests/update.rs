@@ -165,7 +165,7 @@ fn broken_attributes_without_prefixes_are_3_1() {
 }
 
 #[test]
-fn gravest_outcome_wins_and_keeps_its_first_text() {
+fn the_most_severe_outcome_wins_and_keeps_its_first_text() {
     let attributes = "4006 01 00 4001 01 09 4002 00 4003 04 c0000201 4006 00";
     let text = "ORIGIN (1) is malformed, 1 octets: 0x09";
     assert_eq!(update(EBGP, "", attributes, PREFIX), treated_as_withdraw(1, text));

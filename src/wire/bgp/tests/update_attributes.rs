@@ -3,12 +3,10 @@
 use super::update::{MANDATORY, NEXT_HOP, ORIGIN, PREFIX, accepted, discarded, treated_as_withdraw, update};
 use super::*;
 
-/// A sound UPDATE of this peer with one more attribute.
+/// A valid UPDATE for this session, with one more attribute.
 fn with(session: Session, attribute: &str) -> Result<Message, Notification> {
-    let mut attributes = match session.four_octet_as {
-        true => MANDATORY.to_owned(),
-        false => format!("{ORIGIN} 4002 04 0201 fde9 {NEXT_HOP}"),
-    };
+    let mut attributes =
+        if session.four_octet_as { MANDATORY.to_owned() } else { format!("{ORIGIN} 4002 04 0201 fde9 {NEXT_HOP}") };
     if session.ibgp && !attribute.starts_with("4005") {
         attributes.push_str("4005 04 00000064");
     }
@@ -20,7 +18,7 @@ fn malformed(name: &str, octets: usize, value: &str) -> String {
     format!("{name} is malformed, {octets} octets: 0x{value}")
 }
 
-/// Of a malformed attribute of `octets` zeros.
+/// For a malformed attribute of `octets` zeros.
 #[track_caller]
 fn costs_the_routes(session: Session, head: &str, name: &str, octets: usize) {
     let zeros = "00".repeat(octets);
@@ -55,7 +53,7 @@ fn wrong_flags_are_treated_as_withdraw() {
 }
 
 #[test]
-fn partial_bit_and_the_unused_ones_are_not_judged() {
+fn partial_bit_and_the_unused_ones_are_not_validated() {
     is_fine(EBGP, "e008 04 00000000");
     is_fine(EBGP, "8f04 04 00000000");
 }
@@ -135,7 +133,7 @@ fn med_of_another_length_is_treated_as_withdraw() {
 }
 
 #[test]
-fn local_pref_is_judged_on_ibgp_and_discarded_on_ebgp() {
+fn local_pref_is_validated_on_ibgp_and_discarded_on_ebgp() {
     costs_the_routes(IBGP, "4005", "LOCAL_PREF (5)", 3);
     for attribute in ["4005 04 00000064", "4005 01 00", "c005 00"] {
         assert_eq!(with(EBGP, attribute), discarded(1, "LOCAL_PREF (5) is not allowed from an external peer"));
@@ -159,7 +157,7 @@ fn aggregator_of_another_length_or_of_as_0_is_discarded() {
 }
 
 #[test]
-fn communities_not_whole_are_treated_as_withdraw() {
+fn truncated_communities_are_treated_as_withdraw() {
     for octets in [0, 3, 6] {
         costs_the_routes(EBGP, "c008", "COMMUNITIES (8)", octets);
     }
@@ -167,14 +165,14 @@ fn communities_not_whole_are_treated_as_withdraw() {
 }
 
 #[test]
-fn originator_id_is_judged_on_ibgp_and_discarded_on_ebgp() {
+fn originator_id_is_validated_on_ibgp_and_discarded_on_ebgp() {
     costs_the_routes(IBGP, "8009", "ORIGINATOR_ID (9)", 3);
     is_fine(IBGP, "8009 04 c0000201");
     assert_eq!(with(EBGP, "8009 04 c0000201"), discarded(1, "ORIGINATOR_ID (9) is not allowed from an external peer"));
 }
 
 #[test]
-fn cluster_list_is_judged_on_ibgp_and_discarded_on_ebgp() {
+fn cluster_list_is_validated_on_ibgp_and_discarded_on_ebgp() {
     for octets in [0, 5] {
         costs_the_routes(IBGP, "800a", "CLUSTER_LIST (10)", octets);
     }
@@ -183,7 +181,7 @@ fn cluster_list_is_judged_on_ibgp_and_discarded_on_ebgp() {
 }
 
 #[test]
-fn extended_communities_not_whole_are_treated_as_withdraw() {
+fn truncated_extended_communities_are_treated_as_withdraw() {
     for octets in [0, 4, 12] {
         costs_the_routes(EBGP, "c010", "EXTENDED_COMMUNITIES (16)", octets);
     }
@@ -192,7 +190,7 @@ fn extended_communities_not_whole_are_treated_as_withdraw() {
 
 /// CVE-2026-37461.
 #[test]
-fn ipv6_extended_communities_not_whole_are_treated_as_withdraw() {
+fn truncated_ipv6_extended_communities_are_treated_as_withdraw() {
     for octets in [0, 8, 21] {
         costs_the_routes(EBGP, "c019", "IPV6_EXTENDED_COMMUNITIES (25)", octets);
     }
@@ -201,7 +199,7 @@ fn ipv6_extended_communities_not_whole_are_treated_as_withdraw() {
 
 /// RFC 8092 §6.
 #[test]
-fn large_communities_not_whole_are_treated_as_withdraw() {
+fn truncated_large_communities_are_treated_as_withdraw() {
     for octets in [0, 8, 13] {
         costs_the_routes(EBGP, "c020", "LARGE_COMMUNITIES (32)", octets);
     }
