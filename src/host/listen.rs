@@ -20,10 +20,10 @@ pub fn everywhere(port: u16) -> SocketAddr {
 
 /// Calls `bind` until it succeeds. `purpose` names the listener in the log.
 pub async fn at<T>(address: SocketAddr, purpose: &str, bind: impl AsyncFn(SocketAddr) -> io::Result<T>) -> T {
-    let mut reported = Said::default();
+    let mut log_throttle = Said::default();
     loop {
         let bound = match bind(address).await {
-            // A host without IPv6.
+            // A host without IPv6 cannot bind the dual-stack wildcard.
             Err(error) if error.kind() != ErrorKind::AddrInUse && address.ip() == IpAddr::V6(Ipv6Addr::UNSPECIFIED) => {
                 bind((Ipv4Addr::UNSPECIFIED, address.port()).into()).await
             }
@@ -33,7 +33,7 @@ pub async fn at<T>(address: SocketAddr, purpose: &str, bind: impl AsyncFn(Socket
             Ok(listener) => return listener,
             Err(error) => {
                 let reason = error.to_string();
-                if reported.is_news(now(), &reason) {
+                if log_throttle.is_news(now(), &reason) {
                     let remedy = match error.kind() {
                         ErrorKind::AddrNotAvailable => "configure an address that is assigned to this node",
                         _ => "free the port or configure a different one",

@@ -54,8 +54,8 @@ pub fn remove_md5_key(socket: &impl AsFd, peer: IpAddr) -> io::Result<()> {
 /// `secret` has at most [`LONGEST_KEY`] bytes.
 fn put_md5_key(socket: &impl AsFd, peer: IpAddr, secret: &[u8]) -> io::Result<()> {
     let mut key = [0; LONGEST_KEY];
-    for (place, byte) in key.iter_mut().zip(secret) {
-        *place = *byte;
+    for (slot, byte) in key.iter_mut().zip(secret) {
+        *slot = *byte;
     }
     let option = TcpMd5Sig {
         address: socket_address(peer),
@@ -104,7 +104,7 @@ pub fn set_lowest_ttl(socket: &impl AsFd, peer: IpAddr, lowest: u8) -> io::Resul
 
 /// Encodes a `sockaddr_in` or `sockaddr_in6` with port 0.
 fn socket_address(address: IpAddr) -> [u8; 128] {
-    let (family, place, octets) = match address {
+    let (family, offset, octets) = match address {
         IpAddr::V4(v4) => (libc::AF_INET, 4, v4.octets().to_vec()),
         IpAddr::V6(v6) => (libc::AF_INET6, 8, v6.octets().to_vec()),
     };
@@ -114,7 +114,7 @@ fn socket_address(address: IpAddr) -> [u8; 128] {
     for (to, from) in storage.iter_mut().zip(family) {
         *to = from;
     }
-    for (to, from) in storage.iter_mut().skip(place).zip(octets) {
+    for (to, from) in storage.iter_mut().skip(offset).zip(octets) {
         *to = from;
     }
     storage

@@ -1,4 +1,4 @@
-//! Binding and unbinding VIPs.
+//! Binds and unbinds VIPs.
 
 mod admission;
 mod binding;
@@ -24,7 +24,7 @@ use super::anchor::ANCHOR;
 use super::dump;
 use super::error::{ENODEV, Error, kernel};
 use super::interface::{default_link, link_lookup, links, links_near, name_of, names, primary_name, route_lookup};
-use super::listed::{AddressEntry, entry};
+use super::listed::{AddressEntry, AddressList, entry};
 use super::local_route::LocalRoute;
 use super::mark::{PROTOCOL, address_of, is_host, is_never_source, is_node_address, metric, owner_of};
 use super::owner::Owner;
@@ -32,7 +32,7 @@ use super::pacer::Pacer;
 use crate::base::clock;
 use crate::base::time::{Instant, Until};
 use placement::{LOOPBACK, Placement};
-use shared::Shared;
+use shared::SharedLifetime;
 
 /// How long to wait for the local route of a new address.
 const LOCAL_ROUTE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -40,7 +40,7 @@ const LOCAL_ROUTE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The maximum number of concurrent netlink requests.
 const MAX_IN_FLIGHT: usize = 64;
 
-/// An address that is to be bound.
+/// A request to bind an address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Binding {
     /// The VIP.
@@ -56,7 +56,7 @@ pub struct Binding {
 /// How addresses are bound.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Form {
-    /// The prefix lengths of IPv4 and IPv6 ones.
+    /// The IPv4 and IPv6 prefix lengths.
     pub lengths: (u8, u8),
     /// Whether the kernel removes the addresses when ownership expires.
     pub expires: bool,
@@ -78,14 +78,32 @@ pub struct Addresses {
     /// All interfaces on which this process has bound something: before Linux 5.18 addresses have no mark.
     used: Arc<Mutex<BTreeSet<String>>>,
     /// The addresses that this process has bound, each with its configured interface.
-    bound: Arc<Mutex<BTreeMap<IpAddr, (String, Placement)>>>,
+    bound: Arc<Mutex<BTreeMap<IpAddr, BoundAddress>>>,
     /// The addresses that are bound on `lo` or as routes instead of on their configured interface.
     relocated: watch::Sender<BTreeSet<IpAddr>>,
-    shared: Arc<Mutex<Shared>>,
+    shared: Arc<Mutex<SharedLifetime>>,
     form: Form,
     owner: Arc<Owner>,
     pacer: Pacer,
     fenced: watch::Sender<Option<Until>>,
+}
+
+/// How this process last bound an address.
+#[derive(Clone, Debug)]
+struct BoundAddress {
+    /// The configured interface, which differs from the placement if the address is relocated.
+    interface: String,
+    placement: Placement,
+}
+
+/// Caches which owners are running, because one owner may have thousands of addresses.
+#[derive(Default)]
+struct OwnerCache(BTreeMap<u32, bool>);
+
+impl OwnerCache {
+    fn is_alive(&mut self, owner: u32) -> bool {
+        *self.0.entry(owner).or_insert_with(|| Owner::is_alive(owner))
+    }
 }
 
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -103,7 +121,7 @@ impl Addresses {
     /// the default route's, else `lo`. Must be called inside a tokio runtime.
     ///
     /// # Errors
-    /// If a netlink socket cannot be opened, or if the interface is not there.
+    /// If a netlink socket cannot be opened, or if the interface does not exist.
     pub async fn new(interface: Option<&str>, in_lan: &[IpAddr]) -> Result<Self, Error> {
         let handle = open()?;
         let links = links().await?;
@@ -148,14 +166,11 @@ impl Addresses {
     /// # Errors
     /// If a netlink socket cannot be opened.
     pub fn reopened(&self) -> Result<Self, Error> {
-        let name = self.name.clone();
-        let used = self.used.clone();
-        let bound = self.bound.clone();
         Ok(Self {
             handle: open()?,
-            name,
-            used,
-            bound,
+            name: self.name.clone(),
+            used: self.used.clone(),
+            bound: self.bound.clone(),
             relocated: self.relocated.clone(),
             shared: self.shared.clone(),
             form: self.form,
@@ -193,7 +208,7 @@ impl Addresses {
         Err(Error::NoInterface(self.name.clone(), names(links().await?)))
     }
 
-    /// The index that an interface has now; `None`: there is none of this name.
+    /// The current index of an interface, or `None` if it does not exist.
     async fn index_of(&self, interface: &str) -> Result<Option<u32>, Error> {
         let mut request = self.handle.link().get().match_name(interface);
         *request.message_mut() = link_lookup(interface);
@@ -224,15 +239,15 @@ impl Addresses {
         Ok(dump::addresses(AddressFamily::Unspec).await?.iter().filter_map(address_of).collect())
     }
 
-    /// The first IPv4 address of an interface that is none of `except`; `None` where it has none.
+    /// The first IPv4 address of an interface that is not in `except`.
     ///
     /// # Errors
     /// When the kernel refuses the dump.
     pub async fn ipv4_of(&self, interface: &str, except: &[IpAddr]) -> Result<Option<Ipv4Addr>, Error> {
         let index = self.index_of(interface).await?;
         let dump = dump::addresses(AddressFamily::Inet).await?;
-        let on_it = dump.iter().filter(|message| Some(message.header.index) == index).filter_map(address_of);
-        let mut ipv4 = on_it.filter(|address| !except.contains(address) && !address.is_loopback());
+        let on_interface = dump.iter().filter(|message| Some(message.header.index) == index).filter_map(address_of);
+        let mut ipv4 = on_interface.filter(|address| !except.contains(address) && !address.is_loopback());
         Ok(ipv4.find_map(|address| match address {
             IpAddr::V4(v4) => Some(v4),
             IpAddr::V6(_) => None,
@@ -246,30 +261,45 @@ impl Addresses {
     /// When the kernel refuses the dump, or one of `configured` is an address of the node itself.
     pub async fn leftovers(&self, configured: &BTreeSet<IpAddr>) -> Result<BTreeSet<IpAddr>, Error> {
         let dump = dump::addresses(AddressFamily::Unspec).await?;
-        let own = dump.iter().find(|m| !self.is_vip(m) && address_of(m).is_some_and(|a| configured.contains(&a)));
-        if let Some((message, address)) = own.and_then(|m| Some((m, address_of(m)?))) {
-            let links = links().await?;
-            let interface = name_of(&links, message.header.index).unwrap_or_default().to_owned();
-            return Err(Error::OwnAddress { address, length: message.header.prefix_len, interface });
+        self.reject_node_addresses(&dump, configured).await?;
+
+        let interfaces = self.index_of(&self.name).await?.into_iter().collect();
+        let mut owners = OwnerCache::default();
+        let mut found = BTreeSet::new();
+        for message in &dump {
+            let Some(address) = address_of(message) else { continue };
+            let entry = self.classify(message, &mut owners);
+            // kube-vip and old kernels leave no mark, so a configured VIP on the interface counts too.
+            if entry.is_ours || (entry.is_vip_on(&interfaces) && configured.contains(&address)) {
+                found.insert(address);
+            }
         }
-        let place = self.index_of(&self.name).await?.into_iter().collect();
-        let is_configured = |address| configured.contains(&address);
-        let mut liveness = BTreeMap::new();
-        let is_leftover = |message: &&AddressMessage| {
-            let entry = self.read(message, &mut liveness);
-            entry.is_ours || (entry.is_vip_on(&place) && address_of(message).is_some_and(is_configured))
-        };
-        let mut found: BTreeSet<IpAddr> = dump.iter().filter(is_leftover).filter_map(address_of).collect();
-        let routes = self.routes(found_anchor(&dump)).await?;
+
+        let routes = self.routes(has_anchor(&dump)).await?;
         found.extend(routes.into_iter().filter(|(_, entry)| entry.is_ours).map(|(address, _)| address));
         Ok(found)
     }
 
+    /// Fails if a configured VIP is an address of the node itself, which must never be managed as a VIP.
+    async fn reject_node_addresses(&self, dump: &[AddressMessage], configured: &BTreeSet<IpAddr>) -> Result<(), Error> {
+        for message in dump {
+            if let Some(address) = address_of(message)
+                && configured.contains(&address)
+                && !self.is_vip(message)
+            {
+                let links = links().await?;
+                let interface = name_of(&links, message.header.index).unwrap_or_default().to_owned();
+                return Err(Error::OwnAddress { address, length: message.header.prefix_len, interface });
+            }
+        }
+        Ok(())
+    }
+
     /// Whether the address has the form of a vipcast or kube-vip VIP.
     fn is_vip(&self, message: &AddressMessage) -> bool {
-        let is_so_long = address_of(message).is_some_and(|a| message.header.prefix_len == self.length(a));
+        let has_vip_length = address_of(message).is_some_and(|a| message.header.prefix_len == self.length(a));
         let is_deprecated = message.header.flags.contains(AddressHeaderFlags::Deprecated);
-        is_host(message) || (is_so_long && (is_deprecated || owner_of(message).is_some()))
+        is_host(message) || (has_vip_length && (is_deprecated || owner_of(message).is_some()))
     }
 
     const fn length(&self, address: IpAddr) -> u8 {
@@ -278,18 +308,18 @@ impl Addresses {
 
     /// The prefix length for a VIP. An IPv4 VIP is a /32 unless the node has an address in the same subnet: as the
     /// primary address it would become the source address, and removing it would remove the secondary addresses too.
-    fn length_on(&self, address: IpAddr, index: u32, all: &BTreeMap<IpAddr, Vec<AddressEntry>>) -> u8 {
+    fn length_on(&self, address: IpAddr, index: u32, all: &AddressList) -> u8 {
         let length = self.length(address);
         if address.is_ipv6() || length == 32 {
             return length;
         }
         // An existing /32 stays a /32.
         let is_host = entry(all.get(&address), index).is_some_and(|entry| entry.length == 32);
-        let is_nodes = |entry: &AddressEntry| entry.index == index && entry.length == length && !entry.is_vip;
-        let is_beside = IpNetwork::new(address, length).is_ok_and(|network| {
-            all.iter().any(|(own, entries)| network.contains(*own) && entries.iter().any(is_nodes))
+        let is_node_address = |entry: &AddressEntry| entry.index == index && entry.length == length && !entry.is_vip;
+        let shares_subnet = IpNetwork::new(address, length).is_ok_and(|network| {
+            all.iter().any(|(own, entries)| network.contains(*own) && entries.iter().any(is_node_address))
         });
-        if is_host || !is_beside { 32 } else { length }
+        if is_host || !shares_subnet { 32 } else { length }
     }
 
     /// Binds addresses without duplicate address detection and waits until the kernel lists them. Correctly bound
@@ -324,15 +354,24 @@ impl Addresses {
         // One deadline for all, because policy routing can make every check time out.
         let end = clock::now() + LOCAL_ROUTE_TIMEOUT;
         let new = bindings.iter().zip(outcomes).filter(|(_, outcome)| matches!(outcome, Ok(true)));
-        let look = async |(binding, outcome): (&Binding, &mut Result<bool, Error>)| {
-            let address = &binding.address;
-            if self.placement(*address).and_then(|placed| entry(after.get(address), placed.index)).is_none() {
-                *outcome = Err(Error::NotThere(*address));
-            } else if !self.wait_local_route(*address, end).await {
-                tracing::warn!(vip = %address, event = "address_not_local", "the VIP is bound but not routed locally; check policy routing with ip route get ADDRESS");
+        let verify = async |(binding, outcome): (&Binding, &mut Result<bool, Error>)| {
+            if let Err(error) = self.verify_one(binding.address, &after, end).await {
+                *outcome = Err(error);
             }
         };
-        stream::iter(new).for_each_concurrent(MAX_IN_FLIGHT, look).await;
+        stream::iter(new).for_each_concurrent(MAX_IN_FLIGHT, verify).await;
+        Ok(())
+    }
+
+    async fn verify_one(&self, address: IpAddr, listed: &AddressList, end: Instant) -> Result<(), Error> {
+        let placement = self.placement(address).ok_or(Error::NotThere(address))?;
+        if entry(listed.get(&address), placement.index).is_none() {
+            return Err(Error::NotThere(address));
+        }
+        // Policy routing can hide the local route from this lookup although clients reach the address.
+        if !self.wait_local_route(address, end).await {
+            tracing::warn!(vip = %address, event = "address_not_local", "the VIP is bound but not routed locally; check policy routing with ip route get ADDRESS");
+        }
         Ok(())
     }
 
@@ -359,20 +398,19 @@ impl Addresses {
             .is_some_and(|route| route.header.kind == RouteType::Local && u8::from(route.header.protocol) != PROTOCOL))
     }
 
-    /// Every address of the host, wherever it is, and the local routes of all vipcast processes.
-    async fn listed(&self) -> Result<BTreeMap<IpAddr, Vec<AddressEntry>>, Error> {
-        let mut listed: BTreeMap<IpAddr, Vec<AddressEntry>> = BTreeMap::new();
-        let mut liveness = BTreeMap::new();
+    /// Lists the addresses on all interfaces, and the local routes of all vipcast processes.
+    async fn listed(&self) -> Result<AddressList, Error> {
         let dump = dump::addresses(AddressFamily::Unspec).await?;
-        for (address, entry) in self.routes(found_anchor(&dump)).await? {
+        let mut listed = AddressList::new();
+        for (address, entry) in self.routes(has_anchor(&dump)).await? {
             listed.entry(address).or_default().push(entry);
         }
+
+        let mut owners = OwnerCache::default();
         for (position, message) in dump.into_iter().enumerate() {
             if let Some(address) = address_of(&message) {
-                listed
-                    .entry(address)
-                    .or_default()
-                    .push(AddressEntry { position, ..self.read(&message, &mut liveness) });
+                let entry = AddressEntry { position, ..self.classify(&message, &mut owners) };
+                listed.entry(address).or_default().push(entry);
             }
         }
         Ok(listed)
@@ -385,24 +423,28 @@ impl Addresses {
         if has_anchor {
             routes.extend(LocalRoute::list(AddressFamily::Inet).await?);
         }
-        let mut liveness = BTreeMap::new();
-        let entry = |LocalRoute { address, owner }| {
+
+        let mut owners = OwnerCache::default();
+        let mut entries = Vec::new();
+        for LocalRoute { address, owner } in routes {
             let is_this_process = self.owner.is(owner);
-            let has_other_owner = !is_this_process && *liveness.entry(owner).or_insert_with(|| Owner::is_alive(owner));
-            let is_ours = !has_other_owner;
-            let route_of = Some(owner);
-            (address, AddressEntry { is_this_process, has_other_owner, is_ours, route_of, ..AddressEntry::default() })
-        };
-        Ok(routes.into_iter().map(entry).collect())
+            let has_other_owner = !is_this_process && owners.is_alive(owner);
+            let entry = AddressEntry {
+                is_this_process,
+                has_other_owner,
+                is_ours: !has_other_owner,
+                route_of: Some(owner),
+                ..AddressEntry::default()
+            };
+            entries.push((address, entry));
+        }
+        Ok(entries)
     }
 
-    /// Classifies an address. `lives` caches which owners are running, because one owner may have thousands of
-    /// addresses.
-    fn read(&self, message: &AddressMessage, liveness: &mut BTreeMap<u32, bool>) -> AddressEntry {
+    fn classify(&self, message: &AddressMessage, owners: &mut OwnerCache) -> AddressEntry {
         let owner = owner_of(message);
         let is_this_process = owner.is_some_and(|owner| self.owner.is(owner));
-        let mut liveness = |owner| *liveness.entry(owner).or_insert_with(|| Owner::is_alive(owner));
-        let has_other_owner = !is_this_process && owner.is_some_and(&mut liveness);
+        let has_other_owner = !is_this_process && owner.is_some_and(|owner| owners.is_alive(owner));
         AddressEntry {
             index: message.header.index,
             length: message.header.prefix_len,
@@ -416,13 +458,13 @@ impl Addresses {
             is_never_source: is_never_source(message),
             is_left_on_loopback: message.header.index == LOOPBACK
                 && is_never_source(message)
-                && metric(message).is_some_and(|number| !is_alive(number)),
+                && metric(message).is_some_and(|number| !owners.is_alive(number)),
             route_of: None,
         }
     }
 }
 
-fn found_anchor(dump: &[AddressMessage]) -> bool {
+fn has_anchor(dump: &[AddressMessage]) -> bool {
     dump.iter().any(|message| address_of(message) == Some(ANCHOR))
 }
 
@@ -445,7 +487,7 @@ mod tests {
             message.header.flags = AddressHeaderFlags::Deprecated;
             message.attributes.push(AddressAttribute::Address("2001:db8::75".parse().unwrap()));
             message.attributes.extend(metric.map(AddressAttribute::RoutePriority));
-            let entry = addresses.read(&message, &mut BTreeMap::new());
+            let entry = addresses.classify(&message, &mut OwnerCache::default());
             [entry.is_vip_on(&configured), entry.is_removable(&configured)]
         };
         assert_eq!(classify(LOOPBACK, Some(exited)), [true; 2]);
@@ -455,7 +497,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_mask_counts_beside_an_address_of_the_node_in_the_same_network() {
+    async fn the_prefix_length_applies_only_in_a_subnet_of_the_node() {
         let form = Form { lengths: (24, 64), expires: true };
         let addresses = Addresses::new(Some("lo"), &[]).await.unwrap().in_form(form);
         let entry = |index, length, is_vip| {
@@ -474,7 +516,7 @@ mod tests {
                 ..AddressEntry::default()
             }]
         };
-        // The node's own, one with another mask, another interface's, another VIP, and a VIP that is there already.
+        // A node address, one with another prefix length, one on another interface, another VIP, and a bound VIP.
         let all = [
             ("10.0.0.11", entry(2, 24, false)),
             ("10.0.1.11", entry(2, 16, false)),
@@ -489,7 +531,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_not_reached_is_waited_for_once() {
+    async fn local_route_waits_share_one_deadline() {
         let addresses = Addresses::new(Some("lo"), &[]).await.unwrap();
         let end = clock::now() + Duration::from_millis(20);
         let [own, other] = ["127.0.0.1", "192.0.2.99"].map(|text| text.parse().unwrap());

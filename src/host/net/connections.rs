@@ -16,7 +16,7 @@ use rtnetlink::sys::protocols::NETLINK_SOCK_DIAG;
 use super::netlink::Socket;
 
 /// Resets the connections and logs the result. Returns `false` if any reset failed.
-pub(super) async fn end(addresses: BTreeSet<IpAddr>) -> bool {
+pub(super) async fn reset_all(addresses: BTreeSet<IpAddr>) -> bool {
     if addresses.is_empty() {
         return true;
     }
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_fails_does_not_hide_the_others_and_the_kernel_is_blamed_only_where_it_is_to_blame() {
+    fn a_failed_reset_does_not_hide_others_or_imply_missing_kernel_support() {
         let after = |answers: &[(u8, i32)]| {
             let mut outcome = Outcome::default();
             for (state, code) in answers {

@@ -43,7 +43,9 @@ fn try_delete(is_stale: impl Fn(&Flow) -> bool) -> io::Result<usize> {
     let all = message(NetfilterProtoFamily::Unspec, ConntrackMessage::Get(Vec::new()));
     let deletions = socket.dump(all, |entry| flow(entry).filter(&is_stale).and_then(|_| deletion(entry)))?;
     for batch in deletions.chunks(BATCH) {
-        socket.requests(batch.to_vec(), 0)?.into_iter().try_for_each(removed)?;
+        for result in socket.requests(batch.to_vec(), 0)? {
+            removed(result)?;
+        }
     }
     Ok(deletions.len())
 }
@@ -56,47 +58,68 @@ fn flow(entry: &[u8]) -> Option<Flow> {
     let attributes = NlasIterator::new(entry.get(HEADER_LENGTH..)?).map_while(Result::ok);
     let tuples = attributes.filter(|attribute| matches!(attribute.kind(), CTA_TUPLE_ORIG | CTA_TUPLE_REPLY));
     let mut tuples = tuples.filter_map(|attribute| ConntrackAttribute::parse(&attribute).ok());
-    let (ConntrackAttribute::CtaTupleOrig(original), ConntrackAttribute::CtaTupleReply(reply)) =
-        (tuples.next()?, tuples.next()?)
-    else {
-        return None;
-    };
-    let (protocol, source, destination) = ends(&original)?;
-    let (_, responder, initiator) = ends(&reply)?;
+    let ConntrackAttribute::CtaTupleOrig(original) = tuples.next()? else { return None };
+    let ConntrackAttribute::CtaTupleReply(reply) = tuples.next()? else { return None };
+    let original = Direction::parse(&original)?;
+    let reply = Direction::parse(&reply)?;
+
+    // Replies travel between the translated addresses, in reverse.
     Some(Flow {
-        protocol,
-        source: source.ip(),
-        destination,
-        final_source: initiator.ip(),
-        final_destination: responder,
+        protocol: original.protocol,
+        source: original.source.ip(),
+        destination: original.destination,
+        final_source: reply.destination.ip(),
+        final_destination: reply.source,
     })
 }
 
-/// The protocol, source and destination.
-fn ends(tuple: &[Tuple]) -> Option<(u8, SocketAddr, SocketAddr)> {
-    let mut protocol = None;
-    let mut source = (None, 0);
-    let mut destination = (None, 0);
-    for part in tuple {
-        match part {
-            Tuple::Ip(fields) => fields.iter().for_each(|field| match field {
-                IPTuple::SourceAddress(address) => source.0 = Some(*address),
-                IPTuple::DestinationAddress(address) => destination.0 = Some(*address),
-                _ => {}
-            }),
-            Tuple::Proto(fields) => fields.iter().for_each(|field| match field {
-                ProtoTuple::Protocol(number) => protocol = Some(u8::from(*number)),
-                ProtoTuple::SourcePort(port) => source.1 = *port,
-                ProtoTuple::DestinationPort(port) => destination.1 = *port,
-                _ => {}
-            }),
-            _ => {}
-        }
-    }
-    Some((protocol?, SocketAddr::new(source.0?, source.1), SocketAddr::new(destination.0?, destination.1)))
+/// The tuple of one direction of a connection.
+struct Direction {
+    protocol: u8,
+    source: SocketAddr,
+    destination: SocketAddr,
 }
 
-/// The request that deletes this very entry. It must have a tuple, or the kernel would flush the table.
+impl Direction {
+    fn parse(tuple: &[Tuple]) -> Option<Self> {
+        let mut protocol = None;
+        let mut source = None;
+        let mut destination = None;
+        let mut source_port = 0;
+        let mut destination_port = 0;
+        for part in tuple {
+            match part {
+                Tuple::Ip(fields) => {
+                    for field in fields {
+                        match field {
+                            IPTuple::SourceAddress(address) => source = Some(*address),
+                            IPTuple::DestinationAddress(address) => destination = Some(*address),
+                            _ => {}
+                        }
+                    }
+                }
+                Tuple::Proto(fields) => {
+                    for field in fields {
+                        match field {
+                            ProtoTuple::Protocol(number) => protocol = Some(u8::from(*number)),
+                            ProtoTuple::SourcePort(port) => source_port = *port,
+                            ProtoTuple::DestinationPort(port) => destination_port = *port,
+                            _ => {}
+                        }
+                    }
+                }
+                _ => {}
+            }
+        }
+        Some(Self {
+            protocol: protocol?,
+            source: SocketAddr::new(source?, source_port),
+            destination: SocketAddr::new(destination?, destination_port),
+        })
+    }
+}
+
+/// The request that deletes exactly this entry. It must have a tuple, or the kernel would flush the table.
 fn deletion(entry: &[u8]) -> Option<NetfilterMessage> {
     let mut key = Vec::new();
     let mut has_tuple = false;

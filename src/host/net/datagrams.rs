@@ -81,17 +81,14 @@ fn destination_mac(address: IpAddr) -> Mac {
 
 /// A BPF program that accepts only UDP packets to `port`.
 fn port_filter(port: u16, is_v6: bool) -> Vec<SockFilter> {
-    let is = |value: u16, else_skip| SockFilter::new(IF_EQUAL, 0, else_skip, value.into());
-    match is_v6 {
-        true => {
-            let port_at = SockFilter::new(LOAD_HALF, 0, 0, 42);
-            vec![SockFilter::new(LOAD_BYTE, 0, 0, 6), is(UDP.into(), 3), port_at, is(port, 1), ACCEPT, DROP]
-        }
-        false => {
-            // The IPv4 header's length is in its first octet.
-            let header = SockFilter::new(HEADER_LENGTH, 0, 0, 0);
-            let port_at = SockFilter::new(LOAD_HALF_AFTER, 0, 0, 2);
-            vec![SockFilter::new(LOAD_BYTE, 0, 0, 9), is(UDP.into(), 4), header, port_at, is(port, 1), ACCEPT, DROP]
-        }
+    let equals = |value: u16, else_skip| SockFilter::new(IF_EQUAL, 0, else_skip, value.into());
+    if is_v6 {
+        let port_at = SockFilter::new(LOAD_HALF, 0, 0, 42);
+        vec![SockFilter::new(LOAD_BYTE, 0, 0, 6), equals(UDP.into(), 3), port_at, equals(port, 1), ACCEPT, DROP]
+    } else {
+        // The IPv4 header's length is in its first octet.
+        let header = SockFilter::new(HEADER_LENGTH, 0, 0, 0);
+        let port_at = SockFilter::new(LOAD_HALF_AFTER, 0, 0, 2);
+        vec![SockFilter::new(LOAD_BYTE, 0, 0, 9), equals(UDP.into(), 4), header, port_at, equals(port, 1), ACCEPT, DROP]
     }
 }

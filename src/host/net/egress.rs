@@ -35,11 +35,18 @@ pub(crate) const REFRESH_INTERVAL: Duration = Duration::from_secs(15);
 #[derive(Debug)]
 pub(crate) struct Egress {
     mask: MarkMask,
-    /// The table, with the plan and tunnel MTU that it was built from.
-    table: Option<(Firewall, Plan, u16)>,
+    table: Option<InstalledTable>,
     forwarding: Option<Forwarding>,
     /// The plan that the conntrack table agrees with.
     flushed: Plan,
+}
+
+/// The nftables table and what it was built from.
+#[derive(Debug)]
+struct InstalledTable {
+    firewall: Firewall,
+    plan: Plan,
+    tunnel_mtu: u16,
 }
 
 /// The guard and the tunnel, which only one process on a host can have.
@@ -66,7 +73,11 @@ impl Egress {
     /// Makes the kernel state match `plan`. Pods on the owner are translated even if the tunnel fails.
     pub(crate) fn apply(&mut self, plan: &Plan) -> Applied {
         let mut applied = Applied::default();
-        applied.errors.extend(self.forward(plan).err());
+        if let Err(error) = self.forward(plan) {
+            applied.errors.push(error);
+        }
+
+        // If another process has the tunnel, only the local pods can be served.
         let local = (plan.tunnel_port.is_some() && self.forwarding.is_none()).then(|| plan.without_tunnel());
         let plan = local.as_ref().unwrap_or(plan);
         match self.translate(plan).map_err(nftables).and_then(|()| self.flush(plan)) {
@@ -108,16 +119,16 @@ impl Egress {
         let mtu = self.forwarding.as_ref().map_or(tunnel::MIN_MTU, |forwarding| forwarding.tunnel.mtu());
         match &mut self.table {
             _ if plan.is_empty() => self.table = None,
-            Some((_, known, known_mtu)) if known == plan && *known_mtu == mtu => {}
-            Some((firewall, known, known_mtu)) => {
-                firewall.translate_egress(plan, self.mask, mtu)?;
-                *known = plan.clone();
-                *known_mtu = mtu;
+            Some(table) if table.plan == *plan && table.tunnel_mtu == mtu => {}
+            Some(table) => {
+                table.firewall.translate_egress(plan, self.mask, mtu)?;
+                table.plan = plan.clone();
+                table.tunnel_mtu = mtu;
             }
             None => {
                 let mut firewall = Firewall::new()?;
                 firewall.translate_egress(plan, self.mask, mtu)?;
-                self.table = Some((firewall, plan.clone(), mtu));
+                self.table = Some(InstalledTable { firewall, plan: plan.clone(), tunnel_mtu: mtu });
             }
         }
         Ok(())

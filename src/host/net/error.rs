@@ -20,16 +20,16 @@ const EACCES: i32 = -13;
 const EEXIST: i32 = -17;
 /// ENODEV: no such interface.
 pub(super) const ENODEV: i32 = -19;
-/// EADDRNOTAVAIL: the address is not there any more.
+/// EADDRNOTAVAIL: the address does not exist.
 pub(super) const EADDRNOTAVAIL: i32 = -99;
 
 /// A failed address, link or route operation.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// No netlink socket.
+    /// A netlink socket could not be opened.
     #[error("open a netlink socket: {0}")]
     Socket(#[from] std::io::Error),
-    /// The kernel refused.
+    /// The kernel rejected a request.
     #[error("{what} {object}: {source}{}", hint(source))]
     Kernel {
         /// The operation.
@@ -64,16 +64,16 @@ pub enum Error {
         "bind {}: address already in use by {}; choose another VIP, remove the address from that host, or override \
          with --arpTakeAddress (vip_arp_take_address)",
         .0,
-        lan::describe_host(*.1, *.0)
+        lan::name_of(*.1, *.0)
     )]
     Taken(IpAddr, Mac),
-    /// Another vipcast on this host has it.
+    /// Another vipcast on this host has the address.
     #[error("bind {0}: address already in use by another vipcast on this node; choose another VIP")]
     Anothers(IpAddr),
     /// Ownership expires before the minimum address lifetime.
     #[error("bind {0}: the lease expires in less than one second")]
     TooLate(IpAddr),
-    /// The kernel took the address, but it is not there.
+    /// The kernel accepted the address, but does not list it.
     #[error(
         "bind {0}: the address was removed immediately; check for a network manager that removes foreign addresses"
     )]
@@ -108,6 +108,7 @@ pub(super) fn refused(what: &'static str, object: impl ToString, error: &std::io
     kernel(what, object)(rtnetlink::Error::NetlinkError(message))
 }
 
+/// Process-wide, because the metric covers all netlink requests, many of which are made without a shared handle.
 static FAILURES: AtomicU64 = AtomicU64::new(0);
 
 /// The number of failed netlink requests since startup.

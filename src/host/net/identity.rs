@@ -1,30 +1,30 @@
 //! Derives the BGP router ID from the node's own addresses.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
-use crate::protocols::dns;
-
-/// An address of each family that only the default route leads to (RFC 5737, RFC 3849): nothing is ever sent there.
+/// Documentation addresses (RFC 5737, RFC 3849), which only a default route matches. Nothing is sent to them.
 const DEFAULT_ROUTE_TARGETS: [IpAddr; 2] =
     [IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1))];
 
 /// The node's own addresses, excluding VIPs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Identity {
-    /// Its IPv4 address, where it has one.
+    /// Its IPv4 address, if it has one.
     pub v4: Option<Ipv4Addr>,
-    /// Its global IPv6 address, where it has one.
+    /// Its global IPv6 address, if it has one.
     pub v6: Option<Ipv6Addr>,
 }
 
 impl Identity {
-    /// Chosen per family: the source address the kernel uses towards the first of `peers` it has a route to, else the
-    /// one it uses towards the world (that of the default route), else the lowest global one of `addresses`, which may
-    /// be a container bridge's and the same on every node; never one of `vips`.
+    /// Chooses one address per family, never a VIP. In order of preference, it is:
+    ///
+    /// 1. the source address towards the first of `peers` that has a route;
+    /// 2. the source address of the default route;
+    /// 3. the lowest global one of `addresses`, which may belong to a container bridge and be the same on every node.
     #[must_use]
     pub fn find(peers: &[IpAddr], addresses: &BTreeSet<IpAddr>, vips: &[IpAddr]) -> Self {
-        Self::choose(peers, addresses, vips, source_towards)
+        Self::choose(peers, addresses, vips, source_for_peer)
     }
 
     fn choose(
@@ -44,8 +44,8 @@ impl Identity {
     }
 }
 
-/// The BGP Identifier (RFC 6286: any 4 octets but zero, unique within the AS): the node's IPv4 address; on an
-/// IPv6-only node a hash of its IPv6 address, which stays the same from start to start; `None` without either.
+/// The BGP Identifier, which must be nonzero and unique within the AS (RFC 6286). It is the node's IPv4 address, or on
+/// an IPv6-only node a stable hash of its IPv6 address.
 #[must_use]
 pub fn router_id(identity: Identity) -> Option<Ipv4Addr> {
     identity.v4.or_else(|| identity.v6.map(hashed))
@@ -57,9 +57,19 @@ fn hashed(address: Ipv6Addr) -> Ipv4Addr {
     Ipv4Addr::from(hash.max(1))
 }
 
-/// What the kernel would put as source on a packet to `peer`; nothing is sent.
-fn source_towards(peer: IpAddr) -> Option<IpAddr> {
-    dns::source_towards(SocketAddr::new(peer, 179)).map(|source| source.ip())
+/// The source address that the kernel would choose, with its scope and port 0. Sends nothing.
+pub(crate) fn source_towards(target: SocketAddr) -> Option<SocketAddr> {
+    let any: IpAddr = if target.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind(SocketAddr::new(any, 0)).ok()?;
+    socket.connect(target).ok()?;
+    let mut source = socket.local_addr().ok()?;
+    source.set_port(0);
+    Some(source)
+}
+
+/// The source address of a BGP connection to `peer`.
+fn source_for_peer(peer: IpAddr) -> Option<IpAddr> {
+    source_towards(SocketAddr::new(peer, 179)).map(|source| source.ip())
 }
 
 pub(super) fn is_global(address: IpAddr) -> bool {
@@ -78,21 +88,21 @@ mod tests {
     }
 
     #[test]
-    fn the_address_towards_the_peers_comes_first_then_that_of_the_default_route_then_the_lowest() {
+    fn peer_source_precedes_default_route_source_and_lowest_address() {
         let addresses: BTreeSet<IpAddr> =
             ["10.0.0.1", "172.17.0.1", "198.51.100.7", "203.0.113.7"].iter().map(|a| ip(a)).collect();
         let v4_with = |vips: &[IpAddr], routes: &[(&str, &str)]| {
             let towards = |to: IpAddr| routes.iter().find(|(peer, _)| ip(peer) == to).map(|(_, source)| ip(source));
-            // An IPv6 peer comes first: it says nothing about IPv4.
+            // An IPv6 peer comes first: it does not affect the IPv4 address.
             let peers = [ip("2001:db8:1::1"), ip("203.0.113.1")];
             Identity::choose(&peers, &addresses, vips, towards).v4.map(|v4| v4.to_string())
         };
         let peer = ("203.0.113.1", "203.0.113.7");
-        let world = ("192.0.2.1", "198.51.100.7");
-        assert_eq!(v4_with(&[], &[peer, world]).as_deref(), Some("203.0.113.7"));
-        assert_eq!(v4_with(&[], &[world]).as_deref(), Some("198.51.100.7"));
+        let default = ("192.0.2.1", "198.51.100.7");
+        assert_eq!(v4_with(&[], &[peer, default]).as_deref(), Some("203.0.113.7"));
+        assert_eq!(v4_with(&[], &[default]).as_deref(), Some("198.51.100.7"));
         assert_eq!(v4_with(&[], &[]).as_deref(), Some("10.0.0.1"));
-        assert_eq!(v4_with(&[ip("203.0.113.7")], &[peer, world]).as_deref(), Some("198.51.100.7"));
+        assert_eq!(v4_with(&[ip("203.0.113.7")], &[peer, default]).as_deref(), Some("198.51.100.7"));
     }
 
     #[test]

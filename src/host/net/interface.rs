@@ -103,7 +103,7 @@ pub(super) fn link_lookup(name: &str) -> LinkMessage {
 }
 
 /// Sets an `IPV4_DEVCONF_*` option. It uses netlink, because /proc/sys is read-only in an unprivileged container.
-pub(super) fn set_ipv4_option(interface: &str, (option, value): (u16, u32)) -> LinkMessage {
+pub(super) fn set_ipv4_option(interface: &str, option: u16, value: u32) -> LinkMessage {
     // From linux/socket.h and linux/if_link.h.
     const AF_INET: u16 = 2;
     const IFLA_INET_CONF: u16 = 1;

@@ -50,7 +50,7 @@ pub struct Lan {
     index: u32,
     mac: Mac,
     arp: AsyncFd<Socket>,
-    /// `None`: this host has no IPv6 there.
+    /// `None` if IPv6 is unavailable on the link.
     ndp: Option<AsyncFd<Socket>>,
 }
 
@@ -59,7 +59,7 @@ impl Lan {
     ///
     /// # Errors
     /// Without CAP_NET_RAW, or when the link has gone.
-    pub fn open(_name: &str, index: u32, mac: Mac) -> io::Result<Self> {
+    pub(crate) fn on_link(index: u32, mac: Mac) -> io::Result<Self> {
         Ok(Self { index, mac, arp: arp_socket(index, &sender_filter(&[]))?, ndp: advertisement_socket(index).ok() })
     }
 
@@ -85,12 +85,12 @@ impl Lan {
 
     /// Whether the sockets belong to the link with this index and MAC address.
     #[must_use]
-    pub fn is(&self, index: u32, mac: Mac) -> bool {
-        (self.index, self.mac) == (index, mac)
+    pub(crate) fn is_on_link(&self, index: u32, mac: Mac) -> bool {
+        self.index == index && self.mac == mac
     }
 
     /// Retries opening the NDP socket, in case IPv6 has become available.
-    pub fn complete(&mut self, _name: &str) {
+    pub(crate) fn reopen_ndp(&mut self) {
         if self.ndp.is_none() {
             self.ndp = advertisement_socket(self.index).ok();
         }
@@ -113,9 +113,10 @@ impl Lan {
     /// If a packet cannot be sent.
     pub fn announce(&self, address: IpAddr) -> io::Result<()> {
         match address {
-            IpAddr::V4(v4) => [Operation::Request, Operation::Reply]
-                .into_iter()
-                .try_for_each(|operation| self.send_arp(Packet::announcement(operation, self.mac, v4))),
+            IpAddr::V4(v4) => {
+                self.send_arp(Packet::announcement(Operation::Request, self.mac, v4))?;
+                self.send_arp(Packet::announcement(Operation::Reply, self.mac, v4))
+            }
             IpAddr::V6(v6) => self.send_ndp(&ndp::neighbor_advertisement(v6, self.mac), ndp::ALL_NODES),
         }
     }
@@ -124,7 +125,7 @@ impl Lan {
     ///
     /// # Errors
     /// If the packet cannot be sent.
-    pub fn ask(&self, address: IpAddr) -> io::Result<()> {
+    pub(crate) fn probe(&self, address: IpAddr) -> io::Result<()> {
         match address {
             IpAddr::V4(v4) => self.send_arp(Packet::probe(self.mac, v4)),
             IpAddr::V6(v6) => self.send_ndp(&ndp::neighbor_solicitation(v6, self.mac), ndp::solicited_node(v6)),
@@ -142,11 +143,11 @@ impl Lan {
     }
 
     /// Collects the hosts that claim each address during `time`.
-    pub async fn heard_within(&self, time: Duration) -> BTreeMap<IpAddr, Vec<Mac>> {
+    pub(crate) async fn collect_claims(&self, time: Duration) -> BTreeMap<IpAddr, Vec<Mac>> {
         let mut found: BTreeMap<IpAddr, Vec<Mac>> = BTreeMap::new();
         let listen = async {
-            while let Ok(heard) = self.heard().await {
-                for ObservedClaim { address, mac, .. } in heard {
+            while let Ok(claims) = self.receive_claims().await {
+                for ObservedClaim { address, mac, .. } in claims {
                     let macs = found.entry(address).or_default();
                     if !macs.contains(&mac) {
                         macs.push(mac);
@@ -162,12 +163,12 @@ impl Lan {
     ///
     /// # Errors
     /// If the link is gone. The sockets must then be reopened.
-    pub async fn heard(&self) -> io::Result<Vec<ObservedClaim>> {
-        let heard = tokio::select! {
+    pub(crate) async fn receive_claims(&self) -> io::Result<Vec<ObservedClaim>> {
+        let claims = tokio::select! {
             packets = received(&self.arp, READ_LENGTH) => packets?.iter().filter_map(|packet| arp_claim(packet)).collect::<Vec<_>>(),
             messages = self.received_ndp() => messages?.iter().filter_map(|message| ndp_claim(message)).collect(),
         };
-        Ok(heard.into_iter().filter(|heard| heard.mac != self.mac).collect())
+        Ok(claims.into_iter().filter(|claim| claim.mac != self.mac).collect())
     }
 
     async fn received_ndp(&self) -> io::Result<Vec<Vec<u8>>> {
@@ -180,11 +181,11 @@ impl Lan {
 
 /// Formats a neighbor as its MAC address, plus an IPv4 address other than `vip` if the ARP cache has one.
 #[must_use]
-pub fn describe_host(mac: Mac, vip: IpAddr) -> String {
+pub fn name_of(mac: Mac, vip: IpAddr) -> String {
     let table = std::fs::read_to_string("/proc/self/net/arp").unwrap_or_default();
     let mac = mac.to_string();
-    let of_it = table.lines().filter(|line| line.split_whitespace().nth(3) == Some(&mac));
-    let mut addresses = of_it.filter_map(|line| line.split_whitespace().next()?.parse::<Ipv4Addr>().ok());
+    let entries = table.lines().filter(|line| line.split_whitespace().nth(3) == Some(&mac));
+    let mut addresses = entries.filter_map(|line| line.split_whitespace().next()?.parse::<Ipv4Addr>().ok());
     let own = addresses.find(|address| *address != vip);
     own.map_or_else(|| mac.clone(), |own| format!("{mac} ({own})"))
 }
@@ -320,20 +321,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_machine_shows_what_it_has_in_three_ways() {
+    fn arp_packets_are_classified_as_three_kinds_of_claim() {
         let mac = Mac([2, 0, 0, 0, 0, 1]);
         let address = Ipv4Addr::new(192, 0, 2, 7);
-        let claim = |packet: Packet| arp_claim(&packet.encode()).map(|heard| (heard.address, heard.mac, heard.claim));
-        let said = |claim| Some((IpAddr::V4(address), mac, claim));
+        let claim = |packet: Packet| arp_claim(&packet.encode()).map(|seen| (seen.address, seen.mac, seen.claim));
+        let expected = |claim| Some((IpAddr::V4(address), mac, claim));
         let announcement = Packet::announcement(Operation::Request, mac, address);
-        assert_eq!(claim(announcement), said(ClaimKind::Announced));
-        assert_eq!(claim(Packet::announcement(Operation::Reply, mac, address)), said(ClaimKind::Announced));
-        let asks = Packet { target: (Mac::UNKNOWN, Ipv4Addr::new(192, 0, 2, 1)), ..announcement };
-        assert_eq!(claim(asks), said(ClaimKind::Announced));
-        assert_eq!(claim(Packet { operation: Operation::Reply, ..asks }), said(ClaimKind::Answered));
+        assert_eq!(claim(announcement), expected(ClaimKind::Announced));
+        assert_eq!(claim(Packet::announcement(Operation::Reply, mac, address)), expected(ClaimKind::Announced));
+        let request = Packet { target: (Mac::UNKNOWN, Ipv4Addr::new(192, 0, 2, 1)), ..announcement };
+        assert_eq!(claim(request), expected(ClaimKind::Announced));
+        assert_eq!(claim(Packet { operation: Operation::Reply, ..request }), expected(ClaimKind::Answered));
         for operation in [Operation::Request, Operation::Reply] {
             let broadcast = Packet { operation, target: (Mac::BROADCAST, address), ..announcement };
-            assert_eq!(claim(broadcast), said(ClaimKind::AnnouncedByKubeVip));
+            assert_eq!(claim(broadcast), expected(ClaimKind::AnnouncedByKubeVip));
         }
     }
 }

@@ -31,21 +31,21 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The delay before a failed listing is retried.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// One link.
+/// A network interface.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Link {
     /// Its name.
     pub name: String,
     /// Whether the link is up and has carrier.
     pub has_carrier: bool,
-    /// Its Ethernet address, where it has one.
+    /// Its Ethernet address, if it has one.
     pub mac: Option<Mac>,
     altnames: Vec<String>,
-    /// The oldest first.
+    /// Ordered from oldest to newest.
     addresses: Vec<Address>,
     /// The bridge or bond that this link is an external port of.
     uplink_of: Option<u32>,
-    /// The link that it is a VLAN of.
+    /// The parent link, if this is a VLAN.
     vlan_of: Option<u32>,
 }
 
@@ -60,13 +60,13 @@ pub fn without_carrier(links: &Links, index: u32) -> Option<String> {
     if !link.has_carrier {
         return Some(link.name.clone());
     }
-    let below = link.vlan_of.unwrap_or(index);
-    let uplinks: Vec<&Link> = links.values().filter(|port| port.uplink_of == Some(below)).collect();
+    let parent = link.vlan_of.unwrap_or(index);
+    let uplinks: Vec<&Link> = links.values().filter(|port| port.uplink_of == Some(parent)).collect();
     if uplinks.is_empty() || uplinks.iter().any(|port| port.has_carrier) {
         return None;
     }
     let names: Vec<&str> = uplinks.iter().map(|port| port.name.as_str()).collect();
-    Some(format!("{} of {}", names.join(" and "), links.get(&below).unwrap_or(link).name))
+    Some(format!("{} of {}", names.join(" and "), links.get(&parent).unwrap_or(link).name))
 }
 
 /// The dummy interface on which kube-proxy binds Service addresses in IPVS mode.
@@ -135,7 +135,7 @@ impl Link {
         self.addresses.iter().any(|own| own.network.ip() == address)
     }
 
-    /// The addresses that are this host's own: not those that kube-proxy (in IPVS mode) or a kube-vip has for Services.
+    /// This host's own addresses, without the Service addresses of kube-proxy in IPVS mode and of kube-vip.
     pub fn own(&self) -> impl Iterator<Item = IpAddr> + '_ {
         let own = self.addresses.iter().filter(|address| !address.is_vip && self.name != IPVS);
         own.map(|address| address.network.ip())
@@ -144,14 +144,19 @@ impl Link {
     /// Addresses that may be another program's VIPs: permanent host addresses next to a regular address. Router
     /// loopback addresses look the same, but are alone on their link or on `lo`.
     pub fn floating(&self) -> impl Iterator<Item = IpAddr> + '_ {
-        let is_local = |ip: IpAddr| matches!(ip, IpAddr::V6(v6) if v6.is_unicast_link_local());
-        let is_beside = move |one: &Address| {
-            let others = self.addresses.iter().filter(|other| other.rank > Rank::Floating);
-            let mut others = others.map(|other| other.network.ip()).filter(|ip| !is_local(*ip));
-            self.name != "lo" && others.any(|ip| ip.is_ipv4() == one.network.ip().is_ipv4())
-        };
         let floating = self.addresses.iter().filter(|address| address.rank == Rank::Floating);
-        floating.filter(move |address| is_beside(address)).map(|address| address.network.ip())
+        floating
+            .map(|address| address.network.ip())
+            .filter(|ip| self.name != "lo" && self.has_regular_address_like(*ip))
+    }
+
+    /// Whether the link has a regular address of the same family. Every link has an IPv6 link-local one.
+    fn has_regular_address_like(&self, ip: IpAddr) -> bool {
+        let is_link_local = |ip: IpAddr| matches!(ip, IpAddr::V6(v6) if v6.is_unicast_link_local());
+        let regular = self.addresses.iter().filter(|address| address.rank > Rank::Floating);
+        regular
+            .map(|address| address.network.ip())
+            .any(|other| !is_link_local(other) && other.is_ipv4() == ip.is_ipv4())
     }
 
     /// The usable addresses, in order of preference.
@@ -186,7 +191,7 @@ pub struct LinkWatch {
 /// A netlink socket subscribed to link and address changes. It closes when both fields are dropped.
 #[derive(Debug)]
 struct Socket {
-    /// The library's own queue: without a bound, but emptied at once.
+    /// The library's queue is unbounded, but is drained at once.
     messages: UnboundedReceiver<(NetlinkMessage<RouteNetlinkMessage>, SocketAddr)>,
     // Must be dropped after `messages`: dropping it wakes the driver thread, which then exits.
     _handle: Handle,
@@ -205,13 +210,13 @@ impl LinkWatch {
 
     /// Publishes changes forever. While listing fails, the last known state is kept.
     pub async fn run(mut self) {
-        let mut said = Said::default();
-        let mut rest = RESYNC_INTERVAL;
+        let mut log_throttle = Said::default();
+        let mut resync_in = RESYNC_INTERVAL;
         loop {
             // Returns early if notifications were lost.
-            let _ = timeout(rest, self.socket.follow(&self.links)).await;
+            let _ = timeout(resync_in, self.socket.follow(&self.links)).await;
             // Use a new socket for each resync, in case the old one is broken.
-            rest = match Socket::open().await {
+            resync_in = match Socket::open().await {
                 Ok((socket, all)) => {
                     self.socket = socket;
                     publish::change(&self.links, |links| *links = all);
@@ -219,7 +224,7 @@ impl LinkWatch {
                 }
                 Err(error) => {
                     let reason = error.to_string();
-                    if said.is_news(now(), &reason) {
+                    if log_throttle.is_news(now(), &reason) {
                         tracing::warn!(
                             reason,
                             event = "link_watch_failed",
@@ -249,7 +254,9 @@ impl Socket {
     async fn follow(&mut self, links: &watch::Sender<Links>) {
         while let Some((message, _)) = futures::StreamExt::next(&mut self.messages).await {
             match message.payload {
-                NetlinkPayload::InnerMessage(message) => publish::change(links, |links| take(links, &message)),
+                NetlinkPayload::InnerMessage(message) => {
+                    publish::change(links, |links| apply_notification(links, &message))
+                }
                 NetlinkPayload::Overrun(_) => return,
                 _ => {}
             }
@@ -263,39 +270,40 @@ async fn list() -> Result<Links, Error> {
     // The kernel lists the oldest IPv4 address first, and the newest IPv6 one.
     let (v4, v6): (Vec<_>, Vec<_>) = addresses.drain(..).partition(|m| m.header.family == AddressFamily::Inet);
     for message in v4.into_iter().chain(v6.into_iter().rev()) {
-        take(&mut links, &RouteNetlinkMessage::NewAddress(message));
+        apply_notification(&mut links, &RouteNetlinkMessage::NewAddress(message));
     }
     Ok(links)
 }
 
 /// Applies a notification. AF_BRIDGE messages are ignored: a port that leaves a bridge is still a link of the host.
-fn take(links: &mut Links, message: &RouteNetlinkMessage) {
+fn apply_notification(links: &mut Links, message: &RouteNetlinkMessage) {
     match message {
-        RouteNetlinkMessage::NewLink(link) if is_of_host(link) => {
+        RouteNetlinkMessage::NewLink(link) if is_link_message(link) => {
             let Some((index, link)) = read(link) else { return };
             let addresses = links.remove(&index).map(|before| before.addresses).unwrap_or_default();
             links.insert(index, Link { addresses, ..link });
         }
-        RouteNetlinkMessage::DelLink(link) if is_of_host(link) => drop(links.remove(&link.header.index)),
+        RouteNetlinkMessage::DelLink(link) if is_link_message(link) => {
+            links.remove(&link.header.index);
+        }
         RouteNetlinkMessage::NewAddress(address) => {
-            let (Some(link), Some(address)) = (links.get_mut(&address.header.index), read_address(address)) else {
-                return;
-            };
+            let Some(link) = links.get_mut(&address.header.index) else { return };
+            let Some(address) = read_address(address) else { return };
             match link.addresses.iter_mut().find(|own| own.network == address.network) {
                 Some(own) => *own = address,
                 None => link.addresses.push(address),
             }
         }
         RouteNetlinkMessage::DelAddress(address) => {
-            if let (Some(link), Some(gone)) = (links.get_mut(&address.header.index), network(address)) {
-                link.addresses.retain(|own| own.network != gone);
-            }
+            let Some(link) = links.get_mut(&address.header.index) else { return };
+            let Some(removed) = network(address) else { return };
+            link.addresses.retain(|own| own.network != removed);
         }
         _ => {}
     }
 }
 
-fn is_of_host(message: &LinkMessage) -> bool {
+fn is_link_message(message: &LinkMessage) -> bool {
     message.header.interface_family == AddressFamily::Unspec
 }
 
@@ -305,14 +313,14 @@ fn read(message: &LinkMessage) -> Option<(u32, Link)> {
     let mut link = Link { mac: mac_of(message), ..Link::new(name, has_carrier, &[]) };
     let kind = kind_of(message);
     // These link types connect pods and virtual machines.
-    let leads_out = !matches!(kind, Some(InfoKind::Veth | InfoKind::Tun | InfoKind::Netkit | InfoKind::Dummy));
+    let is_external = !matches!(kind, Some(InfoKind::Veth | InfoKind::Tun | InfoKind::Netkit | InfoKind::Dummy));
     for attribute in &message.attributes {
         match attribute {
             LinkAttribute::PropList(properties) => {
                 let altname = |p: &Prop| if let Prop::AltIfName(name) = p { Some(name.clone()) } else { None };
                 link.altnames = properties.iter().filter_map(altname).collect();
             }
-            LinkAttribute::Controller(index) if leads_out => link.uplink_of = Some(*index),
+            LinkAttribute::Controller(index) if is_external => link.uplink_of = Some(*index),
             LinkAttribute::Link(index) if kind == Some(&InfoKind::Vlan) => link.vlan_of = Some(*index),
             _ => {}
         }
@@ -341,9 +349,12 @@ fn network(message: &AddressMessage) -> Option<IpNetwork> {
 
 /// Returns `None` for addresses that are not tracked.
 fn read_address(message: &AddressMessage) -> Option<Address> {
+    if owner_of(message).is_some() || (is_host(message) && is_never_source(message)) {
+        return None;
+    }
+
     let flags = message.header.flags;
     let has = |flag| flags.contains(flag);
-    let is_hidden = owner_of(message).is_some() || (is_host(message) && is_never_source(message));
     let is_tentative = has(AddressHeaderFlags::Tentative) && !has(AddressHeaderFlags::Optimistic);
     let rank = if is_tentative || has(AddressHeaderFlags::Dadfailed) {
         Rank::Unusable
@@ -357,7 +368,7 @@ fn read_address(message: &AddressMessage) -> Option<Address> {
         Rank::Primary
     };
     let is_vip = is_host(message) && has(AddressHeaderFlags::Deprecated);
-    Some(Address { network: network(message)?, rank, is_vip }).filter(|_| !is_hidden)
+    Some(Address { network: network(message)?, rank, is_vip })
 }
 
 #[cfg(test)]

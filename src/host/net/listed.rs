@@ -1,8 +1,12 @@
 //! Decides whether an address in the kernel's list may be updated or removed.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 
 use rtnetlink::packet_route::address::AddressScope;
+
+/// The kernel's entries for each address. An address can be on several interfaces, and can also be a local route.
+pub(super) type AddressList = BTreeMap<IpAddr, Vec<AddressEntry>>;
 
 /// A compact summary of an address in the kernel's list.
 #[derive(Clone, Copy, Debug, Default)]
@@ -50,7 +54,7 @@ impl AddressEntry {
     }
 }
 
-/// The one on the interface with this index.
+/// The entry on the interface with this index.
 pub(super) fn entry(listed: Option<&Vec<AddressEntry>>, index: u32) -> Option<&AddressEntry> {
     listed.into_iter().flatten().find(|entry| entry.index == index)
 }
@@ -60,12 +64,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_has_a_lifetime_is_renewed_with_or_without_a_mark() {
+    fn an_expiring_address_is_renewed_with_or_without_a_mark() {
         let index = 1;
         let length = 32;
         let is_vip = true;
         let is_never_source = true;
-        let stay = |is_this_process, has_other_owner, is_ours| {
+        let is_current = |is_this_process, has_other_owner, is_ours| {
             let listed = AddressEntry {
                 index,
                 length,
@@ -78,19 +82,19 @@ mod tests {
             };
             [false, true].map(|expires| listed.is_up_to_date(expires))
         };
-        // Ours, another's that runs, a dead one's, without a mark.
-        assert_eq!([stay(true, false, true), stay(false, true, false)], [[true, false], [true, true]]);
-        assert_eq!([stay(false, false, true), stay(false, false, false)], [[false, false], [true, false]]);
+        // Owned by this process, by a running one, by a dead one, and unmarked.
+        assert_eq!([is_current(true, false, true), is_current(false, true, false)], [[true, false], [true, true]]);
+        assert_eq!([is_current(false, false, true), is_current(false, false, false)], [[false, false], [true, false]]);
     }
 
     #[test]
-    fn what_another_vipcast_has_is_not_removed() {
+    fn an_address_of_another_running_process_is_not_removed() {
         let index = 1;
         let length = 32;
         let is_vip = true;
         let is_never_source = true;
         let is_this_process = false;
-        let goes = |has_other_owner, is_ours| {
+        let is_removable = |has_other_owner, is_ours| {
             let listed = AddressEntry {
                 index,
                 length,
@@ -103,7 +107,10 @@ mod tests {
             };
             [1, 2].map(|place| listed.is_removable(&[place].into()))
         };
-        // Another's that runs, a dead one's, without a mark.
-        assert_eq!([goes(true, false), goes(false, true), goes(false, false)], [[false; 2], [true; 2], [true, false]]);
+        // Owned by a running process, by a dead one, and unmarked.
+        assert_eq!(
+            [is_removable(true, false), is_removable(false, true), is_removable(false, false)],
+            [[false; 2], [true; 2], [true, false]]
+        );
     }
 }

@@ -10,11 +10,11 @@ use rtnetlink::packet_route::address::{
 use super::identity::is_global;
 use super::owner::Owner;
 
-/// How our addresses and local routes are marked (IFA_PROTO, kernel 5.18 and later: `ip -d address` shows `proto 0x76`). Older kernels
-/// ignore the mark; there only the configured VIPs are ever removed.
+/// The protocol number that marks vipcast's addresses and local routes; `ip -d address` shows `proto 0x76`. Kernels
+/// before 5.18 ignore IFA_PROTO, so only configured VIPs are removed there.
 pub(super) const PROTOCOL: u8 = 0x76;
 
-/// IFA_LOCAL where there is one (IPv4), else IFA_ADDRESS.
+/// IFA_LOCAL if present (IPv4), otherwise IFA_ADDRESS.
 pub(super) fn address_of(message: &AddressMessage) -> Option<IpAddr> {
     let local = message.attributes.iter().find_map(|a| match a {
         AddressAttribute::Local(ip) => Some(*ip),
@@ -28,12 +28,12 @@ pub(super) fn address_of(message: &AddressMessage) -> Option<IpAddr> {
     })
 }
 
-/// The length of the prefix that is this address alone: 32 or 128.
+/// The length of a host prefix: 32 or 128.
 pub(super) fn host_prefix_length(address: IpAddr) -> u8 {
     IpNetwork::from(address).prefix()
 }
 
-/// Whether it is a /32 or /128: anything shorter is an address of the node in a network.
+/// Whether the address is a /32 or /128.
 pub(super) fn is_host(message: &AddressMessage) -> bool {
     address_of(message).is_some_and(|address| message.header.prefix_len == host_prefix_length(address))
 }
@@ -85,9 +85,9 @@ pub(super) fn mark(message: &mut AddressMessage, owner: &Owner, lifetime: u32) {
     lifetimes.ifa_valid = lifetime;
     message.attributes.push(AddressAttribute::CacheInfo(lifetimes));
     let is_ipv6 = address_of(message).is_some_and(|address| address.is_ipv6());
-    let is_host = is_host(message);
     if is_ipv6 {
-        let no_route = if is_host { AddressFlags::Noprefixroute } else { AddressFlags::empty() };
+        // Duplicate address detection would delay a failover, and fail while the previous leader has the address.
+        let no_route = if is_host(message) { AddressFlags::Noprefixroute } else { AddressFlags::empty() };
         message.attributes.push(AddressAttribute::Flags(AddressFlags::Nodad | no_route));
     }
 }

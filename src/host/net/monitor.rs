@@ -77,7 +77,9 @@ impl Monitor {
         sleep_until(report_at).await;
         self.report_at = None;
         // The caller's restoration also covers what has arrived in the meantime.
-        self.listeners.iter().for_each(Listener::discard_queue);
+        for listener in &self.listeners {
+            listener.discard_queue();
+        }
     }
 
     async fn receive(&mut self) {

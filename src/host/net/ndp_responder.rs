@@ -38,8 +38,9 @@ impl NdpResponder {
     pub(crate) fn listen_for(&mut self, targets: impl Iterator<Item = Ipv6Addr>) -> io::Result<()> {
         let mut missing: BTreeSet<Ipv6Addr> = targets.map(ndp::solicited_node).collect();
         for (socket, groups) in &mut self.memberships {
-            let mut unused = groups.extract_if(.., |group| !missing.remove(group));
-            unused.try_for_each(|group| socket.leave_multicast_v6(&group, self.index))?;
+            for group in groups.extract_if(.., |group| !missing.remove(group)) {
+                socket.leave_multicast_v6(&group, self.index)?;
+            }
         }
         for group in missing {
             let free = self.memberships.iter().position(|(_, groups)| groups.len() < GROUPS_PER_SOCKET);

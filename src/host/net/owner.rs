@@ -38,8 +38,8 @@ impl Owner {
 
     /// Whether the vipcast with this number is running. Zero is never allocated.
     pub(super) fn is_alive(number: u32) -> bool {
-        let knock = |number| UnixDatagram::unbound()?.connect_addr(&name(number)?);
-        number != 0 && knock(number).is_ok()
+        let connect = |number| UnixDatagram::unbound()?.connect_addr(&name(number)?);
+        number != 0 && connect(number).is_ok()
     }
 }
 
@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_owner_lives_until_its_process_lets_go() {
+    fn an_owner_is_alive_until_its_socket_closes() {
         let owner = Owner::new().unwrap();
         let number = owner.number();
         assert_eq!([Owner::is_alive(number), Owner::is_alive(0), owner.is(number)], [true, false, true]);

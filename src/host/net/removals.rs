@@ -14,9 +14,8 @@ use super::mark::{PROTOCOL, address_of, is_node_address};
 use super::monitor::filter;
 use super::{ANCHOR, Error, drive};
 
-/// Yields each address or local route that is removed from the host. `None` means that all VIPs need verifying: notifications were lost,
-/// an anchor took its routes with it, or an IPv4 address of the node changed, which affects their scope and order.
-/// Must be called inside a tokio runtime.
+/// Yields each address or local route that is removed from the host. `None` means that all VIPs need verifying. Must be
+/// called inside a tokio runtime.
 ///
 /// # Errors
 /// If a netlink socket cannot be opened.
@@ -31,19 +30,32 @@ pub fn removals() -> Result<impl Stream<Item = Option<IpAddr>> + Send + Unpin + 
     ];
     SockRef::from(connection.socket_mut().socket_ref()).attach_filter(&filter::accepting(&wanted))?;
     drive(connection);
-    Ok(messages.filter_map(|(message, _)| {
-        future::ready(match message.payload {
-            NetlinkPayload::InnerMessage(
-                RouteNetlinkMessage::NewAddress(message) | RouteNetlinkMessage::DelAddress(message),
-            ) if message.header.family == AddressFamily::Inet && is_node_address(&message) => Some(None),
-            NetlinkPayload::InnerMessage(RouteNetlinkMessage::DelAddress(message)) => {
-                address_of(&message).map(|address| (address != ANCHOR).then_some(address))
-            }
-            NetlinkPayload::InnerMessage(RouteNetlinkMessage::DelRoute(message)) => {
-                LocalRoute::read(&message).map(|route| Some(route.address))
-            }
-            NetlinkPayload::Overrun(_) => Some(None),
-            _ => None,
-        })
-    }))
+    Ok(messages.filter_map(|(message, _)| future::ready(removal(message.payload))))
+}
+
+/// The item that a notification yields, if any.
+fn removal(payload: NetlinkPayload<RouteNetlinkMessage>) -> Option<Option<IpAddr>> {
+    const VERIFY_ALL: Option<Option<IpAddr>> = Some(None);
+
+    let message = match payload {
+        NetlinkPayload::InnerMessage(message) => message,
+        // Notifications were lost.
+        NetlinkPayload::Overrun(_) => return VERIFY_ALL,
+        _ => return None,
+    };
+    match message {
+        // The node's IPv4 addresses determine the scope and order of VIPs.
+        RouteNetlinkMessage::NewAddress(message) | RouteNetlinkMessage::DelAddress(message)
+            if message.header.family == AddressFamily::Inet && is_node_address(&message) =>
+        {
+            VERIFY_ALL
+        }
+        RouteNetlinkMessage::DelAddress(message) => {
+            let address = address_of(&message)?;
+            // An anchor takes its routes with it.
+            if address == ANCHOR { VERIFY_ALL } else { Some(Some(address)) }
+        }
+        RouteNetlinkMessage::DelRoute(message) => LocalRoute::read(&message).map(|route| Some(route.address)),
+        _ => None,
+    }
 }

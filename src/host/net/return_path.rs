@@ -111,9 +111,13 @@ impl ReturnPath {
                 Err(error) => errors.push(Error::routing(format!("reserve a packet mark for {}", network.name))(error)),
             }
         }
-        let routed = self.route(&slots, &mut errors);
-        errors.extend(routed.err());
-        errors.extend(self.mark(slots, vips).map_err(Error::of("install the nftables rules", NFTABLES)).err());
+
+        if let Err(error) = self.route(&slots, &mut errors) {
+            errors.push(error);
+        }
+        if let Err(error) = self.mark(slots, vips) {
+            errors.push(Error::of("install the nftables rules", NFTABLES)(error));
+        }
         errors
     }
 
@@ -154,8 +158,9 @@ struct Kernel<'a> {
 
 impl Kernel<'_> {
     fn change(&mut self, what: String, message: RouteNetlinkMessage, flags: u16) {
-        let error = self.socket.request(message, flags, |_| ()).err();
-        self.errors.extend(error.map(Error::routing(what)));
+        if let Err(error) = self.socket.request(message, flags, |_| ()) {
+            self.errors.push(Error::routing(what)(error));
+        }
     }
 
     /// Returns whether the rule exists afterwards. All processes restore a shared rule at the same moment.
@@ -171,12 +176,14 @@ impl Kernel<'_> {
 
     /// Sends a removal, which also succeeds if the object is already gone.
     fn remove(&mut self, what: String, message: RouteNetlinkMessage) {
-        let error = removed(self.socket.request(message, 0, |_| ())).err();
-        self.errors.extend(error.map(Error::routing(what)));
+        if let Err(error) = removed(self.socket.request(message, 0, |_| ())) {
+            self.errors.push(Error::routing(what)(error));
+        }
     }
 
     /// Removes an object of `slot`, unless another running process has claimed that slot.
     fn remove_unless_foreign(&mut self, slot: Slot, what: String, message: RouteNetlinkMessage) {
+        // The claim is held during the removal, so that no other process starts to use the slot meanwhile.
         let orphan = Claim::new(slot);
         if self.own.contains(&slot) || orphan.is_ok() {
             self.remove(what, message);

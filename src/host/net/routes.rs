@@ -1,4 +1,4 @@
-//! Host routes in a table of the kernel, for another program on the host to announce.
+//! Host routes in a kernel routing table, for a routing daemon on the node to advertise.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -34,7 +34,7 @@ impl Table {
         let mut found = BTreeSet::new();
         for (family, length) in [(AddressFamily::Inet, 32), (AddressFamily::Inet6, 128)] {
             let table = self.clone();
-            let select = move |route| destination(&route).filter(|_| table.is_ours(&route));
+            let select = move |route| if table.is_ours(&route) { destination(&route) } else { None };
             found.extend(dump::routes(self.filter(family), length, select).await?);
         }
         Ok(found)
@@ -58,7 +58,7 @@ impl Table {
     /// Adds routes, continuing after errors.
     ///
     /// # Errors
-    /// The first error from the kernel, or when the interface is not there.
+    /// The first error from the kernel, or when the interface does not exist.
     pub async fn add(&self, host: &Addresses, addresses: &[IpAddr]) -> Result<(), Error> {
         let host = host.reopened()?;
         let index = host.index().await?;
@@ -98,10 +98,13 @@ impl Table {
             IpAddr::V6(v6) => RouteMessageBuilder::<Ipv6Addr>::new().destination_prefix(v6, 128).build(),
         };
         route.header.protocol = RouteProtocol::from(self.protocol);
-        (route.header.kind, route.header.scope) = match self.is_local {
-            true => (RouteType::Local, RouteScope::Host),
-            false => (RouteType::Unicast, RouteScope::Link),
-        };
+        if self.is_local {
+            route.header.kind = RouteType::Local;
+            route.header.scope = RouteScope::Host;
+        } else {
+            route.header.kind = RouteType::Unicast;
+            route.header.scope = RouteScope::Link;
+        }
         route.header.table = u8::try_from(self.id).unwrap_or(RouteHeader::RT_TABLE_UNSPEC);
         route.attributes.push(RouteAttribute::Table(self.id));
         route.attributes.extend(index.map(RouteAttribute::Oif));

@@ -7,15 +7,15 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use socket2::{MaybeUninitSlice, MsgHdrMut, SockAddr, Socket};
 
 /// The number of leading octets kept from each datagram.
-pub const KEPT: usize = 64;
+pub const MAX_LENGTH: usize = 64;
 
 /// The size of the control message buffer. The expected message holds one int.
-const CONTROL: usize = 64;
+const CONTROL_LENGTH: usize = 64;
 
 /// A received datagram.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Datagram {
-    bytes: [u8; KEPT],
+    bytes: [u8; MAX_LENGTH],
     octets: usize,
     /// The source address.
     pub from: SocketAddr,
@@ -24,7 +24,7 @@ pub struct Datagram {
 }
 
 impl Datagram {
-    /// The payload, truncated to [`KEPT`] octets.
+    /// The payload, truncated to [`MAX_LENGTH`] octets.
     #[must_use]
     pub fn bytes(&self) -> &[u8] {
         self.bytes.get(..self.octets).unwrap_or_default()
@@ -48,8 +48,8 @@ pub fn tell_hops(socket: &Socket, is_ipv4: bool) -> io::Result<()> {
 /// # Errors
 /// Returns the OS error, which is `WouldBlock` if no datagram is queued.
 pub fn receive(socket: &Socket, is_ipv4: bool) -> io::Result<Datagram> {
-    let mut bytes = [MaybeUninit::new(0_u8); KEPT];
-    let mut control = [MaybeUninit::new(0_u8); CONTROL];
+    let mut bytes = [MaybeUninit::new(0_u8); MAX_LENGTH];
+    let mut control = [MaybeUninit::new(0_u8); CONTROL_LENGTH];
     // A placeholder of the socket's family has the right length for the source address.
     let mut from = SockAddr::from(if is_ipv4 {
         SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0))
@@ -59,14 +59,14 @@ pub fn receive(socket: &Socket, is_ipv4: bool) -> io::Result<Datagram> {
     let mut buffers = [MaybeUninitSlice::new(&mut bytes)];
     let mut message = MsgHdrMut::new().with_addr(&mut from).with_buffers(&mut buffers).with_control(&mut control);
     let octets = socket.recvmsg(&mut message, 0)?;
-    let told = message.control_len();
+    let control_length = message.control_len();
     let from = from.as_socket().ok_or_else(|| io::Error::other("a datagram without a sender"))?;
     // SAFETY: the array was fully initialised on creation, and the kernel only overwrites its elements.
     let control = control.map(|octet| unsafe { octet.assume_init() });
     // SAFETY: as above.
     let bytes = bytes.map(|octet| unsafe { octet.assume_init() });
-    let hops = hops(control.get(..told).unwrap_or_default());
-    Ok(Datagram { bytes, octets: octets.min(KEPT), from, hops })
+    let hops = hops(control.get(..control_length).unwrap_or_default());
+    Ok(Datagram { bytes, octets: octets.min(MAX_LENGTH), from, hops })
 }
 
 /// The TTL or hop limit among control messages. Each is a `struct cmsghdr` (its length, a level, a type), its data,
@@ -74,7 +74,7 @@ pub fn receive(socket: &Socket, is_ipv4: bool) -> io::Result<Datagram> {
 fn hops(mut control: &[u8]) -> Option<u8> {
     const WORD: usize = size_of::<usize>();
     const INT: usize = size_of::<libc::c_int>();
-    const HEAD: usize = (WORD + 2 * INT).next_multiple_of(WORD);
+    const HEADER_LENGTH: usize = (WORD + 2 * INT).next_multiple_of(WORD);
     loop {
         let (length, rest) = control.split_first_chunk::<WORD>()?;
         let length = usize::from_ne_bytes(*length);
@@ -85,11 +85,11 @@ fn hops(mut control: &[u8]) -> Option<u8> {
             (libc::IPPROTO_IP, libc::IP_TTL) | (libc::IPPROTO_IPV6, libc::IPV6_HOPLIMIT)
         );
         if is_hops {
-            let value = control.get(HEAD..)?.first_chunk::<INT>()?;
+            let value = control.get(HEADER_LENGTH..)?.first_chunk::<INT>()?;
             return u8::try_from(libc::c_int::from_ne_bytes(*value)).ok();
         }
         // Advance by at least a header, so that an invalid length cannot cause an infinite loop.
-        control = control.get(length.max(HEAD).next_multiple_of(WORD)..)?;
+        control = control.get(length.max(HEADER_LENGTH).next_multiple_of(WORD)..)?;
     }
 }
 
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn the_hops_are_found_wherever_they_stand() {
+    fn the_hop_limit_is_found_in_any_control_message() {
         let other = message(libc::SOL_SOCKET, libc::SO_TIMESTAMP, &[1; 16]);
         let ttl = message(libc::IPPROTO_IP, libc::IP_TTL, &255_i32.to_ne_bytes());
         let limit = message(libc::IPPROTO_IPV6, libc::IPV6_HOPLIMIT, &64_i32.to_ne_bytes());
@@ -134,7 +134,7 @@ mod tests {
             assert_eq!(receive(&socket, is_ipv4).map_err(|e| e.kind()), Err(io::ErrorKind::WouldBlock));
             sender.send_to(&[7; 100], &socket.local_addr().unwrap()).unwrap();
             let from = sender.local_addr().unwrap().as_socket().unwrap();
-            let expected = Datagram { bytes: [7; KEPT], octets: KEPT, from, hops: Some(254) };
+            let expected = Datagram { bytes: [7; MAX_LENGTH], octets: MAX_LENGTH, from, hops: Some(254) };
             assert_eq!(receive(&socket, is_ipv4).unwrap(), expected);
         }
     }

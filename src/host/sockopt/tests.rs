@@ -20,7 +20,7 @@ fn a_reset_reaches_the_peer_while_another_descriptor_is_open() {
 }
 
 #[test]
-fn a_reset_throws_away_what_the_peer_did_not_take() {
+fn a_reset_discards_unsent_data() {
     let (ours, mut peer) = loopback();
     ours.set_nonblocking(true).unwrap();
     while (&ours).write(&[7; 65536]).is_ok() {}
@@ -35,7 +35,7 @@ fn the_send_queue_is_empty_when_the_peer_has_everything() {
     let (ours, mut peer) = loopback();
     (&ours).write_all(&[7; 100]).unwrap();
     peer.read_exact(&mut [0; 100]).unwrap();
-    // The peer's kernel may take its time for the acknowledgement.
+    // The peer's kernel may delay the acknowledgement.
     let deadline = crate::base::clock::now() + std::time::Duration::from_secs(10);
     while unacknowledged(&ours).unwrap() > 0 {
         assert!(crate::base::clock::now() < deadline, "never acknowledged");
@@ -44,7 +44,7 @@ fn the_send_queue_is_empty_when_the_peer_has_everything() {
 }
 
 #[test]
-fn keys_of_1_to_80_bytes_are_taken_and_no_others() {
+fn only_keys_of_1_to_80_bytes_are_accepted() {
     let v4 = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None).unwrap();
     let v6 = socket2::Socket::new(socket2::Domain::IPV6, socket2::Type::STREAM, None).unwrap();
     let (peer4, peer6): (IpAddr, IpAddr) = ("192.0.2.1".parse().unwrap(), "2001:db8::1".parse().unwrap());

@@ -13,7 +13,7 @@ use crate::host::net::error::{Error, kernel};
 use crate::host::net::interface::{links, names};
 use crate::host::net::lan::Lan;
 use crate::host::net::links::mac_of;
-use crate::host::net::listed::AddressEntry;
+use crate::host::net::listed::AddressList;
 use crate::wire::arp::Mac;
 
 /// How long to wait for replies to conflict probes.
@@ -33,7 +33,7 @@ impl Addresses {
     pub(super) async fn admit(
         &self,
         bindings: &[Binding],
-        listed: &BTreeMap<IpAddr, Vec<AddressEntry>>,
+        listed: &AddressList,
     ) -> Result<Vec<Result<u32, Error>>, Error> {
         let interfaces: BTreeSet<&str> = bindings.iter().map(|binding| self.interface_of(binding)).collect();
         let mut indexes = BTreeMap::new();
@@ -41,53 +41,50 @@ impl Addresses {
         locked(&self.used).extend(interfaces.iter().map(|name| (*name).to_owned()));
         for &name in &interfaces {
             let Some(index) = self.index_of(name).await? else { continue };
-            let is_asked = |binding: &&Binding| {
+            let needs_probe = |binding: &&Binding| {
                 binding.gives_way && self.interface_of(binding) == name && !listed.contains_key(&binding.address)
             };
-            let asked = bindings.iter().filter(is_asked).map(|binding| binding.address).collect();
-            conflicts.extend(self.conflicts((name, index), asked).await?);
+            let probed = bindings.iter().filter(needs_probe).map(|binding| binding.address).collect();
+            conflicts.extend(self.conflicts(index, probed).await?);
             indexes.insert(name, index);
         }
+
         // List the interfaces once for all error messages.
-        let known = if indexes.len() < interfaces.len() { names(links().await?) } else { Vec::new() };
-        let missing = |name: &str| Error::NoInterface(name.to_owned(), known.clone());
-        let has_other_owner =
-            |address: &IpAddr| listed.get(address).into_iter().flatten().any(|entry| entry.has_other_owner);
-        // The replies may include addresses that were not probed.
-        let conflict = |binding: &Binding| conflicts.get(&binding.address).filter(|_| binding.gives_way)?.iter().min();
-        let admit = |binding: &Binding| match conflict(binding) {
-            Some(mac) => Err(Error::Taken(binding.address, *mac)),
-            None if binding.gives_way && has_other_owner(&binding.address) => Err(Error::Anothers(binding.address)),
-            None => indexes.get(self.interface_of(binding)).copied().ok_or_else(|| missing(self.interface_of(binding))),
+        let available = if indexes.len() < interfaces.len() { names(links().await?) } else { Vec::new() };
+        let admit = |binding: &Binding| {
+            // The replies may include addresses that were not probed, so they count only for a binding that gives way.
+            if binding.gives_way {
+                check_unused(binding.address, &conflicts, listed)?;
+            }
+            let name = self.interface_of(binding);
+            indexes.get(name).copied().ok_or_else(|| Error::NoInterface(name.to_owned(), available.clone()))
         };
         Ok(bindings.iter().map(admit).collect())
     }
 
     /// Probes the link and returns the hosts that answer for these addresses.
-    async fn conflicts(
-        &self,
-        (name, index): (&str, u32),
-        addresses: Vec<IpAddr>,
-    ) -> Result<BTreeMap<IpAddr, Vec<Mac>>, Error> {
+    async fn conflicts(&self, index: u32, addresses: Vec<IpAddr>) -> Result<BTreeMap<IpAddr, Vec<Mac>>, Error> {
         if addresses.is_empty() {
             return Ok(BTreeMap::new());
         }
         let Some(mac) = self.link(index).await?.as_ref().and_then(mac_of) else { return Ok(BTreeMap::new()) };
-        let lan = Lan::open(name, index, mac).and_then(|lan| lan.listen_for(&addresses).map(|()| lan));
+        let lan = Lan::on_link(index, mac).and_then(|lan| lan.listen_for(&addresses).map(|()| lan));
         // The ARP backend reports the same socket error.
         let Ok(lan) = lan else { return Ok(BTreeMap::new()) };
         let mut found = BTreeMap::new();
         // Probes may be lost. A send error counts as no conflict.
         for _ in 0..PROBE_COUNT {
-            let silent: Vec<IpAddr> = addresses.iter().filter(|ip| !found.contains_key(*ip)).copied().collect();
+            let unanswered: Vec<IpAddr> = addresses.iter().filter(|ip| !found.contains_key(*ip)).copied().collect();
             // Charging before the wait puts the probes ahead of queued announcements.
             let delay = self.pacer.delay(index, now());
-            self.pacer.charge(index, u32::try_from(silent.len()).unwrap_or(u32::MAX), now());
+            self.pacer.charge(index, u32::try_from(unanswered.len()).unwrap_or(u32::MAX), now());
             if let Some(delay) = delay {
                 tokio::time::sleep(delay.min(MAX_PROBE_DELAY)).await;
             }
-            silent.into_iter().for_each(|address| drop(lan.ask(address)));
-            found.extend(lan.heard_within(PROBE_TIMEOUT / PROBE_COUNT).await);
+            for address in unanswered {
+                let _ = lan.probe(address);
+            }
+            found.extend(lan.collect_claims(PROBE_TIMEOUT / PROBE_COUNT).await);
         }
         Ok(found)
     }
@@ -96,4 +93,16 @@ impl Addresses {
         let mut answers = self.handle.link().get().match_index(index).execute();
         answers.try_next().await.map_err(kernel("query interface", index))
     }
+}
+
+/// Fails if another host or another running vipcast has the address.
+fn check_unused(address: IpAddr, conflicts: &BTreeMap<IpAddr, Vec<Mac>>, listed: &AddressList) -> Result<(), Error> {
+    // The lowest MAC address keeps the message the same from one probe to the next.
+    if let Some(mac) = conflicts.get(&address).into_iter().flatten().min() {
+        return Err(Error::Taken(address, *mac));
+    }
+    if listed.get(&address).into_iter().flatten().any(|entry| entry.has_other_owner) {
+        return Err(Error::Anothers(address));
+    }
+    Ok(())
 }

@@ -1,19 +1,19 @@
 //! Adds one VIP to the kernel, or corrects how it is bound.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use super::placement::{LOOPBACK, Placement, Topology};
-use super::{Addresses, Binding, LOCAL_ROUTE_TIMEOUT, locked};
+use super::{Addresses, Binding, BoundAddress, LOCAL_ROUTE_TIMEOUT, locked};
 use crate::base::clock;
 use crate::base::time::{FOREVER, LATE, Until, lifetime};
 use crate::host::net::error::{Error, kernel};
 use crate::host::net::interface::Uplinks;
-use crate::host::net::listed::{AddressEntry, entry};
+use crate::host::net::listed::{AddressEntry, AddressList, entry};
 use crate::host::net::mark::{host_prefix_length, mark};
 
 impl Addresses {
-    pub(super) async fn topology(&self, bindings: &[Binding], all: &BTreeMap<IpAddr, Vec<AddressEntry>>) -> Topology {
+    pub(super) async fn topology(&self, bindings: &[Binding], all: &AddressList) -> Topology {
         let uplinks = Uplinks::find(&self.handle).await;
         // A VIP left by an old kube-vip looks like a node address.
         let vips: BTreeSet<IpAddr> = bindings.iter().map(|binding| binding.address).collect();
@@ -23,7 +23,7 @@ impl Addresses {
 
     /// Where this process last bound the address.
     pub(super) fn placement(&self, address: IpAddr) -> Option<Placement> {
-        locked(&self.bound).get(&address).map(|(_, placement)| *placement)
+        locked(&self.bound).get(&address).map(|bound| bound.placement)
     }
 
     /// Binds a VIP for the interface with index `configured`. Returns whether the address was added.
@@ -31,7 +31,7 @@ impl Addresses {
         &self,
         binding: &Binding,
         configured: u32,
-        all: &BTreeMap<IpAddr, Vec<AddressEntry>>,
+        all: &AddressList,
         topology: &Topology,
     ) -> Result<bool, Error> {
         let address = binding.address;
@@ -43,32 +43,38 @@ impl Addresses {
         } else {
             topology.place(address, configured, self.length_on(address, configured, all))
         };
-        let was_placed = |entry: &AddressEntry| previous.is_some_and(|previous| previous.index == entry.index);
+
+        // Another running vipcast's address is used as it is. Any other must be safe from source address selection,
+        // and in the right position.
         let existing = entry(listed, placement.index);
         let usable = existing.filter(|entry| {
-            entry.has_other_owner
-                || ((entry.is_never_source || previous == Some(placement))
-                    && !topology.is_misplaced(address, entry, placement))
+            let has_safe_form = entry.is_never_source || previous == Some(placement);
+            entry.has_other_owner || (has_safe_form && !topology.is_misplaced(address, entry, placement))
         });
+
         if !usable.is_some_and(|entry| entry.is_up_to_date(self.form.expires)) {
-            if existing.is_some() && usable.is_none_or(|entry| entry.length != placement.length) {
+            // The kernel cannot change the scope, position or prefix length in place.
+            let can_update = usable.is_some_and(|entry| entry.length == placement.length);
+            if existing.is_some() && !can_update {
                 // Established connections survive, because they are not reset here.
                 let mut entries = listed.cloned().unwrap_or_default();
                 entries.retain(|entry| entry.route_of.is_none() && entry.is_removable(&[placement.index].into()));
                 self.unbind_one(address, entries).await?;
             }
-            self.add(binding, placement, existing.is_some_and(|entry| entry.is_this_process)).await?;
+            let is_bound = existing.is_some_and(|entry| entry.is_this_process);
+            self.add(binding, placement, is_bound).await?;
         }
         self.relocated.send_if_modified(|all| if is_relocated { all.insert(address) } else { all.remove(&address) });
+
+        // The new form exists before the old ones are removed, so the address is never missing.
         for stale in listed.into_iter().flatten().filter(|entry| entry.index != placement.index) {
-            if stale.is_removable(&[configured].into()) || (was_placed(stale) && !stale.has_other_owner) {
-                if stale.route_of.is_some() && address.is_ipv6() {
-                    self.wait_local_route(address, clock::now() + LOCAL_ROUTE_TIMEOUT).await;
-                }
-                self.remove(address, stale).await?;
+            let was_placed_here = previous.is_some_and(|previous| previous.index == stale.index);
+            if stale.is_removable(&[configured].into()) || (was_placed_here && !stale.has_other_owner) {
+                self.remove_stale(address, stale).await?;
             }
         }
         locked(&self.shared).routed.remove(&address);
+
         if usable.is_none() && topology.hides_node_address(address, placement.index) {
             tracing::warn!(
                 vip = %address,
@@ -76,7 +82,16 @@ impl Addresses {
                 "Kubernetes may detect this VIP as the node IP; set --node-ip for kubelet, or bind VIPs on a dummy interface"
             );
         }
-        Ok(usable.is_none() && !listed.into_iter().flatten().any(AddressEntry::is_own_route))
+        let was_route = listed.into_iter().flatten().any(AddressEntry::is_own_route);
+        Ok(usable.is_none() && !was_route)
+    }
+
+    async fn remove_stale(&self, address: IpAddr, stale: &AddressEntry) -> Result<(), Error> {
+        // The kernel adds the local route of an IPv6 address asynchronously. Until then, ours carries the traffic.
+        if stale.route_of.is_some() && address.is_ipv6() {
+            self.wait_local_route(address, clock::now() + LOCAL_ROUTE_TIMEOUT).await;
+        }
+        self.remove(address, stale).await
     }
 
     /// Adds the address, or updates its mark and lifetime.
@@ -93,12 +108,14 @@ impl Addresses {
                 }
                 return Err(Error::TooLate(address));
             };
+
             let mut request = self.handle.address().add(index, address, length).replace();
             request.message_mut().header.scope = scope;
             mark(request.message_mut(), &self.owner, lifetime);
             request.execute().await.map_err(kernel("bind", address))?;
             is_bound = true;
-            locked(&self.bound).insert(address, (self.interface_of(binding).to_owned(), placement));
+            let interface = self.interface_of(binding).to_owned();
+            locked(&self.bound).insert(address, BoundAddress { interface, placement });
             // The lifetime starts when the kernel processes the request, so a delayed request is repeated.
             if lifetime == FOREVER || clock::now() < before + LATE {
                 return Ok(());

@@ -15,6 +15,7 @@ use rtnetlink::packet_route::address::AddressScope;
 
 use crate::host::net::interface::Uplinks;
 use crate::host::net::listed::AddressEntry;
+use crate::host::net::return_path::IpVersion;
 
 /// The index of `lo` in every network namespace.
 pub(super) const LOOPBACK: u32 = 1;
@@ -31,15 +32,15 @@ pub(super) struct Placement {
 #[derive(Debug)]
 pub(super) struct Topology {
     uplinks: Uplinks,
-    /// The first node address by interface index and family (`true` for IPv4).
-    first: BTreeMap<(u32, bool), AddressEntry>,
+    /// The first node address by interface index and IP version.
+    first: BTreeMap<(u32, IpVersion), AddressEntry>,
 }
 
 impl Topology {
     pub(super) fn new(uplinks: Uplinks, addresses: impl IntoIterator<Item = (IpAddr, AddressEntry)>) -> Self {
         let mut first = BTreeMap::new();
         for (address, entry) in addresses.into_iter().filter(|(_, entry)| entry.is_node_address) {
-            let known = first.entry((entry.index, address.is_ipv4())).or_insert(entry);
+            let known = first.entry((entry.index, IpVersion::of(address))).or_insert(entry);
             if entry.position < known.position {
                 *known = entry;
             }
@@ -48,36 +49,49 @@ impl Topology {
     }
 
     fn node_address(&self, vip: IpAddr, index: u32) -> Option<&AddressEntry> {
-        self.first.get(&(index, vip.is_ipv4()))
+        self.first.get(&(index, IpVersion::of(vip)))
     }
 
     /// The interface on which Kubernetes looks for the node IP, if it chooses the family of `vip`.
     fn uplink(&self, vip: IpAddr) -> Option<u32> {
-        if vip.is_ipv4() { self.uplinks.v4 } else { self.uplinks.v6.filter(|_| self.uplinks.v4.is_none()) }
+        match vip {
+            IpAddr::V4(_) => self.uplinks.v4,
+            // Kubernetes prefers IPv4.
+            IpAddr::V6(_) if self.uplinks.v4.is_some() => None,
+            IpAddr::V6(_) => self.uplinks.v6,
+        }
     }
 
     /// Whether a VIP configured for interface `index` must be bound on `lo` instead.
     pub(super) fn needs_loopback(&self, vip: IpAddr, index: u32, uses_arp: bool) -> bool {
+        if self.uplink(vip) != Some(index) {
+            return false;
+        }
         let is_numbered = |index| self.node_address(vip, index).is_some();
-        self.uplink(vip) == Some(index)
-            && match vip {
-                // With `arp_ignore` the kernel would not answer ARP requests for an address on `lo`.
-                IpAddr::V4(_) => !uses_arp && !is_numbered(index) && is_numbered(LOOPBACK),
-                IpAddr::V6(_) => is_numbered(index),
-            }
+        match vip {
+            // With `arp_ignore` the kernel would not answer ARP requests for an address on `lo`.
+            IpAddr::V4(_) => !uses_arp && !is_numbered(index) && is_numbered(LOOPBACK),
+            IpAddr::V6(_) => is_numbered(index),
+        }
     }
 
     /// Whether Kubernetes would still choose a VIP bound on `index` over a node address on `lo`.
     pub(super) fn hides_node_address(&self, vip: IpAddr, index: u32) -> bool {
-        let unnumbered = self.uplink(vip).filter(|uplink| self.node_address(vip, *uplink).is_none());
-        self.node_address(vip, LOOPBACK).is_some()
-            && unnumbered.is_some_and(|uplink| index == uplink || (index == LOOPBACK && vip.is_ipv6()))
+        let Some(uplink) = self.uplink(vip) else { return false };
+        let node_ip_is_on_loopback =
+            self.node_address(vip, uplink).is_none() && self.node_address(vip, LOOPBACK).is_some();
+        // Kubernetes looks at the uplink first. On `lo`, only a new IPv6 address is listed ahead of the node's.
+        let is_found_first = index == uplink || (index == LOOPBACK && vip.is_ipv6());
+        node_ip_is_on_loopback && is_found_first
     }
 
     /// The node address that the VIP must follow. The order on `lo` is irrelevant while the uplink has an address.
     fn predecessor(&self, vip: IpAddr, index: u32) -> Option<&AddressEntry> {
         let is_numbered = self.uplink(vip).is_some_and(|uplink| self.node_address(vip, uplink).is_some());
-        self.node_address(vip, index).filter(|_| index != LOOPBACK || !is_numbered)
+        if index == LOOPBACK && is_numbered {
+            return None;
+        }
+        self.node_address(vip, index)
     }
 
     pub(super) fn place(&self, vip: IpAddr, index: u32, length: u8) -> Placement {
@@ -92,11 +106,13 @@ impl Topology {
 
     /// Whether a bound VIP must be removed and added again: the kernel cannot change scope or order in place.
     pub(super) fn is_misplaced(&self, vip: IpAddr, entry: &AddressEntry, wanted: Placement) -> bool {
-        vip.is_ipv4()
-            && match self.predecessor(vip, entry.index) {
-                Some(node) => entry.position < node.position,
-                None => entry.scope != wanted.scope,
-            }
+        if vip.is_ipv6() {
+            return false;
+        }
+        match self.predecessor(vip, entry.index) {
+            Some(node) => entry.position < node.position,
+            None => entry.scope != wanted.scope,
+        }
     }
 }
 

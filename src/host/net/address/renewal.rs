@@ -10,7 +10,7 @@ use rtnetlink::packet_route::RouteNetlinkMessage;
 use rtnetlink::packet_route::address::AddressMessage;
 use rtnetlink::sys::protocols::NETLINK_ROUTE;
 
-use super::{Addresses, Binding, locked};
+use super::{Addresses, Binding, BoundAddress, locked};
 use crate::base::clock::now;
 use crate::base::time::{LATE, Until, lifetime};
 use crate::host::net::mark::{host_prefix_length, mark};
@@ -49,12 +49,16 @@ impl Addresses {
 
     /// The unmarked renewal request, or `None` if the address needs a full bind.
     fn message(&self, binding: &Binding) -> Option<AddressMessage> {
-        let (interface, placed) = locked(&self.bound).get(&binding.address)?.clone();
-        let mut request = self.handle.address().add(placed.index, binding.address, placed.length);
-        request.message_mut().header.scope = placed.scope;
+        let BoundAddress { interface, placement } = locked(&self.bound).get(&binding.address)?.clone();
         // A shorter prefix is only safe next to a node address, which `bind` checks.
-        let is_host = placed.length == host_prefix_length(binding.address);
-        (is_host && interface == self.interface_of(binding)).then(|| request.message_mut().clone())
+        let is_host = placement.length == host_prefix_length(binding.address);
+        if !is_host || interface != self.interface_of(binding) {
+            return None;
+        }
+
+        let mut request = self.handle.address().add(placement.index, binding.address, placement.length);
+        request.message_mut().header.scope = placement.scope;
+        Some(request.message_mut().clone())
     }
 }
 
@@ -62,9 +66,10 @@ fn renew(requests: Vec<(AddressMessage, Until)>, owner: &Owner) -> io::Result<()
     let mut socket = Socket::open(NETLINK_ROUTE)?;
     for (mut message, until) in requests {
         let before = now();
-        mark(&mut message, owner, lifetime(until, before).ok_or(io::ErrorKind::TimedOut)?);
+        let lifetime = lifetime(until, before).ok_or(io::ErrorKind::TimedOut)?;
+        mark(&mut message, owner, lifetime);
         socket.request(RouteNetlinkMessage::NewAddress(message), NLM_F_REPLACE | NLM_F_CREATE, |_| ())?;
-        // The lifetime starts when the kernel processes the request.
+        // The lifetime starts when the kernel processes the request. After a delay, a full bind corrects it.
         if now() >= before + LATE {
             return Err(io::ErrorKind::Other.into());
         }

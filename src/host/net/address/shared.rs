@@ -15,16 +15,15 @@ use super::{Addresses, Binding, MAX_IN_FLIGHT, locked};
 use crate::base::time::Until;
 use crate::host::net::anchor::Anchor;
 use crate::host::net::error::{Error, refused};
-use crate::host::net::listed::AddressEntry;
+use crate::host::net::listed::{AddressEntry, AddressList};
 use crate::host::net::local_route::LocalRoute;
 use crate::host::net::netlink::{Socket, blocking};
 
-type Listed = BTreeMap<IpAddr, Vec<AddressEntry>>;
 type Outcomes = BTreeMap<IpAddr, Result<bool, Error>>;
 
 /// This process's anchor and routes.
 #[derive(Debug, Default)]
-pub(super) struct Shared {
+pub(super) struct SharedLifetime {
     interface: AnchorInterface,
     /// The addresses that may have a route.
     pub(super) routed: BTreeSet<IpAddr>,
@@ -49,11 +48,11 @@ impl Addresses {
     ) -> Result<Vec<Result<bool, Error>>, Error> {
         let Some(anchor) = self.anchor().await? else { return self.bind(bindings).await };
         let vrf_ports = self.vrf_ports(bindings).await?;
-        let (single, shared): (Vec<Binding>, Vec<Binding>) =
+        let (separate, shared): (Vec<Binding>, Vec<Binding>) =
             bindings.iter().cloned().partition(|binding| vrf_ports.contains(self.interface_of(binding)));
         let mut outcomes = self.route(anchor, &shared, until).await?;
-        if !single.is_empty() {
-            outcomes.extend(single.iter().map(|binding| binding.address).zip(self.bind(&single).await?));
+        if !separate.is_empty() {
+            outcomes.extend(separate.iter().map(|binding| binding.address).zip(self.bind(&separate).await?));
         }
         self.release_anchor().await;
         Ok(bindings.iter().map(|binding| outcomes.remove(&binding.address).unwrap_or(Ok(false))).collect())
@@ -74,8 +73,8 @@ impl Addresses {
     /// Removes the anchor interface if no route needs it.
     pub(super) async fn release_anchor(&self) {
         let anchor = match &*locked(&self.shared) {
-            Shared { interface: AnchorInterface::Present(anchor), routed } if routed.is_empty() => *anchor,
-            Shared { .. } => return,
+            SharedLifetime { interface: AnchorInterface::Present(anchor), routed } if routed.is_empty() => *anchor,
+            SharedLifetime { .. } => return,
         };
         // After an error the interface is reused, or removed by a later call.
         if blocking("remove interface", anchor.index, move || anchor.delete()).await.is_ok() {
@@ -112,7 +111,6 @@ impl Addresses {
 
     /// The interfaces of these bindings that belong to a VRF, which does not use the `local` table.
     async fn vrf_ports<'a>(&'a self, bindings: &'a [Binding]) -> Result<BTreeSet<&'a str>, Error> {
-        let is_vrf_port = |attribute: &LinkAttribute| matches!(attribute, LinkAttribute::LinkInfo(info) if info.contains(&LinkInfo::PortKind(InfoPortKind::Vrf)));
         let names: BTreeSet<&str> = bindings.iter().map(|binding| self.interface_of(binding)).collect();
         let mut ports = BTreeSet::new();
         for name in names {
@@ -131,10 +129,16 @@ impl Addresses {
         let mut interfaces = BTreeMap::new();
         for (binding, index) in bindings.iter().zip(self.admit(bindings, &listed).await?) {
             match index {
-                Ok(index) => drop(interfaces.insert(binding.address, index)),
-                Err(error) => drop(outcomes.insert(binding.address, Err(error))),
+                Ok(index) => {
+                    interfaces.insert(binding.address, index);
+                }
+                Err(error) => {
+                    outcomes.insert(binding.address, Err(error));
+                }
             }
         }
+
+        // Recorded first, so that unbinding removes the routes even if this job is cancelled.
         locked(&self.shared).routed.extend(interfaces.keys());
         // Verification also refreshes the lifetime of IPv6 routes.
         let is_due = |address: &IpAddr| address.is_ipv6() || !has_own_route(&listed, address);
@@ -148,7 +152,11 @@ impl Addresses {
             }
             outcomes.insert(address, Err(refused("bind", address, &error)));
         }
-        self.relocated.send_if_modified(|all| interfaces.keys().fold(false, |any, address| all.insert(*address) | any));
+        self.relocated.send_if_modified(|relocated| {
+            let before = relocated.len();
+            relocated.extend(interfaces.keys());
+            relocated.len() != before
+        });
         let replace = async |(address, index)| (address, self.remove_replaced(address, index, &listed).await);
         let replaced = stream::iter(interfaces.into_iter().map(replace)).buffered(MAX_IN_FLIGHT);
         outcomes.extend(replaced.collect::<Vec<_>>().await);
@@ -156,7 +164,7 @@ impl Addresses {
     }
 
     /// Removes what this process's route for `address` replaces. Returns whether the address is new on this node.
-    async fn remove_replaced(&self, address: IpAddr, index: u32, listed: &Listed) -> Result<bool, Error> {
+    async fn remove_replaced(&self, address: IpAddr, index: u32, listed: &AddressList) -> Result<bool, Error> {
         let Some(entries) = listed.get(&address) else {
             locked(&self.bound).remove(&address);
             return Ok(true);
@@ -170,7 +178,12 @@ impl Addresses {
     }
 }
 
-fn has_own_route(listed: &Listed, address: &IpAddr) -> bool {
+fn is_vrf_port(attribute: &LinkAttribute) -> bool {
+    let LinkAttribute::LinkInfo(info) = attribute else { return false };
+    info.contains(&LinkInfo::PortKind(InfoPortKind::Vrf))
+}
+
+fn has_own_route(listed: &AddressList, address: &IpAddr) -> bool {
     listed.get(address).into_iter().flatten().any(AddressEntry::is_own_route)
 }
 

@@ -1,4 +1,4 @@
-//! Removing VIPs.
+//! Removes VIPs from the kernel, and resets their connections.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -14,7 +14,7 @@ use crate::base::clock::now;
 use crate::base::time::Until;
 use crate::host::net::connections;
 use crate::host::net::error::{EADDRNOTAVAIL, ENODEV, ESRCH, Error, kernel};
-use crate::host::net::listed::AddressEntry;
+use crate::host::net::listed::{AddressEntry, AddressList};
 use crate::host::net::local_route::LocalRoute;
 
 /// How long after the end of a fence an address may take to be bound again. Its connections survive until then.
@@ -46,7 +46,7 @@ impl Addresses {
             tokio::time::sleep(FENCE_GRACE).await;
             addresses.retain(|address| !locked(&bound).contains_key(address));
             addresses.retain(|address| !locked(&shared).routed.contains(address));
-            connections::end(addresses).await;
+            connections::reset_all(addresses).await;
         });
     }
 
@@ -56,49 +56,73 @@ impl Addresses {
     /// # Errors
     /// If addresses cannot be listed. An individual result fails if the kernel rejects the request.
     pub async fn unbind(&self, addresses: &[IpAddr]) -> Result<Vec<Result<bool, Error>>, Error> {
-        let mut interfaces: BTreeSet<u32> =
-            addresses.iter().filter_map(|address| Some(self.placement(*address)?.index)).collect();
+        let interfaces = self.interfaces_in_use(addresses).await?;
+        let listed = self.listed().await?;
+
+        // If an entry stays, the connections may belong to the program that owns it.
+        let is_removed_entirely = |address: &IpAddr| {
+            let Some(entries) = listed.get(address) else { return false };
+            entries.iter().all(|entry| self.may_remove(*address, entry, &interfaces))
+        };
+        let mut to_reset: BTreeSet<IpAddr> = addresses.iter().copied().filter(is_removed_entirely).collect();
+        if self.was_just_fenced() {
+            self.reset_later(std::mem::take(&mut to_reset));
+        }
+        let can_reset = connections::reset_all(to_reset.clone()).await;
+
+        let requests: Vec<_> =
+            addresses.iter().map(|address| self.unbind_listed(*address, &listed, &interfaces)).collect();
+        let outcomes = stream::iter(requests).buffered(MAX_IN_FLIGHT).collect().await;
+
+        // Local clients may have reconnected before the address was removed.
+        if can_reset {
+            connections::reset_all(to_reset).await;
+        }
+        self.release_anchor().await;
+        Ok(outcomes)
+    }
+
+    /// The interfaces from which these addresses may be removed even without a mark.
+    async fn interfaces_in_use(&self, addresses: &[IpAddr]) -> Result<BTreeSet<u32>, Error> {
+        let placements = addresses.iter().filter_map(|address| self.placement(*address));
+        let mut interfaces: BTreeSet<u32> = placements.map(|placement| placement.index).collect();
         let used = locked(&self.used).clone();
         for name in used {
             interfaces.extend(self.index_of(&name).await?);
         }
-        let listed = self.listed().await?;
+        Ok(interfaces)
+    }
+
+    fn may_remove(&self, address: IpAddr, entry: &AddressEntry, interfaces: &BTreeSet<u32>) -> bool {
         // A process that holds the lease now may have bound the address of an expired route.
-        let is_removable = |address: IpAddr, entry: &AddressEntry| match self.is_shared(address) {
-            true => entry.is_ours,
-            false => entry.is_removable(&interfaces),
-        };
-        let goes = |address: &&IpAddr| {
-            listed.get(address).is_some_and(|entries| entries.iter().all(|entry| is_removable(**address, entry)))
-        };
-        let mut going: BTreeSet<IpAddr> = addresses.iter().filter(goes).copied().collect();
-        if self.was_just_fenced() {
-            self.reset_later(std::mem::take(&mut going));
+        if self.is_shared(address) { entry.is_ours } else { entry.is_removable(interfaces) }
+    }
+
+    /// Removes one VIP in all its forms, and forgets it. Returns whether it was listed as bound.
+    async fn unbind_listed(
+        &self,
+        address: IpAddr,
+        listed: &AddressList,
+        interfaces: &BTreeSet<u32>,
+    ) -> Result<bool, Error> {
+        let mut entries = listed.get(&address).cloned().unwrap_or_default();
+        entries.retain(|entry| self.may_remove(address, entry, interfaces));
+        let was_bound = self.unbind_one(address, entries).await?;
+
+        // An interrupted dump may have missed the address or the route.
+        if !listed.contains_key(&address)
+            && let Some(placement) = self.placement(address)
+        {
+            self.delete(address, placement.index, placement.length).await?;
         }
-        let works = connections::end(going.clone()).await;
-        let unbind = async |address: &IpAddr| {
-            let mut entries = listed.get(address).cloned().unwrap_or_default();
-            entries.retain(|entry| is_removable(*address, entry));
-            let found = self.unbind_one(*address, entries).await?;
-            // An interrupted dump may have missed the address.
-            if let Some(placed) = self.placement(*address).filter(|_| !listed.contains_key(address)) {
-                self.delete(*address, placed.index, placed.length).await?;
-            }
-            if self.is_shared(*address) && !found {
-                self.delete_route(LocalRoute { address: *address, owner: self.owner.number() }).await?;
-            }
-            locked(&self.bound).remove(address);
-            locked(&self.shared).routed.remove(address);
-            self.relocated.send_if_modified(|all| all.remove(address));
-            Ok(found)
-        };
-        let outcomes = stream::iter(addresses.iter().map(unbind)).buffered(MAX_IN_FLIGHT).collect().await;
-        // Local clients may have reconnected before the address was removed.
-        if works {
-            connections::end(going).await;
+        if self.is_shared(address) && !was_bound {
+            self.delete_route(LocalRoute { address, owner: self.owner.number() }).await?;
         }
-        self.release_anchor().await;
-        Ok(outcomes)
+
+        locked(&self.bound).remove(&address);
+        locked(&self.shared).routed.remove(&address);
+        self.relocated.send_if_modified(|all| all.remove(&address));
+        Ok(was_bound)
     }
 
     /// Returns whether there was an entry to remove.

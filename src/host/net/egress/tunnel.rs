@@ -37,12 +37,18 @@ const TTL: u8 = 64;
 const CHECKSUM: u16 = 1;
 /// `rp_filter` drops all packets on an interface without an IPv4 address. This one is never a source or a node IP.
 pub(in crate::host::net) const ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 118, 0, 2);
-/// `IPV4_DEVCONF_RP_FILTER`. Loose mode is the highest value, so it overrides `all.rp_filter`.
-const RP_FILTER: (u16, u32) = (8, 2);
+/// From linux/ip.h.
+const IPV4_DEVCONF_RP_FILTER: u16 = 8;
+/// Loose mode is the highest value, so it overrides `all.rp_filter`.
+const RP_FILTER_LOOSE: u32 = 2;
 const REQUIRES: &str = "the module vxlan and CONFIG_LWTUNNEL";
 
-/// A routing table and a destination.
-type Key = (u32, IpNetwork);
+/// Identifies a route through the tunnel.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct RouteKey {
+    table: u32,
+    destination: IpNetwork,
+}
 
 /// All methods block.
 #[derive(Debug, Default)]
@@ -51,7 +57,7 @@ pub(super) struct Tunnel {
     mtu: Option<u16>,
     /// The routing table of each forwarded address.
     tables: BTreeMap<IpAddr, u32>,
-    routes: BTreeSet<Key>,
+    routes: BTreeSet<RouteKey>,
 }
 
 impl Tunnel {
@@ -71,17 +77,23 @@ impl Tunnel {
             };
             StepError::of(what, REQUIRES)(error)
         })?;
+
         // One family may be disabled, so a failed route does not hold up the others.
         let mut result = Ok(());
         for key in std::mem::take(&mut self.routes).into_iter().filter(|key| !routes.contains_key(key)) {
             let outcome = removed(socket.request(DelRoute(selector(key)), 0, |_| ()));
-            self.routes.extend(outcome.is_err().then_some(key));
-            result = result.and(outcome.map_err(StepError::of(format!("remove the route to {}", key.1), REQUIRES)));
+            // A route that could not be removed is tried again next time.
+            if outcome.is_err() {
+                self.routes.insert(key);
+            }
+            result = result
+                .and(outcome.map_err(StepError::of(format!("remove the route to {}", key.destination), REQUIRES)));
         }
         for (key, hop) in routes {
             let outcome = socket.request(NewRoute(route(key, index, hop)), NLM_F_CREATE | NLM_F_REPLACE, |_| ());
             self.routes.insert(key);
-            result = result.and(outcome.map_err(StepError::of(format!("route {} through {NAME}", key.1), REQUIRES)));
+            result = result
+                .and(outcome.map_err(StepError::of(format!("route {} through {NAME}", key.destination), REQUIRES)));
         }
         result.and(policy_rules::synchronize(&mut socket, &rules))
     }
@@ -95,7 +107,7 @@ impl Tunnel {
     }
 
     /// An address keeps its table while it is forwarded, so that a failover changes no rule.
-    fn routing(&mut self, plan: &Plan, mask: MarkMask) -> (BTreeMap<Key, Hop>, BTreeSet<policy_rules::Rule>) {
+    fn routing(&mut self, plan: &Plan, mask: MarkMask) -> (BTreeMap<RouteKey, Hop>, BTreeSet<policy_rules::Rule>) {
         let mut routes = BTreeMap::new();
         let mut rules = BTreeSet::new();
         self.tables.retain(|address, _| plan.policies.iter().any(|policy| policy.address == *address));
@@ -106,10 +118,12 @@ impl Tunnel {
                 let is_free = |table: &u32| !self.tables.values().any(|used| used == table);
                 let free = (REPLY_TABLE + 1..u32::MAX).find(is_free).unwrap_or(u32::MAX);
                 let table = *self.tables.entry(policy.address).or_insert(free);
-                routes.insert((table, default), hop);
+                routes.insert(RouteKey { table, destination: default }, hop);
                 rules.extend(policy.local_pods.iter().map(|pod| policy_rules::Rule::to_owner(*pod, mask, table)));
             }
-            routes.extend(policy.remote_pods.iter().map(|(pod, hop)| ((REPLY_TABLE, (*pod).into()), *hop)));
+            for (pod, hop) in &policy.remote_pods {
+                routes.insert(RouteKey { table: REPLY_TABLE, destination: (*pod).into() }, *hop);
+            }
             rules.extend(policy.remote_pods.keys().map(|pod| policy_rules::Rule::to_pods(*pod, mask)));
         }
         (routes, rules)
@@ -130,8 +144,10 @@ impl Tunnel {
             link.attributes.push(LinkAttribute::LinkInfo(info));
             socket.request(NewLink(link), NLM_F_CREATE | NLM_F_EXCL, |_| ())?;
         }
+
         self.mtu = Some(mtu);
         let index = find(socket, link_lookup(NAME))?.header.index;
+
         let mut address = AddressMessage::default();
         address.header.family = AddressFamily::Inet;
         address.header.index = index;
@@ -139,7 +155,8 @@ impl Tunnel {
         address.header.scope = AddressScope::Host;
         address.attributes.push(AddressAttribute::Local(ADDRESS.into()));
         socket.request(NewAddress(address), NLM_F_CREATE | NLM_F_REPLACE, |_| ())?;
-        let mut link = set_ipv4_option(NAME, RP_FILTER);
+
+        let mut link = set_ipv4_option(NAME, IPV4_DEVCONF_RP_FILTER, RP_FILTER_LOOSE);
         link.header.flags = LinkFlags::Up;
         link.header.change_mask = LinkFlags::Up;
         link.attributes.push(LinkAttribute::Mtu(mtu.into()));
@@ -166,7 +183,7 @@ fn find(socket: &mut Socket, lookup: LinkMessage) -> io::Result<LinkMessage> {
 fn path_mtu(socket: &mut Socket, hop: Hop) -> Option<u16> {
     let mut route = None;
     let mut lookup = LinkMessage::default();
-    socket.request(GetRoute(to(hop.to.into())), 0, |payload| route = RouteMessage::parse(payload).ok()).ok()?;
+    socket.request(GetRoute(route_to(hop.to.into())), 0, |payload| route = RouteMessage::parse(payload).ok()).ok()?;
     let interface = |attribute| if let RouteAttribute::Oif(index) = attribute { Some(index) } else { None };
     lookup.header.index = route?.attributes.into_iter().find_map(interface)?;
     let mtu = |attribute| if let LinkAttribute::Mtu(mtu) = attribute { Some(mtu) } else { None };
@@ -176,7 +193,7 @@ fn path_mtu(socket: &mut Socket, hop: Hop) -> Option<u16> {
     u16::try_from(mtu).unwrap_or(u16::MAX).checked_sub(overhead)
 }
 
-fn to(destination: IpNetwork) -> RouteMessage {
+fn route_to(destination: IpNetwork) -> RouteMessage {
     let mut route = RouteMessage::default();
     route.header.address_family = family_of(destination.ip());
     route.header.destination_prefix_length = destination.prefix();
@@ -184,15 +201,15 @@ fn to(destination: IpNetwork) -> RouteMessage {
     route
 }
 
-fn selector((table, destination): Key) -> RouteMessage {
-    let mut route = to(destination);
+fn selector(key: RouteKey) -> RouteMessage {
+    let mut route = route_to(key.destination);
     route.header.protocol = RouteProtocol::from(PROTOCOL);
     route.header.kind = RouteType::Unicast;
-    route.attributes.push(RouteAttribute::Table(table));
+    route.attributes.push(RouteAttribute::Table(key.table));
     route
 }
 
-fn route(key: Key, index: u32, hop: Hop) -> RouteMessage {
+fn route(key: RouteKey, index: u32, hop: Hop) -> RouteMessage {
     let mut route = selector(key);
     let (kind, encapsulation) = match (hop.from, hop.to) {
         (IpAddr::V4(from), IpAddr::V4(to)) => {

@@ -34,24 +34,34 @@ const POSTROUTING: &str = "postrouting";
 
 type Statement = Vec<Expressions>;
 
+/// A policy whose connections must not leave with the node's address.
+struct GuardedPolicy<'a> {
+    /// The suffix of its set names.
+    number: usize,
+    policy: &'a Policy,
+    /// The matches for its connections.
+    selector: Statement,
+}
+
 impl Firewall {
     /// Translates, marks or drops the connections of the plan's pods. `mtu` is that of the tunnel.
     pub(in crate::host::net) fn translate_egress(&mut self, plan: &Plan, mask: MarkMask, mtu: u16) -> io::Result<()> {
         self.replace(|batch| {
             add_shared(batch, plan);
             batch.add_chain(POSTROUTING, ChainType::Nat, PostRouting, BEFORE_MASQUERADING);
-            let mut selected = Vec::new();
+            let mut guarded = Vec::new();
             for (number, policy) in plan.policies.iter().enumerate().filter(|(_, policy)| policy.has_rules()) {
                 let pods = policy.local_pods.iter().chain(policy.remote_pods.keys());
-                let selector = add_selector(batch, (plan, mask), (number, policy), pods, None);
+                let selector = add_selector(batch, plan, mask, number, policy, pods, None);
                 if policy.route == Route::Here {
                     batch.add_rule(POSTROUTING, [selector.clone(), snat_to(policy.address)]);
                 }
-                selected.push((number, policy, selector));
+                if policy.is_guarded {
+                    guarded.push(GuardedPolicy { number, policy, selector });
+                }
             }
-            selected.retain(|(_, policy, _)| policy.is_guarded);
-            if plan.tunnel_port.is_some() || !selected.is_empty() {
-                steer(batch, mask, &selected, plan.tunnel_port.is_some());
+            if plan.tunnel_port.is_some() || !guarded.is_empty() {
+                steer(batch, mask, &guarded, plan.tunnel_port.is_some());
             }
             if let Some(port) = plan.tunnel_port {
                 protect_tunnel(batch, &plan.nodes, port, mtu);
@@ -73,13 +83,8 @@ impl Firewall {
         batch.add_chain(POSTROUTING, ChainType::Filter, PostRouting, AFTER_SNAT);
         batch.add_rule(POSTROUTING, [into_tunnel(), verdict(libc::NF_ACCEPT)]);
         for (number, policy) in plan.policies.iter().enumerate().filter(|(_, policy)| policy.is_guarded) {
-            let selector = add_selector(
-                &mut batch,
-                (plan, mask),
-                (number, policy),
-                policy.local_pods.iter(),
-                Some(GUARD_LIFETIME),
-            );
+            let selector =
+                add_selector(&mut batch, plan, mask, number, policy, policy.local_pods.iter(), Some(GUARD_LIFETIME));
             let is_leak = Field::Source(Family::of(policy.address)).is_not(&octets(policy.address));
             batch.add_rule(POSTROUTING, [selector, is_leak, verdict(libc::NF_DROP)]);
         }
@@ -114,7 +119,7 @@ impl Firewall {
 }
 
 /// Admits the expected packets from the tunnel, and marks those that have to enter it.
-fn steer(batch: &mut Batch, mask: MarkMask, selected: &[(usize, &Policy, Statement)], has_tunnel: bool) {
+fn steer(batch: &mut Batch, mask: MarkMask, guarded: &[GuardedPolicy<'_>], has_tunnel: bool) {
     batch.add_chain(PREROUTING, ChainType::Filter, PreRouting, AFTER_DNAT);
     let mark = |mark| [Packet.set(mask.egress(mark)), verdict(libc::NF_ACCEPT)].concat();
     let is_reply_to = |family: Family, set: &str| {
@@ -122,7 +127,7 @@ fn steer(batch: &mut Batch, mask: MarkMask, selected: &[(usize, &Policy, Stateme
         [is_reply, family.matches(), in_set(&[Field::OriginalSource(family)], set)].concat()
     };
     let mut outbound = Vec::new();
-    for (number, policy, selector) in selected {
+    for GuardedPolicy { number, policy, selector } in guarded {
         let family = Family::of(policy.address);
         match policy.route {
             Route::Here if policy.remote_pods.is_empty() => {}
@@ -144,7 +149,9 @@ fn steer(batch: &mut Batch, mask: MarkMask, selected: &[(usize, &Policy, Stateme
     if has_tunnel {
         batch.add_rule(PREROUTING, [from_tunnel(), verdict(libc::NF_DROP)]);
     }
-    outbound.into_iter().for_each(|rule| batch.add_rule(PREROUTING, [rule]));
+    for rule in outbound {
+        batch.add_rule(PREROUTING, [rule]);
+    }
 }
 
 /// Restricts the tunnel to nodes, keeps the CNI plugin from masquerading inside it, and fits TCP segments into it.
@@ -197,8 +204,10 @@ fn shared_set(name: &str, family: Family) -> String {
 /// Adds a policy's sets, and returns the matches for its connections. They apply after DNAT.
 fn add_selector<'a>(
     batch: &mut Batch,
-    (plan, mask): (&Plan, MarkMask),
-    (number, policy): (usize, &Policy),
+    plan: &Plan,
+    mask: MarkMask,
+    number: usize,
+    policy: &Policy,
     pods: impl Iterator<Item = &'a IpAddr>,
     lifetime: Option<Duration>,
 ) -> Statement {

@@ -23,12 +23,12 @@ fn address(text: &str, flags: AddressHeaderFlags) -> AddressMessage {
 }
 
 #[test]
-fn what_a_bridge_says_of_its_ports_is_not_about_the_link() {
+fn bridge_port_messages_do_not_change_the_link() {
     use AddressFamily::{Bridge, Unspec};
     use RouteNetlinkMessage::{DelLink, NewLink};
     let mut links = Links::new();
     let mut after = |message: RouteNetlinkMessage| {
-        take(&mut links, &message);
+        apply_notification(&mut links, &message);
         links.get(&7).map(|link| link.has_carrier)
     };
     assert_eq!(after(NewLink(message(Unspec, true))), Some(true));
@@ -39,10 +39,10 @@ fn what_a_bridge_says_of_its_ports_is_not_about_the_link() {
 }
 
 #[test]
-fn a_bridge_is_heard_outside_while_a_port_is_that_leads_out() {
+fn a_bridge_is_connected_while_an_external_port_has_carrier() {
     use LinkAttribute::{Controller, Link as Below};
     let mut links = Links::new();
-    // What has no carrier for a bridge, and for a VLAN on it.
+    // The interface without carrier that disconnects a bridge, and a VLAN on it.
     let mut after =
         |index: u32, name: &str, has_carrier: bool, kind: Option<InfoKind>, place: Option<LinkAttribute>| {
             let mut message = message(AddressFamily::Unspec, has_carrier);
@@ -50,7 +50,7 @@ fn a_bridge_is_heard_outside_while_a_port_is_that_leads_out() {
             message.attributes = vec![LinkAttribute::IfName(name.to_owned())];
             message.attributes.extend(kind.map(|kind| LinkAttribute::LinkInfo(vec![LinkInfo::Kind(kind)])));
             message.attributes.extend(place);
-            take(&mut links, &RouteNetlinkMessage::NewLink(message));
+            apply_notification(&mut links, &RouteNetlinkMessage::NewLink(message));
             [1, 2].map(|index| without_carrier(&links, index))
         };
     let both = |dark: &str| [1, 2].map(|_| Some(dark.to_owned()));
@@ -62,29 +62,29 @@ fn a_bridge_is_heard_outside_while_a_port_is_that_leads_out() {
     assert_eq!(after(4, "eth0", false, None, in_it()), both("eth0 of br0"));
     assert_eq!(after(5, "bond0", true, Some(InfoKind::Bond), in_it()), [None, None]);
     assert_eq!(after(5, "bond0", false, Some(InfoKind::Bond), in_it()), both("eth0 and bond0 of br0"));
-    // Without a port that leads out it is as the bridge itself says.
+    // Without an external port, the bridge's own carrier counts.
     after(4, "eth0", false, None, None);
     assert_eq!(after(5, "bond0", false, Some(InfoKind::Bond), None), [None, None]);
     assert_eq!(after(1, "br0", false, Some(InfoKind::Bridge), None), [Some("br0".to_owned()), None]);
 }
 
 #[test]
-fn the_address_that_others_should_know_comes_first() {
+fn the_preferred_address_comes_first() {
     use RouteNetlinkMessage::{DelAddress, NewAddress, NewLink};
     const LASTING: AddressHeaderFlags = AddressHeaderFlags::Permanent;
     let mut links = Links::new();
     let mut after = |message: RouteNetlinkMessage| {
-        take(&mut links, &message);
+        apply_notification(&mut links, &message);
         links[&7].addresses().iter().map(ToString::to_string).collect::<Vec<_>>().join(" ")
     };
     let new = |text: &str, flags| NewAddress(address(text, flags));
     assert_eq!(after(NewLink(message(AddressFamily::Unspec, true))), "");
     assert_eq!(after(new("2001:db8:f::1/128", LASTING)), "2001:db8:f::1/128");
-    // Until the kernel knows that it is alone with it, nobody is answered there.
+    // An address is unusable until duplicate address detection has finished.
     assert_eq!(after(new("2001:db8::1/64", LASTING | AddressHeaderFlags::Tentative)), "2001:db8:f::1/128");
     assert_eq!(after(new("2001:db8::1/64", LASTING)), "2001:db8::1/64 2001:db8:f::1/128");
     assert_eq!(after(new("2001:db8::2/64", LASTING)), "2001:db8::1/64 2001:db8::2/64 2001:db8:f::1/128");
-    // A new prefix comes, and the old one ends.
+    // A new prefix is added, and the old one is deprecated.
     let old = new("2001:db8::1/64", AddressHeaderFlags::Deprecated);
     assert_eq!(after(old), "2001:db8::2/64 2001:db8::1/64 2001:db8:f::1/128");
     // DHCPv6 gives a /128, with a lifetime; a link that changes keeps its addresses.
@@ -92,7 +92,7 @@ fn the_address_that_others_should_know_comes_first() {
     after(new("2001:db8::3/128", AddressHeaderFlags::empty()));
     let addresses = "2001:db8::3/128 2001:db8::1/64 2001:db8:f::1/128";
     assert_eq!(after(NewLink(message(AddressFamily::Unspec, false))), addresses);
-    // A VIP as we bind it, with our mark or, where the kernel knows none, without.
+    // A VIP of vipcast, with its mark or, on an old kernel, without.
     assert_eq!(after(new("2001:db8:9::1/128", LASTING | AddressHeaderFlags::Deprecated)), addresses);
     let mut vip = address("10.99.0.1/32", LASTING);
     vip.header.scope = AddressScope::Host;
@@ -100,7 +100,7 @@ fn the_address_that_others_should_know_comes_first() {
 }
 
 #[tokio::test]
-async fn the_loopback_is_there_and_has_its_address() {
+async fn the_loopback_is_listed_with_its_address() {
     let (_watch, links) = LinkWatch::new().await.unwrap();
     let links = links.borrow();
     let lo = links.values().find(|link| link.name == "lo").unwrap();

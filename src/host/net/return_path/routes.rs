@@ -44,7 +44,10 @@ fn list(kernel: &mut Kernel<'_>, version: IpVersion) -> Result<Vec<(Slot, RouteM
         let table =
             route.attributes.iter().find_map(|a| if let RouteAttribute::Table(id) = a { Some(*id) } else { None });
         let is_ours = u8::from(route.header.protocol) == PROTOCOL && route.header.address_family == version.family();
-        Some((Slot::of_table(table?)?, route)).filter(|_| is_ours)
+        if !is_ours {
+            return None;
+        }
+        Some((Slot::of_table(table?)?, route))
     };
     match kernel.socket.dump(GetRoute(marked(version)), select) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),

@@ -8,7 +8,7 @@ use rtnetlink::packet_route::rule::{RuleAction, RuleAttribute, RuleMessage};
 use super::{Error, IpVersion, Kernel, Network, PROTOCOL, Slot};
 use crate::host::net::fwmark::{Fwmark, MarkMask};
 
-/// Identifies one of vipcast's rules. The mark tells it from a rule that a process with another mask has left.
+/// Identifies one of vipcast's rules. The mark distinguishes it from a rule that a process with another mask has left.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Key {
     pub(super) priority: u32,

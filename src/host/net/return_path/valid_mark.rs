@@ -1,4 +1,4 @@
-//! Turns `src_valid_mark` on, without which `rp_filter` ignores the packet mark, and off again when nobody needs it.
+//! Turns `src_valid_mark` on, without which `rp_filter` ignores the packet mark, and off again when no rule needs it.
 //!
 //! A `nop` rule records that vipcast changed the setting, so that another process can restore it after a crash.
 
@@ -32,11 +32,14 @@ pub(super) fn synchronize(
         kernel.remove(format!("restore src_valid_mark on {name}"), set(name, false));
         kernel.remove(format!("remove the IPv4 rule {RECORD_PRIORITY}"), DelRule(record.selector(V4)));
     }
+
     let known = std::mem::take(changed);
     for (_, Network { name, .. }) in networks.iter().filter(|(_, network)| network.gateways.contains_key(&V4)) {
         let path = format!("/proc/sys/net/ipv4/conf/{name}/src_valid_mark");
         let is_off = fs::read_to_string(&path).map_err(Error::routing(format!("read {path}")))?.trim() == "0";
         let record = Key { priority: RECORD_PRIORITY, interface: Some(name.clone()), mark: None };
+
+        // The record precedes the change, so that a crash in between cannot leave the setting on for good.
         let mut is_recorded = records.contains(&record);
         if !is_recorded && (is_off || known.contains(name)) {
             is_recorded = kernel.add_rule(V4, record.rule(V4, RuleAction::Nop, Vec::new()));
@@ -52,5 +55,5 @@ pub(super) fn synchronize(
 }
 
 fn set(interface: &str, is_on: bool) -> RouteNetlinkMessage {
-    SetLink(set_ipv4_option(interface, (IPV4_DEVCONF_SRC_VMARK, is_on.into())))
+    SetLink(set_ipv4_option(interface, IPV4_DEVCONF_SRC_VMARK, is_on.into()))
 }
