@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures::future::select_all;
 use tokio::sync::watch;
@@ -11,7 +10,6 @@ use tokio::sync::watch;
 use super::arp::{ArpSettings, LinkAnnouncer};
 use super::backend::{Backend, Order, Orders, Told};
 use crate::base::vip::{Announcement, Facts, Interface, Vip};
-use crate::host::net::Links;
 
 /// The ARP backend, with one announcer per interface.
 #[derive(Debug)]
@@ -19,7 +17,7 @@ pub struct ArpBackend {
     default_interface: Arc<str>,
     settings: ArpSettings,
     /// The announcers by interface. The default interface's is never removed.
-    all: BTreeMap<Arc<str>, LinkAnnouncer>,
+    announcers: BTreeMap<Arc<str>, LinkAnnouncer>,
     /// Identifies the control-plane VIPs, which are announced first.
     facts: watch::Receiver<Facts>,
 }
@@ -29,93 +27,101 @@ impl ArpBackend {
     ///
     /// # Errors
     /// If a timer cannot be created.
-    pub fn new(
-        default_interface: &str,
-        every: Duration,
-        lease: Duration,
-        links: watch::Receiver<Links>,
-    ) -> io::Result<Self> {
-        Self::wired(default_interface, ArpSettings::new(every, lease, links), watch::channel(Facts::default()).1)
+    pub(crate) fn open(interface: &str, settings: ArpSettings, facts: watch::Receiver<Facts>) -> io::Result<Self> {
+        let announcer = LinkAnnouncer::new(interface, true, settings.clone())?;
+        let default_interface: Arc<str> = interface.into();
+        let announcers = BTreeMap::from([(default_interface.clone(), announcer)]);
+        Ok(Self { default_interface, settings, announcers, facts })
     }
 
-    pub(super) fn wired(
-        default_interface: &str,
-        settings: ArpSettings,
-        facts: watch::Receiver<Facts>,
-    ) -> io::Result<Self> {
-        let first = LinkAnnouncer::new(default_interface, true, settings.clone())?;
-        let default_interface: Arc<str> = default_interface.into();
-        Ok(Self { all: [(default_interface.clone(), first)].into(), default_interface, settings, facts })
+    /// Creates the announcer for an interface that a Service selects, unless it exists.
+    fn add_interface(&mut self, name: &Arc<str>) {
+        if self.announcers.contains_key(name) {
+            return;
+        }
+        match LinkAnnouncer::new(name, false, self.settings.clone()) {
+            Ok(announcer) => {
+                self.announcers.insert(name.clone(), announcer);
+            }
+            Err(error) => {
+                tracing::warn!(interface = %name, reason = %error, event = "lan_socket_failed", "ARP/NDP socket failed; retrying");
+            }
+        }
     }
+}
 
-    fn control_plane(&self) -> BTreeSet<Vip> {
-        let facts = self.facts.borrow();
-        facts.claims.iter().filter(|claim| claim.owner.is_control_plane()).map(|claim| claim.vip).collect()
-    }
+fn control_plane(facts: &Facts) -> BTreeSet<Vip> {
+    facts.claims.iter().filter(|claim| claim.owner.is_control_plane()).map(|claim| claim.vip).collect()
 }
 
 impl Backend for ArpBackend {
     fn apply(&mut self, directives: &Orders) {
-        let (mut default_interface, mut named) = (Vec::new(), BTreeMap::<&Arc<str>, Vec<(Vip, &Announcement)>>::new());
+        let default_interface = self.default_interface.clone();
+        let mut by_interface: BTreeMap<&Arc<str>, Vec<(Vip, &Announcement)>> = BTreeMap::new();
         for (vip, directive) in directives {
             let Order::Announce(announcement) = directive else { continue };
-            match &announcement.interface {
-                Interface::Named(name) if *name != self.default_interface => named.entry(name).or_default(),
-                Interface::Named(_) | Interface::Usual | Interface::None => &mut default_interface,
-            }
-            .push((*vip, announcement));
+            let name = match &announcement.interface {
+                Interface::Named(name) => name,
+                Interface::Usual | Interface::None => &default_interface,
+            };
+            by_interface.entry(name).or_default().push((*vip, announcement));
         }
-        for name in named.keys().filter(|name| !self.all.contains_key(**name)).collect::<Vec<_>>() {
-            match LinkAnnouncer::new(name, false, self.settings.clone()) {
-                Ok(arp) => drop(self.all.insert(Arc::clone(name), arp)),
-                Err(error) => {
-                    tracing::warn!(interface = %name, reason = %error, event = "lan_socket_failed", "ARP/NDP socket failed; retrying")
-                }
-            }
+        for name in by_interface.keys() {
+            self.add_interface(name);
         }
-        let control_plane = self.control_plane();
-        for (name, arp) in &mut self.all {
-            let wanted = if *name == self.default_interface { Some(&default_interface) } else { named.get(name) };
-            arp.apply(wanted.map_or(&[], Vec::as_slice), &control_plane);
+
+        let control_plane = control_plane(&self.facts.borrow());
+        for (name, announcer) in &mut self.announcers {
+            let wanted = by_interface.get(name).map_or(&[][..], Vec::as_slice);
+            announcer.apply(wanted, &control_plane);
         }
-        self.all.retain(|name, arp| *name == self.default_interface || !arp.is_idle());
+        self.announcers.retain(|name, announcer| *name == default_interface || !announcer.is_idle());
     }
 
     fn status(&mut self) -> Option<Told> {
-        self.all.values().map(LinkAnnouncer::status).reduce(|mut all, mut told| {
-            all.outstanding.append(&mut told.outstanding);
-            all.out.append(&mut told.out);
-            all.heard.append(&mut told.heard);
-            all.audience.append(&mut told.audience);
-            all.untold.append(&mut told.untold);
-            all.remarks.append(&mut told.remarks);
-            all
-        })
+        // Each VIP is announced on one interface, so the result is a plain union.
+        let mut status = Told::default();
+        for announcer in self.announcers.values() {
+            let mut link_status = announcer.status();
+            status.outstanding.append(&mut link_status.outstanding);
+            status.out.append(&mut link_status.out);
+            status.heard.append(&mut link_status.heard);
+            status.audience.append(&mut link_status.audience);
+            status.untold.append(&mut link_status.untold);
+            status.remarks.append(&mut link_status.remarks);
+        }
+        Some(status)
     }
 
     async fn changed(&mut self) -> bool {
-        select_all(self.all.values_mut().map(|arp| Box::pin(arp.changed()))).await.0
+        let changes = self.announcers.values_mut().map(|announcer| Box::pin(announcer.changed()));
+        let (is_running, ..) = select_all(changes).await;
+        is_running
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
     use crate::base::time::Until;
-    use crate::host::net::Link;
+    use crate::host::net::{Link, Links};
 
     #[tokio::test]
-    async fn only_the_usual_interface_has_somebody_else_to_watch_its_carrier() {
+    async fn carrier_loss_is_reported_only_for_interfaces_without_a_health_check() {
         let links = [(1, "eth0"), (2, "eth1")].map(|(index, name)| (index, Link::new(name, false, &[])));
         let (_links, links) = watch::channel(Links::from(links));
-        let mut lans = ArpBackend::new("eth0", Duration::from_secs(3), Duration::from_secs(5), links).unwrap();
+        let settings = ArpSettings::new(Duration::from_secs(3), Duration::from_secs(5), links);
+        let (_facts, facts) = watch::channel(Facts::default());
+        let mut backend = ArpBackend::open("eth0", settings, facts).unwrap();
         let vip = |last| Vip::new([192, 0, 2, last].into());
-        let default_interface = Announcement::new(Until::Forever);
-        let named = Announcement { interface: Interface::Named("eth1".into()), ..default_interface.clone() };
-        lans.apply(&[(vip(1), Order::Announce(default_interface)), (vip(2), Order::Announce(named))].into());
-        let untold = BTreeMap::from([(vip(2), "no carrier on eth1".to_owned())]);
-        assert_eq!(lans.status().map(|told| told.untold), Some(untold));
-        lans.apply(&Orders::new());
-        assert_eq!(lans.all.keys().map(|name| &**name).collect::<Vec<_>>(), ["eth0"]);
+        let plain = Announcement::new(Until::Forever);
+        let named = Announcement { interface: Interface::Named("eth1".into()), ..plain.clone() };
+        backend.apply(&[(vip(1), Order::Announce(plain)), (vip(2), Order::Announce(named))].into());
+        let errors = BTreeMap::from([(vip(2), "no carrier on eth1".to_owned())]);
+        assert_eq!(backend.status().map(|status| status.untold), Some(errors));
+        backend.apply(&Orders::new());
+        assert_eq!(backend.announcers.keys().map(|name| &**name).collect::<Vec<_>>(), ["eth0"]);
     }
 }

@@ -24,50 +24,61 @@ pub type Orders = BTreeMap<Vip, Order>;
 
 /// A LAN or routing table to which a VIP is advertised. BGP peers are reported in their own status.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Audience {
+pub(crate) struct Audience {
     /// Its display name.
-    pub whom: String,
+    pub(crate) whom: String,
     /// When the advertisement began.
-    pub since: Instant,
+    pub(crate) since: Instant,
 }
 
 /// The advertisement state that a backend reports.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Told {
+pub(crate) struct Told {
     /// VIPs that may still attract traffic: advertised, or withdrawn without confirmation.
-    pub outstanding: BTreeSet<Vip>,
+    pub(crate) outstanding: BTreeSet<Vip>,
     /// VIPs advertised to all reachable recipients, with the term of the advertisement.
-    pub out: BTreeMap<Vip, u64>,
+    pub(crate) out: BTreeMap<Vip, u64>,
     /// VIPs that another host has claimed since this node last announced them.
-    pub heard: BTreeSet<Vip>,
+    pub(crate) heard: BTreeSet<Vip>,
     /// Where each VIP is advertised.
-    pub audience: BTreeMap<Vip, Vec<Audience>>,
+    pub(crate) audience: BTreeMap<Vip, Vec<Audience>>,
     /// VIPs that this node cannot announce on the LAN although another node might, with the reason.
-    pub untold: BTreeMap<Vip, String>,
+    pub(crate) untold: BTreeMap<Vip, String>,
     /// Problems to show in the status.
-    pub remarks: BTreeMap<Vip, String>,
+    pub(crate) remarks: BTreeMap<Vip, String>,
 }
 
 impl Told {
+    /// The state of two backends together, either of which may be disabled.
+    pub(crate) fn combine(first: Option<Self>, second: Option<Self>) -> Option<Self> {
+        match (first, second) {
+            (Some(first), Some(second)) => Some(first.merge(second)),
+            (first, second) => first.or(second),
+        }
+    }
+
     /// Merges two backends' states. A VIP counts as advertised, or as taken over, only if both agree.
-    fn and(mut self, other: Self) -> Self {
+    fn merge(mut self, other: Self) -> Self {
         self.outstanding.extend(other.outstanding);
         self.out.retain(|vip, term| other.out.get(vip) == Some(term));
         self.heard.retain(|vip| other.heard.contains(vip));
-        for (vip, more) in other.audience {
-            self.audience.entry(vip).or_default().extend(more);
-        }
         self.untold.extend(other.untold);
-        for (vip, more) in other.remarks {
-            let remark = self.remarks.entry(vip).or_default();
-            *remark = if remark.is_empty() { more } else { format!("{remark}; {more}") };
+        for (vip, recipients) in other.audience {
+            self.audience.entry(vip).or_default().extend(recipients);
+        }
+        for (vip, addition) in other.remarks {
+            let warning = self.remarks.entry(vip).or_default();
+            if !warning.is_empty() {
+                warning.push_str("; ");
+            }
+            warning.push_str(&addition);
         }
         self
     }
 }
 
 /// A backend that advertises VIPs.
-pub trait Backend: Send + 'static {
+pub(crate) trait Backend: Send + 'static {
     /// Applies directives. On return, [`Backend::status`] covers every advertisement that they may cause.
     fn apply(&mut self, directives: &Orders);
     /// The advertisement state, or `None` if the backend is disabled.
@@ -103,16 +114,13 @@ impl<A: Backend, B: Backend> Backend for (A, B) {
     }
 
     fn status(&mut self) -> Option<Told> {
-        match (self.0.status(), self.1.status()) {
-            (Some(told), Some(other)) => Some(told.and(other)),
-            (told, other) => told.or(other),
-        }
+        Told::combine(self.0.status(), self.1.status())
     }
 
     async fn changed(&mut self) -> bool {
         tokio::select! {
-            more = self.0.changed() => more,
-            more = self.1.changed() => more,
+            is_running = self.0.changed() => is_running,
+            is_running = self.1.changed() => is_running,
         }
     }
 }

@@ -17,8 +17,12 @@ use crate::settings::{Config, Features, RouteKind};
 pub(crate) async fn addresses(config: &Config) -> Result<Addresses, net::Error> {
     let lengths = config.prefix_lengths;
     let form = Form { lengths: (lengths.v4, lengths.v6), expires: config.arp.is_some() };
-    let in_lan: Vec<_> = config.vips.iter().filter(|_| config.arp.is_some()).map(|vip| vip.address()).collect();
-    Ok(Addresses::new(config.interface.as_deref(), &in_lan).await?.in_form(form))
+
+    // Only ARP needs the interface to be in the VIPs' subnet.
+    let lan_vips: &[Vip] = if config.arp.is_some() { &config.vips } else { &[] };
+    let lan_addresses: Vec<_> = lan_vips.iter().map(|vip| vip.address()).collect();
+    let addresses = Addresses::new(config.interface.as_deref(), &lan_addresses).await?;
+    Ok(addresses.in_form(form))
 }
 
 /// The enabled backends and their outputs.
@@ -43,22 +47,26 @@ pub(crate) fn all(
     tokio::spawn(net::remove_abandoned());
     let (elastic, moves) = config.eip.clone().map(|metal| metal::start(tasks, metal, &config.vips)).unzip();
     let (bgp, routes) = BgpBackend::new(speaker.status());
-    let of_services = config.services.as_ref().and_then(|services| services.lease.as_ref());
-    // Without an election there is no previous leader to tolerate.
-    let lease = config.election.as_ref().or(of_services).map_or(Duration::ZERO, |lease| lease.duration);
+
     let pacer = addresses.pacer().clone();
     pacer.set_rate(features.arp_burst_rate);
-    let settings = config.arp.as_ref().map(|arp| ArpSettings {
-        interval: arp.every,
-        lease,
-        links,
-        relocated: addresses.relocated(),
-        pacer,
-    });
-    let arp = settings.map(|settings| ArpBackend::wired(addresses.interface(), settings, facts.clone())).transpose()?;
+    let mut arp = None;
+    if let Some(arp_config) = &config.arp {
+        let lease = lease_duration(config);
+        let settings =
+            ArpSettings { interval: arp_config.every, lease, links, relocated: addresses.relocated(), pacer };
+        arp = Some(ArpBackend::open(addresses.interface(), settings, facts.clone())?);
+    }
+
     let table = table(tasks, config, addresses, facts)?;
     let medium = ((config.bgp.is_on.then_some(bgp), elastic), (arp, table));
     Ok(Media { medium, routes, moves })
+}
+
+/// How long a previous leader may still answer for an address. Without an election there is none.
+fn lease_duration(config: &Config) -> Duration {
+    let services_lease = config.services.as_ref().and_then(|services| services.lease.as_ref());
+    config.election.as_ref().or(services_lease).map_or(Duration::ZERO, |lease| lease.duration)
 }
 
 fn table(

@@ -38,22 +38,8 @@ impl Backend for BgpBackend {
     }
 
     fn status(&mut self) -> Option<Told> {
-        // The same lock order as in the peers.
-        let routes = self.routes.borrow();
-        let peers = self.peers.borrow_and_update();
-        let outstanding = peers.values().flat_map(|peer| peer.outstanding.iter().map(|route| Vip::new(route.ip())));
-        let up: Vec<(&PeerKey, &PeerStatus)> = peers.iter().filter(|(_, peer)| peer.established()).collect();
-        // The terms in which at least one peer has received a route.
-        let spoken: BTreeSet<u64> =
-            up.iter().flat_map(|(_, peer)| peer.announced.values().filter_map(|told| told.term)).collect();
-        let out = routes.iter().filter_map(|(route, announcement)| {
-            let term = announcement.term.filter(|term| spoken.contains(term))?;
-            let mut listeners = up.iter().filter(|(key, _)| announcement.attributes.is_for(&key.host)).peekable();
-            let is_out = listeners.peek().is_some() && listeners.all(|(_, peer)| is_told(route, term, peer));
-            is_out.then_some((Vip::new(route.ip()), term))
-        });
-        let out = out.collect();
-        Some(Told { outstanding: outstanding.collect(), out, ..Told::default() })
+        // The peers also lock the routes first.
+        Some(delivery_status(&self.routes.borrow(), &self.peers.borrow_and_update()))
     }
 
     async fn changed(&mut self) -> bool {
@@ -61,9 +47,31 @@ impl Backend for BgpBackend {
     }
 }
 
+/// Derives from the peers' status which VIPs are advertised, and which may still attract traffic.
+fn delivery_status(routes: &RouteSet, peers: &BTreeMap<PeerKey, PeerStatus>) -> Told {
+    let mut status = Told::default();
+    for peer in peers.values() {
+        status.outstanding.extend(peer.outstanding.iter().map(|route| Vip::new(route.ip())));
+    }
+
+    let established: Vec<(&PeerKey, &PeerStatus)> = peers.iter().filter(|(_, peer)| peer.established()).collect();
+    let delivered = established.iter().flat_map(|(_, peer)| peer.announced.values());
+    let delivered_terms: BTreeSet<u64> = delivered.filter_map(|route| route.term).collect();
+
+    for (route, announcement) in routes {
+        // A route that no peer can receive must not hold up a handover, but only if some other route of its term arrived.
+        let Some(term) = announcement.term.filter(|term| delivered_terms.contains(term)) else { continue };
+        let mut recipients = established.iter().filter(|(key, _)| announcement.attributes.is_for(&key.host)).peekable();
+        if recipients.peek().is_some() && recipients.all(|(_, peer)| is_delivered(route, term, peer)) {
+            status.out.insert(Vip::new(route.ip()), term);
+        }
+    }
+    status
+}
+
 /// Whether the peer has received the route in this term, or cannot receive it at all.
-fn is_told(route: &IpNetwork, term: u64, peer: &PeerStatus) -> bool {
-    peer.announced.get(route).is_some_and(|told| told.term == Some(term)) || peer.unsendable.contains_key(route)
+fn is_delivered(route: &IpNetwork, term: u64, peer: &PeerStatus) -> bool {
+    peer.announced.get(route).is_some_and(|sent| sent.term == Some(term)) || peer.unsendable.contains_key(route)
 }
 
 #[cfg(test)]
@@ -81,20 +89,20 @@ mod tests {
         Vip::new([192, 0, 2, last].into())
     }
 
-    /// A peer that has these VIPs, each in a term, and cannot be told the others.
+    /// A peer that has received these VIPs, each in a term, and cannot receive the others.
     fn peer(number: u8, announced: &[(u8, u64)], unsendable: &[u8]) -> (PeerKey, PeerStatus) {
         let at = Instant::from_boot(Duration::ZERO);
         let mut status = PeerStatus::unknown(at, false);
         status.state = StateName::Established;
-        let told = |(last, term): &(u8, u64)| (vip(*last).network(), Advertised { since: at, term: Some(*term) });
-        status.announced = announced.iter().map(told).collect();
+        let advertised = |(last, term): &(u8, u64)| (vip(*last).network(), Advertised { since: at, term: Some(*term) });
+        status.announced = announced.iter().map(advertised).collect();
         status.outstanding = status.announced.keys().copied().collect();
         status.unsendable = unsendable.iter().map(|last| (vip(*last).network(), Unsendable::NoNextHop)).collect();
         (PeerKey { host: PeerHost::Address([10, 0, 0, number].into()), port: 179 }, status)
     }
 
     #[test]
-    fn a_vip_is_out_in_its_own_term_when_all_who_can_be_told_have_it() {
+    fn a_vip_is_advertised_once_every_possible_recipient_has_it_in_its_term() {
         let (peers, peers_rx) = watch::channel(BTreeMap::new());
         let (mut bgp, routes) = BgpBackend::new(peers_rx);
         let directive = |term| Order::Announce(Announcement { term, ..Announcement::new(Until::Forever) });
@@ -110,7 +118,7 @@ mod tests {
         assert_eq!(routes.borrow().keys().copied().collect::<Vec<_>>(), [1, 2, 3].map(|last| vip(last).network()));
         let mut out = |all: &[(PeerKey, PeerStatus)]| {
             peers.send_replace(all.iter().cloned().collect());
-            bgp.status().map(|told| told.out.into_iter().collect::<Vec<_>>())
+            bgp.status().map(|status| status.out.into_iter().collect::<Vec<_>>())
         };
         assert_eq!(out(&[]), Some(vec![]));
         assert_eq!(out(&[peer(1, &[(1, 7), (2, 7)], &[])]), Some(vec![(vip(1), 7)]));
@@ -120,7 +128,7 @@ mod tests {
         );
         assert_eq!(out(&[peer(1, &[(1, 7), (2, 8)], &[]), peer(2, &[(1, 7)], &[])]), Some(vec![(vip(1), 7)]));
         assert_eq!(out(&[peer(1, &[], &[1, 2])]), Some(vec![]));
-        // One that no peer takes holds up nothing.
+        // A route that no peer can receive counts as advertised.
         assert_eq!(out(&[peer(1, &[(2, 7)], &[1])]), Some(vec![(vip(1), 7)]));
     }
 }

@@ -48,14 +48,15 @@ pub(super) struct Turn {
 pub(super) struct Cadence {
     /// Announcements sent since the last change of term or link.
     count: usize,
-    next: (Reason, Instant),
+    next_reason: Reason,
+    next_at: Instant,
     defend_at: Option<Instant>,
     defended_at: Option<Instant>,
 }
 
 impl Cadence {
     pub(super) const fn new(now: Instant) -> Self {
-        Self { count: 0, next: (Reason::First, now), defend_at: None, defended_at: None }
+        Self { count: 0, next_reason: Reason::First, next_at: now, defend_at: None, defended_at: None }
     }
 
     /// Whether the first announcement has been sent.
@@ -66,22 +67,28 @@ impl Cadence {
     /// The next regular announcement, and the defense if one is scheduled.
     pub(super) fn turns(&self, vip: Vip, is_service: bool) -> impl Iterator<Item = Turn> {
         let defense = self.defend_at.map(|at| (Reason::Defense, at));
-        defense.into_iter().chain([self.next]).map(move |(reason, at)| Turn { reason, is_service, at, vip })
+        let regular = (self.next_reason, self.next_at);
+        defense.into_iter().chain([regular]).map(move |(reason, at)| Turn { reason, is_service, at, vip })
     }
 
     /// Schedules a defense, because another host claimed the address.
     pub(super) fn contest(&mut self, now: Instant) {
-        let rested = self.defended_at.map_or(now, |last| last + DEFEND_INTERVAL);
-        self.defend_at.get_or_insert(rested.max(now + DEFEND_DELAY));
+        let allowed_at = self.defended_at.map_or(now, |last| last + DEFEND_INTERVAL);
+        self.defend_at.get_or_insert(allowed_at.max(now + DEFEND_DELAY));
     }
 
     /// Records an announcement. `interval` is the interval of periodic announcements.
     pub(super) fn sent(&mut self, now: Instant, interval: Duration) {
-        self.next = match INITIAL_INTERVALS.get(self.count) {
-            Some(soon) => (Reason::Repeat, now + *soon),
-            None => (Reason::Periodic, now + interval),
-        };
+        if let Some(delay) = INITIAL_INTERVALS.get(self.count) {
+            self.next_reason = Reason::Repeat;
+            self.next_at = now + *delay;
+        } else {
+            self.next_reason = Reason::Periodic;
+            self.next_at = now + interval;
+        }
         self.count = self.count.saturating_add(1);
+
+        // Any announcement defends the address, but only a defense that was due counts towards the rate limit.
         if self.defend_at.take().is_some_and(|at| at <= now) {
             self.defended_at = Some(now);
         }
@@ -89,7 +96,8 @@ impl Cadence {
 
     /// Records a send error. The retry does not wait behind periodic announcements.
     pub(super) fn failed(&mut self, now: Instant) {
-        self.next = (self.next.0.min(Reason::Repeat), now + RETRY_INTERVAL);
+        self.next_reason = self.next_reason.min(Reason::Repeat);
+        self.next_at = now + RETRY_INTERVAL;
         self.defend_at = None;
     }
 }
@@ -212,7 +220,9 @@ mod tests {
     fn defenses_are_spaced_and_a_failed_announcement_is_retried_soon() {
         let mut cadence = Cadence::new(at(0));
         let first = |cadence: &Cadence| cadence.turns(vip(1), true).map(|turn| (turn.reason, turn.at)).min();
-        (0..5).for_each(|_| cadence.sent(at(0), INTERVAL));
+        for _ in 0..5 {
+            cadence.sent(at(0), INTERVAL);
+        }
         cadence.contest(at(100));
         cadence.contest(at(140));
         assert_eq!(first(&cadence), Some((Reason::Defense, at(150))));

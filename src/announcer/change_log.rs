@@ -7,13 +7,13 @@ use crate::base::vip::Vip;
 
 /// Logs new failures.
 pub(super) fn log_failures(operation: Operation, before: &BTreeMap<Vip, Failure>, failures: &BTreeMap<Vip, Failure>) {
-    let news: Vec<_> = failures.iter().filter(|(vip, error)| before.get(vip) != Some(error)).collect();
-    for (vip, failure) in news.iter().take(ChangeLog::MAX_LINES) {
+    let new_failures: Vec<_> = failures.iter().filter(|(vip, error)| before.get(vip) != Some(error)).collect();
+    for (vip, failure) in new_failures.iter().take(ChangeLog::MAX_LINES) {
         tracing::error!(%vip, reason = failure.text, event = "address_change_failed", "failed to {operation} the address; retrying");
     }
-    if news.len() > ChangeLog::MAX_LINES {
+    if new_failures.len() > ChangeLog::MAX_LINES {
         tracing::error!(
-            count = news.len() - ChangeLog::MAX_LINES,
+            count = new_failures.len() - ChangeLog::MAX_LINES,
             event = "address_change_failed",
             "failed to {operation} addresses; retrying"
         );

@@ -78,7 +78,7 @@ impl DesiredAssignment {
 
     /// Whether this differs from `before` by more than a renewal.
     #[must_use]
-    pub fn differs_from(self, before: Option<&Self>) -> bool {
+    pub(crate) fn differs_from(self, before: Option<&Self>) -> bool {
         match (self, before) {
             (Self::Have { term, .. }, Some(Self::Have { term: before, .. })) => term != *before,
             (Self::GiveUp, Some(Self::GiveUp)) | (Self::HandsOff, Some(Self::HandsOff)) => false,
@@ -87,7 +87,7 @@ impl DesiredAssignment {
     }
 }
 
-/// What to do next about one address.
+/// The next action for one address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AssignmentStep {
     /// The assignment is correct.
@@ -107,34 +107,38 @@ pub enum AssignmentStep {
 #[derive(Clone, Debug, Default)]
 pub struct AssignmentHistory {
     /// The last term in which the address was assigned to this device.
-    had_in: Option<u64>,
+    assigned_in: Option<u64>,
     /// The ownership expiry at the time the assignment was found missing.
-    lost: Option<Instant>,
+    expiry_when_lost: Option<Instant>,
 }
 
 impl AssignmentHistory {
     /// Records that the address was assigned to this device.
-    pub const fn attached(&mut self, desired: DesiredAssignment) {
+    pub(crate) const fn record_assigned(&mut self, desired: DesiredAssignment) {
         if let DesiredAssignment::Have { term, .. } = desired {
-            self.had_in = Some(term);
-            self.lost = None;
+            self.assigned_in = Some(term);
+            self.expiry_when_lost = None;
         }
     }
 
     /// The next step towards `desired`. A new leader takes the address from any device. A leader that loses it mid-term
     /// takes it back only after another renewal, which proves that no successor holds the lease.
-    pub fn next(&mut self, desired: DesiredAssignment, seen: &Assignee) -> AssignmentStep {
-        match (desired, seen) {
+    pub fn next(&mut self, desired: DesiredAssignment, assignee: &Assignee) -> AssignmentStep {
+        match (desired, assignee) {
             (DesiredAssignment::Have { term, .. }, Assignee::Here { .. }) => {
-                self.had_in = Some(term);
-                self.lost = None;
+                self.assigned_in = Some(term);
+                self.expiry_when_lost = None;
                 AssignmentStep::Nothing
             }
             (DesiredAssignment::Have { term, until }, Assignee::Nobody | Assignee::Elsewhere { .. }) => {
-                if self.had_in == Some(term) && until <= *self.lost.get_or_insert(until) {
-                    return AssignmentStep::Wait;
+                if self.assigned_in == Some(term) {
+                    // A successor may have taken the address. Only a later expiry proves a renewal since the loss.
+                    let expiry_when_lost = *self.expiry_when_lost.get_or_insert(until);
+                    if until <= expiry_when_lost {
+                        return AssignmentStep::Wait;
+                    }
                 }
-                match seen {
+                match assignee {
                     Assignee::Elsewhere { id, .. } => AssignmentStep::Detach { id: id.clone() },
                     Assignee::Nobody | Assignee::Here { .. } => AssignmentStep::Attach,
                 }
@@ -174,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_holder_takes_it_from_whoever_has_it() {
+    fn a_new_leader_takes_the_address_from_any_device() {
         let mut history = AssignmentHistory::default();
         assert_eq!(history.next(have(7, 10), &elsewhere()), detach("b"));
         assert_eq!(history.next(have(7, 10), &Assignee::Nobody), AssignmentStep::Attach);
@@ -182,32 +186,33 @@ mod tests {
     }
 
     #[test]
-    fn who_had_it_takes_it_back_only_after_a_renewal() {
+    fn a_lost_address_is_reassigned_only_after_a_renewal() {
         let mut history = AssignmentHistory::default();
         assert_eq!(history.next(have(7, 10), &here()), AssignmentStep::Nothing);
-        for seen in [elsewhere(), Assignee::Nobody, elsewhere()] {
-            assert_eq!(history.next(have(7, 10), &seen), AssignmentStep::Wait);
+        for assignee in [elsewhere(), Assignee::Nobody, elsewhere()] {
+            assert_eq!(history.next(have(7, 10), &assignee), AssignmentStep::Wait);
         }
         assert_eq!(history.next(have(7, 11), &elsewhere()), detach("b"));
         assert_eq!(history.next(have(7, 11), &Assignee::Nobody), AssignmentStep::Attach);
         assert_eq!(history.next(have(7, 11), &here()), AssignmentStep::Nothing);
-        // The next loss counts anew, and another term is another holder.
+        // Each loss needs its own renewal, but a new term needs none.
         assert_eq!(history.next(have(7, 11), &Assignee::Nobody), AssignmentStep::Wait);
         assert_eq!(history.next(have(8, 11), &elsewhere()), detach("b"));
     }
 
     #[test]
-    fn a_leaver_removes_its_own_assignment_and_no_other() {
+    fn a_release_removes_only_this_devices_assignment() {
         let mut history = AssignmentHistory::default();
-        let steps = [here(), elsewhere(), Assignee::Nobody].map(|seen| history.next(DesiredAssignment::GiveUp, &seen));
-        assert_eq!(steps, [detach("a"), AssignmentStep::Nothing, AssignmentStep::Nothing]);
         let steps =
-            [here(), elsewhere(), Assignee::Nobody].map(|seen| history.next(DesiredAssignment::HandsOff, &seen));
+            [here(), elsewhere(), Assignee::Nobody].map(|assignee| history.next(DesiredAssignment::GiveUp, &assignee));
+        assert_eq!(steps, [detach("a"), AssignmentStep::Nothing, AssignmentStep::Nothing]);
+        let steps = [here(), elsewhere(), Assignee::Nobody]
+            .map(|assignee| history.next(DesiredAssignment::HandsOff, &assignee));
         assert_eq!(steps, [AssignmentStep::Nothing, AssignmentStep::Nothing, AssignmentStep::Nothing]);
     }
 
     #[test]
-    fn only_a_holder_in_its_time_has_it() {
+    fn only_an_unexpired_leader_wants_the_address() {
         let announce = |term, until| Some(Order::Announce(Announcement { term, ..Announcement::new(until) }));
         let desired = |directive: &Option<Order>, touched| DesiredAssignment::new(directive.as_ref(), at(9), touched);
         let both = |directive: Option<Order>| [false, true].map(|touched| desired(&directive, touched));
@@ -221,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn a_renewal_is_no_other_stand() {
+    fn a_renewal_does_not_change_the_desired_assignment() {
         assert!(!have(7, 10).differs_from(Some(&have(7, 11))));
         assert!(have(7, 10).differs_from(Some(&have(8, 10))));
         assert!(have(7, 10).differs_from(Some(&DesiredAssignment::GiveUp)));

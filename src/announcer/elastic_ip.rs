@@ -68,22 +68,30 @@ impl Moved {
         self.here == Some(true) && self.seen_in == Some(term)
     }
 
-    fn new(here: bool, seen_in: Option<u64>) -> Self {
-        Self { here: Some(here), seen_in: seen_in.filter(|_| here), failure: None }
+    fn new(is_here: bool, term: Option<u64>) -> Self {
+        let seen_in = if is_here { term } else { None };
+        Self { here: Some(is_here), seen_in, failure: None }
     }
 }
 
 /// The observed state of all addresses.
 pub type Moves = BTreeMap<Vip, Moved>;
 
-/// An assignment, or an error text that follows "failed to ".
-type Found = Result<Assignee, String>;
+/// The provider could not look up an address. The text follows "failed to ".
+#[derive(Debug, thiserror::Error)]
+#[error("find the Elastic IP {address}: {reason}")]
+struct LookupError {
+    address: IpAddr,
+    reason: String,
+}
+
+type Lookup = Result<Assignee, LookupError>;
 
 /// Why a round was not finished.
-enum Stop {
+enum RoundError {
     /// The desired assignment changed.
     Changed,
-    ApiFailure(ApiFailure),
+    Failed(ApiFailure),
 }
 
 /// The desired assignment of each address.
@@ -103,10 +111,16 @@ impl Backend for ElasticIpBackend {
 
     /// Nothing is reported as outstanding, because the next leader reassigns the address without waiting for a release.
     fn status(&mut self) -> Option<Told> {
-        let moves = self.moves.borrow_and_update();
-        let here = moves.iter().filter(|(_, moved)| moved.here == Some(true));
-        let out = here.filter_map(|(vip, moved)| Some((*vip, moved.seen_in?))).collect();
-        Some(Told { out, ..Told::default() })
+        let mut status = Told::default();
+        let addresses = self.moves.borrow_and_update().clone();
+        for (vip, address) in addresses {
+            if address.here == Some(true)
+                && let Some(term) = address.seen_in
+            {
+                status.out.insert(vip, term);
+            }
+        }
+        Some(status)
     }
 
     async fn changed(&mut self) -> bool {
@@ -130,7 +144,7 @@ pub struct ElasticIpSync<C> {
     check_at: Instant,
     /// The end of the delay that the provider requested.
     retry_after: Instant,
-    verify: Duration,
+    verify_interval: Duration,
     log_throttle: Said,
 }
 
@@ -150,7 +164,7 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
             has_responded: false,
             check_at: at,
             retry_after: at,
-            verify: MIN_VERIFY_INTERVAL,
+            verify_interval: MIN_VERIFY_INTERVAL,
             log_throttle: Said::default(),
         };
         (sync, ElasticIpBackend { directives, moves: known.clone() }, known)
@@ -174,59 +188,70 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
     /// Reconciles the assignments and returns the next deadline.
     async fn reconcile(&mut self) -> Option<Instant> {
         let desired = self.desired();
-        if desired.len() != self.last.len()
-            || desired.iter().any(|(vip, desired)| desired.differs_from(self.last.get(vip)))
-        {
+        let has_changed = desired.len() != self.last.len()
+            || desired.iter().any(|(vip, assignment)| assignment.differs_from(self.last.get(vip)));
+        if has_changed {
             self.check_at = now();
-            self.verify = MIN_VERIFY_INTERVAL;
+            self.verify_interval = MIN_VERIFY_INTERVAL;
         }
         self.last.clone_from(&desired);
-        let due: DesiredAssignments =
-            desired.iter().filter(|(vip, desired)| self.is_due(vip, **desired)).map(|(v, s)| (*v, *s)).collect();
+
+        let mut due = desired.clone();
+        due.retain(|vip, assignment| self.is_due(vip, *assignment));
         if self.has_responded && due.is_empty() {
             return None;
         }
-        let at = self.check_at.max(self.retry_after);
-        if now() >= at {
-            let is_trial = due.is_empty();
-            let pause = self.round(if is_trial { desired } else { due }, is_trial).await;
-            self.check_at = now() + pause;
-            return Some(self.check_at.max(self.retry_after));
+
+        // Ownership may expire before the next round, and the address must then be released.
+        let next_round = self.check_at.max(self.retry_after);
+        if now() < next_round {
+            let expiries = due.values().filter_map(|assignment| assignment.end());
+            return expiries.chain([next_round]).min();
         }
-        let end = due.values().filter_map(|desired| desired.end()).min();
-        Some(end.map_or(at, |end| end.min(at)))
+
+        // With nothing due, the round only tests the API.
+        let is_read_only = due.is_empty();
+        let subjects = if is_read_only { desired } else { due };
+        let pause = self.round(subjects, is_read_only).await;
+        self.check_at = now() + pause;
+        Some(self.check_at.max(self.retry_after))
     }
 
     /// The desired assignment of every known address.
     fn desired(&mut self) -> DesiredAssignments {
-        let directives = self.directives.borrow_and_update();
-        let state = self.state.borrow();
-        let all = directives.keys().chain(state.keys());
-        all.map(|vip| (*vip, DesiredAssignment::new(directives.get(vip), now(), self.touched.contains(vip)))).collect()
+        let directives = self.directives.borrow_and_update().clone();
+        let known: Vec<Vip> = self.state.borrow().keys().copied().collect();
+
+        let mut desired = DesiredAssignments::new();
+        for vip in directives.keys().chain(&known) {
+            desired.insert(*vip, DesiredAssignment::new(directives.get(vip), now(), self.touched.contains(vip)));
+        }
+        desired
     }
 
     /// Whether an address needs checking: it is owned, or its release is unconfirmed.
     fn is_due(&self, vip: &Vip, desired: DesiredAssignment) -> bool {
         match desired {
             DesiredAssignment::Have { .. } => true,
-            DesiredAssignment::GiveUp => self.state.borrow().get(vip).is_none_or(|moved| moved.here != Some(false)),
+            DesiredAssignment::GiveUp => self.state.borrow().get(vip).is_none_or(|status| status.here != Some(false)),
             DesiredAssignment::HandsOff => false,
         }
     }
 
-    /// Reads the assignments and, unless `is_trial`, corrects them. Returns the delay before the next round.
-    async fn round(&mut self, desired: DesiredAssignments, is_trial: bool) -> Duration {
+    /// Reads the assignments and, unless `is_read_only`, corrects them. Returns the delay before the next round.
+    async fn round(&mut self, desired: DesiredAssignments, is_read_only: bool) -> Duration {
         let vips: BTreeSet<Vip> = desired.keys().copied().collect();
-        let guard = Guard { directives: self.directives.clone(), desired, touched: self.touched.clone() };
-        let done = if is_trial { self.trial(&vips, guard).await } else { self.steps(&vips, guard).await };
-        let pause = match done {
+        let guard = RequestGuard { directives: self.directives.clone(), desired, touched: self.touched.clone() };
+        let result =
+            if is_read_only { self.read_all(&vips, guard).await } else { self.reconcile_all(&vips, guard).await };
+        let pause = match result {
             Ok(pause) => {
                 self.has_responded = true;
                 pause
             }
             // The cancelled request may still take effect; the next round checks.
-            Err(Stop::Changed) => CANCEL_DELAY,
-            Err(Stop::Failed(ApiFailure { text, wait, is_ordered })) => {
+            Err(RoundError::Changed) => CANCEL_DELAY,
+            Err(RoundError::Failed(ApiFailure { text, wait, is_ordered })) => {
                 if is_ordered {
                     self.retry_after = now() + wait;
                 }
@@ -246,10 +271,9 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
 
     /// Logs the current errors, rate-limited.
     fn log_failures(&mut self) {
-        let state = self.state.borrow();
-        let texts: BTreeSet<&str> = state.values().filter_map(|moved| moved.failure.as_deref()).collect();
-        let text = texts.into_iter().collect::<Vec<_>>().join("; ");
-        drop(state);
+        let failures: BTreeSet<String> =
+            self.state.borrow().values().filter_map(|status| status.failure.clone()).collect();
+        let text = Vec::from_iter(failures).join("; ");
         if text.is_empty() {
             self.log_throttle = Said::default();
         } else if self.log_throttle.is_news(now(), &text) {
@@ -258,60 +282,79 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
     }
 
     /// Reads the assignments without changing them.
-    async fn trial(&mut self, vips: &BTreeSet<Vip>, mut guard: Guard) -> Result<Duration, Stop> {
-        for (vip, found) in self.look(vips, &mut guard).await? {
+    async fn read_all(&mut self, vips: &BTreeSet<Vip>, mut guard: RequestGuard) -> Result<Duration, RoundError> {
+        for (vip, found) in self.look_up(vips, &mut guard).await? {
             match found {
-                Ok(seen) => {
-                    let here = matches!(seen, Assignee::Here { .. });
+                Ok(assignee) => {
+                    let here = matches!(assignee, Assignee::Here { .. });
                     self.publish(|state| *state.entry(vip).or_default() = Moved::new(here, None));
                 }
-                Err(text) => self.fail(vip, &text),
+                Err(error) => self.fail(vip, &error.to_string()),
             }
         }
         Ok(MAX_VERIFY_INTERVAL)
     }
 
     /// Looks up the assignment of each address.
-    async fn look(&mut self, vips: &BTreeSet<Vip>, guard: &mut Guard) -> Result<Vec<(Vip, Found)>, Stop> {
+    async fn look_up(
+        &mut self,
+        vips: &BTreeSet<Vip>,
+        guard: &mut RequestGuard,
+    ) -> Result<Vec<(Vip, Lookup)>, RoundError> {
         let addresses: Vec<IpAddr> = vips.iter().map(|vip| vip.address()).collect();
-        let mut seen = guard.call(vips, self.api.look(&addresses)).await?;
-        let of = |vip: &Vip| {
-            let found = seen.remove(&vip.address())?;
-            Some((*vip, found.map_err(|why| format!("find the Elastic IP {}: {why}", vip.address()))))
-        };
-        Ok(vips.iter().filter_map(of).collect())
+        let mut assignments = guard.call(vips, self.api.look(&addresses)).await?;
+
+        let mut lookups = Vec::new();
+        for vip in vips {
+            let address = vip.address();
+            if let Some(result) = assignments.remove(&address) {
+                lookups.push((*vip, result.map_err(|reason| LookupError { address, reason })));
+            }
+        }
+        Ok(lookups)
     }
 
-    async fn steps(&mut self, vips: &BTreeSet<Vip>, mut guard: Guard) -> Result<Duration, Stop> {
-        let mut pause = self.verify;
-        for (vip, found) in self.look(vips, &mut guard).await? {
-            let done = match found {
-                Ok(assigned) => self.one(vip, assigned, &mut guard).await,
-                Err(text) => Err(Stop::Failed(ApiFailure { text, wait: MAX_VERIFY_INTERVAL, is_ordered: false })),
-            };
-            let soon = match done {
-                Ok(soon) => soon,
-                // One address's failure must not delay the others.
-                Err(Stop::Failed(ApiFailure { text, wait, is_ordered: false })) => {
-                    self.fail(vip, &text);
-                    Some(wait)
+    /// Corrects the assignments. Returns the delay before the next round.
+    async fn reconcile_all(&mut self, vips: &BTreeSet<Vip>, mut guard: RequestGuard) -> Result<Duration, RoundError> {
+        let mut pause = self.verify_interval;
+        for (vip, lookup) in self.look_up(vips, &mut guard).await? {
+            let assignee = match lookup {
+                Ok(assignee) => assignee,
+                Err(error) => {
+                    self.fail(vip, &error.to_string());
+                    continue;
                 }
-                Err(stop) => return Err(stop),
             };
-            pause = soon.map_or(pause, |soon| soon.min(pause));
+
+            match self.reconcile_one(vip, assignee, &mut guard).await {
+                Ok(None) => {}
+                Ok(Some(recheck)) => pause = pause.min(recheck),
+                // One address's failure must not delay the others.
+                Err(RoundError::Failed(ApiFailure { text, wait, is_ordered: false })) => {
+                    self.fail(vip, &text);
+                    pause = pause.min(wait);
+                }
+                Err(error) => return Err(error),
+            }
         }
-        self.verify = (self.verify * 2).min(MAX_VERIFY_INTERVAL);
+        self.verify_interval = (self.verify_interval * 2).min(MAX_VERIFY_INTERVAL);
         Ok(pause)
     }
 
     /// Reconciles one address. Returns a delay if it needs an early recheck.
-    async fn one(&mut self, vip: Vip, mut seen: Assignee, guard: &mut Guard) -> Result<Option<Duration>, Stop> {
-        let (mut from, this) = (None, BTreeSet::from([vip]));
+    async fn reconcile_one(
+        &mut self,
+        vip: Vip,
+        mut assignee: Assignee,
+        guard: &mut RequestGuard,
+    ) -> Result<Option<Duration>, RoundError> {
+        let subject = BTreeSet::from([vip]);
+        let mut from = None;
         for _ in 0..MAX_STEPS {
             let desired = guard.desired(vip)?;
-            match self.histories.entry(vip).or_default().next(desired, &seen) {
+            match self.histories.entry(vip).or_default().next(desired, &assignee) {
                 AssignmentStep::Nothing => {
-                    let here = matches!(seen, Assignee::Here { .. });
+                    let here = matches!(assignee, Assignee::Here { .. });
                     if !here {
                         self.touched.remove(&vip);
                     }
@@ -319,25 +362,25 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
                     return Ok(None);
                 }
                 AssignmentStep::Wait => {
-                    if self.state.borrow().get(&vip).is_some_and(|moved| moved.here == Some(true)) {
-                        let to = device(&seen);
+                    if self.state.borrow().get(&vip).is_some_and(|status| status.here == Some(true)) {
+                        let to = device(&assignee);
                         tracing::warn!(%vip, to, event = "elastic_ip_lost", "Elastic IP was unassigned from this device by another client");
                     }
                     self.publish(|state| state.entry(vip).or_default().here = Some(false));
                     return Ok(Some(RECHECK_DELAY));
                 }
                 AssignmentStep::Detach { id } => {
-                    guard.call(&this, self.api.detach(&id)).await?;
-                    from = device(&seen).map(str::to_owned);
+                    guard.call(&subject, self.api.detach(&id)).await?;
+                    from = device(&assignee).map(str::to_owned);
                     if from.is_none() {
                         tracing::info!(%vip, event = "elastic_ip_released", "Elastic IP released");
                     }
-                    seen = Assignee::Nobody;
+                    assignee = Assignee::Nobody;
                 }
                 AssignmentStep::Attach => {
                     self.touched.insert(vip);
                     self.publish(|state| state.entry(vip).or_default().here = None);
-                    guard.call(&this, self.api.attach(vip.address())).await?;
+                    guard.call(&subject, self.api.attach(vip.address())).await?;
                     let from = from.take();
                     tracing::info!(%vip, from, event = "elastic_ip_assigned", "Elastic IP assigned to this device");
                     self.histories.entry(vip).or_default().record_assigned(desired);
@@ -355,19 +398,19 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
 }
 
 /// Cancels API requests when the desired assignment changes or ownership expires.
-struct Guard {
+struct RequestGuard {
     directives: watch::Receiver<Orders>,
     /// The desired assignments at the start of the round.
     desired: DesiredAssignments,
     touched: BTreeSet<Vip>,
 }
 
-impl Guard {
+impl RequestGuard {
     /// The current desired assignment, including the latest renewal.
-    fn desired(&mut self, vip: Vip) -> Result<DesiredAssignment, Stop> {
+    fn desired(&mut self, vip: Vip) -> Result<DesiredAssignment, RoundError> {
         let desired =
             DesiredAssignment::new(self.directives.borrow_and_update().get(&vip), now(), self.touched.contains(&vip));
-        if desired.differs_from(self.desired.get(&vip)) { Err(Stop::Changed) } else { Ok(desired) }
+        if desired.differs_from(self.desired.get(&vip)) { Err(RoundError::Changed) } else { Ok(desired) }
     }
 
     /// Runs a request that concerns these addresses.
@@ -375,31 +418,34 @@ impl Guard {
         &mut self,
         vips: &BTreeSet<Vip>,
         call: impl Future<Output = Result<T, ApiFailure>>,
-    ) -> Result<T, Stop> {
+    ) -> Result<T, RoundError> {
         tokio::pin!(call);
         loop {
             let mut end = None;
             for vip in vips {
-                end = self.desired(*vip)?.end().into_iter().chain(end).min();
+                let desired = self.desired(*vip)?;
+                end = desired.end().into_iter().chain(end).min();
             }
+
+            // After a change or an expiry, the next iteration cancels the request unless the lease was just renewed.
             tokio::select! {
-                result = &mut call => return result.map_err(Stop::Failed),
+                result = &mut call => return result.map_err(RoundError::Failed),
                 Ok(()) = self.directives.changed() => {}
-                () = over(end) => {}
+                () = expiry(end) => {}
             }
         }
     }
 }
 
-/// The other device that has it.
-fn device(seen: &Assignee) -> Option<&str> {
-    match seen {
+/// The other device to which the address is assigned.
+fn device(assignee: &Assignee) -> Option<&str> {
+    match assignee {
         Assignee::Elsewhere { device, .. } => Some(device),
         Assignee::Nobody | Assignee::Here { .. } => None,
     }
 }
 
-async fn over(until: Option<Instant>) {
+async fn expiry(until: Option<Instant>) {
     match until {
         Some(until) => sleep_until(until).await,
         None => std::future::pending().await,

@@ -51,7 +51,7 @@ pub struct Failure {
 }
 
 impl Failure {
-    fn here(text: impl Into<String>) -> Self {
+    fn local(text: impl Into<String>) -> Self {
         Self { text: text.into(), is_everywhere: false }
     }
 }
@@ -72,14 +72,14 @@ pub(super) enum JobError {
 }
 
 /// One result per address, or a failure that affects all of them.
-type Answer = Result<Vec<Result<bool, Failure>>, Failure>;
+type JobResult = Result<Vec<Result<bool, Failure>>, Failure>;
 
 /// A running job.
 #[derive(Debug)]
 pub(super) struct Job {
     pub(super) operation: Operation,
     pub(super) vips: Vec<Vip>,
-    answer: JoinHandle<Answer>,
+    task: JoinHandle<JobResult>,
 }
 
 /// A finished job.
@@ -100,59 +100,67 @@ impl Job {
         bindings: Vec<Binding>,
     ) -> Self {
         let binder = binder.clone();
-        let answer = tokio::spawn(async move {
+        let task = tokio::spawn(async move {
             match operation {
-                Operation::Renew => answer::<B>(binder.renew(&bindings)).await,
-                Operation::Share(until) => answer::<B>(binder.bind_shared(&bindings, until)).await,
-                Operation::Bind | Operation::Unbind | Operation::Check => answer::<B>(binder.bind(&bindings)).await,
+                Operation::Renew => run::<B>(binder.renew(&bindings)).await,
+                Operation::Share(until) => run::<B>(binder.bind_shared(&bindings, until)).await,
+                Operation::Bind | Operation::Unbind | Operation::Check => run::<B>(binder.bind(&bindings)).await,
             }
         });
-        Self { operation, vips, answer }
+        Self { operation, vips, task }
     }
 
     pub(super) fn unbind<B: Binder>(binder: &Arc<B>, vips: Vec<Vip>) -> Self {
         let binder = binder.clone();
         let addresses: Vec<IpAddr> = vips.iter().map(|vip| vip.address()).collect();
-        let answer = tokio::spawn(async move { answer::<B>(binder.unbind(&addresses)).await });
-        Self { operation: Operation::Unbind, vips, answer }
+        let task = tokio::spawn(async move { run::<B>(binder.unbind(&addresses)).await });
+        Self { operation: Operation::Unbind, vips, task }
     }
 
     pub(super) fn check<B: Binder>(binder: &Arc<B>, vips: Vec<Vip>) -> Self {
         let binder = binder.clone();
         let addresses: Vec<IpAddr> = vips.iter().map(|vip| vip.address()).collect();
-        let answer = tokio::spawn(async move { answer::<B>(binder.left(&addresses)).await });
-        Self { operation: Operation::Check, vips, answer }
+        let task = tokio::spawn(async move { run::<B>(binder.left(&addresses)).await });
+        Self { operation: Operation::Check, vips, task }
     }
 
     /// Waits for the job to finish, or forever if there is none. Cancel-safe.
-    pub(super) async fn done(running: &mut Option<Self>) -> FinishedJob {
+    pub(super) async fn finished(running: &mut Option<Self>) -> FinishedJob {
         let Some(job) = running else { return std::future::pending().await };
-        let defect = |_| Err(Failure::here("update addresses: internal error; please report this bug"));
-        let answer = (&mut job.answer).await.unwrap_or_else(defect);
+        let result = match (&mut job.task).await {
+            Ok(result) => result,
+            Err(_) => Err(Failure::local("update addresses: internal error; please report this bug")),
+        };
         let operation = job.operation;
         let vips = std::mem::take(&mut job.vips);
         *running = None;
-        let outcomes = match answer {
+
+        let outcomes = match result {
             Ok(outcomes) => outcomes.into_iter().map(|outcome| outcome.map_err(JobError::Refused)).collect(),
+            // The job may have stopped anywhere, so some of its requests may have taken effect.
             Err(error) => vips.iter().map(|_| Err(JobError::Unknown(error.clone()))).collect(),
         };
         FinishedJob { operation, vips, outcomes }
     }
 }
 
-async fn answer<B: Binder>(operation: impl Future<Output = Outcomes<B::Error>>) -> Answer {
+async fn run<B: Binder>(request: impl Future<Output = Outcomes<B::Error>>) -> JobResult {
     let failure = |error: B::Error| Failure { text: error.to_string(), is_everywhere: B::is_everywhere(&error) };
-    match with_timeout(KERNEL_TIMEOUT, operation).await {
+    match with_timeout(KERNEL_TIMEOUT, request).await {
         Ok(Ok(outcomes)) => Ok(outcomes.into_iter().map(|outcome| outcome.map_err(failure)).collect()),
         Ok(Err(error)) => Err(failure(error)),
-        Err(silent) => Err(Failure::here(silent)),
+        Err(timeout) => Err(Failure::local(timeout.to_string())),
     }
 }
 
-/// Applies a timeout to a kernel request. The error text follows "failed to ".
-pub(super) async fn with_timeout<T>(limit: Duration, operation: impl Future<Output = T>) -> Result<T, String> {
-    let answer = tokio::time::timeout(limit, operation).await;
-    answer.map_err(|_| format!("complete a netlink request: timed out after {} s", limit.as_secs()))
+/// The kernel did not answer in time. The text follows "failed to ".
+#[derive(Debug, thiserror::Error)]
+#[error("complete a netlink request: timed out after {} s", .0.as_secs())]
+pub(super) struct KernelTimeout(Duration);
+
+/// Applies a timeout to a kernel request.
+pub(super) async fn with_timeout<T>(limit: Duration, request: impl Future<Output = T>) -> Result<T, KernelTimeout> {
+    tokio::time::timeout(limit, request).await.map_err(|_| KernelTimeout(limit))
 }
 
 #[cfg(test)]
@@ -160,8 +168,8 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_kernel_that_never_answers_is_not_waited_for() {
-        let silent = with_timeout(Duration::from_millis(1), std::future::pending::<()>()).await;
-        assert_eq!(silent, Err("complete a netlink request: timed out after 0 s".to_owned()));
+    async fn an_unanswered_request_times_out() {
+        let error = with_timeout(Duration::from_millis(1), std::future::pending::<()>()).await.unwrap_err();
+        assert_eq!(error.to_string(), "complete a netlink request: timed out after 0 s");
     }
 }

@@ -30,39 +30,46 @@ impl Equinix {
         Self { metal: Metal::new(config), failures: 0 }
     }
 
-    fn count<T>(&mut self, result: Result<T, Fault>) -> Result<T, ApiFailure> {
-        result.inspect(|_| self.failures = 0).map_err(|Fault { text, again, .. }| {
-            self.failures = self.failures.saturating_add(1);
-            let is_ordered = matches!(again, Again::After(_));
-            ApiFailure { text, wait: pause(again, self.failures), is_ordered }
-        })
+    /// Counts consecutive failures, which determine the backoff.
+    fn record<T>(&mut self, result: Result<T, Fault>) -> Result<T, ApiFailure> {
+        match result {
+            Ok(value) => {
+                self.failures = 0;
+                Ok(value)
+            }
+            Err(Fault { text, again, .. }) => {
+                self.failures = self.failures.saturating_add(1);
+                let is_ordered = matches!(again, Again::After(_));
+                Err(ApiFailure { text, wait: pause(again, self.failures), is_ordered })
+            }
+        }
     }
 
     async fn find(&mut self, addresses: &[IpAddr]) -> Result<Assignments, Fault> {
         let own = self.metal.device().await?.id;
         let found = self.metal.assignments(addresses).await?;
-        let meaning = |assignment: Option<Assignment>| match assignment {
+        let assignee = |assignment: Option<Assignment>| match assignment {
             None => Assignee::Nobody,
             Some(Assignment { id, device }) if device == own => Assignee::Here { id },
             Some(Assignment { id, device }) => Assignee::Elsewhere { id, device },
         };
-        Ok(found.into_iter().map(|(address, assignment)| (address, assignment.map(meaning))).collect())
+        Ok(found.into_iter().map(|(address, assignment)| (address, assignment.map(assignee))).collect())
     }
 }
 
 impl ElasticIpApi for Equinix {
     async fn look(&mut self, addresses: &[IpAddr]) -> Result<Assignments, ApiFailure> {
         let found = self.find(addresses).await;
-        self.count(found)
+        self.record(found)
     }
 
     async fn attach(&mut self, address: IpAddr) -> Result<(), ApiFailure> {
-        let done = self.metal.attach(address).await;
-        self.count(done)
+        let result = self.metal.attach(address).await;
+        self.record(result)
     }
 
     async fn detach(&mut self, id: &str) -> Result<(), ApiFailure> {
-        let done = self.metal.detach(id).await;
-        self.count(done)
+        let result = self.metal.detach(id).await;
+        self.record(result)
     }
 }

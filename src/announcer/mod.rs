@@ -21,19 +21,17 @@ pub(crate) mod speaker;
 mod table;
 mod task;
 
+pub(crate) use arp::ArpSettings;
 pub use arp_backend::ArpBackend;
-pub use backend::{Audience, Backend, Order, Orders, Told};
+pub(crate) use backend::{Audience, Backend, Told};
+pub use backend::{Order, Orders};
 pub use bgp::BgpBackend;
 pub use binder::Binder;
 pub use elastic_ip::{ApiFailure, Assignments, ElasticIpApi, ElasticIpBackend, ElasticIpSync, Moved, Moves};
 pub use job::Failure;
 pub use schedule::{Steps, View, orders, steps};
 pub use table::{RouteInstaller, TableBackend};
-pub use task::{Announcer, State};
-
-// The deprecated name of `ElasticIpApi`. Rust cannot mark a re-export as deprecated.
-#[doc(hidden)]
-pub use ElasticIpApi as Elastic;
+pub(crate) use task::{Announcer, State};
 
 #[cfg(test)]
 mod tests;

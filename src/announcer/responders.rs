@@ -21,8 +21,13 @@ impl Responders {
         self.targets = targets;
         let ipv6 = self.targets.iter().filter_map(|ip| if let IpAddr::V6(v6) = ip { Some(*v6) } else { None });
         let known = self.ndp.take();
+        // IPv6 addresses sort after IPv4 addresses.
         if self.targets.last().is_some_and(IpAddr::is_ipv6) {
-            self.ndp.insert(known.map_or_else(|| lan.ndp_responder(), Ok)?).listen_for(ipv6)?;
+            let responder = match known {
+                Some(responder) => responder,
+                None => lan.ndp_responder()?,
+            };
+            self.ndp.insert(responder).listen_for(ipv6)?;
         }
         Ok(())
     }
@@ -31,7 +36,11 @@ impl Responders {
     pub(super) fn update_arp(&mut self, lan: &Lan, interface: &str) -> io::Result<()> {
         let known = self.arp.take();
         if self.targets.first().is_some_and(IpAddr::is_ipv4) && ArpResponder::is_needed(interface) {
-            self.arp = Some(known.map_or_else(|| lan.arp_responder(), Ok)?);
+            let responder = match known {
+                Some(responder) => responder,
+                None => lan.arp_responder()?,
+            };
+            self.arp = Some(responder);
         }
         Ok(())
     }

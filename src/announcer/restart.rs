@@ -81,12 +81,12 @@ mod tests {
         };
         let until = Until::Forever;
         let preference = Preference::default();
-        let speak = Mandate::Speak { until, term: None, tenure: Tenure::First, preference };
-        assert!(!check(true, speak, &[one, two], &[]));
+        let advertise = Mandate::Speak { until, term: None, tenure: Tenure::First, preference };
+        assert!(!check(true, advertise, &[one, two], &[]));
         assert!(!check(false, Mandate::UNKNOWN, &[], &[]));
-        assert!(!check(false, speak, &[one], &[]));
-        assert!(check(false, speak, &[one], &[two]));
-        assert!(check(false, speak, &[one, two], &[]));
+        assert!(!check(false, advertise, &[one], &[]));
+        assert!(check(false, advertise, &[one], &[two]));
+        assert!(check(false, advertise, &[one, two], &[]));
         assert!(check(false, Mandate::Silent(Leftovers::Remove), &[], &[]));
     }
 }

@@ -2,18 +2,21 @@
 
 mod plan;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::time::Duration;
 
 use tokio::sync::watch;
 
+use super::State;
 use crate::base::clock::{now, sleep_until};
 use crate::base::tasks::Tasks;
-use crate::host::net::MarkMask;
+use crate::base::vip::Facts;
 use crate::host::net::monitor::{Monitor, Subject};
 use crate::host::net::return_path::{Network, ReturnPath, default_routes};
+use crate::host::net::{Links, MarkMask};
 use crate::ownership::node_state::NodeState;
+use crate::protocols::bgp::{PeerKey, PeerStatus};
 use plan::Demand;
 
 /// How often gateways are read and the kernel state is verified, for changes that cause no notification.
@@ -22,6 +25,14 @@ const RESYNC_INTERVAL: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_secs(3);
 /// The timeout for removing the kernel state at shutdown. What remains has no effect.
 const REMOVE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The state from which the return paths are derived.
+pub(crate) struct Subscriptions {
+    pub(crate) facts: watch::Receiver<Facts>,
+    pub(crate) served: watch::Receiver<State>,
+    pub(crate) links: watch::Receiver<Links>,
+    pub(crate) peers: watch::Receiver<BTreeMap<PeerKey, PeerStatus>>,
+}
 
 /// Removes the kernel state on request.
 pub(crate) struct Handle(watch::Sender<()>);
@@ -38,26 +49,39 @@ impl Handle {
 
 /// Starts the task. `interface` is the default interface of VIPs.
 pub(crate) fn start(tasks: &mut Tasks, node: &NodeState, interface: &str, fwmark_mask: u32) -> Handle {
+    let node = Subscriptions {
+        facts: node.facts.clone(),
+        served: node.served.clone(),
+        links: node.links.clone(),
+        peers: node.peers.clone(),
+    };
     let (stop, stopped) = watch::channel(());
-    tasks.spawn("return path", run(node.clone(), interface.to_owned(), MarkMask::new(fwmark_mask), stopped));
+    tasks.spawn("return path", run(node, interface.to_owned(), MarkMask::new(fwmark_mask), stopped));
     Handle(stop)
 }
 
-async fn run(mut node: NodeState, interface: String, mask: MarkMask, mut stop: watch::Receiver<()>) -> io::Result<()> {
-    let mut state = Reconciler { mask, kernel: ReturnPath::new(mask), active: Vec::new(), problems: BTreeSet::new() };
+async fn run(
+    mut node: Subscriptions,
+    interface: String,
+    mask: MarkMask,
+    mut stop: watch::Receiver<()>,
+) -> io::Result<()> {
+    let mut reconciler =
+        Reconciler { mask, kernel: ReturnPath::new(mask), active: Vec::new(), problems: BTreeSet::new() };
     let mut monitor = Monitor::open(Subject::ReturnPath);
     let mut applied = None;
     let mut resync_at = now();
     loop {
         let demand = demand(&mut node, &interface);
         if applied.as_ref() != Some(&demand) || now() >= resync_at {
-            state.reconcile(&demand).await?;
+            reconciler.reconcile(&demand).await?;
             applied = Some(demand);
-            resync_at = now() + if state.problems.is_empty() { RESYNC_INTERVAL } else { RETRY_INTERVAL };
+            let pause = if reconciler.problems.is_empty() { RESYNC_INTERVAL } else { RETRY_INTERVAL };
+            resync_at = now() + pause;
         }
         tokio::select! {
             biased;
-            _ = stop.changed() => return state.apply(Vec::new(), &Demand::default(), BTreeSet::new()).await,
+            _ = stop.changed() => return reconciler.apply(Vec::new(), &Demand::default(), BTreeSet::new()).await,
             () = sleep_until(resync_at) => {}
             () = monitor.changed() => resync_at = now(),
             Ok(()) = node.facts.changed() => {}
@@ -69,7 +93,7 @@ async fn run(mut node: NodeState, interface: String, mask: MarkMask, mut stop: w
 }
 
 /// Holds one borrow at a time, so that it cannot deadlock with the publishers.
-fn demand(node: &mut NodeState, interface: &str) -> Demand {
+fn demand(node: &mut Subscriptions, interface: &str) -> Demand {
     let mut vips = plan::vips(&node.facts.borrow_and_update(), interface);
     // An address that is no longer claimed attracts traffic until it is withdrawn.
     let served = node.served.borrow_and_update().clone();
@@ -90,7 +114,7 @@ struct Reconciler {
 
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Problem {
-    NoGateway(plan::Missing),
+    NoGateway(plan::MissingGateway),
     /// A fragment that fits after "failed to ".
     Kernel(String),
 }
@@ -115,12 +139,17 @@ impl Reconciler {
         demand: &Demand,
         mut problems: BTreeSet<Problem>,
     ) -> io::Result<()> {
+        // The requests block, so the kernel state moves to a thread and back.
         let mut kernel = std::mem::replace(&mut self.kernel, ReturnPath::new(self.mask));
         let wanted = networks.clone();
         let vips = demand.vips.clone();
-        let work = move || (kernel.apply(&wanted, &vips), kernel);
-        let errors;
-        (errors, self.kernel) = tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?;
+        let task = tokio::task::spawn_blocking(move || {
+            let errors = kernel.apply(&wanted, &vips);
+            (kernel, errors)
+        });
+        let (kernel, errors) = task.await.map_err(io::Error::other)?;
+        self.kernel = kernel;
+
         let active = if errors.is_empty() { networks } else { Vec::new() };
         for Network { name, gateways, .. } in active.iter().filter(|network| !self.active.contains(network)) {
             for (family, gateway) in gateways {
@@ -137,7 +166,7 @@ impl Reconciler {
     fn report(&mut self, problems: BTreeSet<Problem>) {
         for problem in problems.difference(&self.problems) {
             match problem {
-                Problem::NoGateway(plan::Missing { interface, version }) => tracing::warn!(
+                Problem::NoGateway(plan::MissingGateway { interface, version }) => tracing::warn!(
                     interface,
                     family = %version,
                     event = "return_path_no_gateway",

@@ -10,22 +10,22 @@ use crate::base::vip::{Facts, Leftovers, Vip, VipSet, Wish};
 pub struct View {
     /// VIPs known to be bound here.
     pub bound: BTreeSet<Vip>,
-    /// Bound VIPs that an earlier process left: bound anew before they are announced, and removed only when another
-    /// node serves them.
+    /// Bound VIPs that a previous run left. They are bound again before they are advertised, and removed only when
+    /// another node serves them.
     pub leftover: BTreeSet<Vip>,
 }
 
 impl View {
-    /// Whether this process has bound it, and verified that.
+    /// Whether this process has bound and verified the VIP.
     pub(super) fn is_ours(&self, vip: &Vip) -> bool {
         self.bound.contains(vip) && !self.leftover.contains(vip)
     }
 }
 
-/// What to do with addresses.
+/// The addresses to bind and unbind.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Steps {
-    /// VIPs to bind; to be announced once they are.
+    /// VIPs to bind. They are advertised afterwards.
     pub bind: Vec<Vip>,
     /// VIPs to unbind: unwanted and no longer attracting traffic.
     pub unbind: Vec<Vip>,
@@ -52,6 +52,8 @@ pub fn orders(facts: &Facts, wanted: &VipSet, view: &View) -> Orders {
             directives.insert(claim.vip, directive);
         }
     }
+
+    // An unclaimed leftover may belong to a Service that is not listed yet.
     if facts.is_incomplete {
         let claimed: BTreeSet<Vip> = facts.claims.iter().map(|claim| claim.vip).collect();
         directives.extend(view.leftover.difference(&claimed).map(|vip| (*vip, Order::KeepLeftover)));
@@ -62,11 +64,16 @@ pub fn orders(facts: &Facts, wanted: &VipSet, view: &View) -> Orders {
 /// The steps from `view` to `wanted`. `outstanding` holds the VIPs that may still attract traffic.
 #[must_use]
 pub fn steps(wanted: &VipSet, directives: &Orders, view: &View, outstanding: &BTreeSet<Vip>) -> Steps {
-    let is_removable = |vip: &&Vip| match directives.get(vip) {
-        _ if wanted.contains_key(vip) || outstanding.contains(vip) => false,
-        None => true,
-        Some(Order::KeepLeftover) => !view.leftover.contains(vip),
-        Some(Order::HandsOff | Order::Announce(_)) => false,
+    let is_removable = |vip: &&Vip| {
+        // Withdraw first, unbind last: traffic that still arrives must be served.
+        if wanted.contains_key(vip) || outstanding.contains(vip) {
+            return false;
+        }
+        match directives.get(vip) {
+            None => true,
+            Some(Order::KeepLeftover) => !view.leftover.contains(vip),
+            Some(Order::HandsOff | Order::Announce(_)) => false,
+        }
     };
     Steps {
         bind: wanted.keys().filter(|vip| !view.is_ours(vip)).copied().collect(),
@@ -99,7 +106,7 @@ mod tests {
         Order::Announce(Announcement::new(Until::Forever))
     }
 
-    /// What follows where these are bound, of which an earlier process left some, and these are outstanding.
+    /// The directives and steps, given the bound, leftover and outstanding VIPs.
     fn plan(mandate: Mandate, bound: &[u8], leftover: &[u8], outstanding: &[u8]) -> (Vec<(Vip, Order)>, Steps) {
         plan_for(&facts(mandate), bound, leftover, outstanding)
     }
@@ -130,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn what_something_else_answers_for_is_announced_without_being_bound() {
+    fn a_vip_without_an_interface_is_advertised_unbound() {
         let mut facts = facts(speak());
         facts.claims[0].interface = Interface::None;
         let unbound = Order::Announce(Announcement { interface: Interface::None, ..Announcement::new(Until::Forever) });
@@ -138,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leftover_stays_until_all_is_known_that_is_asked_for() {
+    fn a_leftover_stays_until_all_claims_are_known() {
         let mut facts = facts(speak());
         facts.is_incomplete = true;
         let all = vec![(vip(1), announce()), (vip(2), announce()), (vip(3), Order::KeepLeftover)];
@@ -148,20 +155,20 @@ mod tests {
     }
 
     #[test]
-    fn what_is_only_bound_is_announced_to_nobody() {
+    fn a_bootstrap_vip_is_not_advertised() {
         let only = Mandate::Bind { until: NOW + std::time::Duration::from_secs(1) };
         let left = vec![(vip(1), Order::HandsOff), (vip(2), Order::HandsOff)];
         assert_eq!(plan(only, &[1], &[], &[]), (left, bind(&[2])));
     }
 
     #[test]
-    fn nothing_is_unbound_while_somebody_may_turn_to_this_node_for_it() {
+    fn an_outstanding_vip_is_not_unbound() {
         let silent = Mandate::Silent(Leftovers::Remove);
         assert_eq!(plan(silent, &[1, 2, 3], &[], &[1]), (vec![], unbind(&[2, 3])));
     }
 
     #[test]
-    fn a_leftover_stays_until_another_node_serves_it_and_a_twins_for_ever() {
+    fn a_leftover_stays_until_another_node_serves_it_and_a_foreign_one_always() {
         let all = |directive: Order| vec![(vip(1), directive.clone()), (vip(2), directive)];
         let silent = |leftovers| plan(Mandate::Silent(leftovers), &[1, 2], &[1], &[]);
         assert_eq!(silent(Leftovers::Keep), (all(Order::KeepLeftover), unbind(&[2])));

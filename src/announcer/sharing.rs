@@ -21,7 +21,7 @@ pub(super) struct Sharing {
     /// Bound VIPs that the kernel could not give the shared lifetime.
     refused: BTreeSet<Vip>,
     /// Whether there are too many Service addresses to renew each one.
-    is_crowded: bool,
+    is_above_threshold: bool,
 }
 
 impl Sharing {
@@ -29,24 +29,32 @@ impl Sharing {
     /// take it over then. One that nothing claims any more has no next owner, so it does not hold up the others.
     pub(super) fn follow(&mut self, wanted: &VipSet, control_plane: &BTreeSet<Vip>, claims: &[Claim]) {
         let mut services = wanted.iter().filter(|(vip, desired)| can_share(vip, desired, control_plane));
-        self.is_crowded = services.nth(MAX_SEPARATE).is_some();
-        let mut unwanted = BTreeMap::new();
+        self.is_above_threshold = services.nth(MAX_SEPARATE).is_some();
+
+        let mut unclaimed = BTreeMap::new();
         let mut latest = None;
         for (vip, deadline) in &mut self.members {
-            match wanted.get(vip).and_then(|desired| desired.until().end()) {
-                Some(end) => (*deadline, latest) = (end, latest.max(Some(end))),
-                None => drop(unwanted.insert(*vip, deadline)),
+            if let Some(end) = wanted.get(vip).and_then(|desired| desired.until().end()) {
+                *deadline = end;
+                latest = latest.max(Some(end));
+            } else {
+                unclaimed.insert(*vip, deadline);
             }
         }
         for claim in claims {
-            unwanted.remove(&claim.vip);
+            unclaimed.remove(&claim.vip);
         }
-        unwanted.into_values().for_each(|deadline| *deadline = latest.unwrap_or(*deadline));
+
+        if let Some(latest) = latest {
+            for deadline in unclaimed.into_values() {
+                *deadline = latest;
+            }
+        }
     }
 
     /// Whether the VIP should have the shared lifetime.
     pub(super) fn is_for(&self, vip: &Vip, desired: &Wish, control_plane: &BTreeSet<Vip>) -> bool {
-        self.is_crowded && can_share(vip, desired, control_plane) && !self.refused.contains(vip)
+        self.is_above_threshold && can_share(vip, desired, control_plane) && !self.refused.contains(vip)
     }
 
     pub(super) fn contains(&self, vip: &Vip) -> bool {
@@ -59,13 +67,17 @@ impl Sharing {
 
     /// Records that the VIP is being given the shared lifetime.
     pub(super) fn join(&mut self, vip: Vip, until: Until) {
-        self.members.extend(until.end().map(|deadline| (vip, deadline)));
+        if let Some(deadline) = until.end() {
+            self.members.insert(vip, deadline);
+        }
     }
 
     /// Records that the VIP does not have the shared lifetime. A refused VIP is not offered it again while it is bound.
     pub(super) fn leave(&mut self, vip: Vip, is_refused: bool) {
         self.members.remove(&vip);
-        self.refused.extend(is_refused.then_some(vip));
+        if is_refused {
+            self.refused.insert(vip);
+        }
     }
 
     /// Forgets the refusal of a VIP that was unbound.
@@ -83,8 +95,8 @@ impl Sharing {
     pub(super) fn overdue(&self, now: Instant) -> Vec<Vip> {
         let Some(latest) = self.members.values().copied().max() else { return Vec::new() };
         let is_overdue = |deadline: Instant| {
-            let is_in_the_way = deadline + TOLERANCE < latest && lifetime(Until::At(deadline), now).is_none();
-            is_in_the_way || deadline <= now + LATE
+            let blocks_renewal = deadline + TOLERANCE < latest && lifetime(Until::At(deadline), now).is_none();
+            blocks_renewal || deadline <= now + LATE
         };
         self.members.iter().filter(|(_, deadline)| is_overdue(**deadline)).map(|(vip, _)| *vip).collect()
     }
@@ -113,7 +125,7 @@ mod tests {
         Vip::new([192, 0, 2, last].into())
     }
 
-    fn desired(millis: u64) -> Wish {
+    fn desired_until(millis: u64) -> Wish {
         Wish::Announce(Announcement::new(Until::At(at(millis))))
     }
 
@@ -123,23 +135,31 @@ mod tests {
         let control_plane = BTreeSet::from([vip(0)]);
         sharing.leave(vip(1), true);
         let mut shares = |services| {
-            let wanted: VipSet = (0..=services).map(|last| (vip(last), desired(5000))).collect();
+            let wanted: VipSet = (0..=services).map(|last| (vip(last), desired_until(5000))).collect();
             sharing.follow(&wanted, &control_plane, &[]);
-            [0, 1, 2].map(|last| sharing.is_for(&vip(last), &desired(5000), &control_plane))
+            [0, 1, 2].map(|last| sharing.is_for(&vip(last), &desired_until(5000), &control_plane))
         };
         assert_eq!([64, 65, 64].map(&mut shares), [[false; 3], [false, false, true], [false; 3]]);
     }
 
     #[test]
-    fn a_member_that_is_not_renewed_leaves_before_it_takes_the_others_with_it() {
+    fn an_unrenewed_member_is_unbound_before_it_expires_the_others() {
         let mut sharing = Sharing::default();
-        [1, 2, 3, 4].into_iter().for_each(|last| sharing.join(vip(last), Until::At(at(5000))));
+        for last in [1, 2, 3, 4] {
+            sharing.join(vip(last), Until::At(at(5000)));
+        }
         // The first is not renewed, the second is left in place for another process, and the fourth was deleted.
         let claims = [1, 2, 3].map(|last| Claim::new(vip(last), Nodes::Fit));
-        sharing.follow(&[(vip(1), desired(5000)), (vip(3), desired(8000))].into(), &BTreeSet::new(), &claims);
+        sharing.follow(
+            &[(vip(1), desired_until(5000)), (vip(3), desired_until(8000))].into(),
+            &BTreeSet::new(),
+            &claims,
+        );
         assert_eq!((sharing.deadline(), sharing.next(at(0))), (Some(at(5000)), Some(at(3601))));
         assert_eq!([3600, 3601].map(|now| sharing.overdue(at(now))), [vec![], vec![vip(1), vip(2)]]);
-        [1, 2].into_iter().for_each(|last| sharing.leave(vip(last), false));
+        for last in [1, 2] {
+            sharing.leave(vip(last), false);
+        }
         assert_eq!(sharing.deadline(), Some(at(8000)));
     }
 

@@ -17,8 +17,8 @@ use crate::settings::{Config, LeaseConfig, ROUTER_SLACK};
 
 /// The pause after the kernel did not list the links.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// The shortest hold time there is, in seconds (RFC 4271 §4.2).
-const SHORTEST_HOLD: u64 = 3;
+/// The minimum hold time, in seconds (RFC 4271 §4.2).
+const MIN_HOLD_TIME: u64 = 3;
 
 /// The speaker's configuration.
 pub(crate) fn settings(config: &Config, router_id: Ipv4Addr) -> SpeakerConfig {
@@ -39,7 +39,7 @@ pub(crate) async fn watch_links(tasks: &mut Tasks) -> (watch::Receiver<Links>, w
     let mut log_throttle = Said::default();
     let (watch, all) = loop {
         match LinkWatch::new().await {
-            Ok(begun) => break begun,
+            Ok(started) => break started,
             Err(error) if log_throttle.is_news(now(), &error.to_string()) => {
                 tracing::warn!(reason = %error, event = "link_watch_failed", "failed to list network interfaces; retrying every second");
             }
@@ -48,16 +48,20 @@ pub(crate) async fn watch_links(tasks: &mut Tasks) -> (watch::Receiver<Links>, w
         sleep(RETRY_INTERVAL).await;
     };
     tasks.spawn("link watch", watch.run());
-    let of =
-        |links: &Links| -> HostAddresses { links.values().map(|link| (link.name.clone(), link.addresses())).collect() };
+
     let mut links = all.clone();
-    let (tx, addresses) = watch::channel(of(&links.borrow_and_update()));
+    let (sender, addresses) = watch::channel(host_addresses(&links.borrow_and_update()));
     tasks.spawn("address watch", async move {
         while links.changed().await.is_ok() {
-            publish::set(&tx, of(&links.borrow_and_update()));
+            let current = host_addresses(&links.borrow_and_update());
+            publish::set(&sender, current);
         }
     });
     (all, addresses)
+}
+
+fn host_addresses(links: &Links) -> HostAddresses {
+    links.values().map(|link| (link.name.clone(), link.addresses())).collect()
 }
 
 /// Logs once per peer if its hold time outlasts the lease, so that failover depends on the router comparing MED.
@@ -68,24 +72,30 @@ pub(crate) fn warn_of_long_holds(
     lease: LeaseConfig,
     config: &Config,
 ) -> impl Future<Output = ()> + Send + use<> {
-    let by_path = config.bgp.as_path_fence.is_some();
-    warn_of_holds(status, move |hold_time| stale(hold_time, &lease).filter(|_| hold_time.is_none() || !by_path))
+    let has_path_fence = config.bgp.as_path_fence.is_some();
+    warn_of_holds(status, move |hold_time| {
+        // With the AS-path fence, failover does not depend on MED.
+        if has_path_fence && hold_time.is_some() {
+            return None;
+        }
+        hold_time_warning(hold_time, &lease)
+    })
 }
 
 async fn warn_of_holds(
     mut status: watch::Receiver<BTreeMap<PeerKey, PeerStatus>>,
-    wrong: impl Fn(Option<Duration>) -> Option<String> + Send,
+    warning: impl Fn(Option<Duration>) -> Option<String> + Send,
 ) {
     let mut warned: BTreeSet<PeerKey> = BTreeSet::new();
     loop {
         warned.retain(|peer| status.borrow().contains_key(peer));
-        for (peer, status) in &*status.borrow_and_update() {
-            let Some(negotiated) = status.negotiated.as_ref().filter(|_| status.established()) else { continue };
-            let Some(text) = wrong(negotiated.hold_time) else { continue };
+        let hold_times = hold_times(&status.borrow_and_update());
+        for (peer, hold_time) in hold_times {
+            let Some(text) = warning(hold_time) else { continue };
             if !warned.insert(peer.clone()) {
                 continue;
             }
-            if negotiated.hold_time.is_some() {
+            if hold_time.is_some() {
                 tracing::info!(%peer, event = "hold_time_long", "{text}");
             } else {
                 tracing::warn!(%peer, event = "hold_time_long", "{text}");
@@ -104,18 +114,22 @@ pub(crate) async fn follow_stale_bound(
 ) {
     let mut longest = None;
     loop {
-        let holds = negotiated(&status.borrow_and_update());
-        longest = longest.max(holds.into_iter().map(stale_bound).max());
-        bound.send_if_modified(|known| longest.is_some_and(|longest| std::mem::replace(known, longest) != longest));
+        let hold_times = hold_times(&status.borrow_and_update());
+        // The bound never shrinks, because a router may still have routes from a session that has ended.
+        longest = longest.max(hold_times.into_values().map(stale_bound).max());
+        if let Some(longest) = longest {
+            publish::set(&bound, longest);
+        }
         if status.changed().await.is_err() {
             return;
         }
     }
 }
 
-fn negotiated(statuses: &BTreeMap<PeerKey, PeerStatus>) -> Vec<Option<Duration>> {
-    let up = statuses.values().filter(|status| status.established());
-    up.filter_map(|status| Some(status.negotiated.as_ref()?.hold_time)).collect()
+/// The negotiated hold time of each established session.
+fn hold_times(statuses: &BTreeMap<PeerKey, PeerStatus>) -> BTreeMap<PeerKey, Option<Duration>> {
+    let established = statuses.iter().filter(|(_, status)| status.established());
+    established.filter_map(|(peer, status)| Some((peer.clone(), status.negotiated.as_ref()?.hold_time))).collect()
 }
 
 /// How long a router may keep a failed peer's routes. Without a hold time, that is effectively forever.
@@ -124,8 +138,8 @@ pub(crate) fn stale_bound(hold_time: Option<Duration>) -> Duration {
     hold.map_or(Duration::from_secs(u32::MAX.into()), |hold| hold * ROUTER_SLACK)
 }
 
-/// What is wrong with this hold time under this lease, if anything.
-fn stale(hold_time: Option<Duration>, lease: &LeaseConfig) -> Option<String> {
+/// Explains why routes can outlast the lease with this hold time, if they can.
+fn hold_time_warning(hold_time: Option<Duration>, lease: &LeaseConfig) -> Option<String> {
     let takeover = lease.duration.saturating_sub(lease.retry_period);
     let Some(hold) = hold_time else {
         return Some(
@@ -135,21 +149,23 @@ fn stale(hold_time: Option<Duration>, lease: &LeaseConfig) -> Option<String> {
         );
     };
     let bound = hold * ROUTER_SLACK;
+    if bound <= takeover {
+        return None;
+    }
+
     let fitting = (takeover / ROUTER_SLACK).as_secs();
     let remedy = match fitting {
-        0..SHORTEST_HOLD => "increase --leaseDuration (vip_leaseduration)".to_owned(),
+        0..MIN_HOLD_TIME => "increase --leaseDuration (vip_leaseduration)".to_owned(),
         _ => format!("set --bgpHoldTimer (bgp_hold_time) to {fitting} or less"),
     };
-    (bound > takeover).then(|| {
-        format!(
-            "this router keeps the route of an unreachable leader for {} to {} s (hold time {} s), but another node \
+    Some(format!(
+        "this router keeps the route of an unreachable leader for {} to {} s (hold time {} s), but another node \
              can take the lease after {} s, so failover depends on MED; {remedy} if this router does not compare MED",
-            hold.as_secs(),
-            bound.as_secs(),
-            hold.as_secs(),
-            takeover.as_secs(),
-        )
-    })
+        hold.as_secs(),
+        bound.as_secs(),
+        hold.as_secs(),
+        takeover.as_secs(),
+    ))
 }
 
 #[cfg(test)]
@@ -167,25 +183,25 @@ mod tests {
     }
 
     #[test]
-    fn routers_keep_routes_for_twice_the_hold_time_and_without_one_for_ever() {
+    fn the_stale_bound_is_twice_the_hold_time_or_unlimited() {
         let bounds = [Some(9), Some(0), None].map(|hold| stale_bound(hold.map(Duration::from_secs)).as_secs());
         assert_eq!(bounds, [18, u64::from(u32::MAX), u64::from(u32::MAX)]);
     }
 
     #[test]
-    fn a_stale_bound_beyond_lease_minus_retry_is_named_with_its_seconds() {
+    fn a_hold_time_that_outlasts_the_lease_is_reported_with_a_remedy() {
         let long = LeaseConfig { duration: Duration::from_secs(15), ..lease() };
-        assert_eq!(stale(Some(Duration::from_secs(7)), &long), None);
+        assert_eq!(hold_time_warning(Some(Duration::from_secs(7)), &long), None);
         assert_eq!(
-            stale(Some(Duration::from_secs(9)), &long).as_deref(),
+            hold_time_warning(Some(Duration::from_secs(9)), &long).as_deref(),
             Some(
                 "this router keeps the route of an unreachable leader for 9 to 18 s (hold time 9 s), but another node \
              can take the lease after 14 s, so failover depends on MED; set --bgpHoldTimer (bgp_hold_time) to 7 or less \
              if this router does not compare MED"
             )
         );
-        let short = stale(Some(Duration::from_secs(3)), &lease());
+        let short = hold_time_warning(Some(Duration::from_secs(3)), &lease());
         assert!(short.is_some_and(|text| text.contains("increase --leaseDuration (vip_leaseduration)")));
-        assert!(stale(None, &lease()).is_some_and(|text| text.starts_with("hold time 0")));
+        assert!(hold_time_warning(None, &lease()).is_some_and(|text| text.starts_with("hold time 0")));
     }
 }

@@ -29,12 +29,12 @@ pub struct TableBackend {
     wanted: watch::Sender<BTreeSet<Vip>>,
     /// The term of each wanted route.
     terms: BTreeMap<Vip, u64>,
-    routes: watch::Receiver<Routes>,
+    routes: watch::Receiver<InstalledRoutes>,
 }
 
 /// The observed routes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Routes {
+struct InstalledRoutes {
     /// The installed routes, each with its installation time.
     installed: BTreeMap<Vip, Instant>,
     /// The wanted routes at the last reconciliation.
@@ -53,9 +53,9 @@ pub struct RouteInstaller {
     /// Used to postpone cleaning until all claims are known.
     facts: watch::Receiver<Facts>,
     /// VIPs whose routes this process manages, even if a previous run added them.
-    ours: BTreeSet<Vip>,
+    managed: BTreeSet<Vip>,
     wanted: watch::Receiver<BTreeSet<Vip>>,
-    routes: watch::Sender<Routes>,
+    routes: watch::Sender<InstalledRoutes>,
     log_throttle: Said,
 }
 
@@ -70,11 +70,11 @@ impl TableBackend {
         facts: watch::Receiver<Facts>,
     ) -> (Self, RouteInstaller) {
         let (wanted, wanted_rx) = watch::channel(BTreeSet::new());
-        let (routes, routes_rx) = watch::channel(Routes::default());
+        let (routes, routes_rx) = watch::channel(InstalledRoutes::default());
         let backend = Self { name: format!("table {}", table.id), wanted, terms: BTreeMap::new(), routes: routes_rx };
-        let ours = vips.iter().copied().collect();
+        let managed = vips.iter().copied().collect();
         let log_throttle = Said::default();
-        (backend, RouteInstaller { table, host, clean, facts, ours, wanted: wanted_rx, routes, log_throttle })
+        (backend, RouteInstaller { table, host, clean, facts, managed, wanted: wanted_rx, routes, log_throttle })
     }
 }
 
@@ -85,38 +85,36 @@ impl Backend for TableBackend {
         for (vip, directive) in directives {
             if let Order::Announce(announcement) = directive {
                 wanted.insert(*vip);
-                self.terms.extend(announcement.term.map(|term| (*vip, term)));
+                if let Some(term) = announcement.term {
+                    self.terms.insert(*vip, term);
+                }
             }
         }
         publish::set(&self.wanted, wanted);
     }
 
     fn status(&mut self) -> Option<Told> {
-        let routes = self.routes.borrow_and_update();
-        let wanted = self.wanted.borrow();
-        let mut outstanding: BTreeSet<Vip> = routes.installed.keys().copied().collect();
-        if routes.wanted != *wanted {
-            // The task may be adding a route right now.
-            outstanding.extend(routes.wanted.iter().chain(wanted.iter()));
+        let routes = self.routes.borrow_and_update().clone();
+        let wanted = self.wanted.borrow().clone();
+        let mut status = Told::default();
+
+        for (vip, since) in &routes.installed {
+            status.outstanding.insert(*vip);
+            status.audience.insert(*vip, vec![Audience { whom: self.name.clone(), since: *since }]);
+            if let Some(term) = self.terms.get(vip) {
+                status.out.insert(*vip, *term);
+            }
         }
-        let audience = |(vip, since): (&Vip, &Instant)| {
-            let installed = Audience { whom: self.name.clone(), since: *since };
-            (*vip, vec![installed])
-        };
-        let missing = wanted.iter().filter(|vip| !routes.installed.contains_key(vip));
-        let remark = |vip: &Vip| Some((*vip, format!("failed to {}", routes.failure.as_ref()?)));
-        Some(Told {
-            outstanding,
-            out: self
-                .terms
-                .iter()
-                .filter(|(vip, _)| routes.installed.contains_key(vip))
-                .map(|(v, t)| (*v, *t))
-                .collect(),
-            audience: routes.installed.iter().map(audience).collect(),
-            remarks: missing.filter_map(remark).collect(),
-            ..Told::default()
-        })
+        if routes.wanted != wanted {
+            // The task may be adding a route right now.
+            status.outstanding.extend(routes.wanted.union(&wanted));
+        }
+        if let Some(failure) = &routes.failure {
+            for vip in wanted.iter().filter(|vip| !routes.installed.contains_key(vip)) {
+                status.remarks.insert(*vip, format!("failed to {failure}"));
+            }
+        }
+        Some(status)
     }
 
     async fn changed(&mut self) -> bool {
@@ -134,10 +132,15 @@ impl RouteInstaller {
         let mut monitor = Monitor::open(Subject::Routes { protocol: self.table.protocol });
         loop {
             let wanted = self.wanted.borrow_and_update().clone();
-            self.ours.extend(&wanted);
-            let made = with_timeout(KERNEL_TIMEOUT, self.reconcile(&wanted)).await;
-            let failure = made.and_then(|made| made.map_err(|error| error.to_string())).err();
-            if let Some(reason) = failure.as_ref().filter(|reason| self.log_throttle.is_news(now(), reason)) {
+            self.managed.extend(&wanted);
+            let failure = match with_timeout(KERNEL_TIMEOUT, self.reconcile(&wanted)).await {
+                Ok(Ok(())) => None,
+                Ok(Err(error)) => Some(error.to_string()),
+                Err(timeout) => Some(timeout.to_string()),
+            };
+            if let Some(reason) = &failure
+                && self.log_throttle.is_news(now(), reason)
+            {
                 tracing::warn!(
                     table = self.table.id,
                     reason,
@@ -145,10 +148,16 @@ impl RouteInstaller {
                     "failed to update VIP routes; retrying"
                 );
             }
-            let next = now() + if failure.is_some() { RETRY_INTERVAL } else { VERIFY_INTERVAL };
-            publish::change(&self.routes, |routes| (routes.wanted, routes.failure) = (wanted, failure));
+
+            let pause = if failure.is_some() { RETRY_INTERVAL } else { VERIFY_INTERVAL };
+            let next = now() + pause;
+            publish::change(&self.routes, |routes| {
+                routes.wanted = wanted;
+                routes.failure = failure;
+            });
+
             tokio::select! {
-                more = self.wanted.changed() => if more.is_err() { return Ok(()) },
+                changed = self.wanted.changed() => if changed.is_err() { return Ok(()) },
                 () = monitor.changed() => {}
                 () = timer.until(Some(next)) => {}
             }
@@ -157,24 +166,39 @@ impl RouteInstaller {
 
     /// The VIPs whose routes survive cleaning, or `None` if the table is not to be cleaned now.
     fn kept(&self) -> Option<VipSet> {
-        let facts = self.facts.borrow();
-        (self.clean && !facts.is_incomplete).then(|| desired(&facts, now()).0)
+        if !self.clean {
+            return None;
+        }
+        // Until all claims are known, any route may belong to a Service that is not listed yet.
+        let facts = publish::get(&self.facts);
+        if facts.is_incomplete {
+            return None;
+        }
+        let (kept, _) = desired(&facts, now());
+        Some(kept)
     }
 
     async fn reconcile(&self, wanted: &BTreeSet<Vip>) -> Result<(), net::Error> {
         let installed = self.installed().await?;
         let kept = self.kept();
         let is_orphan = |vip: &Vip| kept.as_ref().is_some_and(|kept| !kept.contains_key(vip));
-        let goes = |vip: &&Vip| !wanted.contains(vip) && (self.ours.contains(vip) || is_orphan(vip));
-        let gone = addresses(installed.iter().filter(goes));
-        let mut new = addresses(wanted.difference(&installed));
-        self.table.remove(&self.host, &gone).await?;
-        let outcome = self.table.add(&self.host, &new).await;
+        let unwanted = installed.difference(wanted);
+        let removed = addresses(unwanted.filter(|vip| self.managed.contains(vip) || is_orphan(vip)));
+        let mut added = addresses(wanted.difference(&installed));
+
+        self.table.remove(&self.host, &removed).await?;
+        let outcome = self.table.add(&self.host, &added).await;
+        // After an error, only the kernel knows which routes were added.
         let installed = if outcome.is_ok() { wanted.clone() } else { &self.installed().await? & wanted };
-        new.retain(|address| installed.contains(&Vip::new(*address)));
-        for (what, all) in [("route removed", &gone), ("route added", &new)] {
-            all.iter().for_each(|address| tracing::info!(vip = %address, table = self.table.id, event = "kernel_route_changed", "{what}"));
+        added.retain(|address| installed.contains(&Vip::new(*address)));
+
+        for address in &removed {
+            tracing::info!(vip = %address, table = self.table.id, event = "kernel_route_changed", "route removed");
         }
+        for address in &added {
+            tracing::info!(vip = %address, table = self.table.id, event = "kernel_route_changed", "route added");
+        }
+
         let now = now();
         publish::change(&self.routes, |routes| {
             routes.installed.retain(|vip, _| installed.contains(vip));

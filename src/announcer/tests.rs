@@ -1,4 +1,4 @@
-//! The announcer with a kernel that only takes notes.
+//! Runs the announcer against a fake kernel that records its calls.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -15,14 +15,14 @@ use crate::base::time::Until;
 use crate::base::vip::{Claim, Facts, Leftovers, Mandate, Nodes, ObjectName, Owner, Preference, Tenure, Vip};
 use crate::host::net::{Binding, Form};
 
-/// What was asked of it, in directive.
+/// A binder that records its calls in order.
 #[derive(Clone)]
-struct Notes {
+struct FakeKernel {
     calls: Arc<Mutex<Vec<String>>>,
     refuse: bool,
-    /// It answers while this is set.
+    /// Bind calls return only while this is set.
     answers: watch::Sender<bool>,
-    /// What it says of an earlier program's, one question after the other; then that there is nothing.
+    /// The results of leftover checks, last first. Further checks find nothing.
     left: Arc<Mutex<Vec<Result<bool, &'static str>>>>,
     sharing: Sharing,
     shared: Arc<Mutex<BTreeSet<IpAddr>>>,
@@ -36,8 +36,8 @@ enum Sharing {
     Unsupported,
 }
 
-impl Notes {
-    fn note(&self, call: String) {
+impl FakeKernel {
+    fn record(&self, call: String) {
         self.calls.lock().unwrap().push(call);
     }
 
@@ -46,7 +46,7 @@ impl Notes {
     }
 }
 
-impl Binder for Notes {
+impl Binder for FakeKernel {
     type Error = &'static str;
 
     fn form(&self) -> Form {
@@ -59,7 +59,7 @@ impl Binder for Notes {
 
     async fn bind(&self, bindings: &[Binding]) -> Outcomes<Self::Error> {
         let bind = |binding: &Binding| {
-            self.note(format!("bind {}{}", binding.address, if binding.gives_way { " if it is free" } else { "" }));
+            self.record(format!("bind {}{}", binding.address, if binding.gives_way { " if it is free" } else { "" }));
             self.shared.lock().unwrap().remove(&binding.address);
             if self.refuse { Err("refused") } else { Ok(true) }
         };
@@ -69,7 +69,7 @@ impl Binder for Notes {
     }
 
     async fn bind_shared(&self, bindings: &[Binding], _: Until) -> Outcomes<Self::Error> {
-        self.note(format!("share {}", bindings.len()));
+        self.record(format!("share {}", bindings.len()));
         if self.sharing == Sharing::Supported {
             self.shared.lock().unwrap().extend(bindings.iter().map(|binding| binding.address));
         }
@@ -81,7 +81,7 @@ impl Binder for Notes {
     }
 
     async fn renew(&self, bindings: &[Binding]) -> Outcomes<Self::Error> {
-        self.note(format!("renew {}", bindings.len()));
+        self.record(format!("renew {}", bindings.len()));
         Ok(bindings.iter().map(|_| Ok(false)).collect())
     }
 
@@ -92,7 +92,7 @@ impl Binder for Notes {
 
     async fn unbind(&self, addresses: &[IpAddr]) -> Outcomes<Self::Error> {
         let unbind = |address: &IpAddr| {
-            self.note(format!("unbind {address}"));
+            self.record(format!("unbind {address}"));
             self.shared.lock().unwrap().remove(address);
             Ok(true)
         };
@@ -100,23 +100,23 @@ impl Binder for Notes {
     }
 }
 
-/// Routers that hear at once what is said; they forget what they are told to.
-struct Fake {
+/// A backend that exposes its directives, and reports the status that the test sets.
+struct FakeBackend {
     routes: watch::Sender<Orders>,
-    told: watch::Receiver<Told>,
+    status: watch::Receiver<Told>,
 }
 
-impl Backend for Fake {
+impl Backend for FakeBackend {
     fn apply(&mut self, directives: &Orders) {
         self.routes.send_replace(directives.clone());
     }
 
     fn status(&mut self) -> Option<Told> {
-        Some(self.told.borrow_and_update().clone())
+        Some(self.status.borrow_and_update().clone())
     }
 
     async fn changed(&mut self) -> bool {
-        self.told.changed().await.is_ok()
+        self.status.changed().await.is_ok()
     }
 }
 
@@ -129,45 +129,45 @@ fn facts(mandate: Mandate) -> Facts {
     Facts { claims, mandates: [(Nodes::Fit, mandate)].into(), ..Facts::default() }
 }
 
-fn speak(until: Until) -> Facts {
+fn advertise(until: Until) -> Facts {
     facts(Mandate::Speak { until, term: None, tenure: Tenure::Settled, preference: Preference::default() })
 }
 
 fn holder(lasting: Duration) -> Facts {
-    speak(Until::At(now() + lasting))
+    advertise(Until::At(now() + lasting))
 }
 
 fn silent(leftovers: Leftovers) -> Facts {
     facts(Mandate::Silent(leftovers))
 }
 
-struct Bench {
-    notes: Notes,
+struct Harness {
+    kernel: FakeKernel,
     facts: watch::Sender<Facts>,
-    told: watch::Sender<Told>,
+    status: watch::Sender<Told>,
     routes: watch::Receiver<Orders>,
     state: watch::Receiver<State>,
     removals: mpsc::UnboundedSender<Option<IpAddr>>,
 }
 
-fn bench(first: Facts, leftover: BTreeSet<Vip>, refuse: bool) -> Bench {
-    bench_with(first, leftover, refuse, Sharing::Unneeded)
+fn start(first: Facts, leftover: BTreeSet<Vip>, refuse: bool) -> Harness {
+    start_with(first, leftover, refuse, Sharing::Unneeded)
 }
 
-fn bench_with(first: Facts, leftover: BTreeSet<Vip>, refuse: bool, sharing: Sharing) -> Bench {
+fn start_with(first: Facts, leftover: BTreeSet<Vip>, refuse: bool, sharing: Sharing) -> Harness {
     let (calls, left, shared) = Default::default();
-    let notes = Notes { calls, refuse, answers: watch::Sender::new(true), left, sharing, shared };
+    let kernel = FakeKernel { calls, refuse, answers: watch::Sender::new(true), left, sharing, shared };
     let (removals, removals_rx) = mpsc::unbounded();
     let (facts, facts_rx) = watch::channel(first);
-    let (told, told_rx) = watch::channel(Told::default());
+    let (status, status_rx) = watch::channel(Told::default());
     let (directives, routes) = watch::channel(Orders::new());
-    let backend = Fake { routes: directives, told: told_rx };
-    let (announcer, state) = Announcer::new(notes.clone(), (leftover, true), facts_rx, backend, removals_rx);
+    let backend = FakeBackend { routes: directives, status: status_rx };
+    let (announcer, state) = Announcer::new(kernel.clone(), (leftover, true), facts_rx, backend, removals_rx);
     tokio::spawn(announcer.run());
-    Bench { notes, facts, told, routes, state, removals }
+    Harness { kernel, facts, status, routes, state, removals }
 }
 
-/// The entitlement with which the VIP is announced.
+/// The deadline with which the VIP is advertised.
 fn until(routes: &Orders) -> Option<Until> {
     match routes.get(&vip())? {
         Order::Announce(announcement) => Some(announcement.until),
@@ -175,154 +175,158 @@ fn until(routes: &Orders) -> Option<Until> {
     }
 }
 
-async fn soon<T>(what: &str, future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(Duration::from_secs(10), future).await.unwrap_or_else(|_| panic!("waited in vain: {what}"))
+async fn within_deadline<T>(what: &str, future: impl Future<Output = T>) -> T {
+    tokio::time::timeout(Duration::from_secs(10), future)
+        .await
+        .unwrap_or_else(|_| panic!("timed out waiting for: {what}"))
 }
 
-impl Bench {
-    async fn announced(&mut self, yes: bool) {
-        soon("route", self.routes.wait_for(|routes| until(routes).is_some() == yes)).await.unwrap();
+impl Harness {
+    async fn announced(&mut self, expected: bool) {
+        within_deadline("route", self.routes.wait_for(|routes| until(routes).is_some() == expected)).await.unwrap();
     }
 
-    async fn bound(&mut self, yes: bool) {
-        soon("address", self.state.wait_for(|state| state.bound.contains(&vip()) == yes)).await.unwrap();
+    async fn bound(&mut self, expected: bool) {
+        within_deadline("address", self.state.wait_for(|state| state.bound.contains(&vip()) == expected))
+            .await
+            .unwrap();
     }
 }
 
 #[tokio::test]
 async fn binds_then_announces_and_unbinds_only_after_delivery() {
-    let mut bench = bench(silent(Leftovers::Keep), BTreeSet::new(), false);
-    bench.facts.send_replace(holder(Duration::from_secs(60)));
-    bench.announced(true).await;
-    assert_eq!(bench.notes.calls(), ["bind 192.0.2.1"]);
+    let mut harness = start(silent(Leftovers::Keep), BTreeSet::new(), false);
+    harness.facts.send_replace(holder(Duration::from_secs(60)));
+    harness.announced(true).await;
+    assert_eq!(harness.kernel.calls(), ["bind 192.0.2.1"]);
 
-    bench.told.send_replace(Told { outstanding: [vip()].into(), ..Told::default() });
-    bench.facts.send_replace(silent(Leftovers::Remove));
-    bench.announced(false).await;
-    assert_eq!(bench.notes.calls(), ["bind 192.0.2.1"]);
+    harness.status.send_replace(Told { outstanding: [vip()].into(), ..Told::default() });
+    harness.facts.send_replace(silent(Leftovers::Remove));
+    harness.announced(false).await;
+    assert_eq!(harness.kernel.calls(), ["bind 192.0.2.1"]);
 
-    bench.told.send_replace(Told::default());
-    bench.bound(false).await;
-    assert_eq!(bench.notes.calls(), ["bind 192.0.2.1", "unbind 192.0.2.1"]);
+    harness.status.send_replace(Told::default());
+    harness.bound(false).await;
+    assert_eq!(harness.kernel.calls(), ["bind 192.0.2.1", "unbind 192.0.2.1"]);
 }
 
 #[tokio::test]
-async fn an_entitlement_that_runs_out_ends_by_itself() {
-    let mut bench = bench(holder(Duration::from_millis(400)), BTreeSet::new(), false);
-    bench.announced(true).await;
-    bench.announced(false).await;
-    bench.bound(false).await;
-    assert_eq!(bench.notes.calls(), ["bind 192.0.2.1", "unbind 192.0.2.1"]);
+async fn expired_ownership_withdraws_and_unbinds() {
+    let mut harness = start(holder(Duration::from_millis(400)), BTreeSet::new(), false);
+    harness.announced(true).await;
+    harness.announced(false).await;
+    harness.bound(false).await;
+    assert_eq!(harness.kernel.calls(), ["bind 192.0.2.1", "unbind 192.0.2.1"]);
 }
 
 #[tokio::test]
 async fn an_address_that_cannot_be_bound_is_never_announced() {
-    let mut bench = bench(holder(Duration::from_millis(300)), BTreeSet::new(), true);
-    soon("attempt", async {
-        while bench.notes.calls().is_empty() {
+    let mut harness = start(holder(Duration::from_millis(300)), BTreeSet::new(), true);
+    within_deadline("attempt", async {
+        while harness.kernel.calls().is_empty() {
             tokio::task::yield_now().await
         }
     })
     .await;
     let refused = BTreeMap::from([(vip(), Failure { text: "refused".to_owned(), is_everywhere: false })]);
-    soon("reason", bench.state.wait_for(|state| state.failures == refused)).await.unwrap();
-    bench.facts.send_replace(silent(Leftovers::Remove));
-    bench.bound(false).await;
-    assert_eq!(until(&bench.routes.borrow_and_update()), None);
+    within_deadline("reason", harness.state.wait_for(|state| state.failures == refused)).await.unwrap();
+    harness.facts.send_replace(silent(Leftovers::Remove));
+    harness.bound(false).await;
+    assert_eq!(until(&harness.routes.borrow_and_update()), None);
 }
 
 #[tokio::test]
-async fn a_leftover_goes_when_another_node_holds_and_stays_with_a_twin() {
-    let mut bench = bench(silent(Leftovers::Foreign), BTreeSet::from([vip()]), false);
-    bench.facts.send_replace(silent(Leftovers::Keep));
-    bench.facts.send_replace(silent(Leftovers::Remove));
-    bench.bound(false).await;
-    assert_eq!(bench.notes.calls(), ["unbind 192.0.2.1"]);
+async fn a_leftover_is_removed_for_another_node_but_not_for_another_process() {
+    let mut harness = start(silent(Leftovers::Foreign), BTreeSet::from([vip()]), false);
+    harness.facts.send_replace(silent(Leftovers::Keep));
+    harness.facts.send_replace(silent(Leftovers::Remove));
+    harness.bound(false).await;
+    assert_eq!(harness.kernel.calls(), ["unbind 192.0.2.1"]);
 }
 
 #[tokio::test]
-async fn what_an_earlier_program_left_is_found_when_somebody_asks_for_it() {
-    let mut bench = bench(Facts::default(), BTreeSet::new(), false);
-    *bench.notes.left.lock().unwrap() = vec![Ok(true), Err("no answer")];
-    bench.facts.send_replace(silent(Leftovers::Keep));
-    bench.bound(true).await;
-    bench.facts.send_replace(silent(Leftovers::Remove));
-    bench.bound(false).await;
-    assert_eq!(bench.notes.calls(), ["unbind 192.0.2.1"]);
+async fn a_leftover_is_found_when_its_vip_is_claimed() {
+    let mut harness = start(Facts::default(), BTreeSet::new(), false);
+    *harness.kernel.left.lock().unwrap() = vec![Ok(true), Err("no answer")];
+    harness.facts.send_replace(silent(Leftovers::Keep));
+    harness.bound(true).await;
+    harness.facts.send_replace(silent(Leftovers::Remove));
+    harness.bound(false).await;
+    assert_eq!(harness.kernel.calls(), ["unbind 192.0.2.1"]);
 }
 
 #[tokio::test]
-async fn a_kernel_that_does_not_answer_delays_no_renewal_and_no_end() {
-    let mut bench = bench(holder(Duration::from_secs(60)), BTreeSet::new(), false);
-    bench.announced(true).await;
-    bench.notes.answers.send_replace(false);
-    bench.removals.unbounded_send(Some(vip().address())).unwrap();
-    soon("look", async {
-        while bench.notes.calls().len() < 2 {
+async fn a_blocked_kernel_delays_neither_renewal_nor_withdrawal() {
+    let mut harness = start(holder(Duration::from_secs(60)), BTreeSet::new(), false);
+    harness.announced(true).await;
+    harness.kernel.answers.send_replace(false);
+    harness.removals.unbounded_send(Some(vip().address())).unwrap();
+    within_deadline("verification", async {
+        while harness.kernel.calls().len() < 2 {
             tokio::task::yield_now().await
         }
     })
     .await;
     for seconds in [70, 80] {
         let end = Until::At(now() + Duration::from_secs(seconds));
-        bench.facts.send_replace(speak(end));
-        soon("renewal", bench.routes.wait_for(|routes| until(routes) == Some(end))).await.unwrap();
+        harness.facts.send_replace(advertise(end));
+        within_deadline("renewal", harness.routes.wait_for(|routes| until(routes) == Some(end))).await.unwrap();
     }
-    bench.facts.send_replace(silent(Leftovers::Remove));
-    bench.announced(false).await;
-    assert_eq!(bench.notes.calls(), ["bind 192.0.2.1", "bind 192.0.2.1"]);
-    bench.notes.answers.send_replace(true);
-    bench.bound(false).await;
-    assert_eq!(bench.notes.calls(), ["bind 192.0.2.1", "bind 192.0.2.1", "unbind 192.0.2.1"]);
+    harness.facts.send_replace(silent(Leftovers::Remove));
+    harness.announced(false).await;
+    assert_eq!(harness.kernel.calls(), ["bind 192.0.2.1", "bind 192.0.2.1"]);
+    harness.kernel.answers.send_replace(true);
+    harness.bound(false).await;
+    assert_eq!(harness.kernel.calls(), ["bind 192.0.2.1", "bind 192.0.2.1", "unbind 192.0.2.1"]);
 }
 
 #[tokio::test]
-async fn an_address_of_a_new_cluster_is_left_to_a_stranger_but_not_once_it_was_here() {
+async fn only_the_first_bind_in_a_new_cluster_is_probed() {
     let until = Until::At(now() + Duration::from_secs(60));
     let preference = Preference::default();
     let first = Mandate::Speak { until, term: Some(7), tenure: Tenure::First, preference };
-    let mut bench = bench(facts(first), BTreeSet::new(), false);
-    bench.bound(true).await;
-    // Messages were lost: it may have gone.
-    bench.removals.unbounded_send(None).unwrap();
-    soon("look", async {
-        while bench.notes.calls().len() < 2 {
+    let mut harness = start(facts(first), BTreeSet::new(), false);
+    harness.bound(true).await;
+    // Notifications were lost, so the address may be missing.
+    harness.removals.unbounded_send(None).unwrap();
+    within_deadline("verification", async {
+        while harness.kernel.calls().len() < 2 {
             tokio::task::yield_now().await
         }
     })
     .await;
-    assert_eq!(bench.notes.calls(), ["bind 192.0.2.1 if it is free", "bind 192.0.2.1"]);
+    assert_eq!(harness.kernel.calls(), ["bind 192.0.2.1 if it is free", "bind 192.0.2.1"]);
 }
 
 #[tokio::test]
-async fn what_the_next_holder_is_heard_to_have_is_left_to_it_while_it_was_offered() {
-    let speak = |tenure| {
+async fn a_successors_announcement_completes_a_handover() {
+    let advertise = |tenure| {
         let until = Until::At(now() + Duration::from_secs(60));
         facts(Mandate::Speak { until, term: Some(7), tenure, preference: Preference::default() })
     };
-    let mut bench = bench(speak(Tenure::Settled), BTreeSet::new(), false);
-    bench.announced(true).await;
-    // A former holder, or a stranger: the address stays.
-    bench.told.send_replace(Told { heard: [vip()].into(), ..Told::default() });
-    bench.facts.send_replace(speak(Tenure::Ending));
-    bench.bound(false).await;
-    bench.announced(false).await;
-    bench.told.send_replace(Told::default());
-    // Nobody took it after all.
-    bench.facts.send_replace(speak(Tenure::Settled));
-    bench.announced(true).await;
-    assert_eq!(bench.notes.calls(), ["bind 192.0.2.1", "unbind 192.0.2.1", "bind 192.0.2.1"]);
+    let mut harness = start(advertise(Tenure::Settled), BTreeSet::new(), false);
+    harness.announced(true).await;
+    // A previous leader or an unknown host claims it: the address stays.
+    harness.status.send_replace(Told { heard: [vip()].into(), ..Told::default() });
+    harness.facts.send_replace(advertise(Tenure::Ending));
+    harness.bound(false).await;
+    harness.announced(false).await;
+    harness.status.send_replace(Told::default());
+    // The handover is cancelled.
+    harness.facts.send_replace(advertise(Tenure::Settled));
+    harness.announced(true).await;
+    assert_eq!(harness.kernel.calls(), ["bind 192.0.2.1", "unbind 192.0.2.1", "bind 192.0.2.1"]);
 }
 
 #[tokio::test]
 async fn an_address_that_expires_while_another_process_holds_the_lease_is_reported_as_unbound() {
-    let mut bench = bench(holder(Duration::from_secs(60)), BTreeSet::new(), false);
-    bench.announced(true).await;
-    bench.facts.send_replace(silent(Leftovers::Foreign));
-    bench.announced(false).await;
-    bench.removals.unbounded_send(Some(vip().address())).unwrap();
-    bench.bound(false).await;
-    assert_eq!(bench.notes.calls(), ["bind 192.0.2.1"]);
+    let mut harness = start(holder(Duration::from_secs(60)), BTreeSet::new(), false);
+    harness.announced(true).await;
+    harness.facts.send_replace(silent(Leftovers::Foreign));
+    harness.announced(false).await;
+    harness.removals.unbounded_send(Some(vip().address())).unwrap();
+    harness.bound(false).await;
+    assert_eq!(harness.kernel.calls(), ["bind 192.0.2.1"]);
 }
 
 fn numbered(number: u32) -> Vip {
@@ -340,13 +344,13 @@ fn leader(claims: Vec<Claim>) -> Facts {
     Facts { claims, ..facts(Mandate::Speak { until, term: Some(7), tenure: Tenure::Settled, preference }) }
 }
 
-impl Bench {
+impl Harness {
     async fn bound_count(&mut self, count: usize) {
-        soon("addresses", self.state.wait_for(|state| state.bound.len() == count)).await.unwrap();
+        within_deadline("addresses", self.state.wait_for(|state| state.bound.len() == count)).await.unwrap();
     }
 
     fn probed(&self) -> Vec<String> {
-        self.notes.calls().into_iter().filter(|call| call.ends_with("if it is free")).collect()
+        self.kernel.calls().into_iter().filter(|call| call.ends_with("if it is free")).collect()
     }
 }
 
@@ -354,40 +358,40 @@ impl Bench {
 async fn a_takeover_probes_no_batch_and_later_claims_are_probed_only_if_new() {
     let control_plane = |number| Claim::new(numbered(number), Nodes::Fit);
     let mut claims: Vec<Claim> = (0..1100).map(control_plane).chain((1100..2200).map(service)).collect();
-    let mut bench = bench(leader(claims.clone()), BTreeSet::new(), false);
-    bench.told.send_replace(Told { out: [(numbered(0), 7)].into(), ..Told::default() });
-    bench.bound_count(2200).await;
-    assert_eq!(bench.probed(), [""; 0]);
+    let mut harness = start(leader(claims.clone()), BTreeSet::new(), false);
+    harness.status.send_replace(Told { out: [(numbered(0), 7)].into(), ..Told::default() });
+    harness.bound_count(2200).await;
+    assert_eq!(harness.probed(), [""; 0]);
 
     claims.extend([control_plane(2560), service(2561), Claim { is_new: true, ..service(2562) }]);
-    bench.facts.send_replace(leader(claims));
-    bench.bound_count(2203).await;
-    assert_eq!(bench.probed(), ["bind 10.0.10.0 if it is free", "bind 10.0.10.2 if it is free"]);
+    harness.facts.send_replace(leader(claims));
+    harness.bound_count(2203).await;
+    assert_eq!(harness.probed(), ["bind 10.0.10.0 if it is free", "bind 10.0.10.2 if it is free"]);
 }
 
 #[tokio::test]
 async fn an_address_is_probed_again_for_a_later_service() {
-    let mut bench = bench(leader(Vec::new()), BTreeSet::new(), false);
+    let mut harness = start(leader(Vec::new()), BTreeSet::new(), false);
     for _ in 0..2 {
-        bench.facts.send_replace(leader(vec![Claim { is_new: true, ..service(2562) }]));
-        bench.bound_count(1).await;
-        bench.facts.send_replace(leader(Vec::new()));
-        bench.bound_count(0).await;
+        harness.facts.send_replace(leader(vec![Claim { is_new: true, ..service(2562) }]));
+        harness.bound_count(1).await;
+        harness.facts.send_replace(leader(Vec::new()));
+        harness.bound_count(0).await;
     }
-    assert_eq!(bench.probed(), ["bind 10.0.10.2 if it is free"; 2]);
+    assert_eq!(harness.probed(), ["bind 10.0.10.2 if it is free"; 2]);
 }
 
 /// A control-plane VIP and `services` Services, whose lease lasts this long.
-fn crowd(services: u32, lasting: Duration) -> Facts {
+fn with_services(services: u32, lasting: Duration) -> Facts {
     let claims = [Claim::new(vip(), Nodes::Fit)].into_iter().chain((0..services).map(service)).collect();
     Facts { claims, ..holder(lasting) }
 }
 
-impl Bench {
+impl Harness {
     /// Waits for a call.
     async fn called(&self, call: &str) {
-        soon(call, async {
-            while !self.notes.calls().iter().any(|made| made == call) {
+        within_deadline(call, async {
+            while !self.kernel.calls().iter().any(|made| made == call) {
                 tokio::task::yield_now().await;
             }
         })
@@ -395,17 +399,18 @@ impl Bench {
     }
 
     fn count(&self, prefix: &str) -> usize {
-        self.notes.calls().iter().filter(|call| call.starts_with(prefix)).count()
+        self.kernel.calls().iter().filter(|call| call.starts_with(prefix)).count()
     }
 }
 
 #[tokio::test]
 async fn many_services_cost_one_renewal_and_the_control_plane_is_bound_first() {
-    let mut bench = bench_with(crowd(1500, Duration::from_secs(60)), BTreeSet::new(), false, Sharing::Supported);
-    bench.bound_count(1501).await;
-    bench.facts.send_replace(crowd(1500, Duration::from_secs(120)));
-    bench.called("renew 2").await;
-    let mut calls = bench.notes.calls();
+    let mut harness =
+        start_with(with_services(1500, Duration::from_secs(60)), BTreeSet::new(), false, Sharing::Supported);
+    harness.bound_count(1501).await;
+    harness.facts.send_replace(with_services(1500, Duration::from_secs(120)));
+    harness.called("renew 2").await;
+    let mut calls = harness.kernel.calls();
     // On a slow machine, rounding can make further renewals worthwhile.
     calls.retain(|call| call != "renew 1" && call != "renew 2");
     assert_eq!(calls, ["bind 192.0.2.1", "share 1000", "share 500"]);
@@ -414,72 +419,74 @@ async fn many_services_cost_one_renewal_and_the_control_plane_is_bound_first() {
 #[tokio::test]
 async fn crossing_the_threshold_moves_addresses_without_unbinding_them() {
     let minute = Duration::from_secs(60);
-    let mut bench = bench_with(crowd(64, minute), BTreeSet::new(), false, Sharing::Supported);
-    bench.bound_count(65).await;
-    assert_eq!(bench.count("share"), 0);
-    bench.facts.send_replace(crowd(65, minute));
-    bench.bound_count(66).await;
-    assert_eq!(bench.notes.shared.lock().unwrap().len(), 65);
-    bench.notes.calls.lock().unwrap().clear();
-    bench.facts.send_replace(crowd(64, minute));
-    bench.called("bind 10.0.0.63").await;
-    assert_eq!((bench.count("bind"), bench.count("unbind"), bench.count("unbind 10.0.0.64")), (64, 1, 1));
+    let mut harness = start_with(with_services(64, minute), BTreeSet::new(), false, Sharing::Supported);
+    harness.bound_count(65).await;
+    assert_eq!(harness.count("share"), 0);
+    harness.facts.send_replace(with_services(65, minute));
+    harness.bound_count(66).await;
+    assert_eq!(harness.kernel.shared.lock().unwrap().len(), 65);
+    harness.kernel.calls.lock().unwrap().clear();
+    harness.facts.send_replace(with_services(64, minute));
+    harness.called("bind 10.0.0.63").await;
+    assert_eq!((harness.count("bind"), harness.count("unbind"), harness.count("unbind 10.0.0.64")), (64, 1, 1));
 }
 
 #[tokio::test]
 async fn addresses_that_cannot_share_a_lifetime_are_renewed_separately() {
-    let mut bench = bench_with(crowd(100, Duration::from_secs(60)), BTreeSet::new(), false, Sharing::Unsupported);
-    bench.bound_count(101).await;
-    bench.facts.send_replace(crowd(100, Duration::from_secs(120)));
-    bench.called("renew 101").await;
-    assert_eq!(bench.count("share"), 1);
+    let mut harness =
+        start_with(with_services(100, Duration::from_secs(60)), BTreeSet::new(), false, Sharing::Unsupported);
+    harness.bound_count(101).await;
+    harness.facts.send_replace(with_services(100, Duration::from_secs(120)));
+    harness.called("renew 101").await;
+    assert_eq!(harness.count("share"), 1);
 }
 
 #[tokio::test]
 async fn shared_addresses_that_are_left_in_place_stay_until_their_lifetime_ends() {
-    let first = crowd(100, Duration::from_secs(4));
+    let first = with_services(100, Duration::from_secs(4));
     let end =
         first.mandates.values().find_map(|m| if let Mandate::Speak { until, .. } = m { until.end() } else { None });
-    let mut bench = bench_with(first.clone(), BTreeSet::new(), false, Sharing::Supported);
-    bench.bound_count(101).await;
-    bench.facts.send_replace(Facts { claims: first.claims, ..silent(Leftovers::Foreign) });
-    bench.bound_count(1).await;
+    let mut harness = start_with(first.clone(), BTreeSet::new(), false, Sharing::Supported);
+    harness.bound_count(101).await;
+    harness.facts.send_replace(Facts { claims: first.claims, ..silent(Leftovers::Foreign) });
+    harness.bound_count(1).await;
     assert!(Some(now() + crate::base::time::LATE) >= end);
 }
 
 #[tokio::test]
 async fn a_slow_job_does_not_delay_the_renewal_of_the_shared_lifetime() {
-    let mut bench = bench_with(crowd(100, Duration::from_secs(60)), BTreeSet::new(), false, Sharing::Supported);
-    bench.bound_count(101).await;
-    bench.notes.answers.send_replace(false);
-    bench.notes.calls.lock().unwrap().clear();
-    bench.removals.unbounded_send(None).unwrap();
-    bench.called("bind 192.0.2.1").await;
-    bench.notes.calls.lock().unwrap().clear();
-    bench.facts.send_replace(crowd(100, Duration::from_secs(120)));
-    bench.called("renew 1").await;
+    let mut harness =
+        start_with(with_services(100, Duration::from_secs(60)), BTreeSet::new(), false, Sharing::Supported);
+    harness.bound_count(101).await;
+    harness.kernel.answers.send_replace(false);
+    harness.kernel.calls.lock().unwrap().clear();
+    harness.removals.unbounded_send(None).unwrap();
+    harness.called("bind 192.0.2.1").await;
+    harness.kernel.calls.lock().unwrap().clear();
+    harness.facts.send_replace(with_services(100, Duration::from_secs(120)));
+    harness.called("renew 1").await;
 }
 
 #[tokio::test]
 async fn an_unmarked_address_is_removed_if_its_service_is_deleted_before_the_check() {
     let mut first = holder(Duration::from_secs(60));
     first.claims.push(Claim { nodes: Nodes::All, ..service(1) });
-    let bench = bench(first, BTreeSet::new(), false);
-    bench.notes.answers.send_replace(false);
-    bench.notes.left.lock().unwrap().push(Ok(true));
-    bench.called("bind 192.0.2.1").await;
-    bench.facts.send_replace(holder(Duration::from_secs(60)));
-    bench.notes.answers.send_replace(true);
-    bench.called("unbind 10.0.0.1").await;
+    let harness = start(first, BTreeSet::new(), false);
+    harness.kernel.answers.send_replace(false);
+    harness.kernel.left.lock().unwrap().push(Ok(true));
+    harness.called("bind 192.0.2.1").await;
+    harness.facts.send_replace(holder(Duration::from_secs(60)));
+    harness.kernel.answers.send_replace(true);
+    harness.called("unbind 10.0.0.1").await;
 }
 
 #[tokio::test]
 async fn the_renewal_of_a_lease_without_claims_is_not_passed_to_the_backends() {
-    let mut bench = bench(holder(Duration::from_secs(60)), BTreeSet::new(), false);
-    bench.announced(true).await;
-    bench.facts.send_modify(|facts| facts.mandates.extend([(Nodes::All, Mandate::Silent(Leftovers::Remove))]));
+    let mut harness = start(holder(Duration::from_secs(60)), BTreeSet::new(), false);
+    harness.announced(true).await;
+    harness.facts.send_modify(|facts| facts.mandates.extend([(Nodes::All, Mandate::Silent(Leftovers::Remove))]));
     for _ in 0..10 {
         tokio::task::yield_now().await;
     }
-    assert!(!bench.routes.has_changed().unwrap());
+    assert!(!harness.routes.has_changed().unwrap());
 }

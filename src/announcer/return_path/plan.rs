@@ -7,8 +7,8 @@ use std::sync::Arc;
 use ipnetwork::IpNetwork;
 
 use crate::base::vip::{Claim, Facts, Interface};
-use crate::host::net::Links;
 use crate::host::net::return_path::{DefaultRoute, IpVersion, Network};
+use crate::host::net::{Link, Links};
 use crate::protocols::bgp::{PeerHost, PeerKey, PeerStatus};
 
 /// The index of `lo` in every network namespace.
@@ -66,9 +66,44 @@ struct Port {
     routers: BTreeMap<IpVersion, IpAddr>,
 }
 
+impl Port {
+    fn new(link: &Link) -> Self {
+        let is_link_local = |ip: IpAddr| matches!(ip, IpAddr::V6(v6) if v6.is_unicast_link_local());
+        let mut subnets = link.addresses();
+        // kube-proxy's IPVS mode binds Service addresses as host addresses, which are not subnets.
+        subnets.retain(|subnet| !is_link_local(subnet.ip()) && *subnet != IpNetwork::from(subnet.ip()));
+        Self { name: link.name.clone(), subnets, expects: BTreeSet::new(), routers: BTreeMap::new() }
+    }
+
+    fn expect_vips_in_subnets(&mut self, vips: &Vips) {
+        for subnet in &self.subnets {
+            let lowest = vips.range(subnet.network()..).next();
+            if lowest.is_some_and(|(vip, _)| subnet.contains(*vip)) {
+                self.expects.insert(IpVersion::of(subnet.ip()));
+            }
+        }
+    }
+
+    /// Uses a peer as the gateway unless an earlier one was chosen. Returns whether the peer is on this link.
+    fn add_router(&mut self, link: &Link, router: &Router) -> bool {
+        let versions = match &router.interface {
+            // An unnumbered peer is the next hop for both versions.
+            Some(name) if link.is_named(name) => &IpVersion::ALL[..],
+            None if self.subnets.iter().any(|subnet| subnet.contains(router.address)) => {
+                &[IpVersion::of(router.address)]
+            }
+            Some(_) | None => return false,
+        };
+        for version in versions {
+            self.routers.entry(*version).or_insert(router.address);
+        }
+        true
+    }
+}
+
 /// An interface that receives requests but has no gateway.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Missing {
+pub(super) struct MissingGateway {
     pub(super) interface: String,
     pub(super) version: IpVersion,
 }
@@ -78,39 +113,27 @@ impl Demand {
         let versions: BTreeSet<IpVersion> = vips.keys().copied().map(IpVersion::of).collect();
         let names: BTreeSet<_> =
             vips.iter().filter_map(|(vip, name)| Some((name.as_deref()?, IpVersion::of(*vip)))).collect();
+
         let mut ports = BTreeMap::new();
         for (index, link) in links.iter().filter(|(index, link)| **index != LOOPBACK && link.has_carrier) {
-            let mut subnets = link.addresses();
-            let is_link_local = |ip: IpAddr| matches!(ip, IpAddr::V6(v6) if v6.is_unicast_link_local());
-            // kube-proxy's IPVS mode binds Service addresses as host addresses, which are not subnets.
-            subnets.retain(|subnet| !is_link_local(subnet.ip()) && *subnet != IpNetwork::from(subnet.ip()));
-            let has_vip = |subnet: &&IpNetwork| {
-                vips.range(subnet.network()..).next().is_some_and(|(vip, _)| subnet.contains(*vip))
-            };
-            let mut expects: BTreeSet<_> =
-                subnets.iter().filter(has_vip).map(|subnet| IpVersion::of(subnet.ip())).collect();
-            expects.extend(names.iter().filter(|(name, _)| link.is_named(name)).map(|(_, version)| *version));
-            let mut gateways = BTreeMap::new();
-            for Router { address, interface } in routers {
-                let serves = match interface {
-                    Some(name) if link.is_named(name) => &IpVersion::ALL[..],
-                    None if subnets.iter().any(|subnet| subnet.contains(*address)) => &[IpVersion::of(*address)],
-                    Some(_) | None => continue,
-                };
-                expects.extend(&versions);
-                for version in serves {
-                    gateways.entry(*version).or_insert(*address);
+            let mut port = Port::new(link);
+            port.expect_vips_in_subnets(vips);
+            port.expects.extend(names.iter().filter(|(name, _)| link.is_named(name)).map(|(_, version)| *version));
+            for router in routers {
+                // A peer on this link receives the routes of all VIPs, so requests of any version may arrive here.
+                if port.add_router(link, router) {
+                    port.expects.extend(&versions);
                 }
             }
-            if !subnets.is_empty() || !expects.is_empty() {
-                ports.insert(*index, Port { name: link.name.clone(), subnets, expects, routers: gateways });
+            if !port.subnets.is_empty() || !port.expects.is_empty() {
+                ports.insert(*index, port);
             }
         }
         Self { vips: vips.keys().copied().collect(), ports }
     }
 
     /// The networks that need policy routing, and those that lack a gateway for it.
-    pub(super) fn plan(&self, defaults: &[DefaultRoute]) -> (Vec<Network>, Vec<Missing>) {
+    pub(super) fn plan(&self, defaults: &[DefaultRoute]) -> (Vec<Network>, Vec<MissingGateway>) {
         let versions: BTreeSet<IpVersion> = self.vips.iter().copied().map(IpVersion::of).collect();
         let mut networks = Vec::new();
         let mut missing = Vec::new();
@@ -121,11 +144,12 @@ impl Demand {
                 // The other tables also hold the default routes of VPNs and CNI plugins.
                 let usable = defaults.iter().filter(|route| route.is_main || is_expected);
                 let own = usable.filter(|route| (route.version, route.index) == (version, index));
-                let route = own.min_by_key(|route| (!route.is_main, route.metric)).map(|route| route.gateway);
-                match route.or_else(|| port.routers.get(&version).copied().map(Some)) {
-                    Some(gateway) => drop(gateways.insert(version, gateway)),
-                    None if is_expected => missing.push(Missing { interface: port.name.clone(), version }),
-                    None => {}
+                if let Some(route) = own.min_by_key(|route| (!route.is_main, route.metric)) {
+                    gateways.insert(version, route.gateway);
+                } else if let Some(router) = port.routers.get(&version) {
+                    gateways.insert(version, Some(*router));
+                } else if is_expected {
+                    missing.push(MissingGateway { interface: port.name.clone(), version });
                 }
             }
             if !gateways.is_empty() {
@@ -146,7 +170,6 @@ fn is_only_uplink(defaults: &[DefaultRoute], version: IpVersion, index: u32) -> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::host::net::Link;
 
     fn ip(text: &str) -> IpAddr {
         text.parse().unwrap()
@@ -180,7 +203,9 @@ mod tests {
         for Network { name, gateways, .. } in networks {
             lines.extend(gateways.iter().map(|(version, gateway)| format!("{name} {version} {}", gateway.unwrap())));
         }
-        lines.extend(missing.iter().map(|Missing { interface, version }| format!("{interface} {version} missing")));
+        lines.extend(
+            missing.iter().map(|MissingGateway { interface, version }| format!("{interface} {version} missing")),
+        );
         lines
     }
 

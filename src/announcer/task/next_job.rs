@@ -1,45 +1,61 @@
 //! Chooses and starts the announcer's next kernel job.
 
-use super::{ANCHOR, Announcer, Plan, RETRY_INTERVAL, State, VERIFY_INTERVAL};
+use super::{ANCHOR, Announcer, Plan, RETRY_INTERVAL, VERIFY_INTERVAL};
 use crate::announcer::binder::Binder;
 use crate::announcer::job::{Job, Operation};
 use crate::announcer::schedule::Steps;
 use crate::base::clock::now;
 use crate::base::time::{Until, lifetime};
-use crate::base::vip::{Announcement, Claim, Interface, Leftovers, Tenure, Vip, VipSet, Wish};
+use crate::base::vip::{Announcement, Interface, Leftovers, Tenure, Vip, VipSet, Wish};
 use crate::host::net::Binding;
 
 /// The maximum number of addresses per job. The desired state is re-evaluated between jobs.
 const BATCH_SIZE: usize = 1000;
 
-/// An operation and its VIPs.
-type Work = (Operation, Vec<Vip>);
+/// A job that is ready to start.
+struct NextJob {
+    operation: Operation,
+    vips: Vec<Vip>,
+}
 
 impl<B: Binder, M, R> Announcer<B, M, R> {
     /// Starts the most urgent job, if there is one.
     pub(super) fn start_job(&mut self, plan: &Plan) {
-        let Some((operation, vips)) = self.next_work(plan) else { return };
+        let Some(NextJob { operation, vips }) = self.next_job(plan) else { return };
         for vip in &vips {
             self.missing.remove(vip);
         }
-        self.job = Some(match operation {
-            Operation::Bind | Operation::Share(_) | Operation::Renew => {
-                let wishes = if operation == Operation::Renew { &plan.expiring } else { &plan.wanted };
-                let bindings: Vec<Binding> =
-                    vips.iter().filter_map(|vip| Some(self.binding(*vip, wishes.get(vip)?))).collect();
-                if let Operation::Share(until) = operation {
-                    self.lifetimes.apply(ANCHOR, until, now());
-                    bindings.iter().for_each(|binding| self.sharing.join(Vip::new(binding.address), binding.until));
-                }
-                Job::bind(&self.binder, operation, vips, bindings)
-            }
+
+        let job = match operation {
+            Operation::Bind | Operation::Share(_) | Operation::Renew => self.start_bind(operation, vips, plan),
             Operation::Unbind => Job::unbind(&self.binder, vips),
             Operation::Check => {
                 self.checked.extend(&vips);
                 self.departed.clear();
                 Job::check(&self.binder, vips)
             }
-        });
+        };
+        self.job = Some(job);
+    }
+
+    fn start_bind(&mut self, operation: Operation, vips: Vec<Vip>, plan: &Plan) -> Job {
+        // Only a renewal can include the anchor, which is not a wanted VIP.
+        let source = if operation == Operation::Renew { &plan.expiring } else { &plan.wanted };
+        let mut bindings = Vec::new();
+        for vip in &vips {
+            if let Some(desired) = source.get(vip) {
+                bindings.push(self.binding(*vip, desired));
+            }
+        }
+
+        // The VIPs join before the kernel has their routes, so that no renewal of the anchor can outlast them.
+        if let Operation::Share(until) = operation {
+            self.lifetimes.tell(ANCHOR, until, now());
+            for binding in &bindings {
+                self.sharing.join(Vip::new(binding.address), binding.until);
+            }
+        }
+        Job::bind(&self.binder, operation, vips, bindings)
     }
 
     /// Renews the shared lifetime while another job is running. No job may start until that has finished, because this
@@ -55,110 +71,161 @@ impl<B: Binder, M, R> Announcer<B, M, R> {
     }
 
     /// In order of urgency: renew the shared lifetime, unbind, renew, bind, verify, and check for leftovers.
-    fn next_work(&mut self, plan: &Plan) -> Option<Work> {
+    fn next_job(&mut self, plan: &Plan) -> Option<NextJob> {
+        self.forget_stale_failures(plan);
         let Steps { mut bind, mut unbind } = self.ready_steps(plan);
-        let mut renewed = self.lifetimes.due(&plan.expiring, now());
-        renewed.sort_by_key(|vip| *vip != ANCHOR);
-        if !unbind.is_empty() && renewed.first() != Some(&ANCHOR) {
+
+        // The binder expects the anchor first.
+        let mut renewals = self.lifetimes.due(&plan.expiring, now());
+        renewals.sort_by_key(|vip| *vip != ANCHOR);
+        let is_anchor_due = renewals.first() == Some(&ANCHOR);
+        if !unbind.is_empty() && !is_anchor_due {
             unbind.truncate(BATCH_SIZE);
-            return Some((Operation::Unbind, unbind));
+            return Some(NextJob { operation: Operation::Unbind, vips: unbind });
         }
-        if !renewed.is_empty() {
-            return Some((Operation::Renew, renewed));
+        if !renewals.is_empty() {
+            return Some(NextJob { operation: Operation::Renew, vips: renewals });
         }
+
         bind.retain(|vip| plan.wanted.get(vip).is_some_and(|desired| self.has_lifetime_left(desired)));
         // Verification restores lost routes and refreshes IPv6 routes, so a series of binds must not postpone it.
         let is_late = !self.sharing.is_empty() && now() >= self.verified_at + RETRY_INTERVAL;
         let may_verify = bind.is_empty() || is_late;
-        self.verification(&plan.wanted, may_verify).or_else(|| self.binds(bind, &plan.wanted)).or_else(|| {
-            let unchecked = if now() < self.retry_at { Vec::new() } else { self.unchecked(&plan.wanted) };
-            (!unchecked.is_empty()).then_some((Operation::Check, unchecked))
-        })
+        if let Some(job) = self.next_verification(&plan.wanted, may_verify) {
+            return Some(job);
+        }
+        if let Some(job) = self.next_bind(bind, &plan.wanted) {
+            return Some(job);
+        }
+        self.next_check(&plan.wanted)
     }
 
-    /// The planned steps, except those that failed a moment ago. Also forgets failures that no longer matter.
+    /// Forgets the failures of VIPs that are neither wanted nor present.
+    fn forget_stale_failures(&self, plan: &Plan) {
+        self.state.send_if_modified(|state| {
+            let before = state.failures.len();
+            state.failures.retain(|vip, _| {
+                plan.wanted.contains_key(vip) || state.bound.contains(vip) || self.sharing.contains(vip)
+            });
+            state.failures.len() != before
+        });
+    }
+
+    /// The planned steps, except those that failed a moment ago.
     fn ready_steps(&self, plan: &Plan) -> Steps {
         let mut steps = plan.steps.clone();
-        self.state.send_if_modified(|State { failures, bound, .. }| {
-            let before = failures.len();
-            failures
-                .retain(|vip, _| plan.wanted.contains_key(vip) || bound.contains(vip) || self.sharing.contains(vip));
-            if now() < self.retry_at {
-                steps.bind.retain(|vip| !failures.contains_key(vip));
-                steps.unbind.retain(|vip| !failures.contains_key(vip));
-            }
-            failures.len() != before
-        });
+        if now() < self.retry_at {
+            steps.bind.retain(|vip| !self.has_failed(vip));
+            steps.unbind.retain(|vip| !self.has_failed(vip));
+        }
         steps
     }
 
     /// A verification takes two jobs: first the VIPs with their own lifetime, then those that share one.
-    fn verification(&mut self, wanted: &VipSet, may_begin: bool) -> Option<Work> {
-        let bound = |this: &Self, is_shared| -> Vec<Vip> {
-            let state = this.state.borrow();
-            let of_kind = wanted.iter().filter(|(vip, _)| this.sharing.contains(vip) == is_shared);
-            let due = of_kind.filter(|(vip, desired)| state.bound.contains(vip) && this.has_lifetime_left(desired));
-            due.map(|(vip, _)| *vip).collect()
-        };
+    fn next_verification(&mut self, wanted: &VipSet, may_begin: bool) -> Option<NextJob> {
         if may_begin && now() >= self.verify_at && !self.must_verify_shared {
             self.verified_at = now();
             self.verify_at = self.verified_at + VERIFY_INTERVAL;
             self.must_verify_shared = true;
-            let separate = bound(self, false);
+
+            let separate: Vec<Vip> = self.verifiable(wanted).filter(|vip| !self.sharing.contains(vip)).collect();
             if !separate.is_empty() {
-                return Some((Operation::Bind, separate));
+                return Some(NextJob { operation: Operation::Bind, vips: separate });
             }
         }
-        if std::mem::take(&mut self.must_verify_shared) { self.share(bound(self, true), wanted) } else { None }
+
+        if !self.must_verify_shared {
+            return None;
+        }
+        self.must_verify_shared = false;
+        let shared = self.verifiable(wanted).filter(|vip| self.sharing.contains(vip)).collect();
+        self.share(shared, wanted)
+    }
+
+    /// The bound VIPs that could be bound again if they are missing.
+    fn verifiable(&self, wanted: &VipSet) -> impl Iterator<Item = Vip> {
+        wanted
+            .iter()
+            .filter(|(vip, desired)| self.is_bound(vip) && self.has_lifetime_left(desired))
+            .map(|(vip, _)| *vip)
     }
 
     /// Binds the VIPs that get their own lifetime before those that share one.
-    fn binds(&mut self, vips: Vec<Vip>, wanted: &VipSet) -> Option<Work> {
+    fn next_bind(&mut self, vips: Vec<Vip>, wanted: &VipSet) -> Option<NextJob> {
         let is_shared =
             |vip: &Vip| wanted.get(vip).is_some_and(|desired| self.sharing.is_for(vip, desired, &self.control_plane));
         let (shared, separate): (Vec<Vip>, Vec<Vip>) = vips.into_iter().partition(is_shared);
         let separate = self.batch(separate, wanted);
         if !separate.is_empty() {
-            return Some((Operation::Bind, separate));
+            return Some(NextJob { operation: Operation::Bind, vips: separate });
         }
         let shared = self.batch(shared, wanted);
         self.share(shared, wanted)
     }
 
     /// Gives these VIPs the shared lifetime, unless that is about to end.
-    fn share(&self, vips: Vec<Vip>, wanted: &VipSet) -> Option<Work> {
+    fn share(&self, vips: Vec<Vip>, wanted: &VipSet) -> Option<NextJob> {
         let earliest = vips.iter().filter_map(|vip| wanted.get(vip)).map(Wish::until).min()?;
+        // The shared lifetime must not outlast any member, old or new.
         let until = self.sharing.deadline().map_or(earliest, |deadline| earliest.min(Until::At(deadline)));
-        lifetime(until, now()).map(|_| (Operation::Share(until), vips))
+        lifetime(until, now())?;
+        Some(NextJob { operation: Operation::Share(until), vips })
     }
 
     /// Selects the VIPs of the next bind job, the control plane's first. To limit the packet rate, only some may need a
     /// probe, and VIPs with a known address conflict take turns.
     fn batch(&mut self, mut vips: Vec<Vip>, wanted: &VipSet) -> Vec<Vip> {
-        let state = self.state.borrow();
-        let is_taken = |vip: &Vip| state.failures.get(vip).is_some_and(|failure| failure.is_everywhere);
-        let next = vips.iter().copied().filter(is_taken).min_by_key(|vip| (Some(*vip) <= self.reprobed, *vip));
-        vips.retain(|vip| !is_taken(vip) || Some(*vip) == next);
-        drop(state);
-        self.reprobed = next.or(self.reprobed);
+        // The turn passes to the next higher address, and wraps around.
+        let conflicting = vips.iter().copied().filter(|vip| self.has_conflict(vip));
+        let turn = conflicting.min_by_key(|vip| (Some(*vip) <= self.reprobed, *vip));
+        vips.retain(|vip| !self.has_conflict(vip) || Some(*vip) == turn);
+        self.reprobed = turn.or(self.reprobed);
+
         vips.sort_by_key(|vip| !self.control_plane.contains(vip));
-        let mut probes = 0..self.binder.max_probes();
-        let needs_probe = |vip: &Vip| wanted.get(vip).is_some_and(|desired| self.needs_probe(*vip, desired));
-        vips.into_iter().filter(|vip| !needs_probe(vip) || probes.next().is_some()).take(BATCH_SIZE).collect()
+        let mut probes_left = self.binder.max_probes();
+        let mut batch = Vec::new();
+        for vip in vips {
+            if wanted.get(&vip).is_some_and(|desired| self.needs_probe(vip, desired)) {
+                if probes_left == 0 {
+                    continue;
+                }
+                probes_left -= 1;
+            }
+            batch.push(vip);
+            if batch.len() == BATCH_SIZE {
+                break;
+            }
+        }
+        batch
     }
 
-    /// Unwanted VIPs whose presence is unknown: a previous run may have left them, or they were left in place for another
-    /// process and may have expired since.
-    fn unchecked(&self, wanted: &VipSet) -> Vec<Vip> {
-        let facts = &self.known;
-        let is_unknown = |claim: &&Claim| {
+    /// Checks unwanted VIPs whose presence is unknown: a previous run may have left them, or they were left in place for
+    /// another process and may have expired since.
+    fn next_check(&self, wanted: &VipSet) -> Option<NextJob> {
+        if now() < self.retry_at {
+            return None;
+        }
+
+        let mut vips = Vec::new();
+        for claim in self.known.claims.iter().filter(|claim| !wanted.contains_key(&claim.vip)) {
             let vip = &claim.vip;
-            let is_unmanaged = || self.leftover.contains(vip) || facts.leftovers(claim) == Leftovers::Foreign;
-            let is_new = !self.ever_bound.contains(vip) && !self.checked.contains(vip);
-            !wanted.contains_key(vip) && (is_new || (self.missing.contains(vip) && is_unmanaged()))
-        };
-        let departed = self.departed.iter().copied().filter(|vip| !self.ever_bound.contains(vip));
-        facts.claims.iter().filter(is_unknown).map(|claim| claim.vip).chain(departed).collect()
+            let may_have_expired = self.missing.contains(vip)
+                && (self.leftover.contains(vip) || self.known.leftovers(claim) == Leftovers::Foreign);
+            if self.is_unchecked(vip) || may_have_expired {
+                vips.push(*vip);
+            }
+        }
+        vips.extend(self.departed.difference(&self.ever_bound));
+
+        if vips.is_empty() {
+            return None;
+        }
+        Some(NextJob { operation: Operation::Check, vips })
+    }
+
+    /// Whether the last bind found another user of the address.
+    fn has_conflict(&self, vip: &Vip) -> bool {
+        self.state.borrow().failures.get(vip).is_some_and(|failure| failure.is_everywhere)
     }
 
     /// Whether the address would have a lifetime of at least one second.
@@ -168,23 +235,26 @@ impl<B: Binder, M, R> Announcer<B, M, R> {
 
     /// Whether the LAN is probed for another user of the address before it is bound.
     fn needs_probe(&self, vip: Vip, desired: &Wish) -> bool {
-        let is_taken = || self.state.borrow().failures.get(&vip).is_some_and(|failure| failure.is_everywhere);
-        let is_new = || match desired {
-            // A VIP added mid-term cannot belong to a previous leader. A detected conflict is checked again.
+        if !self.detects_conflicts || self.ever_bound.contains(&vip) {
+            return false;
+        }
+        match desired {
+            // A previous leader would answer the probe, so only a VIP that cannot have one is probed. A detected
+            // conflict is checked again.
             Wish::Announce(Announcement { tenure, term, .. }) => {
-                *tenure == Tenure::First || (term.is_some() && self.added.get(&vip) == term.as_ref()) || is_taken()
+                let was_added_in_term = term.is_some() && self.added.get(&vip) == term.as_ref();
+                *tenure == Tenure::First || was_added_in_term || self.has_conflict(&vip)
             }
             // Other nodes may be bootstrapping too.
             Wish::Bind { .. } => true,
-        };
-        self.detects_conflicts && !self.ever_bound.contains(&vip) && is_new()
+        }
     }
 
     /// Builds the bind request and records its lifetime.
     fn binding(&mut self, vip: Vip, desired: &Wish) -> Binding {
         let until = desired.until();
         if self.binder.form().expires {
-            self.lifetimes.apply(vip, until, now());
+            self.lifetimes.tell(vip, until, now());
         }
         let interface = match desired.interface() {
             Interface::Named(name) => Some(name.clone()),
